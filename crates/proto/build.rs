@@ -31,11 +31,26 @@ fn main() -> Result<(), Box<dyn Error>> {
     proto_files(&root, &mut files)?;
     files.sort();
 
-    let descriptors = protox::compile(&files, [&root])?;
+    // The gRPC port serves a subset of etcd's API under the same package names, so the whole API is compiled apart.
+    let (etcd, main): (Vec<_>, _) =
+        files.into_iter().partition(|file| file.starts_with(root.join("etcd")));
     let out = PathBuf::from(env::var("OUT_DIR")?);
+    compile(&main, &root, &out, tonic_prost_build::Config::new())?;
+    let mut config = tonic_prost_build::Config::new();
+    config.extern_path(".cribwork.namespaces", "crate::cribwork::namespaces");
+    compile(&etcd, &root, &out.join("etcd"), config)
+}
+
+fn compile(
+    files: &[PathBuf],
+    root: &Path,
+    out: &Path,
+    mut config: tonic_prost_build::Config,
+) -> Result<(), Box<dyn Error>> {
+    let descriptors = protox::compile(files, [root])?;
+    fs::create_dir_all(out)?;
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     // Type names let the codec find a message's descriptor.
-    let mut config = tonic_prost_build::Config::new();
     config.enable_type_names();
     for file in &descriptors.file {
         for message in &file.message_type {
@@ -45,6 +60,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         }
     }
     tonic_prost_build::configure()
+        .out_dir(out)
         .bytes(".")
         .codec_path("crate::codec::BoundedCodec")
         .compile_fds_with_config(descriptors, config)?;

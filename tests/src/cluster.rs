@@ -36,7 +36,12 @@ pub struct Cluster {
 impl Cluster {
     /// Starts nodes that are not yet a cluster, once no other test runs one.
     pub fn start(count: usize) -> Self {
-        Self::start_in(Arc::new(Turn::take()), &vec![""; count])
+        Self::configured(count, "")
+    }
+
+    /// As [`Cluster::start`], with `settings` as each node's configuration file.
+    pub fn configured(count: usize, settings: &str) -> Self {
+        Self::start_in(Arc::new(Turn::take()), &vec![""; count], settings)
     }
 
     /// Starts nodes, makes a cluster of them, and waits until all of it serves.
@@ -46,7 +51,7 @@ impl Cluster {
 
     /// As [`Cluster::with_ranges`], with a node in each of `zones`; an empty one is none.
     pub fn in_zones(zones: &[&str], ranges: u32) -> Self {
-        let cluster = Self::start_in(Arc::new(Turn::take()), zones);
+        let cluster = Self::start_in(Arc::new(Turn::take()), zones, "");
         cluster.init(ranges).ok();
         cluster.wait_ready();
         cluster
@@ -54,10 +59,10 @@ impl Cluster {
 
     /// Starts a second set of nodes that runs concurrently with this cluster and shares its turn.
     pub fn beside(&self, count: usize) -> Self {
-        Self::start_in(self.turn.clone(), &vec![""; count])
+        Self::start_in(self.turn.clone(), &vec![""; count], "")
     }
 
-    fn start_in(turn: Arc<Turn>, zones: &[&str]) -> Self {
+    fn start_in(turn: Arc<Turn>, zones: &[&str], settings: &str) -> Self {
         for _ in 0..START_ATTEMPTS {
             let directory = TempDir::new().unwrap();
             let listen: Vec<_> = zones.iter().map(|_| free_address()).collect();
@@ -70,7 +75,13 @@ impl Cluster {
                 zone: (*zone).to_owned(),
                 rebuild_damaged: false,
             });
-            match flags.map(Node::start).collect() {
+            let start = |flags: NodeFlags| {
+                if !settings.is_empty() {
+                    std::fs::write(flags.data.with_extension("toml"), settings).unwrap();
+                }
+                Node::start(flags)
+            };
+            match flags.map(start).collect() {
                 Ok(nodes) => return Self { nodes, _directory: directory, turn },
                 Err(ended) if ended.stderr.contains("CW-SERVER-LISTEN") => {}
                 Err(ended) => panic!("a node did not start: {ended:?}"),

@@ -107,6 +107,30 @@ pub enum BackupError {
         /// The difference.
         why: String,
     },
+    /// The target of an import or a restore has been written to.
+    #[error("etcd namespace {name} is not new: {why}")]
+    NamespaceUsed {
+        /// The namespace.
+        name: String,
+        /// What it holds.
+        why: String,
+    },
+    /// A namespace differs from what was imported into it.
+    #[error("etcd namespace {name} differs from its source: {why}")]
+    NamespaceMismatch {
+        /// The namespace.
+        name: String,
+        /// The difference.
+        why: String,
+    },
+    /// A pair does not fit into a namespace.
+    #[error("the key \"{key}\" {why}")]
+    PairTooLarge {
+        /// The start of the key, escaped.
+        key: String,
+        /// Its size, and the limit.
+        why: String,
+    },
 }
 
 impl BackupError {
@@ -146,7 +170,9 @@ impl CodedError for BackupError {
             Self::NotEmpty { .. } => "CW-BACKUP-NOT-EMPTY",
             Self::Unfinished(_) => "CW-BACKUP-UNFINISHED",
             Self::Superseded => "CW-BACKUP-SUPERSEDED",
-            Self::Mismatch { .. } => "CW-BACKUP-MISMATCH",
+            Self::Mismatch { .. } | Self::NamespaceMismatch { .. } => "CW-BACKUP-MISMATCH",
+            Self::NamespaceUsed { .. } => "CW-BACKUP-NAMESPACE-USED",
+            Self::PairTooLarge { .. } => "CW-BACKUP-PAIR-TOO-LARGE",
         }
     }
 
@@ -196,6 +222,15 @@ impl CodedError for BackupError {
             Self::Superseded => "check `cribwork status`, and run one restore at a time",
             Self::Mismatch { .. } => {
                 "make sure that no application writes to these keys, and that none were destroyed"
+            }
+            Self::NamespaceUsed { .. } => {
+                "choose another namespace, or end an unfinished import with `cribwork etcd import --cancel --namespace NAME`"
+            }
+            Self::NamespaceMismatch { .. } => {
+                "keep clients away from it, and run the command again with a new namespace"
+            }
+            Self::PairTooLarge { .. } => {
+                "delete the key in the source, run `cribwork etcd import --cancel`, and import again"
             }
         }
     }

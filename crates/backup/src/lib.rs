@@ -8,8 +8,8 @@
 //! * `format/`: manifests, data files and digests. Pure.
 //! * `storage/`: the [`Storage`] trait, over memory, a directory or S3.
 //! * `error`, `progress`, `rate_limit`: errors, progress reports and pacing.
-//! * `cluster/`: scans, retries, and the record of an unfinished restore.
-//! * `repository`: reads and writes the files of the chain.
+//! * `cluster/`: scans, retries, the record of an unfinished restore, and imports into etcd namespaces.
+//! * `repository`, `namespace_files`: read and write the files of the chain.
 //! * `chain/`: how backups continue each other, and which times they cover.
 //! * `merge/`: the state at one time, from a full backup and its increments.
 //! * `create/`, `verify`, `prune`, `restore/`: the operations.
@@ -23,6 +23,7 @@ mod create;
 mod error;
 mod format;
 mod merge;
+mod namespace_files;
 mod progress;
 mod prune;
 mod rate_limit;
@@ -34,17 +35,22 @@ mod tests;
 mod verify;
 
 pub use chain::{Check, Entry, Interval, RestorePoint, Selection, Survey};
-pub use cluster::{RESTORE_KEY, UnfinishedRestore, cancel_restore, unfinished_restore};
+pub use cluster::{
+    Imported, NamespaceImport, RESTORE_KEY, UnfinishedRestore, cancel_import, cancel_restore,
+    release_holds, unfinished_restore,
+};
 pub use create::{CreateOptions, Created, FollowEvent, FollowOptions, FullReason};
 pub use error::BackupError;
 pub use format::{
-    DataFile, Digest, FORMAT, Increment, Keyspace, Manifest, Part, Row, describe_spans,
-    describe_ts, format_time,
+    DataFile, Digest, FORMAT, Increment, Keyspace, LeaseTable, Manifest, NamespaceBackup, Part,
+    Row, describe_spans, describe_ts, format_time,
 };
 pub use progress::{Progress, Stage};
 pub use prune::{PruneOptions, Pruned};
 pub use repository::{Repository, Scratch};
-pub use restore::{RestoreOptions, Restored};
+pub use restore::{
+    NamespaceOptions, REVISION_JUMP, RestoreOptions, Restored, cancel_namespace_restores,
+};
 #[cfg(feature = "object-store")]
 pub use storage::{Access, LocationError, S3Options, open};
 pub use storage::{FileInfo, MemoryStorage, Storage, StorageError};

@@ -128,6 +128,9 @@ impl Repository {
         self.check_presence(manifest).await?;
         self.progress.begin(Stage::Verify, Some(manifest.files().map(|file| file.bytes).sum()));
         concurrently(&manifest.parts, |part| self.verify_part(part)).await?;
+        for namespace in &manifest.namespaces {
+            self.verify_namespace(namespace).await?;
+        }
         let bounds = manifest.bounds();
         concurrently(manifest.change_files(), |it| self.verify_changes(it, &bounds)).await.map(drop)
     }

@@ -1,6 +1,8 @@
 //! Tests of a repository without a cluster. `tests/e2e` and the simulator cover `create` and `restore`.
 
+mod fake_namespaces;
 mod increments;
+mod namespaces;
 
 use std::num::NonZeroUsize;
 use std::path::Path;
@@ -74,6 +76,7 @@ async fn uncommitted(repository: &Repository, number: u64) -> Manifest {
         parts,
         cursor: None,
         increment: None,
+        namespaces: Vec::new(),
     }
 }
 
@@ -155,7 +158,7 @@ async fn a_manifest_with_a_valid_checksum_is_still_validated() {
         repository.write(&names::manifest(1), manifest.encode().into()).await.unwrap();
         repository.manifest(1).await.unwrap_err().to_string()
     };
-    assert!(error(&|it| it.format = 3).await.contains("format 3, which is newer"));
+    assert!(error(&|it| it.format = 4).await.contains("format 4, which is newer"));
     assert!(error(&|it| it.number = 2).await.contains("manifest of backup 2"));
     assert!(error(&|it| it.parts.truncate(3)).await.contains("do not cover"));
     assert!(error(&|it| it.run = "../x".to_owned()).await.contains("run is invalid"));

@@ -17,7 +17,8 @@
 //! | [`watermark`] | observed numbers never decrease |
 //! | [`fingerprints`] | replicas have equal checksums |
 //!
-//! The root modules define the formats. The folder `checkers` has one module per checker.
+//! The root modules define the formats. The folder `checkers` has one module per checker. The module [`etcd`] has
+//! the history format and the checkers for the etcd API.
 //!
 //! The crate is pure: it uses no clock, threads or randomness, so the same history always gives the same report.
 
@@ -28,6 +29,7 @@ mod blob;
 mod checkers;
 mod dump;
 mod error;
+pub mod etcd;
 #[cfg(test)]
 mod fuzz;
 mod history;

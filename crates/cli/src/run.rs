@@ -11,8 +11,8 @@ use crate::args::{
     Backup, Cert, Cli, Command, ConfigCommand, Format, Global, Inspect, LogStyle, Workload, help,
 };
 use crate::commands::{
-    backup, cert, completion, config, data, demo, explain, feed, init, inspect, operators, ranges,
-    start, store, verify, workload,
+    backup, cert, completion, config, data, demo, etcd, explain, feed, init, inspect, operators,
+    ranges, rights, start, store, verify, workload,
 };
 use crate::context::deadline::{Kind, within};
 use crate::context::{Context, preflight, tls};
@@ -137,6 +137,10 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), Failure> {
         Command::Feed(command) => return feed::feed(context, command).await,
         // Most of these need no cluster.
         Command::Cert(command) => return cert::cert(context, command).await,
+        // These check their arguments first.
+        Command::Etcd(command) => return etcd::etcd(context, command).await,
+        Command::User(command) => return rights::user(context, command).await,
+        Command::Role(command) => return rights::role(context, command).await,
         Command::Workload(check @ Workload::Check(_)) => {
             return workload::workload(context, check).await;
         }
@@ -172,11 +176,14 @@ async fn run_on_cluster(context: &Context, command: Command) -> Result<(), Failu
         Command::Config(command) => config::config(context, command).await,
         Command::Verify { range } => verify::verify(context, range).await,
         Command::Workload(workload) => workload::workload(context, workload).await,
-        Command::Whoami => cert::whoami(context).await,
+        Command::Whoami => rights::whoami(context).await,
         Command::Demo(_)
         | Command::Cert(_)
+        | Command::User(_)
+        | Command::Role(_)
         | Command::Backup(_)
         | Command::Restore(_)
+        | Command::Etcd(_)
         | Command::Feed(_)
         | Command::Serve(_)
         | Command::Store(_)
@@ -210,6 +217,11 @@ mod tests {
             "restore",
             "restore a --cancel",
             "restore a --to noon",
+            "restore a --revision 7",
+            "restore a --namespace b --prefix c",
+            "etcd import",
+            "etcd import --from https://127.0.0.1:1",
+            "etcd import --cancel --namespace A",
             "backup list gs://bucket",
             "backup create a --span b a",
             "backup create a --rate-limit 0",

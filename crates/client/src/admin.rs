@@ -358,7 +358,16 @@ impl AdminClient {
         &self,
         change: security::change_request::Change,
     ) -> Result<security::Policy, ClientError> {
-        let call = self.call("security policy", Effect::Idempotent, move |node| {
+        use security::change_request::Change;
+        let effect = match change {
+            // A second attempt would find nothing to remove, and fail although the first has succeeded.
+            Change::DeleteUser(_)
+            | Change::DeleteRole(_)
+            | Change::RevokeRight(_)
+            | Change::RevokeRole(_) => Effect::Once,
+            _ => Effect::Idempotent,
+        };
+        let call = self.call("security policy", effect, move |node| {
             let change = change.clone();
             async move { node.security_policy(Some(change)).await }
         });
@@ -398,6 +407,10 @@ impl AdminClient {
                 why = format!("{endpoint}: {error}");
                 match error {
                     ChannelError::Unknown(_) if effect == Effect::Once => {
+                        return Err(ClientError::Unknown { what, why });
+                    }
+                    // The earlier attempt may have run before the right was revoked.
+                    _ if lost && error.is_denied() => {
                         return Err(ClientError::Unknown { what, why });
                     }
                     // Another node may have a valid certificate.

@@ -12,6 +12,7 @@ use cribwork_types::{ClusterId, KeyRange, RangeDescriptor, Runtime, RuntimeExt, 
 use crate::channel::{
     ChannelError, Connector, RangeLocation, StoreAddress, UnaryRequest, UnaryResponse,
 };
+use crate::error::denied;
 use crate::routing::core::Core;
 use crate::routing::request::Effect;
 use crate::routing::send::{TxnKey, txn_route_key};
@@ -145,7 +146,13 @@ impl Client {
         let start_ts = self.core.start_timestamp(&call).await?;
         let kept = match options.lives_for {
             // A transaction that starts exactly at the GC safe point cannot write, so hold GC just below it.
-            Some(limit) => Some(self.keep_versions(start_ts.prev(), limit).await?),
+            Some(limit) => match self.keep_versions(start_ts.prev(), limit).await {
+                Err(error) if error.is_denied() => {
+                    tracing::warn!(%error, "the transaction is not protected from garbage collection");
+                    None
+                }
+                kept => Some(kept?),
+            },
             None => None,
         };
         Ok(Transaction::new(self.core.clone(), start_ts, options, kept))
@@ -173,7 +180,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Invalid`] if the GC safe point has passed `ts`; [`ClientError::Refused`] if the cluster has too
-    /// many service safe points.
+    /// many service safe points, or if the user lacks the right `hold`.
     pub async fn keep_versions(
         &self,
         ts: Timestamp,
@@ -245,7 +252,8 @@ impl Client {
                 .await?;
             for (_, response) in responses {
                 if let Some(error) = response.errors.first() {
-                    return Err(ClientError::server(format!("{error:?}")));
+                    let other = || ClientError::server(format!("{error:?}"));
+                    return Err(denied(&error.abort).unwrap_or_else(other));
                 }
                 for region in response.regions {
                     let range = RangeDescriptor::try_from(region)

@@ -9,6 +9,7 @@ use cribwork_types::limits::{ANSWER_TOO_LARGE, RECORD_GONE, REFUSED};
 use cribwork_types::{CodedError, Timestamp};
 
 use crate::ChannelError;
+use crate::channel::DENIED;
 
 /// Prefix of a node's error text when the outcome of a write is unknown: it may have taken effect, or may do so later.
 const UNDETERMINED: &str = "undetermined: ";
@@ -28,6 +29,11 @@ pub(crate) fn undetermined_key_error(error: &kvrpcpb::KeyError) -> Option<String
 /// Returns [`ClientError::Refused`] if `message` reports a permanent rejection.
 pub(crate) fn refused(message: &str) -> Option<ClientError> {
     Some(ClientError::server(message.strip_prefix(REFUSED)?.to_owned()))
+}
+
+/// Returns [`ClientError::Refused`] if `message` reports that the user lacks a right.
+pub(crate) fn denied(message: &str) -> Option<ClientError> {
+    refused(message).filter(ClientError::is_denied)
 }
 
 /// Why a call failed. Every variant except [`ClientError::Unknown`] means that a write did not take effect as a whole.
@@ -205,6 +211,11 @@ impl ClientError {
             ChannelError::Unsent(why) => ClientError::Connect { why },
             full @ ChannelError::Full(_) => ClientError::Timeout { what, why: full.to_string() },
             ChannelError::Unknown(why) => ClientError::Unknown { what, why },
+            ChannelError::Refused { code, message, .. }
+                if code.is_empty() && message.contains(DENIED) =>
+            {
+                ClientError::server(message)
+            }
             ChannelError::Refused { code, message, hint, retryable } => {
                 ClientError::Refused { server_code: code, message, advice: hint, retryable }
             }
@@ -213,12 +224,14 @@ impl ClientError {
 
     /// Builds a non-retryable rejection from a server's error string.
     pub(crate) fn server(message: String) -> Self {
-        ClientError::Refused {
-            server_code: String::new(),
-            message,
-            advice: String::new(),
-            retryable: false,
-        }
+        let server_code = if message.contains(DENIED) { DENIED.to_owned() } else { String::new() };
+        ClientError::Refused { server_code, message, advice: String::new(), retryable: false }
+    }
+
+    /// True if the call was refused because its user lacks a right, or does not exist. The code of such an error is
+    /// `CW-AUTH-DENIED`.
+    pub fn is_denied(&self) -> bool {
+        matches!(self, ClientError::Refused { server_code, .. } if server_code == DENIED)
     }
 
     /// True if the response was too large, so that a request for fewer rows may succeed.
@@ -252,6 +265,7 @@ impl CodedError for ClientError {
             ClientError::Finished => "CW-CLIENT-FINISHED",
             ClientError::DiskFull { .. } => "CW-CLIENT-DISK-FULL",
             ClientError::Invalid { .. } => "CW-CLIENT-INVALID",
+            ClientError::Refused { .. } if self.is_denied() => DENIED,
             ClientError::Refused { .. } => "CW-CLIENT-REFUSED",
             ClientError::Protocol { .. } => "CW-CLIENT-PROTOCOL",
         }
@@ -286,6 +300,10 @@ impl CodedError for ClientError {
                 "delete data or add disk space; reads and deletes still work"
             }
             ClientError::Invalid { .. } => "correct the argument",
+            ClientError::Refused { .. } if self.is_denied() => {
+                "`cribwork whoami` lists your rights; an administrator adds one with \
+                 `cribwork role grant` and `cribwork user grant`"
+            }
             ClientError::Refused { .. } => "see the error message for the cause",
             ClientError::Protocol { .. } => {
                 "check that the client and server versions are compatible"

@@ -86,6 +86,7 @@
 //! * `raw/`, `txn/`: the two data APIs.
 //! * `admin`, `client`, `transact`: the entry points.
 //! * [`feed`]: the change feed and its cursors.
+//! * [`namespaces`]: copies etcd namespaces out of and into a cluster.
 //! * `compat`: deprecated names.
 
 #![forbid(unsafe_code)]
@@ -97,6 +98,7 @@ mod client;
 mod compat;
 mod error;
 pub mod feed;
+pub mod namespaces;
 mod options;
 mod raw;
 mod routing;
@@ -115,8 +117,8 @@ pub use admin::AdminClient;
 pub use bytes::Bytes;
 pub use channel::{
     AdminChannel, ChannelError, Command, CommandResponse, Connector, Dial, FeedChannel,
-    FollowStream, GrpcConnector, Members, PdChannel, Probed, RangeLocation, StoreAddress,
-    StoreChannel, UnaryRequest, UnaryResponse,
+    FollowStream, GrpcConnector, Members, NamespaceChannel, PdChannel, Probed, RangeLocation,
+    StoreAddress, StoreChannel, UnaryRequest, UnaryResponse,
 };
 pub use client::Client;
 pub use compat::{
@@ -139,6 +141,6 @@ pub use txn::{
 
 /// The protobuf messages that appear in this crate's API, such as the responses of [`AdminClient`].
 pub mod proto {
-    pub use cribwork_proto::cribwork::{admin, feed, security, txn};
+    pub use cribwork_proto::cribwork::{admin, feed, namespaces, security, txn};
     pub use cribwork_proto::kvrpcpb;
 }

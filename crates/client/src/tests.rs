@@ -2,6 +2,7 @@
 
 mod admin;
 mod commit;
+mod denied;
 mod grpc;
 mod large;
 mod limits;

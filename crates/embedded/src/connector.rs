@@ -11,8 +11,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cribwork_client::{
     AdminChannel, ChannelError, Client, ClientError, ClientOptions, Command, CommandResponse,
-    Connector, FeedChannel, GrpcConnector, Members, PdChannel, Probed, RangeLocation, StoreAddress,
-    StoreChannel, UnaryRequest, UnaryResponse,
+    Connector, FeedChannel, GrpcConnector, Members, NamespaceChannel, PdChannel, Probed,
+    RangeLocation, StoreAddress, StoreChannel, UnaryRequest, UnaryResponse,
 };
 use cribwork_server::RunningNode;
 use cribwork_server::kv::KvService;
@@ -102,6 +102,13 @@ impl Connector for InProcessConnector {
 
     async fn connect_feed(&self, endpoint: &str) -> Result<Arc<dyn FeedChannel>, ChannelError> {
         self.grpc.connect_feed(endpoint).await
+    }
+
+    async fn connect_namespaces(
+        &self,
+        endpoint: &str,
+    ) -> Result<Arc<dyn NamespaceChannel>, ChannelError> {
+        self.grpc.connect_namespaces(endpoint).await
     }
 
     async fn probe(&self, endpoint: &str) -> Probed {

@@ -1,15 +1,16 @@
 //! The gRPC services: `Feed` for consumers, and `Changes` for other nodes.
 
+use std::future::pending;
 use std::sync::Arc;
 
+use cribwork_auth::{Access, Caller, Space};
 use cribwork_proto::cribwork::feed as wire;
 use cribwork_proto::cribwork::feed::changes_server::Changes;
 use cribwork_proto::cribwork::feed::cursors_server::Cursors;
 use cribwork_proto::cribwork::feed::feed_server::Feed;
 use cribwork_rpc::ServerError;
-use cribwork_rpc::feed_error::requested_spans;
+use cribwork_rpc::feed_error::{may_follow, requested_spans};
 use cribwork_types::feed::Position;
-use futures::future::{Either, select};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -22,6 +23,11 @@ use crate::store::ChangeSource;
 
 /// Maximum number of feeds and status requests that one node serves at a time.
 const FEEDS_MAX: usize = 64;
+/// Feeds of one restricted user, which leaves room for the others.
+const FEEDS_PER_USER_MAX: u32 = 32;
+/// The names of the calls in the audit log.
+const FOLLOW: &str = "/cribwork.feed.Feed/Follow";
+const STATUS: &str = "/cribwork.feed.Feed/Status";
 
 /// Serves `cribwork.feed.Feed` and `cribwork.feed.Changes`. Cheap to clone.
 #[derive(Clone)]
@@ -60,7 +66,18 @@ impl Feed for FeedService {
         &self,
         request: Request<wire::FollowRequest>,
     ) -> Result<Response<Self::FollowStream>, Status> {
+        let caller = request.extensions().get::<Caller>().cloned();
         let (parts, request) = (self.stores.0.parts.clone(), request.into_inner());
+        if let Some(caller) = &caller {
+            caller
+                .check(FOLLOW, |rights| may_follow(rights, &request.spans))
+                .map_err(ServerError::from)?;
+        }
+        let tenant = caller.as_ref().and_then(Caller::tenant);
+        let slot = tenant
+            .map(|it| it.count_feed(FEEDS_PER_USER_MAX))
+            .transpose()
+            .map_err(ServerError::from)?;
         parts.check_cluster(request.cluster_id)?;
         let (rounds, permit) = self.rounds(&request.spans, request.after.clone()).await?;
         let after = request.after.map(Position::from);
@@ -68,18 +85,26 @@ impl Feed for FeedService {
         let follower = Follower::new(rounds, request.unordered, responses.clone());
         parts.runtime.clone().spawn(Box::pin(async move {
             parts.metrics.open.inc();
+            let denied = async {
+                let Some(caller) = &caller else { return pending().await };
+                caller.until_denied(FOLLOW, |rights| may_follow(rights, &request.spans)).await
+            };
             let serve = async {
-                let run = Box::pin(follower.run(after));
-                if let Either::Left((Err(error), _)) =
-                    select(run, Box::pin(responses.closed())).await
-                {
+                let ended = tokio::select! {
+                    biased;
+                    denied = denied => Some(ServerError::from(denied)),
+                    ended = Box::pin(follower.run(after)) => ended.err(),
+                    () = responses.closed() => None,
+                };
+                // Before the send, which waits for a consumer that may never read again.
+                drop((permit, slot));
+                if let Some(error) = ended {
                     // The send fails if the consumer has gone.
                     drop(responses.send(Err(error.status())).await);
                 }
             };
             parts.stop.run_until_cancelled(serve).await;
             parts.metrics.open.dec();
-            drop(permit);
         }));
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
@@ -88,8 +113,28 @@ impl Feed for FeedService {
         &self,
         request: Request<wire::StatusRequest>,
     ) -> Result<Response<wire::StatusResponse>, Status> {
-        let (rounds, _permit) = self.rounds(&request.get_ref().spans, None).await?;
-        Ok(Response::new(rounds.status().await?))
+        let (tenant, spans) =
+            (request.extensions().get().and_then(Caller::tenant), &request.get_ref().spans);
+        if let Some(tenant) = &tenant {
+            tenant.check(STATUS, |rights| may_follow(rights, spans)).map_err(ServerError::from)?;
+        }
+        let _slot = tenant
+            .as_ref()
+            .map(|it| it.count_feed(FEEDS_PER_USER_MAX))
+            .transpose()
+            .map_err(ServerError::from)?;
+        let (rounds, _permit) = self.rounds(spans, None).await?;
+        let mut status = rounds.status().await?;
+        if let Some(rights) = tenant.as_ref().and_then(|tenant| tenant.restriction())
+            && let Some(blocker) = &mut status.blocker
+        {
+            for key in [&mut blocker.key, &mut blocker.primary] {
+                if !rights.allows(Access::Read, Space::Txn, key) {
+                    key.clear();
+                }
+            }
+        }
+        Ok(Response::new(status))
     }
 }
 

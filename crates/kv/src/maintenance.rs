@@ -12,16 +12,18 @@ use cribwork_multiraft::{RaftError, ReadHandle};
 use cribwork_mvcc::{KeySpan, MvccError};
 use cribwork_proto::kvrpcpb::{Context, ResolveLockRequest};
 use cribwork_rpc::ServerError;
-use cribwork_rpc::dialect::Dialect;
 use cribwork_types::{KeyRange, RangeDescriptor, RangeId, Timestamp, WriteBatch};
 
 use crate::api::service::KvService;
+pub use crate::commands::decided_locks::DECIDED;
 use crate::concurrency::max_ts::ReadSet;
 use crate::request::context;
 use crate::request::failure::{self, Failure};
 pub use crate::request::load::key_form;
+use crate::request::origin::Origin;
 pub use crate::request::view::{UncachedView, View};
 use crate::scheduler::Scheduler;
+pub use crate::scheduler::flow_control::rate_at as write_rate;
 use crate::scheduler::latching::txn_keys;
 
 /// All transactional keys of a range.
@@ -94,13 +96,13 @@ impl Maintenance {
         keys: Vec<Bytes>,
     ) -> Result<(), MaintenanceError> {
         let request = ResolveLockRequest {
-            context: Some(context.clone()),
+            context: Some(Context { request_source: DECIDED.to_owned(), ..context.clone() }),
             start_version: start_ts.get(),
             commit_version: commit_ts.unwrap_or_default().get(),
             keys,
             ..ResolveLockRequest::default()
         };
-        let resolved = self.scheduler.serve_detached(request, Dialect::Cribwork).await;
+        let resolved = self.scheduler.serve_detached(request, Origin::local()).await;
         resolved.map(drop).map_err(MaintenanceError)
     }
 

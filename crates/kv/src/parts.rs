@@ -7,7 +7,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cribwork_multiraft::MultiRaft;
 use cribwork_placement::Wait;
-use cribwork_proto::kvrpcpb::{LockInfo, ReadIndexRequest, ReadIndexResponse};
+use cribwork_proto::kvrpcpb::{
+    CheckTxnStatusRequest, CheckTxnStatusResponse, LockInfo, ReadIndexRequest, ReadIndexResponse,
+};
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
 use cribwork_rpc::{HybridClock, ServerError};
 use cribwork_types::limits::ENTRY_BYTES_MAX;
@@ -82,6 +84,18 @@ pub trait RangeOps: Send + Sync {
     /// # Errors
     /// [`ServerError`] if a range stays unavailable.
     async fn finish(&self, primary: LockInfo) -> Result<(), ServerError>;
+
+    /// Sends a status check to the leader of its primary key, as a node. Without it, locks that their callers may not
+    /// decide stay in place.
+    ///
+    /// # Errors
+    /// [`ServerError`] if the leader is unknown or does not respond.
+    async fn check_status(
+        &self,
+        _: CheckTxnStatusRequest,
+    ) -> Result<CheckTxnStatusResponse, ServerError> {
+        Err(ServerError::NotFound("the leader of the primary key".to_owned()))
+    }
 
     /// A client of another store's key-value service. Without one, followers relay no writes.
     ///

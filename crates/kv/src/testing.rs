@@ -31,6 +31,7 @@ use tokio::sync::oneshot;
 use tonic::Request;
 
 use crate::concurrency::latches::{HeldLatches, slot};
+use crate::request::origin::Origin;
 use crate::request::response::{KvResponse, failed};
 use crate::scheduler::command::Command;
 use crate::{KvLimits, KvMetrics, KvParts, KvService, LockWaits, RangeOps};
@@ -323,13 +324,14 @@ impl Node {
 
     /// The response to `command`, as the batch stream would carry it.
     pub(crate) async fn call<C: Command>(&self, command: C) -> C::Response {
-        let outcome = self.service.scheduler.serve_detached(command, Dialect::Cribwork).await;
+        let outcome = self.service.scheduler.serve_detached(command, Origin::local()).await;
         outcome.unwrap_or_else(C::Response::of)
     }
 
     /// As [`Node::call`], for one of TiKV's clients.
     pub(crate) async fn call_as_tikv<C: Command>(&self, command: C) -> C::Response {
-        let outcome = self.service.scheduler.serve_detached(command, Dialect::Tikv).await;
+        let outcome =
+            self.service.scheduler.serve_detached(command, Origin::new(Dialect::Tikv, None)).await;
         outcome.or_else(|failure| failed(C::KIND, Dialect::Tikv, failure)).unwrap()
     }
 }

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
+use cribwork_types::redact::Shown;
 use cribwork_types::{CodecError, CodedError, Timestamp};
 
 use crate::{Assertion, LockInfo, ViewError};
@@ -17,7 +18,7 @@ pub enum MvccError {
     #[error("a stored record is damaged: {0}")]
     Record(#[from] CodecError),
     /// A commit record or lock names a value that is not stored.
-    #[error("the value of key {} written at {start_ts} is missing", key.escape_ascii())]
+    #[error("the value of key {} written at {start_ts} is missing", Shown(key))]
     ValueMissing {
         /// Encoded user key.
         key: Bytes,
@@ -45,19 +46,22 @@ impl From<KeyError> for MvccError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// Another transaction holds a lock on the key.
-    #[error("key {} is locked by transaction {}", .0.key.escape_ascii(), .0.lock_version)]
+    #[error("key {} is locked by transaction {}", locked_key(.0), .0.lock_version)]
     Locked(Box<LockInfo>),
     /// Another transaction committed first, or this one was rolled back.
     #[error("write conflict: {0}")]
     Conflict(Conflict),
     /// Insert or check-not-exists found a value.
-    #[error("key {} exists", key.escape_ascii())]
+    #[error("key {} exists", Shown(key))]
     AlreadyExist {
         /// The key.
         key: Bytes,
     },
     /// A reader pushed the lock's `min_commit_ts` above the requested commit timestamp.
-    #[error("key {}: commit at {attempted_commit_ts} is too early, earliest is {min_commit_ts}", key.escape_ascii())]
+    #[error(
+        "key {}: commit at {attempted_commit_ts} is too early, earliest is {min_commit_ts}",
+        Shown(key)
+    )]
     CommitTsExpired {
         /// The transaction.
         start_ts: Timestamp,
@@ -69,7 +73,7 @@ pub enum KeyError {
         min_commit_ts: Timestamp,
     },
     /// The primary key has neither a lock nor a record of the transaction.
-    #[error("transaction {start_ts} has no lock or record on its primary {}", primary_key.escape_ascii())]
+    #[error("transaction {start_ts} has no lock or record on its primary {}", Shown(primary_key))]
     TxnNotFound {
         /// The transaction.
         start_ts: Timestamp,
@@ -77,7 +81,7 @@ pub enum KeyError {
         primary_key: Bytes,
     },
     /// A commit found neither its lock nor its own commit record.
-    #[error("transaction {start_ts} holds no lock on key {}", key.escape_ascii())]
+    #[error("transaction {start_ts} holds no lock on key {}", Shown(key))]
     TxnLockNotFound {
         /// The transaction.
         start_ts: Timestamp,
@@ -85,7 +89,10 @@ pub enum KeyError {
         key: Bytes,
     },
     /// A prewrite relies on a pessimistic lock that was lost, and another transaction may have written the key since.
-    #[error("PessimisticLockNotFound: transaction {start_ts} has lost its lock on key {}", key.escape_ascii())]
+    #[error(
+        "PessimisticLockNotFound: transaction {start_ts} has lost its lock on key {}",
+        Shown(key)
+    )]
     PessimisticLockNotFound {
         /// The transaction.
         start_ts: Timestamp,
@@ -93,7 +100,7 @@ pub enum KeyError {
         key: Bytes,
     },
     /// The client's assertion about the key's existence is false.
-    #[error("assertion {assertion:?} failed on key {}", key.escape_ascii())]
+    #[error("assertion {assertion:?} failed on key {}", Shown(key))]
     AssertionFailed {
         /// The transaction.
         start_ts: Timestamp,
@@ -107,7 +114,7 @@ pub enum KeyError {
         existing_commit_ts: Timestamp,
     },
     /// The key given as the primary is locked, but its lock names another primary.
-    #[error("key {} is not the primary of transaction {}", .0.key.escape_ascii(), .0.lock_version)]
+    #[error("key {} is not the primary of transaction {}", locked_key(.0), .0.lock_version)]
     PrimaryMismatch(Box<LockInfo>),
     /// The transaction is older than the GC safe point, so its snapshot or its records may be gone. The message starts
     /// with the text that TiKV's clients use.
@@ -127,6 +134,11 @@ pub enum KeyError {
     /// The request failed for this reason, and may succeed if retried.
     #[error("{0}")]
     Retryable(String),
+}
+
+/// The key of a lock, for a message.
+fn locked_key(lock: &LockInfo) -> Shown<'_> {
+    Shown(&lock.key)
 }
 
 /// A write conflict; `kvrpcpb.WriteConflict` on the wire.
@@ -149,7 +161,7 @@ pub struct Conflict {
 impl fmt::Display for Conflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Conflict { start_ts, conflict_ts, conflict_commit_ts, key, .. } = self;
-        write!(f, "transaction {start_ts} on key {}: ", key.escape_ascii())?;
+        write!(f, "transaction {start_ts} on key {}: ", Shown(key))?;
         match self.reason {
             ConflictReason::Optimistic | ConflictReason::PessimisticRetry => {
                 write!(f, "transaction {conflict_ts} committed at {conflict_commit_ts}")

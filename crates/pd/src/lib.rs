@@ -18,9 +18,11 @@ mod leader;
 pub use admin::{
     AdminService, ExternalSetting, InitHook, PlacementView, UNREACHABLE, placement_view,
 };
-pub use api::{CursorService, InternalKvClient, Located, PdService, Route, TxnStatus};
+pub use api::{
+    CursorService, InternalKvClient, Located, PdService, Route, TxnStatus, check_split_bound,
+};
 pub use leader::{
-    AWAITS_INIT, DeadlockDetector, MetaRecovery, PlacementDriver, PlacementDriverParts,
-    PlacementMetrics, PollFindings, RecoveredCluster, SPLIT_LOAD, SPLIT_SIZE_BYTES, StoreSummary,
-    is_forwarded,
+    AWAITS_INIT, DeadlockDetector, FORWARDED_METADATA, MetaRecovery, PlacementDriver,
+    PlacementDriverParts, PlacementMetrics, PollFindings, RecoveredCluster, SPLIT_LOAD,
+    SPLIT_SIZE_BYTES, StoreSummary, is_forwarded,
 };

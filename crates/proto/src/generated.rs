@@ -64,6 +64,11 @@ pub mod cribwork {
         tonic::include_proto!("cribwork.monitor");
     }
 
+    /// Backups and imports of etcd namespaces.
+    pub mod namespaces {
+        tonic::include_proto!("cribwork.namespaces");
+    }
+
     /// The message stream between stores.
     pub mod peer {
         tonic::include_proto!("cribwork.peer");
@@ -77,5 +82,50 @@ pub mod cribwork {
     /// Requests that support serializable transactions.
     pub mod txn {
         tonic::include_proto!("cribwork.txn");
+    }
+}
+
+/// The whole etcd v3 API, which the ports of etcd namespaces serve.
+pub mod etcd {
+    /// The descriptors of this module's packages.
+    pub const FILE_DESCRIPTOR_SET: &[u8] =
+        include_bytes!(concat!(env!("OUT_DIR"), "/etcd/descriptors.bin"));
+
+    /// Permissions.
+    pub mod authpb {
+        tonic::include_proto!("etcd/authpb");
+    }
+
+    /// The main services.
+    pub mod etcdserverpb {
+        tonic::include_proto!("etcd/etcdserverpb");
+    }
+
+    /// Pairs and events.
+    pub mod mvccpb {
+        tonic::include_proto!("etcd/mvccpb");
+    }
+
+    /// Elections.
+    pub mod v3electionpb {
+        tonic::include_proto!("etcd/v3electionpb");
+    }
+
+    /// Locks.
+    pub mod v3lockpb {
+        tonic::include_proto!("etcd/v3lockpb");
+    }
+
+    /// How Cribwork implements the API.
+    pub mod cribwork {
+        /// Calls between nodes.
+        pub mod relay {
+            tonic::include_proto!("etcd/cribwork.relay");
+        }
+
+        /// The stored rows.
+        pub mod rows {
+            tonic::include_proto!("etcd/cribwork.rows");
+        }
     }
 }

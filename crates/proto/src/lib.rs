@@ -2,7 +2,7 @@
 //!
 //! Modules are named after the proto packages. `bytes` fields are [`prost::bytes::Bytes`], so a decoded message shares
 //! its source buffer. TiKV's clients use [`tikvpb`], [`pdpb`] and a subset of [`etcdserverpb`]. Operators and nodes use
-//! [`cribwork`].
+//! [`cribwork`], and etcd's clients use [`etcd`].
 //!
 //! Invariant: a decoded request takes at most [`DECODED_BYTES_MAX`] in addition to its own bytes. A request that would
 //! take more is rejected before decoding.
@@ -26,6 +26,6 @@ pub use codec::decode_bounded;
 pub use convert::ConvertError;
 pub use descriptors::FILE_DESCRIPTOR_SET;
 pub use generated::{
-    cribwork, deadlock, errorpb, etcdserverpb, kvrpcpb, metapb, mvccpb, pdpb, tikvpb,
+    cribwork, deadlock, errorpb, etcd, etcdserverpb, kvrpcpb, metapb, mvccpb, pdpb, tikvpb,
 };
 pub use weight::DECODED_BYTES_MAX;

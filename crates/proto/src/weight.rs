@@ -85,9 +85,11 @@ struct Schema {
 }
 
 static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
-    let files = FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).unwrap_or_default();
+    let files = |set| FileDescriptorSet::decode(set).unwrap_or_default().file;
     let mut messages = Vec::new();
-    for file in files.file {
+    // Where both sets have a name, the later and larger message counts.
+    for file in [FILE_DESCRIPTOR_SET, crate::etcd::FILE_DESCRIPTOR_SET].into_iter().flat_map(files)
+    {
         for message in file.message_type {
             collect(file.package.as_deref().unwrap_or_default(), message, &mut messages);
         }

@@ -6,6 +6,7 @@
 //! * [`split`] and [`merge`] compute the descriptors after a split or merge. [`check_epoch`] fences stale commands.
 //!   [`check_tiling`] checks that ranges cover the key space exactly once.
 //! * [`SplitSampler`] chooses the key for a size-based split, and [`load_bounds`] for a load-based split.
+//!   [`Separator`] shortens it.
 //! * [`evenly_split_bounds`] and [`tagged_bounds`] compute bounds for pre-split ranges.
 //!
 //! The crate is deterministic: no I/O, clock or randomness.
@@ -21,6 +22,7 @@ mod error;
 mod load_key;
 mod merge;
 mod range_map;
+mod separator;
 mod split;
 mod split_key;
 #[cfg(test)]
@@ -35,6 +37,7 @@ pub use error::RouterError;
 pub use load_key::{LOAD_SAMPLES_MIN, LoadSample, LoadUnsplittable, load_bounds};
 pub use merge::{MergeError, merge};
 pub use range_map::{Inserted, LeaderUpdate, RangeEntry, RangeMap};
+pub use separator::Separator;
 pub use split::{SplitError, split};
 pub use split_key::{KeyForm, SplitSampler};
 pub use tiling::{TilingError, check_tiling};

@@ -9,8 +9,8 @@
 use bytes::Bytes;
 use cribwork_types::{KeyRange, key};
 
-use crate::KeyForm;
 use crate::split_key::bounds_near;
+use crate::{KeyForm, Separator};
 
 /// Minimum number of samples for a meaningful result.
 pub const LOAD_SAMPLES_MIN: usize = 32;
@@ -50,6 +50,12 @@ impl LoadSample {
         let (first, last, form) = found?;
         let copy = Bytes::copy_from_slice;
         Some(Self { first: copy(first), last: copy(last), form })
+    }
+
+    /// Makes `separator` keep both ends of this sample on their sides.
+    pub fn keep_in(&self, separator: &mut Separator) {
+        separator.keep(&self.first, self.form);
+        separator.keep(&self.last, self.form);
     }
 }
 

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use cribwork_types::redact::{self, Shown};
 use cribwork_types::{
     KeyRange, RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor, ReplicaId, StoreId, key,
 };
@@ -12,13 +13,13 @@ use cribwork_types::{
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SplitError {
     /// The key is empty or not a memcomparable encoding.
-    #[error("0x{} is not an encoded key", hex(.key))]
+    #[error("{} is not an encoded key", shown(.key))]
     NotABound {
         /// The key given.
         key: Bytes,
     },
     /// The key lies in another range.
-    #[error("key 0x{} is not inside range {range}", hex(.key))]
+    #[error("key {} is not inside range {range}", shown(.key))]
     Outside {
         /// The range to split.
         range: RangeId,
@@ -47,8 +48,13 @@ pub enum SplitError {
     },
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+/// A key in hexadecimal, unless keys are redacted.
+fn shown(key: &[u8]) -> String {
+    if redact::is_enabled() {
+        return Shown(key).to_string();
+    }
+    let digits: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("0x{digits}")
 }
 
 /// Splits `parent` at `key`, an encoded bound strictly inside.

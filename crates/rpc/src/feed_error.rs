@@ -1,5 +1,6 @@
 //! The errors of the change feed and its cursors, and the checks that both make.
 
+use cribwork_auth::{Access, Need, Rights, Space};
 use cribwork_proto::cribwork::feed::Span;
 use cribwork_types::feed::{
     DESTROYED_CODE, FENCED_CODE, NO_CURSOR_CODE, Position, SPAN_BYTES_MAX, SPANS_MAX, TOO_OLD_CODE,
@@ -136,6 +137,18 @@ pub fn requested_spans(spans: &[Span]) -> Result<SpanSet, ServerError> {
     match spans {
         [] => Ok(SpanSet::from_iter([KeyRange::all()])),
         spans => spans.iter().map(checked).collect(),
+    }
+}
+
+/// Checks that `rights` allow reading the user keys in `spans`. No spans mean all keys.
+///
+/// # Errors
+/// The missing right.
+pub fn may_follow(rights: &Rights, spans: &[Span]) -> Result<(), Need> {
+    let check = |span: &Span| rights.check_span(Access::Read, Space::Txn, &span.start, &span.end);
+    match spans {
+        [] => check(&Span::default()),
+        spans => spans.iter().try_for_each(check),
     }
 }
 

@@ -4,6 +4,7 @@
 //!
 //! - `error`: [`ServerError`] and its encoding as a gRPC status.
 //! - [`feed_error`]: the errors of the change feed and its cursors.
+//! - `auth_error`: the errors of rights, quotas and the audit log.
 //! - [`units`]: parsers for durations, sizes, addresses and log levels.
 //! - [`dialect`]: which kind of client sent a request.
 //! - `clock`: [`HybridClock`], the node's wall clock, checked against its peers.
@@ -14,6 +15,7 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests unwrap and run on real time"))]
 
 mod addresses;
+mod auth_error;
 mod clock;
 pub mod connection_limiter;
 pub mod dialect;

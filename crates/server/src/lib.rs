@@ -1,6 +1,6 @@
 //! A Cribwork node: one store, its services and its background jobs.
 //!
-//! A node opens its data directory and its two ports. Once it is a member of a cluster, it runs `cribwork-multiraft`
+//! A node opens its data directory and its ports. Once it is a member of a cluster, it runs `cribwork-multiraft`
 //! for replication, `cribwork-kv` for the key-value service and `cribwork-pd` for the placement driver. Start one with
 //! [`Node::start`]. All clocks, timers, threads and random numbers come from the runtime in [`NodeOptions`].
 //!
@@ -9,14 +9,14 @@
 //! | module | role |
 //! | --- | --- |
 //! | `config`, `identity`, `process_metrics`, `mutants` | settings, persisted node metadata, process usage, mutant logic |
-//! | `security` | certificates, the security policy, and which calls they admit |
+//! | `security` | certificates, the security policy, which calls they admit, and the audit log |
 //! | `net` | sockets and their limits |
 //! | [`health`] | cluster health checks, shared with the command line |
 //! | `lineage` | detection of stale and duplicate data directories |
 //! | `workers` | store heartbeat, splits, garbage collection, consistency check, disk monitor |
 //! | `state` | the state that services and tasks share |
 //! | `monitor` | the node's report about itself and its peers |
-//! | `api` | the gRPC and HTTP ports |
+//! | `api` | the gRPC, HTTP and etcd ports |
 //! | `node` | start, cluster initialisation, joining, shutdown and offline recovery |
 
 #![forbid(unsafe_code)]
@@ -43,7 +43,8 @@ mod workers;
 
 pub use compat::{admin, kv, pd, place};
 pub use config::{
-    Config, EngineConfig, LimitsConfig, LogConfig, LogFormat, RaftConfig, SecurityConfig, TlsMode,
+    Config, EngineConfig, EtcdConfig, EtcdNamespace, LimitsConfig, LogConfig, LogFormat,
+    RaftConfig, SecurityConfig, TlsMode,
 };
 pub use cribwork_rpc::{
     AddressBook, CODE_METADATA, HINT_METADATA, HybridClock, PeerClients, ServerError, StoreInfo,
@@ -52,4 +53,5 @@ pub use cribwork_rpc::{
 pub use cribwork_runtime::{TokioRuntime, tokio_runtime};
 pub use net::{Accepted, Accepting, Io, Listener, Network, TcpNetwork};
 pub use node::{ClusterRecovery, Node, NodeOptions, RunningNode};
+pub use security::Authenticator;
 pub use state::FatalHook;

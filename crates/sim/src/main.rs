@@ -13,8 +13,8 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use cribwork_sim::{
-    FIRST_BACKUP_SEED, FIRST_FEED_SEED, FIRST_SCENARIO_SEED, FaultKind, Found, Mutant, Plan,
-    Report, ScoreTable, StoreKind, minimize, mutants, run,
+    FIRST_BACKUP_SEED, FIRST_ETCD_SEED, FIRST_FEED_SEED, FIRST_SCENARIO_SEED, FIRST_TENANT_SEED,
+    FaultKind, Found, Mutant, Plan, Report, ScoreTable, StoreKind, minimize, mutants, run,
 };
 use cribwork_types::seeded::Bug;
 
@@ -139,6 +139,12 @@ struct NightlyArgs {
     /// Also run this many seeds with change feeds, without a mutant.
     #[arg(long, default_value_t = 320)]
     feeds: u64,
+    /// Also run this many seeds with two tenants, without a mutant.
+    #[arg(long, default_value_t = 320)]
+    tenants: u64,
+    /// Also run this many seeds with etcd clients, without a mutant.
+    #[arg(long, default_value_t = 320)]
+    etcd: u64,
     /// Seeds to try before a mutant counts as not caught.
     #[arg(long, default_value_t = 200)]
     max_seeds: u64,
@@ -451,10 +457,15 @@ fn nightly_command(args: &NightlyArgs) -> anyhow::Result<bool> {
         store: StoreArg::Memory,
         output: Output::Human,
     };
-    let (total, ran) = (
-        args.seeds.1 - args.seeds.0 + args.scenarios + args.backups + args.feeds,
-        AtomicU64::new(0),
-    );
+    let blocks = [
+        (args.seeds.0, args.seeds.1 - args.seeds.0),
+        (FIRST_SCENARIO_SEED, args.scenarios),
+        (FIRST_BACKUP_SEED, args.backups),
+        (FIRST_FEED_SEED, args.feeds),
+        (FIRST_TENANT_SEED, args.tenants),
+        (FIRST_ETCD_SEED, args.etcd),
+    ];
+    let (total, ran) = (blocks.iter().map(|(_, count)| count).sum::<u64>(), AtomicU64::new(0));
     let done = |report: &Report| {
         if let Some(worst) = report.worst() {
             println!("{}  # {worst}", replay(report.seed, &common)?);
@@ -465,11 +476,8 @@ fn nightly_command(args: &NightlyArgs) -> anyhow::Result<bool> {
         }
         Ok(())
     };
-    let scenarios = (FIRST_SCENARIO_SEED, FIRST_SCENARIO_SEED + args.scenarios);
-    let backups = (FIRST_BACKUP_SEED, FIRST_BACKUP_SEED + args.backups);
-    let feeds = (FIRST_FEED_SEED, FIRST_FEED_SEED + args.feeds);
-    let clean = [args.seeds, scenarios, backups, feeds]
-        .map(|seeds| for_each_seed(seeds, args.jobs, &common, done));
+    let clean = blocks
+        .map(|(first, count)| for_each_seed((first, first + count), args.jobs, &common, done));
     let (first_seed, bugs, table) = (args.seeds.0, Vec::new(), args.table.clone());
     let NightlyArgs { max_seeds, jobs, .. } = *args;
     let mutants = MutantsArgs { max_seeds, first_seed, bugs, table, jobs, common };
@@ -485,7 +493,7 @@ fn nightly_command(args: &NightlyArgs) -> anyhow::Result<bool> {
     })?;
     let caught = all.iter().filter(|mutant| mutant.caught).count();
     println!("{} of {} mutants caught", caught, all.len());
-    Ok(clean == [true; 4] && caught == all.len())
+    Ok(!clean.contains(&false) && caught == all.len())
 }
 
 fn bugs_command() -> anyhow::Result<bool> {

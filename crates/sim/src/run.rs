@@ -209,7 +209,11 @@ impl Run<'_> {
         checked.insert("expiry".to_owned(), reads);
         violations.extend(wrong.into_iter().map(|what| Found { checker: "expiry".into(), what }));
         violations.extend(self.shared.backups.lock().report(&mut checked));
+        violations.extend(self.shared.tenants.lock().report(&mut checked));
         violations.extend(self.shared.feed.lock().report(&history, &mut checked));
+        if plan.has_etcd() {
+            violations.extend(self.shared.etcd.lock().report(&mut checked));
+        }
         violations
             .extend(errors.into_iter().map(|what| Found { checker: "recorder".into(), what }));
         let broken = self.shared.go_findings.violations().into_iter();

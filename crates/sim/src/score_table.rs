@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Context;
 use cribwork_types::seeded::Bug;
 
-use crate::plan::{FIRST_BACKUP_SEED, FIRST_FEED_SEED, FIRST_SCENARIO_SEED};
+use crate::plan::{
+    FIRST_BACKUP_SEED, FIRST_ETCD_SEED, FIRST_FEED_SEED, FIRST_SCENARIO_SEED, FIRST_TENANT_SEED,
+};
 
 const HEADER: &str = "| mutant | what it does | seed | found by |\n| --- | --- | --- | --- |\n";
 /// Seeds that are this far apart have the same [`Theme`](crate::Theme) or scenario.
@@ -45,13 +47,14 @@ impl ScoreTable {
         Ok(Self { before: before.to_owned(), rows, after: rest.to_owned() })
     }
 
-    /// The `count` seeds from `first` on, the most promising for `bug` first. If a scenario or a run with backups or
-    /// feeds found it, as many seeds of that kind come before them.
+    /// The `count` seeds from `first` on, the most promising for `bug` first. If a scenario or a run with backups,
+    /// feeds, tenants or etcd clients found it, as many seeds of that kind come before them.
     pub fn search_order(&self, bug: Bug, first: u64, count: u64) -> Vec<u64> {
         let all = first..first.saturating_add(count);
         let Some(&(known, _)) = self.rows.get(bug.name()) else { return all.collect() };
         if known >= FIRST_SCENARIO_SEED && !all.contains(&known) {
-            let blocks = [FIRST_FEED_SEED, FIRST_BACKUP_SEED].into_iter();
+            let blocks = [FIRST_ETCD_SEED, FIRST_TENANT_SEED, FIRST_FEED_SEED, FIRST_BACKUP_SEED]
+                .into_iter();
             let base = blocks.filter(|first| *first <= known).max().unwrap_or(FIRST_SCENARIO_SEED);
             let alike = (base + known % THEME_PERIOD..).step_by(THEME_PERIOD as usize);
             let alike = std::iter::once(known).chain(alike.filter(|seed| *seed != known));
@@ -104,6 +107,18 @@ mod tests {
     fn a_mutant_that_a_scenario_found_is_sought_there_first() {
         let table = table("| `skip-apply` | Text. | 10018 | replay |\n");
         assert_eq!(table.search_order(Bug::SkipApply, 1, 3), [10_018, 10_002, 10_034, 1, 2, 3]);
+    }
+
+    #[test]
+    fn a_mutant_that_tenants_found_is_sought_with_tenants_first() {
+        let table = table("| `outcome-believed` | Text. | 40017 | replay |\n");
+        assert_eq!(table.search_order(Bug::OutcomeBelieved, 1, 2), [40_017, 40_001, 1, 2]);
+    }
+
+    #[test]
+    fn a_mutant_that_etcd_clients_found_is_sought_with_them_first() {
+        let table = table("| `etcd-ring-gap` | Text. | 50017 | etcd-watches |\n");
+        assert_eq!(table.search_order(Bug::EtcdRingGap, 1, 2), [50_017, 50_001, 1, 2]);
     }
 
     #[test]

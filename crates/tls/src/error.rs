@@ -102,6 +102,12 @@ impl TlsError {
     pub fn find<'e>(error: &'e (dyn std::error::Error + 'static)) -> Option<&'e Self> {
         std::iter::successors(Some(error), |error| error.source()).find_map(|it| it.downcast_ref())
     }
+
+    /// Says why a connection failed: the [`TlsError`] among the causes of `error`, or else the innermost cause.
+    pub fn explain(error: &(dyn std::error::Error + 'static)) -> String {
+        let innermost = std::iter::successors(Some(error), |error| error.source()).last();
+        Self::find(error).map_or_else(|| innermost.unwrap_or(error).to_string(), Self::to_string)
+    }
 }
 
 impl CodedError for TlsError {
@@ -143,7 +149,9 @@ impl CodedError for TlsError {
                 "a node's certificate needs the common name node, and must list the host that is dialled: see `cribwork cert node`"
             }
             Self::Plaintext => "connect without --certs-dir, or restart the node with it",
-            Self::Invalid(_) => "run `cribwork cert check`, and see docs/security.md",
+            Self::Invalid(_) => {
+                "check names and hosts against the message, that the address is the gRPC port, and the files with `cribwork cert check`"
+            }
         }
     }
 }

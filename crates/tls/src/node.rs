@@ -28,6 +28,8 @@ pub enum Protocol {
     Grpc,
     /// HTTP/1.1.
     Http,
+    /// HTTP/2 if the client offers it, else HTTP/1.1.
+    Any,
 }
 
 /// The verified certificate of a client.
@@ -42,6 +44,7 @@ pub struct PeerCertificate {
 pub struct NodeTls {
     grpc: Arc<ServerConfig>,
     http: Arc<ServerConfig>,
+    any: Arc<ServerConfig>,
     client: ClientTls,
     verifier: Arc<Verifier>,
     pair: Arc<CertifiedKey>,
@@ -76,8 +79,9 @@ impl NodeTls {
         let verifier = Arc::new(Verifier::new(nodes.clone(), users.clone(), revoked)?);
         verifier.check(&subject, &pair.cert)?;
         Ok(Self {
-            grpc: server_config(&verifier, &pair, b"h2")?,
-            http: server_config(&verifier, &pair, b"http/1.1")?,
+            grpc: server_config(&verifier, &pair, &["h2"])?,
+            http: server_config(&verifier, &pair, &["http/1.1"])?,
+            any: server_config(&verifier, &pair, &["h2", "http/1.1"])?,
             client: ClientTls::new(nodes.clone(), Some(pair.clone()))?,
             verifier,
             pair,
@@ -112,7 +116,11 @@ impl NodeTls {
         protocol: Protocol,
         stream: S,
     ) -> io::Result<(TlsStream<S>, Option<PeerCertificate>)> {
-        let config = if protocol == Protocol::Grpc { &self.grpc } else { &self.http };
+        let config = match protocol {
+            Protocol::Grpc => &self.grpc,
+            Protocol::Http => &self.http,
+            Protocol::Any => &self.any,
+        };
         let stream = match TlsAcceptor::from(config.clone()).accept(stream).into_fallible().await {
             Ok(stream) => stream,
             Err((error, stream)) => {
@@ -146,14 +154,14 @@ async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<u
 fn server_config(
     verifier: &Arc<Verifier>,
     pair: &Arc<CertifiedKey>,
-    protocol: &[u8],
+    protocols: &[&str],
 ) -> Result<Arc<ServerConfig>, TlsError> {
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(|error| TlsError::Invalid(error.to_string()))?
         .with_client_cert_verifier(verifier.clone())
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(pair.clone())));
-    config.alpn_protocols = vec![protocol.to_vec()];
+    config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
     // A resumed session would skip the verification of the client's certificate.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;

@@ -26,15 +26,22 @@ impl Connector for TcpConnector {
     fn connect(&self, address: &str) -> BoxFuture<Result<Channel, TransportError>> {
         let address = address.to_owned();
         Box::pin(async move {
-            let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| {
-                TransportError::InvalidAddress { address: address.clone(), why: chain(&error) }
-            })?;
-            tune_endpoint(endpoint)
+            tuned_endpoint(&address)?
                 .connect()
                 .await
                 .map_err(|error| TransportError::Unreachable { address, why: chain(&error) })
         })
     }
+}
+
+/// The endpoint of the node at `address` (`host:port`). Its scheme is `http` also for connectors that add TLS.
+///
+/// # Errors
+/// [`TransportError::InvalidAddress`].
+pub fn tuned_endpoint(address: &str) -> Result<Endpoint, TransportError> {
+    let invalid =
+        |error| TransportError::InvalidAddress { address: address.to_owned(), why: chain(&error) };
+    Endpoint::from_shared(format!("http://{address}")).map(tune_endpoint).map_err(invalid)
 }
 
 /// Formats an error with its causes, because tonic's own message is only "transport error".

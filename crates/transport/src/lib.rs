@@ -52,7 +52,7 @@ mod window;
 mod tests;
 
 pub use api::{AddressResolver, Admission, Class, Denial, Message, MessageHandler, PeerIdentity};
-pub use connector::{Connector, TcpConnector};
+pub use connector::{Connector, TcpConnector, tuned_endpoint};
 pub use error::{SendError, TransportError};
 pub use metrics::TransportMetrics;
 pub use options::{

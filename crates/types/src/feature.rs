@@ -48,8 +48,10 @@ impl FeatureLevel {
     pub const FEED: FeatureLevel = FeatureLevel(Feature::ALL.len() as u32 + 1);
     /// The level of the security policy and its row.
     pub const SECURITY: FeatureLevel = FeatureLevel(Self::FEED.0 + 1);
+    /// The level of etcd namespaces: ranges with rows in the `meta` column family, and rights on their keys.
+    pub const ETCD: FeatureLevel = FeatureLevel(Self::SECURITY.0 + 1);
     /// The level of this build.
-    pub const OWN: FeatureLevel = Self::SECURITY;
+    pub const OWN: FeatureLevel = Self::ETCD;
 
     /// True if this level includes `feature`.
     pub const fn has(self, feature: Feature) -> bool {

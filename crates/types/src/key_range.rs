@@ -4,9 +4,11 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use crate::redact::{self, Shown};
+
 /// `[start, end)` over byte strings; an empty `end` means unbounded. The caller decides whether the bytes are plain or
-/// encoded keys.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+/// encoded keys. `Display` and `Debug` hide the bounds under [redaction](crate::redact).
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct KeyRange {
     /// Inclusive lower bound.
     pub start: Bytes,
@@ -59,11 +61,22 @@ impl KeyRange {
 
 impl fmt::Display for KeyRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "[{}, ", self.start.escape_ascii())?;
+        write!(f, "[{}, ", Shown(&self.start))?;
         match self.end.is_empty() {
             true => write!(f, "inf)"),
-            false => write!(f, "{})", self.end.escape_ascii()),
+            false => write!(f, "{})", Shown(&self.end)),
         }
+    }
+}
+
+impl fmt::Debug for KeyRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut out = f.debug_struct("KeyRange");
+        match redact::is_enabled() {
+            true => out.field("start", &Shown(&self.start)).field("end", &Shown(&self.end)),
+            false => out.field("start", &self.start).field("end", &self.end),
+        };
+        out.finish()
     }
 }
 

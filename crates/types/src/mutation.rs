@@ -17,7 +17,7 @@ pub enum Cf {
     Raft = 0,
     /// Range descriptors, applied state, tombstones, store identity.
     State = 1,
-    /// The placement group's tables.
+    /// The placement group's tables, and above them the rows of [etcd namespaces](crate::namespace).
     Meta = 2,
     /// Percolator locks: `enc(k)`.
     Lock = 3,

@@ -354,6 +354,40 @@ bugs! {
     CursorHoldsNothing = "cursor-holds-nothing",
     /// A consumer can commit to a cursor after another consumer has opened it.
     CursorUnfenced = "cursor-unfenced",
+    /// A prewrite's primary and secondaries are not checked against the caller's rights.
+    SecondariesUnauthorized = "secondaries-unauthorized",
+    /// `ResolveLock` applies the caller's outcome to locks that the caller may not decide.
+    OutcomeBelieved = "outcome-believed",
+    /// An inline read is served without a check of the caller's rights.
+    InlineReadUnauthorized = "inline-read-unauthorized",
+    /// An etcd transaction that changes nothing takes a revision.
+    EtcdEmptyRevision = "etcd-empty-revision",
+    /// The sequencer answers a batch that writes nothing without confirming its leadership.
+    EtcdUnconfirmedBatch = "etcd-unconfirmed-batch",
+    /// The sequencer keeps evaluating after a write with an unknown outcome.
+    EtcdUnsettled = "etcd-unsettled",
+    /// A node repeats an etcd write whose outcome is unknown.
+    EtcdRepeatsWrite = "etcd-repeats-write",
+    /// An etcd read sees the rows of a revision that is only partly written.
+    EtcdStagedVisible = "etcd-staged-visible",
+    /// The rows of a revision that was only partly written are not removed.
+    EtcdStagedKept = "etcd-staged-kept",
+    /// An etcd read is served without confirming the head's leadership.
+    EtcdStaleRead = "etcd-stale-read",
+    /// A purge removes the predecessors of the events at the compacted revision.
+    EtcdPurgesTooMuch = "etcd-purges-too-much",
+    /// A watcher reads the log without checking that it has not been compacted meanwhile.
+    EtcdLogUnchecked = "etcd-log-unchecked",
+    /// A node's ring of recent changes ignores a gap in the revisions.
+    EtcdRingGap = "etcd-ring-gap",
+    /// A watch response ends within a revision.
+    EtcdDividedRevision = "etcd-divided-revision",
+    /// A progress request is answered before the events up to its revision are sent.
+    EtcdEarlyProgress = "etcd-early-progress",
+    /// A keep-alive is answered without confirming the head's leadership.
+    EtcdUnconfirmedKeepAlive = "etcd-unconfirmed-keep-alive",
+    /// A keep-alive leaves the lease's checkpoint, so the next leader ends the lease early.
+    EtcdCheckpointKept = "etcd-checkpoint-kept",
 }
 
 #[cfg(feature = "seeded-bugs")]

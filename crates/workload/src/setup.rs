@@ -24,7 +24,7 @@ const BALANCE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The state of a node that can lead ranges.
 const UP: &str = "up";
 
-/// Splits the key space and waits for balanced leaders.
+/// Splits the key space and waits for balanced leaders. Skips the steps for which the user lacks the right.
 ///
 /// # Errors
 /// [`WorkloadError::Setup`].
@@ -37,10 +37,15 @@ pub(crate) async fn prepare(
         return Ok(());
     }
     let deadline = runtime.now() + SPLIT_TIMEOUT;
-    retry(runtime, deadline, || split_missing(client, space))
-        .await
-        .map_err(|source| WorkloadError::Setup { stage: "split", source })?;
-    wait_for_balance(client, runtime, space).await;
+    match retry(runtime, deadline, || split_missing(client, space)).await {
+        Ok(()) => wait_for_balance(client, runtime, space).await,
+        Err(error) if error.is_denied() => {
+            tracing::warn!(
+                "splitting needs the right operate; the load runs on the existing ranges"
+            );
+        }
+        Err(source) => return Err(WorkloadError::Setup { stage: "split", source }),
+    }
     Ok(())
 }
 
@@ -69,6 +74,7 @@ async fn split_missing(client: &Client, space: &KeySpace) -> Result<(), ClientEr
             keys.filter(|(bound, _)| !starts.contains(bound)).map(|(_, key)| key).collect();
         attempts += 1;
         match client.split(missing).await {
+            Err(error) if error.is_denied() => return Err(error),
             // A merge or another client's split may be changing the range, and a new request would succeed.
             Err(ClientError::Refused { .. }) if attempts < SPLIT_ATTEMPTS => {}
             result => return result.map(drop),
@@ -83,6 +89,8 @@ async fn wait_for_balance(client: &Client, runtime: &Arc<dyn Runtime>, space: &K
         match imbalance(client, space).await {
             Ok(None) => return,
             Ok(Some(found)) => why = found,
+            // Only a user with the right monitor can count the nodes.
+            Err(error) if error.is_denied() => return,
             Err(error) => why = error.to_string(),
         }
         runtime.sleep(BALANCE_POLL_INTERVAL).await;

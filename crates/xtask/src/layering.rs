@@ -43,11 +43,25 @@ pub const LAYERS: &[(&str, Uses)] = &[
     ),
     ("cribwork-runtime", Uses::Crates(&["cribwork-types"])),
     ("cribwork-tls", Uses::Crates(&["cribwork-types"])),
-    ("cribwork-rpc", Uses::Crates(&["cribwork-multiraft", "cribwork-placement", "cribwork-mvcc"])),
+    ("cribwork-auth", Uses::Crates(&["cribwork-proto"])),
+    (
+        "cribwork-rpc",
+        Uses::Crates(&[
+            "cribwork-multiraft",
+            "cribwork-placement",
+            "cribwork-mvcc",
+            "cribwork-auth",
+        ]),
+    ),
     ("cribwork-kv", Uses::Crates(&["cribwork-rpc"])),
     ("cribwork-pd", Uses::Crates(&["cribwork-rpc"])),
     ("cribwork-feed", Uses::Crates(&["cribwork-kv", "cribwork-pd"])),
-    ("cribwork-server", Uses::Crates(&["cribwork-feed", "cribwork-runtime", "cribwork-tls"])),
+    ("cribwork-namespace", Uses::Crates(&["cribwork-engine", "cribwork-proto"])),
+    ("cribwork-etcd", Uses::Crates(&["cribwork-kv", "cribwork-pd", "cribwork-namespace"])),
+    (
+        "cribwork-server",
+        Uses::Crates(&["cribwork-feed", "cribwork-etcd", "cribwork-runtime", "cribwork-tls"]),
+    ),
     (
         "cribwork-client",
         Uses::Crates(&["cribwork-proto", "cribwork-router", "cribwork-runtime", "cribwork-tls"]),

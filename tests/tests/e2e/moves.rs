@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cribwork_tests::{Cluster, assert_sound, wait_until};
+use cribwork_tests::{Cluster, Finished, assert_sound, wait_until};
 use serde_json::Value;
 
 /// Allows for moving replicas on a busy machine.
@@ -23,9 +23,58 @@ fn held_by(cluster: &Cluster, store: u64) -> usize {
 }
 
 /// Runs a command that waits for replicas to move.
-fn order(cluster: &Cluster, args: &[&str]) {
+fn try_order(cluster: &Cluster, args: &[&str]) -> Finished {
     let args = [args, &["--timeout", "60s"]].concat();
-    cluster.spawn(&args).wait(MOVE_LIMIT + Duration::from_secs(10)).ok();
+    cluster.spawn(&args).wait(MOVE_LIMIT + Duration::from_secs(10))
+}
+
+/// As [`try_order`], and checks that the command succeeds.
+#[track_caller]
+fn order(cluster: &Cluster, args: &[&str]) {
+    try_order(cluster, args).ok();
+}
+
+/// Orders a replica of the second range to move, and checks the result.
+///
+/// The balancer moves replicas at the same time. Returns an error if it has interfered, and panics on any other failure.
+fn move_on_request(cluster: &Cluster) -> Result<(), String> {
+    let listed = ranges(cluster).remove(1);
+    let (id, held) = (listed["id"].to_string(), stores(&listed));
+    let from = held[0];
+    let to = (1..=5).find(|store| !held.contains(store)).expect("a store has no replica");
+    let ended = try_order(cluster, &["move-replica", &id, &from.to_string(), &to.to_string()]);
+    let range = cluster.json(&["range", &id]);
+    let refusals =
+        [format!("store {to} already holds a replica"), format!("store {from} holds no replica")];
+    if refusals.iter().any(|refusal| ended.stderr.contains(refusal)) {
+        assert_ne!(range["conf_ver"], listed["conf_ver"], "no replica has moved: {ended:?}");
+        return Err(format!("the listing was stale: {ended:?}"));
+    }
+
+    let explained = cluster.json(&["explain", "range", &id]);
+    let decisions = explained["decisions"].as_array().expect("a list of decisions");
+    let says = |it: &Value, words: &str| it["summary"].as_str().unwrap_or_default().contains(words);
+    let is_balanced =
+        |it: &Value, words: &str| it["scheduler"] == "replica-balance" && says(it, words);
+    let this_move = format!("from store {from} to store {to},");
+    let ordered =
+        decisions.iter().rposition(|it| it["scheduler"] == "ordered" && says(it, &this_move));
+    let Some(ordered) = ordered else {
+        ended.ok();
+        let target = format!("to store {to} ");
+        assert!(decisions.iter().any(|it| is_balanced(it, &target)), "{explained}");
+        return Err(format!("the balancer made the move first: {explained}"));
+    };
+    if stores(&range).contains(&to) && !stores(&range).contains(&from) {
+        ended.ok();
+        return Ok(());
+    }
+    let is_undoing = |it: &Value| {
+        is_balanced(it, &format!("from store {to} "))
+            || is_balanced(it, &format!("to store {from} "))
+    };
+    assert!(decisions[ordered..].iter().any(is_undoing), "{ended:?} left {range}: {explained}");
+    Err(format!("the balancer has moved the replica again: {explained}"))
 }
 
 #[test]
@@ -36,24 +85,7 @@ fn replicas_move_and_nodes_leave_while_money_moves() {
     let mut bank = cluster.spawn(&args);
     bank.wait_for_load();
 
-    let range = ranges(&cluster).remove(1);
-    let (id, held) = (range["id"].to_string(), stores(&range));
-    let to = (1..=5).find(|store| !held.contains(store)).expect("two stores have none");
-    let (from, to_text) = (held[0].to_string(), to.to_string());
-    order(&cluster, &["move-replica", &id, &from, &to_text]);
-    let moved = cluster.json(&["range", &id]);
-    assert!(stores(&moved).contains(&to) && !stores(&moved).contains(&held[0]), "{moved}");
-    let explained = cluster.json(&["explain", "range", &id]);
-    let decisions = explained["decisions"].as_array().expect("a list of decisions");
-    // The balancer may have chosen the same store first, which leaves the order nothing to do.
-    let is_balanced = |it: &Value| {
-        let summary = it["summary"].as_str().unwrap_or_default();
-        it["scheduler"] == "replica-balance" && summary.contains(&format!("to store {to} "))
-    };
-    assert!(
-        decisions.iter().any(|it| it["scheduler"] == "ordered" || is_balanced(it)),
-        "{explained}"
-    );
+    wait_until("a replica moves on request", MOVE_LIMIT, || move_on_request(&cluster));
 
     order(&cluster, &["drain", "2"]);
     assert_eq!(cluster.led_by(2), 0, "a drained node leads nothing");

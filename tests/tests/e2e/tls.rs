@@ -5,6 +5,7 @@ mod lifecycle;
 mod matrix;
 mod ports;
 mod refusals;
+mod tikv_rust_rights;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,16 +19,22 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
 
+pub(crate) use self::matrix::{methods, methods_of};
+pub(crate) use self::ports::{https_get, try_https_get};
+pub(crate) use self::refusals::expired;
+
 /// How long any one step may take.
-const LIMIT: Duration = Duration::from_secs(60);
+pub(crate) const LIMIT: Duration = Duration::from_secs(60);
+/// Lines of each node's log that a failed test shows.
+const LOG_LINES_SHOWN: usize = 300;
 const HOST: &str = "127.0.0.1";
 const WHO_AM_I: &str = "/cribwork.security.Security/WhoAmI";
 
 /// A directory with both authorities, a node at [`HOST`], and the users `root` and `alice`.
-struct Certs(TempDir);
+pub(crate) struct Certs(TempDir);
 
 impl Certs {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let certs = Self(TempDir::new().unwrap());
         for args in [&["init"][..], &["node", HOST], &["user", "root"], &["user", "alice"]] {
             certs.run(&[&["cert"][..], args].concat()).ok();
@@ -39,22 +46,22 @@ impl Certs {
         self.0.path()
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.directory().join(name)
     }
 
-    fn user(&self, name: &str) -> Paths {
+    pub(crate) fn user(&self, name: &str) -> Paths {
         Paths::of_user(self.directory(), name).unwrap()
     }
 
     /// Runs a command with these certificates.
     #[track_caller]
-    fn run(&self, args: &[&str]) -> Finished {
+    pub(crate) fn run(&self, args: &[&str]) -> Finished {
         run(&[args, &["--certs-dir", self.directory().to_str().unwrap()]].concat(), LIMIT)
     }
 
     /// The flags of a lone node that uses these certificates at the TLS level `level`.
-    fn node_flags(&self, data: &Path, level: &str) -> NodeFlags {
+    pub(crate) fn node_flags(&self, data: &Path, level: &str) -> NodeFlags {
         let directory = self.directory().display();
         let settings = format!("[security]\ncerts-dir = '{directory}'\ntls = '{level}'\n");
         std::fs::write(data.with_extension("toml"), settings).unwrap();
@@ -63,21 +70,30 @@ impl Certs {
 }
 
 /// Nodes that share one set of certificates. Dropping it shows their logs if the test has failed.
-struct Rig {
+pub(crate) struct Rig {
     tasks: Load,
-    nodes: Vec<Node>,
-    certs: Certs,
-    data: TempDir,
+    pub(crate) nodes: Vec<Node>,
+    pub(crate) certs: Certs,
+    pub(crate) data: TempDir,
     _turn: Turn,
 }
 
 impl Rig {
     /// Starts nodes that are not yet a cluster.
     fn start(count: usize, level: &str) -> Self {
+        Self::start_with(count, level, "")
+    }
+
+    /// As [`Rig::start`], with `settings` at the top of each node's configuration file.
+    pub(crate) fn start_with(count: usize, level: &str, settings: &str) -> Self {
         let (turn, certs, data) = (Turn::take(), Certs::new(), TempDir::new().unwrap());
         let flags =
             |number: usize| certs.node_flags(&data.path().join(format!("n{number}")), level);
         let flags: Vec<_> = (0..count).map(flags).collect();
+        for file in flags.iter().map(|it| it.data.with_extension("toml")) {
+            let security = std::fs::read_to_string(&file).unwrap();
+            std::fs::write(file, format!("{settings}\n{security}")).unwrap();
+        }
         let join = flags.iter().map(|it| it.listen.as_str()).collect::<Vec<_>>().join(",");
         let start = |flags: NodeFlags| Node::start(NodeFlags { join: join.clone(), ..flags });
         let nodes = flags.into_iter().map(start).collect::<Result<_, _>>().unwrap();
@@ -92,23 +108,23 @@ impl Rig {
         rig
     }
 
-    fn wait_ready(&self) {
+    pub(crate) fn wait_ready(&self) {
         wait_until("all nodes are ready", LIMIT, || self.nodes.iter().try_for_each(Node::is_ready));
     }
 
-    fn address(&self, node: usize) -> &str {
+    pub(crate) fn address(&self, node: usize) -> &str {
         &self.nodes[node].flags().listen
     }
 
     /// Runs a command as `user` against one node.
     #[track_caller]
-    fn run_at(&self, node: usize, user: &str, args: &[&str]) -> Finished {
+    pub(crate) fn run_at(&self, node: usize, user: &str, args: &[&str]) -> Finished {
         self.certs.run(&[args, &["--user", user, "--endpoints", self.address(node)]].concat())
     }
 
     /// Runs a command as `user` against the first node.
     #[track_caller]
-    fn run(&self, user: &str, args: &[&str]) -> Finished {
+    pub(crate) fn run(&self, user: &str, args: &[&str]) -> Finished {
         self.run_at(0, user, args)
     }
 
@@ -120,7 +136,7 @@ impl Rig {
 
     /// Changes the security policy as `root`. Nodes that have just started may refuse that at first.
     #[track_caller]
-    fn change_policy(&self, args: &[&str]) {
+    pub(crate) fn change_policy(&self, args: &[&str]) {
         wait_until("the policy changes", LIMIT, || match self.run("root", args) {
             ended if ended.code == Some(0) => Ok(()),
             ended => Err(ended.stderr),
@@ -128,21 +144,39 @@ impl Rig {
     }
 
     #[track_caller]
-    fn wait<T>(&self, work: impl Future<Output = T>) -> T {
+    pub(crate) fn wait<T>(&self, work: impl Future<Output = T>) -> T {
         let done = self.tasks.block_on(async { tokio::time::timeout(LIMIT, work).await });
         done.expect("the step ends in time")
     }
 
     /// A gRPC connection to a node: over TLS as `user`, or else in plaintext.
-    fn channel(&self, node: usize, user: Option<&str>) -> Channel {
-        let endpoint = Endpoint::from_shared(format!("http://{}", self.address(node))).unwrap();
-        let Some(user) = user else { return self.wait(endpoint.connect()).unwrap() };
+    pub(crate) fn channel(&self, node: usize, user: Option<&str>) -> Channel {
+        self.try_channel(node, user).unwrap()
+    }
+
+    /// As [`Rig::channel`], for a handshake that may fail.
+    pub(crate) fn try_channel(
+        &self,
+        node: usize,
+        user: Option<&str>,
+    ) -> Result<Channel, tonic::transport::Error> {
+        self.try_channel_to(self.address(node), user)
+    }
+
+    /// As [`Rig::try_channel`], to any port of a node.
+    pub(crate) fn try_channel_to(
+        &self,
+        address: &str,
+        user: Option<&str>,
+    ) -> Result<Channel, tonic::transport::Error> {
+        let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
+        let Some(user) = user else { return self.wait(endpoint.connect()) };
         let tls = ClientTls::load(&self.certs.user(user)).unwrap();
         let dial = move |uri: Uri| {
             let tls = tls.clone();
             async move { tls.dial(&uri).await }
         };
-        self.wait(connect_channel(endpoint, dial)).unwrap()
+        self.wait(connect_channel(endpoint, dial))
     }
 }
 
@@ -151,7 +185,9 @@ impl Drop for Rig {
         for node in &self.nodes {
             let log = node.log();
             if std::thread::panicking() {
-                eprintln!("--- log of {} ---\n{log}", node.flags().listen);
+                let lines: Vec<_> = log.lines().collect();
+                let end = lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n");
+                eprintln!("--- log of {} ---\n{end}", node.flags().listen);
             } else {
                 assert!(!log.contains("panicked at"), "a node has panicked:\n{log}");
             }

@@ -6,7 +6,7 @@ use cribwork_types::Timestamp;
 use futures_util::future::join_all;
 
 use crate::error::BackupError;
-use crate::format::{Manifest, names};
+use crate::format::{Manifest, NamespaceBackup, names};
 use crate::repository::{CONCURRENT_FILES, Repository};
 
 /// What an increment must say about the backup before it, and what it inherits.
@@ -19,12 +19,15 @@ pub(crate) struct Link {
     /// Of the manifest.
     pub(crate) sha256: String,
     pub(crate) cursor: Option<String>,
+    /// Without their files.
+    pub(crate) namespaces: Vec<NamespaceBackup>,
 }
 
 impl Link {
     pub(crate) fn new(manifest: &Manifest, sha256: String) -> Self {
         let (full, cursor) = (manifest.full_number(), manifest.cursor.clone());
-        Self { number: manifest.number, ts: manifest.ts(), full, sha256, cursor }
+        let namespaces = manifest.namespaces.iter().map(NamespaceBackup::without_files).collect();
+        Self { number: manifest.number, ts: manifest.ts(), full, sha256, cursor, namespaces }
     }
 
     fn check(&self, next: &Manifest) -> Result<(), BackupError> {
@@ -32,7 +35,10 @@ impl Link {
         let previous = names::manifest(self.number);
         let why = if increment.previous_sha256 != self.sha256 {
             format!("it does not continue {previous}; one of the two is from another chain")
-        } else if increment.from != self.ts.get() || increment.full != self.full {
+        } else if increment.from != self.ts.get()
+            || increment.full != self.full
+            || !next.namespaces.iter().all(|it| it.continues(&self.namespaces))
+        {
             format!("it does not begin where {previous} ends")
         } else {
             return Ok(());

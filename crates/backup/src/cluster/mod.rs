@@ -4,8 +4,12 @@
 //! - `restore_record`: the key that marks an unfinished restore.
 //! - `scan`: reads one keyspace, page by page.
 //! - `compare`: compares a span with what a backup holds.
+//! - `namespaces`: the calls that read and fill etcd namespaces.
+//! - `import`: fills a new namespace, and compares the result.
 
 mod compare;
+pub(crate) mod import;
+pub(crate) mod namespaces;
 mod restore_record;
 mod retry;
 mod scan;
@@ -17,6 +21,8 @@ use cribwork_client::{Client, ClientError, ServiceSafePoint};
 use cribwork_types::{Runtime, Timestamp};
 
 pub(crate) use self::compare::Expected;
+pub use self::import::{Imported, NamespaceImport, cancel_import};
+pub use self::namespaces::release_holds;
 pub use self::restore_record::{
     RESTORE_KEY, UnfinishedRestore, cancel_restore, unfinished_restore,
 };

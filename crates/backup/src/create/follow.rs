@@ -10,9 +10,11 @@ use futures_util::future::{Either, select};
 
 use super::increment::Capture;
 use super::job::{Job, Tip};
+use super::namespaces::Leases;
 use super::options::{CreateOptions, Created, FullReason, NoIncrement};
 use super::run::Run;
 use crate::cluster::is_transient;
+use crate::cluster::namespaces::is_purged;
 use crate::error::BackupError;
 use crate::repository::Repository;
 
@@ -127,7 +129,7 @@ impl Follower<'_> {
             let Err(error) = self.attempt().await else { return Ok(()) };
             self.storage_failures += u32::from(matches!(error, BackupError::Storage { .. }));
             let may_pass = match &error {
-                BackupError::Client(error) => is_transient(error),
+                BackupError::Client(error) => is_transient(error) || is_purged(error),
                 BackupError::Storage { .. } => self.storage_failures < STORAGE_FAILURES_MAX,
                 BackupError::Concurrent
                 | BackupError::Destroyed(_)
@@ -209,7 +211,8 @@ impl Follower<'_> {
             let manifest =
                 run.discard_on_error(capture.next(&self.tip, &run, is_due).await).await?;
             (from, started, behind) = (manifest.ts(), runtime.now(), Duration::ZERO);
-            let created = match job.publish(&mut self.tip, manifest).await {
+            let published = job.publish_increment(&mut self.tip, &run, manifest, Leases::IfChanged);
+            let created = match published.await {
                 Ok(created) => created,
                 Err(failure) => return Err(failure.discard(&run).await.into()),
             };

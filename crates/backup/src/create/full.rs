@@ -7,7 +7,9 @@ use cribwork_client::feed::FeedError;
 use cribwork_types::{Timestamp, mutant};
 
 use super::copy::copy;
+use super::holds::Holds;
 use super::job::{Job, Tip};
+use super::namespaces::Leases;
 use super::options::{Created, FullReason};
 use super::publish::Unpublished;
 use super::run::Run;
@@ -38,7 +40,8 @@ impl Job<'_> {
         let hold = Some(hold).filter(|_| !mutant!(BackupWithoutHold));
         let run = Run::new(self.repository, ts);
         // The hold lasts until the cursor has taken over, so that a killed scan leaves no cursor behind.
-        let published = self.write_full(tip, &run, ts).await;
+        let holds = Holds::new(&*self.namespaces, &run);
+        let published = holds.during(self.write_full(tip, &holds, ts)).await;
         if let Some(hold) = hold {
             hold.release().await;
         }
@@ -51,9 +54,10 @@ impl Job<'_> {
     async fn write_full(
         &self,
         tip: &mut Tip,
-        run: &Run<'_>,
+        holds: &Holds<'_>,
         ts: Timestamp,
     ) -> Result<Created, Unpublished> {
+        let run = holds.run;
         let mut manifest = self.manifest(tip, run, ts)?;
         if manifest.number == 1 {
             run.probe().await?;
@@ -61,6 +65,8 @@ impl Job<'_> {
         manifest.settings = self.settings().await?;
         self.refuse_unfinished_restore(ts).await?;
         self.repository.progress.begin(Stage::BackUp, None);
+        // Namespaces come first, so that their revisions are close to the timestamp.
+        self.add_namespaces(tip, holds, &mut manifest, Leases::Always).await?;
         manifest.parts = copy(self, run, &Keyspace::ALL, ts).await?;
         self.refuse_destroyed(ts).await?;
         self.publish(tip, manifest).await

@@ -8,26 +8,33 @@ use cribwork_types::{RuntimeExt, Timestamp};
 
 use super::changes::ChangeWriter;
 use super::copy::copy;
+use super::holds::Holds;
 use super::job::{Job, Tip};
+use super::namespaces::{Leases, have_changed};
 use super::options::{Created, NoIncrement};
+use super::publish::Unpublished;
 use super::run::Run;
 use crate::chain::Link;
 use crate::cluster::Backoff;
 use crate::error::BackupError;
 use crate::format::changes::Version;
-use crate::format::{FORMAT, Increment, Keyspace, Manifest, Part};
+use crate::format::{DataFile, INCREMENT_FORMAT, Increment, Keyspace, Manifest, Part};
 use crate::progress::Stage;
 
 /// How often an increment is read again because another writer, such as `follow`, has extended the chain first.
 const ATTEMPTS_MAX: u32 = 5;
 /// A feed without any event for this long causes a warning.
 const STALL_WARNING: Duration = Duration::from_secs(60);
+/// How often the etcd namespaces are checked while only their changes would make an increment due.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The changes after the end of the chain.
 pub(super) struct Capture<'j> {
     job: &'j Job<'j>,
     feed: Feed,
     writer: ChangeWriter,
+    /// When the namespaces may be checked again, by the runtime clock.
+    poll_at: Duration,
 }
 
 impl<'j> Capture<'j> {
@@ -35,11 +42,12 @@ impl<'j> Capture<'j> {
         let after = Some(Position::at(base.ts));
         let options = FeedOptions { spans: job.spans.clone(), after, unordered: true };
         let feed = job.cluster.retry(|| job.cluster.client.feed(options.clone())).await?;
-        Ok(Self { job, feed, writer: ChangeWriter::new(base.ts, job.options.file_bytes) })
+        let writer = ChangeWriter::new(base.ts, job.options.file_bytes);
+        Ok(Self { job, feed, writer, poll_at: Duration::ZERO })
     }
 
     /// Writes changes into `run`, up to the first checkpoint that `is_due` accepts. That also learns whether anything
-    /// has changed. Returns the manifest of an increment after `tip`, without raw keys.
+    /// has changed. Returns the manifest of an increment after `tip`, without raw keys and namespaces.
     pub(super) async fn next(
         &mut self,
         tip: &Tip,
@@ -57,7 +65,10 @@ impl<'j> Capture<'j> {
                     self.job.rate_limit.consume(bytes).await;
                 }
                 FeedEvent::Checkpoint(ts) => {
-                    if self.writer.can_end_at(ts) && is_due(ts, self.writer.has_changes()) {
+                    if self.writer.can_end_at(ts)
+                        && (is_due(ts, self.writer.has_changes())
+                            || (is_due(ts, true) && self.poll_namespaces(base).await?))
+                    {
                         break ts;
                     }
                 }
@@ -70,7 +81,17 @@ impl<'j> Capture<'j> {
             has_raw: false,
             files: self.writer.end(run, to).await?,
         });
-        Ok(Manifest { format: FORMAT, increment, ..self.job.manifest(tip, run, to)? })
+        Ok(Manifest { format: INCREMENT_FORMAT, increment, ..self.job.manifest(tip, run, to)? })
+    }
+
+    /// True if some namespace is found to have changed since `base`.
+    async fn poll_namespaces(&mut self, base: &Link) -> Result<bool, NoIncrement> {
+        let (job, now) = (self.job, self.job.cluster.runtime.now());
+        if !job.has_namespaces() || now < self.poll_at {
+            return Ok(false);
+        }
+        self.poll_at = now + POLL_INTERVAL;
+        Ok(have_changed(&*job.namespaces, &base.namespaces).await?)
     }
 
     async fn event(&mut self) -> Result<FeedEvent, NoIncrement> {
@@ -128,19 +149,40 @@ impl Job<'_> {
                 increment.has_raw = true;
                 (manifest.parts, manifest.settings) = (raw.parts.clone(), raw.settings.clone());
             }
-            let files = manifest.change_files().to_vec();
-            match self.publish(tip, manifest).await {
+            match self.publish_increment(tip, &run, manifest, Leases::Always).await {
                 Ok(created) => return Ok(created),
                 Err(it) if it.error == BackupError::Concurrent && attempts < ATTEMPTS_MAX => {}
                 Err(failure) => return Err(failure.discard(&run).await.into()),
             }
+            attempts += 1;
+        }
+    }
+
+    /// Adds the namespaces to an increment, and publishes it. If another writer has extended the chain first, it deletes
+    /// the files that depend on `tip`.
+    pub(super) async fn publish_increment(
+        &self,
+        tip: &mut Tip,
+        run: &Run<'_>,
+        mut manifest: Manifest,
+        leases: Leases,
+    ) -> Result<Created, Unpublished> {
+        let holds = Holds::new(&*self.namespaces, run);
+        let mut files: Vec<DataFile> = manifest.change_files().to_vec();
+        let publish = async {
+            self.add_namespaces(tip, &holds, &mut manifest, leases).await?;
+            files.extend(manifest.namespace_files().cloned());
+            self.publish(tip, manifest).await
+        };
+        let published: Result<Created, Unpublished> = holds.during(publish).await;
+        if matches!(&published, Err(it) if it.error == BackupError::Concurrent) {
             for file in files {
                 if let Err(error) = self.repository.delete(&file.name).await {
                     tracing::info!(%error, "an unused file stays until its backup is pruned");
                 }
             }
-            attempts += 1;
         }
+        published
     }
 
     async fn copy_raw(&self, run: &Run<'_>, now: Timestamp) -> Result<RawCopy, BackupError> {

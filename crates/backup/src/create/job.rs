@@ -1,13 +1,17 @@
 //! What all backups of one command share, and the end of the chain that they extend.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use cribwork_client::Client;
 use cribwork_types::{KeyRange, Timestamp};
 
+use super::holds::Holds;
+use super::namespaces::{Leases, NamespaceCopier};
 use super::options::{CreateOptions, FullReason};
 use super::run::Run;
 use crate::chain::{Link, Walk};
+use crate::cluster::namespaces::{Namespaces, namespaces};
 use crate::cluster::{Cluster, RESTORE_KEY, UnfinishedRestore};
 use crate::error::BackupError;
 use crate::format::{FULL_FORMAT, Manifest, names, spans};
@@ -18,6 +22,7 @@ pub(super) struct Job<'j> {
     pub(super) repository: &'j Repository,
     pub(super) options: &'j CreateOptions,
     pub(super) cluster: Cluster,
+    pub(super) namespaces: Arc<dyn Namespaces>,
     cluster_id: u64,
     /// Normalized.
     pub(super) spans: Vec<KeyRange>,
@@ -67,7 +72,31 @@ impl<'j> Job<'j> {
         }
         let cluster_id = cluster.retry(|| client.cluster_id()).await?.get();
         let rate_limit = RateLimit::new(repository.runtime.clone(), options.bytes_per_second);
-        Ok(Self { repository, options, cluster, cluster_id, spans, rate_limit })
+        let namespaces = namespaces(client, &repository.runtime);
+        Ok(Self { repository, options, cluster, namespaces, cluster_id, spans, rate_limit })
+    }
+
+    /// True if the chain includes the etcd namespaces, as one of all keys does.
+    pub(super) fn has_namespaces(&self) -> bool {
+        self.spans == [KeyRange::all()]
+    }
+
+    /// Writes the namespaces of the backup after `tip`, and adds them to its manifest.
+    pub(super) async fn add_namespaces(
+        &self,
+        tip: &Tip,
+        holds: &Holds<'_>,
+        manifest: &mut Manifest,
+        leases: Leases,
+    ) -> Result<(), BackupError> {
+        if self.has_namespaces() {
+            let link = tip.link.as_ref().filter(|_| manifest.increment.is_some());
+            let before = link.map(|link| link.namespaces.as_slice()).unwrap_or_default();
+            let (rate_limit, file_bytes) = (&self.rate_limit, self.options.file_bytes);
+            let copier = NamespaceCopier { holds, rate_limit, file_bytes };
+            manifest.set_namespaces(copier.back_up(before, leases).await?);
+        }
+        Ok(())
     }
 
     /// Reads the end of the chain, and checks that its newest backup can be restored. The backups up to `known`, an
@@ -137,12 +166,20 @@ impl<'j> Job<'j> {
             parts: Vec::new(),
             cursor: None,
             increment: None,
+            namespaces: Vec::new(),
         })
     }
 
+    /// The cluster's settings; none if the user may not read them. A restore only compares them with its target's.
     pub(super) async fn settings(&self) -> Result<BTreeMap<String, String>, BackupError> {
         let admin = self.cluster.client.admin();
-        let settings = self.cluster.retry(|| admin.config("", None)).await?;
+        let settings = match self.cluster.retry(|| admin.config("", None)).await {
+            Err(error) if error.is_denied() => {
+                tracing::info!(%error, "the backup does not record the cluster's settings");
+                Vec::new()
+            }
+            settings => settings?,
+        };
         Ok(settings.into_iter().map(|setting| (setting.key, setting.value)).collect())
     }
 
@@ -151,6 +188,10 @@ impl<'j> Job<'j> {
         let snapshot = self.cluster.client.snapshot(ts);
         let record = match self.cluster.retry(|| snapshot.get(RESTORE_KEY)).await {
             Ok(value) => value.map(|value| UnfinishedRestore::decode(&value)),
+            Err(error) if error.is_denied() => {
+                tracing::warn!(%error, "cannot check for an unfinished restore");
+                None
+            }
             Err(error) => return Err(self.cluster.read_failure(ts, error).await),
         };
         match record {

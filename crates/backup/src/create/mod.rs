@@ -5,7 +5,8 @@
 //! - `job`: what the backups of one command share, and the end of the chain.
 //! - `copy`: scans keyspaces into data files.
 //! - `changes`: collects versions into change files.
-//! - `publish`: writes the manifest, and moves the cursor.
+//! - `holds`, `namespaces`: keep revisions of etcd namespaces readable, and copy them.
+//! - `publish`: writes the manifest, and moves the cursor and the holds.
 //! - `full`, `increment`: one backup of each kind.
 //! - `follow`: increments without end.
 
@@ -13,11 +14,13 @@ mod changes;
 mod copy;
 mod follow;
 mod full;
+pub(crate) mod holds;
 mod increment;
 mod job;
+pub(crate) mod namespaces;
 mod options;
 mod publish;
-mod run;
+pub(crate) mod run;
 
 use cribwork_client::Client;
 
@@ -30,7 +33,8 @@ use crate::repository::Repository;
 
 impl Repository {
     /// Appends an increment with a copy of the raw keys. If that is impossible, or the options say so, it appends a
-    /// full backup: a snapshot of the transactional keys, and the current raw keys.
+    /// full backup: a snapshot of the transactional keys, and the current raw keys. A backup of all keys includes the
+    /// etcd namespaces that the user may read.
     ///
     /// # Errors
     /// [`BackupError`]. Every backup in the chain is then whole. If writing the manifest failed, the new one may be

@@ -1,4 +1,4 @@
-//! Completes a backup: writes its manifest, and only then moves the chain's cursor.
+//! Completes a backup: writes its manifest, and only then moves the chain's cursor and its holds on etcd namespaces.
 //!
 //! So the cursor is never ahead of the chain, and the cluster keeps every change that the next increment needs. The
 //! cursor's generation excludes no writer: the manifests decide between concurrent ones.
@@ -9,11 +9,13 @@ use cribwork_client::ClientError;
 use cribwork_client::feed::{Cursor, CursorInfo, CursorOptions, FeedError, Position};
 use cribwork_types::{Timestamp, mutant};
 
+use super::holds::move_chain_holds;
 use super::job::{Job, Tip};
 use super::options::{Created, FullReason, NoIncrement};
 use super::run::Run;
 use crate::chain::Interval;
 use crate::cluster::is_transient;
+use crate::cluster::namespaces::release;
 use crate::error::BackupError;
 use crate::format::{Manifest, names};
 
@@ -84,7 +86,11 @@ impl Job<'_> {
         let previous_ts = tip.link.as_ref().map(|link| link.ts);
         tip.advance(&manifest, sha256);
         match &mut cursor {
-            Some(cursor) => move_cursor(cursor, manifest.ts()).await,
+            Some(cursor) => {
+                move_cursor(cursor, manifest.ts()).await;
+                let CursorInfo { name, max_lag, .. } = cursor.info();
+                move_chain_holds(&*self.namespaces, name, &manifest.namespaces, *max_lag).await;
+            }
             None => self.delete_own_cursor(previous.as_deref(), previous_ts).await,
         }
         let max_lag = cursor.map(|cursor| cursor.info().max_lag);
@@ -181,7 +187,8 @@ impl Job<'_> {
             Ok(Some(cursor)) if Some(cursor.position.ts) <= end => {
                 self.delete_cursor(Some(name)).await
             }
-            Ok(_) => {}
+            Ok(Some(_)) => {}
+            Ok(None) => self.release_holds(name).await,
             Err(error) => {
                 tracing::warn!(%error, name, "an unused cursor stays until it is deleted")
             }
@@ -192,6 +199,13 @@ impl Job<'_> {
         let Some(name) = name else { return };
         if let Err(error) = self.cluster.retry(|| self.cluster.client.delete_cursor(name)).await {
             tracing::warn!(%error, name, "an unused cursor stays until it is deleted");
+        }
+        self.release_holds(name).await;
+    }
+
+    async fn release_holds(&self, cursor: &str) {
+        if self.has_namespaces() {
+            release(&*self.namespaces, cursor).await;
         }
     }
 }

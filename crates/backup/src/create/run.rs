@@ -10,15 +10,15 @@ use crate::format::names;
 use crate::repository::Repository;
 use crate::storage::StorageError;
 
-pub(super) struct Run<'r> {
+pub(crate) struct Run<'r> {
     pub(super) repository: &'r Repository,
-    pub(super) name: String,
+    pub(crate) name: String,
     /// The number of files begun so far.
     files: AtomicU64,
 }
 
 impl<'r> Run<'r> {
-    pub(super) fn new(repository: &'r Repository, ts: Timestamp) -> Self {
+    pub(crate) fn new(repository: &'r Repository, ts: Timestamp) -> Self {
         let name = names::run(ts.get(), repository.runtime.random_u64() as u32);
         Self { repository, name, files: AtomicU64::new(0) }
     }

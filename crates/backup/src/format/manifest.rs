@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::changes::Bounds;
 use super::rows::{FILE_BYTES_MAX, FILE_ROWS_MAX};
-use super::{Digest, FORMAT, FULL_FORMAT, names, sha256, spans};
+use super::{Digest, FORMAT, FULL_FORMAT, INCREMENT_FORMAT, NamespaceBackup, names, sha256, spans};
 
 /// The limit of a manifest. It bounds the memory of a command, and allows about 2 TiB of data with keys of 50 bytes.
 pub(crate) const MANIFEST_BYTES_MAX: u64 = 64 << 20;
@@ -86,6 +86,9 @@ pub struct Manifest {
     /// `None` for a full backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub increment: Option<Increment>,
+    /// The etcd namespaces, by name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub namespaces: Vec<NamespaceBackup>,
 }
 
 /// The changes of transactional keys since the backup before.
@@ -166,9 +169,32 @@ impl Manifest {
         self.increment.as_ref().is_none_or(|increment| increment.has_raw)
     }
 
-    /// The data files, including the change files.
+    /// The data files, including the change files and those of namespaces.
     pub fn files(&self) -> impl Iterator<Item = &DataFile> {
+        self.key_files().chain(self.namespace_files())
+    }
+
+    fn key_files(&self) -> impl Iterator<Item = &DataFile> {
         self.parts.iter().filter_map(|part| part.file.as_ref()).chain(self.change_files())
+    }
+
+    pub(crate) fn namespace_files(&self) -> impl Iterator<Item = &DataFile> {
+        self.namespaces.iter().flat_map(NamespaceBackup::all_files)
+    }
+
+    /// Sets the namespaces, and the format that they need.
+    pub(crate) fn set_namespaces(&mut self, namespaces: Vec<NamespaceBackup>) {
+        self.namespaces = namespaces;
+        self.format = self.lowest_format();
+    }
+
+    /// The lowest format that has all its fields. Older builds refuse it, instead of ignoring some of them.
+    fn lowest_format(&self) -> u32 {
+        match (self.namespaces.is_empty(), &self.increment) {
+            (false, _) => FORMAT,
+            (true, Some(_)) => INCREMENT_FORMAT,
+            (true, None) => FULL_FORMAT,
+        }
     }
 
     /// The change files. A full backup has none.
@@ -190,7 +216,7 @@ impl Manifest {
 
     /// The number of transactional keys, or of versions in an increment.
     pub fn txn_rows(&self) -> u64 {
-        self.files().map(|file| file.rows).sum::<u64>() - self.raw_rows()
+        self.key_files().map(|file| file.rows).sum::<u64>() - self.raw_rows()
     }
 
     /// The number of raw keys.
@@ -242,7 +268,7 @@ impl Manifest {
         if self.cursor.as_ref().is_some_and(|name| !names::is_cursor(name)) {
             return Err("its cursor is not one of a backup".to_owned());
         }
-        if (self.format == FULL_FORMAT) != self.increment.is_none() {
+        if self.format != self.lowest_format() {
             return Err(format!("its fields are not those of format {}", self.format));
         }
         if let Some(increment) = &self.increment
@@ -265,7 +291,17 @@ impl Manifest {
             let Some(file) = &part.file else { continue };
             self.validate_file(file, part.keyspace == Keyspace::Txn)?;
         }
-        self.change_files().iter().try_for_each(|file| self.validate_file(file, false))
+        self.change_files().iter().try_for_each(|file| self.validate_file(file, false))?;
+        self.validate_namespaces()
+    }
+
+    fn validate_namespaces(&self) -> Result<(), String> {
+        if !self.namespaces.is_sorted_by(|a, b| a.name < b.name)
+            || !self.namespaces.iter().all(|it| it.is_valid(self.increment.is_some()))
+        {
+            return Err("its namespaces are unordered or impossible".to_owned());
+        }
+        self.namespace_files().try_for_each(|file| self.validate_file(file, true))
     }
 
     fn validate_file(&self, file: &DataFile, digest_covers_all: bool) -> Result<(), String> {

@@ -6,6 +6,8 @@ mod digest;
 mod fuzz;
 mod manifest;
 pub(crate) mod names;
+mod namespace;
+pub(crate) mod pairs;
 pub(crate) mod rows;
 pub(crate) mod spans;
 
@@ -17,12 +19,15 @@ use sha2::{Digest as _, Sha256};
 pub use self::digest::Digest;
 pub use self::manifest::{DataFile, Increment, Keyspace, Manifest, Part};
 pub(crate) use self::manifest::{MANIFEST_BYTES_MAX, ManifestError};
+pub use self::namespace::{LeaseTable, NamespaceBackup};
 pub use self::rows::Row;
 pub use self::spans::describe as describe_spans;
 
-/// The newest format that this build reads, and the format of its increments.
-pub const FORMAT: u32 = 2;
-/// The format of full backups. Builds that know no increments can restore them.
+/// The newest format that this build reads, and the format of backups with etcd namespaces.
+pub const FORMAT: u32 = 3;
+/// The format of other increments.
+pub(crate) const INCREMENT_FORMAT: u32 = 2;
+/// The format of other full backups. Builds that know no increments can restore them.
 pub(crate) const FULL_FORMAT: u32 = 1;
 
 /// The SHA-256 of `bytes`, in lowercase hexadecimal.

@@ -6,7 +6,9 @@
 //! - `spill`: a temporary file of sorted chunks.
 //! - `sort`: an external sort that keeps the newest version of each key.
 //! - `piece`: divides the state into pieces that fit into memory.
+//! - `namespace`: the state of an etcd namespace, through the same sort.
 
+mod namespace;
 mod piece;
 mod sort;
 mod spill;
@@ -14,6 +16,7 @@ mod spill;
 use cribwork_types::{KeyRange, Timestamp, mutant};
 use futures_util::future::try_join_all;
 
+pub(crate) use self::namespace::NamespaceState;
 pub(crate) use self::piece::Piece;
 use self::sort::{Sorted, Sorter};
 use crate::chain::{Selection, Walk};

@@ -4,8 +4,10 @@
 //! - `claim`: claims the target, and fences earlier processes.
 //! - `presplit`: splits and scatters the target.
 //! - `write`: writes rows in batches.
+//! - `namespaces`: restores etcd namespaces.
 
 mod claim;
+pub(crate) mod namespaces;
 mod plan;
 mod presplit;
 mod write;
@@ -16,9 +18,11 @@ use cribwork_client::Client;
 use cribwork_types::{KeyRange, mutant};
 
 use self::claim::Claim;
+use self::namespaces::NamespaceRestore;
+pub use self::namespaces::{NamespaceOptions, REVISION_JUMP, cancel_namespace_restores};
 use self::write::Writer;
 use crate::chain::Selection;
-use crate::cluster::{Cluster, Expected, Scan};
+use crate::cluster::{self, Cluster, Expected, Imported, NamespaceImport, Scan};
 use crate::error::BackupError;
 use crate::format::{Digest, Keyspace, Row};
 use crate::merge::{Merged, Piece};
@@ -29,7 +33,7 @@ use crate::repository::{Repository, concurrently};
 /// Options of [`Repository::restore`].
 #[derive(Clone, Debug, Default)]
 pub struct RestoreOptions {
-    /// The user keys to restore; `None` for all that the backup has.
+    /// The user keys to restore; `None` for all that the backup has, and its etcd namespaces.
     pub spans: Option<Vec<KeyRange>>,
     /// Limits the bytes of keys and values that are written.
     pub bytes_per_second: Option<NonZeroU64>,
@@ -38,7 +42,7 @@ pub struct RestoreOptions {
 }
 
 /// The result of a restore.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Restored {
     /// True if this call continued an interrupted restore.
     pub resumed: bool,
@@ -48,13 +52,15 @@ pub struct Restored {
     pub raw_rows: u64,
     /// The raw keys that were left out because they had expired.
     pub expired_rows: u64,
-    /// The bytes of keys and values that this call wrote.
+    /// The bytes of keys and values that this call wrote, apart from those of namespaces.
     pub written_bytes: u64,
+    /// The etcd namespaces.
+    pub namespaces: Vec<Imported>,
 }
 
 impl Repository {
     /// Writes the selected state into a cluster, and compares the result with the backups. The target's spans must be
-    /// empty, or hold an unfinished restore of the same keys and the same selection.
+    /// empty, or hold an unfinished restore of the same keys and the same selection. Its etcd namespaces must be new.
     ///
     /// # Errors
     /// [`BackupError`]. Once writing has begun, the restore stays [unfinished](crate::unfinished_restore) until a later
@@ -73,7 +79,13 @@ impl Repository {
         let merged = self.merge(selection, &spans).await?;
         let pieces = merged.pieces();
         let cluster = Cluster::new(client, &self.runtime);
+        let service = cluster::namespaces::namespaces(client, &self.runtime);
+        let namespaces = match options.spans {
+            Some(_) => NamespaceRestore::none(service),
+            None => NamespaceRestore::plan(self, service, selection, None).await?,
+        };
         let claim = Claim::take(&cluster, selection, spans).await?;
+        let imports = begin_imports(&namespaces, &claim).await?;
         let total = pieces.iter().map(Piece::bytes).sum();
         self.progress.begin(Stage::Restore, Some(total));
         if let Some(range_bytes) = options.range_bytes {
@@ -91,6 +103,8 @@ impl Repository {
             // Applications may have written since another process finished the restore.
             Err(error) => return Err(claim.check().await.err().unwrap_or(error)),
         };
+        let rate_limit = RateLimit::new(self.runtime.clone(), options.bytes_per_second);
+        let namespaces = namespaces.complete(self, imports, &rate_limit).await?;
         claim.release().await?;
         let expired_rows = writer.expired_rows();
         Ok(Restored {
@@ -99,6 +113,7 @@ impl Repository {
             raw_rows: rows.into_iter().sum::<u64>() - expired_rows,
             expired_rows,
             written_bytes: writer.written_bytes(),
+            namespaces,
         })
     }
 
@@ -139,11 +154,35 @@ impl Repository {
         merged: &Merged<'_>,
         pieces: &[Piece<'_>],
     ) -> Result<Digest, BackupError> {
-        let hold = cluster.hold_now().await?;
-        let digests = concurrently(pieces, |it| merged.compare(cluster, it, hold.ts())).await;
-        hold.release().await;
+        let (ts, hold) = match cluster.hold_now().await {
+            Ok(hold) => (hold.ts(), Some(hold)),
+            Err(BackupError::Client(error)) if error.is_denied() => {
+                tracing::warn!(%error, "the comparison must finish within gc_life_time");
+                (cluster.timestamp().await?, None)
+            }
+            Err(error) => return Err(error),
+        };
+        let digests = concurrently(pieces, |it| merged.compare(cluster, it, ts)).await;
+        if let Some(hold) = hold {
+            hold.release().await;
+        }
         Ok(digests?.into_iter().sum())
     }
+}
+
+/// Closes the namespaces to their clients. If that fails, a new claim is released, because nothing has been written.
+async fn begin_imports(
+    namespaces: &NamespaceRestore,
+    claim: &Claim<'_>,
+) -> Result<Vec<NamespaceImport>, BackupError> {
+    let imports = namespaces.begin().await;
+    if imports.is_err()
+        && !claim.is_resumed()
+        && let Err(error) = claim.release().await
+    {
+        tracing::warn!(%error, "the record of the restore stays until it is cancelled");
+    }
+    Ok(imports?)
 }
 
 /// True if the target already holds all of a piece. The target itself is the record of progress.

@@ -49,6 +49,7 @@ impl Builder {
             parts,
             cursor: Some(names::cursor(&names::run(1, 1))),
             increment: None,
+            namespaces: Vec::new(),
         }
     }
 
@@ -89,7 +90,7 @@ impl Builder {
         let (last, previous_sha256) = self.last.take().unwrap();
         let (from, full) = (last.timestamp, last.full_number());
         let increment = Some(Increment { from, full, previous_sha256, has_raw, files });
-        self.commit(Manifest { format: FORMAT, increment, ..manifest }).await;
+        self.commit(Manifest { format: 2, increment, ..manifest }).await;
     }
 
     /// Appends a backup for each letter: `F` is a full one, and `i` an increment. Backup N ends after N hours.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use cribwork_backup::RestorePoint;
+use cribwork_types::namespace::Name;
 
 use crate::args::parse;
 
@@ -25,16 +26,17 @@ Examples:
 const CREATE_HELP: &str = "\
 The first backup is a full one: a consistent snapshot of the transactional keys. Later ones are increments, with every
 change since the backup before, so that any time in between can be restored. Each backup copies all raw keys, one after
-another, so their copy is consistent only if no client writes them meanwhile.
+another, so their copy is consistent only if no client writes them meanwhile. Without --prefix and --span, backups also
+hold the etcd namespaces, with their changes and leases.
 
 The chain's cursor holds back garbage collection in the whole cluster until the next backup, for up to --max-lag. For a
 single backup, pass --no-cursor. --timeout applies to each request to the cluster.";
 
 const FOLLOW_HELP: &str = "\
-Takes a full backup whenever one is needed, and otherwise increments of the transactional keys. Only full backups have
-raw keys; `cribwork backup create` may run at the same time to copy them. While nothing changes, it writes an increment
-every five minutes. It waits for an unavailable cluster, and continues the chain when it is started again. On SIGINT or
-SIGTERM it writes a last increment.";
+Takes a full backup whenever one is needed, and otherwise increments of the transactional keys and of the etcd
+namespaces. Only full backups have raw keys; `cribwork backup create` may run at the same time to copy them. While
+nothing changes, it writes an increment every five minutes. It waits for an unavailable cluster, and continues the chain
+when it is started again. On SIGINT or SIGTERM it writes a last increment.";
 
 const VERIFY_HELP: &str = "\
 Reads every file, and checks its hash, its order and its bounds. It needs no cluster, unless --against is given.";
@@ -50,10 +52,14 @@ command has succeeded: a restore is not atomic. If it is interrupted, run the sa
 reports success only after it has read everything back and compared it with the backup. --timeout applies to each
 request to the cluster.
 
+Without --prefix and --span, it also restores the etcd namespaces, which must be new in the cluster. Each opens
+1,000,000,000 revisions above the restored one, so that its clients list their keys again.
+
 Examples:
   cribwork restore /backups/main
   cribwork restore s3://backups/main --to 462872921866502146 --prefix user/
-  cribwork restore /backups/main --to 2030-01-31T12:00:00Z";
+  cribwork restore /backups/main --to 2030-01-31T12:00:00Z
+  cribwork restore /backups/main --namespace default --revision 4711 --as before";
 
 const URL: &str = "A directory, or s3://BUCKET/PREFIX";
 
@@ -144,10 +150,19 @@ pub(crate) struct Restore {
     pub(crate) to: Option<RestorePoint>,
     #[command(flatten)]
     pub(crate) keys: Keys,
+    /// Restore only this etcd namespace
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["prefix", "span", "cancel"])]
+    pub(crate) namespace: Option<Name>,
+    /// Restore the namespace under this name
+    #[arg(long = "as", value_name = "NAME", requires = "namespace")]
+    pub(crate) target: Option<Name>,
+    /// Restore this revision of the namespace; for one before the newest full backup, also pass --to
+    #[arg(long, requires = "namespace", value_parser = clap::value_parser!(i64).range(1..))]
+    pub(crate) revision: Option<i64>,
     /// Write at most this many bytes of keys and values per second, such as 20MiB
     #[arg(long, value_name = "SIZE", value_parser = parse::rate)]
     pub(crate) rate_limit: Option<NonZeroU64>,
-    /// Cancel an unfinished restore; the keys that it has written stay
+    /// Cancel an unfinished restore; the keys that it has written stay, apart from those of unfinished namespaces
     #[arg(long, conflicts_with_all = ["url", "to", "prefix", "span", "rate_limit"])]
     pub(crate) cancel: bool,
     #[command(flatten)]

@@ -2,18 +2,20 @@
 //!
 //! - This file: the top-level commands, and the arguments of the small ones.
 //! - `global`: options that every command takes.
-//! - `backup`, `cert`, `data`, `feed`, `inspect`, `start`, `workload`: the arguments of those command groups.
+//! - `backup`, `cert`, `data`, `etcd`, `feed`, `inspect`, `rights`, `start`, `workload`: the arguments of those commands.
 //! - `parse`: parsers for keys, durations and sizes.
 //! - `help`: the clap command with its help text reflowed.
 
 mod backup;
 mod cert;
 mod data;
+mod etcd;
 mod feed;
 mod global;
 pub(crate) mod help;
 mod inspect;
 pub(crate) mod parse;
+mod rights;
 mod start;
 mod workload;
 
@@ -28,9 +30,11 @@ pub(crate) use self::cert::{Cert, Certificates, Revoke, Validity};
 pub(crate) use self::data::{
     Apply, Cas, Data, Delete, Family, Get, Kv, KvCommand, Listing, Put, Show, Span, Txn,
 };
+pub(crate) use self::etcd::{Etcd, EtcdImport};
 pub(crate) use self::feed::{Feed, Follow};
 pub(crate) use self::global::{Format, Global, LogStyle};
 pub(crate) use self::inspect::Inspect;
+pub(crate) use self::rights::{RightName, RoleCommand, RoleRight, SpaceName, UserCommand};
 pub(crate) use self::start::{Serve, Start};
 pub(crate) use self::workload::{FeedLatency, Workload};
 
@@ -161,10 +165,19 @@ pub(crate) enum Command {
     /// Restore a backup into a cluster
     #[command(after_help = backup::RESTORE_HELP)]
     Restore(Restore),
+    /// List etcd namespaces, or import one from a running etcd
+    #[command(subcommand, after_help = etcd::ETCD_HELP)]
+    Etcd(Etcd),
     /// Create, inspect or revoke TLS certificates
     #[command(subcommand, after_help = cert::CERT_HELP)]
     Cert(Cert),
-    /// Show which user the cluster sees in this client
+    /// Manage users, their roles and their quotas
+    #[command(subcommand, after_help = rights::USER_HELP)]
+    User(UserCommand),
+    /// Manage roles and their rights
+    #[command(subcommand, after_help = rights::ROLE_HELP)]
+    Role(RoleCommand),
+    /// Show which user the cluster sees in this client, with its roles, rights and quotas
     Whoami,
     /// Run a benchmark or a correctness test against a cluster
     #[command(subcommand)]
@@ -368,7 +381,7 @@ pub(crate) struct Demo {
     /// Keep the cluster running afterwards, until Ctrl-C
     #[arg(long)]
     pub(crate) stay: bool,
-    /// Create certificates, and require mutual TLS on every connection
+    /// Create certificates, require mutual TLS on every connection, and enforce rights
     #[arg(long)]
     pub(crate) secure: bool,
 }

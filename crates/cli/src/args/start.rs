@@ -19,7 +19,7 @@ pub(crate) enum Serve {
 
 const DEV_HELP: &str = "\
 With an empty data directory, the node initialises a single-node cluster with one replica of each range. \
-Otherwise it reuses the existing data.
+Otherwise it reuses the existing data. It also serves the etcd v3 API.
 
 Examples:
   cribwork dev
@@ -50,6 +50,19 @@ pub(crate) struct NodeFlags {
     /// gRPC address to advertise to clients and other nodes; required if --listen is a wildcard [default: --listen]
     #[arg(long, env = variable("CRIBWORK_ADVERTISE"), value_name = "HOST:PORT")]
     pub(crate) advertise: Option<String>,
+    /// Serve the etcd v3 API of the namespace `default` on this address [default: none; for dev, 127.0.0.1:2379, or a
+    /// free port if that is taken]
+    #[arg(long, env = variable("CRIBWORK_ETCD_LISTEN"), value_name = "HOST:PORT")]
+    pub(crate) etcd_listen: Option<String>,
+    /// Address to advertise to etcd clients; required if --etcd-listen is a wildcard [default: --etcd-listen]
+    #[arg(long, env = variable("CRIBWORK_ETCD_ADVERTISE"), value_name = "HOST:PORT")]
+    pub(crate) etcd_advertise: Option<String>,
+    /// Serve another etcd namespace on its own port. For several, repeat the flag or separate them with semicolons
+    #[arg(long, env = variable("CRIBWORK_ETCD_NAMESPACE"), value_name = "NAME=LISTEN[,ADVERTISE]")]
+    pub(crate) etcd_namespace: Option<Vec<String>>,
+    /// Interval between the progress notifications of an idle etcd watcher that asked for them [default: 10m]
+    #[arg(long, env = variable("CRIBWORK_ETCD_PROGRESS_INTERVAL"), value_name = "DURATION")]
+    pub(crate) etcd_progress_interval: Option<String>,
     /// Configuration file, in TOML
     #[arg(long, env = variable("CRIBWORK_CONFIG"), value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
@@ -64,6 +77,13 @@ pub(crate) struct NodeFlags {
     /// tls holds if it is stricter [default with --certs-dir: required]
     #[arg(long, env = variable("CRIBWORK_TLS"), value_name = "MODE")]
     pub(crate) tls: Option<String>,
+    /// Write the audit log to this file, even while auth is off [default while auth is trial or on: audit.log in the
+    /// data directory]
+    #[arg(long, env = variable("CRIBWORK_AUDIT_LOG"), value_name = "FILE")]
+    pub(crate) audit_log: Option<PathBuf>,
+    /// Whether logs show a hash in place of each key: true or false [default: true while auth is trial or on]
+    #[arg(long, env = variable("CRIBWORK_REDACT"), value_name = "BOOL")]
+    pub(crate) redact: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Args)]

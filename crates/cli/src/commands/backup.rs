@@ -18,7 +18,7 @@ use cribwork_backup::{
 };
 use cribwork_types::KeyRange;
 
-use self::progress::Bar;
+pub(super) use self::progress::Bar;
 pub(crate) use self::restore::{Unfinished, restore, unfinished};
 use super::data::span::with_prefix;
 use crate::args::{Backup, Keys, S3, TempDir};

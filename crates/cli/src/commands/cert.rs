@@ -1,4 +1,4 @@
-//! `cert` and `whoami`. This file issues certificates; `files` inspects them, and `cluster` needs a running cluster.
+//! `cert`. This file issues certificates; `files` inspects them, and `cluster` needs a running cluster.
 
 mod cluster;
 mod files;
@@ -10,7 +10,6 @@ use cribwork_tls::NODE;
 use cribwork_tls::issue::{self, Terms};
 use serde::Serialize;
 
-pub(crate) use self::cluster::whoami;
 use crate::args::{Cert, Validity};
 use crate::context::Context;
 use crate::context::deadline::{Kind, within};

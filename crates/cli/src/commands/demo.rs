@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use cribwork_embedded::LocalNode;
 use cribwork_server::{
-    Config, Node, NodeOptions, RunningNode, SecurityConfig, TokioRuntime, tokio_runtime,
+    Config, EtcdConfig, Node, NodeOptions, RunningNode, SecurityConfig, TokioRuntime, tokio_runtime,
 };
+use cribwork_tls::{Paths, ROOT};
 use cribwork_types::{Runtime, RuntimeExt};
 use cribwork_workload::{BankOptions, CommonOptions};
 use tempfile::TempDir;
@@ -42,12 +43,17 @@ pub(crate) fn demo(global: &Global, flags: &Demo) -> Result<(), Failure> {
     let security = certs_dir.as_ref().map(SecurityConfig::from_dir).unwrap_or_default();
     let certificates = Certificates { certs_dir, ..Certificates::default() };
     let global = &Global { certificates, ..global.clone() };
-    let mut cluster = Cluster::start(flags.nodes, directory.path(), &security, global.output)?;
+    let mut etcd = EtcdConfig::default();
+    etcd.listen = flags.stay.then(|| "127.0.0.1:0".to_owned());
+    let mut cluster =
+        Cluster::start(flags.nodes, directory.path(), &security, &etcd, global.output)?;
     let outcome = tokio.block_on(async {
         let mut signals = Signals::take()?;
         tokio::select! {
             outcome = run_bank_on(global, flags, &runtime, &mut cluster) => {
                 if flags.stay {
+                    let command = etcdctl(&cluster.etcd, global.certificates.certs_dir.as_deref());
+                    logging::status(&format!("the nodes serve the etcd API too: try `{command}`"));
                     logging::status("the cluster is still running; press Ctrl-C to stop it");
                     signals.next().await;
                 }
@@ -60,6 +66,21 @@ pub(crate) fn demo(global: &Global, flags: &Demo) -> Result<(), Failure> {
     });
     cluster.shutdown();
     outcome
+}
+
+/// A command that writes to the etcd ports at `addresses`, as `root` if there are certificates.
+fn etcdctl(addresses: &[String], certs_dir: Option<&Path>) -> String {
+    let scheme = if certs_dir.is_some() { "https" } else { "http" };
+    let urls: Vec<_> = addresses.iter().map(|address| format!("{scheme}://{address}")).collect();
+    let mut command = format!("etcdctl --endpoints {}", urls.join(","));
+    if let Some(paths) = certs_dir.and_then(|directory| Paths::of_user(directory, ROOT).ok()) {
+        let certificate = paths.certificate.unwrap_or_default();
+        for (flag, file) in [("cacert", paths.ca), ("cert", certificate), ("key", paths.key)] {
+            let file = file.to_string_lossy();
+            command += &format!(" --{flag} {}", shlex::try_quote(&file).unwrap_or_default());
+        }
+    }
+    command + " put greeting hello"
 }
 
 async fn run_bank_on(
@@ -87,6 +108,7 @@ async fn run_bank_on(
     };
     let client = if flags.secure {
         secure::show_admission(&context).await?;
+        secure::show_rights(&context).await?;
         context.connect_with(context.options()).await?
     } else {
         cribwork_embedded::connect(context.options(), locals, runtime.clone()).await?
@@ -108,6 +130,7 @@ async fn run_bank_on(
 struct Addresses {
     grpc: String,
     http: String,
+    etcd: Option<String>,
 }
 
 /// A handle to one node's thread.
@@ -121,6 +144,8 @@ struct NodeThread {
 
 struct Cluster {
     nodes: Vec<NodeThread>,
+    /// The etcd ports of the nodes that have started.
+    etcd: Vec<String>,
     stopping: Arc<AtomicBool>,
 }
 
@@ -129,6 +154,7 @@ impl Cluster {
         count: u32,
         directory: &Path,
         security: &SecurityConfig,
+        etcd: &EtcdConfig,
         format: Format,
     ) -> Result<Self, Failure> {
         let ports = free_ports(2 * count as usize)
@@ -149,12 +175,12 @@ impl Cluster {
             };
             nodes.push(NodeThread::start(
                 index + 1,
-                (config, security.clone()),
+                (config, security.clone(), etcd.clone()),
                 stopping.clone(),
                 format,
             )?);
         }
-        Ok(Self { nodes, stopping })
+        Ok(Self { nodes, etcd: Vec::new(), stopping })
     }
 
     /// Waits until all nodes are listening, and returns their gRPC addresses in join-list order.
@@ -162,9 +188,11 @@ impl Cluster {
         let mut endpoints = Vec::new();
         for (index, node) in self.nodes.iter_mut().enumerate() {
             let started = node.started.take().expect("awaited only once");
-            let Addresses { grpc, http } = started.await.map_err(|_| node_exited(index))??;
+            let Addresses { grpc, http, etcd } =
+                started.await.map_err(|_| node_exited(index))??;
             logging::status(&format!("node {}: gRPC {grpc}, HTTP http://{http}", index + 1));
             endpoints.push(grpc);
+            self.etcd.extend(etcd);
         }
         Ok(endpoints)
     }
@@ -206,7 +234,7 @@ fn node_exited(index: usize) -> Failure {
 impl NodeThread {
     fn start(
         number: usize,
-        config: (Config, SecurityConfig),
+        config: (Config, SecurityConfig, EtcdConfig),
         stopping: Arc<AtomicBool>,
         format: Format,
     ) -> Result<Self, Failure> {
@@ -234,7 +262,7 @@ impl NodeThread {
 }
 
 async fn run_node(
-    (config, security): (Config, SecurityConfig),
+    (config, security, etcd): (Config, SecurityConfig, EtcdConfig),
     (stopping, format): (Arc<AtomicBool>, Format),
     started_tx: oneshot::Sender<Result<Addresses, Failure>>,
     ready_tx: oneshot::Sender<LocalNode>,
@@ -249,7 +277,7 @@ async fn run_node(
             std::process::exit(1);
         }
     }));
-    let node = match Node::start_secure(options, security).await {
+    let node = match Node::start_with_etcd(options, security, etcd).await {
         Ok(node) => node,
         Err(error) => {
             // The send fails only if the demo is already stopping.
@@ -257,8 +285,11 @@ async fn run_node(
             return;
         }
     };
-    let addresses =
-        Addresses { grpc: node.advertised().to_owned(), http: node.http_addr().to_string() };
+    let addresses = Addresses {
+        grpc: node.advertised().to_owned(),
+        http: node.http_addr().to_string(),
+        etcd: node.etcd_addrs().first().map(|(_, address)| address.to_string()),
+    };
     if started_tx.send(Ok(addresses)).is_err() {
         return;
     }
@@ -291,6 +322,18 @@ fn free_ports(count: usize) -> std::io::Result<Vec<u16>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_etcdctl_command_names_every_node_and_the_certificates() {
+        let addresses = ["a:1".to_owned(), "b:2".to_owned()];
+        let plain = "etcdctl --endpoints http://a:1,http://b:2 put greeting hello";
+        assert_eq!(etcdctl(&addresses, None), plain);
+        assert_eq!(
+            etcdctl(&addresses[..1], Some(Path::new("my certs"))),
+            "etcdctl --endpoints https://a:1 --cacert 'my certs/ca.crt' --cert 'my certs/user.root.crt' \
+             --key 'my certs/user.root.key' put greeting hello"
+        );
+    }
 
     #[test]
     fn free_ports_differ() {

@@ -6,8 +6,8 @@
 //! - `operators`: `move-replica`, `merge`, `scatter`, `drain` and `decommission`.
 //! - `data`: `kv` and `txn`.
 //! - `backup`: `backup` and `restore`.
-//! - `cert`: `cert` and `whoami`.
-//! - `completion`, `config`, `explain`, `feed`, `store`, `verify`, `workload`: the command of the same name.
+//! - `rights`: `user`, `role` and `whoami`.
+//! - `cert`, `completion`, `config`, `etcd`, `explain`, `feed`, `store`, `verify`, `workload`: the command of that name.
 
 pub(crate) mod backup;
 pub(crate) mod cert;
@@ -15,12 +15,14 @@ pub(crate) mod completion;
 pub(crate) mod config;
 pub(crate) mod data;
 pub(crate) mod demo;
+pub(crate) mod etcd;
 pub(crate) mod explain;
 pub(crate) mod feed;
 pub(crate) mod init;
 pub(crate) mod inspect;
 pub(crate) mod operators;
 pub(crate) mod ranges;
+pub(crate) mod rights;
 pub(crate) mod start;
 pub(crate) mod store;
 pub(crate) mod verify;

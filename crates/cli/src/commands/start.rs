@@ -6,9 +6,7 @@ mod settings;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_server::{
-    Config, LogFormat, Node, NodeOptions, RunningNode, SecurityConfig, TokioRuntime, tokio_runtime,
-};
+use cribwork_server::{LogFormat, Node, NodeOptions, RunningNode, TokioRuntime, tokio_runtime};
 use cribwork_types::FeatureLevel;
 
 use self::settings::{Settings, settings};
@@ -59,7 +57,7 @@ pub(crate) fn run(global: &Global, command: Serve) -> Result<(), Failure> {
 fn print(settings: &Settings, format: Format) -> Result<(), Failure> {
     use std::io::Write;
 
-    let settings = settings.config.settings().into_iter().chain(settings.security.settings());
+    let settings = settings.listed().into_iter();
     let text = match format {
         Format::Table => settings.map(|(key, value)| format!("{key} = {value}\n")).collect(),
         Format::Json => {
@@ -73,18 +71,19 @@ fn print(settings: &Settings, format: Format) -> Result<(), Failure> {
 }
 
 /// Runs a node until it receives a shutdown signal.
-fn start(global: &Global, settings: Settings, bootstrap: Bootstrap) -> Result<(), Failure> {
-    let Settings { config, security, memory } = settings;
+fn start(global: &Global, mut settings: Settings, bootstrap: Bootstrap) -> Result<(), Failure> {
+    let config = &settings.config;
     if bootstrap == Bootstrap::SingleNode {
-        dev::check(&config)?;
+        dev::check(config)?;
+        dev::serve_etcd(&mut settings.etcd);
     }
     logging::start(&config.log.level, config.log.format.into())?;
-    log_settings(&config, &security, memory);
+    log_settings(&settings);
     raise_open_file_limit();
     let tokio =
         tokio_runtime(config.workers).map_err(|error| Failure::system("runtime", &error))?;
     let runtime = TokioRuntime::new(tokio.handle().clone());
-    let served = tokio.block_on(serve(global, config, security, bootstrap, &runtime));
+    let served = tokio.block_on(serve(global, settings, bootstrap, &runtime));
     // The runtime's tasks and threads hold the store, which closes when the last of them ends.
     drop(tokio);
     if !runtime.join_workers(WORKER_EXIT_TIMEOUT) {
@@ -93,7 +92,8 @@ fn start(global: &Global, settings: Settings, bootstrap: Bootstrap) -> Result<()
     served
 }
 
-fn log_settings(config: &Config, security: &SecurityConfig, memory: Option<u64>) {
+fn log_settings(settings: &Settings) {
+    let (config, memory) = (&settings.config, settings.memory);
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
         feature_level = FeatureLevel::OWN.0,
@@ -101,12 +101,8 @@ fn log_settings(config: &Config, security: &SecurityConfig, memory: Option<u64>)
         memory_mib = memory.map(|bytes| bytes >> 20),
         "starting cribwork"
     );
-    let settings: Vec<_> = config
-        .settings()
-        .into_iter()
-        .chain(security.settings())
-        .map(|(key, value)| format!("{key}={value}"))
-        .collect();
+    let settings: Vec<_> =
+        settings.listed().into_iter().map(|(key, value)| format!("{key}={value}")).collect();
     tracing::info!(settings = %settings.join(" "), "configuration");
     if memory.is_some_and(|memory| config.memory_budget() > memory) {
         tracing::warn!(
@@ -127,18 +123,19 @@ fn raise_open_file_limit() {
 
 async fn serve(
     global: &Global,
-    config: Config,
-    security: SecurityConfig,
+    settings: Settings,
     bootstrap: Bootstrap,
     runtime: &TokioRuntime,
 ) -> Result<(), Failure> {
+    let Settings { config, security, etcd, .. } = settings;
     let (mut signals, paths) = (Signals::take()?, security.paths()?);
     let mut hangups = paths.as_ref().map(|_| hangups()).transpose()?;
     let options = NodeOptions { runtime: Arc::new(runtime.clone()), ..NodeOptions::new(config) };
     let node = tokio::select! {
-        started = Node::start_secure(options, security) => started?,
+        started = Node::start_with_etcd(options, security, etcd.clone()) => started?,
         () = signals.next() => return Ok(()),
     };
+    dev::announce_fallback(&node, &etcd);
     announce(&node, bootstrap);
     let prepare = async {
         match bootstrap {
@@ -166,7 +163,11 @@ async fn serve(
     }
 }
 
+/// The etcd ports come first, so that a script that waits for the gRPC line finds them too.
 fn announce(node: &RunningNode, bootstrap: Bootstrap) {
+    for (name, address) in node.etcd_addrs() {
+        logging::status(&format!("etcd namespace {name} on {address}"));
+    }
     logging::status(&format!("gRPC on {}, HTTP on {}", node.grpc_addr(), node.http_addr()));
     match (node.identity(), bootstrap) {
         (Some((cluster, store)), _) => {

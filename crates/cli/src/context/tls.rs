@@ -2,9 +2,9 @@
 
 use cribwork_client::Dial;
 use cribwork_client::tls::{TlsDial, TlsError};
-use cribwork_transport::{Connector, TransportError, tune_endpoint};
+use cribwork_transport::{Connector, TransportError, tuned_endpoint};
 use cribwork_types::BoxFuture;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use crate::args::Certificates;
 use crate::output::failure::Failure;
@@ -28,16 +28,10 @@ impl Connector for ProbeConnector {
     fn connect(&self, address: &str) -> BoxFuture<Result<Channel, TransportError>> {
         let (tls, address) = (self.0.clone(), address.to_owned());
         Box::pin(async move {
-            let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| {
-                TransportError::InvalidAddress { address: address.clone(), why: error.to_string() }
-            })?;
-            tls.dial(tune_endpoint(endpoint)).await.map_err(|error| {
-                let causes =
-                    std::iter::successors(Some(&error as &dyn std::error::Error), |it| it.source());
-                let why = TlsError::find(&error).map(ToString::to_string);
-                let why =
-                    why.or_else(|| causes.last().map(ToString::to_string)).unwrap_or_default();
-                TransportError::Unreachable { address, why }
+            let connected = tls.dial(tuned_endpoint(&address)?).await;
+            connected.map_err(|error| TransportError::Unreachable {
+                address,
+                why: TlsError::explain(&error),
             })
         })
     }

@@ -37,6 +37,14 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
+/// Formats a key so that it can be passed as an argument.
+pub(crate) fn as_argument(key: &[u8]) -> String {
+    match std::str::from_utf8(key) {
+        Ok(text) if !text.starts_with("0x") && escaped(text) == text => text.to_owned(),
+        _ => format!("0x{}", hex(key)),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -154,6 +154,9 @@ impl From<WorkloadError> for Failure {
         let failure = Self::coded(&error);
         match error {
             WorkloadError::Invalid { .. } => Self { exit: exit::USAGE, ..failure },
+            WorkloadError::Setup { source, .. } if source.is_denied() => {
+                Self { message: failure.message, ..source.into() }
+            }
             WorkloadError::Setup { .. }
             | WorkloadError::WorkerLost
             | WorkloadError::History { .. } => failure,
@@ -191,7 +194,9 @@ impl From<ServerError> for Failure {
         let failure = Self::coded(&error);
         match error {
             ServerError::Config(_) => Self { exit: exit::USAGE, ..failure },
-            ServerError::Remote { code, hint, .. } if code.starts_with("CW-TLS-") => {
+            ServerError::Remote { code, hint, .. }
+                if code.starts_with("CW-TLS-") || code.starts_with("CW-AUTH-") =>
+            {
                 Self { code, hint, ..failure }
             }
             _ => failure,

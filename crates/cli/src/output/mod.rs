@@ -12,5 +12,5 @@ pub(crate) mod logging;
 mod print;
 pub(crate) mod shapes;
 
-pub(crate) use self::escape::{escaped, escaped_lines, hex, is_control};
+pub(crate) use self::escape::{as_argument, escaped, escaped_lines, hex, is_control};
 pub(crate) use self::print::{bytes, line, note, print, print_fields, render, table, warn};

@@ -6,6 +6,7 @@ use comfy_table::Table;
 use cribwork_proto::cribwork::admin;
 use cribwork_server::health::Survey;
 use cribwork_types::key;
+use cribwork_types::namespace::Name;
 use serde::Serialize;
 
 use crate::output::hex;
@@ -165,9 +166,22 @@ fn plain_bound(bound: &[u8], empty: &str) -> String {
         return empty.to_owned();
     }
     match key::decode(bound) {
-        Ok(plain) => plain.escape_ascii().to_string(),
+        Ok(plain) => namespace_bound(&plain).unwrap_or_else(|| plain.escape_ascii().to_string()),
         Err(_) => format!("0x{}", hex(bound)),
     }
+}
+
+/// `etcd:NAME` for the decoded start of a namespace's head, and `etcd:NAME/HEX` for that of a segment.
+fn namespace_bound(plain: &[u8]) -> Option<String> {
+    // The start of a head has whole groups of eight bytes, and at most six of them.
+    (1..=6).find_map(|groups| {
+        let (head, rest) = plain.split_at_checked(8 * groups)?;
+        let name = Name::of_head(&key::encode(head))?;
+        Some(match rest.is_empty() {
+            true => format!("etcd:{name}"),
+            false => format!("etcd:{name}/{}", hex(rest)),
+        })
+    })
 }
 
 /// The output of `split`.
@@ -398,5 +412,16 @@ mod tests {
     #[test]
     fn sizes_are_human_readable() {
         assert_eq!([size(0), size(1023), size(1536)], ["0B", "1023B", "1.5KiB"]);
+    }
+
+    #[test]
+    fn the_bounds_of_a_namespace_show_its_name() {
+        for text in ["a", "default", &"z".repeat(32)] {
+            let name: Name = text.parse().unwrap();
+            let segment = [name.prefix(), &key::encode(&[1, 2])].concat();
+            assert_eq!(plain_bound(name.start(), ""), format!("etcd:{text}"));
+            assert_eq!(plain_bound(&segment, ""), format!("etcd:{text}/0102"));
+        }
+        assert_eq!(plain_bound(&key::encode(b"a longer user key"), ""), "a longer user key");
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! * `traits`: [`Connector`] and the channels to a store, the placement driver and the admin service.
 //! * `feed`: the channel to the change feed.
+//! * `namespaces`: the channel to the etcd namespaces.
 //! * `endpoints`: checks that all endpoints belong to one cluster.
 //! * `health_probe`: tells a slow response from an unresponsive server.
 //! * `grpc/`: the gRPC implementation of the traits.
@@ -10,11 +11,14 @@ pub(crate) mod endpoints;
 mod feed;
 mod grpc;
 pub(crate) mod health_probe;
+pub(crate) mod namespaces;
 mod traits;
 
 pub use endpoints::Probed;
 pub use feed::{FeedChannel, FollowStream};
 pub use grpc::{Dial, GrpcConnector};
+pub use namespaces::NamespaceChannel;
+pub(crate) use traits::DENIED;
 pub use traits::{
     AdminChannel, ChannelError, Command, CommandResponse, Connector, Members, PdChannel,
     RangeLocation, StoreAddress, StoreChannel, UnaryRequest, UnaryResponse,

@@ -13,7 +13,10 @@ use cribwork_types::{
 };
 
 use crate::Probed;
-use crate::channel::FeedChannel;
+use crate::channel::{FeedChannel, NamespaceChannel};
+
+/// The code of a refusal for lack of a right. Responses without a field for codes have it in their error text.
+pub(crate) const DENIED: &str = "CW-AUTH-DENIED";
 
 /// A request that is sent on a store's batch stream.
 pub type Command = tikvpb::batch_commands_request::request::Cmd;
@@ -55,6 +58,11 @@ impl ChannelError {
             hint: String::new(),
             retryable: false,
         }
+    }
+
+    /// True if the user lacks a right, or does not exist.
+    pub(crate) fn is_denied(&self) -> bool {
+        matches!(self, ChannelError::Refused { code, .. } if code == DENIED)
     }
 }
 
@@ -388,6 +396,22 @@ pub trait Connector: Send + Sync + 'static {
             code: cribwork_types::feed::UNSUPPORTED_CODE.to_owned(),
             message: "this connector does not support the change feed".to_owned(),
             hint: "implement `Connector::connect_feed`".to_owned(),
+            retryable: false,
+        })
+    }
+
+    /// Opens a channel to the `Namespaces` service of the node at `endpoint`.
+    ///
+    /// # Errors
+    /// [`ChannelError`] if the connection fails. The default always fails, like a node without the service.
+    async fn connect_namespaces(
+        &self,
+        _endpoint: &str,
+    ) -> Result<Arc<dyn NamespaceChannel>, ChannelError> {
+        Err(ChannelError::Refused {
+            code: super::namespaces::UNSUPPORTED.to_owned(),
+            message: "this connector does not support etcd namespaces".to_owned(),
+            hint: "implement `Connector::connect_namespaces`".to_owned(),
             retryable: false,
         })
     }

@@ -14,7 +14,7 @@
 //! # }
 //! ```
 //!
-//! * `nodes`: sends a request to any node that responds.
+//! * `nodes`: the nodes that serve the requests.
 //! * `stream`: [`Feed`], which resumes at another node after a failure.
 //! * `cursor`: [`Cursor`], a position that the cluster stores.
 

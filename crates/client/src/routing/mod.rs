@@ -7,12 +7,14 @@
 //! * `tso`: timestamp batching.
 //! * `status_cache`: the statuses of finished transactions.
 //! * `core`: the state that all handles of one client share.
+//! * `nodes`: failover for requests that any node serves.
 //! * `send`: route lookup, grouping by range, and region errors.
 //! * `pages`: paged scans and split batch gets.
 
 pub(crate) mod backoff;
 pub(crate) mod call;
 pub(crate) mod core;
+pub(crate) mod nodes;
 pub(crate) mod pages;
 pub(crate) mod request;
 pub(crate) mod send;

@@ -8,12 +8,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_proto::{errorpb, kvrpcpb, metapb};
 use cribwork_router::Route;
+use cribwork_types::limits::REFUSED;
 use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, hold_up};
 use cribwork_types::{RangeDescriptor, RangeId, ReplicaDescriptor, RuntimeExt, StoreId};
 use futures_util::StreamExt;
 
 use crate::ClientError;
+use crate::channel::DENIED;
 use crate::channel::health_probe::await_with_probe;
 use crate::channel::{ChannelError, Command, StoreChannel};
 use crate::routing::call::{Call, RetryDelay, RetryReason};
@@ -397,8 +399,7 @@ impl Core {
             return lost(call, effect, why);
         }
         if let Some(large) = error.raft_entry_too_large {
-            let why = format!("a command of {} bytes is too large", large.entry_size);
-            return Err(ClientError::Invalid { what: call.what, why });
+            return Err(too_large(call, large.entry_size, &error.message));
         }
         if error.disk_full.is_some() {
             return Err(ClientError::DiskFull { why });
@@ -461,6 +462,15 @@ fn set_target(
     context.peer = Some(replica.into());
     context.max_execution_duration_ms = limit.as_millis() as u64;
     context.is_retry_request = call.turn > 0;
+}
+
+/// Converts `raft_entry_too_large`. Nodes also use it for refusals, because no client retries it.
+fn too_large(call: &Call, bytes: u64, message: &str) -> ClientError {
+    if message.contains(DENIED) {
+        return ClientError::server(message.trim_start_matches(REFUSED).to_owned());
+    }
+    let why = format!("a command of {bytes} bytes is too large");
+    ClientError::Invalid { what: call.what, why }
 }
 
 fn lost<T>(call: &Call, effect: Effect, why: String) -> Result<Attempt<T>, ClientError> {

@@ -35,6 +35,8 @@ pub(crate) enum Fault {
     LostRequest,
     /// The request is executed, but its response is lost.
     LostResponse,
+    /// The user lacks the right.
+    Denied,
     /// The request hangs forever.
     Hang,
     /// No fault: the next one applies to the following request.
@@ -271,6 +273,7 @@ impl Cluster {
             Some(Fault::Region(error)) => return Ok(refuse(*error)),
             Some(Fault::Unsent) => return Err(ChannelError::Unsent("scripted".into())),
             Some(Fault::LostRequest) => return Err(unknown()),
+            Some(Fault::Denied) => return Err(denial()),
             Some(Fault::Hang) => std::future::pending().await,
             Some(Fault::LostResponse | Fault::Skip) | None => {}
         }
@@ -287,6 +290,39 @@ impl Cluster {
     fn find(&self, holds: impl Fn(&RangeDescriptor) -> bool) -> Option<RangeLocation> {
         self.lookups.fetch_add(1, Ordering::Relaxed);
         self.ranges.lock().iter().find(|location| holds(&location.range)).cloned()
+    }
+}
+
+const DENIAL: &str = "CW-AUTH-DENIED: user \"alice\" lacks the right";
+
+/// A denial in the form of a gRPC status.
+fn denial() -> ChannelError {
+    let (code, message) = ("CW-AUTH-DENIED".to_owned(), DENIAL.to_owned());
+    ChannelError::Refused { code, message, hint: String::new(), retryable: false }
+}
+
+/// A denial in the error field of the response to `command`; `None` for commands that no test denies.
+fn denial_in_response(command: &Command) -> Option<CommandResponse> {
+    let key_error = || kv::KeyError { abort: format!("refused: {DENIAL}"), ..Default::default() };
+    let error = || Some(Box::new(key_error()));
+    macro_rules! responses {
+        ($($name:ident($response:ident) $field:ident: $value:expr;)*) => {
+            match command {
+                $(Command::$name(_) => {
+                    Some(CommandResponse::$name(kv::$response { $field: $value, ..Default::default() }))
+                })*
+                _ => None,
+            }
+        };
+    }
+    responses! {
+        RawPut(RawPutResponse) error: DENIAL.to_owned();
+        RawScan(RawScanResponse) kvs: vec![kv::KvPair { error: error(), ..Default::default() }];
+        Get(GetResponse) error: error();
+        Prewrite(PrewriteResponse) errors: vec![key_error()];
+        Commit(CommitResponse) error: error();
+        CheckTxnStatus(CheckTxnStatusResponse) error: error();
+        CheckSecondaryLocks(CheckSecondaryLocksResponse) error: error();
     }
 }
 
@@ -324,7 +360,7 @@ impl StoreChannel for Link {
         if self.cluster.silent.lock().contains(&self.store) {
             std::future::pending::<()>().await;
         }
-        serve! { self, command, Command => CommandResponse:
+        let response = serve! { self, command, Command => CommandResponse:
             RawGet(RawGetResponse) raw_get;
             RawPut(RawPutResponse) raw_put;
             RawDelete(RawDeleteResponse) raw_delete;
@@ -345,6 +381,10 @@ impl StoreChannel for Link {
             CheckSecondaryLocks(CheckSecondaryLocksResponse) check_secondaries;
             ResolveLock(ResolveLockResponse) resolve;
             TxnHeartBeat(TxnHeartBeatResponse) heartbeat;
+        };
+        match response {
+            Err(error) if error.is_denied() => denial_in_response(&command).ok_or(error),
+            response => response,
         }
     }
 
@@ -404,8 +444,10 @@ impl PdChannel for Link {
         if let delay_ms @ 1.. = self.cluster.tso_delay_ms.load(Ordering::Relaxed) {
             self.cluster.runtime.sleep(Duration::from_millis(delay_ms)).await;
         }
-        if let Some(Fault::Unsent) = self.cluster.take_fault("Tso") {
-            return Err(ChannelError::Unsent("scripted".into()));
+        match self.cluster.take_fault("Tso") {
+            Some(Fault::Unsent) => return Err(ChannelError::Unsent("scripted".into())),
+            Some(Fault::Denied) => return Err(denial()),
+            _ => {}
         }
         let wall =
             Timestamp::new(1_700_000_000_000 + self.cluster.runtime.now().as_millis() as u64, 0);
@@ -469,6 +511,9 @@ impl PdChannel for Link {
         ttl: Duration,
         ts: Timestamp,
     ) -> Result<Timestamp, ChannelError> {
+        if let Some(Fault::Denied) = self.cluster.take_fault("Hold") {
+            return Err(denial());
+        }
         let safe_point = self.gc_safe_point().await?;
         if ttl.is_zero() {
             self.cluster.kept.lock().remove(&service);

@@ -151,14 +151,23 @@ impl Committer {
             }
         };
         // Lost prewrite responses do not make the outcome of the primary's commit unknown.
-        call.lost = false;
+        let lost_prewrite = std::mem::take(&mut call.lost);
         match prewritten {
             Prewritten::Committed(committed) => Ok(committed),
             Prewritten::Locked { min_commit_ts } => {
                 let locked = self.locked_keys();
-                match locked.is_empty() {
-                    true => Ok(Committed { commit_ts: self.start_ts, rest: Vec::new() }),
-                    false => Box::pin(self.second_phase(&mut call, min_commit_ts, locked)).await,
+                if locked.is_empty() {
+                    return Ok(Committed { commit_ts: self.start_ts, rest: Vec::new() });
+                }
+                let may_be_committed = lost_prewrite && self.may_decide.load(Ordering::Relaxed);
+                match Box::pin(self.second_phase(&mut call, min_commit_ts, locked)).await {
+                    // A store that denies the commit does not check whether a lost prewrite has committed it.
+                    Err(Failed { error, to_roll_back })
+                        if may_be_committed && error.is_denied() =>
+                    {
+                        Box::pin(self.check_primary(error, to_roll_back)).await
+                    }
+                    outcome => outcome,
                 }
             }
         }

@@ -48,6 +48,9 @@ pub struct TransactionOptions {
     /// If set, its snapshot and its locks are kept until it ends or this time passes. That costs
     /// [`crate::Client::begin_with`] one round trip, and the cluster disk space. A cluster accepts 256 service safe
     /// points at a time. If the client dies, its safe point expires after a minute.
+    ///
+    /// A user without the right `hold` gets no safe point, and the client logs a warning. Such a transaction fails once
+    /// garbage collection has passed its start.
     pub lives_for: Option<Duration>,
     /// Timeout of the commit; by default [`crate::ClientOptions::timeout`]. If the deciding response is lost,
     /// determining the outcome may take up to one more client timeout.

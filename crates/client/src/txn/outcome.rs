@@ -96,7 +96,7 @@ impl Committer {
         }
         let error = match error {
             ClientError::AlreadyExists { .. } => error,
-            error if error.is_transaction_retryable() => error,
+            error if error.is_transaction_retryable() || error.is_denied() => error,
             _ => ClientError::Aborted { why: format!("its commit did not complete: {why}") },
         };
         Err(Failed { error, to_roll_back: locked })

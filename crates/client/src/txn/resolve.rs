@@ -16,7 +16,7 @@ use cribwork_types::mutant;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
 
-use crate::error::{ClientError, Conflict, Wait, refused, undetermined};
+use crate::error::{ClientError, Conflict, Wait, denied, refused, undetermined};
 use crate::routing::call::{Call, RetryDelay, RetryReason};
 use crate::routing::core::Core;
 use crate::routing::request::Effect;
@@ -273,7 +273,7 @@ impl Core {
             if undecided {
                 return Ok(TxnStatus::Alive { pushed: false });
             }
-            return Err(ClientError::Aborted { why: format!("{error:?}") });
+            return Err(unresolved(&error));
         }
         if response.commit_version > 0 {
             self.statuses.insert(lock.lock_version, response.commit_version);
@@ -338,7 +338,7 @@ impl Core {
         let (mut committed, mut min_commit_ts) = (0, primary.min_commit_ts);
         for (group, response) in responses {
             if let Some(error) = response.error {
-                return Err(ClientError::Aborted { why: format!("{error:?}") });
+                return Err(unresolved(&error));
             }
             committed = committed.max(response.commit_ts);
             all_locked &= response.locks.len() == group.len();
@@ -351,6 +351,9 @@ impl Core {
             status_check.force_sync_commit = true;
             let key = txn_route_key(&status_check.primary_key);
             let response = self.send_key(call, &key, &status_check).await?;
+            if let Some(denial) = response.error.as_ref().and_then(|error| denied(&error.abort)) {
+                return Err(denial);
+            }
             committed = response.commit_version;
             if response.lock_ttl > 0 || response.error.is_some() {
                 return Ok(TxnStatus::Alive { pushed: false });
@@ -388,7 +391,7 @@ impl Core {
             })
             .await?;
         match responses.into_iter().find_map(|(_, response)| response.errors.into_iter().next()) {
-            Some(error) => Err(ClientError::Aborted { why: format!("{error:?}") }),
+            Some(error) => Err(unresolved(&error)),
             None => Ok(()),
         }
     }
@@ -411,10 +414,15 @@ impl Core {
             })
             .await?;
         match responses.into_iter().find_map(|(_, response)| response.error) {
-            Some(error) => Err(ClientError::Aborted { why: format!("{error:?}") }),
+            Some(error) => Err(unresolved(&error)),
             None => Ok(()),
         }
     }
+}
+
+/// Converts the error of a request that resolves a lock. A new transaction may succeed, unless a right is missing.
+fn unresolved(error: &kvrpcpb::KeyError) -> ClientError {
+    denied(&error.abort).unwrap_or_else(|| ClientError::Aborted { why: format!("{error:?}") })
 }
 
 fn is_pessimistic(lock: &LockInfo) -> bool {

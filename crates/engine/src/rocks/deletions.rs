@@ -4,7 +4,7 @@
 //! more than was deleted, never less.
 
 use bytes::Bytes;
-use cribwork_types::{Cf, KeyRange, Mutation, WriteBatch};
+use cribwork_types::{Cf, KeyRange, Mutation, WriteBatch, namespace};
 use parking_lot::Mutex;
 use rocksdb::LiveFile;
 
@@ -12,7 +12,8 @@ use rocksdb::LiveFile;
 const SPANS_MAX: usize = 1024;
 /// Bytes kept of a bound. Longer bounds are rounded outwards.
 const BOUND_BYTES_MAX: usize = 64;
-/// Column families whose values can be large. For the others, only range deletions are tracked.
+/// Column families whose values can be large, like those of namespaces. For the others, only range deletions are
+/// tracked.
 const LARGE_VALUES: [Cf; 4] = [Cf::Default, Cf::Raw, Cf::RawLock, Cf::RawWrite];
 
 /// The spans of user data with deletions since they were last taken.
@@ -26,7 +27,7 @@ impl Deletions {
     /// Starts from the table files that may hold tombstones.
     pub(crate) fn in_files(files: &[LiveFile]) -> Self {
         let deletions = Self::default();
-        for cf in Cf::DATA {
+        for (cf, tracked) in namespace::data_spans(&KeyRange::all()) {
             let files = files.iter().filter(|file| file.column_family_name == cf.name());
             let last_level = files.clone().map(|file| file.level).max().unwrap_or_default();
             // RocksDB loads the counts of only some files at start, and reports no entries for the others.
@@ -36,7 +37,10 @@ impl Deletions {
             for file in files.filter(|file| file.num_deletions > 0 || is_unknown(file)) {
                 let start = file.start_key.as_deref().unwrap_or_default();
                 let end = file.end_key.as_deref().map_or_else(Bytes::new, bound_above);
-                deletions.add(cf, start, end);
+                let span = KeyRange::new(start.to_vec(), end).intersection(&tracked);
+                if !span.is_empty() {
+                    deletions.add(cf, &span.start, span.end);
+                }
             }
         }
         deletions
@@ -44,12 +48,17 @@ impl Deletions {
 
     /// Records the deletions of a written batch.
     pub(crate) fn record(&self, batch: &WriteBatch) {
+        let area = namespace::area();
         for mutation in &batch.mutations {
             match mutation {
-                Mutation::Delete { cf, key } if LARGE_VALUES.contains(cf) => {
+                Mutation::Delete { cf, key }
+                    if LARGE_VALUES.contains(cf) || (*cf == Cf::Meta && area.contains(key)) =>
+                {
                     self.add(*cf, key, bound_above(key));
                 }
-                Mutation::DeleteRange { cf, range } if Cf::DATA.contains(cf) => {
+                Mutation::DeleteRange { cf, range }
+                    if Cf::DATA.contains(cf) || (*cf == Cf::Meta && area.overlaps(range)) =>
+                {
                     let end = match range.end.len() <= BOUND_BYTES_MAX {
                         true => Bytes::copy_from_slice(&range.end),
                         false => bound_above(&range.end),
@@ -174,5 +183,18 @@ mod tests {
         deletions.record(&batch);
         assert_eq!((deletions.take(Cf::Lock), deletions.take(Cf::Raft)), (vec![], vec![]));
         assert_eq!(deletions.take(Cf::Write), [KeyRange::new("a", "")]);
+    }
+
+    #[test]
+    fn deletions_in_namespaces_are_noted_but_not_those_in_placement_tables() {
+        let (deletions, mut batch) = (Deletions::default(), WriteBatch::new());
+        let row = [&namespace::area().start[..], b"row"].concat();
+        batch.delete(Cf::Meta, "r1");
+        batch.delete_range(Cf::Meta, namespace::placement_span());
+        batch.delete(Cf::Meta, row.clone());
+        batch.delete_range(Cf::Meta, namespace::area());
+        deletions.record(&batch);
+        let single = KeyRange::new(row.clone(), bound_above(&row));
+        assert_eq!(deletions.take(Cf::Meta), [single, namespace::area()]);
     }
 }

@@ -117,7 +117,7 @@ fn family(cf: Cf, mut family: Options, options: &EngineOptions, cache: &Cache) -
     }
     let (memtable_bytes, level0_files) = match cf {
         Cf::Raft => (options.raft_memtable_bytes, LEVEL0_FILES),
-        Cf::Raw | Cf::Default => (2 * options.data_memtable_bytes, VALUE_LEVEL0_FILES),
+        Cf::Raw | Cf::Default | Cf::Meta => (2 * options.data_memtable_bytes, VALUE_LEVEL0_FILES),
         _ => (options.data_memtable_bytes, LEVEL0_FILES),
     };
     family.set_block_based_table_factory(&table);
@@ -138,6 +138,11 @@ fn family(cf: Cf, mut family: Options, options: &EngineOptions, cache: &Cache) -
         // record that is about to be written.
         family.set_memtable_whole_key_filtering(true);
         family.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_PART);
+    }
+    if cf == Cf::Meta {
+        // Namespaces read their index by seeks, and their log by keys that exist. Filters in the last level would save
+        // few reads, and would take the block cache's space from the index rows.
+        family.set_optimize_filters_for_hits(true);
     }
     family
 }

@@ -1,11 +1,11 @@
-//! Reads a store's locks from the engine, when the journal does not know them.
+//! Reads a store's locks from the engine, when the journal does not know them or they must be resolved.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use cribwork_multiraft::{JOURNAL_LOCKS_MAX, StoredRow};
-use cribwork_mvcc::{Lock, MvccError, ReadView};
-use cribwork_types::{Cf, KeyRange, SpanSet};
+use cribwork_mvcc::{Lock, LockInfo, LockKind, MvccError, ReadView};
+use cribwork_types::{Cf, KeyRange, SpanSet, key};
 
 /// The most bytes of locks that are offered to the journal.
 const SEED_BYTES_MAX: usize = 8 << 20;
@@ -33,12 +33,38 @@ pub(super) fn scan_locks(
             let lock = Lock::decode(row.1.clone())?;
             count += 1;
             if let Some(ts) = lock.resolved_ts() {
-                samples.entry((lock.start_ts, ts, count / SAMPLE_EVERY)).or_insert(row);
+                let sample = (lock.start_ts, lock.primary, ts, count / SAMPLE_EVERY);
+                samples.entry(sample).or_insert(row);
             }
             Ok(true)
         })?;
     }
     Ok((samples.into_values().collect(), None))
+}
+
+/// The plain keys of the first `limit` prewritten locks in `span` that have the start timestamp and the primary of `of`.
+/// Also returns the rest of the span, if there are more.
+///
+/// Pessimistic locks are left out: a prewrite may replace one with a lock that names another primary.
+pub(super) fn prewritten_keys(
+    view: &dyn ReadView,
+    span: &KeyRange,
+    of: &LockInfo,
+    limit: usize,
+) -> Result<(Vec<Bytes>, Option<KeyRange>), MvccError> {
+    let (mut keys, mut rest) = (Vec::new(), None);
+    visit(view, span, |(encoded, bytes)| {
+        let lock = Lock::decode(bytes)?;
+        let is_own = lock.start_ts == of.lock_version && lock.primary == of.primary;
+        if is_own && lock.kind != LockKind::Pessimistic {
+            match keys.len() < limit {
+                true => keys.push(Bytes::from(key::decode(&encoded)?)),
+                false => rest = Some(KeyRange { start: encoded, end: span.end.clone() }),
+            }
+        }
+        Ok(rest.is_none())
+    })?;
+    Ok((keys, rest))
 }
 
 /// Calls `each` for the locks in `span` until it returns false. Returns true if it never did.
@@ -60,16 +86,15 @@ fn visit(
 
 #[cfg(test)]
 mod tests {
-    use cribwork_mvcc::LockKind;
     use cribwork_mvcc::memory_view::MemoryView;
     use cribwork_types::{Timestamp, WriteBatch};
 
     use super::*;
 
-    fn add_locks(view: &mut MemoryView, prefix: &str, start_ts: u64, count: usize) {
-        let lock = Lock {
-            kind: LockKind::Delete,
-            primary: Bytes::new(),
+    fn lock(kind: LockKind, primary: &'static str, start_ts: u64) -> Lock {
+        Lock {
+            kind,
+            primary: primary.into(),
             start_ts: Timestamp(start_ts),
             ttl_ms: 0,
             short_value: None,
@@ -78,10 +103,36 @@ mod tests {
             min_commit_ts: Timestamp::ZERO,
             use_async_commit: false,
             secondaries: Vec::new(),
-        };
+        }
+    }
+
+    fn add_locks(view: &mut MemoryView, prefix: &str, start_ts: u64, count: usize) {
+        let lock = lock(LockKind::Delete, "", start_ts);
         let mut batch = WriteBatch::new();
         (0..count).for_each(|n| batch.put(Cf::Lock, format!("{prefix}{n}"), lock.encode()));
         view.apply(&batch);
+    }
+
+    #[test]
+    fn only_prewritten_locks_with_the_same_primary_are_listed() {
+        let own = lock(LockKind::Delete, "a", 5);
+        let (mut view, mut batch) = (MemoryView::new(), WriteBatch::new());
+        for (name, lock) in [
+            ("a", own.clone()),
+            ("b", lock(LockKind::Delete, "b", 5)),
+            ("c", lock(LockKind::Pessimistic, "a", 5)),
+            ("d", lock(LockKind::Delete, "a", 4)),
+            ("e", own.clone()),
+            ("f", own.clone()),
+        ] {
+            batch.put(Cf::Lock, key::encode(name.as_bytes()), lock.encode());
+        }
+        view.apply(&batch);
+        let of = own.info(Bytes::from("a"));
+        let (keys, rest) = prewritten_keys(&view, &KeyRange::all(), &of, 2).unwrap();
+        assert_eq!(keys, ["a", "e"]);
+        let last = prewritten_keys(&view, &rest.unwrap(), &of, 2).unwrap();
+        assert_eq!(last, (vec![Bytes::from("f")], None));
     }
 
     #[test]

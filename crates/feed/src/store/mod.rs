@@ -127,6 +127,10 @@ fn check_history(
     }
     match destroyed_in(history, spans, bounds) {
         Some((ts, span)) if from < ts && !mutant!(FeedPassesDestroyed) => {
+            // The rest of the span may be another user's.
+            let followed =
+                spans.spans().iter().map(|it| it.intersection(&span)).find(|it| !it.is_empty());
+            let span = followed.unwrap_or(span);
             // An empty bound does not decode, and stays empty.
             let [start, end] =
                 [span.start, span.end].map(|it| key::decode(&it).unwrap_or_default());

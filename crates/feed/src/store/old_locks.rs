@@ -3,19 +3,23 @@
 //! The store asks for the status at the primary key, and resolves the locks of a transaction that has ended. A running
 //! one cannot commit below its primary's `min_commit_ts`, so its locks are ignored *up to that timestamp only*. When that
 //! gets old, the store pushes it. So a long transaction delays a feed, but does not stop it.
+//!
+//! Any client can use another's start timestamp, so what a primary says applies only to the locks that name it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_kv::maintenance::MaintenanceError;
+use cribwork_kv::maintenance::{MaintenanceError, UncachedView};
+use cribwork_multiraft::Replica;
 use cribwork_mvcc::{Lock, LockInfo};
 use cribwork_pd::TxnStatus;
-use cribwork_types::{RangeId, Timestamp, key, mutant};
+use cribwork_types::{RangeId, RuntimeExt, Timestamp, key, mutant};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use super::lock_scan::prewritten_keys;
 use crate::parts::FeedParts;
 
 /// The locks of younger transactions are not tracked. Most disappear by themselves.
@@ -33,6 +37,11 @@ const FORGET_AFTER: Duration = Duration::from_secs(10);
 const TRACKED_MAX: usize = 4096;
 /// Maximum number of status checks in flight.
 const CHECKS_MAX: usize = 32;
+/// Maximum number of locks that one request resolves.
+const RESOLVE_KEYS_MAX: usize = 1024;
+
+/// A transaction's start timestamp and primary key.
+type TxnId = (Timestamp, Bytes);
 
 struct Tracked {
     since: Duration,
@@ -46,8 +55,8 @@ struct Tracked {
 
 #[derive(Default)]
 struct State {
-    /// By start timestamp.
-    transactions: BTreeMap<Timestamp, Tracked>,
+    /// Oldest first.
+    transactions: BTreeMap<TxnId, Tracked>,
     sweep_at: Duration,
 }
 
@@ -86,20 +95,21 @@ impl OldLocks {
         }
         let range = self.parts.multi.replica_for_key(encoded).map(|replica| replica.range_id());
         let now = self.parts.runtime.now();
+        let id: TxnId = (lock.start_ts, Bytes::copy_from_slice(&lock.primary));
         let State { transactions, sweep_at } = &mut *self.state.lock();
         if now >= *sweep_at {
             transactions.retain(|_, it| it.check_at.is_none_or(|at| now < at + FORGET_AFTER));
             *sweep_at = now + FORGET_AFTER;
         }
-        if transactions.len() >= TRACKED_MAX && !transactions.contains_key(&lock.start_ts) {
+        if transactions.len() >= TRACKED_MAX && !transactions.contains_key(&id) {
             // The oldest transactions matter most.
             let is_spare =
-                |(ts, it): &(&Timestamp, &Tracked)| **ts > lock.start_ts && it.check_at.is_some();
-            let youngest = transactions.last_key_value().filter(is_spare).map(|it| *it.0);
+                |(other, it): &(&TxnId, &Tracked)| other.0 > lock.start_ts && it.check_at.is_some();
+            let youngest = transactions.last_key_value().filter(is_spare).map(|it| it.0.clone());
             let Some(youngest) = youngest else { return Timestamp::ZERO };
             transactions.remove(&youngest);
         }
-        let tracked = transactions.entry(lock.start_ts).or_insert_with(|| Tracked {
+        let tracked = transactions.entry(id).or_insert_with(|| Tracked {
             since: now,
             check_at: Some(now + CHECK_INTERVAL),
             floor: Timestamp::ZERO,
@@ -121,8 +131,9 @@ impl OldLocks {
         }
     }
 
-    fn update<T>(&self, start_ts: Timestamp, change: impl FnOnce(&mut Tracked) -> T) -> Option<T> {
-        self.state.lock().transactions.get_mut(&start_ts).map(change)
+    fn update<T>(&self, lock: &LockInfo, change: impl FnOnce(&mut Tracked) -> T) -> Option<T> {
+        let id = (lock.lock_version, lock.primary.clone());
+        self.state.lock().transactions.get_mut(&id).map(change)
     }
 
     async fn run_check(self: Arc<Self>, lock: LockInfo, push: bool) {
@@ -132,26 +143,51 @@ impl OldLocks {
             tracing::debug!(%start_ts, %error, "cannot resolve a lock for a feed");
         }
         let next = self.parts.runtime.now() + CHECK_INTERVAL;
-        self.update(start_ts, |tracked| tracked.check_at = Some(next));
+        self.update(&lock, |tracked| tracked.check_at = Some(next));
     }
 
     async fn check(&self, lock: &LockInfo, push: bool) -> Result<(), MaintenanceError> {
         let _turn = self.checks.acquire().await;
-        let FeedParts { client, kv, multi, metrics, .. } = &*self.parts;
-        let (start_ts, now) = (lock.lock_version, client.now().await?);
+        let FeedParts { client, multi, metrics, .. } = &*self.parts;
+        let now = client.now().await?;
         match client.check_txn_status(lock, now, push).await? {
             TxnStatus::NotBefore(min_commit_ts) => {
                 metrics.pushes.inc_by(u64::from(push));
-                self.update(start_ts, |it| it.floor = it.floor.max(min_commit_ts.prev().min(now)));
+                self.update(lock, |it| it.floor = it.floor.max(min_commit_ts.prev().min(now)));
             }
             TxnStatus::Decided(commit_ts) => {
-                let ranges = self.update(start_ts, |tracked| std::mem::take(&mut tracked.ranges));
+                let ranges = self.update(lock, |tracked| std::mem::take(&mut tracked.ranges));
                 for replica in ranges.into_iter().flatten().filter_map(|id| multi.replica(id)) {
-                    let context = kv.context(&replica.read().await?);
-                    kv.resolve_locks(&context, start_ts, commit_ts, Vec::new()).await?;
+                    self.resolve(&replica, lock, commit_ts).await?;
                 }
             }
             _ => {}
+        }
+        Ok(())
+    }
+
+    /// Commits or rolls back the prewritten locks that the transaction of `lock` has in one range.
+    async fn resolve(
+        &self,
+        replica: &Arc<Replica>,
+        lock: &LockInfo,
+        commit_ts: Option<Timestamp>,
+    ) -> Result<(), MaintenanceError> {
+        let FeedParts { kv, runtime, .. } = &*self.parts;
+        let handle = replica.read().await?;
+        let (context, snapshot) = (kv.context(&handle), handle.snapshot.clone());
+        let mut rest = Some(handle.descriptor.span.clone());
+        drop(handle);
+        while let Some(span) = rest {
+            let (snapshot, of) = (snapshot.clone(), lock.clone());
+            let scan =
+                move || prewritten_keys(&UncachedView(&*snapshot), &span, &of, RESOLVE_KEYS_MAX);
+            let (keys, next) = runtime.blocking(scan).await?;
+            // No keys would mean all locks with this start timestamp.
+            if !keys.is_empty() {
+                kv.resolve_locks(&context, lock.lock_version, commit_ts, keys).await?;
+            }
+            rest = next;
         }
         Ok(())
     }

@@ -20,14 +20,16 @@ use cribwork_proto::tikvpb::batch_commands_request::request::Cmd;
 use cribwork_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
 use cribwork_rpc::dialect::Dialect;
 use cribwork_types::quirk::{Quirk, at_work};
-use cribwork_types::{BoxFuture, RangeId, Timestamp};
+use cribwork_types::{BoxFuture, RangeId, Timestamp, mutant};
 
 use crate::concurrency::max_ts::ReadSet;
 use crate::request::call::Call;
 use crate::request::checks::unsupported;
 use crate::request::failure::Failure;
+use crate::request::origin::Origin;
 use crate::request::response::{KvResponse, failed_in_batch, memory};
 use crate::scheduler::Scheduler;
+use crate::scheduler::authorization::{charge, conclude};
 use crate::scheduler::command::{Command, PointRead};
 use crate::scheduler::disk_reads::StepKind;
 
@@ -104,7 +106,7 @@ impl Snapshots {
 /// Dispatches the commands of one message.
 pub(crate) struct Dispatcher<'c> {
     scheduler: &'c Arc<Scheduler>,
-    dialect: Dialect,
+    origin: Origin,
     snapshots: Snapshots,
     /// Bytes of the responses that were read inline.
     inline_bytes: usize,
@@ -124,14 +126,14 @@ impl<'c> Dispatcher<'c> {
     /// A dispatcher for `cmds`, of which at most `room` may run concurrently.
     pub(crate) fn new<'m>(
         scheduler: &'c Arc<Scheduler>,
-        dialect: Dialect,
+        origin: Origin,
         room: usize,
         cmds: impl Iterator<Item = &'m Cmd> + Clone,
     ) -> Self {
         let commits = cmds.clone().any(|cmd| matches!(cmd, Cmd::Commit(_)));
         // Raise `max_ts` before any snapshot is taken, so that later commits are above all these reads.
         let reads = cmds.filter_map(snapshot_read);
-        let past = |ts: &Timestamp| *ts != Timestamp::MAX && scheduler.is_current(*ts);
+        let past = |ts: &Timestamp| *ts != Timestamp::MAX && scheduler.needs_no_check(*ts, &origin);
         let newest = reads.clone().map(|(ts, _)| ts).filter(past).max();
         scheduler.max_ts.raise(newest.unwrap_or_default());
         let is_unchecked = |ts| ts != Timestamp::MAX && Some(ts) > newest;
@@ -142,7 +144,7 @@ impl<'c> Dispatcher<'c> {
         let snapshots = Snapshots::default();
         Self {
             scheduler,
-            dialect,
+            origin,
             snapshots,
             inline_bytes: 0,
             room,
@@ -154,7 +156,7 @@ impl<'c> Dispatcher<'c> {
 
     /// A dispatcher for one command of an in-process client, whose future may be dropped at any time.
     pub(crate) fn detached(scheduler: &'c Arc<Scheduler>, cmd: &Cmd) -> Self {
-        Self { detached: true, ..Self::new(scheduler, Dialect::Cribwork, 1, std::iter::once(cmd)) }
+        Self { detached: true, ..Self::new(scheduler, Origin::local(), 1, std::iter::once(cmd)) }
     }
 
     /// Serves a read inline. Returns `None` if the read would have to wait.
@@ -167,9 +169,14 @@ impl<'c> Dispatcher<'c> {
         }
         let started = self.scheduler.runtime.now();
         let (scheduler, snapshots) = (self.scheduler, &mut self.snapshots);
-        let target =
-            scheduler.target_among(request.context(), |range| snapshots.replica(scheduler, range));
-        let outcome = match target {
+        let tenant = self.origin.tenant.as_ref();
+        let checked = tenant.filter(|_| !mutant!(InlineReadUnauthorized));
+        let authorized = checked.map_or(Ok(()), |it| scheduler.authorize(request, it, started));
+        let target = authorized.and_then(|()| {
+            scheduler.target_among(request.context(), |range| snapshots.replica(scheduler, range))
+        });
+        let is_admitted = target.is_ok();
+        let mut outcome = match target {
             Ok(target) => {
                 let handle = snapshots.handle(target.replica.range_id())?;
                 let snapshot =
@@ -200,6 +207,10 @@ impl<'c> Dispatcher<'c> {
             Err(failure) => Err(failure),
         };
         let took = scheduler.runtime.now().saturating_sub(started);
+        if let Some(tenant) = tenant.filter(|_| is_admitted) {
+            charge(request, tenant, started);
+            conclude(&mut outcome, tenant, started);
+        }
         scheduler.metrics.inline_reads.inc();
         scheduler.metrics.observe(R::KIND, took, outcome.as_ref().err());
         Some(outcome)
@@ -213,7 +224,7 @@ impl<'c> Dispatcher<'c> {
     ) -> Option<Run> {
         match self.read_now(&request) {
             Some(outcome) => {
-                done(sized_reply::<R>(outcome, self.dialect, wrap));
+                done(sized_reply::<R>(outcome, self.origin.dialect, wrap));
                 None
             }
             None => self.run(request, wrap, done),
@@ -229,15 +240,16 @@ impl<'c> Dispatcher<'c> {
         if self.room == 0 {
             let failure = self.scheduler.busy("too many commands are in flight on this stream");
             self.scheduler.metrics.observe(C::KIND, Duration::ZERO, Some(&failure));
-            done(sized_reply::<C>(Err(failure), self.dialect, wrap));
+            done(sized_reply::<C>(Err(failure), self.origin.dialect, wrap));
             return None;
         }
         self.room -= 1;
-        let (scheduler, detached, dialect) = (self.scheduler.clone(), self.detached, self.dialect);
+        let (scheduler, detached) = (self.scheduler.clone(), self.detached);
+        let (dialect, origin) = (self.origin.dialect, self.origin.clone());
         Some(Box::pin(async move {
             let outcome = match detached {
-                true => scheduler.serve_detached(command, dialect).await,
-                false => scheduler.serve(command, dialect).await,
+                true => scheduler.serve_detached(command, origin).await,
+                false => scheduler.serve(command, origin).await,
             };
             sized_reply::<C>(outcome, dialect, wrap)
         }))

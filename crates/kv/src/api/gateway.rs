@@ -1,7 +1,7 @@
 //! `tikvpb.Tikv` as a node's gRPC port mounts it: the generated server, plus what that server cannot do.
 //!
 //! * A request with the header `tikv-forwarded-host` is forwarded to that store. Clients set the header when they
-//!   cannot reach a store themselves.
+//!   cannot reach a store themselves. That store checks the rights, so it is told the user.
 //! * `BatchCommands` messages are decoded and encoded here, so that a stream keeps no buffer of its largest message.
 //! * A unary response of more than a few kilobytes is encoded here too, so that it counts against the response budget.
 
@@ -9,6 +9,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use cribwork_auth::{Caller, ON_BEHALF_HEADER};
 use cribwork_proto::tikvpb::tikv_server::TikvServer;
 use cribwork_rpc::connection_limiter::ConnectionPermit;
 use cribwork_rpc::dialect::Dialect;
@@ -54,7 +55,7 @@ impl Forwarder {
     async fn forward(
         &self,
         host: &HeaderValue,
-        request: Request<Body>,
+        mut request: Request<Body>,
     ) -> Result<Response<Body>, Status> {
         let mut stores = self.addresses.all().into_iter();
         let Some(address) = stores.find(|store| *host == store.address).map(|store| store.address)
@@ -63,6 +64,11 @@ impl Forwarder {
                 format!("{FORWARDED_HOST} names {host:?}, which is not a store of this cluster");
             return Err(Status::invalid_argument(why));
         };
+        if let Some(caller) = request.extensions_mut().remove::<Caller>() {
+            let unnamed = |_| Status::internal("cannot name the user of a forwarded call");
+            let user = HeaderValue::try_from(caller.header()).map_err(unnamed)?;
+            request.headers_mut().insert(ON_BEHALF_HEADER, user);
+        }
         let unreachable = |error: &dyn std::error::Error| {
             self.peers.forget(&address);
             Status::unavailable(format!("cannot forward to {address}: {error}"))
@@ -94,9 +100,10 @@ impl Gateway {
             |name: &str| request.headers().get(name).map_or(&[][..], HeaderValue::as_bytes);
         let (dialect, gzip) =
             (Dialect::of(header(USER_AGENT.as_str())), header("grpc-encoding") == b"gzip");
+        let caller = request.extensions().get().cloned();
         let input =
             BatchMessages::new(request.into_body(), self.kv.scheduler.limits.batch_bytes_max, gzip);
-        let responses = self.kv.spawn_stream(input, dialect, via.disconnect());
+        let responses = self.kv.spawn_stream(input, dialect, caller, via.disconnect());
         let mut response = Response::new(Body::new(ResponseBody::stream(responses)));
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         response

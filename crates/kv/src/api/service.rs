@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cribwork_auth::Caller;
 use cribwork_proto::cribwork::txn::txn_server::Txn;
 use cribwork_proto::cribwork::txn::{
     RefreshRequest, RefreshResponse, TracesRequest, TracesResponse,
@@ -25,6 +26,7 @@ use crate::api::stream::{MESSAGES_QUEUED_MAX, StreamTask};
 use crate::parts::KvParts;
 use crate::request::checks;
 use crate::request::failure::Failure;
+use crate::request::origin::Origin;
 use crate::request::response::{KvResponse, failed, memory};
 use crate::scheduler::Scheduler;
 use crate::scheduler::budget::Disconnect;
@@ -72,7 +74,8 @@ impl KvService {
             _ if is_relayed(command.context()) => Dialect::Tikv,
             dialect => dialect,
         };
-        let outcome = self.scheduler.serve_detached(command, dialect).await;
+        let origin = Origin::new(dialect, extensions.get());
+        let outcome = self.scheduler.serve_detached(command, origin).await;
         let mut response =
             outcome.or_else(|failure| failed::<C::Response>(C::KIND, dialect, failure))?;
         let bytes = memory(response.weight(), response.rows().map_or(0, |rows| rows.len()));
@@ -90,6 +93,7 @@ impl KvService {
         &self,
         input: S,
         dialect: Dialect,
+        caller: Option<Caller>,
         disconnect: Disconnect,
     ) -> mpsc::Receiver<Result<Charged, Status>>
     where
@@ -97,7 +101,8 @@ impl KvService {
     {
         let (output, responses) = mpsc::channel(MESSAGES_QUEUED_MAX);
         let recipient = self.scheduler.responses.recipient(disconnect);
-        let task = StreamTask::new(self.scheduler.clone(), dialect, input, output, &recipient);
+        let task =
+            StreamTask::new(self.scheduler.clone(), dialect, caller, input, output, &recipient);
         self.scheduler.runtime.spawn(Box::pin(task.run()));
         responses
     }
@@ -208,7 +213,8 @@ tikv! {
         request: Request<Streaming<BatchCommandsRequest>>,
     ) -> Result<Response<Self::BatchCommandsStream>, Status> {
         let dialect = Dialect::of_call(request.metadata());
-        let responses = self.spawn_stream(request.into_inner(), dialect, Box::new(|| ()));
+        let caller = request.extensions().get().cloned();
+        let responses = self.spawn_stream(request.into_inner(), dialect, caller, Box::new(|| ()));
         let messages = ReceiverStream::new(responses).map(|next| next.map(|(message, _)| message));
         Ok(Response::new(messages.boxed()))
     }

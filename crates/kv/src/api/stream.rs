@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use cribwork_auth::Caller;
 use cribwork_proto::tikvpb::batch_commands_response::Response;
 use cribwork_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 use cribwork_rpc::dialect::Dialect;
@@ -18,6 +19,7 @@ use tonic::Status;
 
 use crate::api::batch::{Dispatcher, SizedReply};
 use crate::api::outgoing::Charged;
+use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
 use crate::scheduler::budget::{Charge, Recipient};
 
@@ -94,6 +96,8 @@ enum Event {
 pub(crate) struct StreamTask<S> {
     scheduler: Arc<Scheduler>,
     dialect: Dialect,
+    /// Its rights are looked up for each message, so that a change applies to an open stream.
+    caller: Option<Caller>,
     input: S,
     output: Output,
     running: Running,
@@ -111,6 +115,7 @@ where
     pub(crate) fn new(
         scheduler: Arc<Scheduler>,
         dialect: Dialect,
+        caller: Option<Caller>,
         input: S,
         output: Output,
         recipient: &Arc<Recipient>,
@@ -120,6 +125,7 @@ where
         Self {
             scheduler,
             dialect,
+            caller,
             input,
             output,
             running: Running::new(),
@@ -179,7 +185,8 @@ where
         }
         let room = self.scheduler.limits.stream_commands_max.saturating_sub(self.running.len());
         let cmds = message.requests.iter().filter_map(|request| request.cmd.as_ref());
-        let mut dispatcher = Dispatcher::new(&self.scheduler, self.dialect, room, cmds);
+        let origin = Origin::new(self.dialect, self.caller.as_ref());
+        let mut dispatcher = Dispatcher::new(&self.scheduler, origin, room, cmds);
         for (id, request) in message.request_ids.into_iter().zip(message.requests) {
             let ready = &mut self.ready;
             let Some(cmd) = request.cmd else {

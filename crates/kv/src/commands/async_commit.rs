@@ -10,14 +10,16 @@ use cribwork_mvcc::{
 use cribwork_proto::kvrpcpb::{
     self, CheckSecondaryLocksRequest, CheckSecondaryLocksResponse, PrewriteRequest,
 };
-use cribwork_rpc::dialect::Dialect;
 use cribwork_types::Timestamp;
 use cribwork_types::mutant;
 
+use crate::commands::foreign_locks::refuse_foreign;
 use crate::request::checks;
 use crate::request::context::all_inside;
 use crate::request::failure::Failure;
 use crate::request::key_error::lock_info;
+use crate::request::kind::Kind;
+use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
 use crate::scheduler::command::Command;
 use crate::scheduler::latching::txn_keys;
@@ -101,8 +103,8 @@ pub(crate) fn recover_if_expired(scheduler: &Arc<Scheduler>, primary: &kvrpcpb::
     if !primary.use_async_commit || end_ms >= scheduler.clock.now_ms() {
         return;
     }
-    let mut recovering = scheduler.recovering.lock();
-    if recovering.len() >= RECOVERIES_MAX || !recovering.insert(start_ts) {
+    let (txn, mut recovering) = ((start_ts, primary.key.clone()), scheduler.recovering.lock());
+    if recovering.len() >= RECOVERIES_MAX || !recovering.insert(txn.clone()) {
         return;
     }
     let (owned, primary) = (scheduler.clone(), primary.clone());
@@ -110,7 +112,7 @@ pub(crate) fn recover_if_expired(scheduler: &Arc<Scheduler>, primary: &kvrpcpb::
         if let Err(error) = owned.ranges.finish(primary).await {
             tracing::warn!(%start_ts, %error, "cannot finish an abandoned async commit yet");
         }
-        owned.recovering.lock().remove(&start_ts);
+        owned.recovering.lock().remove(&txn);
     }));
 }
 
@@ -122,7 +124,7 @@ impl Command for CheckSecondaryLocksRequest {
     async fn run(
         self,
         scheduler: &Arc<Scheduler>,
-        _: Dialect,
+        origin: &Origin,
     ) -> Result<CheckSecondaryLocksResponse, Failure> {
         checks::keys(&self.keys)?;
         let start_ts = Timestamp(self.start_version);
@@ -130,6 +132,7 @@ impl Command for CheckSecondaryLocksRequest {
         let write =
             scheduler.write(self.context.as_ref(), txn_keys(self.keys.iter()), |snapshot| {
                 all_inside(snapshot.range, &self.keys)?;
+                refuse_foreign(snapshot, origin, Kind::CheckSecondaryLocks, &self.keys, start_ts)?;
                 let outcome = check_secondary_locks(&snapshot.view, &self.keys, start_ts)?;
                 Ok((outcome.batch, secondaries_response(outcome.status, start_ts, &self.keys)))
             });

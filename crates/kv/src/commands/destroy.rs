@@ -10,11 +10,11 @@
 use std::sync::Arc;
 
 use cribwork_proto::kvrpcpb::{UnsafeDestroyRangeRequest, UnsafeDestroyRangeResponse};
-use cribwork_rpc::dialect::Dialect;
 use cribwork_types::KeyRange;
 
 use crate::request::checks;
 use crate::request::failure::Failure;
+use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
 use crate::scheduler::command::Command;
 
@@ -26,7 +26,7 @@ impl Command for UnsafeDestroyRangeRequest {
     async fn run(
         self,
         scheduler: &Arc<Scheduler>,
-        _: Dialect,
+        _: &Origin,
     ) -> Result<UnsafeDestroyRangeResponse, Failure> {
         checks::key(&self.start_key)?;
         checks::key(&self.end_key)?;

@@ -3,13 +3,17 @@
 //!
 //! * `read`: runs every read that returns data under the response budget.
 //! * `raw_read`, `raw_write`: the raw API.
-//! * `txn_read`: snapshot reads. `txn_write`: prewrite, commit, rollback, status check and TTL heartbeat.
+//! * `txn_read`: snapshot reads. `txn_write`: prewrite, commit, rollback and TTL heartbeat.
+//! * `txn_status`: status checks.
 //! * `async_commit`: async commit and 1PC. `pessimistic`: pessimistic locks. `resolve`: lock resolution.
+//! * `foreign_locks`: the locks that a user may not decide. `decided_locks`: those that a node resolves itself.
 //! * `refresh`: read refresh for serializable transactions. `txn_records`: the MVCC records of one transaction.
 //! * `split`: `SplitRegion`. `destroy`: `UnsafeDestroyRange`.
 
 mod async_commit;
+pub(crate) mod decided_locks;
 mod destroy;
+mod foreign_locks;
 mod pessimistic;
 mod raw_read;
 mod raw_write;
@@ -19,4 +23,5 @@ mod resolve;
 mod split;
 mod txn_read;
 mod txn_records;
+mod txn_status;
 mod txn_write;

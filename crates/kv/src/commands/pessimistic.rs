@@ -21,9 +21,9 @@ use cribwork_proto::kvrpcpb::{
     PessimisticLockRequest, PessimisticLockResponse, PessimisticLockWakeUpMode,
     PessimisticRollbackRequest, PessimisticRollbackResponse,
 };
-use cribwork_rpc::dialect::Dialect;
 use cribwork_types::{RuntimeExt, Timestamp, WriteBatch};
 
+use crate::commands::foreign_locks::{partition, refuse_foreign, resolve_finished};
 use crate::commands::resolve::release_in_range;
 use crate::concurrency::contention::{ConflictKind, is_conflict};
 use crate::concurrency::key_hash::key_hash;
@@ -31,6 +31,8 @@ use crate::concurrency::lock_waits::{Waiter, WakeUp};
 use crate::request::checks;
 use crate::request::context::{all_inside, txn_key};
 use crate::request::failure::Failure;
+use crate::request::kind::Kind;
+use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
 use crate::scheduler::command::Command;
 use crate::scheduler::latching::txn_keys;
@@ -174,14 +176,16 @@ async fn try_lock(
     scheduler: &Arc<Scheduler>,
     context: Option<&Context>,
     params: &PessimisticLockParams,
-    dialect: Dialect,
+    origin: &Origin,
     mut wake_up: Option<WakeUp>,
 ) -> Result<Attempt, Failure> {
     let locking = txn_keys(params.keys.iter().map(|(key, _)| key));
     let evaluate = move |snapshot: &RangeSnapshot<'_>| {
         params.keys.iter().try_for_each(|(key, _)| txn_key(snapshot.range, key))?;
         snapshot.check_lock(params.start_ts)?;
-        let outcome = match params.with_conflict && dialect.is_tikv() {
+        let keys = params.keys.iter().map(|(key, _)| key);
+        refuse_foreign(snapshot, origin, Kind::PessimisticLock, keys, params.start_ts)?;
+        let outcome = match params.with_conflict && origin.dialect.is_tikv() {
             true => force_as_tikv(&snapshot.view, params),
             false => pessimistic_lock(&snapshot.view, params),
         };
@@ -299,12 +303,12 @@ async fn acquire(
     scheduler: &Arc<Scheduler>,
     context: Option<&Context>,
     params: &PessimisticLockParams,
-    dialect: Dialect,
+    origin: &Origin,
     until: Duration,
 ) -> Result<Vec<LockedKey>, Failure> {
     let mut wake_up = None;
     loop {
-        let lock = match try_lock(scheduler, context, params, dialect, wake_up).await? {
+        let lock = match try_lock(scheduler, context, params, origin, wake_up).await? {
             Attempt::Taken(keys) => return Ok(keys),
             // Otherwise a client that retries without waiting would overtake the queue.
             Attempt::Yielded(lock, waiter) => {
@@ -330,7 +334,7 @@ impl Command for PessimisticLockRequest {
     async fn run(
         mut self,
         scheduler: &Arc<Scheduler>,
-        dialect: Dialect,
+        origin: &Origin,
     ) -> Result<PessimisticLockResponse, Failure> {
         let until = scheduler.runtime.now() + wait_limit(self.wait_timeout);
         let context = self.context.take();
@@ -341,9 +345,9 @@ impl Command for PessimisticLockRequest {
         }
         // The request reads the keys at `for_update_ts`, whether or not it keeps the lock.
         scheduler.raise_max_ts(params.for_update_ts).await?;
-        match acquire(scheduler, context.as_ref(), &params, dialect, until).await {
+        match acquire(scheduler, context.as_ref(), &params, origin, until).await {
             Ok(keys) => Ok(lock_response(&params, keys)),
-            Err(Failure::Key(error)) if params.with_conflict && dialect.is_tikv() => {
+            Err(Failure::Key(error)) if params.with_conflict && origin.dialect.is_tikv() => {
                 Ok(forced_failure(&params, *error))
             }
             Err(failure) => Err(failure),
@@ -359,21 +363,23 @@ impl Command for PessimisticRollbackRequest {
     async fn run(
         self,
         scheduler: &Arc<Scheduler>,
-        _: Dialect,
+        origin: &Origin,
     ) -> Result<PessimisticRollbackResponse, Failure> {
         checks::keys(&self.keys)?;
         let (start_ts, as_of) = (Timestamp(self.start_version), Timestamp(self.for_update_ts));
         if self.keys.is_empty() {
-            release_in_range(scheduler, self.context.as_ref(), start_ts, as_of).await?;
+            release_in_range(scheduler, self.context.as_ref(), origin, start_ts, as_of).await?;
             return Ok(PessimisticRollbackResponse::default());
         }
         let write =
             scheduler.write(self.context.as_ref(), txn_keys(self.keys.iter()), |snapshot| {
                 all_inside(snapshot.range, &self.keys)?;
-                let batch = pessimistic_rollback(&snapshot.view, &self.keys, start_ts, as_of)?;
-                Ok((batch, PessimisticRollbackResponse::default()))
+                let (own, foreign) =
+                    partition(snapshot, origin.restriction(), &self.keys, |ts| ts == start_ts)?;
+                Ok((pessimistic_rollback(&snapshot.view, &own, start_ts, as_of)?, foreign))
             });
-        write.await
+        resolve_finished(scheduler, self.context.as_ref(), write.await?).await?;
+        Ok(PessimisticRollbackResponse::default())
     }
 }
 

@@ -1,9 +1,9 @@
 //! Reads of the raw API: plain keys without versions. Expired values are treated as absent.
 
-use std::cmp::Ordering;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cribwork_auth::Work;
 use cribwork_mvcc::raw::{RawChecksum, RawScanOptions, raw_get, raw_scan_within, raw_ttl_left_s};
 use cribwork_proto::kvrpcpb::{
     ChecksumAlgorithm, KvPair, RawBatchGetRequest, RawBatchGetResponse, RawBatchScanRequest,
@@ -11,7 +11,6 @@ use cribwork_proto::kvrpcpb::{
     RawGetKeyTtlResponse, RawGetRequest, RawGetResponse, RawScanRequest, RawScanResponse,
 };
 use cribwork_router::LoadSample;
-use cribwork_rpc::dialect::Dialect;
 use cribwork_types::{Cf, KeyRange};
 use tokio::task::yield_now;
 
@@ -21,8 +20,11 @@ use crate::request::checks;
 use crate::request::context::{raw_key, raw_span, scanned};
 use crate::request::failure::Failure;
 use crate::request::load;
+use crate::request::needs::batch_scan_spans;
+use crate::request::origin::Origin;
 use crate::request::response::pairs_bytes;
 use crate::scheduler::Scheduler;
+use crate::scheduler::authorization::requests;
 use crate::scheduler::budget::Allowance;
 use crate::scheduler::command::{Command, PointRead, Step};
 use crate::scheduler::disk_reads::StepKind;
@@ -203,14 +205,7 @@ impl Read for RawBatchScanRequest {
         let scan =
             Scan { cf, key_only, reverse, with_ttl: false, now_ms: scheduler.clock.now_ms() };
         let mut kvs = Vec::new();
-        for (index, range) in self.ranges.iter().enumerate() {
-            // As in TiKV, an interval without an end ends where the next one starts, if that is further on.
-            let onwards = if reverse { Ordering::Less } else { Ordering::Greater };
-            let next = self.ranges.get(index + 1).filter(|next| {
-                range.end_key.is_empty() && next.start_key.cmp(&range.start_key) == onwards
-            });
-            let end = next.map_or(&range.end_key, |next| &next.start_key);
-            let keys = scanned(range.start_key.clone(), end.clone(), reverse);
+        for keys in batch_scan_spans(self) {
             scan.run(scheduler, &snapshot, &keys, limit, allowance, &mut kvs).await?;
             yield_now().await;
         }
@@ -223,7 +218,7 @@ impl Command for RawChecksumRequest {
     async fn run(
         self,
         scheduler: &Arc<Scheduler>,
-        _: Dialect,
+        origin: &Origin,
     ) -> Result<RawChecksumResponse, Failure> {
         let target = scheduler.target(self.context())?;
         checks::count(self.ranges.len())?;
@@ -248,6 +243,9 @@ impl Command for RawChecksumRequest {
             }
         }
         let RawChecksum { checksum, total_kvs, total_bytes } = sum;
+        if let Some(tenant) = &origin.tenant {
+            tenant.charge(Work::Ordinary, scheduler.runtime.now(), requests(total_bytes as usize));
+        }
         Ok(RawChecksumResponse { checksum, total_kvs, total_bytes, ..Default::default() })
     }
 }

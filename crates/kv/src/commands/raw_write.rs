@@ -13,7 +13,6 @@ use cribwork_proto::kvrpcpb::{
     RawCasRequest, RawCasResponse, RawDeleteRangeRequest, RawDeleteRangeResponse, RawDeleteRequest,
     RawDeleteResponse, RawPutRequest, RawPutResponse,
 };
-use cribwork_rpc::dialect::Dialect;
 use cribwork_types::{Cf, KeyRange, WriteBatch};
 
 use crate::concurrency::latches::slot;
@@ -21,6 +20,7 @@ use crate::request::call::Call;
 use crate::request::checks;
 use crate::request::context::{raw_key, raw_span};
 use crate::request::failure::Failure;
+use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
 use crate::scheduler::command::Command;
 use crate::scheduler::latching::Locking;
@@ -41,7 +41,7 @@ impl Command for RawPutRequest {
         self.for_cas
     }
 
-    async fn run(self, scheduler: &Arc<Scheduler>, _: Dialect) -> Result<RawPutResponse, Failure> {
+    async fn run(self, scheduler: &Arc<Scheduler>, _: &Origin) -> Result<RawPutResponse, Failure> {
         checks::key(&self.key)?;
         checks::value(&self.value)?;
         let cf = checks::cf(&self.cf)?;
@@ -80,7 +80,7 @@ impl Command for RawBatchPutRequest {
     async fn run(
         self,
         scheduler: &Arc<Scheduler>,
-        _: Dialect,
+        _: &Origin,
     ) -> Result<RawBatchPutResponse, Failure> {
         checks::count(self.pairs.len())?;
         for pair in &self.pairs {
@@ -134,7 +134,7 @@ impl Command for RawDeleteRequest {
     async fn run(
         self,
         scheduler: &Arc<Scheduler>,
-        _: Dialect,
+        _: &Origin,
     ) -> Result<RawDeleteResponse, Failure> {
         let key = std::slice::from_ref(&self.key);
         delete(scheduler, &self, self.for_cas, &self.cf, key).await?;
@@ -150,7 +150,7 @@ impl Command for RawBatchDeleteRequest {
     async fn run(
         self,
         scheduler: &Arc<Scheduler>,
-        _: Dialect,
+        _: &Origin,
     ) -> Result<RawBatchDeleteResponse, Failure> {
         delete(scheduler, &self, self.for_cas, &self.cf, &self.keys).await?;
         Ok(RawBatchDeleteResponse::default())
@@ -161,7 +161,7 @@ impl Command for RawDeleteRangeRequest {
     async fn run(
         self,
         scheduler: &Arc<Scheduler>,
-        _: Dialect,
+        _: &Origin,
     ) -> Result<RawDeleteRangeResponse, Failure> {
         checks::key(&self.start_key)?;
         checks::key(&self.end_key)?;
@@ -185,7 +185,7 @@ impl Command for RawCasRequest {
         true
     }
 
-    async fn run(self, scheduler: &Arc<Scheduler>, _: Dialect) -> Result<RawCasResponse, Failure> {
+    async fn run(self, scheduler: &Arc<Scheduler>, _: &Origin) -> Result<RawCasResponse, Failure> {
         checks::key(&self.key)?;
         checks::value(&self.value)?;
         let cf = checks::cf(&self.cf)?;

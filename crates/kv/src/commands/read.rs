@@ -9,6 +9,7 @@ use crate::concurrency::max_ts::ReadSet;
 use crate::request::call::Call;
 use crate::request::context::Target;
 use crate::request::failure::Failure;
+use crate::request::origin::Origin;
 use crate::request::response::KvResponse;
 use crate::scheduler::Scheduler;
 use crate::scheduler::budget::Allowance;
@@ -97,8 +98,8 @@ async fn read_keys<R: PointRead>(
 macro_rules! reads {
     ($($request:ident)*) => {$(
         impl Command for kvrpcpb::$request {
-            async fn run(self, scheduler: &Arc<Scheduler>, dialect: Dialect) -> Result<Self::Response, Failure> {
-                within_budget(scheduler, &self, dialect).await
+            async fn run(self, scheduler: &Arc<Scheduler>, origin: &Origin) -> Result<Self::Response, Failure> {
+                within_budget(scheduler, &self, origin.dialect).await
             }
         }
     )*};

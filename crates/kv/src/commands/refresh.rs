@@ -21,7 +21,6 @@ use cribwork_mvcc::{KeyError, KeySpan, ReadSpan, RefreshParams, refresh};
 use cribwork_proto::cribwork::txn::{self, RefreshRequest, RefreshResponse};
 use cribwork_proto::errorpb;
 use cribwork_proto::kvrpcpb::Context;
-use cribwork_rpc::dialect::Dialect;
 use cribwork_types::mutant;
 use cribwork_types::{KeyRange, Timestamp};
 use tokio::task::yield_now;
@@ -36,6 +35,7 @@ use crate::request::failure::Failure;
 use crate::request::key_error::key_error;
 use crate::request::kind::Kind;
 use crate::request::load;
+use crate::request::origin::Origin;
 use crate::request::response::{ErrorField, KvResponse};
 use crate::scheduler::Scheduler;
 use crate::scheduler::command::Command;
@@ -65,6 +65,10 @@ impl Call for RefreshRequest {
         self.context.as_ref()
     }
 
+    fn read_ts(&self) -> Timestamp {
+        Timestamp(self.to)
+    }
+
     fn weight(&self) -> usize {
         list(&self.spans, |span| span.start.len() + span.end.len())
     }
@@ -80,7 +84,7 @@ fn read_span(span: txn::ReadSpan, to: Timestamp) -> Result<ReadSpan, Failure> {
 }
 
 impl Command for RefreshRequest {
-    async fn run(self, scheduler: &Arc<Scheduler>, _: Dialect) -> Result<RefreshResponse, Failure> {
+    async fn run(self, scheduler: &Arc<Scheduler>, _: &Origin) -> Result<RefreshResponse, Failure> {
         checks::count(self.spans.len())?;
         let target = scheduler.target(self.context())?;
         let options = options(self.context(), false);

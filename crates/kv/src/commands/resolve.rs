@@ -3,28 +3,27 @@
 //! The keys may be known only after a scan of the range. So each round scans first, then latches the keys that it found
 //! and evaluates again, which picks up any change in between.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cribwork_auth::{Access, Space};
 use cribwork_mvcc::{MvccError, ResolveParams, release_pessimistic_locks, resolve_locks};
 use cribwork_proto::kvrpcpb::{Context, ResolveLockRequest, ResolveLockResponse};
-use cribwork_rpc::dialect::Dialect;
-use cribwork_types::{Cf, KeyRange, Mutation, Timestamp, WriteBatch, key};
+use cribwork_types::{Cf, KeyRange, Mutation, Timestamp, WriteBatch, key, mutant};
 use tokio::task::yield_now;
 
+use crate::commands::decided_locks::{
+    DECIDED, LOCKS_PER_PROPOSAL, Txns, resolve_decided, resolve_exactly,
+};
+use crate::commands::foreign_locks::{partition, resolve_finished};
 use crate::request::checks;
 use crate::request::context::{all_inside, txn_span};
 use crate::request::failure::Failure;
+use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
 use crate::scheduler::command::Command;
 use crate::scheduler::disk_reads::StepKind;
 use crate::scheduler::latching::txn_keys;
-
-/// Locks that one proposal resolves. Even with the longest keys they fit into a log entry.
-const LOCKS_PER_PROPOSAL: usize = 256;
-
-type Txns = BTreeMap<Timestamp, Option<Timestamp>>;
 
 /// Converts a commit timestamp from the wire, where zero means rolled back.
 fn commit_ts_of(commit_ts: u64) -> Option<Timestamp> {
@@ -52,7 +51,7 @@ impl Command for ResolveLockRequest {
     async fn run(
         self,
         scheduler: &Arc<Scheduler>,
-        _: Dialect,
+        origin: &Origin,
     ) -> Result<ResolveLockResponse, Failure> {
         checks::keys(&self.keys)?;
         checks::count(self.txn_infos.len())?;
@@ -61,12 +60,12 @@ impl Command for ResolveLockRequest {
             scheduler.check_commit_ts(*newest).await?;
         }
         for keys in self.keys.chunks(LOCKS_PER_PROPOSAL) {
-            resolve_keys(scheduler, context, &txns, keys).await?;
+            resolve_keys(scheduler, context, origin, &txns, keys).await?;
         }
         if self.keys.is_empty() {
-            let mut locked = LockedKeys::new(scheduler, context, &txns);
+            let mut locked = LockedKeys::new(scheduler, context, origin, Access::Read, &txns);
             while let Some(keys) = locked.next().await? {
-                resolve_keys(scheduler, context, &txns, &keys).await?;
+                resolve_keys(scheduler, context, origin, &txns, &keys).await?;
             }
         }
         Ok(ResolveLockResponse::default())
@@ -78,33 +77,46 @@ impl Command for ResolveLockRequest {
 pub(crate) async fn release_in_range(
     scheduler: &Arc<Scheduler>,
     context: Option<&Context>,
+    origin: &Origin,
     start_ts: Timestamp,
     for_update_ts: Timestamp,
 ) -> Result<(), Failure> {
     let txns = Txns::from([(start_ts, None)]);
-    let mut locked = LockedKeys::new(scheduler, context, &txns);
+    let mut locked = LockedKeys::new(scheduler, context, origin, Access::Write, &txns);
     while let Some(keys) = locked.next().await? {
         let write = scheduler.write(context, txn_keys(keys.iter()), |snapshot| {
             all_inside(snapshot.range, &keys)?;
-            Ok((release_pessimistic_locks(&snapshot.view, &keys, start_ts, for_update_ts)?, ()))
+            let (own, foreign) =
+                partition(snapshot, origin.restriction(), &keys, |ts| ts == start_ts)?;
+            Ok((release_pessimistic_locks(&snapshot.view, &own, start_ts, for_update_ts)?, foreign))
         });
-        write.await?;
+        resolve_finished(scheduler, context, write.await?).await?;
     }
     Ok(())
 }
 
-/// Pages through the keys of a range that the given transactions have locked.
+/// Pages through the keys of a range that the given transactions have locked, and to which the caller has `access`.
 struct LockedKeys<'r> {
     scheduler: &'r Scheduler,
     context: Option<&'r Context>,
-    txns: &'r Txns,
+    origin: &'r Origin,
+    access: Access,
+    /// All as rolled back: a commit could fail on a key that the caller may not learn.
+    txns: Txns,
     resume: Option<Bytes>,
     done: bool,
 }
 
 impl<'r> LockedKeys<'r> {
-    fn new(scheduler: &'r Scheduler, context: Option<&'r Context>, txns: &'r Txns) -> Self {
-        Self { scheduler, context, txns, resume: None, done: false }
+    fn new(
+        scheduler: &'r Scheduler,
+        context: Option<&'r Context>,
+        origin: &'r Origin,
+        access: Access,
+        txns: &Txns,
+    ) -> Self {
+        let txns = txns.keys().map(|start_ts| (*start_ts, None)).collect();
+        Self { scheduler, context, origin, access, txns, resume: None, done: false }
     }
 
     /// The next keys (plain): at least one, and at most as many as one proposal may hold.
@@ -117,13 +129,17 @@ impl<'r> LockedKeys<'r> {
             let handle = self.scheduler.read(&target).await?;
             let snapshot = self.scheduler.open(&target, &handle)?;
             let span = txn_span(snapshot.range, &KeyRange::all());
-            let (txns, locks_max, resume) = (self.txns, LOCKS_PER_PROPOSAL, self.resume.take());
+            let (txns, locks_max, resume) = (&self.txns, LOCKS_PER_PROPOSAL, self.resume.take());
             let params = ResolveParams { span: &span, txns, keys: None, locks_max, resume };
             let read = || resolve_locks(&snapshot.view, &params);
             let found = self.scheduler.disk.step(StepKind::Scan, read).await?;
             (self.done, self.resume) = (found.resume.is_none(), found.resume);
-            if found.resolved > 0 {
-                return keys_of(&found.batch).map(Some);
+            let mut keys = keys_of(&found.batch)?;
+            if let Some(rights) = self.origin.restriction() {
+                keys.retain(|key| rights.allows(self.access, Space::Txn, key));
+            }
+            if !keys.is_empty() {
+                return Ok(Some(keys));
             }
         }
         Ok(None)
@@ -144,15 +160,17 @@ fn keys_of(batch: &WriteBatch) -> Result<Vec<Bytes>, Failure> {
 async fn resolve_keys(
     scheduler: &Arc<Scheduler>,
     context: Option<&Context>,
+    origin: &Origin,
     txns: &Txns,
     keys: &[Bytes],
 ) -> Result<(), Failure> {
+    let rights = origin.restriction().filter(|_| !mutant!(OutcomeBelieved));
+    let is_decided = rights.is_none() && context.is_some_and(|it| it.request_source == DECIDED);
     let write = scheduler.write(context, txn_keys(keys.iter()), |snapshot| {
         all_inside(snapshot.range, keys)?;
-        let span = txn_span(snapshot.range, &KeyRange::all());
-        let (keys, locks_max) = (Some(keys), LOCKS_PER_PROPOSAL);
-        let params = ResolveParams { span: &span, txns, keys, locks_max, resume: None };
-        Ok((resolve_locks(&snapshot.view, &params)?.batch, ()))
+        let (own, foreign) = partition(snapshot, rights, keys, |ts| txns.contains_key(&ts))?;
+        let resolve = if is_decided { resolve_decided } else { resolve_exactly };
+        Ok((resolve(snapshot, txns, &own)?, foreign))
     });
-    write.await
+    resolve_finished(scheduler, context, write.await?).await
 }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cribwork_proto::kvrpcpb::{SplitRegionRequest, SplitRegionResponse};
 use cribwork_proto::metapb::Region;
-use cribwork_rpc::dialect::Dialect;
 use cribwork_types::key;
 
 use crate::request::call::Call;
 use crate::request::checks;
 use crate::request::failure::{self, Failure};
+use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
 use crate::scheduler::command::Command;
 
@@ -45,7 +45,7 @@ impl Command for SplitRegionRequest {
     async fn run(
         self,
         scheduler: &Arc<Scheduler>,
-        dialect: Dialect,
+        origin: &Origin,
     ) -> Result<SplitRegionResponse, Failure> {
         let mut bounds = bounds(&self)?;
         let target = scheduler.target(self.context())?;
@@ -79,7 +79,7 @@ impl Command for SplitRegionRequest {
             }
             rest = &rest[rest.partition_point(|bound| !left.span.contains(bound))..];
         }
-        if regions.len() < bounds.len() && dialect.is_tikv() {
+        if regions.len() < bounds.len() && origin.dialect.is_tikv() {
             // TiKV's clients treat any successful response as complete. This error makes them retry the rest.
             return Err(target.epoch_not_match(&scheduler.multi));
         }

@@ -8,8 +8,7 @@ use std::sync::Arc;
 use cribwork_mvcc::{TxnRecordsParams, WriteKind, txn_records};
 use cribwork_proto::cribwork::txn::{Trace, TracesRequest, TracesResponse};
 use cribwork_proto::errorpb;
-use cribwork_proto::kvrpcpb::{Context, Op};
-use cribwork_rpc::dialect::Dialect;
+use cribwork_proto::kvrpcpb::{Context, LockInfo, Op};
 use cribwork_types::{KeyRange, Timestamp};
 use prost::Message;
 use tokio::task::yield_now;
@@ -19,6 +18,7 @@ use crate::request::context::raw_key;
 use crate::request::failure::Failure;
 use crate::request::key_error::lock_info;
 use crate::request::kind::Kind;
+use crate::request::origin::Origin;
 use crate::request::response::{ErrorField, KvResponse};
 use crate::scheduler::Scheduler;
 use crate::scheduler::command::Command;
@@ -38,6 +38,10 @@ impl KvResponse for TracesResponse {
 
     fn error_field(&mut self) -> ErrorField<'_> {
         ErrorField::Text(&mut self.error)
+    }
+
+    fn locks(&mut self) -> &mut [LockInfo] {
+        &mut self.locks
     }
 }
 
@@ -61,7 +65,7 @@ fn trace(found: cribwork_mvcc::TxnWrite) -> Trace {
 }
 
 impl Command for TracesRequest {
-    async fn run(self, scheduler: &Arc<Scheduler>, _: Dialect) -> Result<TracesResponse, Failure> {
+    async fn run(self, scheduler: &Arc<Scheduler>, _: &Origin) -> Result<TracesResponse, Failure> {
         let target = scheduler.target(self.context())?;
         let handle = scheduler.read(&target).await?;
         let snapshot = scheduler.open(&target, &handle)?;

@@ -1,34 +1,32 @@
-//! Transactional writes: prewrite, commit, rollback, status check, TTL heartbeat and `DeleteRange`.
+//! Transactional writes: prewrite, commit, rollback, TTL heartbeat and `DeleteRange`.
 
 use std::collections::HashSet;
 use std::sync::Arc;
 
 use cribwork_mvcc::{
-    Assertion, AssertionLevel, CheckTxnStatusParams, CommitMode, KeyCheck, KeySpan,
-    PrewriteMutation, PrewriteOp, PrewriteOutcome, PrewriteParams, StatusAction, StatusOutcome,
-    TxnStatus, check_final_primary, check_txn_status, cleanup, commit, destroy_range, heartbeat,
-    prewrite_bounded, rollback,
+    Assertion, AssertionLevel, CommitMode, KeyCheck, KeySpan, PrewriteMutation, PrewriteOp,
+    PrewriteOutcome, PrewriteParams, commit, destroy_range, heartbeat, prewrite_bounded, rollback,
 };
 use cribwork_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use cribwork_proto::kvrpcpb::write_conflict::Reason;
 use cribwork_proto::kvrpcpb::{
-    self, BatchRollbackRequest, BatchRollbackResponse, CheckTxnStatusRequest,
-    CheckTxnStatusResponse, CleanupRequest, CleanupResponse, CommitRequest, CommitResponse,
+    self, BatchRollbackRequest, BatchRollbackResponse, CommitRequest, CommitResponse,
     DeleteRangeRequest, DeleteRangeResponse, Mutation, Op, PrewriteRequest, PrewriteResponse,
     TxnHeartBeatRequest, TxnHeartBeatResponse,
 };
-use cribwork_rpc::dialect::Dialect;
 use cribwork_types::mutant;
+use cribwork_types::redact::Shown;
 use cribwork_types::{KeyRange, Timestamp, WriteBatch};
 
-use crate::commands::async_commit::{
-    CommitOptions, commit_mode, earliest_commit, recover_if_expired, with_primary_listed,
-};
+use crate::commands::async_commit::{CommitOptions, commit_mode, earliest_commit};
+use crate::commands::foreign_locks::refuse_foreign;
 use crate::concurrency::contention::{ConflictKind, is_conflict};
 use crate::request::checks;
 use crate::request::context::{all_inside, txn_key, txn_span};
 use crate::request::failure::Failure;
-use crate::request::key_error::{key_error, lock_info};
+use crate::request::key_error::key_error;
+use crate::request::kind::Kind;
+use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
 use crate::scheduler::command::Command;
 use crate::scheduler::latching::{Locking, txn_keys};
@@ -44,7 +42,7 @@ fn check_prewrite(request: &PrewriteRequest) -> Result<(), Failure> {
         checks::key(&mutation.key)?;
         checks::value(&mutation.value)?;
         if !seen.insert(&mutation.key) {
-            let key = mutation.key.escape_ascii();
+            let key = Shown(&mutation.key);
             return Err(Failure::Refused(format!("key {key} appears twice in one prewrite")));
         }
     }
@@ -169,7 +167,7 @@ impl Command for PrewriteRequest {
     async fn run(
         mut self,
         scheduler: &Arc<Scheduler>,
-        _: Dialect,
+        origin: &Origin,
     ) -> Result<PrewriteResponse, Failure> {
         check_prewrite(&self)?;
         let (context, options) = (self.context.take(), CommitOptions::of(&self));
@@ -196,6 +194,8 @@ impl Command for PrewriteRequest {
                 txn_key(snapshot.range, &mutation.key)?;
             }
             snapshot.check_prewrite(params.start_ts, &params.mode)?;
+            let keys = params.mutations.iter().map(|mutation| &mutation.key);
+            refuse_foreign(snapshot, origin, Kind::Prewrite, keys, params.start_ts)?;
             if adds_data {
                 scheduler.check_room(snapshot.range, context.as_ref())?;
             }
@@ -228,7 +228,11 @@ impl Command for CommitRequest {
         true
     }
 
-    async fn run(self, scheduler: &Arc<Scheduler>, _: Dialect) -> Result<CommitResponse, Failure> {
+    async fn run(
+        self,
+        scheduler: &Arc<Scheduler>,
+        origin: &Origin,
+    ) -> Result<CommitResponse, Failure> {
         checks::keys(&self.keys)?;
         let (start_ts, commit_ts) = (Timestamp(self.start_version), Timestamp(self.commit_version));
         scheduler.check_commit_ts(commit_ts).await?;
@@ -238,6 +242,7 @@ impl Command for CommitRequest {
             txn_keys(self.keys.iter()),
             |snapshot| {
                 all_inside(snapshot.range, &self.keys)?;
+                refuse_foreign(snapshot, origin, Kind::Commit, &self.keys, start_ts)?;
                 let outcome = commit(&snapshot.view, &self.keys, start_ts, commit_ts)
                     .map_err(|error| snapshot.commit_failed(start_ts, error))?;
                 wrote = !outcome.batch.is_empty();
@@ -256,27 +261,6 @@ impl Command for CommitRequest {
     }
 }
 
-impl Command for CleanupRequest {
-    fn must_finish(&self) -> bool {
-        true
-    }
-
-    async fn run(self, scheduler: &Arc<Scheduler>, _: Dialect) -> Result<CleanupResponse, Failure> {
-        checks::key(&self.key)?;
-        let (start_ts, now) = (Timestamp(self.start_version), Timestamp(self.current_ts));
-        scheduler.check_written_ts(start_ts)?;
-        scheduler.check_ts(now)?;
-        let locking = txn_keys(std::iter::once(&self.key));
-        let write = scheduler.write(self.context.as_ref(), locking, |snapshot| {
-            txn_key(snapshot.range, &self.key)?;
-            let outcome = cleanup(&snapshot.view, &self.key, start_ts, now)?;
-            let commit_version = outcome.committed.unwrap_or_default().get();
-            Ok((outcome.batch, CleanupResponse { commit_version, ..Default::default() }))
-        });
-        write.await
-    }
-}
-
 impl Command for BatchRollbackRequest {
     fn must_finish(&self) -> bool {
         true
@@ -285,7 +269,7 @@ impl Command for BatchRollbackRequest {
     async fn run(
         self,
         scheduler: &Arc<Scheduler>,
-        _: Dialect,
+        origin: &Origin,
     ) -> Result<BatchRollbackResponse, Failure> {
         checks::keys(&self.keys)?;
         let start_ts = Timestamp(self.start_version);
@@ -293,93 +277,11 @@ impl Command for BatchRollbackRequest {
         let write =
             scheduler.write(self.context.as_ref(), txn_keys(self.keys.iter()), |snapshot| {
                 all_inside(snapshot.range, &self.keys)?;
+                refuse_foreign(snapshot, origin, Kind::BatchRollback, &self.keys, start_ts)?;
                 let batch = rollback(&snapshot.view, &self.keys, start_ts)?;
                 Ok((batch, BatchRollbackResponse::default()))
             });
         write.await
-    }
-}
-
-/// The `action` that a `CheckTxnStatus` response reports.
-///
-/// A client whose lock request has failed may continue with another primary, and leave locks that name the old one. So
-/// when the caller is resolving a pessimistic lock, the result holds for that lock alone. TiKV has separate actions for
-/// this case. client-go caches any other action as the status of the whole transaction, and would roll back locks of a
-/// transaction that has committed.
-fn action(outcome: &StatusOutcome, of_pessimistic: bool) -> i32 {
-    match (&outcome.status, outcome.action) {
-        (TxnStatus::RolledBack, StatusAction::TtlExpireRollback) if of_pessimistic => {
-            kvrpcpb::Action::TtlExpirePessimisticRollback.into()
-        }
-        (TxnStatus::RolledBack, _) if of_pessimistic => {
-            kvrpcpb::Action::LockNotExistDoNothing.into()
-        }
-        (_, action) => action.number(),
-    }
-}
-
-/// Builds the response. Clients understand exactly three states: committed, rolled back and alive.
-fn status_response(
-    outcome: StatusOutcome,
-    of_pessimistic: bool,
-) -> (WriteBatch, CheckTxnStatusResponse) {
-    let action = action(&outcome, of_pessimistic);
-    let mut response = CheckTxnStatusResponse { action, ..Default::default() };
-    match outcome.status {
-        TxnStatus::Committed { commit_ts } => response.commit_version = commit_ts.get(),
-        TxnStatus::RolledBack => {}
-        TxnStatus::Alive(lock) => {
-            response.lock_ttl = lock.ttl_ms;
-            response.lock_info = Some(lock_info(with_primary_listed(*lock)));
-        }
-    }
-    (outcome.batch, response)
-}
-
-impl Command for CheckTxnStatusRequest {
-    fn must_finish(&self) -> bool {
-        true
-    }
-
-    async fn run(
-        self,
-        scheduler: &Arc<Scheduler>,
-        dialect: Dialect,
-    ) -> Result<CheckTxnStatusResponse, Failure> {
-        checks::key(&self.primary_key)?;
-        let locking = txn_keys(std::iter::once(&self.primary_key));
-        let of_pessimistic = self.resolving_pessimistic_lock;
-        let params = CheckTxnStatusParams {
-            primary: self.primary_key,
-            lock_ts: Timestamp(self.lock_ts),
-            caller_start_ts: Timestamp(self.caller_start_ts),
-            // client-java has no unsigned integers, and sends `i64::MAX` for "expire the lock now".
-            current_ts: match self.current_ts == i64::MAX as u64 {
-                true => Timestamp::MAX,
-                false => Timestamp(self.current_ts),
-            },
-            rollback_if_not_exist: self.rollback_if_not_exist,
-            force_sync_commit: self.force_sync_commit,
-            verify_is_primary: self.verify_is_primary,
-        };
-        scheduler.check_written_ts(params.lock_ts)?;
-        scheduler.check_ts(params.current_ts)?;
-        // A pushed lock commits above the caller's snapshot, so that snapshot counts as a read.
-        scheduler.raise_max_ts(params.caller_start_ts).await?;
-        let write = scheduler.write(self.context.as_ref(), locking, |snapshot| {
-            txn_key(snapshot.range, &params.primary)?;
-            // Only TiKV's clients say which kind of lock they are resolving.
-            let outcome = match dialect.is_tikv() && !of_pessimistic {
-                true => check_final_primary(&snapshot.view, &params)?,
-                false => check_txn_status(&snapshot.view, &params)?,
-            };
-            Ok(status_response(outcome, of_pessimistic))
-        });
-        let response = write.await?;
-        if let Some(lock) = &response.lock_info {
-            recover_if_expired(scheduler, lock);
-        }
-        Ok(response)
     }
 }
 
@@ -391,7 +293,7 @@ impl Command for TxnHeartBeatRequest {
     async fn run(
         self,
         scheduler: &Arc<Scheduler>,
-        _: Dialect,
+        origin: &Origin,
     ) -> Result<TxnHeartBeatResponse, Failure> {
         checks::key(&self.primary_lock)?;
         let start_ts = Timestamp(self.start_version);
@@ -399,6 +301,7 @@ impl Command for TxnHeartBeatRequest {
         let locking = txn_keys(std::iter::once(&self.primary_lock));
         let write = scheduler.write(self.context.as_ref(), locking, |snapshot| {
             txn_key(snapshot.range, &self.primary_lock)?;
+            refuse_foreign(snapshot, origin, Kind::TxnHeartBeat, [&self.primary_lock], start_ts)?;
             let outcome = heartbeat(&snapshot.view, &self.primary_lock, start_ts, ttl_ms)?;
             let lock_ttl = outcome.ttl_ms;
             Ok((outcome.batch, TxnHeartBeatResponse { lock_ttl, ..Default::default() }))
@@ -415,7 +318,7 @@ impl Command for DeleteRangeRequest {
     async fn run(
         self,
         scheduler: &Arc<Scheduler>,
-        _: Dialect,
+        _: &Origin,
     ) -> Result<DeleteRangeResponse, Failure> {
         checks::key(&self.start_key)?;
         checks::key(&self.end_key)?;

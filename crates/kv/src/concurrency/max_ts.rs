@@ -108,6 +108,11 @@ impl MaxTs {
         }
     }
 
+    /// True if a read at `ts` would not raise it.
+    pub(crate) fn covers(&self, ts: Timestamp) -> bool {
+        ts == Timestamp::MAX || ts.get() <= self.newest.load(Ordering::SeqCst)
+    }
+
     /// True if `max_ts` is above the reads of the range's earlier leaders.
     pub(crate) fn is_synced(&self, range: RangeId, term_version: TermVersion) -> bool {
         self.synced.get(&range).is_some_and(|synced| *synced == term_version)

@@ -3,18 +3,20 @@
 use bytes::Bytes;
 use cribwork_proto::kvrpcpb::{self, Context};
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
-use cribwork_types::BoxFuture;
+use cribwork_types::{BoxFuture, Timestamp};
 use tonic::transport::Channel;
-use tonic::{Response, Status};
+use tonic::{Request, Response, Status};
 
 use crate::request::kind::Kind;
+use crate::request::needs::Needs;
 use crate::request::response::KvResponse;
 
 /// Sends a request to another store as a unary RPC.
-pub(crate) type Relay<R, A> = fn(TikvClient<Channel>, R) -> BoxFuture<Result<Response<A>, Status>>;
+pub(crate) type Relay<R, A> =
+    fn(TikvClient<Channel>, Request<R>) -> BoxFuture<Result<Response<A>, Status>>;
 
 /// A request to one range.
-pub(crate) trait Call: Sized + Send + Sync + 'static {
+pub(crate) trait Call: Needs + Sized + Send + Sync + 'static {
     /// The response type.
     type Response: KvResponse;
     /// The RPC, for metrics and error encoding.
@@ -27,6 +29,11 @@ pub(crate) trait Call: Sized + Send + Sync + 'static {
     /// The mutable context, to address the request to another replica. `None` for RPCs that TiKV's clients do not use.
     fn context_mut(&mut self) -> Option<&mut Context> {
         None
+    }
+
+    /// The timestamp to which the request raises `max_ts`; zero if there is none.
+    fn read_ts(&self) -> Timestamp {
+        Timestamp::ZERO
     }
 
     /// Approximate bytes of the request's keys and values. Zero for a request with only a key or two: the limit on the
@@ -54,7 +61,7 @@ fn span(span: &kvrpcpb::KeyRange) -> usize {
 }
 
 macro_rules! calls {
-    ($($kind:ident: $request:ident => $response:ident $([$relay:ident])? $(= $weight:expr)?;)*) => {$(
+    ($($kind:ident: $request:ident => $response:ident $([$relay:ident])? $(@$read_ts:ident)? $(= $weight:expr)?;)*) => {$(
         impl Call for kvrpcpb::$request {
             type Response = kvrpcpb::$response;
             const KIND: Kind = Kind::$kind;
@@ -70,6 +77,10 @@ macro_rules! calls {
                 self.context.as_ref()
             }
 
+            $(fn read_ts(&self) -> Timestamp {
+                Timestamp(self.$read_ts)
+            })?
+
             $(fn weight(&self) -> usize {
                 let weigh: fn(&Self) -> usize = $weight;
                 weigh(self)
@@ -79,13 +90,14 @@ macro_rules! calls {
 }
 
 calls! {
-    Get: GetRequest => GetResponse;
-    BatchGet: BatchGetRequest => BatchGetResponse = |it| list(&it.keys, Bytes::len);
-    Scan: ScanRequest => ScanResponse;
-    Prewrite: PrewriteRequest => PrewriteResponse[kv_prewrite] = |it| {
+    Get: GetRequest => GetResponse @version;
+    BatchGet: BatchGetRequest => BatchGetResponse @version = |it| list(&it.keys, Bytes::len);
+    Scan: ScanRequest => ScanResponse @version;
+    Prewrite: PrewriteRequest => PrewriteResponse[kv_prewrite] @start_version = |it| {
         list(&it.mutations, mutation) + list(&it.secondaries, Bytes::len)
     };
-    PessimisticLock: PessimisticLockRequest => PessimisticLockResponse[kv_pessimistic_lock] = |it| {
+    PessimisticLock: PessimisticLockRequest
+        => PessimisticLockResponse[kv_pessimistic_lock] @for_update_ts = |it| {
         list(&it.mutations, mutation)
     };
     PessimisticRollback: PessimisticRollbackRequest
@@ -101,9 +113,10 @@ calls! {
     BatchRollback: BatchRollbackRequest => BatchRollbackResponse[kv_batch_rollback] = |it| {
         list(&it.keys, Bytes::len)
     };
-    CheckTxnStatus: CheckTxnStatusRequest => CheckTxnStatusResponse[kv_check_txn_status];
+    CheckTxnStatus: CheckTxnStatusRequest
+        => CheckTxnStatusResponse[kv_check_txn_status] @caller_start_ts;
     TxnHeartBeat: TxnHeartBeatRequest => TxnHeartBeatResponse[kv_txn_heart_beat];
-    ScanLock: ScanLockRequest => ScanLockResponse;
+    ScanLock: ScanLockRequest => ScanLockResponse @max_version;
     ResolveLock: ResolveLockRequest => ResolveLockResponse[kv_resolve_lock] = |it| {
         list(&it.keys, Bytes::len) + size_of_val(it.txn_infos.as_slice())
     };

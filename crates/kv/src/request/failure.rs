@@ -1,11 +1,13 @@
 //! Why a request failed, independent of how its response type encodes that.
 
+use cribwork_auth::Denied;
 use cribwork_engine::has_missed_cache;
 use cribwork_multiraft::RaftError;
 use cribwork_mvcc::MvccError;
 use cribwork_proto::{errorpb, kvrpcpb};
 use cribwork_rpc::ServerError;
 use cribwork_types::limits::{ANSWER_TOO_LARGE, MESSAGE_BYTES_MAX, REFUSED};
+use cribwork_types::redact::Shown;
 use cribwork_types::{
     CodedError, RangeDescriptor, RangeId, ReplicaDescriptor, ReplicaId, StoreId, Timestamp,
 };
@@ -186,7 +188,7 @@ pub(crate) fn epoch_not_match<'d>(
 
 /// A key lies outside the range although the epochs match.
 pub(crate) fn key_not_in_region(key: &[u8], range: &RangeDescriptor) -> Failure {
-    let message = format!("key {} is not in range {} {}", key.escape_ascii(), range.id, range.span);
+    let message = format!("key {} is not in range {} {}", Shown(key), range.id, range.span);
     region(message, |error| {
         error.key_not_in_region = Some(errorpb::KeyNotInRegion {
             key: bytes::Bytes::copy_from_slice(key),
@@ -246,6 +248,12 @@ impl From<MvccError> for Failure {
                 Failure::Internal(format!("{}: {error}", error.code()))
             }
         }
+    }
+}
+
+impl From<Denied> for Failure {
+    fn from(denied: Denied) -> Self {
+        Failure::Refused(denied.to_string())
     }
 }
 

@@ -2,6 +2,7 @@
 
 use cribwork_mvcc::{Assertion, KeyError, LockInfo};
 use cribwork_proto::kvrpcpb;
+use cribwork_types::redact::Shown;
 
 /// Converts a key error to `kvrpcpb.KeyError`.
 pub(crate) fn key_error(error: KeyError) -> kvrpcpb::KeyError {
@@ -35,7 +36,7 @@ pub(crate) fn key_error(error: KeyError) -> kvrpcpb::KeyError {
         }
         KeyError::TxnLockNotFound { start_ts, key } => {
             // Clients that predate `txn_lock_not_found` read this text.
-            wire.retryable = format!("TxnLockNotFound: {start_ts} on {}", key.escape_ascii());
+            wire.retryable = format!("TxnLockNotFound: {start_ts} on {}", Shown(&key));
             wire.txn_lock_not_found = Some(kvrpcpb::TxnLockNotFound { key });
         }
         KeyError::AssertionFailed {

@@ -11,6 +11,10 @@ macro_rules! kinds {
         impl Kind {
             /// The metric labels, in the order of the variants.
             pub(crate) const NAMES: &[&str] = &[$($name,)*];
+
+            pub(crate) fn name(self) -> &'static str {
+                Self::NAMES[self as usize]
+            }
         }
     };
 }

@@ -5,6 +5,7 @@
 //! * `context`: checks the store, range, replica, term and epoch that a request addresses.
 //! * `checks`: size limits and unsupported features.
 //! * `failure`: why a request failed; `key_error`: key errors and locks on the wire.
+//! * `origin`: the client. `needs`: the rights that a request needs. `masking`: what its response must not show.
 //! * `view`: an engine snapshot as an MVCC read view.
 //! * `load`: samples a request's keys for load-based splitting.
 
@@ -15,5 +16,8 @@ pub(crate) mod failure;
 pub(crate) mod key_error;
 pub(crate) mod kind;
 pub(crate) mod load;
+pub(crate) mod masking;
+pub(crate) mod needs;
+pub(crate) mod origin;
 pub(crate) mod response;
 pub(crate) mod view;

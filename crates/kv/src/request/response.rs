@@ -36,6 +36,11 @@ pub(crate) trait KvResponse: prost::Message + Default + Send + 'static {
         None
     }
 
+    /// The locks that the response lists outside its errors.
+    fn locks(&mut self) -> &mut [kvrpcpb::LockInfo] {
+        &mut []
+    }
+
     /// Builds a response that carries `failure` in its own error fields.
     fn of(failure: Failure) -> Self {
         let mut response = Self::default();
@@ -152,7 +157,7 @@ pub(crate) fn pairs_bytes(pairs: &[kvrpcpb::KvPair]) -> usize {
 }
 
 macro_rules! responses {
-    ($($error_field:ident($field:ident): $($name:ident $([$rows:ident])? $(= $weight:expr)?),* ;)*) => {$($(
+    ($($error_field:ident($field:ident): $($name:ident $([$rows:ident])? $({$locks:ident})? $(= $weight:expr)?),* ;)*) => {$($(
         impl KvResponse for kvrpcpb::$name {
             fn region_error(&mut self) -> &mut Option<Box<errorpb::Error>> {
                 &mut self.region_error
@@ -168,6 +173,10 @@ macro_rules! responses {
 
             fn weight(&self) -> usize {
                 pairs_bytes(&self.$rows)
+            })?
+
+            $(fn locks(&mut self) -> &mut [kvrpcpb::LockInfo] {
+                self.$locks.as_mut_slice()
             })?
 
             $(fn weight(&self) -> usize {
@@ -199,10 +208,10 @@ responses! {
         CommitResponse,
         CleanupResponse,
         BatchRollbackResponse,
-        CheckTxnStatusResponse,
+        CheckTxnStatusResponse{lock_info},
         TxnHeartBeatResponse,
-        CheckSecondaryLocksResponse,
-        ScanLockResponse = |response| response.locks.iter().map(|lock| 2 * lock.key.len() + 64).sum(),
+        CheckSecondaryLocksResponse{locks},
+        ScanLockResponse{locks} = |response| response.locks.iter().map(|lock| 2 * lock.key.len() + 64).sum(),
         ResolveLockResponse,
         BufferBatchGetResponse,
         GcResponse;

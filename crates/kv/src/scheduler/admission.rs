@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use cribwork_rpc::dialect::Dialect;
 use cribwork_types::BoxFuture;
 use cribwork_types::quirk::{Quirk, strikes};
 use tokio::sync::oneshot;
 
 use crate::request::failure::{self, Failure};
+use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
+use crate::scheduler::authorization::{charge, conclude};
 use crate::scheduler::command::Command;
 
 /// The number of commands in flight, and the bytes of their requests.
@@ -53,29 +54,46 @@ impl Scheduler {
     pub(crate) async fn serve<C: Command>(
         self: &Arc<Self>,
         command: C,
-        dialect: Dialect,
+        origin: Origin,
     ) -> Result<C::Response, Failure> {
         let started = self.runtime.now();
         let bytes = command.weight();
-        let outcome = match self.check_in_flight().and_then(|()| self.pace(C::KIND, bytes, started))
-        {
+        let tenant = origin.tenant.clone();
+        let authorized = tenant.as_ref().map_or(Ok(()), |tenant| {
+            self.authorize(&command, tenant, started)
+                .inspect(|()| charge(&command, tenant, started))
+        });
+        let admitted = authorized.and_then(|()| self.check_in_flight());
+        let mut outcome = match admitted.and_then(|()| self.pace(C::KIND, bytes, started)) {
             Ok(wait) => {
                 let _permit = AdmissionPermit::take(&self.in_flight, bytes);
                 if let Some(wait) = wait {
                     self.runtime.sleep(wait).await;
                 }
+                let is_unchecked =
+                    |ts: &_| origin.restriction().is_some() && !self.needs_no_check(*ts, &origin);
+                let unchecked_ts = Some(command.read_ts()).filter(is_unchecked);
                 let scheduler = self.clone();
-                let run: BoxFuture<_> = match self.ignored_leader(command.context(), dialect) {
+                let run: BoxFuture<_> = match self.ignored_leader(command.context(), origin.dialect)
+                {
                     Some(leader) => {
-                        Box::pin(async move { scheduler.serve_for(leader, command).await })
+                        Box::pin(async move { scheduler.serve_for(leader, command, &origin).await })
                     }
-                    None => Box::pin(async move { command.run(&scheduler, dialect).await }),
+                    None => Box::pin(async move { command.run(&scheduler, &origin).await }),
                 };
-                self.disk.host(run).await
+                match unchecked_ts {
+                    Some(ts) if let Err(future) = Box::pin(self.check_with_oracle(ts)).await => {
+                        Err(future)
+                    }
+                    _ => self.disk.host(run).await,
+                }
             }
             Err(failure) => Err(failure),
         };
         let took = self.runtime.now().saturating_sub(started);
+        if let Some(tenant) = &tenant {
+            conclude(&mut outcome, tenant, started + took);
+        }
         self.metrics.observe(C::KIND, took, outcome.as_ref().err());
         outcome
     }
@@ -84,14 +102,14 @@ impl Scheduler {
     pub(crate) async fn serve_detached<C: Command>(
         self: &Arc<Self>,
         command: C,
-        dialect: Dialect,
+        origin: Origin,
     ) -> Result<C::Response, Failure> {
         if !command.must_finish() {
-            return self.serve(command, dialect).await;
+            return self.serve(command, origin).await;
         }
         let (done, outcome) = oneshot::channel();
         let scheduler = self.clone();
-        let run = async move { drop(done.send(scheduler.serve(command, dialect).await)) };
+        let run = async move { drop(done.send(scheduler.serve(command, origin).await)) };
         self.runtime.spawn(Box::pin(run));
         let lost = |_| Failure::Undetermined("the node is shutting down".into());
         outcome.await.map_err(lost).flatten()

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cribwork_router::LoadSample;
-use cribwork_rpc::dialect::Dialect;
 use cribwork_types::Timestamp;
 
 use crate::request::call::Call;
 use crate::request::failure::Failure;
+use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
 use crate::scheduler::snapshot::RangeSnapshot;
 
@@ -18,7 +18,7 @@ pub(crate) trait Command: Call {
     fn run(
         self,
         scheduler: &Arc<Scheduler>,
-        dialect: Dialect,
+        origin: &Origin,
     ) -> impl Future<Output = Result<Self::Response, Failure>> + Send;
 
     /// True if the command runs to completion even if its caller goes away. This holds for every command that may hold

@@ -63,8 +63,9 @@ impl Bucket {
     }
 }
 
-/// The allowed rate. It falls so steeply that compaction catches up before the pressure reaches 1, where apply stops.
-fn rate_at(pressure: f64) -> Option<f64> {
+/// The allowed rate of writes, in bytes per second; `None` for no limit. It falls so steeply that compaction catches
+/// up before the pressure reaches 1, where apply stops.
+pub fn rate_at(pressure: f64) -> Option<f64> {
     let headroom = (1.0 - pressure).max(0.0);
     (pressure > 0.0).then(|| (HALF_PRESSURE_RATE * (headroom / pressure).powi(2)).max(RATE_MIN))
 }

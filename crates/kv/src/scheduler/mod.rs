@@ -7,6 +7,7 @@
 //!
 //! * `command`: the traits that commands implement.
 //! * `admission`: the entry point, and the limits on commands in flight. `budget`: the limit on response memory.
+//! * `authorization`: a user's rights and rate.
 //! * `flow_control`: paces writes while compaction is behind.
 //! * `relay`: serves client-go at a follower when it ignores the leader hint.
 //! * `timestamps`: validates timestamps, and raises and syncs `max_ts`. `safe_point`: checks against the GC safe point.
@@ -16,12 +17,13 @@
 //! * `latching`: acquires what a write holds. `write`: evaluates and proposes it.
 
 pub(crate) mod admission;
+pub(crate) mod authorization;
 pub(crate) mod budget;
 mod closed_ts;
 pub(crate) mod command;
 pub(crate) mod commit_wait;
 pub(crate) mod disk_reads;
-mod flow_control;
+pub(crate) mod flow_control;
 pub(crate) mod latching;
 pub(crate) mod paged_scan;
 mod read_index;
@@ -35,6 +37,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
 use cribwork_multiraft::{MultiRaft, Replica};
 use cribwork_mvcc::raw::expiry_ms;
 use cribwork_proto::kvrpcpb::{Context, DiskFullOpt};
@@ -48,6 +51,7 @@ use self::budget::ResponseBudget;
 use self::disk_reads::DiskReads;
 use self::flow_control::FlowControl;
 use self::read_index::ReadIndexBatcher;
+use self::timestamps::SharedOracle;
 use crate::concurrency::latches::Latches;
 use crate::concurrency::lock_waits::LockWaits;
 use crate::concurrency::max_ts::MaxTs;
@@ -78,9 +82,10 @@ pub(crate) struct Scheduler {
     ttl_values_written: AtomicU64,
     rows_written: AtomicU64,
     pub(crate) max_ts: Arc<MaxTs>,
+    oracle: SharedOracle,
     pub(crate) read_indexes: Arc<ReadIndexBatcher>,
-    /// The start timestamps of the abandoned async commits that are being recovered.
-    pub(crate) recovering: Mutex<BTreeSet<Timestamp>>,
+    /// The start timestamps and primaries of the abandoned async commits that are being recovered.
+    pub(crate) recovering: Mutex<BTreeSet<(Timestamp, Bytes)>>,
 }
 
 impl Scheduler {
@@ -114,6 +119,7 @@ impl Scheduler {
             ttl_values_written: AtomicU64::new(0),
             rows_written: AtomicU64::new(0),
             max_ts: Arc::default(),
+            oracle: SharedOracle::default(),
             recovering: Mutex::default(),
         })
     }

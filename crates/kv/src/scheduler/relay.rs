@@ -11,17 +11,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cribwork_auth::ON_BEHALF_HEADER;
 use cribwork_proto::kvrpcpb::Context;
 use cribwork_rpc::dialect::Dialect;
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
 use cribwork_types::{ReplicaDescriptor, RuntimeExt};
+use tonic::Request;
 
 use crate::request::failure::Failure;
+use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
 use crate::scheduler::command::Command;
 
 /// `Context.request_source` of a relayed write. The leader responds to it by TiKV's rules, and does not relay it again.
-const RELAYED: &str = "cribwork-relay";
+pub(crate) const RELAYED: &str = "cribwork-relay";
 /// How long the leader may take. A pessimistic lock waits there for up to a second.
 const RELAY_LIMIT: Duration = Duration::from_secs(2);
 
@@ -47,21 +50,29 @@ impl Scheduler {
         self: &Arc<Self>,
         leader: ReplicaDescriptor,
         mut command: C,
+        origin: &Origin,
     ) -> Result<C::Response, Failure> {
         let Some(send) = C::RELAY else {
             if let Some(context) = command.context_mut() {
                 context.replica_read = true;
             }
-            return command.run(self, Dialect::Go).await;
+            return command.run(self, origin).await;
         };
         let Ok(client) = self.ranges.store_client(leader.store).await else {
-            return command.run(self, Dialect::Go).await;
+            return command.run(self, origin).await;
         };
         if let Some(context) = command.context_mut() {
             (context.peer, context.request_source) = (Some(leader.into()), RELAYED.to_owned());
         }
         self.metrics.relayed_writes.inc();
-        let call = send(client.max_decoding_message_size(MESSAGE_BYTES_MAX), command);
+        let mut request = Request::new(command);
+        // The leader applies the lock rule, so it has to know the user.
+        if let Some(tenant) = &origin.tenant {
+            let unnamed = |_| Failure::Internal("cannot name the user of a relayed write".into());
+            let user = tenant.caller().header().parse().map_err(unnamed)?;
+            request.metadata_mut().insert(ON_BEHALF_HEADER, user);
+        }
+        let call = send(client.max_decoding_message_size(MESSAGE_BYTES_MAX), request);
         let why = match self.runtime.timeout(RELAY_LIMIT, call).await {
             Ok(Ok(response)) => return Ok(response.into_inner()),
             Ok(Err(status)) => status.message().to_owned(),

@@ -1,13 +1,17 @@
 //! Validates the timestamps of requests, and keeps `max_ts` above every read.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cribwork_proto::kvrpcpb::Context;
 use cribwork_types::Timestamp;
 use cribwork_types::mutant;
+use tokio::sync::Mutex;
 
 use crate::concurrency::max_ts::term_version;
+use crate::parts::RangeOps;
 use crate::request::failure::{self, Failure};
+use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
 
 /// How far a timestamp may be ahead of the cluster's clock: the largest plausible clock skew. A single read far in the
@@ -17,6 +21,30 @@ const TS_AHEAD_MAX: Duration = Duration::from_secs(600);
 const AHEAD_UNCHECKED: Duration = Duration::from_secs(1);
 /// How long a lock may outlive the last request of its transaction. A live lock holds back GC in the whole cluster.
 const LOCK_TTL_MAX: Duration = Duration::from_secs(3600);
+
+/// Shares one request for a timestamp among the commands that wait for one.
+#[derive(Default)]
+pub(super) struct SharedOracle {
+    /// The number of requests that have begun.
+    begun: AtomicU64,
+    /// The number and the result of the last request. Locked while one is in flight.
+    last: Mutex<Option<(u64, Result<Timestamp, Failure>)>>,
+}
+
+impl SharedOracle {
+    /// A timestamp that was allocated after this call began.
+    async fn now(&self, ranges: &dyn RangeOps) -> Result<Timestamp, Failure> {
+        let before = self.begun.load(Ordering::SeqCst);
+        let mut last = self.last.lock().await;
+        if let Some((_, result)) = last.as_ref().filter(|(number, _)| *number > before) {
+            return result.clone();
+        }
+        let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
+        let result = ranges.tso(1).await.map_err(Failure::from);
+        *last = Some((number, result.clone()));
+        result
+    }
+}
 
 impl Scheduler {
     /// Refuses a timestamp that the placement driver cannot have allocated. `Timestamp::MAX` means "latest" and passes.
@@ -41,8 +69,19 @@ impl Scheduler {
         }
     }
 
+    /// True if a read of `origin` at `ts` needs no check with the placement driver.
+    ///
+    /// A restricted user gets no allowance for clock skew. All users share `max_ts`, so its reads in the near future
+    /// would move the others' commits there.
+    pub(crate) fn needs_no_check(&self, ts: Timestamp, origin: &Origin) -> bool {
+        match origin.restriction() {
+            Some(_) => self.max_ts.covers(ts) || ts.physical_ms() <= self.clock.now_ms(),
+            None => self.is_current(ts),
+        }
+    }
+
     /// True if `ts` is close enough to the cluster's clock to need no check with the placement driver.
-    pub(crate) fn is_current(&self, ts: Timestamp) -> bool {
+    fn is_current(&self, ts: Timestamp) -> bool {
         let limit_ms = self.clock.now_ms() + AHEAD_UNCHECKED.as_millis() as u64;
         ts == Timestamp::MAX || ts.physical_ms() <= limit_ms
     }
@@ -60,7 +99,12 @@ impl Scheduler {
     /// Refuses a future timestamp. Contacts the placement driver only if `ts` is ahead of the local clock.
     async fn check_issued(&self, ts: Timestamp) -> Result<(), Failure> {
         self.check_ts(ts)?;
-        if !self.is_current(ts) && self.ranges.tso(1).await? < ts {
+        if self.is_current(ts) { Ok(()) } else { self.check_with_oracle(ts).await }
+    }
+
+    /// Refuses a timestamp that the placement driver has not reached.
+    pub(super) async fn check_with_oracle(&self, ts: Timestamp) -> Result<(), Failure> {
+        if self.oracle.now(&*self.ranges).await? < ts {
             return Err(Failure::Refused(format!("timestamp {ts} is in the future")));
         }
         Ok(())

@@ -97,7 +97,7 @@ impl Scheduler {
                 Poll::Pending => self.runtime.spawn(Box::pin(async move {
                     if let Err(failure) = write.await {
                         tracing::debug!(
-                            ?failure,
+                            error = failure.into_text(),
                             "a pipelined write failed after its response was sent"
                         );
                     }

@@ -9,11 +9,11 @@ use cribwork_proto::cribwork::txn::{ReadSpan, RefreshRequest, RefreshResponse};
 use cribwork_proto::kvrpcpb::*;
 use cribwork_proto::tikvpb::batch_commands_request::request::Cmd;
 use cribwork_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
-use cribwork_rpc::dialect::Dialect;
 use cribwork_testkit::wait_for;
 use cribwork_types::{BoxFuture, Cf};
 
 use crate::concurrency::latches::slot;
+use crate::request::origin::Origin;
 use crate::scheduler::commit_wait::WAIT_MAX;
 use crate::testing::{LOW, Node};
 
@@ -45,7 +45,7 @@ fn commit(node: &Node, start: u64, key: &'static str) -> CommitRequest {
 async fn waiting(node: &Node, request: CommitRequest) -> BoxFuture<CommitResponse> {
     let scheduler = node.service.scheduler.clone();
     let mut commit: BoxFuture<CommitResponse> =
-        Box::pin(async move { scheduler.serve(request, Dialect::Cribwork).await.unwrap() });
+        Box::pin(async move { scheduler.serve(request, Origin::local()).await.unwrap() });
     assert!(futures::poll!(commit.as_mut()).is_pending());
     commit
 }
@@ -161,9 +161,9 @@ async fn a_commit_with_a_latch_waiter_is_not_deferred() {
     assert_eq!(node.call(prewrite(&node, 10, "a", "z")).await.errors, []);
     let scheduler = &node.service.scheduler;
     let held = scheduler.latches.acquire(vec![slot(Cf::Lock, b"a")], || ()).await.unwrap();
-    let mut commit = pin!(scheduler.serve(commit(&node, 10, "a"), Dialect::Cribwork));
+    let mut commit = pin!(scheduler.serve(commit(&node, 10, "a"), Origin::local()));
     assert!(futures::poll!(commit.as_mut()).is_pending());
-    let mut next = pin!(scheduler.serve(prewrite(&node, 20, "a", "a"), Dialect::Cribwork));
+    let mut next = pin!(scheduler.serve(prewrite(&node, 20, "a", "a"), Origin::local()));
     assert!(futures::poll!(next.as_mut()).is_pending());
     drop(held);
     let (commit, next) = soon(futures::future::join(commit, next)).await;
@@ -203,7 +203,7 @@ async fn a_commit_is_not_deferred_while_delete_range_waits() {
     let (start_key, end_key) = ("b".into(), "c".into());
     let delete =
         DeleteRangeRequest { context: node.context(LOW), start_key, end_key, notify_only: false };
-    let mut deletion = pin!(scheduler.serve(delete, Dialect::Cribwork));
+    let mut deletion = pin!(scheduler.serve(delete, Origin::local()));
     assert!(futures::poll!(deletion.as_mut()).is_pending());
     drop(held);
     assert_eq!(concurrently(commit, deletion).await.unwrap(), DeleteRangeResponse::default());

@@ -3,11 +3,11 @@
 use std::pin::pin;
 
 use cribwork_proto::kvrpcpb::*;
-use cribwork_rpc::dialect::Dialect;
 use cribwork_types::{Cf, RangeId, Timestamp};
 
 use crate::concurrency::latches::slot;
 use crate::maintenance::Maintenance;
+use crate::request::origin::Origin;
 use crate::testing::{LOW, Node};
 
 const START: Timestamp = Timestamp::new(10, 0);
@@ -28,7 +28,7 @@ async fn a_fence_needs_earlier_writes_to_finish_and_pushes_later_commits() {
     let (maintenance, scheduler) = (Maintenance::new(&node.service), &node.service.scheduler);
     let ts = Timestamp::new(2000, 0);
     let held = scheduler.latches.acquire(vec![slot(Cf::Lock, b"a")], || ()).await.unwrap();
-    let mut write = pin!(scheduler.serve(prewrite(&node, "a"), Dialect::Cribwork));
+    let mut write = pin!(scheduler.serve(prewrite(&node, "a"), Origin::local()));
     assert!(futures::poll!(write.as_mut()).is_pending());
     assert!(!maintenance.fence_writes(LOW, ts).await.unwrap_err().is_persistent());
     drop(held);

@@ -21,6 +21,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::KvLimits;
+use crate::request::origin::Origin;
 use crate::testing::{ALL_STORES, LOW, Node};
 
 type Responses = BoxStream<'static, Result<BatchCommandsResponse, Status>>;
@@ -38,7 +39,7 @@ impl Client {
     fn speaking(node: &Node, dialect: Dialect) -> Self {
         let (requests, input) = mpsc::channel(4);
         let responses =
-            node.service.spawn_stream(ReceiverStream::new(input), dialect, Box::new(|| ()));
+            node.service.spawn_stream(ReceiverStream::new(input), dialect, None, Box::new(|| ()));
         let responses = ReceiverStream::new(responses).map(|next| next.map(|(message, _)| message));
         Self { requests, responses: responses.boxed() }
     }
@@ -197,13 +198,13 @@ async fn a_cancelled_command_releases_its_permit() {
     let node = Node::single().await;
     let scheduler = &node.service.scheduler;
     let held = node.hold_raw_latch(b"large").await;
-    let mut dropped = Box::pin(scheduler.serve(large_put(&node, 1000), Dialect::Cribwork));
+    let mut dropped = Box::pin(scheduler.serve(large_put(&node, 1000), Origin::local()));
     assert!(futures::poll!(dropped.as_mut()).is_pending());
     assert_eq!(scheduler.in_flight.bytes(), 1000 + "large".len());
     drop(dropped);
     assert_eq!(scheduler.in_flight.bytes(), 0);
     // A command that outlives its caller holds its permit until it completes.
-    let mut left = Box::pin(scheduler.serve_detached(large_put(&node, 1000), Dialect::Cribwork));
+    let mut left = Box::pin(scheduler.serve_detached(large_put(&node, 1000), Origin::local()));
     assert!(futures::poll!(left.as_mut()).is_pending());
     drop(left);
     wait_for("it waits", async || (scheduler.in_flight.bytes() > 0).then_some(())).await;

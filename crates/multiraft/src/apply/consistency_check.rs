@@ -37,7 +37,7 @@ pub struct CfChecksums {
     /// The replica.
     pub replica: ReplicaId,
     /// For each column family of the range: a CRC-32C over all keys and values, with the row count in the upper 32
-    /// bits.
+    /// bits. [`Cf::Meta`] is listed for the placement group, and for a range that has rows of a namespace.
     pub sums: Vec<(Cf, u64)>,
 }
 
@@ -177,7 +177,10 @@ async fn sums(
             }
             found = cursor.next()?;
         }
-        all.push((cf, sum.value()));
+        // Builds without namespaces list `meta` only for the placement group, and the lists are compared whole.
+        if cf != Cf::Meta || descriptor.id == RangeId::PLACEMENT || sum.value() != 0 {
+            all.push((cf, sum.value()));
+        }
     }
     Ok(all)
 }

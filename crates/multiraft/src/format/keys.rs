@@ -1,7 +1,7 @@
 //! Keys of the `raft` and `state` column families. Ids and indexes are big-endian, so that a group's
 //! entries are contiguous and in order.
 
-use cribwork_types::{Cf, CodecError, KeyRange, RangeDescriptor, RangeId};
+use cribwork_types::{Cf, CodecError, KeyRange, RangeDescriptor, RangeId, namespace};
 
 const ENTRY: u8 = 1;
 const VOTE: u8 = 2;
@@ -128,11 +128,11 @@ pub(crate) fn applied(range: RangeId) -> Vec<u8> {
     state_key(APPLIED, range)
 }
 
-/// The spans that belong to a range: its span in each data column family, or the whole `meta` column family for the
-/// placement group.
+/// The spans that belong to a range: its span in each data column family and its part of the etcd namespaces, or the
+/// placement group's part of the `meta` column family.
 pub(crate) fn data_spans(descriptor: &RangeDescriptor) -> Vec<(Cf, KeyRange)> {
     match descriptor.id {
-        RangeId::PLACEMENT => vec![(Cf::Meta, KeyRange::all())],
-        _ => Cf::DATA.iter().map(|cf| (*cf, descriptor.span.clone())).collect(),
+        RangeId::PLACEMENT => vec![(Cf::Meta, namespace::placement_span())],
+        _ => namespace::data_spans(&descriptor.span).collect(),
     }
 }

@@ -29,7 +29,7 @@ use bytes::Bytes;
 use cribwork_engine::EngineSnapshot;
 use cribwork_types::{
     Cf, KeyRange, RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor, ReplicaId, ReplicaRole,
-    StoreId, Timestamp, WriteBatch, key,
+    StoreId, Timestamp, WriteBatch, key, namespace,
 };
 
 use self::choice::{Choice, GoesOn, Survivor, choose};
@@ -234,7 +234,7 @@ impl<'a> Recovery<'a> {
     pub fn placement_rows(&self) -> Result<Vec<(Bytes, Bytes)>, RaftError> {
         let mut all = Vec::new();
         if let Some((held, _)) = self.best(RangeId::PLACEMENT) {
-            let mut rows = held.view.rows(Cf::Meta, &KeyRange::all());
+            let mut rows = held.view.rows(Cf::Meta, &namespace::placement_span());
             while let Some((key, value)) = rows.next()? {
                 all.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
             }

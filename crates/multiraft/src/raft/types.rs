@@ -19,13 +19,19 @@ use crate::format::records::{Members, Payload};
 /// openraft over an async runtime `A`, which a simulator may replace.
 pub(crate) struct Types<A>(PhantomData<fn() -> A>);
 
-/// The bytes of a batch of commands.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The bytes of a batch of commands. They hold keys and values, and openraft logs entries, so only the length is printed.
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Commands(pub(crate) Bytes);
 
 impl fmt::Display for Commands {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes", self.0.len())
+    }
+}
+
+impl fmt::Debug for Commands {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Commands({self})")
     }
 }
 

@@ -10,7 +10,7 @@ use cribwork_transport::{Class, Message};
 use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, strikes};
 use cribwork_types::{
-    Cf, Feature, KeyRange, RangeDescriptor, ReplicaId, RuntimeExt, StoreId, WriteBatch,
+    Cf, Feature, KeyRange, RangeDescriptor, RangeId, ReplicaId, RuntimeExt, StoreId, WriteBatch,
 };
 use tokio::sync::oneshot;
 
@@ -149,7 +149,7 @@ impl Outbox<'_> {
     ) -> Result<(), RaftError> {
         for (cf, span) in data_spans(descriptor) {
             if cf == Cf::Lock && mutant!(SnapshotWithoutLocks)
-                || cf == Cf::Meta && mutant!(GroupWithoutTables)
+                || descriptor.id == RangeId::PLACEMENT && mutant!(GroupWithoutTables)
             {
                 continue;
             }

@@ -13,6 +13,7 @@ mod harness;
 mod installs;
 mod leadership;
 mod merges;
+mod namespaces;
 mod quiesce;
 mod quiesced_elections;
 mod quorum_loss;

@@ -64,7 +64,7 @@ pub trait ExternalSetting: Send + Sync + 'static {
 pub struct AdminService {
     driver: PlacementDriver,
     init: Arc<dyn InitHook>,
-    external: Option<Arc<dyn ExternalSetting>>,
+    external: Vec<Arc<dyn ExternalSetting>>,
 }
 
 type Call<R> = BoxFuture<Result<Response<R>, Status>>;
@@ -72,12 +72,13 @@ type Call<R> = BoxFuture<Result<Response<R>, Status>>;
 impl AdminService {
     /// Creates the service on top of the node's placement driver.
     pub fn new(driver: PlacementDriver, init: Arc<dyn InitHook>) -> Self {
-        Self { driver, init, external: None }
+        Self { driver, init, external: Vec::new() }
     }
 
     /// Adds a setting to those of the placement driver.
-    pub fn with_setting(self, setting: Arc<dyn ExternalSetting>) -> Self {
-        Self { external: Some(setting), ..self }
+    pub fn with_setting(mut self, setting: Arc<dyn ExternalSetting>) -> Self {
+        self.external.push(setting);
+        self
     }
 
     async fn serve<Q, R>(
@@ -116,6 +117,7 @@ impl AdminService {
             return Err(ServerError::Invalid(why));
         }
         let bound = encoded(key);
+        crate::api::check_split_bound(&bound)?;
         let runtime = &self.driver.parts().runtime;
         let deadline = runtime.now() + SPLIT_TIMEOUT;
         loop {
@@ -362,15 +364,17 @@ impl Admin for AdminService {
             let settings = it.driver.config(&query.key, query.value.as_deref()).await?;
             Ok(ConfigResponse { settings })
         });
-        let external = self.external.as_ref().filter(|_| !is_forwarded(&request));
+        let external = if is_forwarded(&request) { &[] } else { &self.external[..] };
         let ConfigRequest { key, value } = request.get_ref();
-        if let Some(external) = external.filter(|it| key.trim().eq_ignore_ascii_case(it.key())) {
+        if let Some(external) = external.iter().find(|it| key.trim().eq_ignore_ascii_case(it.key()))
+        {
             if let Some(value) = value {
                 external.set(request.extensions(), value).await?;
             }
             return Ok(Response::new(ConfigResponse { settings: vec![external.get()?] }));
         }
-        let listed = external.filter(|_| key.is_empty()).map(|it| it.get()).transpose()?;
+        let listed = external.iter().filter(|_| key.is_empty()).map(|it| it.get());
+        let listed = listed.collect::<Result<Vec<_>, _>>()?;
         let mut response = self.serve(request, local, remote!(config)).await?;
         response.get_mut().settings.extend(listed);
         Ok(response)

@@ -1,7 +1,10 @@
 //! The `Cursors` service. Every call runs on the placement leader.
+//!
+//! A user sees and changes only the cursors whose keys it may read.
 
 use std::time::Duration;
 
+use cribwork_auth::{Caller, Tenant};
 use cribwork_multiraft::RaftError;
 use cribwork_proto::cribwork::feed::cursors_client::CursorsClient;
 use cribwork_proto::cribwork::feed::cursors_server::Cursors;
@@ -10,7 +13,7 @@ use cribwork_proto::cribwork::feed::{
     ListResponse, OpenRequest,
 };
 use cribwork_rpc::ServerError;
-use cribwork_rpc::feed_error::FeedError;
+use cribwork_rpc::feed_error::{FeedError, may_follow};
 use cribwork_types::BoxFuture;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
@@ -21,6 +24,9 @@ use crate::leader::{PlacementDriver, forwarded, is_forwarded};
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
 /// The size limit of a forwarded response: the largest list of cursors.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
+
+/// The name of these calls in the audit log.
+const CALL: &str = "/cribwork.feed.Cursors";
 
 /// Serves `cribwork.feed.Cursors` on any node.
 #[derive(Clone)]
@@ -70,6 +76,33 @@ impl CursorService {
             result => Ok(Response::new(result?)),
         }
     }
+
+    async fn list_all(&self, request: Request<ListRequest>) -> Result<Vec<Cursor>, Status> {
+        let listed = self.serve(
+            request,
+            |driver, _| async move { Ok(ListResponse { cursors: driver.list_cursors().await? }) },
+            |mut client, request| async move { client.list(request).await },
+        );
+        Ok(listed.await?.into_inner().cursors)
+    }
+
+    /// Checks that `tenant` may read the keys of the cursor `name`. Returns false if there is no such cursor.
+    async fn check_stored(&self, tenant: &Tenant, name: &str) -> Result<bool, Status> {
+        let cursors = self.list_all(Request::new(ListRequest {})).await?;
+        let Some(cursor) = cursors.iter().find(|cursor| cursor.name == name) else {
+            return Ok(false);
+        };
+        tenant
+            .check(CALL, |rights| may_follow(rights, &cursor.spans))
+            .map_err(ServerError::from)?;
+        Ok(true)
+    }
+}
+
+/// The caller, unless it needs no check because it may read all keys.
+fn partial_reader<Q>(request: &Request<Q>) -> Option<Tenant> {
+    let tenant = request.extensions().get().and_then(Caller::tenant)?;
+    tenant.restriction().is_some_and(|rights| may_follow(rights, &[]).is_err()).then_some(tenant)
 }
 
 #[tonic::async_trait]
@@ -89,6 +122,15 @@ impl Cursors for CursorService {
     }
 
     async fn open(&self, request: Request<OpenRequest>) -> Result<Response<Cursor>, Status> {
+        if let Some(tenant) = partial_reader(&request) {
+            let OpenRequest { name, spans, reset, .. } = request.get_ref();
+            let keeps_spans = self.check_stored(&tenant, name).await? && spans.is_empty() && !reset;
+            if !keeps_spans {
+                tenant
+                    .check(CALL, |rights| may_follow(rights, spans))
+                    .map_err(ServerError::from)?;
+            }
+        }
         self.serve(
             request,
             |driver, query| async move { driver.open_cursor(query).await },
@@ -98,6 +140,9 @@ impl Cursors for CursorService {
     }
 
     async fn commit(&self, request: Request<CommitRequest>) -> Result<Response<Cursor>, Status> {
+        if let Some(tenant) = partial_reader(&request) {
+            self.check_stored(&tenant, &request.get_ref().name).await?;
+        }
         self.serve(
             request,
             |driver, query| async move { driver.commit_cursor(query).await },
@@ -107,18 +152,21 @@ impl Cursors for CursorService {
     }
 
     async fn list(&self, request: Request<ListRequest>) -> Result<Response<ListResponse>, Status> {
-        self.serve(
-            request,
-            |driver, _| async move { Ok(ListResponse { cursors: driver.list_cursors().await? }) },
-            |mut client, request| async move { client.list(request).await },
-        )
-        .await
+        let tenant = partial_reader(&request);
+        let mut cursors = self.list_all(request).await?;
+        if let Some(rights) = tenant.as_ref().and_then(Tenant::restriction) {
+            cursors.retain(|cursor| may_follow(rights, &cursor.spans).is_ok());
+        }
+        Ok(Response::new(ListResponse { cursors }))
     }
 
     async fn delete(
         &self,
         request: Request<DeleteRequest>,
     ) -> Result<Response<DeleteResponse>, Status> {
+        if let Some(tenant) = partial_reader(&request) {
+            self.check_stored(&tenant, &request.get_ref().name).await?;
+        }
         self.serve(
             request,
             |driver, query| async move {

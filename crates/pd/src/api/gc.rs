@@ -4,14 +4,26 @@
 //! resolved their locks, and follows automatically. Both also advance with time, so unlike in PD, a target below the
 //! current point is not an error.
 
+use cribwork_auth::{Caller, Right, Rights};
 use cribwork_proto::pdpb;
 use cribwork_rpc::ServerError;
+use tonic::Request;
 
 use super::responses::{error_header, header};
 use crate::leader::PlacementDriver;
 
 /// The keyspace id that stands for "no keyspace".
 const NULL_KEYSPACE: u32 = u32::MAX;
+
+/// What to put before the `id` of a service safe point or barrier, so that no user can move another's. An administrator
+/// names ids as they are stored, and any user may name its own so.
+pub(super) fn id_prefix<Q>(request: &Request<Q>, id: &[u8]) -> String {
+    let is_confined = |rights: &Rights| rights.check_cluster(Right::Admin).is_err();
+    let tenant = request.extensions().get().and_then(Caller::tenant);
+    let confined = tenant.filter(|tenant| tenant.restriction().is_some_and(is_confined));
+    let prefix = confined.map(|it| format!("user/{}/", it.caller().identity().user));
+    prefix.filter(|prefix| !id.starts_with(prefix.as_bytes())).unwrap_or_default()
+}
 
 pub(super) fn all_states(
     driver: &PlacementDriver,

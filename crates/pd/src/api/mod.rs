@@ -22,6 +22,7 @@ mod gc;
 mod kv_client;
 mod responses;
 mod service;
+mod split_bound;
 mod splits;
 #[cfg(test)]
 mod tests;
@@ -30,4 +31,5 @@ mod txn_status;
 pub use cursors::CursorService;
 pub use kv_client::{InternalKvClient, Located, Route};
 pub use service::PdService;
+pub use split_bound::check_split_bound;
 pub use txn_status::TxnStatus;

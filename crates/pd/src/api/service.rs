@@ -363,9 +363,11 @@ impl Pd for PdService {
 
     async fn set_gc_barrier(
         &self,
-        request: Request<pdpb::SetGcBarrierRequest>,
+        mut request: Request<pdpb::SetGcBarrierRequest>,
     ) -> Result<Response<pdpb::SetGcBarrierResponse>, Status> {
         own_cluster!(self, request, SetGcBarrierResponse);
+        let prefix = gc::id_prefix(&request, request.get_ref().barrier_id.as_bytes());
+        request.get_mut().barrier_id.insert_str(0, &prefix);
         let local = local!(|it, q: pdpb::SetGcBarrierRequest| {
             gc::set_barrier(&it.driver, q.barrier_id, q.barrier_ts, q.ttl_seconds).await
         });
@@ -374,9 +376,11 @@ impl Pd for PdService {
 
     async fn delete_gc_barrier(
         &self,
-        request: Request<pdpb::DeleteGcBarrierRequest>,
+        mut request: Request<pdpb::DeleteGcBarrierRequest>,
     ) -> Result<Response<pdpb::DeleteGcBarrierResponse>, Status> {
         own_cluster!(self, request, DeleteGcBarrierResponse);
+        let prefix = gc::id_prefix(&request, request.get_ref().barrier_id.as_bytes());
+        request.get_mut().barrier_id.insert_str(0, &prefix);
         let local = local!(|it, q: pdpb::DeleteGcBarrierRequest| {
             gc::delete_barrier(&it.driver, q.barrier_id).await
         });
@@ -385,9 +389,11 @@ impl Pd for PdService {
 
     async fn set_global_gc_barrier(
         &self,
-        request: Request<pdpb::SetGlobalGcBarrierRequest>,
+        mut request: Request<pdpb::SetGlobalGcBarrierRequest>,
     ) -> Result<Response<pdpb::SetGcBarrierResponse>, Status> {
         own_cluster!(self, request, SetGcBarrierResponse);
+        let prefix = gc::id_prefix(&request, request.get_ref().barrier_id.as_bytes());
+        request.get_mut().barrier_id.insert_str(0, &prefix);
         let local = local!(|it, q: pdpb::SetGlobalGcBarrierRequest| {
             gc::set_barrier(&it.driver, q.barrier_id, q.barrier_ts, q.ttl_seconds).await
         });
@@ -396,9 +402,11 @@ impl Pd for PdService {
 
     async fn delete_global_gc_barrier(
         &self,
-        request: Request<pdpb::DeleteGlobalGcBarrierRequest>,
+        mut request: Request<pdpb::DeleteGlobalGcBarrierRequest>,
     ) -> Result<Response<pdpb::DeleteGcBarrierResponse>, Status> {
         own_cluster!(self, request, DeleteGcBarrierResponse);
+        let prefix = gc::id_prefix(&request, request.get_ref().barrier_id.as_bytes());
+        request.get_mut().barrier_id.insert_str(0, &prefix);
         let local = local!(|it, q: pdpb::DeleteGlobalGcBarrierRequest| {
             gc::delete_barrier(&it.driver, q.barrier_id).await
         });
@@ -420,9 +428,12 @@ impl Pd for PdService {
 
     async fn update_service_gc_safe_point(
         &self,
-        request: Request<pdpb::UpdateServiceGcSafePointRequest>,
+        mut request: Request<pdpb::UpdateServiceGcSafePointRequest>,
     ) -> Result<Response<pdpb::UpdateServiceGcSafePointResponse>, Status> {
         own_cluster!(self, request, UpdateServiceGcSafePointResponse);
+        let prefix = gc::id_prefix(&request, &request.get_ref().service_id);
+        let id = &mut request.get_mut().service_id;
+        *id = [prefix.as_bytes(), id].concat().into();
         let local = local!(|it, q: pdpb::UpdateServiceGcSafePointRequest| {
             let (service_id, ttl) = (q.service_id, q.ttl);
             let point = it.driver.service_safe_point(service_id.clone(), ttl, q.safe_point);

@@ -10,6 +10,7 @@ use cribwork_rpc::ServerError;
 use cribwork_types::limits::{KEY_BYTES_MAX, SPLIT_KEYS_MAX};
 use cribwork_types::{RuntimeExt, key};
 
+use crate::api::check_split_bound;
 use crate::api::kv_client::{InternalKvClient, Route};
 use crate::leader::PlacementDriver;
 
@@ -56,6 +57,7 @@ pub(super) async fn split(
             "a split key has {length} bytes, but must have 1 to {KEY_BYTES_MAX}"
         ));
     }
+    left.iter().try_for_each(|plain| check_split_bound(&key::encode(plain)))?;
     let (asked, mut range_ids) = (left.len(), Vec::new());
     let kv = InternalKvClient::new(driver.clone());
     let work = async {

@@ -1,7 +1,7 @@
 //! Looks up the status of a transaction at its primary key, for garbage collection and change feeds.
 
-use cribwork_mvcc::LockInfo;
-use cribwork_proto::kvrpcpb::{CheckTxnStatusRequest, CheckTxnStatusResponse};
+use cribwork_mvcc::{LockInfo, LockKind};
+use cribwork_proto::kvrpcpb::{CheckTxnStatusRequest, CheckTxnStatusResponse, Op};
 use cribwork_rpc::ServerError;
 use cribwork_types::{Timestamp, key};
 
@@ -23,7 +23,7 @@ impl InternalKvClient {
     /// Returns the status of the transaction that holds `lock`. Makes one attempt; the caller retries.
     ///
     /// The check rolls the transaction back if its primary lock has expired at `now`. With `push`, it tries to move the
-    /// commit above `now`, as a reader does.
+    /// commit above `now`, as a reader does. The status of a pessimistic lock holds only for pessimistic locks.
     ///
     /// # Errors
     /// [`ServerError`] if the primary's leader does not respond.
@@ -34,7 +34,7 @@ impl InternalKvClient {
         push: bool,
     ) -> Result<TxnStatus, ServerError> {
         let expiry_ms = lock.lock_version.physical_ms().saturating_add(lock.ttl_ms);
-        let mut request = CheckTxnStatusRequest {
+        let request = CheckTxnStatusRequest {
             primary_key: lock.primary.clone(),
             lock_ts: lock.lock_version.get(),
             caller_start_ts: if push { now.get() } else { 0 },
@@ -44,13 +44,44 @@ impl InternalKvClient {
             verify_is_primary: true,
             ..CheckTxnStatusRequest::default()
         };
+        let response = self.send_status_check(request).await?;
+        Ok(if is_orphaned(lock.kind, &response) {
+            TxnStatus::Decided(None)
+        } else {
+            status_of(&response)
+        })
+    }
+
+    /// Sends `request` to the leader of its primary key. Of its context, only the request source is kept.
+    ///
+    /// # Errors
+    /// [`ServerError`] if that leader does not respond.
+    pub async fn send_status_check(
+        &self,
+        mut request: CheckTxnStatusRequest,
+    ) -> Result<CheckTxnStatusResponse, ServerError> {
         let call = async {
-            let mut route = self.route(&key::encode(&lock.primary).into()).await?;
+            let mut route = self.route(&key::encode(&request.primary_key).into()).await?;
+            route.context.request_source =
+                request.context.take().unwrap_or_default().request_source;
             request.context = Some(route.context);
             Ok(route.client.kv_check_txn_status(request).await?.into_inner())
         };
-        Ok(status_of(&self.with_timeout(call).await?))
+        self.with_timeout(call).await
     }
+}
+
+/// True if a lock of this kind can never commit, because the lock on its primary names another primary. Otherwise two locks that name
+/// each other would hold back GC and feeds for ever.
+///
+/// A prewritten lock names the final primary, on which a pessimistic lock of an earlier attempt may still lie. That
+/// one is removed by its own check.
+fn is_orphaned(kind: LockKind, response: &CheckTxnStatusResponse) -> bool {
+    let found =
+        response.error.as_ref().and_then(|it| it.primary_mismatch.as_ref()?.lock_info.as_ref());
+    found.is_some_and(|found| {
+        kind == LockKind::Pessimistic || found.lock_type() != Op::PessimisticLock
+    })
 }
 
 /// Interprets a response. Anything but a definite outcome counts as pending.
@@ -74,6 +105,26 @@ mod tests {
     use cribwork_proto::kvrpcpb;
 
     use super::*;
+
+    #[test]
+    fn locks_that_name_each_other_do_not_wait_for_ever() {
+        let orphaned = |(asking, found): (LockKind, Op)| {
+            let lock_info =
+                Some(kvrpcpb::LockInfo { lock_type: found.into(), ..Default::default() });
+            let primary_mismatch = Some(kvrpcpb::PrimaryMismatch { lock_info });
+            let error =
+                Some(Box::new(kvrpcpb::KeyError { primary_mismatch, ..Default::default() }));
+            is_orphaned(asking, &CheckTxnStatusResponse { error, ..Default::default() })
+        };
+        let pairs = [
+            (LockKind::Put, Op::Put),
+            (LockKind::Pessimistic, Op::Put),
+            (LockKind::Pessimistic, Op::PessimisticLock),
+            (LockKind::Put, Op::PessimisticLock),
+        ];
+        assert_eq!(pairs.map(orphaned), [true, true, true, false]);
+        assert!(!is_orphaned(LockKind::Pessimistic, &CheckTxnStatusResponse::default()));
+    }
 
     #[test]
     fn only_a_definite_response_decides() {

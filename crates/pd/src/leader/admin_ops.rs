@@ -6,6 +6,7 @@ use std::time::Duration;
 use cribwork_placement::{Decision, Operator, StoreState};
 use cribwork_proto::cribwork::admin::{MergeRequest, MoveReplicaRequest, Progress, Setting};
 use cribwork_rpc::ServerError;
+use cribwork_types::namespace::Name;
 use cribwork_types::{Feature, RangeId, ReplicaRole, StoreId, key};
 
 use super::PlacementDriver;
@@ -207,6 +208,13 @@ impl LeaderState {
         if *end == key::top_bound() {
             let why = format!("range {range} is the last range with user keys");
             return Err(ServerError::Invalid(why));
+        }
+        for (id, start) in [(range, &left.descriptor.span.start), (right, end)] {
+            if let Some(name) = Name::of_head(start) {
+                let why =
+                    format!("range {id} is the head of etcd namespace {name}, and is never merged");
+                return Err(ServerError::Invalid(why));
+            }
         }
         self.check_feature(Feature::Merge)?;
         let concerned = |it: &Operator| it.ranges().any(|it| it == range || it == right);

@@ -8,7 +8,7 @@ use cribwork_placement::{
 };
 use cribwork_proto::cribwork::admin::{CandidateInfo, DecisionInfo, ExplainResponse};
 use cribwork_rpc::ServerError;
-use cribwork_types::{RangeId, StoreId};
+use cribwork_types::{RangeId, StoreId, namespace};
 
 use super::PlacementDriver;
 use super::state::{LeaderState, RunningOperator};
@@ -36,7 +36,13 @@ impl PlacementDriver {
             };
             let known = !thoughts.is_empty();
             decisions.extend(thoughts.iter().map(|it| decision(wall_ms, it)));
-            if range != RangeId::PLACEMENT {
+            if view
+                .range(range)
+                .is_some_and(|it| namespace::is_namespace_range(&it.descriptor.span))
+            {
+                let summary = "not split by size or load: its etcd namespace splits its own ranges";
+                decisions.push(about("split", summary.to_owned(), wall_ms));
+            } else if range != RangeId::PLACEMENT {
                 decisions.push(state.about_size(range, wall_ms));
                 decisions.push(state.about_load(range, wall_ms));
             }

@@ -11,7 +11,7 @@ use tonic::metadata::MetadataValue;
 use super::PlacementDriver;
 
 /// Metadata key of a forwarded request. Its receiver either serves it as leader or rejects it.
-pub(crate) const FORWARDED_METADATA: &str = "cribwork-forwarded";
+pub const FORWARDED_METADATA: &str = "cribwork-forwarded";
 /// How long a request is retried while there is no placement leader.
 const RETRY_LIMIT: Duration = Duration::from_secs(3);
 /// Pause between two attempts.

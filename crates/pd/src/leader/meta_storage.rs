@@ -1,5 +1,6 @@
 //! The rows of the `meta` column family: `kind u8 ++ id u64 BE` -> `version u8, fields`. Rows have no checksums,
-//! because RocksDB checksums its blocks and its log.
+//! because RocksDB checksums its blocks and its log. Every kind is an ASCII letter, so all keys lie in
+//! [`namespace::placement_span`].
 
 use std::collections::BTreeMap;
 
@@ -12,6 +13,7 @@ use cribwork_types::codec::{Reader, put_bytes};
 use cribwork_types::feed::Position;
 use cribwork_types::{
     Cf, CodecError, FeatureLevel, KeyRange, RangeDescriptor, RangeId, SpanSet, StoreId, Timestamp,
+    namespace,
 };
 use prost::Message;
 
@@ -337,7 +339,7 @@ impl Stored {
     /// Reads all rows of a snapshot.
     pub(super) fn load(snapshot: &dyn EngineSnapshot) -> Result<Self, ServerError> {
         let mut stored = Stored::default();
-        let mut cursor = snapshot.cursor(Cf::Meta, &KeyRange::all());
+        let mut cursor = snapshot.cursor(Cf::Meta, &namespace::placement_span());
         let mut found = cursor.seek_to_first()?;
         while found {
             stored.row(cursor.key(), Bytes::copy_from_slice(cursor.value()))?;

@@ -73,7 +73,7 @@ use tokio::sync::{Notify, Semaphore};
 
 pub use deadlock::DeadlockDetector;
 pub(crate) use forward::forwarded;
-pub use forward::is_forwarded;
+pub use forward::{FORWARDED_METADATA, is_forwarded};
 pub use metrics::PlacementMetrics;
 pub use queries::{PollFindings, StoreSummary};
 pub(crate) use queries::{RangeSummary, encoded};

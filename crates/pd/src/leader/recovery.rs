@@ -11,8 +11,8 @@ use cribwork_multiraft::{Continuation, FreeIds, HighestIds, RecoveredRange};
 use cribwork_placement::{IdKind, StoreState};
 use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::{
-    Cf, ClusterId, FeatureLevel, KeyRange, RangeEpoch, RangeId, ReplicaId, StoreId, Timestamp,
-    WriteBatch,
+    Cf, ClusterId, FeatureLevel, RangeEpoch, RangeId, ReplicaId, StoreId, Timestamp, WriteBatch,
+    namespace,
 };
 
 use super::meta_storage::{self, Stored};
@@ -140,7 +140,7 @@ impl MetaRecovery {
         }));
         let ranges = recovered.ranges.iter().map(|it| &it.descriptor);
         all.extend(ranges.filter(|it| it.id != RangeId::PLACEMENT).map(meta_storage::range));
-        batch.delete_range(Cf::Meta, KeyRange::all());
+        batch.delete_range(Cf::Meta, namespace::placement_span());
         for (key, value) in all {
             if let Some(value) = value {
                 batch.put(Cf::Meta, key, value);
@@ -259,5 +259,19 @@ mod tests {
         assert_eq!(stored.stores, [store(4, StoreState::Up)]);
         assert_eq!(stored.recovered_at, Timestamp::new(49_999, 0).get(), "feeds cannot resume");
         assert_eq!(stored.features, FeatureLevel::FEED);
+    }
+
+    #[test]
+    fn the_rows_of_namespaces_are_not_touched() {
+        let (mut tables, mut batch) = (tables([]), WriteBatch::new());
+        tables.skip_ids(HighestIds::default()).unwrap();
+        tables.write(&recovered(&BTreeSet::new(), &[], 40_000), &mut batch).unwrap();
+        let touches = |mutation: &Mutation| match mutation {
+            Mutation::Put { key, .. } | Mutation::Delete { key, .. } => {
+                namespace::area().contains(key)
+            }
+            Mutation::DeleteRange { range, .. } => namespace::area().overlaps(range),
+        };
+        assert!(!batch.is_empty() && !batch.mutations.iter().any(touches));
     }
 }

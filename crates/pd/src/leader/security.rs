@@ -1,5 +1,6 @@
 //! Stores the cluster's security policy. Nodes interpret it; the placement leader only orders its versions.
 
+use cribwork_auth::change::uses_etcd;
 use cribwork_proto::cribwork::security::policies_client::PoliciesClient;
 use cribwork_proto::cribwork::security::{CommitRequest, Policy};
 use cribwork_rpc::ServerError;
@@ -9,19 +10,23 @@ use super::state::LeaderState;
 use super::{PlacementDriver, forwarded, meta_storage};
 
 impl LeaderState {
-    fn check_security(&self) -> Result<(), ServerError> {
-        match self.features >= FeatureLevel::SECURITY {
+    /// Checks that every store can read `policy`, or with `None` any policy at all.
+    fn check_security(&self, policy: Option<&Policy>) -> Result<(), ServerError> {
+        let (needed, what) = match policy.is_some_and(uses_etcd) {
+            true => (FeatureLevel::ETCD, "passwords and rights in the space etcd cannot be set"),
+            false => (FeatureLevel::SECURITY, "the security policy cannot change"),
+        };
+        match self.features >= needed {
             true => Ok(()),
             false if self.known().any(|(_, level)| level.is_none()) => {
                 Err(ServerError::Timeout { what: "waiting for the feature level of every store" })
             }
-            false if self.common_level() >= FeatureLevel::SECURITY => {
+            false if self.common_level() >= needed => {
                 Err(ServerError::Timeout { what: "raising the feature level" })
             }
-            false => Err(ServerError::Invalid(
-                "the security policy cannot change until all nodes are upgraded and hold_features is off"
-                    .to_owned(),
-            )),
+            false => Err(ServerError::Invalid(format!(
+                "{what} until all nodes are upgraded and hold_features is off"
+            ))),
         }
     }
 
@@ -76,7 +81,7 @@ impl PlacementDriver {
         // Proves that this node still leads, in case nothing is written.
         self.take_timestamps(1).await?;
         let plan = |state: &LeaderState| {
-            state.check_security()?;
+            state.check_security(policy.as_ref())?;
             Ok(match policy.filter(|it| state.security.version == base && it.version > base) {
                 Some(policy) => (vec![meta_storage::security(&policy)], policy),
                 None => (Vec::new(), state.security.clone()),
@@ -88,7 +93,8 @@ impl PlacementDriver {
     /// Adopts a store's copy if it is newer than the stored policy, which a loss-of-quorum recovery may have lost.
     pub(super) async fn adopt_policy(&self, copy: &Policy) -> Result<(), ServerError> {
         let plan = |state: &LeaderState| {
-            let adopts = copy.version > state.security.version && state.check_security().is_ok();
+            let adopts =
+                copy.version > state.security.version && state.check_security(Some(copy)).is_ok();
             Ok((adopts.then(|| meta_storage::security(copy)).into_iter().collect(), adopts))
         };
         let adopt = |state: &mut LeaderState, adopts: &bool| {

@@ -9,7 +9,7 @@ use cribwork_placement::{
     BalancePolicy, MERGE_AFTER_MS, MERGE_BELOW_BYTES, PlacementPolicy, REPAIR_AFTER_MS,
     ReplicationFactor, SLOW_SYNC_MS,
 };
-use cribwork_proto::cribwork::admin::Setting;
+use cribwork_proto::cribwork::admin::{EtcdSettings, Setting};
 use cribwork_rpc::units::{parse_bool, portable_duration, portable_size};
 use cribwork_rpc::{ServerError, parse_duration, parse_size};
 use cribwork_types::quirk::{Quirk, at_work};
@@ -75,6 +75,18 @@ const SLOW_SYNC_MIN: Duration = Duration::from_millis(10);
 /// raises the level above that of its own build.
 const HOLD_FEATURES: &str = "hold_features";
 
+const ETCD_HISTORY: &str = "etcd_history";
+/// Bounds the history of a namespace whose clients never compact it.
+const ETCD_HISTORY_DEFAULT: Duration = Duration::from_secs(24 * 3600);
+/// With less, running reads and watches would lose their revisions.
+const ETCD_HISTORY_MIN: Duration = Duration::from_secs(1);
+
+const ETCD_INDEX_MAX: &str = "etcd_index_max";
+/// The index is one range, so this also bounds the size of that range's snapshots.
+const ETCD_INDEX_MAX_DEFAULT: u64 = 4 << 30;
+/// Excludes zero, which would reject every write instead of removing the limit.
+const ETCD_INDEX_MAX_MIN: u64 = 1 << 10;
+
 const ON: &str = "on";
 const OFF: &str = "off";
 
@@ -82,7 +94,7 @@ const OFF: &str = "off";
 const AUTO: &str = "auto";
 
 /// The name and description of each setting.
-const ALL: [(&str, &str); 13] = [
+const ALL: [(&str, &str); 15] = [
     (REPLICATION_FACTOR, "Replicas of each range: 1, 3 or 5."),
     (
         REPAIR_AFTER,
@@ -122,6 +134,14 @@ const ALL: [(&str, &str); 13] = [
     (
         HOLD_FEATURES,
         "Whether the feature level stays unchanged after an upgrade, so that nodes can be rolled back to the previous build; on or off.",
+    ),
+    (
+        ETCD_HISTORY,
+        "How long an etcd namespace keeps old revisions that no client has compacted; 1s or more, 0s to keep all.",
+    ),
+    (
+        ETCD_INDEX_MAX,
+        "Size of an etcd namespace's index above which it rejects new data; 1KiB or more.",
     ),
 ];
 
@@ -191,6 +211,8 @@ impl Settings {
                 parse_bool(value).map(|on| if on { ON } else { OFF }.to_owned())
             }
             SLOW_SYNC => duration(&zero_or(SLOW_SYNC_MIN), "neither 0s nor 10ms or more"),
+            ETCD_HISTORY => duration(&zero_or(ETCD_HISTORY_MIN), "neither 0s nor 1s or more"),
+            ETCD_INDEX_MAX => size(ETCD_INDEX_MAX_MIN..=u64::MAX, "less than 1KiB"),
             _ => return Err(unknown(key)),
         };
         let checked = checked.map_err(|why| ServerError::Invalid(format!("{name}: {why}")))?;
@@ -261,6 +283,8 @@ impl Settings {
             DISK_RESERVE => AUTO.to_owned(),
             REPLACE_DIFFERING | HOLD_FEATURES => OFF.to_owned(),
             SLOW_SYNC => format!("{SLOW_SYNC_MS}ms"),
+            ETCD_HISTORY => format!("{}h", ETCD_HISTORY_DEFAULT.as_secs() / 3600),
+            ETCD_INDEX_MAX => format!("{}GiB", ETCD_INDEX_MAX_DEFAULT >> 30),
             _ => format!("{}s", REPAIR_AFTER_MS / 1000),
         };
         self.set.get(name).cloned().unwrap_or(default)
@@ -320,6 +344,16 @@ impl Settings {
         self.set.get(HOLD_FEATURES).is_some_and(|value| value == ON)
     }
 
+    /// The settings of etcd namespaces.
+    pub(super) fn etcd(&self) -> EtcdSettings {
+        let history = parse_duration(&self.value(ETCD_HISTORY)).unwrap_or(ETCD_HISTORY_DEFAULT);
+        EtcdSettings {
+            history_ms: u64::try_from(history.as_millis()).unwrap_or(u64::MAX),
+            index_bytes_max: parse_size(&self.value(ETCD_INDEX_MAX))
+                .unwrap_or(ETCD_INDEX_MAX_DEFAULT),
+        }
+    }
+
     /// The scheduling policy that follows from the settings.
     pub(super) fn policy(&self) -> PlacementPolicy {
         // Stored values were validated. One that this build cannot parse counts as unset.
@@ -374,7 +408,7 @@ mod tests {
         let settings = Settings::default();
         assert_eq!(settings.policy(), PlacementPolicy::default());
         let values: Vec<_> = settings.list("").unwrap().into_iter().map(|it| it.value).collect();
-        let defaults = "3 300s 256MiB 20000 on 20MiB 60m 30s 10m auto off 100ms off";
+        let defaults = "3 300s 256MiB 20000 on 20MiB 60m 30s 10m auto off 100ms off 24h 4GiB";
         assert_eq!(values.join(" "), defaults);
         assert!(!settings.replaces_inconsistent());
         assert!(settings.with(REPLACE_DIFFERING, "on").unwrap().replaces_inconsistent());

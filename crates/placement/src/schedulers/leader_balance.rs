@@ -2,7 +2,7 @@
 //!
 //! A *group* is the set of ranges whose decoded start keys share their first four bytes (a table, by convention), if
 //! there are enough of them. Each group is balanced first, and then the whole cluster. The empty range above all user
-//! keys is ignored.
+//! keys is ignored. The head of an etcd namespace is counted, but never moved.
 //!
 //! **Moves.** A plan is a shortest path of transfers from a store to one that leads at least two fewer ranges. Each
 //! intermediate store gives one leader and gets one. Harvey, Ladner, Lovász and Tamir ("Semi-matchings for bipartite

@@ -12,7 +12,7 @@
 use cribwork_types::{RangeDescriptor, RangeId, ReplicaRole, key};
 
 use crate::schedulers::replica_ledger::{ReplicaLedger, mib, seconds};
-use crate::schedulers::{repair, zones};
+use crate::schedulers::{heads, repair, zones};
 use crate::{ClusterView, Decision, Operator, PlacementPolicy, RangeView, StoreView};
 
 /// The name of the merge scheduler.
@@ -150,6 +150,9 @@ fn merge_blocker(ledger: &ReplicaLedger<'_>, pair: Pair<'_>) -> Option<String> {
     let policy = ledger.policy;
     if is_top(&pair.right.descriptor) {
         return Some("the empty range above all user keys is never merged".to_owned());
+    }
+    if let Some(why) = heads::merge_blocker(pair.ranges().map(|range| &*range.descriptor)) {
+        return Some(why);
     }
     if !pair.is_small(policy) {
         let (size, below) = (mib(pair.size_bytes()), mib(policy.merge_below_bytes));

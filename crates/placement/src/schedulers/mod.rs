@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `replica_ledger` | Store loads and replica changes in flight; the choice of a store for a new replica |
 //! | `growth` | Adding voters without lowering availability |
+//! | `heads` | The exceptions for the heads of etcd namespaces |
 //! | `steps` | The next step of an operator |
 //! | `repair` | Keeps ranges at the replication factor |
 //! | `inconsistent` | Replaces replicas that failed a consistency check |
@@ -18,6 +19,7 @@
 
 mod drain;
 mod growth;
+mod heads;
 mod inconsistent;
 mod leader_balance;
 mod merge;

@@ -15,7 +15,8 @@
 //! lexicographically with every move, and no move is undone. A load move leaves its two stores as close as possible,
 //! far below the threshold for the next move, so small fluctuations in load move nothing.
 //!
-//! No move worsens a range's zone spread, so this scheduler does not conflict with that one.
+//! No move worsens a range's zone spread, so this scheduler does not conflict with that one. The replica that leads the
+//! head of an etcd namespace is never moved.
 
 mod explain;
 
@@ -24,8 +25,8 @@ use std::collections::BTreeMap;
 use cribwork_types::StoreId;
 use cribwork_types::mutant;
 
-use crate::schedulers::repair;
 use crate::schedulers::replica_ledger::{ReplicaLedger, Urgency};
+use crate::schedulers::{heads, repair};
 use crate::{Decision, RangeView, StoreView};
 
 pub(crate) use explain::decide;
@@ -169,6 +170,7 @@ fn movable<'b, 'a>(
     let may_move = move |range: &&RangeView| {
         range.descriptor.replica_on(to).is_none()
             && ledger.zone_peers(range, to, Some(from)) <= ledger.zone_peers(range, from, None)
+            && !heads::is_led_by(range, from)
             && ledger.blocked(range).is_none()
             && repair::unmovable(ledger, range).is_none()
     };

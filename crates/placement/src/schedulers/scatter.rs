@@ -3,14 +3,14 @@
 //!
 //! Only the requested ranges and those scattered before them are counted. A replica moves from the store that holds
 //! most of them to one that holds at least two fewer, and leaders move by the same rule. So the scheduler converges,
-//! and then returns no decisions.
+//! and then returns no decisions. The leader of an etcd namespace's head stays where it is.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use cribwork_types::{RangeId, StoreId};
 
-use crate::schedulers::repair;
 use crate::schedulers::replica_ledger::{ReplicaLedger, Requirements, Urgency};
+use crate::schedulers::{heads, repair};
 use crate::{ClusterView, Decision, Operator, PlacementPolicy, RangeView, StoreView};
 
 /// The name of the scatter scheduler.
@@ -108,7 +108,7 @@ fn move_replica(ledger: &ReplicaLedger<'_>, range: &RangeView, held: &Counts) ->
     }
     let id = range.descriptor.id;
     let leader = range.leader.map(|leader| leader.id);
-    let voters = range.descriptor.voters();
+    let voters = range.descriptor.voters().filter(|voter| !heads::is_led_by(range, voter.store));
     let free = voters.filter(|voter| ledger.store_has_room(voter.store, Urgency::Balance));
     let from = free.max_by_key(|voter| (count(held, voter.store), leader != Some(voter.id)))?.store;
     let refuse = |store: &StoreView| {
@@ -140,7 +140,7 @@ fn move_replica(ledger: &ReplicaLedger<'_>, range: &RangeView, held: &Counts) ->
 }
 
 fn move_leader(ledger: &ReplicaLedger<'_>, range: &RangeView, led: &Counts) -> Option<Decision> {
-    if ledger.blocked(range).is_some() {
+    if ledger.blocked(range).is_some() || heads::is_head(&range.descriptor) {
         return None;
     }
     let (id, from) = (range.descriptor.id, range.leader?.store);

@@ -9,6 +9,7 @@ use cribwork_types::{
 };
 
 use crate::schedulers::growth::{self, Growth};
+use crate::schedulers::heads;
 use crate::schedulers::merge::{are_neighbours, is_top};
 use crate::schedulers::replica_ledger::ReplicaLedger;
 use crate::{ClusterView, Operator, PlacementPolicy, RangeView, StoreView};
@@ -111,6 +112,9 @@ fn merge(range: &RangeView, into: RangeId, view: &ClusterView, policy: &Placemen
     }
     if is_top(source) {
         return abort("the empty range above all user keys is never merged");
+    }
+    if let Some(why) = heads::merge_blocker([&**target, &**source]) {
+        return abort(why);
     }
     if !are_neighbours(target, source) {
         return abort(format!("range {into} is no longer its left neighbour"));

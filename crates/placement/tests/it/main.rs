@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod growth;
+mod heads;
 mod hot;
 mod inconsistent;
 mod joins;

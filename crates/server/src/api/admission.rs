@@ -1,17 +1,23 @@
-//! The layer before the gRPC router. It refuses the calls that the TLS level does not admit, and meters the others.
+//! The layer before the gRPC router. It refuses the calls that the policy does not admit, and meters the others.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use cribwork_auth::ON_BEHALF_HEADER;
+use cribwork_auth::rules::Rule;
+use cribwork_pd::FORWARDED_METADATA;
+use cribwork_proto::cribwork::security::TlsLevel;
 use cribwork_rpc::{OverTls, ServerError};
-use futures::future::{Either, Ready, ready};
+use cribwork_types::BoxFuture;
+use futures::future::{Either, ready};
 use http::{Request, Response};
 use tonic::body::Body;
 use tower::Service;
 
+use super::privileged::PrivilegedCall;
 use crate::net::{ConnectionInfo, InboundQuota};
 use crate::security::Guard;
-use crate::security::policy::Caller;
+use crate::security::policy::Credentials;
 
 #[derive(Clone)]
 pub(super) struct Admission<S> {
@@ -21,23 +27,54 @@ pub(super) struct Admission<S> {
 }
 
 impl<S> Admission<S> {
-    /// Checks the call, and attaches its connection's session.
-    fn admit(&self, request: &mut Request<Body>) -> Result<(), ServerError> {
+    /// Checks the call, and attaches its connection's session and the caller whose rights apply.
+    fn admit(&self, request: &mut Request<Body>) -> Result<Option<PrivilegedCall>, ServerError> {
         let connection = request.extensions().get::<ConnectionInfo>();
         let session = connection.ok_or(ServerError::Shutdown)?.session.clone();
-        self.guard.admit_call(&session, request.uri().path())?;
-        if session.caller() != Caller::Plaintext {
+        request.extensions_mut().insert(session.clone());
+        if !self.guard.is_active() {
+            return Ok(None);
+        }
+        let rule = self.guard.admit_call(&session, request.uri().path())?;
+        if session.has_tls() {
             request.extensions_mut().insert(OverTls);
         }
-        request.extensions_mut().insert(session);
-        Ok(())
+        let authorizer = &self.guard.authorizer;
+        let (caller, on_behalf) =
+            (authorizer.caller(&session), request.headers_mut().remove(ON_BEHALF_HEADER));
+        if session.credentials() != Credentials::Node {
+            request.extensions_mut().insert(caller.clone());
+            // Below this level, nodes may connect without a certificate.
+            if self.guard.level() >= TlsLevel::Peers || self.guard.trusts_network {
+                request.headers_mut().remove(FORWARDED_METADATA);
+            }
+        } else if let Some(user) = on_behalf {
+            let address = caller.identity().address.clone();
+            request
+                .extensions_mut()
+                .insert(authorizer.authority.on_behalf(user.as_bytes(), address));
+        }
+        // The first node has checked and audited a forwarded call.
+        let is_privileged = matches!(rule, Rule::Cluster(_) | Rule::Setting)
+            && !request.headers().contains_key(FORWARDED_METADATA);
+        Ok(is_privileged.then(|| PrivilegedCall {
+            guard: self.guard.clone(),
+            caller: caller.clone(),
+            rule,
+        }))
     }
 }
 
-impl<S: Service<Request<Body>, Response = Response<Body>>> Service<Request<Body>> for Admission<S> {
+impl<S> Service<Request<Body>> for Admission<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Future: Send, Error: Send>
+        + Clone
+        + Send
+        + 'static,
+{
     type Response = Response<Body>;
     type Error = S::Error;
-    type Future = Either<S::Future, Ready<Result<Response<Body>, S::Error>>>;
+    type Future = Either<S::Future, BoxFuture<Result<Response<Body>, S::Error>>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.inner.poll_ready(context)
@@ -45,8 +82,11 @@ impl<S: Service<Request<Body>, Response = Response<Body>>> Service<Request<Body>
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         match self.admit(&mut request) {
-            Ok(()) => Either::Left(self.inner.call(self.quota.meter(request))),
-            Err(error) => Either::Right(ready(Ok(error.status().into_http()))),
+            Ok(None) => Either::Left(self.inner.call(self.quota.meter(request))),
+            Ok(Some(call)) => {
+                Either::Right(Box::pin(call.run(self.inner.clone(), self.quota.meter(request))))
+            }
+            Err(error) => Either::Right(Box::pin(ready(Ok(error.status().into_http())))),
         }
     }
 }

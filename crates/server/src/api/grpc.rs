@@ -39,12 +39,12 @@ const OPEN_FILES_DIVISOR: usize = 4;
 /// or timestamp stream open. A unary request that awaits its response does not count.
 const OPEN_REQUESTS_PER_CONNECTION: usize = 2;
 /// Size limit of a request's headers. Typical requests have a few hundred bytes.
-const HEADER_BYTES_MAX: u32 = 16 * 1024;
+pub(super) const HEADER_BYTES_MAX: u32 = 16 * 1024;
 /// Streams that a client may reset before the server has accepted them. Exceeding the limit closes the connection, and
 /// clients that cancel at a deadline quickly exceed the small default.
-const CANCELLED_STREAMS_MAX: usize = 1024;
+pub(super) const CANCELLED_STREAMS_MAX: usize = 1024;
 /// How long requests in flight may take to finish after the stop signal.
-const GRACE: Duration = Duration::from_millis(500);
+pub(super) const GRACE: Duration = Duration::from_millis(500);
 
 /// The port's limits: `configured` connections, or fewer if the open-file limit is low.
 pub(crate) fn limits(configured: usize) -> ConnectionLimits {
@@ -93,6 +93,8 @@ pub(crate) async fn serve<H: Health>(
         .add_service(gates.feed)
         .add_service(gates.changes)
         .add_service(gates.cursors)
+        .add_service(gates.relay)
+        .add_service(gates.namespaces)
         .add_service(gates.peer)
         .add_service(gates.lineage)
         .add_service(gates.pd)

@@ -2,20 +2,21 @@
 
 use std::sync::{Arc, Weak};
 
-use axum::extract::{ConnectInfo, State};
+use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderValue, StatusCode, header};
-use axum::middleware::map_response;
+use axum::middleware::{Next, from_fn_with_state, map_response};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use cribwork_auth::rules;
 use cribwork_rpc::ServerError;
 use cribwork_rpc::connection_limiter::ConnectionLimits;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
+use tonic::Code;
 
 use crate::net::{ConnectionInfo, Incoming};
 use crate::process_metrics;
-use crate::security::policy::{self, Rule};
 use crate::state::NodeState;
 
 const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -42,6 +43,7 @@ pub(crate) async fn serve(incoming: Incoming, node: Weak<NodeState>, stop: Cance
         .route("/health", get(health))
         .route("/ready", get(ready))
         .route("/metrics", get(metrics))
+        .layer(from_fn_with_state(node.clone(), admit))
         .layer(map_response(close_connection))
         .with_state(node)
         .into_make_service_with_connect_info::<ConnectionInfo>();
@@ -60,14 +62,34 @@ async fn close_connection(mut response: Response) -> Response {
 
 type Caller = ConnectInfo<ConnectionInfo>;
 
-/// True if the caller may learn more than whether the node is up and ready.
-fn is_trusted(node: &NodeState, caller: &Caller) -> bool {
-    policy::admit(node.guard.level(), Rule::Client, caller.session.caller()).is_ok()
+/// Checks a request against the rule of its route. A route without a rule cannot be reached.
+async fn admit(
+    State(node): State<Weak<NodeState>>,
+    caller: Caller,
+    request: Request,
+    next: Next,
+) -> Response {
+    let path = request.uri().path();
+    let Some(rule) = rules::of_route(path) else { return StatusCode::NOT_FOUND.into_response() };
+    let guard = node.upgrade().map(|node| node.guard.clone()).filter(|guard| guard.is_active());
+    match guard.map_or(Ok(true), |guard| guard.admit(&caller.session, rule, path)) {
+        Ok(_) => next.run(request).await,
+        Err(ServerError::Remote { grpc, code, message, hint }) => {
+            let status = match grpc {
+                Code::PermissionDenied => StatusCode::FORBIDDEN,
+                Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+                _ => StatusCode::UNAUTHORIZED,
+            };
+            (status, Json(json!({ "code": code, "message": message, "hint": hint })))
+                .into_response()
+        }
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+    }
 }
 
 async fn index(State(node): State<Weak<NodeState>>, caller: Caller) -> Response {
     with_node(&node, |node| {
-        if !is_trusted(node, &caller) {
+        if !node.guard.shows_details(&caller.session) {
             return Json(json!({ "service": "cribwork" })).into_response();
         }
         let running = node.running();
@@ -93,7 +115,7 @@ async fn ready(State(node): State<Weak<NodeState>>, caller: Caller) -> Response 
     with_node(&node, |node| match node.readiness() {
         Ok(()) => Json(json!({ "ready": true })).into_response(),
         Err(reason) => {
-            let body = Json(match is_trusted(node, &caller) {
+            let body = Json(match node.guard.shows_details(&caller.session) {
                 true => json!({ "ready": false, "reason": reason }),
                 false => json!({ "ready": false }),
             });
@@ -102,17 +124,8 @@ async fn ready(State(node): State<Weak<NodeState>>, caller: Caller) -> Response 
     })
 }
 
-async fn metrics(State(node): State<Weak<NodeState>>, caller: Caller) -> Response {
+async fn metrics(State(node): State<Weak<NodeState>>) -> Response {
     with_node(&node, |node| {
-        if let Err(error) = node.guard.admit(&caller.session, Rule::Client) {
-            let body = match error {
-                ServerError::Remote { code, message, hint, .. } => {
-                    json!({ "code": code, "message": message, "hint": hint })
-                }
-                error => json!({ "message": error.to_string() }),
-            };
-            return (StatusCode::UNAUTHORIZED, Json(body)).into_response();
-        }
         let mut text = String::new();
         match prometheus_client::encoding::text::encode(&mut text, &node.registry.lock()) {
             Ok(()) => ([(header::CONTENT_TYPE, METRICS_TYPE)], text).into_response(),

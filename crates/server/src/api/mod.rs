@@ -1,20 +1,23 @@
-//! The node's two ports, and the services that need the state of the whole node.
+//! The node's ports, and the services that need the state of the whole node.
 //!
 //! - `grpc`: the gRPC port. It also mounts the services of `cribwork-kv`, `cribwork-pd` and the transport.
 //! - `init_service`: the admin service before the node is a member.
 //! - `node_service`: calls between nodes.
 //! - `monitor_service`: the node's health report.
 //! - `security_service`, `policy_change`: the security policy, and how it is changed.
-//! - `admission`: the layer that checks every gRPC call.
+//! - `admission`: the layer that checks every gRPC call. `privileged`: those that need a cluster right.
 //! - `http`: the HTTP port.
+//! - `etcd`: the ports of the etcd namespaces.
 
 mod admission;
+pub(crate) mod etcd;
 pub(crate) mod grpc;
 pub(crate) mod http;
 mod init_service;
 mod monitor_service;
 mod node_service;
 mod policy_change;
+pub(crate) mod privileged;
 pub(crate) mod security_service;
 
 use cribwork_pd::InitHook;

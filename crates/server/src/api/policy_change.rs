@@ -7,13 +7,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cribwork_auth::change::uses_etcd;
+use cribwork_auth::{AuthMode, Right, Table, mode_of};
 use cribwork_proto::cribwork::security::change_request::Change;
 use cribwork_proto::cribwork::security::policies_client::PoliciesClient;
 use cribwork_proto::cribwork::security::{
     CertificateId, InstallRequest, NodeSecurity, Policy, TlsLevel,
 };
 use cribwork_rpc::{ServerError, StoreInfo};
-use cribwork_types::RuntimeExt;
+use cribwork_types::{FeatureLevel, RuntimeExt};
 use futures::future::join_all;
 use tonic::Code;
 
@@ -23,15 +25,18 @@ use crate::state::NodeState;
 
 /// Timeout of a call to one node.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the nodes have to reconnect over TLS, and how often that is checked.
+/// How long the nodes have to reconnect over TLS.
 const REDIAL_TIMEOUT: Duration = Duration::from_secs(4);
-const REDIAL_POLL: Duration = Duration::from_millis(50);
+/// How long a node waits to learn that the feature level has been raised.
+const FEATURES_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often those two conditions are checked.
+const POLL: Duration = Duration::from_millis(50);
 /// Attempts to commit a change, if other changes intervene.
 const COMMIT_ATTEMPTS: usize = 8;
 
 type Answers = Vec<(StoreInfo, Result<NodeSecurity, ServerError>)>;
 
-fn refused(message: impl Into<String>, hint: &str) -> ServerError {
+pub(super) fn refused(message: impl Into<String>, hint: &str) -> ServerError {
     refusal(Code::FailedPrecondition, "CW-SECURITY-REFUSED", message, hint)
 }
 
@@ -39,10 +44,40 @@ fn name(store: &StoreInfo) -> String {
     format!("store {} at {}", store.id, store.address)
 }
 
+/// Computes a policy from the newest one. It runs again if another change intervenes.
+pub(super) type Apply = Box<dyn Fn(&Policy) -> Result<Policy, ServerError> + Send + Sync>;
+
+/// One step from a version of the policy to the next.
+pub(super) struct Edit {
+    pub(super) apply: Apply,
+    /// The result needs the setting `tls` at `peers` or above.
+    pub(super) needs_peers: bool,
+    /// It removes something, and fails with [`Code::NotFound`] if that is gone already.
+    pub(super) is_removal: bool,
+}
+
+impl From<Change> for Edit {
+    fn from(change: Change) -> Self {
+        Self {
+            needs_peers: matches!(change, Change::Auth(mode) if mode != AuthMode::Off as i32),
+            is_removal: matches!(
+                change,
+                Change::DeleteUser(_)
+                    | Change::DeleteRole(_)
+                    | Change::RevokeRight(_)
+                    | Change::RevokeRole(_)
+            ),
+            apply: Box::new(move |policy| changed(policy, &change)),
+        }
+    }
+}
+
 /// One request to change the policy.
 pub(super) struct PolicyChange {
     pub(super) node: Arc<NodeState>,
     pub(super) session: Arc<Session>,
+    /// The user of the request's token, which takes the place of the session's certificate.
+    pub(super) login: Option<String>,
 }
 
 impl PolicyChange {
@@ -50,6 +85,16 @@ impl PolicyChange {
     pub(super) async fn run(self, change: Change) -> Result<Policy, ServerError> {
         let runtime = self.node.runtime.clone();
         super::detached(&*runtime, Box::pin(async move { self.make(change).await })).await
+    }
+
+    /// As [`Self::run`], for an edit of users, roles or the setting `auth`.
+    pub(super) async fn run_edit(self, edit: Edit) -> Result<Policy, ServerError> {
+        let runtime = self.node.runtime.clone();
+        super::detached(&*runtime, Box::pin(async move { self.change_rights(edit).await })).await
+    }
+
+    fn user(&self) -> &str {
+        self.login.as_deref().unwrap_or(self.session.user())
     }
 
     async fn make(&self, change: Change) -> Result<Policy, ServerError> {
@@ -70,11 +115,80 @@ impl PolicyChange {
                 self.require_certificate("undoing a revocation")?;
                 Ok(self.publish(Change::Reinstate(parse_serial(&serial)?), None).await?.0)
             }
+            change => self.change_rights(change.into()).await,
         }
     }
 
+    /// Changes a user, a role or the setting `auth`.
+    async fn change_rights(&self, edit: Edit) -> Result<Policy, ServerError> {
+        let guard = &self.node.guard;
+        if guard.level() >= TlsLevel::Peers {
+            self.require_certificate("changing users, roles or auth")?;
+            // The nodes' flags may demand TLS although the setting does not. A node that joins must not do without.
+            if edit.needs_peers && level_of(&self.current().await?) < TlsLevel::Peers {
+                self.set_level(TlsLevel::Peers).await?;
+            }
+        }
+        let is_removal = edit.is_removal;
+        match self.publish(edit, None).await {
+            // This may repeat a removal that has not reached every node.
+            Err(missing) if is_removal && missing.grpc_code() == Code::NotFound => {
+                let unconfirmed = refused(
+                    format!(
+                        "{missing}, so nothing was changed; not every node has confirmed the current policy"
+                    ),
+                    "if this repeats an earlier removal, run it again when `cribwork status` shows all nodes up",
+                );
+                Err(self
+                    .install_everywhere(self.current().await?)
+                    .await
+                    .map_or(unconfirmed, |_| missing))
+            }
+            published => Ok(published?.0),
+        }
+    }
+
+    /// Refuses a policy under which a stranger could pose as a node, or the caller could not undo its change.
+    fn check_outcome(&self, policy: &Policy) -> Result<(), ServerError> {
+        let mode = mode_of(policy);
+        if mode != AuthMode::Off
+            && level_of(policy) < TlsLevel::Peers
+            && !self.node.guard.trusts_network
+        {
+            return Err(refused(
+                "auth needs the setting tls at peers or above",
+                "raise tls before you turn auth on, and turn auth off before you lower tls",
+            ));
+        }
+        if !policy.passwords.is_empty() && level_of(policy) < TlsLevel::Peers {
+            return Err(refused(
+                "passwords need the setting tls at peers or above",
+                "raise it with `cribwork config set tls peers`",
+            ));
+        }
+        if !self.may_administer(policy) {
+            let user = self.user();
+            return Err(refused(
+                format!("after this change, user {user:?} would lack the right admin"),
+                "run the command as root, or as another administrator",
+            ));
+        }
+        Ok(())
+    }
+
+    fn may_administer(&self, policy: &Policy) -> bool {
+        let table = Table::new(Arc::new(policy.clone()), &Table::default());
+        let rights = table.rights(self.user());
+        table.mode() != AuthMode::On
+            || rights.is_some_and(|it| it.check_cluster(Right::Admin).is_ok())
+    }
+
+    async fn current(&self) -> Result<Policy, ServerError> {
+        Ok(self.newest(&self.node.running()?.pd.commit_policy(0, None).await?))
+    }
+
     fn require_certificate(&self, action: &str) -> Result<(), ServerError> {
-        match self.session.caller().has_certificate() {
+        match self.login.is_some() || self.session.credentials().has_certificate() {
             true => Ok(()),
             false => Err(refused(
                 format!("{action} needs a connection with a certificate"),
@@ -102,8 +216,7 @@ impl PolicyChange {
     }
 
     async fn set_level(&self, wanted: TlsLevel) -> Result<Policy, ServerError> {
-        let mut current =
-            level_of(&self.newest(&self.node.running()?.pd.commit_policy(0, None).await?));
+        let mut current = level_of(&self.current().await?);
         if wanted == TlsLevel::Required || (wanted < current && current >= TlsLevel::Dial) {
             self.require_certificate("requiring TLS or lowering the setting")?;
         }
@@ -163,18 +276,25 @@ impl PolicyChange {
                         format!("not all peers of {} have reconnected over TLS", name(&store));
                     return Err(refused(why, "check `cribwork status`, and run the command again"));
                 }
-                Some(_) => runtime.sleep(REDIAL_POLL).await,
+                Some(_) => runtime.sleep(POLL).await,
             }
         }
     }
 
-    /// Commits `change`, and installs the result on every node. `from` is the level for which it was checked.
+    /// Commits `edit`, and installs the result on every node. `from` is the level for which it was checked.
     async fn publish(
         &self,
-        change: Change,
+        edit: impl Into<Edit>,
         from: Option<TlsLevel>,
     ) -> Result<(Policy, Vec<NodeSecurity>), ServerError> {
-        let policy = self.commit(&change, from).await?;
+        let edit: Edit = edit.into();
+        self.install_everywhere(self.commit(&edit, from).await?).await
+    }
+
+    async fn install_everywhere(
+        &self,
+        policy: Policy,
+    ) -> Result<(Policy, Vec<NodeSecurity>), ServerError> {
         let (mut nodes, mut missed) = (Vec::new(), Vec::new());
         for (store, answer) in self.call_all(Some(&policy), false).await? {
             match answer {
@@ -199,12 +319,36 @@ impl PolicyChange {
         if own.version > stored.version { &*own } else { stored }.clone()
     }
 
-    async fn commit(&self, change: &Change, from: Option<TlsLevel>) -> Result<Policy, ServerError> {
+    /// Waits until the cluster knows passwords and the space `etcd`. The placement leader checks that too, unless it
+    /// runs an older build.
+    async fn await_etcd_level(&self) -> Result<(), ServerError> {
+        let (runtime, multi) = (&self.node.runtime, &self.node.running()?.multi);
+        let deadline = runtime.now() + FEATURES_TIMEOUT;
+        while multi.features() < Some(FeatureLevel::ETCD) {
+            if runtime.now() >= deadline {
+                return Err(refused(
+                    "passwords and rights in the space etcd cannot be set until all nodes support them",
+                    "upgrade all nodes, and turn hold_features off",
+                ));
+            }
+            runtime.sleep(POLL).await;
+        }
+        Ok(())
+    }
+
+    async fn commit(&self, edit: &Edit, from: Option<TlsLevel>) -> Result<Policy, ServerError> {
         let pd = &self.node.running()?.pd;
         let mut stored = pd.commit_policy(0, None).await?;
         for _ in 0..COMMIT_ATTEMPTS {
             let base = self.newest(&stored);
-            let next = changed(&base, change)?;
+            // The node that admitted the call may have an older policy.
+            if !self.may_administer(&base) {
+                return Err(refused(
+                    "the caller no longer has the right admin",
+                    "ask an administrator",
+                ));
+            }
+            let next = (edit.apply)(&base)?;
             if next == stored {
                 return Ok(stored);
             }
@@ -214,8 +358,15 @@ impl PolicyChange {
                     "check it, and run the command again",
                 ));
             }
+            self.check_outcome(&next)?;
+            if uses_etcd(&next) && !uses_etcd(&base) {
+                self.await_etcd_level().await?;
+            }
             let next = Policy { version: base.version.saturating_add(1), ..next };
-            stored = pd.commit_policy(stored.version, Some(next)).await?;
+            stored = pd.commit_policy(stored.version, Some(next.clone())).await?;
+            if stored == next {
+                return Ok(stored);
+            }
         }
         Err(ServerError::Busy { what: "the queue of changes to the security policy" })
     }

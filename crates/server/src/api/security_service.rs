@@ -1,4 +1,4 @@
-//! The services `Security`, for operators, and `Policies`, between nodes; and the cluster setting `tls`.
+//! The services `Security`, for operators, and `Policies`, between nodes; and the cluster settings `tls` and `auth`.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -13,24 +13,26 @@ use cribwork_proto::cribwork::security::{
     WhoAmIRequest, WhoAmIResponse,
 };
 use cribwork_rpc::ServerError;
-use cribwork_tls::ANONYMOUS;
 use cribwork_types::RuntimeExt;
 use futures::future::join_all;
 use tonic::{Extensions, Request, Response, Status};
 
 use super::policy_change::PolicyChange;
-use crate::security::policy::{Caller, id_of, level_name, parse_level};
+use crate::security::policy::{
+    id_of, level_name, mode_name, parse_level, parse_mode, without_secrets,
+};
 use crate::security::{Session, connect_tls};
 use crate::state::NodeState;
 
 /// Timeout of the handshakes that an `Install` call requests.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const TLS_MEANING: &str = "Which traffic must use TLS: off, accept, peers (between nodes) or required (all). A node's --tls flag holds if it is stricter.";
+const AUTH_MEANING: &str = "Whether users need rights: off, trial (calls that lack one are logged, and run) or on. It needs tls at peers or above.";
 
 #[derive(Clone)]
 pub(crate) struct SecurityService(pub(crate) Weak<NodeState>);
 
-fn session_of(extensions: &Extensions) -> Result<Arc<Session>, ServerError> {
+pub(super) fn session_of(extensions: &Extensions) -> Result<Arc<Session>, ServerError> {
     let missing = || ServerError::Invalid("this call must arrive on the gRPC port".to_owned());
     extensions.get::<Arc<Session>>().cloned().ok_or_else(missing)
 }
@@ -41,7 +43,8 @@ impl SecurityService {
     }
 
     async fn make(&self, caller: &Extensions, change: Change) -> Result<Policy, ServerError> {
-        PolicyChange { node: self.node()?, session: session_of(caller)? }.run(change).await
+        let (node, session) = (self.node()?, session_of(caller)?);
+        PolicyChange { node, session, login: None }.run(change).await.map(without_secrets)
     }
 }
 
@@ -53,16 +56,21 @@ impl Security for SecurityService {
     ) -> Result<Response<WhoAmIResponse>, Status> {
         let session = session_of(request.extensions())?;
         let certificate = session.certificate().map(|certificate| &certificate.info);
+        let table = self.node()?.guard.authorizer.authority.table();
+        let (account, grants) = table.describe(session.user()).unzip();
         Ok(Response::new(WhoAmIResponse {
-            user: certificate.map_or(ANONYMOUS, |it| &it.name).to_owned(),
-            tls: session.caller() != Caller::Plaintext,
+            user: session.user().to_owned(),
+            tls: session.has_tls(),
+            auth: table.mode().into(),
+            account,
+            grants: grants.unwrap_or_default(),
             certificate: certificate.map(id_of),
             expires: certificate.map(|it| it.expiry()).unwrap_or_default(),
         }))
     }
 
     async fn get_policy(&self, _: Request<GetPolicyRequest>) -> Result<Response<Policy>, Status> {
-        Ok(Response::new(Policy::clone(&self.node()?.guard.policy())))
+        Ok(Response::new(without_secrets(Policy::clone(&self.node()?.guard.policy()))))
     }
 
     async fn change(&self, request: Request<ChangeRequest>) -> Result<Response<Policy>, Status> {
@@ -72,19 +80,35 @@ impl Security for SecurityService {
     }
 }
 
+/// A cluster setting that is a part of the security policy.
+pub(crate) enum PolicySetting {
+    Tls(SecurityService),
+    Auth(SecurityService),
+}
+
 #[tonic::async_trait]
-impl ExternalSetting for SecurityService {
+impl ExternalSetting for PolicySetting {
     fn key(&self) -> &'static str {
-        "tls"
+        match self {
+            Self::Tls(_) => "tls",
+            Self::Auth(_) => "auth",
+        }
     }
 
     fn get(&self) -> Result<Setting, ServerError> {
-        let value = level_name(self.node()?.guard.level()).to_owned();
-        Ok(Setting { key: self.key().to_owned(), value, meaning: TLS_MEANING.to_owned() })
+        let (value, meaning) = match self {
+            Self::Tls(it) => (level_name(it.node()?.guard.level()), TLS_MEANING),
+            Self::Auth(it) => (mode_name(it.node()?.guard.authorizer.mode()), AUTH_MEANING),
+        };
+        Ok(Setting { key: self.key().into(), value: value.into(), meaning: meaning.into() })
     }
 
     async fn set(&self, caller: &Extensions, value: &str) -> Result<(), ServerError> {
-        self.make(caller, Change::Tls(parse_level(value)?.into())).await.map(drop)
+        let (service, change) = match self {
+            Self::Tls(it) => (it, Change::Tls(parse_level(value)?.into())),
+            Self::Auth(it) => (it, Change::Auth(parse_mode(value)?.into())),
+        };
+        service.make(caller, change).await.map(drop)
     }
 }
 

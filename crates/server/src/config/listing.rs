@@ -133,7 +133,7 @@ fn size(bytes: u64) -> String {
     text(&format_size(bytes))
 }
 
-fn duration(value: Duration) -> String {
+pub(super) fn duration(value: Duration) -> String {
     text(&humantime::format_duration(value).to_string())
 }
 

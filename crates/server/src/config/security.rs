@@ -1,4 +1,4 @@
-//! The TLS settings of a node: the `[security]` table of its file.
+//! The security settings of a node: the `[security]` table of its file.
 
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -48,7 +48,7 @@ impl TryFrom<String> for TlsMode {
     }
 }
 
-/// A node's certificates. The default has none, and speaks plaintext only.
+/// A node's certificates, audit log and redaction. The default has no certificates, and speaks plaintext only.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 #[non_exhaustive]
@@ -65,6 +65,10 @@ pub struct SecurityConfig {
     pub cert: Option<PathBuf>,
     /// Replaces `node.key`.
     pub key: Option<PathBuf>,
+    /// The audit log. Without it, the node writes `audit.log` in its data directory while `auth` is not off.
+    pub audit_log: Option<PathBuf>,
+    /// Whether logs and error messages show a hash in place of a key. By default they do while `auth` is not off.
+    pub redact: Option<bool>,
 }
 
 impl SecurityConfig {
@@ -78,8 +82,8 @@ impl SecurityConfig {
     /// # Errors
     /// [`ServerError::Config`] if TLS is requested, but a file is not named.
     pub fn paths(&self) -> Result<Option<Paths>, ServerError> {
-        let Self { certs_dir, tls: _, ca, users_ca, cert, key } = self;
-        if *self == Self::default() {
+        let Self { certs_dir, ca, users_ca, cert, key, .. } = self;
+        if !self.wants_tls() {
             return Ok(None);
         }
         if certs_dir.is_none() && [ca, users_ca, cert, key].iter().any(|file| file.is_none()) {
@@ -94,6 +98,10 @@ impl SecurityConfig {
         Ok(Some(paths))
     }
 
+    fn wants_tls(&self) -> bool {
+        Self { audit_log: None, redact: None, ..self.clone() } != Self::default()
+    }
+
     /// The mode of a node that has certificates.
     pub fn mode(&self) -> TlsMode {
         self.tls.unwrap_or(TlsMode::Required)
@@ -101,19 +109,21 @@ impl SecurityConfig {
 
     /// The settings that are set, in the form of [`Config::settings`](super::Config::settings).
     pub fn settings(&self) -> Vec<(&'static str, String)> {
-        let Self { certs_dir, tls: _, ca, users_ca, cert, key } = self;
+        let Self { certs_dir, tls: _, ca, users_ca, cert, key, audit_log, redact } = self;
         let files = [
             ("security.certs-dir", certs_dir),
             ("security.ca", ca),
             ("security.users-ca", users_ca),
             ("security.cert", cert),
             ("security.key", key),
+            ("security.audit-log", audit_log),
         ];
         let file = |(name, path): (_, &Option<PathBuf>)| {
             Some((name, text(&path.as_ref()?.to_string_lossy())))
         };
-        let mode = (*self != Self::default()).then(|| ("security.tls", text(self.mode().name())));
-        files.into_iter().filter_map(file).chain(mode).collect()
+        let mode = self.wants_tls().then(|| ("security.tls", text(self.mode().name())));
+        let redact = redact.map(|redact| ("security.redact", redact.to_string()));
+        files.into_iter().filter_map(file).chain(mode).chain(redact).collect()
     }
 }
 

@@ -7,10 +7,13 @@ use cribwork_rpc::{ServerError, units};
 use serde::Deserialize;
 use toml::de::{DeTable, Deserializer, ValueDeserializer};
 
-use super::{Config, LogFormat, SecurityConfig, sizing};
+use super::{Config, EtcdConfig, LogFormat, SecurityConfig, sizing};
 
 /// Size limit of a configuration file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+/// The tables of the file that are not part of [`Config`].
+const SECURITY_TABLE: &str = "security";
+const ETCD_TABLE: &str = "etcd";
 
 impl Config {
     /// Parses settings from TOML text. Omitted settings keep their defaults.
@@ -36,10 +39,10 @@ impl Config {
     /// # Errors
     /// As [`Config::from_file`], and [`ServerError::Config`] if the file's caches cannot fit into `memory`.
     pub fn load(path: Option<&Path>, memory: Option<u64>) -> Result<Self, ServerError> {
-        Ok(Self::load_tables(path, memory, false)?.0)
+        Ok(Self::load_tables(path, memory, &[])?.0)
     }
 
-    /// As [`Config::load`], for a file that may have a `[security]` table. The other functions refuse that table,
+    /// As [`Config::load`], for a file that may have a `[security]` table. The functions above refuse that table,
     /// because their callers would start a node without it.
     ///
     /// # Errors
@@ -48,14 +51,26 @@ impl Config {
         path: Option<&Path>,
         memory: Option<u64>,
     ) -> Result<(Self, SecurityConfig), ServerError> {
-        Self::load_tables(path, memory, true)
+        let (config, security, _) = Self::load_tables(path, memory, &[SECURITY_TABLE])?;
+        Ok((config, security))
+    }
+
+    /// As [`Config::load_secure`], for a file that may have an `[etcd]` table too.
+    ///
+    /// # Errors
+    /// As [`Config::load`].
+    pub fn load_with_etcd(
+        path: Option<&Path>,
+        memory: Option<u64>,
+    ) -> Result<(Self, SecurityConfig, EtcdConfig), ServerError> {
+        Self::load_tables(path, memory, &[SECURITY_TABLE, ETCD_TABLE])
     }
 
     fn load_tables(
         path: Option<&Path>,
         memory: Option<u64>,
-        secure: bool,
-    ) -> Result<(Self, SecurityConfig), ServerError> {
+        allowed: &[&str],
+    ) -> Result<(Self, SecurityConfig, EtcdConfig), ServerError> {
         let text = path.map(read).transpose()?.unwrap_or_default();
         let in_file = |mut error: toml::de::Error| {
             error.set_input(Some(&text));
@@ -66,7 +81,10 @@ impl Config {
             ))
         };
         let mut table = DeTable::parse(&text).map_err(in_file)?;
-        let security = secure.then(|| table.get_mut().remove("security")).flatten();
+        let [security, etcd] = [SECURITY_TABLE, ETCD_TABLE]
+            .map(|name| allowed.contains(&name).then(|| table.get_mut().remove(name)).flatten());
+        let etcd = etcd.map(|it| EtcdConfig::deserialize(ValueDeserializer::from(it)));
+        let etcd = etcd.transpose().map_err(in_file)?.unwrap_or_default();
         let security = security.map(|it| SecurityConfig::deserialize(ValueDeserializer::from(it)));
         let security = security.transpose().map_err(in_file)?.unwrap_or_default();
         let mut config = Self::deserialize(Deserializer::from(table)).map_err(in_file)?;
@@ -77,7 +95,7 @@ impl Config {
             let cores = std::thread::available_parallelism().map_or(1, usize::from);
             sizing::fit_threads(&mut config, cores, &file);
         }
-        Ok((config, security))
+        Ok((config, security, etcd))
     }
 
     /// Parses `HOST:PORT` or a URL such as `http://HOST:PORT/`, and returns `HOST:PORT`.

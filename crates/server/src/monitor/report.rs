@@ -19,7 +19,8 @@ const LAGGING_MAX: usize = 16 * 1024;
 pub(crate) fn settings(node: &NodeState) -> Vec<NodeSetting> {
     let config = Config { advertise: Some(node.address.clone()), ..node.config.clone() };
     let setting = |(key, value): (&str, String)| NodeSetting { key: key.to_owned(), value };
-    config.settings().into_iter().chain(node.guard.config.settings()).map(setting).collect()
+    let tables = [config.settings(), node.guard.config.settings(), node.etcd_config.settings()];
+    tables.into_iter().flatten().map(setting).collect()
 }
 
 /// The node's current report about itself.

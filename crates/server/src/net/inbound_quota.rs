@@ -32,6 +32,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::security::Session;
+use crate::security::policy::Credentials;
 
 /// Quota for clients, and separately for peers. It fits one message of maximum size and many of typical size.
 const UNFINISHED_BYTES_MAX: usize = 24 << 20;
@@ -41,6 +42,15 @@ const SMALL_BYTES: usize = 4 * 1024;
 const LARGE_BYTES: usize = 1 << 20;
 /// Size of gRPC's message prefix: a compression flag and a four-byte length.
 const PREFIX_BYTES: usize = 5;
+const EVICTED: &str = "too many unfinished messages: this one was the oldest";
+const TOO_MANY_OPEN: &str = "too many open requests on this connection";
+
+/// The error for a message of `bytes` bytes, as Go's gRPC servers report it.
+pub(crate) fn message_too_large(bytes: usize, max: usize) -> Status {
+    Status::resource_exhausted(format!(
+        "grpc: received message larger than max ({bytes} vs. {max})"
+    ))
+}
 
 /// True for the path of a call that nodes make to each other.
 fn is_peer_call(path: &str) -> bool {
@@ -60,6 +70,8 @@ pub(crate) struct InboundQuota {
     ordinary: Arc<Pool>,
     large_batches: Arc<Pool>,
     peers: Arc<Pool>,
+    /// A message that announces more bytes is refused.
+    message_bytes_max: usize,
 }
 
 /// Incomplete messages that share one quota.
@@ -82,7 +94,36 @@ impl InboundQuota {
             ordinary: Pool::new(UNFINISHED_BYTES_MAX),
             large_batches: Pool::new(batch_bytes_max),
             peers: Pool::new(UNFINISHED_BYTES_MAX),
+            message_bytes_max: usize::MAX,
         }
+    }
+
+    /// The quota of a port that has no batches, and refuses larger messages with [`message_too_large`].
+    pub(crate) fn with_message_limit(message_bytes_max: usize) -> Self {
+        Self { message_bytes_max, ..Self::new(0) }
+    }
+
+    /// A share of the clients' quota, for the incomplete messages of a body that is not gRPC.
+    pub(crate) fn share(&self) -> QuotaShare {
+        QuotaShare { pool: self.ordinary.clone(), reservation: None }
+    }
+
+    /// As [`Self::meter`], for the body of an ordinary client's request on `session`.
+    pub(crate) fn meter_client(self: &Arc<Self>, session: &Session, body: Body) -> Body {
+        if body.is_end_stream() {
+            return body;
+        }
+        let open = session.permit.open_request();
+        Body::new(MeteredBody {
+            body,
+            framing: Framing::default(),
+            reservation: None,
+            quota: self.clone(),
+            is_batch: false,
+            is_peer: false,
+            refused: open.is_none().then(|| Status::resource_exhausted(TOO_MANY_OPEN)),
+            _open: open,
+        })
     }
 
     /// Wraps the request's body, so that its incomplete messages count against the quota.
@@ -90,7 +131,7 @@ impl InboundQuota {
         let connection = request.extensions_mut().remove::<ConnectionInfo>();
         let is_peer = is_peer_call(request.uri().path());
         if let Some(connection) = &connection {
-            if is_peer {
+            if is_peer && connection.session.credentials() != Credentials::User {
                 connection.session.permit.mark_as_peer();
             }
             request.extensions_mut().insert(connection.address);
@@ -102,7 +143,7 @@ impl InboundQuota {
         let (refused, open) = match connection {
             None => (None, None),
             Some(connection) => match connection.session.permit.open_request() {
-                None => (Some("too many open requests on this connection"), None),
+                None => (Some(Status::resource_exhausted(TOO_MANY_OPEN)), None),
                 open => (None, open),
             },
         };
@@ -171,6 +212,33 @@ impl Drop for Reservation {
     }
 }
 
+/// Counts the incomplete messages of one body, one after the other.
+pub(crate) struct QuotaShare {
+    pool: Arc<Pool>,
+    reservation: Option<Reservation>,
+}
+
+impl QuotaShare {
+    /// Records that `bytes` of the current message have been received; 0 once it is complete.
+    pub(crate) fn set(&mut self, bytes: usize) {
+        if bytes <= SMALL_BYTES {
+            self.reservation = None;
+            return;
+        }
+        let reservation = self.reservation.get_or_insert_with(|| self.pool.begin());
+        self.pool.set(reservation.number, bytes);
+    }
+
+    /// Completes, with the error for the client, if the current message is evicted.
+    pub(crate) async fn evicted(&mut self) -> Status {
+        match &mut self.reservation {
+            Some(reservation) => reservation.evicted.as_mut().await,
+            None => std::future::pending().await,
+        }
+        Status::resource_exhausted(EVICTED)
+    }
+}
+
 /// Tracks gRPC message boundaries in a byte stream, without buffering the messages.
 #[derive(Default)]
 struct Framing {
@@ -225,8 +293,8 @@ struct MeteredBody {
     quota: Arc<InboundQuota>,
     is_batch: bool,
     is_peer: bool,
-    /// If set, the body fails with this reason at the next poll, so the service buffers nothing for it.
-    refused: Option<&'static str>,
+    /// If set, the body fails with this status at the next poll, so the service buffers nothing for it.
+    refused: Option<Status>,
     _open: Option<OpenRequest>,
 }
 
@@ -238,6 +306,10 @@ impl MeteredBody {
             self.reservation = None;
         }
         let announced = self.framing.left.map_or(0, |left| held + left - PREFIX_BYTES);
+        if announced > self.quota.message_bytes_max {
+            self.refused = Some(message_too_large(announced, self.quota.message_bytes_max));
+            return;
+        }
         let large_batches = &self.quota.large_batches;
         // A message over the size limit is rejected immediately, and must not evict others first.
         let is_large =
@@ -273,12 +345,12 @@ impl http_body::Body for MeteredBody {
         }
         let evicted = self.reservation.as_mut().map(|reservation| reservation.evicted.as_mut());
         if evicted.is_some_and(|evicted| evicted.poll(context).is_ready()) {
-            self.refused = Some("too many unfinished messages: this one was the oldest");
+            self.refused = Some(Status::resource_exhausted(EVICTED));
         }
-        if let Some(why) = self.refused.take() {
+        if let Some(status) = self.refused.take() {
             self.reservation = None;
             self.body = Body::empty();
-            return Poll::Ready(Some(Err(Status::resource_exhausted(why))));
+            return Poll::Ready(Some(Err(status)));
         }
         frame
     }
@@ -366,6 +438,37 @@ mod tests {
         let mut peer = begin("/cribwork.peer.Peer/Deliver");
         let mut clients: Vec<Body> = (0..40).map(|_| begin("/tikvpb.Tikv/RawPut")).collect();
         assert!(is_refused(&mut clients[0]) && !is_refused(&mut peer));
+    }
+
+    #[test]
+    fn a_message_over_the_limit_is_refused_at_its_prefix() {
+        let quota = Arc::new(InboundQuota::with_message_limit(100));
+        let refusal = |length: usize| {
+            let prefix = Bytes::from(message(length)).slice(..PREFIX_BYTES);
+            let mut body = quota.meter(Request::new(Body::new(Stalled(Some(prefix))))).into_body();
+            let context = &mut Context::from_waker(std::task::Waker::noop());
+            match Pin::new(&mut body).poll_frame(context) {
+                Poll::Ready(Some(Err(status))) => Some(status.code()),
+                _ => None,
+            }
+        };
+        assert_eq!((refusal(100), refusal(101)), (None, Some(tonic::Code::ResourceExhausted)));
+    }
+
+    #[test]
+    fn a_share_counts_until_its_message_is_complete() {
+        use futures::FutureExt;
+
+        let quota = InboundQuota::new(0);
+        let [mut complete, mut stalled, mut newest] = [(); 3].map(|()| quota.share());
+        complete.set(UNFINISHED_BYTES_MAX);
+        complete.set(0);
+        stalled.set(UNFINISHED_BYTES_MAX);
+        assert!(stalled.evicted().now_or_never().is_none());
+        newest.set(SMALL_BYTES + 1);
+        let evicted =
+            [complete, stalled, newest].map(|mut it| it.evicted().now_or_never().is_some());
+        assert_eq!(evicted, [false, true, false]);
     }
 
     #[test]

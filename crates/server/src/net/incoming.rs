@@ -24,7 +24,7 @@ use tonic::transport::server::Connected;
 use super::handshake::Negotiated;
 use super::inbound_quota::ConnectionInfo;
 use super::network::{Io, Listener, Network};
-use crate::security::{Guard, Session};
+use crate::security::{Authenticator, Guard, Session};
 
 /// Backoff after a failed `accept`. The usual cause is a lack of file descriptors, so an immediate retry would fail
 /// too.
@@ -40,6 +40,7 @@ pub(crate) struct Incoming {
     bytes_max: u64,
     /// Set if the port accepts TLS.
     tls: Option<(Arc<Guard>, Protocol)>,
+    authenticator: Option<Authenticator>,
 }
 
 impl Incoming {
@@ -57,7 +58,8 @@ impl Incoming {
         };
         let listener = network.listen(address).await.map_err(failed)?;
         let limiter = ConnectionLimiter::new(limits, runtime.clone());
-        Ok(Self { listener, stop, runtime, limiter, bytes_max: u64::MAX, tls: None })
+        let authenticator = network.authenticator();
+        Ok(Self { listener, stop, runtime, limiter, bytes_max: u64::MAX, tls: None, authenticator })
     }
 
     /// Accepts TLS too, if the node has certificates.
@@ -75,17 +77,19 @@ impl Incoming {
         self.listener.address()
     }
 
-    async fn next(&mut self) -> (Connection, SocketAddr) {
+    /// Waits for the next connection.
+    pub(crate) async fn next(&mut self) -> (Connection, SocketAddr) {
         loop {
             match self.listener.accept().await {
                 Ok(accepted) => {
                     let permit = match self.tls {
-                        Some((_, Protocol::Grpc)) => self.limiter.admit_unconfirmed(&self.stop),
-                        _ => self.limiter.admit(&self.stop),
+                        None | Some((_, Protocol::Http)) => self.limiter.admit(&self.stop),
+                        Some(_) => self.limiter.admit_unconfirmed(&self.stop),
                     };
                     let closing = Box::pin(permit.closing().clone().cancelled_owned());
-                    let (peer, session, bytes_left) =
-                        (accepted.peer, Session::new(permit), self.bytes_max);
+                    let (peer, bytes_left) = (accepted.peer, self.bytes_max);
+                    let user = self.authenticator.as_ref().map(|user_at| user_at(peer));
+                    let session = Session::new(permit, peer, user);
                     let io = match self.tls.clone() {
                         None => accepted.io,
                         Some((guard, protocol)) => {
@@ -166,6 +170,10 @@ impl AsyncRead for Connection {
 }
 
 impl Connection {
+    pub(crate) fn session(&self) -> &Arc<Session> {
+        &self.session
+    }
+
     /// Fails a blocked write if the connection has been evicted: the client may never read again.
     fn unless_closed<T>(
         &mut self,

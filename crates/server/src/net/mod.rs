@@ -10,6 +10,6 @@ mod inbound_quota;
 mod incoming;
 mod network;
 
-pub(crate) use inbound_quota::{ConnectionInfo, InboundQuota};
-pub(crate) use incoming::Incoming;
+pub(crate) use inbound_quota::{ConnectionInfo, InboundQuota, QuotaShare, message_too_large};
+pub(crate) use incoming::{Connection, Incoming};
 pub use network::{Accepted, Accepting, Io, Listener, Network, TcpNetwork};

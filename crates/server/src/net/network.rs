@@ -10,6 +10,8 @@ use cribwork_transport::{Connector, TcpConnector};
 use cribwork_types::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use crate::security::Authenticator;
+
 /// A bidirectional byte stream.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
@@ -42,6 +44,11 @@ pub trait Network: Send + Sync + 'static {
 
     /// Returns the connector for outbound connections to other nodes.
     fn connector(&self) -> Arc<dyn Connector>;
+
+    /// For a network that itself knows who is at each address, as the simulator's does. Rights then need no TLS.
+    fn authenticator(&self) -> Option<Authenticator> {
+        None
+    }
 }
 
 /// The operating system's TCP stack.

@@ -14,6 +14,7 @@ use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError};
 use cribwork_runtime::TokioRuntime;
 use cribwork_tls::Protocol;
 use cribwork_transport::Connector;
+use cribwork_types::namespace::Name;
 use cribwork_types::{ClusterId, Runtime, RuntimeExt, StoreId};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
@@ -23,9 +24,10 @@ use tonic_health::pb::health_server::{Health, HealthServer};
 
 use super::bootstrap::Bootstrapper;
 use super::{join, open_store};
+use crate::api::etcd::Port;
 use crate::api::grpc::{self, NodeServices};
 use crate::api::http;
-use crate::config::{Config, SecurityConfig};
+use crate::config::{Config, EtcdConfig, SecurityConfig};
 use crate::identity::NodeRecords;
 use crate::monitor;
 use crate::net::{InboundQuota, Incoming, Network, TcpNetwork};
@@ -83,10 +85,24 @@ impl Node {
         options: NodeOptions,
         security: SecurityConfig,
     ) -> Result<RunningNode, ServerError> {
-        let config = options.config;
+        Self::start_with_etcd(options, security, EtcdConfig::default()).await
+    }
+
+    /// As [`Node::start_secure`], with a port for each etcd namespace of `etcd`.
+    ///
+    /// # Errors
+    /// As [`Node::start_secure`].
+    pub async fn start_with_etcd(
+        options: NodeOptions,
+        security: SecurityConfig,
+        etcd: EtcdConfig,
+    ) -> Result<RunningNode, ServerError> {
+        let NodeOptions { config, runtime, network, .. } = options;
         config.check()?;
-        let NodeOptions { runtime, network, .. } = options;
-        let guard = Guard::new(security, runtime.clone())?;
+        etcd.check(&config)?;
+        let data_dir = options.engine.is_none().then_some(&*config.data_dir);
+        let guard =
+            Guard::new(security, data_dir, network.authenticator().is_some(), runtime.clone())?;
         let connector: Arc<dyn Connector> =
             Arc::new(NodeConnector { plaintext: network.connector(), guard: guard.clone() });
         let peers = Arc::new(PeerClients::new(connector.clone(), runtime.clone()));
@@ -103,11 +119,11 @@ impl Node {
         };
         let grpc = bind(&config.listen, grpc::limits(config.limits.connections_max)).await?;
         let http = bind(&config.http, http::limits()).await?;
-        let (grpc_address, http_address) = (grpc.address(), http.address());
+        let ports = Port::bind_all(&config, &etcd, &*network, &runtime, &stop).await?;
         let (health, health_service) = tonic_health::server::health_reporter();
         let mut registry = Registry::default();
         registry.register_collector(Box::new(ProcessMetrics));
-        let address = config.advertise.clone().unwrap_or_else(|| grpc_address.to_string());
+        let address = config.advertise.clone().unwrap_or_else(|| grpc.address().to_string());
         let state = Arc::new(NodeState {
             records: Arc::new(NodeRecords::new(engine.clone())),
             engine: engine.clone(),
@@ -121,8 +137,10 @@ impl Node {
             health,
             monitor: Arc::default(),
             on_fatal,
-            http: reachable_http(&address, http_address),
+            http: reachable_http(&address, http.address()),
             address,
+            etcd_ports: ports.iter().map(|it| (it.name.clone(), it.advertised.clone())).collect(),
+            etcd_config: etcd,
             instance: runtime.random_u64(),
             stop: stop.clone(),
             stopping: AtomicBool::new(false),
@@ -134,8 +152,7 @@ impl Node {
             config,
         });
         start_guard(&state)?;
-        let servers = start_servers(&state, grpc, http, health_service);
-        let node = RunningNode { state, grpc_address, http_address, servers };
+        let node = start_servers(&state, grpc, http, ports, health_service);
         if let Err(error) = node.enter_cluster().await {
             node.stop_serving().await;
             return Err(error);
@@ -148,21 +165,28 @@ impl Node {
 fn start_guard(state: &NodeState) -> Result<(), ServerError> {
     let host = state.address.rsplit_once(':').map_or(&*state.address, |(host, _)| host);
     state.guard.open(&state.records, host, &mut state.registry.lock())?;
-    if state.guard.has_certificates() {
+    if state.guard.has_certificates() || state.guard.config.audit_log.is_some() {
         let run =
             state.stop.clone().run_until_cancelled_owned(state.guard.clone().run(host.to_owned()));
-        state.runtime.spawn(Box::pin(async move { _ = run.await }));
+        let guard = state.guard.clone();
+        state.runtime.spawn(Box::pin(async move {
+            run.await;
+            guard.authorizer.flush_audit(true);
+        }));
     }
     Ok(())
 }
 
-/// Starts serving both ports. Each returned channel closes when its server has exited.
+/// Starts serving all ports.
 fn start_servers(
     state: &Arc<NodeState>,
     grpc: Incoming,
     http: Incoming,
+    etcd: Vec<Port>,
     health: HealthServer<impl Health>,
-) -> [oneshot::Receiver<()>; 2] {
+) -> RunningNode {
+    let (grpc_address, http_address) = (grpc.address(), http.address());
+    let etcd_addresses = etcd.iter().map(|port| (port.name.clone(), port.address())).collect();
     let (node, runtime, stop) = (Arc::downgrade(state), &state.runtime, &state.stop);
     let services = NodeServices {
         node: node.clone(),
@@ -174,10 +198,12 @@ fn start_servers(
     let quota = InboundQuota::new(state.config.limits.batch_bytes_max as usize);
     let gates = state.gates.clone();
     let serving = grpc::serve(grpc, gates, quota, services, health, runtime.clone(), stop.clone());
-    [
+    let mut servers = vec![
         spawn_server(&**runtime, serving),
         spawn_server(&**runtime, http::serve(http, node, stop.clone())),
-    ]
+    ];
+    servers.extend(etcd.into_iter().map(|port| spawn_server(&**runtime, port.serve(state))));
+    RunningNode { state: state.clone(), grpc_address, http_address, etcd_addresses, servers }
 }
 
 fn spawn_server(
@@ -207,8 +233,9 @@ pub struct RunningNode {
     state: Arc<NodeState>,
     grpc_address: SocketAddr,
     http_address: SocketAddr,
+    etcd_addresses: Vec<(Name, SocketAddr)>,
     /// Each channel closes when its server has exited.
-    servers: [oneshot::Receiver<()>; 2],
+    servers: Vec<oneshot::Receiver<()>>,
 }
 
 impl RunningNode {
@@ -238,6 +265,11 @@ impl RunningNode {
     /// The bound address of the HTTP port.
     pub fn http_addr(&self) -> SocketAddr {
         self.http_address
+    }
+
+    /// The bound address of each etcd namespace's port: `default` first, then the others by name.
+    pub fn etcd_addrs(&self) -> &[(Name, SocketAddr)] {
+        &self.etcd_addresses
     }
 
     /// The gRPC address advertised to other nodes and to clients.

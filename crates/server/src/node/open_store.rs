@@ -159,7 +159,7 @@ mod tests {
         let runtime: Arc<dyn Runtime> =
             Arc::new(TokioRuntime::new(tokio::runtime::Handle::current()));
         let peers = PeerClients::new(Arc::new(TcpConnector), runtime.clone());
-        let guard = Guard::new(Default::default(), runtime.clone()).unwrap();
+        let guard = Guard::new(Default::default(), None, false, runtime.clone()).unwrap();
         drop(open(&config, &guard, &peers, &*runtime).await.unwrap());
         let found = EngineError::Corruption { what: "block", detail: "x".into() };
         note_damage(dir.path(), &found).unwrap();

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use cribwork_engine::{LogWriter, LogWriterMetrics, LogWriterOptions, StoreIdentity};
+use cribwork_etcd::{Elections, EtcdMetrics, EtcdParts, EtcdService, Splitter};
 use cribwork_feed::{FeedMetrics, FeedParts, FeedService};
 use cribwork_kv::gateway::Forwarder;
 use cribwork_kv::maintenance::Maintenance;
@@ -19,7 +21,7 @@ use cribwork_transport::{PeerIdentity, Transport, TransportMetrics, TransportOpt
 use cribwork_types::{RangeDescriptor, RangeId, ReplicaDescriptor, StoreId};
 
 use super::bootstrap::Bootstrapper;
-use crate::api::security_service::SecurityService;
+use crate::api::security_service::{PolicySetting, SecurityService};
 use crate::lineage::{Ledger, LedgerParts, LineageService};
 use crate::monitor;
 use crate::state::{DetachableSender, MonitorState, NodeState, RunningStore};
@@ -38,6 +40,7 @@ struct Observers {
     reports: Arc<ReportQueue>,
     lock_waits: Arc<LockWaits>,
     monitor: Arc<MonitorState>,
+    elections: Arc<Elections>,
 }
 
 impl Observer for Observers {
@@ -51,6 +54,9 @@ impl Observer for Observers {
         self.reports.leader_changed(range, leader, term, is_self);
         self.lock_waits.leader_changed(range, leader, term, is_self);
         self.monitor.leader_changed(range, leader, term, is_self);
+        if is_self {
+            self.elections.won(range);
+        }
     }
 
     fn range_changed(&self, descriptor: Arc<RangeDescriptor>) {
@@ -71,7 +77,13 @@ pub(crate) async fn start(
     let queue = Arc::new(ReportQueue::default());
     let lock_waits = Arc::new(LockWaits::default());
     let (reports, monitor) = (queue.clone(), node.monitor.clone());
-    let observers = Observers { reports, lock_waits: lock_waits.clone(), monitor };
+    let elections = Arc::new(Elections::default());
+    let observers = Observers {
+        reports,
+        lock_waits: lock_waits.clone(),
+        monitor,
+        elections: elections.clone(),
+    };
     let (multi, writer) = open_groups(node, store, observers)?;
     if !node.records.ranges_created()? {
         // This must precede any peer traffic: a message for a missing range would create an uninitialised replica,
@@ -82,17 +94,7 @@ pub(crate) async fn start(
     let ledger = open_ledger(node, identity, &writer).await?;
     let (transport, sender) = connect_groups(node, &identity, &multi, &ledger);
 
-    let pd = PlacementDriver::new(PlacementDriverParts {
-        store,
-        cluster: identity.cluster,
-        plan,
-        multi: multi.clone(),
-        runtime: node.runtime.clone(),
-        clock: node.clock.clone(),
-        addresses: node.addresses.clone(),
-        peers: node.peers.clone(),
-        metrics: PlacementMetrics::register(&mut node.registry.lock()),
-    });
+    let pd = open_placement(node, &identity, plan, &multi);
     let ranges = LocalRanges::new(store, multi.clone(), pd.clone(), node.runtime.clone());
     let kv = KvService::new(KvParts {
         store,
@@ -108,13 +110,15 @@ pub(crate) async fn start(
     open_gates(node, &kv, &pd);
     let parts = Started { multi, pd, ranges, queue, kv: kv.clone(), writer };
     start_feed(node, &identity, &parts);
-    let heartbeat = start_heartbeat(node, &identity, &parts);
+    let etcd = start_etcd(node, &identity, &parts, elections);
+    let heartbeat = start_heartbeat(node, &identity, &parts, &etcd);
     let checker = start_consistency_checker(node, &identity, &parts);
     let Started { multi, pd, ranges, writer, .. } = parts;
     let running = RunningStore {
         identity,
         multi,
         kv,
+        etcd,
         pd,
         ranges,
         heartbeat,
@@ -130,6 +134,25 @@ pub(crate) async fn start(
     Ok(())
 }
 
+fn open_placement(
+    node: &NodeState,
+    identity: &StoreIdentity,
+    plan: BootstrapPlan,
+    multi: &MultiRaft,
+) -> PlacementDriver {
+    PlacementDriver::new(PlacementDriverParts {
+        store: identity.store,
+        cluster: identity.cluster,
+        plan,
+        multi: multi.clone(),
+        runtime: node.runtime.clone(),
+        clock: node.clock.clone(),
+        addresses: node.addresses.clone(),
+        peers: node.peers.clone(),
+        metrics: PlacementMetrics::register(&mut node.registry.lock()),
+    })
+}
+
 /// Starts serving clients.
 fn open_gates(node: &Arc<NodeState>, kv: &KvService, pd: &PlacementDriver) {
     node.gates.open(
@@ -137,7 +160,8 @@ fn open_gates(node: &Arc<NodeState>, kv: &KvService, pd: &PlacementDriver) {
         Forwarder::new(node.addresses.clone(), node.connector.clone(), node.runtime.clone()),
         PdService::new(pd.clone()),
         AdminService::new(pd.clone(), Arc::new(Bootstrapper(Arc::downgrade(node))))
-            .with_setting(Arc::new(SecurityService(Arc::downgrade(node)))),
+            .with_setting(Arc::new(PolicySetting::Tls(SecurityService(Arc::downgrade(node)))))
+            .with_setting(Arc::new(PolicySetting::Auth(SecurityService(Arc::downgrade(node))))),
     );
 }
 
@@ -170,6 +194,46 @@ fn start_feed(node: &NodeState, identity: &StoreIdentity, parts: &Started) {
     node.gates.open_feed(feed, cursors);
 }
 
+/// Lets the etcd service split the ranges of its namespaces.
+struct NamespaceSplitter(Arc<LocalRanges>);
+
+#[tonic::async_trait]
+impl Splitter for NamespaceSplitter {
+    async fn split(&self, range: RangeId, bound: Bytes) -> Result<(), ServerError> {
+        self.0.split_namespace(range, bound).await
+    }
+}
+
+/// Starts the store's part in etcd namespaces.
+fn start_etcd(
+    node: &NodeState,
+    identity: &StoreIdentity,
+    parts: &Started,
+    elections: Arc<Elections>,
+) -> EtcdService {
+    let etcd = EtcdService::start(EtcdParts {
+        store: identity.store,
+        cluster: identity.cluster,
+        multi: parts.multi.clone(),
+        engine: node.engine.clone(),
+        elections,
+        splitter: Arc::new(NamespaceSplitter(parts.ranges.clone())),
+        directory: InternalKvClient::new(parts.pd.clone()),
+        addresses: node.addresses.clone(),
+        peers: node.peers.clone(),
+        ports: node.etcd_ports.clone(),
+        progress_interval: node.etcd_config.progress_interval,
+        response_bytes_max: node.config.limits.answer_bytes_max as usize,
+        clock: node.clock.clone(),
+        runtime: node.runtime.clone(),
+        stop: node.stop.clone(),
+        metrics: EtcdMetrics::register(&mut node.registry.lock()),
+    });
+    node.gates.relay.open(etcd.relay());
+    node.gates.namespaces.open(etcd.namespaces());
+    etcd
+}
+
 /// Starts garbage collection, and the compactions that reclaim its disk space.
 fn start_collector(node: &NodeState, parts: &Started, sizes: &Arc<RangeSizes>) -> Arc<Collector> {
     let (metrics, runtime) = (GcMetrics::register(&mut node.registry.lock()), &node.runtime);
@@ -199,6 +263,7 @@ fn start_heartbeat(
     node: &NodeState,
     identity: &StoreIdentity,
     parts: &Started,
+    etcd: &EtcdService,
 ) -> Arc<HeartbeatSender> {
     let Started { multi, pd, ranges, queue, .. } = parts;
     let sizes = RangeSizes::new(node.engine.clone());
@@ -241,6 +306,7 @@ fn start_heartbeat(
         load_splitter,
         collector,
         disk,
+        etcd: etcd.clone(),
         writer: parts.writer.clone(),
         records: node.records.clone(),
         guard: node.guard.clone(),

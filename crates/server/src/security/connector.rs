@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use cribwork_proto::cribwork::security::TlsLevel;
 use cribwork_tls::{TlsError, connect_channel};
-use cribwork_transport::{Connector, TransportError, tune_endpoint};
+use cribwork_transport::{Connector, TransportError, tuned_endpoint};
 use cribwork_types::BoxFuture;
-use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::transport::{Channel, Uri};
 
 use super::Guard;
 
@@ -34,10 +34,7 @@ pub(crate) async fn connect_tls(
     guard: Arc<Guard>,
     address: String,
 ) -> Result<Channel, TransportError> {
-    // The scheme only concerns tonic's own TLS, which cannot reload certificates.
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| {
-        TransportError::InvalidAddress { address: address.clone(), why: error.to_string() }
-    })?;
+    let endpoint = tuned_endpoint(&address)?;
     let dial = move |uri: Uri| {
         let guard = guard.clone();
         async move {
@@ -51,10 +48,7 @@ pub(crate) async fn connect_tls(
             }
         }
     };
-    connect_channel(tune_endpoint(endpoint), dial).await.map_err(|error| {
-        let causes =
-            std::iter::successors(Some(&error as &dyn std::error::Error), |it| it.source());
-        let why = causes.last().map(ToString::to_string).unwrap_or_default();
-        TransportError::Unreachable { address, why }
-    })
+    let connected = connect_channel(endpoint, dial).await;
+    connected
+        .map_err(|error| TransportError::Unreachable { address, why: TlsError::explain(&error) })
 }

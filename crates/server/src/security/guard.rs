@@ -2,12 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use cribwork_proto::cribwork::security::{NodeSecurity, Policy, TlsLevel};
+use cribwork_auth::audit::Outcome;
+use cribwork_auth::rules::{self, Rule};
+use cribwork_auth::{AuthMode, Caller, Denied};
+use cribwork_proto::cribwork::security::{NodeSecurity, Password, Policy, TlsLevel};
 use cribwork_rpc::ServerError;
 use cribwork_tls::{CertificateInfo, NodeTls, Paths, TlsError};
 use cribwork_types::{CodedError, Runtime, RuntimeExt};
@@ -16,8 +20,10 @@ use prometheus_client::registry::Registry;
 use tokio::sync::Notify;
 use tonic::Code;
 
+use super::authorizer::{Authorizer, admit_tenant};
 use super::metrics::TlsMetrics;
-use super::policy::{self, Rule, id_of, level_name, level_of, refusal, revokes};
+use super::passwords::Passwords;
+use super::policy::{self, Credentials, id_of, level_name, level_of, mode_name, refusal, revokes};
 use super::session::Session;
 use crate::config::{SecurityConfig, TlsMode};
 use crate::identity::NodeRecords;
@@ -41,6 +47,10 @@ fn tls_error(error: &TlsError) -> ServerError {
 /// Decides which connections and calls the node admits.
 pub(crate) struct Guard {
     pub(crate) config: SecurityConfig,
+    pub(crate) authorizer: Authorizer,
+    pub(crate) passwords: Passwords,
+    /// The network names the user of each connection, so rights need no TLS.
+    pub(crate) trusts_network: bool,
     paths: Option<Paths>,
     runtime: Arc<dyn Runtime>,
     certificates: ArcSwapOption<NodeTls>,
@@ -60,13 +70,18 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    /// Reads and validates the certificates, if `config` names any.
+    /// Reads and validates the certificates, if `config` names any. `data_dir` is for the audit log.
     pub(crate) fn new(
         config: SecurityConfig,
+        data_dir: Option<&Path>,
+        trusts_network: bool,
         runtime: Arc<dyn Runtime>,
     ) -> Result<Arc<Self>, ServerError> {
         let guard = Self {
             paths: config.paths()?,
+            authorizer: Authorizer::new(&config, data_dir, runtime.clone()),
+            passwords: Passwords::new(runtime.clone()),
+            trusts_network,
             config,
             runtime,
             certificates: ArcSwapOption::empty(),
@@ -113,7 +128,9 @@ impl Guard {
         }
         if self.paths.is_some() {
             self.metrics.register(registry);
+            self.authorizer.register(registry);
         }
+        self.authorizer.reopen()?;
         self.load(Some(host)).map(drop).map_err(|error| tls_error(&error))
     }
 
@@ -138,6 +155,11 @@ impl Guard {
 
     pub(crate) fn has_certificates(&self) -> bool {
         self.paths.is_some()
+    }
+
+    /// False if no call can be refused or audited, so that a node without security settings spends nothing on them.
+    pub(crate) fn is_active(&self) -> bool {
+        self.has_certificates() || self.trusts_network || self.config.audit_log.is_some()
     }
 
     pub(crate) fn policy(&self) -> Arc<Policy> {
@@ -186,14 +208,17 @@ impl Guard {
             let version = policy.version;
             self.set_policy(policy);
             self.sweep(|_, certificate| self.is_revoked(&certificate.info));
-            tracing::info!(version, tls = level_name(self.level()), "installed a security policy");
+            let (tls, auth) = (level_name(self.level()), mode_name(self.authorizer.mode()));
+            tracing::info!(version, tls, auth, "installed a security policy");
         }
         Ok(())
     }
 
     fn set_policy(&self, policy: Policy) {
         let dialled_tls = self.level() >= TlsLevel::Dial;
-        self.policy.store(Arc::new(policy));
+        let policy = Arc::new(policy);
+        self.authorizer.install(policy.clone());
+        self.policy.store(policy);
         let mut dialled = self.dialled.lock();
         let count = dialled.len();
         dialled.retain(|_, certificate| !self.is_revoked(certificate));
@@ -207,22 +232,105 @@ impl Guard {
         self.sessions.lock().push(Arc::downgrade(session));
     }
 
-    /// Decides on a call of the gRPC method `path`.
-    pub(crate) fn admit_call(&self, session: &Session, path: &str) -> Result<(), ServerError> {
-        let rule = policy::rule(path);
-        self.admit(session, rule)?;
-        if self.has_certificates() && rule != Rule::Open {
-            // If a stricter policy has arrived since the check, the next sweep closes the connection.
+    /// Decides on a call of the gRPC method `path`, and returns its rule.
+    pub(crate) fn admit_call(&self, session: &Session, path: &str) -> Result<Rule, ServerError> {
+        let Some(rule) = rules::of_method(path) else { return self.refuse_unknown(session) };
+        self.admit_method(session, rule, path).map(|()| rule)
+    }
+
+    /// Decides on a call of the gRPC method `path`, which has `rule`.
+    pub(crate) fn admit_method(
+        &self,
+        session: &Session,
+        rule: Rule,
+        path: &str,
+    ) -> Result<(), ServerError> {
+        let is_user = self.admit(session, rule, path)?;
+        // If a stricter policy has arrived since the check, the next sweep closes the connection.
+        if rule != Rule::Open {
             session.record(rule, path == PEER_STREAM);
-            session.permit.confirm();
+        }
+        // Until then the connection cannot evict those of other users.
+        if is_user && session.record_user() {
+            session.confirm();
+            if session.credentials() != Credentials::Node && rule != Rule::Node {
+                // A failure is logged, and does not stop a login.
+                _ = self.authorizer.caller(session).audit("login", "", Outcome::Allowed);
+            }
         }
         Ok(())
     }
 
-    /// Decides on a request that needs `rule`.
-    pub(crate) fn admit(&self, session: &Session, rule: Rule) -> Result<(), ServerError> {
-        let admitted = policy::admit(self.level(), rule, session.caller());
-        admitted.inspect_err(|_| _ = self.metrics.refused_calls.inc())
+    /// Decides on a call with a valid token of `password`. The token takes the place of a certificate.
+    pub(crate) fn admit_login(
+        &self,
+        session: &Session,
+        password: &Password,
+        rule: Rule,
+        path: &str,
+        stays_open: bool,
+    ) -> Result<Caller, ServerError> {
+        // If the password has changed since the check of the token, the next sweep closes the connection.
+        let (caller, is_first) = session.login(&self.authorizer.authority, password, stays_open)?;
+        if is_first {
+            // A failure is logged, and does not stop a login.
+            _ = caller.audit("login", "", Outcome::Allowed);
+        }
+        caller.tenant().map_or(Ok(()), |tenant| admit_tenant(&tenant, rule, path))?;
+        session.confirm();
+        Ok(caller)
+    }
+
+    /// False if a password would change nothing for `session`: `auth` is off, and the TLS level admits it as it is.
+    pub(crate) fn takes_passwords(&self, session: &Session) -> bool {
+        self.authorizer.mode() != AuthMode::Off || self.check_level(session, Rule::User).is_err()
+    }
+
+    /// Refuses a method without a rule, unless rights are not enforced. Clients fall back to older methods only after
+    /// `UNIMPLEMENTED`, so that is the status.
+    fn refuse_unknown(&self, session: &Session) -> Result<Rule, ServerError> {
+        const CALL: &str = "unknown";
+        self.admit(session, Rule::Connected, CALL)?;
+        if self.authorizer.mode() != AuthMode::On {
+            return Ok(Rule::Connected);
+        }
+        _ = self.authorizer.caller(session).audit(CALL, "", Outcome::Refused);
+        let why = format!("{}: no rule allows this method", Denied::CODE);
+        Err(refusal(
+            Code::Unimplemented,
+            Denied::CODE,
+            why,
+            "this server does not support the method",
+        ))
+    }
+
+    /// Decides on a request that needs `rule`. `call` names it in the audit log. Returns false if the
+    /// caller may be a stranger.
+    pub(crate) fn admit(
+        &self,
+        session: &Session,
+        rule: Rule,
+        call: &str,
+    ) -> Result<bool, ServerError> {
+        if let Err(error) = self.check_level(session, rule) {
+            self.metrics.refused_calls.inc();
+            _ = self.authorizer.caller(session).audit(call, &error.to_string(), Outcome::Refused);
+            return Err(error);
+        }
+        self.authorizer.admit(session, rule, call)
+    }
+
+    fn check_level(&self, session: &Session, rule: Rule) -> Result<(), ServerError> {
+        let credentials = match session.credentials() {
+            Credentials::Anonymous if self.authorizer.admits_anonymous() => Credentials::User,
+            credentials => credentials,
+        };
+        policy::admit(self.level(), rule, credentials)
+    }
+
+    /// True if `session` may learn more about the node than whether it is up and ready.
+    pub(crate) fn shows_details(&self, session: &Session) -> bool {
+        self.check_level(session, Rule::User).is_ok() && self.authorizer.may_monitor(session)
     }
 
     pub(crate) fn handshake_failed(&self, peer: SocketAddr, error: &TlsError) {
@@ -241,14 +349,18 @@ impl Guard {
         sessions.iter().filter_map(Weak::upgrade).collect()
     }
 
-    /// Closes the connections that the level no longer admits, and those whose certificate `is_invalid`.
+    /// Closes the connections that the policy no longer admits, and those whose certificate `is_invalid`.
     fn sweep(&self, is_invalid: impl Fn(&NodeTls, &cribwork_tls::PeerCertificate) -> bool) {
-        let (Some(tls), level) = (self.certificates(), self.level()) else { return };
+        let Some(tls) = self.certificates() else { return };
         for session in self.open_sessions() {
             if session.certificate().is_some_and(|certificate| is_invalid(&tls, certificate)) {
                 session.permit.close("its certificate is no longer valid");
-            } else if session.check_streams(level).is_err() {
+            } else if self.check_level(&session, session.streams_rule()).is_err() {
                 session.permit.close("the TLS level was raised");
+            } else if session.has_another_user() {
+                session.permit.close("its user was created or deleted");
+            } else if session.has_ended_login(&self.policy.load()) {
+                session.permit.close("the password of its user was changed or deleted");
             }
         }
     }
@@ -277,7 +389,7 @@ impl Guard {
         self.reload.notify_one();
     }
 
-    /// Rereads the files and closes connections whose certificates have expired, until the future is dropped.
+    /// Rereads the files, closes connections whose certificates have expired, and maintains the audit log, until the future is dropped.
     pub(crate) async fn run(self: Arc<Self>, host: String) {
         let (mut reload_at, mut logged) = (self.runtime.now() + RELOAD_PERIOD, None);
         let mut has_changed = false;
@@ -294,6 +406,10 @@ impl Guard {
                         || guard.is_revoked(&it.info)
                         || (verify && tls.verify(it).is_err())
                 });
+                guard.authorizer.flush_audit(false);
+                if requested && let Err(error) = guard.authorizer.reopen() {
+                    tracing::error!(%error, "cannot reopen the audit log");
+                }
             };
             self.runtime.blocking(sweep).await;
             self.metrics.plaintext.set(self.plaintext_clients().unwrap_or(0) as i64);

@@ -1,4 +1,4 @@
-//! The metrics of TLS. Only a node with certificates exports them.
+//! The metrics of TLS and of rights. Only a node with certificates exports them.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -26,5 +26,27 @@ impl TlsMetrics {
         registry.register("reload_failures", help, self.reload_failures.clone());
         let help = "Calls refused for lack of TLS or of the right certificate";
         registry.register("refused_calls", help, self.refused_calls.clone());
+    }
+}
+
+#[derive(Default)]
+pub(super) struct AuthMetrics {
+    pub(super) policy_version: Gauge,
+    pub(super) refused_calls: Counter,
+    pub(super) throttled_calls: Counter,
+    pub(super) audit_failures: Counter,
+}
+
+impl AuthMetrics {
+    pub(super) fn register(&self, registry: &mut Registry) {
+        let registry = registry.sub_registry_with_prefix("cribwork_auth");
+        let help = "The version of the security policy that the node enforces";
+        registry.register("policy_version", help, self.policy_version.clone());
+        let help = "Calls that were refused while auth is not off, or would be without trial";
+        registry.register("refused_calls", help, self.refused_calls.clone());
+        let help = "Calls refused because their user has reached a quota";
+        registry.register("throttled_calls", help, self.throttled_calls.clone());
+        let help = "Lines that could not be written to the audit log";
+        registry.register("audit_failures", help, self.audit_failures.clone());
     }
 }

@@ -1,17 +1,25 @@
-//! A node's TLS state, and its copy of the cluster's security policy.
+//! A node's TLS state, its copy of the cluster's security policy, and the calls that they admit.
 //!
-//! - `policy`: pure rules: which call needs what, and how the policy changes.
+//! - `policy`: pure rules: what each TLS level admits, and how the policy changes.
 //! - `session`: what is known about the other side of one connection.
 //! - `metrics`: the metrics.
+//! - `audit_file`, `audit_log`: the audit log's files, and which events become its lines.
+//! - `authorizer`: [`Authorizer`], which checks calls against the users' rights.
+//! - `passwords`: hashes and verifies passwords, one at a time.
 //! - `guard`: [`Guard`], which owns the certificates, the policy and the sessions.
 //! - `connector`: connections to other nodes, over TLS once the policy says so.
 
+mod audit_file;
+mod audit_log;
+mod authorizer;
 mod connector;
 mod guard;
 mod metrics;
+pub(crate) mod passwords;
 pub(crate) mod policy;
 mod session;
 
 pub(crate) use connector::{NodeConnector, connect_tls};
 pub(crate) use guard::Guard;
+pub use session::Authenticator;
 pub(crate) use session::{Handshake, Session};

@@ -1,5 +1,7 @@
 //! The rules of the security policy. They are pure functions.
 
+use cribwork_auth::AuthMode;
+use cribwork_auth::rules::Rule;
 use cribwork_proto::cribwork::security::change_request::Change;
 use cribwork_proto::cribwork::security::{CertificateId, Policy, TlsLevel};
 use cribwork_rpc::ServerError;
@@ -12,20 +14,9 @@ const REVOKED_MAX: usize = 4096;
 const SERIAL_DIGITS_MAX: usize = 64;
 const ISSUER_BYTES_MAX: usize = 512;
 
-/// Who may make a call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Rule {
-    /// Every caller.
-    Open,
-    /// At [`TlsLevel::Required`], only a caller with a certificate.
-    Client,
-    /// From [`TlsLevel::Peers`] on, only a node.
-    Node,
-}
-
 /// How a caller has identified itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Caller {
+pub(crate) enum Credentials {
     Plaintext,
     /// TLS without a client certificate.
     Anonymous,
@@ -33,28 +24,9 @@ pub(crate) enum Caller {
     Node,
 }
 
-impl Caller {
+impl Credentials {
     pub(crate) fn has_certificate(self) -> bool {
-        matches!(self, Caller::User | Caller::Node)
-    }
-}
-
-/// The rule of a gRPC method. A service of Cribwork's own that is not listed for clients is for nodes only.
-pub(crate) fn rule(path: &str) -> Rule {
-    match path.trim_start_matches('/').split_once('/').unwrap_or_default() {
-        ("grpc.health.v1.Health", _) => Rule::Open,
-        ("tikvpb.Tikv", "ReadIndex") => Rule::Node,
-        ("cribwork.monitor.Monitor", "Report")
-        | (
-            "cribwork.admin.Admin"
-            | "cribwork.txn.Txn"
-            | "cribwork.feed.Feed"
-            | "cribwork.feed.Cursors"
-            | "cribwork.security.Security",
-            _,
-        ) => Rule::Client,
-        (service, _) if service.starts_with("cribwork.") => Rule::Node,
-        _ => Rule::Client,
+        matches!(self, Credentials::User | Credentials::Node)
     }
 }
 
@@ -69,18 +41,18 @@ pub(crate) fn refusal(
     ServerError::Remote { grpc, code, message: message.into(), hint }
 }
 
-/// Decides whether `caller` may make a call.
-pub(crate) fn admit(level: TlsLevel, rule: Rule, caller: Caller) -> Result<(), ServerError> {
+/// Decides whether the TLS level admits a call.
+pub(crate) fn admit(level: TlsLevel, rule: Rule, caller: Credentials) -> Result<(), ServerError> {
     let is_required = level >= TlsLevel::Required;
     match (rule, caller) {
-        (Rule::Open, _) | (_, Caller::Node) => Ok(()),
-        (_, Caller::Plaintext) if is_required => Err(refusal(
+        (Rule::Open, _) | (_, Credentials::Node) => Ok(()),
+        (_, Credentials::Plaintext) if is_required => Err(refusal(
             Code::Unauthenticated,
             "CW-TLS-REQUIRED",
             "this node requires TLS, and the connection is plaintext",
             "pass --certs-dir and --user, or configure the client with ca.crt and a user's certificate and key",
         )),
-        (_, Caller::Anonymous) if is_required => Err(refusal(
+        (_, Credentials::Anonymous) if is_required => Err(refusal(
             Code::Unauthenticated,
             "CW-TLS-NO-CERTIFICATE",
             "this node requires a client certificate, and none was sent",
@@ -120,6 +92,22 @@ pub(crate) fn parse_level(text: &str) -> Result<TlsLevel, ServerError> {
     })
 }
 
+/// The mode as a value of the setting `auth`.
+pub(crate) fn mode_name(mode: AuthMode) -> &'static str {
+    match mode {
+        AuthMode::Off => "off",
+        AuthMode::Trial => "trial",
+        AuthMode::On => "on",
+    }
+}
+
+/// Parses a value of the setting `auth`.
+pub(crate) fn parse_mode(text: &str) -> Result<AuthMode, ServerError> {
+    let mut modes = [AuthMode::Off, AuthMode::Trial, AuthMode::On].into_iter();
+    let found = modes.find(|mode| text.trim().eq_ignore_ascii_case(mode_name(*mode)));
+    found.ok_or_else(|| ServerError::Invalid(format!("auth: {text:?} is not off, trial or on")))
+}
+
 pub(crate) fn id_of(certificate: &CertificateInfo) -> CertificateId {
     CertificateId { serial: certificate.serial.clone(), issuer: certificate.issuer.clone() }
 }
@@ -142,11 +130,22 @@ pub(crate) fn parse_serial(text: &str) -> Result<String, ServerError> {
     Ok(format!("{:0>1}", digits.trim_start_matches('0')))
 }
 
+/// The policy as users may see it.
+pub(crate) fn without_secrets(policy: Policy) -> Policy {
+    Policy { passwords: Vec::new(), ..policy }
+}
+
 /// The policy after `change`, with the same version.
 pub(crate) fn changed(policy: &Policy, change: &Change) -> Result<Policy, ServerError> {
     let mut next = policy.clone();
     match change {
-        Change::Tls(level) => next.tls = *level,
+        Change::Tls(level) => {
+            next.tls = *level;
+            // Below this level a stranger can pose as a node, and read the hashes and the keys of tokens.
+            if level_of(&next) < TlsLevel::Peers {
+                next.passwords.clear();
+            }
+        }
         Change::Revoke(id) if id.issuer.len() > ISSUER_BYTES_MAX => {
             let why =
                 format!("the issuer's name is longer than {ISSUER_BYTES_MAX} bytes: use --serial");
@@ -160,6 +159,7 @@ pub(crate) fn changed(policy: &Policy, change: &Change) -> Result<Policy, Server
         }
         Change::Revoke(id) => next.revoked.push(id.clone()),
         Change::Reinstate(serial) => next.revoked.retain(|entry| entry.serial != *serial),
+        other => cribwork_auth::change::apply(&mut next, other)?,
     }
     Ok(next)
 }
@@ -171,19 +171,32 @@ mod tests {
     #[test]
     fn each_level_admits_exactly_its_callers() {
         let admitted = |level, rule| {
-            let callers = [Caller::Plaintext, Caller::Anonymous, Caller::User, Caller::Node];
+            let callers = [
+                Credentials::Plaintext,
+                Credentials::Anonymous,
+                Credentials::User,
+                Credentials::Node,
+            ];
             callers.map(|caller| admit(level, rule, caller).is_ok())
         };
         for level in [TlsLevel::Off, TlsLevel::Accept, TlsLevel::Dial] {
             assert_eq!(admitted(level, Rule::Node), [true; 4]);
         }
-        assert_eq!(admitted(TlsLevel::Peers, Rule::Client), [true; 4]);
+        assert_eq!(admitted(TlsLevel::Peers, Rule::User), [true; 4]);
         assert_eq!(admitted(TlsLevel::Peers, Rule::Node), [false, false, false, true]);
         assert_eq!(admitted(TlsLevel::Required, Rule::Open), [true; 4]);
-        assert_eq!(admitted(TlsLevel::Required, Rule::Client), [false, false, true, true]);
+        assert_eq!(admitted(TlsLevel::Required, Rule::User), [false, false, true, true]);
         assert_eq!(admitted(TlsLevel::Required, Rule::Node), [false, false, false, true]);
-        assert_eq!(rule("/cribwork.later.Service/Call"), Rule::Node);
         assert_eq!(level_of(&Policy { tls: 99, ..Policy::default() }), TlsLevel::Required);
+    }
+
+    #[test]
+    fn passwords_end_below_the_level_peers() {
+        let policy = Policy { passwords: vec![Default::default()], ..Policy::default() };
+        let kept =
+            |level: TlsLevel| changed(&policy, &Change::Tls(level.into())).unwrap().passwords.len();
+        let levels = [TlsLevel::Off, TlsLevel::Dial, TlsLevel::Peers, TlsLevel::Required];
+        assert_eq!(levels.map(kept), [0, 0, 1, 1]);
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
+use cribwork_etcd::{NamespacesApi, RelayApi};
 use cribwork_feed::FeedService;
 use cribwork_kv::KvService;
 use cribwork_kv::gateway::{Forwarder, Gateway};
@@ -14,8 +15,10 @@ use cribwork_proto::cribwork::feed::changes_server::ChangesServer;
 use cribwork_proto::cribwork::feed::cursors_server::CursorsServer;
 use cribwork_proto::cribwork::feed::feed_server::FeedServer;
 use cribwork_proto::cribwork::lineage::lineage_server::LineageServer;
+use cribwork_proto::cribwork::namespaces::namespaces_server::NamespacesServer;
 use cribwork_proto::cribwork::peer::peer_server::PeerServer;
 use cribwork_proto::cribwork::txn::txn_server::TxnServer;
+use cribwork_proto::etcd::cribwork::relay::relay_server::RelayServer;
 use cribwork_proto::etcdserverpb::cluster_server::ClusterServer;
 use cribwork_proto::etcdserverpb::kv_server::KvServer;
 use cribwork_proto::pdpb::pd_server::PdServer;
@@ -124,6 +127,8 @@ pub(crate) struct Gates {
     pub(crate) feed: Gate<FeedServer<FeedService>>,
     pub(crate) changes: Gate<ChangesServer<FeedService>>,
     pub(crate) cursors: Gate<CursorsServer<CursorService>>,
+    pub(crate) relay: Gate<RelayServer<RelayApi>>,
+    pub(crate) namespaces: Gate<NamespacesServer<NamespacesApi>>,
 }
 
 impl Gates {

@@ -1,5 +1,6 @@
 //! State shared by all services of a node, before and after it becomes a member of a cluster.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -9,6 +10,7 @@ use cribwork_proto::cribwork::admin::IdentifyResponse;
 use cribwork_proto::cribwork::lineage::{RecallRequest, RecallResponse};
 use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError, StoreInfo};
 use cribwork_transport::Connector;
+use cribwork_types::namespace::Name;
 use cribwork_types::{ClusterId, RangeId, Runtime, StoreId};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
@@ -18,7 +20,7 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
 use super::{Gates, MonitorState, RunningStore};
-use crate::config::Config;
+use crate::config::{Config, EtcdConfig};
 use crate::identity::NodeRecords;
 use crate::lineage::Witness;
 use crate::security::Guard;
@@ -34,6 +36,7 @@ pub type FatalHook = Arc<dyn Fn(EngineError) + Send + Sync>;
 /// The state of one node.
 pub(crate) struct NodeState {
     pub(crate) config: Config,
+    pub(crate) etcd_config: EtcdConfig,
     pub(crate) runtime: Arc<dyn Runtime>,
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) records: Arc<NodeRecords>,
@@ -51,6 +54,8 @@ pub(crate) struct NodeState {
     pub(crate) address: String,
     /// The advertised HTTP address.
     pub(crate) http: String,
+    /// The advertised `host:port` of each etcd namespace that this node serves.
+    pub(crate) etcd_ports: BTreeMap<Name, String>,
     /// A random id of this process.
     pub(crate) instance: u64,
     /// Cancelled when the node stops. Ends servers, connections and background tasks.

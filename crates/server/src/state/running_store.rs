@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use cribwork_engine::{LogWriter, StoreIdentity};
+use cribwork_etcd::EtcdService;
 use cribwork_kv::KvService;
 use cribwork_multiraft::{MultiRaft, Sender};
 use cribwork_pd::PlacementDriver;
@@ -20,6 +21,7 @@ pub(crate) struct RunningStore {
     pub(crate) identity: StoreIdentity,
     pub(crate) multi: MultiRaft,
     pub(crate) kv: KvService,
+    pub(crate) etcd: EtcdService,
     pub(crate) pd: PlacementDriver,
     pub(crate) ranges: Arc<LocalRanges>,
     pub(crate) heartbeat: Arc<HeartbeatSender>,

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cribwork_engine::LogWriter;
+use cribwork_etcd::{EtcdService, Settings};
 use cribwork_multiraft::{MultiRaft, Replica, scan_interval};
 use cribwork_pd::PlacementDriver;
 use cribwork_placement::StoreState;
@@ -90,6 +91,7 @@ pub(crate) struct HeartbeatParts {
     pub(crate) guard: Arc<Guard>,
     pub(crate) runtime: Arc<dyn Runtime>,
     pub(crate) clock: Arc<HybridClock>,
+    pub(crate) etcd: EtcdService,
 }
 
 /// Sends store heartbeats and applies the responses.
@@ -333,7 +335,10 @@ impl HeartbeatSender {
 
     /// Applies a heartbeat response. Returns true if the next heartbeat must report all ranges.
     fn apply_response(self: &Arc<Self>, response: HeartbeatResponse, was_full: bool) -> bool {
-        // Record the state first, so that a decommissioned store never appears ready.
+        if let Some(settings) = etcd_settings(&response) {
+            self.parts.etcd.configure(settings);
+        }
+        // Record the state before the leader, so that a decommissioned store never appears ready.
         if let Some(own) = response.stores.iter().find(|it| it.id == self.parts.store.id.get()) {
             self.note_state(StoreInfo::state_named(&own.state));
         }
@@ -477,6 +482,15 @@ impl HeartbeatSender {
     }
 }
 
+/// The settings of etcd namespaces; `None` if the placement leader's build has none.
+fn etcd_settings(response: &HeartbeatResponse) -> Option<Settings> {
+    response.etcd.as_ref().map(|etcd| Settings {
+        history: Duration::from_millis(etcd.history_ms),
+        index_bytes_max: etcd.index_bytes_max,
+        segment_bytes: response.split_size_bytes,
+    })
+}
+
 /// The placement group is not part of the key space, and an uninitialised replica has nothing to report.
 fn is_reported(replica: &Arc<Replica>) -> bool {
     replica.range_id() != RangeId::PLACEMENT && replica.is_initialised()
@@ -484,6 +498,8 @@ fn is_reported(replica: &Arc<Replica>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use cribwork_proto::cribwork::admin::EtcdSettings;
+
     use super::*;
 
     #[test]
@@ -496,5 +512,15 @@ mod tests {
         assert!(recent.is_due(at(5) + PERIOD, 1_500) && !recent.is_due(at(14), 10_000));
         assert!(recent.is_due(at(15), 10_000));
         assert!(recent.is_due(at(5) + COALESCE, 10), "a small scan is cheap");
+    }
+
+    #[test]
+    fn a_history_of_zero_differs_from_a_response_without_etcd_settings() {
+        let mut response = HeartbeatResponse { split_size_bytes: 7, ..Default::default() };
+        assert!(etcd_settings(&response).is_none());
+        response.etcd = Some(EtcdSettings { history_ms: 0, index_bytes_max: 9 });
+        let Settings { history, index_bytes_max, segment_bytes } =
+            etcd_settings(&response).unwrap();
+        assert_eq!((history, index_bytes_max, segment_bytes), (Duration::ZERO, 9, 7));
     }
 }

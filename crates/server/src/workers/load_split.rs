@@ -3,7 +3,7 @@
 //! Once a second, the store checks the load of each range. It samples the keys that requests touch in each range over
 //! the limit. If the range stays over the limit for [`BUSY_CHECKS`] checks, the samples yield a split key, or show that
 //! no split would help ([`load_bounds`]). Both halves are then measured again. The placement driver decides where their
-//! leaders go.
+//! leaders go. The ranges of etcd namespaces are measured, but never split here.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use cribwork_pd::SPLIT_LOAD;
 use cribwork_router::{LOAD_SAMPLES_MIN, LoadSample, load_bounds};
 use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, at_work};
-use cribwork_types::{KeyRange, RangeId, Runtime};
+use cribwork_types::{KeyRange, RangeId, Runtime, namespace};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::local_ranges::LocalRanges;
 use super::range_loads::{LoadSamples, RangeLoads};
-use super::split_check::divides;
+use super::split_check::{divides, separator};
 use crate::mutants;
 
 /// The limit under [`Quirk::BusyRanges`].
@@ -167,7 +167,7 @@ impl LoadSplitter {
         let mut before = std::mem::take(&mut *busy);
         let mut due = Vec::new();
         for (replica, load) in served {
-            if load <= limit {
+            if load <= limit || namespace::is_namespace_range(&replica.descriptor().span) {
                 continue;
             }
             let mut one = before.remove(&replica.range_id()).unwrap_or_default();
@@ -231,17 +231,18 @@ impl LoadSplitter {
     fn find_split_key(&self, span: &KeyRange, samples: &[LoadSample]) -> Result<Bytes, String> {
         let bounds = load_bounds(samples, span).map_err(|whole| whole.why().to_owned())?;
         let snapshot = self.engine.snapshot();
-        let check = |bound: &Bytes| {
-            let unreadable = |error: EngineError| format!("its data cannot be read: {error}");
-            divides(&*snapshot, span, bound).map_err(unreadable)
-        };
+        let unreadable = |error: EngineError| format!("its data cannot be read: {error}");
+        let check = |bound: &Bytes| divides(&*snapshot, span, bound).map_err(unreadable);
         if let Some(bound) = mutants::lowest_split_key(span).filter(|_| mutant!(BusyCutsNothing)) {
             assert!(!cfg!(debug_assertions) || check(&bound)?, "a split that leaves nothing");
             return Ok(bound);
         }
         for bound in bounds {
             if check(&bound)? {
-                return Ok(bound);
+                let mut separator = separator(&*snapshot, span, &bound).map_err(unreadable)?;
+                // Requests for absent keys are load too.
+                samples.iter().for_each(|sample| sample.keep_in(&mut separator));
+                return Ok(separator.shortest());
             }
         }
         Err("every key that would divide the load has no data on one side".to_owned())

@@ -10,10 +10,12 @@ use cribwork_kv::RangeOps;
 use cribwork_multiraft::{
     MergePart, MultiRaft, NewRange, RaftError, Replica, ReplicaChange, SnapshotProgress,
 };
-use cribwork_pd::{InternalKvClient, PlacementDriver};
+use cribwork_pd::{InternalKvClient, PlacementDriver, check_split_bound};
 use cribwork_placement::{IdKind, Wait};
 use cribwork_proto::cribwork::admin::{MergeStepKind, MergeStepRequest};
-use cribwork_proto::kvrpcpb::{LockInfo, ReadIndexRequest, ReadIndexResponse};
+use cribwork_proto::kvrpcpb::{
+    CheckTxnStatusRequest, CheckTxnStatusResponse, LockInfo, ReadIndexRequest, ReadIndexResponse,
+};
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
 use cribwork_rpc::ServerError;
 use cribwork_types::{
@@ -147,6 +149,39 @@ impl LocalRanges {
         Ok(replica.descriptor())
     }
 
+    /// Splits a range that this store leads at a bound of an etcd namespace, which all other splits refuse.
+    pub(crate) async fn split_namespace(
+        &self,
+        range: RangeId,
+        bound: Bytes,
+    ) -> Result<(), ServerError> {
+        self.split_unchecked(range, &[bound]).await.map(drop)
+    }
+
+    /// Splits as [`RangeOps::split_many_here`], also inside the area of the namespaces.
+    async fn split_unchecked(
+        &self,
+        range: RangeId,
+        bounds: &[Bytes],
+    ) -> Result<Vec<(RangeDescriptor, RangeDescriptor)>, ServerError> {
+        let replica = self.replica(range)?;
+        let bounds = &bounds[..bounds.len().min(SPLITS_AT_ONCE_MAX)];
+        let is_inside = || bounds.iter().all(|bound| replica.descriptor().span.contains(bound));
+        let mut attempt = 1;
+        loop {
+            match self.try_split(&replica, bounds).await {
+                // Another split or a new term intervened. The retry allocates new ids.
+                Err(ServerError::Raft(RaftError::EpochChanged { .. } | RaftError::Busy { .. }))
+                    if attempt < SPLIT_ATTEMPTS && is_inside() =>
+                {
+                    attempt += 1;
+                    self.runtime.sleep(SPLIT_PAUSE).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
     async fn try_split(
         &self,
         replica: &Arc<Replica>,
@@ -183,22 +218,8 @@ impl RangeOps for LocalRanges {
         range: RangeId,
         bounds: &[Bytes],
     ) -> Result<Vec<(RangeDescriptor, RangeDescriptor)>, ServerError> {
-        let replica = self.replica(range)?;
-        let bounds = &bounds[..bounds.len().min(SPLITS_AT_ONCE_MAX)];
-        let is_inside = || bounds.iter().all(|bound| replica.descriptor().span.contains(bound));
-        let mut attempt = 1;
-        loop {
-            match self.try_split(&replica, bounds).await {
-                // Another split or a new term intervened. The retry allocates new ids.
-                Err(ServerError::Raft(RaftError::EpochChanged { .. } | RaftError::Busy { .. }))
-                    if attempt < SPLIT_ATTEMPTS && is_inside() =>
-                {
-                    attempt += 1;
-                    self.runtime.sleep(SPLIT_PAUSE).await;
-                }
-                result => return result,
-            }
-        }
+        bounds.iter().try_for_each(|bound| check_split_bound(bound))?;
+        self.split_unchecked(range, bounds).await
     }
 
     async fn destroy(&self, keys: KeyRange) -> Result<(), ServerError> {
@@ -223,6 +244,13 @@ impl RangeOps for LocalRanges {
 
     async fn finish(&self, primary: LockInfo) -> Result<(), ServerError> {
         AsyncCommitRecovery::new(InternalKvClient::new(self.pd.clone())).finish(primary).await
+    }
+
+    async fn check_status(
+        &self,
+        request: CheckTxnStatusRequest,
+    ) -> Result<CheckTxnStatusResponse, ServerError> {
+        InternalKvClient::new(self.pd.clone()).send_status_check(request).await
     }
 
     async fn store_client(&self, store: StoreId) -> Result<TikvClient<Channel>, ServerError> {

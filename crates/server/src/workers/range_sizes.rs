@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cribwork_engine::Engine;
 use cribwork_multiraft::Replica;
-use cribwork_types::{Cf, KeyRange, RangeId};
+use cribwork_types::{KeyRange, RangeId, namespace};
 use parking_lot::Mutex;
 
 /// Minimum interval between refreshes.
@@ -174,11 +174,14 @@ fn due<'a>(
 
 /// Estimated bytes of everything in `span`.
 fn size_bytes(engine: &dyn Engine, span: &KeyRange) -> u64 {
-    Cf::DATA.iter().map(|cf| engine.approximate_size_bytes(*cf, span)).sum()
+    namespace::data_spans(span).map(|(cf, span)| engine.approximate_size_bytes(cf, &span)).sum()
 }
 
 #[cfg(test)]
 mod tests {
+    use cribwork_engine::MemoryEngine;
+    use cribwork_types::{Cf, WriteBatch, key};
+
     use super::*;
 
     #[test]
@@ -187,5 +190,15 @@ mod tests {
         assert!(size.is_fresh(14, 2) && !size.is_fresh(15, 2));
         assert!(!size.is_fresh(6, 3), "it was split or merged");
         assert!(!Size { size_bytes: 100, ..size }.is_fresh(6, 2));
+    }
+
+    #[test]
+    fn a_size_includes_namespace_rows_but_no_placement_tables() {
+        let (engine, mut batch) = (MemoryEngine::new(), WriteBatch::new());
+        batch.put(Cf::Meta, "table", vec![0; 1000]);
+        batch.put(Cf::Meta, namespace::area().start, vec![0; 1000]);
+        engine.write(&batch).unwrap();
+        assert_eq!(size_bytes(&*engine, &KeyRange::new("", key::top_bound())), 0);
+        assert!(size_bytes(&*engine, &KeyRange::new(key::top_bound(), "")) >= 1000);
     }
 }

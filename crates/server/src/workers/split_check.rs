@@ -3,7 +3,7 @@
 //! Once a second, the store checks the sizes of the ranges that it leads. It scans each oversized range, pausing
 //! regularly, to find a split key, and then proposes an ordinary split. Both halves are checked again immediately. A
 //! range that has no split key, or that consists mostly of bytes awaiting compaction, is marked unsplittable until its
-//! size changes.
+//! size changes. The ranges of etcd namespaces are skipped, because a namespace splits its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use cribwork_kv::RangeOps;
 use cribwork_kv::maintenance::key_form;
 use cribwork_multiraft::{MultiRaft, Replica};
 use cribwork_pd::SPLIT_SIZE_BYTES;
-use cribwork_router::SplitSampler;
+use cribwork_router::{Separator, SplitSampler};
 use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, at_work};
-use cribwork_types::{Cf, KeyRange, RangeId, Runtime, RuntimeExt};
+use cribwork_types::{Cf, KeyRange, RangeId, Runtime, RuntimeExt, namespace};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
@@ -166,6 +166,7 @@ impl SplitChecker {
             if let Some(replica) = self.multi.replica(range)
                 && replica.leads()
                 && !replica.descriptor().is_joint()
+                && !namespace::is_namespace_range(&replica.descriptor().span)
                 && !self.failed.lock().contains_key(&range)
                 && self.is_due(&replica)
             {
@@ -257,7 +258,14 @@ impl SplitChecker {
         let live_bytes = sampler.total_bytes();
         let bound = match mutant!(SplitCutsNothing) {
             true => mutants::lowest_split_key(span),
-            false => sampler.choose(span),
+            false => match sampler.choose(span) {
+                Some(bound) => {
+                    let (snapshot, span) = (snapshot.clone(), span.clone());
+                    let step = move || separator(&*snapshot, &span, &bound).map(|it| it.shortest());
+                    Some(self.runtime.blocking(step).await?)
+                }
+                None => None,
+            },
         };
         if cfg!(debug_assertions)
             && let Some(bound) = &bound
@@ -285,6 +293,28 @@ fn sample(
     }
     let rest = found.then(|| KeyRange { start: Bytes::copy_from_slice(cursor.key()), ..keys });
     Ok((sampler, rest))
+}
+
+/// A separator that keeps every row of `span` on its side of `bound`.
+pub(crate) fn separator(
+    snapshot: &dyn EngineSnapshot,
+    span: &KeyRange,
+    bound: &Bytes,
+) -> Result<Separator, EngineError> {
+    let left = KeyRange { start: span.start.clone(), end: bound.clone() };
+    let right = KeyRange { start: bound.clone(), end: span.end.clone() };
+    let mut separator = Separator::new(bound.clone());
+    for cf in Cf::DATA {
+        let mut below = snapshot.cursor(cf, &left);
+        if below.seek_to_last()? {
+            separator.keep(below.key(), key_form(cf));
+        }
+        let mut above = snapshot.cursor(cf, &right);
+        if above.seek_to_first()? {
+            separator.keep(above.key(), key_form(cf));
+        }
+    }
+    Ok(separator)
 }
 
 /// True if `span` has rows on both sides of `bound`.

@@ -9,7 +9,7 @@ use cribwork_checker::{Blob, Dump, History, Op, Options, Version, check_all};
 use cribwork_engine::EngineSnapshot;
 use cribwork_multiraft::checksums;
 use cribwork_mvcc::{Lock, WriteKind, WriteRef};
-use cribwork_types::{Cf, KeyRange, RangeDescriptor, RangeEpoch, RangeId, key};
+use cribwork_types::{Cf, KeyRange, RangeDescriptor, RangeEpoch, RangeId, key, namespace};
 
 use crate::cluster::Cluster;
 use crate::recorder::Recorder;
@@ -146,9 +146,9 @@ pub(crate) fn inspect(
 
 /// Describes a key on a store that belongs to none of its replicas, if there is one.
 fn orphan(snapshot: &dyn EngineSnapshot, held: &[&KeyRange]) -> anyhow::Result<Option<String>> {
-    for cf in Cf::DATA {
+    for (cf, of_ranges) in namespace::data_spans(&KeyRange::all()) {
         for (key, _) in entries(snapshot, cf)? {
-            if !held.iter().any(|span| span.contains(&key)) {
+            if of_ranges.contains(&key) && !held.iter().any(|span| span.contains(&key)) {
                 return Ok(Some(format!("{cf:?} holds {}", key.escape_ascii())));
             }
         }

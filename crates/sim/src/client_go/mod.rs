@@ -25,6 +25,7 @@ mod stream;
 mod transaction;
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,6 +41,7 @@ use routes::Routes;
 
 pub(crate) use error::GoError;
 pub(crate) use findings::Findings;
+pub(crate) use rpc::Rpc;
 pub(crate) use transaction::{Options, Transaction};
 
 /// The age at which the newest known timestamp no longer serves as the current time.
@@ -54,6 +56,9 @@ pub(crate) enum Generation {
     Current,
 }
 
+/// Gets the text of every response from a store, except region errors that may name range bounds.
+pub(crate) type Observer = Box<dyn Fn(&str) + Send + Sync>;
+
 /// One client process. Its transactions share routes, streams and the cache of finished transactions.
 pub(crate) struct GoClient {
     generation: Generation,
@@ -65,6 +70,7 @@ pub(crate) struct GoClient {
     newest: Mutex<Option<(u64, Instant)>>,
     random: Mutex<Random>,
     findings: Arc<Findings>,
+    observer: Option<Observer>,
 }
 
 impl GoClient {
@@ -73,6 +79,7 @@ impl GoClient {
         pd: Arc<dyn PdChannel>,
         random: Random,
         findings: Arc<Findings>,
+        observer: Option<Observer>,
     ) -> Arc<Self> {
         Arc::new(Self {
             generation,
@@ -82,7 +89,28 @@ impl GoClient {
             newest: Mutex::default(),
             random: Mutex::new(random),
             findings,
+            observer,
         })
+    }
+
+    /// A new timestamp, for requests outside a transaction.
+    pub(crate) async fn new_timestamp(&self) -> Result<u64, GoError> {
+        self.timestamp(&mut Call::new(0)).await
+    }
+
+    /// Sends `request` to the range that holds `key`, outside a transaction.
+    pub(crate) async fn request<R: Rpc>(
+        &self,
+        key: &[u8],
+        request: &R,
+    ) -> Result<R::Response, GoError> {
+        self.send_to_key(&mut Call::new(0), key, request).await
+    }
+
+    fn observe(&self, response: &dyn Debug) {
+        if let Some(observer) = &self.observer {
+            observer(&format!("{response:?}"));
+        }
     }
 
     /// A new timestamp.

@@ -1,11 +1,13 @@
 //! The commands that the model sends, each paired with its response.
 
+use std::fmt::Debug;
+
 use cribwork_client::{Command, CommandResponse};
 use cribwork_proto::{errorpb, kvrpcpb};
 
 /// A request that travels on a `BatchCommands` stream.
-pub(super) trait Rpc: Clone + Send + Sync {
-    type Response: Send;
+pub(crate) trait Rpc: Clone + Send + Sync {
+    type Response: Debug + Send;
 
     fn context(&mut self) -> &mut kvrpcpb::Context;
 
@@ -49,4 +51,6 @@ rpcs! {
     CheckTxnStatus: CheckTxnStatusRequest -> CheckTxnStatusResponse,
     CheckSecondaryLocks: CheckSecondaryLocksRequest -> CheckSecondaryLocksResponse,
     ResolveLock: ResolveLockRequest -> ResolveLockResponse,
+    Cleanup: CleanupRequest -> CleanupResponse,
+    ScanLock: ScanLockRequest -> ScanLockResponse,
 }

@@ -61,6 +61,7 @@ impl GoClient {
                 Ok(response) => match R::response(response) {
                     Some(Ok(response)) => {
                         self.routes.lock().set_leader(range.id, replica.store);
+                        self.observe(&response);
                         return Ok(Some(response));
                     }
                     Some(Err(error)) => {
@@ -168,6 +169,7 @@ impl GoClient {
         error: errorpb::Error,
     ) -> Result<Next, GoError> {
         if error.raft_entry_too_large.is_some() {
+            self.observe(&error.message);
             return Err(GoError::Failed(error.message));
         }
         let is_stale = error.epoch_not_match.is_some()

@@ -4,19 +4,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cribwork_multiraft::MultiRaft;
-use cribwork_server::{Config, Node, NodeOptions, RaftConfig, RunningNode};
+use cribwork_server::{
+    Config, EtcdConfig, Node, NodeOptions, RaftConfig, RunningNode, SecurityConfig,
+};
 use cribwork_types::StoreId;
 use parking_lot::Mutex;
 
 use crate::cluster::conf_change::{self, Leaving};
 use crate::env::clock::{HostClock, SimRuntime, SimTime};
 use crate::env::disk::{DiskEngine, SimDisk};
-use crate::env::network::{PORT, SimNetwork, address, name};
+use crate::env::network::{ETCD_PORT, NodeNetwork, PORT, address, etcd_address, name};
 use crate::plan::Plan;
 use crate::random::Random;
 
 /// Interval at which a host polls for requested conf changes.
 const CHANGES_PERIOD: std::time::Duration = std::time::Duration::from_millis(50);
+/// Interval between the progress notifications of an idle etcd watcher.
+const PROGRESS_INTERVAL: std::time::Duration = std::time::Duration::from_millis(300);
 
 /// A machine.
 pub(crate) struct Host {
@@ -27,6 +31,8 @@ pub(crate) struct Host {
     /// Initial size of the cluster.
     nodes: usize,
     log_entries_max: u64,
+    has_tenants: bool,
+    has_etcd: bool,
     seed: u64,
     incarnation: Mutex<Incarnation>,
     /// Conf changes for this node to propose while it is up. Each number seeds one change.
@@ -64,6 +70,8 @@ impl Host {
             disk: SimDisk::new(plan.store)?,
             nodes: plan.nodes,
             log_entries_max: plan.log_entries_max,
+            has_tenants: plan.has_tenants(),
+            has_etcd: plan.has_etcd(),
             seed: plan.seed,
             incarnation: Mutex::default(),
             changes: Mutex::default(),
@@ -96,13 +104,13 @@ impl Host {
         let options = NodeOptions {
             config,
             runtime: SimRuntime::new(self.clock.clone(), seed),
-            network: Arc::new(SimNetwork),
+            network: Arc::new(NodeNetwork { authenticates: self.has_tenants }),
             engine: Some(DiskEngine::new(self.disk.clone())),
             on_fatal: Some(Arc::new(move |error| {
                 host.incarnation.lock().fatal.get_or_insert_with(|| error.to_string());
             })),
         };
-        match Node::start(options).await {
+        match Node::start_with_etcd(options, SecurityConfig::default(), self.etcd_config()).await {
             Ok(node) => self.incarnation.lock().node = Some(node),
             // A disk failure at startup is handled like a later one.
             Err(error) => self.incarnation.lock().fatal = Some(error.to_string()),
@@ -119,6 +127,16 @@ impl Host {
                 tokio::spawn(conf_change::change_one(multi, place, number, self.nodes, leaving));
             }
         }
+    }
+
+    fn etcd_config(&self) -> EtcdConfig {
+        let mut etcd = EtcdConfig::default();
+        if self.has_etcd {
+            etcd.listen = Some(format!("0.0.0.0:{ETCD_PORT}"));
+            etcd.advertise = Some(etcd_address(self.number));
+            etcd.progress_interval = PROGRESS_INTERVAL;
+        }
+        etcd
     }
 
     /// Drops the node after its machine has stopped, and keeps its counters.
@@ -170,10 +188,11 @@ impl Host {
 }
 
 /// Prefixes of the counters that show which code paths a run covered.
-const FAMILIES: [&str; 6] = [
+const FAMILIES: [&str; 7] = [
     "cribwork_raft_",
     "cribwork_kv_",
     "cribwork_feed_",
+    "cribwork_etcd_",
     "cribwork_placement_",
     "cribwork_autosplit_",
     "cribwork_verify_",

@@ -15,7 +15,7 @@ use std::time::Duration;
 use crate::cluster::conf_change::Leaving;
 use crate::cluster::host::Host;
 use crate::env::clock::SimTime;
-use crate::env::network::CLIENTS;
+use crate::env::network::clients;
 use crate::env::store::Store;
 use crate::plan::{FaultKind, Plan};
 use crate::random::Random;
@@ -28,6 +28,8 @@ const TCP_CAPACITY: usize = 64 * 1024;
 pub(crate) struct Cluster<'s> {
     pub(crate) sim: turmoil::Sim<'s>,
     pub(crate) hosts: Vec<Arc<Host>>,
+    /// The names of the client hosts.
+    pub(crate) clients: &'static [&'static str],
     /// The host that [`Self::join`] adds.
     joining: Option<Arc<Host>>,
     /// The host that runs duplicates of stores, if the plan has that fault.
@@ -57,7 +59,8 @@ impl Cluster<'_> {
         let joining = joins.then(|| host(plan.nodes + 1)).transpose()?;
         let duplicate =
             plan.has(FaultKind::DuplicateStore).then(|| host(plan.nodes + 2)).transpose()?;
-        let mut cluster = Self { sim, hosts: Vec::new(), joining, duplicate, stepped };
+        let clients = clients(plan.has_tenants());
+        let mut cluster = Self { sim, hosts: Vec::new(), clients, joining, duplicate, stepped };
         if let Some(duplicate) = cluster.duplicate.clone() {
             let name = duplicate.name.clone();
             cluster.sim.host(name, move || duplicate.clone().run());
@@ -136,8 +139,8 @@ impl Cluster<'_> {
     /// Ends all partitions and releases all held packets.
     pub(crate) fn heal_network(&mut self) {
         let names: Vec<String> = self.hosts.iter().map(|host| host.name.clone()).collect();
-        let all = names.iter().map(String::as_str).chain(CLIENTS);
-        let all: Vec<&str> = all.collect();
+        let mut all: Vec<&str> = names.iter().map(String::as_str).collect();
+        all.extend_from_slice(self.clients);
         for (at, a) in all.iter().enumerate() {
             for b in &all[at + 1..] {
                 self.sim.release(*a, *b);

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::env::clock::{HostClock, SimRuntime};
-use crate::env::network::{SimNetwork, address};
+use crate::env::network::{CLIENTS, SimNetwork, address};
 
 const NODES: usize = 3;
 /// Simulated time after which a scenario has failed.

@@ -9,9 +9,10 @@ mod operator_errors;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cribwork_types::namespace::Name;
+
 use crate::cluster::Cluster;
 use crate::env::disk::DiskFault;
-use crate::env::network::CLIENTS;
 use crate::faults::disk_loss::dispensable;
 use crate::faults::operator_errors::{OperatorErrors, Restarts};
 use crate::plan::{CLOCK_JUMP_MAX_MS, FaultKind, Plan};
@@ -53,12 +54,16 @@ struct SnapshotTrigger {
 /// How long a pending power loss waits for a snapshot, and a pending disk loss for a dispensable disk.
 const TRIGGER_WAIT_MAX: Duration = Duration::from_secs(10);
 
+/// In a run with etcd clients, the chance that a fault of one node hits the leader of the head, percent.
+const HEAD_PERCENT: u64 = 60;
+
 /// The fault injector.
 pub(crate) struct Faults {
     random: Random,
     kinds: Vec<(FaultKind, u64)>,
     pause: Duration,
     next: Duration,
+    has_etcd: bool,
     scheduled: Vec<(Duration, Action)>,
     snapshot_trigger: Option<SnapshotTrigger>,
     /// The deadline of a pending disk loss, which happens as soon as a disk is dispensable.
@@ -76,6 +81,7 @@ impl Faults {
             kinds: plan.faults.clone(),
             pause: plan.pause,
             next: from + plan.pause,
+            has_etcd: plan.has_etcd(),
             scheduled: Vec::new(),
             snapshot_trigger: None,
             disk_loss_deadline: None,
@@ -188,7 +194,13 @@ impl Faults {
     }
 
     fn host(&mut self, cluster: &Cluster<'_>) -> usize {
-        self.random.below(cluster.hosts.len() as u64) as usize
+        self.aim_at_head(cluster)
+            .unwrap_or_else(|| self.random.below(cluster.hosts.len() as u64) as usize)
+    }
+
+    /// The leader of the etcd namespace's head, if the next fault is to hit it.
+    fn aim_at_head(&mut self, cluster: &Cluster<'_>) -> Option<usize> {
+        (self.has_etcd && self.random.chance(HEAD_PERCENT)).then(|| head_leader(cluster)).flatten()
     }
 
     /// The admin operation for `kind`, if it is one.
@@ -374,7 +386,8 @@ impl Faults {
             let others = hosts[at + 1..].iter().filter(|(_, other)| other != side);
             links.extend(others.map(|(b, _)| (a.clone(), b.clone())));
         }
-        for client in CLIENTS.into_iter().filter(|_| self.random.chance(60)).collect::<Vec<_>>() {
+        let clients = cluster.clients.iter().copied();
+        for client in clients.filter(|_| self.random.chance(60)).collect::<Vec<_>>() {
             let side = self.random.chance(50);
             let others = hosts.iter().filter(|(_, other)| *other != side);
             links.extend(others.map(|(host, _)| (host.clone(), client.to_owned())));
@@ -400,7 +413,7 @@ impl Faults {
     fn cut_off_and_restart(&mut self, cluster: &Cluster<'_>, now: Duration) {
         let alone = self.host(cluster);
         let mut links = links_of(cluster, alone);
-        links.retain(|(_, other)| !CLIENTS.contains(&other.as_str()));
+        links.retain(|(_, other)| !cluster.clients.contains(&other.as_str()));
         let end = now + self.fault_duration();
         self.cut(cluster, links, end);
         for host in (0..cluster.hosts.len()).filter(|host| *host != alone) {
@@ -413,17 +426,20 @@ impl Faults {
     /// Drops all packets from other nodes to one node, until its pending proposals have timed out.
     fn drop_inbound(&mut self, cluster: &Cluster<'_>, now: Duration) {
         let mut links = links_of(cluster, self.host(cluster));
-        links.retain(|(_, other)| !CLIENTS.contains(&other.as_str()));
+        links.retain(|(_, other)| !cluster.clients.contains(&other.as_str()));
         for (deaf, other) in &links {
             cluster.sim.partition_oneway(other.as_str(), deaf.as_str());
         }
         self.scheduled.push((now + self.random.millis(3500..4000), Action::HealLinks(links)));
     }
 
-    /// Isolates the placement leader. It keeps serving one client while the other client finds a new leader.
+    /// Isolates the placement leader, or that of the head. It keeps serving one client while the other client finds a
+    /// new leader.
     fn cut_off_placement(&mut self, cluster: &Cluster<'_>, now: Duration) {
-        let Some(leader) = placement_leader(cluster) else { return };
-        let spared = *self.random.pick(&CLIENTS);
+        let Some(leader) = self.aim_at_head(cluster).or_else(|| placement_leader(cluster)) else {
+            return;
+        };
+        let spared = *self.random.pick(cluster.clients);
         let mut links = links_of(cluster, leader);
         links.retain(|(_, other)| other != spared);
         let end = now + self.random.millis(1500..6000);
@@ -437,13 +453,13 @@ impl Faults {
         let mut links = links_of(cluster, host);
         // The dangerous case is a node that clients can reach but other nodes cannot.
         if kind != FaultKind::CutClient && self.random.chance(60) {
-            links.retain(|(_, other)| !CLIENTS.contains(&other.as_str()));
+            links.retain(|(_, other)| !cluster.clients.contains(&other.as_str()));
         }
         match kind {
             FaultKind::Isolate => self.cut(cluster, links, end),
             FaultKind::Ring => self.cut(cluster, chords(cluster), end),
             FaultKind::CutClient => {
-                let client = *self.random.pick(&CLIENTS);
+                let client = *self.random.pick(cluster.clients);
                 links.retain(|(_, other)| other == client);
                 self.cut(cluster, links, end);
             }
@@ -567,7 +583,9 @@ fn heal_link(cluster: &Cluster<'_>, (a, b): &(String, String)) {
 fn links_of(cluster: &Cluster<'_>, host: usize) -> Vec<(String, String)> {
     let own = &cluster.hosts[host].name;
     let others = cluster.hosts.iter().map(|other| other.name.as_str()).filter(|other| other != own);
-    others.chain(CLIENTS).map(|other| (own.clone(), other.to_owned())).collect()
+    let mut others: Vec<&str> = others.collect();
+    others.extend_from_slice(cluster.clients);
+    others.into_iter().map(|other| (own.clone(), other.to_owned())).collect()
 }
 
 fn all_links(cluster: &Cluster<'_>) -> Vec<(String, String)> {
@@ -593,6 +611,12 @@ fn chords(cluster: &Cluster<'_>) -> Vec<(String, String)> {
 /// The number of snapshots that each node has installed in its current incarnation.
 fn installed(cluster: &Cluster<'_>) -> Vec<Option<u64>> {
     cluster.hosts.iter().map(|host| Some(host.multi()?.snapshots_installed())).collect()
+}
+
+fn head_leader(cluster: &Cluster<'_>) -> Option<usize> {
+    let name: Name = Name::DEFAULT.parse().ok()?;
+    let mut heads = cluster.hosts.iter().map(|host| host.multi()?.replica_for_key(name.start()));
+    heads.position(|head| head.is_some_and(|head| head.leader().is_self))
 }
 
 fn placement_leader(cluster: &Cluster<'_>) -> Option<usize> {

@@ -20,6 +20,10 @@ use crate::random::Random;
 pub const FIRST_BACKUP_SEED: u64 = 20_000;
 /// Seeds from this one on add change feeds instead.
 pub const FIRST_FEED_SEED: u64 = 30_000;
+/// Seeds from this one on add two tenants instead, and turn `auth` on.
+pub const FIRST_TENANT_SEED: u64 = 40_000;
+/// Seeds from this one on add clients of the etcd API instead.
+pub const FIRST_ETCD_SEED: u64 = 50_000;
 
 /// A fault, or an admin operation that runs concurrently with faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -80,6 +84,7 @@ pub enum FaultKind {
     /// The placement leader, which also issues timestamps, crashes.
     CrashPlacement,
     /// The placement leader is isolated from the other nodes and from one client. The other client still reaches it.
+    /// In runs with etcd clients, the victim is usually the leader of the namespace's head instead.
     IsolatePlacement,
     /// A store is drained, or the drained store returns to service.
     Drain,
@@ -118,7 +123,19 @@ const RARE: [FaultKind; 9] = [
 /// Buggify sites that are left out of the main draw. `Plan::add_rare` enables them together.
 const COLD_CACHE: [Quirk; 2] = [Quirk::CacheMiss, Quirk::SlowDisk];
 
-/// Buggify sites that only scenarios and the seeds with feeds enable.
+/// The buggify sites in the code of etcd namespaces. Each is enabled in most runs with etcd clients.
+const ETCD_QUIRKS: [Quirk; 8] = [
+    Quirk::SmallRanges,
+    Quirk::SmallFeedWindow,
+    Quirk::SmallJournal,
+    Quirk::BriefLocks,
+    Quirk::HeldWrite,
+    Quirk::HeldRead,
+    Quirk::LoseAnswer,
+    Quirk::CacheMiss,
+];
+
+/// Buggify sites that only scenarios and the seeds with feeds or etcd clients enable.
 const SCENARIOS_ONLY: [Quirk; 3] =
     [Quirk::WritesPaced, Quirk::SmallJournal, Quirk::SmallFeedWindow];
 
@@ -406,7 +423,7 @@ impl Modes {
 }
 
 /// Largest clock drift, parts per million. Twice this is within the drift that leases tolerate.
-const DRIFT_MAX: u64 = 20_000;
+pub(crate) const DRIFT_MAX: u64 = 20_000;
 
 /// Largest permanent wall clock offset, milliseconds. It exceeds the timestamp window.
 const WALL_OFF_MAX_MS: u64 = 5_000;
@@ -466,7 +483,7 @@ impl Plan {
                 straggler: 0,
                 client_go: 0,
                 backup: u64::from((FIRST_BACKUP_SEED..FIRST_FEED_SEED).contains(&seed)),
-                feed: u64::from(seed >= FIRST_FEED_SEED),
+                feed: u64::from((FIRST_FEED_SEED..FIRST_TENANT_SEED).contains(&seed)),
             },
             modes: Modes::of(seed),
             faults,
@@ -512,6 +529,52 @@ impl Plan {
             let small = [Quirk::SmallJournal, Quirk::SmallFeedWindow];
             self.quirks.extend(small.into_iter().filter(|_| random.chance(40)));
         }
+        if self.has_tenants() {
+            self.shape_for_tenants();
+        }
+        if self.has_etcd() {
+            self.shape_for_etcd(&mut random);
+        }
+    }
+
+    /// Leaves most of the load to the tenants, and ensures the faults that move their locks and leaders.
+    fn shape_for_tenants(&mut self) {
+        let workers = &mut self.workers;
+        (workers.raw, workers.append, workers.register, workers.bank) = (1, 1, 1, 1);
+        // When all clocks gain hours, open transactions become so old that their tenants need the right `hold`.
+        self.faults.retain(|(kind, _)| *kind != FaultKind::BootWrongClock);
+        self.ensure(&[FaultKind::Crash, FaultKind::Isolate, FaultKind::Split, FaultKind::Merge]);
+    }
+
+    /// Leaves most of the load to the etcd clients, and ensures the faults that depose the head's leader or hide the
+    /// outcome of its writes.
+    fn shape_for_etcd(&mut self, random: &mut Random) {
+        let workers = &mut self.workers;
+        (workers.raw, workers.append, workers.register, workers.bank) = (1, 1, 1, 1);
+        self.ensure(&[FaultKind::Crash, FaultKind::IsolatePlacement, FaultKind::Deaf]);
+        self.quirks.retain(|quirk| !ETCD_QUIRKS.contains(quirk));
+        self.quirks.extend(ETCD_QUIRKS.into_iter().filter(|_| random.chance(65)));
+        // The namespace has one leader, and needs time between faults to make progress.
+        self.pause = self.pause.max(Duration::from_millis(700));
+    }
+
+    /// Enables those of `kinds` that the seed has not drawn.
+    fn ensure(&mut self, kinds: &[FaultKind]) {
+        for &kind in kinds {
+            if !self.has(kind) {
+                self.faults.push((kind, OTHERS_WEIGHT_MAX));
+            }
+        }
+    }
+
+    /// Whether the run has two tenants, and its nodes know their callers.
+    pub(crate) fn has_tenants(&self) -> bool {
+        (FIRST_TENANT_SEED..FIRST_ETCD_SEED).contains(&self.seed)
+    }
+
+    /// Whether the nodes serve an etcd namespace, and clients use it.
+    pub(crate) fn has_etcd(&self) -> bool {
+        self.seed >= FIRST_ETCD_SEED
     }
 
     /// Whether `kind` is enabled.

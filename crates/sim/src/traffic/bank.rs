@@ -13,7 +13,8 @@ use super::{Worker, retry};
 use crate::random::Random;
 
 const ACCOUNTS: Range<u64> = 0..8;
-const OPENING: i64 = 100;
+/// The first balance of each account.
+pub(super) const OPENING: i64 = 100;
 /// The sum of all balances.
 pub(crate) const TOTAL: i64 = ACCOUNTS.end as i64 * OPENING;
 
@@ -25,15 +26,15 @@ pub(super) fn keys() -> impl Iterator<Item = Bytes> {
     ACCOUNTS.map(key)
 }
 
-/// Writes the opening balances.
-pub(super) async fn open(worker: &mut Worker) {
+/// Writes the opening balances of `accounts`.
+pub(super) async fn open(worker: &mut Worker, accounts: &[Bytes]) {
     let shared = worker.shared.clone();
     let done = retry(&shared, async || {
         let begun = worker.begin();
         let mut steps = Vec::new();
         let transaction = worker.client.begin().await?;
-        for key in keys() {
-            set(&transaction, &key, OPENING, &mut steps)?;
+        for key in accounts {
+            set(&transaction, key, OPENING, &mut steps)?;
         }
         let start_ts = transaction.start_ts();
         let result = commit(&transaction).await;
@@ -92,7 +93,8 @@ async fn attempt(
     (transaction.start_ts(), result)
 }
 
-async fn balance(
+/// Reads a balance, with a lock or without.
+pub(super) async fn balance(
     transaction: &Transaction,
     (key, locks): &(Bytes, bool),
     done: &mut Vec<Step>,
@@ -109,7 +111,8 @@ pub(super) fn amount(value: Option<&Bytes>) -> i64 {
     text.and_then(|text| text.parse().ok()).unwrap_or(-1_000_000)
 }
 
-fn set(
+/// Writes a balance.
+pub(super) fn set(
     transaction: &Transaction,
     key: &Bytes,
     balance: i64,

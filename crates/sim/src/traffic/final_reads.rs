@@ -4,7 +4,7 @@ use cribwork_client::ClientError;
 use cribwork_types::Timestamp;
 
 use super::txn_mode::TxnMode;
-use super::{Worker, append, bank, delete_range, raw, register, retry, slow_txn, ttl};
+use super::{Worker, append, bank, delete_range, raw, register, retry, slow_txn, tenants, ttl};
 use cribwork_checker::Step;
 
 /// Reads every key that any worker may have written.
@@ -15,6 +15,7 @@ pub(super) async fn read_everything(mut worker: Worker) {
     }
     while !bank::read_all(&mut worker).await {}
     let shared = worker.shared.clone();
+    while shared.has_tenants && !tenants::check_total(&mut worker).await {}
     ttl::check_timestamps_advance(&worker).await;
     retry(&shared, || lock_everything(&worker)).await;
     retry(&shared, async || {
@@ -34,7 +35,8 @@ pub(super) async fn read_everything(mut worker: Worker) {
 async fn lock_everything(worker: &Worker) -> Result<Timestamp, ClientError> {
     let transaction = worker.client.begin().await?;
     let registers = register::KEYS.map(register::key).chain(slow_txn::keys());
-    for key in append::KEYS.map(append::key).chain(registers).chain(bank::keys()) {
+    let accounts = bank::keys().chain(tenants::accounts(&worker.shared));
+    for key in append::KEYS.map(append::key).chain(registers).chain(accounts) {
         transaction.lock(key)?;
     }
     transaction.commit().await
@@ -48,7 +50,8 @@ async fn read_transactional(
     for number in append::KEYS {
         append::list(&transaction, &append::key(number), false, steps).await?;
     }
-    for key in register::KEYS.map(register::key).chain(slow_txn::keys()).chain(bank::keys()) {
+    let accounts = bank::keys().chain(tenants::accounts(&worker.shared));
+    for key in register::KEYS.map(register::key).chain(slow_txn::keys()).chain(accounts) {
         register::get(&transaction, &key, false, steps).await?;
     }
     transaction.commit().await

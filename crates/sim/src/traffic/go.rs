@@ -9,7 +9,7 @@ use cribwork_client::Connector;
 
 use super::scan::Scan;
 use super::{Phase, Shared, Worker, append, bank, register, slow_txn};
-use crate::client_go::{Generation, GoClient, GoError, Options, Transaction};
+use crate::client_go::{Generation, GoClient, GoError, Observer, Options, Transaction};
 use crate::env::network::address;
 use crate::random::Random;
 use crate::recorder::Invocation;
@@ -25,15 +25,19 @@ const CRASH_DELAY_MAX_MS: u64 = 40;
 
 /// When a client crashes.
 #[derive(Clone, Copy)]
-enum Crash {
+pub(super) enum Crash {
     /// This long after its commit began.
     After(Duration),
     /// Before its background work. Resolvers must reach the outcome that it has reported.
     OnceReported,
 }
 
-/// The model's client on host `number`. The two hosts run different generations.
-pub(super) async fn connect(shared: &Shared, number: usize) -> Arc<GoClient> {
+/// The model's client `number`. Even and odd numbers run different generations.
+pub(super) async fn connect(
+    shared: &Shared,
+    number: usize,
+    observer: Option<Observer>,
+) -> Arc<GoClient> {
     let connector = super::connector(shared.runtime(200 + number));
     let endpoints: Vec<String> = (1..=shared.nodes).map(address).collect();
     let pd = loop {
@@ -45,7 +49,7 @@ pub(super) async fn connect(shared: &Shared, number: usize) -> Arc<GoClient> {
     };
     let generation = [Generation::Old, Generation::Current][number % 2];
     let random = Random::new(shared.seed, 1300 + number as u64);
-    GoClient::new(generation, pd, random, shared.go_findings.clone())
+    GoClient::new(generation, pd, random, shared.go_findings.clone(), observer)
 }
 
 /// One transaction, or one read of all accounts.
@@ -109,7 +113,7 @@ fn draw_steps(worker: &mut Worker, options: Options) -> Vec<Planned> {
 }
 
 /// Lock TTLs and safe windows are far shorter than client-go's 3 and 2 seconds, so that they often expire in a run.
-fn draw_options(worker: &mut Worker) -> Options {
+pub(super) fn draw_options(worker: &mut Worker) -> Options {
     let faulty = worker.shared.phase() == Phase::Load && worker.random.chance(FAULTY_PERCENT);
     let random = &mut worker.random;
     Options {
@@ -127,11 +131,12 @@ fn draw_options(worker: &mut Worker) -> Options {
     }
 }
 
-fn draw_crash(worker: &mut Worker, is_checked_async_commit: bool) -> Option<Crash> {
+/// With `abandons`, the client is likely to crash right after it has reported the outcome.
+pub(super) fn draw_crash(worker: &mut Worker, abandons: bool) -> Option<Crash> {
     let random = &mut worker.random;
     if worker.shared.phase() != Phase::Load {
         None
-    } else if is_checked_async_commit && random.chance(ABANDONING_PERCENT) {
+    } else if abandons && random.chance(ABANDONING_PERCENT) {
         Some(Crash::OnceReported)
     } else {
         random.chance(CRASH_PERCENT).then(|| Crash::After(random.millis(0..CRASH_DELAY_MAX_MS)))
@@ -180,7 +185,7 @@ async fn transact(worker: &mut Worker, client: &Arc<GoClient>) -> bool {
 }
 
 /// Commits, and stops where the client crashes.
-async fn commit(
+pub(super) async fn commit(
     shared: &Shared,
     transaction: Transaction,
     crash: Option<Crash>,
@@ -256,7 +261,7 @@ async fn perform(
     Ok(())
 }
 
-async fn get(
+pub(super) async fn get(
     transaction: &mut Transaction,
     key: &Bytes,
     done: &mut Vec<Step>,
@@ -266,7 +271,7 @@ async fn get(
     Ok(value)
 }
 
-async fn put(
+pub(super) async fn put(
     transaction: &mut Transaction,
     key: Bytes,
     value: Bytes,
@@ -295,7 +300,7 @@ async fn read_accounts(worker: &mut Worker, client: &Arc<GoClient>) -> bool {
 }
 
 /// Records the result that client-go returns to its application. Returns true for a success.
-fn record(
+pub(super) fn record(
     worker: &Worker,
     begun: Invocation,
     result: &Result<Option<u64>, GoError>,

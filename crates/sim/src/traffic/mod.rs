@@ -5,6 +5,9 @@
 //! - `go`: the same transactions through the client-go model.
 //! - `backup`: backups of the bank, and restores.
 //! - `feed`: change feeds and cursors.
+//! - `tenants`: two users whose rights overlap.
+//! - `etcd`: clients of the etcd API.
+//! - `results`: the findings of workloads that have checks of their own.
 //! - `stores`: drain, scatter and decommission.
 //! - `final_reads`: reads of every key after the faults are healed.
 
@@ -12,14 +15,17 @@ mod append;
 mod backup;
 mod bank;
 mod delete_range;
+mod etcd;
 mod feed;
 mod final_reads;
 mod go;
 mod raw;
 mod register;
+mod results;
 mod scan;
 mod slow_txn;
 mod stores;
+mod tenants;
 mod ttl;
 mod txn_mode;
 
@@ -44,6 +50,7 @@ use crate::random::Random;
 use crate::recorder::{Invocation, Recorder};
 
 pub(crate) use bank::TOTAL as BANK_TOTAL;
+use results::Results;
 pub(crate) use ttl::ExpiryResults;
 use ttl::TtlEntry;
 use txn_mode::TxnMode;
@@ -103,15 +110,23 @@ pub(crate) struct Shared {
     /// The results of the TTL workload.
     pub(crate) expiry: Mutex<ExpiryResults>,
     /// The results of backups and restores.
-    pub(crate) backups: Mutex<backup::Results>,
+    pub(crate) backups: Mutex<Results>,
+    /// The results of the tenants.
+    pub(crate) tenants: Mutex<Results>,
     /// What the feeds have delivered.
     pub(crate) feed: Mutex<feed::Delivered>,
+    /// The history of the etcd clients.
+    pub(crate) etcd: Mutex<etcd::Record>,
     /// The counters and violations of the client-go model.
     pub(crate) go_findings: Arc<Findings>,
     /// The store that is, or may be, drained.
     drained: Mutex<Option<StoreId>>,
     /// [`Plan::wall_off_max_ms`].
     wall_off_max_ms: u64,
+    /// [`Plan::has_tenants`].
+    has_tenants: bool,
+    /// [`Plan::has_etcd`].
+    has_etcd: bool,
     seed: u64,
     nodes: usize,
     ranges: u32,
@@ -129,10 +144,14 @@ impl Shared {
             last_error: Mutex::default(),
             expiry: Mutex::default(),
             backups: Mutex::default(),
+            tenants: Mutex::default(),
             feed: Mutex::default(),
+            etcd: Mutex::default(),
             go_findings: Arc::default(),
             drained: Mutex::default(),
             wall_off_max_ms: plan.wall_off_max_ms(),
+            has_tenants: plan.has_tenants(),
+            has_etcd: plan.has_etcd(),
             seed: plan.seed,
             nodes: plan.nodes,
             ranges: plan.ranges,
@@ -297,6 +316,13 @@ pub(crate) fn start(sim: &mut turmoil::Sim<'_>, plan: &Plan, shared: &Arc<Shared
             Ok(())
         });
     }
+    if shared.has_tenants {
+        shared.unrecovered.fetch_add(tenants::WORKERS, Ordering::Relaxed);
+        tenants::start(sim, shared);
+    }
+    if shared.has_etcd {
+        shared.unrecovered.fetch_add(etcd::worker_count(shared.nodes), Ordering::Relaxed);
+    }
 }
 
 async fn wait_for(shared: &Shared, phase: Phase) {
@@ -311,13 +337,13 @@ async fn run_client(shared: Arc<Shared>, number: usize, workers: crate::plan::Wo
         shared.enter(Phase::Load);
     }
     wait_for(&shared, Phase::Load).await;
+    let mut tasks = if shared.has_etcd { etcd::start(&shared, number) } else { Vec::new() };
     let client = shared.connect(number).await;
     let go = match workers.client_go {
         0 => None,
-        _ => Some(go::connect(&shared, number).await),
+        _ => Some(go::connect(&shared, number, None).await),
     };
     let mut process = number as u64;
-    let mut tasks = Vec::new();
     // The workers of each kind alternate between the client hosts.
     let mut here = |kind: u64, count: u64| {
         (0..count)
@@ -364,12 +390,13 @@ async fn run_client(shared: Arc<Shared>, number: usize, workers: crate::plan::Wo
     tasks.extend(restores.map(tokio::spawn));
     tasks.extend(here(1, workers.feed).into_iter().map(|it| tokio::spawn(feed::consume(it))));
     tasks.extend(here(0, 2 * workers.feed).into_iter().map(|it| tokio::spawn(feed::probe(it))));
-    let administrator = tokio::spawn(run_admin_ops(shared.clone(), client.clone(), number));
+    let totals = here(1, u64::from(shared.has_tenants)).into_iter();
+    tasks.extend(totals.map(|it| tokio::spawn(it.run(tenants::check_total))));
+    tasks.push(tokio::spawn(run_admin_ops(shared.clone(), client.clone(), number)));
     for task in tasks {
         // A worker that panics ends the simulation by itself.
         let _ = task.await;
     }
-    let _ = administrator.await;
     if number == 0 {
         conclude(&shared, &client, workers).await;
     }
@@ -386,6 +413,9 @@ async fn conclude(shared: &Arc<Shared>, client: &Client, workers: crate::plan::W
     let mut reader = Worker::new(shared, client, 1_000);
     reader.is_final = true;
     final_reads::read_everything(reader).await;
+    if shared.has_etcd {
+        etcd::read_everything(shared).await;
+    }
     shared.enter(Phase::Done);
 }
 
@@ -408,7 +438,11 @@ async fn set_up(shared: &Arc<Shared>, workers: crate::plan::Workers) {
     let swept = delete_range::KEYS.step_by(3).filter(|_| workers.sweep > 0).map(delete_range::key);
     let keys: Vec<_> = keys.chain(swept).collect();
     retry(shared, || client.split(keys.clone())).await;
-    bank::open(&mut Worker::new(shared, &client, 1_001)).await;
+    let accounts: Vec<Bytes> = bank::keys().collect();
+    bank::open(&mut Worker::new(shared, &client, 1_001), &accounts).await;
+    if shared.has_tenants {
+        tenants::set_up(shared, &client).await;
+    }
 }
 
 /// Executes the queued admin operations. They may fail, because faults are active.
@@ -441,6 +475,9 @@ pub(crate) fn split_key(number: u64) -> Vec<u8> {
 
 async fn execute(shared: &Shared, client: &Client, op: AdminOp) -> Result<(), ClientError> {
     match op {
+        AdminOp::Split(number) if shared.has_tenants && number.is_multiple_of(2) => {
+            client.split([tenants::split_key(number / 2)]).await.map(drop)
+        }
         AdminOp::Split(number) => {
             let keys = (0..number % 3 + 1).map(|at| split_key(number / 3 + at));
             client.split(keys).await.map(drop)

@@ -129,6 +129,43 @@ fn backups_and_restores_survive_faults() {
 }
 
 #[test]
+fn a_misbehaving_tenant_does_the_other_no_harm() {
+    let (report, code) = report(&["--seed", "40000", "--duration", "20s"]);
+    assert_eq!(code, Some(0), "{}", report["violations"]);
+    for event in ["transfers", "reads", "totals", "responses", "refusals", "lies"] {
+        let count = report["checked"][format!("tenant-{event}")].as_u64().unwrap_or(0);
+        assert!(count > 0, "no tenant-{event}: {}", report["checked"]);
+    }
+}
+
+#[test]
+fn etcd_clients_keep_their_guarantees_under_faults() {
+    let reports = ["50000", "50001", "50007"].map(|seed| {
+        let (report, code) = report(&["--seed", seed, "--duration", "20s"]);
+        assert_eq!(code, Some(0), "seed {seed}: {}", report["violations"]);
+        report
+    });
+    let sum = |group: &str, name: String| -> u64 {
+        reports.iter().map(|report| report[group][&name].as_u64().unwrap_or(0)).sum()
+    };
+    for checker in ["watches", "order", "responses", "compaction", "leases", "revisions"] {
+        assert!(sum("checked", format!("etcd-{checker}")) > 50, "{checker} checked almost nothing");
+    }
+    for event in [
+        "continued-lists",
+        "resumed-watchers",
+        "compacted-watchers",
+        "progress-responses",
+        "unknown-outcomes",
+    ] {
+        assert!(sum("checked", format!("etcd-{event}")) > 0, "no {event} in any run");
+    }
+    for path in ["segments", "purged_versions", "expired_leases", "log_pages"] {
+        assert!(sum("coverage", format!("cribwork_etcd_{path}")) > 0, "no run covered {path}");
+    }
+}
+
+#[test]
 fn a_bug_is_found_and_the_exit_code_says_so() {
     let args = ["run", "--seed", "1", "--duration", "20s", "--bug", "skip-apply"];
     let output = sim(&[&args[..], &["--without", "split", "--output", "json"]].concat());

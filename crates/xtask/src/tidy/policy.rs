@@ -22,6 +22,8 @@ pub const BANNED_MACROS: &[(&str, &str)] = &[
 pub const REGION_ALLOWED: &[(&str, &str)] = &[
     ("crates/proto/", "generated from and converting the wire format"),
     ("crates/rpc/src/", "converts errors to and from the wire format"),
+    ("crates/auth/src/rules.rs", "names the wire format's methods"),
+    ("crates/server/src/api/privileged.rs", "names the wire format's methods"),
     ("crates/kv/src/", "implements the wire format's key-value service"),
     ("crates/pd/src/api/", "implements the wire format's placement service"),
     (

@@ -40,5 +40,7 @@ fn the_secure_demo_runs_the_bank_and_refuses_plaintext() {
     let report = demo.json();
     assert!(report["committed"].as_u64() > Some(0), "{report}");
     assert_sound(&report);
-    assert!(demo.stderr.contains("plaintext"), "{demo:?}");
+    for shown in ["plaintext", "app/greeting: allowed", "other/greeting: refused: CW-AUTH-DENIED"] {
+        assert!(demo.stderr.contains(shown), "{shown}: {demo:?}");
+    }
 }

@@ -8,8 +8,7 @@ use cribwork_client::{Client, ClientError, ClientOptions};
 use cribwork_tests::wait_until;
 use cribwork_tls::read_certificates;
 
-use super::ports::https_get;
-use super::{HOST, LIMIT, Rig, WHO_AM_I, assert_does_not_start, call};
+use super::{HOST, LIMIT, Rig, WHO_AM_I, assert_does_not_start, call, https_get};
 
 const EXPIRY: &str = "cribwork_tls_certificate_expiry_timestamp_seconds";
 const RELOAD_FAILURES: &str = "cribwork_tls_reload_failures_total";

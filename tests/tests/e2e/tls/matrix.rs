@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::time::Duration;
 
-use cribwork_proto::FILE_DESCRIPTOR_SET;
+use cribwork_proto::{FILE_DESCRIPTOR_SET, etcd};
 use prost::Message;
 use prost_types::FileDescriptorSet;
 use tonic::transport::Channel;
@@ -12,15 +12,18 @@ use tonic::{Code, Status};
 use super::{LIMIT, Rig, WHO_AM_I, call};
 
 /// The services and methods that need a node's certificate.
-const NODE_ONLY: [&str; 7] = [
+const NODE_ONLY: [&str; 8] = [
     "/cribwork.admin.Node/",
     "/cribwork.feed.Changes/",
     "/cribwork.lineage.Lineage/",
     "/cribwork.monitor.Monitor/AnnounceStop",
     "/cribwork.peer.Peer/",
+    RELAY,
     "/cribwork.security.Policies/",
     "/tikvpb.Tikv/ReadIndex",
 ];
+/// The only service of the main port that is among the descriptors of the etcd API.
+const RELAY: &str = "/cribwork.relay.Relay/";
 const HEALTH: &str = "/grpc.health.v1.Health/Check";
 /// Served, but not among our descriptors.
 const REFLECTION: [&str; 2] = [
@@ -30,9 +33,17 @@ const REFLECTION: [&str; 2] = [
 /// A refusal is immediate, but an admitted call may wait for events for ever.
 const ADMITTED_AFTER: Duration = Duration::from_secs(1);
 
-fn methods() -> Vec<String> {
-    let mut methods = REFLECTION.map(str::to_owned).to_vec();
-    for file in FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).unwrap().file {
+/// The paths of all methods of the main port, except those of the health service.
+pub(crate) fn methods() -> Vec<String> {
+    let mut relay = methods_of(etcd::FILE_DESCRIPTOR_SET);
+    relay.retain(|method| method.starts_with(RELAY));
+    [REFLECTION.map(str::to_owned).to_vec(), methods_of(FILE_DESCRIPTOR_SET), relay].concat()
+}
+
+/// The paths of the methods in a set of descriptors.
+pub(crate) fn methods_of(descriptors: &[u8]) -> Vec<String> {
+    let mut methods = Vec::new();
+    for file in FileDescriptorSet::decode(descriptors).unwrap().file {
         for service in &file.service {
             let prefix = format!("/{}.{}", file.package(), service.name());
             methods.extend(service.method.iter().map(|it| format!("{prefix}/{}", it.name())));

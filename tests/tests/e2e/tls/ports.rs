@@ -1,6 +1,6 @@
 //! The routes of the HTTP port, and handshakes that never end on either port.
 
-use std::io::{ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,12 @@ use super::{HOST, LIMIT, Rig};
 const CLOSED_WITHIN: Duration = Duration::from_secs(15);
 
 /// Fetches `path` from the first node over TLS as `user`, and returns the status and body.
-pub(super) fn https_get(rig: &Rig, user: &str, path: &str) -> (u16, String) {
+pub(crate) fn https_get(rig: &Rig, user: &str, path: &str) -> (u16, String) {
+    try_https_get(rig, user, path).unwrap()
+}
+
+/// As [`https_get`], for a handshake that may fail.
+pub(crate) fn try_https_get(rig: &Rig, user: &str, path: &str) -> io::Result<(u16, String)> {
     let (paths, mut roots) = (rig.certs.user(user), RootCertStore::empty());
     roots.add(CertificateDer::from_pem_file(&paths.ca).unwrap()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -37,13 +42,15 @@ pub(super) fn https_get(rig: &Rig, user: &str, path: &str) -> (u16, String) {
     tcp.set_read_timeout(Some(LIMIT)).unwrap();
     let (mut stream, mut answer) = (StreamOwned::new(tls, tcp), Vec::new());
     let request = format!("GET {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).unwrap();
-    if let Err(error) = stream.read_to_end(&mut answer) {
-        assert_eq!(error.kind(), ErrorKind::UnexpectedEof, "{error}");
+    stream.write_all(request.as_bytes())?;
+    if let Err(error) = stream.read_to_end(&mut answer)
+        && (answer.is_empty() || error.kind() != ErrorKind::UnexpectedEof)
+    {
+        return Err(error);
     }
     let answer = String::from_utf8(answer).unwrap();
     let (head, body) = answer.split_once("\r\n\r\n").expect("an HTTP response");
-    (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
+    Ok((head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned()))
 }
 
 #[test]

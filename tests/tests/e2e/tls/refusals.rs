@@ -15,7 +15,7 @@ use super::{Certs, HOST, Rig, assert_does_not_start};
 const OTHER_HOST: &str = "127.0.0.2";
 
 /// Renews a certificate so that it expired yesterday.
-fn expired() -> Terms {
+pub(crate) fn expired() -> Terms {
     let day = Duration::from_secs(86_400);
     Terms { now: SystemTime::now() - 2 * day, lifetime: day, renew: true }
 }
@@ -25,6 +25,7 @@ fn commands_say_what_is_wrong_with_a_certificate() {
     let (rig, foreign) = (Rig::cluster(1, "required"), Certs::new());
     let who = rig.run("alice", &["whoami", "--output", "json"]).json();
     assert!(who["user"] == "alice" && who["tls"] == true, "{who}");
+    assert!(who["auth"] == "off" && who["exists"] == false, "{who}");
     rig.certs.run(&["cert", "user", "bob"]).ok();
     issue::user(&rig.certs.user("bob"), "bob", expired()).unwrap();
     rig.change_policy(&["cert", "revoke", "alice"]);

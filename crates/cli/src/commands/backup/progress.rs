@@ -8,7 +8,7 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 const WITH_TOTAL: &str = "{prefix} {wide_bar} {bytes}/{total_bytes}, {bytes_per_sec}, {eta} left";
 const WITHOUT_TOTAL: &str = "{prefix} {spinner} {bytes}, {bytes_per_sec}, {elapsed}";
 
-pub(super) struct Bar {
+pub(crate) struct Bar {
     bar: ProgressBar,
     has_begun_to_write: AtomicBool,
 }
@@ -22,7 +22,7 @@ impl Default for Bar {
 
 impl Bar {
     /// Removes the bar from the terminal, until another stage begins.
-    pub(super) fn clear(&self) {
+    pub(crate) fn clear(&self) {
         self.bar.finish_and_clear();
     }
 

@@ -5,13 +5,15 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use cribwork_backup::{
-    Access, BackupError, RestoreOptions, Restored, Selection, UnfinishedRestore, cancel_restore,
-    describe_ts, format_time, unfinished_restore,
+    Access, BackupError, Imported, NamespaceOptions, REVISION_JUMP, Repository, RestoreOptions,
+    Restored, Selection, UnfinishedRestore, cancel_namespace_restores, cancel_restore, describe_ts,
+    format_time, unfinished_restore,
 };
 use cribwork_server::parse_size;
 use cribwork_types::RuntimeExt;
 use serde::Serialize;
 
+use super::progress::Bar;
 use super::summary::{self, Span};
 use super::{open, scratch, spans};
 use crate::args::{Format, Restore};
@@ -41,6 +43,29 @@ struct Report {
     written_bytes: u64,
     /// Of the transactional keys, as read back from the cluster.
     digest: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    namespaces: Vec<Namespace>,
+}
+
+/// A restored etcd namespace, which is also the output of `restore --namespace`.
+#[derive(Serialize)]
+struct Namespace {
+    namespace: String,
+    /// The revision that was restored.
+    source_revision: i64,
+    /// The revision at which the namespace was opened.
+    revision: i64,
+    keys: u64,
+    leases: u64,
+    resumed: bool,
+    compared: bool,
+}
+
+impl From<Imported> for Namespace {
+    fn from(Imported { name, revision, keys, leases, resumed, compared }: Imported) -> Self {
+        let source_revision = revision - REVISION_JUMP;
+        Self { namespace: name, source_revision, revision, keys, leases, resumed, compared }
+    }
 }
 
 /// An unfinished restore, in the output of `status` and `restore --cancel`.
@@ -59,19 +84,33 @@ impl From<UnfinishedRestore> for Unfinished {
 }
 
 pub(crate) async fn restore(context: &Context, flags: Restore) -> Result<(), Failure> {
-    let Restore { url, to, keys, rate_limit, cancel: _, temp_dir, s3 } = flags;
-    let Some(url) = url else { return within(context, Kind::Write, cancel(context)).await };
+    let Restore { url, to, keys, namespace, target, revision, rate_limit, cancel: _, temp_dir, s3 } =
+        flags;
+    let Some(url) = url else { return within(context, Kind::BulkWrite, cancel(context)).await };
     let spans = spans(keys)?;
     let (repository, bar) = open(context, &url, s3, Access::Existing)?;
     let repository = repository.with_scratch(scratch(temp_dir));
     let selection = repository.select(to.unwrap_or_default()).await?;
+    if let Some(name) = namespace {
+        let (name, target) = (name.to_string(), target.map(|name| name.to_string()));
+        let options = NamespaceOptions { name, target, revision, bytes_per_second: rate_limit };
+        let restore = restore_namespace(context, &repository, &bar, &selection, &options);
+        return within(context, Kind::Stream, restore).await;
+    }
     within(context, Kind::Stream, async {
         let client = context.connect().await?;
         let selection = match unfinished_restore(&client).await? {
             Some(unfinished) => repository.select_resumed(selection, &unfinished).await?,
             None => selection,
         };
-        let settings = client.admin().config("", None).await?;
+        let settings = match client.admin().config("", None).await {
+            Err(error) if error.is_denied() => {
+                let text = "without the right operate, the target is not split in advance";
+                note(&context.global, text);
+                Vec::new()
+            }
+            settings => settings?,
+        };
         let settings: BTreeMap<_, _> = settings.into_iter().map(|it| (it.key, it.value)).collect();
         // Half of the split size leaves room to grow.
         let split_size = settings.get("split_size").and_then(|size| parse_size(size).ok());
@@ -99,9 +138,24 @@ pub(crate) async fn restore(context: &Context, flags: Restore) -> Result<(), Fai
     .await
 }
 
+async fn restore_namespace(
+    context: &Context,
+    repository: &Repository,
+    bar: &Bar,
+    selection: &Selection,
+    options: &NamespaceOptions,
+) -> Result<(), Failure> {
+    let restored =
+        repository.restore_namespace(selection, &context.connect().await?, options).await;
+    bar.clear();
+    let restored = restored.map_err(|error| failure(error, bar.has_begun_to_write()))?;
+    print_fields(context.global.output, &Namespace::from(restored))
+}
+
 impl Report {
     fn new(selection: &Selection, restored: Restored) -> Self {
-        let Restored { resumed, txn_digest, raw_rows, expired_rows, written_bytes } = restored;
+        let Restored { resumed, txn_digest, raw_rows, expired_rows, written_bytes, namespaces } =
+            restored;
         Self {
             backup: selection.backup.number,
             timestamp: selection.ts.get(),
@@ -115,6 +169,7 @@ impl Report {
             expired_rows,
             written_bytes,
             digest: format!("{:032x}", txn_digest.hash),
+            namespaces: namespaces.into_iter().map(Namespace::from).collect(),
         }
     }
 }
@@ -136,12 +191,25 @@ async fn cancel(context: &Context) -> Result<(), Failure> {
     #[derive(Serialize)]
     struct Cancelled {
         cancelled: Option<Unfinished>,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        namespaces: Vec<String>,
     }
-    let cancelled = cancel_restore(&context.connect().await?).await?.map(Unfinished::from);
-    match (context.global.output, cancelled) {
-        (Format::Json, cancelled) => print_fields(Format::Json, &Cancelled { cancelled }),
-        (Format::Table, None) => line(b"the cluster has no unfinished restore"),
-        (Format::Table, Some(it)) => {
+    let client = context.connect().await?;
+    let cancelled = cancel_restore(&client).await?.map(Unfinished::from);
+    let namespaces = cancel_namespace_restores(&client, &context.runtime).await?;
+    if context.global.output == Format::Json {
+        return print_fields(Format::Json, &Cancelled { cancelled, namespaces });
+    }
+    for name in &namespaces {
+        line(
+            format!("cancelled the restore of etcd namespace {name}, and deleted its keys")
+                .as_bytes(),
+        )?;
+    }
+    match cancelled {
+        None if namespaces.is_empty() => line(b"the cluster has no unfinished restore"),
+        None => Ok(()),
+        Some(it) => {
             line(format!("cancelled {}; the keys that it wrote stay", it.description).as_bytes())
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use comfy_table::Table;
-use cribwork_backup::{Entry, Interval, Manifest, describe_spans, format_time};
+use cribwork_backup::{Entry, Interval, Manifest, NamespaceBackup, describe_spans, format_time};
 use cribwork_types::KeyRange;
 use serde::Serialize;
 
@@ -39,9 +39,29 @@ pub(super) struct Summary {
     /// The times before this backup that cannot be restored.
     gap: Option<Gap>,
     settings: BTreeMap<String, String>,
+    namespaces: Vec<Namespace>,
     /// The spans, for the table.
     #[serde(skip)]
     keys: String,
+}
+
+/// An etcd namespace in a backup.
+#[derive(Debug, Serialize)]
+struct Namespace {
+    name: String,
+    /// The revision after which the changes begin; null for a copy.
+    from: Option<i64>,
+    revision: i64,
+    /// Pairs, or changes.
+    rows: u64,
+    leases: u64,
+}
+
+impl From<&NamespaceBackup> for Namespace {
+    fn from(it: &NamespaceBackup) -> Self {
+        let (name, rows, leases) = (it.name.clone(), it.rows(), it.leases.count);
+        Self { name, from: it.from, revision: it.revision, rows, leases }
+    }
 }
 
 /// Both timestamps are included.
@@ -85,6 +105,7 @@ impl Summary {
             restorable: true,
             gap: None,
             settings: manifest.settings.clone(),
+            namespaces: manifest.namespaces.iter().map(Namespace::from).collect(),
             keys: describe_spans(&manifest.spans),
         }
     }
@@ -97,12 +118,18 @@ impl Summary {
         Self { gap: gap.map(|it| Gap { first: it.first.get(), last: it.last.get() }), ..self }
     }
 
+    /// The namespaces and their revisions, as the end of a list.
+    fn revisions(&self) -> String {
+        let each = |it: &Namespace| format!(", etcd {} at revision {}", it.name, it.revision);
+        self.namespaces.iter().map(each).collect::<Vec<_>>().concat()
+    }
+
     /// One line, for `backup follow`.
     pub(super) fn line(&self) -> String {
         let Self { number, kind, time, timestamp, txn_rows, raw_rows, .. } = self;
-        let stored = size(self.stored_bytes);
+        let (stored, revisions) = (size(self.stored_bytes), self.revisions());
         format!(
-            "backup {number}: {kind} at {timestamp} ({time}), {txn_rows} txn rows, {raw_rows} raw rows, {stored}"
+            "backup {number}: {kind} at {timestamp} ({time}), {txn_rows} txn rows, {raw_rows} raw rows, {stored}{revisions}"
         )
     }
 }
@@ -129,7 +156,7 @@ pub(super) fn summaries_table(summaries: &[Summary]) -> Table {
             if it.has_raw { it.raw_rows.to_string() } else { "-".to_owned() },
             size(it.bytes),
             size(it.stored_bytes),
-            it.keys.clone(),
+            format!("{}{}", it.keys, it.revisions()),
         ]);
     }
     rows

@@ -1,4 +1,4 @@
-//! `cert revoke`, `cert list --revoked` and `whoami`.
+//! `cert revoke` and `cert list --revoked`.
 
 use cribwork_client::proto::security::change_request::Change;
 use cribwork_client::proto::security::{CertificateId, Policy};
@@ -8,22 +8,13 @@ use serde::Serialize;
 use crate::args::Revoke;
 use crate::context::Context;
 use crate::output::failure::Failure;
-use crate::output::{print, print_fields, table};
+use crate::output::{print, table};
 
 #[derive(Serialize)]
 struct Revoked {
     serial: String,
     /// Empty for any issuer.
     issuer: String,
-}
-
-#[derive(Serialize)]
-struct Identity {
-    user: String,
-    tls: bool,
-    /// Null without a certificate.
-    serial: Option<String>,
-    expires: Option<String>,
 }
 
 /// The change that the arguments of `cert revoke` describe.
@@ -70,15 +61,4 @@ fn print_revoked(context: &Context, policy: Policy) -> Result<(), Failure> {
         }
         rows
     })
-}
-
-pub(crate) async fn whoami(context: &Context) -> Result<(), Failure> {
-    let seen = context.admin().who_am_i().await?;
-    let identity = Identity {
-        user: seen.user,
-        tls: seen.tls,
-        expires: seen.certificate.is_some().then_some(seen.expires),
-        serial: seen.certificate.map(|id| id.serial),
-    };
-    print_fields(context.global.output, &identity)
 }

@@ -39,7 +39,7 @@ pub(super) async fn export(
         context.runtime.spawn_worker("export", Box::pin(writer));
         let read = match api {
             Api::Raw(family) => read_raw(&client, family, span, pages).await,
-            Api::Txn => read_txn(&client, span, at, pages).await,
+            Api::Txn => read_txn(context, &client, span, at, pages).await,
         };
         let rows = match written.await.unwrap_or_else(|error| Err(std::io::Error::other(error))) {
             Ok(rows) => rows,
@@ -77,6 +77,7 @@ async fn read_raw(
 }
 
 async fn read_txn(
+    context: &Context,
     client: &Client,
     span: KeyRange,
     at: Option<Timestamp>,
@@ -88,8 +89,16 @@ async fn read_txn(
         let why = format!("{at} is in the future; the cluster's time is {now}");
         return Err(ClientError::Invalid { what: "--at", why });
     }
-    let safe_point = client.keep_versions(at, Duration::MAX).await?;
-    let mut walk = client.snapshot(safe_point.ts()).scan_pages(span);
+    let safe_point = match client.keep_versions(at, Duration::MAX).await {
+        Err(error) if error.is_denied() => {
+            let text = "without the right hold, the export fails if its snapshot becomes older \
+                        than gc_life_time";
+            note(&context.global, text);
+            None
+        }
+        safe_point => Some(safe_point?),
+    };
+    let mut walk = client.snapshot(at).scan_pages(span);
     while let Some(page) = walk.next().await? {
         let rows = page.into_iter().map(|(key, value)| Row { key, value, ..Row::default() });
         if pages.send(rows.collect()).await.is_err() {
@@ -97,7 +106,9 @@ async fn read_txn(
         }
     }
     // The cluster allows a limited number of service safe points, and would keep this one for another minute.
-    safe_point.release().await;
+    if let Some(safe_point) = safe_point {
+        safe_point.release().await;
+    }
     Ok(())
 }
 

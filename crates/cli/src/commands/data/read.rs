@@ -14,7 +14,7 @@ use crate::context::Context;
 use crate::context::deadline::{Kind, within};
 use crate::output::failure::Failure;
 use crate::output::shapes::{Pair, Range, pairs_table, ranges_table};
-use crate::output::{self, escaped, escaped_lines, line, note, print, print_fields, table};
+use crate::output::{self, as_argument, escaped_lines, line, note, print, print_fields, table};
 
 /// The default of `--limit`.
 const LIMIT: u32 = 100;
@@ -212,14 +212,6 @@ pub(super) async fn locate(context: &Context, api: Api, key: Bytes) -> Result<()
 /// Returns valid UTF-8 unchanged, and escapes anything else.
 pub(super) fn text(bytes: &[u8]) -> String {
     std::str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned)
-}
-
-/// Formats a key so that it can be passed as an argument.
-fn as_argument(key: &[u8]) -> String {
-    match std::str::from_utf8(key) {
-        Ok(text) if !text.starts_with("0x") && escaped(text) == text => text.to_owned(),
-        _ => format!("0x{}", hex::encode(key)),
-    }
 }
 
 fn absent(key: &[u8]) -> Failure {

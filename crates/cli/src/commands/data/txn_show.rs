@@ -1,7 +1,7 @@
 //! `txn show`: the status of a transaction, derived from its locks and its commit and rollback records.
 
 use bytes::Bytes;
-use cribwork_client::{Client, TxnRecords};
+use cribwork_client::{Client, ClientError, TxnRecords};
 use cribwork_proto::cribwork::txn::Trace;
 use cribwork_proto::kvrpcpb::{LockInfo, Op};
 use cribwork_types::{KeyRange, RangeId, Timestamp};
@@ -312,13 +312,23 @@ async fn find_all(
     ts: Timestamp,
     found: &mut TxnScan,
 ) -> Result<(), Failure> {
-    let ranges = context.admin().status().await?.ranges;
+    let ranges = match context.admin().status().await {
+        Err(error) if error.is_denied() => client.ranges(KeyRange::all(), 0).await?.len() as u64,
+        status => status?.ranges,
+    };
     let bar = ProgressBar::new(ranges).with_style(
         ProgressStyle::with_template("{wide_bar} {pos}/{len} ranges read, {eta} left")
             .unwrap_or_else(|_| ProgressStyle::default_bar()),
     );
     let (mut walk, mut last) = (client.txn_records(ts, &KeyRange::all()), None);
-    while let Some(part) = walk.next().await? {
+    let failure = |error: ClientError| match error.is_denied() {
+        true => Failure {
+            hint: "this reads all keys; pass --key with a key of the transaction".to_owned(),
+            ..error.into()
+        },
+        false => Failure::from(error),
+    };
+    while let Some(part) = walk.next().await.map_err(failure)? {
         if last.replace(part.range) != Some(part.range) {
             bar.inc(1);
         }

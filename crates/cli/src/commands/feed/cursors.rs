@@ -84,7 +84,10 @@ fn cursors_table(cursors: &[Cursor]) -> Table {
 }
 
 pub(super) async fn delete(context: &Context, name: &str) -> Result<(), Failure> {
-    if !context.connect().await?.delete_cursor(name).await? {
+    let client = context.connect().await?;
+    let existed = client.delete_cursor(name).await?;
+    cribwork_backup::release_holds(&client, &context.runtime, name).await;
+    if !existed {
         let message = format!("cursor {name} does not exist");
         return Err(Failure::new(NO_CURSOR_CODE, message, "`cribwork feed cursors` lists them"));
     }

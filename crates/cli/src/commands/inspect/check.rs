@@ -18,6 +18,8 @@ const SURVEY_INTERVAL: Duration = Duration::from_millis(100);
 const RECHECK_PERIOD: Duration = Duration::from_secs(1);
 /// How long to wait for a placement leader election, unless `--timeout` is given.
 const ELECTION_WAIT: Duration = Duration::from_secs(5);
+/// The code with which a node's message starts if the user lacks a right.
+const DENIED: &str = "CW-AUTH-DENIED";
 
 /// What a command waits for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -79,6 +81,7 @@ impl Check {
         if check.survey.cluster().is_some() {
             return Ok(check);
         }
+        check.require_right()?;
         // `within` would wait for unresponsive endpoints again, and does not know why a node cannot join.
         if check.may_be_slow_network() || check.health.problems.len() > 1 {
             return Err(check.failure());
@@ -95,12 +98,26 @@ impl Check {
         }
     }
 
-    /// Fails if no member responded because of TLS. That says nothing about the cluster's health.
+    /// Fails if no member responded because of TLS or a missing right. That says nothing about the cluster's health.
     pub(super) async fn require_admission(&self, context: &Context) -> Result<(), Failure> {
+        self.require_right()?;
         if self.survey.cluster().is_some() || self.may_be_slow_network() {
             return Ok(());
         }
         preflight::tls_refusal(context).await.map_or(Ok(()), Err)
+    }
+
+    /// Fails if no member reported, and one refused because the user lacks the right `monitor`.
+    fn require_right(&self) -> Result<(), Failure> {
+        let denial = self.survey.contacts.iter().find_map(|contact| match &contact.answer {
+            Err(NoAnswer::NoConnection(why)) if why.starts_with(DENIED) => Some(why.as_str()),
+            _ => None,
+        });
+        let hint = "this command needs the right monitor; `cribwork whoami` lists your rights";
+        match denial {
+            Some(why) if self.survey.cluster().is_none() => Err(Failure::new(DENIED, why, hint)),
+            _ => Ok(()),
+        }
     }
 
     fn new(survey: Survey) -> Self {
@@ -118,7 +135,7 @@ impl Check {
         let is_electing = kinds().any(|kind| kind == ProblemKind::NoPlacementLeader);
         let is_transient = kinds().all(ProblemKind::is_brief_in_routine_work);
         match wait_for {
-            _ if self.health.problems.is_empty() => Duration::ZERO,
+            _ if self.health.problems.is_empty() || self.require_right().is_err() => Duration::ZERO,
             WaitFor::UntilHealthy => all,
             WaitFor::Placement | WaitFor::Status if is_electing => given.unwrap_or(ELECTION_WAIT),
             WaitFor::Status | WaitFor::Health if is_transient => RECHECK_PERIOD,

@@ -1,6 +1,9 @@
 //! Resolves a node's settings. In order of precedence: flags, environment variables, the file, the defaults.
 
-use cribwork_server::{Config, LogFormat, SecurityConfig, ServerError, parse_size};
+use cribwork_server::{
+    Config, EtcdConfig, EtcdNamespace, LogFormat, SecurityConfig, ServerError, parse_duration,
+    parse_size,
+};
 
 use crate::args::{Global, LogStyle, Start};
 use crate::output::failure::Failure;
@@ -12,8 +15,16 @@ const MEMORY_MIN: u64 = 128 << 20;
 pub(super) struct Settings {
     pub(super) config: Config,
     pub(super) security: SecurityConfig,
+    pub(super) etcd: EtcdConfig,
     /// The bytes that caches and budgets are sized for; `None` if the system does not report its memory.
     pub(super) memory: Option<u64>,
+}
+
+impl Settings {
+    /// Every setting as a dotted key and a TOML value.
+    pub(super) fn listed(&self) -> Vec<(&'static str, String)> {
+        [self.config.settings(), self.security.settings(), self.etcd.settings()].concat()
+    }
 }
 
 /// Merges and validates the settings. clap has already filled in missing flags from the environment.
@@ -25,7 +36,8 @@ pub(super) fn settings(global: &Global, flags: &Start) -> Result<Settings, Failu
     }
     let node = &flags.node;
     let memory = value("memory", &node.memory, parse_memory)?.or_else(Config::available_memory);
-    let (mut config, mut security) = Config::load_secure(node.config.as_deref(), memory)?;
+    let (mut config, mut security, mut etcd) =
+        Config::load_with_etcd(node.config.as_deref(), memory)?;
     let join = flags.join.as_ref().map(|lists| lists.join(","));
     let advertise = value("advertise", &node.advertise, Config::parse_address)?;
     let rebuild = value("rebuild-damaged", &flags.rebuild_damaged, Config::parse_bool)?;
@@ -51,8 +63,21 @@ pub(super) fn settings(global: &Global, flags: &Start) -> Result<Settings, Failu
     set(&mut security.cert, files.tls_cert.map(Some));
     set(&mut security.key, files.tls_key.map(Some));
     set(&mut security.tls, value("tls", &node.tls, str::parse)?.map(Some));
+    set(&mut security.audit_log, node.audit_log.clone().map(Some));
+    set(&mut security.redact, value("redact", &node.redact, Config::parse_bool)?.map(Some));
     security.paths()?;
-    Ok(Settings { config, security, memory })
+    let namespaces = node.etcd_namespace.as_ref().map(|lists| lists.join(";"));
+    let advertise = value("etcd-advertise", &node.etcd_advertise, Config::parse_address)?;
+    let interval = value("etcd-progress-interval", &node.etcd_progress_interval, parse_duration)?;
+    set(
+        &mut etcd.listen,
+        value("etcd-listen", &node.etcd_listen, Config::parse_address)?.map(Some),
+    );
+    set(&mut etcd.advertise, advertise.map(Some));
+    set(&mut etcd.namespaces, value("etcd-namespace", &namespaces, parse_namespaces)?);
+    set(&mut etcd.progress_interval, interval);
+    etcd.check(&config)?;
+    Ok(Settings { config, security, etcd, memory })
 }
 
 /// Parses the value of a flag. A blank one counts as not given, because service files pass `--flag ${VARIABLE}`.
@@ -66,6 +91,10 @@ fn value<T>(
         let variable = flag.replace('-', "_").to_uppercase();
         ServerError::Config(format!("{why} (--{flag}, CRIBWORK_{variable})"))
     })
+}
+
+fn parse_namespaces(text: &str) -> Result<Vec<EtcdNamespace>, String> {
+    text.split(';').filter(|entry| !entry.trim().is_empty()).map(str::parse).collect()
 }
 
 fn parse_count(text: &str) -> Result<usize, String> {
@@ -89,10 +118,14 @@ mod tests {
     use crate::output::failure::exit;
 
     fn settings_of(line: &str) -> Result<Config, Failure> {
+        resolve(line).map(|settings| settings.config)
+    }
+
+    fn resolve(line: &str) -> Result<Settings, Failure> {
         let words = ["cribwork", "start"].into_iter().chain(line.split_whitespace());
         let cli = Cli::try_parse_from(words).unwrap();
         let Command::Serve(Serve::Start(flags)) = cli.command else { panic!("{line}") };
-        settings(&cli.global, &flags).map(|settings| settings.config)
+        settings(&cli.global, &flags)
     }
 
     /// Every setting that has a flag, with its values in the file, the environment and the flag.
@@ -193,7 +226,11 @@ mod tests {
             ("--join a:1,b", "--join, CRIBWORK_JOIN"),
             ("--log-level loud", "--log-level, CRIBWORK_LOG_LEVEL"),
             ("--rebuild-damaged=maybe", "--rebuild-damaged, CRIBWORK_REBUILD_DAMAGED"),
+            ("--redact maybe", "--redact, CRIBWORK_REDACT"),
             ("--workers two", "--workers, CRIBWORK_WORKERS"),
+            ("--etcd-listen 2379", "--etcd-listen, CRIBWORK_ETCD_LISTEN"),
+            ("--etcd-namespace a:1", "--etcd-namespace, CRIBWORK_ETCD_NAMESPACE"),
+            ("--etcd-progress-interval 5", "CRIBWORK_ETCD_PROGRESS_INTERVAL"),
             ("--memory 512", "--memory, CRIBWORK_MEMORY"),
         ] {
             let failure = settings_of(line).unwrap_err();
@@ -202,11 +239,32 @@ mod tests {
     }
 
     #[test]
+    fn auditing_and_redaction_need_no_certificates() {
+        let security = resolve("--audit-log audit.jsonl --redact false").unwrap().security;
+        assert_eq!(security.audit_log, Some("audit.jsonl".into()));
+        assert_eq!(security.redact, Some(false));
+        assert!(security.paths().unwrap().is_none());
+        let keys: Vec<_> = security.settings().into_iter().map(|(key, _)| key).collect();
+        assert!(keys.contains(&"security.redact") && !keys.contains(&"security.tls"), "{keys:?}");
+    }
+
+    #[test]
     fn a_wildcard_listen_address_requires_advertise() {
         let failure = settings_of("--listen 0.0.0.0:20160").unwrap_err();
         assert_eq!(failure.exit, exit::USAGE);
         assert!(failure.message.contains("advertise"), "{failure:?}");
         assert!(settings_of("--listen 0.0.0.0:20160 --advertise db1.example:20160").is_ok());
+    }
+
+    #[test]
+    fn etcd_flags_override_the_file() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), "[etcd]\nlisten = 'a:1'\nnamespaces = ['old=a:2']").unwrap();
+        let flags = "--etcd-namespace b=a:3,b:3;c=a:4 --etcd-namespace d=a:5 --etcd-advertise b:1";
+        let etcd = resolve(&format!("--config {} {flags}", file.path().display())).unwrap().etcd;
+        assert_eq!((etcd.listen.as_deref(), etcd.advertise.as_deref()), (Some("a:1"), Some("b:1")));
+        let namespaces: Vec<_> = etcd.namespaces.iter().map(ToString::to_string).collect();
+        assert_eq!(namespaces, ["b=a:3,b:3", "c=a:4", "d=a:5"]);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use crate::args::FeedLatency;
 use crate::commands::data::span::with_prefix;
 use crate::context::Context;
 use crate::output::failure::Failure;
-use crate::output::print_fields;
+use crate::output::{print_fields, warn};
 
 /// The first commits wake the ranges and open connections, and are not measured.
 const WARM_UP_COMMITS: u32 = 10;
@@ -37,7 +37,14 @@ pub(super) async fn latency(
     let keys: Vec<Bytes> = (0..ranges).map(|at| format!("wfeed/{at:02}").into()).collect();
     let spans = vec![with_prefix("wfeed/".into())];
     let mut feed = client.feed(FeedOptions { spans, ..Default::default() }).await?;
-    client.split(keys.clone()).await?;
+    match client.split(keys.clone()).await {
+        Ok(_) => {}
+        Err(error) if error.is_denied() => {
+            let text = "splitting needs the right operate; the load runs on the existing ranges";
+            warn(&context.global, text);
+        }
+        Err(error) => return Err(error.into()),
+    }
     let mut latencies = Vec::new();
     for number in 0..WARM_UP_COMMITS + commits {
         let pause = Duration::from_micros(context.runtime.random_u64() % PAUSE_MAX_MICROS);

@@ -4,11 +4,13 @@
 //! * `pd`: the placement driver, with failover between nodes.
 //! * `admin`: one node's admin service.
 //! * `feed`: one node's change feed and cursors.
+//! * `namespaces`: one node's `Namespaces` service.
 //! * `probe`: finds out what runs at an endpoint.
 
 mod admin;
 mod batch;
 mod feed;
+mod namespaces;
 mod pd;
 mod probe;
 mod store;
@@ -23,7 +25,9 @@ use tonic::{Code, Status};
 
 use crate::Probed;
 use crate::channel::endpoints::is_tls_code;
-use crate::channel::{AdminChannel, ChannelError, Connector, FeedChannel, PdChannel, StoreChannel};
+use crate::channel::{
+    AdminChannel, ChannelError, Connector, FeedChannel, NamespaceChannel, PdChannel, StoreChannel,
+};
 
 /// Tells a node that this client handles errors embedded in responses, which TiKV's clients ignore or misread.
 const USER_AGENT: &str = concat!("cribwork-client/", env!("CARGO_PKG_VERSION"));
@@ -134,6 +138,13 @@ impl Connector for GrpcConnector {
 
     async fn connect_feed(&self, endpoint: &str) -> Result<Arc<dyn FeedChannel>, ChannelError> {
         Ok(Arc::new(feed::GrpcFeed::new(self.open(endpoint).await?)))
+    }
+
+    async fn connect_namespaces(
+        &self,
+        endpoint: &str,
+    ) -> Result<Arc<dyn NamespaceChannel>, ChannelError> {
+        Ok(Arc::new(namespaces::GrpcNamespaces::new(self.open(endpoint).await?)))
     }
 
     async fn probe(&self, endpoint: &str) -> Probed {

@@ -138,6 +138,8 @@ impl GrpcPd {
                     let hop = self.connector.runtime.timeout(LEADER_HOP, self.try_node(&leader));
                     return Ok(hop.await.ok().and_then(Result::ok).unwrap_or(found));
                 }
+                // The other nodes would refuse too, and one that is down would hide the reason.
+                Err(error) if error.is_denied() => return Err(error),
                 Err(error) => last = error,
             }
         }

@@ -32,7 +32,12 @@ fn sample_rows() -> [Row; 13] {
     };
     [
         cursor("index", Some(&followed)),
-        security(&Policy { version: 2, tls: 3, revoked: vec![Default::default()] }),
+        security(&Policy {
+            version: 2,
+            tls: 3,
+            revoked: vec![Default::default()],
+            ..Policy::default()
+        }),
         cluster(3),
         ids(&IdAllocator::new()),
         window(9),

@@ -232,6 +232,8 @@ fn settings_hold_over_restarts() {
         ("replace_differing", "off"),
         ("slow_sync", "100ms"),
         ("hold_features", "off"),
+        ("etcd_history", "24h"),
+        ("etcd_index_max", "4GiB"),
     ];
     assert_eq!(values, kept);
 }

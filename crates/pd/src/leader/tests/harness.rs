@@ -132,6 +132,11 @@ impl TestNode {
         Self::on(engine, StoreId(1), self.plan, self.silent)
     }
 
+    /// The node's store.
+    pub(crate) fn engine(&self) -> &dyn Engine {
+        &*self.engine
+    }
+
     pub(crate) fn pd(&self) -> PdService {
         PdService::new(self.driver.clone())
     }

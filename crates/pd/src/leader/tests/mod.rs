@@ -8,5 +8,6 @@ pub(crate) mod harness;
 mod heartbeats;
 mod labels;
 mod merges;
+mod namespaces;
 mod security;
 mod tables;

@@ -1,7 +1,7 @@
 //! The stored security policy.
 
 use cribwork_proto::cribwork::admin::{HeartbeatRequest, HeartbeatResponse};
-use cribwork_proto::cribwork::security::{Policy, TlsLevel};
+use cribwork_proto::cribwork::security::{Grant, Password, Policy, Role, Space, TlsLevel};
 use cribwork_rpc::ServerError;
 use cribwork_types::FeatureLevel;
 
@@ -17,7 +17,7 @@ fn cluster(level: FeatureLevel) -> TestNode {
 }
 
 fn policy(version: u64, tls: TlsLevel) -> Policy {
-    Policy { version, tls: tls.into(), revoked: Vec::new() }
+    Policy { version, tls: tls.into(), ..Policy::default() }
 }
 
 fn commit(node: &TestNode, base: u64, policy: &Policy) -> Result<Policy, ServerError> {
@@ -42,6 +42,21 @@ fn no_policy_is_written_while_a_store_runs_an_older_build() {
     let (node, first) = (cluster(FeatureLevel::FEED), policy(1, TlsLevel::Peers));
     assert!(commit(&node, 0, &first).unwrap_err().to_string().contains("upgraded"));
     assert_eq!(offer(&node, &first).policy_version, 0);
+}
+
+#[test]
+fn passwords_and_etcd_grants_wait_for_the_level_of_etcd() {
+    let plain = policy(1, TlsLevel::Peers);
+    let grants = vec![Grant { space: Space::Etcd.into(), ..Grant::default() }];
+    let with_grant = Policy { roles: vec![Role { name: "app".into(), grants }], ..plain.clone() };
+    let with_password = Policy { passwords: vec![Password::default()], ..plain.clone() };
+    let older = cluster(FeatureLevel::SECURITY);
+    for newer in [with_grant, with_password] {
+        assert!(commit(&older, 0, &newer).unwrap_err().to_string().contains("upgraded"));
+        assert_eq!(offer(&older, &newer).policy_version, 0);
+        assert_eq!(commit(&cluster(FeatureLevel::ETCD), 0, &newer).unwrap(), newer);
+    }
+    assert_eq!(commit(&older, 0, &plain).unwrap(), plain);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use cribwork_types::{RangeId, key};
 use super::ledger::{Hop, Item, LeaderLedger, Scope, ineligible};
 use super::path::GAIN_MIN;
 use super::{LEADER_BALANCE, balance_leaders};
+use crate::schedulers::heads;
 use crate::{BalancePolicy, Candidate, ClusterView, Decision, Operator, StoreView};
 
 /// The decision for `hop`, described in the state before it. It is number `step` in a path of `steps` hops.
@@ -66,6 +67,9 @@ pub fn explain_leader(
     let ledger = LeaderLedger::new(view, policy);
     if seen.descriptor.span.start == key::top_bound() {
         return Some(stays(Vec::new(), "the empty range above all user keys is ignored".into()));
+    }
+    if heads::is_head(&seen.descriptor) {
+        return Some(stays(Vec::new(), heads::LEADER_STAYS.into()));
     }
     let item = ledger.items.iter().find(|item| item.descriptor.id == range)?;
     let why = if view.operators.iter().flat_map(Operator::ranges).any(|busy| busy == range) {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cribwork_types::{RangeDescriptor, RangeId, StoreId, key};
 
+use crate::schedulers::heads;
 use crate::{BalancePolicy, ClusterView, Operator, RangeView, StoreState, StoreView};
 
 /// Which ranges are compared.
@@ -33,7 +34,7 @@ pub(super) struct Item<'a> {
     pub(super) group: Option<usize>,
     /// [`RangeView::load`].
     pub(super) load: u64,
-    /// False while the range has an operator or a joint configuration, or was moved recently.
+    /// False while the range has an operator or a joint configuration, or was moved recently, and for a head.
     pub(super) movable: bool,
 }
 
@@ -142,6 +143,7 @@ impl<'a> LeaderLedger<'a> {
                 load: range.load,
                 movable: in_flight.is_none()
                     && !descriptor.is_joint()
+                    && !heads::is_head(descriptor)
                     && !self.view.recently_moved.contains(&descriptor.id),
             });
         }

@@ -3,8 +3,8 @@
 use cribwork_types::StoreId;
 
 use super::{Move, REPLICA_BALANCE, Spread, schedule};
-use crate::schedulers::repair;
 use crate::schedulers::replica_ledger::{ReplicaLedger, Requirements, Urgency, mib};
+use crate::schedulers::{heads, repair};
 use crate::{Candidate, Decision, Operator, RangeView, StoreView};
 
 /// The decision for a move, described in the state before it. In an exchange, `other` is the range that moves back.
@@ -97,6 +97,9 @@ pub(crate) fn decide(ledger: &ReplicaLedger<'_>, range: &RangeView) -> Decision 
     let Some(from) = fullest.map(|voter| voter.store) else {
         return nothing(Vec::new(), "it has no voters".to_owned());
     };
+    if heads::is_led_by(range, from) {
+        return nothing(Vec::new(), format!("it stays on store {from}: {}", heads::LEADER_STAYS));
+    }
     let why = match count {
         0 => {
             format!("no move within the limits evens out stores: {}", Spread::of(ledger).describe())

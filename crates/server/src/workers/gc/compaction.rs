@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use cribwork_engine::{Engine, EngineError};
 use cribwork_multiraft::{MultiRaft, Replica};
-use cribwork_types::{Cf, KeyRange, RangeId, Runtime};
+use cribwork_types::{Cf, KeyRange, RangeId, Runtime, namespace};
 use tokio_util::sync::CancellationToken;
 
 use super::metrics::GcMetrics;
@@ -89,7 +89,7 @@ impl Compaction {
             self.runtime.sleep(PERIOD).await;
             for replica in self.due(&mut deletions) {
                 let span = replica.descriptor().span.clone();
-                self.paced(|| self.compact(&Cf::DATA, &span)).await;
+                self.paced(|| self.compact(namespace::data_spans(&span))).await;
             }
             self.note_deletions(&mut unchecked);
             // Parts that fall due during the round wait for the next, which first notes their new deletions.
@@ -125,7 +125,7 @@ impl Compaction {
     /// Compacts the whole group if it holds enough garbage, or else each part that does. True if it compacted.
     fn reclaim(&self, group: &Group) -> Result<bool, EngineError> {
         let reclaim = |span: &KeyRange| match self.engine.is_worth_compacting(group.cf, span)? {
-            true => self.compact(&[group.cf], span),
+            true => self.compact([(group.cf, span.clone())]),
             false => Ok(false),
         };
         let mut compacted = reclaim(&group.span)?;
@@ -138,7 +138,8 @@ impl Compaction {
     }
 
     fn note_deletions(&self, unchecked: &mut Unchecked) {
-        let deleted = Cf::DATA.map(|cf| (cf, self.engine.take_deleted_spans(cf)));
+        let families = Cf::DATA.into_iter().chain([Cf::Meta]);
+        let deleted: Vec<_> = families.map(|cf| (cf, self.engine.take_deleted_spans(cf))).collect();
         if deleted.iter().all(|(_, spans)| spans.is_empty()) {
             return;
         }
@@ -179,8 +180,11 @@ impl Compaction {
         due
     }
 
-    fn compact(&self, families: &[Cf], span: &KeyRange) -> Result<bool, EngineError> {
-        families.iter().try_for_each(|cf| self.engine.compact(*cf, span))?;
+    fn compact(
+        &self,
+        spans: impl IntoIterator<Item = (Cf, KeyRange)>,
+    ) -> Result<bool, EngineError> {
+        spans.into_iter().try_for_each(|(cf, span)| self.engine.compact(cf, &span))?;
         self.metrics.compactions.inc();
         Ok(true)
     }

@@ -6,10 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cribwork_kv::maintenance::{MaintenanceError, View, txn_span};
 use cribwork_multiraft::Replica;
-use cribwork_mvcc::{LockInfo, scan_locks};
+use cribwork_mvcc::{LockInfo, LockKind, scan_locks};
 use cribwork_pd::TxnStatus;
+use cribwork_proto::kvrpcpb::PessimisticRollbackRequest;
+use cribwork_rpc::ServerError;
 use cribwork_types::mutant;
-use cribwork_types::{RuntimeExt, Timestamp};
+use cribwork_types::{RuntimeExt, Timestamp, key};
 
 use super::Collector;
 
@@ -39,23 +41,54 @@ impl Collector {
         }
         let context = self.parts.kv.context(&handle);
         drop(handle);
-        // Group by primary too: a pessimistic lock may name a primary that its transaction has since abandoned, whose
-        // status says nothing about the other locks.
-        let mut txns: BTreeMap<(Timestamp, Bytes), Vec<LockInfo>> = BTreeMap::new();
+        // Group by primary too: a pessimistic lock may name a primary that its transaction has since abandoned, and
+        // any client can use another's start timestamp. One primary's status says nothing about the locks of another.
+        let mut txns: BTreeMap<(Timestamp, Bytes, bool), Vec<LockInfo>> = BTreeMap::new();
         for lock in locks {
-            txns.entry((lock.lock_version, lock.primary.clone())).or_default().push(lock);
+            let is_pessimistic = lock.kind == LockKind::Pessimistic;
+            txns.entry((lock.lock_version, lock.primary.clone(), is_pessimistic))
+                .or_default()
+                .push(lock);
         }
         let now = self.parts.client.now().await?;
-        for ((start_ts, _), locks) in txns {
+        for ((start_ts, _, is_pessimistic), locks) in txns {
             let status = self.parts.client.check_txn_status(&locks[0], now, false).await?;
             let TxnStatus::Decided(commit_ts) = status else {
                 continue;
             };
             let count = locks.len() as u64;
-            let keys: Vec<Bytes> = locks.into_iter().map(|lock| lock.key).collect();
-            self.parts.kv.resolve_locks(&context, start_ts, commit_ts, keys).await?;
+            if is_pessimistic {
+                self.release_pessimistic(&locks).await?;
+            } else {
+                let keys = locks.into_iter().map(|lock| lock.key).collect();
+                self.parts.kv.resolve_locks(&context, start_ts, commit_ts, keys).await?;
+            }
             self.parts.metrics.locks.inc_by(count);
         }
         Ok(None)
+    }
+
+    /// Removes pessimistic locks of one transaction in one range.
+    ///
+    /// `ResolveLock` is not safe for them: since the scan, a prewrite may have replaced one with a lock that names
+    /// another primary, which may have committed.
+    async fn release_pessimistic(&self, locks: &[LockInfo]) -> Result<(), ServerError> {
+        let Some(newest) = locks.iter().max_by_key(|lock| lock.for_update_ts) else {
+            return Ok(());
+        };
+        let client = &self.parts.client;
+        let call = async {
+            let mut route = client.route(&key::encode(&newest.key).into()).await?;
+            let request = PessimisticRollbackRequest {
+                context: Some(route.context),
+                start_version: newest.lock_version.get(),
+                for_update_ts: newest.for_update_ts.get(),
+                keys: locks.iter().map(|lock| lock.key.clone()).collect(),
+            };
+            // If the range refuses, the next scan finds the locks again.
+            route.client.kv_pessimistic_rollback(request).await?;
+            Ok(())
+        };
+        client.with_timeout(call).await
     }
 }

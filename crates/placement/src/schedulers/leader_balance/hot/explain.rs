@@ -3,6 +3,7 @@
 use cribwork_types::StoreId;
 
 use super::{HOT_RANGES, Rebalance, schedule};
+use crate::schedulers::heads;
 use crate::schedulers::leader_balance::ledger::{Hop, Item, LeaderLedger, ineligible};
 use crate::{Candidate, ClusterView, Decision, Operator, PlacementPolicy, RangeView, StoreView};
 
@@ -98,6 +99,9 @@ pub(crate) fn decide(
             format!("serves {} requests/s: {why}", item.load),
         ))
     };
+    if heads::is_head(item.descriptor) {
+        return nothing(Vec::new(), heads::LEADER_STAYS.to_owned());
+    }
     let Some(leader) = item.leader else {
         return nothing(Vec::new(), "it has no leader on a store that is balanced".to_owned());
     };

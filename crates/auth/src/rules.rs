@@ -1,0 +1,174 @@
+//! What each gRPC method and HTTP route needs. One that is not listed here is refused.
+
+use cribwork_proto::cribwork::security::Right;
+
+/// Who may make a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rule {
+    /// Every caller, even in plaintext.
+    Open,
+    /// Every caller that the TLS level admits, even if its user does not exist.
+    Connected,
+    /// Every user. The service may check the keys of the request too.
+    User,
+    /// The key-value service checks each command, and refuses it in its response.
+    Data,
+    /// A user with this cluster right.
+    Cluster(Right),
+    /// A user with `monitor` to read a setting, and with `admin` to change one.
+    Setting,
+    /// A node.
+    Node,
+}
+
+/// The rule of an HTTP route.
+pub fn of_route(path: &str) -> Option<Rule> {
+    match path {
+        "/" | "/health" | "/ready" => Some(Rule::Open),
+        "/metrics" => Some(Rule::Cluster(Right::Monitor)),
+        _ => None,
+    }
+}
+
+/// The rule of a gRPC method of the main port, given as `/package.Service/Method`.
+pub fn of_method(path: &str) -> Option<Rule> {
+    let (service, method) = path.strip_prefix('/')?.split_once('/')?;
+    Some(match (service, method) {
+        ("tikvpb.Tikv", _) => return of_tikv(method),
+        ("pdpb.PD", _) => return of_pd(method),
+        ("cribwork.admin.Admin", _) => return of_admin(method),
+        ("cribwork.txn.Txn", "Refresh" | "Traces") => Rule::Data,
+        ("grpc.health.v1.Health", "Check" | "Watch") => Rule::Open,
+        ("cribwork.security.Security", "WhoAmI") => Rule::Connected,
+        ("cribwork.security.Security", "GetPolicy" | "Change") => Rule::Cluster(Right::Admin),
+        ("cribwork.monitor.Monitor", "Report") => Rule::Cluster(Right::Monitor),
+        ("cribwork.feed.Cursors", "Open" | "Commit" | "List" | "Delete") => {
+            Rule::Cluster(Right::Hold)
+        }
+        ("cribwork.namespaces.Namespaces", "Hold") => Rule::Cluster(Right::Hold),
+        ("cribwork.namespaces.Namespaces", "List" | "Export" | "History" | "Leases" | "Import")
+        | ("cribwork.feed.Cursors", "Check")
+        | ("cribwork.feed.Feed", "Follow" | "Status")
+        | ("etcdserverpb.KV", "Range")
+        | ("etcdserverpb.Cluster", "MemberList")
+        | (
+            "grpc.reflection.v1.ServerReflection" | "grpc.reflection.v1alpha.ServerReflection",
+            "ServerReflectionInfo",
+        ) => Rule::User,
+        ("cribwork.monitor.Monitor", "AnnounceStop")
+        | ("cribwork.peer.Peer", "Deliver")
+        | ("cribwork.lineage.Lineage", "Recall")
+        | ("cribwork.relay.Relay", "Exchange" | "Ask" | "Tail" | "Describe")
+        | ("cribwork.feed.Changes", "Resolve" | "Scan" | "Wait")
+        | ("cribwork.security.Policies", "Commit" | "Install")
+        | (
+            "cribwork.admin.Node",
+            "Identify"
+            | "Bootstrap"
+            | "Register"
+            | "Heartbeat"
+            | "AllocIds"
+            | "SplitRange"
+            | "TransferRangeLeader"
+            | "ChangeReplicas"
+            | "MergeStep"
+            | "CompareReplicas"
+            | "ReadFingerprint"
+            | "ReportDiffering"
+            | "BeginWait",
+        ) => Rule::Node,
+        _ => return None,
+    })
+}
+
+/// The rule of a gRPC method of an etcd port. The services check the keys.
+pub fn of_etcd_method(path: &str) -> Option<Rule> {
+    let (service, method) = path.strip_prefix('/')?.split_once('/')?;
+    Some(match (service, method) {
+        ("etcdserverpb.Auth", _) => return of_etcd_auth(method),
+        ("etcdserverpb.KV", "Range" | "Put" | "DeleteRange" | "Txn" | "Compact")
+        | ("etcdserverpb.Watch", "Watch")
+        | ("etcdserverpb.Lease", "LeaseGrant" | "LeaseRevoke" | "LeaseKeepAlive")
+        | ("etcdserverpb.Lease", "LeaseTimeToLive" | "LeaseLeases")
+        | ("etcdserverpb.Cluster", "MemberList")
+        | ("etcdserverpb.Maintenance", "Status" | "Alarm" | "Defragment" | "Hash" | "HashKV")
+        | ("v3lockpb.Lock", "Lock" | "Unlock")
+        | ("v3electionpb.Election", "Campaign" | "Proclaim" | "Leader" | "Observe" | "Resign") => {
+            Rule::User
+        }
+        // Not supported, which the response says.
+        ("etcdserverpb.KV", "RangeStream")
+        | (
+            "etcdserverpb.Cluster",
+            "MemberAdd" | "MemberRemove" | "MemberUpdate" | "MemberPromote",
+        )
+        | ("etcdserverpb.Maintenance", "Snapshot" | "Downgrade") => Rule::User,
+        ("etcdserverpb.Maintenance", "MoveLeader") => Rule::Cluster(Right::Operate),
+        ("grpc.health.v1.Health", "Check" | "Watch") => Rule::Open,
+        _ => return None,
+    })
+}
+
+fn of_etcd_auth(method: &str) -> Option<Rule> {
+    let admin = Rule::Cluster(Right::Admin);
+    Some(match method {
+        // The service takes a password only over TLS.
+        "Authenticate" => Rule::Open,
+        // Without `admin`, the service shows a user only itself and its own roles.
+        "AuthStatus" | "UserGet" | "RoleGet" => Rule::User,
+        "AuthEnable" | "AuthDisable" | "UserList" | "RoleList" => admin,
+        "UserAdd" | "UserDelete" | "UserChangePassword" => admin,
+        "UserGrantRole" | "UserRevokeRole" | "RoleAdd" | "RoleDelete" => admin,
+        "RoleGrantPermission" | "RoleRevokePermission" => admin,
+        _ => return None,
+    })
+}
+
+fn of_tikv(method: &str) -> Option<Rule> {
+    Some(match method {
+        "BatchCommands" | "KvGet" | "KvBatchGet" | "KvScan" | "KvScanLock" | "KvPrewrite" => {
+            Rule::Data
+        }
+        "KvCommit" | "KvCleanup" | "KvBatchRollback" | "KvResolveLock" | "KvTxnHeartBeat" => {
+            Rule::Data
+        }
+        "KvPessimisticLock" | "KVPessimisticRollback" | "KvCheckTxnStatus" => Rule::Data,
+        "KvCheckSecondaryLocks" | "KvDeleteRange" | "UnsafeDestroyRange" | "SplitRegion" => {
+            Rule::Data
+        }
+        "RawGet" | "RawBatchGet" | "RawGetKeyTTL" | "RawScan" | "RawBatchScan" => Rule::Data,
+        "RawChecksum" | "RawPut" | "RawBatchPut" | "RawDelete" | "RawBatchDelete" => Rule::Data,
+        "RawDeleteRange" | "RawCompareAndSwap" => Rule::Data,
+        "GetStoreSafeTS" | "KvGC" | "MvccGetByKey" | "RawCoprocessor" => Rule::User,
+        "ReadIndex" => Rule::Node,
+        _ => return None,
+    })
+}
+
+fn of_pd(method: &str) -> Option<Rule> {
+    let (hold, operate) = (Rule::Cluster(Right::Hold), Rule::Cluster(Right::Operate));
+    Some(match method {
+        "Tso" | "GetMinTS" | "GetExternalTimestamp" | "GetClusterInfo" | "GetMembers" => Rule::User,
+        "IsBootstrapped" | "GetClusterConfig" | "GetStore" | "GetAllStores" => Rule::User,
+        "GetRegion" | "GetPrevRegion" | "GetRegionByID" | "QueryRegion" => Rule::User,
+        "ScanRegions" | "BatchScanRegions" | "GetOperator" => Rule::User,
+        "GetGCSafePoint" | "GetGCState" | "GetAllKeyspacesGCStates" => Rule::User,
+        "UpdateServiceGCSafePoint" | "SetGCBarrier" | "DeleteGCBarrier" => hold,
+        "SetGlobalGCBarrier" | "DeleteGlobalGCBarrier" => hold,
+        "AllocID" | "ScatterRegion" | "SplitRegions" | "SplitAndScatterRegions" => operate,
+        "UpdateGCSafePoint" | "AdvanceTxnSafePoint" | "AdvanceGCSafePoint" => operate,
+        "SetExternalTimestamp" => operate,
+        _ => return None,
+    })
+}
+
+fn of_admin(method: &str) -> Option<Rule> {
+    Some(Rule::Cluster(match method {
+        "Status" | "Nodes" | "Ranges" | "GetRange" | "Explain" => Right::Monitor,
+        "Split" | "Scatter" | "Merge" | "TransferLeader" | "MoveReplica" => Right::Operate,
+        "Drain" | "VerifyRange" => Right::Operate,
+        "Init" | "Decommission" => Right::Admin,
+        "Config" => return Some(Rule::Setting),
+        _ => return None,
+    }))
+}

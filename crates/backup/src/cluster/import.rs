@@ -1,0 +1,293 @@
+//! Fills a new etcd namespace, from a backup or from another source, and compares the result.
+//!
+//! Pairs are loaded in key order, one request at a time. So the namespace's number of keys tells a resumed import how
+//! many pairs it can skip.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cribwork_client::proto::namespaces::import_request::Step;
+use cribwork_client::proto::namespaces::{
+    ExportRequest, ImportRequest, Lease, Load, Pair, Summary,
+};
+use cribwork_client::{Client, ClientError};
+use cribwork_types::Runtime;
+
+use super::namespaces::{Namespaces, is_purged, namespaces};
+use crate::error::BackupError;
+use crate::format::{Digest, pairs};
+
+/// The longest key of a namespace.
+const KEY_BYTES_MAX: usize = 8128;
+/// The longest value that an import takes: twice what etcd allows by default.
+const VALUE_BYTES_MAX: usize = 3 << 20;
+/// The limits of one request. A larger pair is sent alone.
+const LOAD_BYTES_MAX: usize = 2 << 20;
+const LOAD_ROWS_MAX: usize = 4096;
+/// The most bytes that a pair or a lease takes in a request, besides its key and value.
+const ROW_OVERHEAD_MAX: usize = 80;
+/// An error quotes this many bytes of a key.
+const QUOTED_BYTES_MAX: usize = 128;
+/// The hold that keeps the first revision readable while it is compared.
+const COMPARE_HOLD: &str = "import";
+const COMPARE_HOLD_TTL: Duration = Duration::from_secs(3600);
+
+/// An import in progress. Add all pairs in key order, then the leases, and finish it.
+pub struct NamespaceImport {
+    service: Arc<dyn Namespaces>,
+    id: String,
+    /// As of the last request.
+    summary: Summary,
+    is_resumed: bool,
+    /// The pairs that an earlier process has loaded.
+    present: u64,
+    pending: Load,
+    pending_bytes: usize,
+    /// Of all pairs that were added.
+    digest: Digest,
+    leases: u64,
+}
+
+/// A namespace that an import has filled and opened.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Imported {
+    /// The namespace.
+    pub name: String,
+    /// The revision at which it was opened.
+    pub revision: i64,
+    /// The number of pairs.
+    pub keys: u64,
+    /// The number of leases in the source's table.
+    pub leases: u64,
+    /// True if an earlier process had done some or all of the work.
+    pub resumed: bool,
+    /// True if the pairs were read back and found equal. False if clients had compacted that revision by then.
+    pub compared: bool,
+}
+
+impl NamespaceImport {
+    /// Starts or resumes the import `id`, which names the source and its revision. The namespace serves no etcd client
+    /// until the import is finished or cancelled.
+    ///
+    /// # Errors
+    /// [`BackupError::NamespaceUsed`] unless the namespace is new, or holds this import.
+    pub async fn begin(
+        client: &Client,
+        runtime: &Arc<dyn Runtime>,
+        name: &str,
+        id: String,
+    ) -> Result<Self, BackupError> {
+        let service = namespaces(client, runtime);
+        check_target(&service.list().await?, name, &id)?;
+        Ok(Self::start(service, name, id).await?)
+    }
+
+    pub(crate) async fn start(
+        service: Arc<dyn Namespaces>,
+        name: &str,
+        id: String,
+    ) -> Result<Self, ClientError> {
+        let summary = service.import(request(name, &id, Step::Begin(true))).await?;
+        Ok(Self {
+            is_resumed: summary.imported == id || summary.keys + summary.leases > 0,
+            present: summary.keys,
+            service,
+            id,
+            summary,
+            pending: Load::default(),
+            pending_bytes: 0,
+            digest: Digest::default(),
+            leases: 0,
+        })
+    }
+
+    /// True if an earlier process has finished the import, so that only the comparison is left.
+    fn is_finished(&self) -> bool {
+        self.summary.imported == self.id
+    }
+
+    /// Cancels an import that has not loaded anything, so that the namespace serves clients again.
+    pub(crate) async fn abandon(self) {
+        if !self.is_resumed
+            && let Err(error) = cancel(&*self.service, &self.summary.name).await
+        {
+            tracing::warn!(%error, "`cribwork restore --cancel` reopens the etcd namespace");
+        }
+    }
+
+    /// Adds the next pair.
+    ///
+    /// # Errors
+    /// [`BackupError::PairTooLarge`], or the failure of a request.
+    pub async fn add_pair(&mut self, pair: Pair) -> Result<(), BackupError> {
+        check_size(&pair)?;
+        add_to_digest(&mut self.digest, &pair);
+        if self.digest.rows > self.present && !self.is_finished() {
+            self.reserve(pair.key.len() + pair.value.len()).await?;
+            self.pending.pairs.push(pair);
+        }
+        Ok(())
+    }
+
+    /// Adds a lease. One that a pair has named keeps the time to live from that pair.
+    ///
+    /// # Errors
+    /// The failure of a request.
+    pub async fn add_lease(&mut self, lease: Lease) -> Result<(), BackupError> {
+        self.leases += 1;
+        if !self.is_finished() {
+            // Within one request, the leases would come before the pairs.
+            if !self.pending.pairs.is_empty() {
+                self.flush().await?;
+            }
+            self.reserve(0).await?;
+            self.pending.leases.push(lease);
+        }
+        Ok(())
+    }
+
+    /// Makes room in the pending request for one more row with `bytes` of key and value.
+    async fn reserve(&mut self, bytes: usize) -> Result<(), ClientError> {
+        let rows = self.pending.pairs.len() + self.pending.leases.len();
+        if rows == LOAD_ROWS_MAX || self.pending_bytes + bytes + ROW_OVERHEAD_MAX > LOAD_BYTES_MAX {
+            self.flush().await?;
+        }
+        self.pending_bytes += bytes + ROW_OVERHEAD_MAX;
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> Result<(), ClientError> {
+        if std::mem::take(&mut self.pending_bytes) > 0 {
+            let load = std::mem::take(&mut self.pending);
+            self.send(Step::Load(load)).await?;
+        }
+        Ok(())
+    }
+
+    async fn send(&mut self, step: Step) -> Result<(), ClientError> {
+        self.summary = self.service.import(request(&self.summary.name, &self.id, step)).await?;
+        Ok(())
+    }
+
+    /// Opens the namespace at `revision`, reads its pairs back, and compares them with those that were added.
+    ///
+    /// # Errors
+    /// [`BackupError::NamespaceMismatch`], or the failure of a request.
+    pub async fn finish(mut self, revision: i64) -> Result<Imported, BackupError> {
+        self.flush().await?;
+        let (name, expected, leases) = (self.summary.name.clone(), self.digest, self.leases);
+        let mismatch = |why| BackupError::NamespaceMismatch { name: name.clone(), why };
+        if !self.is_finished() {
+            // Leases can be counted only now: they begin to expire once the namespace is open.
+            if self.summary.keys != expected.rows || self.summary.leases < leases {
+                return Err(mismatch(format!(
+                    "it has {} keys and {} leases, and the source {} and {leases}",
+                    self.summary.keys, self.summary.leases, expected.rows
+                )));
+            }
+            self.send(Step::Finish(revision)).await?;
+        }
+        // Without the right to hold, the comparison works until a client compacts.
+        let is_held =
+            self.service.hold(&name, COMPARE_HOLD, revision, COMPARE_HOLD_TTL).await.is_ok();
+        let found = self.read_back(revision).await;
+        if is_held
+            && let Err(error) = self.service.hold(&name, COMPARE_HOLD, 0, Duration::ZERO).await
+        {
+            tracing::info!(%error, "the hold of the comparison stays until it expires");
+        }
+        let compared = match found {
+            Ok(found) if found == expected => true,
+            Ok(found) => {
+                return Err(mismatch(format!("it has {found}, and the source {expected}")));
+            }
+            Err(error) if is_purged(&error) => false,
+            Err(error) => return Err(error.into()),
+        };
+        if !compared {
+            tracing::warn!("namespace {name} is not compared: revision {revision} is compacted");
+        }
+        let resumed = self.is_resumed;
+        Ok(Imported { name, revision, keys: expected.rows, leases, resumed, compared })
+    }
+
+    async fn read_back(&self, revision: i64) -> Result<Digest, ClientError> {
+        let (mut digest, mut start) = (Digest::default(), Bytes::new());
+        loop {
+            let namespace = self.summary.name.clone();
+            let page = self.service.export(ExportRequest { namespace, revision, start }).await?;
+            for pair in &page.pairs {
+                add_to_digest(&mut digest, pair);
+            }
+            if page.next.is_empty() {
+                return Ok(digest);
+            }
+            start = page.next;
+        }
+    }
+}
+
+fn request(namespace: &str, id: &str, step: Step) -> ImportRequest {
+    ImportRequest { namespace: namespace.to_owned(), id: id.to_owned(), step: Some(step) }
+}
+
+/// The time to live is left out, because a lease of a running etcd may expire before an import is resumed.
+fn add_to_digest(digest: &mut Digest, pair: &Pair) {
+    digest.add(&pair.key, &pairs::encode_pair(&Pair { lease_ttl: 0, ..pair.clone() }));
+}
+
+fn check_size(pair: &Pair) -> Result<(), BackupError> {
+    let why = match (pair.key.len(), pair.value.len()) {
+        (bytes, _) if bytes > KEY_BYTES_MAX => {
+            format!("has {bytes} bytes, and the limit is {KEY_BYTES_MAX}")
+        }
+        (_, bytes) if bytes > VALUE_BYTES_MAX => {
+            format!("has a value of {bytes} bytes, and the limit is {VALUE_BYTES_MAX}")
+        }
+        _ => return Ok(()),
+    };
+    let start = pair.key[..pair.key.len().min(QUOTED_BYTES_MAX)].escape_ascii();
+    let more = if pair.key.len() > QUOTED_BYTES_MAX { "..." } else { "" };
+    Err(BackupError::PairTooLarge { key: format!("{start}{more}"), why })
+}
+
+/// Fails unless the namespace `name` is new, or holds the import `id`.
+pub(crate) fn check_target(listed: &[Summary], name: &str, id: &str) -> Result<(), BackupError> {
+    let why = match listed.iter().find(|it| it.name == name) {
+        Some(it) if it.importing == id || it.imported == id => return Ok(()),
+        Some(it) if !it.importing.is_empty() => {
+            format!("it holds the unfinished import {:?}", it.importing)
+        }
+        Some(it) if it.revision > 1 || it.leases > 0 => {
+            format!(
+                "it is at revision {}, with {} keys and {} leases",
+                it.revision, it.keys, it.leases
+            )
+        }
+        _ => return Ok(()),
+    };
+    Err(BackupError::NamespaceUsed { name: name.to_owned(), why })
+}
+
+pub(crate) async fn cancel(service: &dyn Namespaces, name: &str) -> Result<(), ClientError> {
+    while !service.import(request(name, "", Step::Cancel(true))).await?.importing.is_empty() {}
+    Ok(())
+}
+
+/// Cancels the import in progress in the namespace `name`, and deletes what it has loaded. Returns its id, if there was
+/// one.
+///
+/// # Errors
+/// [`ClientError`].
+pub async fn cancel_import(
+    client: &Client,
+    runtime: &Arc<dyn Runtime>,
+    name: &str,
+) -> Result<Option<String>, ClientError> {
+    let service = namespaces(client, runtime);
+    let found = service.list().await?.into_iter().find(|it| it.name == name);
+    let Some(found) = found.filter(|it| !it.importing.is_empty()) else { return Ok(None) };
+    cancel(&*service, name).await?;
+    Ok(Some(found.importing))
+}

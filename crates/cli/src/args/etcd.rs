@@ -1,0 +1,63 @@
+//! The arguments of `etcd`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use cribwork_types::namespace::Name;
+
+pub(super) const ETCD_HELP: &str = "\
+A namespace is one etcd key space, with its own revisions and leases. These commands use the gRPC port at --endpoints.
+To read and write a namespace's keys, point etcdctl at its etcd port.
+
+Examples:
+  cribwork etcd list
+  cribwork etcd import --from http://10.0.0.1:2379,http://10.0.0.2:2379";
+
+const IMPORT_HELP: &str = "\
+Stop the clients of the source first: later writes are not copied. The command reads all keys of etcd 3.4 or later at
+one revision, and keeps their revisions, versions and leases. It opens the namespace at the next revision, reads
+everything back, and compares it. Leases start again with their full time. History, users and roles are not copied.
+
+The namespace must never have had a key, and serves no etcd client during the import. If the command is interrupted, run
+it again: it resumes unless the source has compacted that revision. --timeout applies to each request.
+
+Examples:
+  cribwork etcd import --from http://127.0.0.1:2379
+  cribwork etcd import --namespace events --from https://10.0.0.1:2379 \\
+      --from-cacert ca.crt --from-cert client.crt --from-key client.key
+  cribwork etcd import --cancel";
+
+/// Subcommands of `etcd`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Etcd {
+    /// List the namespaces, with their revisions and sizes
+    List,
+    /// Copy the keys and leases of a running etcd into a new namespace
+    #[command(after_help = IMPORT_HELP)]
+    Import(EtcdImport),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct EtcdImport {
+    /// The namespace to fill
+    #[arg(long, value_name = "NAME", default_value = Name::DEFAULT)]
+    pub(crate) namespace: Name,
+    /// Client URLs of the source's members, separated by commas
+    #[arg(long, value_name = "URL", value_delimiter = ',', required_unless_present = "cancel")]
+    pub(crate) from: Vec<String>,
+    /// The authority of the source's certificates, in PEM; required for https
+    #[arg(long, value_name = "FILE")]
+    pub(crate) from_cacert: Option<PathBuf>,
+    /// The client certificate for the source, in PEM
+    #[arg(long, value_name = "FILE", requires_all = ["from_key", "from_cacert"])]
+    pub(crate) from_cert: Option<PathBuf>,
+    /// The private key of --from-cert, in PEM
+    #[arg(long, value_name = "FILE", requires = "from_cert")]
+    pub(crate) from_key: Option<PathBuf>,
+    /// A user of the source who may read all keys; without PASSWORD, it is read from CRIBWORK_FROM_PASSWORD
+    #[arg(long, value_name = "NAME[:PASSWORD]")]
+    pub(crate) from_user: Option<String>,
+    /// Cancel the namespace's unfinished import, and delete what it has loaded
+    #[arg(long)]
+    pub(crate) cancel: bool,
+}

@@ -1,0 +1,136 @@
+//! The arguments of `user` and `role`. No argument has the id `user`, which belongs to the global option.
+
+use bytes::Bytes;
+use clap::{Args, Subcommand, ValueEnum};
+
+use crate::args::parse;
+
+pub(super) const USER_HELP: &str = "\
+A user's name is the common name of its certificates; see `cribwork cert user`. root is built in and has all rights.
+anonymous stands for clients without a certificate, and needs no `create`. Rights and quotas are enforced after
+`cribwork config set auth on`. The option --user selects the user who runs the command.
+
+Examples:
+  cribwork user create alice
+  cribwork user grant alice app
+  cribwork user quota alice --rate 5000 --connections 16";
+
+pub(super) const ROLE_HELP: &str = "\
+A key is text, or 0x followed by hexadecimal digits. A user has the rights of all its roles.
+
+Examples:
+  cribwork role create app
+  cribwork role grant app write --space txn --prefix app/
+  cribwork role grant app read --space raw --start a --end m
+  cribwork role grant app monitor";
+
+/// Subcommands of `user`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum UserCommand {
+    /// Create a user without roles; no error if it exists
+    Create {
+        /// The user's name
+        name: String,
+    },
+    /// Delete a user, and close its connections
+    Delete {
+        /// The user's name
+        name: String,
+    },
+    /// Give a role to a user
+    Grant {
+        /// The user's name
+        name: String,
+        /// The role's name
+        role: String,
+    },
+    /// Take a role from a user
+    Revoke {
+        /// The user's name
+        name: String,
+        /// The role's name
+        role: String,
+    },
+    /// Limit a user's load or connections on each node
+    Quota {
+        /// The user's name
+        name: String,
+        /// Requests per second, where every 4 KiB count as one more; 0 removes the limit
+        #[arg(long, value_name = "N")]
+        rate: Option<u64>,
+        /// Open connections; 0 removes the limit
+        #[arg(long, value_name = "N")]
+        connections: Option<u32>,
+    },
+    /// List the users with their roles and quotas
+    List,
+}
+
+/// Subcommands of `role`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum RoleCommand {
+    /// Create a role without rights; no error if it exists
+    Create {
+        /// The role's name
+        role: String,
+    },
+    /// Delete a role, and take it from its users
+    Delete {
+        /// The role's name
+        role: String,
+    },
+    /// Give a right to a role
+    Grant(RoleRight),
+    /// Take a right from a role
+    Revoke(RoleRight),
+    /// List the roles with their rights
+    List,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RoleRight {
+    /// The role's name
+    pub(crate) role: String,
+    /// The right; read and write also need --space, and --prefix or --start and --end
+    #[arg(value_enum)]
+    pub(crate) right: RightName,
+    /// The key space
+    #[arg(long, value_enum)]
+    pub(crate) space: Option<SpaceName>,
+    /// The keys that start with this; "" means all keys
+    #[arg(long, value_parser = parse::bound, conflicts_with_all = ["start", "end"])]
+    pub(crate) prefix: Option<Bytes>,
+    /// The keys from this one on; "" is unbounded
+    #[arg(long, value_parser = parse::bound, value_name = "KEY")]
+    pub(crate) start: Option<Bytes>,
+    /// The keys up to, but not including, this one; "" is unbounded
+    #[arg(long, value_parser = parse::bound, value_name = "KEY")]
+    pub(crate) end: Option<Bytes>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum RightName {
+    /// Read keys
+    Read,
+    /// Read and write keys
+    Write,
+    /// Read the cluster's state, settings and metrics
+    Monitor,
+    /// Hold back garbage collection, as backups and cursors do
+    Hold,
+    /// Split, merge and move ranges; includes monitor
+    Operate,
+    /// Change settings, nodes, users and roles; includes monitor, hold and operate
+    Admin,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum SpaceName {
+    /// The keys of `cribwork kv` and of raw clients
+    #[value(alias = "kv")]
+    Raw,
+    /// The keys of `cribwork txn` and of transactional clients
+    Txn,
+    /// The keys of etcd's clients, written as NAMESPACE/KEY
+    Etcd,
+}

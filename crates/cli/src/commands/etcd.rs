@@ -1,0 +1,29 @@
+//! `etcd`: the cluster's etcd namespaces.
+//!
+//! - `list`, `import`: the commands.
+//! - `source`: reads a running etcd.
+//! - `dial`: connects to its members.
+
+mod dial;
+mod import;
+mod list;
+mod source;
+
+use crate::args::Etcd;
+use crate::context::Context;
+use crate::context::deadline::{Kind, within};
+use crate::output::failure::Failure;
+
+pub(crate) async fn etcd(context: &Context, command: Etcd) -> Result<(), Failure> {
+    match command {
+        Etcd::List => within(context, Kind::Read, list::list(context)).await,
+        Etcd::Import(flags) if flags.cancel => {
+            within(context, Kind::Stream, import::cancel(context, flags.namespace.as_str())).await
+        }
+        Etcd::Import(flags) => {
+            let source = source::Source::new(context, &flags)?;
+            let import = import::import(context, &source, flags.namespace.as_str());
+            within(context, Kind::Stream, import).await
+        }
+    }
+}

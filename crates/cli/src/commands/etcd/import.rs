@@ -1,0 +1,195 @@
+//! `etcd import`.
+
+use std::collections::BTreeMap;
+
+use cribwork_backup::{BackupError, Imported, NamespaceImport, Progress, Stage, cancel_import};
+use cribwork_client::proto::namespaces::{Lease, Pair, Summary};
+use cribwork_proto::etcd::mvccpb::KeyValue;
+use futures::{StreamExt, TryStreamExt, stream};
+use serde::Serialize;
+
+use super::source::{COMPACTED_CODE, Head, Source};
+use crate::args::Format;
+use crate::commands::backup::Bar;
+use crate::context::Context;
+use crate::output::failure::Failure;
+use crate::output::{line, print_fields, warn};
+
+/// Requests for the leases' times to live that are in flight at a time.
+const LEASE_READS_MAX: usize = 32;
+/// The time to live, in seconds, of a lease that has ended since the imported revision. Its keys are deleted soon, as
+/// they were in the source.
+const ENDED_LEASE_TTL: i64 = 2;
+
+/// The output of `etcd import`.
+#[derive(Serialize)]
+struct Report {
+    namespace: String,
+    /// The revision that was copied.
+    source_revision: i64,
+    /// True if the source has later revisions, which were not copied; null if it no longer responds.
+    source_changed: Option<bool>,
+    /// The revision at which the namespace was opened.
+    revision: i64,
+    keys: u64,
+    leases: u64,
+    resumed: bool,
+    compared: bool,
+}
+
+fn id_prefix(cluster_id: u64) -> String {
+    format!("etcd/{cluster_id:x}/")
+}
+
+/// The revision of an earlier import from the same etcd, finished or not.
+fn earlier_revision(target: &Summary, cluster_id: u64) -> Option<i64> {
+    let id = if target.importing.is_empty() { &target.imported } else { &target.importing };
+    id.strip_prefix(&id_prefix(cluster_id))?.parse().ok()
+}
+
+pub(super) async fn import(context: &Context, source: &Source, name: &str) -> Result<(), Failure> {
+    let client = context.connect().await?;
+    let target = client.namespaces().list().await?.into_iter().find(|it| it.name == name);
+    let (target, current) = (target.unwrap_or_default(), source.head(0).await?);
+    let revision = earlier_revision(&target, current.cluster_id).unwrap_or(current.revision);
+    let id = format!("{}{revision}", id_prefix(current.cluster_id));
+    let is_finished = target.imported == id;
+    let head = match source.head(revision).await {
+        Err(failure) if failure.code == COMPACTED_CODE && is_finished => {
+            let why = format!("it was imported from revision {revision} of this etcd");
+            return Err(BackupError::NamespaceUsed { name: name.to_owned(), why }.into());
+        }
+        head => head.map_err(|failure| at_revision(failure, revision))?,
+    };
+    let mut import = NamespaceImport::begin(&client, &context.runtime, name, id).await?;
+    let bar = Bar::default();
+    if let Err(failure) = copy(source, head, revision, &mut import, &bar).await {
+        let mut failure = at_revision(failure, revision);
+        if !is_finished {
+            failure.message += &format!(
+                "; namespace {name} serves no client until the import is run again or cancelled"
+            );
+        }
+        return Err(failure);
+    }
+    bar.begin(Stage::Compare, None);
+    let Imported { name: namespace, revision: opened, keys, leases, resumed, compared } =
+        import.finish(revision + 1).await?;
+    bar.clear();
+    let report = Report {
+        namespace,
+        source_revision: revision,
+        source_changed: has_changed(context, source, revision).await,
+        revision: opened,
+        keys,
+        leases,
+        resumed,
+        compared,
+    };
+    print_fields(context.global.output, &report)
+}
+
+fn at_revision(mut failure: Failure, revision: i64) -> Failure {
+    if failure.code == COMPACTED_CODE {
+        failure.message = format!("the source has compacted revision {revision} during its import");
+    }
+    failure
+}
+
+/// Adds the pairs at `revision`, and the current leases.
+async fn copy(
+    source: &Source,
+    head: Head,
+    revision: i64,
+    import: &mut NamespaceImport,
+    bar: &Bar,
+) -> Result<(), Failure> {
+    let read = |id| async move { source.granted_ttl(id).await.map(|ttl| (id, ttl)) };
+    let reads = stream::iter(source.lease_ids().await?).map(read);
+    let mut ttls: BTreeMap<i64, Option<i64>> =
+        reads.buffer_unordered(LEASE_READS_MAX).try_collect().await?;
+    bar.begin(Stage::Restore, None);
+    let (mut last_key, mut count) = (None, 0);
+    loop {
+        let (pairs, has_more) = source.page(revision, last_key.as_ref()).await?;
+        last_key = pairs.last().map(|pair| pair.key.clone());
+        for KeyValue { key, create_revision, mod_revision, version, value, lease } in pairs {
+            if lease != 0 && !ttls.contains_key(&lease) {
+                // The member that listed the leases may have been behind.
+                let ttl = source.granted_ttl(lease).await?;
+                ttls.insert(lease, ttl);
+            }
+            let lease_ttl = ttls.get(&lease).map_or(0, |ttl| ttl.unwrap_or(ENDED_LEASE_TTL));
+            bar.advance((key.len() + value.len()) as u64);
+            let pair =
+                Pair { key, value, create_revision, mod_revision, version, lease, lease_ttl };
+            import.add_pair(pair).await?;
+            count += 1;
+        }
+        if !has_more || last_key.is_none() {
+            break;
+        }
+    }
+    if count != head.keys {
+        let message = format!("the source has counted {} keys, but has sent {count}", head.keys);
+        let hint = "check that its members agree, with `etcdctl endpoint hashkv`";
+        return Err(Failure::new("CW-IMPORT-SOURCE", message, hint));
+    }
+    for (id, ttl) in ttls {
+        if let Some(ttl) = ttl {
+            import.add_lease(Lease { id, ttl }).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Warns unless the source is still at `revision`.
+async fn has_changed(context: &Context, source: &Source, revision: i64) -> Option<bool> {
+    let (text, has_changed) = match source.head(0).await {
+        Ok(now) if now.revision == revision => return Some(false),
+        Ok(now) => {
+            let text = format!(
+                "the source has changed during the import: the namespace has its state at revision {revision}, and lacks the writes up to revision {}; to copy those too, stop the source's clients and import into a new namespace",
+                now.revision
+            );
+            (text, Some(true))
+        }
+        Err(failure) => {
+            (format!("the source may have changed during the import: {}", failure.message), None)
+        }
+    };
+    warn(&context.global, &text);
+    has_changed
+}
+
+pub(super) async fn cancel(context: &Context, name: &str) -> Result<(), Failure> {
+    #[derive(Serialize)]
+    struct Cancelled<'c> {
+        namespace: &'c str,
+        /// The id of the import; null if there was none.
+        cancelled: Option<String>,
+    }
+    let cancelled = cancel_import(&context.connect().await?, &context.runtime, name).await?;
+    let text = match cancelled {
+        Some(_) => format!("cancelled the import into namespace {name}, and deleted its keys"),
+        None => format!("namespace {name} has no unfinished import"),
+    };
+    match context.global.output {
+        Format::Json => print_fields(Format::Json, &Cancelled { namespace: name, cancelled }),
+        Format::Table => line(text.as_bytes()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_import_from_the_same_cluster_is_resumed() {
+        let importing = |id: &str| Summary { importing: id.to_owned(), ..Summary::default() };
+        assert_eq!(earlier_revision(&importing("etcd/ab/17"), 0xAB), Some(17));
+        for id in ["etcd/abc/17", "restore/171/default/17", "cancelled", ""] {
+            assert_eq!(earlier_revision(&importing(id), 0xAB), None, "{id}");
+        }
+    }
+}

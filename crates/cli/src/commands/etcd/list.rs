@@ -1,0 +1,85 @@
+//! `etcd list`. Scripts rely on the JSON: fields may be added, but never renamed or removed.
+
+use comfy_table::Table;
+use cribwork_client::proto::namespaces::Summary;
+use serde::Serialize;
+
+use crate::context::Context;
+use crate::output::failure::Failure;
+use crate::output::shapes::size;
+use crate::output::{print, table};
+
+#[derive(Serialize)]
+struct Namespace {
+    name: String,
+    state: &'static str,
+    revision: i64,
+    /// Null before the first compaction.
+    compacted: Option<i64>,
+    keys: u64,
+    leases: u64,
+    index_bytes: u64,
+    data_bytes: u64,
+    /// The range that orders the writes, and the store that leads it.
+    head: u64,
+    leader: u64,
+    /// The ids of the import in progress, and of the one that has filled the namespace.
+    importing: Option<String>,
+    imported: Option<String>,
+}
+
+impl From<Summary> for Namespace {
+    fn from(it: Summary) -> Self {
+        let given = |id: String| Some(id).filter(|id| !id.is_empty());
+        Self {
+            name: it.name,
+            state: if it.importing.is_empty() { "open" } else { "importing" },
+            revision: it.revision,
+            compacted: Some(it.compacted).filter(|revision| *revision >= 0),
+            keys: it.keys,
+            leases: it.leases,
+            index_bytes: it.index_bytes,
+            data_bytes: it.data_bytes,
+            head: it.head,
+            leader: it.leader,
+            importing: given(it.importing),
+            imported: given(it.imported),
+        }
+    }
+}
+
+pub(super) async fn list(context: &Context) -> Result<(), Failure> {
+    let listed = context.connect().await?.namespaces().list().await?;
+    let namespaces: Vec<Namespace> = listed.into_iter().map(Namespace::from).collect();
+    print(context.global.output, &namespaces, |it| namespaces_table(it))
+}
+
+fn namespaces_table(namespaces: &[Namespace]) -> Table {
+    let mut rows = table([
+        "NAMESPACE",
+        "STATE",
+        "REVISION",
+        "COMPACTED",
+        "KEYS",
+        "LEASES",
+        "INDEX",
+        "DATA",
+        "HEAD",
+        "LEADER",
+    ]);
+    for it in namespaces {
+        rows.add_row(vec![
+            it.name.clone(),
+            it.state.to_owned(),
+            it.revision.to_string(),
+            it.compacted.map_or("-".to_owned(), |revision| revision.to_string()),
+            it.keys.to_string(),
+            it.leases.to_string(),
+            size(it.index_bytes),
+            size(it.data_bytes),
+            it.head.to_string(),
+            it.leader.to_string(),
+        ]);
+    }
+    rows
+}

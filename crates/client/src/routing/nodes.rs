@@ -1,0 +1,93 @@
+//! Sends requests that any node serves to one node, and moves on to the next when it fails.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cribwork_types::{BoxFuture, RuntimeExt};
+
+use crate::ClientError;
+use crate::channel::{ChannelError, Connector};
+use crate::routing::call::{RetryDelay, RetryReason};
+use crate::routing::core::Core;
+use crate::routing::request::Effect;
+
+/// Opens a channel to the node at an address.
+pub(crate) type Connect<C> = fn(Arc<dyn Connector>, String) -> BoxFuture<Result<C, ChannelError>>;
+
+/// The known nodes, and the connection to the current one.
+#[derive(Clone)]
+pub(crate) struct Failover<C> {
+    pub(crate) core: Arc<Core>,
+    attempt_timeout: Duration,
+    open: Connect<C>,
+    /// The endpoints, and after the first failure also the other stores.
+    addresses: Vec<String>,
+    current: usize,
+    channel: Option<C>,
+}
+
+impl<C: Clone + Send + Sync> Failover<C> {
+    pub(crate) fn with(core: Arc<Core>, attempt_timeout: Duration, open: Connect<C>) -> Self {
+        let addresses = core.options.endpoints.clone();
+        Self { core, attempt_timeout, open, addresses, current: 0, channel: None }
+    }
+
+    /// Makes the next request go to another node.
+    pub(crate) async fn fail_over(&mut self) {
+        self.channel = None;
+        self.current += 1;
+        if self.current < self.addresses.len() {
+            return;
+        }
+        let core = &self.core;
+        let stores = core.runtime.timeout(core.options.attempt_timeout, core.pd.get_all_stores());
+        if let Ok(Ok(stores)) = stores.await {
+            let stores = stores.into_iter().map(|store| store.address);
+            let others = stores.filter(|address| !core.options.endpoints.contains(address));
+            self.addresses = core.options.endpoints.iter().cloned().chain(others).collect();
+        }
+        if self.current >= self.addresses.len() {
+            self.current = 0;
+        }
+    }
+
+    async fn connect(&mut self) -> Result<C, ChannelError> {
+        if let Some(channel) = &self.channel {
+            return Ok(channel.clone());
+        }
+        let address = &self.addresses[self.current % self.addresses.len()];
+        let channel = (self.open)(self.core.connector.clone(), address.clone()).await?;
+        Ok(self.channel.insert(channel).clone())
+    }
+
+    /// Sends an idempotent request, and retries until the client's timeout.
+    pub(crate) async fn call<Q, T, F>(
+        &mut self,
+        what: &'static str,
+        request: Q,
+        send: impl Fn(C, Q) -> F + Send + Sync,
+    ) -> Result<T, ClientError>
+    where
+        Q: Clone + Send + Sync,
+        T: Send,
+        F: Future<Output = Result<T, ChannelError>> + Send,
+    {
+        let runtime = self.core.runtime.clone();
+        let mut call = self.core.call(what, Effect::Read);
+        loop {
+            let limit = call.remaining(&*runtime).min(self.attempt_timeout);
+            let attempt = async { send(self.connect().await?, request.clone()).await };
+            let why = match runtime.timeout(limit, attempt).await {
+                Ok(Ok(response)) => return Ok(response),
+                Ok(Err(error @ ChannelError::Refused { retryable: false, .. })) => {
+                    return Err(ClientError::from_channel(what, error));
+                }
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => "the node did not respond".to_owned(),
+            };
+            self.fail_over().await;
+            call.pause(&*runtime, vec![RetryReason::new(RetryDelay::Grow, why)]).await?;
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! The `KV` service.
+
+use cribwork_namespace::{Failure, Reply, Request as Call};
+use cribwork_proto::etcd::etcdserverpb::kv_server::Kv;
+use cribwork_proto::etcd::etcdserverpb::{
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
+    PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
+};
+use tonic::{Request, Response, Status};
+
+use super::EtcdApi;
+use crate::client::Client;
+use crate::errors::{status, unexpected};
+
+/// Declares a method of [`Client`] that runs one kind of request, and gives its reply a header.
+macro_rules! typed_call {
+    ($method:ident, $variant:ident, $request:ty, $response:ident) => {
+        pub(super) async fn $method(&self, request: $request) -> Result<$response, Failure> {
+            let answer = self.call(Call::$variant(request)).await?;
+            match answer.reply {
+                Some(Reply::$variant(reply)) => {
+                    Ok($response { header: self.header(answer.revision), ..reply })
+                }
+                _ => Err(unexpected()),
+            }
+        }
+    };
+}
+
+impl Client {
+    typed_call!(range, Range, RangeRequest, RangeResponse);
+    typed_call!(put, Put, PutRequest, PutResponse);
+    typed_call!(delete, Delete, DeleteRangeRequest, DeleteRangeResponse);
+    typed_call!(txn, Txn, TxnRequest, TxnResponse);
+}
+
+pub(super) fn respond<T>(result: Result<T, Failure>) -> Result<Response<T>, Status> {
+    result.map(Response::new).map_err(status)
+}
+
+#[tonic::async_trait]
+impl Kv for EtcdApi {
+    async fn range(
+        &self,
+        request: Request<RangeRequest>,
+    ) -> Result<Response<RangeResponse>, Status> {
+        respond(self.client.on_behalf(&request).range(request.into_inner()).await)
+    }
+
+    async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
+        respond(self.client.on_behalf(&request).put(request.into_inner()).await)
+    }
+
+    async fn delete_range(
+        &self,
+        request: Request<DeleteRangeRequest>,
+    ) -> Result<Response<DeleteRangeResponse>, Status> {
+        respond(self.client.on_behalf(&request).delete(request.into_inner()).await)
+    }
+
+    async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
+        respond(self.client.on_behalf(&request).txn(request.into_inner()).await)
+    }
+
+    async fn compact(
+        &self,
+        request: Request<CompactionRequest>,
+    ) -> Result<Response<CompactionResponse>, Status> {
+        let client = self.client.on_behalf(&request);
+        let answer = client.call(Call::Compact(request.get_ref().revision)).await;
+        respond(answer.map(|answer| CompactionResponse { header: client.header(answer.revision) }))
+    }
+}

@@ -1,0 +1,135 @@
+//! The `Relay` service, through which other nodes reach the ranges that this store leads.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cribwork_namespace::{Answer, Change, Failure, from_wire};
+use cribwork_proto::etcd::cribwork::relay::relay_server::Relay;
+use cribwork_proto::etcd::cribwork::relay::{
+    AnswerResponse, AnswersResponse, Call, CallBatch, DescribeRequest, DescribeResponse,
+    TailRequest, TailResponse, answer_response,
+};
+use cribwork_types::RuntimeExt;
+use cribwork_types::namespace::Name;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, future};
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::errors::{invalid, no_leader, status};
+use crate::head::Heads;
+use crate::hub::Hub;
+use crate::route::Order;
+
+/// Maximum number of calls of one stream that are in flight.
+const CALLS_MAX: usize = 8192;
+/// Maximum number of answers in one message.
+const ANSWERS_MAX: usize = 256;
+/// An idle tail gets a message this often.
+const HEARTBEAT_PERIOD: Duration = Duration::from_millis(400);
+
+/// Serves `cribwork.relay.Relay`.
+#[derive(Clone)]
+pub struct RelayApi(pub(crate) Arc<Heads>);
+
+impl RelayApi {
+    fn namespace(&self, cluster_id: u64, name: &str) -> Result<Name, Failure> {
+        if cluster_id != self.0.context.parts.cluster.get() {
+            return Err(no_leader("the node at the leader's address belongs to another cluster"));
+        }
+        name.parse().map_err(invalid)
+    }
+
+    async fn serve(&self, call: Call) -> Result<Answer, Failure> {
+        let name = self.namespace(call.cluster_id, &call.namespace)?;
+        let request =
+            call.request.ok_or_else(|| invalid("the leader does not know this request"))?;
+        cribwork_namespace::validate(&request)?;
+        let lease_keys = call.lease_keys.map(|it| it.intervals.iter().map(from_wire).collect());
+        self.0.serve(&Order { name, request, lease_keys }).await
+    }
+
+    async fn answer(self, call: Call) -> AnswerResponse {
+        let id = call.id;
+        let answer = match self.serve(call).await {
+            Ok(answer) => answer_response::Answer::Done(answer),
+            Err(failure) => answer_response::Answer::Failed(failure.into()),
+        };
+        AnswerResponse { id, answer: Some(answer) }
+    }
+}
+
+/// The state of a `Tail` call.
+struct Tail {
+    heads: Arc<Heads>,
+    name: Name,
+    hub: Arc<Hub>,
+    /// The last revision that the caller has.
+    after: i64,
+    /// When the leadership must be confirmed again.
+    confirm_at: Duration,
+}
+
+impl Tail {
+    async fn next(&mut self) -> Result<TailResponse, Failure> {
+        let (context, runtime) = (&self.heads.context, &self.heads.context.parts.runtime);
+        let wait = self.confirm_at.saturating_sub(runtime.now());
+        _ = runtime.timeout(wait, self.hub.reached(self.after.saturating_add(1))).await;
+        if runtime.now() >= self.confirm_at {
+            self.hub.observe(0, context.confirm(&self.name).await?);
+            self.confirm_at = runtime.now() + HEARTBEAT_PERIOD;
+        }
+        // A caller that starts now needs no old changes.
+        let page = self.hub.page(if self.after == 0 { i64::MAX } else { self.after });
+        self.after = self.after.max(page.until);
+        let changes = page.changes.iter().map(|change| Change::clone(change)).collect();
+        Ok(TailResponse { after: page.after, until: page.until, term: self.hub.term(), changes })
+    }
+}
+
+#[tonic::async_trait]
+impl Relay for RelayApi {
+    type ExchangeStream = BoxStream<'static, Result<AnswersResponse, Status>>;
+    type TailStream = BoxStream<'static, Result<TailResponse, Status>>;
+
+    async fn exchange(
+        &self,
+        request: Request<Streaming<CallBatch>>,
+    ) -> Result<Response<Self::ExchangeStream>, Status> {
+        let relay = self.clone();
+        let answers = (request.into_inner())
+            .take_while(|batch| future::ready(batch.is_ok()))
+            .flat_map(|batch| stream::iter(batch.unwrap_or_default().calls))
+            .map(move |call| relay.clone().answer(call))
+            .buffer_unordered(CALLS_MAX)
+            .ready_chunks(ANSWERS_MAX)
+            .map(|answers| Ok(AnswersResponse { answers }));
+        Ok(Response::new(answers.boxed()))
+    }
+
+    async fn ask(&self, request: Request<Call>) -> Result<Response<AnswerResponse>, Status> {
+        Ok(Response::new(self.clone().answer(request.into_inner()).await))
+    }
+
+    async fn tail(
+        &self,
+        request: Request<TailRequest>,
+    ) -> Result<Response<Self::TailStream>, Status> {
+        let TailRequest { cluster_id, namespace, after } = request.into_inner();
+        let name = self.namespace(cluster_id, &namespace).map_err(status)?;
+        self.0.context.confirm(&name).await.map_err(status)?;
+        let hub = self.0.context.hubs.of(&name);
+        let tail = Tail { heads: self.0.clone(), name, hub, after, confirm_at: Duration::ZERO };
+        let next =
+            |mut tail: Tail| async move { Ok(Some((tail.next().await.map_err(status)?, tail))) };
+        Ok(Response::new(stream::try_unfold(tail, next).boxed()))
+    }
+
+    async fn describe(
+        &self,
+        request: Request<DescribeRequest>,
+    ) -> Result<Response<DescribeResponse>, Status> {
+        let name: Name = request.get_ref().namespace.parse().map_err(|it| status(invalid(it)))?;
+        let address = self.0.context.parts.ports.get(&name).cloned().unwrap_or_default();
+        Ok(Response::new(DescribeResponse { address }))
+    }
+}

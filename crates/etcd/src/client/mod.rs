@@ -1,0 +1,178 @@
+//! [`Client`]: a namespace as one caller on this node uses it.
+//!
+//! * `rights`: what a request needs.
+//! * `tail`: following the leader's changes while the node has watchers.
+
+mod rights;
+mod tail;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cribwork_auth::{Access, Caller, Rights};
+use cribwork_namespace::{
+    Answer, Failure, FailureKind, Reply, Request, State, fill, validate, writes,
+};
+use cribwork_proto::etcd::cribwork::relay::HeadStatus;
+use cribwork_proto::etcd::etcdserverpb::ResponseHeader;
+use cribwork_types::KeyRange;
+use cribwork_types::namespace::Name;
+
+use crate::errors::{undetermined, unexpected};
+use crate::head::Heads;
+use crate::hub::{Hub, Subscription};
+use crate::log::Log;
+use crate::parts::EtcdParts;
+use crate::route::Order;
+
+/// How often a read is repeated if a purge removes its values before they are fetched.
+const READ_ATTEMPTS: usize = 3;
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Client {
+    heads: Arc<Heads>,
+    pub(crate) name: Name,
+    pub(crate) hub: Arc<Hub>,
+    /// `None` if nothing is checked.
+    pub(crate) caller: Option<Caller>,
+}
+
+impl Client {
+    /// A client with all rights.
+    pub(crate) fn new(heads: &Arc<Heads>, name: &Name) -> Self {
+        let hub = heads.context.hubs.of(name);
+        Self { heads: heads.clone(), name: name.clone(), hub, caller: None }
+    }
+
+    /// A client that opens no watch. It has a hub of its own, so the node keeps nothing about the namespace.
+    pub(crate) fn detached(heads: &Arc<Heads>, name: &Name) -> Self {
+        Self { heads: heads.clone(), name: name.clone(), hub: Arc::default(), caller: None }
+    }
+
+    /// The same namespace, for the caller of a gRPC request.
+    pub(crate) fn on_behalf<T>(&self, request: &tonic::Request<T>) -> Self {
+        Self { caller: request.extensions().get().cloned(), ..self.clone() }
+    }
+
+    pub(crate) fn parts(&self) -> &Arc<EtcdParts> {
+        &self.heads.context.parts
+    }
+
+    pub(crate) fn log(&self) -> &Log {
+        &self.heads.context.log
+    }
+
+    pub(crate) fn index_bytes_max(&self) -> u64 {
+        self.heads.context.settings().map_or(0, |settings| settings.index_bytes_max)
+    }
+
+    pub(crate) fn header(&self, revision: i64) -> Option<ResponseHeader> {
+        let (cluster_id, member_id) = (self.parts().cluster.get(), self.parts().store.get());
+        Some(ResponseHeader { cluster_id, member_id, revision, raft_term: self.hub.term() })
+    }
+
+    /// Checks and runs a request. The reply has all its values.
+    pub(crate) async fn call(&self, request: Request) -> Result<Answer, Failure> {
+        validate(&request)?;
+        let tenant = self.caller.as_ref().and_then(Caller::tenant);
+        let mut order = Order::new(&self.name, request);
+        if let Some(tenant) = &tenant {
+            rights::admit(tenant, &mut order, self.parts().runtime.now())?;
+        }
+        let metrics = &self.parts().metrics;
+        let is_write = writes(&order.request);
+        if is_write { &metrics.writes } else { &metrics.reads }.inc();
+        for _ in 0..READ_ATTEMPTS {
+            let mut answer = self.ask(&order).await?;
+            if !answer.missing.is_empty() {
+                match Box::pin(self.fetch_values(&mut answer)).await {
+                    Ok(true) => {}
+                    Ok(false) | Err(_) if is_write => {
+                        return Err(undetermined("the request ran, but its values cannot be read"));
+                    }
+                    Ok(false) => continue,
+                    Err(failure) => return Err(failure),
+                }
+            }
+            if let Some(tenant) = &tenant {
+                rights::charge_answer(tenant, &answer, self.parts().runtime.now());
+            }
+            return Ok(answer);
+        }
+        Err(Failure::new(FailureKind::Storage, "a value is missing from the log"))
+    }
+
+    async fn ask(&self, order: &Order) -> Result<Answer, Failure> {
+        let answer = self.log().router.call(order, self.name.start(), || self.heads.serve(order));
+        answer.await.inspect(|answer| self.hub.observe(answer.revision, answer.term))
+    }
+
+    /// Returns false if some have been purged.
+    async fn fetch_values(&self, answer: &mut Answer) -> Result<bool, Failure> {
+        let positions = answer.missing.iter().filter_map(|it| it.position).collect();
+        let values = self.log().values(&self.name, positions).await?;
+        fill(answer, |wanted| values.get(&wanted.position?.sequence).cloned());
+        Ok(answer.missing.is_empty())
+    }
+
+    /// A linearizable read of the head's state. It needs no right.
+    pub(crate) async fn status(&self) -> Result<(State, HeadStatus), Failure> {
+        split_status(self.ask(&Order::new(&self.name, Request::Status(true))).await?)
+    }
+
+    /// As [`Client::status`], but fails while the namespace serves no clients.
+    pub(crate) async fn state(&self) -> Result<State, Failure> {
+        let (state, _) = self.status().await?;
+        let why = || format!("namespace {} is being restored or imported", self.name);
+        match state.importing.is_empty() {
+            true => Ok(state),
+            false => Err(Failure::new(FailureKind::Unavailable, why())),
+        }
+    }
+
+    /// Checks that the caller has a right on `keys`. `call` names the request in the audit log.
+    pub(crate) fn check(&self, call: &str, access: Access, keys: &KeyRange) -> Result<(), Failure> {
+        let Some(caller) = &self.caller else { return Ok(()) };
+        let checked = caller.check(call, |it| rights::on_keys(it, &self.name, access, keys));
+        checked.map_err(rights::denied)
+    }
+
+    /// Completes when the caller may no longer read one of `intervals`.
+    pub(crate) async fn until_denied(&self, call: &str, intervals: &[&KeyRange]) {
+        let Some(caller) = &self.caller else { return std::future::pending().await };
+        let needs = |it: &Rights| {
+            intervals
+                .iter()
+                .try_for_each(|keys| rights::on_keys(it, &self.name, Access::Read, keys))
+        };
+        caller.until_denied(call, needs).await;
+    }
+
+    /// Subscribes to the hub, which then follows the leader.
+    pub(crate) fn subscribe(&self) -> Subscription {
+        let (subscription, must_follow) = self.hub.subscribe();
+        if must_follow {
+            self.parts().spawn(tail::follow(
+                self.heads.clone(),
+                self.name.clone(),
+                self.hub.clone(),
+            ));
+        }
+        subscription
+    }
+}
+
+pub(crate) fn split_status(answer: Answer) -> Result<(State, HeadStatus), Failure> {
+    match answer.reply {
+        Some(Reply::Status(mut status)) => {
+            Ok((status.state.take().ok_or_else(unexpected)?, status))
+        }
+        _ => Err(unexpected()),
+    }
+}
+
+/// The `range_end` that makes a request name all keys that start with `prefix`, which ends with `/`.
+pub(crate) fn end_of_folder(prefix: &[u8]) -> Bytes {
+    [&prefix[..prefix.len() - 1], &[b'/' + 1]].concat().into()
+}

@@ -1,0 +1,73 @@
+//! Conversions to and from [`Failure`].
+
+use std::fmt::Display;
+
+use cribwork_multiraft::RaftError;
+use cribwork_namespace::{Failure, FailureKind, Stop};
+use cribwork_rpc::HINT_METADATA;
+use tonic::{Code, Status};
+
+/// The status for a client, with etcd's code and text. Details that the text lacks are in the hint.
+pub(crate) fn status(failure: Failure) -> Status {
+    use FailureKind as Kind;
+    let code = match failure.kind {
+        Kind::Undetermined | Kind::NoLeader | Kind::Unavailable => Code::Unavailable,
+        Kind::EmptyKey
+        | Kind::KeyNotFound
+        | Kind::ValueProvided
+        | Kind::LeaseProvided
+        | Kind::TooManyOperations
+        | Kind::DuplicateKey
+        | Kind::InvalidSort
+        | Kind::RequestTooLarge
+        | Kind::Invalid => Code::InvalidArgument,
+        Kind::Compacted | Kind::FutureRevision | Kind::TtlTooLarge => Code::OutOfRange,
+        Kind::NoSpace | Kind::TooManyRequests | Kind::OverLimit => Code::ResourceExhausted,
+        Kind::LeaseNotFound => Code::NotFound,
+        Kind::LeaseExists | Kind::BadTransferee | Kind::Precondition => Code::FailedPrecondition,
+        Kind::PermissionDenied => Code::PermissionDenied,
+        Kind::Storage => Code::Internal,
+    };
+    let mut status = Status::new(code, failure.text());
+    if let Some(hint) = failure.detail.parse().ok().filter(|_| !failure.detail.is_empty()) {
+        status.metadata_mut().insert(HINT_METADATA, hint);
+    }
+    status
+}
+
+/// The call had no effect, and may succeed if it is repeated.
+pub(crate) fn no_leader(why: impl Display) -> Failure {
+    Failure::new(FailureKind::NoLeader, why.to_string())
+}
+
+pub(crate) fn undetermined(why: impl Display) -> Failure {
+    Failure::new(FailureKind::Undetermined, why.to_string())
+}
+
+pub(crate) fn invalid(why: impl Display) -> Failure {
+    Failure::new(FailureKind::Invalid, why.to_string())
+}
+
+/// An answer is of another kind than its call.
+pub(crate) fn unexpected() -> Failure {
+    undetermined("the leader's answer does not fit the request")
+}
+
+pub(crate) fn of_raft(error: RaftError) -> Failure {
+    let kind = match error {
+        RaftError::Undetermined { .. } => FailureKind::Undetermined,
+        RaftError::DiskFull { .. } => FailureKind::NoSpace,
+        RaftError::TooLarge { .. } => FailureKind::RequestTooLarge,
+        RaftError::Engine(_) | RaftError::Codec(_) => FailureKind::Storage,
+        _ => FailureKind::NoLeader,
+    };
+    Failure::new(kind, error.to_string())
+}
+
+/// The failure of an evaluation that needs no values and has no limit on its rows.
+pub(crate) fn of_stop(stop: Stop) -> Failure {
+    match stop {
+        Stop::Failed(failure) => failure,
+        Stop::Needs(_) | Stop::TooLong => no_leader("the evaluation was interrupted"),
+    }
+}

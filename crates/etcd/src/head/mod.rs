@@ -1,0 +1,188 @@
+//! What the leader of a head does: it serves reads under its lease, and passes writes to the namespace's sequencer.
+//!
+//! * `context`: what all heads of a store share.
+//! * `leases`, `queue`, `batch`: deadlines, waiting requests, and their evaluation.
+//! * `upkeep`: automatic compaction, the purge, and splitting segments off.
+//! * `sequencer`: the task that orders all writes.
+//! * `counts`, `read`: reads.
+
+mod batch;
+mod context;
+mod counts;
+mod leases;
+mod queue;
+mod read;
+mod sequencer;
+mod upkeep;
+
+use std::sync::Arc;
+
+use cribwork_multiraft::Replica;
+use cribwork_namespace::{Answer, Failure, FailureKind, Inputs, Reply, Request, Stop, writes};
+use cribwork_types::namespace::Name;
+use cribwork_types::quirk::{Quirk, strikes};
+use cribwork_types::{FeatureLevel, StoreId, mutant};
+
+pub(crate) use self::context::Context;
+use self::counts::Counts;
+use self::queue::Work;
+use self::sequencer::Sequencers;
+use crate::errors::{no_leader, of_raft, of_stop, undetermined};
+use crate::log::segment;
+use crate::route::Order;
+
+/// How often a request fetches values that it turns out to need. They change if their keys are written meanwhile.
+const FETCHES_MAX: usize = 1024;
+
+/// The heads that this store leads.
+pub(crate) struct Heads {
+    pub(crate) context: Arc<Context>,
+    sequencers: Arc<Sequencers>,
+    counts: Counts,
+    /// Held while a head is created.
+    creating: tokio::sync::Mutex<()>,
+}
+
+impl Heads {
+    /// Starts a sequencer for every head that this store comes to lead.
+    pub(crate) fn start(context: Context) -> Self {
+        let context = Arc::new(context);
+        let sequencers = Sequencers::start(context.clone());
+        Self { context, sequencers, counts: Counts::default(), creating: Default::default() }
+    }
+
+    /// Answers a call, or fails with `NoLeader` if this store does not lead its range.
+    pub(crate) async fn serve(&self, order: &Order) -> Result<Answer, Failure> {
+        if segment::is_about_log(&order.request) {
+            return Box::pin(segment::serve(&self.context.parts, order)).await;
+        }
+        let replica = match self.context.head(&order.name) {
+            Some(replica) => replica,
+            None => return Err(Box::pin(self.create(&order.name)).await),
+        };
+        let mut answer = match &order.request {
+            Request::MoveLeader(store) => Box::pin(self.hand_over(&replica, order, *store)).await?,
+            Request::KeepAlive(id) => Box::pin(self.keep_alive(&replica, order, *id)).await?,
+            _ => self.evaluate(&replica, order).await?,
+        };
+        match &mut answer.reply {
+            Some(Reply::Status(status)) => {
+                (status.range, status.store) =
+                    (replica.range_id().get(), self.context.parts.store.get());
+                status.applied_index = replica.applied_index();
+            }
+            Some(Reply::TimeToLive(lease)) if lease.ttl > 0 => {
+                let (sequencer, now) = (self.sequencers.of(&order.name), self.context.now());
+                lease.ttl = sequencer.leases.seconds_left(lease.id, now).unwrap_or(lease.ttl);
+            }
+            _ => {}
+        }
+        Ok(answer)
+    }
+
+    /// Splits the head off the range that holds its start. Returns why the caller must try again, or give up.
+    async fn create(&self, name: &Name) -> Failure {
+        let (parts, _creating) = (&self.context.parts, self.creating.lock().await);
+        let Some(holder) = parts.multi.replica_for_key(name.start()).filter(|it| it.leads()) else {
+            return no_leader("the head is not on this store");
+        };
+        match parts.multi.features() {
+            _ if holder.descriptor().span.start == name.start() => no_leader("the head is new"),
+            None => no_leader("the cluster's feature level is not known yet"),
+            Some(level) if level < FeatureLevel::ETCD => {
+                let why = "the etcd API needs all nodes upgraded, and hold_features off";
+                Failure::new(FailureKind::Unavailable, why)
+            }
+            Some(_) => match parts.splitter.split(holder.range_id(), name.start().clone()).await {
+                Ok(()) => {
+                    tracing::info!(namespace = %name, "created an etcd namespace");
+                    no_leader("the head is new")
+                }
+                Err(error) => no_leader(error),
+            },
+        }
+    }
+
+    /// Evaluates the request, and again whenever it has had to fetch values.
+    async fn evaluate(&self, replica: &Arc<Replica>, order: &Order) -> Result<Answer, Failure> {
+        let mut inputs = Inputs { lease_keys: order.lease_keys.clone(), ..Inputs::default() };
+        let mut purged = Vec::new();
+        for _ in 0..FETCHES_MAX {
+            let result = match writes(&order.request) {
+                true => self.write(replica, order, inputs.clone()).await,
+                false => read::serve(&self.context, &self.counts, replica, order, &inputs).await,
+            };
+            let Err(Stop::Needs(needed)) = result else { return result.map_err(of_stop) };
+            if needed.iter().any(|position| purged.contains(position)) {
+                return Err(Failure::new(FailureKind::Storage, "a value is missing from the log"));
+            }
+            let fetched = Box::pin(self.context.log.values(&order.name, needed.clone())).await;
+            // The request has not run, whatever became of the fetch.
+            inputs.fetched.extend(fetched.map_err(no_leader)?);
+            purged = needed;
+            purged.retain(|position| !inputs.fetched.contains_key(&position.sequence));
+        }
+        Err(no_leader("the values that the request depends on keep changing"))
+    }
+
+    async fn write(
+        &self,
+        replica: &Arc<Replica>,
+        order: &Order,
+        inputs: Inputs,
+    ) -> Result<Answer, Stop> {
+        replica.token().await.map_err(of_raft)?;
+        let work = Work::Request(order.request.clone(), inputs);
+        let mut answer = self.sequencers.of(&order.name).queue.run(work).await?;
+        if strikes(Quirk::LoseAnswer) {
+            return Err(undetermined("the answer was lost").into());
+        }
+        if !answer.missing.is_empty() {
+            let snapshot = self.context.parts.engine.snapshot();
+            self.context.log.fill_cached(&order.name, &*snapshot, &mut answer);
+        }
+        Ok(answer)
+    }
+
+    /// Renews the deadline in memory if that is enough, and otherwise goes through the sequencer.
+    async fn keep_alive(
+        &self,
+        replica: &Arc<Replica>,
+        order: &Order,
+        id: i64,
+    ) -> Result<Answer, Failure> {
+        // A later leader starts the lease after this proof, and so ends it no earlier than this one would.
+        let view = match mutant!(EtcdUnconfirmedKeepAlive) {
+            true => replica.evaluate().await,
+            false => replica.read().await,
+        };
+        let term = view.map_err(of_raft)?.token.term();
+        let sequencer = self.sequencers.of(&order.name);
+        match sequencer.leases.renew(id, term, self.context.now()) {
+            Some(ttl) => {
+                let (revision, reply) = (sequencer.hub.last(), Some(Reply::Ttl(ttl)));
+                Ok(Answer { revision, term, reply, missing: Vec::new() })
+            }
+            None => self.evaluate(replica, order).await,
+        }
+    }
+
+    async fn hand_over(
+        &self,
+        replica: &Arc<Replica>,
+        order: &Order,
+        store: u64,
+    ) -> Result<Answer, Failure> {
+        let status =
+            self.evaluate(replica, &Order::new(&order.name, Request::Status(true))).await?;
+        let store = StoreId(store);
+        if !replica.descriptor().voters().any(|voter| voter.store == store) {
+            let hint = format!("store {store} has no replica of range {}", replica.range_id());
+            return Err(Failure::new(FailureKind::BadTransferee, hint));
+        }
+        if store != self.context.parts.store {
+            replica.transfer_leader(store).await.map_err(of_raft)?;
+        }
+        Ok(status)
+    }
+}

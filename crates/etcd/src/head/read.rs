@@ -1,0 +1,46 @@
+//! Requests that write nothing. They need a lease read of the head, and not the sequencer.
+
+use std::sync::Arc;
+
+use cribwork_engine::cache_only;
+use cribwork_multiraft::Replica;
+use cribwork_namespace::{Answer, Draft, Inputs, Reply, Request, Stop};
+use cribwork_types::mutant;
+
+use super::context::{Context, INLINE_ROWS_MAX};
+use super::counts::Counts;
+use crate::errors::of_raft;
+use crate::route::Order;
+
+pub(super) async fn serve(
+    context: &Context,
+    counts: &Counts,
+    replica: &Arc<Replica>,
+    Order { name, request, .. }: &Order,
+    inputs: &Inputs,
+) -> Result<Answer, Stop> {
+    let view = if mutant!(EtcdStaleRead) { replica.evaluate().await } else { replica.read().await };
+    let (view, mut inputs) = (view.map_err(of_raft)?, inputs.clone());
+    if let Request::Range(range) = request {
+        inputs.count = counts.take(name, range);
+    }
+    let inline = cache_only(|| {
+        let mut draft = Draft::open(name, view.snapshot.clone(), context.conditions(&view))?;
+        draft.limit_rows(INLINE_ROWS_MAX);
+        draft.evaluate(request, &inputs)
+    });
+    let mut answer = match inline {
+        None | Some(Err(Stop::TooLong)) => {
+            let request = request.clone();
+            let evaluate = move |mut draft: Draft| draft.evaluate(&request, &inputs);
+            Box::pin(context.on_pool(name, &view, evaluate)).await?
+        }
+        Some(result) => result?,
+    };
+    if let (Request::Range(range), Some(Reply::Range(page))) = (request, &answer.reply) {
+        counts.note(name, range, page);
+    }
+    context.log.fill_cached(name, &*view.snapshot, &mut answer);
+    answer.term = view.token.term();
+    Ok(answer)
+}

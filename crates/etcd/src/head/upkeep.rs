@@ -1,0 +1,130 @@
+//! The background work of a head's leader. It runs beside the sequencer, and writes the head's rows through it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cribwork_multiraft::Replica;
+use cribwork_namespace::{Draft, Failure, State, keys};
+use cribwork_types::namespace::Name;
+use cribwork_types::quirk::{Quirk, at_work};
+use cribwork_types::{Cf, RuntimeExt};
+use parking_lot::Mutex;
+
+use super::context::Context;
+use super::queue::{Queue, Work};
+use crate::errors::{no_leader, of_raft, of_stop};
+
+/// Interval between the checks for work.
+const PERIOD: Duration = Duration::from_millis(500);
+/// Bounds of the interval at which history expires.
+const EXPIRY_PERIOD_MAX: Duration = Duration::from_secs(30);
+const EXPIRIES_PER_HISTORY: u32 = 8;
+/// The size of a segment under [`Quirk::SmallRanges`].
+const SMALL_SEGMENT_BYTES: u64 = 4 << 10;
+
+pub(super) struct Upkeep<'s> {
+    pub(super) context: &'s Context,
+    pub(super) name: &'s Name,
+    pub(super) replica: &'s Arc<Replica>,
+    pub(super) queue: &'s Queue,
+    pub(super) state: &'s Mutex<State>,
+}
+
+impl Upkeep<'_> {
+    /// Never returns.
+    pub(super) async fn run(&self) {
+        futures::join!(self.expire_history(), self.purge_when_due(), self.split_when_due());
+    }
+
+    async fn pause(&self) {
+        self.context.parts.runtime.sleep(PERIOD).await;
+    }
+
+    fn report(&self, what: &str, result: Result<(), Failure>) {
+        if let Err(failure) = result {
+            tracing::debug!(namespace = %self.name, why = failure.detail, "cannot {what} now");
+        }
+    }
+
+    async fn expire_history(&self) {
+        let mut last = self.context.now();
+        loop {
+            self.pause().await;
+            let Some(history) = self.context.settings().map(|it| it.history) else { continue };
+            let period = Some(history / EXPIRIES_PER_HISTORY).filter(|it| !it.is_zero());
+            if self.context.now() >= last + period.unwrap_or(Duration::MAX).min(EXPIRY_PERIOD_MAX) {
+                last = self.context.now();
+                let expired = self.queue.run(Work::ExpireHistory(history.as_millis() as u64)).await;
+                self.report("compact", expired.map(drop).map_err(of_stop));
+            }
+        }
+    }
+
+    async fn purge_when_due(&self) {
+        loop {
+            self.pause().await;
+            let State { floor, purged, .. } = *self.state.lock();
+            if floor > purged {
+                self.report("purge", self.purge(floor).await);
+            }
+        }
+    }
+
+    /// Deletes the versions that ended below `floor`. It pauses for as long as it works.
+    async fn purge(&self, floor: i64) -> Result<(), Failure> {
+        let (context, mut from) = (self.context, None);
+        loop {
+            let started = context.now();
+            let view = self.replica.evaluate().await.map_err(of_raft)?;
+            let search = move |draft: Draft| draft.find_garbage(floor, from);
+            let garbage = context.on_pool(self.name, &view, search).await?;
+            drop(view);
+            context.log.erase(self.name, garbage.positions).await?;
+            let (count, is_last) = (garbage.rows.len() as u64, garbage.next.is_none());
+            if count > 0 || is_last {
+                let forget = Work::Forget(garbage.rows, is_last.then_some(floor));
+                self.queue.run(forget).await.map_err(of_stop)?;
+                context.parts.metrics.purged_versions.inc_by(count);
+            }
+            if is_last {
+                return Ok(());
+            }
+            from = garbage.next;
+            context.parts.runtime.sleep(context.now().saturating_sub(started).min(PERIOD)).await;
+        }
+    }
+
+    async fn split_when_due(&self) {
+        let mut measured = None;
+        loop {
+            self.pause().await;
+            let newest = self.state.lock().newest;
+            let limit = match at_work(Quirk::SmallRanges) {
+                true => Some(SMALL_SEGMENT_BYTES),
+                false => self.context.settings().map(|it| it.segment_bytes),
+            };
+            if let Some((newest, limit)) = newest.zip(limit).filter(|it| measured != Some(*it)) {
+                let split = self.split_above(keys::log(self.name, newest), limit).await;
+                measured = split.is_ok().then_some((newest, limit));
+                self.report("split a segment off", split);
+            }
+        }
+    }
+
+    /// Splits at `newest`, the key of the newest log row, if the head has more than `limit` bytes of the log.
+    async fn split_above(&self, newest: bytes::Bytes, limit: u64) -> Result<(), Failure> {
+        let (parts, head) = (&self.context.parts, self.replica.descriptor());
+        if !head.span.contains(&newest) {
+            return Ok(());
+        }
+        let (engine, log) =
+            (parts.engine.clone(), keys::log_span(self.name).intersection(&head.span));
+        if parts.runtime.blocking(move || engine.approximate_size_bytes(Cf::Meta, &log)).await
+            > limit
+        {
+            parts.splitter.split(head.id, newest).await.map_err(no_leader)?;
+            parts.metrics.segments.inc();
+        }
+        Ok(())
+    }
+}

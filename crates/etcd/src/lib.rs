@@ -1,0 +1,36 @@
+//! The etcd v3 API. One range of a namespace, its *head*, orders all writes. See `docs/design/etcd.md`.
+//!
+//! ```text
+//!  client --> api --> route --Relay--> head: the sequencer, lease reads --changes--> hub --Tail--> hub of each node
+//!              |                                                                                    |
+//!              +----- log: values and old changes, from this store or a segment's leader <------- watch
+//! ```
+//!
+//! Modules, lowest first:
+//! * `metrics`, `parts`, `errors`: the metrics, the dependencies, and conversions of errors.
+//! * `hub`: the recent changes of a namespace on this node.
+//! * `route/`: sending a call to the leader of a range.
+//! * `log/`: reading and deleting log rows, wherever they are.
+//! * `head/`: what the leader of a head does.
+//! * `client/`: a namespace as one caller on this node uses it.
+//! * `watch/`: one stream of watchers.
+//! * `api/`, `service`: the gRPC services.
+
+#![forbid(unsafe_code)]
+
+mod api;
+mod client;
+mod errors;
+mod head;
+mod hub;
+mod log;
+mod metrics;
+mod parts;
+mod route;
+mod service;
+mod watch;
+
+pub use api::{CLUSTER_VERSION, EtcdApi, MESSAGE_BYTES_MAX, NamespacesApi, RelayApi, VERSION};
+pub use metrics::EtcdMetrics;
+pub use parts::{Elections, EtcdParts, Settings, Splitter};
+pub use service::EtcdService;

@@ -1,0 +1,161 @@
+//! The rows of a namespace's log, which may be in the head or in any segment.
+//!
+//! A row never changes, and its position is never used again. So any replica that has it may serve it, and only the
+//! absence of a row needs the range's leader.
+//!
+//! * `segment`: what that leader does.
+
+pub(crate) mod segment;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cribwork_engine::{EngineSnapshot, cache_only};
+use cribwork_namespace::{
+    Answer, Failure, Position, Reply, Request, fill, keys, read_value, to_wire,
+};
+use cribwork_proto::etcd::cribwork::relay::{LogPage, Positions, ReadLog};
+use cribwork_types::namespace::Name;
+use cribwork_types::quirk::{Quirk, hold_up};
+use cribwork_types::{KeyRange, RuntimeExt};
+
+use crate::errors::unexpected;
+use crate::parts::EtcdParts;
+use crate::route::{Order, Router};
+
+/// The values that an answer gets on the thread that serves it: at most this many, of this size together.
+const INLINE_VALUES_MAX: usize = 256;
+const INLINE_BYTES_MAX: usize = 256 << 10;
+/// Maximum number of positions in one call.
+const POSITIONS_MAX: usize = 8192;
+
+/// Values by the sequence numbers of their positions.
+pub(crate) type Values = BTreeMap<u64, Bytes>;
+
+/// The value at `position`, if this store has it in a replica that is not known to be inconsistent.
+fn local_value(
+    parts: &EtcdParts,
+    name: &Name,
+    snapshot: &dyn EngineSnapshot,
+    position: Position,
+) -> Result<Option<Bytes>, Failure> {
+    match parts.multi.replica_for_key(&keys::log(name, position)) {
+        Some(replica) if !replica.is_inconsistent() => read_value(name, snapshot, position),
+        _ => Ok(None),
+    }
+}
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Log {
+    pub(crate) router: Arc<Router>,
+}
+
+impl Log {
+    /// Inserts a few small values that are in this store's memory.
+    pub(crate) fn fill_cached(
+        &self,
+        name: &Name,
+        snapshot: &dyn EngineSnapshot,
+        answer: &mut Answer,
+    ) {
+        let (mut values, mut bytes) = (0, 0);
+        fill(answer, |wanted| {
+            (values, bytes) = (values + 1, bytes + wanted.bytes as usize);
+            if values > INLINE_VALUES_MAX || bytes > INLINE_BYTES_MAX {
+                return None;
+            }
+            let position = wanted.position?;
+            cache_only(|| local_value(&self.router.parts, name, snapshot, position))?.ok()?
+        });
+    }
+
+    /// Reads values that are not empty. Those that were purged are left out.
+    pub(crate) async fn values(
+        &self,
+        name: &Name,
+        positions: Vec<Position>,
+    ) -> Result<Values, Failure> {
+        let (parts, own_name) = (self.router.parts.clone(), name.clone());
+        let read = move || {
+            let (snapshot, mut values, mut absent) =
+                (parts.engine.snapshot(), Values::new(), vec![]);
+            for position in newest_first(positions) {
+                match local_value(&parts, &own_name, &*snapshot, position)? {
+                    Some(value) => drop(values.insert(position.sequence, value)),
+                    None => absent.push(position),
+                }
+            }
+            Ok::<_, Failure>((values, absent))
+        };
+        let (mut values, absent) = self.router.parts.runtime.blocking(read).await?;
+        let mut absent = &absent[..];
+        while !absent.is_empty() {
+            let Reply::Values(found) = self.call(name, absent, Request::Fetch).await? else {
+                return Err(unexpected());
+            };
+            let served = take(&mut absent, found.values.len())?;
+            let found = served.iter().map(|it| it.sequence).zip(found.values);
+            values.extend(found.filter(|(_, value)| !value.is_empty()));
+        }
+        Ok(values)
+    }
+
+    /// Deletes rows.
+    pub(crate) async fn erase(&self, name: &Name, positions: Vec<Position>) -> Result<(), Failure> {
+        let positions = newest_first(positions);
+        let mut left = &positions[..];
+        while !left.is_empty() {
+            match self.call(name, left, Request::Erase).await? {
+                Reply::Erased(count) => take(&mut left, count as usize)?,
+                _ => return Err(unexpected()),
+            };
+        }
+        Ok(())
+    }
+
+    /// A page of the changes of `wanted` from `from` on, up to the applied revision `until`. It may have holes unless
+    /// the caller finds afterwards that the floor is not above `from`.
+    pub(crate) async fn read(
+        &self,
+        name: &Name,
+        from: Position,
+        until: i64,
+        wanted: &[KeyRange],
+    ) -> Result<LogPage, Failure> {
+        hold_up(Quirk::HeldRead, &*self.router.parts.runtime).await;
+        let intervals = wanted.iter().map(to_wire).collect();
+        let request = |_| Request::ReadLog(ReadLog { from: Some(from), until, intervals });
+        match self.call(name, &[from], request).await? {
+            Reply::Log(page) => Ok(page),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Sends a request about `positions`, which must not be empty, to the range of the first.
+    async fn call(
+        &self,
+        name: &Name,
+        positions: &[Position],
+        request: impl FnOnce(Positions) -> Request,
+    ) -> Result<Reply, Failure> {
+        let key = keys::log(name, positions[0]);
+        let positions = positions[..positions.len().min(POSITIONS_MAX)].to_vec();
+        let order = Order::new(name, request(Positions { positions }));
+        let answer = self.router.call(&order, &key, || segment::serve(&self.router.parts, &order));
+        answer.await?.reply.ok_or_else(unexpected)
+    }
+}
+
+/// Sorts positions in the order of their rows.
+fn newest_first(mut positions: Vec<Position>) -> Vec<Position> {
+    positions.sort_unstable_by_key(|it| std::cmp::Reverse((it.revision, it.sequence)));
+    positions.dedup();
+    positions
+}
+
+/// Removes and returns the `count` positions that a call has served.
+fn take<'p>(positions: &mut &'p [Position], count: usize) -> Result<&'p [Position], Failure> {
+    positions.split_off(..count).filter(|_| count > 0).ok_or_else(unexpected)
+}

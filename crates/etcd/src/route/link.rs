@@ -1,0 +1,169 @@
+//! [`Link`]: one stream that carries the small calls to another store, in batches.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cribwork_namespace::{Answer, Failure, to_wire};
+use cribwork_proto::etcd::cribwork::relay::relay_client::RelayClient;
+use cribwork_proto::etcd::cribwork::relay::{
+    AnswerResponse, Call, CallBatch, Intervals, answer_response,
+};
+use cribwork_types::{RuntimeExt, StoreId};
+use futures::Stream;
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::sync::{mpsc, oneshot};
+use tonic::transport::Channel;
+
+use super::Order;
+use crate::errors::{no_leader, unexpected};
+use crate::parts::EtcdParts;
+
+/// Maximum number of calls that wait to be sent.
+const QUEUED_MAX: usize = 16 * 1024;
+/// A batch ends at this size.
+const BATCH_BYTES: usize = 1 << 20;
+/// How long the other store may take to accept the stream.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
+
+type Done = oneshot::Sender<Result<Answer, Failure>>;
+/// The calls that were sent and not answered, by id; `None` once the stream has ended.
+type Pending = Arc<Mutex<Option<BTreeMap<u64, Done>>>>;
+
+pub(super) fn encode(parts: &EtcdParts, order: &Order) -> Call {
+    let lease_keys = order.lease_keys.as_ref();
+    Call {
+        id: 0,
+        cluster_id: parts.cluster.get(),
+        namespace: order.name.as_str().to_owned(),
+        request: Some(order.request.clone()),
+        lease_keys: lease_keys.map(|it| Intervals { intervals: it.iter().map(to_wire).collect() }),
+    }
+}
+
+pub(super) fn decode(response: AnswerResponse) -> Result<Answer, Failure> {
+    match response.answer {
+        Some(answer_response::Answer::Done(answer)) => Ok(answer),
+        Some(answer_response::Answer::Failed(failure)) => Err(failure.into()),
+        None => Err(unexpected()),
+    }
+}
+
+pub(super) async fn connect(
+    parts: &EtcdParts,
+    store: StoreId,
+) -> Result<RelayClient<Channel>, Failure> {
+    let info = parts.addresses.get(store).ok_or_else(|| no_leader("its address is not known"))?;
+    let channel = parts.peers.channel(&info.address).await.map_err(no_leader)?;
+    // The leader limits the size of its answers.
+    Ok(RelayClient::new(channel).max_decoding_message_size(usize::MAX))
+}
+
+/// A call that has not been sent. If it is dropped, its caller learns that it has had no effect.
+struct Queued(Option<(Call, Done)>);
+
+impl Drop for Queued {
+    fn drop(&mut self) {
+        if let Some((_, done)) = self.0.take() {
+            drop(done.send(Err(no_leader("the leader cannot be reached"))));
+        }
+    }
+}
+
+/// Dropping it ends the stream.
+pub(super) struct Link {
+    queue: mpsc::Sender<Queued>,
+    /// Closed when the stream's task has ended.
+    running: oneshot::Sender<()>,
+}
+
+impl Link {
+    pub(super) fn open(parts: &Arc<EtcdParts>, store: StoreId) -> Self {
+        let ((queue, queued), (running, dropped)) = (mpsc::channel(QUEUED_MAX), oneshot::channel());
+        let (task_parts, pending) = (parts.clone(), Arc::new(Mutex::new(Some(BTreeMap::new()))));
+        parts.spawn(async move {
+            tokio::select! {
+                biased;
+                _ = exchange(&task_parts, store, queued, &pending) => {}
+                _ = dropped => {}
+            }
+            pending.lock().take();
+        });
+        Self { queue, running }
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.running.is_closed() || self.queue.is_closed()
+    }
+
+    /// Returns `None` if the call cannot be queued. If the receiver fails, the outcome is unknown.
+    pub(super) fn send(&self, call: Call) -> Option<oneshot::Receiver<Result<Answer, Failure>>> {
+        let (done, answer) = oneshot::channel();
+        self.queue.try_send(Queued(Some((call, done)))).ok().map(|()| answer)
+    }
+}
+
+async fn exchange(
+    parts: &EtcdParts,
+    store: StoreId,
+    queued: mpsc::Receiver<Queued>,
+    pending: &Pending,
+) -> Option<()> {
+    let mut client = connect(parts, store).await.ok()?;
+    // No call leaves before the store has accepted the stream, so none to a dead store has an unknown outcome.
+    let (start, started) = oneshot::channel();
+    let opening = client.exchange(batches(started, pending.clone()));
+    let Ok(Ok(answers)) = parts.runtime.timeout(OPEN_TIMEOUT, opening).await else {
+        parts.peers.forget(&parts.addresses.get(store)?.address);
+        return None;
+    };
+    start.send(queued).ok()?;
+    let mut answers = answers.into_inner();
+    while let Some(batch) = answers.message().await.ok()? {
+        let mut pending = pending.lock();
+        for answer in batch.answers {
+            if let Some(done) = pending.as_mut()?.remove(&answer.id) {
+                drop(done.send(decode(answer)));
+            }
+        }
+    }
+    None
+}
+
+/// The request stream. It takes its queue from `started`.
+fn batches(
+    started: oneshot::Receiver<mpsc::Receiver<Queued>>,
+    pending: Pending,
+) -> impl Stream<Item = CallBatch> + Send + 'static {
+    use futures::{StreamExt, stream};
+    let of_queue = move |queue| {
+        stream::unfold((queue, pending.clone(), 0), |(mut queue, pending, mut id)| async move {
+            let batch = next_batch(&mut queue, &pending, &mut id).await?;
+            Some((batch, (queue, pending, id)))
+        })
+    };
+    stream::once(started).flat_map(stream::iter).flat_map(of_queue)
+}
+
+async fn next_batch(
+    queue: &mut mpsc::Receiver<Queued>,
+    pending: &Pending,
+    id: &mut u64,
+) -> Option<CallBatch> {
+    let mut next = Some(queue.recv().await?);
+    // Lets the other requests that have arrived join the batch.
+    tokio::task::yield_now().await;
+    let (mut batch, mut bytes, mut pending) = (CallBatch::default(), 0, pending.lock());
+    let pending = pending.as_mut()?;
+    while let Some(mut queued) = next {
+        if let Some((call, done)) = queued.0.take().filter(|(_, done)| !done.is_closed()) {
+            *id += 1;
+            bytes += call.encoded_len();
+            pending.insert(*id, done);
+            batch.calls.push(Call { id: *id, ..call });
+        }
+        next = if bytes < BATCH_BYTES { queue.try_recv().ok() } else { None };
+    }
+    Some(batch)
+}

@@ -1,0 +1,176 @@
+//! Sends a call to the leader of a range, until it is answered.
+//!
+//! A write is repeated only if it has certainly had no effect.
+//!
+//! * `leaders`: which store leads a range.
+//! * `link`: the stream of calls to one store.
+
+mod leaders;
+mod link;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cribwork_namespace::{Answer, Failure, FailureKind, Request, writes};
+use cribwork_proto::etcd::cribwork::relay::Call;
+use cribwork_proto::etcd::cribwork::relay::relay_client::RelayClient;
+use cribwork_types::namespace::Name;
+use cribwork_types::{KeyRange, RuntimeExt, StoreId, mutant};
+use parking_lot::Mutex;
+use tonic::transport::Channel;
+
+use self::leaders::Leaders;
+use self::link::Link;
+use crate::errors::{no_leader, undetermined};
+use crate::parts::EtcdParts;
+
+/// How long a call may take, with all attempts: etcd's default.
+const CALL_TIMEOUT: Duration = Duration::from_secs(7);
+/// The pause after the first failed attempt. It doubles up to [`BACKOFF_MAX`].
+const BACKOFF_MIN: Duration = Duration::from_millis(1);
+const BACKOFF_MAX: Duration = Duration::from_millis(32);
+/// Interval at which a waiting call checks whether a silent leader has been replaced.
+const RECHECK_PERIOD: Duration = Duration::from_millis(100);
+
+/// A request for a namespace.
+pub(crate) struct Order {
+    pub(crate) name: Name,
+    pub(crate) request: Request,
+    /// As in [`cribwork_namespace::Inputs`].
+    pub(crate) lease_keys: Option<Vec<KeyRange>>,
+}
+
+impl Order {
+    pub(crate) fn new(name: &Name, request: Request) -> Self {
+        Self { name: name.clone(), request, lease_keys: None }
+    }
+
+    /// True if it does no harm to run it twice.
+    fn is_repeatable(&self) -> bool {
+        matches!(self.request, Request::KeepAlive(_) | Request::Hold(_) | Request::Import(_))
+            || !writes(&self.request)
+            || mutant!(EtcdRepeatsWrite)
+    }
+
+    /// True if it or its answer is usually large, and would delay the calls on the shared stream.
+    fn is_bulky(&self) -> bool {
+        match &self.request {
+            Request::Range(range) => !range.range_end.is_empty() && range.limit != 1,
+            Request::Export(_) | Request::Import(_) | Request::Leases(_) => true,
+            request => {
+                matches!(request, Request::Fetch(_) | Request::Erase(_) | Request::ReadLog(_))
+            }
+        }
+    }
+}
+
+pub(crate) struct Router {
+    pub(crate) parts: Arc<EtcdParts>,
+    pub(crate) leaders: Leaders,
+    links: Mutex<BTreeMap<StoreId, Link>>,
+}
+
+impl Router {
+    pub(crate) fn new(parts: Arc<EtcdParts>) -> Self {
+        Self { leaders: Leaders::new(parts.clone()), parts, links: Mutex::default() }
+    }
+
+    /// Has the leader of the range with the stored key `key` answer `order`. If that is this store, `local` does.
+    pub(crate) async fn call<F>(
+        &self,
+        order: &Order,
+        key: &Bytes,
+        local: impl Fn() -> F + Send + Sync,
+    ) -> Result<Answer, Failure>
+    where
+        F: Future<Output = Result<Answer, Failure>> + Send,
+    {
+        let runtime = &self.parts.runtime;
+        let (deadline, mut backoff) = (runtime.now() + CALL_TIMEOUT, BACKOFF_MIN);
+        for attempt in 0_u32.. {
+            let result = match self.leaders.find(key, attempt).await {
+                Ok(store) => {
+                    let left = deadline.saturating_sub(runtime.now());
+                    let answered = match store == self.parts.store {
+                        true => runtime.timeout(left, local()).await,
+                        false => runtime.timeout(left, Box::pin(self.ask(store, order, key))).await,
+                    };
+                    answered.unwrap_or_else(|_| Err(self.timed_out(store, left)))
+                }
+                Err(failure) => Err(failure),
+            };
+            let failure = match result {
+                Err(it) if matches!(it.kind, FailureKind::NoLeader | FailureKind::Undetermined) => {
+                    it
+                }
+                result => return result,
+            };
+            self.leaders.forget(key);
+            let is_final = failure.kind == FailureKind::Undetermined && !order.is_repeatable();
+            if is_final || runtime.now() + backoff >= deadline {
+                self.parts.metrics.unavailable.inc();
+                return Err(failure);
+            }
+            runtime.sleep(backoff).await;
+            backoff = BACKOFF_MAX.min(2 * backoff);
+        }
+        Err(FailureKind::NoLeader.into())
+    }
+
+    fn timed_out(&self, store: StoreId, waited: Duration) -> Failure {
+        if waited > CALL_TIMEOUT / 2 && store != self.parts.store {
+            self.disconnect(store);
+        }
+        undetermined(format!("store {store} has not answered"))
+    }
+
+    /// Makes the next call to `store` open a new connection.
+    pub(crate) fn disconnect(&self, store: StoreId) {
+        self.links.lock().remove(&store);
+        self.parts.addresses.get(store).iter().for_each(|it| self.parts.peers.forget(&it.address));
+    }
+
+    pub(crate) async fn client(&self, store: StoreId) -> Result<RelayClient<Channel>, Failure> {
+        link::connect(&self.parts, store).await
+    }
+
+    /// Completes when `store` seems dead, and another store leads the range of `key`.
+    pub(crate) async fn replaced(&self, store: StoreId, key: &Bytes) {
+        for attempt in 0_u32.. {
+            self.parts.runtime.sleep(RECHECK_PERIOD).await;
+            if !self.parts.multi.store_is_live(store)
+                && self.leaders.look_up(key, attempt).await.is_ok_and(|leader| leader != store)
+            {
+                return;
+            }
+        }
+    }
+
+    async fn ask(&self, store: StoreId, order: &Order, key: &Bytes) -> Result<Answer, Failure> {
+        let call = link::encode(&self.parts, order);
+        tokio::select! {
+            biased;
+            answer = self.send(store, call, order.is_bulky()) => answer,
+            () = self.replaced(store, key) => Err(undetermined("the leader has failed")),
+        }
+    }
+
+    async fn send(&self, store: StoreId, call: Call, is_bulky: bool) -> Result<Answer, Failure> {
+        if is_bulky {
+            let answered = Box::pin(async { Ok(self.client(store).await?.ask(call).await) }).await;
+            let answered: Result<_, Failure> = answered;
+            return link::decode(answered?.map_err(undetermined)?.into_inner());
+        }
+        let answer = {
+            let mut links = self.links.lock();
+            if links.get(&store).is_some_and(Link::is_closed) {
+                links.remove(&store);
+            }
+            let link = links.entry(store).or_insert_with(|| Link::open(&self.parts, store));
+            link.send(call).ok_or_else(|| no_leader("too many calls wait for the leader"))?
+        };
+        answer.await.unwrap_or_else(|_| Err(undetermined("the connection to the leader broke")))
+    }
+}

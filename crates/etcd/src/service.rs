@@ -1,0 +1,48 @@
+//! [`EtcdService`]: a node's part in all namespaces.
+
+use std::sync::Arc;
+
+use cribwork_proto::cribwork::namespaces::namespaces_server::NamespacesServer;
+use cribwork_proto::etcd::cribwork::relay::relay_server::RelayServer;
+use cribwork_types::limits::MESSAGE_BYTES_MAX;
+use cribwork_types::namespace::Name;
+
+use crate::api::{EtcdApi, NamespacesApi, RelayApi};
+use crate::client::Client;
+use crate::head::{Context, Heads};
+use crate::log::Log;
+use crate::parts::{EtcdParts, Settings};
+use crate::route::Router;
+
+/// Every node runs it, with or without an etcd port, because any store may lead a head or a segment. Cheap to clone.
+#[derive(Clone)]
+pub struct EtcdService(Arc<Heads>);
+
+impl EtcdService {
+    /// Starts the service. It is idle until a namespace is used.
+    pub fn start(parts: EtcdParts) -> Self {
+        let log = Log { router: Arc::new(Router::new(Arc::new(parts))) };
+        Self(Arc::new(Heads::start(Context::new(log))))
+    }
+
+    /// Sets the cluster's settings.
+    pub fn configure(&self, settings: Settings) {
+        *self.0.context.settings.lock() = Some(settings);
+    }
+
+    /// The services for the port of one namespace.
+    pub fn api(&self, name: &Name) -> EtcdApi {
+        EtcdApi::new(Client::new(&self.0, name))
+    }
+
+    /// The service for other nodes.
+    pub fn relay(&self) -> RelayServer<RelayApi> {
+        RelayServer::new(RelayApi(self.0.clone())).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    /// The service for backups and imports.
+    pub fn namespaces(&self) -> NamespacesServer<NamespacesApi> {
+        NamespacesServer::new(NamespacesApi(self.0.clone()))
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+}

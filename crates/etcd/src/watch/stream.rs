@@ -1,0 +1,367 @@
+//! The state of one `Watch` call: its watchers, its requests, and the order of its responses.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::future::pending;
+use std::time::Duration;
+
+use cribwork_auth::Access;
+use cribwork_namespace::limits::KEY_BYTES_MAX;
+use cribwork_namespace::{Failure, FailureKind};
+use cribwork_proto::etcd::etcdserverpb::watch_request::RequestUnion;
+use cribwork_proto::etcd::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use cribwork_types::mutant;
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt};
+use tonic::Status;
+
+use super::pages;
+use super::watcher::Watcher;
+use crate::client::Client;
+use crate::errors::{invalid, status};
+use crate::hub::{Page, Polled, Subscription};
+use crate::log::Values;
+
+/// Maximum number of watchers on one stream, and on one node.
+const STREAM_WATCHERS_MAX: usize = 16 * 1024;
+const NODE_WATCHERS_MAX: i64 = 256 * 1024;
+/// The id of a refused watcher, and of a response for all watchers.
+const NO_ID: i64 = -1;
+/// The call's name in the audit log.
+const CALL: &str = "/etcdserverpb.Watch/Watch";
+/// How etcd words the reason for this cancellation.
+const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
+
+pub(crate) type Requests = BoxStream<'static, Result<WatchRequest, Status>>;
+pub(crate) type Responses = BoxStream<'static, Result<WatchResponse, Status>>;
+
+/// Serves a stream. It goes on after the last request. With `requires_leader`, it ends if the head has no leader.
+pub(crate) fn open(client: Client, requests: Requests, requires_leader: bool) -> Responses {
+    let watch = Box::new(WatchStream {
+        subscription: client.subscribe(),
+        notify_at: client.parts().runtime.now() + client.parts().progress_interval,
+        client,
+        requests: requests.chain(stream::pending()).boxed(),
+        request: None,
+        watchers: BTreeMap::new(),
+        next_id: 0,
+        outbox: VecDeque::new(),
+        delivery: None,
+        progress_due: None,
+        read_log_last: false,
+    });
+    let next = move |watch: Option<Box<WatchStream>>| async move {
+        let mut watch = watch?;
+        let mut is_leaderless = watch.client.hub.is_leaderless.subscribe();
+        let response = tokio::select! {
+            biased;
+            response = watch.next_response() => response,
+            () = is_leaderless.wait_for(|it| *it).map(drop), if requires_leader => {
+                Err(status(FailureKind::NoLeader.into()))
+            }
+        };
+        let watch = response.is_ok().then_some(watch);
+        Some((response, watch))
+    };
+    stream::unfold(Some(watch), next).boxed()
+}
+
+/// A page that is being sent.
+struct Delivery {
+    page: Page,
+    previous: Values,
+    /// The watchers that have not had it, the last first.
+    ids: Vec<i64>,
+}
+
+struct WatchStream {
+    client: Client,
+    subscription: Subscription,
+    requests: Requests,
+    /// A request that has been received, and not handled.
+    request: Option<WatchRequest>,
+    watchers: BTreeMap<i64, Watcher>,
+    next_id: i64,
+    /// Responses that are built: the fragments of one, or at most one for each watcher.
+    outbox: VecDeque<WatchResponse>,
+    delivery: Option<Delivery>,
+    /// A progress request waits until all watchers have reached this revision.
+    progress_due: Option<i64>,
+    /// When the period of progress notifications ends.
+    notify_at: Duration,
+    /// Watchers that read the log take turns with those that read the ring.
+    read_log_last: bool,
+}
+
+impl Drop for WatchStream {
+    fn drop(&mut self) {
+        self.watchers.values().for_each(|watcher| self.subscription.remove(&watcher.keys));
+        self.client.parts().metrics.watchers.dec_by(self.watchers.len() as i64);
+    }
+}
+
+impl WatchStream {
+    async fn next_response(&mut self) -> Result<WatchResponse, Status> {
+        loop {
+            if let Some(response) = self.outbox.pop_front() {
+                return Ok(response);
+            }
+            if self.deliver_to_next() {
+                continue;
+            }
+            if self.request.is_none() {
+                self.request = self.requests.next().now_or_never().flatten().transpose()?;
+            }
+            let had_request = self.request.is_some();
+            match self.work().await {
+                Ok(true) => {}
+                Ok(false) if had_request || !self.outbox.is_empty() => {}
+                Ok(false) => self.wait().await?,
+                // Nothing has changed, and the call has paused already.
+                Err(it) if matches!(it.kind, FailureKind::NoLeader | FailureKind::Undetermined) => {
+                }
+                Err(failure) => return Err(status(failure)),
+            }
+        }
+    }
+
+    /// Handles a request and loads a page, if there are any. Returns false if no watcher is behind.
+    async fn work(&mut self) -> Result<bool, Failure> {
+        match self.request.as_ref().and_then(|request| request.request_union.clone()) {
+            Some(RequestUnion::CreateRequest(request)) => self.create(&request).await?,
+            Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id, ""),
+            Some(RequestUnion::ProgressRequest(_)) => {
+                self.progress_due.get_or_insert(self.client.hub.revision());
+            }
+            None => {}
+        }
+        self.request = None;
+        let polled = self.poll();
+        self.report_progress(polled.last);
+        self.load(polled).await
+    }
+
+    /// Waits for something to do.
+    async fn wait(&mut self) -> Result<(), Status> {
+        let Self { client, subscription, requests, watchers, progress_due, notify_at, .. } = self;
+        let runtime = &client.parts().runtime;
+        let progress = async {
+            match progress_due {
+                Some(due) => client.hub.reached(*due).await,
+                None => pending().await,
+            }
+        };
+        let period = async {
+            match watchers.values().any(|watcher| watcher.wants_progress) {
+                true => runtime.sleep(notify_at.saturating_sub(runtime.now())).await,
+                false => pending().await,
+            }
+        };
+        let intervals: Vec<_> = match client.caller {
+            Some(_) => watchers.values().map(|watcher| &watcher.keys).collect(),
+            None => Vec::new(),
+        };
+        let is_denied = tokio::select! {
+            biased;
+            () = subscription.woken() => false,
+            request = requests.next() => {
+                self.request = request.transpose()?;
+                false
+            }
+            () = progress => false,
+            () = period => false,
+            () = client.until_denied(CALL, &intervals), if !intervals.is_empty() => true,
+        };
+        if is_denied {
+            let ids: Vec<i64> = self.watchers.keys().copied().collect();
+            ids.into_iter().for_each(|id| _ = self.is_allowed(id));
+        }
+        Ok(())
+    }
+
+    fn empty(&self, watch_id: i64, revision: i64) -> WatchResponse {
+        WatchResponse { header: self.client.header(revision), watch_id, ..WatchResponse::default() }
+    }
+
+    /// Why the watcher is refused, if it is.
+    fn refusal(&self, request: &WatchCreateRequest, watcher: &Watcher) -> Option<String> {
+        let is_full = self.watchers.len() >= STREAM_WATCHERS_MAX
+            || self.client.parts().metrics.watchers.get() >= NODE_WATCHERS_MAX;
+        Some(if watcher.start < 0 {
+            Failure::from(FailureKind::Compacted).text()
+        } else if self.client.check(CALL, Access::Read, &watcher.keys).is_err() {
+            DENIED.to_owned()
+        } else if watcher.keys.is_empty() {
+            "mvcc: watcher range is empty".to_owned()
+        } else if request.watch_id != 0 && self.watchers.contains_key(&request.watch_id) {
+            "mvcc: duplicate watch ID provided on the WatchStream".to_owned()
+        } else if request.key.len().max(request.range_end.len()) > KEY_BYTES_MAX + 1 {
+            invalid(format!("a key has at most {KEY_BYTES_MAX} bytes")).text()
+        } else if is_full {
+            let limits =
+                format!("{STREAM_WATCHERS_MAX} on a stream and {NODE_WATCHERS_MAX} on a node");
+            invalid(format!("too many watchers: the limits are {limits}")).text()
+        } else {
+            return None;
+        })
+    }
+
+    async fn create(&mut self, request: &WatchCreateRequest) -> Result<(), Failure> {
+        if let Some(cancel_reason) = self.refusal(request, &Watcher::new(request, 0)) {
+            let empty = self.empty(NO_ID, self.client.hub.revision());
+            self.outbox.push_back(WatchResponse {
+                created: true,
+                canceled: true,
+                cancel_reason,
+                ..empty
+            });
+            return Ok(());
+        }
+        let state = self.client.state().await?;
+        let mut id = request.watch_id;
+        if id == 0 {
+            id = (self.next_id..).find(|id| !self.watchers.contains_key(id)).unwrap_or_default();
+            self.next_id = id + 1;
+        }
+        self.outbox.push_back(WatchResponse { created: true, ..self.empty(id, state.revision) });
+        let watcher = Watcher::new(request, state.revision);
+        self.subscription.add(&watcher.keys);
+        // The hub's summary up to now says nothing about the new watcher's keys.
+        self.poll();
+        self.client.parts().metrics.watchers.inc();
+        let is_compacted = watcher.next < state.compacted;
+        self.watchers.insert(id, watcher);
+        if is_compacted {
+            self.cancel_compacted(&[id], state.compacted);
+        }
+        Ok(())
+    }
+
+    fn remove(&mut self, id: i64) -> bool {
+        let Some(watcher) = self.watchers.remove(&id) else { return false };
+        self.subscription.remove(&watcher.keys);
+        self.client.parts().metrics.watchers.dec();
+        true
+    }
+
+    fn cancel(&mut self, id: i64, reason: &str) {
+        if self.remove(id) {
+            let (empty, cancel_reason) =
+                (self.empty(id, self.client.hub.revision()), reason.to_owned());
+            self.outbox.push_back(WatchResponse { canceled: true, cancel_reason, ..empty });
+        }
+    }
+
+    /// Cancels those of the watchers that need a revision below `compact_revision`.
+    fn cancel_compacted(&mut self, ids: &[i64], compact_revision: i64) {
+        for &id in ids {
+            if self.watchers.get(&id).is_some_and(|it| it.next < compact_revision)
+                && self.remove(id)
+            {
+                let empty = self.empty(id, 0);
+                self.outbox.push_back(WatchResponse { canceled: true, compact_revision, ..empty });
+            }
+        }
+    }
+
+    /// Cancels the watcher if its right has ended.
+    fn is_allowed(&mut self, id: i64) -> bool {
+        let check = |it: &Watcher| self.client.check(CALL, Access::Read, &it.keys).is_ok();
+        let is_allowed = self.watchers.get(&id).is_some_and(check);
+        if !is_allowed {
+            self.cancel(id, DENIED);
+        }
+        is_allowed
+    }
+
+    /// Moves the watchers past the revisions that concern none of them.
+    fn poll(&mut self) -> Polled {
+        let polled = self.subscription.poll();
+        for watcher in self.watchers.values_mut().filter(|it| it.next > polled.quiet_after) {
+            watcher.next = watcher.next.max(polled.quiet_until + 1);
+        }
+        polled
+    }
+
+    /// Answers a progress request and sends notifications, if they are due. All events before `next` have been sent.
+    fn report_progress(&mut self, last: i64) {
+        if let Some(due) = self.progress_due {
+            // A watcher that starts in the future would move backwards, so the request is dropped, as in etcd.
+            let known = self.client.hub.revision().max(last);
+            let reached = self.watchers.values().map(|it| it.next - 1).min();
+            let ahead = self.watchers.values().map(|it| it.start.max(it.next - 1)).max();
+            match reached.zip(ahead) {
+                Some((reached, ahead)) if ahead <= known => {
+                    let reached = if mutant!(EtcdEarlyProgress) { known } else { reached };
+                    self.progress_due = Some(due.max(ahead));
+                    if reached >= due.max(ahead) {
+                        self.outbox.push_back(self.empty(NO_ID, reached));
+                        self.progress_due = None;
+                    }
+                }
+                _ => self.progress_due = None,
+            }
+        }
+        let parts = self.client.parts();
+        if parts.runtime.now() >= self.notify_at {
+            self.notify_at = parts.runtime.now() + parts.progress_interval;
+            let empty = self.empty(0, last);
+            for (&watch_id, watcher) in &mut self.watchers {
+                let is_idle = !std::mem::take(&mut watcher.had_events) && watcher.wants_progress;
+                if is_idle && watcher.next == last + 1 && watcher.start <= last {
+                    self.outbox.push_back(WatchResponse { watch_id, ..empty.clone() });
+                }
+            }
+        }
+    }
+
+    /// Loads the next page for the watchers that are behind. Returns false if there are none.
+    async fn load(&mut self, polled: Polled) -> Result<bool, Failure> {
+        let nexts = || self.watchers.values().map(|it| it.next).filter(|next| *next <= polled.last);
+        let in_ring = nexts().filter(|next| *next > polled.after).min();
+        let in_log = nexts().filter(|next| *next <= polled.after).min();
+        self.read_log_last = in_log.is_some() && (in_ring.is_none() || !self.read_log_last);
+        let Some(first) = (if self.read_log_last { in_log } else { in_ring }) else {
+            return Ok(false);
+        };
+        let last = if self.read_log_last { polled.after } else { polled.last };
+        let behind = self.watchers.iter().rev().filter(|(_, it)| (first..=last).contains(&it.next));
+        let (ids, watchers): (Vec<i64>, Vec<&Watcher>) = behind.map(|(id, it)| (*id, it)).unzip();
+        let page = match self.read_log_last {
+            true => Box::pin(pages::from_log(&self.client, &watchers, first - 1, last)).await?,
+            false => Ok(self.client.hub.page(first - 1)),
+        };
+        let loaded = match page {
+            // The ring has moved on since the poll.
+            Ok(page) if page.after >= first => return Ok(true),
+            Ok(page) => {
+                let previous = pages::previous_values(&self.client, &watchers, &page).await?;
+                previous.map(|previous| (page, previous))
+            }
+            Err(compacted) => Err(compacted),
+        };
+        match loaded {
+            Ok((page, previous)) => self.delivery = Some(Delivery { page, previous, ids }),
+            Err(compacted) => self.cancel_compacted(&ids, compacted),
+        }
+        Ok(true)
+    }
+
+    /// Builds the responses of one watcher for the loaded page. Returns false if there is no page.
+    fn deliver_to_next(&mut self) -> bool {
+        let Some(mut delivery) = self.delivery.take() else { return false };
+        let Some(id) = delivery.ids.pop() else { return true };
+        let Delivery { page, previous, .. } = &delivery;
+        let events = self.watchers.get(&id).map(|it| it.events(&page.changes, previous));
+        let events = events.filter(|events| !events.is_empty() && self.is_allowed(id));
+        let empty = self.empty(id, page.until);
+        if let Some(watcher) = self.watchers.get_mut(&id) {
+            watcher.next = watcher.next.max(page.until + 1);
+            if let Some(events) = events {
+                watcher.had_events = true;
+                self.outbox.extend(watcher.responses(events, empty));
+            }
+        }
+        self.delivery = Some(delivery);
+        true
+    }
+}

@@ -1,0 +1,122 @@
+//! [`Watcher`]: what one watch wants, and how far it has come.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cribwork_namespace::{Change, Version, interval, pair, revision_of};
+use cribwork_proto::etcd::etcdserverpb::watch_create_request::FilterType;
+use cribwork_proto::etcd::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use cribwork_proto::etcd::mvccpb::Event;
+use cribwork_proto::etcd::mvccpb::event::EventType;
+use cribwork_types::{KeyRange, mutant};
+use prost::Message;
+
+use crate::log::Values;
+
+/// The size at which a response is divided, if its watcher allows that: etcd's default.
+const FRAGMENT_BYTES: usize = 2 << 20;
+/// What a response has besides its events, and each event besides its fields, at most.
+const RESPONSE_OVERHEAD_BYTES: usize = 64;
+const EVENT_OVERHEAD_BYTES: usize = 5;
+
+pub(super) struct Watcher {
+    pub(super) keys: KeyRange,
+    /// The revision that the client has asked for; 0 for none.
+    pub(super) start: i64,
+    /// The first revision whose events have not been sent.
+    pub(super) next: i64,
+    pub(super) wants_previous: bool,
+    pub(super) wants_progress: bool,
+    /// It has had events since the last period of progress notifications began.
+    pub(super) had_events: bool,
+    allows_fragments: bool,
+    skips_puts: bool,
+    skips_deletes: bool,
+}
+
+/// The version that the key of `changes[at]` had before that change's revision, unless the change creates the key.
+pub(super) fn predecessor(changes: &[Arc<Change>], at: usize) -> Option<Version> {
+    let (change, revision) = (&changes[at], revision_of(&changes[at]));
+    let previous = change.previous?;
+    if previous.mod_revision < revision {
+        return Some(previous);
+    }
+    let of_revision = changes[..at].iter().rev().take_while(|it| revision_of(it) == revision);
+    of_revision.filter(|it| it.key == change.key).last()?.previous
+}
+
+impl Watcher {
+    /// A watcher that starts after `revision`, unless the request names a start.
+    pub(super) fn new(request: &WatchCreateRequest, revision: i64) -> Self {
+        let key = if request.key.is_empty() { &[0][..] } else { &request.key };
+        // Copies, so that the request's buffer is not kept.
+        let [key, end] = [key, &request.range_end].map(Bytes::copy_from_slice);
+        let (start, skips) =
+            (request.start_revision, |it: FilterType| request.filters.contains(&it.into()));
+        Self {
+            keys: interval(&key, &end),
+            start,
+            next: if start > 0 { start } else { revision + 1 },
+            wants_previous: request.prev_kv,
+            wants_progress: request.progress_notify,
+            had_events: false,
+            allows_fragments: request.fragment,
+            skips_puts: skips(FilterType::Noput),
+            skips_deletes: skips(FilterType::Nodelete),
+        }
+    }
+
+    pub(super) fn wants(&self, change: &Change) -> bool {
+        let is_skipped = if is_put(change) { self.skips_puts } else { self.skips_deletes };
+        !is_skipped && revision_of(change) >= self.next && self.keys.contains(&change.key)
+    }
+
+    /// Its events among `changes`. `previous` has the values of their predecessors, if it wants those.
+    pub(super) fn events(&self, changes: &[Arc<Change>], previous: &Values) -> Vec<Event> {
+        let event = |(at, change): (usize, &Arc<Change>)| {
+            let kind = if is_put(change) { EventType::Put } else { EventType::Delete };
+            let with_value = |version: Version| {
+                let value = version.position.and_then(|it| previous.get(&it.sequence));
+                pair(change.key.clone(), &version, value.cloned().unwrap_or_default())
+            };
+            Event {
+                r#type: kind.into(),
+                kv: change.version.map(|it| pair(change.key.clone(), &it, change.value.clone())),
+                prev_kv: self
+                    .wants_previous
+                    .then(|| predecessor(changes, at))
+                    .flatten()
+                    .map(with_value),
+            }
+        };
+        changes.iter().enumerate().filter(|(_, change)| self.wants(change)).map(event).collect()
+    }
+
+    /// The responses that carry `events`: copies of `empty`.
+    pub(super) fn responses(&self, events: Vec<Event>, empty: WatchResponse) -> Vec<WatchResponse> {
+        let is_divided = mutant!(EtcdDividedRevision);
+        if !self.allows_fragments && !is_divided {
+            return vec![WatchResponse { events, ..empty }];
+        }
+        let (mut responses, mut bytes) = (Vec::<WatchResponse>::new(), 0);
+        for event in events {
+            let size = event.encoded_len() + EVENT_OVERHEAD_BYTES;
+            match responses.last_mut() {
+                Some(last) if bytes + size < FRAGMENT_BYTES && !is_divided => {
+                    last.events.push(event)
+                }
+                last => {
+                    last.into_iter().for_each(|last| last.fragment = !is_divided);
+                    responses.push(WatchResponse { events: vec![event], ..empty.clone() });
+                    bytes = RESPONSE_OVERHEAD_BYTES;
+                }
+            }
+            bytes += size;
+        }
+        responses
+    }
+}
+
+fn is_put(change: &Change) -> bool {
+    change.version.is_some_and(|version| version.version > 0)
+}

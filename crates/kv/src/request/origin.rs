@@ -1,0 +1,29 @@
+//! Who sent a request.
+
+use cribwork_auth::{Caller, Rights, Tenant};
+use cribwork_rpc::dialect::Dialect;
+
+/// The client of a request: how it interprets responses, and what it may do.
+#[derive(Clone)]
+pub(crate) struct Origin {
+    pub(crate) dialect: Dialect,
+    /// `None` if nothing is checked: for a node, in process, or while `auth` is off.
+    pub(crate) tenant: Option<Tenant>,
+}
+
+impl Origin {
+    /// The origin of a request that `caller` sends now.
+    pub(crate) fn new(dialect: Dialect, caller: Option<&Caller>) -> Self {
+        Self { dialect, tenant: caller.and_then(Caller::tenant) }
+    }
+
+    /// The origin of a request from this process.
+    pub(crate) fn local() -> Self {
+        Self::new(Dialect::Cribwork, None)
+    }
+
+    /// The rights that limit which locks the client may see in full and decide; `None` if there is no limit.
+    pub(crate) fn restriction(&self) -> Option<&Rights> {
+        self.tenant.as_ref()?.restriction()
+    }
+}

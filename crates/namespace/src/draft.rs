@@ -1,0 +1,268 @@
+//! [`Draft`]: a namespace as of one snapshot and the requests evaluated since.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cribwork_engine::{EngineError, EngineSnapshot};
+use cribwork_proto::etcd::cribwork::relay::ValueRef;
+use cribwork_types::namespace::Name;
+use cribwork_types::{Cf, KeyRange, Mutation};
+use prost::Message;
+
+use crate::keys::{self, Kind};
+use crate::limits::PAIR_OVERHEAD_BYTES;
+use crate::rows::{Rows, Scan};
+use crate::{Change, Failure, FailureKind, Position, State, Version};
+
+/// What an evaluation depends on, besides rows and the request.
+#[derive(Clone, Copy, Debug)]
+pub struct Conditions {
+    /// The cluster's time, in Unix milliseconds.
+    pub now_ms: u64,
+    /// The range's stores have no space for new data.
+    pub is_disk_full: bool,
+    /// Puts and grants are refused while the index is larger.
+    pub index_bytes_max: u64,
+    /// Maximum size of a reply with its values.
+    pub reply_bytes_max: usize,
+}
+
+/// What a request brings to its evaluation.
+#[derive(Clone, Debug, Default)]
+pub struct Inputs {
+    /// Values from other ranges, by the sequence numbers of their positions.
+    pub fetched: BTreeMap<u64, Bytes>,
+    /// If set, the request may use only leases whose keys are all in these intervals.
+    pub lease_keys: Option<Vec<KeyRange>>,
+    /// The count of a `Range`, if an earlier page has shown it.
+    pub count: Option<i64>,
+}
+
+/// What a request did to a lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaseEvent {
+    /// It was granted or kept alive, and has no checkpoint.
+    Renewed {
+        /// The lease.
+        id: i64,
+        /// Its time to live, in seconds.
+        ttl: i64,
+    },
+    /// It was revoked, or has expired.
+    Ended(i64),
+}
+
+/// Why an evaluation has ended without a result. It has then changed nothing.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Stop {
+    /// The request has failed.
+    Failed(Failure),
+    /// It depends on these values, which are not in the snapshot. Fetch them, and evaluate it again.
+    Needs(Vec<Position>),
+    /// It scans more rows than [`Draft::limit_rows`] allows.
+    TooLong,
+}
+
+impl<E: Into<Failure>> From<E> for Stop {
+    fn from(error: E) -> Self {
+        Stop::Failed(error.into())
+    }
+}
+
+/// The pairs of one request's reply.
+#[derive(Default)]
+pub(crate) struct ReplyPairs {
+    count: u32,
+    bytes: usize,
+    pub(crate) missing: Vec<ValueRef>,
+}
+
+/// A namespace as of one snapshot of its head, and the requests that were evaluated on it.
+pub struct Draft {
+    pub(crate) name: Name,
+    pub(crate) conditions: Conditions,
+    pub(crate) rows: Rows,
+    /// The state in the snapshot.
+    pub(crate) stored: State,
+    pub(crate) state: State,
+    /// The writes of `changes`, which may be spread over several Raft entries.
+    pub(crate) change_writes: Vec<Mutation>,
+    /// All other writes.
+    pub(crate) other_writes: Vec<Mutation>,
+    pub(crate) written_bytes: usize,
+    pub(crate) changes: Vec<Change>,
+    pub(crate) lease_events: Vec<LeaseEvent>,
+    pub(crate) reply: ReplyPairs,
+    /// The request in progress has changed a key.
+    pub(crate) has_changed: bool,
+    rows_left: Cell<usize>,
+}
+
+impl Draft {
+    /// Opens the namespace in a snapshot of its head.
+    ///
+    /// # Errors
+    /// If its state cannot be read.
+    pub fn open(
+        name: &Name,
+        snapshot: Arc<dyn EngineSnapshot>,
+        conditions: Conditions,
+    ) -> Result<Self, Failure> {
+        let rows = Rows::new(snapshot);
+        let state = match rows.get(&keys::row(name, Kind::State, b""))? {
+            Some(row) => State::decode(row)?,
+            None => State { revision: 1, compacted: -1, ..State::default() },
+        };
+        Ok(Self {
+            name: name.clone(),
+            conditions,
+            rows,
+            stored: state.clone(),
+            state,
+            change_writes: Vec::new(),
+            other_writes: Vec::new(),
+            written_bytes: 0,
+            changes: Vec::new(),
+            lease_events: Vec::new(),
+            reply: ReplyPairs::default(),
+            has_changed: false,
+            rows_left: Cell::new(usize::MAX),
+        })
+    }
+
+    /// The state after the requests so far.
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+
+    /// The size of the rows that they write.
+    pub fn written_bytes(&self) -> usize {
+        self.written_bytes
+    }
+
+    /// True if puts and grants are refused for lack of space.
+    pub fn is_full(&self) -> bool {
+        self.conditions.is_disk_full || self.state.index_bytes > self.conditions.index_bytes_max
+    }
+
+    /// Limits the rows that further requests may scan together.
+    pub fn limit_rows(&mut self, rows: usize) {
+        self.rows_left.set(rows);
+    }
+
+    /// Runs one request. If it changes a key, it takes one revision. If it fails, it changes nothing.
+    pub(crate) fn atomically<T>(
+        &mut self,
+        request: impl FnOnce(&mut Self) -> Result<T, Stop>,
+    ) -> Result<T, Stop> {
+        let (state, written_bytes) = (self.state.clone(), self.written_bytes);
+        let (change_writes, other_writes) = (self.change_writes.len(), self.other_writes.len());
+        let (changes, lease_events) = (self.changes.len(), self.lease_events.len());
+        self.reply = ReplyPairs::default();
+        let result = request(self);
+        if result.is_ok() {
+            self.state.revision = self.revision();
+            self.rows.keep();
+        } else {
+            (self.state, self.written_bytes) = (state, written_bytes);
+            self.change_writes.truncate(change_writes);
+            self.other_writes.truncate(other_writes);
+            self.changes.truncate(changes);
+            self.lease_events.truncate(lease_events);
+            self.rows.undo();
+        }
+        self.has_changed = false;
+        result
+    }
+
+    /// The revision that the request in progress sees.
+    pub(crate) fn revision(&self) -> i64 {
+        self.state.revision + i64::from(self.has_changed)
+    }
+
+    pub(crate) fn get<M: Message + Default>(&self, key: &[u8]) -> Result<Option<M>, Failure> {
+        Ok(self.rows.get(key)?.map(M::decode).transpose()?)
+    }
+
+    /// Counts one scanned row.
+    pub(crate) fn count_row(&self) -> Result<(), Stop> {
+        self.rows_left.set(self.rows_left.get().checked_sub(1).ok_or(Stop::TooLong)?);
+        Ok(())
+    }
+
+    pub(crate) fn scan(&self, span: KeyRange) -> Result<Scan<'_>, EngineError> {
+        self.rows.scan(span)
+    }
+
+    /// Passes the rows of `span` to `visit`, until it returns false.
+    pub(crate) fn each_row(
+        &self,
+        span: KeyRange,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool, Stop>,
+    ) -> Result<(), Stop> {
+        let mut scan = self.scan(span)?;
+        while let Some((key, value)) = scan.row() {
+            self.count_row()?;
+            if !visit(key, value)? {
+                break;
+            }
+            scan.advance()?;
+        }
+        Ok(())
+    }
+
+    fn mutation(&mut self, key: Bytes, value: Option<Bytes>) -> Mutation {
+        self.rows.set(key.clone(), value.clone());
+        let mutation = match value {
+            Some(value) => Mutation::Put { cf: Cf::Meta, key, value },
+            None => Mutation::Delete { cf: Cf::Meta, key },
+        };
+        self.written_bytes += mutation.size_bytes();
+        mutation
+    }
+
+    /// Sets or deletes a row as a part of a change.
+    pub(crate) fn write_for_change(&mut self, key: Bytes, value: Option<Bytes>) {
+        let mutation = self.mutation(key, value);
+        self.change_writes.push(mutation);
+    }
+
+    /// Sets or deletes any other row.
+    pub(crate) fn write(&mut self, key: Bytes, value: Option<Bytes>) {
+        let mutation = self.mutation(key, value);
+        self.other_writes.push(mutation);
+    }
+
+    /// Refuses a reply, or a list for one, of this size.
+    pub(crate) fn check_reply_size(&self, bytes: usize) -> Result<(), Stop> {
+        let max = self.conditions.reply_bytes_max;
+        if bytes <= max {
+            return Ok(());
+        }
+        let why = format!("the response would exceed {max} bytes: ask for fewer keys at a time");
+        Err(Failure::new(FailureKind::OverLimit, why).into())
+    }
+
+    /// Counts the next pair of the reply, and notes where its value is if that is wanted.
+    pub(crate) fn add_to_reply(
+        &mut self,
+        key: &[u8],
+        version: &Version,
+        with_value: bool,
+    ) -> Result<(), Stop> {
+        let bytes = if with_value { version.value_bytes } else { 0 };
+        if bytes > 0 {
+            let (pair, position) = (self.reply.count, version.position);
+            self.reply.missing.push(ValueRef { pair, position, bytes });
+        }
+        self.reply.count += 1;
+        self.reply.bytes += PAIR_OVERHEAD_BYTES + key.len() + bytes as usize;
+        self.check_reply_size(self.reply.bytes)
+    }
+}
+
+pub(crate) fn encoded(row: &impl Message) -> Option<Bytes> {
+    Some(row.encode_to_vec().into())
+}

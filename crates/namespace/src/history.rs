@@ -1,0 +1,205 @@
+//! Compaction, and the purge that follows it.
+//!
+//! A compaction only forbids reads. The *floor* then rises to the compacted revision, or to the oldest hold. The purge
+//! removes the versions that ended *below* the floor, so the events at the floor keep their predecessors. It removes a
+//! version's log row first, because the superseded row is the only way to find that.
+
+use bytes::Bytes;
+use cribwork_proto::cribwork::namespaces::{ExportRequest, ExportResponse, HoldRequest, Pair};
+use cribwork_proto::etcd::cribwork::rows::{Hold, Mark};
+use cribwork_types::{Cf, KeyRange, mutant};
+use prost::Message;
+
+use crate::draft::{Draft, Stop, encoded};
+use crate::keys::{self, Kind};
+use crate::limits::{HOLDS_MAX, LABEL_BYTES_MAX, PAIR_OVERHEAD_BYTES, page_bytes};
+use crate::write::sizes;
+use crate::{Failure, FailureKind, Position, Version};
+
+/// Maximum number of rows that one search for garbage reads.
+const SEARCH_ROWS_MAX: usize = 64 * 1024;
+/// Marks are this many times closer together than the history is long.
+const MARKS_PER_HISTORY: u64 = 24;
+
+/// Versions that no read needs any more.
+#[derive(Debug, Default)]
+pub struct Garbage {
+    /// Their log rows.
+    pub positions: Vec<Position>,
+    /// Their superseded rows, for [`Draft::forget`].
+    pub rows: Vec<Bytes>,
+    /// Where the search continues; `None` at the end.
+    pub next: Option<Bytes>,
+}
+
+impl Draft {
+    pub(crate) fn compact(&mut self, revision: i64) -> Result<(), Stop> {
+        if revision <= self.state.compacted {
+            return Err(FailureKind::Compacted.into());
+        }
+        self.check_revision(revision)?;
+        self.state.compacted = revision;
+        self.raise_floor()
+    }
+
+    /// The holds with their rows, also those that have ended.
+    fn holds_in_place(&self) -> Result<Vec<(Bytes, Hold)>, Stop> {
+        let mut holds = Vec::new();
+        self.each_row(keys::table(&self.name, Kind::Hold), |row, value| {
+            holds.push((Bytes::copy_from_slice(row), Hold::decode(value)?));
+            Ok(true)
+        })?;
+        Ok(holds)
+    }
+
+    /// Deletes the holds that have ended, and raises the floor as far as the others allow.
+    fn raise_floor(&mut self) -> Result<(), Stop> {
+        let mut floor = self.state.compacted;
+        for (row, hold) in self.holds_in_place()? {
+            match hold.until_ms > self.conditions.now_ms {
+                true => floor = floor.min(hold.revision),
+                false => self.write(row, None),
+            }
+        }
+        self.state.floor = self.state.floor.max(floor);
+        Ok(())
+    }
+
+    /// Checks that the rows of `revision` exist, whether or not clients may read them.
+    fn check_retained(&self, revision: i64) -> Result<(), Failure> {
+        match revision {
+            _ if revision > self.state.revision => Err(FailureKind::FutureRevision.into()),
+            _ if revision < self.state.floor.max(1) => Err(FailureKind::Compacted.into()),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn hold(&mut self, request: &HoldRequest) -> Result<(), Stop> {
+        if request.name.len() > LABEL_BYTES_MAX {
+            let why = format!("the name of a hold has at most {LABEL_BYTES_MAX} bytes");
+            return Err(Failure::new(FailureKind::Invalid, why).into());
+        }
+        let row = keys::row(&self.name, Kind::Hold, request.name.as_bytes());
+        let now_ms = self.conditions.now_ms;
+        let mut hold = None;
+        if request.ttl_ms > 0 {
+            let revision = if request.revision == 0 { self.revision() } else { request.revision };
+            self.check_retained(revision)?;
+            let holds = self.holds_in_place()?;
+            if holds.iter().filter(|it| it.0 != row && it.1.until_ms > now_ms).count() >= HOLDS_MAX
+            {
+                let why = format!("a namespace has at most {HOLDS_MAX} holds: end a backup chain");
+                return Err(Failure::new(FailureKind::Precondition, why).into());
+            }
+            hold = encoded(&Hold { revision, until_ms: now_ms.saturating_add(request.ttl_ms) });
+        }
+        self.write(row, hold);
+        self.raise_floor()
+    }
+
+    pub(crate) fn export(&mut self, request: &ExportRequest) -> Result<ExportResponse, Stop> {
+        self.check_retained(request.revision)?;
+        let (mut found, mut bytes, mut page) = (Vec::new(), 0, ExportResponse::default());
+        let wanted = KeyRange::new(request.start.clone(), "");
+        self.each_version(&wanted, request.revision, |key, version| {
+            if bytes >= page_bytes() {
+                page.next = Bytes::copy_from_slice(key);
+                return Ok(false);
+            }
+            bytes += PAIR_OVERHEAD_BYTES + key.len() + version.value_bytes as usize;
+            found.push((Bytes::copy_from_slice(key), version));
+            Ok(true)
+        })?;
+        for (key, found) in found {
+            self.add_to_reply(&key, &found, true)?;
+            let Version { create_revision, mod_revision, version, lease, lease_ttl, .. } = found;
+            let value = Bytes::new();
+            page.pairs.push(Pair {
+                key,
+                value,
+                create_revision,
+                mod_revision,
+                version,
+                lease,
+                lease_ttl,
+            });
+        }
+        Ok(page)
+    }
+
+    /// Compacts what is older than `history_ms`, unless that is 0, and raises the floor if a hold has ended. To know
+    /// the revision at a time, it leaves a mark now and then.
+    ///
+    /// # Errors
+    /// If the rows cannot be read.
+    pub fn expire_history(&mut self, history_ms: u64) -> Result<(), Stop> {
+        self.atomically(|draft| {
+            let (name, now_ms) = (draft.name.clone(), draft.conditions.now_ms);
+            let mut marks = Vec::new();
+            draft.each_row(keys::table(&name, Kind::Mark), |row, value| {
+                marks.push((keys::number(&name, row)?, Mark::decode(value)?.revision));
+                Ok(true)
+            })?;
+            let row = |time_ms: u64| keys::row(&name, Kind::Mark, &time_ms.to_be_bytes());
+            let (marked_ms, marked) = marks.last().copied().unwrap_or_default();
+            let revision = draft.state.revision;
+            if history_ms > 0 && draft.state.importing.is_empty() {
+                if revision > marked.max(draft.state.compacted).max(1)
+                    && now_ms.abs_diff(marked_ms) > history_ms / MARKS_PER_HISTORY
+                {
+                    draft.write(row(now_ms), encoded(&Mark { revision }));
+                }
+                for (time_ms, revision) in marks {
+                    if now_ms.saturating_sub(time_ms) >= history_ms {
+                        draft.state.compacted = draft.state.compacted.max(revision);
+                        draft.write(row(time_ms), None);
+                    }
+                }
+            }
+            draft.raise_floor()
+        })
+    }
+
+    /// Searches the snapshot for versions that ended below `floor`, from where the last search stopped.
+    ///
+    /// # Errors
+    /// If the rows cannot be read.
+    pub fn find_garbage(&self, floor: i64, from: Option<Bytes>) -> Result<Garbage, Failure> {
+        let table = keys::table(&self.name, Kind::Superseded);
+        let span = KeyRange { start: from.unwrap_or(table.start), end: table.end };
+        let mut cursor = self.rows.snapshot.uncached_cursor(Cf::Meta, &span);
+        let (mut garbage, mut rows, mut bytes) = (Garbage::default(), 0, 0);
+        let mut found = cursor.seek_to_first()?;
+        while found && rows < SEARCH_ROWS_MAX && bytes < page_bytes() {
+            let version = Version::decode(cursor.value())?;
+            if version.ended < floor + i64::from(mutant!(EtcdPurgesTooMuch)) {
+                bytes += PAIR_OVERHEAD_BYTES + cursor.key().len();
+                garbage.positions.extend(version.position);
+                garbage.rows.push(Bytes::copy_from_slice(cursor.key()));
+            }
+            (rows, found) = (rows + 1, cursor.next()?);
+        }
+        garbage.next = found.then(|| Bytes::copy_from_slice(cursor.key()));
+        Ok(garbage)
+    }
+
+    /// Deletes superseded rows whose log rows are gone. `purged` is the floor of a purge that ends with them.
+    ///
+    /// # Errors
+    /// If the rows cannot be read.
+    pub fn forget(&mut self, rows: &[Bytes], purged: Option<i64>) -> Result<(), Stop> {
+        self.atomically(|draft| {
+            for row in rows {
+                draft.count_row()?;
+                let Some(version) = draft.get::<Version>(row)? else { continue };
+                let key = keys::superseded_key(&draft.name, row)?;
+                let (index_bytes, data_bytes) = sizes(key.len(), &version);
+                draft.state.index_bytes = draft.state.index_bytes.saturating_sub(index_bytes);
+                draft.state.data_bytes = draft.state.data_bytes.saturating_sub(data_bytes);
+                draft.write(row.clone(), None);
+            }
+            draft.state.purged = draft.state.purged.max(purged.unwrap_or(0));
+            Ok(())
+        })
+    }
+}

@@ -1,0 +1,51 @@
+//! The rules of an etcd namespace: its rows, and what each request reads and writes. No clock, randomness or I/O
+//! besides reads of one engine snapshot. See `docs/design/etcd.md`.
+//!
+//! A [`Draft`] is a snapshot plus the writes of the requests that were evaluated on it. Replies lack their values,
+//! because old log rows may be on other stores: [`Answer::missing`] says where they are, and [`fill`] inserts them.
+//!
+//! Modules, lowest first:
+//! * `failure`, `limits`, `interval`, [`keys`]: errors, limits, intervals of user keys, and the keys of rows.
+//! * `validate`: checks that need no data.
+//! * `rows`, `draft`: reading and writing rows.
+//! * `range`, `write`, `txn`, `leases`, `history`, `import`: the requests.
+//! * `evaluate`: dispatch. `staging`: revisions that take several Raft entries. `log`, `values`: reading the log.
+
+#![forbid(unsafe_code)]
+
+mod draft;
+mod evaluate;
+mod failure;
+mod history;
+mod import;
+mod interval;
+pub mod keys;
+mod leases;
+pub mod limits;
+mod log;
+mod range;
+mod rows;
+mod staging;
+#[cfg(test)]
+mod tests;
+mod txn;
+mod validate;
+mod values;
+mod write;
+
+pub use cribwork_proto::etcd::cribwork::relay::answer::Reply;
+pub use cribwork_proto::etcd::cribwork::relay::call::Request;
+pub use cribwork_proto::etcd::cribwork::relay::{Answer, FailureKind};
+pub use cribwork_proto::etcd::cribwork::rows::{Change, Position, State, Version};
+pub use draft::{Conditions, Draft, Inputs, LeaseEvent, Stop};
+pub use evaluate::{grows, writes};
+pub use failure::Failure;
+pub use history::Garbage;
+pub use interval::{from_wire, interval, to_wire};
+pub use leases::next_page;
+pub use log::{change_bytes, position_of, read_log, read_value, revision_of};
+pub use range::pair;
+pub use staging::Commit;
+pub use txn::visit_keys;
+pub use validate::validate;
+pub use values::fill;

@@ -1,0 +1,39 @@
+//! The limits of requests and of a namespace.
+
+use cribwork_types::quirk::{Quirk, at_work};
+
+/// Maximum length of a key: what is left of the longest stored key.
+pub const KEY_BYTES_MAX: usize = 8128;
+/// Maximum size of a request that may write: etcd's default.
+pub const REQUEST_BYTES_MAX: usize = 3 << 19;
+/// Maximum length of each list of a transaction, including the longest lists of those around it: etcd's default.
+pub const OPERATIONS_MAX: usize = 128;
+/// Maximum depth of nested transactions.
+pub const NESTING_MAX: usize = 16;
+/// Maximum number of comparisons and operations in a request, at all depths.
+pub const OPERATIONS_IN_ALL_MAX: usize = 16 * 1024;
+/// Maximum size of the rows that one `DeleteRange` writes, which are in memory until it is done.
+pub const DELETION_BYTES_MAX: usize = 256 << 20;
+/// Maximum number of leases.
+pub const LEASES_MAX: u64 = 1_000_000;
+/// A shorter time to live is raised to this many seconds, as in etcd.
+pub const TTL_MIN: i64 = 2;
+/// Maximum time to live, in seconds, as in etcd.
+pub const TTL_MAX: i64 = 9_000_000_000;
+/// Maximum number of holds.
+pub const HOLDS_MAX: usize = 64;
+/// Maximum length of the name of a hold, or the id of an import.
+pub const LABEL_BYTES_MAX: usize = 256;
+/// Maximum number of pairs and leases in one step of an import.
+pub const LOAD_ROWS_MAX: usize = 4096;
+/// Maximum size of such a step: a full page and one pair more.
+pub const LOAD_BYTES_MAX: usize = 4 << 20;
+/// The highest revision that an import may set. The keys of log rows have 56 bits for it.
+pub const IMPORTED_REVISION_MAX: i64 = 1 << 55;
+/// What a pair or a change takes in memory, besides its key and value.
+pub const PAIR_OVERHEAD_BYTES: usize = 128;
+
+/// The size at which a page of pairs, changes or values ends.
+pub fn page_bytes() -> usize {
+    if at_work(Quirk::SmallFeedWindow) { 3 * PAIR_OVERHEAD_BYTES } else { 2 << 20 }
+}

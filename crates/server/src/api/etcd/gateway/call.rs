@@ -1,0 +1,279 @@
+//! Makes the gRPC call of a JSON request, in process.
+
+use std::convert::Infallible;
+use std::future::{pending, poll_fn, ready};
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes};
+use cribwork_etcd::MESSAGE_BYTES_MAX;
+use cribwork_rpc::connection_limiter::OpenRequest;
+use cribwork_types::{Runtime, RuntimeExt};
+use futures::{StreamExt, stream};
+use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri, Version};
+use http_body::Body as _;
+use tokio::sync::mpsc;
+use tonic::body::Body;
+use tonic::codec::{DecodeBuf, Decoder};
+use tonic::{Code, Status, Streaming};
+
+use super::super::services::Services;
+use super::methods::{Method, WATCH};
+use super::splitter::Splitter;
+use super::{json, response};
+use crate::net::{QuotaShare, message_too_large};
+use crate::security::Session;
+
+/// A larger message is converted on the blocking pool, so that it delays no other request.
+const INLINE_BYTES_MAX: usize = 128 * 1024;
+/// An HTTP header with this prefix is gRPC metadata.
+const METADATA_PREFIX: &str = "grpc-metadata-";
+
+/// Calls `method` with the JSON requests in `body`. The responses of a stream are lines of a chunked body.
+pub(super) async fn call(
+    services: Arc<Services>,
+    session: Arc<Session>,
+    method: &'static Method,
+    headers: HeaderMap,
+    body: Body,
+) -> Response<Body> {
+    let is_stream = method.descriptor.is_server_streaming();
+    let failed = if is_stream { response::stream_error } else { response::error };
+    let mut responses = match start(services, session, method, headers, body).await {
+        Ok(responses) => responses,
+        Err(status) => return failed(&status),
+    };
+    // The HTTP status depends on the first response.
+    let first = match responses.next().await {
+        Ok(Some(first)) => first,
+        Ok(None) => return response::json(StatusCode::OK, ""),
+        Err(status) => return failed(&status),
+    };
+    if !is_stream {
+        return response::json(StatusCode::OK, first);
+    }
+    let rest = stream::unfold(Some(responses), |responses: Option<Responses>| async move {
+        let mut responses = responses?;
+        match responses.next().await {
+            Ok(line) => Some((line?, Some(responses))),
+            Err(status) => Some((response::error_line(&status).into_bytes(), None)),
+        }
+    });
+    let lines = stream::once(ready(first)).chain(rest).map(Ok::<Vec<u8>, Infallible>);
+    response::json(StatusCode::OK, axum::body::Body::from_stream(lines))
+}
+
+/// Starts the call. The body is read only once the call is admitted.
+async fn start(
+    services: Arc<Services>,
+    session: Arc<Session>,
+    method: &'static Method,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Responses, Status> {
+    let too_many = || Status::resource_exhausted("too many open requests on this connection");
+    let (fail, mut failure) = mpsc::channel(1);
+    let requests = Requests {
+        method,
+        body,
+        unread: Bytes::new(),
+        splitter: Splitter::default(),
+        has_sent: false,
+        share: services.quota.share(),
+        open: Some(session.permit.open_request().ok_or_else(too_many)?),
+        runtime: services.runtime.clone(),
+    };
+    let mut request = Request::new(requests.into_body(fail));
+    *request.method_mut() = http::Method::POST;
+    *request.version_mut() = Version::HTTP_2;
+    *request.uri_mut() = Uri::from_static(method.path);
+    *request.headers_mut() = metadata(&headers);
+    let call = services.call(&session, request)?;
+    let Ok(response) = tokio::select! {
+        biased;
+        response = call => response,
+        Some(status) = failure.recv() => return Err(status),
+    };
+    let refusal = Status::from_header_map(response.headers());
+    if let Some(status) = refusal.filter(|status| status.code() != Code::Ok) {
+        return Err(status);
+    }
+    let (status, limit) = (response.status(), Some(usize::MAX));
+    let messages = Streaming::new_response(Undecoded, response.into_body(), status, None, limit);
+    Ok(Responses { method, messages, failure, runtime: services.runtime.clone() })
+}
+
+/// The gRPC headers for a request with the HTTP `headers`.
+fn metadata(headers: &HeaderMap) -> HeaderMap {
+    let mut metadata = HeaderMap::new();
+    for (name, value) in headers {
+        let key = match name.as_str().strip_prefix(METADATA_PREFIX) {
+            // The names of gRPC itself would change the encoding of the messages.
+            Some(key) if !key.starts_with("grpc-") => HeaderName::try_from(key).ok(),
+            _ => (*name == AUTHORIZATION).then_some(AUTHORIZATION),
+        };
+        if let Some(key) = key {
+            metadata.append(key, value.clone());
+        }
+    }
+    metadata.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    metadata
+}
+
+/// The requests of a JSON body.
+struct Requests {
+    method: &'static Method,
+    body: Body,
+    /// The rest of the body's last piece.
+    unread: Bytes,
+    splitter: Splitter,
+    has_sent: bool,
+    share: QuotaShare,
+    /// `None` once the body has ended.
+    open: Option<OpenRequest>,
+    runtime: Arc<dyn Runtime>,
+}
+
+impl Requests {
+    /// The body of the gRPC request. After an error, which goes to `fail`, it never ends, so that the service does not
+    /// run a unary call.
+    fn into_body(self, fail: mpsc::Sender<Status>) -> Body {
+        let messages = stream::unfold((self, fail), |(mut requests, fail)| async move {
+            match requests.next().await {
+                Ok(Some(message)) => return Some((Ok::<_, Infallible>(message), (requests, fail))),
+                // A watch goes on after the body has ended.
+                Ok(None) if requests.method.path == WATCH => {}
+                Ok(None) => return None,
+                Err(status) => drop(fail.try_send(status)),
+            }
+            drop(requests);
+            pending().await
+        });
+        Body::new(axum::body::Body::from_stream(messages.fuse()))
+    }
+
+    /// The next gRPC message, with its prefix.
+    async fn next(&mut self) -> Result<Option<Vec<u8>>, Status> {
+        let is_stream = self.method.descriptor.is_client_streaming();
+        let text = match self.next_text().await? {
+            Some(_) if self.has_sent && !is_stream => {
+                return Err(Status::invalid_argument("this route takes one JSON request"));
+            }
+            Some(text) => text,
+            None if self.has_sent => return Ok(None),
+            None if is_stream => return Err(Status::invalid_argument("the body has no request")),
+            None => b"{}".to_vec(),
+        };
+        self.has_sent = true;
+        let (descriptor, bytes) = (self.method.descriptor.input(), text.len());
+        let encode = move || json::to_protobuf(descriptor, &text);
+        let message = convert(self.runtime.clone(), bytes, encode).await?;
+        if message.len() > MESSAGE_BYTES_MAX {
+            return Err(message_too_large(message.len(), MESSAGE_BYTES_MAX));
+        }
+        Ok(Some([&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat()))
+    }
+
+    async fn next_text(&mut self) -> Result<Option<Vec<u8>>, Status> {
+        while self.open.is_some() {
+            let text = self.splitter.next(&mut self.unread)?;
+            self.share.set(self.splitter.held());
+            if text.is_some() {
+                return Ok(text);
+            }
+            let (body, share) = (&mut self.body, &mut self.share);
+            let frame = tokio::select! {
+                biased;
+                status = share.evicted() => return Err(status),
+                frame = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)) => frame,
+            };
+            match frame {
+                Some(frame) => self.unread = frame?.into_data().unwrap_or_default(),
+                None => self.open = None,
+            }
+        }
+        self.splitter.finish().map(|()| None)
+    }
+}
+
+/// The responses of a call.
+struct Responses {
+    method: &'static Method,
+    messages: Streaming<Bytes>,
+    /// The error in the request's body, if there is one.
+    failure: mpsc::Receiver<Status>,
+    runtime: Arc<dyn Runtime>,
+}
+
+impl Responses {
+    /// The next response as JSON.
+    async fn next(&mut self) -> Result<Option<Vec<u8>>, Status> {
+        let message = tokio::select! {
+            biased;
+            message = self.messages.message() => message?,
+            Some(status) = self.failure.recv() => return Err(status),
+        };
+        let Some(message) = message else { return Ok(None) };
+        let (method, bytes) = (self.method, message.len());
+        let (before, after) = match method.descriptor.is_server_streaming() {
+            true => ("{\"result\":", "}\n"),
+            false => ("", ""),
+        };
+        let write = move || {
+            let mut text = Vec::from(before);
+            json::from_protobuf(method.descriptor.output(), message, &mut text)?;
+            text.extend_from_slice(after.as_bytes());
+            Ok(text)
+        };
+        convert(self.runtime.clone(), bytes, write).await.map(Some)
+    }
+}
+
+/// Runs `job`, which converts a message of `bytes` bytes.
+async fn convert(
+    runtime: Arc<dyn Runtime>,
+    bytes: usize,
+    job: impl FnOnce() -> Result<Vec<u8>, Status> + Send + 'static,
+) -> Result<Vec<u8>, Status> {
+    match bytes <= INLINE_BYTES_MAX {
+        true => job(),
+        false => runtime.blocking(job).await,
+    }
+}
+
+/// Returns each gRPC message as its bytes.
+struct Undecoded;
+
+impl Decoder for Undecoded {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_credentials_and_metadata_reach_the_service() {
+        let headers = |pairs: &[(&'static str, &'static str)]| -> HeaderMap {
+            let parse =
+                |&(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value));
+            pairs.iter().map(parse).collect()
+        };
+        let sent = headers(&[
+            ("authorization", "t"),
+            ("grpc-metadata-hasleader", "true"),
+            ("grpc-metadata-grpc-accept-encoding", "gzip"),
+            ("grpc-metadata-content-type", "text/plain"),
+            ("grpc-metadata-", "x"),
+            ("cookie", "x"),
+        ]);
+        let expected =
+            [("authorization", "t"), ("hasleader", "true"), ("content-type", "application/grpc")];
+        assert_eq!(metadata(&sent), headers(&expected));
+    }
+}

@@ -1,0 +1,194 @@
+//! The listener of one namespace. A connection speaks HTTP/2 or HTTP/1.1, with or without TLS.
+//!
+//! It uses hyper directly, because etcd's clients make one unary call per operation, and tonic's server adds several
+//! boxed layers and a timer to each. Clients enforce their own deadlines, and reset the stream.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cribwork_rpc::ServerError;
+use cribwork_rpc::connection_limiter::ConnectionLimits;
+use cribwork_tls::Protocol;
+use cribwork_types::namespace::Name;
+use cribwork_types::{BoxFuture, Runtime};
+use futures::FutureExt;
+use futures::future::{Either, ready};
+use http::header::CONTENT_TYPE;
+use http::{Request, Response, Version};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use tokio::io::AsyncWriteExt;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tonic::body::Body;
+
+use super::gateway;
+use super::services::{Call, Services};
+use crate::api::grpc::{self, CANCELLED_STREAMS_MAX, GRACE, HEADER_BYTES_MAX};
+use crate::config::{Config, EtcdConfig};
+use crate::net::{Connection, Incoming, Network};
+use crate::process_metrics;
+use crate::security::Session;
+use crate::state::NodeState;
+
+/// Concurrent streams per connection. A client has one connection, and holds a stream for each lock that it awaits.
+const STREAMS_PER_CONNECTION_MAX: u32 = 4096;
+/// The connections of all etcd ports may use the open-file limit divided by this.
+const OPEN_FILES_DIVISOR: usize = 8;
+/// A message of maximum size needs no window update.
+const STREAM_WINDOW_BYTES: u32 = 4 << 20;
+const CONNECTION_WINDOW_BYTES: u32 = 2 * STREAM_WINDOW_BYTES;
+/// The node pings a silent HTTP/2 client at this interval, so that the watchers of a dead one end.
+const PING_INTERVAL: Duration = Duration::from_secs(5);
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
+/// Size limit of an HTTP/1.1 connection's buffers, and so of a request's headers.
+const HTTP1_BUFFER_BYTES_MAX: usize = 32 * 1024;
+
+/// A bound etcd port.
+pub(crate) struct Port {
+    pub(crate) name: Name,
+    /// The `host:port` that clients are told.
+    pub(crate) advertised: String,
+    incoming: Incoming,
+}
+
+impl Port {
+    /// Binds the port of every namespace. They are returned in the order of their names, with `default` first.
+    pub(crate) async fn bind_all(
+        config: &Config,
+        etcd: &EtcdConfig,
+        network: &dyn Network,
+        runtime: &Arc<dyn Runtime>,
+        stop: &CancellationToken,
+    ) -> Result<Vec<Self>, ServerError> {
+        let namespaces = etcd.ports();
+        let limits = limits(config.limits.connections_max, namespaces.len());
+        let mut ports = Vec::new();
+        for namespace in namespaces {
+            let listen = &namespace.listen;
+            let mut bound =
+                Incoming::bind(network, listen, limits, stop.clone(), runtime.clone()).await;
+            if bound.is_err() && etcd.falls_back_to_free_port && namespace.is_default() {
+                let any = format!("{}:0", listen.rsplit_once(':').unwrap_or_default().0);
+                bound = Incoming::bind(network, &any, limits, stop.clone(), runtime.clone()).await;
+            }
+            let incoming = bound?;
+            let advertised = namespace.advertise.unwrap_or_else(|| incoming.address().to_string());
+            ports.push(Self { name: namespace.name, advertised, incoming });
+        }
+        ports.sort_by_key(|port| (port.name.as_str() != Name::DEFAULT, port.name.clone()));
+        Ok(ports)
+    }
+
+    /// The bound address.
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.incoming.address()
+    }
+
+    /// Serves until the node stops, then waits up to [`GRACE`] for requests in flight.
+    pub(crate) fn serve(self, node: &Arc<NodeState>) -> BoxFuture<()> {
+        let mut incoming = self.incoming.with_tls(&node.guard, Protocol::Any);
+        let services = Arc::new(Services::new(node, self.name));
+        let stop = node.stop.clone();
+        Box::pin(async move {
+            let connections = TaskTracker::new();
+            while let Some((connection, _)) = stop.run_until_cancelled(incoming.next()).await {
+                let serving = serve_connection(services.clone(), connection);
+                services.runtime.spawn(Box::pin(connections.track_future(serving)));
+            }
+            drop(incoming);
+            connections.close();
+            connections.wait().await;
+        })
+    }
+}
+
+/// The limits of one of `ports` ports: those of the gRPC port, or fewer connections if the open-file limit is low.
+fn limits(configured: usize, ports: usize) -> ConnectionLimits {
+    let files = process_metrics::open_files_max().unwrap_or(usize::MAX);
+    let connections_max = configured.min(files / OPEN_FILES_DIVISOR / ports.max(1)).max(1);
+    ConnectionLimits { connections_max, ..grpc::limits(configured) }
+}
+
+fn server() -> Builder<TokioExecutor> {
+    let mut server = Builder::new(TokioExecutor::new());
+    // The timeout would also close idle keep-alive connections. The connection limit bounds those.
+    server.http1().header_read_timeout(None).max_buf_size(HTTP1_BUFFER_BYTES_MAX);
+    server
+        .http2()
+        .timer(TokioTimer::new())
+        .auto_date_header(false)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT)
+        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
+        .max_pending_accept_reset_streams(CANCELLED_STREAMS_MAX)
+        .max_header_list_size(HEADER_BYTES_MAX);
+    server
+}
+
+async fn serve_connection(services: Arc<Services>, mut connection: Connection) {
+    let (session, runtime) = (connection.session().clone(), services.runtime.clone());
+    let closing = session.permit.closing().clone();
+    // The flush completes the TLS handshake, if there is one.
+    if !matches!(closing.run_until_cancelled(connection.flush()).await, Some(Ok(()))) {
+        return;
+    }
+    // Some clients send nothing before they have the server's HTTP/2 settings, so detecting the version would block.
+    let server = if session.has_agreed_on_http2() { server().http2_only() } else { server() };
+    let dispatcher = Dispatcher { services, session };
+    let mut serving = pin!(server.serve_connection(TokioIo::new(connection), dispatcher));
+    tokio::select! {
+        biased;
+        served = serving.as_mut() => {
+            if let Err(error) = served {
+                tracing::debug!(%error, "an etcd connection failed");
+            }
+            return;
+        }
+        () = closing.cancelled() => {}
+    }
+    serving.as_mut().graceful_shutdown();
+    tokio::select! {
+        biased;
+        _ = serving => {}
+        () = runtime.sleep(GRACE) => {}
+    }
+}
+
+/// Passes each request of one connection to the gRPC services or to the gateway.
+struct Dispatcher {
+    services: Arc<Services>,
+    session: Arc<Session>,
+}
+
+impl hyper::service::Service<Request<hyper::body::Incoming>> for Dispatcher {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = Either<Call, BoxFuture<Result<Response<Body>, Infallible>>>;
+
+    fn call(&self, request: Request<hyper::body::Incoming>) -> Self::Future {
+        let Self { services, session } = self;
+        let request = request.map(Body::new);
+        if !is_grpc(&request) {
+            let response = gateway::respond(services.clone(), session.clone(), request);
+            return Either::Right(Box::pin(response.map(Ok)));
+        }
+        let request = request.map(|body| services.quota.meter_client(session, body));
+        match services.call(session, request) {
+            Ok(call) => Either::Left(call),
+            Err(status) => Either::Right(Box::pin(ready(Ok(status.into_http())))),
+        }
+    }
+}
+
+/// Requires HTTP/2, which browsers do not speak in plaintext. So a web page cannot avoid the gateway's check.
+fn is_grpc(request: &Request<Body>) -> bool {
+    let content_type = request.headers().get(CONTENT_TYPE);
+    request.version() == Version::HTTP_2
+        && content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
+}

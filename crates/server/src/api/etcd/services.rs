@@ -1,0 +1,65 @@
+//! The gRPC services of one namespace, behind their admission check.
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use cribwork_rpc::ServerError;
+use cribwork_types::Runtime;
+use cribwork_types::namespace::Name;
+use http::Request;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::service::Routes;
+use tonic_health::pb::health_server::HealthServer;
+use tonic_health::server::HealthService;
+use tower::Service;
+
+use super::auth;
+use crate::net::InboundQuota;
+use crate::security::Session;
+use crate::state::NodeState;
+
+/// The future response to an admitted call.
+pub(super) type Call = <Routes as Service<Request<Body>>>::Future;
+
+/// What the connections of one port share.
+pub(super) struct Services {
+    pub(super) node: Weak<NodeState>,
+    pub(super) runtime: Arc<dyn Runtime>,
+    pub(super) name: Name,
+    pub(super) quota: Arc<InboundQuota>,
+    /// Set at the first call after the node has become a member.
+    routes: OnceLock<Routes>,
+}
+
+impl Services {
+    pub(super) fn new(node: &Arc<NodeState>, name: Name) -> Self {
+        Self {
+            node: Arc::downgrade(node),
+            runtime: node.runtime.clone(),
+            name,
+            quota: Arc::new(InboundQuota::with_message_limit(cribwork_etcd::MESSAGE_BYTES_MAX)),
+            routes: OnceLock::new(),
+        }
+    }
+
+    /// Admits a gRPC call that arrived on `session`, and starts it.
+    pub(super) fn call(
+        &self,
+        session: &Arc<Session>,
+        mut request: Request<Body>,
+    ) -> Result<Call, Status> {
+        let node = self.node.upgrade().ok_or(ServerError::Shutdown)?;
+        auth::admit(&node, session, &mut request)?;
+        let running = node.running()?;
+        let routes = self.routes.get_or_init(|| {
+            let health = HealthService::from_health_reporter(node.health.clone());
+            let routes = running.etcd.api(&self.name).routes();
+            routes
+                .add_service(auth::service(self.node.clone(), self.name.clone()))
+                .add_service(HealthServer::new(health))
+                .prepare()
+        });
+        // The router is reference-counted, and always ready.
+        Ok(routes.clone().call(request))
+    }
+}

@@ -1,0 +1,249 @@
+//! [`Passwords`]: hashes and verifies passwords with Argon2id.
+//!
+//! A hash takes tens of milliseconds and 19 MiB, and strangers can ask for one. So a node computes one at a time, and
+//! client hosts take turns. After a few wrong passwords, a host must pause before it tries the same user again. Other
+//! hosts need not, so that a stranger cannot lock a user out.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use argon2::{Algorithm, Argon2, Params, Version};
+use bytes::Bytes;
+use cribwork_auth::token;
+use cribwork_proto::cribwork::security::Password;
+use cribwork_rpc::ServerError;
+use cribwork_types::{Runtime, RuntimeExt};
+use parking_lot::Mutex;
+use subtle::ConstantTimeEq;
+use tokio::sync::Mutex as AsyncMutex;
+
+/// Length limit of a password.
+const PASSWORD_BYTES_MAX: usize = 1024;
+/// Length limit of a user's name: 64 characters in UTF-8.
+const NAME_BYTES_MAX: usize = 256;
+/// The cost of new hashes, as OWASP recommends it.
+const MEMORY_KIB: u32 = 19 * 1024;
+const PASSES: u32 = 2;
+const SALT_BYTES: usize = 16;
+const HASH_BYTES: usize = 32;
+/// Requests that wait for the worker: in all, and from one host.
+const WAITING_MAX: usize = 1024;
+const WAITING_PER_HOST_MAX: usize = 256;
+/// Wrong passwords in a row that cause no pause.
+const FREE_FAILURES: u32 = 3;
+/// The pause doubles with each further failure.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Failures are forgotten this long after the last one.
+const FAILURES_KEPT: Duration = Duration::from_secs(600);
+/// Pairs of host and user whose failures are counted. The pair with the fewest makes room.
+const FAILURES_MAX: usize = 4096;
+
+/// The result of an attempt to log in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Right,
+    Wrong,
+    /// The password was not checked, because the host must pause for this long.
+    TooSoon(Duration),
+}
+
+type Attempt = (IpAddr, String);
+
+/// The number of wrong passwords in a row, and the time of the last.
+#[derive(Default)]
+struct Failures(BTreeMap<Attempt, (u32, Duration)>);
+
+impl Failures {
+    /// How much of its pause `attempt` has left.
+    fn pause(&self, attempt: &Attempt, now: Duration) -> Option<Duration> {
+        let (count, at) = *self.0.get(attempt)?;
+        let factor = 2u32.saturating_pow(count.checked_sub(FREE_FAILURES + 1)?);
+        let end = at + PAUSE_MIN.saturating_mul(factor).min(PAUSE_MAX);
+        (now < end).then(|| end - now)
+    }
+
+    fn add(&mut self, attempt: Attempt, now: Duration) {
+        self.0.retain(|_, (_, at)| now < *at + FAILURES_KEPT);
+        if self.0.len() >= FAILURES_MAX && !self.0.contains_key(&attempt) {
+            let least = self.0.iter().min_by_key(|(_, it)| **it).map(|(key, _)| key.clone());
+            least.into_iter().for_each(|key| _ = self.0.remove(&key));
+        }
+        let (count, at) = self.0.entry(attempt).or_default();
+        (*count, *at) = (count.saturating_add(1), now);
+    }
+}
+
+/// A node's password worker.
+pub(crate) struct Passwords {
+    runtime: Arc<dyn Runtime>,
+    /// Held while a hash is computed.
+    worker: Arc<AsyncMutex<()>>,
+    /// Each waiting request holds a reference to its host's turn. Only the request that has the turn waits for the worker.
+    turns: Mutex<BTreeMap<IpAddr, Arc<AsyncMutex<()>>>>,
+    failures: Mutex<Failures>,
+}
+
+/// Random bytes from the operating system. Those of [`Runtime`] are not secret.
+fn secret(length: usize) -> Result<Bytes, ServerError> {
+    let mut bytes = vec![0; length];
+    getrandom::fill(&mut bytes).map_err(|error| {
+        ServerError::Config(format!("the system has no random numbers: {error}"))
+    })?;
+    Ok(bytes.into())
+}
+
+fn with_salt(salt: Bytes) -> Password {
+    Password { salt, memory_kib: MEMORY_KIB, passes: PASSES, ..Password::default() }
+}
+
+/// Hashes `text` with the salt and the cost of `like`.
+fn argon2id(text: &str, like: &Password) -> Result<Vec<u8>, argon2::Error> {
+    let params = Params::new(like.memory_kib, like.passes, 1, Some(HASH_BYTES))?;
+    let (argon2, mut hash) =
+        (Argon2::new(Algorithm::Argon2id, Version::V0x13, params), vec![0; HASH_BYTES]);
+    argon2.hash_password_into(text.as_bytes(), &like.salt, &mut hash)?;
+    Ok(hash)
+}
+
+impl Passwords {
+    pub(super) fn new(runtime: Arc<dyn Runtime>) -> Self {
+        let (worker, turns, failures) = Default::default();
+        Self { runtime, worker, turns, failures }
+    }
+
+    /// Takes a place in the queue of `host`.
+    fn enqueue(&self, host: IpAddr) -> Result<Arc<AsyncMutex<()>>, ServerError> {
+        let waiting = |turn: &Arc<AsyncMutex<()>>| Arc::strong_count(turn) - 1;
+        let mut turns = self.turns.lock();
+        turns.retain(|_, turn| waiting(turn) > 0);
+        if turns.values().map(waiting).sum::<usize>() >= WAITING_MAX
+            || turns.get(&host).map_or(0, waiting) >= WAITING_PER_HOST_MAX
+        {
+            return Err(ServerError::Busy { what: "the queue of passwords to check" });
+        }
+        Ok(turns.entry(host).or_default().clone())
+    }
+
+    async fn compute(&self, text: String, like: Password) -> Result<Vec<u8>, ServerError> {
+        let working = self.worker.clone().lock_owned().await;
+        // The job holds the lock, because it continues if the request is cancelled.
+        let job = move || {
+            let _working = working;
+            argon2id(&text, &like)
+        };
+        let hashed = self.runtime.blocking(job).await;
+        hashed.map_err(|error| ServerError::Config(format!("cannot hash a password: {error}")))
+    }
+
+    /// The stored form of a new password, without its user.
+    pub(crate) async fn hash(&self, host: IpAddr, text: String) -> Result<Password, ServerError> {
+        if text.len() > PASSWORD_BYTES_MAX {
+            let why = format!("a password has at most {PASSWORD_BYTES_MAX} bytes");
+            return Err(ServerError::Invalid(why));
+        }
+        let turn = self.enqueue(host)?;
+        let _turn = turn.lock().await;
+        let (like, token_key) = (with_salt(secret(SALT_BYTES)?), secret(token::KEY_BYTES)?);
+        let hash = self.compute(text, like.clone()).await?.into();
+        Ok(Password { hash, token_key, ..like })
+    }
+
+    /// Checks `text` against the `stored` password of `user`. Without one it takes as long, so that the response does
+    /// not tell which users exist.
+    pub(crate) async fn verify(
+        &self,
+        host: IpAddr,
+        user: &str,
+        text: String,
+        stored: Option<&Password>,
+    ) -> Result<Verdict, ServerError> {
+        if text.len() > PASSWORD_BYTES_MAX || user.len() > NAME_BYTES_MAX {
+            return Ok(Verdict::Wrong);
+        }
+        let (turn, attempt) = (self.enqueue(host)?, (host, user.to_owned()));
+        let _turn = turn.lock().await;
+        let pause = self.failures.lock().pause(&attempt, self.runtime.now());
+        if let Some(pause) = pause {
+            return Ok(Verdict::TooSoon(pause));
+        }
+        let like = stored.cloned().unwrap_or_else(|| with_salt(vec![0; SALT_BYTES].into()));
+        let hash = self.compute(text, like).await?;
+        let mut failures = self.failures.lock();
+        if stored.is_some_and(|stored| bool::from(hash[..].ct_eq(&stored.hash[..]))) {
+            failures.0.remove(&attempt);
+            return Ok(Verdict::Right);
+        }
+        failures.add(attempt, self.runtime.now());
+        Ok(Verdict::Wrong)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cribwork_runtime::TokioRuntime;
+
+    use super::*;
+
+    fn host(number: usize) -> IpAddr {
+        IpAddr::from((number as u32).to_be_bytes())
+    }
+
+    fn passwords() -> Passwords {
+        Passwords::new(Arc::new(TokioRuntime::new(tokio::runtime::Handle::current())))
+    }
+
+    #[tokio::test]
+    async fn only_the_right_password_passes() {
+        let passwords = passwords();
+        let one = passwords.hash(host(1), "right".into()).await.unwrap();
+        let other = passwords.hash(host(1), "right".into()).await.unwrap();
+        assert!(one.hash != other.hash && one.token_key != other.token_key);
+        let verify =
+            |text: &str, stored| passwords.verify(host(1), "alice", text.to_owned(), stored);
+        assert_eq!(verify("wrong", Some(&one)).await.unwrap(), Verdict::Wrong);
+        assert_eq!(verify("", None).await.unwrap(), Verdict::Wrong);
+        assert_eq!(verify("right", Some(&one)).await.unwrap(), Verdict::Right);
+        assert!(passwords.failures.lock().0.is_empty());
+        assert!(passwords.hash(host(1), "x".repeat(PASSWORD_BYTES_MAX + 1)).await.is_err());
+    }
+
+    #[test]
+    fn the_pause_doubles_for_one_host_and_user() {
+        let (mut failures, now) = (Failures::default(), Duration::from_secs(9));
+        let attempt = (host(1), "alice".to_owned());
+        let pauses_ms = [(); 6].map(|()| {
+            failures.add(attempt.clone(), now);
+            failures.pause(&attempt, now).map_or(0, |pause| pause.as_millis())
+        });
+        assert_eq!(pauses_ms, [0, 0, 0, 500, 1000, 2000]);
+        (0..100).for_each(|_| failures.add(attempt.clone(), now));
+        assert_eq!(failures.pause(&attempt, now + PAUSE_MAX), None);
+        assert_eq!(failures.pause(&(host(2), "alice".to_owned()), now), None);
+        assert_eq!(failures.pause(&(host(1), "bob".to_owned()), now), None);
+
+        (0..FAILURES_MAX + 9).for_each(|user| failures.add((host(1), user.to_string()), now));
+        assert_eq!(failures.0.len(), FAILURES_MAX);
+        assert_eq!(failures.pause(&attempt, now), Some(PAUSE_MAX), "other names do not evict it");
+        failures.add(attempt.clone(), now + FAILURES_KEPT);
+        assert_eq!((failures.0.len(), failures.pause(&attempt, now + FAILURES_KEPT)), (1, None));
+    }
+
+    #[tokio::test]
+    async fn the_queue_is_bounded_for_each_host_and_for_all() {
+        let passwords = passwords();
+        let fill = |number| {
+            std::iter::repeat_with(|| passwords.enqueue(host(number)).ok())
+                .map_while(|it| it)
+                .collect::<Vec<_>>()
+        };
+        let waiting: Vec<_> = (0..9).map(fill).collect();
+        assert_eq!(waiting[0].len(), WAITING_PER_HOST_MAX);
+        assert_eq!(waiting.iter().map(Vec::len).sum::<usize>(), WAITING_MAX);
+        drop(waiting);
+        assert!(passwords.enqueue(host(0)).is_ok());
+        assert_eq!(passwords.turns.lock().len(), 1);
+    }
+}

@@ -1,0 +1,73 @@
+//! Requests over a limit, and other bad input, get etcd's errors and change nothing.
+
+use cribwork_proto::etcd::etcdserverpb::request_op::Request::{RequestPut, RequestTxn};
+use cribwork_proto::etcd::etcdserverpb::{LeaseGrantRequest, PutRequest};
+use cribwork_tests::wait_until;
+use tonic::Code;
+
+use super::client::{COMPACTED, ask, assert_refused, put_of, txn_of};
+use super::{LIMIT, start};
+
+const TOO_LARGE: &str = "etcdserver: request is too large";
+const TOO_MANY: &str = "etcdserver: too many operations in txn request";
+const KEY_BYTES_MAX: usize = 8128;
+const REQUEST_BYTES_MAX: usize = 3 << 19;
+
+#[test]
+fn bad_requests_get_the_errors_of_etcd() {
+    let (_cluster, etcd) = start(1);
+    let puts = |count| txn_of((0..count).map(|n: usize| RequestPut(put_of(n.to_string(), ""))));
+    let txn = |request| ask(etcd.kv().txn(request));
+    etcd.put(vec![b'k'; KEY_BYTES_MAX], "").unwrap();
+    etcd.put("k", vec![0_u8; REQUEST_BYTES_MAX - 1024]).unwrap();
+    let revision = txn(puts(128)).unwrap().header.unwrap().revision;
+    etcd.compact(revision).unwrap();
+
+    let invalid = Code::InvalidArgument;
+    assert_refused(etcd.put("", "v"), invalid, "etcdserver: key is not provided");
+    assert_refused(etcd.put(vec![b'k'; KEY_BYTES_MAX + 1], ""), invalid, TOO_LARGE);
+    assert_refused(etcd.put("k", vec![0_u8; REQUEST_BYTES_MAX + 1]), invalid, TOO_LARGE);
+    let refusal = etcd.put("k", vec![0_u8; 2 << 20]).unwrap_err();
+    assert_eq!(refusal.code(), Code::ResourceExhausted, "{refusal}");
+    assert!(refusal.message().contains("larger than max"), "{refusal}");
+
+    assert_refused(txn(puts(129)), invalid, TOO_MANY);
+    let nested = (0..20).fold(puts(1), |inner, _| txn_of([RequestTxn(inner)]));
+    assert_refused(txn(nested), invalid, TOO_MANY);
+    let twice = txn_of(["1", "2"].map(|value| RequestPut(put_of("k", value))));
+    assert_refused(txn(twice), invalid, "etcdserver: duplicate key given in txn request");
+
+    let future = "etcdserver: mvcc: required revision is a future revision";
+    assert_refused(etcd.all(revision + 1), Code::OutOfRange, future);
+    assert_refused(etcd.compact(revision + 1), Code::OutOfRange, future);
+    assert_refused(etcd.all(revision - 1), Code::OutOfRange, COMPACTED);
+    assert_refused(etcd.compact(revision), Code::OutOfRange, COMPACTED);
+
+    let leased = ask(etcd.kv().put(PutRequest { lease: 7, ..put_of("k", "") }));
+    assert_refused(leased, Code::NotFound, "etcdserver: requested lease not found");
+    let granted = ask(etcd.leases().lease_grant(LeaseGrantRequest { ttl: i64::MAX, id: 0 }));
+    assert_refused(granted, Code::OutOfRange, "etcdserver: too large lease TTL");
+
+    assert_eq!(etcd.put("k", "v").unwrap(), revision + 1);
+}
+
+#[test]
+fn a_full_index_refuses_new_data_until_it_is_compacted() {
+    let (cluster, etcd) = start(1);
+    cluster.run(&["config", "set", "etcd_index_max", "4KiB"]).ok();
+    let key = "k".repeat(200);
+    let refusal = wait_until("the index is full", LIMIT, || match etcd.put(key.clone(), "v") {
+        Ok(revision) => Err(format!("revision {revision} was written")),
+        Err(status) => Ok(status),
+    });
+    let exceeded = "etcdserver: mvcc: database space exceeded";
+    assert_eq!((refusal.code(), refusal.message()), (Code::ResourceExhausted, exceeded));
+    assert_eq!(etcd.all(0).unwrap().count, 1);
+
+    let deletion = etcd.delete_all();
+    assert_eq!(deletion.deleted, 1);
+    let revision = deletion.header.unwrap().revision;
+    etcd.compact(revision).unwrap();
+    let put = || etcd.put("k", "v").map_err(|status| status.to_string());
+    assert_eq!(wait_until("the index has room", LIMIT, put), revision + 1);
+}
