@@ -75,9 +75,10 @@ mutants: setup ## check that the simulator finds every mutant, and update docs/m
 	cargo run --profile sim -p cribwork-sim -- mutants \
 		$(or $(ARGS),--table docs/mutants.md --max-seeds 300 --duration 30s --jobs 2)
 
-nightly: setup ## thousands of seeds, every mutant, the long feed test and the audit: hours; exit code 2 if anything is wrong (ARGS="--jobs 8")
+nightly: setup ## thousands of seeds, every mutant, the long feed and etcd tests and the audit: hours; exit code 2 if anything is wrong (ARGS="--jobs 8")
 	cargo run --profile sim -p cribwork-sim -- nightly --table docs/mutants.md $(ARGS)
 	FEED_SECONDS=300 RESTORES=20 $(MAKE) --no-print-directory clients ARGS=feed/test_bank.py
+	NIGHTLY=1 $(MAKE) --no-print-directory clients lint ARGS=etcd
 	$(MAKE) --no-print-directory audit ARGS=--if-reachable
 
 chaos: setup ## faults on real processes under load, as root (ARGS="--duration 3m --kinds ..."; docs/reference/chaos.md)

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Installs what the client tests need into CLIENTS_CACHE (see env.sh). A second run takes a few seconds.
-#   install.sh python|juicefs|go|ycsb|java|docs|backup|feed|tls|lint...
+#   install.sh python|juicefs|go|ycsb|java|docs|backup|feed|tls|etcd|lint...
+# With NIGHTLY=1, `etcd` includes Patroni, PostgreSQL and Kubernetes' storage tests, which take minutes to compile.
 #
 # A toolchain that is already on PATH is used as it is. A missing one comes from conda-forge if micromamba is there,
 # and otherwise from Debian's packages, which needs root.
@@ -8,15 +9,26 @@ set -euo pipefail
 # shellcheck source=tests/clients/env.sh
 . "$(dirname "$0")/env.sh"
 
-readonly go_minimum=1.25.12
+readonly go_minimum=1.26.0 kubernetes_version=1.34.3
 
 has_python() { "${PYTHON:-python3.11}" -c 'import ensurepip, sys; sys.exit(sys.version_info[:2] != (3, 11))'; }
 has_java() { javac --release 17 --version && mvn --version; }
 has_openssl() { [[ $(openssl version) =~ ^OpenSSL\ [3-9] ]]; }
 has_shellcheck() { shellcheck --version; }
+has_kubernetes() {
+  [[ $(kube-apiserver --version) == *"v$kubernetes_version"* && $(kubectl version --client) == *"v$kubernetes_version"* ]]
+}
+has_postgres() { [[ -x ${PG_BIN:-}/initdb ]] || compgen -G '/usr/lib/postgresql/*/bin/initdb'; }
 has_go() {
   local version
   version=$(go env GOVERSION) && printf '%s\n' "$go_minimum" "${version#go}" | sort --version-sort --check=quiet
+}
+
+can_apt_install() { ((EUID == 0)) && command -v apt-get >/dev/null; }
+
+apt_install() {
+  apt-get update -q >&2
+  DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "$@" >&2
 }
 
 # provide TOOL DESCRIPTION CONDA_PACKAGES DEBIAN_PACKAGES: installs TOOL unless has_TOOL succeeds.
@@ -28,9 +40,8 @@ provide() {
   echo "install: $description is missing" >&2
   if command -v micromamba >/dev/null; then
     micromamba create --quiet --yes --prefix "$CLIENTS_CACHE/$tool" --override-channels -c conda-forge "${conda[@]}" >&2
-  elif ((EUID == 0)) && command -v apt-get >/dev/null; then
-    apt-get update -q >&2
-    DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "${debian[@]}" >&2
+  elif ((${#debian[@]})) && can_apt_install; then
+    apt_install "${debian[@]}"
   fi
   hash -r
   if ! "has_$tool" &>/dev/null; then
@@ -80,7 +91,74 @@ install_docs() {
   install_juicefs
 }
 
+# Debian's packages of etcd are only unpacked, because installing them starts a server.
+unpack_debian_etcd() {
+  local target=$CLIENTS_CACHE/debian work=$CLIENTS_CACHE/debian.partial package
+  [[ -d $target ]] && return
+  rm -rf "$work"
+  mkdir "$work"
+  if can_apt_install; then apt-get update -q >&2; fi
+  if ! (cd "$work" && apt-get download -q etcd-client etcd-server >&2); then
+    echo "install: run 'apt-get update', or put etcd and etcdctl 3.4 into $target/usr/bin" >&2
+    exit 1
+  fi
+  for package in "$work"/*.deb; do dpkg-deb --extract "$package" "$work/root"; done
+  mv "$work/root" "$target"
+  rm -r "$work"
+}
+
+# The servers and the client that harness/etcd.py runs.
+install_etcd_programs() {
+  local module=$clients/../../benches/peers/etcd built=$CLIENTS_CACHE/bin/etcd
+  install_go
+  unpack_debian_etcd
+  if ! [[ -x $built ]] || ! cmp --silent "$module/go.mod" "$built.mod"; then
+    go -C "$module" build -o "$built" go.etcd.io/etcd/server/v3
+    cp "$module/go.mod" "$built.mod"
+  fi
+}
+
+install_postgres() {
+  local setting=/etc/postgresql-common/createcluster.d/cribwork-tests.conf
+  has_postgres >/dev/null && return
+  if ! can_apt_install; then
+    echo "install: install Debian's package postgresql, or set PG_BIN to the directory of initdb" >&2
+    exit 1
+  fi
+  # Without this setting, the package creates a database and starts a server for it.
+  mkdir -p "${setting%/*}"
+  echo 'create_main_cluster = false' >"$setting"
+  apt_install postgresql
+  rm "$setting"
+}
+
+# Patroni runs as an unprivileged user if the tests run as root, so it uses the system's Python and not the venv.
+install_patroni() {
+  local target=$CLIENTS_CACHE/patroni requirements=$clients/etcd/requirements-patroni.txt
+  cmp --silent "$requirements" "$target/requirements.txt" && return
+  if ! [[ -x /usr/bin/python3 ]] && can_apt_install; then apt_install python3; fi
+  rm -rf "$target"
+  "$CLIENTS_CACHE/venv/bin/python" -m pip --python /usr/bin/python3 install --quiet --disable-pip-version-check \
+    --root-user-action ignore --only-binary :all: --no-binary python-etcd,ydiff --target "$target" \
+    --requirement "$requirements" >&2
+  cp "$requirements" "$target/requirements.txt"
+}
+
+install_etcd() {
+  install_etcd_programs
+  provide kubernetes "kube-apiserver and kubectl $kubernetes_version" \
+    "kubernetes-server=$kubernetes_version kubernetes-client=$kubernetes_version" ""
+  provide openssl "OpenSSL 3 or newer" "openssl=3" "openssl"
+  pip_install --requirement "$clients/etcd/requirements.txt"
+  go -C "$clients/etcd/check" build -o "$CLIENTS_CACHE/bin/etcd-check" .
+  [[ -n ${NIGHTLY:-} ]] || return 0
+  install_postgres
+  install_patroni
+  go -C "$clients/etcd/storage" test -c -vet=off -o "$CLIENTS_CACHE/bin/etcd-storage" .
+}
+
 install_backup() {
+  install_etcd_programs
   install_juicefs
   pip_install --requirement "$clients/backup/requirements.txt"
 }
@@ -98,7 +176,7 @@ install_tls() {
 install_lint() {
   install_go
   provide shellcheck ShellCheck "shellcheck=0.11.0" "shellcheck"
-  pip_install --requirement "$clients/requirements-lint.txt"
+  pip_install --requirement "$clients/requirements-lint.txt" --requirement "$clients/etcd/requirements.txt"
 }
 
 mkdir -p "$CLIENTS_CACHE"
@@ -106,9 +184,9 @@ install_python
 for part in "$@"; do
   case $part in
     python) ;;
-    juicefs | go | ycsb | java | docs | backup | feed | tls | lint) "install_$part" ;;
+    juicefs | go | ycsb | java | docs | backup | feed | tls | etcd | lint) "install_$part" ;;
     *)
-      echo "usage: $0 python|juicefs|go|ycsb|java|docs|backup|feed|tls|lint..." >&2
+      echo "usage: $0 python|juicefs|go|ycsb|java|docs|backup|feed|tls|etcd|lint..." >&2
       exit 64
       ;;
   esac

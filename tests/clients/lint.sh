@@ -11,7 +11,7 @@ set -euo pipefail
 cd "$clients/../.."
 # python/check.sh and the other figure scripts are older than this check.
 mapfile -t scripts < <(find tests/clients tests/upgrade benches/peers -name '*.sh' -not -path tests/clients/python/check.sh)
-shellcheck --external-sources "${scripts[@]}" tests/figures/{backup,feed,stall,scans}.sh .ci/run deploy/{conda-rocksdb,deny,deny-test}.sh examples/run.sh
+shellcheck --external-sources "${scripts[@]}" tests/figures/{backup,feed,security,stall,scans}.sh .ci/run deploy/{conda-rocksdb,deny,deny-test}.sh examples/run.sh
 
 cd "$clients"
 ruff check --quiet . ../upgrade ../../benches/peers
@@ -20,8 +20,9 @@ ruff format --quiet --diff . ../upgrade ../../benches/peers
 ruff format --quiet --diff --config pyproject.toml ../../examples/*.py
 mypy
 
-for module in */go.mod ../../benches/peers/{dragonboat,relay}/go.mod; do
-  go -C "${module%/*}" vet ./...
+for module in */go.mod etcd/*/go.mod ../../benches/peers/{dragonboat,etcd,relay}/go.mod; do
+  # Vetting etcd/storage compiles k8s.io/apiserver, which takes minutes, so only `make nightly` does it.
+  [[ $module == etcd/storage/go.mod && -z ${NIGHTLY:-} ]] || go -C "${module%/*}" vet ./...
   unformatted=$(gofmt -l "${module%/*}")
   if [[ -n $unformatted ]]; then
     echo "lint: run gofmt on $unformatted" >&2

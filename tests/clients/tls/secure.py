@@ -2,13 +2,16 @@
 
 import os
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 from harness.cluster import Cluster, CommandFailed
 from harness.ports import HOST
 from harness.process import environment
+
+# Every refusal for lack of a right contains this.
+DENIED = "CW-AUTH-DENIED"
 
 
 def cert(directory: Path, *arguments: str) -> None:
@@ -33,6 +36,11 @@ def user_files(directory: Path, user: str) -> dict[str, str]:
     return {option: str(directory / name) for option, name in files.items()}
 
 
+def query(options: Mapping[str, str]) -> str:
+    """Return options as the query of a JuiceFS URL."""
+    return "?" + "&".join(f"{option}={value}" for option, value in options.items())
+
+
 class SecureCluster(Cluster):
     """A cluster whose nodes and commands use the certificates in `certs`, or none while that is None."""
 
@@ -48,6 +56,16 @@ class SecureCluster(Cluster):
 
     def ask(self, *arguments: str | int, binary: str | None = None) -> Any:
         return super().ask(*self.certs_flags(), *arguments, binary=binary)
+
+    def add_user(self, name: str) -> None:
+        """Create a user, and give it a new role of the same name."""
+        self.ask("user", "create", name)
+        self.ask("role", "create", name)
+        self.ask("user", "grant", name, name)
+
+    def grant(self, role: str, right: str, prefix: bytes, spaces: Sequence[str] = ("raw", "txn")) -> None:
+        for space in spaces:
+            self.ask("role", "grant", role, right, "--space", space, "--prefix", f"0x{prefix.hex()}")
 
     def modes(self) -> list[str | None]:
         """Return the TLS mode of each node."""

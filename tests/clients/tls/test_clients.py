@@ -13,7 +13,7 @@ from harness.process import Process, installed
 from harness.wait import wait_for
 from juicefs.volume import NAME, Volume
 from tls.probe import VERSIONS, probe, written
-from tls.secure import SecureCluster, cert, issue, user_files
+from tls.secure import SecureCluster, cert, issue, query, user_files
 
 
 class Refused(NamedTuple):
@@ -55,10 +55,6 @@ def expect_cause(refused: Refused, attempt: Callable[[], str]) -> None:
         if re.search(refused.cause, output := attempt()):
             return
     pytest.fail(f"the client does not report {refused.cause}:\n{output}")
-
-
-def query(files: Mapping[str, str]) -> str:
-    return "?" + "&".join(f"{option}={path}" for option, path in files.items())
 
 
 @pytest.mark.parametrize("version", VERSIONS)

@@ -1,5 +1,6 @@
-"""Turning TLS on, renewing the certificates and replacing the authorities, all while the bank runs."""
+"""Turning TLS and rights on, renewing the certificates and replacing the authorities, all while the bank runs."""
 
+import json
 import signal
 import socket
 import ssl
@@ -13,10 +14,11 @@ import pytest
 from harness.cluster import STORES, CommandFailed, started
 from harness.ports import HOST
 from harness.wait import PATIENCE, wait_for
-from tls.bank import BOUNDS, under_bank
-from tls.secure import SecureCluster, cert, issue
+from tls.bank import BOUNDS, PREFIX, TELLER, LastingBank, under_bank
+from tls.secure import DENIED, SecureCluster, cert, issue
 
 CLIENT = "client"
+USERS = ("root", TELLER)
 
 
 @pytest.fixture
@@ -29,13 +31,14 @@ def cluster(tmp_path: Path) -> Iterator[SecureCluster]:
 
 
 def install(cluster: SecureCluster, owner: int | str, source: Path, trusted: Sequence[Path]) -> Path:
-    """Give a node or the client its certificate from `source`, and the authorities from each of `trusted`.
+    """Give a node or the client its certificates from `source`, and the authorities from each of `trusted`.
 
     The returned directory is a symbolic link, so that a certificate and its key change at once.
     """
     files = Path(tempfile.mkdtemp(prefix=f"files-{owner}-", dir=cluster.directory))
-    stem, authorities = ("user.root", ["ca.crt"]) if owner == CLIENT else ("node", ["ca.crt", "users-ca.crt"])
-    for name in (f"{stem}.crt", f"{stem}.key"):
+    stems = [f"user.{user}" for user in USERS] if owner == CLIENT else ["node"]
+    authorities = ["ca.crt"] if owner == CLIENT else ["ca.crt", "users-ca.crt"]
+    for name in (f"{stem}.{extension}" for stem in stems for extension in ("crt", "key")):
         (files / name).write_bytes((source / name).read_bytes())
         (files / name).chmod(0o600)
     for name in authorities:
@@ -72,7 +75,7 @@ def plaintext_connections(cluster: SecureCluster) -> int:
     return sum(node["plaintext_connections"] for node in cluster.ask("nodes"))
 
 
-def turn_on(cluster: SecureCluster, certs: Path) -> None:
+def secure_the_nodes(cluster: SecureCluster, certs: Path) -> None:
     with under_bank(cluster, "accept"):
         for store in STORES:
             cluster.stop(store, signal.SIGTERM)
@@ -94,17 +97,44 @@ def turn_on(cluster: SecureCluster, certs: Path) -> None:
         wait_for("the setting peers to be accepted", raised, interval=0.5)
         wait_for_mode(cluster, "peers")
 
-    with ExitStack() as plaintext_bank:
-        plaintext_bank.enter_context(under_bank(cluster, "move-plaintext"))
-        cluster.certs = install(cluster, CLIENT, certs, [certs])
-        with under_bank(cluster, "move-tls"):
-            wait_for("the plaintext bank to be counted", lambda: plaintext_connections(cluster) > 0)
-            plaintext_bank.close()
-            wait_for("the last plaintext connection to close", lambda: plaintext_connections(cluster) == 0)
 
-    with under_bank(cluster, "required"):
-        cluster.ask("config", "set", "tls", "required")
-        wait_for_mode(cluster, "required")
+def move_the_clients(cluster: SecureCluster, certs: Path, plaintext: LastingBank, stack: ExitStack) -> LastingBank:
+    """Start a lasting bank with a certificate, and end the one in plaintext once that commits."""
+    with ExitStack() as plaintext_rounds:
+        plaintext_rounds.enter_context(under_bank(cluster, "move-plaintext"))
+        cluster.certs = install(cluster, CLIENT, certs, [certs])
+        secure = stack.enter_context(LastingBank(cluster, "lasting-tls"))
+        with under_bank(cluster, "move-tls"):
+            secure.check()
+            wait_for("the plaintext banks to be counted", lambda: plaintext_connections(cluster) > 0)
+            plaintext.check()
+            plaintext.stop(signal.SIGKILL)
+            plaintext_rounds.close()
+            wait_for("the last plaintext connection to close", lambda: plaintext_connections(cluster) == 0)
+    return secure
+
+
+def would_be_refused(cluster: SecureCluster) -> set[str]:
+    """Return the calls of the teller that the audit logs show as lacking a right."""
+    logs = (cluster.directory / f"node{store}" / "audit.log" for store in STORES)
+    # A node may be writing its last line.
+    lines = [json.loads(line) for log in logs if log.exists() for line in log.read_text().split("\n")[:-1]]
+    return {line["call"] for line in lines if (line["user"], line["outcome"]) == (TELLER, "would-refuse")}
+
+
+def turn_rights_on(cluster: SecureCluster, bank: LastingBank) -> None:
+    trespass = ("--user", TELLER, "kv", "put", "outside", "value")
+    with under_bank(cluster, "rights"):
+        cluster.add_user(TELLER)
+        cluster.grant(TELLER, "write", PREFIX, ["txn"])
+        cluster.ask("config", "set", "auth", "trial")
+        bank.check()
+        assert would_be_refused(cluster) == set()
+        cluster.ask(*trespass)
+        wait_for("the trial to record a call outside the prefix", lambda: would_be_refused(cluster))
+        cluster.ask("config", "set", "auth", "on")
+        with pytest.raises(CommandFailed, match=DENIED):
+            cluster.ask(*trespass)
 
 
 def ask_as(cluster: SecureCluster, certs: Path | None, *arguments: str) -> None:
@@ -116,17 +146,28 @@ def ask_as(cluster: SecureCluster, certs: Path | None, *arguments: str) -> None:
 
 def test_no_transfer_fails_during_the_rollout(cluster: SecureCluster, capsys: pytest.CaptureFixture[str]) -> None:
     old, new = issue(cluster.directory / "old"), issue(cluster.directory / "new")
+    for certs in (old, new):
+        cert(certs, "user", TELLER)
     # The gaps depend on the machine, so they are shown and not checked.
-    with capsys.disabled():
+    with capsys.disabled(), ExitStack() as stack:
         print()
-        turn_on(cluster, old)
+        plaintext = stack.enter_context(LastingBank(cluster, "lasting-plaintext"))
+        plaintext.check()
+        secure_the_nodes(cluster, old)
+        bank = move_the_clients(cluster, old, plaintext, stack)
+        with under_bank(cluster, "required"):
+            cluster.ask("config", "set", "tls", "required")
+            wait_for_mode(cluster, "required")
         with pytest.raises(CommandFailed, match="CW-TLS-REQUIRED"):
             ask_as(cluster, None, "status")
+
+        turn_rights_on(cluster, bank)
 
         serial = cluster.ask("whoami")["serial"]
         with under_bank(cluster, "renew"):
             cert(old, "node", HOST, "--renew")
-            cert(old, "user", "root", "--renew")
+            for user in USERS:
+                cert(old, "user", user, "--renew")
             distribute(cluster, old, trusted=[old])
         assert cluster.ask("whoami")["serial"] != serial
 
@@ -134,6 +175,8 @@ def test_no_transfer_fails_during_the_rollout(cluster: SecureCluster, capsys: py
             distribute(cluster, old, trusted=[old, new])
             distribute(cluster, new, trusted=[old, new])
             distribute(cluster, new, trusted=[new])
+        bank.check()
+        print(plaintext.summary(), bank.summary(), sep="\n")
     with pytest.raises(CommandFailed, match="CW-TLS-UNTRUSTED"):
         ask_as(cluster, old, "--tls-ca", str(new / "ca.crt"), "status")
     cluster.verify_replicas()

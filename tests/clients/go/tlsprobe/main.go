@@ -1,8 +1,9 @@
 // Tlsprobe writes and reads with the unmodified client-go over TLS, for the suite in ../../tls.
 //
-//	tlsprobe [-ca FILE [-cert FILE -key FILE]] -endpoints HOST:PORT,... -name NAME
+//	tlsprobe [-ca FILE [-cert FILE -key FILE]] -endpoints HOST:PORT,... -name NAME [-action ACTION -prefix PREFIX]
 //
-// It stores NAME under the raw key "raw/NAME", and under the keys "a/NAME" and "z/NAME" in one transaction.
+// Without an action, it stores NAME under the raw key "raw/NAME", and under the keys "a/NAME" and "z/NAME" in one
+// transaction. The actions test rights: see actions.go.
 package main
 
 import (
@@ -24,13 +25,19 @@ func main() {
 	flag.StringVar(&security.ClusterSSLKey, "key", "", "the user's key")
 	list := flag.String("endpoints", "", "the addresses of the nodes")
 	name := flag.String("name", "", "the value, and the end of each key")
+	action := flag.String("action", "", "what to do in place of the default")
+	prefix := flag.String("prefix", "", "the start of the keys of the action")
+	hidden := flag.String("hidden", "", "the start of the primaries of the action abandon; it must sort before the prefix")
 	flag.Parse()
+	config.UpdateGlobal(func(global *config.Config) { global.Security = security })
 
-	// The raw client goes first because its retries can be limited. The other would try to connect for 100 s.
 	endpoints := strings.Split(*list, ",")
-	err := useRaw(context.Background(), endpoints, security, *name)
-	if err == nil {
-		err = useTxn(context.Background(), endpoints, security, *name)
+	var err error
+	if *action != "" {
+		err = act(*action, &probe{endpoints: endpoints, prefix: *prefix, hidden: *hidden, value: *name}, security)
+	} else if err = useRaw(context.Background(), endpoints, security, *name); err == nil {
+		// The raw client goes first because its retries can be limited. This one would try to connect for 100 s.
+		err = useTxn(context.Background(), endpoints, *name)
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "tlsprobe:", err)
@@ -55,8 +62,7 @@ func useRaw(ctx context.Context, endpoints []string, security config.Security, n
 	return err
 }
 
-func useTxn(ctx context.Context, endpoints []string, security config.Security, name string) error {
-	config.UpdateGlobal(func(global *config.Config) { global.Security = security })
+func useTxn(ctx context.Context, endpoints []string, name string) error {
 	client, err := txnkv.NewClient(endpoints)
 	if err != nil {
 		return fmt.Errorf("cannot connect for transactions: %w", err)
