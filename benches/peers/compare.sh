@@ -6,5 +6,5 @@ here=$(cd "$(dirname "$0")" && pwd)
 # shellcheck source=tests/clients/env.sh
 . "$here/../../tests/clients/env.sh"
 
-"$clients/install.sh" ycsb
+"$clients/install.sh" go
 PYTHONPATH=$here:$PYTHONPATH exec python -m compare "$@"

@@ -13,7 +13,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
-from compare import cases, cribwork, dragonboat, etcd, postgres, programs, table
+from compare import cases, cribwork, dragonboat, etcd, namespace, postgres, programs, table
 from compare.cases import Case
 from compare.sample import Load, Sample, output_of
 from harness.process import tail
@@ -64,11 +64,14 @@ def measure(case: Case, starts: dict[str, Start], runs: int, seconds: float) -> 
     with ExitStack() as stack:
         parent = stack.enter_context(tempfile.TemporaryDirectory(prefix="cribwork-peers.", dir=os.environ.get("DATA")))
         stack.enter_context(logs_on_failure(Path(parent)))
+        if case.work == cases.FILL:
+            (directory := Path(parent, table.CRIBWORK).resolve()).mkdir()
+            return namespace.measure_filled(programs.rust("cribwork"), case, directory, runs, seconds)
         loads = {}
         for system in (table.CRIBWORK, *case.peers):
             (directory := Path(parent, system).resolve()).mkdir()
             loads[system] = stack.enter_context(starts[system](case, directory))
-            if case.work not in cases.ONE_SHOT and system != "dragonboat":
+            if case.work not in (*cases.ONE_SHOT, "api-failover") and system != "dragonboat":
                 warm_up(loads[system])
         samples: dict[str, list[Sample]] = {system: [] for system in loads}
         for run in range(1, runs + 1):

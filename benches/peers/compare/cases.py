@@ -6,6 +6,9 @@ from typing import Any
 YCSB = ("ycsb-a", "ycsb-b", "ycsb-c", "ycsb-e")
 # Workloads that change the cluster, so that each run needs a new one. Their size ends a run, not the duration.
 ONE_SHOT = ("sustained", "presplit")
+# Workloads that reach every system through the etcd v3 API.
+API = ("api-put", "api-swap", "api-get", "api-watch", "api-failover")
+FILL = "api-fill"
 
 # For each workload, the peers that can run it.
 PEERS = {
@@ -14,6 +17,8 @@ PEERS = {
     "transfer": ("postgres", "etcd", "etcd-debian"),
     **dict.fromkeys(YCSB, ("etcd", "etcd-debian")),
     **dict.fromkeys(ONE_SHOT, ()),
+    **dict.fromkeys(API, ("etcd", "etcd-debian")),
+    FILL: (),
 }
 # Another Cribwork binary, which can run any workload.
 BASELINE = "baseline"
@@ -21,6 +26,7 @@ BASELINE = "baseline"
 RELAYED = ("etcd", "etcd-debian", BASELINE)
 
 ETCDS = "peers=etcd+etcd-debian"
+API_LOADS = ("api-put", "api-swap", "api-get", "api-watch,workers=1", "api-watch,workers=1000")
 GROUPS = {
     "kv": [f"put,{ETCDS}", f"put,workers=256,{ETCDS}", f"get,{ETCDS}"],
     "ranges": [f"put,ranges=1,{ETCDS}", f"put,ranges=1000,{ETCDS}+dragonboat"],
@@ -29,11 +35,15 @@ GROUPS = {
     "ycsb": [f"{work},keys=20000,peers=etcd" for work in YCSB],
     "sustained": ["sustained,peers=baseline"],
     "presplit": ["presplit,ranges=4096"],
+    "api": [f"{case},peers=etcd" for case in (*API_LOADS, "api-failover")],
+    "api-spread": [f"{case},spread=1,peers=etcd" for case in API_LOADS],
+    "api-large": [f"{FILL},mib=20480"],
 }
 DEFAULT_GROUPS = ("kv", "ranges", "transfers", "latency", "ycsb")
 
 # The numeric settings of a case, with their lowest and highest values.
 BOUNDS = {"workers": (1, 4096), "ranges": (1, 4096), "rtt": (0, 1000), "keys": (1000, 10**8), "mib": (1, 2**20)}
+BOUNDS |= {"spread": (0, 1), "nodes": (1, 3), "kib": (1, 1024), "memory": (0, 2**20)}
 
 
 @dataclass(frozen=True)
@@ -44,11 +54,25 @@ class Case:
     # The round trip of every connection, in milliseconds.
     rtt: int = 0
     keys: int = 100_000
-    # How much `sustained` writes.
+    # How much `sustained` and `api-fill` write.
     mib: int = 2048
     peers: tuple[str, ...] = ()
+    # 1 if clients of the etcd API connect to all nodes instead of the leader.
+    spread: int = 0
+    # The size of the cluster and of the values, for `api-fill`.
+    nodes: int = 3
+    kib: int = 16
+    # `--memory` of the nodes that serve the etcd API, in MiB. 0 leaves the default.
+    memory: int = 0
 
     def __str__(self) -> str:
+        if self.work == FILL:
+            return f"{FILL}, {self.mib:,} MiB, {self.nodes} node{'s' * (self.nodes != 1)}"
+        if self.work == "api-failover":
+            return self.work
+        if self.work in API:
+            clients = f"{self.workers:,} {'watcher' if self.work == 'api-watch' else 'worker'}"
+            return f"{self.work}, {clients}{'s' * (self.workers != 1)}{', all nodes' * self.spread}"
         ranges = f"{self.ranges:,} range{'s' * (self.ranges != 1)}"
         if self.work == "presplit":
             return f"presplit, {ranges}"
@@ -63,6 +87,12 @@ def parse(text: str) -> Case:
     if work not in PEERS:
         raise ValueError(f"{work!r} is neither a group ({', '.join(GROUPS)}) nor a workload ({', '.join(PEERS)})")
     case = replace(Case(work), **dict(map(_setting, settings)))
+    if case.rtt and work in (*API, FILL):
+        raise ValueError(f"{work} cannot run with rtt")
+    if case.nodes != Case.nodes and work != FILL:
+        raise ValueError(f"only {FILL} takes nodes")
+    if case.peers and work == FILL:
+        raise ValueError(f"{FILL} takes no peers: it compares with the namespace before it is filled")
     for peer in case.peers:
         if peer not in (able := (*PEERS[work], BASELINE)):
             raise ValueError(f"{peer!r} is not a peer for {work}: use {', '.join(able)}")

@@ -9,8 +9,8 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from compare import ycsb
-from compare.cases import ONE_SHOT, YCSB, Case
+from compare import namespace, ycsb
+from compare.cases import API, ONE_SHOT, YCSB, Case
 from compare.relay import delayed
 from compare.sample import (
     Load,
@@ -66,7 +66,10 @@ def _running(binary: str, case: Case, directory: Path) -> Iterator[Nodes]:
 
 @contextmanager
 def start(binary: str, case: Case, directory: Path) -> Iterator[Load]:
-    if case.work in ONE_SHOT:
+    if case.work in API:
+        with namespace.start(binary, case, directory) as load:
+            yield load
+    elif case.work in ONE_SHOT:
 
         def on_new_cluster(_: float) -> Sample:
             with _running(binary, case, directory) as nodes:

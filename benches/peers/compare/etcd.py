@@ -1,12 +1,13 @@
-"""Three etcd members under `etcd-load`, `etcd-bank` or go-ycsb."""
+"""Three etcd members under `etcd-load`, `etcd-bank`, go-ycsb or clientv3."""
 
 import http.client
-from collections.abc import Iterator
+import signal
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
-from compare import programs, ycsb
-from compare.cases import YCSB, Case
+from compare import api, programs, ycsb
+from compare.cases import API, YCSB, Case
 from compare.relay import delayed
 from compare.sample import Load, from_report, milliseconds, report_of, with_cpu
 from harness.ports import free_address
@@ -16,24 +17,56 @@ from harness.wait import PATIENCE, wait_for
 MEMBERS = 3
 
 
+class Members:
+    """Both lists of addresses have those for clients first, then those for peers."""
+
+    def __init__(self, binary: str, directory: Path, listening: Sequence[str], advertised: Sequence[str]) -> None:
+        self._binary, self._directory = binary, directory
+        self._listening, self._advertised = listening, advertised
+        self.running: dict[int, Process] = {}
+
+    def start(self, index: int) -> None:
+        cluster = ",".join(f"n{at}=http://{peer}" for at, peer in enumerate(self._advertised[MEMBERS:]))
+        command = [self._binary, "--name", f"n{index}", "--data-dir", str(self._directory / f"n{index}")]
+        command += ["--listen-client-urls", f"http://{self._listening[index]}"]
+        command += ["--advertise-client-urls", f"http://{self._advertised[index]}"]
+        command += ["--listen-peer-urls", f"http://{self._listening[MEMBERS + index]}"]
+        command += ["--initial-advertise-peer-urls", f"http://{self._advertised[MEMBERS + index]}"]
+        command += ["--initial-cluster", cluster]
+        self.running[index] = Process(command, self._directory / f"etcd{index}.log")
+
+    def stop(self, index: int) -> None:
+        self.running[index].stop(signal.SIGKILL)
+
+    def wait_until_healthy(self) -> None:
+        wait_for("etcd to be healthy", lambda: all(map(_is_healthy, self.running.values(), self._listening)))
+
+    def client_addresses(self) -> Sequence[str]:
+        return self._advertised[:MEMBERS]
+
+    def pids(self) -> list[int]:
+        return [member.pid for member in self.running.values()]
+
+    def revive(self, index: int) -> None:
+        self.stop(index)
+        self.start(index)
+        self.wait_until_healthy()
+
+
 @contextmanager
 def start(binary: str, case: Case, directory: Path) -> Iterator[Load]:
     listening = [free_address() for _ in range(2 * MEMBERS)]
     with ExitStack() as stack:
-        advertised = stack.enter_context(delayed(listening, case.rtt, directory))
-        cluster = ",".join(f"n{index}=http://{peer}" for index, peer in enumerate(advertised[MEMBERS:]))
-        members = []
+        members = Members(binary, directory, listening, stack.enter_context(delayed(listening, case.rtt, directory)))
         for index in range(MEMBERS):
-            command = [binary, "--name", f"n{index}", "--data-dir", str(directory / f"n{index}")]
-            command += ["--listen-client-urls", f"http://{listening[index]}"]
-            command += ["--advertise-client-urls", f"http://{advertised[index]}"]
-            command += ["--listen-peer-urls", f"http://{listening[MEMBERS + index]}"]
-            command += ["--initial-advertise-peer-urls", f"http://{advertised[MEMBERS + index]}"]
-            command += ["--initial-cluster", cluster]
-            members.append(stack.enter_context(Process(command, directory / f"etcd{index}.log")))
-        wait_for("etcd to be healthy", lambda: all(map(_is_healthy, members, listening)))
-        yield with_cpu([member.pid for member in members], _load(case, ",".join(advertised[:MEMBERS])))
-        for member in members:
+            members.start(index)
+            stack.callback(members.stop, index)
+        members.wait_until_healthy()
+        if case.work in API:
+            yield api.load(members, case)
+        else:
+            yield with_cpu(members.pids(), _load(case, ",".join(members.client_addresses())))
+        for member in members.running.values():
             member.check_running()
 
 

@@ -29,16 +29,27 @@ def rust(name: str) -> str:
 
 
 @cache
-def go(name: str, package: str = ".") -> str:
-    """Build the Go module in the directory `name`."""
-    binary = installed(f"bin/peers-{name}")
+def go(name: str, package: str = ".", output: str | None = None) -> str:
+    """Build a package in the directory `name`."""
+    binary = installed(f"bin/{output or f'peers-{name}'}")
     if subprocess.run(["go", "-C", PEERS / name, "build", "-o", binary, package], check=False).returncode != 0:
         raise Missing(f"{name} could not be built; its go.mod names the Go version that it needs")
     return str(binary)
 
 
 def current_etcd() -> str:
-    return go("etcd", "go.etcd.io/etcd/server/v3")
+    """The same binary as that of the client tests."""
+    return go("etcd", "go.etcd.io/etcd/server/v3", "etcd")
+
+
+def etcd_client() -> str:
+    return go("etcd", "./client", "peers-etcd-client")
+
+
+@cache
+def ycsb() -> Path:
+    subprocess.run([ROOT / "tests/clients/install.sh", "ycsb"], check=True)
+    return installed("bin/ycsb")
 
 
 def debian_etcd() -> str:

@@ -25,6 +25,8 @@ class Sample:
     cpu_s: float = 0.0
     # Further figures, by a format string that shows one.
     more: dict[str, float] = field(default_factory=dict)
+    # Likewise, but the table shows the highest of all runs instead of the median.
+    peaks: dict[str, float] = field(default_factory=dict)
 
 
 # Runs a case's load for about so many seconds.

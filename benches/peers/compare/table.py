@@ -26,24 +26,33 @@ def _rows(case: Case, runs: Runs) -> list[tuple[str, ...]]:
     for system, samples in runs.items():
         rates = [sample.ops_per_s for sample in samples]
         notes = [form.format(median(sample.more[form] for sample in samples)) for form in samples[0].more]
+        notes += [form.format(max(sample.peaks[form] for sample in samples)) for form in samples[0].peaks]
+        cpu_us = median(sample.cpu_s / sample.ops for sample in samples) * 1e6
         if errors := sum(sample.errors for sample in samples):
             notes.append(f"{errors:,} errors")
         rows.append(
             (
                 "" if rows else str(case),
                 system,
-                f"{median(rates):,.0f}",
-                f"{min(rates):,.0f} to {max(rates):,.0f}",
+                _rate(median(rates)),
+                f"{_rate(min(rates))} to {_rate(max(rates))}",
                 "" if system == CRIBWORK else f"{ours / median(rates):.2f}",
                 _latency(sample.p50_ms for sample in samples),
                 _latency(sample.p99_ms for sample in samples),
-                f"{median(sample.cpu_s / sample.ops for sample in samples) * 1e6:,.1f}",
+                f"{cpu_us:,.1f}" if cpu_us else "",
                 ", ".join(notes),
             )
         )
     return rows
 
 
+def _rate(rate: float) -> str:
+    return f"{rate:,.{2 if rate < 10 else 0}f}"
+
+
 def _latency(values: Iterable[float | None]) -> str:
     known = [value for value in values if value is not None]
-    return f"{median(known):.1f}" if known else ""
+    if not known:
+        return ""
+    middle = median(known)
+    return f"{middle:.{2 if abs(middle) < 1 else 1}f}"

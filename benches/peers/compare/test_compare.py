@@ -30,6 +30,9 @@ def test_a_case_has_settings_and_peers():
         ("put,workers", "from 1 to 4096, not ''"),
         ("get,peers=postgres", "not a peer for get: use etcd"),
         ("transfer,peers=postgres,rtt=2", "postgres cannot run with rtt"),
+        ("api-put,rtt=2", "api-put cannot run with rtt"),
+        ("api-put,nodes=1", "only api-fill takes nodes"),
+        ("api-fill,peers=baseline", "api-fill takes no peers"),
     ],
 )
 def test_a_wrong_case_says_what_would_be_right(text, message):
@@ -45,6 +48,13 @@ def test_the_table_has_medians_and_ratios():
         ["put, 64 workers, 16 ranges, 2 ms", "cribwork", "1,000", "900 to 3,000", "", "1.0", "2.0", "50.0", "1000 s"],
         ["", "etcd", "400", "400 to 400", "2.50", "", "", "200.0", "6 errors"],
     ]
+
+
+def test_the_table_has_peaks_and_small_figures():
+    runs = [Sample(1, rate, p50_ms=-0.25, peaks={"longest {:.0f} ms": 1000 / rate}) for rate in (0.5, 2, 4)]
+    line = table.render([(Case("api-failover"), {"cribwork": runs})]).splitlines()[2]
+    cells = [cell.strip() for cell in line.split("|")[3:-1]]
+    assert cells == ["2.00", "0.50 to 4.00", "", "-0.25", "", "", "longest 2000 ms"]
 
 
 def test_ycsb_counts_real_errors_only():

@@ -8,7 +8,6 @@ from pathlib import Path
 from compare import programs
 from compare.cases import Case
 from compare.sample import Load, Sample, output_of
-from harness.process import installed
 
 # A guess, which only sets the length of the warm-up.
 FIRST_RATE = 500
@@ -33,7 +32,7 @@ def prepare(case: Case, driver: list[str]) -> Load:
     """Insert the rows. go-ycsb runs a number of operations, so each run derives its number from the previous rate."""
 
     def run(phase: str, operations: int) -> Sample:
-        command: list[object] = [installed("bin/ycsb"), phase, _workloads() / f"workload{case.work[-1]}", *driver]
+        command: list[object] = [programs.ycsb(), phase, _workloads() / f"workload{case.work[-1]}", *driver]
         command += [f"recordcount={case.keys}", f"operationcount={operations}", f"threadcount={case.workers}"]
         # Ranges can only be split within the first 8 bytes of a raw key, so the prefix is short.
         command += ["table=u", "keyprefix=", "outputstyle=json", "silence=false", "measurement.interval=86400"]

@@ -1,0 +1,99 @@
+"""Cribwork nodes that serve an etcd namespace, and the case that fills it."""
+
+import shutil
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+
+from compare import api
+from compare.cases import Case
+from compare.sample import Load, Sample, peak_rss_mib
+from compare.table import CRIBWORK, Runs
+from harness.cluster import Cluster, started
+from harness.etcd import Endpoints, Gateway
+from harness.ports import free_address
+from harness.wait import wait_for
+
+MIB = 2**20
+SLICE_MIB = 256
+# Filling stops when less is free. Compactions need room, and so do the puts that follow.
+RESERVE_MIB = 6 * 1024
+
+
+class Nodes(Cluster):
+    def __init__(self, directory: Path, binary: str, case: Case) -> None:
+        super().__init__(directory, binary, range(1, case.nodes + 1))
+        self._ports = {store: free_address() for store in self.addresses}
+        self._flags = ["--memory", f"{case.memory}MiB"] if case.memory else []
+
+    def start(self, store: int, binary: str | None = None, flags: Sequence[str] = ()) -> None:
+        super().start(store, binary, [*flags, *self._flags, "--etcd-listen", self._ports[store]])
+
+    def client_addresses(self) -> list[str]:
+        return list(self._ports.values())
+
+    def pids(self) -> list[int]:
+        return [self.nodes[store].pid for store in self._ports]
+
+    def revive(self, index: int) -> None:
+        self.stop(index + 1)
+        self.start(index + 1)
+        self.wait_until_ready()
+
+    def wait_until_ready(self) -> None:
+        super().wait_until_ready()
+        for address in self._ports.values():
+            wait_for(f"{address} to be healthy", Gateway(Endpoints((address,))).is_healthy)
+
+
+@contextmanager
+def start(binary: str, case: Case, directory: Path) -> Iterator[Load]:
+    with started(nodes := Nodes(directory, binary, case)):
+        yield api.load(nodes, case)
+
+
+def measure_filled(binary: str, case: Case, directory: Path, runs: int, seconds: float) -> Runs:
+    """Run puts before and after filling. A second, empty cluster would suffer from the compactions of the full one."""
+    with started(nodes := Nodes(directory, binary, case)):
+        puts = api.load(nodes, replace(case, work="api-put"))
+        puts(seconds)
+        empty = [replace(puts(seconds), peaks=_memory(nodes)) for _ in range(runs)]
+        notes = _fill(nodes, case)
+        filled: list[Sample] = []
+        for _ in range(runs):
+            sample = puts(seconds)
+            filled.append(replace(sample, more=notes, peaks=_memory(nodes)))
+        return {CRIBWORK: filled, "empty": empty}
+
+
+def _memory(nodes: Nodes) -> dict[str, float]:
+    return {f"node {at} peak RSS {{:,.0f}} MiB": peak_rss_mib(pid) for at, pid in enumerate(nodes.pids(), 1)}
+
+
+def _fill(nodes: Nodes, case: Case) -> dict[str, float]:
+    """Write new keys in slices, and return notes on how it went."""
+    begun, written, errors = time.monotonic(), 0, 0
+    while written < case.mib:
+        mib, free = min(SLICE_MIB, case.mib - written), shutil.disk_usage(nodes.directory).free // MIB
+        if free < RESERVE_MIB + mib * case.nodes:
+            print(f"{case}: only {free:,} MiB of the disk are free, so filling stops", file=sys.stderr)
+            break
+        flags = [
+            f"-prefix=fill/{written:07}/",
+            f"-keys={-(-mib * 1024 // case.kib)}",
+            f"-value-bytes={case.kib * 1024}",
+        ]
+        report = api.run(nodes, case, "fill", *flags)
+        written, errors = written + mib, errors + report["errors"]
+        memory = max(_memory(nodes).values())
+        print(f"{case}: {written:,} MiB in {time.monotonic() - begun:,.0f} s, RSS {memory:,.0f} MiB", file=sys.stderr)
+    outcome = "wrote {:,.0f} MiB" if written == case.mib else "STOPPED at {:,.0f} MiB for lack of disk space"
+    return {
+        outcome: written,
+        "{:,.0f} MiB/s": written / (time.monotonic() - begun),
+        "{:,.0f} repeated requests": errors,
+        "{:,.0f} ranges": len(nodes.ask("ranges")),
+    }
