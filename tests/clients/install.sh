@@ -13,6 +13,7 @@ readonly go_minimum=1.26.0 kubernetes_version=1.34.3
 
 has_python() { "${PYTHON:-python3.11}" -c 'import ensurepip, sys; sys.exit(sys.version_info[:2] != (3, 11))'; }
 has_java() { javac --release 17 --version && mvn --version; }
+has_juicefs() { "$CLIENTS_CACHE/venv/bin/juicefs" --version; }
 has_openssl() { [[ $(openssl version) =~ ^OpenSSL\ [3-9] ]]; }
 has_shellcheck() { shellcheck --version; }
 has_kubernetes() {
@@ -64,7 +65,16 @@ install_python() {
   pip_install --requirement "$clients/requirements.txt"
 }
 
-install_juicefs() { pip_install --require-hashes --requirement "$clients/juicefs/requirements.txt"; }
+# pip goes by its records and does not check the files, so a program that does not start is installed again.
+install_juicefs() {
+  local options=(--require-hashes --requirement "$clients/juicefs/requirements.txt")
+  has_juicefs &>/dev/null || options+=(--force-reinstall)
+  pip_install "${options[@]}"
+  if ! has_juicefs >/dev/null; then
+    echo "install: JuiceFS does not start: check that programs may run from $CLIENTS_CACHE" >&2
+    exit 1
+  fi
+}
 
 install_go() { provide go "Go $go_minimum or newer" "go-nocgo=1.26.3" "golang-go"; }
 
