@@ -19,6 +19,10 @@ use crate::{Change, Failure, FailureKind, Position, State, Version};
 /// What an evaluation depends on, besides rows and the request.
 #[derive(Clone, Copy, Debug)]
 pub struct Conditions {
+    /// The cluster's id.
+    pub cluster: u64,
+    /// The head ends within the namespace's log.
+    pub has_segments: bool,
     /// The cluster's time, in Unix milliseconds.
     pub now_ms: u64,
     /// The range's stores have no space for new data.
@@ -111,10 +115,13 @@ impl Draft {
         conditions: Conditions,
     ) -> Result<Self, Failure> {
         let rows = Rows::new(snapshot);
-        let state = match rows.get(&keys::row(name, Kind::State, b""))? {
+        let mut state = match rows.get(&keys::row(name, Kind::State, b""))? {
             Some(row) => State::decode(row)?,
             None => State { revision: 1, compacted: -1, ..State::default() },
         };
+        if state.cluster == 0 {
+            state.cluster = conditions.cluster;
+        }
         Ok(Self {
             name: name.clone(),
             conditions,

@@ -45,6 +45,7 @@ impl Draft {
     }
 
     fn admit(&self, request: &Request) -> Result<(), Failure> {
+        self.check_recovered(request)?;
         let is_client = !matches!(request, Request::Status(_) | Request::Import(_));
         if is_client && !self.state.importing.is_empty() {
             let why = format!("namespace {} is being restored or imported", self.name);

@@ -43,7 +43,7 @@ impl Draft {
     }
 
     /// The holds with their rows, also those that have ended.
-    fn holds_in_place(&self) -> Result<Vec<(Bytes, Hold)>, Stop> {
+    pub(crate) fn holds_in_place(&self) -> Result<Vec<(Bytes, Hold)>, Stop> {
         let mut holds = Vec::new();
         self.each_row(keys::table(&self.name, Kind::Hold), |row, value| {
             holds.push((Bytes::copy_from_slice(row), Hold::decode(value)?));

@@ -8,7 +8,7 @@
 //! * `failure`, `limits`, `interval`, [`keys`]: errors, limits, intervals of user keys, and the keys of rows.
 //! * `validate`: checks that need no data.
 //! * `rows`, `draft`: reading and writing rows.
-//! * `range`, `write`, `txn`, `leases`, `history`, `import`: the requests.
+//! * `range`, `write`, `txn`, `leases`, `history`, `import`: the requests. `recovery`: after a loss of quorum.
 //! * `evaluate`: dispatch. `staging`: revisions that take several Raft entries. `log`, `values`: reading the log.
 
 #![forbid(unsafe_code)]
@@ -24,6 +24,7 @@ mod leases;
 pub mod limits;
 mod log;
 mod range;
+mod recovery;
 mod rows;
 mod staging;
 #[cfg(test)]

@@ -28,6 +28,8 @@ struct Store {
 impl Store {
     fn new() -> Self {
         let conditions = Conditions {
+            cluster: 1,
+            has_segments: false,
             now_ms: 1_000_000,
             is_disk_full: false,
             index_bytes_max: u64::MAX,
@@ -339,4 +341,34 @@ fn an_import_keeps_revisions_and_a_cancelled_one_leaves_nothing() {
     let export = Request::Export(ExportRequest { revision: 10, ..Default::default() });
     let Some(Reply::Export(page)) = store.run(export).reply else { panic!() };
     assert_eq!((page.pairs, store.pairs_at(0).len()), (vec![pair.clone()], 0));
+}
+
+#[test]
+fn a_recovered_namespace_skips_revisions_and_restarts_its_leases() {
+    let mut store = Store::new();
+    store.run(grant(1));
+    store.run(Request::Put(put("a", "v", 1)));
+    let mut draft = store.draft();
+    draft.checkpoint(1, 5).unwrap();
+    store.write(draft);
+    store.conditions.cluster = 2;
+    assert_eq!(store.refusal(Request::Status(true)), FailureKind::NoLeader);
+    let mut draft = store.draft();
+    draft.adopt().unwrap();
+    store.write(draft);
+    store.purge();
+    assert_eq!(store.draft().lease(1).unwrap().unwrap().left_ms, 0);
+    assert_eq!(store.refusal(Request::Range(all(3))), FailureKind::Compacted);
+    assert_eq!(store.pairs_at(0)[&b"a"[..]], "v");
+    assert_eq!(store.run(Request::Put(put("b", "", 0))).revision, 500_000_003);
+}
+
+#[test]
+fn an_empty_head_with_segments_serves_only_its_status() {
+    let mut store = Store::new();
+    store.conditions.has_segments = true;
+    assert_eq!(store.refusal(Request::Put(put("a", "v", 0))), FailureKind::Precondition);
+    assert_eq!(store.refusal(Request::Range(all(0))), FailureKind::Precondition);
+    assert!(store.import(Step::Begin(true)).is_err());
+    assert_eq!(store.run(Request::Status(true)).revision, 1);
 }

@@ -43,7 +43,7 @@ impl Batch {
         name: &Name,
         view: &ReadHandle,
     ) -> Result<Self, Failure> {
-        let open = || Draft::open(name, view.snapshot.clone(), context.conditions(view));
+        let open = || Draft::open(name, view.snapshot.clone(), context.conditions(name, view));
         let draft = match cache_only(open) {
             Some(draft) => draft?,
             None => context.on_pool(name, view, Ok::<_, Failure>).await?,

@@ -51,8 +51,10 @@ impl Context {
         Ok(replica.read().await.map_err(of_raft)?.token.term())
     }
 
-    pub(super) fn conditions(&self, view: &ReadHandle) -> Conditions {
+    pub(super) fn conditions(&self, name: &Name, view: &ReadHandle) -> Conditions {
         Conditions {
+            cluster: self.parts.cluster.get(),
+            has_segments: view.descriptor.span.end.starts_with(name.prefix()),
             now_ms: self.parts.clock.now_ms(),
             is_disk_full: self.parts.multi.check_disk_space(view.descriptor.id, false).is_err(),
             index_bytes_max: self.settings().map_or(u64::MAX, |it| it.index_bytes_max),
@@ -68,7 +70,7 @@ impl Context {
         work: impl FnOnce(Draft) -> Result<T, E> + Send + 'static,
     ) -> Result<T, E> {
         let (name, snapshot, conditions) =
-            (name.clone(), view.snapshot.clone(), self.conditions(view));
+            (name.clone(), view.snapshot.clone(), self.conditions(name, view));
         self.parts.runtime.blocking(move || work(Draft::open(&name, snapshot, conditions)?)).await
     }
 }

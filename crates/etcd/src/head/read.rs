@@ -25,7 +25,7 @@ pub(super) async fn serve(
         inputs.count = counts.take(name, range);
     }
     let inline = cache_only(|| {
-        let mut draft = Draft::open(name, view.snapshot.clone(), context.conditions(&view))?;
+        let mut draft = Draft::open(name, view.snapshot.clone(), context.conditions(name, &view))?;
         draft.limit_rows(INLINE_ROWS_MAX);
         draft.evaluate(request, &inputs)
     });

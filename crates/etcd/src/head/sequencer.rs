@@ -146,7 +146,7 @@ impl Sequencer {
         }
     }
 
-    /// Undoes a partly written revision, and starts the leases.
+    /// Undoes a partly written revision, adopts the namespace after a loss of quorum, and starts the leases.
     async fn recover(&self, run: Run<'_>) -> Result<(), Failure> {
         loop {
             let view = run.view().await?;
@@ -154,6 +154,8 @@ impl Sequencer {
                 let mut leases = Vec::new();
                 if draft.state().is_staged && !mutant!(EtcdStagedKept) {
                     draft.unstage()?;
+                } else if draft.is_from_former_cluster() {
+                    draft.adopt()?;
                 } else if draft.state().importing.is_empty() {
                     draft.each_lease(0, |id, lease| {
                         leases.push((id, lease));

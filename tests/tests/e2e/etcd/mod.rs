@@ -7,6 +7,7 @@ mod history;
 mod isolation;
 mod limits;
 mod ports;
+mod quorum_loss;
 
 use std::time::Duration;
 
