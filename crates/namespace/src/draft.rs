@@ -151,7 +151,8 @@ impl Draft {
 
     /// True if puts and grants are refused for lack of space.
     pub fn is_full(&self) -> bool {
-        self.conditions.is_disk_full || self.state.index_bytes > self.conditions.index_bytes_max
+        let index_bytes = self.state.index_bytes.saturating_sub(self.state.exempt_bytes);
+        self.conditions.is_disk_full || index_bytes > self.conditions.index_bytes_max
     }
 
     /// Limits the rows that further requests may scan together.

@@ -198,7 +198,12 @@ impl Draft {
                 draft.state.data_bytes = draft.state.data_bytes.saturating_sub(data_bytes);
                 draft.write(row.clone(), None);
             }
-            draft.state.purged = draft.state.purged.max(purged.unwrap_or(0));
+            if let Some(floor) = purged {
+                let state = &mut draft.state;
+                state.purged = state.purged.max(floor);
+                // Only a later revision lets a purge remove these versions, so they must not prevent one.
+                state.exempt_bytes = if floor == state.revision { state.ended_bytes } else { 0 };
+            }
             Ok(())
         })
     }

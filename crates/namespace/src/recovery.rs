@@ -45,6 +45,7 @@ impl Draft {
         if state.importing.is_empty() {
             let revision = state.revision + SKIPPED_REVISIONS;
             (state.revision, state.compacted, state.floor) = (revision, revision, revision);
+            state.ended_bytes = 0;
         }
         Ok(())
     }

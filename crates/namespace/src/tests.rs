@@ -372,3 +372,17 @@ fn an_empty_head_with_segments_serves_only_its_status() {
     assert!(store.import(Step::Begin(true)).is_err());
     assert_eq!(store.run(Request::Status(true)).revision, 1);
 }
+
+#[test]
+fn one_deletion_and_a_compaction_make_room_in_a_full_index() {
+    let mut store = Store::new();
+    store.conditions.index_bytes_max = 100;
+    for _ in 0..3 {
+        store.run(Request::Put(put("a", "", 0)));
+        store.run(Request::Put(put("b", "", 0)));
+        assert_eq!(store.refusal(Request::Put(put("c", "", 0))), FailureKind::NoSpace);
+        let revision = store.run(Request::Delete(delete("a", "z"))).revision;
+        store.run(Request::Compact(revision));
+        store.purge();
+    }
+}

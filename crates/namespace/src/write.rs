@@ -101,6 +101,9 @@ impl Draft {
     ) {
         let (name, revision) = (self.name.clone(), self.state.revision + 1);
         let is_put = version.version > 0;
+        if !self.has_changed {
+            self.state.ended_bytes = 0;
+        }
         self.has_changed = true;
         (version.mod_revision, version.ended) = (revision, if is_put { 0 } else { revision });
         let position = self.place(revision, &key, &mut version);
@@ -113,6 +116,7 @@ impl Draft {
         self.changes.push(change);
         let ended = previous.map(|previous| Version { ended: revision, ..previous });
         for old in ended.into_iter().chain((!is_put).then_some(version)) {
+            self.state.ended_bytes += sizes(key.len(), &old).0;
             self.write_for_change(keys::superseded(&name, &key, &old), encoded(&old));
         }
         self.write_for_change(keys::current(&name, &key), encoded(&version).filter(|_| is_put));
