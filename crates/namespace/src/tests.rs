@@ -386,3 +386,15 @@ fn one_deletion_and_a_compaction_make_room_in_a_full_index() {
         store.purge();
     }
 }
+
+#[test]
+fn a_change_does_not_keep_the_buffer_of_its_request() {
+    let (store, buffer) = (Store::new(), Bytes::from(vec![1_u8; 8192]));
+    let mut draft = store.draft();
+    let request = Request::Put(put(buffer.slice(..4), buffer.slice(4..8), 0));
+    draft.evaluate(&request, &Inputs::default()).unwrap();
+    drop(request);
+    let commit = draft.commit();
+    assert!(buffer.is_unique());
+    assert_eq!(commit.changes.len(), 1);
+}

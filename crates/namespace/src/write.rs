@@ -111,6 +111,8 @@ impl Draft {
         self.state.keys -= u64::from(previous.is_some());
         self.state.time_ms = self.state.time_ms.max(self.conditions.now_ms);
         let time_ms = self.state.time_ms;
+        // Copies, because watchers' rings keep the change, and a slice would keep the whole buffer of its request.
+        let (key, value) = (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value));
         let change = Change { key: key.clone(), value, version: Some(version), previous, time_ms };
         self.write_for_change(keys::log(&name, position), encoded(&change));
         self.changes.push(change);
