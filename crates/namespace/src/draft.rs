@@ -101,6 +101,8 @@ pub struct Draft {
     pub(crate) reply: ReplyPairs,
     /// The request in progress has changed a key.
     pub(crate) has_changed: bool,
+    /// The size of the values that its puts with `ignore_value` write again.
+    pub(crate) rewritten_bytes: usize,
     rows_left: Cell<usize>,
 }
 
@@ -135,6 +137,7 @@ impl Draft {
             lease_events: Vec::new(),
             reply: ReplyPairs::default(),
             has_changed: false,
+            rewritten_bytes: 0,
             rows_left: Cell::new(usize::MAX),
         })
     }
@@ -181,7 +184,7 @@ impl Draft {
             self.lease_events.truncate(lease_events);
             self.rows.undo();
         }
-        self.has_changed = false;
+        (self.has_changed, self.rewritten_bytes) = (false, 0);
         result
     }
 

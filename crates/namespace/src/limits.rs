@@ -14,6 +14,8 @@ pub const NESTING_MAX: usize = 16;
 pub const OPERATIONS_IN_ALL_MAX: usize = 16 * 1024;
 /// Maximum size of the rows that one `DeleteRange` writes, which are in memory until it is done.
 pub const DELETION_BYTES_MAX: usize = 256 << 20;
+/// Maximum size of the values that one request keeps with `ignore_value`. It writes each of them again.
+pub const REWRITTEN_BYTES_MAX: usize = 32 << 20;
 /// Maximum number of leases.
 pub const LEASES_MAX: u64 = 1_000_000;
 /// A shorter time to live is raised to this many seconds, as in etcd.

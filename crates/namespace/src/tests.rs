@@ -14,7 +14,7 @@ use cribwork_proto::etcd::etcdserverpb::*;
 use cribwork_types::namespace::{Name, area};
 use cribwork_types::{Cf, KeyRange, SplitMix64, WriteBatch};
 
-use crate::limits::{KEY_BYTES_MAX, NESTING_MAX};
+use crate::limits::{KEY_BYTES_MAX, NESTING_MAX, REWRITTEN_BYTES_MAX};
 use crate::*;
 
 type Pairs = BTreeMap<Bytes, Bytes>;
@@ -397,4 +397,17 @@ fn a_change_does_not_keep_the_buffer_of_its_request() {
     let commit = draft.commit();
     assert!(buffer.is_unique());
     assert_eq!(commit.changes.len(), 1);
+}
+
+#[test]
+fn a_small_request_cannot_rewrite_values_without_bound() {
+    let (store, count) = (Store::new(), (REWRITTEN_BYTES_MAX >> 20) + 1);
+    for number in 0..count {
+        store.run(Request::Put(put(number.to_string(), vec![0_u8; 1 << 20], 0)));
+    }
+    let keep = |number: usize| {
+        Op::RequestPut(PutRequest { ignore_value: true, ..put(number.to_string(), "", 0) })
+    };
+    assert_eq!(store.refusal(Request::Txn(txn((0..count).map(keep)))), FailureKind::OverLimit);
+    store.run(Request::Txn(txn((1..count).map(keep))));
 }

@@ -6,7 +6,7 @@ use cribwork_proto::etcd::etcdserverpb::{
 };
 
 use crate::draft::{Draft, Inputs, Stop, encoded};
-use crate::limits::DELETION_BYTES_MAX;
+use crate::limits::{DELETION_BYTES_MAX, REWRITTEN_BYTES_MAX};
 use crate::{Change, Failure, FailureKind, Position, Version, keys};
 
 /// What a version's row takes besides the key.
@@ -36,6 +36,15 @@ impl Draft {
     pub(crate) fn put(&mut self, put: &PutRequest, inputs: &Inputs) -> Result<PutResponse, Stop> {
         let previous = self.current(&put.key)?;
         let found = previous.map(|version| (put.key.clone(), version));
+        if put.ignore_value {
+            self.rewritten_bytes += previous.map_or(0, |it| it.value_bytes as usize);
+            if self.rewritten_bytes > REWRITTEN_BYTES_MAX {
+                let why = format!(
+                    "ignore_value keeps at most {REWRITTEN_BYTES_MAX} bytes in one request"
+                );
+                return Err(Failure::new(FailureKind::OverLimit, why).into());
+            }
+        }
         let value = match put.ignore_value {
             true => self.values(found.as_slice(), inputs)?.pop().ok_or(FailureKind::KeyNotFound)?,
             false => put.value.clone(),
