@@ -36,10 +36,7 @@ def run_case(case: str, endpoints: Endpoints) -> None:
 
 
 @each_case
-def test_cribwork(cluster: EtcdCluster, case: str, request: pytest.FixtureRequest) -> None:
-    if case == "TestWatchFromZero":
-        reason = "it expects events at the compacted revision to lack their previous values (docs/etcd.md)"
-        request.applymarker(pytest.mark.xfail(reason=reason, raises=AssertionError, strict=True))
+def test_cribwork(cluster: EtcdCluster, case: str) -> None:
     run_case(case, cluster.etcd())
 
 

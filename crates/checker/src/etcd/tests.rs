@@ -274,10 +274,22 @@ fn watches_are_ordered_unique_complete_and_atomic() {
     assert_eq!(with_watch(3, vec![of(3), of(5)]), ["watches: wrong event"]);
     let half = Notice::Events(events(3)[..1].to_vec());
     assert_eq!(with_watch(3, vec![half]), ["watches: divided revision"]);
-    let bare = Notice::Events(vec![written(a2(), None), written(b3(), None)]);
-    assert_eq!(with_watch(3, vec![bare]), ["watches: wrong previous pair"]);
     assert_eq!(with_watch(3, vec![of(3), Notice::Progress(4)]), ["watches: early progress"]);
     assert_eq!(with_watch(3, vec![of(3), of(4), Notice::Progress(3)]), ["watches: progress falls"]);
+}
+
+#[test]
+fn only_a_start_at_the_compacted_revision_may_lack_previous_pairs() {
+    let bare = |revision: i64| {
+        let stripped = events(revision).into_iter().map(|it| Event { previous: None, ..it });
+        Notice::Events(stripped.collect())
+    };
+    let wrong = ["watches: wrong previous pair"];
+    assert_eq!(with_watch(3, vec![bare(3)]), NONE);
+    assert_eq!(with_watch(3, vec![bare(3), bare(4), bare(5)]), wrong);
+    assert_eq!(with_watch(5, vec![bare(5)]), wrong);
+    let before_compaction = watch(100, 3, vec![(3500, bare(3))]);
+    assert_eq!(violations(|history| history.watches.push(before_compaction)), wrong);
 }
 
 #[test]

@@ -32,10 +32,13 @@ fn follow(history: &History, log: &Log, watch: &Watch) -> Result<(), String> {
         Some((_, notice)) => return Err(format!("not created: {notice:?} comes first")),
     };
     let first = next;
+    let starts_compacted = may_be_compacted(history, first, watch.notices[0].0);
     for (time, notice) in &watch.notices[1..] {
         match notice {
             Notice::Created(_) => return Err("created twice".to_owned()),
-            Notice::Events(events) => next = check_events(log, watch, next, events)?,
+            Notice::Events(events) => {
+                next = check_events(log, watch, next, events, starts_compacted)?;
+            }
             // A client resumes after the revision of a progress response.
             Notice::Progress(revision) if next > first && *revision < next - 1 => {
                 return Err(format!("progress falls: {revision} follows {}", next - 1));
@@ -56,14 +59,27 @@ fn follow(history: &History, log: &Log, watch: &Watch) -> Result<(), String> {
 }
 
 /// Checks a response to a watcher that is due revision `next`. Returns the revision that is due afterwards.
-fn check_events(log: &Log, watch: &Watch, next: i64, events: &[Event]) -> Result<i64, String> {
+fn check_events(
+    log: &Log,
+    watch: &Watch,
+    next: i64,
+    events: &[Event],
+    starts_compacted: bool,
+) -> Result<i64, String> {
     let revisions: Vec<i64> = events.iter().map(|event| event.pair.modified).collect();
     let Some(last) = revisions.last() else { return Ok(next) };
     if revisions[0] < next || !revisions.is_sorted() {
         return Err(format!("out of order: the revisions {revisions:?} arrive when {next} is due"));
     }
     let known = &events[..revisions.partition_point(|revision| *revision <= log.last())];
-    let wanted = expected(log, watch, next, *last);
+    let mut wanted = expected(log, watch, next, *last);
+    // A watcher that starts at the compacted revision may get that revision's events without their previous pairs.
+    let is_at_start = |event: &Event| event.pair.modified == watch.start;
+    if starts_compacted && known.iter().all(|it| !is_at_start(it) || it.previous.is_none()) {
+        for event in wanted.iter_mut().filter(|it| is_at_start(it)) {
+            event.previous = None;
+        }
+    }
     let same = known.iter().zip(&wanted).take_while(|(got, wanted)| got == wanted).count();
     match (known.get(same), wanted.get(same)) {
         (None, None) => Ok(last + 1),

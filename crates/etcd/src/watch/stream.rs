@@ -223,7 +223,8 @@ impl WatchStream {
             self.next_id = id + 1;
         }
         self.outbox.push_back(WatchResponse { created: true, ..self.empty(id, state.revision) });
-        let watcher = Watcher::new(request, state.revision);
+        let mut watcher = Watcher::new(request, state.revision);
+        watcher.compacted = state.compacted;
         self.subscription.add(&watcher.keys);
         // The hub's summary up to now says nothing about the new watcher's keys.
         self.poll();

@@ -25,6 +25,8 @@ pub(super) struct Watcher {
     pub(super) start: i64,
     /// The first revision whose events have not been sent.
     pub(super) next: i64,
+    /// The compacted revision at its creation. As in etcd, the events of that revision have no previous pairs.
+    pub(super) compacted: i64,
     pub(super) wants_previous: bool,
     pub(super) wants_progress: bool,
     /// It has had events since the last period of progress notifications began.
@@ -57,6 +59,7 @@ impl Watcher {
             keys: interval(&key, &end),
             start,
             next: if start > 0 { start } else { revision + 1 },
+            compacted: 0,
             wants_previous: request.prev_kv,
             wants_progress: request.progress_notify,
             had_events: false,
@@ -79,14 +82,11 @@ impl Watcher {
                 let value = version.position.and_then(|it| previous.get(&it.sequence));
                 pair(change.key.clone(), &version, value.cloned().unwrap_or_default())
             };
+            let has_previous = self.wants_previous && revision_of(change) > self.compacted;
             Event {
                 r#type: kind.into(),
                 kv: change.version.map(|it| pair(change.key.clone(), &it, change.value.clone())),
-                prev_kv: self
-                    .wants_previous
-                    .then(|| predecessor(changes, at))
-                    .flatten()
-                    .map(with_value),
+                prev_kv: has_previous.then(|| predecessor(changes, at)).flatten().map(with_value),
             }
         };
         changes.iter().enumerate().filter(|(_, change)| self.wants(change)).map(event).collect()

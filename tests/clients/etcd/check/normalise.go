@@ -171,13 +171,6 @@ func ignoreLeaseOfKeysOnly(request *pb.RangeRequest, response *pb.RangeResponse)
 	}
 }
 
-// Documented: in Cribwork, an event at the compacted revision still has its previous pair.
-func ignorePreviousAtCompaction(create *pb.WatchCreateRequest, event *mvccpb.Event, compacted int64) {
-	if create.PrevKv && event.Kv.GetModRevision() == compacted {
-		event.PrevKv = nil
-	}
-}
-
 // A fault of etcd 3.7: watchers share events, so one may get the previous pair that another has asked for.
 func ignoreUnrequestedPrevious(create *pb.WatchCreateRequest, event *mvccpb.Event, isEtcd bool) {
 	if isEtcd && !create.PrevKv {

@@ -160,7 +160,6 @@ func (p *pair) compareEvents(id int64) {
 	for side, stream := range p.watches.streams {
 		events[side], stream.watchers[id].events = stream.watchers[id].events, nil
 		for _, event := range events[side] {
-			ignorePreviousAtCompaction(create, event, p.compacted)
 			ignoreUnrequestedPrevious(create, event, p.servers[side].isEtcd)
 		}
 	}

@@ -48,7 +48,9 @@ fn assert_history(etcd: &Etcd, first: i64, last: i64) {
     assert_eq!(revisions, Vec::from_iter(first..=last));
     for (event, revision) in events.into_iter().zip(first..) {
         assert!(pair_of(&event).value == value_of(revision), "{revision}");
-        let previous = (revision - KEYS >= 2).then(|| value_of(revision - KEYS));
+        // `first` is the first write or the compacted revision.
+        let previous =
+            (revision > first && revision - KEYS >= 2).then(|| value_of(revision - KEYS));
         assert!(event.prev_kv.map(|pair| pair.value) == previous, "{revision}");
     }
 }
