@@ -106,13 +106,17 @@ impl Drop for Waiting {
 }
 
 impl Client {
-    /// The events of some keys after a revision. They end if the watcher is cancelled, as by a compaction.
+    /// The events of some keys after a revision. They end if the watcher is cancelled, as by a compaction. A refused
+    /// watcher is an error, because the caller would otherwise ask again without a pause.
     fn events(&self, key: Bytes, range_end: Bytes, after: i64) -> Events {
         let create =
             WatchCreateRequest { key, range_end, start_revision: after + 1, ..Default::default() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         watch::open(self.clone(), stream::iter([Ok(request)]).boxed(), false)
-            .try_take_while(|response| future::ok(!response.canceled))
+            .try_take_while(|response| match response.created && response.canceled {
+                true => future::err(Status::unknown(response.cancel_reason.clone())),
+                false => future::ok(!response.canceled),
+            })
             .map_ok(|response| stream::iter(response.events).map(Ok))
             .try_flatten()
             .boxed()

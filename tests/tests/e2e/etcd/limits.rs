@@ -2,10 +2,12 @@
 
 use cribwork_proto::etcd::etcdserverpb::request_op::Request::{RequestPut, RequestTxn};
 use cribwork_proto::etcd::etcdserverpb::{LeaseGrantRequest, PutRequest};
+use cribwork_proto::etcd::v3electionpb::LeaderRequest;
+use cribwork_proto::etcd::v3electionpb::election_client::ElectionClient;
 use cribwork_tests::wait_until;
 use tonic::Code;
 
-use super::client::{COMPACTED, ask, assert_refused, put_of, txn_of};
+use super::client::{COMPACTED, ask, assert_refused, put_of, txn_of, wait};
 use super::{LIMIT, start};
 
 const TOO_LARGE: &str = "etcdserver: request is too large";
@@ -70,4 +72,13 @@ fn a_full_index_refuses_new_data_until_it_is_compacted() {
     etcd.compact(revision).unwrap();
     let put = || etcd.put("k", "v").map_err(|status| status.to_string());
     assert_eq!(wait_until("the index has room", LIMIT, put), revision + 1);
+}
+
+#[test]
+fn an_observer_fails_if_its_watcher_is_refused() {
+    let (_cluster, etcd) = start(1);
+    let request = LeaderRequest { name: vec![b'k'; KEY_BYTES_MAX + 1].into() };
+    let mut leaders = ask(ElectionClient::new(etcd.0.clone()).observe(request)).unwrap();
+    let refusal = wait(leaders.message()).unwrap_err();
+    assert!(refusal.message().contains("a key has at most"), "{refusal}");
 }
