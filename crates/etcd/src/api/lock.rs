@@ -141,7 +141,8 @@ impl Client {
             self.txn(if_created(&key, 0, Op::RequestPut(put), Some(get))).await.map_err(failed)?;
         let rev = first_pair(&joined).map_or(revision(joined.header), |own| own.create_revision);
         let place = LeaderKey { name, key, rev, lease };
-        let mut waiting = Waiting(Some((self.clone(), place.clone())));
+        // A place from an earlier call may hold the lock, so it is not given up before it is seen to wait.
+        let mut waiting = Waiting(joined.succeeded.then(|| (self.clone(), place.clone())));
         if first_pair(&joined).is_some_and(|own| own.value != value) {
             self.proclaim(&place, value).await?;
         }
@@ -157,6 +158,7 @@ impl Client {
                 waiting.0 = None;
                 return Ok((place, [joined.header, seen.header]));
             };
+            waiting.0 = Some((self.clone(), place.clone()));
             let events = self.events(ahead.key.clone(), Bytes::new(), revision(seen.header));
             events.try_any(|event| future::ready(event.r#type() == EventType::Delete)).await?;
         }

@@ -269,3 +269,19 @@ fn a_watch_needs_its_right_as_long_as_it_is_open() {
     root.must(put("a/k", MARKER));
     writer.next(&mut stream).expect_err("the connection is closed");
 }
+
+#[test]
+fn a_repeated_lock_call_that_fails_does_not_release_the_lock() {
+    let t = enforcing(1, &["writer"]);
+    // The writer's call finds the holder's key, and fails when it reads the queue.
+    t.change("role grant writer write --space etcd --prefix default/c/1");
+    let [root, writer] = ["root", "writer"].map(|user| Client::new(&t, user));
+    root.must(LeaseGrantRequest { ttl: 3600, id: 1 });
+    let lock = || LockRequest { name: "c".into(), lease: 1 };
+    assert_eq!(root.must(lock()).key, "c/1");
+    without_effect(&t, || {
+        // The second call is sequenced after whatever the first has left to do.
+        writer.assert_denied(lock());
+        writer.assert_denied(lock());
+    });
+}
