@@ -98,7 +98,9 @@ struct Waiting(Option<(Client, LeaderKey)>);
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        if let Some((client, place)) = self.0.take() {
+        if let Some((mut client, place)) = self.0.take() {
+            // The call may have failed for its user's rate or rights, which must not keep the key in the queue.
+            client.caller = None;
             // If this fails, the key goes with its lease.
             client.parts().clone().spawn(async move { drop(client.leave(&place).await) });
         }

@@ -1,5 +1,9 @@
 //! Rights on the keys of a namespace, in every place where a request can name or reach a key.
 
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
+
 use cribwork_proto::cribwork::namespaces;
 use cribwork_proto::etcd::etcdserverpb::request_op::Request;
 use cribwork_proto::etcd::etcdserverpb::{
@@ -11,11 +15,12 @@ use cribwork_proto::etcd::v3electionpb::{
     CampaignRequest, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ResignRequest,
 };
 use cribwork_proto::etcd::v3lockpb::{LockRequest, UnlockRequest};
+use cribwork_tests::wait_until;
 use tonic::Code;
 
 use super::{Client, PERMISSION_DENIED, enforcing, get, put};
-use crate::rights::calls::Call;
-use crate::rights::{FOREIGN, MARKER, Tenants};
+use crate::rights::calls::{Call, Stream};
+use crate::rights::{FOREIGN, LIMIT, MARKER, Tenants};
 
 /// Keys and intervals that reach outside `a/`. An end of `\0` means no bound.
 const OUTSIDE: [(&str, &str); 7] =
@@ -284,4 +289,25 @@ fn a_repeated_lock_call_that_fails_does_not_release_the_lock() {
         writer.assert_denied(lock());
         writer.assert_denied(lock());
     });
+}
+
+#[test]
+fn a_waiter_that_loses_its_right_leaves_the_queue() {
+    let t = enforcing(1, &["writer"]);
+    let [root, writer] = ["root", "writer"].map(|user| Client::new(&t, user));
+    let lock = |lease| LockRequest { name: "a/lock".into(), lease };
+    let has_keys = |wanted: i64| match root.must(get("a/", "a0")).count {
+        count if count == wanted => Ok(()),
+        count => Err(format!("{count} keys")),
+    };
+    root.must(lock(grant_lease(&root)));
+    let call = Call::of(lock(grant_lease(&writer)));
+    let mut waiting = pin!(Stream::open(&writer.channel, &[], &call));
+    wait_until("the waiter is in the queue", LIMIT, || {
+        let poll_once = poll_fn(|context| Poll::Ready(waiting.as_mut().poll(context)));
+        assert!(t.rig.wait(poll_once).is_pending());
+        has_keys(2)
+    });
+    t.change("role revoke writer write --space etcd --prefix default/a/");
+    wait_until("the waiter has left", LIMIT, || has_keys(1));
 }
