@@ -305,11 +305,10 @@ impl WatchStream {
         let parts = self.client.parts();
         if parts.runtime.now() >= self.notify_at {
             self.notify_at = parts.runtime.now() + parts.progress_interval;
-            let empty = self.empty(0, last);
             for (&watch_id, watcher) in &mut self.watchers {
-                let is_idle = !std::mem::take(&mut watcher.had_events) && watcher.wants_progress;
-                if is_idle && watcher.next == last + 1 && watcher.start <= last {
-                    self.outbox.push_back(WatchResponse { watch_id, ..empty.clone() });
+                if let Some(revision) = watcher.end_period(last) {
+                    let header = self.client.header(revision);
+                    self.outbox.push_back(WatchResponse { header, watch_id, ..Default::default() });
                 }
             }
         }

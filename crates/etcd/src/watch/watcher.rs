@@ -74,6 +74,14 @@ impl Watcher {
         !is_skipped && revision_of(change) >= self.next && self.keys.contains(&change.key)
     }
 
+    /// Ends a period of progress notifications, and returns the revision to report, if any. On a busy stream, that is
+    /// below the ring's `last` revision.
+    pub(super) fn end_period(&mut self, last: i64) -> Option<i64> {
+        let is_idle = !std::mem::take(&mut self.had_events) && self.wants_progress;
+        let reached = self.next - 1;
+        (is_idle && (self.start..=last).contains(&reached)).then_some(reached)
+    }
+
     /// Its events among `changes`. `previous` has the values of their predecessors, if it wants those.
     pub(super) fn events(&self, changes: &[Arc<Change>], previous: &Values) -> Vec<Event> {
         let event = |(at, change): (usize, &Arc<Change>)| {
@@ -119,4 +127,22 @@ impl Watcher {
 
 fn is_put(change: &Change) -> bool {
     change.version.is_some_and(|version| version.version > 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_idle_watcher_reports_progress_while_its_stream_has_changes_to_send() {
+        let from = |start_revision| {
+            let request =
+                WatchCreateRequest { start_revision, progress_notify: true, ..Default::default() };
+            Watcher::new(&request, 5)
+        };
+        let mut watcher = from(0);
+        watcher.had_events = true;
+        assert_eq!([5, 5, 7].map(|last| watcher.end_period(last)), [None, Some(5), Some(5)]);
+        assert_eq!([3, 6, 9].map(|start| from(start).end_period(5)), [None; 3]);
+    }
 }
