@@ -51,13 +51,10 @@ pub(crate) fn open(client: Client, requests: Requests, requires_leader: bool) ->
     });
     let next = move |watch: Option<Box<WatchStream>>| async move {
         let mut watch = watch?;
-        let mut is_leaderless = watch.client.hub.is_leaderless.subscribe();
-        let response = tokio::select! {
-            biased;
-            response = watch.next_response() => response,
-            () = is_leaderless.wait_for(|it| *it).map(drop), if requires_leader => {
-                Err(status(FailureKind::NoLeader.into()))
-            }
+        let response = match watch.ready_response() {
+            Some(response) => Ok(response),
+            // Boxed, so that the large future is built once for a page, and not for each watcher.
+            None => Box::pin(watch.next_or_leaderless(requires_leader)).await,
         };
         let watch = response.is_ok().then_some(watch);
         Some((response, watch))
@@ -100,13 +97,27 @@ impl Drop for WatchStream {
 }
 
 impl WatchStream {
+    /// The next response, if it needs no waiting.
+    fn ready_response(&mut self) -> Option<WatchResponse> {
+        while self.outbox.is_empty() && self.deliver_to_next() {}
+        self.outbox.pop_front()
+    }
+
+    async fn next_or_leaderless(&mut self, requires_leader: bool) -> Result<WatchResponse, Status> {
+        let mut is_leaderless = self.client.hub.is_leaderless.subscribe();
+        tokio::select! {
+            biased;
+            response = self.next_response() => response,
+            () = is_leaderless.wait_for(|it| *it).map(drop), if requires_leader => {
+                Err(status(FailureKind::NoLeader.into()))
+            }
+        }
+    }
+
     async fn next_response(&mut self) -> Result<WatchResponse, Status> {
         loop {
-            if let Some(response) = self.outbox.pop_front() {
+            if let Some(response) = self.ready_response() {
                 return Ok(response);
-            }
-            if self.deliver_to_next() {
-                continue;
             }
             if self.request.is_none() {
                 self.request = self.requests.next().now_or_never().flatten().transpose()?;
@@ -156,10 +167,11 @@ impl WatchStream {
                 false => pending().await,
             }
         };
-        let intervals: Vec<_> = match client.caller {
+        let mut intervals: Vec<_> = match client.caller {
             Some(_) => watchers.values().map(|watcher| &watcher.keys).collect(),
             None => Vec::new(),
         };
+        intervals.dedup();
         let is_denied = tokio::select! {
             biased;
             () = subscription.woken() => false,
@@ -358,7 +370,7 @@ impl WatchStream {
             watcher.next = watcher.next.max(page.until + 1);
             if let Some(events) = events {
                 watcher.had_events = true;
-                self.outbox.extend(watcher.responses(events, empty));
+                watcher.respond(events, empty, &mut self.outbox);
             }
         }
         self.delivery = Some(delivery);

@@ -1,5 +1,6 @@
 //! [`Watcher`]: what one watch wants, and how far it has come.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -100,11 +101,17 @@ impl Watcher {
         changes.iter().enumerate().filter(|(_, change)| self.wants(change)).map(event).collect()
     }
 
-    /// The responses that carry `events`: copies of `empty`.
-    pub(super) fn responses(&self, events: Vec<Event>, empty: WatchResponse) -> Vec<WatchResponse> {
+    /// Adds the responses that carry `events` to `outbox`: copies of `empty`.
+    pub(super) fn respond(
+        &self,
+        events: Vec<Event>,
+        empty: WatchResponse,
+        outbox: &mut VecDeque<WatchResponse>,
+    ) {
         let is_divided = mutant!(EtcdDividedRevision);
         if !self.allows_fragments && !is_divided {
-            return vec![WatchResponse { events, ..empty }];
+            outbox.push_back(WatchResponse { events, ..empty });
+            return;
         }
         let (mut responses, mut bytes) = (Vec::<WatchResponse>::new(), 0);
         for event in events {
@@ -121,7 +128,7 @@ impl Watcher {
             }
             bytes += size;
         }
-        responses
+        outbox.extend(responses);
     }
 }
 
