@@ -32,6 +32,8 @@ use crate::identity::NodeRecords;
 const RELOAD_PERIOD: Duration = Duration::from_secs(10);
 /// Interval at which open connections are checked for expired certificates.
 const SWEEP_PERIOD: Duration = Duration::from_secs(1);
+/// Once the level demands node certificates, the calls between nodes that began without one have this long to finish.
+const NODE_CALLS_GRACE: Duration = Duration::from_secs(2);
 /// At most one failed handshake is logged in this time.
 const LOG_PERIOD: Duration = Duration::from_secs(1);
 /// Addresses whose certificates are remembered. No cluster has this many, so the others are stale.
@@ -63,6 +65,8 @@ pub(crate) struct Guard {
     sessions: Mutex<Vec<Weak<Session>>>,
     /// The certificate of the node that was last dialled at each address.
     dialled: Mutex<BTreeMap<String, CertificateInfo>>,
+    /// When [`NODE_CALLS_GRACE`] ends, by the runtime clock.
+    grace_end: Mutex<Duration>,
     reload: Notify,
     /// When the next failed handshake may be logged, by the runtime clock.
     log_at: Mutex<Duration>,
@@ -90,6 +94,7 @@ impl Guard {
             generation: AtomicU64::new(0),
             sessions: Mutex::default(),
             dialled: Mutex::default(),
+            grace_end: Mutex::default(),
             reload: Notify::new(),
             log_at: Mutex::default(),
             metrics: TlsMetrics::default(),
@@ -216,6 +221,9 @@ impl Guard {
 
     fn set_policy(&self, policy: Policy) {
         let dialled_tls = self.level() >= TlsLevel::Dial;
+        if self.level() < TlsLevel::Peers {
+            *self.grace_end.lock() = self.runtime.now() + NODE_CALLS_GRACE;
+        }
         let policy = Arc::new(policy);
         self.authorizer.install(policy.clone());
         self.policy.store(policy);
@@ -349,13 +357,21 @@ impl Guard {
         sessions.iter().filter_map(Weak::upgrade).collect()
     }
 
+    /// True if `session` may have a call open that the TLS level no longer admits.
+    fn is_below_level(&self, session: &Session) -> bool {
+        self.check_level(session, session.streams_rule()).is_err()
+            || (session.has_called_as_node()
+                && self.check_level(session, Rule::Node).is_err()
+                && self.runtime.now() >= *self.grace_end.lock())
+    }
+
     /// Closes the connections that the policy no longer admits, and those whose certificate `is_invalid`.
     fn sweep(&self, is_invalid: impl Fn(&NodeTls, &cribwork_tls::PeerCertificate) -> bool) {
         let Some(tls) = self.certificates() else { return };
         for session in self.open_sessions() {
             if session.certificate().is_some_and(|certificate| is_invalid(&tls, certificate)) {
                 session.permit.close("its certificate is no longer valid");
-            } else if self.check_level(&session, session.streams_rule()).is_err() {
+            } else if self.is_below_level(&session) {
                 session.permit.close("the TLS level was raised");
             } else if session.has_another_user() {
                 session.permit.close("its user was created or deleted");

@@ -211,6 +211,10 @@ impl Session {
         }
     }
 
+    pub(super) fn has_called_as_node(&self) -> bool {
+        self.is_node.load(Ordering::SeqCst)
+    }
+
     pub(super) fn is_plaintext_client(&self) -> bool {
         !self.has_tls()
             && self.is_client.load(Ordering::SeqCst)

@@ -26,6 +26,7 @@ use tonic::{Code, Request, Status, Streaming};
 use super::{LIMIT, Tenants};
 
 pub(super) const BATCH: &str = "/tikvpb.Tikv/BatchCommands";
+pub(super) const RELAY: &str = "/cribwork.relay.Relay/Exchange";
 pub(super) const DENIED: &str = "CW-AUTH-DENIED";
 
 /// The field numbers of the commands of `BatchCommands`, by name.
@@ -322,7 +323,7 @@ impl Stream {
     ) -> Result<Self, Box<Status>> {
         let (sender, receiver) = mpsc::channel(1);
         sender.try_send(call.request.clone()).unwrap();
-        let stays_open = call.path == BATCH || call.path == pdpb::TsoRequest::PATH;
+        let stays_open = [BATCH, RELAY, pdpb::TsoRequest::PATH].contains(&call.path.as_str());
         let sender = stays_open.then_some(sender);
         let mut request = Request::new(ReceiverStream::new(receiver));
         for &(name, value) in headers {

@@ -10,7 +10,7 @@ use cribwork_tests::wait_until;
 use serde_json::Value;
 use tonic::Code;
 
-use super::calls::{Call, Verdict};
+use super::calls::{Call, RELAY, Stream, Verdict};
 use super::{FOREIGN, LIMIT, MARKER, NOWHERE, Tenants, prewrite, words};
 
 const QUOTA: &str = "CW-AUTH-QUOTA";
@@ -213,4 +213,17 @@ fn a_node_goes_from_trial_to_enforcement_with_quotas_and_an_audit_log() {
     check_audit(&tenants);
     drop(neighbour);
     check_unwritable_audit_log(&mut tenants);
+}
+
+#[test]
+fn a_stream_between_nodes_ends_once_it_needs_a_node_certificate() {
+    let t = Tenants::start(1, "accept");
+    // An empty batch gets no response, so the only answer is the end of the stream.
+    let call = Call::untyped(RELAY, ());
+    let channels = [None, Some("alice")].map(|user| t.rig.channel(0, user));
+    let streams = channels.each_ref().map(|it| t.rig.wait(Stream::open(it, &[], &call)).unwrap());
+    t.change("config set tls peers");
+    for mut stream in streams {
+        assert_ne!(t.rig.wait(stream.answer()).verdict, Verdict::Succeeded);
+    }
 }
