@@ -20,7 +20,9 @@ use futures::future::join_all;
 use tonic::Code;
 
 use crate::security::Session;
-use crate::security::policy::{changed, id_of, level_of, parse_serial, refusal, revokes};
+use crate::security::policy::{
+    TokenUser, changed, id_of, level_of, parse_serial, refusal, revokes,
+};
 use crate::state::NodeState;
 
 /// Timeout of a call to one node.
@@ -77,7 +79,7 @@ pub(super) struct PolicyChange {
     pub(super) node: Arc<NodeState>,
     pub(super) session: Arc<Session>,
     /// The user of the request's token, which takes the place of the session's certificate.
-    pub(super) login: Option<String>,
+    pub(super) login: Option<TokenUser>,
 }
 
 impl PolicyChange {
@@ -94,7 +96,7 @@ impl PolicyChange {
     }
 
     fn user(&self) -> &str {
-        self.login.as_deref().unwrap_or(self.session.user())
+        self.login.as_ref().map_or(self.session.user(), |login| &*login.name)
     }
 
     async fn make(&self, change: Change) -> Result<Policy, ServerError> {
@@ -181,6 +183,14 @@ impl PolicyChange {
         let rights = table.rights(self.user());
         table.mode() != AuthMode::On
             || rights.is_some_and(|it| it.check_cluster(Right::Admin).is_ok())
+    }
+
+    /// True if `policy` has ended the caller's token or certificate. A change that is under way must not undo that.
+    fn has_lost_credentials(&self, policy: &Policy) -> bool {
+        let is_revoked = self.session.certificate().is_some_and(|own| {
+            policy.revoked.iter().any(|entry| revokes(entry, &own.info.serial, &own.info.issuer))
+        });
+        is_revoked || self.login.as_ref().is_some_and(|login| login.has_ended(policy))
     }
 
     async fn current(&self) -> Result<Policy, ServerError> {
@@ -346,6 +356,12 @@ impl PolicyChange {
                 return Err(refused(
                     "the caller no longer has the right admin",
                     "ask an administrator",
+                ));
+            }
+            if self.has_lost_credentials(&base) {
+                return Err(refused(
+                    "the caller's password was changed, or its certificate was revoked",
+                    "log in again, or use another certificate",
                 ));
             }
             let next = (edit.apply)(&base)?;

@@ -1,9 +1,13 @@
 //! The rules of the security policy. They are pure functions.
 
+use std::sync::Arc;
+
+use bytes::Bytes;
 use cribwork_auth::AuthMode;
+use cribwork_auth::change::password_of;
 use cribwork_auth::rules::Rule;
 use cribwork_proto::cribwork::security::change_request::Change;
-use cribwork_proto::cribwork::security::{CertificateId, Policy, TlsLevel};
+use cribwork_proto::cribwork::security::{CertificateId, Password, Policy, TlsLevel};
 use cribwork_rpc::ServerError;
 use cribwork_tls::CertificateInfo;
 use tonic::Code;
@@ -27,6 +31,24 @@ pub(crate) enum Credentials {
 impl Credentials {
     pub(crate) fn has_certificate(self) -> bool {
         matches!(self, Credentials::User | Credentials::Node)
+    }
+}
+
+/// The user of a request's valid token, as a request extension.
+#[derive(Clone)]
+pub(crate) struct TokenUser {
+    pub(crate) name: Arc<str>,
+    token_key: Bytes,
+}
+
+impl TokenUser {
+    pub(crate) fn of(password: &Password) -> Self {
+        Self { name: password.user.as_str().into(), token_key: password.token_key.clone() }
+    }
+
+    /// True if `policy` no longer has the password for which the token was issued.
+    pub(crate) fn has_ended(&self, policy: &Policy) -> bool {
+        password_of(policy, &self.name).is_none_or(|it| it.token_key != self.token_key)
     }
 }
 

@@ -368,15 +368,20 @@ pub(super) async fn send(channel: &Channel, headers: Headers<'_>, call: &Call) -
 /// As [`send`], but sends only the headers until the returned sender is used.
 pub(super) fn send_later(
     channel: &Channel,
+    headers: Headers<'_>,
     call: &Call,
 ) -> (mpsc::Sender<()>, impl Future<Output = Answer>) {
     let (release, released) = mpsc::channel(1);
     let request = call.request.clone();
     let answer = async move {
         let body = ReceiverStream::new(released).map(move |()| request.clone());
+        let mut delayed = Request::new(body);
+        for &(name, value) in headers {
+            delayed.metadata_mut().insert(name, value.parse().unwrap());
+        }
         let mut grpc = Grpc::new(channel.clone());
         grpc.ready().await.unwrap();
-        match grpc.client_streaming(Request::new(body), call.path.parse().unwrap(), Encoded).await {
+        match grpc.client_streaming(delayed, call.path.parse().unwrap(), Encoded).await {
             Ok(response) => Answer::of_response((call.show)(response.into_inner())),
             Err(status) => Answer::of_status(&status),
         }

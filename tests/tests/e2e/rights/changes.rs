@@ -220,7 +220,7 @@ fn check_delayed_request(t: &Tenants) {
         header: None,
     });
     let channel = t.connect("consumer");
-    let (release, delayed) = send_later(&channel, &call);
+    let (release, delayed) = send_later(&channel, &[], &call);
     let (answer, ()) = t.rig.wait(async {
         tokio::join!(delayed, async {
             // The node admits the calls of a connection in order, so it has admitted the first by now.

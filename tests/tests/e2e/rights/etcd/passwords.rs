@@ -11,7 +11,7 @@ use cribwork_tests::wait_until;
 use tonic::Code;
 
 use super::{Client, PORTS, Refusal, USER_EMPTY, enforcing, get, put};
-use crate::rights::calls::{Call, Verdict, send};
+use crate::rights::calls::{Call, Verdict, send, send_later};
 use crate::rights::{FOREIGN, LIMIT, MARKER, Tenants};
 
 const INVALID_TOKEN: Refusal = (Code::Unauthenticated, "etcdserver: invalid auth token");
@@ -218,4 +218,50 @@ fn the_auth_service_sets_up_and_ends_authentication_as_in_etcd() {
     certified.with_token("stale").must(get("a/k", ""));
     t.change("config set tls off");
     stranger(&t, 0).assert_refused(login("root", "second"), AUTH_FAILED);
+}
+
+/// Sends the headers of `call`, then has `root` make `change`, then sends the request. Returns the answer's text.
+fn delayed_past(client: &Client<'_>, call: &Call, change: &Call) -> String {
+    let root = Client::new(client.t, "root");
+    let headers = [("token", client.token.as_deref().unwrap())];
+    let (release, delayed) = send_later(&client.channel, &headers, call);
+    let meanwhile = async {
+        // The node admits the calls of a connection in order, so it has admitted the first by now.
+        send(&client.channel, &headers, &Call::of(AuthStatusRequest {})).await;
+        let changed = send(&root.channel, &[], change).await;
+        assert_eq!(changed.verdict, Verdict::Succeeded, "{}", changed.text);
+        release.try_send(()).unwrap();
+        drop(release);
+    };
+    client.t.rig.wait(async { tokio::join!(delayed, meanwhile) }).0.text
+}
+
+#[test]
+fn a_call_under_way_does_not_outlast_its_password_or_right() {
+    let t = enforcing(1, &[]);
+    add_bob(&Client::new(&t, "root"));
+    t.change("role grant app admin");
+    let bob = || logged_in(&t, "bob", "first");
+    // The same password ends the old tokens too.
+    let renew = Call::of(AuthUserChangePasswordRequest {
+        name: "bob".into(),
+        password: password("first"),
+        ..Default::default()
+    });
+    for call in [Call::of(put("a/k", "late")), renew.clone()] {
+        let text = delayed_past(&bob(), &call, &renew);
+        assert!(text.contains(INVALID_TOKEN.1), "{}: {text}", call.path);
+    }
+
+    // The second change waits for its hash while the first one ends its token.
+    let client = bob();
+    let headers = [("token", client.token.as_deref().unwrap())];
+    let change = || send(&client.channel, &headers, &renew);
+    let (one, other) = t.rig.wait(async { tokio::join!(change(), change()) });
+    let succeeded = [&one, &other].map(|it| it.verdict == Verdict::Succeeded);
+    assert_ne!(succeeded[0], succeeded[1], "{one:?} {other:?}");
+
+    let leave = Call::of(AuthUserRevokeRoleRequest { name: "bob".into(), role: "app".into() });
+    let text = delayed_past(&bob(), &Call::of(AuthUserListRequest {}), &leave);
+    assert!(text.contains("etcdserver: permission denied"), "{text}");
 }

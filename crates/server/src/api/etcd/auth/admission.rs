@@ -1,17 +1,21 @@
 //! Identifies the caller of each call on an etcd port, and checks the method's rule.
 
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
+use bytes::Bytes;
 use cribwork_auth::audit::Outcome;
 use cribwork_auth::rules::{self, Rule};
 use cribwork_auth::{AuthMode, Caller, Denied, Right, Tenant, token};
 use cribwork_rpc::{OverTls, ServerError};
 use http::{HeaderMap, Request};
+use http_body::Frame;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::errors::{Known, status};
-use crate::security::policy::{Credentials, refusal};
+use crate::security::policy::{Credentials, TokenUser, refusal};
 use crate::security::{Guard, Session};
 use crate::state::NodeState;
 
@@ -26,9 +30,29 @@ const OPEN_ENDED: [&str; 5] = [
     "/v3electionpb.Election/Observe",
 ];
 
-/// Marks a request whose [`Caller`] comes from a token.
-#[derive(Clone, Copy)]
-pub(super) struct ByToken;
+/// The body of a request with a token. It fails once the token's password has ended, so that a client cannot send its
+/// headers early and its request after that.
+struct TokenBody {
+    body: Body,
+    guard: Arc<Guard>,
+    user: TokenUser,
+}
+
+impl http_body::Body for TokenBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let frame = Pin::new(&mut self.body).poll_frame(context);
+        if frame.is_ready() && self.user.has_ended(&self.guard.policy()) {
+            return Poll::Ready(Some(Err(Known::InvalidToken.into())));
+        }
+        frame
+    }
+}
 
 /// Checks a call, and attaches its session and the caller whose rights apply.
 pub(crate) fn admit(
@@ -50,8 +74,12 @@ pub(crate) fn admit(
     if session.has_tls() {
         extensions.insert(OverTls);
     }
-    if let Some(by_token) = by_token {
-        extensions.insert(by_token);
+    if let Some(user) = by_token {
+        extensions.insert(user.clone());
+        if !OPEN_ENDED.contains(&request.uri().path()) {
+            let body = std::mem::take(request.body_mut());
+            *request.body_mut() = Body::new(TokenBody { body, guard: node.guard.clone(), user });
+        }
     }
     Ok(())
 }
@@ -60,7 +88,7 @@ fn identify(
     node: &NodeState,
     session: &Session,
     request: &Request<Body>,
-) -> Result<(Caller, Option<ByToken>), ServerError> {
+) -> Result<(Caller, Option<TokenUser>), ServerError> {
     let (guard, path) = (&*node.guard, request.uri().path());
     let own = guard.authorizer.caller(session);
     let Some(rule) = rules::of_etcd_method(path) else {
@@ -88,7 +116,7 @@ fn identify(
             };
             let stays_open = OPEN_ENDED.contains(&path);
             let admitted = guard.admit_login(session, password, rule, path, stays_open);
-            (admitted.map_err(in_etcd_terms)?, Some(ByToken))
+            (admitted.map_err(in_etcd_terms)?, Some(TokenUser::of(password)))
         }
     };
     // The `Auth` service records the calls that need `admin`, with their targets.

@@ -12,7 +12,7 @@ use cribwork_rpc::ServerError;
 use cribwork_types::namespace::Name;
 use tonic::{Code, Request, Response, Status};
 
-use super::admission::{AUTH_PATH, ByToken, in_etcd_terms};
+use super::admission::{AUTH_PATH, in_etcd_terms};
 use super::edits::{Action, find_role, find_user, is_root_role};
 use super::errors::{Known, status};
 use super::permissions;
@@ -20,7 +20,7 @@ use crate::api::policy_change::{PolicyChange, refused};
 use crate::api::security_service::session_of;
 use crate::security::Session;
 use crate::security::passwords::Verdict;
-use crate::security::policy::refusal;
+use crate::security::policy::{TokenUser, refusal};
 use crate::state::NodeState;
 
 /// Size limit of a request. Strangers may call `Authenticate`, and their requests wait in a queue.
@@ -43,7 +43,7 @@ struct Call {
     node: Arc<NodeState>,
     session: Arc<Session>,
     caller: Caller,
-    by_token: bool,
+    login: Option<TokenUser>,
     path: String,
     header: Option<ResponseHeader>,
 }
@@ -56,9 +56,9 @@ impl AuthService {
         let session = session_of(&extensions)?;
         let own = node.guard.authorizer.caller(&session);
         let caller = extensions.get::<Caller>().unwrap_or(own).clone();
-        let (by_token, path) =
-            (extensions.get::<ByToken>().is_some(), format!("{AUTH_PATH}{method}"));
-        Ok((Call { node, session, caller, by_token, path, header }, message))
+        let (login, path) =
+            (extensions.get::<TokenUser>().cloned(), format!("{AUTH_PATH}{method}"));
+        Ok((Call { node, session, caller, login, path, header }, message))
     }
 }
 
@@ -71,6 +71,14 @@ impl Call {
     fn check_admin(&self) -> Result<(), Status> {
         let checked = self.caller.check(&self.path, |rights| rights.check_cluster(Right::Admin));
         checked.map_err(|denied| status(in_etcd_terms(denied.into())))
+    }
+
+    /// Repeats the check of a method that needs `admin`. On trial, the first check has audited it already.
+    fn recheck_admin(&self) -> Result<(), Status> {
+        match self.caller.tenant().is_some_and(|tenant| tenant.is_enforced()) {
+            true => self.check_admin(),
+            false => Ok(()),
+        }
     }
 
     fn require_tls(&self) -> Result<(), ServerError> {
@@ -99,11 +107,8 @@ impl Call {
 
     /// Audits and makes a change, and returns once every node enforces it.
     async fn change(self, action: Action) -> Result<Option<ResponseHeader>, Status> {
-        if self.caller.tenant().is_some_and(|tenant| tenant.is_enforced()) {
-            self.check_admin()?;
-        }
-        let login = self.by_token.then(|| self.user().to_owned());
-        let (Self { node, session, caller, path, header, .. }, target) = (self, action.target());
+        self.recheck_admin()?;
+        let (Self { node, session, caller, login, path, header }, target) = (self, action.target());
         let started = node.guard.authorizer.audit_start(&caller, &path, &target).await;
         started.map_err(|failed| status(failed.into()))?;
         let changed = PolicyChange { node, session, login }.run_edit(action.into_edit()).await;
@@ -231,6 +236,7 @@ impl Auth for AuthService {
         request: Request<pb::AuthUserListRequest>,
     ) -> Answer<pb::AuthUserListResponse> {
         let (call, _) = self.open("UserList", request)?;
+        call.recheck_admin()?;
         let policy = call.node.guard.policy();
         let users = with_root(policy.users.iter().map(|user| user.name.as_str()));
         Ok(Response::new(pb::AuthUserListResponse { header: call.header, users }))
@@ -310,6 +316,7 @@ impl Auth for AuthService {
         request: Request<pb::AuthRoleListRequest>,
     ) -> Answer<pb::AuthRoleListResponse> {
         let (call, _) = self.open("RoleList", request)?;
+        call.recheck_admin()?;
         let policy = call.node.guard.policy();
         let roles = with_root(policy.roles.iter().map(|role| role.name.as_str()));
         Ok(Response::new(pb::AuthRoleListResponse { header: call.header, roles }))
