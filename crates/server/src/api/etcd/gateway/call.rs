@@ -167,7 +167,8 @@ impl Requests {
         self.has_sent = true;
         let (descriptor, bytes) = (self.method.descriptor.input(), text.len());
         let encode = move || json::to_protobuf(descriptor, &text);
-        let message = convert(self.runtime.clone(), bytes, encode).await?;
+        let conversion = convert(self.runtime.clone(), bytes, encode);
+        let message = within_quota(&mut self.share, bytes, conversion).await?;
         if message.len() > MESSAGE_BYTES_MAX {
             return Err(message_too_large(message.len(), MESSAGE_BYTES_MAX));
         }
@@ -241,6 +242,23 @@ async fn convert(
     }
 }
 
+/// Counts a request of `bytes` bytes until its `conversion` ends. Requests can arrive faster than the blocking pool
+/// converts them, and nothing else bounds those that wait.
+async fn within_quota(
+    share: &mut QuotaShare,
+    bytes: usize,
+    conversion: impl Future<Output = Result<Vec<u8>, Status>>,
+) -> Result<Vec<u8>, Status> {
+    share.set(bytes);
+    let converted = tokio::select! {
+        biased;
+        converted = conversion => converted,
+        status = share.evicted() => Err(status),
+    };
+    share.set(0);
+    converted
+}
+
 /// Returns each gRPC message as its bytes.
 struct Undecoded;
 
@@ -255,7 +273,21 @@ impl Decoder for Undecoded {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+
     use super::*;
+    use crate::net::InboundQuota;
+
+    #[tokio::test]
+    async fn a_request_that_awaits_its_conversion_counts_against_the_quota() {
+        let (quota, bytes) = (InboundQuota::new(0), 16 << 20);
+        let (mut older, mut newer) = (quota.share(), quota.share());
+        let mut waiting = Box::pin(within_quota(&mut older, bytes, pending()));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        assert!(within_quota(&mut newer, bytes, ready(Ok(Vec::new()))).await.is_ok());
+        let refusal = waiting.now_or_never().unwrap().unwrap_err();
+        assert_eq!(refusal.code(), Code::ResourceExhausted);
+    }
 
     #[test]
     fn only_credentials_and_metadata_reach_the_service() {
