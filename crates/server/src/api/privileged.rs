@@ -144,7 +144,8 @@ pub(crate) fn target(path: &str, body: &Bytes) -> Option<String> {
         "Init" => fields::<admin::InitRequest>(body),
         "Config" => {
             let request: admin::ConfigRequest = decode(body)?;
-            Some(format!("{} = {}", request.key, request.value?))
+            // The service ignores padding, which would push the setting out of the audit log's line.
+            Some(format!("{} = {}", request.key.trim(), request.value?.trim()))
         }
         "Split" => Some(Shown(&decode::<admin::SplitRequest>(body)?.key).to_string()),
         "Scatter" => fields::<admin::ScatterRequest>(body),
@@ -175,6 +176,12 @@ pub(crate) fn target(path: &str, body: &Bytes) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_setting_is_audited_without_its_padding() {
+        let body = Bytes::from_static(b"\0\0\0\0\x0d\x0a\x05 auth\x12\x04 off");
+        assert_eq!(target("/Admin/Config", &body).as_deref(), Some("auth = off"));
+    }
 
     #[tokio::test]
     async fn only_the_first_message_is_passed_on() {
