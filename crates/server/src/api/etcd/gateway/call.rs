@@ -12,7 +12,7 @@ use futures::{StreamExt, stream};
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri, Version};
 use http_body::Body as _;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tonic::body::Body;
 use tonic::codec::{DecodeBuf, Decoder};
 use tonic::{Code, Status, Streaming};
@@ -28,6 +28,10 @@ use crate::security::Session;
 const INLINE_BYTES_MAX: usize = 128 * 1024;
 /// An HTTP header with this prefix is gRPC metadata.
 const METADATA_PREFIX: &str = "grpc-metadata-";
+/// Large requests that the process parses at a time. One with the most values takes 90 MB meanwhile.
+const PARSERS_MAX: usize = 2;
+
+static PARSERS: Semaphore = Semaphore::const_new(PARSERS_MAX);
 
 /// Calls `method` with the JSON requests in `body`. The responses of a stream are lines of a chunked body.
 pub(super) async fn call(
@@ -167,7 +171,7 @@ impl Requests {
         self.has_sent = true;
         let (descriptor, bytes) = (self.method.descriptor.input(), text.len());
         let encode = move || json::to_protobuf(descriptor, &text);
-        let conversion = convert(self.runtime.clone(), bytes, encode);
+        let conversion = convert_request(self.runtime.clone(), bytes, encode);
         let message = within_quota(&mut self.share, bytes, conversion).await?;
         if message.len() > MESSAGE_BYTES_MAX {
             return Err(message_too_large(message.len(), MESSAGE_BYTES_MAX));
@@ -242,6 +246,21 @@ async fn convert(
     }
 }
 
+/// As [`convert`], but a large request waits for one of the [`PARSERS`].
+async fn convert_request(
+    runtime: Arc<dyn Runtime>,
+    bytes: usize,
+    job: impl FnOnce() -> Result<Vec<u8>, Status> + Send + 'static,
+) -> Result<Vec<u8>, Status> {
+    let parser = if bytes > INLINE_BYTES_MAX { PARSERS.acquire().await.ok() } else { None };
+    // The job holds the permit, because it continues if the request is cancelled.
+    let permitted = move || {
+        let _parser = parser;
+        job()
+    };
+    convert(runtime, bytes, permitted).await
+}
+
 /// Counts a request of `bytes` bytes until its `conversion` ends. Requests can arrive faster than the blocking pool
 /// converts them, and nothing else bounds those that wait.
 async fn within_quota(
@@ -273,10 +292,21 @@ impl Decoder for Undecoded {
 
 #[cfg(test)]
 mod tests {
+    use cribwork_runtime::TokioRuntime;
     use futures::FutureExt;
 
     use super::*;
     use crate::net::InboundQuota;
+
+    #[tokio::test]
+    async fn only_a_large_request_takes_a_parser() {
+        let runtime: Arc<dyn Runtime> =
+            Arc::new(TokioRuntime::new(tokio::runtime::Handle::current()));
+        for (bytes, taken) in [(INLINE_BYTES_MAX + 1, 1_u8), (INLINE_BYTES_MAX, 0)] {
+            let job = || Ok(vec![(PARSERS_MAX - PARSERS.available_permits()) as u8]);
+            assert_eq!(convert_request(runtime.clone(), bytes, job).await.unwrap(), [taken]);
+        }
+    }
 
     #[tokio::test]
     async fn a_request_that_awaits_its_conversion_counts_against_the_quota() {
