@@ -9,6 +9,10 @@ use rocksdb::{DB, DBRawIterator, ErrorKind, ReadOptions, ReadTier, Snapshot};
 use super::database::Database;
 use crate::{Cursor, EngineError, EngineSnapshot, cache_only};
 
+/// A cache-only cursor over [`Cf::Meta`] misses if one step passes more deleted or overwritten rows than this. Its
+/// caller limits the rows that it reads, but cannot see those.
+const SKIPPED_ROWS_MAX: u64 = 4096;
+
 /// Converts a range's end to RocksDB's form: `None` if unbounded.
 pub(crate) fn bound(end: &Bytes) -> Option<&[u8]> {
     (!end.is_empty()).then_some(&end[..])
@@ -65,6 +69,9 @@ impl RocksSnapshot {
         mut options: ReadOptions,
     ) -> Box<dyn Cursor + Send + '_> {
         options.set_read_tier(read_tier());
+        if cf == Cf::Meta && cache_only::is_active() {
+            options.set_max_skippable_internal_keys(SKIPPED_ROWS_MAX);
+        }
         options.set_iterate_lower_bound(&range.start[..]);
         if let Some(end) = bound(&range.end) {
             // An inverted range is an empty one.
@@ -223,5 +230,20 @@ mod tests {
         let snapshot = Watched::new(engine.clone(), Arc::new(|_| {})).snapshot();
         assert!(cached_after(snapshot.uncached_cursor(Cf::Raw, &KeyRange::all())) < 64 << 10);
         assert!(cached_after(snapshot.cursor(Cf::Raw, &KeyRange::all())) > 1 << 20);
+    }
+
+    #[test]
+    fn a_cache_only_cursor_gives_up_among_many_deleted_rows() {
+        let directory = tempfile::tempdir().unwrap();
+        let engine = RocksEngine::open(directory.path(), EngineOptions::small()).unwrap();
+        let mut batch = WriteBatch::new();
+        (0..2 * SKIPPED_ROWS_MAX)
+            .for_each(|key| batch.delete(Cf::Meta, key.to_be_bytes().to_vec()));
+        batch.put(Cf::Meta, "last", "row");
+        engine.write(&batch).unwrap();
+        let snapshot = engine.snapshot();
+        let seek = || snapshot.cursor(Cf::Meta, &KeyRange::all()).seek_to_first();
+        assert!(cache_only(seek).is_none());
+        assert!(seek().unwrap());
     }
 }
