@@ -54,6 +54,8 @@ pub enum LeaseEvent {
         /// Its time to live, in seconds.
         ttl: i64,
     },
+    /// It has ended, but some of its keys are left. It must be revoked again.
+    Draining(i64),
     /// It was revoked, or has expired.
     Ended(i64),
 }

@@ -9,8 +9,12 @@ use prost::Message;
 
 use crate::draft::{Draft, Inputs, LeaseEvent, Stop, encoded};
 use crate::keys::{self, Kind};
-use crate::limits::{LEASES_MAX, PAIR_OVERHEAD_BYTES, TTL_MIN, page_bytes};
+use crate::limits::{DELETION_BYTES_MAX, LEASES_MAX, PAIR_OVERHEAD_BYTES, TTL_MIN, page_bytes};
+use crate::write::deletion_bytes;
 use crate::{Failure, FailureKind};
+
+/// The row of a lease that has ended, but still has keys. It has no time to live, so any leader expires it at once.
+const DRAINING: Lease = Lease { ttl: 0, left_ms: 0 };
 
 /// The first id of the page that `token` stands for.
 ///
@@ -25,7 +29,12 @@ pub fn next_page(token: &[u8]) -> Result<i64, Failure> {
 }
 
 impl Draft {
+    /// The lease, unless it has ended.
     pub(crate) fn lease(&self, id: i64) -> Result<Option<Lease>, Failure> {
+        Ok(self.lease_row(id)?.filter(|it| *it != DRAINING))
+    }
+
+    fn lease_row(&self, id: i64) -> Result<Option<Lease>, Failure> {
         self.get(&keys::lease(&self.name, id))
     }
 
@@ -52,7 +61,9 @@ impl Draft {
                 page.next = Bytes::copy_from_slice(&id.to_be_bytes());
                 return false;
             }
-            page.leases.push(namespaces::Lease { id, ttl: lease.ttl });
+            if lease != DRAINING {
+                page.leases.push(namespaces::Lease { id, ttl: lease.ttl });
+            }
             true
         })?;
         Ok(page)
@@ -60,7 +71,7 @@ impl Draft {
 
     /// Returns the granted time to live.
     pub(crate) fn grant(&mut self, id: i64, ttl: i64) -> Result<i64, Failure> {
-        if self.lease(id)?.is_some() {
+        if self.lease_row(id)?.is_some() {
             return Err(FailureKind::LeaseExists.into());
         }
         if self.state.leases >= LEASES_MAX {
@@ -98,14 +109,28 @@ impl Draft {
         })
     }
 
-    /// Deletes the lease and its keys, in key order.
+    /// Deletes the lease and its keys, in key order. If they are too many for one revision, the lease is left draining.
     pub(crate) fn revoke(&mut self, id: i64, inputs: &Inputs) -> Result<(), Stop> {
-        self.lease(id)?.ok_or(FailureKind::LeaseNotFound)?;
+        self.lease_row(id)?.ok_or(FailureKind::LeaseNotFound)?;
         self.check_lease_keys(id, inputs)?;
-        for key in self.attached_keys(id)? {
+        let (mut found, mut bytes, mut has_more) = (Vec::new(), self.written_bytes, false);
+        self.each_attached(id, |key| {
+            has_more = bytes >= DELETION_BYTES_MAX;
+            if !has_more {
+                bytes += deletion_bytes(key);
+                found.push(Bytes::copy_from_slice(key));
+            }
+            Ok(!has_more)
+        })?;
+        for key in found {
             if let Some(version) = self.current(&key)? {
                 self.delete_key(key, version);
             }
+        }
+        if has_more {
+            self.write(keys::lease(&self.name, id), encoded(&DRAINING));
+            self.lease_events.push(LeaseEvent::Draining(id));
+            return Ok(());
         }
         self.state.leases -= 1;
         self.write(keys::lease(&self.name, id), None);
@@ -113,14 +138,15 @@ impl Draft {
         Ok(())
     }
 
-    fn attached_keys(&self, id: i64) -> Result<Vec<Bytes>, Stop> {
-        let (span, mut found) = (keys::attached_span(&self.name, id), Vec::new());
+    /// Passes the keys of a lease to `visit`, until it returns false.
+    fn each_attached(
+        &self,
+        id: i64,
+        mut visit: impl FnMut(&[u8]) -> Result<bool, Stop>,
+    ) -> Result<(), Stop> {
+        let span = keys::attached_span(&self.name, id);
         let prefix = span.start.len();
-        self.each_row(span, |row, _| {
-            found.push(Bytes::copy_from_slice(&row[prefix..]));
-            Ok(true)
-        })?;
-        Ok(found)
+        self.each_row(span, |row, _| visit(&row[prefix..]))
     }
 
     /// Refuses a lease that has a key outside those that the caller may use.
@@ -155,8 +181,12 @@ impl Draft {
                 return Err(FailureKind::NoLeader.into());
             }
             self.check_lease_keys(request.id, inputs)?;
-            reply.keys = self.attached_keys(request.id)?;
-            self.check_reply_size(reply.encoded_len())?;
+            let mut bytes = 0;
+            self.each_attached(request.id, |key| {
+                bytes += size_of::<Bytes>() + key.len();
+                reply.keys.push(Bytes::copy_from_slice(key));
+                self.check_reply_size(bytes).map(|()| true)
+            })?;
         }
         Ok(reply)
     }

@@ -12,7 +12,7 @@ pub const OPERATIONS_MAX: usize = 128;
 pub const NESTING_MAX: usize = 16;
 /// Maximum number of comparisons and operations in a request, at all depths.
 pub const OPERATIONS_IN_ALL_MAX: usize = 16 * 1024;
-/// Maximum size of the rows that one `DeleteRange` writes, which are in memory until it is done.
+/// Maximum size of the rows that one `DeleteRange`, or one step of a revocation, holds in memory and writes.
 pub const DELETION_BYTES_MAX: usize = 256 << 20;
 /// Maximum size of the values that one request keeps with `ignore_value`. It writes each of them again.
 pub const REWRITTEN_BYTES_MAX: usize = 32 << 20;

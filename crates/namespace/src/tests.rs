@@ -14,7 +14,7 @@ use cribwork_proto::etcd::etcdserverpb::*;
 use cribwork_types::namespace::{Name, area};
 use cribwork_types::{Cf, KeyRange, SplitMix64, WriteBatch};
 
-use crate::limits::{KEY_BYTES_MAX, NESTING_MAX, REWRITTEN_BYTES_MAX};
+use crate::limits::{DELETION_BYTES_MAX, KEY_BYTES_MAX, NESTING_MAX, REWRITTEN_BYTES_MAX};
 use crate::*;
 
 type Pairs = BTreeMap<Bytes, Bytes>;
@@ -410,4 +410,28 @@ fn a_small_request_cannot_rewrite_values_without_bound() {
     };
     assert_eq!(store.refusal(Request::Txn(txn((0..count).map(keep)))), FailureKind::OverLimit);
     store.run(Request::Txn(txn((1..count).map(keep))));
+}
+
+#[test]
+fn a_lease_with_too_many_keys_ends_at_once_and_loses_them_in_steps() {
+    let store = Store::new();
+    store.run(grant(1));
+    for key in ["a", "b", "c"] {
+        store.run(Request::Put(put(key, "", 1)));
+    }
+    for left in [2, 1, 0] {
+        assert_eq!(store.refusal(grant(1)), FailureKind::LeaseExists);
+        let mut draft = store.draft();
+        // Leaves room for one key.
+        draft.written_bytes = DELETION_BYTES_MAX - 1;
+        draft.evaluate(&Request::Revoke(Revoke { id: 1 }), &Inputs::default()).unwrap();
+        let event = if left > 0 { LeaseEvent::Draining(1) } else { LeaseEvent::Ended(1) };
+        assert_eq!(draft.lease_events, [event]);
+        store.write(draft);
+        assert_eq!(store.pairs_at(0).len(), left);
+        assert_eq!(store.run(Request::KeepAlive(1)).reply, Some(Reply::Ttl(0)));
+        assert_eq!(store.refusal(Request::Put(put("d", "", 1))), FailureKind::LeaseNotFound);
+        assert!(store.draft().list_leases(0).unwrap().leases.is_empty());
+    }
+    assert_eq!(store.draft().state().leases, 0);
 }

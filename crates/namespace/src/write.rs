@@ -20,6 +20,11 @@ pub(crate) fn sizes(key_bytes: usize, version: &Version) -> (u64, u64) {
     (key_bytes + VERSION_OVERHEAD_BYTES, key_bytes + u64::from(version.value_bytes))
 }
 
+/// What the deletion of `key` counts towards [`DELETION_BYTES_MAX`].
+pub(crate) fn deletion_bytes(key: &[u8]) -> usize {
+    4 * key.len() + DELETION_OVERHEAD_BYTES
+}
+
 impl Draft {
     /// The checks of a put that depend on the data.
     pub(crate) fn check_put(&self, put: &PutRequest, inputs: &Inputs) -> Result<(), Stop> {
@@ -69,7 +74,7 @@ impl Draft {
     ) -> Result<DeleteRangeResponse, Stop> {
         let (mut found, mut bytes) = (Vec::new(), self.written_bytes);
         self.each_named((&request.key, &request.range_end), self.revision(), |key, version| {
-            bytes += 4 * key.len() + DELETION_OVERHEAD_BYTES;
+            bytes += deletion_bytes(key);
             if bytes > DELETION_BYTES_MAX {
                 let why = format!("too many keys for one request: delete at most {}", found.len());
                 return Err(Failure::new(FailureKind::OverLimit, why).into());

@@ -57,7 +57,7 @@ impl Table {
         self.remove(id);
         let (deadline, due) = (now + left, now + left.min(checkpoint_period()));
         self.schedule.insert((due, id));
-        self.timers.insert(id, Timer { ttl, deadline, due, has_checkpoint, is_ending: false });
+        self.timers.insert(id, Timer { ttl, deadline, due, has_checkpoint, is_ending: ttl == 0 });
     }
 
     fn restart(&mut self, id: i64, ttl: i64, now: Duration) {
@@ -126,7 +126,7 @@ impl Leases {
     /// Sends the keep-alives of leases that are about to be revoked to the sequencer.
     pub(super) fn proposing(&self, events: &[LeaseEvent]) {
         for event in events {
-            if let LeaseEvent::Ended(id) = event {
+            if let LeaseEvent::Draining(id) | LeaseEvent::Ended(id) = event {
                 self.0.lock().timers.entry(*id).and_modify(|timer| timer.is_ending = true);
             }
         }
@@ -136,6 +136,7 @@ impl Leases {
         for event in events {
             match *event {
                 LeaseEvent::Renewed { id, ttl } => self.0.lock().restart(id, ttl, now),
+                LeaseEvent::Draining(id) => self.0.lock().restart(id, 0, now),
                 LeaseEvent::Ended(id) => self.0.lock().remove(id),
             }
         }
@@ -160,6 +161,16 @@ mod tests {
         assert_eq!(leases.renew(1, 3, at(9)), None);
         leases.applied(&[LeaseEvent::Ended(1)], at(9));
         assert_eq!(leases.next_due(), None);
+    }
+
+    #[test]
+    fn a_draining_lease_is_due_at_once_under_any_leader() {
+        let leases = Leases::default();
+        let stored = vec![(1, Lease::default()), (2, Lease { ttl: 5, left_ms: 0 })];
+        leases.load(3, stored, at(0));
+        leases.applied(&[LeaseEvent::Draining(2)], at(0));
+        assert_eq!((leases.renew(1, 3, at(0)), leases.renew(2, 3, at(0))), (None, None));
+        assert_eq!(leases.take_due(at(0)), [Due::Expiry(1), Due::Expiry(2)]);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use cribwork_kv::maintenance::write_rate;
 use cribwork_multiraft::{ReadHandle, Replica};
-use cribwork_namespace::{Commit, Draft, Failure, FailureKind, State, Stop};
+use cribwork_namespace::{Commit, Draft, Failure, FailureKind, LeaseEvent, State, Stop};
 use cribwork_types::namespace::Name;
 use cribwork_types::quirk::{Quirk, hold_up};
 use cribwork_types::{RuntimeExt, WriteBatch, mutant};
@@ -243,7 +243,9 @@ impl Sequencer {
         let mut ended = Ok(bytes);
         for (job, result) in results {
             match (&job.work, &result) {
-                (Work::Lease(Due::Expiry(_)), Ok(_)) => {
+                (Work::Lease(Due::Expiry(id)), Ok(_))
+                    if lease_events.contains(&LeaseEvent::Ended(*id)) =>
+                {
                     context.parts.metrics.expired_leases.inc();
                 }
                 (Work::Lease(_), Err(Stop::Failed(failure))) => ended = Err(failure.clone()),
