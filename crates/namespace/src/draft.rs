@@ -105,6 +105,8 @@ pub struct Draft {
     pub(crate) has_changed: bool,
     /// The size of the values that its puts with `ignore_value` write again.
     pub(crate) rewritten_bytes: usize,
+    /// The read cost of the requests before it.
+    pub(crate) earlier_cost: usize,
     rows_left: Cell<usize>,
 }
 
@@ -140,6 +142,7 @@ impl Draft {
             reply: ReplyPairs::default(),
             has_changed: false,
             rewritten_bytes: 0,
+            earlier_cost: 0,
             rows_left: Cell::new(usize::MAX),
         })
     }
@@ -152,6 +155,11 @@ impl Draft {
     /// The size of the rows that they write.
     pub fn written_bytes(&self) -> usize {
         self.written_bytes
+    }
+
+    /// The rows that they have scanned, plus the KiB of values that they have read. Failed requests count too.
+    pub fn read_cost(&self) -> usize {
+        self.rows.cost.get()
     }
 
     /// True if puts and grants are refused for lack of space.
@@ -174,6 +182,7 @@ impl Draft {
         let (change_writes, other_writes) = (self.change_writes.len(), self.other_writes.len());
         let (changes, lease_events) = (self.changes.len(), self.lease_events.len());
         self.reply = ReplyPairs::default();
+        self.earlier_cost = self.read_cost();
         let result = request(self);
         if result.is_ok() {
             self.state.revision = self.revision();

@@ -16,6 +16,8 @@ pub const OPERATIONS_IN_ALL_MAX: usize = 16 * 1024;
 pub const DELETION_BYTES_MAX: usize = 256 << 20;
 /// Maximum size of the values that one request keeps with `ignore_value`. It writes each of them again.
 pub const REWRITTEN_BYTES_MAX: usize = 32 << 20;
+/// A transaction fails if it has more to do after scanning this many rows. Each KiB of a value that it reads is a row.
+pub const READ_COST_MAX: usize = 2_000_000;
 /// Maximum number of leases.
 pub const LEASES_MAX: u64 = 1_000_000;
 /// A shorter time to live is raised to this many seconds, as in etcd.

@@ -124,6 +124,7 @@ impl Draft {
         let (mut values, mut needed) = (Vec::with_capacity(found.len()), Vec::new());
         for (_, version) in found {
             self.count_row()?;
+            self.rows.cost.set(self.read_cost() + version.value_bytes.div_ceil(1024) as usize);
             let position = version.position.unwrap_or_default();
             if version.value_bytes == 0 {
                 values.push(Bytes::new());

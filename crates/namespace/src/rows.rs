@@ -1,5 +1,6 @@
 //! A snapshot with writes laid over it, which can be undone.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -19,11 +20,13 @@ pub(crate) struct Rows {
     writes: Writes,
     /// What `writes` held before each write since [`Rows::keep`].
     undo: Vec<(Bytes, Option<Option<Bytes>>)>,
+    /// The rows that scans have passed, including those that `writes` deletes, and the KiB of values that were read.
+    pub(crate) cost: Cell<usize>,
 }
 
 impl Rows {
     pub(crate) fn new(snapshot: Arc<dyn EngineSnapshot>) -> Self {
-        Self { snapshot, writes: Writes::new(), undo: Vec::new() }
+        Self { snapshot, writes: Writes::new(), undo: Vec::new(), cost: Cell::new(0) }
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
@@ -57,8 +60,14 @@ impl Rows {
     pub(crate) fn scan(&self, span: KeyRange) -> Result<Scan<'_>, EngineError> {
         let mut stored = self.snapshot.cursor(Cf::Meta, &span);
         let has_stored = stored.seek_to_first()?;
-        let mut scan =
-            Scan { stored, has_stored, writes: &self.writes, written: None, end: span.end };
+        let mut scan = Scan {
+            stored,
+            has_stored,
+            writes: &self.writes,
+            written: None,
+            end: span.end,
+            cost: &self.cost,
+        };
         scan.find_written(Bound::Included(&span.start));
         scan.skip_deleted()?;
         Ok(scan)
@@ -73,6 +82,7 @@ pub(crate) struct Scan<'r> {
     /// The first write at or after the cursor.
     written: Option<(&'r Bytes, &'r Option<Bytes>)>,
     end: Bytes,
+    cost: &'r Cell<usize>,
 }
 
 impl<'r> Scan<'r> {
@@ -116,6 +126,7 @@ impl<'r> Scan<'r> {
     }
 
     fn step(&mut self) -> Result<(), EngineError> {
+        self.cost.set(self.cost.get() + 1);
         let write = self.next_write();
         if self.has_stored && write.is_none_or(|(key, _)| key == self.stored.key()) {
             self.has_stored = self.stored.next()?;

@@ -14,7 +14,9 @@ use cribwork_proto::etcd::etcdserverpb::*;
 use cribwork_types::namespace::{Name, area};
 use cribwork_types::{Cf, KeyRange, SplitMix64, WriteBatch};
 
-use crate::limits::{DELETION_BYTES_MAX, KEY_BYTES_MAX, NESTING_MAX, REWRITTEN_BYTES_MAX};
+use crate::limits::{
+    DELETION_BYTES_MAX, KEY_BYTES_MAX, NESTING_MAX, READ_COST_MAX, REWRITTEN_BYTES_MAX,
+};
 use crate::*;
 
 type Pairs = BTreeMap<Bytes, Bytes>;
@@ -434,4 +436,26 @@ fn a_lease_with_too_many_keys_ends_at_once_and_loses_them_in_steps() {
         assert!(store.draft().list_leases(0).unwrap().leases.is_empty());
     }
     assert_eq!(store.draft().state().leases, 0);
+}
+
+#[test]
+fn a_transaction_cannot_scan_without_bound() {
+    let store = Store::new();
+    for number in 0..READ_COST_MAX / 2000 {
+        store.run(Request::Put(put(number.to_string(), "", 0)));
+    }
+    let count = Op::RequestRange(RangeRequest { count_only: true, ..all(0) });
+    let counts = Op::RequestTxn(txn(vec![count; 50]));
+    // After the deletion, the ranges find no key, but still pass all rows.
+    for write in [Op::RequestPut(put("a", "", 0)), Op::RequestDeleteRange(delete("0", "a"))] {
+        let request = |times: usize| {
+            let reads = std::iter::repeat_n(counts.clone(), times);
+            Request::Txn(txn(std::iter::once(write.clone()).chain(reads)))
+        };
+        let mut draft = store.draft();
+        let refused = draft.evaluate(&request(50), &Inputs::default());
+        assert!(matches!(refused, Err(Stop::Failed(it)) if it.kind == FailureKind::OverLimit));
+        assert_eq!(draft.written_bytes(), 0);
+        draft.evaluate(&request(1), &Inputs::default()).unwrap();
+    }
 }

@@ -12,8 +12,8 @@ use cribwork_proto::etcd::etcdserverpb::{
 use cribwork_types::mutant;
 
 use crate::draft::{Draft, Inputs, Stop};
-use crate::limits::PAIR_OVERHEAD_BYTES;
-use crate::{FailureKind, Version};
+use crate::limits::{PAIR_OVERHEAD_BYTES, READ_COST_MAX};
+use crate::{Failure, FailureKind, Version};
 
 /// The branch that a transaction takes, with the plans of the transactions in it.
 struct Plan {
@@ -59,10 +59,20 @@ impl Draft {
         Ok(TxnResponse { header: self.header(), ..response })
     }
 
+    /// Runs before each comparison and operation, any of which may scan the whole index.
+    fn check_read_cost(&self) -> Result<(), Failure> {
+        if self.read_cost() - self.earlier_cost <= READ_COST_MAX {
+            return Ok(());
+        }
+        let why = format!("a transaction scans at most {READ_COST_MAX} keys or KiB: divide it");
+        Err(Failure::new(FailureKind::OverLimit, why))
+    }
+
     /// Chooses the branches, and checks their operations before any of them runs.
     fn plan(&self, txn: &TxnRequest, inputs: &Inputs) -> Result<Plan, Stop> {
         let mut plan = Plan { succeeded: true, nested: Vec::new() };
         for compare in &txn.compare {
+            self.check_read_cost()?;
             plan.succeeded = plan.succeeded && self.holds(compare, inputs)?;
         }
         for op in branch(txn, plan.succeeded) {
@@ -84,6 +94,7 @@ impl Draft {
     ) -> Result<TxnResponse, Stop> {
         let (mut nested, mut responses) = (plan.nested.into_iter(), Vec::new());
         for op in branch(txn, plan.succeeded) {
+            self.check_read_cost()?;
             let response = match op {
                 Op::RequestRange(it) => Response::ResponseRange(self.range(it, None, inputs)?),
                 Op::RequestPut(it) => Response::ResponsePut(self.put(it, inputs)?),

@@ -15,6 +15,8 @@ use super::queue::{Job, Work};
 
 /// A batch takes no further job once it writes this much.
 const WRITTEN_BYTES: usize = 1 << 20;
+/// Nor once it has this read cost, so that answers and expiries do not wait for a series of long scans.
+const READ_COST: usize = 64 * 1024;
 
 pub(super) struct Batch {
     pub(super) draft: Draft,
@@ -71,7 +73,9 @@ impl Batch {
         while let Some(job) = self.left.pop_front() {
             // A step of an import is alone in its batch. It is large, and its rows are not written in order with changes.
             let is_alone = matches!(job.work, Work::Request(Request::Import(_), _));
-            if self.draft.written_bytes() >= WRITTEN_BYTES || (is_alone && !self.results.is_empty())
+            let must_be_first = is_alone || self.draft.read_cost() >= READ_COST;
+            if self.draft.written_bytes() >= WRITTEN_BYTES
+                || (must_be_first && !self.results.is_empty())
             {
                 self.left.push_front(job);
                 break;
