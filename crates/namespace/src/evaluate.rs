@@ -51,7 +51,7 @@ impl Draft {
             let why = format!("namespace {} is being restored or imported", self.name);
             return Err(Failure::new(FailureKind::Unavailable, why));
         }
-        if self.is_full() && grows(request) {
+        if self.is_full() && grows(request) && !self.unblocks_purge(request) {
             let hint = match self.conditions.is_disk_full {
                 true => "the disks are full: add space, or delete keys and compact",
                 false => "the index has reached etcd_index_max: raise it, or compact",
@@ -59,6 +59,15 @@ impl Draft {
             return Err(Failure::new(FailureKind::NoSpace, hint));
         }
         Ok(())
+    }
+
+    /// True for the one empty put that a full disk accepts after a compaction at the newest revision. The purge needs a
+    /// later revision to remove what ended at that one, and there may be no key left to delete.
+    fn unblocks_purge(&self, request: &Request) -> bool {
+        self.conditions.is_disk_full
+            && self.state.compacted == self.state.revision
+            && self.state.ended_bytes > 0
+            && matches!(request, Request::Put(put) if put.value.is_empty() && !put.ignore_value)
     }
 
     fn reply_to(&mut self, request: &Request, inputs: &Inputs) -> Result<Option<Reply>, Stop> {

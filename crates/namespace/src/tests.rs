@@ -459,3 +459,20 @@ fn a_transaction_cannot_scan_without_bound() {
         draft.evaluate(&request(1), &Inputs::default()).unwrap();
     }
 }
+
+#[test]
+fn a_full_disk_accepts_the_put_that_frees_the_last_deletion() {
+    let mut store = Store::new();
+    store.run(Request::Put(put("a", "value", 0)));
+    store.conditions.is_disk_full = true;
+    let empty = || Request::Put(put("b", "", 0));
+    store.run(Request::Delete(delete("a", "z")));
+    assert_eq!(store.refusal(empty()), FailureKind::NoSpace);
+    store.run(Request::Compact(3));
+    assert_eq!(store.refusal(Request::Put(put("b", "v", 0))), FailureKind::NoSpace);
+    store.run(empty());
+    store.run(Request::Compact(4));
+    store.purge();
+    assert_eq!(store.draft().state().data_bytes, 1);
+    assert_eq!(store.refusal(empty()), FailureKind::NoSpace);
+}
