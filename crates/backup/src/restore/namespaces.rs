@@ -16,7 +16,7 @@ use crate::progress::Stage;
 use crate::rate_limit::RateLimit;
 use crate::repository::Repository;
 
-/// A restored namespace opens this far above the restored revision, so that no client sees a revision twice.
+/// A restored namespace opens this far above the restored revision, to skip those that its source gave out later.
 pub const REVISION_JUMP: i64 = 1_000_000_000;
 /// What the ids of a restore's imports start with.
 const ID_PREFIX: &str = "restore/";
