@@ -76,6 +76,8 @@ pub struct EtcdParts {
     pub addresses: Arc<AddressBook>,
     /// Connections to them.
     pub peers: Arc<PeerClients>,
+    /// The generation of their connector. It changes when open connections must be replaced.
+    pub generation: Box<dyn Fn() -> u64 + Send + Sync>,
     /// The advertised addresses of this node's etcd ports.
     pub ports: BTreeMap<Name, String>,
     /// The period of progress notifications.

@@ -1,4 +1,4 @@
-"""Turning TLS and rights on, renewing the certificates and replacing the authorities, all while the bank runs."""
+"""Turning TLS and rights on, renewing the certificates and replacing the authorities, all under load."""
 
 import json
 import signal
@@ -15,6 +15,7 @@ from harness.cluster import STORES, CommandFailed, started
 from harness.ports import HOST
 from harness.wait import PATIENCE, wait_for
 from tls.bank import BOUNDS, PREFIX, TELLER, LastingBank, under_bank
+from tls.puts import ClusterWithEtcd, under_puts
 from tls.secure import DENIED, SecureCluster, cert, issue
 
 CLIENT = "client"
@@ -75,14 +76,15 @@ def plaintext_connections(cluster: SecureCluster) -> int:
     return sum(node["plaintext_connections"] for node in cluster.ask("nodes"))
 
 
-def secure_the_nodes(cluster: SecureCluster, certs: Path) -> None:
-    with under_bank(cluster, "accept"):
-        for store in STORES:
-            cluster.stop(store, signal.SIGTERM)
-            cluster.start(store, flags=["--certs-dir", str(install(cluster, store, certs, [certs])), "--tls", "accept"])
-            cluster.wait_until_ready()
-        wait_for_mode(cluster, "accept")
+def accept_tls(cluster: SecureCluster, certs: Path) -> None:
+    for store in STORES:
+        cluster.stop(store, signal.SIGTERM)
+        cluster.start(store, flags=["--certs-dir", str(install(cluster, store, certs, [certs])), "--tls", "accept"])
+        cluster.wait_until_ready()
+    wait_for_mode(cluster, "accept")
 
+
+def raise_to_peers(cluster: SecureCluster) -> None:
     def raised() -> bool:
         try:
             cluster.ask("config", "set", "tls", "peers")
@@ -93,9 +95,14 @@ def secure_the_nodes(cluster: SecureCluster, certs: Path) -> None:
             return False
         return True
 
-    with under_bank(cluster, "peers"):
-        wait_for("the setting peers to be accepted", raised, interval=0.5)
-        wait_for_mode(cluster, "peers")
+    wait_for("the setting peers to be accepted", raised, interval=0.5)
+    wait_for_mode(cluster, "peers")
+
+
+def replace_authorities(cluster: SecureCluster, old: Path, new: Path) -> None:
+    distribute(cluster, old, trusted=[old, new])
+    distribute(cluster, new, trusted=[old, new])
+    distribute(cluster, new, trusted=[new])
 
 
 def move_the_clients(cluster: SecureCluster, certs: Path, plaintext: LastingBank, stack: ExitStack) -> LastingBank:
@@ -153,7 +160,10 @@ def test_no_transfer_fails_during_the_rollout(cluster: SecureCluster, capsys: py
         print()
         plaintext = stack.enter_context(LastingBank(cluster, "lasting-plaintext"))
         plaintext.check()
-        secure_the_nodes(cluster, old)
+        with under_bank(cluster, "accept"):
+            accept_tls(cluster, old)
+        with under_bank(cluster, "peers"):
+            raise_to_peers(cluster)
         bank = move_the_clients(cluster, old, plaintext, stack)
         with under_bank(cluster, "required"):
             cluster.ask("config", "set", "tls", "required")
@@ -172,11 +182,22 @@ def test_no_transfer_fails_during_the_rollout(cluster: SecureCluster, capsys: py
         assert cluster.ask("whoami")["serial"] != serial
 
         with under_bank(cluster, "authorities"):
-            distribute(cluster, old, trusted=[old, new])
-            distribute(cluster, new, trusted=[old, new])
-            distribute(cluster, new, trusted=[new])
+            replace_authorities(cluster, old, new)
         bank.check()
         print(plaintext.summary(), bank.summary(), sep="\n")
     with pytest.raises(CommandFailed, match="CW-TLS-UNTRUSTED"):
         ask_as(cluster, old, "--tls-ca", str(new / "ca.crt"), "status")
     cluster.verify_replicas()
+
+
+def test_no_etcd_write_fails_when_the_nodes_replace_their_connections(tmp_path: Path) -> None:
+    old, new = issue(tmp_path / "old"), issue(tmp_path / "new")
+    for certs in (old, new):
+        cert(certs, "user", TELLER)
+    cluster = ClusterWithEtcd(tmp_path)
+    with started(cluster):
+        accept_tls(cluster, old)
+        with under_puts(cluster):
+            raise_to_peers(cluster)
+        with under_puts(cluster):
+            replace_authorities(cluster, old, new)

@@ -16,7 +16,7 @@ use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 use tonic::transport::Channel;
 
-use super::Order;
+use super::{CALL_TIMEOUT, Order};
 use crate::errors::{no_leader, unexpected};
 use crate::parts::EtcdParts;
 
@@ -76,10 +76,13 @@ pub(super) struct Link {
     queue: mpsc::Sender<Queued>,
     /// Closed when the stream's task has ended.
     running: oneshot::Sender<()>,
+    /// The connector's generation before the stream was opened.
+    generation: u64,
 }
 
 impl Link {
     pub(super) fn open(parts: &Arc<EtcdParts>, store: StoreId) -> Self {
+        let generation = (parts.generation)();
         let ((queue, queued), (running, dropped)) = (mpsc::channel(QUEUED_MAX), oneshot::channel());
         let (task_parts, pending) = (parts.clone(), Arc::new(Mutex::new(Some(BTreeMap::new()))));
         parts.spawn(async move {
@@ -90,11 +93,24 @@ impl Link {
             }
             pending.lock().take();
         });
-        Self { queue, running }
+        Self { queue, running, generation }
     }
 
-    pub(super) fn is_closed(&self) -> bool {
-        self.running.is_closed() || self.queue.is_closed()
+    /// True if the stream has ended, or if the other store may soon close its connection.
+    pub(super) fn is_stale(&self, parts: &EtcdParts) -> bool {
+        self.running.is_closed()
+            || self.queue.is_closed()
+            || self.generation != (parts.generation)()
+    }
+
+    /// Ends the stream once its calls have been answered, or have timed out.
+    pub(super) fn drain(self, parts: &EtcdParts) {
+        let Self { queue, mut running, .. } = self;
+        drop(queue);
+        let runtime = parts.runtime.clone();
+        parts.spawn(async move {
+            _ = runtime.timeout(CALL_TIMEOUT, running.closed()).await;
+        });
     }
 
     /// Returns `None` if the call cannot be queued. If the receiver fails, the outcome is unknown.

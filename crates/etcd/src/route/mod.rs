@@ -165,8 +165,10 @@ impl Router {
         }
         let answer = {
             let mut links = self.links.lock();
-            if links.get(&store).is_some_and(Link::is_closed) {
-                links.remove(&store);
+            if links.get(&store).is_some_and(|link| link.is_stale(&self.parts))
+                && let Some(stale) = links.remove(&store)
+            {
+                stale.drain(&self.parts);
             }
             let link = links.entry(store).or_insert_with(|| Link::open(&self.parts, store));
             link.send(call).ok_or_else(|| no_leader("too many calls wait for the leader"))?

@@ -211,6 +211,7 @@ fn start_etcd(
     parts: &Started,
     elections: Arc<Elections>,
 ) -> EtcdService {
+    let connector = node.connector.clone();
     let etcd = EtcdService::start(EtcdParts {
         store: identity.store,
         cluster: identity.cluster,
@@ -221,6 +222,7 @@ fn start_etcd(
         directory: InternalKvClient::new(parts.pd.clone()),
         addresses: node.addresses.clone(),
         peers: node.peers.clone(),
+        generation: Box::new(move || connector.generation()),
         ports: node.etcd_ports.clone(),
         progress_interval: node.etcd_config.progress_interval,
         response_bytes_max: node.config.limits.answer_bytes_max as usize,
