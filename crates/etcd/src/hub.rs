@@ -4,8 +4,8 @@
 //! in a bounded ring. After a gap the ring starts over, and watchers read the missing revisions from the log.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use cribwork_namespace::limits::page_bytes;
@@ -20,11 +20,30 @@ const RING_PAGES: usize = 8;
 
 /// The hubs of all namespaces that this node has served or led.
 #[derive(Default)]
-pub(crate) struct Hubs(Mutex<BTreeMap<Name, Arc<Hub>>>);
+pub(crate) struct Hubs {
+    by_name: Mutex<BTreeMap<Name, Arc<Hub>>>,
+    /// The seats of each user that has watchers in any namespace.
+    seats: Mutex<BTreeMap<String, Weak<()>>>,
+}
+
+/// Counts one watcher of a user until it is dropped. All seats of a user share one reference count.
+pub(crate) type Seat = Arc<()>;
 
 impl Hubs {
     pub(crate) fn of(&self, name: &Name) -> Arc<Hub> {
-        self.0.lock().entry(name.clone()).or_default().clone()
+        self.by_name.lock().entry(name.clone()).or_default().clone()
+    }
+
+    /// Takes a seat, unless `user` has `max` of them.
+    pub(crate) fn seat(&self, user: &str, max: usize) -> Option<Seat> {
+        let mut seats = self.seats.lock();
+        let seat = seats.get(user).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let first = Arc::new(());
+            seats.retain(|_, it| it.strong_count() > 0);
+            seats.insert(user.to_owned(), Arc::downgrade(&first));
+            first
+        });
+        (Arc::strong_count(&seat) <= max).then_some(seat)
     }
 }
 
@@ -285,6 +304,18 @@ mod tests {
 
     fn revisions(page: Page) -> (i64, Vec<i64>, i64) {
         (page.after, page.changes.iter().map(|it| revision_of(it)).collect(), page.until)
+    }
+
+    #[test]
+    fn each_user_has_its_own_seats_and_gets_them_back() {
+        let hubs = Hubs::default();
+        let mut taken = ["a", "a", "b", "a"].map(|user| hubs.seat(user, 2));
+        assert_eq!(taken.each_ref().map(Option::is_some), [true, true, true, false]);
+        drop(taken[0].take());
+        assert!(hubs.seat("a", 2).is_some());
+        drop(taken);
+        assert!(hubs.seat("c", 2).is_some());
+        assert_eq!(hubs.seats.lock().len(), 1);
     }
 
     #[test]

@@ -9,7 +9,7 @@ mod tail;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cribwork_auth::{Access, Caller, Rights};
+use cribwork_auth::{Access, Caller, Rights, Work};
 use cribwork_namespace::{
     Answer, Failure, FailureKind, Reply, Request, State, fill, validate, writes,
 };
@@ -18,15 +18,17 @@ use cribwork_proto::etcd::etcdserverpb::ResponseHeader;
 use cribwork_types::KeyRange;
 use cribwork_types::namespace::Name;
 
-use crate::errors::{undetermined, unexpected};
+use crate::errors::{invalid, undetermined, unexpected};
 use crate::head::Heads;
-use crate::hub::{Hub, Subscription};
+use crate::hub::{Hub, Seat, Subscription};
 use crate::log::Log;
 use crate::parts::EtcdParts;
 use crate::route::Order;
 
 /// How often a read is repeated if a purge removes its values before they are fetched.
 const READ_ATTEMPTS: usize = 3;
+/// Maximum number of watchers that a restricted user has on one node.
+const USER_WATCHERS_MAX: usize = 64 * 1024;
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -147,6 +149,26 @@ impl Client {
                 .try_for_each(|keys| rights::on_keys(it, &self.name, Access::Read, keys))
         };
         caller.until_denied(call, needs).await;
+    }
+
+    /// Counts one request against the caller's rate. Returns false if the rate allows none now.
+    pub(crate) fn try_charge(&self) -> bool {
+        let Some(tenant) = self.caller.as_ref().and_then(Caller::tenant) else { return true };
+        let now = self.parts().runtime.now();
+        let is_within_rate = tenant.check_rate(Work::Ordinary, now).is_ok();
+        if is_within_rate {
+            tenant.charge(Work::Ordinary, now, 1.0);
+        }
+        is_within_rate
+    }
+
+    /// Counts a watcher against the caller's share of the node. An unrestricted caller needs no seat.
+    pub(crate) fn seat(&self) -> Result<Option<Seat>, Failure> {
+        let tenant = self.caller.as_ref().and_then(Caller::tenant);
+        let Some(tenant) = tenant.filter(|it| it.restriction().is_some()) else { return Ok(None) };
+        let (user, max) = (&tenant.caller().identity().user, USER_WATCHERS_MAX);
+        let over = || invalid(format!("too many watchers: a user has at most {max} on a node"));
+        self.heads.context.hubs.seat(user, max).map(Some).ok_or_else(over)
     }
 
     /// Subscribes to the hub, which then follows the leader.

@@ -24,6 +24,8 @@ use crate::log::Values;
 /// Maximum number of watchers on one stream, and on one node.
 const STREAM_WATCHERS_MAX: usize = 16 * 1024;
 const NODE_WATCHERS_MAX: i64 = 256 * 1024;
+/// The pause before the stream tries again to create a watcher that its user's rate has delayed.
+const RATE_PAUSE: Duration = Duration::from_millis(100);
 /// The id of a refused watcher, and of a response for all watchers.
 const NO_ID: i64 = -1;
 /// The call's name in the audit log.
@@ -125,7 +127,8 @@ impl WatchStream {
             let had_request = self.request.is_some();
             match self.work().await {
                 Ok(true) => {}
-                Ok(false) if had_request || !self.outbox.is_empty() => {}
+                Ok(false) if (had_request && self.request.is_none()) || !self.outbox.is_empty() => {
+                }
                 Ok(false) => self.wait().await?,
                 // Nothing has changed, and the call has paused already.
                 Err(it) if matches!(it.kind, FailureKind::NoLeader | FailureKind::Undetermined) => {
@@ -137,7 +140,16 @@ impl WatchStream {
 
     /// Handles a request and loads a page, if there are any. Returns false if no watcher is behind.
     async fn work(&mut self) -> Result<bool, Failure> {
+        self.handle_request().await?;
+        let polled = self.poll();
+        self.report_progress(polled.last);
+        self.load(polled).await
+    }
+
+    async fn handle_request(&mut self) -> Result<(), Failure> {
         match self.request.as_ref().and_then(|request| request.request_union.clone()) {
+            // The request waits, because clients give up a refused watcher, and resume all of theirs at once.
+            Some(RequestUnion::CreateRequest(_)) if !self.client.try_charge() => return Ok(()),
             Some(RequestUnion::CreateRequest(request)) => self.create(&request).await?,
             Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id, ""),
             Some(RequestUnion::ProgressRequest(_)) => {
@@ -146,13 +158,12 @@ impl WatchStream {
             None => {}
         }
         self.request = None;
-        let polled = self.poll();
-        self.report_progress(polled.last);
-        self.load(polled).await
+        Ok(())
     }
 
     /// Waits for something to do.
     async fn wait(&mut self) -> Result<(), Status> {
+        let is_delayed = self.request.is_some();
         let Self { client, subscription, requests, watchers, progress_due, notify_at, .. } = self;
         let runtime = &client.parts().runtime;
         let progress = async {
@@ -167,6 +178,12 @@ impl WatchStream {
                 false => pending().await,
             }
         };
+        let pause = async {
+            match is_delayed {
+                true => runtime.sleep(RATE_PAUSE).await,
+                false => pending().await,
+            }
+        };
         let mut intervals: Vec<_> = match client.caller {
             Some(_) => watchers.values().map(|watcher| &watcher.keys).collect(),
             None => Vec::new(),
@@ -175,10 +192,11 @@ impl WatchStream {
         let is_denied = tokio::select! {
             biased;
             () = subscription.woken() => false,
-            request = requests.next() => {
+            request = requests.next(), if !is_delayed => {
                 self.request = request.transpose()?;
                 false
             }
+            () = pause => false,
             () = progress => false,
             () = period => false,
             () = client.until_denied(CALL, &intervals), if !intervals.is_empty() => true,
@@ -218,7 +236,9 @@ impl WatchStream {
     }
 
     async fn create(&mut self, request: &WatchCreateRequest) -> Result<(), Failure> {
-        if let Some(cancel_reason) = self.refusal(request, &Watcher::new(request, 0)) {
+        let (refusal, seat) =
+            (self.refusal(request, &Watcher::new(request, 0)), self.client.seat());
+        if let Some(cancel_reason) = refusal.or_else(|| seat.as_ref().err().map(Failure::text)) {
             let empty = self.empty(NO_ID, self.client.hub.revision());
             self.outbox.push_back(WatchResponse {
                 created: true,
@@ -237,6 +257,7 @@ impl WatchStream {
         self.outbox.push_back(WatchResponse { created: true, ..self.empty(id, state.revision) });
         let mut watcher = Watcher::new(request, state.revision);
         watcher.compacted = state.compacted;
+        watcher._seat = seat?;
         self.subscription.add(&watcher.keys);
         // The hub's summary up to now says nothing about the new watcher's keys.
         self.poll();

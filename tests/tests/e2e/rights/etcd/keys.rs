@@ -311,3 +311,18 @@ fn a_waiter_that_loses_its_right_leaves_the_queue() {
     t.change("role revoke writer write --space etcd --prefix default/a/");
     wait_until("the waiter has left", LIMIT, || has_keys(1));
 }
+
+#[test]
+fn a_new_watcher_waits_for_its_users_rate() {
+    let t = enforcing(1, &["reader"]);
+    t.change("user quota reader --rate 1");
+    let reader = Client::new(&t, "reader");
+    wait_until("a watcher has been delayed", LIMIT, || {
+        for _ in 0..3 {
+            let (first, _) = reader.watch("a/", "a0");
+            assert!(first.created && !first.canceled, "{first:?}");
+        }
+        let delays = t.metric("cribwork_auth_throttled_calls_total");
+        if delays > 0.0 { Ok(()) } else { Err("none has".to_owned()) }
+    });
+}
