@@ -6,6 +6,7 @@ use cribwork_namespace::limits::page_bytes;
 use cribwork_namespace::{Change, Failure, FailureKind, Position, change_bytes, revision_of};
 use cribwork_types::{KeyRange, mutant};
 
+use super::turn::Turn;
 use super::watcher::{Watcher, predecessor};
 use crate::client::Client;
 use crate::errors::unexpected;
@@ -52,6 +53,22 @@ pub(super) async fn from_log(
     Ok(Ok(Page { after, until, changes: changes.into_iter().map(Arc::new).collect() }))
 }
 
+/// The indexes of the changes in `page` that one of `watchers` wants with their previous values.
+async fn wanted_with_previous(watchers: &[&Watcher], page: &Page) -> Vec<usize> {
+    let watchers: Vec<_> = watchers.iter().filter(|watcher| watcher.wants_previous).collect();
+    let (mut wanted, mut turn) = (Vec::new(), Turn::default());
+    for (at, change) in page.changes.iter().enumerate() {
+        if watchers.iter().any(|watcher| watcher.wants(change)) {
+            wanted.push(at);
+        }
+        turn.count(watchers.len());
+        if turn.is_over() {
+            turn.pass().await;
+        }
+    }
+    wanted
+}
+
 /// The previous values that `watchers` want with the changes of `page`. Returns the compacted revision instead if some
 /// have been purged.
 pub(super) async fn previous_values(
@@ -59,17 +76,15 @@ pub(super) async fn previous_values(
     watchers: &[&Watcher],
     page: &Page,
 ) -> Result<Result<Values, i64>, Failure> {
-    let watchers: Vec<_> = watchers.iter().filter(|watcher| watcher.wants_previous).collect();
     let (mut values, mut needed, mut bytes) = (Values::new(), Vec::new(), 0);
-    for (at, change) in page.changes.iter().enumerate() {
-        if watchers.iter().any(|watcher| watcher.wants(change))
-            && let Some(previous) = predecessor(&page.changes, at).filter(|it| it.value_bytes > 0)
+    for at in wanted_with_previous(watchers, page).await {
+        if let Some(previous) = predecessor(&page.changes, at).filter(|it| it.value_bytes > 0)
             && let Some(position) = previous.position
         {
             bytes += previous.value_bytes as usize;
             match client.hub.value(position) {
                 Some(value) => drop(values.insert(position.sequence, value)),
-                None => needed.push((position, revision_of(change))),
+                None => needed.push((position, revision_of(&page.changes[at]))),
             }
         }
     }
@@ -89,5 +104,26 @@ pub(super) async fn previous_values(
     match client.state().await?.compacted {
         compacted if compacted > *revision => Ok(Err(compacted)),
         _ => Err(Failure::new(FailureKind::Storage, "a value is missing from the log")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use cribwork_proto::etcd::etcdserverpb::WatchCreateRequest;
+    use futures::FutureExt;
+
+    use super::*;
+    use crate::watch::turn::COMPARISONS_MAX;
+
+    #[test]
+    fn comparing_many_watchers_with_a_page_yields() {
+        let watcher = Watcher::new(&WatchCreateRequest { prev_kv: true, ..Default::default() }, 1);
+        let watchers = vec![&watcher; COMPARISONS_MAX / 2];
+        let page = Page { after: 1, until: 2, changes: (0..3).map(|_| Arc::default()).collect() };
+        let mut wanted = pin!(wanted_with_previous(&watchers, &page));
+        assert!(wanted.as_mut().now_or_never().is_none());
+        assert!(wanted.now_or_never().unwrap().is_empty());
     }
 }

@@ -15,6 +15,7 @@ use futures::{FutureExt, StreamExt};
 use tonic::Status;
 
 use super::pages;
+use super::turn::Turn;
 use super::watcher::Watcher;
 use crate::client::Client;
 use crate::errors::{invalid, status};
@@ -50,6 +51,7 @@ pub(crate) fn open(client: Client, requests: Requests, requires_leader: bool) ->
         delivery: None,
         progress_due: None,
         read_log_last: false,
+        turn: Turn::default(),
     });
     let next = move |watch: Option<Box<WatchStream>>| async move {
         let mut watch = watch?;
@@ -89,6 +91,7 @@ struct WatchStream {
     notify_at: Duration,
     /// Watchers that read the log take turns with those that read the ring.
     read_log_last: bool,
+    turn: Turn,
 }
 
 impl Drop for WatchStream {
@@ -101,7 +104,7 @@ impl Drop for WatchStream {
 impl WatchStream {
     /// The next response, if it needs no waiting.
     fn ready_response(&mut self) -> Option<WatchResponse> {
-        while self.outbox.is_empty() && self.deliver_to_next() {}
+        while self.outbox.is_empty() && !self.turn.is_over() && self.deliver_to_next() {}
         self.outbox.pop_front()
     }
 
@@ -120,6 +123,11 @@ impl WatchStream {
         loop {
             if let Some(response) = self.ready_response() {
                 return Ok(response);
+            }
+            // The page may not have reached all its watchers yet.
+            if self.turn.is_over() {
+                self.turn.pass().await;
+                continue;
             }
             if self.request.is_none() {
                 self.request = self.requests.next().now_or_never().flatten().transpose()?;
@@ -310,6 +318,7 @@ impl WatchStream {
     /// Moves the watchers past the revisions that concern none of them.
     fn poll(&mut self) -> Polled {
         let polled = self.subscription.poll();
+        self.turn.count(self.watchers.len());
         for watcher in self.watchers.values_mut().filter(|it| it.next > polled.quiet_after) {
             watcher.next = watcher.next.max(polled.quiet_until + 1);
         }
@@ -384,6 +393,7 @@ impl WatchStream {
         let Some(mut delivery) = self.delivery.take() else { return false };
         let Some(id) = delivery.ids.pop() else { return true };
         let Delivery { page, previous, .. } = &delivery;
+        self.turn.count(page.changes.len());
         let events = self.watchers.get(&id).map(|it| it.events(&page.changes, previous));
         let events = events.filter(|events| !events.is_empty() && self.is_allowed(id));
         let empty = self.empty(id, page.until);

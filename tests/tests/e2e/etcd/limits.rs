@@ -1,7 +1,11 @@
 //! Requests over a limit, and other bad input, get etcd's errors and change nothing.
 
 use cribwork_proto::etcd::etcdserverpb::request_op::Request::{RequestPut, RequestTxn};
-use cribwork_proto::etcd::etcdserverpb::{LeaseGrantRequest, PutRequest};
+use cribwork_proto::etcd::etcdserverpb::watch_client::WatchClient;
+use cribwork_proto::etcd::etcdserverpb::watch_request::RequestUnion;
+use cribwork_proto::etcd::etcdserverpb::{
+    LeaseGrantRequest, PutRequest, WatchCreateRequest, WatchRequest,
+};
 use cribwork_proto::etcd::v3electionpb::LeaderRequest;
 use cribwork_proto::etcd::v3electionpb::election_client::ElectionClient;
 use cribwork_tests::wait_until;
@@ -81,4 +85,25 @@ fn an_observer_fails_if_its_watcher_is_refused() {
     let mut leaders = ask(ElectionClient::new(etcd.0.clone()).observe(request)).unwrap();
     let refusal = wait(leaders.message()).unwrap_err();
     assert!(refusal.message().contains("a key has at most"), "{refusal}");
+}
+
+#[test]
+fn a_page_that_takes_several_turns_reaches_each_watcher_once() {
+    const WATCHERS: i64 = 1200;
+    let (_cluster, etcd) = start(1);
+    let create = WatchCreateRequest { key: "0".into(), prev_kv: true, ..Default::default() };
+    let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let requests = tokio_stream::iter(vec![create; WATCHERS as usize]);
+    let mut responses = ask(WatchClient::new(etcd.0.clone()).watch(requests)).unwrap();
+    let mut next = || wait(responses.message()).unwrap().unwrap();
+    assert!((0..WATCHERS).all(|_| next().created));
+    for is_update in [false, true] {
+        let puts = (0..128).map(|n: usize| RequestPut(put_of(n.to_string(), "v")));
+        ask(etcd.kv().txn(txn_of(puts))).unwrap();
+        for id in 0..WATCHERS {
+            let response = next();
+            assert_eq!((response.watch_id, response.events.len()), (id, 1));
+            assert_eq!(response.events[0].prev_kv.is_some(), is_update);
+        }
+    }
 }
