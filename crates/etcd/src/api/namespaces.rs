@@ -87,6 +87,23 @@ impl NamespacesApi {
         Ok(client)
     }
 
+    /// As [`Self::client`], but fails if the namespace has no head, which any call would create for good.
+    async fn existing<T>(&self, request: &Request<T>, name: &str) -> Result<Client, Failure> {
+        let client = self.client(request, name)?;
+        let (parts, start) = (client.parts(), client.name.start());
+        let local = parts.multi.replica_for_key(start);
+        if local.is_none_or(|it| it.descriptor().span.start != *start) {
+            let located =
+                parts.runtime.timeout(HEALTH_TIMEOUT, parts.directory.locate(start)).await;
+            if located.map_err(no_leader)?.map_err(no_leader)?.span.start != *start {
+                // The directory learns of a split late, so the caller may try again.
+                let why = format!("namespace {name} does not exist, or has only just been created");
+                return Err(Failure::new(FailureKind::Unavailable, why));
+            }
+        }
+        Ok(client)
+    }
+
     /// The namespaces that have a head. Each lookup skips all ranges of one namespace but the last.
     async fn names(&self) -> Result<Vec<Name>, Failure> {
         let (parts, mut names, mut key) = (&self.0.context.parts, Vec::new(), area().start);
@@ -158,7 +175,7 @@ impl Namespaces for NamespacesApi {
 
     async fn hold(&self, request: Request<HoldRequest>) -> Result<Response<Summary>, Status> {
         let held = async {
-            let client = self.client(&request, &request.get_ref().namespace)?;
+            let client = self.existing(&request, &request.get_ref().namespace).await?;
             let answer = client.call(Call::Hold(request.get_ref().clone())).await?;
             Ok(summary(&client.name, split_status(answer)?))
         };
@@ -170,7 +187,7 @@ impl Namespaces for NamespacesApi {
         request: Request<ExportRequest>,
     ) -> Result<Response<ExportResponse>, Status> {
         let page = async {
-            let client = self.client(&request, &request.get_ref().namespace)?;
+            let client = self.existing(&request, &request.get_ref().namespace).await?;
             match client.call(Call::Export(request.get_ref().clone())).await?.reply {
                 Some(Reply::Export(page)) => Ok(page),
                 _ => Err(unexpected()),
@@ -183,7 +200,7 @@ impl Namespaces for NamespacesApi {
         &self,
         request: Request<HistoryRequest>,
     ) -> Result<Response<HistoryResponse>, Status> {
-        let client = self.client(&request, &request.get_ref().namespace);
+        let client = self.existing(&request, &request.get_ref().namespace).await;
         respond(async { history(client?, request.get_ref()).await }.await)
     }
 
@@ -192,7 +209,7 @@ impl Namespaces for NamespacesApi {
         request: Request<LeasesRequest>,
     ) -> Result<Response<LeasesResponse>, Status> {
         let page = async {
-            let client = self.client(&request, &request.get_ref().namespace)?;
+            let client = self.existing(&request, &request.get_ref().namespace).await?;
             match client.call(Call::Leases(next_page(&request.get_ref().page)?)).await?.reply {
                 Some(Reply::Leases(page)) => Ok(page),
                 _ => Err(unexpected()),

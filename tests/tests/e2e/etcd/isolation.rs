@@ -1,11 +1,15 @@
 //! Namespaces are separate from each other, and from the keys of TiKV's clients.
 
 use cribwork_client::Client;
+use cribwork_proto::cribwork::namespaces::namespaces_client::NamespacesClient;
+use cribwork_proto::cribwork::namespaces::{
+    ExportRequest, HistoryRequest, HoldRequest, LeasesRequest,
+};
 use cribwork_proto::etcd::etcdserverpb::LeaseRevokeRequest;
 use cribwork_types::KeyRange;
 use tonic::Code;
 
-use super::client::{ask, assert_refused, pair_of, wait};
+use super::client::{Etcd, ask, assert_refused, pair_of, wait};
 use super::{DEFAULT_PORT, cluster_with, connect, start};
 
 #[test]
@@ -55,4 +59,23 @@ fn tikv_clients_neither_see_nor_destroy_a_namespace() {
     let etcd = connect(&mut cluster, 0, "default");
     assert_eq!(etcd.all(0).unwrap().kvs, before);
     assert_eq!(etcd.put("k", "again").unwrap(), 3);
+}
+
+#[test]
+fn the_calls_of_a_backup_create_no_namespace() {
+    let (cluster, _etcd) = start(1);
+    let mut node = NamespacesClient::new(Etcd::connect(&cluster.endpoints()[0]).0);
+    for (name, expected) in [("default", None), ("absent", Some(Code::Unavailable))] {
+        let export = ExportRequest { namespace: name.into(), revision: 1, ..Default::default() };
+        let history = HistoryRequest { namespace: name.into(), ..Default::default() };
+        let leases = LeasesRequest { namespace: name.into(), ..Default::default() };
+        let hold = HoldRequest { namespace: name.into(), ..Default::default() };
+        let errors = [
+            ask(node.export(export)).err(),
+            ask(node.history(history)).err(),
+            ask(node.leases(leases)).err(),
+            ask(node.hold(hold)).err(),
+        ];
+        assert_eq!(errors.map(|it| it.map(|it| it.code())), [expected; 4], "{name}");
+    }
 }
