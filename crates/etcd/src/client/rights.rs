@@ -1,8 +1,10 @@
 //! The rights that each request needs. In a grant, a key is written as its namespace's name, `/`, and the key.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cribwork_auth::audit::Outcome;
 use cribwork_auth::{Access, Denied, Need, Right, Rights, Space, Tenant, Work};
 use cribwork_namespace::{Answer, Failure, FailureKind, Request, interval, visit_keys};
 use cribwork_types::KeyRange;
@@ -97,6 +99,25 @@ fn call_name(request: &Request) -> &'static str {
     }
 }
 
+/// Records range deletes and compactions. They run even if that fails, because they may be what frees a full disk.
+fn audit(tenant: &Tenant, name: &Name, request: &Request) {
+    let record = |target: String| {
+        _ = tenant.caller().audit(call_name(request), &target, Outcome::Deleting);
+    };
+    let mut named = |key: &Bytes, range_end: &Bytes, is_written: bool| {
+        if is_written && !range_end.is_empty() {
+            record(format!("namespace {name}, {}", interval(key, range_end)));
+        }
+        Ok::<(), Infallible>(())
+    };
+    match request {
+        Request::Delete(delete) => _ = named(&delete.key, &delete.range_end, true),
+        Request::Txn(txn) => _ = visit_keys(txn, &mut named),
+        Request::Compact(revision) => record(format!("namespace {name}, revision {revision}")),
+        _ => {}
+    }
+}
+
 /// Checks the request's rights and the user's rate. The keys of a lease are checked where it is evaluated.
 pub(super) fn admit(tenant: &Tenant, order: &mut Order, now: Duration) -> Result<(), Failure> {
     let Order { name, request, lease_keys } = order;
@@ -106,6 +127,7 @@ pub(super) fn admit(tenant: &Tenant, order: &mut Order, now: Duration) -> Result
     let within_rate = tenant.check_rate(work, now);
     within_rate.map_err(|over| Failure::new(FailureKind::TooManyRequests, over.to_string()))?;
     tenant.charge(work, now, 1.0 + request.encoded_len() as f64 / BYTES_PER_REQUEST);
+    audit(tenant, name, request);
     let access = match request {
         Request::Put(put) if put.lease != 0 => Access::Write,
         Request::Txn(_) | Request::Revoke(_) => Access::Write,

@@ -1,5 +1,6 @@
 //! Rights on the keys of a namespace, in every place where a request can name or reach a key.
 
+use std::fs;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::task::Poll;
@@ -325,4 +326,28 @@ fn a_new_watcher_waits_for_its_users_rate() {
         let delays = t.metric("cribwork_auth_throttled_calls_total");
         if delays > 0.0 { Ok(()) } else { Err("none has".to_owned()) }
     });
+}
+
+#[test]
+fn range_deletes_and_compactions_are_audited() {
+    let t = enforcing(1, &["neighbour", "operator"]);
+    let [neighbour, operator] = ["neighbour", "operator"].map(|user| Client::new(&t, user));
+    let revision = neighbour.must(put(FOREIGN, "v")).header.unwrap().revision;
+    for range_end in ["", "b0"] {
+        neighbour.must(delete(FOREIGN, range_end));
+        neighbour.must(taken(Request::RequestDeleteRange(delete(FOREIGN, range_end))));
+        neighbour.must(taken(Request::RequestRange(get(FOREIGN, range_end))));
+    }
+    neighbour.assert_denied(delete("a/", "a0"));
+    operator.must(CompactionRequest { revision, physical: false });
+
+    let audit = fs::read_to_string(t.rig.nodes[0].flags().data.join("audit.log")).unwrap();
+    for (user, call) in
+        [("neighbour", "/DeleteRange"), ("neighbour", "/Txn"), ("operator", "/Compact")]
+    {
+        let parts = [user, call, "namespace default", "started"];
+        let lines = audit.lines().filter(|line| parts.iter().all(|it| line.contains(it)));
+        assert_eq!(lines.count(), 1, "{call}: {audit}");
+    }
+    t.assert_nothing_leaked();
 }
