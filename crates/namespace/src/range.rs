@@ -122,6 +122,7 @@ impl Draft {
     pub(crate) fn values(&self, found: &[Found], inputs: &Inputs) -> Result<Vec<Bytes>, Stop> {
         self.check_reply_size(found.iter().map(|(_, it)| it.value_bytes as usize).sum())?;
         let (mut values, mut needed) = (Vec::with_capacity(found.len()), Vec::new());
+        let mut needed_bytes = 0;
         for (_, version) in found {
             self.count_row()?;
             self.rows.cost.set(self.read_cost() + version.value_bytes.div_ceil(1024) as usize);
@@ -134,9 +135,17 @@ impl Draft {
                 values.push(change.value);
             } else {
                 needed.push(position);
+                needed_bytes += version.value_bytes as usize;
             }
         }
-        if needed.is_empty() { Ok(values) } else { Err(Stop::Needs(needed)) }
+        if needed.is_empty() {
+            return Ok(values);
+        }
+        // A request keeps what it has fetched until it ends.
+        self.check_reply_size(
+            needed_bytes + inputs.fetched.values().map(Bytes::len).sum::<usize>(),
+        )?;
+        Err(Stop::Needs(needed))
     }
 
     /// Checks that clients may read at `revision`, which is explicit.

@@ -229,6 +229,10 @@ fn a_request_that_needs_a_value_changes_nothing_until_it_has_it() {
     let stopped = draft.evaluate(&Request::Txn(request.clone()), &Inputs::default());
     assert_eq!(stopped, Err(Stop::Needs(vec![position])));
     assert!(draft.current(b"b").unwrap().is_none() && draft.commit().entries.is_empty());
+    let fetched = [(u64::MAX, vec![0; store.conditions.reply_bytes_max].into())].into();
+    let full =
+        store.run_with(Request::Txn(request.clone()), &Inputs { fetched, ..Default::default() });
+    assert!(matches!(full, Err(Stop::Failed(it)) if it.kind == FailureKind::OverLimit));
     request.compare.push(Compare {
         key: "a".into(),
         target: CompareTarget::Value.into(),
