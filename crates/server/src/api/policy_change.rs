@@ -21,7 +21,7 @@ use tonic::Code;
 
 use crate::security::Session;
 use crate::security::policy::{
-    TokenUser, changed, id_of, level_of, parse_serial, refusal, revokes,
+    TokenUser, changed, check_growth, id_of, level_of, parse_serial, refusal, revokes,
 };
 use crate::state::NodeState;
 
@@ -374,6 +374,7 @@ impl PolicyChange {
                     "check it, and run the command again",
                 ));
             }
+            check_growth(&base, &next)?;
             self.check_outcome(&next)?;
             if uses_etcd(&next) && !uses_etcd(&base) {
                 self.await_etcd_level().await?;

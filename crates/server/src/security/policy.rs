@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cribwork_auth::AuthMode;
 use cribwork_auth::change::password_of;
 use cribwork_auth::rules::Rule;
+use cribwork_auth::{ANONYMOUS, AuthMode};
 use cribwork_proto::cribwork::security::change_request::Change;
-use cribwork_proto::cribwork::security::{CertificateId, Password, Policy, TlsLevel};
+use cribwork_proto::cribwork::security::{CertificateId, Password, Policy, TlsLevel, User};
 use cribwork_rpc::ServerError;
 use cribwork_tls::CertificateInfo;
+use prost::Message;
 use tonic::Code;
 
 /// Maximum number of revocations. Every node holds all of them.
@@ -17,6 +18,9 @@ const REVOKED_MAX: usize = 4096;
 /// Length limits of a revocation. RFC 5280 allows serial numbers of 20 bytes.
 const SERIAL_DIGITS_MAX: usize = 64;
 const ISSUER_BYTES_MAX: usize = 512;
+/// Size limit of the users, roles and passwords together. With all revocations and quotas added, the policy still fits
+/// the 4 MiB of a message between nodes.
+const ACCOUNTS_BYTES_MAX: usize = 1 << 20;
 
 /// How a caller has identified itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -157,6 +161,34 @@ pub(crate) fn without_secrets(policy: Policy) -> Policy {
     Policy { passwords: Vec::new(), ..policy }
 }
 
+/// The size of what can give access. Quotas do not count, nor does the entry that a quota creates for `anonymous`.
+fn accounts_bytes(policy: &Policy) -> usize {
+    let users = policy.users.iter().filter(|it| it.name != ANONYMOUS || !it.roles.is_empty());
+    let accounts = Policy {
+        users: users.map(|it| User { rate_max: 0, connections_max: 0, ..it.clone() }).collect(),
+        roles: policy.roles.clone(),
+        passwords: policy.passwords.clone(),
+        ..Policy::default()
+    };
+    accounts.encoded_len()
+}
+
+/// Refuses growth beyond [`ACCOUNTS_BYTES_MAX`]. A change that takes access away never counts as growth.
+pub(crate) fn check_growth(base: &Policy, next: &Policy) -> Result<(), ServerError> {
+    let bytes = accounts_bytes(next);
+    if bytes <= ACCOUNTS_BYTES_MAX || bytes <= accounts_bytes(base) {
+        return Ok(());
+    }
+    Err(refusal(
+        Code::FailedPrecondition,
+        "CW-SECURITY-REFUSED",
+        format!(
+            "users, roles and passwords would take {bytes} bytes, and the limit is {ACCOUNTS_BYTES_MAX}"
+        ),
+        "delete unused users, roles or grants, or use shorter names and prefixes",
+    ))
+}
+
 /// The policy after `change`, with the same version.
 pub(crate) fn changed(policy: &Policy, change: &Change) -> Result<Policy, ServerError> {
     let mut next = policy.clone();
@@ -188,7 +220,54 @@ pub(crate) fn changed(policy: &Policy, change: &Change) -> Result<Policy, Server
 
 #[cfg(test)]
 mod tests {
+    use cribwork_proto::cribwork::security::{UserQuota, UserRole};
+
     use super::*;
+
+    #[test]
+    fn a_full_policy_can_still_take_access_away() {
+        let name = |number: usize| format!("{number:064}");
+        let user = |number: usize| User {
+            name: name(number),
+            roles: (0..64).map(name).collect(),
+            ..User::default()
+        };
+        let with_users =
+            |count: usize| Policy { users: (0..count).map(user).collect(), ..Policy::default() };
+        let allows = |policy: &Policy, change: &Change| {
+            check_growth(policy, &changed(policy, change).unwrap()).is_ok()
+        };
+        let (roomy, full) = (with_users(240), with_users(250));
+        for change in [Change::CreateUser("new".into()), Change::CreateRole("new".into())] {
+            assert!(allows(&roomy, &change) && !allows(&full, &change), "{change:?}");
+        }
+        let quota = |user: String| {
+            Change::SetQuota(UserQuota { user, rate_max: Some(1), connections_max: Some(1) })
+        };
+        for change in [
+            Change::DeleteUser(name(0)),
+            Change::RevokeRole(UserRole { user: name(0), role: name(0) }),
+            Change::Revoke(CertificateId { serial: "1".into(), issuer: "a".into() }),
+            Change::Auth(AuthMode::On.into()),
+            Change::Tls(TlsLevel::Required.into()),
+            quota(name(0)),
+            quota(ANONYMOUS.to_owned()),
+        ] {
+            assert!(allows(&full, &change), "{change:?}");
+        }
+    }
+
+    #[test]
+    fn the_largest_policy_fits_a_message() {
+        let id = CertificateId {
+            serial: "f".repeat(SERIAL_DIGITS_MAX),
+            issuer: "a".repeat(ISSUER_BYTES_MAX),
+        };
+        let revocations = Policy { revoked: vec![id; REVOKED_MAX], ..Policy::default() };
+        // For the quotas, and the other fields of the message.
+        let spare = 512 << 10;
+        assert!(revocations.encoded_len() + ACCOUNTS_BYTES_MAX + spare <= 4 << 20);
+    }
 
     #[test]
     fn each_level_admits_exactly_its_callers() {
