@@ -1,6 +1,7 @@
 //! The `Cursors` service. Every call runs on the placement leader.
 //!
-//! A user sees and changes only the cursors whose keys it may read.
+//! A user sees and changes only the cursors whose keys it may read. The node that receives a change checks that, and
+//! the leader makes the change only if the cursor is still the one that was checked.
 
 use std::time::Duration;
 
@@ -10,13 +11,14 @@ use cribwork_proto::cribwork::feed::cursors_client::CursorsClient;
 use cribwork_proto::cribwork::feed::cursors_server::Cursors;
 use cribwork_proto::cribwork::feed::{
     CheckRequest, CheckResponse, CommitRequest, Cursor, DeleteRequest, DeleteResponse, ListRequest,
-    ListResponse, OpenRequest,
+    ListResponse, OpenRequest, Span,
 };
 use cribwork_rpc::ServerError;
 use cribwork_rpc::feed_error::{FeedError, may_follow};
 use cribwork_types::BoxFuture;
+use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use crate::leader::{PlacementDriver, forwarded, is_forwarded};
 
@@ -24,9 +26,56 @@ use crate::leader::{PlacementDriver, forwarded, is_forwarded};
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
 /// The size limit of a forwarded response: the largest list of cursors.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// Metadata key of the generation for which a change was checked. It only restricts, so any caller may send it.
+const CHECKED_METADATA: &str = "cribwork-checked-generation";
+/// Attempts to check and make a change, if other changes of its cursor intervene.
+const CHANGE_ATTEMPTS: usize = 4;
 
 /// The name of these calls in the audit log.
 const CALL: &str = "/cribwork.feed.Cursors";
+
+/// A request that changes one cursor.
+trait CursorChange: Clone + Send + Sync + 'static {
+    fn cursor_name(&self) -> &str;
+
+    /// The spans that it gives the cursor; `None` if it keeps them.
+    fn new_spans(&self, _exists: bool) -> Option<&[Span]> {
+        None
+    }
+}
+
+impl CursorChange for OpenRequest {
+    fn cursor_name(&self) -> &str {
+        &self.name
+    }
+
+    fn new_spans(&self, exists: bool) -> Option<&[Span]> {
+        (!exists || self.reset || !self.spans.is_empty()).then_some(self.spans.as_slice())
+    }
+}
+
+impl CursorChange for CommitRequest {
+    fn cursor_name(&self) -> &str {
+        &self.name
+    }
+}
+
+impl CursorChange for DeleteRequest {
+    fn cursor_name(&self) -> &str {
+        &self.name
+    }
+}
+
+fn with_checked<Q>(mut request: Request<Q>, checked: Option<u64>) -> Request<Q> {
+    if let Some(generation) = checked {
+        request.metadata_mut().insert(CHECKED_METADATA, MetadataValue::from(generation));
+    }
+    request
+}
+
+fn checked_of<Q>(request: &Request<Q>) -> Option<u64> {
+    request.metadata().get(CHECKED_METADATA)?.to_str().ok()?.parse().ok()
+}
 
 /// Serves `cribwork.feed.Cursors` on any node.
 #[derive(Clone)]
@@ -43,7 +92,7 @@ impl CursorService {
     async fn serve<Q, R, L, F>(
         &self,
         request: Request<Q>,
-        local: fn(PlacementDriver, Q) -> L,
+        local: fn(PlacementDriver, Q, Option<u64>) -> L,
         remote: fn(CursorsClient<Channel>, Request<Q>) -> F,
     ) -> Result<Response<R>, Status>
     where
@@ -52,11 +101,12 @@ impl CursorService {
         L: Future<Output = Result<R, ServerError>> + Send + 'static,
         F: Future<Output = Result<Response<R>, Status>> + Send + 'static,
     {
+        let checked = checked_of(&request);
         let (was_forwarded, query) = (is_forwarded(&request), request.into_inner());
         let here = || -> BoxFuture<Result<R, ServerError>> {
             // In a task of its own: a change that is cancelled midway would leave the leader's cache out of date.
             let (done, outcome) = tokio::sync::oneshot::channel();
-            let work = local(self.driver.clone(), query.clone());
+            let work = local(self.driver.clone(), query.clone(), checked);
             self.driver.parts().runtime.spawn(Box::pin(async move { drop(done.send(work.await)) }));
             Box::pin(async move { outcome.await.unwrap_or(Err(ServerError::Shutdown)) })
         };
@@ -65,7 +115,7 @@ impl CursorService {
             Box::pin(async move {
                 let client = CursorsClient::new(driver.parts().peers.channel(&address).await?);
                 let client = client.max_decoding_message_size(RESPONSE_BYTES_MAX);
-                Ok(remote(client, forwarded(query)).await?.into_inner())
+                Ok(remote(client, with_checked(forwarded(query), checked)).await?.into_inner())
             })
         };
         match self.driver.route_slow(was_forwarded, FORWARD_TIMEOUT, here, there).await {
@@ -80,22 +130,55 @@ impl CursorService {
     async fn list_all(&self, request: Request<ListRequest>) -> Result<Vec<Cursor>, Status> {
         let listed = self.serve(
             request,
-            |driver, _| async move { Ok(ListResponse { cursors: driver.list_cursors().await? }) },
+            |driver, _, _| async move { Ok(ListResponse { cursors: driver.list_cursors().await? }) },
             |mut client, request| async move { client.list(request).await },
         );
         Ok(listed.await?.into_inner().cursors)
     }
 
-    /// Checks that `tenant` may read the keys of the cursor `name`. Returns false if there is no such cursor.
-    async fn check_stored(&self, tenant: &Tenant, name: &str) -> Result<bool, Status> {
+    /// Checks that `tenant` may read the cursor's keys before and after `query`. Returns the cursor's generation, or 0
+    /// if there is no such cursor.
+    async fn check_change<Q: CursorChange>(
+        &self,
+        tenant: &Tenant,
+        query: &Q,
+    ) -> Result<u64, Status> {
         let cursors = self.list_all(Request::new(ListRequest {})).await?;
-        let Some(cursor) = cursors.iter().find(|cursor| cursor.name == name) else {
-            return Ok(false);
+        let stored = cursors.iter().find(|cursor| cursor.name == query.cursor_name());
+        let old_spans = stored.map(|cursor| cursor.spans.as_slice());
+        for spans in old_spans.into_iter().chain(query.new_spans(stored.is_some())) {
+            tenant.check(CALL, |rights| may_follow(rights, spans)).map_err(ServerError::from)?;
+        }
+        Ok(stored.map_or(0, |cursor| cursor.generation))
+    }
+
+    /// As [`Self::serve`], within the caller's rights.
+    async fn serve_change<Q, R, L, F>(
+        &self,
+        request: Request<Q>,
+        local: fn(PlacementDriver, Q, Option<u64>) -> L,
+        remote: fn(CursorsClient<Channel>, Request<Q>) -> F,
+    ) -> Result<Response<R>, Status>
+    where
+        Q: CursorChange,
+        R: Send + 'static,
+        L: Future<Output = Result<R, ServerError>> + Send + 'static,
+        F: Future<Output = Result<Response<R>, Status>> + Send + 'static,
+    {
+        let Some(tenant) = partial_reader(&request) else {
+            return self.serve(request, local, remote).await;
         };
-        tenant
-            .check(CALL, |rights| may_follow(rights, &cursor.spans))
-            .map_err(ServerError::from)?;
-        Ok(true)
+        let query = request.into_inner();
+        for _ in 0..CHANGE_ATTEMPTS {
+            let generation = self.check_change(&tenant, &query).await?;
+            let request = with_checked(Request::new(query.clone()), Some(generation));
+            match self.serve(request, local, remote).await {
+                Err(status) if status.code() == Code::Aborted => {}
+                result => return result,
+            }
+        }
+        let why = "other calls keep opening or deleting this cursor".to_owned();
+        Err(ServerError::from(FeedError::Unavailable(why)).status())
     }
 }
 
@@ -113,7 +196,7 @@ impl Cursors for CursorService {
     ) -> Result<Response<CheckResponse>, Status> {
         self.serve(
             request,
-            |driver, query| async move {
+            |driver, query, _| async move {
                 driver.check_feed(query.after.map(Into::into)).await.map(|()| CheckResponse {})
             },
             |mut client, request| async move { client.check(request).await },
@@ -122,30 +205,18 @@ impl Cursors for CursorService {
     }
 
     async fn open(&self, request: Request<OpenRequest>) -> Result<Response<Cursor>, Status> {
-        if let Some(tenant) = partial_reader(&request) {
-            let OpenRequest { name, spans, reset, .. } = request.get_ref();
-            let keeps_spans = self.check_stored(&tenant, name).await? && spans.is_empty() && !reset;
-            if !keeps_spans {
-                tenant
-                    .check(CALL, |rights| may_follow(rights, spans))
-                    .map_err(ServerError::from)?;
-            }
-        }
-        self.serve(
+        self.serve_change(
             request,
-            |driver, query| async move { driver.open_cursor(query).await },
+            |driver, query, checked| async move { driver.open_cursor(query, checked).await },
             |mut client, request| async move { client.open(request).await },
         )
         .await
     }
 
     async fn commit(&self, request: Request<CommitRequest>) -> Result<Response<Cursor>, Status> {
-        if let Some(tenant) = partial_reader(&request) {
-            self.check_stored(&tenant, &request.get_ref().name).await?;
-        }
-        self.serve(
+        self.serve_change(
             request,
-            |driver, query| async move { driver.commit_cursor(query).await },
+            |driver, query, checked| async move { driver.commit_cursor(query, checked).await },
             |mut client, request| async move { client.commit(request).await },
         )
         .await
@@ -164,13 +235,10 @@ impl Cursors for CursorService {
         &self,
         request: Request<DeleteRequest>,
     ) -> Result<Response<DeleteResponse>, Status> {
-        if let Some(tenant) = partial_reader(&request) {
-            self.check_stored(&tenant, &request.get_ref().name).await?;
-        }
-        self.serve(
+        self.serve_change(
             request,
-            |driver, query| async move {
-                Ok(DeleteResponse { existed: driver.delete_cursor(&query.name).await? })
+            |driver, query, checked| async move {
+                Ok(DeleteResponse { existed: driver.delete_cursor(&query.name, checked).await? })
             },
             |mut client, request| async move { client.delete(request).await },
         )

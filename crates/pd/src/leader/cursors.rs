@@ -2,6 +2,9 @@
 //!
 //! A cursor holds the safe point only while its lag is within its limit, because a hold keeps garbage in the whole
 //! cluster. It has *expired* once the safe point has passed it. Both follow from the row, so expiry writes nothing.
+//!
+//! A change may name the generation for which its caller's rights were `checked`, or 0 if there was no such cursor. It
+//! then fails with `ABORTED` if the cursor has been opened or deleted since, because its keys may differ.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,6 +14,7 @@ use cribwork_rpc::ServerError;
 use cribwork_rpc::feed_error::{FeedError, check_position, requested_spans};
 use cribwork_types::feed::Position;
 use cribwork_types::{FeatureLevel, Timestamp, mutant};
+use tonic::Status;
 
 use super::PlacementDriver;
 use super::meta_storage::{self, CursorRow};
@@ -52,6 +56,14 @@ impl LeaderState {
 
     fn has_expired(&self, row: &CursorRow) -> bool {
         row.position.complete_ts().get() < self.safe_point.max(self.recovered_at)
+    }
+
+    fn check_generation(&self, name: &str, checked: Option<u64>) -> Result<(), ServerError> {
+        let stored = self.cursors.get(name).map_or(0, |row| row.generation);
+        match checked.is_none_or(|checked| checked == stored) {
+            true => Ok(()),
+            false => Err(Status::aborted("the cursor has changed since it was checked").into()),
+        }
     }
 
     fn check_recovery(&self, position: &Position) -> Result<(), FeedError> {
@@ -144,15 +156,17 @@ impl PlacementDriver {
     pub(crate) async fn open_cursor(
         &self,
         request: feed::OpenRequest,
+        checked: Option<u64>,
     ) -> Result<feed::Cursor, ServerError> {
         check_name(&request.name)?;
         let now = self.take_timestamps(1).await?;
-        self.write_cursor(&request.name, |state| state.opened(&request, now)).await
+        self.write_cursor(&request.name, checked, |state| state.opened(&request, now)).await
     }
 
     pub(crate) async fn commit_cursor(
         &self,
         request: feed::CommitRequest,
+        checked: Option<u64>,
     ) -> Result<feed::Cursor, ServerError> {
         let feed::CommitRequest { name, generation, position } = request;
         check_name(&name)?;
@@ -165,17 +179,19 @@ impl PlacementDriver {
             }
             Ok(CursorRow { position: position.max(old.position.clone()), ..old.clone() })
         };
-        self.write_cursor(&name, moved).await
+        self.write_cursor(&name, checked, moved).await
     }
 
     /// Stores the row that `plan` returns. It is written even if it is unchanged, which proves this node's leadership.
     async fn write_cursor(
         &self,
         name: &str,
+        checked: Option<u64>,
         plan: impl FnOnce(&LeaderState) -> Result<CursorRow, ServerError>,
     ) -> Result<feed::Cursor, ServerError> {
         let plan = |state: &LeaderState| {
             state.check_feeds()?;
+            state.check_generation(name, checked)?;
             let row = plan(state)?;
             Ok((vec![meta_storage::cursor(name, Some(&row))], row))
         };
@@ -196,9 +212,14 @@ impl PlacementDriver {
     }
 
     /// Returns whether the cursor existed.
-    pub(crate) async fn delete_cursor(&self, name: &str) -> Result<bool, ServerError> {
+    pub(crate) async fn delete_cursor(
+        &self,
+        name: &str,
+        checked: Option<u64>,
+    ) -> Result<bool, ServerError> {
         check_name(name)?;
         let plan = |state: &LeaderState| {
+            state.check_generation(name, checked)?;
             Ok((vec![meta_storage::cursor(name, None)], state.cursors.contains_key(name)))
         };
         self.change(plan, |state, _| drop(state.cursors.remove(name))).await

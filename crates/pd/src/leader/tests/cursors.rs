@@ -4,6 +4,7 @@ use cribwork_proto::cribwork::feed::{CommitRequest, Cursor, OpenRequest};
 use cribwork_rpc::ServerError;
 use cribwork_types::feed::{FENCED_CODE, NO_CURSOR_CODE, Position, TOO_OLD_CODE, UNSUPPORTED_CODE};
 use cribwork_types::{FeatureLevel, KeyRange, Timestamp};
+use tonic::Code;
 
 use super::harness::TestNode;
 
@@ -20,13 +21,14 @@ fn named(name: &str) -> OpenRequest {
 }
 
 fn open(node: &TestNode, request: OpenRequest) -> Result<Cursor, ServerError> {
-    node.wait(node.driver.open_cursor(request))
+    node.wait(node.driver.open_cursor(request, None))
 }
 
 fn commit(node: &TestNode, cursor: &Cursor, position: Position) -> Result<Position, ServerError> {
     let (name, generation) = (cursor.name.clone(), cursor.generation);
     let request = CommitRequest { name, generation, position: Some(position.into()) };
-    node.wait(node.driver.commit_cursor(request)).map(|cursor| cursor.position.unwrap().into())
+    node.wait(node.driver.commit_cursor(request, None))
+        .map(|cursor| cursor.position.unwrap().into())
 }
 
 fn now(node: &TestNode) -> Timestamp {
@@ -64,10 +66,31 @@ fn a_cursor_is_durable_moves_only_forward_and_fences_earlier_consumers() {
     assert_eq!((&second.spans, &second.position), (&spans, &Some(position.clone().into())));
     assert_eq!(code(commit(&node, &first, position.clone())), FENCED_CODE);
 
-    assert!(node.wait(node.driver.delete_cursor("a")).unwrap());
+    assert!(node.wait(node.driver.delete_cursor("a", None)).unwrap());
     assert_eq!(code(commit(&node, &second, position.clone())), NO_CURSOR_CODE);
     open(&node, named("a")).unwrap();
     assert_eq!(code(commit(&node, &first, position)), FENCED_CODE, "a generation never repeats");
+}
+
+#[test]
+fn a_change_applies_only_to_the_cursor_that_was_checked() {
+    let node = upgraded();
+    let reset = || OpenRequest { reset: true, ..named("a") };
+    let first = node.wait(node.driver.open_cursor(named("a"), Some(0))).unwrap();
+    let Cursor { name, generation, position, .. } = open(&node, reset()).unwrap();
+    let moved = CommitRequest { name, generation, position };
+    for stale in [Some(0), Some(first.generation)] {
+        let errors = [
+            node.wait(node.driver.open_cursor(reset(), stale)).unwrap_err(),
+            node.wait(node.driver.commit_cursor(moved.clone(), stale)).unwrap_err(),
+            node.wait(node.driver.delete_cursor("a", stale)).unwrap_err(),
+        ];
+        assert_eq!(errors.map(|error| error.grpc_code()), [Code::Aborted; 3]);
+    }
+    assert!(node.wait(node.driver.delete_cursor("a", Some(generation))).unwrap());
+    // Without spans, this would create a cursor over all keys.
+    let reopened = node.wait(node.driver.open_cursor(named("a"), Some(generation)));
+    assert_eq!(reopened.unwrap_err().grpc_code(), Code::Aborted);
 }
 
 #[test]
