@@ -33,6 +33,9 @@ fn commands_say_what_is_wrong_with_a_certificate() {
         let (from, to) = (format!("user.root.{ending}"), format!("user.stranger.{ending}"));
         fs::copy(foreign.path(&from), rig.certs.path(&to)).unwrap();
     }
+    // Not even the superuser can read a directory as a file.
+    fs::create_dir(rig.certs.path("user.unreadable.crt")).unwrap();
+    fs::copy(rig.certs.path("user.root.key"), rig.certs.path("user.unreadable.key")).unwrap();
     let plain = Node::start(NodeFlags::alone(&rig.data.path().join("plain"))).unwrap();
 
     // Administration and data take different paths through the client.
@@ -43,6 +46,8 @@ fn commands_say_what_is_wrong_with_a_certificate() {
         rig.run("stranger", command).fails(1, &["CW-TLS-UNTRUSTED"]);
         rig.run("anonymous", command).fails(1, &["CW-TLS-NO-CERTIFICATE"]);
         rig.run("nobody", command).fails(1, &["CW-TLS-FILE", "user.nobody."]);
+        rig.run("unreadable", command)
+            .fails(1, &["CW-TLS-FILE", "user.unreadable.crt", "cannot read it"]);
         rig.run_plaintext(command).fails(1, &["CW-TLS-REQUIRED"]);
         let at = |certs: &Certs, node: &str| certs.run(&[command, &["--endpoints", node]].concat());
         at(&foreign, rig.address(0)).fails(1, &["CW-TLS-UNTRUSTED"]);
@@ -80,10 +85,15 @@ fn a_node_does_not_start_with_bad_files() {
         ("ca.crt", "ca.crt", "CW-TLS-UNTRUSTED"),
     ];
     for (name, by, code) in replaced {
-        let good = fs::read(certs.path(name)).unwrap();
+        fs::rename(certs.path(name), certs.path("good")).unwrap();
         fs::copy(foreign.path(by), certs.path(name)).unwrap();
         refused(code);
-        fs::write(certs.path(name), good).unwrap();
+        // A directory stands for a file that exists, but cannot be read.
+        fs::remove_file(certs.path(name)).unwrap();
+        fs::create_dir(certs.path(name)).unwrap();
+        refused("CW-TLS-FILE");
+        fs::remove_dir(certs.path(name)).unwrap();
+        fs::rename(certs.path("good"), certs.path(name)).unwrap();
     }
     certs.run(&["cert", "node", OTHER_HOST, "--renew"]).ok();
     refused("CW-TLS-WRONG-NAME");
