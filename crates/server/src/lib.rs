@@ -41,6 +41,8 @@ mod state;
 mod tests;
 mod workers;
 
+#[doc(hidden)]
+pub use api::etcd::etcd_routes;
 pub use compat::{admin, kv, pd, place};
 pub use config::{
     Config, EngineConfig, EtcdConfig, EtcdNamespace, LimitsConfig, LogConfig, LogFormat,

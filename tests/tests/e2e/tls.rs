@@ -20,7 +20,7 @@ use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
 
 pub(crate) use self::matrix::{methods, methods_of};
-pub(crate) use self::ports::{https_get, try_https_get};
+pub(crate) use self::ports::{https_get, over_tls, try_https_get};
 pub(crate) use self::refusals::expired;
 
 /// How long any one step may take.

@@ -1,6 +1,6 @@
 //! Rights on the etcd ports.
 //!
-//! - `methods`: every method, called by every kind of caller.
+//! - `methods`: every method and HTTP route, called by every kind of caller.
 //! - `keys`: rights on keys.
 //! - `passwords`: passwords, tokens and the `Auth` service.
 
@@ -49,6 +49,16 @@ fn enforcing(nodes: usize, users: &[&str]) -> Tenants {
     t
 }
 
+/// The address at which a node serves a namespace.
+fn address_of(t: &Tenants, node: usize, namespace: &str) -> String {
+    let announcement = format!("etcd namespace {namespace} on ");
+    wait_until("the node names its port", LIMIT, || {
+        let log = t.rig.nodes[node].log();
+        let rest = log.split_once(&announcement).and_then(|(_, rest)| rest.split_once('\n'));
+        rest.map(|(address, _)| address.to_owned()).ok_or_else(|| "it has not".to_owned())
+    })
+}
+
 /// One connection to a node.
 #[derive(Clone)]
 struct Client<'t> {
@@ -65,12 +75,7 @@ impl<'t> Client<'t> {
 
     /// Connects with the certificate of `user`. `anonymous` has none, and `plaintext` has no TLS.
     fn at(t: &'t Tenants, node: usize, namespace: &str, user: &str) -> Self {
-        let announcement = format!("etcd namespace {namespace} on ");
-        let address = wait_until("the node names its port", LIMIT, || {
-            let log = t.rig.nodes[node].log();
-            let rest = log.split_once(&announcement).and_then(|(_, rest)| rest.split_once('\n'));
-            rest.map(|(address, _)| address.to_owned()).ok_or_else(|| "it has not".to_owned())
-        });
+        let address = address_of(t, node, namespace);
         let channel = t.rig.try_channel_to(&address, (user != "plaintext").then_some(user));
         Self { t, channel: channel.unwrap(), token: None }
     }

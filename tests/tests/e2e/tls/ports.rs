@@ -21,8 +21,12 @@ pub(crate) fn https_get(rig: &Rig, user: &str, path: &str) -> (u16, String) {
     try_https_get(rig, user, path).unwrap()
 }
 
-/// As [`https_get`], for a handshake that may fail.
-pub(crate) fn try_https_get(rig: &Rig, user: &str, path: &str) -> io::Result<(u16, String)> {
+/// Speaks TLS on `tcp` as `user`. The first read or write makes the handshake.
+pub(crate) fn over_tls(
+    rig: &Rig,
+    user: &str,
+    tcp: TcpStream,
+) -> StreamOwned<ClientConnection, TcpStream> {
     let (paths, mut roots) = (rig.certs.user(user), RootCertStore::empty());
     roots.add(CertificateDer::from_pem_file(&paths.ca).unwrap()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -38,9 +42,14 @@ pub(crate) fn try_https_get(rig: &Rig, user: &str, path: &str) -> io::Result<(u1
         None => builder.with_no_client_auth(),
     };
     let tls = ClientConnection::new(Arc::new(config), ServerName::try_from(HOST).unwrap()).unwrap();
+    StreamOwned::new(tls, tcp)
+}
+
+/// As [`https_get`], for a handshake that may fail.
+pub(crate) fn try_https_get(rig: &Rig, user: &str, path: &str) -> io::Result<(u16, String)> {
     let tcp = TcpStream::connect(&rig.nodes[0].flags().http).unwrap();
     tcp.set_read_timeout(Some(LIMIT)).unwrap();
-    let (mut stream, mut answer) = (StreamOwned::new(tls, tcp), Vec::new());
+    let (mut stream, mut answer) = (over_tls(rig, user, tcp), Vec::new());
     let request = format!("GET {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes())?;
     if let Err(error) = stream.read_to_end(&mut answer)

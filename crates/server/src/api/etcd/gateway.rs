@@ -34,6 +34,28 @@ use crate::security::Session;
 
 const BROWSERS_REFUSED: &str = "requests from web pages are refused: omit the Origin header";
 
+/// A route that calls no gRPC method.
+#[derive(Clone, Copy)]
+enum Page {
+    Version,
+    Health,
+    Live,
+    Ready,
+}
+
+const PAGES: [(&str, Page); 4] = [
+    ("/version", Page::Version),
+    ("/health", Page::Health),
+    ("/livez", Page::Live),
+    ("/readyz", Page::Ready),
+];
+
+/// For tests: every HTTP path of an etcd port, with the gRPC method that a POST calls. The others take a GET.
+pub fn etcd_routes() -> Vec<(String, Option<&'static str>)> {
+    let pages = PAGES.into_iter().map(|(path, _)| (path.to_owned(), None));
+    pages.chain(methods::routes().map(|(path, method)| (path, Some(method)))).collect()
+}
+
 /// Responds to a request that is not gRPC.
 pub(super) async fn respond(
     services: Arc<Services>,
@@ -42,15 +64,17 @@ pub(super) async fn respond(
 ) -> Response<Body> {
     let (head, body) = request.into_parts();
     let is_get = matches!(head.method, Method::GET | Method::HEAD);
-    match head.uri.path() {
-        "/version" if is_get => {
+    let path = head.uri.path();
+    let page = PAGES.into_iter().find(|it| is_get && it.0 == path).map(|it| it.1);
+    match page {
+        Some(Page::Version) => {
             let versions = json!({ "etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION, "storage": CLUSTER_VERSION });
             response::json(StatusCode::OK, versions.to_string())
         }
-        "/health" if is_get => health::health(&services, &session, head.uri.query()).await,
-        "/livez" if is_get => health::live(),
-        "/readyz" if is_get => health::ready(&services, &session).await,
-        path => match methods::of_route(path) {
+        Some(Page::Health) => health::health(&services, &session, head.uri.query()).await,
+        Some(Page::Live) => health::live(),
+        Some(Page::Ready) => health::ready(&services, &session).await,
+        None => match methods::of_route(path) {
             None => response::error(&Status::not_found("Not Found")),
             // A browser names the page's origin in every POST, also if DNS rebinding has made it this port's origin.
             // Other clients send no such header, so they may use any host name.

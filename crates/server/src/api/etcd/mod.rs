@@ -10,4 +10,5 @@ mod gateway;
 mod port;
 mod services;
 
+pub use gateway::etcd_routes;
 pub(crate) use port::Port;

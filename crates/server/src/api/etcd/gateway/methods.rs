@@ -9,6 +9,9 @@ use prost_reflect::{DescriptorPool, MethodDescriptor};
 /// The path of the watch stream.
 pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
+/// What the path of a route starts with.
+const VERSIONS: [&str; 2] = ["/v3/", "/v3beta/"];
+
 /// Each route without its version, and the path of its gRPC method.
 const ROUTES: &[(&str, &str)] = &[
     ("kv/range", "/etcdserverpb.KV/Range"),
@@ -85,7 +88,14 @@ pub(super) struct Method {
 
 /// The method that the URL path `path` calls.
 pub(super) fn of_route(path: &str) -> Option<&'static Method> {
-    METHODS.get(path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))?)
+    METHODS.get(VERSIONS.into_iter().find_map(|version| path.strip_prefix(version))?)
+}
+
+/// Every URL path that calls a method, with the path of that method.
+pub(super) fn routes() -> impl Iterator<Item = (String, &'static str)> {
+    ROUTES
+        .iter()
+        .flat_map(|&(route, path)| VERSIONS.map(|version| (format!("{version}{route}"), path)))
 }
 
 #[cfg(test)]
