@@ -50,7 +50,7 @@ impl Draft {
         Ok(())
     }
 
-    /// Refuses requests until the namespace is adopted, and for good if only its segments have survived.
+    /// Refuses requests until the namespace is adopted, and permanently if only its segments have survived.
     pub(crate) fn check_recovered(&self, request: &Request) -> Result<(), Failure> {
         if self.is_from_former_cluster() {
             return Err(Failure::new(FailureKind::NoLeader, "the namespace is being recovered"));

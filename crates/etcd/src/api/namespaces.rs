@@ -87,7 +87,7 @@ impl NamespacesApi {
         Ok(client)
     }
 
-    /// As [`Self::client`], but fails if the namespace has no head, which any call would create for good.
+    /// As [`Self::client`], but fails if the namespace has no head, which any call would create permanently.
     async fn existing<T>(&self, request: &Request<T>, name: &str) -> Result<Client, Failure> {
         let client = self.client(request, name)?;
         let (parts, start) = (client.parts(), client.name.start());

@@ -9,7 +9,7 @@ use cribwork_types::mutant;
 
 use super::context::{Context, INLINE_ROWS_MAX};
 use super::counts::Counts;
-use crate::errors::of_raft;
+use crate::errors::{no_leader, of_raft};
 use crate::route::Order;
 
 pub(super) async fn serve(
@@ -19,8 +19,13 @@ pub(super) async fn serve(
     Order { name, request, .. }: &Order,
     inputs: &Inputs,
 ) -> Result<Answer, Stop> {
+    let before = replica.descriptor();
     let view = if mutant!(EtcdStaleRead) { replica.evaluate().await } else { replica.read().await };
     let (view, mut inputs) = (view.map_err(of_raft)?, inputs.clone());
+    // A view's descriptor may be newer than its snapshot. An empty snapshot would then look like a lost head.
+    if view.descriptor.span.end != before.span.end {
+        return Err(no_leader("the head has split during the read").into());
+    }
     if let Request::Range(range) = request {
         inputs.count = counts.take(name, range);
     }

@@ -165,6 +165,13 @@ fn etcd_clients_keep_their_guarantees_under_faults() {
     }
 }
 
+/// In this seed, a read of an empty namespace stalls until the first segment has split off.
+#[test]
+fn a_stalled_read_does_not_take_its_head_for_lost() {
+    let (report, code) = report(&["--seed", "50209", "--duration", "10s"]);
+    assert_eq!(code, Some(0), "{}", report["violations"]);
+}
+
 #[test]
 fn a_bug_is_found_and_the_exit_code_says_so() {
     let args = ["run", "--seed", "1", "--duration", "20s", "--bug", "skip-apply"];
