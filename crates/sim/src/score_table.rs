@@ -9,7 +9,8 @@ use anyhow::Context;
 use cribwork_types::seeded::Bug;
 
 use crate::plan::{
-    FIRST_BACKUP_SEED, FIRST_ETCD_SEED, FIRST_FEED_SEED, FIRST_SCENARIO_SEED, FIRST_TENANT_SEED,
+    FIRST_BACKUP_SEED, FIRST_ETCD_SCENARIO_SEED, FIRST_ETCD_SEED, FIRST_FEED_SEED,
+    FIRST_SCENARIO_SEED, FIRST_TENANT_SEED,
 };
 
 const HEADER: &str = "| mutant | what it does | seed | found by |\n| --- | --- | --- | --- |\n";
@@ -53,8 +54,14 @@ impl ScoreTable {
         let all = first..first.saturating_add(count);
         let Some(&(known, _)) = self.rows.get(bug.name()) else { return all.collect() };
         if known >= FIRST_SCENARIO_SEED && !all.contains(&known) {
-            let blocks = [FIRST_ETCD_SEED, FIRST_TENANT_SEED, FIRST_FEED_SEED, FIRST_BACKUP_SEED]
-                .into_iter();
+            let blocks = [
+                FIRST_ETCD_SCENARIO_SEED,
+                FIRST_ETCD_SEED,
+                FIRST_TENANT_SEED,
+                FIRST_FEED_SEED,
+                FIRST_BACKUP_SEED,
+            ]
+            .into_iter();
             let base = blocks.filter(|first| *first <= known).max().unwrap_or(FIRST_SCENARIO_SEED);
             let alike = (base + known % THEME_PERIOD..).step_by(THEME_PERIOD as usize);
             let alike = std::iter::once(known).chain(alike.filter(|seed| *seed != known));

@@ -11,6 +11,8 @@ use super::{FIRST_BACKUP_SEED, FaultKind, Plan};
 
 /// Seeds from this one up to [`FIRST_BACKUP_SEED`] run the scenarios in turn.
 pub const FIRST_SCENARIO_SEED: u64 = 10_000;
+/// Seeds from this one on run the scenarios with etcd clients in turn.
+pub(crate) const FIRST_ETCD_SCENARIO_SEED: u64 = 60_000;
 
 /// The faults and buggify sites of one scenario.
 pub(super) struct Scenario {
@@ -77,11 +79,37 @@ static SCENARIOS: [Scenario; 16] = {
     ]
 };
 
+/// Their number divides sixteen, for the same reason.
+static ETCD_SCENARIOS: [Scenario; 4] = {
+    use FaultKind::*;
+    use Quirk::*;
+    [
+        // A batch commits without the sequencer's knowledge.
+        scenario(&[Deaf], &[], 4000, few_writers),
+        // A node with watchers misses revisions, which are compacted before it returns.
+        scenario(&[Isolate], &[SmallJournal, SmallFeedWindow, HeldRead], 2500, few_writers),
+        // Only one client reaches a deposed leader of the head.
+        scenario(&[IsolatePlacement], &[], 3000, few_writers),
+        // No node fails, so leases reach their checkpoints, and purges overtake slow watchers.
+        scenario(
+            &[Split],
+            &[BriefLocks, SmallJournal, SmallFeedWindow, HeldRead],
+            4000,
+            few_writers,
+        ),
+    ]
+};
+
 fn unchanged(_: &mut Plan) {}
 
 /// Many ranges and few writers, so that leases rest on store liveness and not on recent acks.
 fn idle_ranges(plan: &mut Plan) {
     plan.ranges = 16;
+    few_writers(plan);
+}
+
+/// One worker of each kind on TiKV's API.
+fn few_writers(plan: &mut Plan) {
     let workers = &mut plan.workers;
     (workers.raw, workers.append, workers.register, workers.bank) = (1, 1, 1, 1);
 }
@@ -110,6 +138,9 @@ fn skewed_clocks(plan: &mut Plan) {
 impl Scenario {
     /// The scenario of `seed`, if it has one.
     pub(super) fn of(seed: u64) -> Option<&'static Self> {
+        if let Some(number) = seed.checked_sub(FIRST_ETCD_SCENARIO_SEED) {
+            return Some(&ETCD_SCENARIOS[(number % ETCD_SCENARIOS.len() as u64) as usize]);
+        }
         let number = seed.checked_sub(FIRST_SCENARIO_SEED).filter(|_| seed < FIRST_BACKUP_SEED)?;
         Some(&SCENARIOS[(number % SCENARIOS.len() as u64) as usize])
     }
