@@ -59,7 +59,7 @@ impl<'h> Leases<'h> {
         Self(leases)
     }
 
-    /// Whether the lease may have ended for good by `time`. A keep-alive that succeeded later rules that out too.
+    /// Whether the lease may have ended permanently by `time`. A later successful keep-alive rules that out too.
     pub(super) fn may_have_ended(&self, id: i64, time: Duration) -> bool {
         self.0.get(&id).is_none_or(|lease| lease.may_have_ended(time, Call::has_succeeded))
     }
