@@ -69,7 +69,17 @@ pub const LAYERS: &[(&str, Uses)] = &[
     ("cribwork-workload", Uses::Crates(&["cribwork-client", "cribwork-checker"])),
     ("cribwork-backup", Uses::Crates(&["cribwork-client"])),
     ("cribwork-embedded", Uses::Crates(&["cribwork-server", "cribwork-client"])),
-    ("cribwork-cli", Uses::Crates(&["cribwork-embedded", "cribwork-workload", "cribwork-backup"])),
+    ("cribwork-console", Uses::Crates(&["cribwork-embedded"])),
+    ("cribwork-telemetry", Uses::Crates(&["cribwork-kv"])),
+    (
+        "cribwork-cli",
+        Uses::Crates(&[
+            "cribwork-console",
+            "cribwork-telemetry",
+            "cribwork-workload",
+            "cribwork-backup",
+        ]),
+    ),
     ("cribwork-examples", Uses::Crates(&["cribwork-client"])),
     ("cribwork-example-embedded", Uses::Crates(&["cribwork-embedded"])),
     ("cribwork-chaos", Uses::Crates(&["cribwork-checker"])),

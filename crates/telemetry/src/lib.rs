@@ -1,0 +1,1 @@
+//! Exports request traces to an OpenTelemetry collector.
