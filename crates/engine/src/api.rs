@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cribwork_types::{Cf, KeyRange, Mutation, WriteBatch, key, limits};
 
-use crate::EngineError;
+use crate::{EngineError, EngineStatistics};
 
 /// Maximum length of a stored key, in bytes: the longest encoded user key plus a timestamp.
 ///
@@ -98,6 +98,12 @@ pub trait Engine: Send + Sync + 'static {
     /// Takes some tens of microseconds, so do not call it per request.
     fn write_pressure(&self) -> f64 {
         0.0
+    }
+
+    /// The engine's memory, files and background work, for metrics; `None` if it has no such figures. Reads no file,
+    /// but takes the engine's locks, so do not call it per request.
+    fn statistics(&self) -> Option<EngineStatistics> {
+        None
     }
 
     /// Flushes the memtables and makes everything durable. The last call of a clean shutdown.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use cribwork_types::{Cf, KeyRange, WriteBatch};
 use parking_lot::{Condvar, Mutex};
 
-use crate::{Cursor, DiskSpace, Engine, EngineError, EngineSnapshot};
+use crate::{Cursor, DiskSpace, Engine, EngineError, EngineSnapshot, EngineStatistics};
 
 /// An operation that a [`HookedEngine`] is about to run.
 #[derive(Clone, Copy, Debug)]
@@ -176,6 +176,10 @@ impl Engine for HookedEngine {
 
     fn write_pressure(&self) -> f64 {
         self.write_pressure.lock().unwrap_or_else(|| self.inner.write_pressure())
+    }
+
+    fn statistics(&self) -> Option<EngineStatistics> {
+        self.inner.statistics()
     }
 
     fn flush(&self) -> Result<(), EngineError> {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use cribwork_types::{Cf, KeyRange, WriteBatch, mutant};
 
 use crate::mutants::hide_error;
-use crate::{Cursor, DiskSpace, Engine, EngineError, EngineSnapshot, cache_only};
+use crate::{Cursor, DiskSpace, Engine, EngineError, EngineSnapshot, EngineStatistics, cache_only};
 
 /// Receives the first failure.
 type Hook = Arc<dyn Fn(EngineError) + Send + Sync>;
@@ -103,6 +103,10 @@ impl Engine for Watched {
 
     fn write_pressure(&self) -> f64 {
         self.engine.write_pressure()
+    }
+
+    fn statistics(&self) -> Option<EngineStatistics> {
+        self.engine.statistics()
     }
 
     fn flush(&self) -> Result<(), EngineError> {

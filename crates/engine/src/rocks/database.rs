@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use cribwork_types::Cf;
+use rocksdb::properties::PropName;
 use rocksdb::{ColumnFamily, DB};
 
 use crate::data_dir::format::DataDir;
@@ -21,6 +22,11 @@ impl Database {
 
     pub(crate) fn family(&self, cf: Cf) -> &ColumnFamily {
         self.db.cf_handle(cf.name()).expect("every column family was opened with the database")
+    }
+
+    /// An integer property of a column family, or 0 if RocksDB does not report it.
+    pub(crate) fn property(&self, cf: Cf, name: &PropName) -> u64 {
+        self.db.property_int_value_cf(&self.family(cf), name).ok().flatten().unwrap_or(0)
     }
 
     /// The RocksDB directory.

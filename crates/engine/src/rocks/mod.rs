@@ -4,6 +4,7 @@
 //! - `log_check`: a check of the log files before they are opened.
 //! - `deletions`: the spans in which compaction may reclaim space.
 //! - `pressure`: how far flushes and compactions are behind.
+//! - `statistics`: the figures behind the metrics.
 //! - `reclaim`: gradual freeing of deleted files.
 //! - `database`: the open database.
 //! - `cursor`: snapshots and cursors.
@@ -17,6 +18,7 @@ mod log_check;
 mod options;
 mod pressure;
 mod reclaim;
+mod statistics;
 pub(crate) mod stopped;
 
 use std::fs;
@@ -34,7 +36,10 @@ use self::log_check::check_logs;
 use self::reclaim::Reclaimer;
 use crate::api::check_keys;
 use crate::data_dir::format::DataDir;
-use crate::{DiskSpace, Engine, EngineError, EngineOptions, EngineSnapshot, KEY_STORED_BYTES_MAX};
+use crate::{
+    DiskSpace, Engine, EngineError, EngineOptions, EngineSnapshot, EngineStatistics,
+    KEY_STORED_BYTES_MAX,
+};
 
 /// Bytes that RocksDB adds to each record of a batch: tag, column family and two lengths.
 const RECORD_OVERHEAD_BYTES: usize = 12;
@@ -255,6 +260,10 @@ impl Engine for RocksEngine {
 
     fn write_pressure(&self) -> f64 {
         pressure::of(&self.database)
+    }
+
+    fn statistics(&self) -> Option<EngineStatistics> {
+        Some(statistics::of(&self.database))
     }
 
     fn flush(&self) -> Result<(), EngineError> {

@@ -28,8 +28,7 @@ pub(super) fn of(database: &Database) -> f64 {
     let mut pressure = 0.0;
     for cf in Cf::ALL {
         for (name, limits) in &measures {
-            let value = database.db.property_int_value_cf(&database.family(cf), *name);
-            let excess = value.ok().flatten().unwrap_or(0).saturating_sub(limits.start);
+            let excess = database.property(cf, name).saturating_sub(limits.start);
             pressure = f64::max(pressure, excess as f64 / (limits.end - limits.start) as f64);
         }
     }
