@@ -39,6 +39,18 @@ pub struct ConnectionLimits {
     pub open_requests_max: usize,
 }
 
+/// The connection counts of one port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ConnectionUsage {
+    /// Open connections, including unconfirmed ones.
+    pub open: usize,
+    /// [`ConnectionLimits::connections_max`].
+    pub max: usize,
+    /// Connections admitted so far.
+    pub accepted: u64,
+}
+
 /// Tracks the connections of one port, and evicts some when a limit is exceeded.
 pub struct ConnectionLimiter {
     limits: ConnectionLimits,
@@ -145,6 +157,14 @@ impl ConnectionLimiter {
     /// Creates a limiter without connections.
     pub fn new(limits: ConnectionLimits, runtime: Arc<dyn Runtime>) -> Arc<Self> {
         Arc::new(Self { limits, runtime, connections: Mutex::default() })
+    }
+
+    /// The current counts.
+    pub fn usage(&self) -> ConnectionUsage {
+        let all = self.connections.lock();
+        let groups = [&all.clients, &all.peers, &all.unconfirmed];
+        let open = groups.iter().map(|group| group.admitted.len()).sum();
+        ConnectionUsage { open, max: self.limits.connections_max, accepted: all.last_id }
     }
 
     fn now_ms(&self) -> u64 {

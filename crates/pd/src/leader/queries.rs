@@ -8,7 +8,9 @@ use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::monitor::PlacementFigures;
 use cribwork_router::RangeEntry;
 use cribwork_rpc::{ServerError, StoreInfo};
-use cribwork_types::{KeyRange, RangeDescriptor, RangeId, ReplicaDescriptor, StoreId, key};
+use cribwork_types::{
+    KeyRange, RangeDescriptor, RangeId, ReplicaDescriptor, StoreId, Timestamp, key,
+};
 
 use super::PlacementDriver;
 use super::schedule::DOWN_AFTER;
@@ -243,11 +245,17 @@ impl PlacementDriver {
 
     /// The placement leader's part of a node's health report.
     pub fn figures(&self) -> Result<PlacementFigures, ServerError> {
+        let now_ms = self.parts().clock.now_ms();
         self.query(|state, now| {
             let factor = state.settings.replication_factor().get();
             let mut figures = PlacementFigures {
                 replication_factor: factor as u32,
                 slow_sync_ms: state.policy().slow_sync_ms,
+                safe_point_age_ms: match Timestamp(state.safe_point).physical_ms() {
+                    0 => 0,
+                    at_ms => state.tso.physical_ms().saturating_sub(at_ms),
+                },
+                gc_life_time_ms: state.life_time(now, now_ms).as_millis() as u64,
                 ..PlacementFigures::default()
             };
             for RangeEntry { descriptor, .. } in state.directory.map().iter() {

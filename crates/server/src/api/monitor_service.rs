@@ -1,16 +1,17 @@
-//! The `Monitor` service: a node's report, and the stop announcements of its peers.
+//! The `Monitor` service: a node's report, and the backlogs and stop announcements of its peers.
 
 use std::sync::{Arc, Weak};
 
 use cribwork_proto::cribwork::monitor::monitor_server::Monitor;
 use cribwork_proto::cribwork::monitor::{
-    AnnounceStopRequest, AnnounceStopResponse, NodeReport, ReportRequest,
+    AnnounceStopRequest, AnnounceStopResponse, BacklogRequest, BacklogResponse, NodeReport,
+    ReportRequest,
 };
 use cribwork_rpc::ServerError;
 use cribwork_types::StoreId;
 use tonic::{Request, Response, Status};
 
-use crate::monitor::{report, settings};
+use crate::monitor::{backlog, report, settings};
 use crate::state::NodeState;
 
 /// Implements the `Monitor` service. It has no gate, so it responds before the node is a member.
@@ -34,6 +35,16 @@ impl Monitor for MonitorService {
             report.settings = settings(&node);
         }
         Ok(Response::new(report))
+    }
+
+    async fn backlog(
+        &self,
+        request: Request<BacklogRequest>,
+    ) -> Result<Response<BacklogResponse>, Status> {
+        let (node, request) = (self.node()?, request.into_inner());
+        node.check_cluster(request.cluster_id)?;
+        let ranges = backlog(&node.running()?.multi.replication(), StoreId(request.store));
+        Ok(Response::new(BacklogResponse { ranges }))
     }
 
     async fn announce_stop(

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Weak;
 
+use cribwork_proto::cribwork::admin::NodeInfo;
 use cribwork_proto::cribwork::monitor::NodeReport;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
@@ -20,6 +21,9 @@ impl Collector for HealthMetrics {
         let Some(node) = self.0.upgrade() else { return Ok(()) };
         let report = report(&node);
         encode_node(&mut encoder, &report)?;
+        if let Some(store) = &report.node {
+            encode_store(&mut encoder, store)?;
+        }
         // A former placement leader must not keep publishing its last figures.
         let cluster = node.monitor.cluster.lock().clone().filter(|_| report.placement.is_some());
         cluster.map_or(Ok(()), |cluster| encode_cluster(&mut encoder, &cluster))
@@ -27,7 +31,7 @@ impl Collector for HealthMetrics {
 }
 
 /// Encodes gauges given as (name suffix, help, value).
-fn encode_gauges(
+pub(super) fn encode_gauges(
     encoder: &mut DescriptorEncoder<'_>,
     prefix: &str,
     gauges: &[(&str, &str, u64)],
@@ -37,6 +41,27 @@ fn encode_gauges(
         let mut gauge = encoder.encode_descriptor(&name, help, None, MetricType::Gauge)?;
         gauge.encode_gauge(&i64::try_from(*value).unwrap_or(i64::MAX))
     })
+}
+
+/// Encodes a gauge whose value has a fraction.
+pub(super) fn encode_float(
+    encoder: &mut DescriptorEncoder<'_>,
+    name: &str,
+    help: &str,
+    value: f64,
+) -> fmt::Result {
+    encoder.encode_descriptor(name, help, None, MetricType::Gauge)?.encode_gauge(&value)
+}
+
+fn encode_store(encoder: &mut DescriptorEncoder<'_>, it: &NodeInfo) -> fmt::Result {
+    let gauges = [
+        ("node_store", "This node's store id", it.store),
+        ("node_replicas", "Replicas on this store", it.replicas),
+        ("node_leaders", "Ranges that this store leads", it.leaders),
+        ("disk_used_bytes", "Size of the store's files", it.used_bytes),
+        ("disk_capacity_bytes", "Size of the store's file system", it.capacity_bytes),
+    ];
+    encode_gauges(encoder, "cribwork_", &gauges)
 }
 
 fn encode_node(encoder: &mut DescriptorEncoder<'_>, it: &NodeReport) -> fmt::Result {
@@ -52,8 +77,7 @@ fn encode_node(encoder: &mut DescriptorEncoder<'_>, it: &NodeReport) -> fmt::Res
     ];
     encode_gauges(encoder, "cribwork_node_", &gauges)?;
     let (name, help) = ("cribwork_node_sync_seconds", "Recent log sync latency, or 0 if idle");
-    let seconds = it.sync_ms.unwrap_or(0) as f64 / 1e3;
-    encoder.encode_descriptor(name, help, None, MetricType::Gauge)?.encode_gauge(&seconds)?;
+    encode_float(encoder, name, help, it.sync_ms.unwrap_or(0) as f64 / 1e3)?;
     let (name, help) = ("cribwork_node_build", "Always 1; the label names the build");
     let mut build = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
     build.encode_family(&[("version", it.version.as_str())])?.encode_gauge(&1_i64)
@@ -80,6 +104,10 @@ fn encode_cluster(encoder: &mut DescriptorEncoder<'_>, cluster: &ClusterFigures)
         ("feature_level", "Feature level that all nodes support", status.feature_level.into()),
     ];
     encode_gauges(encoder, "cribwork_cluster_", &gauges)?;
+    let (name, help) = ("cribwork_cluster_safe_point_age_seconds", "Age of the GC safe point");
+    encode_float(encoder, name, help, placement.safe_point_age_ms as f64 / 1e3)?;
+    let (name, help) = ("cribwork_cluster_gc_life_time_seconds", "Effective GC life time");
+    encode_float(encoder, name, help, placement.gc_life_time_ms as f64 / 1e3)?;
     let mut kinds = BTreeMap::<_, i64>::new();
     health.problems.iter().for_each(|problem| *kinds.entry(problem.kind).or_default() += 1);
     let (name, help) = ("cribwork_cluster_problems", "Current problems, by kind");

@@ -4,9 +4,14 @@
 //! - `report`: builds the node's report, which the `Monitor` service returns.
 //! - `poll`: the placement leader's poll of all stores.
 //! - `metrics`: the report and the poll as gauges.
+//! - `engine_metrics`, `connection_metrics`: the metrics of RocksDB and of the ports.
+//! - `catch_up`: whether the local replicas have caught up with their leaders.
 //!
 //! Invariant: nothing here wakes a quiesced replica, or writes anything.
 
+mod catch_up;
+mod connection_metrics;
+mod engine_metrics;
 mod metrics;
 mod poll;
 mod report;
@@ -23,6 +28,8 @@ use futures::future::join_all;
 
 use crate::health::count;
 use crate::state::{NodeState, PeerChange, RunningStore};
+pub(crate) use catch_up::{backlog, caught_up};
+pub(crate) use connection_metrics::ConnectionMetrics;
 pub(crate) use report::{report, settings};
 
 /// Interval between checks of the peers: half of the default liveness timeout.
@@ -46,6 +53,7 @@ fn expected_peers(node: &NodeState, running: &RunningStore) -> Vec<(StoreId, Opt
 pub(crate) fn start(node: &Arc<NodeState>) {
     let (weak, stop) = (Arc::downgrade(node), node.stop.clone());
     node.registry.lock().register_collector(Box::new(metrics::HealthMetrics(weak.clone())));
+    node.registry.lock().register_collector(Box::new(engine_metrics::EngineMetrics(weak.clone())));
     node.runtime.spawn(Box::pin(async move {
         let work = futures::future::join(watch(&weak), poll::run(&weak));
         stop.run_until_cancelled(work).await;

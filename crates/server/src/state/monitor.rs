@@ -5,6 +5,7 @@ mod peers;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use cribwork_multiraft::Observer;
 use cribwork_proto::cribwork::admin::StatusResponse;
@@ -36,6 +37,8 @@ pub(crate) struct MonitorState {
     pub(crate) join_refusal: Mutex<String>,
     /// The last poll of all stores, while this node is the placement leader.
     pub(crate) cluster: Mutex<Option<ClusterFigures>>,
+    /// When the last check for `/ready?caught-up` ended, and its result. Locked during a check.
+    pub(crate) catch_up: tokio::sync::Mutex<Option<(Duration, Result<(), String>)>>,
 }
 
 impl MonitorState {

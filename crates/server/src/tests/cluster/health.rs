@@ -57,7 +57,15 @@ fn a_replica_that_takes_no_entries_is_not_healthy_although_its_store_is_up() {
     let status = survey.placement.unwrap().status;
     assert_eq!((status.nodes_up, status.under_replicated), (3, 1));
 
+    let caught_up = |at: usize| cluster.nodes[at].http("/ready?caught-up");
+    wait_until_blocking("only the stuck node is behind, although it is ready", || {
+        let (status, body) = caught_up(stuck);
+        let is_behind = status == 503 && body.contains("catching up in");
+        is_behind && cluster.nodes[stuck].http("/ready").0 == 200 && caught_up(leader).0 == 200
+    });
+
     multi(stuck).set_disk_usage(DiskUsage::Enough);
+    wait_until_blocking("the node is no longer behind", || caught_up(stuck).0 == 200);
     wait_until_blocking("it has caught up", || {
         judge(&cluster.survey()).verdict == Verdict::Healthy
     });
@@ -78,5 +86,6 @@ fn checks_and_scrapes_wake_no_quiesced_replica() {
     });
     assert_eq!(judge(&cluster.survey()).summary, "3 nodes, 31 ranges");
     assert_eq!(cluster.gauges("cribwork_node_leaderless_ranges"), ["0"; 3]);
+    wait_until_blocking("caught up", || cluster.nodes[0].http("/ready?caught-up").0 == 200);
     assert_eq!(live(), 0);
 }
