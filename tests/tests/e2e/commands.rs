@@ -41,6 +41,8 @@ fn a_new_cluster_is_what_the_documentation_says() {
     check_ranges(&cluster);
     let again = cribwork_tests::run(&init, Duration::from_secs(90));
     again.fails(1, &["already initialised", "CW-SERVER-ALREADY-INITIALISED"]);
+    let existing = cluster.json(&["init", "--if-needed"]);
+    assert_eq!(existing, json!({ "cluster_id": made["cluster_id"] }));
     assert_eq!(cluster.json(&["status"])["cluster_id"], made["cluster_id"], "nothing has changed");
     check_leaders_spread(&cluster);
     check_metrics(&mut cluster);
