@@ -1,0 +1,208 @@
+# Alerting rules for Cribwork; docs/monitoring.md says what to do about each.
+# The targets that share the labels `job` and `namespace` are one cluster. `namespace` may be absent.
+groups:
+  - name: cribwork-critical
+    rules:
+      # Starts from `up`, which exists even if every node is down.
+      - alert: CribworkNoPlacementLeader
+        expr: |
+          max by (job, namespace) (up{job=~".*cribwork.*"})
+          unless
+          max by (job, namespace) (cribwork_node_placement_leader) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No node of {{ $labels.job }} reports a placement leader."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworknoplacementleader
+
+      # Without a placement leader, the nodes' own counts decide.
+      - alert: CribworkRangesLeaderless
+        expr: |
+          (
+            max by (job, namespace) (cribwork_cluster_ranges_leaderless)
+            or
+            max by (job, namespace) (cribwork_node_leaderless_ranges)
+          ) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Some ranges of {{ $labels.job }} have no leader."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkrangesleaderless
+
+      - alert: CribworkReplicasDiffer
+        expr: |
+          max by (job, namespace) (cribwork_node_differing_replicas) > 0
+          or
+          max by (job, namespace) (increase(cribwork_verify_differing_total[1h])) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "Replicas of a range of {{ $labels.job }} hold different data."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkreplicasdiffer
+
+      - alert: CribworkDiskFull
+        expr: cribwork_disk_full > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is full."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkdiskfull
+
+      - alert: CribworkUndeterminedWrites
+        expr: increase(cribwork_kv_undetermined_total[5m]) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "Clients of {{ $labels.instance }} did not learn the outcome of some writes."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkundeterminedwrites
+
+  - name: cribwork-warning
+    rules:
+      # max_over_time bridges the gap between two placement leaders, which would restart the `for` period.
+      - alert: CribworkNodeDown
+        expr: max by (job, namespace) (max_over_time(cribwork_cluster_nodes_down[1m])) > 0
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A node of {{ $labels.job }} is down or unreachable."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworknodedown
+
+      - alert: CribworkUnderReplicated
+        expr: max by (job, namespace) (max_over_time(cribwork_cluster_ranges_under_replicated[1m])) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Some ranges of {{ $labels.job }} have too few working replicas."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkunderreplicated
+
+      - alert: CribworkSlowSyncs
+        expr: histogram_quantile(0.99, rate(cribwork_log_fsync_seconds_bucket[5m])) > 0.1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The disk of {{ $labels.instance }} syncs slowly."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkslowsyncs
+
+      - alert: CribworkWriteStalls
+        expr: |
+          rate(cribwork_log_throttled_seconds_total[5m]) > 0.1
+          or
+          sum without (cf) (rate(cribwork_rocksdb_stalls_total[5m])) > 0
+          or
+          cribwork_rocksdb_stalled > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Compaction on {{ $labels.instance }} does not keep up with the writes."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkwritestalls
+
+      - alert: CribworkDiskSpaceLow
+        expr: cribwork_disk_available_bytes / cribwork_disk_capacity_bytes < 0.15
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Less than 15 % of the disk of {{ $labels.instance }} is free."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkdiskspacelow
+
+      - alert: CribworkWrongClock
+        expr: cribwork_node_wrong_clock > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} does not trust its wall clock."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkwrongclock
+
+      - alert: CribworkRequestsRefused
+        expr: |
+          rate(cribwork_kv_busy_total[2m]) > 0
+          or
+          rate(cribwork_etcd_unavailable_total[2m]) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} keeps refusing requests."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkrequestsrefused
+
+      - alert: CribworkConnectionsNearLimit
+        expr: cribwork_connections_open / cribwork_connections_max > 0.9
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The port {{ $labels.port }} of {{ $labels.instance }} is near its connection limit."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkconnectionsnearlimit
+
+      - alert: CribworkGcHeldBack
+        expr: max by (job, namespace) (cribwork_gc_held_back) > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "An old transaction blocks garbage collection in {{ $labels.job }}."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkgcheldback
+
+      # A life time of 0 keeps all versions on purpose.
+      - alert: CribworkSafePointOld
+        expr: |
+          max by (job, namespace) (
+            cribwork_cluster_safe_point_age_seconds - 2 * (cribwork_cluster_gc_life_time_seconds > 0)
+          ) > 6 * 3600
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The GC safe point of {{ $labels.job }} is hours behind."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworksafepointold
+
+      - alert: CribworkCursorBehind
+        expr: max by (job, namespace, cursor) (cribwork_cursor_lag_seconds / cribwork_cursor_max_lag_seconds) > 0.75
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The cursor {{ $labels.cursor }} of {{ $labels.job }} may lose its history."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkcursorbehind
+
+      - alert: CribworkCertificateExpiring
+        expr: cribwork_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels:
+          severity: warning
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires within 14 days."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkcertificateexpiring
+
+      - alert: CribworkAuditLogFailing
+        expr: increase(cribwork_auth_audit_failures_total[10m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its audit log."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkauditlogfailing
+
+      - alert: CribworkScrapeFailing
+        expr: up{job=~".*cribwork.*"} == 0
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }}."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkscrapefailing
+
+      - alert: CribworkNoTargets
+        expr: absent(up{job=~".*cribwork.*"})
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Prometheus has no Cribwork targets."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworknotargets
