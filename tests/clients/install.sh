@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs what the client tests need into CLIENTS_CACHE (see env.sh). A second run takes a few seconds.
-#   install.sh python|juicefs|go|ycsb|java|docs|backup|feed|tls|etcd|lint...
+#   install.sh python|juicefs|go|ycsb|java|docs|backup|feed|tls|etcd|monitoring|lint...
 # With NIGHTLY=1, `etcd` includes Patroni, PostgreSQL and Kubernetes' storage tests, which take minutes to compile.
 #
 # A toolchain that is already on PATH is used as it is. A missing one comes from conda-forge if micromamba is there,
@@ -101,15 +101,16 @@ install_docs() {
   install_juicefs
 }
 
-# Debian's packages of etcd are only unpacked, because installing them starts a server.
-unpack_debian_etcd() {
-  local target=$CLIENTS_CACHE/debian work=$CLIENTS_CACHE/debian.partial package
+# unpack_debian DIRECTORY DESCRIPTION PACKAGE...: only unpacks the packages, because installing them starts a server.
+unpack_debian() {
+  local target=$CLIENTS_CACHE/$1 work=$CLIENTS_CACHE/$1.partial description=$2 package
+  shift 2
   [[ -d $target ]] && return
   rm -rf "$work"
   mkdir "$work"
   if can_apt_install; then apt-get update -q >&2; fi
-  if ! (cd "$work" && apt-get download -q etcd-client etcd-server >&2); then
-    echo "install: run 'apt-get update', or put etcd and etcdctl 3.4 into $target/usr/bin" >&2
+  if ! (cd "$work" && apt-get download -q "$@" >&2); then
+    echo "install: run 'apt-get update', or put $description into $target/usr/bin" >&2
     exit 1
   fi
   for package in "$work"/*.deb; do dpkg-deb --extract "$package" "$work/root"; done
@@ -121,7 +122,7 @@ unpack_debian_etcd() {
 install_etcd_programs() {
   local module=$clients/../../benches/peers/etcd built=$CLIENTS_CACHE/bin/etcd
   install_go
-  unpack_debian_etcd
+  unpack_debian debian "etcd and etcdctl 3.4" etcd-client etcd-server
   if ! [[ -x $built ]] || ! cmp --silent "$module/go.mod" "$built.mod"; then
     go -C "$module" build -o "$built" go.etcd.io/etcd/server/v3
     cp "$module/go.mod" "$built.mod"
@@ -175,6 +176,14 @@ install_backup() {
 
 install_feed() { pip_install --requirement "$clients/backup/requirements.txt"; }
 
+install_monitoring() {
+  local packages=(prometheus)
+  # Some releases have promtool in a package of its own.
+  if [[ -n $(apt-cache show promtool 2>/dev/null) ]]; then packages+=(promtool); fi
+  unpack_debian prometheus "prometheus and promtool" "${packages[@]}"
+  pip_install --requirement "$clients/monitoring/requirements.txt"
+}
+
 install_tls() {
   install_go
   install_juicefs
@@ -194,9 +203,9 @@ install_python
 for part in "$@"; do
   case $part in
     python) ;;
-    juicefs | go | ycsb | java | docs | backup | feed | tls | etcd | lint) "install_$part" ;;
+    juicefs | go | ycsb | java | docs | backup | feed | tls | etcd | monitoring | lint) "install_$part" ;;
     *)
-      echo "usage: $0 python|juicefs|go|ycsb|java|docs|backup|feed|tls|etcd|lint..." >&2
+      echo "usage: $0 python|juicefs|go|ycsb|java|docs|backup|feed|tls|etcd|monitoring|lint..." >&2
       exit 64
       ;;
   esac

@@ -55,7 +55,7 @@ pub fn of_method(path: &str) -> Option<Rule> {
             "grpc.reflection.v1.ServerReflection" | "grpc.reflection.v1alpha.ServerReflection",
             "ServerReflectionInfo",
         ) => Rule::User,
-        ("cribwork.monitor.Monitor", "AnnounceStop")
+        ("cribwork.monitor.Monitor", "AnnounceStop" | "Backlog")
         | ("cribwork.peer.Peer", "Deliver")
         | ("cribwork.lineage.Lineage", "Recall")
         | ("cribwork.relay.Relay", "Exchange" | "Ask" | "Tail" | "Describe")

@@ -14,7 +14,7 @@
 //! prefix of the writes that includes everything synced.
 //!
 //! Modules, lowest first:
-//! - `error`, `options`, `metrics`, `api`, `cache_only`, `identity`, `mutants`: the traits and shared types;
+//! - `error`, `options`, `metrics`, `statistics`, `api`, `cache_only`, `identity`, `mutants`: the traits and shared types;
 //! - `data_dir/`: the directory's lock, format version and corruption marker;
 //! - `memory/` and `rocks/`: the two engines;
 //! - `watched`, `log_writer` and [`testing`]: layers over any engine.
@@ -35,6 +35,7 @@ mod metrics;
 mod mutants;
 mod options;
 mod rocks;
+mod statistics;
 pub mod testing;
 mod watched;
 
@@ -50,4 +51,5 @@ pub use metrics::LogWriterMetrics;
 pub use options::EngineOptions;
 pub use rocks::RocksEngine;
 pub use rocks::stopped::{StoppedStore, TableFile};
+pub use statistics::{EngineStatistics, FamilyStatistics};
 pub use watched::Watched;

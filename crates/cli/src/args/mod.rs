@@ -394,6 +394,9 @@ pub(crate) struct Init {
     /// Number of initial ranges, not counting one empty range above all keys
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub(crate) ranges: u32,
+    /// Succeed without a change if the cluster is already initialised
+    #[arg(long)]
+    pub(crate) if_needed: bool,
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -75,6 +75,11 @@ impl Incoming {
     /// The bound address.
     pub(crate) fn address(&self) -> SocketAddr {
         self.listener.address()
+    }
+
+    /// The port's limiter, which counts its connections.
+    pub(crate) fn limiter(&self) -> Weak<ConnectionLimiter> {
+        Arc::downgrade(&self.limiter)
     }
 
     /// Waits for the next connection.

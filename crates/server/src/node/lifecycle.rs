@@ -30,6 +30,7 @@ use crate::api::http;
 use crate::config::{Config, EtcdConfig, SecurityConfig};
 use crate::identity::NodeRecords;
 use crate::monitor;
+use crate::monitor::ConnectionMetrics;
 use crate::net::{InboundQuota, Incoming, Network, TcpNetwork};
 use crate::process_metrics::ProcessMetrics;
 use crate::security::{Guard, NodeConnector};
@@ -187,6 +188,11 @@ fn start_servers(
 ) -> RunningNode {
     let (grpc_address, http_address) = (grpc.address(), http.address());
     let etcd_addresses = etcd.iter().map(|port| (port.name.clone(), port.address())).collect();
+    let mut ports = vec![("grpc".to_owned(), grpc.limiter()), ("http".to_owned(), http.limiter())];
+    ports.extend(
+        etcd.iter().map(|it| (format!("etcd/{}", it.name.as_str()), it.incoming.limiter())),
+    );
+    state.registry.lock().register_collector(Box::new(ConnectionMetrics(ports)));
     let (node, runtime, stop) = (Arc::downgrade(state), &state.runtime, &state.stop);
     let services = NodeServices {
         node: node.clone(),

@@ -79,7 +79,7 @@ const EMPTY: [(Need, &str, &str); 25] = [
     (Need::Node, "cribwork.relay.Relay", "Exchange Ask Tail Describe"),
     (Need::Node, "cribwork.lineage.Lineage", "Recall"),
     (Need::Node, "cribwork.feed.Changes", "Resolve Scan Wait"),
-    (Need::Node, "cribwork.monitor.Monitor", "AnnounceStop"),
+    (Need::Node, "cribwork.monitor.Monitor", "AnnounceStop Backlog"),
     (Need::Node, "tikvpb.Tikv", "ReadIndex"),
 ];
 const UNKNOWN_PATHS: [&str; 3] =

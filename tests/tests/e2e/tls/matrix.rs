@@ -12,11 +12,12 @@ use tonic::{Code, Status};
 use super::{LIMIT, Rig, WHO_AM_I, call};
 
 /// The services and methods that need a node's certificate.
-const NODE_ONLY: [&str; 8] = [
+const NODE_ONLY: [&str; 9] = [
     "/cribwork.admin.Node/",
     "/cribwork.feed.Changes/",
     "/cribwork.lineage.Lineage/",
     "/cribwork.monitor.Monitor/AnnounceStop",
+    "/cribwork.monitor.Monitor/Backlog",
     "/cribwork.peer.Peer/",
     RELAY,
     "/cribwork.security.Policies/",

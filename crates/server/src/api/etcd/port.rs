@@ -52,7 +52,7 @@ pub(crate) struct Port {
     pub(crate) name: Name,
     /// The `host:port` that clients are told.
     pub(crate) advertised: String,
-    incoming: Incoming,
+    pub(crate) incoming: Incoming,
 }
 
 impl Port {
