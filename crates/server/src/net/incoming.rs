@@ -36,8 +36,6 @@ pub(crate) struct Incoming {
     stop: CancellationToken,
     runtime: Arc<dyn Runtime>,
     limiter: Arc<ConnectionLimiter>,
-    /// Maximum number of bytes read from one connection.
-    bytes_max: u64,
     /// Set if the port accepts TLS.
     tls: Option<(Arc<Guard>, Protocol)>,
     authenticator: Option<Authenticator>,
@@ -59,17 +57,12 @@ impl Incoming {
         let listener = network.listen(address).await.map_err(failed)?;
         let limiter = ConnectionLimiter::new(limits, runtime.clone());
         let authenticator = network.authenticator();
-        Ok(Self { listener, stop, runtime, limiter, bytes_max: u64::MAX, tls: None, authenticator })
+        Ok(Self { listener, stop, runtime, limiter, tls: None, authenticator })
     }
 
     /// Accepts TLS too, if the node has certificates.
     pub(crate) fn with_tls(self, guard: &Arc<Guard>, protocol: Protocol) -> Self {
         Self { tls: guard.has_certificates().then(|| (guard.clone(), protocol)), ..self }
-    }
-
-    /// Limits the number of bytes read from each connection.
-    pub(crate) fn bytes_max(self, bytes_max: u64) -> Self {
-        Self { bytes_max, ..self }
     }
 
     /// The bound address.
@@ -92,7 +85,7 @@ impl Incoming {
                         Some(_) => self.limiter.admit_unconfirmed(&self.stop),
                     };
                     let closing = Box::pin(permit.closing().clone().cancelled_owned());
-                    let (peer, bytes_left) = (accepted.peer, self.bytes_max);
+                    let peer = accepted.peer;
                     let user = self.authenticator.as_ref().map(|user_at| user_at(peer));
                     let session = Session::new(permit, peer, user);
                     let io = match self.tls.clone() {
@@ -103,7 +96,7 @@ impl Incoming {
                             Box::new(Negotiated::start(accepted, protocol, guard, session, runtime))
                         }
                     };
-                    return (Connection { io, peer, session, closing, bytes_left }, peer);
+                    return (Connection { io, peer, session, closing }, peer);
                 }
                 Err(error) => {
                     let address = self.address();
@@ -123,20 +116,6 @@ impl Incoming {
     }
 }
 
-/// Lets the HTTP server accept from the listener.
-impl axum::serve::Listener for Incoming {
-    type Io = Connection;
-    type Addr = SocketAddr;
-
-    async fn accept(&mut self) -> (Connection, SocketAddr) {
-        self.next().await
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(self.address())
-    }
-}
-
 /// An accepted connection.
 pub(crate) struct Connection {
     io: Box<dyn Io>,
@@ -144,7 +123,6 @@ pub(crate) struct Connection {
     session: Arc<Session>,
     /// Completes when the node stops or the connection is evicted.
     closing: Pin<Box<WaitForCancellationFutureOwned>>,
-    bytes_left: u64,
 }
 
 impl AsyncRead for Connection {
@@ -155,21 +133,18 @@ impl AsyncRead for Connection {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.io).poll_read(context, buffer);
-        let count = (buffer.filled().len() - before) as u64;
-        if count > 0 {
+        if buffer.filled().len() > before {
             self.session.permit.record_activity();
         }
         // The stop signal is polled only when there is nothing to read, which costs nothing under load and lets
-        // requests sent before the stop be served. Eviction and the byte limit apply even to a client that keeps
-        // sending.
+        // requests sent before the stop be served. Eviction applies even to a client that keeps sending.
         let must_close = match read.is_pending() {
             true => self.closing.as_mut().poll(context).is_ready(),
-            false => self.bytes_left < count || self.session.permit.is_evicted(),
+            false => self.session.permit.is_evicted(),
         };
         if must_close {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
-        self.bytes_left -= count;
         read
     }
 }
@@ -234,13 +209,5 @@ impl Connected for Connection {
 
     fn connect_info(&self) -> ConnectionInfo {
         ConnectionInfo { address: PeerAddress(self.peer), session: self.session.clone() }
-    }
-}
-
-impl axum::extract::connect_info::Connected<axum::serve::IncomingStream<'_, Incoming>>
-    for ConnectionInfo
-{
-    fn connect_info(stream: axum::serve::IncomingStream<'_, Incoming>) -> Self {
-        stream.io().connect_info()
     }
 }

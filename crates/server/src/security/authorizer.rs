@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use cribwork_auth::audit::{AuditFailed, Outcome};
 use cribwork_auth::rules::Rule;
-use cribwork_auth::{ANONYMOUS, AuthMode, Authority, Caller, Need, Right, Rights, Tenant, mode_of};
+use cribwork_auth::{
+    ANONYMOUS, AuthMode, Authority, Caller, Denied, Need, Right, Rights, Tenant, mode_of,
+};
 use cribwork_proto::cribwork::security::Policy;
 use cribwork_rpc::ServerError;
 use cribwork_types::{Runtime, RuntimeExt, redact};
@@ -24,6 +26,11 @@ fn needs(rule: Rule, rights: &Rights) -> Result<(), Need> {
         Rule::Setting => rights.check_cluster(Right::Monitor),
         Rule::Node => Err(Need::Node),
     }
+}
+
+/// Checks a call against the rights of its user.
+pub(crate) fn check_rule(caller: &Caller, rule: Rule, call: &str) -> Result<(), Denied> {
+    caller.check(call, |rights| needs(rule, rights))
 }
 
 /// Checks a call against the rights of its user, and counts its connection.

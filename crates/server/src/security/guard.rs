@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use cribwork_auth::audit::Outcome;
+use cribwork_auth::change::password_of;
 use cribwork_auth::rules::{self, Rule};
 use cribwork_auth::{AuthMode, Caller, Denied};
 use cribwork_proto::cribwork::security::{NodeSecurity, Password, Policy, TlsLevel};
@@ -21,8 +22,9 @@ use tokio::sync::Notify;
 use tonic::Code;
 
 use super::authorizer::{Authorizer, admit_tenant};
+use super::logins::{Login, Logins, Proof};
 use super::metrics::TlsMetrics;
-use super::passwords::Passwords;
+use super::passwords::{Passwords, Verdict};
 use super::policy::{self, Credentials, id_of, level_name, level_of, mode_name, refusal, revokes};
 use super::session::Session;
 use crate::config::{SecurityConfig, TlsMode};
@@ -63,6 +65,7 @@ pub(crate) struct Guard {
     generation: AtomicU64,
     /// The inbound connections, if the node has certificates. Every sweep drops the closed ones.
     sessions: Mutex<Vec<Weak<Session>>>,
+    logins: Logins,
     /// The certificate of the node that was last dialled at each address.
     dialled: Mutex<BTreeMap<String, CertificateInfo>>,
     /// When [`NODE_CALLS_GRACE`] ends, by the runtime clock.
@@ -93,6 +96,7 @@ impl Guard {
             installing: Mutex::default(),
             generation: AtomicU64::new(0),
             sessions: Mutex::default(),
+            logins: Logins::default(),
             dialled: Mutex::default(),
             grace_end: Mutex::default(),
             reload: Notify::new(),
@@ -289,6 +293,41 @@ impl Guard {
         Ok(caller)
     }
 
+    /// Checks the password of `user`, and audits the attempt of `caller` as `call`. Returns the stored password too.
+    pub(crate) async fn check_password(
+        &self,
+        session: &Session,
+        caller: &Caller,
+        call: &str,
+        user: &str,
+        text: String,
+    ) -> Result<(Verdict, Option<Password>), ServerError> {
+        let stored = password_of(&self.policy(), user).cloned();
+        let verdict = self.passwords.verify(session.host(), user, text, stored.as_ref()).await?;
+        // An unknown name may be a password that was typed into the wrong field.
+        let target = match stored {
+            Some(_) => format!("user {user:?}"),
+            None => "a user without a password".to_owned(),
+        };
+        let outcome = if verdict == Verdict::Right { Outcome::Allowed } else { Outcome::Refused };
+        // A failure is logged, and does not stop a login.
+        _ = caller.audit(call, &target, outcome);
+        Ok((verdict, stored))
+    }
+
+    /// Starts a login. Every sweep reviews it, so that it stays ended if its user is deleted and created again.
+    pub(crate) fn open_login(&self, user: &str, proof: Proof) -> Login {
+        self.logins.open(user, proof, &self.authorizer.authority.table())
+    }
+
+    /// True if `login` is still valid.
+    pub(crate) fn accepts(&self, login: &Login) -> bool {
+        let now_s = (self.runtime.wall_ms() / 1000) as i64;
+        login.review(&self.policy(), &self.authorizer.authority.table(), |it| {
+            it.info.not_after < now_s || self.is_revoked(&it.info)
+        })
+    }
+
     /// False if a password would change nothing for `session`: `auth` is off, and the TLS level admits it as it is.
     pub(crate) fn takes_passwords(&self, session: &Session) -> bool {
         self.authorizer.mode() != AuthMode::Off || self.check_level(session, Rule::User).is_err()
@@ -328,7 +367,8 @@ impl Guard {
         self.authorizer.admit(session, rule, call)
     }
 
-    fn check_level(&self, session: &Session, rule: Rule) -> Result<(), ServerError> {
+    /// Checks that the TLS level admits a call that needs `rule`.
+    pub(crate) fn check_level(&self, session: &Session, rule: Rule) -> Result<(), ServerError> {
         let credentials = match session.credentials() {
             Credentials::Anonymous if self.authorizer.admits_anonymous() => Credentials::User,
             credentials => credentials,
@@ -365,9 +405,13 @@ impl Guard {
                 && self.runtime.now() >= *self.grace_end.lock())
     }
 
-    /// Closes the connections that the policy no longer admits, and those whose certificate `is_invalid`.
+    /// Ends the logins and connections that the policy no longer admits, and those whose certificate `is_invalid`.
     fn sweep(&self, is_invalid: impl Fn(&NodeTls, &cribwork_tls::PeerCertificate) -> bool) {
         let Some(tls) = self.certificates() else { return };
+        for login in self.logins.all() {
+            let users = self.authorizer.authority.table();
+            login.review(&self.policy(), &users, |certificate| is_invalid(&tls, certificate));
+        }
         for session in self.open_sessions() {
             if session.certificate().is_some_and(|certificate| is_invalid(&tls, certificate)) {
                 session.permit.close("its certificate is no longer valid");

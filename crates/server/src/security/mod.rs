@@ -6,6 +6,7 @@
 //! - `audit_file`, `audit_log`: the audit log's files, and which events become its lines.
 //! - `authorizer`: [`Authorizer`], which checks calls against the users' rights.
 //! - `passwords`: hashes and verifies passwords, one at a time.
+//! - `logins`: [`Login`], an authenticated user that is not tied to a connection.
 //! - `guard`: [`Guard`], which owns the certificates, the policy and the sessions.
 //! - `connector`: connections to other nodes, over TLS once the policy says so.
 
@@ -14,12 +15,16 @@ mod audit_log;
 mod authorizer;
 mod connector;
 mod guard;
+mod logins;
 mod metrics;
 pub(crate) mod passwords;
 pub(crate) mod policy;
 mod session;
 
+pub(crate) use authorizer::check_rule;
 pub(crate) use connector::{NodeConnector, connect_tls};
 pub(crate) use guard::Guard;
+pub use logins::Login;
+pub(crate) use logins::Proof;
 pub use session::Authenticator;
 pub(crate) use session::{Handshake, Session};

@@ -124,7 +124,7 @@ impl Session {
         self.caller.get_or_init(|| authority.caller(self.identity(self.user())))
     }
 
-    fn identity(&self, user: &str) -> Identity {
+    pub(crate) fn identity(&self, user: &str) -> Identity {
         let serial = self.certificate().map(|it| it.info.serial.clone()).unwrap_or_default();
         Identity { user: user.to_owned(), serial, address: self.address.to_string() }
     }
