@@ -1,0 +1,81 @@
+//! [`Viewer`]: the user of an admitted request.
+
+use axum::extract::FromRequestParts;
+use cribwork_auth::{Access, AuthMode, Caller, Right, Rights, Space};
+use cribwork_server::{LocalChannel, NodeHandle};
+use http::request::Parts;
+
+use crate::error::ApiError;
+
+/// The user of a request that has passed its route's rule, and the node that serves it. Handlers take it as an argument.
+#[derive(Clone)]
+pub struct Viewer {
+    node: NodeHandle,
+    caller: Caller,
+    is_demo: bool,
+}
+
+impl Viewer {
+    pub(crate) fn new(node: NodeHandle, caller: Caller, is_demo: bool) -> Self {
+        Self { node, caller, is_demo }
+    }
+
+    /// The node that serves this request. In the demo, the next request may have another.
+    pub fn node(&self) -> &NodeHandle {
+        &self.node
+    }
+
+    /// The user's name.
+    pub fn user(&self) -> &str {
+        &self.caller.identity().user
+    }
+
+    /// The user, for checks that are audited.
+    pub fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
+    /// A channel on which the node checks and audits calls as this user's.
+    pub fn channel(&self) -> LocalChannel {
+        self.node.channel_as(&self.caller)
+    }
+
+    fn allows(&self, test: impl FnOnce(&Rights) -> bool) -> bool {
+        let users = self.node.users();
+        users.mode() != AuthMode::On || users.rights(self.user()).is_some_and(test)
+    }
+
+    /// True if the user has this cluster right, or `auth` is not on. Nothing is audited.
+    pub fn has(&self, right: Right) -> bool {
+        self.allows(|rights| rights.check_cluster(right).is_ok())
+    }
+
+    /// True if the console offers changes and stored data: with `auth` on, and in the demo. Otherwise a port that was
+    /// opened for metrics would give access to everything.
+    pub(crate) fn has_full_console(&self) -> bool {
+        self.is_demo || self.node.auth_mode() == AuthMode::On
+    }
+
+    /// True if the key browser is available.
+    pub fn may_browse_keys(&self) -> bool {
+        self.has_full_console()
+    }
+
+    /// True if the console may show `key` to this user. Nothing is audited.
+    pub fn may_read(&self, space: Space, key: &[u8]) -> bool {
+        self.may_browse_keys() && self.allows(|rights| rights.allows(Access::Read, space, key))
+    }
+
+    /// True in `cribwork demo`.
+    pub fn is_demo(&self) -> bool {
+        self.is_demo
+    }
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for Viewer {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        parts.extensions.get::<Self>().cloned().ok_or_else(ApiError::login_required)
+    }
+}
