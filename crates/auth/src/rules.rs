@@ -21,7 +21,56 @@ pub enum Rule {
     Node,
 }
 
-/// The rule of an HTTP route.
+/// The method, path and rule of each route of the console. A segment in braces matches any that is not empty.
+pub const CONSOLE_ROUTES: &[(&str, &str, Rule)] = &[
+    ("GET", "/", Rule::Open),
+    ("GET", "/ui", Rule::Open),
+    ("GET", "/ui/", Rule::Open),
+    ("GET", "/ui/app.js", Rule::Open),
+    ("GET", "/ui/app.css", Rule::Open),
+    ("GET", "/ui/icon.svg", Rule::Open),
+    ("GET", "/ui/licenses.txt", Rule::Open),
+    ("GET", "/api/v1/openapi.json", Rule::Open),
+    ("GET", "/api/v1/session", Rule::Open),
+    ("POST", "/api/v1/login", Rule::Open),
+    ("POST", "/api/v1/logout", Rule::Open),
+    ("GET", "/api/v1/keys", Rule::User),
+    ("GET", "/api/v1/txns/{ts}", Rule::User),
+    ("GET", "/api/v1/status", Rule::Cluster(Right::Monitor)),
+    ("GET", "/api/v1/nodes", Rule::Cluster(Right::Monitor)),
+    ("GET", "/api/v1/ranges", Rule::Cluster(Right::Monitor)),
+    ("GET", "/api/v1/ranges/{id}", Rule::Cluster(Right::Monitor)),
+    ("GET", "/api/v1/ranges/{id}/log", Rule::Cluster(Right::Monitor)),
+    ("GET", "/api/v1/explain", Rule::Cluster(Right::Monitor)),
+    ("GET", "/api/v1/heatmap", Rule::Cluster(Right::Monitor)),
+    ("GET", "/api/v1/series", Rule::Cluster(Right::Monitor)),
+    ("GET", "/api/v1/events", Rule::Cluster(Right::Monitor)),
+    ("GET", "/api/v1/txns", Rule::Cluster(Right::Monitor)),
+    ("GET", "/api/v1/config", Rule::Cluster(Right::Monitor)),
+    ("GET", "/api/v1/demo", Rule::Cluster(Right::Monitor)),
+    ("GET", "/api/v1/feeds", Rule::Cluster(Right::Hold)),
+    ("POST", "/api/v1/nodes/{id}/drain", Rule::Cluster(Right::Operate)),
+    ("POST", "/api/v1/ranges/{id}/transfer-leader", Rule::Cluster(Right::Operate)),
+    ("POST", "/api/v1/demo/faults", Rule::Cluster(Right::Operate)),
+    ("GET", "/api/v1/users", Rule::Cluster(Right::Admin)),
+    ("POST", "/api/v1/config", Rule::Cluster(Right::Admin)),
+];
+
+/// The rows of [`CONSOLE_ROUTES`] that match `path`.
+pub fn console_routes_at(path: &str) -> Vec<(&'static str, &'static str, Rule)> {
+    let matches = |pattern: &str| {
+        let mut segments = path.split('/');
+        let fits = |part: &str| {
+            segments
+                .next()
+                .is_some_and(|it| it == part || (part.starts_with('{') && !it.is_empty()))
+        };
+        pattern.split('/').all(fits) && segments.next().is_none()
+    };
+    CONSOLE_ROUTES.iter().filter(|route| matches(route.1)).copied().collect()
+}
+
+/// The rule of one of the node's own HTTP routes.
 pub fn of_route(path: &str) -> Option<Rule> {
     match path {
         "/" | "/health" | "/ready" => Some(Rule::Open),
@@ -48,6 +97,7 @@ pub fn of_method(path: &str) -> Option<Rule> {
         ("cribwork.namespaces.Namespaces", "Hold") => Rule::Cluster(Right::Hold),
         ("cribwork.namespaces.Namespaces", "List" | "Export" | "History" | "Leases" | "Import")
         | ("cribwork.feed.Cursors", "Check")
+        | ("cribwork.console.Console", "Link")
         | ("cribwork.feed.Feed", "Follow" | "Status")
         | ("etcdserverpb.KV", "Range")
         | ("etcdserverpb.Cluster", "MemberList")

@@ -11,8 +11,8 @@ use crate::args::{
     Backup, Cert, Cli, Command, ConfigCommand, Format, Global, Inspect, LogStyle, Workload, help,
 };
 use crate::commands::{
-    backup, cert, completion, config, data, demo, etcd, explain, feed, init, inspect, operators,
-    ranges, rights, start, store, verify, workload,
+    backup, cert, completion, config, console, data, demo, etcd, explain, feed, init, inspect,
+    operators, ranges, rights, start, store, verify, workload,
 };
 use crate::context::deadline::{Kind, within};
 use crate::context::{Context, preflight, tls};
@@ -127,6 +127,7 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), Failure> {
                 .await;
         }
         Command::Inspect(command) => return inspect::inspect(context, command).await,
+        Command::Console => return console::console(context).await,
         // These read their input before their deadline starts.
         Command::Kv(kv) => return data::kv(context, kv).await,
         Command::Txn(txn) => return data::txn(context, txn).await,
@@ -181,6 +182,7 @@ async fn run_on_cluster(context: &Context, command: Command) -> Result<(), Failu
         | Command::Cert(_)
         | Command::User(_)
         | Command::Role(_)
+        | Command::Console
         | Command::Backup(_)
         | Command::Restore(_)
         | Command::Etcd(_)

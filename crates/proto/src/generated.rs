@@ -49,6 +49,11 @@ pub mod cribwork {
         tonic::include_proto!("cribwork.admin");
     }
 
+    /// Links to the web console.
+    pub mod console {
+        tonic::include_proto!("cribwork.console");
+    }
+
     /// The change feed and its cursors.
     pub mod feed {
         tonic::include_proto!("cribwork.feed");

@@ -3,6 +3,7 @@
 //! The file is TOML. An unknown key is an error, because silently ignoring a misspelt setting is worse than not
 //! starting. Durations are written `500ms`, sizes `64MiB`.
 
+mod console;
 mod etcd;
 mod listing;
 #[cfg(target_os = "linux")]
@@ -23,6 +24,7 @@ use cribwork_rpc::units::field;
 use cribwork_types::StoreId;
 use serde::Deserialize;
 
+pub use self::console::{ConsoleConfig, ConsoleMode};
 pub use self::etcd::{EtcdConfig, EtcdNamespace};
 pub use self::security::{SecurityConfig, TlsMode};
 

@@ -43,10 +43,11 @@ mod workers;
 
 #[doc(hidden)]
 pub use api::etcd::etcd_routes;
+pub use api::http::{LocalChannel, NodeHandle, PasswordCheck, Site, SitePort, Visitor};
 pub use compat::{admin, kv, pd, place};
 pub use config::{
-    Config, EngineConfig, EtcdConfig, EtcdNamespace, LimitsConfig, LogConfig, LogFormat,
-    RaftConfig, SecurityConfig, TlsMode,
+    Config, ConsoleConfig, ConsoleMode, EngineConfig, EtcdConfig, EtcdNamespace, LimitsConfig,
+    LogConfig, LogFormat, RaftConfig, SecurityConfig, TlsMode,
 };
 pub use cribwork_rpc::{
     AddressBook, CODE_METADATA, HINT_METADATA, HybridClock, PeerClients, ServerError, StoreInfo,
@@ -55,5 +56,5 @@ pub use cribwork_rpc::{
 pub use cribwork_runtime::{TokioRuntime, tokio_runtime};
 pub use net::{Accepted, Accepting, Io, Listener, Network, TcpNetwork};
 pub use node::{ClusterRecovery, Node, NodeOptions, RunningNode};
-pub use security::Authenticator;
+pub use security::{Authenticator, Login};
 pub use state::FatalHook;

@@ -61,7 +61,7 @@ fn unpacked(root: &Path) -> anyhow::Result<Vec<String>> {
         for entry in fs::read_dir(&directory).context("cannot list the source archive")? {
             let entry = entry?;
             if entry.file_type()?.is_dir() {
-                if entry.file_name() != "target" {
+                if entry.file_name() != "target" && entry.file_name() != "node_modules" {
                     pending.push(entry.path());
                 }
             } else if let Ok(path) = entry.path().strip_prefix(root) {

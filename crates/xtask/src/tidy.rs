@@ -2,6 +2,7 @@
 //!
 //! - `forms`: white space, in every text format.
 //! - `rust`, `functions`: sizes, banned forms, words and module documentation.
+//! - `markup`: scripts do not parse strings as HTML.
 //! - `links`: links and cited documents exist.
 //! - `names`: cited tests exist.
 //! - `markdown`: parses documents for the last two.
@@ -11,6 +12,7 @@ mod forms;
 mod functions;
 mod links;
 mod markdown;
+mod markup;
 mod names;
 pub mod policy;
 mod rust;
@@ -100,6 +102,7 @@ pub fn check_file(path: &str, text: &str) -> Vec<Finding> {
     if policy::is_text(path) {
         forms::check(text, &mut report);
     }
+    markup::check(text, &mut report);
     if path.ends_with(".rs") {
         rust::check(text, &mut report);
     }

@@ -45,6 +45,9 @@ class Cluster:
         self.nodes[store] = Process(command, self.directory / f"node{store}.log")
         self.nodes[store].wait_until_listening(self.addresses[store])
 
+    def http_address(self, store: int) -> str:
+        return self._http[store]
+
     def stop(self, store: int, number: signal.Signals = signal.SIGKILL) -> None:
         self.nodes[store].stop(number)
         del self.nodes[store]

@@ -179,6 +179,8 @@ pub(crate) enum Command {
     Role(RoleCommand),
     /// Show which user the cluster sees in this client, with its roles, rights and quotas
     Whoami,
+    /// Print a link to a node's web console; with a certificate, the link also logs you in
+    Console,
     /// Run a benchmark or a correctness test against a cluster
     #[command(subcommand)]
     Workload(Workload),

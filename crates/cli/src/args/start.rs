@@ -44,9 +44,16 @@ pub(crate) struct NodeFlags {
     /// gRPC listen address, for clients and other nodes [default: 127.0.0.1:20160]
     #[arg(long, env = variable("CRIBWORK_LISTEN"), value_name = "HOST:PORT")]
     pub(crate) listen: Option<String>,
-    /// HTTP listen address, for health checks and metrics [default: 127.0.0.1:20180]
+    /// HTTP listen address, for the console, health checks and metrics [default: 127.0.0.1:20180]
     #[arg(long, env = variable("CRIBWORK_HTTP"), value_name = "HOST:PORT")]
     pub(crate) http: Option<String>,
+    /// Which clients the web console serves: auto (those on the loopback interface, and all while auth is on), open
+    /// (all) or off [default: auto]
+    #[arg(long, env = variable("CRIBWORK_CONSOLE"), value_name = "MODE")]
+    pub(crate) console: Option<String>,
+    /// Host names under which the console is opened, besides IP addresses, localhost and the advertised host
+    #[arg(long, env = variable("CRIBWORK_CONSOLE_HOST"), value_name = "NAME,...")]
+    pub(crate) console_host: Option<Vec<String>>,
     /// gRPC address to advertise to clients and other nodes; required if --listen is a wildcard [default: --listen]
     #[arg(long, env = variable("CRIBWORK_ADVERTISE"), value_name = "HOST:PORT")]
     pub(crate) advertise: Option<String>,

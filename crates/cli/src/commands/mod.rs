@@ -7,12 +7,13 @@
 //! - `data`: `kv` and `txn`.
 //! - `backup`: `backup` and `restore`.
 //! - `rights`: `user`, `role` and `whoami`.
-//! - `cert`, `completion`, `config`, `etcd`, `explain`, `feed`, `store`, `verify`, `workload`: the command of that name.
+//! - `cert`, `completion`, `config`, `console`, `etcd`, `explain`, `feed`, `store`, `verify`, `workload`: the command of that name.
 
 pub(crate) mod backup;
 pub(crate) mod cert;
 pub(crate) mod completion;
 pub(crate) mod config;
+pub(crate) mod console;
 pub(crate) mod data;
 pub(crate) mod demo;
 pub(crate) mod etcd;

@@ -6,6 +6,7 @@ mod settings;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cribwork_console::Console;
 use cribwork_server::{LogFormat, Node, NodeOptions, RunningNode, TokioRuntime, tokio_runtime};
 use cribwork_types::FeatureLevel;
 
@@ -127,7 +128,8 @@ async fn serve(
     bootstrap: Bootstrap,
     runtime: &TokioRuntime,
 ) -> Result<(), Failure> {
-    let Settings { config, security, etcd, .. } = settings;
+    let Settings { config, security, etcd, console, .. } = settings;
+    let console = Console::new(console);
     let (mut signals, paths) = (Signals::take()?, security.paths()?);
     let mut hangups = paths.as_ref().map(|_| hangups()).transpose()?;
     let options = NodeOptions { runtime: Arc::new(runtime.clone()), ..NodeOptions::new(config) };
@@ -135,6 +137,10 @@ async fn serve(
         started = Node::start_with_etcd(options, security, etcd.clone()) => started?,
         () = signals.next() => return Ok(()),
     };
+    console.mount(&node.handle());
+    if let Some(url) = console.url(&node.handle()) {
+        logging::status(&format!("console on {url}"));
+    }
     dev::announce_fallback(&node, &etcd);
     announce(&node, bootstrap);
     let prepare = async {

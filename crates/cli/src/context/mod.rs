@@ -17,6 +17,8 @@ use std::time::Duration;
 use cribwork_client::tls::TlsDial;
 use cribwork_client::{AdminClient, Client, ClientError, ClientOptions};
 use cribwork_server::health::Prober;
+use cribwork_server::{Network, TcpNetwork};
+use cribwork_transport::Connector;
 use cribwork_types::Runtime;
 
 use crate::args::Global;
@@ -61,11 +63,16 @@ impl Context {
         admin.with_deadline(current_deadline())
     }
 
-    pub(crate) fn prober(&self) -> Prober {
-        match self.tls.clone().map(tls::ProbeConnector) {
-            Some(connector) => Prober::with_connector(Arc::new(connector), self.runtime.clone()),
-            None => Prober::new(self.runtime.clone()),
+    /// Opens connections to single nodes.
+    pub(crate) fn connector(&self) -> Arc<dyn Connector> {
+        match self.tls.clone() {
+            Some(dial) => Arc::new(tls::ProbeConnector(dial)),
+            None => TcpNetwork.connector(),
         }
+    }
+
+    pub(crate) fn prober(&self) -> Prober {
+        Prober::with_connector(self.connector(), self.runtime.clone())
     }
 
     /// Connects with `options`, and without the command's deadline.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use cribwork_proto::FILE_DESCRIPTOR_SET;
 use cribwork_proto::cribwork::admin::admin_server::AdminServer;
 use cribwork_proto::cribwork::admin::node_server::NodeServer;
+use cribwork_proto::cribwork::console::console_server::ConsoleServer;
 use cribwork_proto::cribwork::monitor::monitor_server::MonitorServer;
 use cribwork_proto::cribwork::security::policies_server::PoliciesServer;
 use cribwork_proto::cribwork::security::security_server::SecurityServer;
@@ -21,6 +22,7 @@ use tower::layer::layer_fn;
 
 use super::BootstrapHook;
 use super::admission::Admission;
+use super::http::{LinkService, NodeHandle};
 use super::init_service::InitService;
 use super::monitor_service::MonitorService;
 use super::node_service::NodeService;
@@ -59,6 +61,7 @@ pub(crate) struct NodeServices {
     pub(crate) node: Weak<NodeState>,
     pub(crate) bootstrap: Arc<dyn BootstrapHook>,
     pub(crate) guard: Arc<Guard>,
+    pub(crate) handle: NodeHandle,
 }
 
 /// Serves until `stop` is cancelled, then waits up to [`GRACE`] for requests in flight.
@@ -71,7 +74,7 @@ pub(crate) async fn serve<H: Health>(
     runtime: Arc<dyn Runtime>,
     stop: CancellationToken,
 ) {
-    let NodeServices { node, bootstrap, guard } = services;
+    let NodeServices { node, bootstrap, guard, handle } = services;
     let security = SecurityService(node.clone());
     let init = AdminServer::new(InitService::new(node.clone(), bootstrap.clone()));
     let monitor = MonitorServer::new(MonitorService(node.clone()));
@@ -101,6 +104,7 @@ pub(crate) async fn serve<H: Health>(
         .add_service(gates.etcd_kv)
         .add_service(gates.etcd_cluster)
         .add_service(gates.admin.with_fallback(init))
+        .add_service(ConsoleServer::new(LinkService(handle)))
         .add_service(SecurityServer::new(security.clone()))
         .add_service(PoliciesServer::new(security))
         .add_service(monitor)

@@ -7,13 +7,14 @@ use cribwork_rpc::{ServerError, units};
 use serde::Deserialize;
 use toml::de::{DeTable, Deserializer, ValueDeserializer};
 
-use super::{Config, EtcdConfig, LogFormat, SecurityConfig, sizing};
+use super::{Config, ConsoleConfig, EtcdConfig, LogFormat, SecurityConfig, sizing};
 
 /// Size limit of a configuration file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// The tables of the file that are not part of [`Config`].
 const SECURITY_TABLE: &str = "security";
 const ETCD_TABLE: &str = "etcd";
+const CONSOLE_TABLE: &str = "console";
 
 impl Config {
     /// Parses settings from TOML text. Omitted settings keep their defaults.
@@ -51,7 +52,7 @@ impl Config {
         path: Option<&Path>,
         memory: Option<u64>,
     ) -> Result<(Self, SecurityConfig), ServerError> {
-        let (config, security, _) = Self::load_tables(path, memory, &[SECURITY_TABLE])?;
+        let (config, security, ..) = Self::load_tables(path, memory, &[SECURITY_TABLE])?;
         Ok((config, security))
     }
 
@@ -63,14 +64,27 @@ impl Config {
         path: Option<&Path>,
         memory: Option<u64>,
     ) -> Result<(Self, SecurityConfig, EtcdConfig), ServerError> {
-        Self::load_tables(path, memory, &[SECURITY_TABLE, ETCD_TABLE])
+        let (config, security, etcd, _) =
+            Self::load_tables(path, memory, &[SECURITY_TABLE, ETCD_TABLE])?;
+        Ok((config, security, etcd))
+    }
+
+    /// As [`Config::load_with_etcd`], for a file that may have a `[console]` table too.
+    ///
+    /// # Errors
+    /// As [`Config::load`].
+    pub fn load_with_console(
+        path: Option<&Path>,
+        memory: Option<u64>,
+    ) -> Result<(Self, SecurityConfig, EtcdConfig, ConsoleConfig), ServerError> {
+        Self::load_tables(path, memory, &[SECURITY_TABLE, ETCD_TABLE, CONSOLE_TABLE])
     }
 
     fn load_tables(
         path: Option<&Path>,
         memory: Option<u64>,
         allowed: &[&str],
-    ) -> Result<(Self, SecurityConfig, EtcdConfig), ServerError> {
+    ) -> Result<(Self, SecurityConfig, EtcdConfig, ConsoleConfig), ServerError> {
         let text = path.map(read).transpose()?.unwrap_or_default();
         let in_file = |mut error: toml::de::Error| {
             error.set_input(Some(&text));
@@ -81,8 +95,10 @@ impl Config {
             ))
         };
         let mut table = DeTable::parse(&text).map_err(in_file)?;
-        let [security, etcd] = [SECURITY_TABLE, ETCD_TABLE]
+        let [security, etcd, console] = [SECURITY_TABLE, ETCD_TABLE, CONSOLE_TABLE]
             .map(|name| allowed.contains(&name).then(|| table.get_mut().remove(name)).flatten());
+        let console = console.map(|it| ConsoleConfig::deserialize(ValueDeserializer::from(it)));
+        let console = console.transpose().map_err(in_file)?.unwrap_or_default();
         let etcd = etcd.map(|it| EtcdConfig::deserialize(ValueDeserializer::from(it)));
         let etcd = etcd.transpose().map_err(in_file)?.unwrap_or_default();
         let security = security.map(|it| SecurityConfig::deserialize(ValueDeserializer::from(it)));
@@ -95,7 +111,7 @@ impl Config {
             let cores = std::thread::available_parallelism().map_or(1, usize::from);
             sizing::fit_threads(&mut config, cores, &file);
         }
-        Ok((config, security, etcd))
+        Ok((config, security, etcd, console))
     }
 
     /// Parses `HOST:PORT` or a URL such as `http://HOST:PORT/`, and returns `HOST:PORT`.

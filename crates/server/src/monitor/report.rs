@@ -20,7 +20,8 @@ pub(crate) fn settings(node: &NodeState) -> Vec<NodeSetting> {
     let config = Config { advertise: Some(node.address.clone()), ..node.config.clone() };
     let setting = |(key, value): (&str, String)| NodeSetting { key: key.to_owned(), value };
     let tables = [config.settings(), node.guard.config.settings(), node.etcd_config.settings()];
-    tables.into_iter().flatten().map(setting).collect()
+    let site = node.monitor.site_settings.lock().clone();
+    tables.into_iter().flatten().chain(site).map(setting).collect()
 }
 
 /// The node's current report about itself.

@@ -26,7 +26,7 @@ use super::bootstrap::Bootstrapper;
 use super::{join, open_store};
 use crate::api::etcd::Port;
 use crate::api::grpc::{self, NodeServices};
-use crate::api::http;
+use crate::api::http::{self, NodeHandle};
 use crate::config::{Config, EtcdConfig, SecurityConfig};
 use crate::identity::NodeRecords;
 use crate::monitor;
@@ -194,7 +194,9 @@ fn start_servers(
     );
     state.registry.lock().register_collector(Box::new(ConnectionMetrics(ports)));
     let (node, runtime, stop) = (Arc::downgrade(state), &state.runtime, &state.stop);
+    let handle = NodeHandle::new(state);
     let services = NodeServices {
+        handle: handle.clone(),
         node: node.clone(),
         bootstrap: Arc::new(Bootstrapper(node.clone())),
         guard: state.guard.clone(),
@@ -206,10 +208,17 @@ fn start_servers(
     let serving = grpc::serve(grpc, gates, quota, services, health, runtime.clone(), stop.clone());
     let mut servers = vec![
         spawn_server(&**runtime, serving),
-        spawn_server(&**runtime, http::serve(http, node, stop.clone())),
+        spawn_server(&**runtime, http::serve(http, handle.clone(), stop.clone())),
     ];
     servers.extend(etcd.into_iter().map(|port| spawn_server(&**runtime, port.serve(state))));
-    RunningNode { state: state.clone(), grpc_address, http_address, etcd_addresses, servers }
+    RunningNode {
+        state: state.clone(),
+        handle,
+        grpc_address,
+        http_address,
+        etcd_addresses,
+        servers,
+    }
 }
 
 fn spawn_server(
@@ -237,6 +246,7 @@ fn reachable_http(address: &str, http: SocketAddr) -> String {
 /// transfers its leaderships.
 pub struct RunningNode {
     state: Arc<NodeState>,
+    handle: NodeHandle,
     grpc_address: SocketAddr,
     http_address: SocketAddr,
     etcd_addresses: Vec<(Name, SocketAddr)>,
@@ -261,6 +271,11 @@ impl RunningNode {
     #[cfg(test)]
     pub(crate) fn state(&self) -> &Arc<NodeState> {
         &self.state
+    }
+
+    /// A reference to the node, through which a site is mounted on its HTTP port.
+    pub fn handle(&self) -> NodeHandle {
+        self.handle.clone()
     }
 
     /// The bound address of the gRPC port.

@@ -33,6 +33,8 @@ pub(crate) struct MonitorState {
     pub(crate) lag: Mutex<LagWatch>,
     /// Ranges that this store has begun to lead since the last log line about them.
     pub(crate) taken_over: AtomicU64,
+    /// The settings of the site on the HTTP port, for the node's report.
+    pub(crate) site_settings: Mutex<Vec<(&'static str, String)>>,
     /// Why a cluster last refused to register this node.
     pub(crate) join_refusal: Mutex<String>,
     /// The last poll of all stores, while this node is the placement leader.

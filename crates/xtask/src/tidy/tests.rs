@@ -21,6 +21,14 @@ fn assert_one(found: &[String], line: usize, part: &str) {
 }
 
 #[test]
+fn scripts_do_not_parse_strings_as_html() {
+    assert_one(&findings("a.ts", "x;\ncell.innerHTML = key;\n"), 2, "innerHTML is banned");
+    assert_one(&findings("a.tsx", "<p dangerouslySetInnerHTML={x} />\n"), 1, "is banned");
+    assert!(findings("a.ts", "cell.textContent = key;\n").is_empty());
+    assert!(findings("a.md", "innerHTML\n").is_empty());
+}
+
+#[test]
 fn white_space_is_clean_in_text_formats_only() {
     assert_one(&findings("a.md", "x \ny\n"), 1, "trailing white space");
     assert_one(&findings("deploy/Dockerfile", "x\r\ny\n"), 1, "trailing white space");

@@ -35,7 +35,7 @@ pub(super) enum Need {
 }
 
 /// The methods for which an empty request is harmless: it names no cluster, store, range, cursor or namespace.
-const EMPTY: [(Need, &str, &str); 25] = [
+const EMPTY: [(Need, &str, &str); 26] = [
     (Need::Nothing, "grpc.health.v1.Health", "Check Watch"),
     (Need::Certificate, "cribwork.security.Security", "WhoAmI"),
     (
@@ -45,6 +45,7 @@ const EMPTY: [(Need, &str, &str); 25] = [
          QueryRegion ScanRegions BatchScanRegions GetOperator GetClusterConfig GetGCSafePoint GetGCState
          GetAllKeyspacesGCStates GetExternalTimestamp",
     ),
+    (Need::User, "cribwork.console.Console", "Link"),
     (Need::User, "etcdserverpb.KV", "Range"),
     (Need::User, "etcdserverpb.Cluster", "MemberList"),
     (Need::User, "grpc.reflection.v1.ServerReflection", "ServerReflectionInfo"),

@@ -1,8 +1,8 @@
 //! Resolves a node's settings. In order of precedence: flags, environment variables, the file, the defaults.
 
 use cribwork_server::{
-    Config, EtcdConfig, EtcdNamespace, LogFormat, SecurityConfig, ServerError, parse_duration,
-    parse_size,
+    Config, ConsoleConfig, EtcdConfig, EtcdNamespace, LogFormat, SecurityConfig, ServerError,
+    parse_duration, parse_size,
 };
 
 use crate::args::{Global, LogStyle, Start};
@@ -16,6 +16,7 @@ pub(super) struct Settings {
     pub(super) config: Config,
     pub(super) security: SecurityConfig,
     pub(super) etcd: EtcdConfig,
+    pub(super) console: ConsoleConfig,
     /// The bytes that caches and budgets are sized for; `None` if the system does not report its memory.
     pub(super) memory: Option<u64>,
 }
@@ -23,7 +24,13 @@ pub(super) struct Settings {
 impl Settings {
     /// Every setting as a dotted key and a TOML value.
     pub(super) fn listed(&self) -> Vec<(&'static str, String)> {
-        [self.config.settings(), self.security.settings(), self.etcd.settings()].concat()
+        [
+            self.config.settings(),
+            self.security.settings(),
+            self.etcd.settings(),
+            self.console.settings(),
+        ]
+        .concat()
     }
 }
 
@@ -36,8 +43,8 @@ pub(super) fn settings(global: &Global, flags: &Start) -> Result<Settings, Failu
     }
     let node = &flags.node;
     let memory = value("memory", &node.memory, parse_memory)?.or_else(Config::available_memory);
-    let (mut config, mut security, mut etcd) =
-        Config::load_with_etcd(node.config.as_deref(), memory)?;
+    let (mut config, mut security, mut etcd, mut console) =
+        Config::load_with_console(node.config.as_deref(), memory)?;
     let join = flags.join.as_ref().map(|lists| lists.join(","));
     let advertise = value("advertise", &node.advertise, Config::parse_address)?;
     let rebuild = value("rebuild-damaged", &flags.rebuild_damaged, Config::parse_bool)?;
@@ -77,7 +84,10 @@ pub(super) fn settings(global: &Global, flags: &Start) -> Result<Settings, Failu
     set(&mut etcd.namespaces, value("etcd-namespace", &namespaces, parse_namespaces)?);
     set(&mut etcd.progress_interval, interval);
     etcd.check(&config)?;
-    Ok(Settings { config, security, etcd, memory })
+    let hosts = node.console_host.as_ref().map(|lists| lists.join(","));
+    set(&mut console.mode, value("console", &node.console, str::parse)?);
+    set(&mut console.hosts, value("console-host", &hosts, ConsoleConfig::parse_hosts)?);
+    Ok(Settings { config, security, etcd, console, memory })
 }
 
 /// Parses the value of a flag. A blank one counts as not given, because service files pass `--flag ${VARIABLE}`.
@@ -227,6 +237,8 @@ mod tests {
             ("--log-level loud", "--log-level, CRIBWORK_LOG_LEVEL"),
             ("--rebuild-damaged=maybe", "--rebuild-damaged, CRIBWORK_REBUILD_DAMAGED"),
             ("--redact maybe", "--redact, CRIBWORK_REDACT"),
+            ("--console on", "--console, CRIBWORK_CONSOLE"),
+            ("--console-host a:1", "--console-host, CRIBWORK_CONSOLE_HOST"),
             ("--workers two", "--workers, CRIBWORK_WORKERS"),
             ("--etcd-listen 2379", "--etcd-listen, CRIBWORK_ETCD_LISTEN"),
             ("--etcd-namespace a:1", "--etcd-namespace, CRIBWORK_ETCD_NAMESPACE"),

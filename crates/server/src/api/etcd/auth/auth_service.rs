@@ -3,7 +3,6 @@
 use std::sync::{Arc, Weak};
 
 use cribwork_auth::audit::Outcome;
-use cribwork_auth::change::password_of;
 use cribwork_auth::{AuthMode, Caller, Denied, ROOT, Right, Space, mode_of, token};
 use cribwork_proto::cribwork::security::{Grant, Password, UserRole};
 use cribwork_proto::etcd::etcdserverpb::auth_server::{Auth, AuthServer};
@@ -125,17 +124,8 @@ impl Call {
             return Err(Known::AuthNotEnabled.into());
         }
         self.require_tls()?;
-        let stored = password_of(&guard.policy(), user).cloned();
-        let verdict =
-            guard.passwords.verify(self.session.host(), user, text, stored.as_ref()).await?;
-        // An unknown name may be a password that was typed into the wrong field.
-        let target = match stored {
-            Some(_) => format!("user {user:?}"),
-            None => "a user without a password".to_owned(),
-        };
-        let outcome = if verdict == Verdict::Right { Outcome::Allowed } else { Outcome::Refused };
-        // A failure is logged, and does not stop a login.
-        _ = self.caller.audit(&self.path, &target, outcome);
+        let (verdict, stored) =
+            guard.check_password(&self.session, &self.caller, &self.path, user, text).await?;
         match verdict {
             Verdict::Right => stored
                 .and_then(|password| token::issue(&password, self.node.runtime.wall_ms()))
