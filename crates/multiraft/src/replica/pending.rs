@@ -4,12 +4,16 @@
 //! rebuilt. The caller still learns the outcome, because every entry names its proposal and this replica keeps applying
 //! the log. If an entry of a later term is applied first, the proposal will never be applied.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::machine::outcome::ProposalOutcome;
+
+/// The advances of the commit index whose times are kept.
+const COMMIT_TIMES_MAX: usize = 32;
 
 pub(crate) type OutcomeSender = oneshot::Sender<ProposalOutcome>;
 
@@ -22,6 +26,8 @@ struct Waiting {
 #[derive(Default)]
 pub(crate) struct PendingProposals {
     waiting: Mutex<HashMap<u64, Waiting>>,
+    /// The last commit indexes and when each was reached, oldest first. Traces tell replication from apply by them.
+    commit_times: Mutex<VecDeque<(u64, Duration)>>,
 }
 
 impl PendingProposals {
@@ -33,6 +39,23 @@ impl PendingProposals {
     /// True if no proposal is pending.
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting.lock().is_empty()
+    }
+
+    /// Notes that the commit index has reached `index`. It reads the clock only if a proposal is pending.
+    pub(crate) fn note_committed(&self, index: u64, now: impl FnOnce() -> Duration) {
+        if self.is_empty() {
+            return;
+        }
+        let mut times = self.commit_times.lock();
+        if times.len() == COMMIT_TIMES_MAX {
+            times.pop_front();
+        }
+        times.push_back((index, now()));
+    }
+
+    /// The earliest time still known at which the entry at `index` was committed.
+    pub(crate) fn committed_at(&self, index: u64) -> Option<Duration> {
+        self.commit_times.lock().iter().find(|(reached, _)| *reached >= index).map(|(_, at)| *at)
     }
 
     /// Reports the outcomes of proposal `number`, in the order of its commands.
@@ -114,6 +137,18 @@ mod tests {
         assert!(new.try_recv().is_err());
         table.decide(2, vec![ProposalOutcome::Applied(Applied { index: 9 })]);
         assert!(matches!(new.try_recv(), Ok(ProposalOutcome::Applied(Applied { index: 9 }))));
+    }
+
+    #[test]
+    fn recent_commit_times_are_kept_while_proposals_are_pending() {
+        let table = PendingProposals::default();
+        table.note_committed(1, || unreachable!("no proposal is pending"));
+        let _caller = caller(&table, 1, 1);
+        for second in 1..=40 {
+            table.note_committed(10 * second, || Duration::from_secs(second));
+        }
+        let second_of = |index: u64| table.committed_at(index).map(|at| at.as_secs());
+        assert_eq!([1, 390, 391, 401].map(second_of), [Some(9), Some(39), Some(40), None]);
     }
 
     #[test]
