@@ -1,5 +1,5 @@
 //! Fuzz targets: every command of the batch stream and of `cribwork.txn.Txn`, with randomly mutated fields, served by a
-//! node over real Raft groups.
+//! node over real Raft groups; and the `traceparent` header.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use crate::api::batch::Dispatcher;
 use crate::testing::{LOW, Node};
+use crate::trace::TraceParent;
 
 /// How long one command may take. A command that hangs is a finding too.
 const RESPONSE_LIMIT: Duration = Duration::from_secs(10);
@@ -193,5 +194,18 @@ fn refresh_requests() {
         }
         let response = tokio.block_on(async { timeout(RESPONSE_LIMIT, node.call(request)).await });
         Shape::of(&words(&response.expect("a response in time")))
+    });
+}
+
+#[test]
+fn trace_parents() {
+    let seed = "00-0123456789abcdef0123456789abcdef-0123456789abcdef-01";
+    target("trace_parents").seed(seed).words(["-", "ff", "0000000000000000"]).run(|bytes| {
+        let parent = TraceParent::parse(bytes);
+        if let Some(TraceParent { trace_id, span_id, .. }) = parent {
+            let ids = format!("-{trace_id:032x}-{span_id:016x}-");
+            assert!(bytes.trim_ascii()[2..].starts_with(ids.as_bytes()));
+        }
+        Shape::of(&(parent.map(|parent| parent.is_sampled), bytes.len().min(64)))
     });
 }

@@ -9,10 +9,10 @@ use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
 use crate::concurrency::contention::{ConflictKind, Contention};
+use crate::latency::{Latencies, LatencyHistogram};
 use crate::request::failure::Failure;
 use crate::request::kind::Kind;
 
@@ -24,7 +24,7 @@ struct KindLabel {
 #[derive(Clone, Debug)]
 struct KindMetrics {
     requests: Counter,
-    seconds: Histogram,
+    seconds: LatencyHistogram,
 }
 
 /// Shared handles to the service's metrics. Clones update the same values.
@@ -53,16 +53,16 @@ pub struct KvMetrics {
     pub(crate) answer_waits: Counter,
     pub(crate) stalled_clients: Counter,
     pub(crate) relayed_writes: Counter,
+    pub(crate) slow_requests: Counter,
+    pub(crate) traces_exported: Counter,
+    pub(crate) traces_dropped: Counter,
 }
 
 impl KvMetrics {
     /// Creates the metrics and registers them in `registry`.
     pub fn register(registry: &mut Registry) -> Self {
         let requests = Family::<KindLabel, Counter>::default();
-        let seconds = Family::<KindLabel, Histogram>::new_with_constructor(|| {
-            // From 10 us (an inline read) to 5 s (a proposal that timed out).
-            Histogram::new(exponential_buckets(10e-6, 2.0, 20))
-        });
+        let seconds = Family::<KindLabel, LatencyHistogram>::default();
         let kinds = Kind::NAMES
             .iter()
             .map(|kind| KindMetrics {
@@ -93,6 +93,9 @@ impl KvMetrics {
             answer_waits: Counter::default(),
             stalled_clients: Counter::default(),
             relayed_writes: Counter::default(),
+            slow_requests: Counter::default(),
+            traces_exported: Counter::default(),
+            traces_dropped: Counter::default(),
         };
         registry.register("cribwork_kv_requests", "Requests, by RPC", requests);
         registry.register("cribwork_kv_seconds", "Request latency, by RPC", seconds);
@@ -115,9 +118,14 @@ impl KvMetrics {
     fn register_totals(&self, registry: &mut Registry) {
         let help = "Memory held by responses that are being built or sent";
         registry.register("cribwork_kv_answer_bytes", help, self.answer_bytes.clone());
+        let help = "Request traces that the collector accepted";
+        registry.register("cribwork_traces_exported", help, self.traces_exported.clone());
+        let help = "Request traces dropped because the queue was full or the collector failed";
+        registry.register("cribwork_traces_dropped", help, self.traces_dropped.clone());
         let mut counter = |name: &str, help: &str, counter: &Counter| {
             registry.register(format!("cribwork_kv_{name}"), help, counter.clone());
         };
+        counter("slow_requests", "Requests that took at least slow_request", &self.slow_requests);
         counter("busy", "Requests refused because a limit was reached", &self.busy);
         counter("paced_writes", "Writes delayed because compaction was behind", &self.paced_writes);
         counter("undetermined", "Writes whose outcome is unknown", &self.undetermined);
@@ -173,10 +181,23 @@ impl KvMetrics {
     pub(crate) fn observe(&self, kind: Kind, took: Duration, failure: Option<&Failure>) {
         let of_kind = &self.kinds[kind as usize];
         of_kind.requests.inc();
-        of_kind.seconds.observe(took.as_secs_f64());
+        of_kind.seconds.observe(took);
         if let Some(failure) = failure {
             self.failed(failure);
         }
+    }
+
+    /// Adds up the histograms of all RPCs by class.
+    pub(crate) fn latencies(&self) -> Latencies {
+        let mut all = Latencies { committed: self.commits.get(), ..Latencies::default() };
+        for (kind, metrics) in Kind::ALL.iter().zip(&self.kinds) {
+            metrics.seconds.add_to(match kind {
+                Kind::Prewrite | Kind::Commit => &mut all.commits,
+                _ if kind.is_read() => &mut all.reads,
+                _ => &mut all.writes,
+            });
+        }
+        all
     }
 
     fn failed(&self, failure: &Failure) {
@@ -201,7 +222,7 @@ impl KvMetrics {
     }
 }
 
-fn region_error_name(error: &errorpb::Error) -> &'static str {
+pub(crate) fn region_error_name(error: &errorpb::Error) -> &'static str {
     let names = [
         (error.not_leader.is_some(), "not_leader"),
         (error.region_not_found.is_some(), "region_not_found"),

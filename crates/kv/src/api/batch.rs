@@ -32,6 +32,7 @@ use crate::scheduler::Scheduler;
 use crate::scheduler::authorization::{charge, conclude};
 use crate::scheduler::command::{Command, PointRead};
 use crate::scheduler::disk_reads::StepKind;
+use crate::trace::{Begun, StageTimes};
 
 /// Bytes that one message may read inline. Further reads run as ordinary commands, which yield to other tasks.
 const INLINE_BYTES_MAX: usize = 1 << 20;
@@ -213,6 +214,10 @@ impl<'c> Dispatcher<'c> {
         }
         scheduler.metrics.inline_reads.inc();
         scheduler.metrics.observe(R::KIND, took, outcome.as_ref().err());
+        if scheduler.tracer.wants(started, took, request.txn_ts(), None) {
+            let begun = Begun::of(request, &self.origin);
+            scheduler.tracer.record(&begun, tenant, &mut outcome, took, StageTimes::default());
+        }
         Some(outcome)
     }
 

@@ -23,6 +23,7 @@ use crate::api::batch::Dispatcher;
 use crate::api::extensions::{Prepared, Via};
 use crate::api::outgoing::{Charged, Outgoing};
 use crate::api::stream::{MESSAGES_QUEUED_MAX, StreamTask};
+use crate::latency::Latencies;
 use crate::parts::KvParts;
 use crate::request::checks;
 use crate::request::failure::Failure;
@@ -32,6 +33,7 @@ use crate::scheduler::Scheduler;
 use crate::scheduler::budget::Disconnect;
 use crate::scheduler::command::Command;
 use crate::scheduler::relay::is_relayed;
+use crate::trace::Tracer;
 
 /// A unary response up to this size is not charged to the response budget: its HTTP/2 stream takes more memory.
 const UNCHARGED_BYTES: usize = 4 << 10;
@@ -63,6 +65,16 @@ impl KvService {
             .expect("our own client gets a reply to every command")
     }
 
+    /// The slow-request log, and the source of traces.
+    pub fn tracer(&self) -> &Arc<Tracer> {
+        &self.scheduler.tracer
+    }
+
+    /// The numbers and latencies of the requests served so far.
+    pub fn latencies(&self) -> Latencies {
+        self.scheduler.metrics.latencies()
+    }
+
     async fn unary<C: Command>(
         &self,
         request: Request<C>,
@@ -74,7 +86,8 @@ impl KvService {
             _ if is_relayed(command.context()) => Dialect::Tikv,
             dialect => dialect,
         };
-        let origin = Origin::new(dialect, extensions.get());
+        let mut origin = Origin::new(dialect, extensions.get());
+        origin.parent = self.scheduler.tracer.parent_of(&metadata);
         let outcome = self.scheduler.serve_detached(command, origin).await;
         let mut response =
             outcome.or_else(|failure| failed::<C::Response>(C::KIND, dialect, failure))?;

@@ -7,6 +7,7 @@
 //! first.
 
 use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +39,7 @@ use crate::scheduler::command::Command;
 use crate::scheduler::latching::txn_keys;
 use crate::scheduler::paged_scan::value_bytes_max;
 use crate::scheduler::snapshot::RangeSnapshot;
+use crate::trace::Stage;
 
 /// Maximum wait for a lock. By default, clients time out after two seconds and retry.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -237,7 +239,7 @@ async fn wait_for_older(
 ) -> Option<WakeUp> {
     let limit = until.saturating_sub(scheduler.runtime.now());
     let waiter = waiter.filter(|_| !limit.is_zero())?;
-    scheduler.runtime.timeout(limit, waiter.wake_up()).await.ok()
+    Stage::LockWait.wait(pin!(scheduler.runtime.timeout(limit, waiter.wake_up()))).await.ok()
 }
 
 /// Waits for `lock` to be released, until `until` at the latest, and fails if the deadlock detector picks this wait.
@@ -268,7 +270,8 @@ async fn wait(
             cycle = detected => Err(deadlock(wait.clone(), cycle)),
         }
     };
-    let waited = scheduler.runtime.timeout(limit, wake_up_or_cycle).await;
+    let waited =
+        Stage::LockWait.wait(pin!(scheduler.runtime.timeout(limit, wake_up_or_cycle))).await;
     if let Ok(Err(_)) = &waited {
         scheduler.metrics.conflict(range, ConflictKind::Deadlock);
     }

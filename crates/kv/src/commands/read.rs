@@ -1,5 +1,6 @@
 //! Runs reads that return data under the node's memory budget for responses.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use cribwork_proto::kvrpcpb;
@@ -15,6 +16,7 @@ use crate::scheduler::Scheduler;
 use crate::scheduler::budget::Allowance;
 use crate::scheduler::command::{Command, PointRead};
 use crate::scheduler::disk_reads::StepKind;
+use crate::trace::Stage;
 
 /// A request whose response may be large.
 pub(crate) trait Read: Call {
@@ -40,7 +42,8 @@ async fn within_budget<R: Read>(
         }
     }
     Box::pin(async move {
-        let mut allowance = scheduler.responses.reserve(dialect).await?;
+        let mut allowance =
+            Stage::Admission.wait(pin!(scheduler.responses.reserve(dialect))).await?;
         request.collect(scheduler, &mut allowance).await
     })
     .await

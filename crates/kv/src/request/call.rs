@@ -10,13 +10,14 @@ use tonic::{Request, Response, Status};
 use crate::request::kind::Kind;
 use crate::request::needs::Needs;
 use crate::request::response::KvResponse;
+use crate::request::subject::Subject;
 
 /// Sends a request to another store as a unary RPC.
 pub(crate) type Relay<R, A> =
     fn(TikvClient<Channel>, Request<R>) -> BoxFuture<Result<Response<A>, Status>>;
 
 /// A request to one range.
-pub(crate) trait Call: Needs + Sized + Send + Sync + 'static {
+pub(crate) trait Call: Needs + Subject + Sized + Send + Sync + 'static {
     /// The response type.
     type Response: KvResponse;
     /// The RPC, for metrics and error encoding.

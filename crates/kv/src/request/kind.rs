@@ -9,6 +9,8 @@ macro_rules! kinds {
         }
 
         impl Kind {
+            /// All variants, in order.
+            pub(crate) const ALL: &[Kind] = &[$(Kind::$kind,)*];
             /// The metric labels, in the order of the variants.
             pub(crate) const NAMES: &[&str] = &[$($name,)*];
 
@@ -51,4 +53,25 @@ kinds! {
     RawDeleteRange = "raw_delete_range",
     RawCompareAndSwap = "raw_compare_and_swap",
     SplitRegion = "split_region",
+}
+
+impl Kind {
+    /// True if the RPC never writes.
+    pub(crate) fn is_read(self) -> bool {
+        matches!(
+            self,
+            Self::Get
+                | Self::BatchGet
+                | Self::Scan
+                | Self::ScanLock
+                | Self::Refresh
+                | Self::Traces
+                | Self::RawGet
+                | Self::RawBatchGet
+                | Self::RawGetKeyTtl
+                | Self::RawScan
+                | Self::RawBatchScan
+                | Self::RawChecksum
+        )
+    }
 }

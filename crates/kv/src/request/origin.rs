@@ -1,7 +1,11 @@
 //! Who sent a request.
 
+use std::sync::Arc;
+
 use cribwork_auth::{Caller, Rights, Tenant};
 use cribwork_rpc::dialect::Dialect;
+
+use crate::request::trace_parent::TraceParent;
 
 /// The client of a request: how it interprets responses, and what it may do.
 #[derive(Clone)]
@@ -9,12 +13,14 @@ pub(crate) struct Origin {
     pub(crate) dialect: Dialect,
     /// `None` if nothing is checked: for a node, in process, or while `auth` is off.
     pub(crate) tenant: Option<Tenant>,
+    /// The client's span. It is behind a pointer, because most requests have none and their futures hold an origin.
+    pub(crate) parent: Option<Arc<TraceParent>>,
 }
 
 impl Origin {
     /// The origin of a request that `caller` sends now.
     pub(crate) fn new(dialect: Dialect, caller: Option<&Caller>) -> Self {
-        Self { dialect, tenant: caller.and_then(Caller::tenant) }
+        Self { dialect, tenant: caller.and_then(Caller::tenant), parent: None }
     }
 
     /// The origin of a request from this process.

@@ -1,5 +1,7 @@
 //! Admission control: the entry point of every command that is not served inline.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -12,6 +14,7 @@ use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
 use crate::scheduler::authorization::{charge, conclude};
 use crate::scheduler::command::Command;
+use crate::trace::{Begun, Stage, Stopwatch};
 
 /// The number of commands in flight, and the bytes of their requests.
 #[derive(Default)]
@@ -59,6 +62,8 @@ impl Scheduler {
         let started = self.runtime.now();
         let bytes = command.weight();
         let tenant = origin.tenant.clone();
+        let begun = Begun::of(&command, &origin);
+        let mut stopwatch = Stopwatch::new(&*self.runtime, &self.multi, begun.range);
         let authorized = tenant.as_ref().map_or(Ok(()), |tenant| {
             self.authorize(&command, tenant, started)
                 .inspect(|()| charge(&command, tenant, started))
@@ -68,7 +73,8 @@ impl Scheduler {
             Ok(wait) => {
                 let _permit = AdmissionPermit::take(&self.in_flight, bytes);
                 if let Some(wait) = wait {
-                    self.runtime.sleep(wait).await;
+                    let mut pause = pin!(Stage::Admission.wait(self.runtime.sleep(wait)));
+                    poll_fn(|context| stopwatch.poll(pause.as_mut(), context)).await;
                 }
                 let is_unchecked =
                     |ts: &_| origin.restriction().is_some() && !self.needs_no_check(*ts, &origin);
@@ -81,12 +87,13 @@ impl Scheduler {
                     }
                     None => Box::pin(async move { command.run(&scheduler, &origin).await }),
                 };
-                match unchecked_ts {
-                    Some(ts) if let Err(future) = Box::pin(self.check_with_oracle(ts)).await => {
-                        Err(future)
+                let mut work = pin!(async move {
+                    if let Some(ts) = unchecked_ts {
+                        Box::pin(self.check_with_oracle(ts)).await?;
                     }
-                    _ => self.disk.host(run).await,
-                }
+                    self.disk.host(run).await
+                });
+                poll_fn(|context| stopwatch.poll(work.as_mut(), context)).await
             }
             Err(failure) => Err(failure),
         };
@@ -95,6 +102,9 @@ impl Scheduler {
             conclude(&mut outcome, tenant, started + took);
         }
         self.metrics.observe(C::KIND, took, outcome.as_ref().err());
+        if self.tracer.wants(started, took, begun.start_ts, begun.parent.as_deref()) {
+            self.tracer.record(&begun, tenant.as_ref(), &mut outcome, took, stopwatch.waits());
+        }
         outcome
     }
 

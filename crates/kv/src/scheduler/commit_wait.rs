@@ -4,6 +4,7 @@
 //! write, for an outcome that is already being replicated. So the read waits until the key's latch is released, and
 //! then reads once more. The second result is final.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use cribwork_types::{Cf, RuntimeExt};
 
 use crate::concurrency::latches::slot;
 use crate::scheduler::Scheduler;
+use crate::trace::Stage;
 
 /// Maximum wait. A write that takes longer may have lost its quorum.
 pub(crate) const WAIT_MAX: Duration = Duration::from_millis(100);
@@ -50,6 +52,6 @@ impl Scheduler {
                 let _ = write.await;
             }
         };
-        self.runtime.timeout(WAIT_MAX, all_over).await.is_ok()
+        Stage::LockWait.wait(pin!(self.runtime.timeout(WAIT_MAX, all_over))).await.is_ok()
     }
 }

@@ -61,6 +61,7 @@ use crate::parts::{KvLimits, KvParts, RangeOps};
 use crate::request::checks;
 use crate::request::context::Target;
 use crate::request::failure::Failure;
+use crate::trace::Tracer;
 
 /// The state that all commands of a store share.
 pub(crate) struct Scheduler {
@@ -72,6 +73,7 @@ pub(crate) struct Scheduler {
     pub(crate) ranges: Arc<dyn RangeOps>,
     pub(crate) limits: KvLimits,
     pub(crate) metrics: KvMetrics,
+    pub(crate) tracer: Arc<Tracer>,
     pub(crate) lock_waits: Arc<LockWaits>,
     pub(crate) latches: Arc<Latches>,
     spans: SpanLocks,
@@ -97,6 +99,7 @@ impl Scheduler {
                 runtime.clone(),
                 parts.metrics.clone(),
             ),
+            tracer: Tracer::new(parts.store, runtime.clone(), parts.metrics.clone()),
             disk: DiskReads::new(runtime.clone(), parts.metrics.offloaded_reads.clone()),
             read_indexes: ReadIndexBatcher::new(
                 ranges,

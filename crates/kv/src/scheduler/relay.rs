@@ -8,6 +8,7 @@
 //! So a follower serves a *retry* from client-go: a read as a follower read, a write by relaying it to the leader. A
 //! first attempt always gets the hint, so a client that follows hints goes back to the leader by itself.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ use crate::request::failure::Failure;
 use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
 use crate::scheduler::command::Command;
+use crate::trace::Stage;
 
 /// `Context.request_source` of a relayed write. The leader responds to it by TiKV's rules, and does not relay it again.
 pub(crate) const RELAYED: &str = "cribwork-relay";
@@ -73,7 +75,8 @@ impl Scheduler {
             request.metadata_mut().insert(ON_BEHALF_HEADER, user);
         }
         let call = send(client.max_decoding_message_size(MESSAGE_BYTES_MAX), request);
-        let why = match self.runtime.timeout(RELAY_LIMIT, call).await {
+        let call = pin!(self.runtime.timeout(RELAY_LIMIT, call));
+        let why = match Stage::Replication.wait(call).await {
             Ok(Ok(response)) => return Ok(response.into_inner()),
             Ok(Err(status)) => status.message().to_owned(),
             Err(timed_out) => timed_out.to_string(),

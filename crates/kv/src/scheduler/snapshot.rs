@@ -1,5 +1,7 @@
 //! Linearizable snapshots for reads, checked against the request's context.
 
+use std::pin::pin;
+
 use cribwork_multiraft::ReadHandle;
 use cribwork_types::{RangeDescriptor, RangeId, Timestamp};
 
@@ -8,6 +10,7 @@ use crate::request::context::Target;
 use crate::request::failure::{self, Failure};
 use crate::request::view::View;
 use crate::scheduler::Scheduler;
+use crate::trace::Stage;
 
 /// A snapshot whose term and epoch match the request.
 pub(crate) struct RangeSnapshot<'h> {
@@ -34,7 +37,8 @@ impl Scheduler {
 
     /// A linearizable snapshot for a read without a timestamp: of raw values, or only of locks.
     pub(crate) async fn read(&self, target: &Target) -> Result<ReadHandle, Failure> {
-        self.linearizable_snapshot(target, ReadSet::Keys(&[]), Timestamp::ZERO).await
+        let read = pin!(self.linearizable_snapshot(target, ReadSet::Keys(&[]), Timestamp::ZERO));
+        Stage::Replication.wait(read).await
     }
 
     /// A linearizable snapshot for a read of `read_set` at `ts`.
@@ -45,7 +49,7 @@ impl Scheduler {
         ts: Timestamp,
     ) -> Result<ReadHandle, Failure> {
         self.prepare_read(target.replica.range_id(), read_set, ts).await?;
-        self.linearizable_snapshot(target, read_set, ts).await
+        Stage::Replication.wait(pin!(self.linearizable_snapshot(target, read_set, ts))).await
     }
 
     /// Raises `max_ts` and waits for in-memory locks. A snapshot taken afterwards has the records or the locks of every
@@ -57,7 +61,7 @@ impl Scheduler {
         ts: Timestamp,
     ) -> Result<(), Failure> {
         self.raise_max_ts(ts).await?;
-        match self.max_ts.wait(&*self.runtime, read_set, ts).await {
+        match Stage::LockWait.wait(pin!(self.max_ts.wait(&*self.runtime, read_set, ts))).await {
             true => Ok(()),
             // The commit has lost its quorum, and so has this replica.
             false => Err(failure::not_leader(range, None)),

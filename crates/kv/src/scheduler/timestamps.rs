@@ -1,5 +1,6 @@
 //! Validates the timestamps of requests, and keeps `max_ts` above every read.
 
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use crate::parts::RangeOps;
 use crate::request::failure::{self, Failure};
 use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
+use crate::trace::Stage;
 
 /// How far a timestamp may be ahead of the cluster's clock: the largest plausible clock skew. A single read far in the
 /// future would push all later commits above it.
@@ -104,7 +106,7 @@ impl Scheduler {
 
     /// Refuses a timestamp that the placement driver has not reached.
     pub(super) async fn check_with_oracle(&self, ts: Timestamp) -> Result<(), Failure> {
-        if self.oracle.now(&*self.ranges).await? < ts {
+        if Stage::Admission.wait(pin!(self.oracle.now(&*self.ranges))).await? < ts {
             return Err(Failure::Refused(format!("timestamp {ts} is in the future")));
         }
         Ok(())
@@ -126,12 +128,16 @@ impl Scheduler {
     pub(crate) async fn sync_max_ts(&self, context: Option<&Context>) -> Result<(), Failure> {
         let target = self.target(context)?;
         let range = target.replica.range_id();
-        let term_version = term_version(target.replica.token().await?);
+        let term_version =
+            term_version(Stage::Replication.wait(pin!(target.replica.token())).await?);
         if !self.max_ts.is_synced(range, term_version) {
             let fresh = match mutant!(EarlierReadsForgotten) {
                 true => Timestamp::ZERO,
                 // A retryable error: the placement driver may be back for the retry.
-                false => self.ranges.tso(1).await.map_err(|_| failure::not_leader(range, None))?,
+                false => Stage::Admission
+                    .wait(self.ranges.tso(1))
+                    .await
+                    .map_err(|_| failure::not_leader(range, None))?,
             };
             self.max_ts.mark_synced(range, term_version, fresh);
         }

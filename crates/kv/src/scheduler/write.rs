@@ -1,5 +1,6 @@
 //! The write path: evaluates a command against a snapshot, and proposes the resulting batch.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
@@ -19,6 +20,7 @@ use crate::scheduler::admission::AdmissionPermit;
 use crate::scheduler::disk_reads::StepKind;
 use crate::scheduler::latching::{LatchGuard, Locking};
 use crate::scheduler::snapshot::RangeSnapshot;
+use crate::trace::{Stage, note_applied};
 
 /// Pause between two probes for the outcome of an undetermined write.
 const PROBE_PAUSE: Duration = Duration::from_millis(50);
@@ -115,8 +117,9 @@ impl Scheduler {
         build: impl FnOnce(&RangeDescriptor) -> Result<WriteBatch, Failure> + Send,
     ) -> Result<(), Failure> {
         let target = self.target(context)?;
-        let guard = self.acquire(target.replica.range_id(), locking).await?;
-        let token = target.replica.token().await?;
+        let guard =
+            Stage::Latches.wait(pin!(self.acquire(target.replica.range_id(), locking))).await?;
+        let token = Stage::Replication.wait(pin!(target.replica.token())).await?;
         let range = target.replica.descriptor();
         target.check(&self.multi, token.term(), &range)?;
         // The write takes effect only in the token's epoch, so the bounds checked here still hold when it is applied.
@@ -136,8 +139,9 @@ impl Scheduler {
         mut evaluate: impl FnMut(&RangeSnapshot<'_>) -> Result<(WriteBatch, A), Failure> + Send,
     ) -> Result<Evaluated<A>, Failure> {
         let target = self.target(context)?;
-        let guard = self.acquire(target.replica.range_id(), locking).await?;
-        let handle = target.replica.evaluate().await?;
+        let guard =
+            Stage::Latches.wait(pin!(self.acquire(target.replica.range_id(), locking))).await?;
+        let handle = Stage::Replication.wait(pin!(target.replica.evaluate())).await?;
         let token = handle.token;
         let snapshot =
             self.open(&target, &handle).and_then(|snapshot| match guard.commit_ts(token) {
@@ -188,18 +192,26 @@ impl Scheduler {
         guard.release = self.lock_waits.released(target.replica.range_id(), &batch);
         hold_up(Quirk::HeldWrite, &*self.runtime).await;
         let proposed = match (guard.destroys_at(), urgency) {
-            (Some(ts), _) => Box::pin(target.replica.propose_destroy(&token, batch, ts)).await,
+            (Some(ts), _) => {
+                let write = Box::pin(target.replica.propose_destroy(&token, batch, ts));
+                Stage::Replication.wait(write).await
+            }
             // A write that releases a lock with waiters is never deferred.
             (None, Urgency::Deferred) if guard.release.is_none() => {
-                target.replica.propose_deferred(&token, batch, || guard.has_waiters()).await
+                let write =
+                    pin!(target.replica.propose_deferred(&token, batch, || guard.has_waiters()));
+                Stage::Replication.wait(write).await
             }
-            (None, _) => target.replica.propose(&token, batch).await,
+            (None, _) => Stage::Replication.wait(pin!(target.replica.propose(&token, batch))).await,
         };
         match proposed {
             Ok(_) if mutant!(FullAfterAll) => {
                 Ok(self.multi.check_disk_space(target.replica.range_id(), false)?)
             }
-            Ok(_) => Ok(()),
+            Ok(applied) => {
+                note_applied(applied.index);
+                Ok(())
+            }
             Err(RaftError::EpochChanged { .. }) => Err(target.epoch_not_match(&self.multi)),
             Err(error) => {
                 let failure = Failure::of_proposal(error);
@@ -220,7 +232,7 @@ impl Scheduler {
         if mutant!(RefusalUnproven) {
             return Ok(());
         }
-        let now = target.replica.read().await?.token;
+        let now = Stage::Replication.wait(pin!(target.replica.read())).await?.token;
         if now.term() != token.term() {
             return Err(failure::not_leader(target.replica.range_id(), None));
         }
