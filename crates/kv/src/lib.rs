@@ -11,7 +11,8 @@
 //!
 //! * `request/`: validation of requests, and error encoding in responses.
 //! * `concurrency/`: latches, `max_ts`, in-memory locks and lock wait queues.
-//! * `metrics`, `parts`: the metrics, dependencies and limits of the service.
+//! * `latency`, `metrics`, `parts`: the metrics, dependencies and limits of the service.
+//! * [`trace`]: the stages of requests, the slow-request log, and the source of traces.
 //! * `scheduler/`: admits, latches, evaluates and proposes commands; follower reads and closed timestamps.
 //! * `commands/`: the raw and transactional commands.
 //! * `api/`: the entry points: [`KvService`], the batch stream, and the [`gateway`] on a node's gRPC port.
@@ -33,6 +34,7 @@ mod commands;
 mod concurrency;
 #[cfg(test)]
 mod fuzz;
+mod latency;
 pub mod maintenance;
 mod metrics;
 mod parts;
@@ -42,10 +44,12 @@ mod scheduler;
 mod testing;
 #[cfg(test)]
 mod tests;
+pub mod trace;
 
 pub use api::gateway;
 pub use api::service::KvService;
 pub use concurrency::lock_waits::LockWaits;
+pub use latency::{LATENCY_BUCKETS, Latencies, LatencyCounts};
 pub use metrics::KvMetrics;
 pub use parts::{KvLimits, KvParts, RangeOps};
 pub use request::failure::UNDETERMINED;

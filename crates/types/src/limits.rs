@@ -18,6 +18,8 @@ pub const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Maximum length of a value that is inlined in lock and write records instead of stored in the `default` column
 /// family, in bytes.
 pub const SHORT_VALUE_BYTES_MAX: usize = 255;
+/// The default of the cluster setting `slow_request`, in milliseconds. A slower request is logged, not refused.
+pub const SLOW_REQUEST_MS: u64 = 500;
 
 /// Prefix of a key error's text when retrying the same request cannot succeed.
 pub const REFUSED: &str = "refused: ";

@@ -70,6 +70,12 @@ pub(crate) struct NodeFlags {
     /// Interval between the progress notifications of an idle etcd watcher that asked for them [default: 10m]
     #[arg(long, env = variable("CRIBWORK_ETCD_PROGRESS_INTERVAL"), value_name = "DURATION")]
     pub(crate) etcd_progress_interval: Option<String>,
+    /// Export request traces to this OpenTelemetry collector, by OTLP over HTTP [default: none]
+    #[arg(long, env = variable("CRIBWORK_TRACE_ENDPOINT"), value_name = "URL")]
+    pub(crate) trace_endpoint: Option<String>,
+    /// Share of requests to export besides the slow ones, from 0 to 1 [default: 0.001]
+    #[arg(long, env = variable("CRIBWORK_TRACE_SAMPLE"), value_name = "RATIO")]
+    pub(crate) trace_sample: Option<String>,
     /// Configuration file, in TOML
     #[arg(long, env = variable("CRIBWORK_CONFIG"), value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,

@@ -6,6 +6,7 @@
 //! * `checks`: size limits and unsupported features.
 //! * `failure`: why a request failed; `key_error`: key errors and locks on the wire.
 //! * `origin`: the client. `needs`: the rights that a request needs. `masking`: what its response must not show.
+//! * `subject`: the key and transaction that identify a request. `trace_parent`: the client's span.
 //! * `view`: an engine snapshot as an MVCC read view.
 //! * `load`: samples a request's keys for load-based splitting.
 
@@ -20,4 +21,6 @@ pub(crate) mod masking;
 pub(crate) mod needs;
 pub(crate) mod origin;
 pub(crate) mod response;
+pub(crate) mod subject;
+pub(crate) mod trace_parent;
 pub(crate) mod view;

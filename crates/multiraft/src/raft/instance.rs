@@ -95,7 +95,7 @@ async fn open<A: AsyncRuntime>(
         replica.replica_id().get(),
         Arc::new(config),
         NetworkFactory::<A>::new(services.snapshots.clone(), replica.clone()),
-        LogStore::<A>::new(log.clone()),
+        LogStore::<A>::new(replica.clone(), log.clone()),
         StateMachine::<A>::new(services.applier.clone(), replica.clone(), log.clone()),
     )
     .await

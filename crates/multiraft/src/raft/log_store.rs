@@ -13,15 +13,17 @@ use super::types;
 use super::types::{Entry, RaftLogId, Types, Vote};
 use crate::format::records;
 use crate::log::RangeLog;
+use crate::replica::Replica;
 
 pub(super) struct LogStore<A> {
+    replica: Arc<Replica>,
     log: Arc<RangeLog>,
     runtime: PhantomData<fn() -> A>,
 }
 
 impl<A> LogStore<A> {
-    pub(super) fn new(log: Arc<RangeLog>) -> Self {
-        Self { log, runtime: PhantomData }
+    pub(super) fn new(replica: Arc<Replica>, log: Arc<RangeLog>) -> Self {
+        Self { replica, log, runtime: PhantomData }
     }
 
     fn read(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
@@ -90,11 +92,20 @@ impl<A: AsyncRuntime> RaftLogStorage<Types<A>> for LogStore<A> {
     }
 
     async fn get_log_reader(&mut self) -> Self {
-        Self::new(self.log.clone())
+        Self::new(self.replica.clone(), self.log.clone())
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         self.log.save_vote(types::vote_record(vote)).await
+    }
+
+    /// Stores nothing: it only notes the time of the commit, for traces.
+    async fn save_committed(&mut self, committed: Option<RaftLogId>) -> io::Result<()> {
+        if let Some(position) = committed.as_ref().map(types::position) {
+            let now = || self.replica.context().runtime.now();
+            self.replica.proposals().pending().note_committed(position.index, now);
+        }
+        Ok(())
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types<A>>) -> io::Result<()>

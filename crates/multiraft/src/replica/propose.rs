@@ -77,6 +77,12 @@ impl Replica {
         self.applied_or_failed(self.learn(outcome).await?)
     }
 
+    /// When the entry at `index`, which this replica proposed, was committed, by the runtime's clock. For diagnostics:
+    /// only recent times are kept, and an older entry gets the oldest of them.
+    pub fn committed_at(&self, index: u64) -> Option<Duration> {
+        self.proposals.pending().committed_at(index)
+    }
+
     /// Proposes all deferred writes now.
     pub fn flush_proposals(self: &Arc<Self>) {
         if self.proposals.batcher().flush() {

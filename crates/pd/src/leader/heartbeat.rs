@@ -124,6 +124,7 @@ impl PlacementDriver {
             split_load: Some(state.settings.split_load()),
             cold_after_ms: Some(state.settings.quiesce_after().as_millis() as u64),
             etcd: Some(state.settings.etcd()),
+            slow_request_ms: Some(state.settings.slow_request_ms()),
             placement_members: self.members().into_iter().map(StoreId::get).collect(),
             gc_wanted_ts: state.safe_point,
             gc_safe_point: state.resolve_progress.resolved_ts().get(),

@@ -12,6 +12,7 @@ use cribwork_placement::{
 use cribwork_proto::cribwork::admin::{EtcdSettings, Setting};
 use cribwork_rpc::units::{parse_bool, portable_duration, portable_size};
 use cribwork_rpc::{ServerError, parse_duration, parse_size};
+use cribwork_types::limits::SLOW_REQUEST_MS;
 use cribwork_types::quirk::{Quirk, at_work};
 
 const REPLICATION_FACTOR: &str = "replication_factor";
@@ -87,6 +88,10 @@ const ETCD_INDEX_MAX_DEFAULT: u64 = 4 << 30;
 /// Excludes zero, which would reject every write instead of removing the limit.
 const ETCD_INDEX_MAX_MIN: u64 = 1 << 10;
 
+const SLOW_REQUEST: &str = "slow_request";
+/// Heartbeats carry the value in milliseconds.
+const SLOW_REQUEST_MIN: Duration = Duration::from_millis(1);
+
 const ON: &str = "on";
 const OFF: &str = "off";
 
@@ -94,7 +99,7 @@ const OFF: &str = "off";
 const AUTO: &str = "auto";
 
 /// The name and description of each setting.
-const ALL: [(&str, &str); 15] = [
+const ALL: [(&str, &str); 16] = [
     (REPLICATION_FACTOR, "Replicas of each range: 1, 3 or 5."),
     (
         REPAIR_AFTER,
@@ -143,6 +148,7 @@ const ALL: [(&str, &str); 15] = [
         ETCD_INDEX_MAX,
         "Size of an etcd namespace's index above which it rejects new data; 1KiB or more.",
     ),
+    (SLOW_REQUEST, "Time from which a request is logged as slow; 1ms or more, 0s to disable."),
 ];
 
 /// How much history is kept by a client that advances the GC safe point itself.
@@ -213,6 +219,7 @@ impl Settings {
             SLOW_SYNC => duration(&zero_or(SLOW_SYNC_MIN), "neither 0s nor 10ms or more"),
             ETCD_HISTORY => duration(&zero_or(ETCD_HISTORY_MIN), "neither 0s nor 1s or more"),
             ETCD_INDEX_MAX => size(ETCD_INDEX_MAX_MIN..=u64::MAX, "less than 1KiB"),
+            SLOW_REQUEST => duration(&zero_or(SLOW_REQUEST_MIN), "neither 0s nor 1ms or more"),
             _ => return Err(unknown(key)),
         };
         let checked = checked.map_err(|why| ServerError::Invalid(format!("{name}: {why}")))?;
@@ -285,6 +292,7 @@ impl Settings {
             SLOW_SYNC => format!("{SLOW_SYNC_MS}ms"),
             ETCD_HISTORY => format!("{}h", ETCD_HISTORY_DEFAULT.as_secs() / 3600),
             ETCD_INDEX_MAX => format!("{}GiB", ETCD_INDEX_MAX_DEFAULT >> 30),
+            SLOW_REQUEST => format!("{SLOW_REQUEST_MS}ms"),
             _ => format!("{}s", REPAIR_AFTER_MS / 1000),
         };
         self.set.get(name).cloned().unwrap_or(default)
@@ -342,6 +350,12 @@ impl Settings {
     /// Whether the feature level must not rise.
     pub(super) fn holds_features(&self) -> bool {
         self.set.get(HOLD_FEATURES).is_some_and(|value| value == ON)
+    }
+
+    /// The time from which a request is logged as slow, in milliseconds; 0 disables the log.
+    pub(super) fn slow_request_ms(&self) -> u64 {
+        parse_duration(&self.value(SLOW_REQUEST))
+            .map_or(SLOW_REQUEST_MS, |took| u64::try_from(took.as_millis()).unwrap_or(u64::MAX))
     }
 
     /// The settings of etcd namespaces.
@@ -408,7 +422,7 @@ mod tests {
         let settings = Settings::default();
         assert_eq!(settings.policy(), PlacementPolicy::default());
         let values: Vec<_> = settings.list("").unwrap().into_iter().map(|it| it.value).collect();
-        let defaults = "3 300s 256MiB 20000 on 20MiB 60m 30s 10m auto off 100ms off 24h 4GiB";
+        let defaults = "3 300s 256MiB 20000 on 20MiB 60m 30s 10m auto off 100ms off 24h 4GiB 500ms";
         assert_eq!(values.join(" "), defaults);
         assert!(!settings.replaces_inconsistent());
         assert!(settings.with(REPLACE_DIFFERING, "on").unwrap().replaces_inconsistent());
@@ -445,6 +459,7 @@ mod tests {
         assert_eq!(settings.with(DISK_RESERVE, "auto").unwrap().disk_reserve_bytes(), None);
         assert_eq!(settings.with(SLOW_SYNC, "1s").unwrap().policy().slow_sync_ms, 1_000);
         assert_eq!(settings.with(SLOW_SYNC, "0s").unwrap().policy().slow_sync_ms, 0);
+        assert_eq!(settings.with(SLOW_REQUEST, "2s").unwrap().slow_request_ms(), 2_000);
         for (key, value) in [
             (REPLICATION_FACTOR, "2"),
             (REPLICATION_FACTOR, ""),
@@ -460,6 +475,7 @@ mod tests {
             (DISK_RESERVE, "lots"),
             (REPLACE_DIFFERING, "maybe"),
             (SLOW_SYNC, "9ms"),
+            (SLOW_REQUEST, "500us"),
             ("x", "1"),
         ] {
             assert!(settings.with(key, value).is_err(), "{key}={value}");

@@ -308,6 +308,7 @@ fn start_heartbeat(
         load_splitter,
         collector,
         disk,
+        tracer: parts.kv.tracer().clone(),
         etcd: etcd.clone(),
         writer: parts.writer.clone(),
         records: node.records.clone(),

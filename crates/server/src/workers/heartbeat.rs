@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use cribwork_engine::LogWriter;
 use cribwork_etcd::{EtcdService, Settings};
+use cribwork_kv::trace::Tracer;
 use cribwork_multiraft::{MultiRaft, Replica, scan_interval};
 use cribwork_pd::PlacementDriver;
 use cribwork_placement::StoreState;
@@ -92,6 +93,7 @@ pub(crate) struct HeartbeatParts {
     pub(crate) runtime: Arc<dyn Runtime>,
     pub(crate) clock: Arc<HybridClock>,
     pub(crate) etcd: EtcdService,
+    pub(crate) tracer: Arc<Tracer>,
 }
 
 /// Sends store heartbeats and applies the responses.
@@ -383,6 +385,9 @@ impl HeartbeatSender {
         self.parts.multi.set_full_stores(response.full_stores.into_iter().map(StoreId).collect());
         if let Some(after) = response.cold_after_ms {
             self.parts.multi.set_quiesce_after(Duration::from_millis(after));
+        }
+        if let Some(slow) = response.slow_request_ms {
+            self.parts.tracer.set_slow_threshold(Duration::from_millis(slow));
         }
         // A new placement leader's list is incomplete until it has received this store's full heartbeat.
         if !response.want_full {

@@ -49,6 +49,7 @@ pub const SLEEP_ALLOWED: &[(&str, &str)] = &[
     ("tests/src/poll.rs", "the one loop that waits, with a deadline, for a condition to hold"),
     ("crates/workload/src/drive/tests.rs", "the test clock"),
     ("crates/client/src/tests/", "the test clock"),
+    ("crates/kv/src/tests/stages.rs", "the sleep is the delay that a request must report"),
     ("crates/sim/src/cluster/tests.rs", "the loop that retries, in simulated time"),
     ("benches/", "the benchmarks' clock"),
 ];

@@ -234,6 +234,7 @@ fn settings_hold_over_restarts() {
         ("hold_features", "off"),
         ("etcd_history", "24h"),
         ("etcd_index_max", "4GiB"),
+        ("slow_request", "500ms"),
     ];
     assert_eq!(values, kept);
 }
