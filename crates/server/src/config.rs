@@ -11,6 +11,7 @@ mod machine;
 mod security;
 mod sizing;
 mod sources;
+mod trace;
 
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -27,6 +28,7 @@ use serde::Deserialize;
 pub use self::console::{ConsoleConfig, ConsoleMode};
 pub use self::etcd::{EtcdConfig, EtcdNamespace};
 pub use self::security::{SecurityConfig, TlsMode};
+pub use self::trace::TraceConfig;
 
 /// Maximum number of addresses in a join list.
 const JOIN_MAX: usize = 256;

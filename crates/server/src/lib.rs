@@ -47,7 +47,7 @@ pub use api::http::{LocalChannel, NodeHandle, PasswordCheck, Site, SitePort, Vis
 pub use compat::{admin, kv, pd, place};
 pub use config::{
     Config, ConsoleConfig, ConsoleMode, EngineConfig, EtcdConfig, EtcdNamespace, LimitsConfig,
-    LogConfig, LogFormat, RaftConfig, SecurityConfig, TlsMode,
+    LogConfig, LogFormat, RaftConfig, SecurityConfig, TlsMode, TraceConfig,
 };
 pub use cribwork_rpc::{
     AddressBook, CODE_METADATA, HINT_METADATA, HybridClock, PeerClients, ServerError, StoreInfo,

@@ -2,6 +2,7 @@
 
 mod dev;
 mod settings;
+mod traces;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -128,11 +129,12 @@ async fn serve(
     bootstrap: Bootstrap,
     runtime: &TokioRuntime,
 ) -> Result<(), Failure> {
-    let Settings { config, security, etcd, console, .. } = settings;
+    let Settings { config, security, etcd, console, trace, .. } = settings;
     let console = Console::new(console);
     let (mut signals, paths) = (Signals::take()?, security.paths()?);
     let mut hangups = paths.as_ref().map(|_| hangups()).transpose()?;
     let options = NodeOptions { runtime: Arc::new(runtime.clone()), ..NodeOptions::new(config) };
+    let mut exporter = traces::exporter(&trace, options.runtime.clone())?;
     let node = tokio::select! {
         started = Node::start_with_etcd(options, security, etcd.clone()) => started?,
         () = signals.next() => return Ok(()),
@@ -160,6 +162,7 @@ async fn serve(
     let served = tokio::select! {
         Err(failure) = prepare => Err(failure),
         () = reload => Ok(()),
+        () = traces::export(&node, exporter.as_mut()) => Ok(()),
         () = signals.next() => Ok(()),
     };
     logging::status("stopping: transferring leaderships; press Ctrl-C again to exit immediately");

@@ -7,7 +7,7 @@ use cribwork_rpc::{ServerError, units};
 use serde::Deserialize;
 use toml::de::{DeTable, Deserializer, ValueDeserializer};
 
-use super::{Config, ConsoleConfig, EtcdConfig, LogFormat, SecurityConfig, sizing};
+use super::{Config, ConsoleConfig, EtcdConfig, LogFormat, SecurityConfig, TraceConfig, sizing};
 
 /// Size limit of a configuration file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -15,6 +15,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 const SECURITY_TABLE: &str = "security";
 const ETCD_TABLE: &str = "etcd";
 const CONSOLE_TABLE: &str = "console";
+const TRACE_TABLE: &str = "trace";
 
 impl Config {
     /// Parses settings from TOML text. Omitted settings keep their defaults.
@@ -64,27 +65,27 @@ impl Config {
         path: Option<&Path>,
         memory: Option<u64>,
     ) -> Result<(Self, SecurityConfig, EtcdConfig), ServerError> {
-        let (config, security, etcd, _) =
+        let (config, security, etcd, ..) =
             Self::load_tables(path, memory, &[SECURITY_TABLE, ETCD_TABLE])?;
         Ok((config, security, etcd))
     }
 
-    /// As [`Config::load_with_etcd`], for a file that may have a `[console]` table too.
+    /// As [`Config::load_with_etcd`], for a file that may have `[console]` and `[trace]` tables too.
     ///
     /// # Errors
     /// As [`Config::load`].
-    pub fn load_with_console(
+    pub fn load_all(
         path: Option<&Path>,
         memory: Option<u64>,
-    ) -> Result<(Self, SecurityConfig, EtcdConfig, ConsoleConfig), ServerError> {
-        Self::load_tables(path, memory, &[SECURITY_TABLE, ETCD_TABLE, CONSOLE_TABLE])
+    ) -> Result<(Self, SecurityConfig, EtcdConfig, ConsoleConfig, TraceConfig), ServerError> {
+        Self::load_tables(path, memory, &[SECURITY_TABLE, ETCD_TABLE, CONSOLE_TABLE, TRACE_TABLE])
     }
 
     fn load_tables(
         path: Option<&Path>,
         memory: Option<u64>,
         allowed: &[&str],
-    ) -> Result<(Self, SecurityConfig, EtcdConfig, ConsoleConfig), ServerError> {
+    ) -> Result<(Self, SecurityConfig, EtcdConfig, ConsoleConfig, TraceConfig), ServerError> {
         let text = path.map(read).transpose()?.unwrap_or_default();
         let in_file = |mut error: toml::de::Error| {
             error.set_input(Some(&text));
@@ -95,8 +96,12 @@ impl Config {
             ))
         };
         let mut table = DeTable::parse(&text).map_err(in_file)?;
-        let [security, etcd, console] = [SECURITY_TABLE, ETCD_TABLE, CONSOLE_TABLE]
-            .map(|name| allowed.contains(&name).then(|| table.get_mut().remove(name)).flatten());
+        let [security, etcd, console, trace] =
+            [SECURITY_TABLE, ETCD_TABLE, CONSOLE_TABLE, TRACE_TABLE].map(|name| {
+                allowed.contains(&name).then(|| table.get_mut().remove(name)).flatten()
+            });
+        let trace = trace.map(|it| TraceConfig::deserialize(ValueDeserializer::from(it)));
+        let trace = trace.transpose().map_err(in_file)?.unwrap_or_default();
         let console = console.map(|it| ConsoleConfig::deserialize(ValueDeserializer::from(it)));
         let console = console.transpose().map_err(in_file)?.unwrap_or_default();
         let etcd = etcd.map(|it| EtcdConfig::deserialize(ValueDeserializer::from(it)));
@@ -111,7 +116,7 @@ impl Config {
             let cores = std::thread::available_parallelism().map_or(1, usize::from);
             sizing::fit_threads(&mut config, cores, &file);
         }
-        Ok((config, security, etcd, console))
+        Ok((config, security, etcd, console, trace))
     }
 
     /// Parses `HOST:PORT` or a URL such as `http://HOST:PORT/`, and returns `HOST:PORT`.

@@ -2,9 +2,10 @@
 
 use cribwork_server::{
     Config, ConsoleConfig, EtcdConfig, EtcdNamespace, LogFormat, SecurityConfig, ServerError,
-    parse_duration, parse_size,
+    TraceConfig, parse_duration, parse_size,
 };
 
+use super::traces;
 use crate::args::{Global, LogStyle, Start};
 use crate::output::failure::Failure;
 
@@ -17,6 +18,7 @@ pub(super) struct Settings {
     pub(super) security: SecurityConfig,
     pub(super) etcd: EtcdConfig,
     pub(super) console: ConsoleConfig,
+    pub(super) trace: TraceConfig,
     /// The bytes that caches and budgets are sized for; `None` if the system does not report its memory.
     pub(super) memory: Option<u64>,
 }
@@ -29,6 +31,7 @@ impl Settings {
             self.security.settings(),
             self.etcd.settings(),
             self.console.settings(),
+            self.trace.settings(),
         ]
         .concat()
     }
@@ -43,8 +46,8 @@ pub(super) fn settings(global: &Global, flags: &Start) -> Result<Settings, Failu
     }
     let node = &flags.node;
     let memory = value("memory", &node.memory, parse_memory)?.or_else(Config::available_memory);
-    let (mut config, mut security, mut etcd, mut console) =
-        Config::load_with_console(node.config.as_deref(), memory)?;
+    let (mut config, mut security, mut etcd, mut console, mut trace) =
+        Config::load_all(node.config.as_deref(), memory)?;
     let join = flags.join.as_ref().map(|lists| lists.join(","));
     let advertise = value("advertise", &node.advertise, Config::parse_address)?;
     let rebuild = value("rebuild-damaged", &flags.rebuild_damaged, Config::parse_bool)?;
@@ -87,7 +90,10 @@ pub(super) fn settings(global: &Global, flags: &Start) -> Result<Settings, Failu
     let hosts = node.console_host.as_ref().map(|lists| lists.join(","));
     set(&mut console.mode, value("console", &node.console, str::parse)?);
     set(&mut console.hosts, value("console-host", &hosts, ConsoleConfig::parse_hosts)?);
-    Ok(Settings { config, security, etcd, console, memory })
+    set(&mut trace.endpoint, node.trace_endpoint.clone().filter(|url| !url.trim().is_empty()));
+    set(&mut trace.sample, value("trace-sample", &node.trace_sample, TraceConfig::parse_sample)?);
+    traces::endpoint(&trace)?;
+    Ok(Settings { config, security, etcd, console, trace, memory })
 }
 
 /// Parses the value of a flag. A blank one counts as not given, because service files pass `--flag ${VARIABLE}`.
