@@ -6,6 +6,7 @@ use cribwork_types::{
     ReplicaRole, StoreId, Timestamp, key,
 };
 
+use crate::cribwork::admin;
 use crate::{metapb, pdpb};
 
 /// An invalid wire message.
@@ -45,6 +46,26 @@ impl CodedError for ConvertError {
 
     fn hint(&self) -> &'static str {
         "the sender uses an incompatible protocol: compare the versions of both sides"
+    }
+}
+
+/// The leader, size and state are left empty.
+impl From<&RangeDescriptor> for admin::RangeInfo {
+    fn from(range: &RangeDescriptor) -> Self {
+        let replica = |replica: &ReplicaDescriptor| admin::ReplicaInfo {
+            id: replica.id.get(),
+            store: replica.store.get(),
+            role: replica.role.name().to_owned(),
+        };
+        Self {
+            id: range.id.get(),
+            start: range.span.start.clone(),
+            end: range.span.end.clone(),
+            conf_ver: range.epoch.conf_ver,
+            version: range.epoch.version,
+            replicas: range.replicas.iter().map(replica).collect(),
+            ..Self::default()
+        }
     }
 }
 

@@ -59,6 +59,11 @@ pub mod cribwork {
         tonic::include_proto!("cribwork.feed");
     }
 
+    /// What the console and debug bundles show of a node.
+    pub mod inspect {
+        tonic::include_proto!("cribwork.inspect");
+    }
+
     /// How stores tell an outdated or duplicated data directory from the current one.
     pub mod lineage {
         tonic::include_proto!("cribwork.lineage");

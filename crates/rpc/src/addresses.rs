@@ -7,6 +7,7 @@ use std::time::Duration;
 use cribwork_placement::{BootstrapPlan, StoreState};
 use cribwork_proto::cribwork::admin;
 use cribwork_proto::cribwork::admin::node_client::NodeClient;
+use cribwork_proto::cribwork::inspect::inspect_client::InspectClient;
 use cribwork_proto::pdpb::pd_client::PdClient;
 use cribwork_transport::{AddressResolver, Connector, TransportError};
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
@@ -164,6 +165,18 @@ impl PeerClients {
         Ok(PdClient::new(self.channel(address).await?)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
+    }
+
+    /// A client for the `Inspect` service at `address`.
+    ///
+    /// # Errors
+    /// As [`PeerClients::node_client`].
+    pub async fn inspect_client(
+        &self,
+        address: &str,
+    ) -> Result<InspectClient<Channel>, ServerError> {
+        Ok(InspectClient::new(self.channel(address).await?)
+            .max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 
     /// Drops the cached connection after a connection error, so that the next call reconnects.

@@ -4,6 +4,7 @@
 //! one key can still be matched. The hash key is random and is never stored: a reader cannot confirm a guess by hashing
 //! it, and hashes from different processes are unrelated.
 
+use std::cell::Cell;
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
@@ -13,6 +14,19 @@ static ENABLED: AtomicBool = AtomicBool::new(false);
 /// Seeded by the operating system, because a `Runtime`'s randomness may be predictable.
 static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
+thread_local! {
+    /// True inside [`forced`].
+    static IS_FORCED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs `format` with redaction on for this thread, whatever the setting of the process.
+pub fn forced<T>(format: impl FnOnce() -> T) -> T {
+    let before = IS_FORCED.replace(true);
+    let formatted = format();
+    IS_FORCED.set(before);
+    formatted
+}
+
 /// Turns redaction on or off for the whole process. It is off at the start.
 pub fn set_enabled(enabled: bool) {
     ENABLED.store(enabled, Ordering::Relaxed);
@@ -20,7 +34,7 @@ pub fn set_enabled(enabled: bool) {
 
 /// True while keys are redacted.
 pub fn is_enabled() -> bool {
-    ENABLED.load(Ordering::Relaxed)
+    ENABLED.load(Ordering::Relaxed) || IS_FORCED.get()
 }
 
 /// Displays a key in a diagnostic: as escaped ASCII, or under redaction as `<HASH:LENGTH>`. An empty key stays empty.
@@ -64,6 +78,12 @@ mod tests {
     #[test]
     fn keys_are_escaped_by_default() {
         assert_eq!(Shown(b"a\n\xFF").to_string(), r"a\n\xff");
+    }
+
+    #[test]
+    fn forced_redaction_ends_with_its_scope() {
+        assert!(forced(|| Shown(b"secret").to_string()).ends_with(":6>"));
+        assert_eq!(Shown(b"secret").to_string(), "secret");
     }
 
     #[test]

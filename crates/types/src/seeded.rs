@@ -388,6 +388,10 @@ bugs! {
     EtcdUnconfirmedKeepAlive = "etcd-unconfirmed-keep-alive",
     /// A keep-alive leaves the lease's checkpoint, so the next leader ends the lease early.
     EtcdCheckpointKept = "etcd-checkpoint-kept",
+    /// Inspecting a quiesced replica wakes it.
+    InspectionWakes = "inspection-wakes",
+    /// Inspecting a replica counts as its activity, so it does not quiesce.
+    InspectionIsActivity = "inspection-is-activity",
 }
 
 #[cfg(feature = "seeded-bugs")]

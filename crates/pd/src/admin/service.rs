@@ -9,9 +9,9 @@ use cribwork_proto::cribwork::admin::{
     CompareReplicasRequest, ConfigRequest, ConfigResponse, DecommissionRequest, DrainRequest,
     ExplainRequest, ExplainResponse, GetRangeRequest, GetRangeResponse, InitRequest, InitResponse,
     MergeRequest, MoveReplicaRequest, NodesRequest, NodesResponse, Progress, RangeInfo,
-    RangesRequest, RangesResponse, ReplicaInfo, ScatterRequest, Setting, SplitRangeRequest,
-    SplitRequest, SplitResponse, StatusRequest, StatusResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VerifyRangeRequest, VerifyRangeResponse, explain_request,
+    RangesRequest, RangesResponse, ScatterRequest, Setting, SplitRangeRequest, SplitRequest,
+    SplitResponse, StatusRequest, StatusResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VerifyRangeRequest, VerifyRangeResponse, explain_request,
 };
 use cribwork_rpc::ServerError;
 use cribwork_types::{BoxFuture, KeyRange, RangeId, StoreId, limits};
@@ -197,22 +197,12 @@ impl AdminService {
 }
 
 fn range_info(row: &RangeSummary) -> RangeInfo {
-    let replica = |replica: &cribwork_types::ReplicaDescriptor| ReplicaInfo {
-        id: replica.id.get(),
-        store: replica.store.get(),
-        role: replica.role.name().to_owned(),
-    };
-    let range = &row.descriptor;
+    let range: &cribwork_types::RangeDescriptor = &row.descriptor;
     RangeInfo {
-        id: range.id.get(),
-        start: range.span.start.clone(),
-        end: range.span.end.clone(),
-        conf_ver: range.epoch.conf_ver,
-        version: range.epoch.version,
         leader_store: row.leader.map_or(0, |leader| leader.store.get()),
-        replicas: range.replicas.iter().map(replica).collect(),
         size_bytes: row.size_bytes,
         state: row.state().to_owned(),
+        ..RangeInfo::from(range)
     }
 }
 

@@ -11,7 +11,7 @@ use cribwork_proto::cribwork::admin::{
     BootstrapResponse, ChangeReplicasRequest, ChangeReplicasResponse, CompareReplicasRequest,
     HeartbeatRequest, HeartbeatResponse, IdentifyRequest, IdentifyResponse, MergeStepRequest,
     MergeStepResponse, RangeInfo, ReadFingerprintRequest, RegisterRequest, RegisterResponse,
-    ReplicaInfo, ReplicaSums, ReportDifferingRequest, ReportDifferingResponse, SnapshotOnItsWay,
+    ReplicaSums, ReportDifferingRequest, ReportDifferingResponse, SnapshotOnItsWay,
     SplitRangeRequest, SplitRangeResponse, TransferRangeLeaderRequest, TransferRangeLeaderResponse,
     VerifyRangeResponse,
 };
@@ -223,20 +223,5 @@ impl Node for NodeService {
 
 /// Describes a range that `leader` has just split. Its size is not known yet.
 fn range_info(range: &RangeDescriptor, leader: StoreId) -> RangeInfo {
-    let replica = |replica: &cribwork_types::ReplicaDescriptor| ReplicaInfo {
-        id: replica.id.get(),
-        store: replica.store.get(),
-        role: replica.role.name().to_owned(),
-    };
-    RangeInfo {
-        id: range.id.get(),
-        start: range.span.start.clone(),
-        end: range.span.end.clone(),
-        conf_ver: range.epoch.conf_ver,
-        version: range.epoch.version,
-        leader_store: leader.get(),
-        replicas: range.replicas.iter().map(replica).collect(),
-        size_bytes: 0,
-        state: "ok".to_owned(),
-    }
+    RangeInfo { leader_store: leader.get(), state: "ok".to_owned(), ..RangeInfo::from(range) }
 }
