@@ -7,6 +7,7 @@ use cribwork_types::{RangeDescriptor, RangeId, WriteBatch};
 use tokio::sync::oneshot;
 
 use crate::apply::{Applier, Done, Job, merge};
+use crate::context::events::RangeChange;
 use crate::error::RaftError;
 use crate::format::keys::data_spans;
 use crate::format::records::{AppliedRecord, ReplicaRecord};
@@ -142,6 +143,8 @@ fn publish(applier: &Arc<Applier>, replica: &Arc<Replica>, installation: Install
     replica.history_state().note_destroyed(&applied.destroyed);
     if let Some(at) = applied.position {
         replica.proposals().pending().lose(at.term, "a snapshot replaced the log");
+        let change = RangeChange::Snapshot { term: at.term, index: at.index };
+        applier.context.events.record(replica.range_id(), change);
     }
     let descriptor = Arc::new(record.descriptor);
     if replica.range_id() != RangeId::PLACEMENT {

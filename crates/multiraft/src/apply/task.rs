@@ -17,6 +17,7 @@ use tokio::sync::mpsc;
 
 use crate::apply::mutants;
 use crate::apply::{Applier, Committed, Done, Job, destroy, install, merge};
+use crate::context::events::RangeChange;
 use crate::error::RaftError;
 use crate::format::command::{Command, decode_payload};
 use crate::format::initial_state::{InitialRole, InitialState, put_record};
@@ -219,9 +220,26 @@ fn write(
         return Err(failed);
     }
     for ready in prepared {
+        record_events(applier, &ready);
         publish(applier, ready);
     }
     Ok(())
+}
+
+/// Records the splits, merges and conf changes that the range's leader is about to publish.
+fn record_events(applier: &Applier, ready: &Prepared) {
+    let Some(now) = &ready.descriptor else { return };
+    if !ready.replica.leadership().is_elected() {
+        return;
+    }
+    let events = &applier.context.events;
+    for child in &ready.children {
+        events.record(now.id, RangeChange::Split(child.seed.record.descriptor.id));
+    }
+    if let Some(source) = &ready.absorbed {
+        events.record(now.id, RangeChange::Merged(source.range_id()));
+    }
+    events.record_members(&ready.replica.descriptor(), now);
 }
 
 /// Publishes what was written: first the state, then the outcomes.

@@ -6,11 +6,13 @@
 //! * [`election_limiter`], [`rate_limiter`]: limits on concurrent elections and on snapshot bandwidth.
 //! * [`disk_usage`]: which stores have full disks.
 //! * [`journal`]: recent commits and current locks, for change feeds.
+//! * [`events`]: recent elections, splits and other events, for the console.
 //! * [`range_sets`]: snapshot installations in flight, and inconsistent replicas.
 //! * [`quiesce_policy`], [`scan`]: when replicas quiesce, and how often all of them are scanned.
 
 pub(crate) mod disk_usage;
 pub(crate) mod election_limiter;
+pub(crate) mod events;
 pub(crate) mod group_commit;
 pub(crate) mod journal;
 pub(crate) mod parts;
@@ -34,6 +36,7 @@ use parking_lot::Mutex;
 
 use crate::context::disk_usage::DiskUsages;
 use crate::context::election_limiter::ElectionLimiter;
+use crate::context::events::Events;
 use crate::context::group_commit::GroupCommit;
 use crate::context::journal::Journal;
 use crate::context::parts::{NodeParts, Sender};
@@ -64,6 +67,7 @@ pub(crate) struct StoreContext {
     pub(crate) elections: ElectionLimiter,
     pub(crate) disks: DiskUsages,
     pub(crate) installations: Installations,
+    pub(crate) events: Events,
     pub(crate) journal: Journal,
     pub(crate) inconsistent: InconsistentReplicas,
     /// A random number that identifies this run of the process in proposals and liveness heartbeats.
@@ -98,6 +102,7 @@ impl StoreContext {
                 ENTRY_CACHES_BYTES_MAX,
             )),
             journal: Journal::new(parts.engine.clone(), clock()),
+            events: Events::new(clock()),
             started_at: parts.runtime.now(),
             options,
             engine: parts.engine,

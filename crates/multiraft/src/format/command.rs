@@ -237,6 +237,24 @@ pub(crate) fn encode_payload(id: ProposalId, commands: &[Bytes]) -> Bytes {
     out.freeze()
 }
 
+/// The name of the first command in an entry's payload. Nothing is decoded.
+pub(crate) fn first_kind(payload: &[u8]) -> &'static str {
+    // The kind follows the version and the proposal id.
+    match payload.get(17).copied() {
+        Some(WRITE) => "write",
+        Some(SPLIT) => "split",
+        Some(BARRIER) => "barrier",
+        Some(CHECKSUM) => "checksum",
+        Some(PREPARE_SOURCE | PREPARE_TARGET) => "prepare_merge",
+        Some(COMMIT_MERGE) => "commit_merge",
+        Some(ROLLBACK_MERGE) => "rollback_merge",
+        Some(SAFE_POINT) => "safe_point",
+        Some(CONDITIONAL_DELETE) => "conditional_delete",
+        Some(DESTROY) => "destroy",
+        _ => "unknown",
+    }
+}
+
 /// Decodes an entry's payload.
 pub(crate) fn decode_payload(bytes: Bytes) -> Result<(ProposalId, Vec<Command>), CodecError> {
     let mut reader = Reader::new("commands", bytes);

@@ -8,6 +8,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_types::codec::{Reader, put_bytes};
 use cribwork_types::{CodecError, RangeDescriptor, RangeId, ReplicaId, StoreId, Timestamp};
 
+use crate::format::command::first_kind;
 use crate::format::destroyed::Destroyed;
 use crate::format::log_id::{HardState, LogId};
 
@@ -149,6 +150,18 @@ pub(crate) fn decode_entry(bytes: Bytes) -> Result<(u64, Payload), CodecError> {
     };
     reader.finish()?;
     Ok((term, payload))
+}
+
+/// The term of an encoded entry and the name of its kind. Reads only the header, so the checksum is not verified.
+pub(crate) fn peek_entry(bytes: &[u8]) -> Option<(u64, &'static str)> {
+    let (term, rest) = bytes.get(5..)?.split_first_chunk::<8>()?;
+    let kind = match rest {
+        [0, ..] => "blank",
+        [1, payload @ ..] => first_kind(payload),
+        [2, ..] => "membership",
+        _ => "unknown",
+    };
+    Some((u64::from_be_bytes(*term), kind))
 }
 
 pub(crate) fn encode_vote(vote: HardState) -> Bytes {

@@ -9,6 +9,7 @@
 //! * After `close`, nothing more reaches the writer.
 
 mod entry_cache;
+pub(crate) mod tail;
 
 use std::collections::VecDeque;
 use std::io;

@@ -27,7 +27,7 @@ use super::vote_lease::{self, OPENRAFT_LEASE};
 use super::{codec, types};
 use crate::error::RaftError;
 use crate::format::kind;
-use crate::format::log_id::HardState;
+use crate::format::log_id::{HardState, LogId};
 use crate::log::RangeLog;
 use crate::options::{APPEND_ENTRIES_MAX, MultiRaftOptions};
 use crate::raft::Services;
@@ -504,6 +504,13 @@ where
         let members = data.replication.as_ref()?;
         let (_, matched) = members.iter().find(|(id, _)| **id == member.get())?;
         matched.as_ref().map(|at| at.index)
+    }
+
+    fn committed(&self) -> Option<LogId> {
+        use openraft::async_runtime::watch::WatchReceiver;
+        let metrics = self.raft.data_metrics();
+        let data = metrics.borrow_watched();
+        data.local_committed.as_ref().map(types::position)
     }
 
     fn caught_up(&self, target: ReplicaId) -> bool {

@@ -11,6 +11,7 @@ use openraft::{AsyncRuntime, LogState, OptionalSend, RaftLogReader};
 
 use super::types;
 use super::types::{Entry, RaftLogId, Types, Vote};
+use crate::context::events::RangeChange;
 use crate::format::records;
 use crate::log::RangeLog;
 use crate::replica::Replica;
@@ -128,7 +129,14 @@ impl<A: AsyncRuntime> RaftLogStorage<Types<A>> for LogStore<A> {
     }
 
     async fn truncate_after(&mut self, last: Option<RaftLogId>) -> io::Result<()> {
-        self.log.truncate_after(last.as_ref().map(types::position)).await
+        let (keep, (_, end)) = (last.as_ref().map(types::position), self.log.bounds());
+        self.log.truncate_after(keep).await?;
+        let first = keep.map_or(0, |keep| keep.index + 1);
+        if let Some(end) = end.filter(|end| end.index >= first) {
+            let change = RangeChange::Truncated { first, last: end.index };
+            self.replica.context().events.record(self.replica.range_id(), change);
+        }
+        Ok(())
     }
 
     async fn purge(&mut self, upto: RaftLogId) -> io::Result<()> {

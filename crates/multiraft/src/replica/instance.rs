@@ -100,6 +100,9 @@ pub(crate) trait Instance: Send + Sync + 'static {
     /// The match index of `member`, if known.
     fn matched(&self, member: ReplicaId) -> Option<u64>;
 
+    /// The last entry that this replica knows to be committed. It may trail the applied index for a moment.
+    fn committed(&self) -> Option<LogId>;
+
     /// True if `target` is known to have every entry that this leader has committed.
     fn caught_up(&self, target: ReplicaId) -> bool;
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use cribwork_types::{ReplicaDescriptor, ReplicaId, ReplicaRole, StoreId};
 
+use crate::context::events::RangeChange;
 use crate::error::RaftError;
 use crate::format::log_id::HardState;
 use crate::replica::Replica;
@@ -66,6 +67,7 @@ impl Replica {
         if !self.leadership.start_serving(term) {
             return;
         }
+        self.context.events.record(self.range, RangeChange::Elected(term));
         let leader = self.leader().leader;
         self.context.observer.leader_changed(self.range_id(), leader, term, true);
         // An earlier leader may have left a joint membership.

@@ -200,6 +200,11 @@ impl Replica {
         self.activity.written_bytes()
     }
 
+    /// When a request or a message last used this replica, in milliseconds of the runtime clock. For observers.
+    pub fn last_use_ms(&self) -> u64 {
+        self.activity.last_use_ms()
+    }
+
     /// The meter on which request handlers count the load of this range.
     pub fn load(&self) -> &LoadMeter {
         self.activity.load()

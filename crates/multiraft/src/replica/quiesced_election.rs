@@ -24,6 +24,7 @@ use cribwork_types::{BoxFuture, ReplicaDescriptor, StoreId};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
+use crate::context::events::RangeChange;
 use crate::format::kind;
 use crate::format::log_id::{HardState, LogId};
 use crate::format::message::{Ballot, Candidacy};
@@ -248,6 +249,7 @@ impl Replica {
             return Err(NotElected::Refused);
         }
         context.metrics.elected_cold.inc();
+        context.events.record(self.range, RangeChange::Elected(term));
         context.note_leader_change();
         self.leadership.notify();
         context.observer.leader_changed(self.range_id(), self.leader().leader, term, true);

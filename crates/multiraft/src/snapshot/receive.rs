@@ -82,6 +82,13 @@ impl SnapshotManager {
         taken
     }
 
+    /// The bytes received so far, if a snapshot of `range` is arriving.
+    pub(crate) fn received_bytes(&self, range: RangeId) -> Option<u64> {
+        let arriving = self.arriving.lock();
+        let of_range = arriving.iter().filter(|(key, _)| key.1 == range);
+        of_range.map(|(_, state)| (state.bytes + state.parts.len()) as u64).max()
+    }
+
     /// Drops the partial snapshots from `peer`, which will start over.
     pub(crate) fn drop_from(&self, peer: StoreId) {
         self.arriving.lock().retain(|(from, _), _| *from != peer);

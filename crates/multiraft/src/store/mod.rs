@@ -2,6 +2,7 @@
 //!
 //! * [`start`], [`shutdown`], [`settings`]: opening, stopping and configuring the store.
 //! * [`inbound`], [`leader_discovery`]: messages from peers.
+//! * [`inspection`]: the state of a replica and recent events, for the console.
 //! * [`journal`]: recent commits, for change feeds.
 //! * [`ticker`], [`campaign_queue`]: periodic work for all replicas.
 //! * [`removal`], [`consistency_check`], [`replication`]: stale replicas, checksums and replication progress.
@@ -9,6 +10,7 @@
 pub(crate) mod campaign_queue;
 pub(crate) mod consistency_check;
 pub(crate) mod inbound;
+pub(crate) mod inspection;
 pub(crate) mod journal;
 pub(crate) mod leader_discovery;
 pub(crate) mod removal;

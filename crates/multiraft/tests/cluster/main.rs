@@ -10,6 +10,7 @@ mod disk_usage;
 mod dying;
 mod follower_read;
 mod harness;
+mod inspection;
 mod installs;
 mod leadership;
 mod merges;

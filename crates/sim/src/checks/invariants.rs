@@ -8,6 +8,7 @@ use cribwork_checker::Op;
 use cribwork_multiraft::{Replica, SavedVote, has_open_split, stored_logs, tombstones};
 use cribwork_types::{KeyRange, RangeEpoch, RangeId, ReplicaDescriptor, ReplicaId, StoreId};
 
+use super::inspection::Inspections;
 use crate::cluster::Cluster;
 use crate::cluster::host::Host;
 use crate::recorder::Recorder;
@@ -88,6 +89,7 @@ impl InvariantChecker {
             self.next_splits = now + SPLIT_PERIOD;
         }
         let mut leases = Leases::new();
+        let mut inspections = Inspections::default();
         for number in 0..cluster.hosts.len() {
             let host = cluster.hosts[number].clone();
             if !cluster.is_up(number) {
@@ -107,6 +109,7 @@ impl InvariantChecker {
             self.check_replicas(number, &host, now, &mut leases, note.then_some(recorder));
             if logs {
                 self.check_logs(number, &host, now);
+                inspections.add(&host);
             }
             if splits {
                 self.check_split_fence(number, &host, now, &leases);
@@ -116,6 +119,9 @@ impl InvariantChecker {
         self.check_copies(cluster);
         if logs {
             self.check_terms(now);
+        }
+        for flaw in inspections.flaws {
+            self.found("inspection", format!("{now:?}: {flaw}"));
         }
     }
 

@@ -46,6 +46,11 @@ impl Activity {
         self.last_ms[event as usize].load(Ordering::Relaxed)
     }
 
+    /// The last time of any event.
+    pub(crate) fn last_use_ms(&self) -> u64 {
+        self.last_ms.iter().map(|at| at.load(Ordering::Relaxed)).max().unwrap_or(0)
+    }
+
     pub(crate) fn written_bytes(&self) -> u64 {
         self.written.load(Ordering::Relaxed)
     }
