@@ -46,12 +46,16 @@ impl CursorRow {
 impl LeaderState {
     /// The lowest timestamp that a cursor holds.
     pub(super) fn cursor_hold(&self, now_ms: u64) -> Option<Timestamp> {
-        let holds = |row: &&CursorRow| {
-            row.lag_ms(now_ms) <= row.max_lag_ms
-                && !self.has_expired(row)
-                && !mutant!(CursorHoldsNothing)
-        };
-        self.cursors.values().filter(holds).map(|row| row.position.complete_ts()).min()
+        self.cursor_holds(now_ms).map(|(_, ts, _)| ts).min()
+    }
+
+    /// The cursors that hold the safe point: name, timestamp, and the milliseconds until the lag exceeds its limit.
+    pub(super) fn cursor_holds(&self, now_ms: u64) -> impl Iterator<Item = (&str, Timestamp, u64)> {
+        self.cursors.iter().filter_map(move |(name, row)| {
+            let left_ms = row.max_lag_ms.checked_sub(row.lag_ms(now_ms))?;
+            let holds = !self.has_expired(row) && !mutant!(CursorHoldsNothing);
+            holds.then(|| (name.as_str(), row.position.complete_ts(), left_ms))
+        })
     }
 
     fn has_expired(&self, row: &CursorRow) -> bool {

@@ -20,6 +20,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use cribwork_proto::cribwork::inspect::{GcHold, GcStatus};
 use cribwork_proto::pdpb;
 use cribwork_router::RangeMap;
 use cribwork_rpc::ServerError;
@@ -34,6 +35,9 @@ use super::state::LeaderState;
 const SERVICE_BYTES_MAX: usize = 256;
 /// Maximum number of service safe points.
 const SERVICES_MAX: usize = 256;
+/// Maximum numbers of holds and of unresolved ranges in a [`GcStatus`].
+const LISTED_HOLDS_MAX: usize = 256;
+const LISTED_RANGES_MAX: usize = 32;
 
 /// The GC life time under [`Quirk::BriefVersions`], in milliseconds.
 const BRIEF_LIFE_TIME_MS: u64 = 300;
@@ -64,6 +68,17 @@ impl ResolveProgress {
     /// The timestamp up to which no range has a lock.
     pub(super) fn resolved_ts(&self) -> Timestamp {
         self.resolved_ts
+    }
+
+    /// The ids of the first ranges that have not resolved their locks up to `target`.
+    fn behind(&self, map: &RangeMap, target: Timestamp) -> Vec<u64> {
+        if self.resolved_ts >= target {
+            return Vec::new();
+        }
+        let behind = map.iter().map(|entry| &entry.descriptor).filter(|range| {
+            self.ranges.get(&range.id).is_none_or(|it| it.0 != range.epoch.version || it.1 < target)
+        });
+        behind.map(|range| range.id.get()).take(LISTED_RANGES_MAX).collect()
     }
 
     /// Advances the cluster-wide minimum if current reports cover the whole keyspace.
@@ -136,6 +151,41 @@ impl PlacementDriver {
             Ok((row.into_iter().collect(), now))
         };
         self.change(raise, |state, now| state.safe_point = *now).await
+    }
+
+    /// The safe point and what holds it back; `None` unless this node is the placement leader.
+    pub fn gc_status(&self) -> Option<GcStatus> {
+        let (now, now_ms) = (self.parts().runtime.now(), self.time_ms());
+        let status = self.with_state(|state| {
+            let life_time_ms = state.life_time(now, now_ms).as_millis() as u64;
+            let end_ms = state.tso.floor().physical_ms().saturating_sub(life_time_ms);
+            let hold = |kind: &str, name: &str, ts: Timestamp, expires_in_ms: u64| GcHold {
+                kind: kind.to_owned(),
+                name: name.to_owned(),
+                ts: ts.get(),
+                expires_in_ms,
+                blocking: life_time_ms > 0 && ts.physical_ms() < end_ms,
+            };
+            let cursors = state.cursor_holds(now_ms);
+            let mut holds: Vec<_> =
+                cursors.map(|(name, ts, left_ms)| hold("cursor", name, ts, left_ms)).collect();
+            for point in state.services.iter().filter(|point| point.expires_ms > now_ms) {
+                let (name, ts) =
+                    (String::from_utf8_lossy(&point.service), Timestamp(point.safe_point));
+                holds.push(hold("service", &name, ts, point.expires_ms - now_ms));
+            }
+            holds.sort_by_key(|hold| hold.ts);
+            holds.truncate(LISTED_HOLDS_MAX);
+            let (progress, target) = (&state.resolve_progress, Timestamp(state.safe_point));
+            GcStatus {
+                target_ts: target.get(),
+                safe_point: progress.resolved_ts().get(),
+                life_time_ms,
+                holds,
+                unresolved_ranges: progress.behind(state.directory.map(), target),
+            }
+        });
+        status.ok()
     }
 
     /// The safe points and GC barriers, in PD's format.
@@ -215,6 +265,7 @@ mod tests {
     use cribwork_types::{RangeDescriptor, RangeEpoch, key};
 
     use super::*;
+    use crate::leader::tests::harness::TestNode;
 
     fn range(id: u64, version: u64, start: &str, end: &str) -> RangeDescriptor {
         let bound = |plain: &str| match plain {
@@ -227,6 +278,28 @@ mod tests {
             epoch: RangeEpoch { conf_ver: 1, version },
             ..RangeDescriptor::default()
         }
+    }
+
+    #[test]
+    fn the_status_names_what_holds_collection_back() {
+        let node = TestNode::first(1);
+        let now = node.wait(node.driver.tso(1)).unwrap();
+        node.wait(node.driver.raise_safe_point(1)).unwrap();
+        let point = |name: &'static str, safe_point, expires_ms| ServiceSafePoint {
+            service: name.into(),
+            safe_point,
+            expires_ms,
+        };
+        let services = vec![
+            point("new", now.get(), u64::MAX),
+            point("old", 5, u64::MAX),
+            point("expired", 4, 0),
+        ];
+        node.driver.with_state(|state| state.services = services).unwrap();
+        let status = node.driver.gc_status().unwrap();
+        let holds: Vec<_> = status.holds.iter().map(|it| (&*it.name, it.blocking)).collect();
+        assert_eq!(holds, [("old", true), ("new", false)]);
+        assert_eq!(status.unresolved_ranges.len(), node.plan.ranges.len());
     }
 
     #[test]

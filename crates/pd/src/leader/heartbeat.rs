@@ -85,6 +85,7 @@ impl PlacementDriver {
             };
             state.store_stats.insert(store, stats);
             state.restore_inconsistent(&request.differing);
+            state.record_heat(&request.served, now, wall_ms);
             apply_range_reports(state, request, now, wall_ms)
         })??;
         if !changed.is_empty() {
@@ -203,6 +204,9 @@ fn apply_range_reports(
         match reported {
             Reported::Changed { descriptor: true, .. } => {
                 state.changed_at.insert(id, now);
+                if before.is_none() {
+                    state.heat.note_split(id);
+                }
                 if before.is_none_or(|before| !descriptor.span.covers(&before.span)) {
                     state.split_at.insert(id, now);
                 }

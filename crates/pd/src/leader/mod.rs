@@ -15,6 +15,7 @@
 //! | `tso`, `external_ts` | The timestamp oracle, and the external timestamp |
 //! | `ids` | Allocation of store, range and replica ids |
 //! | `register`, `heartbeat` | Store registration and store heartbeats |
+//! | `heat_map` | Load by key and time, for the console |
 //! | `features` | The cluster's feature level |
 //! | `queries` | Lookups of ranges and stores |
 //! | `schedule` | Runs the schedulers of `cribwork-placement`, which create operators |
@@ -40,6 +41,7 @@ mod features;
 mod forward;
 mod gc_safe_point;
 mod heartbeat;
+mod heat_map;
 mod ids;
 mod inconsistent_replicas;
 mod merge;

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_placement::{
-    Decision, Directory, IdAllocator, InconsistentReplica, Operator, RangeView, SlowDisks, Tso,
+    Decision, Directory, HeatMap, IdAllocator, InconsistentReplica, Operator, RangeView, SlowDisks,
+    Tso,
 };
 use cribwork_proto::cribwork::security::Policy;
 use cribwork_rpc::{ServerError, StoreInfo};
@@ -122,6 +123,7 @@ pub(super) struct LeaderState {
     pub(super) unsplittable_by_size: BTreeMap<RangeId, String>,
     /// The load of each range, as [`RangeView::load`]. After a leader change, it is the previous leader's figure.
     pub(super) loads: BTreeMap<RangeId, u64>,
+    pub(super) heat: HeatMap,
     /// Why overloaded ranges cannot be split.
     pub(super) unsplittable_by_load: BTreeMap<RangeId, String>,
     /// When this leader last saw each range's descriptor change, by the runtime clock.
@@ -182,6 +184,7 @@ impl LeaderState {
             sizes: BTreeMap::new(),
             unsplittable_by_size: BTreeMap::new(),
             loads: BTreeMap::new(),
+            heat: HeatMap::new(now),
             unsplittable_by_load: BTreeMap::new(),
             changed_at: BTreeMap::new(),
             split_at: BTreeMap::new(),

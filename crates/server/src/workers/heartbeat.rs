@@ -156,6 +156,17 @@ impl HeartbeatSender {
         node.disk_full = self.parts.disk.is_full();
     }
 
+    /// The numbers of leaders and of replicas at the last scan.
+    pub(crate) fn replica_counts(&self) -> (u64, u64) {
+        let scan = self.scan.lock();
+        (scan.leaders, scan.replicas)
+    }
+
+    /// The size estimates that heartbeats carry.
+    pub(crate) fn sizes(&self) -> &RangeSizes {
+        &self.parts.sizes
+    }
+
     /// True if this store has been decommissioned.
     pub(crate) fn is_decommissioned(&self) -> bool {
         *self.state.lock() == Some(StoreState::Decommissioned)
@@ -269,6 +280,7 @@ impl HeartbeatSender {
             leaders: scan.leaders,
             replicas: scan.replicas,
             doubtful,
+            served: parts.load_splitter.take_served(),
             differing: if full { self.inconsistent.lock().clone() } else { Vec::new() },
         };
         (request, reported)

@@ -15,6 +15,7 @@ use cribwork_engine::{Engine, EngineError};
 use cribwork_kv::RangeOps;
 use cribwork_multiraft::{MultiRaft, Replica};
 use cribwork_pd::SPLIT_LOAD;
+use cribwork_proto::cribwork::admin::ServedRequests;
 use cribwork_router::{LOAD_SAMPLES_MIN, LoadSample, load_bounds};
 use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, at_work};
@@ -127,6 +128,11 @@ impl LoadSplitter {
     /// The range's average requests per second; `None` if this store has only just become its leader.
     pub(crate) fn load(&self, range: RangeId) -> Option<u64> {
         self.loads.of(range)
+    }
+
+    /// The requests that each range has served since the last call.
+    pub(crate) fn take_served(&self) -> Vec<ServedRequests> {
+        self.loads.take_served()
     }
 
     /// Why the busy `range` is not split, if it is unsplittable.

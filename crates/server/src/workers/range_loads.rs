@@ -1,10 +1,12 @@
 //! Requests per second of the ranges that this store leads. The load splitter uses the last second's rate. The
 //! placement driver gets an average over half a minute, so that a short spike moves nothing.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_multiraft::Replica;
+use cribwork_proto::cribwork::admin::ServedRequests;
 use cribwork_types::RangeId;
 use parking_lot::Mutex;
 
@@ -15,6 +17,8 @@ const SAMPLES_MIN: u64 = 20;
 /// The average is reported again once it has changed by both 1/`REPORT_DIVISOR` and `REPORT_MIN`.
 const REPORT_DIVISOR: u64 = 8;
 const REPORT_MIN: u64 = 100;
+/// Maximum number of ranges whose request counts wait for a heartbeat.
+const SERVED_RANGES_MAX: usize = 16 * 1024;
 
 /// The loads of a store's ranges.
 #[derive(Default)]
@@ -27,6 +31,8 @@ struct State {
     sampled_at: Option<Duration>,
     /// The ranges that this store leads, ordered by id.
     ranges: Vec<(RangeId, Average)>,
+    /// Requests since the last heartbeat. The average is too slow and too coarse for the heat map.
+    served: BTreeMap<RangeId, u64>,
 }
 
 /// A range's average load since this store became its leader.
@@ -80,6 +86,12 @@ impl RangeLoads {
         state.ranges[at].1.load()
     }
 
+    /// The requests that each range has served since the last call.
+    pub(crate) fn take_served(&self) -> Vec<ServedRequests> {
+        let served = std::mem::take(&mut self.state.lock().served).into_iter();
+        served.map(|(range, requests)| ServedRequests { range: range.get(), requests }).collect()
+    }
+
     /// Samples all `replicas` (ordered by id). A single caller must call this about once a second.
     pub(crate) fn sample(&self, replicas: &[Arc<Replica>], now: Duration) -> LoadSamples {
         let mut state = self.state.lock();
@@ -105,6 +117,9 @@ impl RangeLoads {
             state.ranges.push((range, average));
             if served > 0 {
                 result.served.push((replica.clone(), load));
+                if state.served.len() < SERVED_RANGES_MAX {
+                    *state.served.entry(range).or_default() += served;
+                }
             }
         }
         result
