@@ -25,6 +25,12 @@ impl EtcdService {
         Self(Arc::new(Heads::start(Context::new(log))))
     }
 
+    /// The numbers of reads and of writes that this node has received.
+    pub fn request_counts(&self) -> (u64, u64) {
+        let metrics = &self.0.context.parts.metrics;
+        (metrics.reads.get(), metrics.writes.get())
+    }
+
     /// Sets the cluster's settings.
     pub fn configure(&self, settings: Settings) {
         *self.0.context.settings.lock() = Some(settings);

@@ -5,7 +5,7 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
-pub(crate) use os::open_files_max;
+pub(crate) use os::{open_files_max, usage};
 
 /// Exports the `process_*` metrics. Exports nothing on systems other than Linux.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ mod os {
     }
 
     /// CPU time in seconds, and resident memory in bytes.
-    pub(super) fn usage() -> Option<(f64, u64)> {
+    pub(crate) fn usage() -> Option<(f64, u64)> {
         let process = Process::myself().ok()?;
         let (stat, memory) = (process.stat().ok()?, process.statm().ok()?);
         let cpu_seconds = (stat.utime + stat.stime) as f64 / procfs::ticks_per_second() as f64;
@@ -39,14 +39,14 @@ mod os {
         None
     }
 
-    pub(super) fn usage() -> Option<(f64, u64)> {
+    pub(crate) fn usage() -> Option<(f64, u64)> {
         None
     }
 }
 
 impl Collector for ProcessMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        if let Some((cpu_seconds, resident_bytes)) = os::usage() {
+        if let Some((cpu_seconds, resident_bytes)) = usage() {
             let cpu = ConstCounter::new(cpu_seconds);
             let help = "User and system CPU time of the process";
             let kind = cpu.metric_type();
@@ -75,7 +75,7 @@ mod tests {
     fn usage_and_limits_are_read_from_proc() {
         let shell = std::process::Command::new("sh").args(["-c", "ulimit -Sn"]).output().unwrap();
         assert_eq!(open_files_max(), String::from_utf8_lossy(&shell.stdout).trim().parse().ok());
-        let (_, resident_bytes) = os::usage().unwrap();
+        let (_, resident_bytes) = usage().unwrap();
         assert!(resident_bytes > 1 << 20, "{resident_bytes} must be bytes, not pages");
     }
 }

@@ -5,4 +5,5 @@ mod cluster;
 mod disk;
 mod garbage;
 mod harness;
+mod inspect;
 mod single;

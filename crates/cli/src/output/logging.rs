@@ -5,8 +5,13 @@ use std::io::IsTerminal;
 use std::panic::PanicHookInfo;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use cribwork_server::Config;
+use cribwork_server::{Config, record_log_event};
+use tracing::{Event, Subscriber};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
+use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::args::LogStyle;
 use crate::output::failure::Failure;
@@ -22,6 +27,20 @@ const OPENRAFT_FILTER: &str = "openraft=error,openraft::raft::=off";
 
 /// Whether this process logs JSON.
 static IS_JSON: AtomicBool = AtomicBool::new(false);
+
+/// Keeps the recent log lines for debug bundles.
+struct RecentLines;
+
+impl<S: Subscriber> Layer<S> for RecentLines {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        record_log_event(event, || {
+            let mut time = String::new();
+            // Writing to a string cannot fail.
+            let _ = SystemTime.format_time(&mut Writer::new(&mut time));
+            time
+        });
+    }
+}
 
 /// The filter for `level`: a level, or a list of directives such as `info,cribwork_client=debug`.
 fn directives(level: &str) -> Result<String, String> {
@@ -47,8 +66,8 @@ pub(crate) fn start(level: &str, style: LogStyle) -> Result<(), Failure> {
         .with_writer(std::io::stderr)
         .with_ansi(style == LogStyle::Human && std::io::stderr().is_terminal());
     let started = match style {
-        LogStyle::Human => builder.try_init(),
-        LogStyle::Json => builder.json().try_init(),
+        LogStyle::Human => builder.finish().with(RecentLines).try_init(),
+        LogStyle::Json => builder.json().finish().with(RecentLines).try_init(),
     };
     match started {
         Ok(()) if style == LogStyle::Json => {
@@ -108,6 +127,19 @@ mod tests {
             assert_eq!(directives(level).as_deref(), Ok(filter));
             assert!(EnvFilter::try_new(filter).is_ok(), "{level}");
         }
+    }
+
+    #[test]
+    fn recent_lines_omit_keys_status_lines_and_debug_output() {
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(RecentLines), || {
+            tracing::warn!(target: "cribwork_kv", range = 7, key = "secret", "planted");
+            tracing::debug!(target: "cribwork_kv", "planted secret");
+            tracing::info!(target: ALWAYS, "planted secret");
+        });
+        let mut lines = cribwork_server::recent_log_lines();
+        lines.retain(|line| line.contains("planted"));
+        assert!(lines[0].contains("Z WARN cribwork_kv: planted range=7 key=<"), "{lines:?}");
+        assert!(lines.len() == 1 && !lines[0].contains("secret"), "{lines:?}");
     }
 
     /// The panic hook is global, so the test panics in a child process.

@@ -254,6 +254,7 @@ async fn wait(
     let limit = until.saturating_sub(scheduler.runtime.now());
     let Some(waiter) = waiter.filter(|_| !limit.is_zero()) else { return Ok(None) };
     let range = waiter.range();
+    waiter.note_holder(lock.lock_version, scheduler.runtime.now());
     scheduler.metrics.conflict(range, ConflictKind::Wait);
     let wait = Wait { waiter: start_ts, holder: lock.lock_version, key: lock.key.clone() };
     let detected = async {

@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::fmt;
 
 use cribwork_mvcc::{Conflict, ConflictReason, KeyError, MvccError};
+use cribwork_proto::cribwork::inspect::ContendedRange;
 use cribwork_types::RangeId;
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
@@ -61,6 +62,8 @@ struct Table {
     ranges: HashMap<RangeId, Tally>,
     /// The weight of the next conflict.
     weight: f64,
+    /// Conflicts in all ranges, including evicted ones.
+    total: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -71,13 +74,14 @@ struct Tally {
 
 impl Default for Contention {
     fn default() -> Self {
-        Self(Mutex::new(Table { ranges: HashMap::new(), weight: 1.0 }))
+        Self(Mutex::new(Table { ranges: HashMap::new(), weight: 1.0, total: 0 }))
     }
 }
 
 impl Contention {
     pub(crate) fn record(&self, range: RangeId, conflict: ConflictKind) {
-        let Table { ranges, weight } = &mut *self.0.lock();
+        let Table { ranges, weight, total } = &mut *self.0.lock();
+        *total += 1;
         if ranges.len() >= RANGES_MAX && !ranges.contains_key(&range) {
             let least = ranges.iter().min_by(|a, b| a.1.weight.total_cmp(&b.1.weight));
             if let Some(least) = least.map(|(range, _)| *range) {
@@ -94,11 +98,35 @@ impl Contention {
         }
     }
 
-    /// The exported ranges, ordered by id.
-    fn exported(&self) -> Vec<(RangeId, Tally)> {
+    pub(crate) fn total(&self) -> u64 {
+        self.0.lock().total
+    }
+
+    /// The `count` ranges with the most recent conflicts, most first.
+    pub(crate) fn most_contended(&self, count: usize) -> Vec<ContendedRange> {
+        let describe = |(range, tally): (RangeId, Tally)| {
+            let [write_conflicts, lock_waits, deadlocks, refresh_conflicts] = tally.counts;
+            ContendedRange {
+                range: range.get(),
+                write_conflicts,
+                lock_waits,
+                deadlocks,
+                refresh_conflicts,
+            }
+        };
+        self.heaviest(count).into_iter().map(describe).collect()
+    }
+
+    fn heaviest(&self, count: usize) -> Vec<(RangeId, Tally)> {
         let mut all: Vec<_> = self.0.lock().ranges.iter().map(|(id, it)| (*id, *it)).collect();
         all.sort_by(|a, b| b.1.weight.total_cmp(&a.1.weight).then(a.0.cmp(&b.0)));
-        all.truncate(EXPORTED);
+        all.truncate(count);
+        all
+    }
+
+    /// The exported ranges, ordered by id.
+    fn exported(&self) -> Vec<(RangeId, Tally)> {
+        let mut all = self.heaviest(EXPORTED);
         all.sort_by_key(|(range, _)| *range);
         all
     }
@@ -167,6 +195,8 @@ mod tests {
         assert_eq!(exported(&contention), (2..=11).collect::<Vec<_>>());
         contention.record(RangeId(1), ConflictKind::Deadlock);
         assert_eq!(contention.counts(RangeId(1)), [0, 1_000_000, 1, 0], "counts do not decay");
+        let most = ContendedRange { range: 11, lock_waits: 1000, ..ContendedRange::default() };
+        assert_eq!((contention.most_contended(1), contention.total()), (vec![most], 1_010_001));
     }
 
     #[test]

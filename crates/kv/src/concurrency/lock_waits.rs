@@ -26,6 +26,7 @@ use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_multiraft::Observer;
@@ -47,6 +48,22 @@ struct QueuedRequest {
     /// The lock that the request takes if it finds the key free.
     lock: LockInfo,
     wake_up: oneshot::Sender<WakeUp>,
+    /// The transaction that it waits for, and since when by the runtime clock.
+    holder: Option<(Timestamp, Duration)>,
+}
+
+/// A request that waits for another transaction's lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BlockedRequest {
+    /// The range of the key.
+    pub range: RangeId,
+    /// The start timestamp of the request's transaction.
+    pub waiter: Timestamp,
+    /// The start timestamp of the transaction that has the lock.
+    pub holder: Timestamp,
+    /// When the wait began, by the runtime clock.
+    pub since: Duration,
 }
 
 /// The oldest transaction first.
@@ -166,6 +183,20 @@ impl LockWaits {
         None
     }
 
+    /// The requests that wait for a lock, longest first.
+    pub(crate) fn blocked(&self) -> Vec<BlockedRequest> {
+        let mut all = Vec::new();
+        for (&range, keys) in &*self.queues.lock() {
+            for (&(waiter, _), request) in keys.values().flat_map(|queue| &queue.waiting) {
+                if let Some((holder, since)) = request.holder {
+                    all.push(BlockedRequest { range, waiter, holder, since });
+                }
+            }
+        }
+        all.sort_unstable_by_key(|request| (request.since, request.waiter));
+        all
+    }
+
     /// Counts one more waiter, if the limit allows it.
     fn admit(&self) -> bool {
         let has_room = self.count.fetch_add(1, Ordering::SeqCst) < WAITERS_MAX;
@@ -185,7 +216,7 @@ impl LockWaits {
         let position = (lock.lock_version, self.next.fetch_add(1, Ordering::Relaxed));
         let (sender, wake_up) = oneshot::channel();
         let id = WaiterId { waits: self.clone(), range, key, position };
-        (Waiter { id, wake_up }, QueuedRequest { lock, wake_up: sender })
+        (Waiter { id, wake_up }, QueuedRequest { lock, wake_up: sender, holder: None })
     }
 
     /// Marks the waiters ready whose locks `batch`, a write to `range`, removes. Call this under the write's latches,
@@ -267,6 +298,16 @@ impl Waiter {
     /// The range of the key.
     pub(crate) fn range(&self) -> RangeId {
         self.id.range
+    }
+
+    /// Records that the request waits for the transaction `holder` from `now` on.
+    pub(crate) fn note_holder(&self, holder: Timestamp, now: Duration) {
+        let WaiterId { waits, range, key, position } = &self.id;
+        let mut queues = waits.queues.lock();
+        let queue = queues.get_mut(range).and_then(|keys| keys.get_mut(key));
+        if let Some(request) = queue.and_then(|queue| queue.waiting.get_mut(position)) {
+            request.holder = Some((holder, now));
+        }
     }
 
     /// Waits until the request is woken.

@@ -31,7 +31,7 @@ use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse
 use super::harness::{TestNode, config};
 use crate::RunningNode;
 
-async fn channel(node: &RunningNode) -> Channel {
+pub(super) async fn channel(node: &RunningNode) -> Channel {
     let url = format!("http://{}", node.grpc_addr());
     Channel::from_shared(url).unwrap().connect().await.unwrap()
 }
@@ -47,7 +47,7 @@ fn context(node: &RunningNode, key: &[u8]) -> Option<Context> {
     })
 }
 
-fn put(node: &TestNode, key: &'static str, value: &'static str) {
+pub(super) fn put(node: &TestNode, key: &'static str, value: &'static str) {
     let context = context(node.node(), key.as_bytes());
     let request =
         RawPutRequest { context, key: key.into(), value: value.into(), ..RawPutRequest::default() };

@@ -148,3 +148,19 @@ fn waiting_is_bounded() {
     drop((release, waiters));
     assert!(waits.enqueue(RANGE, lock("b", 1)).is_some());
 }
+
+#[test]
+fn blocked_requests_are_listed_longest_first_until_their_wait_ends() {
+    let waits = Arc::new(LockWaits::default());
+    let (late, early) = (enqueue(&waits, "a", 10), enqueue(&waits, "b", 20));
+    late.note_holder(Timestamp(1), Duration::from_secs(9));
+    early.note_holder(Timestamp(2), Duration::from_secs(8));
+    let listed = || -> Vec<_> {
+        waits.blocked().iter().map(|it| (it.waiter.get(), it.holder.get())).collect()
+    };
+    assert_eq!(listed(), [(20, 2), (10, 1)]);
+    drop(waits.released(RANGE, &removal(b"b")));
+    assert_eq!(listed(), [(10, 1)]);
+    drop(late);
+    assert!(listed().is_empty());
+}

@@ -1,0 +1,136 @@
+//! The events of ranges, peers and slow requests as one list.
+
+use std::cmp::Reverse;
+
+use cribwork_kv::trace::RequestTrace;
+use cribwork_multiraft::{RangeChange, RangeEvent};
+use cribwork_proto::cribwork::inspect::{Event, EventsRequest, EventsResponse, SlowRequest, Stage};
+use cribwork_rpc::ServerError;
+use cribwork_types::{RangeId, StoreId, Timestamp};
+
+use super::page_size;
+use crate::state::{NodeState, PeerChange};
+
+/// Maximum number of events in a response.
+const EVENTS_MAX: usize = 2048;
+const KINDS: [&str; 9] = [
+    "election",
+    "split",
+    "merge",
+    "move",
+    "snapshot",
+    "truncation",
+    "peer_down",
+    "peer_up",
+    "slow_request",
+];
+
+/// Records that this node, `own`, has seen `peer` go down or come back.
+pub(crate) fn record_peer(node: &NodeState, own: StoreId, peer: StoreId, change: &PeerChange) {
+    let (kind, what) = match change {
+        PeerChange::Down => ("peer_down", "go silent"),
+        PeerChange::Stopped => ("peer_down", "stop"),
+        PeerChange::Back => ("peer_up", "come back"),
+        PeerChange::Restarted => ("peer_up", "restart"),
+    };
+    node.inspect.peer_events.lock().push(Event {
+        time_ms: node.runtime.wall_ms(),
+        kind: kind.to_owned(),
+        text: format!("store {own} saw store {peer} {what}"),
+        other_store: peer.get(),
+        ..Event::default()
+    });
+}
+
+/// The newest events that match `request`.
+pub(crate) fn list(
+    node: &NodeState,
+    request: &EventsRequest,
+) -> Result<EventsResponse, ServerError> {
+    if !request.kind.is_empty() && !KINDS.contains(&request.kind.as_str()) {
+        return Err(ServerError::Invalid(format!(
+            "an event's kind is one of {}",
+            KINDS.join(", ")
+        )));
+    }
+    let running = node.running()?;
+    let (store, limit) = (running.store(), page_size(request.limit, EVENTS_MAX));
+    let in_range = |range: RangeId| request.range == 0 || request.range == range.get();
+    let of_kind = |event: &Event| request.kind.is_empty() || request.kind == event.kind;
+    let ranges = running.multi.events().into_iter().rev().filter(|it| in_range(it.range));
+    let mut events: Vec<Event> =
+        ranges.map(|it| of_range(store, it)).filter(of_kind).take(limit).collect();
+    let slow = running.kv.tracer().slow_requests();
+    let slow = slow.iter().rev().map(|it| &it.request).filter(|it| in_range(it.range));
+    events.extend(slow.map(of_request).filter(of_kind).take(limit));
+    if request.range == 0 {
+        let peers = node.inspect.peer_events.lock();
+        events.extend(peers.iter().rev().filter(|&event| of_kind(event)).cloned());
+    }
+    events.sort_by_key(|event| Reverse(event.time_ms));
+    events.truncate(limit);
+    Ok(EventsResponse { store: store.get(), events })
+}
+
+fn of_range(store: StoreId, recorded: RangeEvent) -> Event {
+    let RangeEvent { time_ms, range, change, .. } = recorded;
+    let mut event = Event { time_ms, range: Some(range.get()), ..Event::default() };
+    let range = match range {
+        RangeId::PLACEMENT => "the placement group".to_owned(),
+        range => format!("range {range}"),
+    };
+    let (kind, text) = match change {
+        RangeChange::Elected(term) => {
+            event.term = term;
+            ("election", format!("store {store} became the leader of {range} in term {term}"))
+        }
+        RangeChange::Split(right) => {
+            event.other_range = right.get();
+            ("split", format!("range {right} was split off {range}"))
+        }
+        RangeChange::Merged(source) => {
+            event.other_range = source.get();
+            ("merge", format!("range {source} was merged into {range}"))
+        }
+        RangeChange::Member(member, role) => {
+            event.other_store = member.get();
+            let text = match role {
+                Some(role) => format!("store {member} became a {} of {range}", role.name()),
+                None => format!("store {member} was removed from {range}"),
+            };
+            ("move", text)
+        }
+        RangeChange::Snapshot { term, index } => {
+            event.term = term;
+            ("snapshot", format!("store {store} installed a snapshot of {range} at index {index}"))
+        }
+        RangeChange::Truncated { first, last } => {
+            let entries = match first == last {
+                true => format!("entry {first}"),
+                false => format!("entries {first} to {last}"),
+            };
+            ("truncation", format!("store {store} dropped its uncommitted {entries} of {range}"))
+        }
+    };
+    Event { kind: kind.to_owned(), text, ..event }
+}
+
+fn of_request(request: &RequestTrace) -> Event {
+    let stages = request.stages.iter().map(|(stage, took)| Stage {
+        name: stage.name().to_owned(),
+        duration_us: took.as_micros() as u64,
+    });
+    Event {
+        time_ms: request.ended_unix_ms,
+        kind: "slow_request".to_owned(),
+        range: Some(request.range.get()),
+        text: request.to_string(),
+        slow_request: Some(SlowRequest {
+            call: request.call.to_owned(),
+            total_us: request.took.as_micros() as u64,
+            stages: stages.collect(),
+            start_ts: request.start_ts.map_or(0, Timestamp::get),
+        }),
+        ..Event::default()
+    }
+}

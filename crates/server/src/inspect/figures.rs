@@ -1,0 +1,67 @@
+//! Samples for the time series, the node's summary, and its transactions.
+
+use cribwork_proto::cribwork::inspect::{LockWait, SummaryResponse, TransactionsResponse};
+
+use crate::process_metrics;
+use crate::state::{NodeState, Reading, RunningStore};
+
+/// Maximum numbers of lock waits and of contended ranges in a response.
+const WAITS_MAX: usize = 256;
+const CONTENDED_MAX: usize = 32;
+
+/// Adds a point to the time series if one is due. It visits no replica, so its cost does not grow with their number.
+pub(crate) fn sample(node: &NodeState, running: &RunningStore) {
+    let wall_ms = node.runtime.wall_ms();
+    if !node.inspect.history.lock().is_due(wall_ms) {
+        return;
+    }
+    let (at, kv) = (node.runtime.now(), running.kv.latencies());
+    let (etcd_reads, etcd_writes) = running.etcd.request_counts();
+    let (cpu_seconds, memory_bytes) = process_metrics::usage().unzip();
+    let (leaders, replicas) = running.heartbeat.replica_counts();
+    let reading = Reading {
+        at,
+        reads: kv.reads.count() + etcd_reads,
+        writes: kv.writes.count() + kv.commits.count() + etcd_writes,
+        commits: kv.committed,
+        conflicts: running.kv.conflicts(),
+        latencies: std::array::from_fn(|bucket| {
+            kv.reads.buckets[bucket] + kv.writes.buckets[bucket] + kv.commits.buckets[bucket]
+        }),
+        sync_time: running.writer.recent_sync_time(at),
+        cpu_seconds,
+        memory_bytes,
+        disk_used_bytes: running.heartbeat.sizes().used_bytes(),
+        leaders,
+        replicas,
+    };
+    node.inspect.history.lock().add(wall_ms, &reading);
+}
+
+pub(crate) fn summary(node: &NodeState) -> SummaryResponse {
+    let expires_s = node.guard.certificates().map(|it| it.certificate().not_after);
+    SummaryResponse {
+        store: node.running().map_or(0, |running| running.store().get()),
+        time_ms: node.runtime.wall_ms(),
+        uptime_ms: node.runtime.now().saturating_sub(node.inspect.started_at).as_millis() as u64,
+        certificate_expires_ms: expires_s.map(|at| u64::try_from(at).unwrap_or(0) * 1000),
+        connections: node.inspect.connections.upgrade().map_or(0, |it| it.usage().open as u64),
+        figures: node.inspect.history.lock().newest(),
+    }
+}
+
+pub(crate) fn transactions(node: &NodeState, running: &RunningStore) -> TransactionsResponse {
+    let now = node.runtime.now();
+    let waits = running.kv.blocked_requests().into_iter().take(WAITS_MAX).map(|it| LockWait {
+        waiter_ts: it.waiter.get(),
+        holder_ts: it.holder.get(),
+        range: it.range.get(),
+        waited_ms: now.saturating_sub(it.since).as_millis() as u64,
+    });
+    TransactionsResponse {
+        store: running.store().get(),
+        waits: waits.collect(),
+        contended: running.kv.contended_ranges(CONTENDED_MAX),
+        gc: running.pd.gc_status(),
+    }
+}

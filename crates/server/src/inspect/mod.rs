@@ -1,0 +1,18 @@
+//! What the console and debug bundles show of a node.
+//!
+//! - `replicas`: the local replicas, and the log of one of them.
+//! - `events`: the events of ranges, peers and slow requests as one list.
+//! - `figures`: samples for the time series, the node's summary, and its transactions.
+//! - `logs`: the process's recent log lines, without keys.
+//!
+//! Invariant: nothing here wakes a quiesced replica, writes to the store or calls another node.
+
+pub(crate) mod events;
+pub(crate) mod figures;
+pub(crate) mod logs;
+pub(crate) mod replicas;
+
+/// The number of items to return for a request's `limit`, where 0 means `max`.
+fn page_size(limit: u32, max: usize) -> usize {
+    if limit == 0 { max } else { max.min(limit as usize) }
+}
