@@ -94,6 +94,7 @@ pub fn of_method(path: &str) -> Option<Rule> {
         ("cribwork.feed.Cursors", "Open" | "Commit" | "List" | "Delete") => {
             Rule::Cluster(Right::Hold)
         }
+        ("cribwork.inspect.Inspect", _) => return of_inspect(method),
         ("cribwork.namespaces.Namespaces", "Hold") => Rule::Cluster(Right::Hold),
         ("cribwork.namespaces.Namespaces", "List" | "Export" | "History" | "Leases" | "Import")
         | ("cribwork.feed.Cursors", "Check")
@@ -210,6 +211,16 @@ fn of_pd(method: &str) -> Option<Rule> {
         "SetExternalTimestamp" => operate,
         _ => return None,
     })
+}
+
+fn of_inspect(method: &str) -> Option<Rule> {
+    Some(Rule::Cluster(match method {
+        "Replica" | "Replicas" | "Events" | "Series" | "Summary" | "HeatMap" | "Transactions" => {
+            Right::Monitor
+        }
+        "Diagnostics" => Right::Admin,
+        _ => return None,
+    }))
 }
 
 fn of_admin(method: &str) -> Option<Rule> {

@@ -17,6 +17,7 @@
 //! * `commands/`: the raw and transactional commands.
 //! * `api/`: the entry points: [`KvService`], the batch stream, and the [`gateway`] on a node's gRPC port.
 //! * [`maintenance`]: operations for a node's background workers.
+//! * `conflicts`: current lock waits and contended ranges, for the console.
 //!
 //! Invariants:
 //! - A region error means that the request had no effect. A request that may have had one gets a failed RPC, or an
@@ -32,6 +33,7 @@
 mod api;
 mod commands;
 mod concurrency;
+mod conflicts;
 #[cfg(test)]
 mod fuzz;
 mod latency;
@@ -48,8 +50,8 @@ pub mod trace;
 
 pub use api::gateway;
 pub use api::service::KvService;
-pub use concurrency::lock_waits::LockWaits;
 pub use latency::{LATENCY_BUCKETS, Latencies, LatencyCounts};
+pub use concurrency::lock_waits::{BlockedRequest, LockWaits};
 pub use metrics::KvMetrics;
 pub use parts::{KvLimits, KvParts, RangeOps};
 pub use request::failure::UNDETERMINED;

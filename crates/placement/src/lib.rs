@@ -7,6 +7,7 @@
 //! - `id_kind`, `error`, `id_allocator`: [`PlacementError`] and the id counters ([`IdAllocator`]).
 //! - `features`: the feature level of a cluster with mixed builds ([`common_level`]).
 //! - `directory`: the range [`Directory`], built from store heartbeats.
+//! - `heat_map`: load by key and time ([`HeatMap`]).
 //! - `wait_graph`: deadlock detection ([`WaitGraph`]).
 //! - `cluster`: the schedulers' inputs and outputs: [`ClusterView`], [`PlacementPolicy`], [`Decision`], [`Operator`].
 //! - `schedulers`: [`schedule`] makes decisions, [`explain_range`] and [`explain_store`] give their reasons, and
@@ -25,6 +26,7 @@ mod error;
 mod features;
 #[cfg(test)]
 mod fuzz;
+mod heat_map;
 mod id_allocator;
 mod id_kind;
 mod schedulers;
@@ -49,6 +51,7 @@ pub use compat::{Differing, Refused, heal, placement_handover};
 pub use directory::{Directory, Reported};
 pub use error::PlacementError;
 pub use features::common_level;
+pub use heat_map::{HeatBucket, HeatColumn, HeatMap};
 pub use id_allocator::IdAllocator;
 pub use id_kind::IdKind;
 pub use schedulers::{

@@ -15,6 +15,7 @@
 //! | `lineage` | detection of stale and duplicate data directories |
 //! | `workers` | store heartbeat, splits, garbage collection, consistency check, disk monitor |
 //! | `state` | the state that services and tasks share |
+//! | `inspect` | replicas, events, time series and log lines, for the console |
 //! | `monitor` | the node's report about itself and its peers |
 //! | `api` | the gRPC, HTTP and etcd ports |
 //! | `node` | start, cluster initialisation, joining, shutdown and offline recovery |
@@ -29,6 +30,7 @@ mod config;
 mod fuzz;
 pub mod health;
 mod identity;
+mod inspect;
 mod lineage;
 mod monitor;
 mod mutants;
@@ -54,6 +56,7 @@ pub use cribwork_rpc::{
     parse_duration, parse_size,
 };
 pub use cribwork_runtime::{TokioRuntime, tokio_runtime};
+pub use inspect::logs::{recent_log_lines, record_log_event};
 pub use net::{Accepted, Accepting, Io, Listener, Network, TcpNetwork};
 pub use node::{ClusterRecovery, Node, NodeOptions, RunningNode};
 pub use security::{Authenticator, Login};

@@ -23,6 +23,7 @@ pub mod namespace;
 pub mod quirk;
 mod random;
 pub mod redact;
+pub mod ring;
 mod runtime;
 pub mod seeded;
 mod span_set;

@@ -8,6 +8,7 @@ use cribwork_proto::FILE_DESCRIPTOR_SET;
 use cribwork_proto::cribwork::admin::admin_server::AdminServer;
 use cribwork_proto::cribwork::admin::node_server::NodeServer;
 use cribwork_proto::cribwork::console::console_server::ConsoleServer;
+use cribwork_proto::cribwork::inspect::inspect_server::InspectServer;
 use cribwork_proto::cribwork::monitor::monitor_server::MonitorServer;
 use cribwork_proto::cribwork::security::policies_server::PoliciesServer;
 use cribwork_proto::cribwork::security::security_server::SecurityServer;
@@ -24,6 +25,7 @@ use super::BootstrapHook;
 use super::admission::Admission;
 use super::http::{LinkService, NodeHandle};
 use super::init_service::InitService;
+use super::inspect_service::InspectService;
 use super::monitor_service::MonitorService;
 use super::node_service::NodeService;
 use super::security_service::SecurityService;
@@ -78,6 +80,7 @@ pub(crate) async fn serve<H: Health>(
     let security = SecurityService(node.clone());
     let init = AdminServer::new(InitService::new(node.clone(), bootstrap.clone()));
     let monitor = MonitorServer::new(MonitorService(node.clone()));
+    let inspect = InspectServer::new(InspectService::new(node.clone()));
     let node = NodeServer::new(NodeService::new(node, bootstrap))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -108,6 +111,7 @@ pub(crate) async fn serve<H: Health>(
         .add_service(SecurityServer::new(security.clone()))
         .add_service(PoliciesServer::new(security))
         .add_service(monitor)
+        .add_service(inspect)
         .add_service(node)
         .add_service(health);
     let reflection = || {

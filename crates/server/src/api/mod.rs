@@ -4,6 +4,7 @@
 //! - `init_service`: the admin service before the node is a member.
 //! - `node_service`: calls between nodes.
 //! - `monitor_service`: the node's health report.
+//! - `inspect_service`: what the console shows of the node.
 //! - `security_service`, `policy_change`: the security policy, and how it is changed.
 //! - `admission`: the layer that checks every gRPC call. `privileged`: those that need a cluster right.
 //! - `http`: the HTTP port.
@@ -14,6 +15,7 @@ pub(crate) mod etcd;
 pub(crate) mod grpc;
 pub(crate) mod http;
 mod init_service;
+mod inspect_service;
 mod monitor_service;
 mod node_service;
 mod policy_change;

@@ -27,6 +27,7 @@ use cribwork_types::{RuntimeExt, StoreId};
 use futures::future::join_all;
 
 use crate::health::count;
+use crate::inspect::{events, figures};
 use crate::state::{NodeState, PeerChange, RunningStore};
 pub(crate) use catch_up::{backlog, caught_up};
 pub(crate) use connection_metrics::ConnectionMetrics;
@@ -67,6 +68,7 @@ async fn watch(node: &Weak<NodeState>) {
             && !node.stopping.load(Ordering::Acquire)
         {
             check_peers(&node, running);
+            figures::sample(&node, running);
             if check == 0 {
                 check_ranges(&node, running);
             }
@@ -79,6 +81,7 @@ fn check_peers(node: &NodeState, running: &RunningStore) {
     let changes =
         node.monitor.peers.lock().check(node.runtime.now(), &expected_peers(node, running));
     for (store, change) in changes {
+        events::record_peer(node, running.store(), store, &change);
         let address = node.addresses.get(store).map(|it| it.address).unwrap_or_default();
         match change {
             PeerChange::Down => tracing::warn!(address, "store {store} is down"),

@@ -34,7 +34,7 @@ use crate::monitor::ConnectionMetrics;
 use crate::net::{InboundQuota, Incoming, Network, TcpNetwork};
 use crate::process_metrics::ProcessMetrics;
 use crate::security::{Guard, NodeConnector};
-use crate::state::{FatalHook, Gates, NodeState};
+use crate::state::{FatalHook, Gates, InspectState, NodeState};
 
 /// How long a shutdown waits for leadership transfers.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -137,6 +137,7 @@ impl Node {
             gates: Gates::default(),
             health,
             monitor: Arc::default(),
+            inspect: InspectState::new(runtime.now(), grpc.limiter()),
             on_fatal,
             http: reachable_http(&address, http.address()),
             address,

@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-use super::{Gates, MonitorState, RunningStore};
+use super::{Gates, InspectState, MonitorState, RunningStore};
 use crate::config::{Config, EtcdConfig};
 use crate::identity::NodeRecords;
 use crate::lineage::Witness;
@@ -49,6 +49,7 @@ pub(crate) struct NodeState {
     pub(crate) gates: Gates,
     pub(crate) health: HealthReporter,
     pub(crate) monitor: Arc<MonitorState>,
+    pub(crate) inspect: InspectState,
     pub(crate) on_fatal: FatalHook,
     /// The advertised gRPC address.
     pub(crate) address: String,
