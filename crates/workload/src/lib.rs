@@ -1,6 +1,7 @@
 //! Workloads that put load on a cluster, measure it and, where possible, check its guarantees.
 //!
 //! * [`run_bank`] transfers money between accounts in transactions, then checks every response against the stored data.
+//! * [`LiveBank`] does so slowly and without end, and audits the total.
 //! * [`run_register`] reads, writes, deletes and compare-and-swaps single keys, and checks linearizability.
 //! * [`run_append`] appends to lists in transactions, and checks their isolation.
 //! * [`run_skew`] provokes the anomalies that snapshot isolation allows and serializability forbids.
@@ -39,7 +40,7 @@ pub use history::report::{CheckerVerdict, HistoryReport};
 pub use options::CommonOptions;
 pub use report::{Anomalies, TransactionSettings, Verdict};
 pub use workloads::append::{AppendOptions, run_append};
-pub use workloads::bank::{BankOptions, BankReport, run_bank};
+pub use workloads::bank::{BankOptions, BankReport, LiveBank, LiveBankStatus, run_bank};
 pub use workloads::kv::{Api, Distribution, KvOptions, KvReport, run_kv};
 pub use workloads::register::{RegisterOptions, run_register};
 pub use workloads::skew::{SkewOptions, run_skew};

@@ -12,6 +12,7 @@
 mod audit;
 mod checker;
 mod ledger;
+mod live;
 mod report;
 mod worker;
 
@@ -25,6 +26,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use self::audit::{SnapshotTotals, audit, watch_totals};
 use self::ledger::{Ledger, OPENING_BALANCE};
+pub use self::live::{LiveBank, LiveBankStatus};
 pub use self::report::BankReport;
 use self::worker::TransferWorker;
 use crate::drive::drive;

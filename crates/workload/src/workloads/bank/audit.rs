@@ -59,7 +59,11 @@ pub(super) async fn watch_totals(
     }
 }
 
-async fn total(client: &Client, ledger: &Ledger) -> Result<(Timestamp, i64), ClientError> {
+/// Reads the sum of all balances at a new snapshot.
+pub(super) async fn total(
+    client: &Client,
+    ledger: &Ledger,
+) -> Result<(Timestamp, i64), ClientError> {
     let ts = client.timestamp().await?;
     let snapshot = client.snapshot(ts);
     let mut total = 0;
