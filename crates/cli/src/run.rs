@@ -11,7 +11,7 @@ use crate::args::{
     Backup, Cert, Cli, Command, ConfigCommand, Format, Global, Inspect, LogStyle, Workload, help,
 };
 use crate::commands::{
-    backup, cert, completion, config, console, data, demo, etcd, explain, feed, init, inspect,
+    backup, cert, completion, config, console, data, debug, demo, etcd, explain, feed, init, inspect,
     operators, ranges, rights, start, store, verify, workload,
 };
 use crate::context::deadline::{Kind, within};
@@ -128,6 +128,7 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), Failure> {
         }
         Command::Inspect(command) => return inspect::inspect(context, command).await,
         Command::Console => return console::console(context).await,
+        Command::Debug(command) => return debug::debug(context, command).await,
         // These read their input before their deadline starts.
         Command::Kv(kv) => return data::kv(context, kv).await,
         Command::Txn(txn) => return data::txn(context, txn).await,
@@ -179,6 +180,7 @@ async fn run_on_cluster(context: &Context, command: Command) -> Result<(), Failu
         Command::Workload(workload) => workload::workload(context, workload).await,
         Command::Whoami => rights::whoami(context).await,
         Command::Demo(_)
+        | Command::Debug(_)
         | Command::Cert(_)
         | Command::User(_)
         | Command::Role(_)

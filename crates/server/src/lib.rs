@@ -57,7 +57,7 @@ pub use cribwork_rpc::{
 };
 pub use cribwork_runtime::{TokioRuntime, tokio_runtime};
 pub use inspect::logs::{recent_log_lines, record_log_event};
-pub use net::{Accepted, Accepting, Io, Listener, Network, TcpNetwork};
+pub use net::{Accepted, Accepting, Dialing, Interceptor, Io, Listener, Network, TcpNetwork};
 pub use node::{ClusterRecovery, Node, NodeOptions, RunningNode};
 pub use security::{Authenticator, Login};
 pub use state::FatalHook;

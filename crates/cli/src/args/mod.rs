@@ -2,13 +2,15 @@
 //!
 //! - This file: the top-level commands, and the arguments of the small ones.
 //! - `global`: options that every command takes.
-//! - `backup`, `cert`, `data`, `etcd`, `feed`, `inspect`, `rights`, `start`, `workload`: the arguments of those commands.
+//! - `backup`, `cert`, `data`, `debug`, `etcd`, `feed`, `inspect`, `rights`, `start`, `workload`: the arguments of
+//!   those commands.
 //! - `parse`: parsers for keys, durations and sizes.
 //! - `help`: the clap command with its help text reflowed.
 
 mod backup;
 mod cert;
 mod data;
+mod debug;
 mod etcd;
 mod feed;
 mod global;
@@ -30,6 +32,7 @@ pub(crate) use self::cert::{Cert, Certificates, Revoke, Validity};
 pub(crate) use self::data::{
     Apply, Cas, Data, Delete, Family, Get, Kv, KvCommand, Listing, Put, Show, Span, Txn,
 };
+pub(crate) use self::debug::DebugCommand;
 pub(crate) use self::etcd::{Etcd, EtcdImport};
 pub(crate) use self::feed::{Feed, Follow};
 pub(crate) use self::global::{Format, Global, LogStyle};
@@ -150,6 +153,9 @@ pub(crate) enum Command {
         #[arg(long, value_name = "ID")]
         range: Option<u64>,
     },
+    /// Collect diagnostics for a bug report
+    #[command(subcommand)]
+    Debug(DebugCommand),
     /// Read and write keys without transactions
     #[command(after_help = data::KV_HELP)]
     Kv(Kv),
@@ -363,7 +369,7 @@ on free ports of 127.0.0.1. The exit status is 0 only if every check passes.
 
 Examples:
   cribwork demo --nodes 5 --duration 30s
-  cribwork demo --stay        then use the cluster from another terminal")]
+  cribwork demo --stay        then open the console, and stop or isolate a node")]
 pub(crate) struct Demo {
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=NODES_MAX))]
@@ -380,7 +386,7 @@ pub(crate) struct Demo {
     /// Number of concurrent transfers
     #[arg(long, default_value_t = 16)]
     pub(crate) workers: u32,
-    /// Keep the cluster running afterwards, until Ctrl-C
+    /// Keep the cluster and the bank running until Ctrl-C, with a web console that injects faults
     #[arg(long)]
     pub(crate) stay: bool,
     /// Create certificates, require mutual TLS on every connection, and enforce rights

@@ -6,7 +6,7 @@ mod node_config;
 mod report;
 mod version;
 
-use cribwork_server::health::{ProblemKind, Verdict};
+use cribwork_server::health::{ProblemKind, Survey, Verdict};
 use serde::Serialize;
 
 use self::check::{Check, WaitFor};
@@ -63,6 +63,13 @@ async fn status(context: &Context) -> Result<(), Failure> {
         }
     }
     check.require_placement()
+}
+
+/// Surveys the cluster, with or without a quorum. Also returns the JSON of `status`.
+pub(crate) async fn survey(context: &Context) -> Result<(Survey, serde_json::Value), Failure> {
+    let check = Check::of_cluster(context, WaitFor::Placement).await?;
+    let status = serde_json::json!(Report::new(&check).with(Status::new(&check.survey)));
+    Ok((check.survey, status))
 }
 
 async fn health(context: &Context, wait: bool) -> Result<(), Failure> {

@@ -6,6 +6,7 @@
 //! - `operators`: `move-replica`, `merge`, `scatter`, `drain` and `decommission`.
 //! - `data`: `kv` and `txn`.
 //! - `backup`: `backup` and `restore`.
+//! - `debug`: `debug bundle`.
 //! - `rights`: `user`, `role` and `whoami`.
 //! - `cert`, `completion`, `config`, `console`, `etcd`, `explain`, `feed`, `store`, `verify`, `workload`: the command of that name.
 
@@ -15,6 +16,7 @@ pub(crate) mod completion;
 pub(crate) mod config;
 pub(crate) mod console;
 pub(crate) mod data;
+pub(crate) mod debug;
 pub(crate) mod demo;
 pub(crate) mod etcd;
 pub(crate) mod explain;

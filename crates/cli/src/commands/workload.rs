@@ -107,7 +107,7 @@ fn save(file: File, history: &History) -> Result<(), Failure> {
     file.flush().map_err(|error| failed(error.to_string()))
 }
 
-fn check_verdict(verdict: Verdict, evidence: &[String]) -> Result<(), Failure> {
+pub(crate) fn check_verdict(verdict: Verdict, evidence: &[String]) -> Result<(), Failure> {
     let evidence = evidence.join("; ");
     match verdict {
         Verdict::Holds => Ok(()),

@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use cribwork_client::tls::TlsDial;
 use cribwork_client::{AdminClient, Client, ClientError, ClientOptions};
+use cribwork_server::PeerClients;
 use cribwork_server::health::Prober;
-use cribwork_server::{Network, TcpNetwork};
-use cribwork_transport::Connector;
+use cribwork_transport::{Connector, TcpConnector};
 use cribwork_types::Runtime;
 
 use crate::args::Global;
@@ -63,11 +63,16 @@ impl Context {
         admin.with_deadline(current_deadline())
     }
 
-    /// Opens connections to single nodes.
+    /// Connections to individual nodes.
+    pub(crate) fn peers(&self) -> PeerClients {
+        PeerClients::new(self.connector(), self.runtime.clone())
+    }
+
+    /// Opens connections to individual nodes.
     pub(crate) fn connector(&self) -> Arc<dyn Connector> {
         match self.tls.clone() {
             Some(dial) => Arc::new(tls::ProbeConnector(dial)),
-            None => TcpNetwork.connector(),
+            None => Arc::new(TcpConnector),
         }
     }
 

@@ -55,6 +55,11 @@ impl MultiRaft {
             }
             futures::future::join_all(chunk.iter().map(transfer_away)).await;
         }
+        self.halt().await;
+    }
+
+    /// As [`MultiRaft::shutdown`], but transfers no leadership.
+    pub async fn halt(&self) {
         self.node.context.stop();
         for replica in self.replicas().iter() {
             if let Err(error) = replica.close().await {

@@ -1,6 +1,7 @@
 //! Sockets and their limits.
 //!
 //! - `network`: the traits for listening and connecting, and their TCP implementation.
+//! - `intercept`: connections to peers, through the network's interceptor.
 //! - `inbound_quota`: the memory quota for partly received gRPC messages.
 //! - `handshake`: detects TLS on a new connection, and runs its handshake.
 //! - `incoming`: a listener whose connections close on shutdown or eviction.
@@ -8,8 +9,10 @@
 mod handshake;
 mod inbound_quota;
 mod incoming;
+mod intercept;
 mod network;
 
 pub(crate) use inbound_quota::{ConnectionInfo, InboundQuota, QuotaShare, message_too_large};
 pub(crate) use incoming::{Connection, Incoming};
-pub use network::{Accepted, Accepting, Io, Listener, Network, TcpNetwork};
+pub(crate) use intercept::Outbound;
+pub use network::{Accepted, Accepting, Dialing, Interceptor, Io, Listener, Network, TcpNetwork};

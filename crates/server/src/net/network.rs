@@ -37,6 +37,12 @@ pub trait Listener: Send + 'static {
     fn accept(&mut self) -> Accepting<'_>;
 }
 
+/// An outbound connection that is being opened, including its TLS handshake.
+pub type Dialing = BoxFuture<Result<Box<dyn Io>, Box<dyn std::error::Error + Send + Sync>>>;
+
+/// Wraps or refuses a connection to the node at an address.
+pub type Interceptor = Arc<dyn Fn(&str, Dialing) -> Dialing + Send + Sync>;
+
 /// Opens a node's listening sockets and outbound connections.
 pub trait Network: Send + Sync + 'static {
     /// Listens on `address` (`host:port`).
@@ -47,6 +53,12 @@ pub trait Network: Send + Sync + 'static {
 
     /// For a network that itself knows who is at each address, as the simulator's does. Rights then need no TLS.
     fn authenticator(&self) -> Option<Authenticator> {
+        None
+    }
+
+    /// For fault injection. The node then opens its connections to peers over TCP, with or without TLS, and passes
+    /// each through the interceptor. The console's connections are exempt, so that it can inspect an isolated node.
+    fn interceptor(&self) -> Option<Interceptor> {
         None
     }
 }

@@ -10,10 +10,9 @@ use cribwork_kv::KvService;
 use cribwork_multiraft::MultiRaft;
 use cribwork_pd::{InitHook, PlacementDriver};
 use cribwork_proto::cribwork::admin::InitResponse;
-use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError};
+use cribwork_rpc::{AddressBook, HybridClock, ServerError};
 use cribwork_runtime::TokioRuntime;
 use cribwork_tls::Protocol;
-use cribwork_transport::Connector;
 use cribwork_types::namespace::Name;
 use cribwork_types::{ClusterId, Runtime, RuntimeExt, StoreId};
 use parking_lot::Mutex;
@@ -31,9 +30,9 @@ use crate::config::{Config, EtcdConfig, SecurityConfig};
 use crate::identity::NodeRecords;
 use crate::monitor;
 use crate::monitor::ConnectionMetrics;
-use crate::net::{InboundQuota, Incoming, Network, TcpNetwork};
+use crate::net::{InboundQuota, Incoming, Network, Outbound, TcpNetwork};
 use crate::process_metrics::ProcessMetrics;
-use crate::security::{Guard, NodeConnector};
+use crate::security::Guard;
 use crate::state::{FatalHook, Gates, InspectState, NodeState};
 
 /// How long a shutdown waits for leadership transfers.
@@ -104,9 +103,8 @@ impl Node {
         let data_dir = options.engine.is_none().then_some(&*config.data_dir);
         let guard =
             Guard::new(security, data_dir, network.authenticator().is_some(), runtime.clone())?;
-        let connector: Arc<dyn Connector> =
-            Arc::new(NodeConnector { plaintext: network.connector(), guard: guard.clone() });
-        let peers = Arc::new(PeerClients::new(connector.clone(), runtime.clone()));
+        let Outbound { connector, peers, direct_peers } =
+            Outbound::new(&*network, &guard, &runtime);
         let engine: Arc<dyn Engine> = match options.engine {
             Some(engine) => open_store::checked(engine, &config, &guard, &peers, &*runtime).await?,
             None => open_store::open(&config, &guard, &peers, &*runtime).await?,
@@ -132,6 +130,7 @@ impl Node {
             clock: Arc::new(HybridClock::new(runtime.clone())),
             addresses: Arc::new(AddressBook::new()),
             peers,
+            direct_peers,
             connector,
             guard,
             gates: Gates::default(),
@@ -387,6 +386,17 @@ impl RunningNode {
             writer.close().await;
         }
         Ok(engine.flush()?)
+    }
+
+    /// Stops the node as a crash would: its connections close without notice, it transfers no leadership, and the store
+    /// is not flushed.
+    pub async fn halt(self) {
+        let state = self.state.clone();
+        self.stop_serving().await;
+        if let Some(running) = state.running.get() {
+            running.multi.halt().await;
+            running.writer.close().await;
+        }
     }
 
     async fn stop_serving(self) {

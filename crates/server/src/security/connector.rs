@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cribwork_proto::cribwork::security::TlsLevel;
-use cribwork_tls::{TlsError, connect_channel};
+use cribwork_tls::{Dialed, TlsError, connect_channel};
 use cribwork_transport::{Connector, TransportError, tuned_endpoint};
 use cribwork_types::BoxFuture;
 use tonic::transport::{Channel, Uri};
@@ -29,25 +29,26 @@ impl Connector for NodeConnector {
     }
 }
 
+/// Opens a TLS stream to a node whose certificate is not revoked.
+pub(crate) async fn dial_tls(
+    guard: Arc<Guard>,
+    uri: Uri,
+) -> Result<Dialed, Box<dyn std::error::Error + Send + Sync>> {
+    let missing = || TlsError::Invalid("this node has no certificates".to_owned());
+    let dialed = guard.certificates().ok_or_else(missing)?.client().dial(&uri).await?;
+    match guard.admit_dialled(uri.to_string(), &dialed.1) {
+        false => Err(TlsError::Revoked("the node's certificate is revoked".to_owned()).into()),
+        true => Ok(dialed),
+    }
+}
+
 /// Connects to the node at `address` with this node's certificate.
 pub(crate) async fn connect_tls(
     guard: Arc<Guard>,
     address: String,
 ) -> Result<Channel, TransportError> {
     let endpoint = tuned_endpoint(&address)?;
-    let dial = move |uri: Uri| {
-        let guard = guard.clone();
-        async move {
-            let missing = || TlsError::Invalid("this node has no certificates".to_owned());
-            let dialed = guard.certificates().ok_or_else(missing)?.client().dial(&uri).await?;
-            match guard.admit_dialled(uri.to_string(), &dialed.1) {
-                false => {
-                    Err(TlsError::Revoked("the node's certificate is revoked".to_owned()).into())
-                }
-                true => Ok(dialed),
-            }
-        }
-    };
+    let dial = move |uri: Uri| dial_tls(guard.clone(), uri);
     let connected = connect_channel(endpoint, dial).await;
     connected
         .map_err(|error| TransportError::Unreachable { address, why: TlsError::explain(&error) })

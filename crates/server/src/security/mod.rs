@@ -22,7 +22,7 @@ pub(crate) mod policy;
 mod session;
 
 pub(crate) use authorizer::check_rule;
-pub(crate) use connector::{NodeConnector, connect_tls};
+pub(crate) use connector::{NodeConnector, connect_tls, dial_tls};
 pub(crate) use guard::Guard;
 pub use logins::Login;
 pub(crate) use logins::Proof;

@@ -44,6 +44,8 @@ pub(crate) struct NodeState {
     pub(crate) clock: Arc<HybridClock>,
     pub(crate) addresses: Arc<AddressBook>,
     pub(crate) peers: Arc<PeerClients>,
+    /// As `peers`, but exempt from the network's interceptor. The console uses them.
+    pub(crate) direct_peers: Arc<PeerClients>,
     pub(crate) connector: Arc<dyn Connector>,
     pub(crate) guard: Arc<Guard>,
     pub(crate) gates: Gates,
