@@ -69,6 +69,37 @@ async fn wanted_with_previous(watchers: &[&Watcher], page: &Page) -> Vec<usize> 
     wanted
 }
 
+/// Divides watchers whose previous values for `page` exceed `max` bytes together. Returns the ids of some that fit
+/// together, and of all that do not even fit alone. The others must load the page again.
+pub(super) async fn divide(
+    ids: &[i64],
+    watchers: &[&Watcher],
+    page: &Page,
+    max: usize,
+) -> (Vec<i64>, Vec<i64>) {
+    let (mut fitting, mut oversized) = (Vec::new(), Vec::new());
+    let (mut room, mut turn) = (max, Turn::default());
+    for (&id, &watcher) in ids.iter().zip(watchers) {
+        let wanted = wanted_with_previous(&[watcher], page).await;
+        let bytes: usize = wanted
+            .into_iter()
+            .filter_map(|at| predecessor(&page.changes, at))
+            .map(|it| it.value_bytes as usize)
+            .sum();
+        if bytes > max {
+            oversized.push(id);
+        } else if bytes <= room {
+            room -= bytes;
+            fitting.push(id);
+        }
+        turn.count(page.changes.len());
+        if turn.is_over() {
+            turn.pass().await;
+        }
+    }
+    (fitting, oversized)
+}
+
 /// The previous values that `watchers` want with the changes of `page`. Returns the compacted revision instead if some
 /// have been purged.
 pub(super) async fn previous_values(
@@ -111,11 +142,35 @@ pub(super) async fn previous_values(
 mod tests {
     use std::pin::pin;
 
+    use cribwork_namespace::Version;
     use cribwork_proto::etcd::etcdserverpb::WatchCreateRequest;
     use futures::FutureExt;
 
     use super::*;
     use crate::watch::turn::COMPARISONS_MAX;
+
+    #[test]
+    fn a_watcher_is_oversized_only_by_its_own_previous_values() {
+        let position = Some(Position { revision: 2, sequence: 1 });
+        let deletion = |key: &'static str| {
+            Arc::new(Change {
+                key: key.into(),
+                version: Some(Version { position, ..Default::default() }),
+                previous: Some(Version { value_bytes: 10, ..Default::default() }),
+                ..Default::default()
+            })
+        };
+        let page = Page { after: 1, until: 2, changes: vec![deletion("a"), deletion("b")] };
+        let watcher = |key: &'static str, end: &'static str, prev_kv: bool| {
+            let (key, range_end) = (key.into(), end.into());
+            Watcher::new(&WatchCreateRequest { key, range_end, prev_kv, ..Default::default() }, 1)
+        };
+        let (both, plain) = (watcher("a", "c", true), watcher("a", "c", false));
+        let (a, b) = (watcher("a", "", true), watcher("b", "", true));
+        let first = divide(&[1, 2, 3, 4], &[&both, &a, &b, &plain], &page, 10).now_or_never();
+        assert_eq!(first, Some((vec![2, 4], vec![1])));
+        assert_eq!(divide(&[3], &[&b], &page, 10).now_or_never(), Some((vec![3], vec![])));
+    }
 
     #[test]
     fn comparing_many_watchers_with_a_page_yields() {

@@ -367,7 +367,8 @@ impl WatchStream {
         };
         let last = if self.read_log_last { polled.after } else { polled.last };
         let behind = self.watchers.iter().rev().filter(|(_, it)| (first..=last).contains(&it.next));
-        let (ids, watchers): (Vec<i64>, Vec<&Watcher>) = behind.map(|(id, it)| (*id, it)).unzip();
+        let (mut ids, watchers): (Vec<i64>, Vec<&Watcher>) =
+            behind.map(|(id, it)| (*id, it)).unzip();
         let page = match self.read_log_last {
             true => Box::pin(pages::from_log(&self.client, &watchers, first - 1, last)).await?,
             false => Ok(self.client.hub.page(first - 1)),
@@ -376,7 +377,17 @@ impl WatchStream {
             // The ring has moved on since the poll.
             Ok(page) if page.after >= first => return Ok(true),
             Ok(page) => {
-                let previous = pages::previous_values(&self.client, &watchers, &page).await?;
+                let previous = match pages::previous_values(&self.client, &watchers, &page).await {
+                    Err(failure) if failure.kind == FailureKind::OverLimit => {
+                        let max = self.client.parts().response_bytes_max;
+                        let (fitting, oversized) = pages::divide(&ids, &watchers, &page, max).await;
+                        oversized.into_iter().for_each(|id| self.cancel(id, &failure.text()));
+                        ids = fitting;
+                        let watchers: Vec<_> = ids.iter().map(|id| &self.watchers[id]).collect();
+                        pages::previous_values(&self.client, &watchers, &page).await?
+                    }
+                    previous => previous?,
+                };
                 previous.map(|previous| (page, previous))
             }
             Err(compacted) => Err(compacted),
