@@ -18,7 +18,7 @@ use tonic::codec::{DecodeBuf, Decoder};
 use tonic::{Code, Status, Streaming};
 
 use super::super::services::Services;
-use super::methods::{Method, WATCH};
+use super::methods::{AUTHENTICATE, Method, WATCH};
 use super::splitter::Splitter;
 use super::{json, response};
 use crate::net::{QuotaShare, message_too_large};
@@ -26,6 +26,8 @@ use crate::security::Session;
 
 /// A larger message is converted on the blocking pool, so that it delays no other request.
 const INLINE_BYTES_MAX: usize = 128 * 1024;
+/// Size limit of a login. Its caller is unknown, so it must be too small to take one of the [`PARSERS`].
+const LOGIN_BYTES_MAX: usize = INLINE_BYTES_MAX / 8;
 /// An HTTP header with this prefix is gRPC metadata.
 const METADATA_PREFIX: &str = "grpc-metadata-";
 /// Large requests that the process parses at a time. One with the most values takes 90 MB meanwhile.
@@ -170,6 +172,7 @@ impl Requests {
         };
         self.has_sent = true;
         let (descriptor, bytes) = (self.method.descriptor.input(), text.len());
+        check_login_size(self.method.path, bytes)?;
         let encode = move || json::to_protobuf(descriptor, &text);
         let conversion = convert_request(self.runtime.clone(), bytes, encode);
         let message = within_quota(&mut self.share, bytes, conversion).await?;
@@ -231,6 +234,14 @@ impl Responses {
             Ok(text)
         };
         convert(self.runtime.clone(), bytes, write).await.map(Some)
+    }
+}
+
+/// Refuses a request of `bytes` bytes for the method at `path`, if it is an oversized login.
+fn check_login_size(path: &str, bytes: usize) -> Result<(), Status> {
+    match bytes > LOGIN_BYTES_MAX && path == AUTHENTICATE {
+        true => Err(message_too_large(bytes, LOGIN_BYTES_MAX)),
+        false => Ok(()),
     }
 }
 
@@ -317,6 +328,14 @@ mod tests {
         assert!(within_quota(&mut newer, bytes, ready(Ok(Vec::new()))).await.is_ok());
         let refusal = waiting.now_or_never().unwrap().unwrap_err();
         assert_eq!(refusal.code(), Code::ResourceExhausted);
+    }
+
+    #[test]
+    fn a_login_is_never_large_enough_to_take_a_parser() {
+        let sizes = [LOGIN_BYTES_MAX, LOGIN_BYTES_MAX + 1, INLINE_BYTES_MAX + 1];
+        let accepted = |path: &str| sizes.map(|bytes| check_login_size(path, bytes).is_ok());
+        assert_eq!(accepted(AUTHENTICATE), [true, false, false]);
+        assert_eq!(accepted(WATCH), [true; 3]);
     }
 
     #[test]

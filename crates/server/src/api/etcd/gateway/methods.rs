@@ -8,6 +8,8 @@ use prost_reflect::{DescriptorPool, MethodDescriptor};
 
 /// The path of the watch stream.
 pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
+/// The path of the login, the only method that never needs credentials.
+pub(super) const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 
 /// What the path of a route starts with.
 const VERSIONS: [&str; 2] = ["/v3/", "/v3beta/"];
@@ -44,7 +46,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("auth/enable", "/etcdserverpb.Auth/AuthEnable"),
     ("auth/disable", "/etcdserverpb.Auth/AuthDisable"),
     ("auth/status", "/etcdserverpb.Auth/AuthStatus"),
-    ("auth/authenticate", "/etcdserverpb.Auth/Authenticate"),
+    ("auth/authenticate", AUTHENTICATE),
     ("auth/user/add", "/etcdserverpb.Auth/UserAdd"),
     ("auth/user/get", "/etcdserverpb.Auth/UserGet"),
     ("auth/user/list", "/etcdserverpb.Auth/UserList"),
