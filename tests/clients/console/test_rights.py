@@ -1,11 +1,13 @@
 """Every route of the JSON API against every kind of caller."""
 
 import json
+from contextlib import closing
 
 import pytest
 
 from console.accounts import AccountsCluster
 from console.web import Reply, Web, web_of
+from harness.wait import wait_for
 from tls.secure import DENIED
 
 # What each route needs: nothing, an existing user, or a right.
@@ -78,3 +80,15 @@ def test_a_change_is_audited_under_the_user_of_the_session(secure: AccountsClust
     lines = map(json.loads, (secure.directory / "node1/audit.log").read_text().splitlines())
     outcomes = [line["outcome"] for line in lines if line["user"] == "otto" and line["call"].endswith("/Drain")]
     assert outcomes == ["started", "finished"]
+
+
+def test_an_idle_scraper_does_not_use_up_the_connection_quota(secure: AccountsCluster) -> None:
+    secure.add_account("scraper", "monitor")
+    secure.ask("user", "quota", "scraper", "--connections", "1")
+    web = web_of(secure, user="scraper")
+    with closing(web.connect()) as first:
+        first.request("GET", "/metrics")
+        response = first.getresponse()
+        response.read()
+        assert (response.status, response.will_close) == (200, True)
+        wait_for("a second scrape", lambda: web.get("/metrics").status == 200)

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use axum::extract::Request;
-use axum::http::{HeaderMap, StatusCode, Uri, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use axum::{Extension, Json, Router};
-use cribwork_auth::rules;
+use cribwork_auth::AuthMode;
+use cribwork_auth::rules::{self, Rule};
 use cribwork_rpc::ServerError;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
@@ -53,8 +54,14 @@ async fn route(router: Router, visitor: Visitor, mut request: Request) -> Respon
     {
         return refuse(error);
     }
+    let is_counted = rule != Rule::Open && visitor.node.auth_mode() == AuthMode::On;
     request.extensions_mut().insert(visitor);
-    router.oneshot(request).await.into_response()
+    let mut response = router.oneshot(request).await.into_response();
+    if is_counted {
+        // The connection now counts against its user's quota, which an idle scraper must not use up.
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    response
 }
 
 fn refuse(error: ServerError) -> Response {
