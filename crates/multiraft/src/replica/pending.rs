@@ -58,6 +58,11 @@ impl PendingProposals {
         self.commit_times.lock().iter().find(|(reached, _)| *reached >= index).map(|(_, at)| *at)
     }
 
+    /// Frees the commit times, which a quiesced replica does not need.
+    pub(crate) fn clear_commit_times(&self) {
+        *self.commit_times.lock() = VecDeque::new();
+    }
+
     /// Reports the outcomes of proposal `number`, in the order of its commands.
     pub(crate) fn decide(&self, number: u64, outcomes: Vec<ProposalOutcome>) {
         let Some(waiting) = self.waiting.lock().remove(&number) else {

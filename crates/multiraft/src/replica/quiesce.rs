@@ -140,6 +140,7 @@ impl Replica {
             return Err(error);
         }
         self.context.metrics.gone_cold.inc();
+        self.proposals.pending().clear_commit_times();
         let (vote, (_, last)) = (active.log.vote(), active.log.bounds());
         let unchanged = vote == Some(settled.vote) && last == Some(settled.last);
         match unchanged || mutant!(ColdMidWork) {

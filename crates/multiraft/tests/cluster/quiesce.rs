@@ -62,6 +62,16 @@ async fn an_idle_range_quiesces_and_resumes_its_term_on_demand() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn quiescing_frees_the_commit_times() {
+    let cluster = cold_range().await;
+    let leader = cluster.leader(RANGE).await;
+    let index = put(&leader, "k", "w").await.unwrap().index;
+    assert!(leader.committed_at(index).is_some());
+    wait_until("the times to be freed", || leader.committed_at(index).is_none()).await;
+    assert_eq!(leader.state(), ReplicaState::Cold);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_replica_woken_by_a_read_quiesces_again_soon() {
     let cluster = Cluster::start().await;
     assert_eq!(cluster.get(RANGE, "k").await, None);
