@@ -1,7 +1,7 @@
 //! Inspects replicas as the console does. The results must be consistent, and the replicas must not notice.
 //!
-//! The check runs between steps and bypasses the disk's faults, so it does not change a run. No runtime is entered
-//! then, so an inspection that spawns a task, as waking a replica does, panics.
+//! The check runs between steps and bypasses the disk's faults, so it does not change a run. A replica wakes in a
+//! background task, so the check counts the tasks that an inspection spawns.
 
 use std::collections::BTreeMap;
 
@@ -24,8 +24,12 @@ impl Inspections {
         let engine = host.disk.engine();
         for replica in multi.replicas().iter() {
             let (range, before) = (replica.range_id(), (replica.state(), replica.last_use_ms()));
-            let flaw = match multi.inspect(replica, &*engine) {
+            let (inspected, spawned) = host.clock.count_spawns(|| multi.inspect(replica, &*engine));
+            let flaw = match inspected {
                 Err(error) => Some(error.to_string()),
+                Ok(_) if spawned > 0 => {
+                    Some("the inspection spawned a task, as waking a replica does".to_owned())
+                }
                 Ok(_) if before != (replica.state(), replica.last_use_ms()) => {
                     Some("the inspection counted as activity".to_owned())
                 }

@@ -37,6 +37,8 @@ pub(crate) struct HostClock {
     paused: AtomicBool,
     /// Tasks that were polled while the host was paused.
     stopped: Mutex<Vec<Waker>>,
+    /// The number of tasks spawned during [`Self::count_spawns`]; `None` at other times.
+    spawned: Mutex<Option<usize>>,
 }
 
 impl HostClock {
@@ -50,6 +52,7 @@ impl HostClock {
             rate: MILLION.saturating_add_signed(drift),
             paused: AtomicBool::new(false),
             stopped: Mutex::default(),
+            spawned: Mutex::default(),
         })
     }
 
@@ -67,6 +70,14 @@ impl HostClock {
         self.paused.store(false, Ordering::Relaxed);
         let stopped = std::mem::take(&mut *self.stopped.lock());
         stopped.into_iter().for_each(Waker::wake);
+    }
+
+    /// Runs `work` between steps, and counts the tasks that it spawns on this host. They are dropped, because no tokio
+    /// runtime is entered then.
+    pub(crate) fn count_spawns<T>(&self, work: impl FnOnce() -> T) -> (T, usize) {
+        *self.spawned.lock() = Some(0);
+        let output = work();
+        (output, self.spawned.lock().take().unwrap_or(0))
     }
 
     /// The host's runtime time during its own step; otherwise the time at the end of the last step.
@@ -119,6 +130,10 @@ impl Runtime for SimRuntime {
     }
 
     fn spawn(&self, task: BoxFuture<()>) {
+        if let Some(count) = &mut *self.clock.spawned.lock() {
+            *count += 1;
+            return;
+        }
         tokio::spawn(Pausable { task, clock: self.clock.clone() });
     }
 
@@ -153,6 +168,14 @@ impl Future for Pausable {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tasks_spawned_between_steps_are_counted() {
+        let clock = HostClock::new(SimTime::default(), 0, 0);
+        let runtime = SimRuntime::new(clock.clone(), Random::new(1, 1));
+        assert_eq!(clock.count_spawns(|| runtime.spawn(Box::pin(async {}))).1, 1);
+        assert_eq!(clock.count_spawns(|| 7), (7, 0));
+    }
 
     #[test]
     fn a_fast_clock_runs_ahead_and_shortens_sleeps() {
