@@ -90,7 +90,7 @@ def test_limits_apply_to_each_request_of_a_connection(web: Web) -> None:
         first = connection.sock
         for size, status in [(10_000, 200)] * 20 + [(2**20, 431)]:
             assert connection.sock is first
-            connection.request("GET", "/health", headers={"X-Padding": "x" * size})
+            connection.request("GET", "/api/v1/session", headers={"X-Padding": "x" * size})
             response = connection.getresponse()
             response.read()
             assert response.status == status
@@ -101,8 +101,16 @@ def test_idle_connections_do_not_keep_health_checks_out(web: Web) -> None:
         # The port keeps 256.
         for _ in range(300):
             connection = idle.enter_context(closing(web.connect()))
-            connection.request("GET", "/health")
-            assert connection.getresponse().read() == b'{"status":"ok"}'
+            connection.request("GET", "/api/v1/session")
+            assert not connection.getresponse().will_close
+        assert web.json("/health") == {"status": "ok"}
+
+
+def test_probes_and_scrapes_end_their_connection(web: Web) -> None:
+    for path in ("/", "/health", "/ready", "/metrics"):
+        with closing(web.connect()) as connection:
+            connection.request("GET", path)
+            assert connection.getresponse().will_close
 
 
 def test_a_node_serves_the_console_before_init(tmp_path: Path) -> None:

@@ -193,7 +193,7 @@ impl Guard {
         is_revoked(&self.policy.load(), certificate)
     }
 
-    pub(super) fn generation(&self) -> u64 {
+    pub(crate) fn generation(&self) -> u64 {
         self.generation.load(Ordering::SeqCst)
     }
 

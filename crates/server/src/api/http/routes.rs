@@ -7,8 +7,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use axum::{Extension, Json, Router};
-use cribwork_auth::AuthMode;
-use cribwork_auth::rules::{self, Rule};
+use cribwork_auth::rules;
 use cribwork_rpc::ServerError;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
@@ -44,7 +43,7 @@ async fn route(router: Router, visitor: Visitor, mut request: Request) -> Respon
     let uri = request.uri().clone();
     let Some(rule) = rules::of_route(uri.path()) else {
         let Some(site) = visitor.node.site().cloned() else {
-            return StatusCode::NOT_FOUND.into_response();
+            return closing(StatusCode::NOT_FOUND.into_response());
         };
         return site.respond(visitor, request).await;
     };
@@ -52,15 +51,16 @@ async fn route(router: Router, visitor: Visitor, mut request: Request) -> Respon
     if guard.is_active()
         && let Err(error) = guard.admit(&visitor.session, rule, uri.path())
     {
-        return refuse(error);
+        return closing(refuse(error));
     }
-    let is_counted = rule != Rule::Open && visitor.node.auth_mode() == AuthMode::On;
     request.extensions_mut().insert(visitor);
-    let mut response = router.oneshot(request).await.into_response();
-    if is_counted {
-        // The connection now counts against its user's quota, which an idle scraper must not use up.
-        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
-    }
+    closing(router.oneshot(request).await.into_response())
+}
+
+/// Closes the connection after the response. Simple probes read until then, and an idle scraper must not use up its
+/// user's connection quota.
+fn closing(mut response: Response) -> Response {
+    response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     response
 }
 
