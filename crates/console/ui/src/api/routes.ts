@@ -1,0 +1,91 @@
+// The routes of the JSON API. A read describes a source to poll; a change is sent at once.
+import { withQuery, type Query } from "../core/route";
+import { appendSeries } from "../core/series";
+import { change, get, post, type Source } from "./client";
+import type { paths } from "./schema";
+import type { Fault, HeatMap, Ranges, Schemas, Series, Session } from "./types";
+
+type Reads = {
+  [P in keyof paths as P extends `/api/v1/${infer Name}` ? Name : never]: paths[P] extends {
+    get: { responses: { 200: { content: { "application/json": infer Body } } } };
+  }
+    ? Body
+    : never;
+};
+
+function read<P extends keyof Reads>(path: P, query: Query = {}, id = ""): Source<Reads[P]> {
+  return { url: withQuery(path.replace(/\{\w+\}/, encodeURIComponent(id)), query) };
+}
+
+/** The newest points are fetched again, since some nodes may not have reported them yet. */
+const SERIES_OVERLAP = 3;
+
+function series(window: "hour" | "day", store?: string): Source<Series> {
+  const since = (since_ms?: number) => read("series", { window, store, since_ms });
+  return {
+    ...since(),
+    update: async (old) => {
+      const fresh = await get(since(old?.times_ms.at(-1 - SERIES_OVERLAP)));
+      return old ? appendSeries(old, fresh) : fresh;
+    },
+  };
+}
+
+/** Bucket bounds differ between responses, so the whole period is fetched, but only when it has a new column. */
+function heatMap(periodMs: number): Source<HeatMap> {
+  const since = (since_ms?: number) => read("heatmap", { since_ms });
+  const update = async (old?: HeatMap) => {
+    if (!old) return get(since());
+    const { meta, columns } = await get(since(old.columns.at(-1)?.time_ms));
+    return columns.length === 0 ? { ...old, meta } : get(since(meta.time_ms - periodMs));
+  };
+  return { ...since(), update };
+}
+
+const MAP_PAGE_SIZE = 10_000;
+const MAP_RANGES_MAX = 100_000;
+
+/** All pages of the compact list, joined. */
+function rangeMap(): Source<Ranges> {
+  const page = (offset?: number) => read("ranges", { form: "compact", limit: MAP_PAGE_SIZE, offset });
+  const update = async () => {
+    const all = await get(page());
+    while (all.compact && all.next_offset && all.next_offset < MAP_RANGES_MAX) {
+      const { compact, next_offset } = await get(page(all.next_offset));
+      if (!compact) break;
+      for (const list of ["ids", "starts", "leaders", "states"] as const) all.compact[list].push(...compact[list]);
+      for (const list of ["sizes", "loads"] as const) all.compact[list].push(...compact[list]);
+      all.next_offset = next_offset;
+    }
+    return all;
+  };
+  return { ...page(), update };
+}
+
+export const api = {
+  session: () => read("session"),
+  status: () => read("status"),
+  nodes: () => read("nodes"),
+  ranges: (query: Query) => read("ranges", query),
+  range: (id: string) => read("ranges/{id}", {}, id),
+  log: (id: string) => read("ranges/{id}/log", {}, id),
+  explain: (query: Query) => read("explain", query),
+  series,
+  heatMap,
+  rangeMap,
+  events: (query: Query) => read("events", query),
+  transactions: () => read("txns"),
+  transaction: (ts: string, key: string) => read("txns/{ts}", { key }, ts),
+  feeds: () => read("feeds"),
+  keys: (query: Query) => read("keys", query),
+  config: (store?: string) => read("config", { store }),
+  users: () => read("users"),
+  demo: () => read("demo"),
+
+  login: (body: Schemas["LoginRequest"]) => post("login", body) as Promise<Session>,
+  logout: () => post("logout", {}) as Promise<Session>,
+  drain: (store: string, undo: boolean) => change(`nodes/${store}/drain`, { undo }),
+  transferLeader: (range: string, store: string) => change(`ranges/${range}/transfer-leader`, { store }),
+  setSetting: (key: string, value: string) => change("config", { key, value }),
+  fault: (action: Fault, store?: string) => change("demo/faults", { action, store }),
+};

@@ -1,0 +1,18 @@
+import type { JSX } from "preact";
+import { NONE } from "../core/format";
+
+interface Props {
+  id: string | null | undefined;
+}
+
+export function NodeLink({ id }: Props): JSX.Element {
+  return id && id !== "0" ? <a href={`#/nodes/${id}`}>Node {id}</a> : <>{NONE}</>;
+}
+
+export function RangeLink({ id }: Props): JSX.Element {
+  return id ? <a href={`#/ranges/${id}`}>Range {id}</a> : <>{NONE}</>;
+}
+
+export function TxnLink({ id }: { id: string }): JSX.Element {
+  return <a href={`#/transactions?ts=${id}`}>{id}</a>;
+}

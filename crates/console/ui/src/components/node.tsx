@@ -1,0 +1,41 @@
+// Parts that describe a node.
+import type { JSX } from "preact";
+import type { Node } from "../api/types";
+import { bytes, duration, NONE } from "../core/format";
+import { Badge, State } from "./basics";
+
+const CERTIFICATE_WARNING_MS = 14 * 86_400_000;
+
+export function NodeState({ node }: { node: Node }): JSX.Element {
+  return (
+    <span class="row">
+      <State state={node.state} />
+      {node.disk_full && <Badge tone="bad">Disk full</Badge>}
+      {node.not_ready && <Badge tone="warn">Not ready</Badge>}
+      {node.old_build && <Badge tone="warn">Older build</Badge>}
+      {node.placement_leader && <Badge tone="accent">Placement leader</Badge>}
+    </span>
+  );
+}
+
+export function Disk({ node }: { node: Node }): JSX.Element {
+  if (node.capacity_bytes === 0) return <>{NONE}</>;
+  return (
+    <div>
+      <small class="muted">
+        {bytes(node.used_bytes)} of {bytes(node.capacity_bytes)}
+      </small>
+      <progress aria-label={`Disk of node ${node.store}`} value={node.used_bytes} max={node.capacity_bytes} />
+    </div>
+  );
+}
+
+export function Certificate({ node, now }: { node: Node; now: number }): JSX.Element {
+  if (node.certificate_expires_ms === null) return <>{NONE}</>;
+  const left = node.certificate_expires_ms - now;
+  return left <= 0 ? (
+    <State state="expired" />
+  ) : (
+    <Badge tone={left < CERTIFICATE_WARNING_MS ? "warn" : "neutral"}>{duration(left)} left</Badge>
+  );
+}

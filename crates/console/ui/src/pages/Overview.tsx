@@ -1,0 +1,122 @@
+import type { JSX } from "preact";
+import { api } from "../api/routes";
+import type { Node, Status } from "../api/types";
+import { Empty, Facts, PageHead, Prose } from "../components/basics";
+import { Icon } from "../components/Icon";
+import { NodeLink } from "../components/links";
+import { Disk, NodeState } from "../components/node";
+import { Panel } from "../components/Panel";
+import { count, label, plural } from "../core/format";
+import { Bank, useDemo } from "../demo/Bank";
+import { usePoll } from "../hooks/poll";
+import { useSession } from "../hooks/session";
+import { Charts, TRAFFIC } from "../panels/Charts";
+
+function Health({ status }: { status: Status }): JSX.Element {
+  const tone = ({ healthy: "good", degraded: "warn", unavailable: "bad" } as const)[status.verdict];
+  return (
+    <>
+      <div class={`verdict ${tone}`} role="status" aria-label="Verdict">
+        <Icon name={tone} />
+        <div>
+          <strong>{label(status.verdict)}</strong>
+          <p>
+            <Prose text={status.summary} />
+          </p>
+        </div>
+      </div>
+      {status.problems.length > 0 && (
+        <ul class="stack" aria-label="Problems">
+          {status.problems.map((problem, index) => (
+            <li key={index} class={`notice ${tone}`}>
+              <p class="row spread">
+                <b>
+                  <Prose text={problem.message} />
+                </b>
+                {problem.store && <NodeLink id={problem.store} />}
+              </p>
+              <Prose text={problem.hint} />
+            </li>
+          ))}
+        </ul>
+      )}
+      {status.notes.map((note) => (
+        <p key={note} class="muted">
+          <Prose text={note} />
+        </p>
+      ))}
+      {status.nodes_up === null ? (
+        <p class="muted">Cluster totals need a placement leader. This page shows what the remaining nodes report.</p>
+      ) : (
+        <Facts
+          large
+          items={{
+            "Nodes up": `${status.nodes_up} of ${status.nodes_up + (status.nodes_down ?? 0)}`,
+            Ranges: count(status.ranges),
+            Leaderless: <ProblemRanges filter="leaderless" total={status.leaderless} />,
+            "Under-replicated": <ProblemRanges filter="under_replicated" total={status.under_replicated} />,
+            "Changes in progress": count(status.operators),
+            "Replication factor": count(status.replication_factor),
+          }}
+        />
+      )}
+    </>
+  );
+}
+
+function ProblemRanges({ filter, total }: { filter: string; total: number | null }): JSX.Element {
+  return total ? <a href={`#/ranges?filter=${filter}`}>{count(total)}</a> : <>{count(total)}</>;
+}
+
+function Zones({ nodes }: { nodes: Node[] }): JSX.Element {
+  const members = nodes.filter((node) => node.state !== "decommissioned").sort((a, b) => a.zone.localeCompare(b.zone));
+  if (members.length === 0) return <Empty>No nodes are known.</Empty>;
+  return (
+    <ul class="cards">
+      {members.map((node) => (
+        <li key={node.store} class="card" aria-label={`Node ${node.store}`}>
+          <div class="row spread">
+            <h3>
+              <NodeLink id={node.store} />
+            </h3>
+            <NodeState node={node} />
+          </div>
+          <p class="muted">
+            {node.zone ? (
+              <>
+                Zone <bdi>{node.zone}</bdi>
+              </>
+            ) : (
+              "No zone"
+            )}{" "}
+            · {node.address}
+          </p>
+          <p>
+            {plural(node.leaders, "leader")} · {plural(node.replicas, "replica")}
+          </p>
+          <Disk node={node} />
+        </li>
+      ))}
+    </ul>
+  );
+}
+
+export function Overview(): JSX.Element {
+  const status = usePoll(api.status());
+  const nodes = usePoll(api.nodes());
+  const demo = useDemo();
+  const session = useSession();
+  return (
+    <>
+      <PageHead title="Overview" about={<>The cluster as seen from {session.node}</>} />
+      {demo && <Bank demo={demo} />}
+      <Panel title="Cluster health" source={status}>
+        {(data) => <Health status={data} />}
+      </Panel>
+      <Charts title="Traffic" charts={TRAFFIC} />
+      <Panel title="Nodes by zone" source={nodes}>
+        {(data) => <Zones nodes={data.nodes} />}
+      </Panel>
+    </>
+  );
+}

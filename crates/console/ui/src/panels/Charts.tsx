@@ -1,0 +1,84 @@
+import type { JSX } from "preact";
+import { useMemo, useState } from "preact/hooks";
+import { api } from "../api/routes";
+import type { Series } from "../api/types";
+import { Choice, Empty } from "../components/basics";
+import { Chart } from "../components/Chart";
+import { Panel } from "../components/Panel";
+import { bytes, compact, duration } from "../core/format";
+import { usePoll } from "../hooks/poll";
+
+/** `series` names one series to draw for each node, or labels several series of the whole cluster. */
+interface Spec {
+  title: string;
+  format: (value: number) => string;
+  series: string | Record<string, string>;
+}
+
+export const TRAFFIC: Spec[] = [
+  {
+    title: "Requests per second",
+    format: compact,
+    series: { reads: "Reads", writes: "Writes", conflicts: "Conflicts" },
+  },
+  {
+    title: "Request latency",
+    format: duration,
+    series: { latency_p50_ms: "Median", latency_p99_ms: "99th percentile" },
+  },
+];
+
+export const RESOURCES: Spec[] = [
+  { title: "Log sync time", format: duration, series: "sync_ms" },
+  { title: "Leaders", format: compact, series: "leaders" },
+  { title: "CPU cores", format: compact, series: "cpu_cores" },
+  { title: "Memory", format: bytes, series: "memory_bytes" },
+  { title: "Raft entries applied per second", format: compact, series: "commits" },
+  { title: "Disk used", format: bytes, series: "disk_used_bytes" },
+];
+
+const PERIODS = { recent: "5 min", hour: "1 hour", day: "1 day" };
+const PERIOD_MS = { recent: 300_000, hour: 3_600_000, day: 86_400_000 };
+
+function Plots({ data, charts, periodMs }: { data: Series; charts: Spec[]; periodMs: number }): JSX.Element {
+  const plots = useMemo(() => {
+    const since = (data.times_ms.at(-1) ?? 0) - periodMs;
+    const from = data.times_ms.findIndex((time) => time >= since);
+    const times = data.times_ms.slice(from);
+    const line = (name: string, values?: (number | null)[]) => ({
+      name,
+      values: values?.slice(from) ?? times.map(() => null),
+    });
+    return charts.map(({ series, ...chart }) => ({
+      ...chart,
+      times,
+      lines:
+        typeof series === "string"
+          ? data.nodes.map((node) => line(`Node ${node.store}`, node.values[series]))
+          : Object.entries(series).map(([key, name]) => line(name, data.cluster[key])),
+    }));
+  }, [data, charts, periodMs]);
+  if (data.times_ms.length < 2)
+    return <Empty>There is not enough history yet. Nodes record a point every {duration(data.step_ms)}.</Empty>;
+  return (
+    <div class="columns">
+      {plots.map((plot) => (
+        <Chart key={plot.title} {...plot} />
+      ))}
+    </div>
+  );
+}
+
+export function Charts({ title, charts, store }: { title: string; charts: Spec[]; store?: string }): JSX.Element {
+  const [period, setPeriod] = useState<keyof typeof PERIODS>("recent");
+  const series = usePoll(api.series(period === "day" ? "day" : "hour", store));
+  return (
+    <Panel
+      title={title}
+      source={series}
+      actions={<Choice name="Period" options={PERIODS} value={period} onChange={setPeriod} />}
+    >
+      {(data) => <Plots data={data} charts={charts} periodMs={PERIOD_MS[period]} />}
+    </Panel>
+  );
+}

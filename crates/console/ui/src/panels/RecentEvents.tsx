@@ -1,0 +1,45 @@
+import type { JSX } from "preact";
+import { api } from "../api/routes";
+import { Empty, Prose, State, Time } from "../components/basics";
+import { Panel } from "../components/Panel";
+import { withQuery } from "../core/route";
+import { usePoll } from "../hooks/poll";
+
+const EVENTS_MAX = 20;
+
+export function RecentEvents(subject: { range: string } | { store: string }): JSX.Element {
+  return (
+    <Panel
+      title="Events"
+      source={usePoll(api.events({ ...subject, limit: EVENTS_MAX }))}
+      actions={
+        <a href={withQuery("#/events", subject)} aria-label="All events">
+          All
+        </a>
+      }
+    >
+      {({ events }) =>
+        events.length === 0 ? (
+          <Empty>No recent events.</Empty>
+        ) : (
+          <ol class="timeline" tabIndex={0} aria-label="Recent events">
+            {events.map((event, index) => (
+              <li key={index}>
+                <p class="row">
+                  <Time at={event.time_ms} />
+                  <State state={event.kind} />
+                  <span class="muted">
+                    {"range" in subject ? `Node ${event.store}` : event.range && `Range ${event.range}`}
+                  </span>
+                </p>
+                <p>
+                  <Prose text={event.text} />
+                </p>
+              </li>
+            ))}
+          </ol>
+        )
+      }
+    </Panel>
+  );
+}
