@@ -5,6 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use cribwork_backup::RestorePoint;
+pub(crate) use cribwork_console::shapes::parse_bound as bound;
 use cribwork_server::{parse_duration, parse_size};
 use cribwork_types::Timestamp;
 
@@ -15,20 +16,6 @@ pub(crate) fn key(text: &str) -> Result<Bytes, String> {
         return Err("a key must not be empty".to_owned());
     }
     Ok(key)
-}
-
-/// Parses one bound of a span. Like a key, but empty means unbounded.
-pub(crate) fn bound(text: &str) -> Result<Bytes, String> {
-    let Some(digits) = text.strip_prefix("0x") else {
-        return Ok(Bytes::copy_from_slice(text.as_bytes()));
-    };
-    if digits.len() % 2 == 1 {
-        return Err("odd number of hexadecimal digits".to_owned());
-    }
-    let digit = |c: u8| (c as char).to_digit(16).map(|value| value as u8);
-    let pair = |pair: &[u8]| Some(digit(pair[0])? << 4 | digit(pair[1])?);
-    let bytes: Option<Vec<u8>> = digits.as_bytes().chunks_exact(2).map(pair).collect();
-    bytes.map(Bytes::from).ok_or_else(|| "expected hexadecimal digits after 0x".to_owned())
 }
 
 /// Parses a duration such as `10s` or `500ms`.

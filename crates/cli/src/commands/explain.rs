@@ -1,78 +1,30 @@
 //! `explain`: the placement driver's decisions and their reasons.
 
-use cribwork_proto::cribwork::admin;
 use cribwork_proto::cribwork::admin::explain_request::Subject;
-use serde::Serialize;
 
 use crate::args::{Explain, Format};
 use crate::context::Context;
 use crate::output::failure::Failure;
 use crate::output::{escaped_lines, line, print_fields};
 
-#[derive(Debug, Serialize)]
-struct Candidate {
-    store: u64,
-    score: u64,
-    /// Null for the chosen store.
-    rejected_because: Option<String>,
-}
+type Explanation = cribwork_console::shapes::Explanation<u64>;
 
-#[derive(Debug, Serialize)]
-struct Decision {
-    time_ms: u64,
-    scheduler: String,
-    /// Null if no store was chosen.
-    chosen: Option<u64>,
-    candidates: Vec<Candidate>,
-    summary: String,
-}
-
-#[derive(Debug, Serialize)]
-struct Explanation {
-    subject: String,
-    decisions: Vec<Decision>,
-}
-
-impl From<admin::ExplainResponse> for Explanation {
-    fn from(response: admin::ExplainResponse) -> Self {
-        let candidate = |it: admin::CandidateInfo| Candidate {
-            store: it.store,
-            score: it.score,
-            rejected_because: Some(it.rejected_because).filter(|why| !why.is_empty()),
+/// The text output. Times are relative to the last entry, which is the current assessment.
+fn text(explanation: &Explanation) -> String {
+    let now = explanation.decisions.last().map_or(0, |last| last.time_ms);
+    let mut lines = Vec::new();
+    for decision in &explanation.decisions {
+        let when = match now.saturating_sub(decision.time_ms) {
+            0 => "now".to_owned(),
+            age => format!("{:.1}s ago", age as f64 / 1000.0),
         };
-        let decision = |it: admin::DecisionInfo| Decision {
-            time_ms: it.time_ms,
-            scheduler: it.scheduler,
-            chosen: Some(it.chosen_store).filter(|store| *store != 0),
-            candidates: it.candidates.into_iter().map(candidate).collect(),
-            summary: it.summary,
-        };
-        let decisions = response.decisions.into_iter().map(decision).collect();
-        Self { subject: response.subject, decisions }
-    }
-}
-
-impl Explanation {
-    /// The text output. Times are relative to the last entry, which is the current assessment.
-    fn text(&self) -> String {
-        let now = self.decisions.last().map_or(0, |last| last.time_ms);
-        let mut lines = Vec::new();
-        for decision in &self.decisions {
-            let when = match now.saturating_sub(decision.time_ms) {
-                0 => "now".to_owned(),
-                age => format!("{:.1}s ago", age as f64 / 1000.0),
-            };
-            lines.push(format!("{when}  {}: {}", decision.scheduler, decision.summary));
-            for candidate in &decision.candidates {
-                let why = candidate.rejected_because.as_deref().unwrap_or("chosen");
-                lines.push(format!(
-                    "    store {} (score {}): {why}",
-                    candidate.store, candidate.score
-                ));
-            }
+        lines.push(format!("{when}  {}: {}", decision.scheduler, decision.summary));
+        for candidate in &decision.candidates {
+            let why = candidate.rejected_because.as_deref().unwrap_or("chosen");
+            lines.push(format!("    store {} (score {}): {why}", candidate.store, candidate.score));
         }
-        lines.join("\n")
     }
+    lines.join("\n")
 }
 
 pub(crate) async fn explain(context: &Context, subject: Explain) -> Result<(), Failure> {
@@ -83,12 +35,14 @@ pub(crate) async fn explain(context: &Context, subject: Explain) -> Result<(), F
     let explanation = Explanation::from(context.admin().explain(subject).await?);
     match context.global.output {
         Format::Json => print_fields(Format::Json, &explanation),
-        Format::Table => line(escaped_lines(&explanation.text()).as_bytes()),
+        Format::Table => line(escaped_lines(&text(&explanation)).as_bytes()),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use cribwork_proto::cribwork::admin;
+
     use super::*;
 
     fn response() -> admin::ExplainResponse {
@@ -122,7 +76,7 @@ mod tests {
 
     #[test]
     fn explanations_print_in_time_order() {
-        let text = Explanation::from(response()).text();
+        let text = text(&Explanation::from(response()));
         let lines: Vec<_> = text.lines().collect();
         assert_eq!(lines[0], "1.5s ago  repair: range 1: it has its 3 replicas");
         assert_eq!(lines[1], "    store 2 (score 7): is down");

@@ -1,16 +1,15 @@
 //! Everything that the program prints.
 //!
-//! - `escape`: escapes control characters and encodes bytes as hexadecimal.
 //! - `failure`: the error type of all commands.
 //! - `print`: tables and JSON on stdout, notes and warnings on stderr.
 //! - `logging`: the log and status lines.
 //! - `shapes`: the JSON documents and tables that several commands share.
 
-mod escape;
 pub(crate) mod failure;
 pub(crate) mod logging;
 mod print;
 pub(crate) mod shapes;
 
-pub(crate) use self::escape::{as_argument, escaped, escaped_lines, hex, is_control};
+pub(crate) use cribwork_console::shapes::{as_argument, escaped, escaped_lines, hex, is_control};
+
 pub(crate) use self::print::{bytes, line, note, print, print_fields, render, table, warn};

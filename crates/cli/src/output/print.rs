@@ -4,11 +4,11 @@ use std::fmt;
 use std::io::{ErrorKind, Write};
 
 use comfy_table::{Row, Table, presets};
+use cribwork_console::shapes::escaped;
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
-use super::escape::escaped;
 use crate::args::{Format, Global, LogStyle};
 use crate::output::failure::Failure;
 

@@ -3,14 +3,18 @@
 
 use bytes::Bytes;
 use comfy_table::Table;
+pub(crate) use cribwork_console::shapes::Setting;
+use cribwork_console::shapes::{self, plain};
 use cribwork_proto::cribwork::admin;
-use cribwork_server::health::Survey;
-use cribwork_types::key;
-use cribwork_types::namespace::Name;
 use serde::Serialize;
 
 use crate::output::hex;
 use crate::output::table;
+
+pub(crate) type Status = shapes::Status<u64>;
+pub(crate) type Node = shapes::Node<u64>;
+pub(crate) type Range = shapes::Range<u64>;
+pub(crate) type Transferred = shapes::Transferred<u64>;
 
 /// The output of `init`.
 #[derive(Debug, Serialize)]
@@ -24,164 +28,6 @@ impl From<admin::InitResponse> for Created {
     fn from(response: admin::InitResponse) -> Self {
         Self { cluster_id: response.cluster_id, stores: response.stores, ranges: response.ranges }
     }
-}
-
-/// The figures of `status`. Those that come from the placement driver are null if it does not respond.
-#[derive(Debug, Serialize)]
-pub(crate) struct Status {
-    cluster_id: Option<u64>,
-    nodes_up: Option<u32>,
-    nodes_down: Option<u32>,
-    ranges: Option<u64>,
-    under_replicated: Option<u64>,
-    leaderless: Option<u64>,
-    operators: Option<u64>,
-    tso_physical_ms: Option<u64>,
-    placement_stores: Option<Vec<u64>>,
-    placement_leader: Option<u64>,
-    nodes_full: Option<u32>,
-    feature_level: Option<u32>,
-    /// The last three are also null if the placement leader was not reached directly, or runs an older build.
-    replication_factor: Option<u32>,
-    below_factor: Option<u64>,
-    without_quorum: Option<u64>,
-}
-
-impl Status {
-    pub(crate) fn new(survey: &Survey) -> Self {
-        let status = survey.placement.as_ref().map(|view| &view.status);
-        let figures = survey.figures();
-        Self {
-            cluster_id: survey.cluster(),
-            nodes_up: status.map(|it| it.nodes_up),
-            nodes_down: status.map(|it| it.nodes_down),
-            ranges: status.map(|it| it.ranges),
-            under_replicated: status.map(|it| it.under_replicated),
-            leaderless: status.map(|it| it.leaderless),
-            operators: status.map(|it| it.operators),
-            tso_physical_ms: status.map(|it| it.tso_physical_ms),
-            placement_stores: status.map(|it| it.placement_stores.clone()),
-            placement_leader: status.map(|it| it.placement_leader),
-            nodes_full: status.map(|it| it.nodes_full),
-            feature_level: status.map(|it| it.feature_level),
-            replication_factor: figures.map(|it| it.replication_factor),
-            below_factor: figures.map(|it| it.below_factor),
-            without_quorum: figures.map(|it| it.without_quorum),
-        }
-    }
-}
-
-/// A row of `nodes`.
-#[derive(Debug, Serialize)]
-pub(crate) struct Node {
-    store: u64,
-    address: String,
-    http: String,
-    zone: String,
-    state: String,
-    leaders: u64,
-    replicas: u64,
-    used_bytes: u64,
-    capacity_bytes: u64,
-    disk_full: bool,
-    /// Null if the node did not respond, or its build does not report a version.
-    version: Option<String>,
-    /// The TLS level that the node enforces; null if it did not respond.
-    tls: Option<String>,
-    /// Open client connections without TLS; null unless the node has certificates.
-    plaintext_connections: Option<u64>,
-}
-
-impl Node {
-    pub(crate) fn new(node: admin::NodeInfo, survey: &Survey) -> Self {
-        let report = survey.report(node.store);
-        let version = report.map(|report| report.version.clone());
-        Self {
-            tls: report.map(|it| if it.tls.is_empty() { "off" } else { &it.tls }.to_owned()),
-            plaintext_connections: report.and_then(|it| it.plaintext_connections),
-            version: version.filter(|version| !version.is_empty()),
-            store: node.store,
-            address: node.address,
-            http: node.http,
-            zone: node.zone,
-            state: node.state,
-            leaders: node.leaders,
-            replicas: node.replicas,
-            used_bytes: node.used_bytes,
-            capacity_bytes: node.capacity_bytes,
-            disk_full: node.disk_full,
-        }
-    }
-}
-
-#[derive(Debug, Serialize)]
-struct Replica {
-    id: u64,
-    store: u64,
-    role: String,
-}
-
-/// A row of `ranges`. The bounds are encoded keys, in hexadecimal; an empty end means unbounded.
-#[derive(Debug, Serialize)]
-pub(crate) struct Range {
-    id: u64,
-    start_hex: String,
-    end_hex: String,
-    conf_ver: u64,
-    version: u64,
-    /// 0 if the range has no leader.
-    leader_store: u64,
-    replicas: Vec<Replica>,
-    size_bytes: u64,
-    state: String,
-    /// The decoded bounds, for the table.
-    #[serde(skip)]
-    plain: (String, String),
-}
-
-impl From<admin::RangeInfo> for Range {
-    fn from(range: admin::RangeInfo) -> Self {
-        let replica = |replica: admin::ReplicaInfo| Replica {
-            id: replica.id,
-            store: replica.store,
-            role: replica.role,
-        };
-        Self {
-            id: range.id,
-            start_hex: hex(&range.start),
-            end_hex: hex(&range.end),
-            conf_ver: range.conf_ver,
-            version: range.version,
-            leader_store: range.leader_store,
-            replicas: range.replicas.into_iter().map(replica).collect(),
-            size_bytes: range.size_bytes,
-            state: range.state,
-            plain: (plain_bound(&range.start, "-inf"), plain_bound(&range.end, "+inf")),
-        }
-    }
-}
-
-fn plain_bound(bound: &[u8], empty: &str) -> String {
-    if bound.is_empty() {
-        return empty.to_owned();
-    }
-    match key::decode(bound) {
-        Ok(plain) => namespace_bound(&plain).unwrap_or_else(|| plain.escape_ascii().to_string()),
-        Err(_) => format!("0x{}", hex(bound)),
-    }
-}
-
-/// `etcd:NAME` for the decoded start of a namespace's head, and `etcd:NAME/HEX` for that of a segment.
-fn namespace_bound(plain: &[u8]) -> Option<String> {
-    // The start of a head has whole groups of eight bytes, and at most six of them.
-    (1..=6).find_map(|groups| {
-        let (head, rest) = plain.split_at_checked(8 * groups)?;
-        let name = Name::of_head(&key::encode(head))?;
-        Some(match rest.is_empty() {
-            true => format!("etcd:{name}"),
-            false => format!("etcd:{name}/{}", hex(rest)),
-        })
-    })
 }
 
 /// The output of `split`.
@@ -200,27 +46,6 @@ impl From<admin::SplitResponse> for Split {
 impl Split {
     pub(crate) fn ranges(&self) -> impl Iterator<Item = &Range> {
         self.left.iter().chain(&self.right)
-    }
-}
-
-/// The output of `transfer-leader`.
-#[derive(Debug, Serialize)]
-pub(crate) struct Transferred {
-    pub(crate) range: u64,
-    pub(crate) store: u64,
-}
-
-/// A row of `config`.
-#[derive(Debug, Serialize)]
-pub(crate) struct Setting {
-    key: String,
-    value: String,
-    meaning: String,
-}
-
-impl From<admin::Setting> for Setting {
-    fn from(setting: admin::Setting) -> Self {
-        Self { key: setting.key, value: setting.value, meaning: setting.meaning }
     }
 }
 
@@ -246,7 +71,6 @@ pub(crate) struct Pair {
 impl Pair {
     pub(crate) fn new((key, value): (Bytes, Bytes)) -> Self {
         let text = |bytes: &Bytes| std::str::from_utf8(bytes).ok().map(str::to_owned);
-        let plain = |bytes: &Bytes| text(bytes).unwrap_or_else(|| bytes.escape_ascii().to_string());
         Self {
             plain: (plain(&key), plain(&value)),
             key_hex: hex(&key),
@@ -346,7 +170,8 @@ pub(crate) fn size(bytes: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use cribwork_server::health::PlacementView;
+    use cribwork_server::health::{PlacementView, Survey};
+    use cribwork_types::key;
 
     use super::*;
 
@@ -412,16 +237,5 @@ mod tests {
     #[test]
     fn sizes_are_human_readable() {
         assert_eq!([size(0), size(1023), size(1536)], ["0B", "1023B", "1.5KiB"]);
-    }
-
-    #[test]
-    fn the_bounds_of_a_namespace_show_its_name() {
-        for text in ["a", "default", &"z".repeat(32)] {
-            let name: Name = text.parse().unwrap();
-            let segment = [name.prefix(), &key::encode(&[1, 2])].concat();
-            assert_eq!(plain_bound(name.start(), ""), format!("etcd:{text}"));
-            assert_eq!(plain_bound(&segment, ""), format!("etcd:{text}/0102"));
-        }
-        assert_eq!(plain_bound(&key::encode(b"a longer user key"), ""), "a longer user key");
     }
 }

@@ -1,6 +1,7 @@
 //! Converts arguments to key spans.
 
 use bytes::Bytes;
+pub(crate) use cribwork_console::shapes::with_prefix;
 use cribwork_types::KeyRange;
 
 use crate::args::{Delete, Keys, Span};
@@ -12,16 +13,6 @@ pub(super) enum Target {
     Key(Bytes),
     Span(KeyRange),
     All,
-}
-
-/// All keys that begin with `prefix`.
-pub(crate) fn with_prefix(prefix: Bytes) -> KeyRange {
-    let kept = prefix.iter().rposition(|byte| *byte < 0xFF).map_or(0, |last| last + 1);
-    let mut end = prefix[..kept].to_vec();
-    if let Some(last) = end.last_mut() {
-        *last += 1;
-    }
-    KeyRange::new(prefix, end)
 }
 
 /// The spans of `--prefix` and `--span`; none if neither is given.
@@ -76,15 +67,6 @@ pub(super) fn to_delete(delete: Delete) -> Result<Target, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_prefix_ends_above_its_last_key() {
-        let end = |prefix: &'static [u8]| with_prefix(Bytes::from_static(prefix)).end;
-        assert_eq!(end(b"user/"), &b"user0"[..]);
-        assert_eq!(end(b"a\xff\xff"), &b"b"[..]);
-        assert_eq!(end(b"\xff"), &b""[..]);
-        assert_eq!(end(b""), &b""[..]);
-    }
 
     #[test]
     fn empty_arguments_do_not_remove_everything() {

@@ -1,309 +1,75 @@
 //! `txn show`: the status of a transaction, derived from its locks and its commit and rollback records.
 
-use bytes::Bytes;
-use cribwork_client::{Client, ClientError, TxnRecords};
-use cribwork_proto::cribwork::txn::Trace;
-use cribwork_proto::kvrpcpb::{LockInfo, Op};
-use cribwork_types::{KeyRange, RangeId, Timestamp};
+use cribwork_client::{Client, ClientError};
+use cribwork_console::shapes::{TxnReport, TxnScan, seconds};
+use cribwork_types::{KeyRange, Timestamp};
 use indicatif::{ProgressBar, ProgressStyle};
-use serde::Serialize;
 
 use crate::args::{Format, Show};
 use crate::context::Context;
 use crate::output::failure::Failure;
-use crate::output::hex;
 use crate::output::{line, print_fields, render, table};
 
-/// The status of a transaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-enum State {
-    Running,
-    /// Its locks have expired without a heartbeat, and have not been resolved yet.
-    Waiting,
-    Committed,
-    RolledBack,
-    Unknown,
-}
-
-#[derive(Debug, Serialize)]
-struct LockRow {
-    /// Null if it is not UTF-8.
-    key: Option<String>,
-    key_hex: String,
-    range: u64,
-    kind: &'static str,
-    primary_hex: String,
-    ttl_left_ms: u64,
-    for_update_ts: u64,
-    min_commit_ts: u64,
-    async_commit: bool,
-    /// Set only on the primary lock of an async commit.
-    secondaries_hex: Vec<String>,
-}
-
-#[derive(Debug, Serialize)]
-struct RecordRow {
-    key: Option<String>,
-    key_hex: String,
-    range: u64,
-    kind: &'static str,
-    commit_ts: u64,
-}
-
-#[derive(Debug, Serialize)]
-struct Report {
-    start_ts: u64,
-    age_ms: u64,
-    state: State,
-    verdict: String,
-    /// Null unless the transaction is committed.
-    commit_ts: Option<u64>,
-    locked: u64,
-    committed: u64,
-    rolled_back: u64,
-    locks: Vec<LockRow>,
-    records: Vec<RecordRow>,
-}
-
-/// The scan results: counts of all locks and records, and up to `limit` of each.
-#[derive(Debug, Default)]
-struct TxnScan {
-    limit: usize,
-    locks: Vec<(RangeId, LockInfo)>,
-    records: Vec<(RangeId, Trace)>,
-    locked: u64,
-    committed: u64,
-    rolled_back: u64,
-    commit_ts: u64,
-    /// The primary key, once any lock has named it, and the lock on that key.
-    primary_key: Option<Bytes>,
-    primary: Option<LockInfo>,
-    /// The number of async commit locks, and the largest `min_commit_ts` of any lock.
-    in_async_commit: u64,
-    min_commit_ts: u64,
-    /// The largest TTL of any lock, because heartbeats extend only the primary lock.
-    ttl_ms: u64,
-}
-
-impl TxnScan {
-    fn add(&mut self, part: TxnRecords) {
-        for lock in part.locks {
-            self.locked += 1;
-            self.in_async_commit += u64::from(lock.use_async_commit);
-            self.min_commit_ts = self.min_commit_ts.max(lock.min_commit_ts);
-            self.ttl_ms = self.ttl_ms.max(lock.lock_ttl);
-            self.primary_key = Some(lock.primary_lock.clone());
-            if lock.key == lock.primary_lock {
-                self.primary = Some(lock.clone());
-            }
-            if self.locks.len() < self.limit {
-                self.locks.push((part.range, lock));
-            }
+fn text(report: &TxnReport<u64>) -> String {
+    let TxnReport { start_ts, verdict, locked, committed, rolled_back, .. } = report;
+    let mut parts = vec![
+        format!("transaction {start_ts}, started {} ago", seconds(report.age_ms)),
+        verdict.clone(),
+        format!("keys: {locked} locked, {committed} committed, {rolled_back} rolled back"),
+    ];
+    let name = |key: &Option<String>, hex: &str| match key {
+        Some(key) => key.clone(),
+        None => format!("0x{hex}"),
+    };
+    if !report.locks.is_empty() {
+        let mut rows =
+            table(["LOCKED KEY", "RANGE", "KIND", "TTL LEFT", "MIN COMMIT TS", "PRIMARY"]);
+        for lock in &report.locks {
+            let primary = match (lock.primary_hex == lock.key_hex, lock.async_commit) {
+                (true, true) => format!("this (secondaries: {})", lock.secondaries_hex.len()),
+                (true, false) => "this".to_owned(),
+                (false, _) => format!("0x{}", lock.primary_hex),
+            };
+            rows.add_row(vec![
+                name(&lock.key, &lock.key_hex),
+                lock.range.to_string(),
+                lock.kind.to_owned(),
+                seconds(lock.ttl_left_ms),
+                lock.min_commit_ts.to_string(),
+                primary,
+            ]);
         }
-        for record in part.records {
-            match record.op() {
-                Op::Rollback => self.rolled_back += 1,
-                _ => {
-                    self.committed += 1;
-                    self.commit_ts = record.commit_ts;
-                }
-            }
-            if self.records.len() < self.limit {
-                self.records.push((part.range, record));
-            }
-        }
+        parts.push(render(&rows));
     }
-
-    /// The commit timestamp, if this is an async commit whose keys are all prewritten.
-    fn committed_by_locks(&self) -> Option<u64> {
-        let primary = self.primary.as_ref().filter(|lock| lock.use_async_commit)?;
-        let all = primary.secondaries.len() as u64 + 1;
-        (self.in_async_commit == all && self.locked == all).then_some(self.min_commit_ts)
+    if !report.records.is_empty() {
+        let mut rows = table(["KEY", "RANGE", "KIND", "COMMIT TS"]);
+        for record in &report.records {
+            rows.add_row(vec![
+                name(&record.key, &record.key_hex),
+                record.range.to_string(),
+                record.kind.to_owned(),
+                record.commit_ts.to_string(),
+            ]);
+        }
+        parts.push(render(&rows));
     }
-
-    /// Returns the status and a description. `now` must be a timestamp from after the scan.
-    fn status(&self, ts: Timestamp, now: Timestamp, safe_point: Timestamp) -> (State, String) {
-        let rest = match self.locked {
-            0 => String::new(),
-            count => format!("; {count} of its keys stay locked until they are next accessed"),
-        };
-        if self.committed > 0 {
-            return (State::Committed, format!("committed at {}{rest}", self.commit_ts));
-        }
-        if self.rolled_back > 0 {
-            return (State::RolledBack, format!("rolled back{rest}"));
-        }
-        if let Some(commit_ts) = self.committed_by_locks() {
-            let why = "all its keys are prewritten for async commit";
-            return (State::Committed, format!("committed at {commit_ts}: {why}"));
-        }
-        let end_ms = ts.physical_ms().saturating_add(self.ttl_ms);
-        let now_ms = now.physical_ms();
-        if self.locked > 0 && end_ms >= now_ms {
-            let left = seconds(end_ms - now_ms);
-            return (State::Running, format!("running: its locks are valid for at least {left}"));
-        }
-        if self.locked > 0 {
-            let late = seconds(now_ms - end_ms);
-            let why = "the next transaction to access its keys will resolve them";
-            let verdict =
-                format!("waiting for its client, but its locks expired {late} ago: {why}");
-            return (State::Waiting, verdict);
-        }
-        let why = if ts > now {
-            "this timestamp is in the future".to_owned()
-        } else if ts <= safe_point {
-            format!(
-                "its records may have been garbage collected; the GC safe point is {safe_point}"
-            )
-        } else {
-            "no locks or records found; it may be read-only, or may not have locked a key yet"
-                .to_owned()
-        };
-        (State::Unknown, format!("unknown: {why}"))
-    }
-
-    fn report(self, ts: Timestamp, now: Timestamp, safe_point: Timestamp) -> Report {
-        let (state, verdict) = self.status(ts, now, safe_point);
-        let commit_ts = match self.committed {
-            0 => self.committed_by_locks(),
-            _ => Some(self.commit_ts),
-        };
-        let now_ms = now.physical_ms();
-        let lock = |(range, lock): (RangeId, LockInfo)| LockRow {
-            key: text(&lock.key),
-            key_hex: hex(&lock.key),
-            range: range.get(),
-            kind: kind(lock.lock_type()),
-            primary_hex: hex(&lock.primary_lock),
-            ttl_left_ms: ts.physical_ms().saturating_add(lock.lock_ttl).saturating_sub(now_ms),
-            for_update_ts: lock.lock_for_update_ts,
-            min_commit_ts: lock.min_commit_ts,
-            async_commit: lock.use_async_commit,
-            secondaries_hex: lock.secondaries.iter().map(|key| hex(key)).collect(),
-        };
-        let record = |(range, record): (RangeId, Trace)| RecordRow {
-            key: text(&record.key),
-            key_hex: hex(&record.key),
-            range: range.get(),
-            kind: kind(record.op()),
-            commit_ts: record.commit_ts,
-        };
-        Report {
-            start_ts: ts.get(),
-            age_ms: now_ms.saturating_sub(ts.physical_ms()),
-            state,
-            verdict,
-            commit_ts: commit_ts.filter(|_| state == State::Committed),
-            locked: self.locked,
-            committed: self.committed,
-            rolled_back: self.rolled_back,
-            locks: self.locks.into_iter().map(lock).collect(),
-            records: self.records.into_iter().map(record).collect(),
-        }
-    }
-}
-
-fn text(key: &Bytes) -> Option<String> {
-    std::str::from_utf8(key).ok().map(str::to_owned)
-}
-
-fn kind(op: Op) -> &'static str {
-    match op {
-        Op::Put | Op::Insert => "put",
-        Op::Del => "delete",
-        Op::Lock | Op::SharedLock | Op::CheckNotExists => "lock",
-        Op::PessimisticLock | Op::SharedPessimisticLock => "pessimistic",
-        Op::Rollback => "rollback",
-    }
-}
-
-fn seconds(ms: u64) -> String {
-    format!("{:.1}s", ms as f64 / 1000.0)
-}
-
-impl Report {
-    fn text(&self) -> String {
-        let Self { start_ts, verdict, locked, committed, rolled_back, .. } = self;
-        let mut parts = vec![
-            format!("transaction {start_ts}, started {} ago", seconds(self.age_ms)),
-            verdict.clone(),
-            format!("keys: {locked} locked, {committed} committed, {rolled_back} rolled back"),
-        ];
-        let name = |key: &Option<String>, hex: &str| match key {
-            Some(key) => key.clone(),
-            None => format!("0x{hex}"),
-        };
-        if !self.locks.is_empty() {
-            let mut rows =
-                table(["LOCKED KEY", "RANGE", "KIND", "TTL LEFT", "MIN COMMIT TS", "PRIMARY"]);
-            for lock in &self.locks {
-                let primary = match (lock.primary_hex == lock.key_hex, lock.async_commit) {
-                    (true, true) => format!("this (secondaries: {})", lock.secondaries_hex.len()),
-                    (true, false) => "this".to_owned(),
-                    (false, _) => format!("0x{}", lock.primary_hex),
-                };
-                rows.add_row(vec![
-                    name(&lock.key, &lock.key_hex),
-                    lock.range.to_string(),
-                    lock.kind.to_owned(),
-                    seconds(lock.ttl_left_ms),
-                    lock.min_commit_ts.to_string(),
-                    primary,
-                ]);
-            }
-            parts.push(render(&rows));
-        }
-        if !self.records.is_empty() {
-            let mut rows = table(["KEY", "RANGE", "KIND", "COMMIT TS"]);
-            for record in &self.records {
-                rows.add_row(vec![
-                    name(&record.key, &record.key_hex),
-                    record.range.to_string(),
-                    record.kind.to_owned(),
-                    record.commit_ts.to_string(),
-                ]);
-            }
-            parts.push(render(&rows));
-        }
-        parts.join("\n")
-    }
+    parts.join("\n")
 }
 
 pub(crate) async fn show(context: &Context, args: Show) -> Result<(), Failure> {
     let client = context.connect().await?;
     let ts = Timestamp(args.ts);
-    let mut found = TxnScan { limit: args.limit, ..TxnScan::default() };
+    let mut found = TxnScan::new(args.limit);
     match args.key {
         None => find_all(context, &client, ts, &mut found).await?,
-        Some(key) => {
-            find_on(&client, ts, &key, &mut found).await?;
-            if let Some(primary) = found.primary_key.clone().filter(|primary| *primary != key) {
-                find_on(&client, ts, &primary, &mut found).await?;
-            }
-        }
+        Some(key) => found.search_from(&client, ts, key, &[KeyRange::all()]).await?,
     }
     let (now, safe_point) = (client.timestamp().await?, client.gc_safe_point().await?);
-    let report = found.report(ts, now, safe_point);
+    let report = found.report::<u64>(ts, now, safe_point);
     match context.global.output {
         Format::Json => print_fields(Format::Json, &report),
-        Format::Table => line(report.text().as_bytes()),
+        Format::Table => line(text(&report).as_bytes()),
     }
-}
-
-async fn find_on(
-    client: &Client,
-    ts: Timestamp,
-    key: &Bytes,
-    found: &mut TxnScan,
-) -> Result<(), Failure> {
-    let next = [&key[..], &[0]].concat();
-    let mut walk = client.txn_records(ts, &KeyRange::new(key.clone(), next));
-    while let Some(part) = walk.next().await? {
-        found.add(part);
-    }
-    Ok(())
 }
 
 async fn find_all(
@@ -340,88 +106,27 @@ async fn find_all(
 
 #[cfg(test)]
 mod tests {
+    use cribwork_client::TxnRecords;
+    use cribwork_proto::cribwork::txn::Trace;
+    use cribwork_proto::kvrpcpb::{LockInfo, Op};
+    use cribwork_types::RangeId;
+
     use super::*;
 
-    const START: Timestamp = Timestamp::new(1_000, 0);
-
-    fn lock(key: &'static str, change: impl FnOnce(&mut LockInfo)) -> LockInfo {
-        let mut lock = LockInfo {
-            primary_lock: "a".into(),
-            lock_version: START.get(),
+    #[test]
+    fn locks_and_records_are_printed_as_tables() {
+        let lock = |key: &'static str| LockInfo {
             key: key.into(),
+            primary_lock: "a".into(),
             lock_ttl: 3_000,
             ..Default::default()
         };
-        change(&mut lock);
-        lock
-    }
-
-    fn record(key: &'static str, op: Op, commit_ts: Timestamp) -> Trace {
-        Trace { key: key.into(), op: op.into(), commit_ts: commit_ts.get() }
-    }
-
-    fn found(locks: Vec<LockInfo>, records: Vec<Trace>) -> TxnScan {
-        let mut found = TxnScan { limit: 1, ..TxnScan::default() };
-        found.add(TxnRecords { range: RangeId(7), locks, records });
-        found
-    }
-
-    #[test]
-    fn verdicts() {
-        let at = |now_ms, found: TxnScan| {
-            let report = found.report(START, Timestamp::new(now_ms, 0), Timestamp::new(500, 0));
-            (report.state, report.commit_ts, report.verdict)
-        };
-        let in_async = |lock: &mut LockInfo| {
-            lock.use_async_commit = true;
-            lock.min_commit_ts = START.get() + lock.key.len() as u64;
-            if lock.key == "a" {
-                lock.secondaries = vec!["bb".into()];
-            }
-        };
-        let commit_ts = START.next();
-        let put = record("a", Op::Put, commit_ts);
-        let rollback = record("a", Op::Rollback, START);
-        let plain = || lock("bb", |_| {});
-        let never_expires = |lock: &mut LockInfo| lock.lock_ttl = u64::MAX;
-        for (now_ms, locks, records, state, committed, words) in [
-            (2_000, vec![plain()], vec![], State::Running, None, "for at least 2.0s"),
-            (5_000, vec![plain()], vec![], State::Waiting, None, "expired 1.0s ago"),
-            (5_000, vec![lock("bb", never_expires)], vec![], State::Running, None, "running"),
-            (5_000, vec![plain()], vec![put], State::Committed, Some(1), "1 of its keys"),
-            (2_000, vec![], vec![rollback], State::RolledBack, None, "rolled back"),
-            (
-                2_000,
-                vec![lock("a", in_async), lock("bb", in_async)],
-                vec![],
-                State::Committed,
-                Some(2),
-                "async commit",
-            ),
-            (2_000, vec![lock("a", in_async)], vec![], State::Running, None, "running"),
-            (2_000, vec![], vec![], State::Unknown, None, "no locks or records"),
-            (999, vec![], vec![], State::Unknown, None, "in the future"),
-        ] {
-            let (is, at, verdict) = at(now_ms, found(locks, records));
-            let committed = committed.map(|after| START.get() + after);
-            assert_eq!((is, at), (state, committed), "{verdict}");
-            assert!(verdict.contains(words), "{verdict}");
-        }
-        let (now, safe_point) = (Timestamp::new(9_000, 0), Timestamp::new(1_000, 5));
-        let (state, verdict) = TxnScan::default().status(START, now, safe_point);
-        assert!(state == State::Unknown && verdict.contains("garbage"), "{verdict}");
-    }
-
-    #[test]
-    fn everything_is_counted_and_a_part_is_listed() {
-        let locks = vec![lock("a", |_| {}), lock("bb", |_| {})];
-        let found = found(locks, vec![record("c", Op::Del, Timestamp(9))]);
-        let report = found.report(START, Timestamp::new(1_500, 0), Timestamp::ZERO);
-        assert_eq!(
-            serde_json::to_string(&report).unwrap(),
-            r#"{"start_ts":262144000,"age_ms":500,"state":"committed","verdict":"committed at 9; 2 of its keys stay locked until they are next accessed","commit_ts":9,"locked":2,"committed":1,"rolled_back":0,"locks":[{"key":"a","key_hex":"61","range":7,"kind":"put","primary_hex":"61","ttl_left_ms":2500,"for_update_ts":0,"min_commit_ts":0,"async_commit":false,"secondaries_hex":[]}],"records":[{"key":"c","key_hex":"63","range":7,"kind":"delete","commit_ts":9}]}"#
-        );
-        let text = report.text();
+        let records = vec![Trace { key: "c".into(), op: Op::Del.into(), commit_ts: 9 }];
+        let mut found = TxnScan::new(1);
+        found.add(TxnRecords { range: RangeId(7), locks: vec![lock("a"), lock("bb")], records });
+        let report =
+            found.report(Timestamp::new(1_000, 0), Timestamp::new(1_500, 0), Timestamp::ZERO);
+        let text = text(&report);
         let lines: Vec<_> = text.lines().collect();
         assert_eq!(lines[0], "transaction 262144000, started 0.5s ago");
         assert_eq!(lines[2], "keys: 2 locked, 1 committed, 0 rolled back");

@@ -5,6 +5,7 @@ use std::time::Duration;
 use comfy_table::Table;
 use cribwork_backup::{describe_spans, format_time};
 use cribwork_client::feed::CursorInfo;
+use cribwork_console::shapes::cursor_state;
 use cribwork_types::feed::NO_CURSOR_CODE;
 use serde::Serialize;
 
@@ -42,11 +43,7 @@ impl From<CursorInfo> for Cursor {
         let checkpoint = info.position.complete_ts();
         let spans = info.spans.iter();
         Self {
-            state: match info.expired {
-                true => "expired",
-                false if info.lag > info.max_lag => "lagging",
-                false => "holding",
-            },
+            state: cursor_state(&info),
             checkpoint: checkpoint.get(),
             time: format_time(checkpoint),
             lag_ms: info.lag.as_millis() as u64,

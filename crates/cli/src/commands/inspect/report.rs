@@ -2,7 +2,8 @@
 //! never renamed.
 
 use comfy_table::Table;
-use cribwork_server::health::{Contact, Problem};
+use cribwork_console::shapes::ProblemRow;
+use cribwork_server::health::Contact;
 use serde::Serialize;
 
 use super::check::Check;
@@ -14,7 +15,7 @@ use crate::output::{escaped, line, print, table};
 pub(super) struct Report<'c> {
     verdict: &'static str,
     summary: &'c str,
-    problems: Vec<ProblemRow<'c>>,
+    problems: Vec<ProblemRow<'c, u64>>,
     notes: &'c [String],
     endpoints: Vec<Endpoint<'c>>,
 }
@@ -26,14 +27,6 @@ pub(super) struct Extended<'c, T> {
     report: Report<'c>,
     #[serde(flatten)]
     more: T,
-}
-
-#[derive(Debug, Serialize)]
-struct ProblemRow<'c> {
-    kind: &'static str,
-    store: Option<u64>,
-    message: &'c str,
-    hint: &'c str,
 }
 
 /// One of `--endpoints`. Fields that the node did not report are null.
@@ -75,17 +68,11 @@ impl<'c> Endpoint<'c> {
 
 impl<'c> Report<'c> {
     pub(super) fn new(Check { survey, health }: &'c Check) -> Self {
-        let row = |it: &'c Problem| ProblemRow {
-            kind: it.kind.name(),
-            store: it.store,
-            message: &it.message,
-            hint: &it.hint,
-        };
         let endpoints = survey.contacts.iter().filter(|contact| contact.is_endpoint);
         Self {
             verdict: health.verdict.name(),
             summary: &health.summary,
-            problems: health.problems.iter().map(row).collect(),
+            problems: health.problems.iter().map(ProblemRow::from).collect(),
             notes: &health.notes,
             endpoints: endpoints.map(Endpoint::new).collect(),
         }

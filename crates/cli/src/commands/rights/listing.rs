@@ -1,31 +1,12 @@
 //! The JSON documents and tables of users, roles and rights.
 
 use comfy_table::Table;
-use cribwork_client::proto::security::{AuthMode, Grant, Right, Role, Space, User, WhoAmIResponse};
+use cribwork_client::proto::security::WhoAmIResponse;
+use cribwork_console::shapes::auth_name;
+pub(super) use cribwork_console::shapes::{RightRow, RoleRow, UserRow};
 use serde::Serialize;
 
-use crate::commands::data::span::with_prefix;
-use crate::output::{as_argument, hex, table};
-
-#[derive(Serialize)]
-pub(super) struct UserRow {
-    name: String,
-    roles: Vec<String>,
-    /// Null for no limit.
-    rate_max: Option<u64>,
-    connections_max: Option<u32>,
-}
-
-impl From<User> for UserRow {
-    fn from(user: User) -> Self {
-        Self {
-            name: user.name,
-            roles: user.roles,
-            rate_max: Some(user.rate_max).filter(|max| *max > 0),
-            connections_max: Some(user.connections_max).filter(|max| *max > 0),
-        }
-    }
-}
+use crate::output::table;
 
 pub(super) fn users_table(users: &[UserRow]) -> Table {
     let limit = |max: Option<u64>| max.map_or_else(|| "-".to_owned(), |max| max.to_string());
@@ -41,18 +22,6 @@ pub(super) fn users_table(users: &[UserRow]) -> Table {
     rows
 }
 
-#[derive(Serialize)]
-pub(super) struct RoleRow {
-    name: String,
-    rights: Vec<RightRow>,
-}
-
-impl From<Role> for RoleRow {
-    fn from(role: Role) -> Self {
-        Self { name: role.name, rights: role.grants.iter().map(RightRow::new).collect() }
-    }
-}
-
 /// One row for each right, and one for a role without rights.
 pub(super) fn roles_table(roles: &[RoleRow]) -> Table {
     let mut rows = table(["ROLE", "RIGHT"]);
@@ -65,64 +34,6 @@ pub(super) fn roles_table(roles: &[RoleRow]) -> Table {
         }
     }
     rows
-}
-
-/// One grant. For a cluster right, all fields but `right` are null.
-#[derive(Serialize)]
-pub(super) struct RightRow {
-    right: &'static str,
-    space: Option<&'static str>,
-    /// Null unless the keys are exactly those with a prefix, and that is UTF-8.
-    prefix: Option<String>,
-    prefix_hex: Option<String>,
-    start_hex: Option<String>,
-    /// Empty means unbounded.
-    end_hex: Option<String>,
-    /// The grant in words, for tables.
-    #[serde(skip)]
-    pub(super) description: String,
-}
-
-impl RightRow {
-    fn new(grant: &Grant) -> Self {
-        let right = match grant.right() {
-            Right::Unspecified => "unknown",
-            Right::Read => "read",
-            Right::Write => "write",
-            Right::Monitor => "monitor",
-            Right::Hold => "hold",
-            Right::Operate => "operate",
-            Right::Admin => "admin",
-        };
-        let space = match grant.space() {
-            Space::Unspecified => None,
-            Space::Raw => Some("raw"),
-            Space::Txn => Some("txn"),
-            Space::Etcd => Some("etcd"),
-        };
-        let is_prefix = space.is_some() && with_prefix(grant.start.clone()).end == grant.end;
-        let prefix = is_prefix.then_some(&grant.start[..]);
-        let (start, end) = (as_argument(&grant.start), as_argument(&grant.end));
-        let keys = match (start.is_empty(), end.is_empty()) {
-            (true, true) => "all keys".to_owned(),
-            _ if is_prefix => format!("prefix {start}"),
-            (true, false) => format!("below {end}"),
-            (false, true) => format!("from {start}"),
-            (false, false) => format!("from {start} below {end}"),
-        };
-        Self {
-            right,
-            space,
-            prefix: prefix.and_then(|prefix| std::str::from_utf8(prefix).ok()).map(str::to_owned),
-            prefix_hex: prefix.map(hex),
-            start_hex: space.map(|_| hex(&grant.start)),
-            end_hex: space.map(|_| hex(&grant.end)),
-            description: match space {
-                Some(space) => format!("{right} {space} {keys}"),
-                None => right.to_owned(),
-            },
-        }
-    }
 }
 
 /// The output of `whoami`. `R` is a right: an object in JSON, and its description in the table.
@@ -149,11 +60,7 @@ pub(super) fn exists(seen: &WhoAmIResponse) -> bool {
 
 impl<R> Identity<R> {
     pub(super) fn new(seen: WhoAmIResponse, right: impl Fn(RightRow) -> R) -> Self {
-        let auth = match seen.auth() {
-            AuthMode::Off => "off",
-            AuthMode::Trial => "trial",
-            AuthMode::On => "on",
-        };
+        let auth = auth_name(seen.auth());
         let exists = exists(&seen);
         let account = UserRow::from(seen.account.unwrap_or_default());
         Self {
@@ -173,6 +80,8 @@ impl<R> Identity<R> {
 
 #[cfg(test)]
 mod tests {
+    use cribwork_client::proto::security::{AuthMode, Grant, Right, Space, User};
+
     use super::*;
 
     fn read(start: &'static str, end: &'static str) -> Grant {

@@ -1,19 +1,19 @@
-//! Makes arbitrary text and bytes safe to print on a terminal.
+//! Makes arbitrary text and bytes safe to show on a terminal or a page.
 
 use std::borrow::Cow;
 
 /// True for characters that a terminal acts on, or that reorder the text around them.
-pub(crate) fn is_control(c: char) -> bool {
+pub fn is_control(c: char) -> bool {
     c.is_control() || matches!(c, '\u{2028}'..='\u{202E}' | '\u{2066}'..='\u{2069}')
 }
 
 /// `text` on one line, with control characters written as `\n`, `\x1b` or `\u{202e}`.
-pub(crate) fn escaped(text: &str) -> Cow<'_, str> {
+pub fn escaped(text: &str) -> Cow<'_, str> {
     escaped_except(text, &[])
 }
 
 /// Like [`escaped`], but keeps newlines and tabs.
-pub(crate) fn escaped_lines(text: &str) -> Cow<'_, str> {
+pub fn escaped_lines(text: &str) -> Cow<'_, str> {
     escaped_except(text, &['\n', '\t'])
 }
 
@@ -33,12 +33,12 @@ fn escaped_except<'t>(text: &'t str, kept: &[char]) -> Cow<'t, str> {
 }
 
 /// Encodes bytes as hexadecimal digits, without `0x`.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+pub fn hex(bytes: &[u8]) -> String {
+    hex::encode(bytes)
 }
 
 /// Formats a key so that it can be passed as an argument.
-pub(crate) fn as_argument(key: &[u8]) -> String {
+pub fn as_argument(key: &[u8]) -> String {
     match std::str::from_utf8(key) {
         Ok(text) if !text.starts_with("0x") && escaped(text) == text => text.to_owned(),
         _ => format!("0x{}", hex(key)),

@@ -1,0 +1,93 @@
+//! Keys and range bounds as people read and type them.
+
+use bytes::Bytes;
+use cribwork_types::namespace::Name;
+use cribwork_types::{KeyRange, key};
+
+use super::escape::hex;
+
+/// Parses one bound of a span: text, or `0x` followed by hexadecimal digits. Empty means unbounded.
+///
+/// # Errors
+/// What is wrong with the digits.
+pub fn parse_bound(text: &str) -> Result<Bytes, String> {
+    let Some(digits) = text.strip_prefix("0x") else {
+        return Ok(Bytes::copy_from_slice(text.as_bytes()));
+    };
+    if digits.len() % 2 == 1 {
+        return Err("odd number of hexadecimal digits".to_owned());
+    }
+    let digit = |c: u8| (c as char).to_digit(16).map(|value| value as u8);
+    let pair = |pair: &[u8]| Some(digit(pair[0])? << 4 | digit(pair[1])?);
+    let bytes: Option<Vec<u8>> = digits.as_bytes().chunks_exact(2).map(pair).collect();
+    bytes.map(Bytes::from).ok_or_else(|| "expected hexadecimal digits after 0x".to_owned())
+}
+
+/// The span that holds only `key`.
+pub fn only_key(key: &Bytes) -> KeyRange {
+    KeyRange::new(key.clone(), [&key[..], &[0]].concat())
+}
+
+/// All keys that begin with `prefix`.
+pub fn with_prefix(prefix: Bytes) -> KeyRange {
+    let kept = prefix.iter().rposition(|byte| *byte < 0xFF).map_or(0, |last| last + 1);
+    let mut end = prefix[..kept].to_vec();
+    if let Some(last) = end.last_mut() {
+        *last += 1;
+    }
+    KeyRange::new(prefix, end)
+}
+
+/// The bytes as text if they are UTF-8, and otherwise with escapes. It may hold control characters.
+pub fn plain(bytes: &[u8]) -> String {
+    std::str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned)
+}
+
+/// Decodes and escapes a range bound; `empty` stands for an open one.
+pub fn plain_bound(bound: &[u8], empty: &str) -> String {
+    if bound.is_empty() {
+        return empty.to_owned();
+    }
+    match key::decode(bound) {
+        Ok(plain) => namespace_bound(&plain).unwrap_or_else(|| plain.escape_ascii().to_string()),
+        Err(_) => format!("0x{}", hex(bound)),
+    }
+}
+
+/// `etcd:NAME` for the decoded start of a namespace's head, and `etcd:NAME/HEX` for that of a segment.
+fn namespace_bound(plain: &[u8]) -> Option<String> {
+    // The start of a head has whole groups of eight bytes, and at most six of them.
+    (1..=6).find_map(|groups| {
+        let (head, rest) = plain.split_at_checked(8 * groups)?;
+        let name = Name::of_head(&key::encode(head))?;
+        Some(match rest.is_empty() {
+            true => format!("etcd:{name}"),
+            false => format!("etcd:{name}/{}", hex(rest)),
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prefix_ends_above_its_last_key() {
+        let end = |prefix: &'static [u8]| with_prefix(Bytes::from_static(prefix)).end;
+        assert_eq!(end(b"user/"), &b"user0"[..]);
+        assert_eq!(end(b"a\xff\xff"), &b"b"[..]);
+        assert_eq!(end(b"\xff"), &b""[..]);
+        assert_eq!(end(b""), &b""[..]);
+    }
+
+    #[test]
+    fn the_bounds_of_a_namespace_show_its_name() {
+        for text in ["a", "default", &"z".repeat(32)] {
+            let name: Name = text.parse().unwrap();
+            let segment = [name.prefix(), &key::encode(&[1, 2])].concat();
+            assert_eq!(plain_bound(name.start(), ""), format!("etcd:{text}"));
+            assert_eq!(plain_bound(&segment, ""), format!("etcd:{text}/0102"));
+        }
+        assert_eq!(plain_bound(&key::encode(b"a longer user key"), ""), "a longer user key");
+    }
+}

@@ -1,0 +1,22 @@
+//! The JSON documents that the command line and the API share. Scripts rely on them: fields may be added, but never
+//! renamed or removed.
+//!
+//! The parameter `I` is the type of ids and timestamps: `u64` on the command line, and [`Id`] in the API.
+
+mod cluster;
+mod escape;
+mod explain;
+mod feed;
+mod id;
+mod keys;
+mod rights;
+mod txn;
+
+pub use cluster::{Node, ProblemRow, Range, Replica, Setting, Status, Transferred};
+pub use escape::{as_argument, escaped, escaped_lines, hex, is_control};
+pub use explain::{Candidate, Decision, Explanation};
+pub use feed::cursor_state;
+pub use id::Id;
+pub use keys::{only_key, parse_bound, plain, plain_bound, with_prefix};
+pub use rights::{RightRow, RoleRow, UserRow, auth_name};
+pub use txn::{LockRow, RecordRow, TxnReport, TxnScan, seconds};
