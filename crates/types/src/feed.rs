@@ -11,6 +11,8 @@ use crate::Timestamp;
 pub const SPANS_MAX: usize = 1024;
 /// Maximum bytes of all their bounds.
 pub const SPAN_BYTES_MAX: usize = 32 << 10;
+/// The cursors that backups create have names with this prefix.
+pub const BACKUP_CURSOR_PREFIX: &str = "backup/";
 
 /// Error code: garbage collection has passed the position.
 pub const TOO_OLD_CODE: &str = "CW-FEED-TOO-OLD";

@@ -1,5 +1,7 @@
 //! The names of the files in a repository. Files with other names are never read or deleted.
 
+use cribwork_types::feed::BACKUP_CURSOR_PREFIX;
+
 /// The directory of manifests and their checksum files.
 pub(crate) const CHAIN: &str = "chain";
 /// The directory with one subdirectory of data files for each backup.
@@ -8,7 +10,6 @@ pub(crate) const DATA: &str = "data";
 const NUMBER_DIGITS: usize = 10;
 pub(crate) const NUMBER_MAX: u64 = 10_u64.pow(NUMBER_DIGITS as u32) - 1;
 const PROBE: &str = "probe";
-const CURSOR_PREFIX: &str = "backup/";
 
 pub(crate) fn manifest(number: u64) -> String {
     format!("{CHAIN}/{number:0NUMBER_DIGITS$}.json")
@@ -30,12 +31,12 @@ pub(crate) fn run(ts: u64, random: u32) -> String {
 
 /// The name of the cursor that `run` creates in the cluster.
 pub(crate) fn cursor(run: &str) -> String {
-    format!("{CURSOR_PREFIX}{run}")
+    format!("{BACKUP_CURSOR_PREFIX}{run}")
 }
 
 /// True if a backup could have created this cursor. A manifest cannot make a command move or delete any other.
 pub(crate) fn is_cursor(name: &str) -> bool {
-    name.strip_prefix(CURSOR_PREFIX).is_some_and(is_run)
+    name.strip_prefix(BACKUP_CURSOR_PREFIX).is_some_and(is_run)
 }
 
 pub(crate) fn run_directory(run: &str) -> String {

@@ -1,0 +1,57 @@
+//! `heatmap`: load by key and time, from the placement leader.
+
+use cribwork_proto::cribwork::inspect::HeatMapResponse;
+use serde::{Deserialize, Serialize};
+
+use super::answer::{Answer, Meta};
+use crate::api::sources::Cluster;
+use crate::extract::Query;
+use crate::shapes::{Id, plain_bound};
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct HeatQuery {
+    since_ms: u64,
+}
+
+#[derive(Default, Serialize)]
+struct HeatMap<'m> {
+    bounds: Vec<String>,
+    columns: Vec<Column<'m>>,
+}
+
+#[derive(Serialize)]
+struct Column<'m> {
+    time_ms: u64,
+    duration_ms: u64,
+    starts: &'m [u32],
+    ranges: Vec<Id>,
+    range_counts: &'m [u32],
+    loads: &'m [u64],
+    splits: &'m [u32],
+}
+
+fn since(map: &HeatMapResponse, time_ms: u64) -> HeatMap<'_> {
+    let columns = map.columns.iter().filter(|it| it.time_ms > time_ms).map(|it| Column {
+        time_ms: it.time_ms,
+        duration_ms: it.duration_ms,
+        starts: &it.starts,
+        ranges: it.ranges.iter().copied().map(Id).collect(),
+        range_counts: &it.range_counts,
+        loads: &it.loads,
+        splits: &it.splits,
+    });
+    let bounds = map.bounds.iter().map(|it| plain_bound(it, "-inf")).collect();
+    HeatMap { bounds, columns: columns.collect() }
+}
+
+pub(crate) async fn heat_map(cluster: Cluster, Query(query): Query<HeatQuery>) -> Answer {
+    let leader = cluster.placement_leader().await;
+    let reading = cluster.heat(leader.as_ref(), true).await;
+    let mut meta = Meta::new(&cluster);
+    if let Some(leader) = &leader {
+        meta.of_node(leader, &reading);
+    }
+    let map = meta.of_placement(&reading).map(|map| since(map, query.since_ms));
+    meta.with(map.unwrap_or_default())
+}

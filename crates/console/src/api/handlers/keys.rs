@@ -1,0 +1,163 @@
+//! `keys`: a read-only page of the keys that the viewer may read.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use cribwork_client::{Client, ClientError, KvPair};
+use cribwork_types::{KeyRange, Timestamp};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::answer::{Answer, Meta, shown};
+use super::params::{Key, KeySpace, checked_limit};
+use crate::api::sources::{Cluster, DataReader, granted, read_failure};
+use crate::extract::Query;
+use crate::shapes::{Id, as_argument, hex, only_key, with_prefix};
+use crate::viewer::Viewer;
+
+const PAGE_DEFAULT: usize = 50;
+const PAGE_MAX: usize = 200;
+/// A page ends early after this many ranges of one grant, or after this time, so that browsing stays cheap.
+const PAGE_RANGES_MAX: u32 = 64;
+const PAGE_TIME_MAX: Duration = Duration::from_secs(2);
+/// How much of a value is sent.
+const VALUE_BYTES_MAX: usize = 256;
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct KeysQuery {
+    space: KeySpace,
+    prefix: Key,
+    start: Key,
+    limit: Option<usize>,
+}
+
+pub(crate) async fn list(
+    cluster: Cluster,
+    viewer: Viewer,
+    Query(query): Query<KeysQuery>,
+) -> Answer {
+    let limit = checked_limit(query.limit.unwrap_or(PAGE_DEFAULT), PAGE_MAX)?;
+    let space = query.space;
+    let spans = granted(&viewer, "/api/v1/keys", space.of_rights(), with_prefix(query.prefix.0))?;
+    let reader = DataReader::open(&cluster, &viewer).await?;
+    let ts = match space {
+        KeySpace::Txn => Some(reader.client.timestamp().await.map_err(read_failure)?),
+        KeySpace::Raw => None,
+    };
+    let deadline = reader.client.now() + PAGE_TIME_MAX;
+    let mut page = Page { reader, space, ts, limit, deadline, pairs: Vec::new() };
+    let (rest, mut next) = (KeyRange::new(query.start.0, Bytes::new()), None);
+    for span in spans {
+        next = page.fill(span.intersection(&rest)).await.map_err(read_failure)?;
+        if next.is_some() {
+            break;
+        }
+    }
+    let (next, ts) = (next.map(|key| as_argument(&key)), ts.map(|ts| Id(ts.get())));
+    Meta::new(&cluster).with(json!({ "pairs": page.pairs, "next": next, "ts": ts }))
+}
+
+struct Page {
+    reader: DataReader,
+    space: KeySpace,
+    /// `None` for raw keys.
+    ts: Option<Timestamp>,
+    limit: usize,
+    deadline: Duration,
+    pairs: Vec<Value>,
+}
+
+impl Page {
+    /// Adds the pairs of `span`. If the page ends inside it, returns the start of the next page.
+    ///
+    /// Values are read one at a time, because a scan could return many megabytes of them at once.
+    async fn fill(&mut self, mut span: KeyRange) -> Result<Option<Bytes>, ClientError> {
+        if span.is_empty() {
+            return Ok(None);
+        }
+        let client = &self.reader.client;
+        let cut = cut_of(client, self.space, &span).await?;
+        span.end = cut.clone().unwrap_or(span.end);
+        self.reader.charge(0);
+        while let Some(keys) = first_keys(client, self.ts, span.clone(), self.limit + 1).await? {
+            for (key, _) in keys {
+                let is_late = !self.pairs.is_empty() && client.now() > self.deadline;
+                if self.pairs.len() == self.limit || is_late {
+                    return Ok(Some(key));
+                }
+                let value = match self.ts {
+                    Some(ts) => client.snapshot(ts).get(key.clone()).await?,
+                    None => client.raw().get(key.clone()).await?,
+                };
+                // A raw key may have been deleted since the scan.
+                if let Some(value) = value {
+                    self.reader.charge(value.len());
+                    self.pairs.push(pair(&key, &value));
+                }
+                span.start = only_key(&key).end;
+            }
+        }
+        Ok(cut)
+    }
+}
+
+/// The key at which `span` has crossed [`PAGE_RANGES_MAX`] ranges, if it does.
+async fn cut_of(
+    client: &Client,
+    space: KeySpace,
+    span: &KeyRange,
+) -> Result<Option<Bytes>, ClientError> {
+    let routed = KeyRange::new(space.route_key(&span.start), space.route_key(&span.end));
+    let ranges = client.ranges(routed, PAGE_RANGES_MAX + 1).await?;
+    let beyond = ranges.get(PAGE_RANGES_MAX as usize);
+    let cut = beyond.and_then(|it| space.user_key(&it.range.span.start));
+    Ok(cut.filter(|key| *key > span.start && span.contains(key)))
+}
+
+/// Up to `rows` of the first keys in `span`, without values; `None` if it has none.
+async fn first_keys(
+    client: &Client,
+    ts: Option<Timestamp>,
+    span: KeyRange,
+    rows: usize,
+) -> Result<Option<Vec<KvPair>>, ClientError> {
+    let rows = rows as u32;
+    match ts {
+        Some(ts) => client.snapshot(ts).scan_pages(span).keys_only().page_rows(rows).next().await,
+        None => client.raw().scan_pages(span).keys_only().page_rows(rows).next().await,
+    }
+}
+
+fn pair(key: &[u8], value: &[u8]) -> Value {
+    let mut head = &value[..value.len().min(VALUE_BYTES_MAX)];
+    let truncated = head.len() < value.len();
+    // A cut inside a character would make text look like binary data.
+    if truncated
+        && let Err(error) = std::str::from_utf8(head)
+        && error.error_len().is_none()
+    {
+        head = &head[..error.valid_up_to()];
+    }
+    json!({
+        "key": shown(key),
+        "key_hex": hex(key),
+        "value": shown(head),
+        "value_hex": hex(head),
+        "value_bytes": value.len(),
+        "truncated": truncated,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_value_is_cut_between_characters() {
+        let long = pair(b"k", "€".repeat(100).as_bytes());
+        assert_eq!(long["value"], "€".repeat(85));
+        assert_eq!((&long["value_bytes"], &long["truncated"]), (&json!(300), &json!(true)));
+        assert_eq!(pair(b"k", b"a\xe2")["value"], r"a\xe2");
+    }
+}
