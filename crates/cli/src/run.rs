@@ -11,8 +11,8 @@ use crate::args::{
     Backup, Cert, Cli, Command, ConfigCommand, Format, Global, Inspect, LogStyle, Workload, help,
 };
 use crate::commands::{
-    backup, cert, completion, config, console, data, debug, demo, etcd, explain, feed, init, inspect,
-    operators, ranges, rights, start, store, verify, workload,
+    backup, cert, completion, config, console, data, debug, demo, etcd, explain, feed, init,
+    inspect, operators, ranges, rights, start, store, verify, workload,
 };
 use crate::context::deadline::{Kind, within};
 use crate::context::{Context, preflight, tls};

@@ -50,8 +50,8 @@ pub mod trace;
 
 pub use api::gateway;
 pub use api::service::KvService;
-pub use latency::{LATENCY_BUCKETS, Latencies, LatencyCounts};
 pub use concurrency::lock_waits::{BlockedRequest, LockWaits};
+pub use latency::{LATENCY_BUCKETS, Latencies, LatencyCounts};
 pub use metrics::KvMetrics;
 pub use parts::{KvLimits, KvParts, RangeOps};
 pub use request::failure::UNDETERMINED;

@@ -16,8 +16,8 @@ mod stopwatch;
 mod tracer;
 
 pub use self::export::TraceQueue;
-pub use self::record::RequestTrace;
 pub(crate) use self::record::Begun;
+pub use self::record::RequestTrace;
 pub use self::slow_log::SlowRequest;
 pub use self::stage::{Stage, StageTimes};
 pub(crate) use self::stopwatch::{Stopwatch, note_applied};
