@@ -35,7 +35,7 @@ pub(super) enum Need {
 }
 
 /// The methods for which an empty request is harmless: it names no cluster, store, range, cursor or namespace.
-const EMPTY: [(Need, &str, &str); 26] = [
+const EMPTY: [(Need, &str, &str); 28] = [
     (Need::Nothing, "grpc.health.v1.Health", "Check Watch"),
     (Need::Certificate, "cribwork.security.Security", "WhoAmI"),
     (
