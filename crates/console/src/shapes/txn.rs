@@ -85,6 +85,17 @@ pub struct TxnReport<I> {
     pub records: Vec<RecordRow<I>>,
 }
 
+impl<I> TxnReport<I> {
+    /// Withdraws a status that needs a complete search. Heartbeats extend only the primary lock, which may not have
+    /// been reached.
+    pub(crate) fn mark_incomplete(&mut self) {
+        if matches!(self.state, State::Waiting | State::Unknown) {
+            self.state = State::Unknown;
+            self.verdict = "unknown: the search stopped before it had covered all keys".into();
+        }
+    }
+}
+
 /// The scan results: counts of all locks and records, and up to `limit` of each.
 #[derive(Debug, Default)]
 pub struct TxnScan {

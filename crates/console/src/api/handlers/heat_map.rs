@@ -41,8 +41,13 @@ fn since(map: &HeatMapResponse, time_ms: u64) -> HeatMap<'_> {
         loads: &it.loads,
         splits: &it.splits,
     });
+    let columns: Vec<_> = columns.collect();
+    // Most polls find no new column, and a map may have thousands of bounds.
+    if columns.is_empty() {
+        return HeatMap::default();
+    }
     let bounds = map.bounds.iter().map(|it| plain_bound(it, "-inf")).collect();
-    HeatMap { bounds, columns: columns.collect() }
+    HeatMap { bounds, columns }
 }
 
 pub(crate) async fn heat_map(cluster: Cluster, Query(query): Query<HeatQuery>) -> Answer {
@@ -54,4 +59,20 @@ pub(crate) async fn heat_map(cluster: Cluster, Query(query): Query<HeatQuery>) -
     }
     let map = meta.of_placement(&reading).map(|map| since(map, query.since_ms));
     meta.with(map.unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use cribwork_proto::cribwork::inspect::HeatColumn;
+
+    use super::*;
+
+    #[test]
+    fn bounds_are_sent_only_with_columns() {
+        let columns = vec![HeatColumn { time_ms: 10, ..Default::default() }];
+        let map = HeatMapResponse { columns, bounds: vec![Bytes::new()], ..Default::default() };
+        assert_eq!(since(&map, 9).bounds, ["-inf"]);
+        assert!(since(&map, 10).bounds.is_empty());
+    }
 }

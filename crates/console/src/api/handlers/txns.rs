@@ -1,13 +1,13 @@
 //! `txns` and `txns/TS`: who blocks whom, and the status of one transaction.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cribwork_auth::Space;
 use cribwork_client::ClientError;
 use cribwork_proto::cribwork::inspect::{GcHold, GcStatus, LockWait, TransactionsResponse};
-use cribwork_types::{KeyRange, Timestamp};
+use cribwork_types::{KeyRange, RangeId, Timestamp};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -24,6 +24,8 @@ const CONTENDED_MAX: usize = 32;
 const LISTED_MAX: usize = 100;
 /// No index leads from a transaction to its keys, so a search without a key scans. It stops after this time.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(3);
+/// A search also stops beyond this many ranges, because it wakes those that are quiesced.
+const SEARCH_RANGES_MAX: usize = 256;
 
 pub(crate) async fn overview(cluster: Cluster) -> Answer {
     let readings = cluster.each(cluster.targets(), Cluster::transactions).await;
@@ -125,25 +127,47 @@ pub(crate) async fn one(
     let now = reader.client.timestamp().await.map_err(read_failure)?;
     let safe_point = reader.client.gc_safe_point().await.map_err(read_failure)?;
     let mut shared = found.report(ts, now, safe_point);
+    if !complete {
+        shared.mark_incomplete();
+    }
     present(&mut shared, |key| viewer.may_read(Space::Txn, key));
     let more = json!({ "complete": complete, "keys_hidden": keys_hidden });
     Meta::new(&cluster).with(Extended { shared, more })
 }
 
-/// Returns false if the time ran out.
+/// The limits of one search.
+struct Budget {
+    deadline: Duration,
+    visited: BTreeSet<RangeId>,
+}
+
+impl Budget {
+    fn new(now: Duration) -> Self {
+        Self { deadline: now + SEARCH_TIME_MAX, visited: BTreeSet::new() }
+    }
+
+    /// Records a read of `range`. Returns false if the search must stop.
+    fn spend(&mut self, range: RangeId, now: Duration) -> bool {
+        self.visited.insert(range);
+        now <= self.deadline && self.visited.len() <= SEARCH_RANGES_MAX
+    }
+}
+
+/// Returns false if it stopped at a limit.
 async fn scan(
     reader: &DataReader,
     ts: Timestamp,
     spans: Vec<KeyRange>,
     found: &mut TxnScan,
 ) -> Result<bool, ClientError> {
-    let deadline = reader.client.now() + SEARCH_TIME_MAX;
+    let mut budget = Budget::new(reader.client.now());
     for span in spans {
         let mut walk = reader.client.txn_records(ts, &span);
         while let Some(part) = walk.next().await? {
             reader.charge(0);
+            let may_continue = budget.spend(part.range, reader.client.now());
             found.add(part);
-            if reader.client.now() > deadline {
+            if !may_continue {
                 return Ok(false);
             }
         }
@@ -171,7 +195,6 @@ mod tests {
     use cribwork_client::TxnRecords;
     use cribwork_proto::cribwork::inspect::ContendedRange;
     use cribwork_proto::kvrpcpb::LockInfo;
-    use cribwork_types::RangeId;
 
     use super::*;
 
@@ -190,6 +213,30 @@ mod tests {
         let lock = &report.locks[0];
         assert_eq!((lock.key.as_deref(), lock.primary_hex.as_str()), (Some(r"a\n"), ""));
         assert_eq!(lock.secondaries_hex, ["61"]);
+    }
+
+    #[test]
+    fn a_search_is_limited_in_ranges_and_in_time() {
+        let (now, max) = (Duration::ZERO, SEARCH_RANGES_MAX as u64);
+        let mut budget = Budget::new(now);
+        assert!((1..=max).chain([max]).all(|id| budget.spend(RangeId(id), now)));
+        assert!(!budget.spend(RangeId(max + 1), now));
+        assert!(!Budget::new(now).spend(RangeId(1), 2 * SEARCH_TIME_MAX));
+    }
+
+    #[test]
+    fn an_incomplete_search_does_not_call_a_transaction_expired() {
+        let state = |lock_ttl| {
+            let lock = LockInfo { key: "b".into(), lock_ttl, ..LockInfo::default() };
+            let mut found = TxnScan::new(1);
+            found.add(TxnRecords { range: RangeId(1), locks: vec![lock], records: Vec::new() });
+            let mut report =
+                found.report::<Id>(Timestamp(1), Timestamp::new(10, 0), Timestamp::ZERO);
+            report.mark_incomplete();
+            json!(report)["state"].clone()
+        };
+        assert_eq!(state(5), "unknown");
+        assert_eq!(state(50), "running");
     }
 
     #[test]
