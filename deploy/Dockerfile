@@ -1,27 +1,39 @@
 # syntax=docker/dockerfile:1
-# Context: the repository's root.  docker build -f deploy/Dockerfile -t cribwork .
+# The image holds the files of the tarball. In the repository's root:
+#   docker build -f deploy/Dockerfile -t cribwork .                             builds the tarball first
+#   docker build -f deploy/Dockerfile -t cribwork --build-arg TARBALL=dist .    takes it from dist/
+ARG TARBALL=source
 
-FROM rust:1.95-bookworm AS build
-# bindgen needs libclang to read RocksDB's headers; the compiler and make are in the image.
-RUN apt-get update \
-    && apt-get install -y --no-install-recommends libclang-dev \
-    && rm -rf /var/lib/apt/lists/*
+FROM rust:1.95-bookworm AS source
 WORKDIR /src
+COPY deploy/setup.sh deploy/
+RUN deploy/setup.sh && deploy/setup.sh dist
 COPY . .
 # Registry and build output are kept between builds: RocksDB is compiled once.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
-    --mount=type=cache,target=/src/target \
-    cargo build --release --locked -p cribwork-cli \
-    && install -D target/release/cribwork /out/cribwork
+    --mount=type=cache,target=/root/.cache/cribwork \
+    make dist
+
+FROM scratch AS dist
+COPY dist/*.tar.gz /src/dist/
+
+FROM ${TARBALL} AS tarball
 
 FROM debian:bookworm-slim
-RUN groupadd --system --gid 10001 cribwork \
-    && useradd --system --uid 10001 --gid cribwork --no-create-home cribwork \
+# The certificates are for backups to S3.
+RUN apt-get update \
+    && apt-get install -y --no-install-recommends ca-certificates \
+    && rm -rf /var/lib/apt/lists/* \
+    && groupadd --gid 10001 cribwork \
+    && useradd --uid 10001 --gid cribwork --no-create-home --shell /usr/sbin/nologin cribwork \
     && install -d -o cribwork -g cribwork -m 0750 /var/lib/cribwork
-COPY --from=build /out/cribwork /usr/local/bin/cribwork
-# For backups to S3 over TLS.
-COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
-USER cribwork
+# The last command fails if the binary was built for a newer glibc than the image has.
+RUN --mount=from=tarball,source=/src/dist,target=/dist \
+    tar -C /usr/local --strip-components=1 -xzf /dist/cribwork-*-linux-"$(dpkg --print-architecture)".tar.gz \
+    && cribwork --version
+# By number, so that Kubernetes can check runAsNonRoot.
+USER 10001:10001
+WORKDIR /var/lib/cribwork
 VOLUME /var/lib/cribwork
 EXPOSE 20160 20180
 # On SIGINT a node transfers its leaderships before it stops.

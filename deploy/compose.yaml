@@ -2,6 +2,8 @@
 #   docker compose -f deploy/compose.yaml up --build -d
 # From the host, any command reaches all three:
 #   docker compose -f deploy/compose.yaml exec node1 cribwork status
+# The console is at http://127.0.0.1:20180/ui. It needs --console=open, because a connection to a published port does
+# not come from the container's loopback.
 name: cribwork
 
 x-node: &node
@@ -29,6 +31,7 @@ services:
       - --data-dir=/var/lib/cribwork
       - --listen=0.0.0.0:20160
       - --http=0.0.0.0:20180
+      - --console=open
       - --join=node1:20160,node2:20160,node3:20160
       - --advertise=node1:20160
     volumes: ["node1:/var/lib/cribwork"]
@@ -40,6 +43,7 @@ services:
       - --data-dir=/var/lib/cribwork
       - --listen=0.0.0.0:20160
       - --http=0.0.0.0:20180
+      - --console=open
       - --join=node1:20160,node2:20160,node3:20160
       - --advertise=node2:20160
     volumes: ["node2:/var/lib/cribwork"]
@@ -51,13 +55,13 @@ services:
       - --data-dir=/var/lib/cribwork
       - --listen=0.0.0.0:20160
       - --http=0.0.0.0:20180
+      - --console=open
       - --join=node1:20160,node2:20160,node3:20160
       - --advertise=node3:20160
     volumes: ["node3:/var/lib/cribwork"]
     ports: ["127.0.0.1:20182:20180"]
 
-  # Initializes the cluster on the first start. On later starts `status` finds it and there is nothing to do;
-  # a restart loop covers nodes that are still coming up.
+  # Initializes the cluster on the first start. Restarts cover nodes that are still coming up.
   init:
     image: cribwork
     restart: on-failure
@@ -67,8 +71,7 @@ services:
       node3: {condition: service_healthy}
     environment:
       CRIBWORK_ENDPOINTS: node1:20160,node2:20160,node3:20160
-    entrypoint: ["sh", "-c"]
-    command: ["cribwork status >/dev/null 2>&1 || cribwork init --ranges 16"]
+    command: [init, --if-needed, --ranges=16]
 
 volumes:
   node1:

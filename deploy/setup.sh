@@ -2,36 +2,8 @@
 # What `make setup` runs: checks for the tools that the build needs, and installs missing ones where it
 # may (root on Debian or Ubuntu). Changes nothing, and takes milliseconds, when all are there.
 #
-# `setup.sh chaos` looks instead for what faults on real processes need. Without it fewer kinds of faults
-# are possible, which is no failure: the run names what it skips.
+# `setup.sh dist` looks instead for what packaging needs, and `setup.sh chaos` for what faults on real processes need.
 set -euo pipefail
-
-readonly packages=(libclang-dev g++ ccache make pkg-config git)
-
-readonly chaos_packages=(nftables iproute2 xfsprogs e2fsprogs util-linux mount)
-
-chaos_missing() {
-  local tool
-  for tool in nft ip xfs_io mkfs.ext4 nsenter fallocate losetup; do
-    command -v "$tool" >/dev/null || echo "$tool"
-  done
-}
-
-if [[ ${1:-} == chaos ]]; then
-  lacking=$(chaos_missing | tr '\n' ' ')
-  if [[ -n $lacking ]]; then
-    echo "setup: missing for chaos: $lacking" >&2
-    if [[ $(id -u) -ne 0 ]] || ! command -v apt-get >/dev/null; then
-      echo "setup: kinds of faults that need them are skipped; on Debian or Ubuntu they are in:" >&2
-      echo "  sudo apt-get install --no-install-recommends ${chaos_packages[*]}" >&2
-    else
-      export DEBIAN_FRONTEND=noninteractive
-      apt-get update -q >&2
-      apt-get install -y -q --no-install-recommends "${chaos_packages[@]}" >&2
-    fi
-  fi
-  exit 0
-fi
 
 # bindgen loads libclang (which is not libclang-cpp) and reads clang's own C headers.
 libclang_present() {
@@ -45,31 +17,56 @@ libclang_present() {
   command -v clang >/dev/null && ldconfig -p | grep -qE 'libclang(-[0-9.]+)?\.so'
 }
 
+# missing TOOL...: prints those that are not installed.
 missing() {
   local tool
-  for tool in gcc g++ ccache make pkg-config git; do
-    command -v "$tool" >/dev/null || echo "$tool"
+  for tool in "$@"; do
+    case $tool in
+      libclang) libclang_present ;;
+      *) command -v "$tool" >/dev/null ;;
+    esac || printf '%s ' "$tool"
   done
-  libclang_present || echo libclang
 }
 
-lacking=$(missing | tr '\n' ' ')
-if [[ -n $lacking ]]; then
+# provide TOOLS PACKAGE...: installs the packages if one of the tools is missing. Fails if one is missing afterwards.
+provide() {
+  local tools lacking
+  read -ra tools <<<"$1"
+  shift
+  lacking=$(missing "${tools[@]}")
+  [[ -n $lacking ]] || return 0
   echo "setup: missing: $lacking" >&2
-  if [[ $(id -u) -ne 0 ]] || ! command -v apt-get >/dev/null; then
-    echo "setup: install them, on Debian or Ubuntu with:" >&2
-    echo "  sudo apt-get update && sudo apt-get install --no-install-recommends ${packages[*]}" >&2
-    exit 1
-  fi
-  export DEBIAN_FRONTEND=noninteractive
-  apt-get update -q >&2
-  apt-get install -y -q --no-install-recommends "${packages[@]}" >&2
-  lacking=$(missing | tr '\n' ' ')
-  if [[ -n $lacking ]]; then
+  if ((EUID == 0)) && command -v apt-get >/dev/null; then
+    apt-get update -q >&2
+    DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "$@" >&2
+    lacking=$(missing "${tools[@]}")
+    [[ -n $lacking ]] || return 0
     echo "setup: still missing after installing: $lacking" >&2
-    exit 1
+  else
+    echo "setup: install them, on Debian or Ubuntu with:" >&2
+    echo "  sudo apt-get update && sudo apt-get install --no-install-recommends $*" >&2
   fi
-fi
+  return 1
+}
+
+case ${1:-build} in
+  build)
+    provide "gcc g++ ccache make pkg-config git libclang" libclang-dev g++ ccache make pkg-config git
+    provide "node npm" nodejs npm || echo "setup: without them, the binary is built without the web console" >&2
+    ;;
+  dist)
+    provide "dpkg-deb dpkg-shlibdeps strip readelf python3" dpkg-dev binutils python3
+    provide "node npm" nodejs npm
+    ;;
+  chaos)
+    provide "nft ip xfs_io mkfs.ext4 nsenter fallocate losetup" nftables iproute2 xfsprogs e2fsprogs util-linux mount ||
+      echo "setup: kinds of faults that need them are skipped" >&2
+    ;;
+  *)
+    echo "usage: setup.sh [build|dist|chaos]" >&2
+    exit 64
+    ;;
+esac
 
 if ! command -v cargo >/dev/null; then
   echo "setup: cargo is missing; install Rust 1.95 or newer from https://rustup.rs:" >&2
