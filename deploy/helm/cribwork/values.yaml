@@ -1,0 +1,86 @@
+# Number of nodes. Decommission the last ones before you lower it.
+replicas: 3
+
+image:
+  # An image that was built from deploy/Dockerfile.
+  repository: cribwork
+  # Empty: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # As imagePullSecrets: [{name: NAME}].
+  pullSecrets: []
+
+# Each node's volume. Kubernetes refuses to change these after the first install.
+storage:
+  size: 20Gi
+  # Empty: the default class.
+  className: ""
+
+# A node sizes its caches for the memory limit.
+resources:
+  requests: {cpu: 1, memory: 4Gi}
+  limits: {memory: 4Gi}
+
+# The Job that creates the cluster. It changes nothing in a cluster that exists.
+init:
+  enabled: true
+  ranges: 1
+
+# Set secretName or certManager.issuerRef to turn TLS on.
+tls:
+  # A Secret with ca.crt, users-ca.crt, node.crt and node.key.
+  secretName: ""
+  certManager:
+    # The issuer of the nodes' certificate, such as {name: cribwork-nodes}. It must provide ca.crt.
+    issuerRef: {}
+    # A Secret whose ca.crt is the authority of users. Only that key is mounted.
+    usersCaSecretName: ""
+  # accept, peers or required. To turn TLS on in a running cluster, begin with accept.
+  mode: required
+
+console:
+  # auto, open or "off". While auth is off, auto answers only through `kubectl port-forward`.
+  mode: auto
+  # More host names at which browsers reach the console.
+  hosts: []
+
+# Serves the etcd v3 API on port 2379.
+etcd:
+  enabled: false
+
+# A PodMonitor for the Prometheus Operator.
+podMonitor:
+  enabled: false
+  labels: {}
+  # More fields of its endpoint. With TLS required, set scheme and tlsConfig.
+  endpoint: {}
+
+# The nodes' configuration file, in TOML. A change restarts them one at a time.
+config: ""
+# More arguments and environment variables of `cribwork start`.
+extraArgs: []
+extraEnv: []
+
+clusterDomain: cluster.local
+# "[::]" for IPv6.
+listenHost: 0.0.0.0
+
+# How long a rollout waits after a node has caught up. Keep it above the time for which DNS answers are cached, so that
+# clients have found that node's new address before the next one stops.
+minReadySeconds: 35
+
+# Whether two nodes may share a machine if there is no other: preferred allows it, and required does not.
+antiAffinity: preferred
+# What to do if a node cannot be placed evenly over zones: ScheduleAnyway or DoNotSchedule.
+zoneSpread: ScheduleAnyway
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podAnnotations: {}
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
