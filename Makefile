@@ -9,8 +9,18 @@ export CCACHE_DIR ?= $(CACHE)/ccache
 export CCACHE_MAXSIZE ?= 5G
 export PATH := $(HOME)/.cargo/bin:$(PATH)
 
+ROCKSDB_VERSION := $(shell sed -n '/^name = "librocksdb-sys"$$/{n;s/^version = ".*+\(.*\)"$$/\1/p;}' Cargo.lock)
+INSTALL_CONDA_ROCKSDB := deploy/conda-rocksdb.sh $(CACHE)/rocksdb $(ROCKSDB_VERSION)
+
+# `make demo` takes the quickest RocksDB that it can get (decision 0054). RELEASE=1 runs the release build instead.
+RELEASE :=
+ifeq ($(MAKECMDGOALS)$(ROCKSDB)$(RELEASE),demo)
+ROCKSDB := $(shell command -v micromamba >/dev/null && $(INSTALL_CONDA_ROCKSDB) && echo conda || echo unity)
+endif
+
 # ROCKSDB=conda links conda-forge's build of the same RocksDB version instead, and compiles none of it. Such a binary
 # needs the library in the cache directory, so it is for development and CI, never for a release.
+# ROCKSDB=unity compiles the bundled sources in a few minutes, mostly without optimisation.
 ROCKSDB ?= bundled
 ifeq ($(ROCKSDB),conda)
 export CARGO_TARGET_DIR ?= $(CACHE)/target-conda
@@ -18,31 +28,58 @@ export ROCKSDB_LIB_DIR := $(CACHE)/rocksdb/lib
 export RUSTDOCFLAGS := -C link-arg=-Wl,-rpath,$(ROCKSDB_LIB_DIR)
 # RUSTFLAGS replaces the flags of .cargo/config.toml, so it repeats them.
 export RUSTFLAGS := --cfg tokio_unstable $(RUSTDOCFLAGS)
+else ifeq ($(ROCKSDB),unity)
+export CARGO_TARGET_DIR ?= $(CACHE)/target-unity
+export ROCKSDB_LIB_DIR := $(CACHE)/rocksdb-unity-$(ROCKSDB_VERSION)
+export ROCKSDB_STATIC := 1
 else ifeq ($(ROCKSDB),bundled)
 export CARGO_TARGET_DIR ?= $(CACHE)/target
 else
-$(error ROCKSDB is '$(ROCKSDB)': use bundled or conda)
+$(error ROCKSDB is '$(ROCKSDB)': use bundled, conda or unity)
 endif
+
+# Goes before a nested make whose binary is packaged: that has the bundled RocksDB and the console, whatever ROCKSDB is.
+FOR_RELEASE := env -u ROCKSDB_LIB_DIR -u ROCKSDB_STATIC \
+	$(if $(filter-out bundled,$(ROCKSDB)),-u CARGO_TARGET_DIR -u RUSTFLAGS) CRIBWORK_REQUIRE_CONSOLE=1
 
 # Arguments for the program that a target runs: make demo ARGS="--nodes 5 --duration 30s"
 ARGS ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build demo test test-build test-workspace test-sim test-peers clients upgrade chaos verify audit lint fix bench peers sim mutants nightly fuzz figures
+.PHONY: help setup build quick demo dist dist-release test test-build test-workspace test-sim test-peers clients upgrade chaos verify audit lint fix bench peers sim mutants nightly fuzz figures
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "  make %-8s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 
 setup: ## check for what the build needs; as root on Debian or Ubuntu, install what is missing
 	@deploy/setup.sh
-	$(if $(filter conda,$(ROCKSDB)),@deploy/conda-rocksdb.sh $(CACHE)/rocksdb)
+	$(if $(filter conda,$(ROCKSDB)),@$(INSTALL_CONDA_ROCKSDB))
+	$(if $(filter unity,$(ROCKSDB)),@deploy/unity-rocksdb.sh $(ROCKSDB_LIB_DIR))
 
 build: setup ## build the cribwork binary (release)
 	cargo build --release -p cribwork-cli
 	@echo "built $(CARGO_TARGET_DIR)/release/cribwork"
 
-demo: build ## a cluster in one process that moves money and checks every cent (ARGS="--nodes 5 ...")
-	$(CARGO_TARGET_DIR)/release/cribwork demo $(ARGS)
+# Without -g0, jemalloc is compiled with full debug information in every profile.
+quick: setup
+	CFLAGS="$(CFLAGS) -g0" cargo build --profile quick -p cribwork-cli
+	@echo "built $(CARGO_TARGET_DIR)/quick/cribwork" >&2
+	@echo "This is a quick build, and slower than a release build. For that, run 'make build' or 'make demo RELEASE=1'." >&2
+
+demo: $(if $(RELEASE),build,quick) ## a cluster in one process that moves money and checks every cent (ARGS="--stay" RELEASE=1)
+	$(CARGO_TARGET_DIR)/$(if $(RELEASE),release,quick)/cribwork demo $(ARGS)
+
+dist: ## write a tarball, a .deb and their checksums to dist/ (BIN=path packages that binary; docs/install.md)
+	@deploy/setup.sh dist
+ifdef BIN
+	deploy/dist.sh "$(BIN)" dist
+else
+	$(FOR_RELEASE) $(MAKE) --no-print-directory dist-release ROCKSDB=bundled
+endif
+
+dist-release: setup
+	cargo build --release --locked -p cribwork-cli
+	deploy/dist.sh $(CARGO_TARGET_DIR)/release/cribwork dist
 
 test: setup ## all tests: units, real processes, the examples and the simulator
 	@$(MAKE) --no-print-directory --jobs 2 test-workspace test-sim
@@ -61,7 +98,7 @@ test-sim: test-build
 	nice -n 19 cargo test --workspace --test runs $(ARGS)
 
 # Not a part of `test`, because they need Go, Java and Python. BIN=path tests that binary and builds none.
-clients: $(if $(BIN),,build) ## TiKV's clients and applications against real clusters (ARGS="juicefs java" BIN=path)
+clients: $(if $(BIN),,build) ## test clients, applications, the console, monitoring and packages (ARGS="juicefs java" BIN=path)
 	tests/clients/run.sh $(or $(BIN),$(CARGO_TARGET_DIR)/release/cribwork) $(ARGS)
 
 # Not a part of `test`, because the first run builds every released commit. BIN=path tests that binary.
@@ -75,10 +112,11 @@ mutants: setup ## check that the simulator finds every mutant, and update docs/m
 	cargo run --profile sim -p cribwork-sim -- mutants \
 		$(or $(ARGS),--table docs/mutants.md --max-seeds 300 --duration 30s --jobs 2)
 
-nightly: setup ## thousands of seeds, every mutant, the long feed and etcd tests and the audit: hours; exit code 2 if anything is wrong (ARGS="--jobs 8")
+nightly: setup ## thousands of seeds, every mutant, the long feed, etcd and package tests and the audit: hours; exit code 2 if anything is wrong (ARGS="--jobs 8")
 	cargo run --profile sim -p cribwork-sim -- nightly --table docs/mutants.md $(ARGS)
 	FEED_SECONDS=300 RESTORES=20 $(MAKE) --no-print-directory clients ARGS=feed/test_bank.py
 	NIGHTLY=1 $(MAKE) --no-print-directory clients lint ARGS=etcd
+	$(FOR_RELEASE) NIGHTLY=1 $(MAKE) --no-print-directory clients ARGS=packages ROCKSDB=bundled
 	$(MAKE) --no-print-directory audit ARGS=--if-reachable
 
 chaos: setup ## faults on real processes under load, as root (ARGS="--duration 3m --kinds ..."; docs/reference/chaos.md)
@@ -95,8 +133,9 @@ figures: build ## measure the figures of docs/performance.md, about an hour (ARG
 fuzz: test-build ## fuzz every decoder (ARGS="--duration 10m --target frames --jobs 2")
 	cargo run --quiet -p cribwork-xtask -- fuzz $(ARGS)
 
-verify: setup ## read-only checks: format, dependencies, lints, layering, tidiness, documentation
+verify: setup ## read-only checks: format, dependencies, lints, layering, tidiness, documentation, TypeScript
 	cargo fmt --all --check
+	cd crates/console/ui && npm ci --include=dev --ignore-scripts --no-audit --no-fund && npm run check
 	deploy/deny-test.sh
 	deploy/deny.sh $(CACHE) verify
 	cargo clippy --locked --workspace --all-targets -- -D warnings
@@ -109,7 +148,7 @@ verify: setup ## read-only checks: format, dependencies, lints, layering, tidine
 audit: ## check the dependencies against RustSec's advisories, which it fetches from GitHub
 	deploy/deny.sh $(CACHE) audit $(ARGS)
 
-lint: ## read-only checks of the shell, Python, Go and Java code in tests/clients, tests/upgrade, examples and benches/peers
+lint: ## read-only checks of the shell, Python, Go and Java code in tests/clients, tests/upgrade, deploy, examples and benches/peers
 	tests/clients/lint.sh
 
 fix: setup ## apply rustfmt and clippy's automatic fixes

@@ -1,12 +1,10 @@
 #!/usr/bin/env bash
 # Installs conda-forge's RocksDB into DIRECTORY, for `make ROCKSDB=conda`. Does nothing if it is already there.
-#   conda-rocksdb.sh DIRECTORY
+#   conda-rocksdb.sh DIRECTORY VERSION
+# The Rust bindings are generated from the bundled header, so VERSION must be the bundled one.
 set -euo pipefail
-readonly prefix=${1:?usage: conda-rocksdb.sh DIRECTORY}
-
-# The Rust bindings are generated from the bundled header, so only the bundled version may be linked.
-version=$(sed -n '/^name = "librocksdb-sys"$/{n;s/^version = ".*+\(.*\)"$/\1/p;}' "$(dirname "$0")/../Cargo.lock")
-readonly library=$prefix/lib/librocksdb.so.${version:?Cargo.lock names no RocksDB version}
+readonly version=${2:?usage: conda-rocksdb.sh DIRECTORY VERSION} prefix=$1
+readonly library=$prefix/lib/librocksdb.so.$version
 [[ -e $library ]] && exit
 
 if ! command -v micromamba >/dev/null; then
