@@ -4,7 +4,7 @@
 clients=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 export CLIENTS_CACHE=${CLIENTS_CACHE:-$HOME/.cache/cribwork/client-tests}
 export PATH=$CLIENTS_CACHE/venv/bin:$CLIENTS_CACHE/go/bin:$CLIENTS_CACHE/java/bin:$CLIENTS_CACHE/shellcheck/bin:$PATH
-PATH=$CLIENTS_CACHE/openssl/bin:$CLIENTS_CACHE/kubernetes/bin:$PATH
+PATH=$CLIENTS_CACHE/openssl/bin:$CLIENTS_CACHE/kubernetes/bin:$CLIENTS_CACHE/helm/bin:$CLIENTS_CACHE/actionlint/bin:$PATH
 export PYTHONPATH=$clients PYTHONDONTWRITEBYTECODE=1
 export RUFF_CACHE_DIR=$CLIENTS_CACHE/ruff MYPY_CACHE_DIR=$CLIENTS_CACHE/mypy
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs what the client tests need into CLIENTS_CACHE (see env.sh). A second run takes a few seconds.
-#   install.sh python|juicefs|go|ycsb|java|docs|backup|feed|tls|etcd|monitoring|lint...
+#   install.sh python|juicefs|go|ycsb|java|docs|backup|feed|tls|etcd|monitoring|packages|lint...
 # With NIGHTLY=1, `etcd` includes Patroni, PostgreSQL and Kubernetes' storage tests, which take minutes to compile.
 #
 # A toolchain that is already on PATH is used as it is. A missing one comes from conda-forge if micromamba is there,
@@ -16,6 +16,10 @@ has_java() { javac --release 17 --version && mvn --version; }
 has_juicefs() { "$CLIENTS_CACHE/venv/bin/juicefs" --version; }
 has_openssl() { [[ $(openssl version) =~ ^OpenSSL\ [3-9] ]]; }
 has_shellcheck() { shellcheck --version; }
+has_helm() { helm version; }
+has_actionlint() { actionlint -version; }
+has_groff() { groff --version; }
+has_lintian() { lintian --version && ip -Version; }
 has_kubernetes() {
   [[ $(kube-apiserver --version) == *"v$kubernetes_version"* && $(kubectl version --client) == *"v$kubernetes_version"* ]]
 }
@@ -39,7 +43,7 @@ provide() {
   read -ra debian <<<"$4"
   "has_$tool" &>/dev/null && return
   echo "install: $description is missing" >&2
-  if command -v micromamba >/dev/null; then
+  if ((${#conda[@]})) && command -v micromamba >/dev/null; then
     micromamba create --quiet --yes --prefix "$CLIENTS_CACHE/$tool" --override-channels -c conda-forge "${conda[@]}" >&2
   elif ((${#debian[@]})) && can_apt_install; then
     apt_install "${debian[@]}"
@@ -192,6 +196,15 @@ install_tls() {
   go -C "$clients/go" build -modfile v207.mod -tags v207 -o "$CLIENTS_CACHE/bin/tlsprobe-v207" ./tlsprobe
 }
 
+install_packages() {
+  "$clients/../../deploy/setup.sh" dist
+  provide helm Helm "kubernetes-helm=4.2.0" ""
+  provide actionlint actionlint "actionlint=1.7.12" ""
+  provide groff groff "" "groff-base"
+  pip_install --requirement "$clients/packages/requirements.txt"
+  [[ -z ${NIGHTLY:-} ]] || provide lintian "lintian and ip" "" "lintian iproute2"
+}
+
 install_lint() {
   install_go
   provide shellcheck ShellCheck "shellcheck=0.11.0" "shellcheck"
@@ -203,9 +216,9 @@ install_python
 for part in "$@"; do
   case $part in
     python) ;;
-    juicefs | go | ycsb | java | docs | backup | feed | tls | etcd | monitoring | lint) "install_$part" ;;
+    juicefs | go | ycsb | java | docs | backup | feed | tls | etcd | monitoring | packages | lint) "install_$part" ;;
     *)
-      echo "usage: $0 python|juicefs|go|ycsb|java|docs|backup|feed|tls|etcd|monitoring|lint..." >&2
+      echo "usage: $0 python|juicefs|go|ycsb|java|docs|backup|feed|tls|etcd|monitoring|packages|lint..." >&2
       exit 64
       ;;
   esac

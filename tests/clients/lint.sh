@@ -11,13 +11,13 @@ set -euo pipefail
 cd "$clients/../.."
 # python/check.sh and the other figure scripts are older than this check.
 mapfile -t scripts < <(find tests/clients tests/upgrade benches/peers -name '*.sh' -not -path tests/clients/python/check.sh)
-shellcheck --external-sources "${scripts[@]}" tests/figures/{backup,feed,security,stall,scans}.sh .ci/run deploy/{conda-rocksdb,deny,deny-test}.sh examples/run.sh
+shellcheck --external-sources "${scripts[@]}" tests/figures/{backup,feed,security,stall,scans}.sh .ci/run deploy/*.sh deploy/debian/{postinst,prerm,postrm} examples/run.sh
 
 cd "$clients"
 ruff check --quiet . ../upgrade ../../benches/peers
-ruff check --quiet --config pyproject.toml ../../examples
+ruff check --quiet --config pyproject.toml ../../examples ../../deploy
 ruff format --quiet --diff . ../upgrade ../../benches/peers
-ruff format --quiet --diff --config pyproject.toml ../../examples/*.py
+ruff format --quiet --diff --config pyproject.toml ../../{examples,deploy}/*.py
 mypy
 
 for module in */go.mod etcd/*/go.mod ../../benches/peers/{dragonboat,etcd,relay}/go.mod; do

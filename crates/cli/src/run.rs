@@ -12,7 +12,7 @@ use crate::args::{
 };
 use crate::commands::{
     backup, cert, completion, config, console, data, debug, demo, etcd, explain, feed, init,
-    inspect, operators, ranges, rights, start, store, verify, workload,
+    inspect, man, operators, ranges, rights, start, store, verify, workload,
 };
 use crate::context::deadline::{Kind, within};
 use crate::context::{Context, preflight, tls};
@@ -77,6 +77,7 @@ fn run(Cli { global, command }: Cli) -> Result<(), Failure> {
             store::store(&global, &command)
         }
         Command::Completion { shell } => completion::completion(shell),
+        Command::Man { directory } => man::man(&directory),
         command => {
             if let Some(why) = &global.endpoints_error
                 && uses_endpoints(&command)
@@ -192,6 +193,7 @@ async fn run_on_cluster(context: &Context, command: Command) -> Result<(), Failu
         | Command::Serve(_)
         | Command::Store(_)
         | Command::Completion { .. }
+        | Command::Man { .. }
         | Command::Inspect(_)
         | Command::Kv(_)
         | Command::Txn(_) => unreachable!("`run` and `dispatch` handle them"),

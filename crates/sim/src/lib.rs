@@ -48,8 +48,8 @@ pub use env::store::StoreKind;
 pub use minimize::{Minimized, minimize};
 pub use mutants::{Mutant, mutants};
 pub use plan::{
-    FIRST_BACKUP_SEED, FIRST_ETCD_SEED, FIRST_FEED_SEED, FIRST_SCENARIO_SEED, FIRST_TENANT_SEED,
-    FaultKind, Plan, Theme,
+    FIRST_BACKUP_SEED, FIRST_ETCD_SCENARIO_SEED, FIRST_ETCD_SEED, FIRST_FEED_SEED,
+    FIRST_SCENARIO_SEED, FIRST_TENANT_SEED, FaultKind, Plan, Theme,
 };
 pub use report::{Found, Report};
 pub use run::run;

@@ -13,8 +13,9 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use cribwork_sim::{
-    FIRST_BACKUP_SEED, FIRST_ETCD_SEED, FIRST_FEED_SEED, FIRST_SCENARIO_SEED, FIRST_TENANT_SEED,
-    FaultKind, Found, Mutant, Plan, Report, ScoreTable, StoreKind, minimize, mutants, run,
+    FIRST_BACKUP_SEED, FIRST_ETCD_SCENARIO_SEED, FIRST_ETCD_SEED, FIRST_FEED_SEED,
+    FIRST_SCENARIO_SEED, FIRST_TENANT_SEED, FaultKind, Found, Mutant, Plan, Report, ScoreTable,
+    StoreKind, minimize, mutants, run,
 };
 use cribwork_types::seeded::Bug;
 
@@ -142,7 +143,7 @@ struct NightlyArgs {
     /// Also run this many seeds with two tenants, without a mutant.
     #[arg(long, default_value_t = 320)]
     tenants: u64,
-    /// Also run this many seeds with etcd clients, without a mutant.
+    /// Also run this many seeds with etcd clients, and as many of their scenarios, without a mutant.
     #[arg(long, default_value_t = 320)]
     etcd: u64,
     /// Seeds to try before a mutant counts as not caught.
@@ -464,6 +465,7 @@ fn nightly_command(args: &NightlyArgs) -> anyhow::Result<bool> {
         (FIRST_FEED_SEED, args.feeds),
         (FIRST_TENANT_SEED, args.tenants),
         (FIRST_ETCD_SEED, args.etcd),
+        (FIRST_ETCD_SCENARIO_SEED, args.etcd),
     ];
     let (total, ran) = (blocks.iter().map(|(_, count)| count).sum::<u64>(), AtomicU64::new(0));
     let done = |report: &Report| {

@@ -199,6 +199,13 @@ pub(crate) enum Command {
         /// The shell to generate it for
         shell: clap_complete::Shell,
     },
+    /// Write a manual page for each command
+    #[command(after_help = "Examples:\n  cribwork man ~/.local/share/man/man1")]
+    Man {
+        /// Directory for the pages; created if it does not exist
+        #[arg(value_name = "DIR")]
+        directory: PathBuf,
+    },
 }
 
 const COMPLETION_HELP: &str = "\

@@ -8,7 +8,8 @@
 //! - `backup`: `backup` and `restore`.
 //! - `debug`: `debug bundle`.
 //! - `rights`: `user`, `role` and `whoami`.
-//! - `cert`, `completion`, `config`, `console`, `etcd`, `explain`, `feed`, `store`, `verify`, `workload`: the command of that name.
+//! - `cert`, `completion`, `config`, `console`, `etcd`, `explain`, `feed`, `man`, `store`, `verify`, `workload`: the
+//!   command of that name.
 
 pub(crate) mod backup;
 pub(crate) mod cert;
@@ -23,6 +24,7 @@ pub(crate) mod explain;
 pub(crate) mod feed;
 pub(crate) mod init;
 pub(crate) mod inspect;
+pub(crate) mod man;
 pub(crate) mod operators;
 pub(crate) mod ranges;
 pub(crate) mod rights;

@@ -11,7 +11,7 @@ use cribwork_types::quirk::Quirk;
 use cribwork_types::seeded::Bug;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::scenario::FIRST_ETCD_SCENARIO_SEED;
+pub use self::scenario::FIRST_ETCD_SCENARIO_SEED;
 pub use self::scenario::FIRST_SCENARIO_SEED;
 use self::scenario::Scenario;
 use crate::env::store::StoreKind;

@@ -12,7 +12,7 @@ use super::{FIRST_BACKUP_SEED, FaultKind, Plan};
 /// Seeds from this one up to [`FIRST_BACKUP_SEED`] run the scenarios in turn.
 pub const FIRST_SCENARIO_SEED: u64 = 10_000;
 /// Seeds from this one on run the scenarios with etcd clients in turn.
-pub(crate) const FIRST_ETCD_SCENARIO_SEED: u64 = 60_000;
+pub const FIRST_ETCD_SCENARIO_SEED: u64 = 60_000;
 
 /// The faults and buggify sites of one scenario.
 pub(super) struct Scenario {
