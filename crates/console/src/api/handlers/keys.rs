@@ -48,8 +48,12 @@ pub(crate) async fn list(
     let deadline = reader.client.now() + PAGE_TIME_MAX;
     let mut page = Page { reader, space, ts, limit, deadline, pairs: Vec::new() };
     let (rest, mut next) = (KeyRange::new(query.start.0, Bytes::new()), None);
-    for span in spans {
-        next = page.fill(span.intersection(&rest)).await.map_err(read_failure)?;
+    let spans = spans.into_iter().map(|span| span.intersection(&rest)).filter(|it| !it.is_empty());
+    for (done, span) in spans.collect::<Vec<_>>().into_iter().enumerate() {
+        next = match done > 0 && page.reader.client.now() > deadline {
+            true => Some(span.start),
+            false => page.fill(span).await.map_err(read_failure)?,
+        };
         if next.is_some() {
             break;
         }
@@ -73,9 +77,6 @@ impl Page {
     ///
     /// Values are read one at a time, because a scan could return many megabytes of them at once.
     async fn fill(&mut self, mut span: KeyRange) -> Result<Option<Bytes>, ClientError> {
-        if span.is_empty() {
-            return Ok(None);
-        }
         let client = &self.reader.client;
         let cut = cut_of(client, self.space, &span).await?;
         span.end = cut.clone().unwrap_or(span.end);

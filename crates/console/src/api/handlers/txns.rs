@@ -110,8 +110,9 @@ pub(crate) async fn one(
     Path(ts): Path<u64>,
     Query(query): Query<TxnQuery>,
 ) -> Answer {
-    let (ts, Key(key)) = (Timestamp(ts), query.key);
     let (call, keys_hidden) = ("/api/v1/txns/{ts}", !viewer.may_browse_keys());
+    // A search from a key would confirm that the key exists.
+    let (ts, Key(key)) = (Timestamp(ts), if keys_hidden { Key::default() } else { query.key });
     let wanted = if key.is_empty() { KeyRange::all() } else { only_key(&key) };
     let spans = granted(&viewer, call, Space::Txn, wanted)?;
     let reader = DataReader::open(&cluster, &viewer).await?;
