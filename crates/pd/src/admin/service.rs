@@ -338,10 +338,13 @@ impl Admin for AdminService {
         &self,
         request: Request<ExplainRequest>,
     ) -> Result<Response<ExplainResponse>, Status> {
-        let local = local!(|it, query: ExplainRequest| match query.subject {
-            Some(explain_request::Subject::Range(id)) => it.driver.explain_range(RangeId(id)),
-            Some(explain_request::Subject::Store(id)) => it.driver.explain_store(StoreId(id)),
-            None => Err(ServerError::Invalid("name a range or a store to explain".to_owned())),
+        let local = local!(|it, query: ExplainRequest| {
+            it.driver.await_heartbeats().await;
+            match query.subject {
+                Some(explain_request::Subject::Range(id)) => it.driver.explain_range(RangeId(id)),
+                Some(explain_request::Subject::Store(id)) => it.driver.explain_store(StoreId(id)),
+                None => Err(ServerError::Invalid("name a range or a store to explain".to_owned())),
+            }
         });
         self.serve(request, local, remote!(explain)).await
     }
