@@ -79,9 +79,7 @@ pub(crate) async fn serve<H: Health>(
     let NodeServices { node, bootstrap, guard, handle } = services;
     let security = SecurityService(node.clone());
     let init = AdminServer::new(InitService::new(node.clone(), bootstrap.clone()));
-    let monitor = MonitorServer::new(MonitorService(node.clone()));
-    let inspect = InspectServer::new(InspectService::new(node.clone()));
-    let node = NodeServer::new(NodeService::new(node, bootstrap))
+    let member = NodeServer::new(NodeService::new(node.clone(), bootstrap))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let quota = Arc::new(quota);
@@ -110,9 +108,9 @@ pub(crate) async fn serve<H: Health>(
         .add_service(ConsoleServer::new(LinkService(handle)))
         .add_service(SecurityServer::new(security.clone()))
         .add_service(PoliciesServer::new(security))
-        .add_service(monitor)
-        .add_service(inspect)
-        .add_service(node)
+        .add_service(MonitorServer::new(MonitorService(node.clone())))
+        .add_service(InspectServer::new(InspectService::new(node)))
+        .add_service(member)
         .add_service(health);
     let reflection = || {
         tonic_reflection::server::Builder::configure()
