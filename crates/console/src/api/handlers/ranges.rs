@@ -14,7 +14,7 @@ use tonic::Code;
 use super::answer::{Answer, Extended, Meta, unavailable};
 use super::log::RangeViews;
 use super::params::{Key, KeySpace, checked_limit};
-use crate::api::sources::{Cluster, Source, Target};
+use crate::api::sources::{Cluster, Directory, Reading, Source, Target};
 use crate::error::ApiError;
 use crate::extract::{Path, Query};
 use crate::shapes::{Explanation, Id, Range, plain_bound};
@@ -172,17 +172,7 @@ pub(crate) async fn list(cluster: Cluster, Query(query): Query<ListQuery>) -> An
     let mut meta = Meta::new(&cluster);
     let leader = cluster.placement_leader().await;
     let (heat, settings) = (cluster.heat(leader.as_ref(), false), cluster.settings());
-    let mut listed = None;
-    if leader.is_some() {
-        let reading = cluster.directory(Source::Placement).await;
-        listed = meta.of_placement(&reading).is_some().then_some(reading);
-    } else {
-        meta.placement_failed(&ServerError::NotPlacementLeader { leader: None });
-    }
-    let (source, reading) = match listed {
-        Some(reading) => (Source::Placement, reading),
-        None => (Source::Nodes, cluster.directory(Source::Nodes).await),
-    };
+    let (source, reading) = newest_directory(&cluster, leader.is_some(), &mut meta).await;
     let (heat, settings) = (heat.await, settings.await);
     let directory = meta.aged(&reading).ok_or_else(|| unavailable(&reading))?;
     for (store, error) in &directory.missing {
@@ -191,6 +181,26 @@ pub(crate) async fn list(cluster: Cluster, Query(query): Query<ListQuery>) -> An
     let listing = Listing::new(heat.current(), settings.last.as_deref());
     let more = json!({ "source": source, "truncated": directory.truncated });
     meta.with(Extended { shared: listing.page(&directory.ranges, &query, limit), more })
+}
+
+/// The placement leader's directory. If that is out of date, as under a leader without a quorum, it asks the nodes.
+async fn newest_directory(
+    cluster: &Cluster,
+    has_leader: bool,
+    meta: &mut Meta,
+) -> (Source, Reading<Directory>) {
+    if !has_leader {
+        meta.placement_failed(&ServerError::NotPlacementLeader { leader: None });
+        return (Source::Nodes, cluster.directory(Source::Nodes).await);
+    }
+    let listed = cluster.directory(Source::Placement).await;
+    let Some(error) = &listed.error else { return (Source::Placement, listed) };
+    meta.placement_failed(error);
+    let local = cluster.directory(Source::Nodes).await;
+    match listed.last.is_some() && local.current().is_none() {
+        true => (Source::Placement, listed),
+        false => (Source::Nodes, local),
+    }
 }
 
 pub(crate) async fn one(cluster: Cluster, Path(id): Path<u64>) -> Answer {

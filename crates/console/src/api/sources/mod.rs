@@ -12,5 +12,5 @@ mod poll;
 
 pub(super) use cluster::{Cluster, EVENTS_MAX, Readings, Sources, Target};
 pub(super) use data::{DataReader, granted, read_failure};
-pub(super) use directory::{Source, recency};
+pub(super) use directory::{Directory, Source, recency};
 pub(super) use poll::Reading;
