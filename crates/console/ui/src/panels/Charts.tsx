@@ -7,12 +7,15 @@ import { Chart } from "../components/Chart";
 import { Panel } from "../components/Panel";
 import { bytes, compact, duration } from "../core/format";
 import { usePoll } from "../hooks/poll";
+import { useSession } from "../hooks/session";
 
 /** `series` names one series to draw for each node, or labels several series of the whole cluster. */
 interface Spec {
   title: string;
   format: (value: number) => string;
   series: string | Record<string, string>;
+  /** Whether it measures the process, which the nodes of the demo share. */
+  ofProcess?: boolean;
 }
 
 export const TRAFFIC: Spec[] = [
@@ -31,9 +34,9 @@ export const TRAFFIC: Spec[] = [
 export const RESOURCES: Spec[] = [
   { title: "Log sync time", format: duration, series: "sync_ms" },
   { title: "Leaders", format: compact, series: "leaders" },
-  { title: "CPU cores", format: compact, series: "cpu_cores" },
-  { title: "Memory", format: bytes, series: "memory_bytes" },
-  { title: "Raft entries applied per second", format: compact, series: "commits" },
+  { title: "CPU cores", format: compact, series: "cpu_cores", ofProcess: true },
+  { title: "Memory", format: bytes, series: "memory_bytes", ofProcess: true },
+  { title: "Commit requests per second", format: compact, series: "commits" },
   { title: "Disk used", format: bytes, series: "disk_used_bytes" },
 ];
 
@@ -41,6 +44,7 @@ const PERIODS = { recent: "5 min", hour: "1 hour", day: "1 day" };
 const PERIOD_MS = { recent: 300_000, hour: 3_600_000, day: 86_400_000 };
 
 function Plots({ data, charts, periodMs }: { data: Series; charts: Spec[]; periodMs: number }): JSX.Element {
+  const { demo } = useSession();
   const plots = useMemo(() => {
     const since = (data.times_ms.at(-1) ?? 0) - periodMs;
     const from = data.times_ms.findIndex((time) => time >= since);
@@ -49,15 +53,16 @@ function Plots({ data, charts, periodMs }: { data: Series; charts: Spec[]; perio
       name,
       values: values?.slice(from) ?? times.map(() => null),
     });
-    return charts.map(({ series, ...chart }) => ({
-      ...chart,
+    return charts.map(({ series, title, format, ofProcess }) => ({
+      title: demo && ofProcess ? `${title} of the whole demo, whose nodes share one process` : title,
+      format,
       times,
       lines:
         typeof series === "string"
           ? data.nodes.map((node) => line(`Node ${node.store}`, node.values[series]))
           : Object.entries(series).map(([key, name]) => line(name, data.cluster[key])),
     }));
-  }, [data, charts, periodMs]);
+  }, [data, charts, periodMs, demo]);
   if (data.times_ms.length < 2)
     return <Empty>There is not enough history yet. Nodes record a point every {duration(data.step_ms)}.</Empty>;
   return (
