@@ -1,9 +1,10 @@
 // The routes of the JSON API. A read describes a source to poll; a change is sent at once.
+import { keepSilentLanes } from "../core/lanes";
 import { withQuery, type Query } from "../core/route";
 import { appendSeries } from "../core/series";
 import { change, get, post, type Source } from "./client";
 import type { paths } from "./schema";
-import type { Fault, HeatMap, Ranges, Schemas, Series, Session } from "./types";
+import type { Fault, HeatMap, RangeLog, Ranges, Schemas, Series, Session } from "./types";
 
 type Reads = {
   [P in keyof paths as P extends `/api/v1/${infer Name}` ? Name : never]: paths[P] extends {
@@ -42,6 +43,11 @@ function heatMap(periodMs: number): Source<HeatMap> {
   return { ...since(), update };
 }
 
+function log(range: string): Source<RangeLog> {
+  const source = read("ranges/{id}/log", {}, range);
+  return { ...source, update: async (old) => keepSilentLanes(old, await get(source)) };
+}
+
 const MAP_PAGE_SIZE = 10_000;
 const MAP_RANGES_MAX = 100_000;
 
@@ -68,7 +74,7 @@ export const api = {
   nodes: () => read("nodes"),
   ranges: (query: Query) => read("ranges", query),
   range: (id: string) => read("ranges/{id}", {}, id),
-  log: (id: string) => read("ranges/{id}/log", {}, id),
+  log,
   explain: (query: Query) => read("explain", query),
   series,
   heatMap,

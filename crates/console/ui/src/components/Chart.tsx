@@ -1,18 +1,26 @@
 import type { JSX } from "preact";
 import { useContext, useEffect, useRef, useState } from "preact/hooks";
 import uPlot from "uplot";
-import { clock, NONE } from "../core/format";
+import { bytes, clock, NONE } from "../core/format";
 import { ThemeContext, token } from "../hooks/theme";
 import { useWidth } from "../hooks/width";
 
 const HEIGHT = 170;
 const COLORS = 6;
+/** Tick distances that are round in KiB, MiB and so on. */
+const BYTE_STEPS = Array.from({ length: 53 }, (_, power) => 2 ** power);
 
 type Format = (value: number) => string;
 
 export interface Line {
   name: string;
   values: (number | null)[];
+}
+
+/** The points between two gaps, which a line alone would not show. */
+function lonePoints(plot: uPlot, series: number): number[] {
+  const values = Array.from<number | null | undefined>(plot.data[series] ?? []);
+  return values.flatMap((value, at) => (value != null && values[at - 1] == null && values[at + 1] == null ? at : []));
 }
 
 function options(
@@ -29,7 +37,12 @@ function options(
   };
   const series = Array.from({ length: lines }, (_, index): uPlot.Series => {
     const color = token(`series-${index % COLORS}`);
-    return { stroke: color, fill: lines === 1 ? `${color}1f` : undefined, width: 1.75, points: { show: false } };
+    return {
+      stroke: color,
+      fill: lines === 1 ? `${color}1f` : undefined,
+      width: 1.75,
+      points: { show: false, filter: lonePoints, size: 4, fill: color },
+    };
   });
   return {
     width,
@@ -46,7 +59,13 @@ function options(
         grid: { show: false },
         values: (_plot, ticks, _axis, _space, step) => ticks.map((at) => clock(at).slice(0, step < 60_000 ? 8 : 5)),
       },
-      { ...axis, size: 58, values: (_plot, ticks) => ticks.map(format) },
+      {
+        ...axis,
+        ...(format === bytes && { incrs: BYTE_STEPS }),
+        size: 58,
+        space: 24,
+        values: (_plot, ticks) => ticks.map(format),
+      },
     ],
     series: [{}, ...series],
     hooks: { setCursor: [(plot) => onCursor(plot.cursor.idx ?? null)] },
@@ -95,7 +114,7 @@ export function Chart({
             return (
               <li key={line.name}>
                 <i class={`swatch series-${index % COLORS}`} />
-                {line.name} <b>{value == null ? NONE : format(value)}</b>
+                {line.name}: <b>{value == null ? NONE : format(value)}</b>
               </li>
             );
           })}

@@ -1,6 +1,9 @@
 import type { JSX } from "preact";
 import { NONE } from "../core/format";
 
+/** Events give this as the range of the placement group, which has no page. */
+const PLACEMENT_GROUP = "0";
+
 interface Props {
   id: string | null | undefined;
 }
@@ -10,6 +13,7 @@ export function NodeLink({ id }: Props): JSX.Element {
 }
 
 export function RangeLink({ id }: Props): JSX.Element {
+  if (id === PLACEMENT_GROUP) return <>Placement group</>;
   return id ? <a href={`#/ranges/${id}`}>Range {id}</a> : <>{NONE}</>;
 }
 

@@ -6,6 +6,9 @@ import { Badge, State } from "./basics";
 
 const CERTIFICATE_WARNING_MS = 14 * 86_400_000;
 
+/** Without a placement leader, the API gives zeros for the figures of a silent node. */
+export const hasFigures = (node: Node): boolean => node.capacity_bytes > 0 || node.replicas > 0;
+
 export function NodeState({ node }: { node: Node }): JSX.Element {
   return (
     <span class="row">

@@ -63,13 +63,18 @@ export function capitalized(text: string): string {
   return text.replace(/^[a-z](?=[a-z]*([ ,:]|$))/, (letter) => letter.toUpperCase());
 }
 
-/** Applies `visible` to every string of parsed JSON. It reuses the objects. */
+/** The field with the start of the next page of keys. It goes back to the server, and is never displayed. */
+const CURSOR = "next";
+
+/** Applies `visible` to every displayed string of parsed JSON. It reuses the objects. */
 export function visibleJson(value: unknown): unknown {
   if (typeof value === "string") return visible(value);
   if (Array.isArray(value)) return value.map(visibleJson);
   if (typeof value === "object" && value !== null) {
     const fields = value as Record<string, unknown>;
-    for (const name of Object.keys(fields)) fields[name] = visibleJson(fields[name]);
+    for (const name of Object.keys(fields)) {
+      if (name !== CURSOR) fields[name] = visibleJson(fields[name]);
+    }
   }
   return value;
 }

@@ -55,14 +55,14 @@ export function usePoll<T>(
         return true;
       } catch (error) {
         if (current) setState((old) => ({ ...(old.url === url ? old : { url }), failure: asFailure(error) }));
-        // The node writes each refusal to its audit log, so a refused request is not repeated.
+        // The node writes each refusal to its audit log, so a refused request is repeated only on the user's action.
         if (asFailure(error).code === "CW-AUTH-DENIED") poller.setActive(false);
         return false;
       }
     };
     const interval = () => (typeof intervalMs === "number" ? intervalMs : data ? intervalMs(data) : PAGE_POLL_MS);
     const poller = new Poller(load, interval, timers);
-    const unsubscribe = subscribe("changed", () => poller.refresh());
+    const unsubscribe = subscribe("changed", () => poller.setActive(!document.hidden));
     const stop = whileVisible(poller);
     return () => {
       current = false;

@@ -28,11 +28,13 @@ type Scale = (typeof SCALES)["recent"];
 function drawCells(pen: Pen, heat: Heat, grid: Grid): void {
   const colors = Array.from({ length: HEAT_LEVELS }, (_, level) => token(`heat-${level}`));
   const splits = new Path2D();
+  // Large cells get a gap, so that neighbours of one colour stay distinct.
+  const gap = Math.min(grid.cellWidth, grid.cellHeight) >= 12 ? 2 : 0;
   heat.cells.forEach((cell, at) => {
     if (!cell) return;
     const { x, y } = cellOrigin(grid, at);
     pen.fillStyle = colors[heatLevel(cell.load, heat.max)] ?? "";
-    pen.fillRect(Math.floor(x), Math.floor(y), Math.ceil(grid.cellWidth), Math.ceil(grid.cellHeight));
+    pen.fillRect(Math.floor(x), Math.floor(y), Math.ceil(grid.cellWidth) - gap, Math.ceil(grid.cellHeight) - gap);
     if (cell.split) splits.addPath(new Path2D(`M${x} ${y - 6}l6 6l-6 6l-6 -6z`));
   });
   pen.fillStyle = token("text");

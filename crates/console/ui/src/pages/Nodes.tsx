@@ -4,7 +4,7 @@ import type { Node } from "../api/types";
 import { Empty, Facts, Notice, PageHead, Prose } from "../components/basics";
 import { ChangeButton } from "../components/forms";
 import { NodeLink } from "../components/links";
-import { Certificate, Disk, NodeState } from "../components/node";
+import { Certificate, Disk, hasFigures, NodeState } from "../components/node";
 import { Panel } from "../components/Panel";
 import { Table } from "../components/Table";
 import { NONE, count, duration } from "../core/format";
@@ -16,6 +16,7 @@ import { RecentEvents } from "../panels/RecentEvents";
 
 const ALL_CHARTS = [...TRAFFIC, ...RESOURCES];
 
+const held = (node: Node, what: "leaders" | "replicas") => (hasFigures(node) ? count(node[what]) : NONE);
 const syncTime = (node: Node) => duration(node.figures.sync_ms ?? node.sync_ms);
 
 export function Nodes(): JSX.Element {
@@ -43,8 +44,8 @@ export function Nodes(): JSX.Element {
               ["State", (node) => <NodeState node={node} />],
               ["Zone", (node) => node.zone || NONE],
               ["Build", (node) => node.version ?? NONE],
-              ["Leaders", (node) => count(node.leaders), "number"],
-              ["Replicas", (node) => count(node.replicas), "number"],
+              ["Leaders", (node) => held(node, "leaders"), "number"],
+              ["Replicas", (node) => held(node, "replicas"), "number"],
               ["Disk", (node) => <Disk node={node} />],
               ["Sync time", syncTime, "number"],
               ["Uptime", (node) => duration(node.uptime_ms), "number"],
@@ -105,8 +106,8 @@ export function NodeDetail({ id }: { id: string }): JSX.Element {
                   Zone: node.zone || NONE,
                   Build: node.version ?? NONE,
                   Uptime: duration(node.uptime_ms),
-                  Leaders: count(node.leaders),
-                  Replicas: count(node.replicas),
+                  Leaders: held(node, "leaders"),
+                  Replicas: held(node, "replicas"),
                   "Sync time": syncTime(node),
                   Disk: <Disk node={node} />,
                   Connections: count(node.connections),

@@ -4,16 +4,18 @@ import type { Node, Status } from "../api/types";
 import { Empty, Facts, PageHead, Prose } from "../components/basics";
 import { Icon } from "../components/Icon";
 import { NodeLink } from "../components/links";
-import { Disk, NodeState } from "../components/node";
+import { Disk, hasFigures, NodeState } from "../components/node";
 import { Panel } from "../components/Panel";
 import { count, label, plural } from "../core/format";
 import { Bank, useDemo } from "../demo/Bank";
 import { usePoll } from "../hooks/poll";
-import { useSession } from "../hooks/session";
 import { Charts, TRAFFIC } from "../panels/Charts";
 
 function Health({ status }: { status: Status }): JSX.Element {
   const tone = ({ healthy: "good", degraded: "warn", unavailable: "bad" } as const)[status.verdict];
+  const nodes = (status.nodes_up ?? 0) + (status.nodes_down ?? 0);
+  // Placement notices a dead node seconds later than the health check does.
+  const down = Math.max(status.nodes_down ?? 0, status.problems.filter(({ kind }) => kind === "down").length);
   return (
     <>
       <div class={`verdict ${tone}`} role="status" aria-label="Verdict">
@@ -51,7 +53,7 @@ function Health({ status }: { status: Status }): JSX.Element {
         <Facts
           large
           items={{
-            "Nodes up": `${status.nodes_up} of ${status.nodes_up + (status.nodes_down ?? 0)}`,
+            "Nodes up": `${nodes - down} of ${nodes}`,
             Ranges: count(status.ranges),
             Leaderless: <ProblemRanges filter="leaderless" total={status.leaderless} />,
             "Under-replicated": <ProblemRanges filter="under_replicated" total={status.under_replicated} />,
@@ -91,10 +93,14 @@ function Zones({ nodes }: { nodes: Node[] }): JSX.Element {
             )}{" "}
             · {node.address}
           </p>
-          <p>
-            {plural(node.leaders, "leader")} · {plural(node.replicas, "replica")}
-          </p>
-          <Disk node={node} />
+          {hasFigures(node) && (
+            <>
+              <p>
+                {plural(node.leaders, "leader")} · {plural(node.replicas, "replica")}
+              </p>
+              <Disk node={node} />
+            </>
+          )}
         </li>
       ))}
     </ul>
@@ -105,10 +111,10 @@ export function Overview(): JSX.Element {
   const status = usePoll(api.status());
   const nodes = usePoll(api.nodes());
   const demo = useDemo();
-  const session = useSession();
+  const store = status.data?.store;
   return (
     <>
-      <PageHead title="Overview" about={<>The cluster as seen from {session.node}</>} />
+      <PageHead title="Overview" about={`The cluster as seen from ${store ? `node ${store}` : "this node"}.`} />
       {demo && <Bank demo={demo} />}
       <Panel title="Cluster health" source={status}>
         {(data) => <Health status={data} />}

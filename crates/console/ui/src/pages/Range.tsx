@@ -58,10 +58,12 @@ export function RangeDetail({ id }: { id: string }): JSX.Element {
                   Size: source === "nodes" ? NONE : bytes(range.size_bytes),
                   "Requests per second": source === "nodes" ? NONE : count(range.load),
                   Epoch: `Version ${range.version}, conf ${range.conf_ver}`,
-                  Replicas: range.replicas.map(({ store, role }) => (
-                    <p key={store}>
-                      <NodeLink id={store} /> <span class="muted">{role}</span>
-                    </p>
+                  Replicas: range.replicas.map(({ store, role }, at) => (
+                    <span key={store}>
+                      {at > 0 && ", "}
+                      <NodeLink id={store} />
+                      {role !== "voter" && ` (${role})`}
+                    </span>
                   )),
                 }}
               />

@@ -41,7 +41,10 @@ function RangeTable({ ranges, source, truncated }: Schemas["Ranges"]): JSX.Eleme
           [
             "On nodes",
             (range) =>
-              range.replicas.map(({ store, role }) => (role === "voter" ? store : `${store} (${role})`)).join(", "),
+              range.replicas
+                .map(({ store, role }) => (role === "voter" ? store : `${store} (${role})`))
+                .sort((a, b) => parseInt(a) - parseInt(b))
+                .join(", "),
           ],
           ["Size", (range) => (local ? NONE : bytes(range.size_bytes)), "number"],
           ["Requests/s", (range) => (local ? NONE : count(range.load)), "number"],

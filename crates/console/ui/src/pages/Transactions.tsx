@@ -74,9 +74,7 @@ function Transaction({ ts, hint }: { ts: string; hint: string }): JSX.Element {
             }}
           />
           {!txn.complete && (
-            <Notice tone="warn">
-              The search ran out of time. Name one of the transaction's keys to avoid the scan.
-            </Notice>
+            <Notice tone="warn">The search stopped early. Name one of the transaction's keys to avoid the scan.</Notice>
           )}
           {(!txn.complete || hint) && (
             <Search

@@ -54,7 +54,7 @@ function Plots({ data, charts, periodMs }: { data: Series; charts: Spec[]; perio
       values: values?.slice(from) ?? times.map(() => null),
     });
     return charts.map(({ series, title, format, ofProcess }) => ({
-      title: demo && ofProcess ? `${title} of the whole demo, whose nodes share one process` : title,
+      title: demo && ofProcess ? `${title} of the whole demo process` : title,
       format,
       times,
       lines:

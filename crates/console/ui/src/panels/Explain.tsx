@@ -38,7 +38,7 @@ export function Explain(subject: { range: string } | { store: string }): JSX.Ele
         decisions.length === 0 ? (
           <Empty>No recent placement decisions.</Empty>
         ) : (
-          <ol class="timeline" tabIndex={0} aria-label="Decisions">
+          <ol class="timeline decisions" tabIndex={0} aria-label="Decisions">
             {[...decisions]
               .sort((a, b) => b.time_ms - a.time_ms)
               .map((decision, index) => (

@@ -1,6 +1,7 @@
 import type { JSX } from "preact";
 import { api } from "../api/routes";
 import { Empty, Prose, State, Time } from "../components/basics";
+import { RangeLink } from "../components/links";
 import { Panel } from "../components/Panel";
 import { withQuery } from "../core/route";
 import { usePoll } from "../hooks/poll";
@@ -29,7 +30,7 @@ export function RecentEvents(subject: { range: string } | { store: string }): JS
                   <Time at={event.time_ms} />
                   <State state={event.kind} />
                   <span class="muted">
-                    {"range" in subject ? `Node ${event.store}` : event.range && `Range ${event.range}`}
+                    {"range" in subject ? `Node ${event.store}` : event.range && <RangeLink id={event.range} />}
                   </span>
                 </p>
                 <p>
