@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs what the client tests need into CLIENTS_CACHE (see env.sh). A second run takes a few seconds.
-#   install.sh python|juicefs|go|ycsb|java|docs|backup|feed|tls|etcd|monitoring|packages|lint...
+#   install.sh python|juicefs|go|ycsb|java|docs|backup|feed|tls|etcd|console|monitoring|packages|lint...
 # With NIGHTLY=1, `etcd` includes Patroni, PostgreSQL and Kubernetes' storage tests, which take minutes to compile.
 #
 # A toolchain that is already on PATH is used as it is. A missing one comes from conda-forge if micromamba is there,
@@ -180,6 +180,19 @@ install_backup() {
 
 install_feed() { pip_install --requirement "$clients/backup/requirements.txt"; }
 
+# Only the screenshots need the font, so the tests also run without it.
+install_console() {
+  local packages=()
+  command -v chromium >/dev/null || packages+=(chromium)
+  [[ -n $(fc-list Inter 2>/dev/null) ]] || packages+=(fontconfig fonts-inter)
+  if ((${#packages[@]})) && can_apt_install; then apt_install "${packages[@]}"; fi
+  if ! command -v chromium >/dev/null; then
+    echo "install: install Debian's package chromium, or put chromium on PATH" >&2
+    exit 1
+  fi
+  pip_install --requirement "$clients/console/requirements.txt"
+}
+
 install_monitoring() {
   local packages=(prometheus)
   # Some releases have promtool in a package of its own.
@@ -208,7 +221,8 @@ install_packages() {
 install_lint() {
   install_go
   provide shellcheck ShellCheck "shellcheck=0.11.0" "shellcheck"
-  pip_install --requirement "$clients/requirements-lint.txt" --requirement "$clients/etcd/requirements.txt"
+  pip_install --requirement "$clients/requirements-lint.txt" --requirement "$clients/etcd/requirements.txt" \
+    --requirement "$clients/console/requirements.txt"
 }
 
 mkdir -p "$CLIENTS_CACHE"
@@ -216,9 +230,9 @@ install_python
 for part in "$@"; do
   case $part in
     python) ;;
-    juicefs | go | ycsb | java | docs | backup | feed | tls | etcd | monitoring | packages | lint) "install_$part" ;;
+    juicefs | go | ycsb | java | docs | backup | feed | tls | etcd | console | monitoring | packages | lint) "install_$part" ;;
     *)
-      echo "usage: $0 python|juicefs|go|ycsb|java|docs|backup|feed|tls|etcd|monitoring|packages|lint..." >&2
+      echo "usage: $0 python|juicefs|go|ycsb|java|docs|backup|feed|tls|etcd|console|monitoring|packages|lint..." >&2
       exit 64
       ;;
   esac
