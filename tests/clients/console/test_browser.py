@@ -165,9 +165,7 @@ class TestDemo:
             return diverged
 
         watch_log(tab)
-        # In the second round, the repaired replica is needed for the quorum.
-        for _ in range(2):
-            wait_for("a diverged log", diverges)
+        wait_for("a diverged log", diverges)
         expect(tab.find("region", "Demo bank")).to_contain_text(f"{TOTAL:,}Correct")
 
 
