@@ -11,7 +11,8 @@ set -euo pipefail
 cd "$clients/../.."
 # python/check.sh and the other figure scripts are older than this check.
 mapfile -t scripts < <(find tests/clients tests/upgrade benches/peers -name '*.sh' -not -path tests/clients/python/check.sh)
-shellcheck --external-sources "${scripts[@]}" tests/figures/{backup,feed,security,stall,scans}.sh .ci/run deploy/*.sh deploy/debian/{postinst,prerm,postrm} examples/run.sh
+shellcheck --external-sources "${scripts[@]}" tests/figures/{backup,console,feed,security,stall,scans}.sh .ci/run \
+  deploy/{conda-rocksdb,deny-test,deny,dist,unity-rocksdb}.sh deploy/debian/{postinst,prerm,postrm} examples/run.sh
 
 cd "$clients"
 ruff check --quiet . ../upgrade ../../benches/peers
