@@ -138,7 +138,7 @@ def test_a_lock_wait_names_both_transactions(plain: Cluster) -> None:
     [
         "ranges?limit=0",
         "ranges?limit=1001",
-        "ranges?form=compact&limit=10001",
+        "ranges?form=compact&limit=40001",
         "ranges?offset=-1",
         "ranges?filter=warm",
         "ranges?key=0xf",

@@ -108,15 +108,19 @@ def console_store(cluster: Cluster) -> int:
 
 
 def wait_until_idle(cluster: Cluster) -> None:
-    """Wait until the replicas have quiesced and their memory is returned, which would hide the console's."""
+    """Wait until the first round of garbage collection, which wakes each range, is over and its memory is returned."""
 
-    def live() -> float:
+    def quiesced() -> float:
         metrics = web_of(cluster).get("/metrics").body.decode()
-        return float(re.findall(r"^cribwork_raft_live_replicas\S* (\S+)", metrics, re.MULTILINE)[0])
+        return float(re.findall(r"^cribwork_raft_gone_cold_total (\S+)", metrics, re.MULTILINE)[0])
+
+    def is_idle() -> bool:
+        before = quiesced()
+        time.sleep(PURGE_SECONDS)
+        return before >= RANGES / 2 and quiesced() - before <= RANGES / 100
 
     cluster.ask("config", "set", "cold_after", "1s")
-    wait_for("idle replicas to quiesce", lambda: live() <= 4 + RANGES / 100, interval=1)
-    time.sleep(PURGE_SECONDS)
+    wait_for("idle replicas to quiesce", is_idle)
 
 
 def ranges(browser: Browser, directory: Path) -> Outcome:

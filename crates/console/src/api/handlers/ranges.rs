@@ -21,7 +21,8 @@ use crate::shapes::{Explanation, Id, Range, plain_bound};
 
 const PAGE_DEFAULT: usize = 100;
 const FULL_PAGE_MAX: usize = 1_000;
-const COMPACT_PAGE_MAX: usize = 10_000;
+/// More than a directory holds.
+const COMPACT_PAGE_MAX: usize = 40_000;
 const COMPACT_START_CHARS_MAX: usize = 48;
 
 #[derive(Clone, Copy, Deserialize)]

@@ -4,7 +4,7 @@ import { withQuery, type Query } from "../core/route";
 import { appendSeries } from "../core/series";
 import { change, get, post, type Source } from "./client";
 import type { paths } from "./schema";
-import type { Fault, HeatMap, RangeLog, Ranges, Schemas, Series, Session } from "./types";
+import type { Fault, HeatMap, RangeLog, Schemas, Series, Session } from "./types";
 
 type Reads = {
   [P in keyof paths as P extends `/api/v1/${infer Name}` ? Name : never]: paths[P] extends {
@@ -48,25 +48,8 @@ function log(range: string): Source<RangeLog> {
   return { ...source, update: async (old) => keepSilentLanes(old, await get(source)) };
 }
 
-const MAP_PAGE_SIZE = 10_000;
-const MAP_RANGES_MAX = 100_000;
-
-/** All pages of the compact list, joined. */
-function rangeMap(): Source<Ranges> {
-  const page = (offset?: number) => read("ranges", { form: "compact", limit: MAP_PAGE_SIZE, offset });
-  const update = async () => {
-    const all = await get(page());
-    while (all.compact && all.next_offset && all.next_offset < MAP_RANGES_MAX) {
-      const { compact, next_offset } = await get(page(all.next_offset));
-      if (!compact) break;
-      for (const list of ["ids", "starts", "leaders", "states"] as const) all.compact[list].push(...compact[list]);
-      for (const list of ["sizes", "loads"] as const) all.compact[list].push(...compact[list]);
-      all.next_offset = next_offset;
-    }
-    return all;
-  };
-  return { ...page(), update };
-}
+/** More than a node lists, so that the map takes one request. */
+const MAP_RANGES_MAX = 40_000;
 
 export const api = {
   session: () => read("session"),
@@ -78,7 +61,7 @@ export const api = {
   explain: (query: Query) => read("explain", query),
   series,
   heatMap,
-  rangeMap,
+  rangeMap: () => read("ranges", { form: "compact", limit: MAP_RANGES_MAX }),
   events: (query: Query) => read("events", query),
   transactions: () => read("txns"),
   transaction: (ts: string, key: string) => read("txns/{ts}", { key }, ts),

@@ -5,12 +5,12 @@ export const NONE = "–";
 
 type Maybe<T> = T | null | undefined;
 
+const INVISIBLE = /[\p{Cc}\p{Cf}\p{Cs}\p{Zl}\p{Zp}]/gu;
+const escaped = (char: string): string => `\\u{${(char.codePointAt(0) ?? 0).toString(16)}}`;
+
 /** Escapes control, direction and other invisible characters, which could hide or reorder the text around them. */
 export function visible(text: string): string {
-  return text.replace(
-    /[\p{Cc}\p{Cf}\p{Cs}\p{Zl}\p{Zp}]/gu,
-    (char) => `\\u{${(char.codePointAt(0) ?? 0).toString(16)}}`,
-  );
+  return text.replace(INVISIBLE, escaped);
 }
 
 const whole = new Intl.NumberFormat("en-US", { maximumFractionDigits: 0 });

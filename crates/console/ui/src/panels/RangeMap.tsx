@@ -111,19 +111,8 @@ export function RangeMap(): JSX.Element {
       source={source}
       actions={<Choice name="Colour by" options={MODES} value={mode} onChange={setMode} />}
     >
-      {({ compact, total }) =>
-        compact?.ids.length ? (
-          <>
-            <Squares ranges={compact} mode={mode} />
-            {total > compact.ids.length && (
-              <p class="muted">
-                The map shows the first {count(compact.ids.length)} of {count(total)} ranges.
-              </p>
-            )}
-          </>
-        ) : (
-          <Empty>No node has reported a range.</Empty>
-        )
+      {({ compact }) =>
+        compact?.ids.length ? <Squares ranges={compact} mode={mode} /> : <Empty>No node has reported a range.</Empty>
       }
     </Panel>
   );
