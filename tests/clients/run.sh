@@ -2,6 +2,7 @@
 # Installs TiKV's clients and applications and runs them against clusters of the given binary (see README.md).
 #   run.sh BINARY [SUITE...]
 # A suite is a directory beside this script. A file or a test in it works too: juicefs/test_large.py.
+# The default is all suites but those that EXCEPT names.
 set -euo pipefail
 # shellcheck source=tests/clients/env.sh
 . "$(dirname "$0")/env.sh"
@@ -18,7 +19,11 @@ usage() {
 CRIBWORK=$(realpath "$1")
 export CRIBWORK
 shift
-(($#)) || set -- "${all_suites[@]}"
+if (($# == 0)); then
+  for suite in "${all_suites[@]}"; do
+    [[ " ${EXCEPT:-} " == *" $suite "* ]] || set -- "$@" "$suite"
+  done
+fi
 for suite in "${@%%/*}"; do
   [[ " ${all_suites[*]} " == *" $suite "* ]] || usage "there is no suite '$suite'"
 done
