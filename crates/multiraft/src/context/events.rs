@@ -2,6 +2,7 @@
 //! not displace the rarer events.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use cribwork_types::ring::Ring;
 use cribwork_types::{RangeDescriptor, RangeId, ReplicaRole, Runtime, StoreId};
@@ -39,7 +40,6 @@ pub enum RangeChange {
 
 /// A change, with its time and range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RangeEvent {
     /// The store's wall clock, in Unix milliseconds.
     pub time_ms: u64,
@@ -47,6 +47,8 @@ pub struct RangeEvent {
     pub range: RangeId,
     /// What happened.
     pub change: RangeChange,
+    /// Orders the events of all rings, also within one millisecond.
+    sequence: u64,
 }
 
 /// The ring of snapshots.
@@ -55,11 +57,12 @@ const SNAPSHOTS: usize = 0;
 pub(crate) struct Events {
     runtime: Arc<dyn Runtime>,
     rings: Mutex<[Ring<RangeEvent, EVENTS_MAX>; 6]>,
+    next_sequence: AtomicU64,
 }
 
 impl Events {
     pub(crate) fn new(runtime: Arc<dyn Runtime>) -> Self {
-        Self { runtime, rings: Mutex::default() }
+        Self { runtime, rings: Mutex::default(), next_sequence: AtomicU64::new(0) }
     }
 
     pub(crate) fn record(&self, range: RangeId, change: RangeChange) {
@@ -72,7 +75,8 @@ impl Events {
             RangeChange::Truncated { .. } => 5,
         };
         let time_ms = self.runtime.wall_ms();
-        self.rings.lock()[ring].push(RangeEvent { time_ms, range, change });
+        let sequence = self.next_sequence.fetch_add(1, Ordering::Relaxed);
+        self.rings.lock()[ring].push(RangeEvent { time_ms, range, change, sequence });
     }
 
     /// Records the members that were added, promoted or removed. The roles of a joint membership are left out.
@@ -91,7 +95,7 @@ impl Events {
     /// All events, oldest first.
     pub(crate) fn all(&self) -> Vec<RangeEvent> {
         let mut all: Vec<_> = self.rings.lock().iter().flat_map(|it| it.iter().copied()).collect();
-        all.sort_by_key(|event| event.time_ms);
+        all.sort_by_key(|event| event.sequence);
         all
     }
 
