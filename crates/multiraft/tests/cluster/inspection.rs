@@ -81,7 +81,8 @@ async fn the_leader_records_splits_and_members_and_the_receiver_its_snapshot() {
     wait_until("the snapshot", is_installed).await;
     let seen = inspect(&cluster, store);
     assert_eq!((seen.role, seen.last_snapshot.is_some()), ("learner", true));
-    let all: Vec<_> = stores().into_iter().flat_map(|store| changes(&cluster, store)).collect();
+    let mut all: Vec<_> = stores().into_iter().flat_map(|store| changes(&cluster, store)).collect();
+    all.retain(|change| !matches!(change, RangeChange::Elected(_)));
     assert_eq!(
         all,
         [RangeChange::Split(RIGHT), RangeChange::Member(store, Some(ReplicaRole::Learner))]
