@@ -5,7 +5,7 @@
 #   idle     The extra CPU time of all nodes for a feed over many idle ranges.
 #
 # Environment: COMMITS (500), RUNS (5), RUN_SECONDS (5), RANGES (10000), IDLE_SECONDS (25), and that of lib.sh.
-# shellcheck disable=SC2016,SC2329 # The conditions are jq programs, and `await` calls functions by name.
+# shellcheck disable=SC2016,SC2317,SC2329 # The conditions are jq programs, and `await` calls functions by name.
 # shellcheck source=tests/figures/lib.sh
 . "$(dirname "$0")/lib.sh"
 COMMITS=${COMMITS:-500} RUNS=${RUNS:-5} RUN_SECONDS=${RUN_SECONDS:-5} RANGES=${RANGES:-10000}
