@@ -1,4 +1,4 @@
-"""Running the programs that build and check packages."""
+"""Helpers for the programs that build and check packages."""
 
 import json
 import os

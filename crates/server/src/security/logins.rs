@@ -26,7 +26,7 @@ struct State {
     has_ended: AtomicBool,
 }
 
-/// An authenticated user. The login ends for good when the user is deleted, or when its password or certificate is no
+/// An authenticated user. The login ends permanently when the user is deleted, or when its password or certificate is no
 /// longer valid. Cheap to clone.
 #[derive(Clone)]
 pub struct Login(Arc<State>);
