@@ -52,5 +52,5 @@ pub use plan::{
     FIRST_SCENARIO_SEED, FIRST_TENANT_SEED, FaultKind, Plan, Theme,
 };
 pub use report::{Found, Report};
-pub use run::run;
+pub use run::{run, run_until_violation};
 pub use score_table::ScoreTable;

@@ -15,9 +15,13 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use cribwork_sim::{
     FIRST_BACKUP_SEED, FIRST_ETCD_SCENARIO_SEED, FIRST_ETCD_SEED, FIRST_FEED_SEED,
     FIRST_SCENARIO_SEED, FIRST_TENANT_SEED, FaultKind, Found, Mutant, Plan, Report, ScoreTable,
-    StoreKind, minimize, mutants, run,
+    StoreKind, minimize, mutants, run, run_until_violation,
 };
 use cribwork_types::seeded::Bug;
+
+/// A run spends an eighth of its time in glibc's allocator, and jemalloc is faster.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Exit code of a run that found a violation.
 const VIOLATION: u8 = 2;
@@ -57,6 +61,9 @@ struct Common {
     /// Do not inject these kinds of faults.
     #[arg(long, value_delimiter = ',', value_parser = fault)]
     without: Vec<FaultKind>,
+    /// Stop a run when the first invariant is violated.
+    #[arg(long)]
+    fail_fast: bool,
     /// The storage engine of the nodes.
     #[arg(long, value_enum, default_value = "memory")]
     store: StoreArg,
@@ -225,7 +232,8 @@ fn run_command(args: &RunArgs) -> anyhow::Result<bool> {
 
 fn run_one(seed: u64, common: &Common) -> anyhow::Result<bool> {
     log_to_stderr();
-    let report = run(&plan(seed, common))?;
+    let plan = plan(seed, common);
+    let report = if common.fail_fast { run_until_violation(&plan) } else { run(&plan) }?;
     match common.output {
         Output::Json => println!("{}", serde_json::to_string(&report)?),
         Output::Human => println!("{}", serde_json::to_string_pretty(&report)?),
@@ -246,6 +254,9 @@ fn run_args(seed: u64, common: &Common) -> anyhow::Result<Vec<String>> {
     let mut args = vec!["--seed".to_owned(), seed.to_string(), "--duration".to_owned(), duration];
     if let Some(bug) = common.bug {
         args.extend(["--bug".to_owned(), bug.name().to_owned()]);
+    }
+    if common.fail_fast {
+        args.push("--fail-fast".to_owned());
     }
     for kind in &common.without {
         let name = serde_json::to_value(kind)?;
@@ -438,7 +449,7 @@ impl TableFile {
 
 /// Runs seeds with `bug` until one catches it.
 fn find(bug: Bug, args: &MutantsArgs, file: Option<&TableFile>) -> anyhow::Result<Mutant> {
-    let common = Common { bug: Some(bug), ..args.common.clone() };
+    let common = Common { bug: Some(bug), fail_fast: true, ..args.common.clone() };
     let Some(file) = file else {
         return mutants(bug, args.first_seed, args.max_seeds, |seed, _| child(seed, &common));
     };
@@ -455,6 +466,7 @@ fn nightly_command(args: &NightlyArgs) -> anyhow::Result<bool> {
         duration: args.duration,
         bug: None,
         without: Vec::new(),
+        fail_fast: false,
         store: StoreArg::Memory,
         output: Output::Human,
     };

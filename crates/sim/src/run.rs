@@ -37,6 +37,18 @@ const SETTLE_PERIOD: Duration = Duration::from_millis(200);
 /// # Errors
 /// If a disk cannot be created.
 pub fn run(plan: &Plan) -> anyhow::Result<Report> {
+    simulate(plan, false)
+}
+
+/// Like [`run`], but stops when the first invariant is violated. The report's first violation is the same.
+///
+/// # Errors
+/// If a disk cannot be created.
+pub fn run_until_violation(plan: &Plan) -> anyhow::Result<Report> {
+    simulate(plan, true)
+}
+
+fn simulate(plan: &Plan, fail_fast: bool) -> anyhow::Result<Report> {
     let begun = Instant::now();
     entropy::seed(plan.seed);
     seeded::put_in(plan.bug);
@@ -50,6 +62,7 @@ pub fn run(plan: &Plan) -> anyhow::Result<Report> {
         recorder,
         ranges: 0,
         panicked: false,
+        fail_fast,
     };
     traffic::start(&mut run.cluster.sim, plan, &run.shared);
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| run.phases(plan))) {
@@ -74,6 +87,7 @@ struct Run<'s> {
     recorder: Recorder,
     ranges: u64,
     panicked: bool,
+    fail_fast: bool,
 }
 
 impl Run<'_> {
@@ -94,7 +108,11 @@ impl Run<'_> {
         }
     }
 
+    /// Advances the simulation by one tick. Returns false if the run must end.
     fn step(&mut self) -> bool {
+        if self.fail_fast && !self.invariants.found.is_empty() {
+            return false;
+        }
         if let Err(error) = self.cluster.step() {
             self.invariants.found("simulator", error.to_string());
             return false;
@@ -105,7 +123,7 @@ impl Run<'_> {
         true
     }
 
-    /// Steps until `reached` returns true. Returns false on a timeout or a simulator error.
+    /// Steps until `reached` returns true. Returns false on a timeout, or if the run must end.
     fn until(&mut self, what: &str, limit: Duration, reached: impl Fn() -> bool) -> bool {
         let deadline = self.cluster.now() + limit;
         while !reached() {

@@ -187,6 +187,16 @@ fn a_bug_is_found_and_the_exit_code_says_so() {
 }
 
 #[test]
+fn fail_fast_reports_the_same_first_violation_sooner() {
+    let args = ["--seed", "1", "--duration", "10s", "--bug", "members-not-written"];
+    let (whole, _) = report(&args);
+    let (short, code) = report(&[&args[..], &["--fail-fast"]].concat());
+    assert_eq!(code, Some(2), "{short}");
+    assert_eq!(short["violations"][0], whole["violations"][0]);
+    assert!(short["simulated_s"].as_f64().unwrap() < whole["simulated_s"].as_f64().unwrap());
+}
+
+#[test]
 fn mutants_reports_how_many_seeds_each_took() {
     let bugs = ["--bugs", "skip-apply,no-latches", "--max-seeds", "10", "--duration", "20s"];
     let output = sim(&[&["mutants", "--output", "json"], &bugs[..]].concat());
