@@ -1,10 +1,11 @@
 """Cribwork nodes that serve an etcd namespace, and the case that fills it."""
 
+import http.client
 import shutil
 import sys
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -15,12 +16,13 @@ from compare.table import CRIBWORK, Runs
 from harness.cluster import Cluster, started
 from harness.etcd import Endpoints, Gateway
 from harness.ports import free_address
-from harness.wait import wait_for
+from harness.wait import PATIENCE, wait_for
 
 MIB = 2**20
 SLICE_MIB = 256
 # Filling stops when less is free. Compactions need room, and so do the puts that follow.
 RESERVE_MIB = 6 * 1024
+COMPACTION_TIMEOUT_S = 1800
 
 
 class Nodes(Cluster):
@@ -37,6 +39,13 @@ class Nodes(Cluster):
 
     def pids(self) -> list[int]:
         return [self.nodes[store].pid for store in self._ports]
+
+    def is_compacting(self, store: int) -> bool:
+        with closing(http.client.HTTPConnection(self.http_address(store), timeout=PATIENCE)) as connection:
+            connection.request("GET", "/metrics")
+            lines = connection.getresponse().read().decode().splitlines()
+        (gauge,) = (line for line in lines if line.startswith("cribwork_rocksdb_running_compactions "))
+        return float(gauge.split()[1]) > 0
 
     def revive(self, index: int) -> None:
         self.stop(index + 1)
@@ -56,17 +65,33 @@ def start(binary: str, case: Case, directory: Path) -> Iterator[Load]:
 
 
 def measure_filled(binary: str, case: Case, directory: Path, runs: int, seconds: float) -> Runs:
-    """Run puts before and after filling. A second, empty cluster would suffer from the compactions of the full one."""
+    """Run puts before filling, directly after it, and when its compactions have finished.
+
+    A second, empty cluster would suffer from the compactions of the full one.
+    """
     with started(nodes := Nodes(directory, binary, case)):
         puts = api.load(nodes, replace(case, work="api-put"))
+
+        def measure(notes: dict[str, float]) -> list[Sample]:
+            return [replace(puts(seconds), more=notes, peaks=_memory(nodes)) for _ in range(runs)]
+
         puts(seconds)
-        empty = [replace(puts(seconds), peaks=_memory(nodes)) for _ in range(runs)]
-        notes = _fill(nodes, case)
-        filled: list[Sample] = []
-        for _ in range(runs):
-            sample = puts(seconds)
-            filled.append(replace(sample, more=notes, peaks=_memory(nodes)))
-        return {CRIBWORK: filled, "empty": empty}
+        empty = measure({})
+        filled = measure(_fill(nodes, case))
+        compacted = measure(_wait_for_compactions(nodes))
+        return {CRIBWORK: filled, "compacted": compacted, "empty": empty}
+
+
+def _wait_for_compactions(nodes: Nodes) -> dict[str, float]:
+    """Wait until no node runs a RocksDB compaction, and return a note on how long that took."""
+    begun = time.monotonic()
+    wait_for(
+        "compactions to finish",
+        lambda: not any(map(nodes.is_compacting, nodes.addresses)),
+        interval=1,
+        timeout=COMPACTION_TIMEOUT_S,
+    )
+    return {"after {:,.0f} s": time.monotonic() - begun}
 
 
 def _memory(nodes: Nodes) -> dict[str, float]:

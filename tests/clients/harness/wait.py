@@ -7,10 +7,10 @@ from collections.abc import Callable
 PATIENCE = 180.0
 
 
-def wait_for(what: str, condition: Callable[[], object], interval: float = 0.05) -> None:
+def wait_for(what: str, condition: Callable[[], object], interval: float = 0.05, timeout: float = PATIENCE) -> None:
     """Poll until `condition` returns a true value."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + timeout
     while not condition():
         if time.monotonic() > deadline:
-            raise TimeoutError(f"waited {PATIENCE:.0f} s for {what}")
+            raise TimeoutError(f"waited {timeout:.0f} s for {what}")
         time.sleep(interval)
