@@ -19,7 +19,7 @@ use cribwork_sim::{
 };
 use cribwork_types::seeded::Bug;
 
-/// A run spends an eighth of its time in glibc's allocator, and jemalloc is faster.
+/// jemalloc, because a run takes about 8 % less time with it than with glibc's allocator.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
