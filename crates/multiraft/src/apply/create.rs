@@ -47,11 +47,9 @@ impl Applier {
             Ok(_) => {}
             Err(error) => return tracing::error!(%error, "cannot read a tombstone"),
         }
-        // Keep only the members and the epoch, so that older descriptors are ignored.
-        let RangeDescriptor { epoch, replicas, .. } = descriptor_found.clone();
-        let descriptor =
-            RangeDescriptor { id: range, epoch, replicas, ..RangeDescriptor::default() };
-        let record = ReplicaRecord { id, initialised: false, descriptor };
+        // The replica owns none of these keys yet. The epoch makes it ignore older descriptors, and the first key lets
+        // the placement driver tell whether the range has been merged away.
+        let record = ReplicaRecord { id, initialised: false, descriptor: descriptor_found.clone() };
         let mut batch = WriteBatch::new();
         crate::format::initial_state::put_record(&mut batch, &record);
         if let Err(error) = self.context.engine.write(&batch) {

@@ -22,6 +22,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use cribwork_types::mutant;
 use cribwork_types::{RangeDescriptor, RangeEpoch, RangeId};
 
@@ -193,6 +194,13 @@ impl Replica {
     /// True while the range takes part in a merge, on either side.
     pub fn is_merging(&self) -> bool {
         self.applied.record().merging.is_some()
+    }
+
+    /// The range's first key, which only a merge gives to another range. `None` for the placement group and the first
+    /// range, which are never merged away, and for an uninitialised replica from a release that recorded no key.
+    pub fn merge_key(&self) -> Option<Bytes> {
+        let start = self.descriptor().span.start.clone();
+        (self.range_id() != RangeId::PLACEMENT && !start.is_empty()).then_some(start)
     }
 
     /// The error for a request to a replica that was removed or merged away.

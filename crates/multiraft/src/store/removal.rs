@@ -16,12 +16,9 @@ impl MultiRaft {
     /// replica is being removed.
     pub fn remove_if_merged(&self, range: RangeId, newer: &RangeDescriptor) -> bool {
         let Some(replica) = self.node.registry.replica(range) else { return false };
-        let mine = replica.descriptor();
         let merged = newer.id != range
-            && range != RangeId::PLACEMENT
-            && replica.is_initialised()
-            && newer.span.contains(&mine.span.start)
-            && newer.epoch.version > mine.epoch.version
+            && replica.merge_key().is_some_and(|key| newer.span.contains(&key))
+            && newer.epoch.version > replica.descriptor().epoch.version
             && !self.node.registry.is_awaited(&replica);
         if merged {
             self.node.applier.remove(&replica);

@@ -9,7 +9,7 @@ use cribwork_engine::{Engine, LogWriter, LogWriterMetrics, LogWriterOptions, Mem
 use cribwork_testkit::ManualRuntime;
 use cribwork_transport::Message;
 use cribwork_types::{
-    Cf, KeyRange, ReplicaDescriptor, ReplicaId, ReplicaRole, Timestamp, WriteBatch, key,
+    Cf, KeyRange, RangeEpoch, ReplicaDescriptor, ReplicaId, ReplicaRole, Timestamp, WriteBatch, key,
 };
 use tokio::sync::oneshot;
 
@@ -20,7 +20,7 @@ use crate::format::command::{Body, Command, Evaluated, ProposalId, SplitCommand,
 use crate::format::initial_state::{InitialState, put_record};
 use crate::format::log_id::{HardState, LogId};
 use crate::format::records::{Payload, ReplicaRecord, encode_vote};
-use crate::format::{keys, kind};
+use crate::format::{keys, kind, tombstone};
 use crate::machine::outcome::ProposalOutcome;
 use crate::metrics::MultiRaftMetrics;
 use crate::observer::NoObserver;
@@ -198,6 +198,43 @@ async fn a_split_keeps_a_vote_that_was_given_before() {
         let kept = multi.node.context.engine.get(Cf::Raft, &keys::vote(right)).unwrap();
         assert_eq!(kept, Some(vote.clone()));
     }
+}
+
+/// The range that has absorbed all others, at `version`.
+fn whole_range(version: u64) -> RangeDescriptor {
+    let epoch = RangeEpoch { version, ..RangeEpoch::INITIAL };
+    RangeDescriptor { id: RangeId(1), span: KeyRange::all(), epoch, replicas: vec![member(11, 1)] }
+}
+
+/// It missed its removal, and no member of its range is left to tell it.
+#[tokio::test]
+async fn an_uninitialised_replica_is_removed_once_its_range_is_merged() {
+    let multi = open(MemoryEngine::new(), StoreId(2));
+    let source = RangeDescriptor {
+        id: RANGE,
+        span: KeyRange::new(key::encode(b"m"), Bytes::new()),
+        replicas: vec![member(71, 1), member(72, 2)],
+        ..whole_range(4)
+    };
+    let (host, sender) = (multi.node.as_host(), (StoreId(1), ReplicaId(71)));
+    multi.node.applier.make_uninitialised(&host, &source, ReplicaId(72), sender);
+    assert!(!multi.replica(RANGE).unwrap().is_initialised());
+    assert!(multi.replica_for_key(&source.span.start).is_none(), "it owns no keys");
+    assert!(!multi.remove_if_merged(RANGE, &whole_range(3)), "that is from before the split");
+    assert!(multi.remove_if_merged(RANGE, &whole_range(5)));
+    while multi.replica(RANGE).is_some() {
+        tokio::task::yield_now().await;
+    }
+    let destroyed = tombstone::read(multi.node.context.engine.as_ref(), RANGE).unwrap();
+    assert_eq!(destroyed, Some(ReplicaId(72)));
+}
+
+/// Release 7855a27 recorded no keys for an uninitialised replica.
+#[tokio::test]
+async fn an_uninitialised_replica_without_keys_is_not_taken_for_merged() {
+    let multi = follower(false);
+    assert_eq!(multi.replica(RANGE).unwrap().merge_key(), None);
+    assert!(!multi.remove_if_merged(RANGE, &whole_range(5)));
 }
 
 /// The proposal never entered the log, so its callers may retry elsewhere at once.

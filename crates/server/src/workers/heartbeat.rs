@@ -342,7 +342,7 @@ impl HeartbeatSender {
             replica: replica.replica_id().get(),
             conf_ver: replica.descriptor().epoch.conf_ver,
             version: replica.descriptor().epoch.version,
-            start: is_reported(replica).then(|| replica.descriptor().span.start.clone()),
+            start: replica.merge_key(),
         };
         all.iter().filter(|replica| chosen.contains(&replica.range_id())).map(report).collect()
     }
