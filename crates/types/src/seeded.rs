@@ -392,6 +392,8 @@ bugs! {
     InspectionWakes = "inspection-wakes",
     /// Inspecting a replica counts as its activity, so it does not quiesce.
     InspectionIsActivity = "inspection-is-activity",
+    /// A leadership transfer stops midway when its caller is cancelled.
+    TransferCancelled = "transfer-cancelled",
 }
 
 #[cfg(feature = "seeded-bugs")]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cribwork_types::mutant;
 use cribwork_types::{ReplicaId, ReplicaRole, RuntimeExt, StoreId};
+use tokio::sync::oneshot;
 
 use crate::error::RaftError;
 use crate::replica::Replica;
@@ -13,7 +14,7 @@ use crate::replica::instance::ActiveInstance;
 impl Replica {
     /// Transfers leadership to the replica on `store`. Once the transfer starts, this replica neither reads nor
     /// evaluates. If no new leader appears in time, the instance is rebuilt, because openraft never resumes a leader
-    /// that has attempted a transfer.
+    /// that has attempted a transfer. A transfer that has started runs to its end even if the caller is cancelled.
     ///
     /// # Errors
     /// [`RaftError::NotLeader`], or [`RaftError::TransferFailed`] with the reason.
@@ -45,17 +46,44 @@ impl Replica {
         if !self.leadership.begin_transfer(store) {
             return Err(failed("another transfer is in progress"));
         }
-        active.raft.transfer(target.id).await;
-        let limit = self.context.options.transfer_timeout;
-        if self.leader_moved(view.term, limit).await {
-            return Ok(());
+        let (replica, (result, moved)) = (self.clone(), oneshot::channel());
+        let finish = Box::pin(async move {
+            // An error means that the caller was cancelled.
+            let _ = result.send(replica.finish_transfer(active, target.id, view.term).await);
+        });
+        match mutant!(TransferCancelled) {
+            true => finish.await,
+            false => self.context.runtime.spawn(finish),
+        }
+        match moved.await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(failed("timed out waiting for a new leader")),
+            Err(_) => Err(RaftError::Shutdown),
+        }
+    }
+
+    /// True from the start of a leadership transfer until the term ends. For observers.
+    pub fn is_transferring(&self) -> bool {
+        self.leadership.is_transferring()
+    }
+
+    /// Hands the leadership of `term` to `target`, or else ends the term. Returns true if another replica leads.
+    async fn finish_transfer(
+        self: &Arc<Self>,
+        active: Arc<ActiveInstance>,
+        target: ReplicaId,
+        term: u64,
+    ) -> bool {
+        active.raft.transfer(target).await;
+        if self.leader_moved(term, self.context.options.transfer_timeout).await {
+            return true;
         }
         if mutant!(TransferResumed) {
             self.leadership.end_transfer();
         } else if !mutant!(TransferStuck) {
-            self.recover_from_transfer(view.term).await;
+            self.recover_from_transfer(term).await;
         }
-        Err(failed("timed out waiting for a new leader"))
+        false
     }
 
     /// Waits until heartbeat responses show that the target has caught up.

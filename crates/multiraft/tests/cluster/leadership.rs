@@ -1,5 +1,6 @@
 //! Failover, transfer, shutdown.
 
+use std::task::Poll;
 use std::time::Duration;
 
 use cribwork_testkit::wait_until;
@@ -165,6 +166,28 @@ async fn leadership_is_transferred() {
     cluster.replica(from, RANGE).unwrap().transfer_leader(to).await.unwrap();
     wait_until("the target to serve", || cluster.replica(to, RANGE).unwrap().leader().is_self)
         .await;
+    cluster.put(RANGE, "k", "w").await;
+    assert_eq!(cluster.get(RANGE, "k").await.as_deref(), Some(&b"w"[..]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_transfer_ends_although_its_caller_was_cancelled() {
+    let cluster = Cluster::start().await;
+    cluster.put(RANGE, "k", "v").await;
+    let (from, leader) = (home(&cluster), cluster.leader(RANGE).await);
+    let to = stores().into_iter().find(|store| *store != from).unwrap();
+    wait_until("liveness", || cluster.nodes[&from].multi.store_is_live(to)).await;
+    let (term, mut transfer) = (leader.leader().term, Box::pin(leader.transfer_leader(to)));
+    // Polls the call until the transfer has begun, and no further: the target's message is not delivered yet.
+    std::future::poll_fn(|context| {
+        assert!(transfer.as_mut().poll(context).is_pending());
+        if leader.is_transferring() { Poll::Ready(()) } else { Poll::Pending }
+    })
+    .await;
+    cluster.wire.isolate(to);
+    drop(transfer);
+
+    wait_until("a new term", || leader.leader().term > term).await;
     cluster.put(RANGE, "k", "w").await;
     assert_eq!(cluster.get(RANGE, "k").await.as_deref(), Some(&b"w"[..]));
 }
