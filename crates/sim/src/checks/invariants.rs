@@ -1,6 +1,7 @@
 //! Invariants that must hold throughout a run, checked from outside the nodes.
 
 use std::collections::BTreeMap;
+use std::fmt::Arguments;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +21,8 @@ const NOTE_PERIOD: Duration = Duration::from_secs(1);
 const LOG_PERIOD: Duration = Duration::from_millis(250);
 /// Interval between checks for lease reads during an unapplied split.
 const SPLIT_PERIOD: Duration = Duration::from_millis(20);
+/// How long a leader may stay in a leadership transfer: twice `raft.transfer-timeout`.
+const TRANSFER_MAX: Duration = Duration::from_secs(2);
 /// Most violations that are kept.
 const FOUND_MAX: usize = 20;
 
@@ -41,6 +44,8 @@ struct ReplicaState {
     vote: Option<SavedVote>,
     /// The term and index up to which it has acknowledged its log to the leader as durable.
     acknowledged: Option<(u64, u64)>,
+    /// Since when it has been transferring its leadership, while its host was not paused.
+    transferring_since: Option<Duration>,
 }
 
 /// How far one replica's term may exceed those of all the others. With pre-vote, a candidate gets ahead by one or two
@@ -275,14 +280,17 @@ impl InvariantChecker {
                 };
                 leases.push((store, range, span));
             }
-            let next = self.observe(number, host.incarnation(), replica);
+            let next = self.observe(number, host, replica, now);
             let before =
                 self.seen.insert((number, range, replica.replica_id()), next).unwrap_or_default();
-            let replica_name = || format!("{now:?}: range {range} on store {store}");
+            let replica_name = format_args!("{now:?}: range {range} on store {store}");
             if before.incarnation == next.incarnation {
-                self.compare(&replica_name(), before, next);
+                self.compare(replica_name, before, next);
             }
-            self.compare_votes(&replica_name(), before, next);
+            self.compare_votes(replica_name, before, next);
+            if next.transferring_since.is_some_and(|since| now > since + TRANSFER_MAX) {
+                self.found("transfer", format!("{replica_name}: a leadership transfer never ends"));
+            }
             if let Some(recorder) = note {
                 let id = replica.replica_id();
                 let of = format!("replica {id} of range {range} on store {store}");
@@ -313,7 +321,14 @@ impl InvariantChecker {
         }
     }
 
-    fn observe(&self, number: usize, incarnation: u64, replica: &Replica) -> ReplicaState {
+    fn observe(
+        &self,
+        number: usize,
+        host: &Host,
+        replica: &Replica,
+        now: Duration,
+    ) -> ReplicaState {
+        let (incarnation, view) = (host.incarnation(), replica.leader());
         let before = self.seen.get(&(number, replica.range_id(), replica.replica_id()));
         let range = replica.descriptor();
         let is_second = |it: &ReplicaDescriptor| {
@@ -321,9 +336,10 @@ impl InvariantChecker {
         };
         // A new Raft instance has acknowledged nothing, and does not report what it truncates. The acknowledgement of
         // its predecessor holds until a later term begins, whose leader may replace that entry.
-        let newest_term = replica.leader().term.max(replica.promised_term());
-        let inherited = before.filter(|it| it.incarnation == incarnation);
-        let inherited = inherited.and_then(|it| it.acknowledged).filter(|it| it.0 >= newest_term);
+        let newest_term = view.term.max(replica.promised_term());
+        let running = before.filter(|it| it.incarnation == incarnation);
+        let inherited = running.and_then(|it| it.acknowledged).filter(|it| it.0 >= newest_term);
+        let is_transferring = view.is_self && replica.is_transferring() && !host.clock.is_paused();
         ReplicaState {
             incarnation,
             applied: replica.applied_index(),
@@ -331,15 +347,22 @@ impl InvariantChecker {
             joint: range.is_joint(),
             sole_voter: range.voters().count() == 1,
             shares_a_store: range.replicas.iter().any(is_second),
-            term: replica.leader().term,
+            term: view.term,
             promised_term: replica.promised_term(),
             vote: replica.saved_vote().or(before.and_then(|before| before.vote)),
             acknowledged: replica.acknowledged_log().or(inherited),
+            transferring_since: is_transferring
+                .then(|| running.and_then(|it| it.transferring_since).unwrap_or(now)),
         }
     }
 
     /// A durable vote survives a restart, and a replica votes for only one candidate in a term.
-    fn compare_votes(&mut self, replica_name: &str, before: ReplicaState, next: ReplicaState) {
+    fn compare_votes(
+        &mut self,
+        replica_name: Arguments<'_>,
+        before: ReplicaState,
+        next: ReplicaState,
+    ) {
         let Some(SavedVote { term, candidate, leads }) = before.vote else { return };
         if before.incarnation != next.incarnation && next.term < term {
             self.found("votes", format!("{replica_name}: its vote in term {term} was lost"));
@@ -353,7 +376,7 @@ impl InvariantChecker {
         }
     }
 
-    fn compare(&mut self, replica_name: &str, before: ReplicaState, next: ReplicaState) {
+    fn compare(&mut self, replica_name: Arguments<'_>, before: ReplicaState, next: ReplicaState) {
         let falls = [
             ("applied index", next.applied < before.applied),
             ("term", next.term < before.term),

@@ -22,6 +22,11 @@ const ATTEMPTS: u32 = 4;
 /// Pause between attempts.
 const PAUSE: Duration = Duration::from_millis(300);
 
+/// Pause before a learner is added under another id. It is short, so that the last attempt may be still unapplied.
+const NEW_ID_PAUSE: Duration = Duration::from_millis(20);
+/// How long an impatient caller waits for a leadership transfer before it cancels the call.
+const TRANSFER_PATIENCE: Duration = Duration::from_millis(200);
+
 /// How long a split waits for its range to enter a joint configuration, and how often it checks.
 const JOINT_WAIT_MAX: Duration = Duration::from_secs(3);
 const JOINT_PAUSE: Duration = Duration::from_millis(2);
@@ -81,9 +86,8 @@ pub(crate) async fn change_one(
         return propose_with_retry(replica, ReplicaChange::Members { promote: vec![], remove })
             .await;
     }
-    let Ok(id) = place.alloc_ids(IdKind::Replica, 1).await else { return };
-    let (id, store) = (ReplicaId(id), free[number as usize / 7 % free.len()]);
-    propose_with_retry(replica, ReplicaChange::AddLearner { id, store }).await;
+    let store = free[number as usize / 7 % free.len()];
+    let Some(id) = add_learner(replica, &place, store).await else { return };
     if (number / 5).is_multiple_of(3) {
         // It stays a learner until the next change.
         return;
@@ -92,6 +96,25 @@ pub(crate) async fn change_one(
     let remove =
         if crowded { follower_to_remove(replica, &descriptor, number) } else { Vec::new() };
     change_and_split(replica, vec![id], remove, &place, number, nodes).await;
+}
+
+/// Adds a learner on `store`, and returns its id. Each attempt has a new id, as each operator of the placement driver has.
+async fn add_learner(
+    replica: &Arc<Replica>,
+    place: &PlacementDriver,
+    store: StoreId,
+) -> Option<ReplicaId> {
+    let first = place.alloc_ids(IdKind::Replica, ATTEMPTS).await.ok()?;
+    for id in (first..first + u64::from(ATTEMPTS)).map(ReplicaId) {
+        match replica.change_replicas(ReplicaChange::AddLearner { id, store }).await {
+            Ok(_) => break,
+            Err(error) => {
+                tracing::info!(range = %replica.range_id(), %error, "cannot add a learner")
+            }
+        }
+        tokio::time::sleep(NEW_ID_PAUSE).await;
+    }
+    replica.descriptor().replica_on(store).map(|member| member.id)
 }
 
 /// Changes the voters, and usually tries to split the range while it is in the joint configuration. Either may fail.
@@ -131,10 +154,11 @@ async fn remove_leader(
         return;
     }
     let to = others[number as usize / 3 % others.len()];
-    match replica.transfer_leader(to).await {
-        Ok(()) => leaving.lock().push((replica.range_id(), own)),
-        Err(error) => {
-            tracing::info!(range = %replica.range_id(), %error, "leadership transfer failed")
+    let patience = if (number / 13).is_multiple_of(2) { TRANSFER_PATIENCE } else { Duration::MAX };
+    match tokio::time::timeout(patience, replica.transfer_leader(to)).await {
+        Ok(Ok(())) => leaving.lock().push((replica.range_id(), own)),
+        failure => {
+            tracing::info!(range = %replica.range_id(), ?failure, "leadership transfer failed")
         }
     }
 }

@@ -66,6 +66,10 @@ impl HostClock {
         self.paused.store(true, Ordering::Relaxed);
     }
 
+    pub(crate) fn is_paused(&self) -> bool {
+        self.paused.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn resume(&self) {
         self.paused.store(false, Ordering::Relaxed);
         let stopped = std::mem::take(&mut *self.stopped.lock());

@@ -61,8 +61,13 @@ static SCENARIOS: [Scenario; 16] = {
         scenario(&[WriteFails, BitFlip], &[SmallApplyRound], 1000, unchanged),
         // One client reaches only a deposed leader, while the other writes at its successor.
         scenario(&[Halves, IsolatePlacement], &[], 3000, many_swaps),
-        // Replicas move back and forth, while messages for removed ones are late.
-        scenario(&[ChangeMembers, ChangeMembers, Hold], &[HeldAck], 400, short_logs),
+        // Replicas move back and forth, while messages for removed ones are late, and callers stop waiting.
+        scenario(
+            &[ChangeMembers, ChangeMembers, Hold],
+            &[HeldAck, HeldApply, HoldTransfer, LeaveJoint],
+            400,
+            short_logs,
+        ),
         // Ranges merge while a replica is behind.
         scenario(&[Split, Merge, Merge, Isolate], &[HeldApply], 400, short_logs),
         // Followers serve reads while they are behind.
