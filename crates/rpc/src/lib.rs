@@ -4,6 +4,7 @@
 //!
 //! - `error`: [`ServerError`] and its encoding as a gRPC status.
 //! - [`feed_error`]: the errors of the change feed and its cursors.
+//! - `task`: [`detached`], for work that outlives a cancelled request.
 //! - `auth_error`: the errors of rights, quotas and the audit log.
 //! - [`units`]: parsers for durations, sizes, addresses and log levels.
 //! - [`dialect`]: which kind of client sent a request.
@@ -21,10 +22,11 @@ pub mod connection_limiter;
 pub mod dialect;
 mod error;
 pub mod feed_error;
-
+mod task;
 pub mod units;
 
 pub use addresses::{AddressBook, OverTls, PeerClients, StoreInfo};
 pub use clock::HybridClock;
 pub use error::{CODE_METADATA, HINT_METADATA, STALE_CODE, STALE_HINT, ServerError};
+pub use task::detached;
 pub use units::{parse_duration, parse_size};

@@ -104,11 +104,7 @@ impl CursorService {
         let checked = checked_of(&request);
         let (was_forwarded, query) = (is_forwarded(&request), request.into_inner());
         let here = || -> BoxFuture<Result<R, ServerError>> {
-            // In a task of its own: a change that is cancelled midway would leave the leader's cache out of date.
-            let (done, outcome) = tokio::sync::oneshot::channel();
-            let work = local(self.driver.clone(), query.clone(), checked);
-            self.driver.parts().runtime.spawn(Box::pin(async move { drop(done.send(work.await)) }));
-            Box::pin(async move { outcome.await.unwrap_or(Err(ServerError::Shutdown)) })
+            Box::pin(local(self.driver.clone(), query.clone(), checked))
         };
         let there = |address: String| -> BoxFuture<Result<R, ServerError>> {
             let (driver, query) = (self.driver.clone(), query.clone());

@@ -124,7 +124,7 @@ impl PlacementDriver {
                 Ok((vec![meta_storage::settings(settings.stored())], settings))
             };
             let now = self.parts().runtime.now();
-            self.change(plan, |state, settings| {
+            self.change(plan, move |state, settings| {
                 state.settings = settings.clone();
                 state.schedule_at = now;
             })

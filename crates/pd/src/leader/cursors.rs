@@ -199,8 +199,9 @@ impl PlacementDriver {
             let row = plan(state)?;
             Ok((vec![meta_storage::cursor(name, Some(&row))], row))
         };
-        let store = |state: &mut LeaderState, row: &CursorRow| {
-            state.cursors.insert(name.to_owned(), row.clone());
+        let key = name.to_owned();
+        let store = move |state: &mut LeaderState, row: &CursorRow| {
+            state.cursors.insert(key, row.clone());
         };
         let (row, now_ms) = (self.change(plan, store).await?, self.time_ms());
         self.with_state(|state| state.describe(name, &row, now_ms))
@@ -226,7 +227,8 @@ impl PlacementDriver {
             state.check_generation(name, checked)?;
             Ok((vec![meta_storage::cursor(name, None)], state.cursors.contains_key(name)))
         };
-        self.change(plan, |state, _| drop(state.cursors.remove(name))).await
+        let key = name.to_owned();
+        self.change(plan, move |state, _| drop(state.cursors.remove(&key))).await
     }
 
     /// Updates the metrics of the cursors. Only the placement leader has any.

@@ -13,7 +13,6 @@ use cribwork_proto::cribwork::admin::{MergeStepKind, MergeStepRequest};
 use cribwork_rpc::ServerError;
 use cribwork_types::{CodedError, Feature, RangeDescriptor, RangeId, RuntimeExt, StoreId};
 use futures::future::try_join_all;
-use tokio::sync::oneshot;
 
 use super::PlacementDriver;
 use super::forward::forwarded;
@@ -130,22 +129,20 @@ impl PlacementDriver {
     ) -> Result<(), ServerError> {
         self.with_state(|state| state.plan_merge(source, target))??;
         let id = self.reserve_ids(IdKind::Range, 1).await?;
-        let plan = |state: &LeaderState| {
+        let plan = move |state: &LeaderState| {
             let row = MergeRow { id, ..state.plan_merge(source, target)? };
             Ok((vec![meta_storage::merge(&row)], row))
         };
-        self.change(plan, |state, row| {
+        let begin = move |state: &mut LeaderState, row: &MergeRow| {
             state.merges.insert(id, row.clone());
             state.driven.insert(id);
-        })
-        .await?;
-        let (sender, receiver) = oneshot::channel();
+        };
         let driver = self.clone();
-        // A separate task, so that the merge finishes even if the caller is cancelled.
-        self.parts().runtime.spawn(Box::pin(async move {
-            drop(sender.send(driver.drive_merge(id).await));
-        }));
-        receiver.await.unwrap_or(Err(ServerError::Shutdown))
+        self.detached(Box::pin(async move {
+            driver.change(plan, begin).await?;
+            driver.drive_merge(id).await
+        }))
+        .await
     }
 
     /// Resumes the merges that no task is driving: those that an earlier leader started.
@@ -248,7 +245,7 @@ impl PlacementDriver {
             let row = row.map(|row| MergeRow { state: decision, ..row.clone() });
             Ok((row.iter().map(meta_storage::merge).collect(), row))
         };
-        let keep = |state: &mut LeaderState, row: &Option<MergeRow>| {
+        let keep = move |state: &mut LeaderState, row: &Option<MergeRow>| {
             row.iter().for_each(|row| drop(state.merges.insert(id, row.clone())));
         };
         self.change(plan, keep).await.map(drop)
@@ -266,7 +263,8 @@ impl PlacementDriver {
             }
             Ok((rows, ()))
         };
-        self.change(plan, |state, ()| state.merged(row, &now)).await?;
+        let (row, merged) = (row.clone(), now.clone());
+        self.change(plan, move |state, ()| state.merged(&row, &merged)).await?;
         self.parts().metrics.merges_done.inc();
         Ok(())
     }
@@ -285,8 +283,8 @@ impl PlacementDriver {
                 self.request_from_leader(row, MergeStepKind::Abandon, side, None).await?;
             }
         }
-        let rows = |_: &LeaderState| Ok((vec![meta_storage::delete_merge(row.id)], ()));
-        self.change(rows, |state, ()| state.end_merge(row.id)).await?;
+        let rows = |_: &LeaderState| Ok((vec![meta_storage::delete_merge(row.id)], row.id));
+        self.change(rows, |state, id| state.end_merge(*id)).await?;
         self.parts().metrics.merges_abandoned.inc();
         Ok(())
     }

@@ -120,7 +120,7 @@ struct Inner {
     /// When a wrong wall clock may next be logged, by the runtime clock.
     clock_error_at: Mutex<Duration>,
     /// Serialises changes to the tables.
-    writing: tokio::sync::Mutex<()>,
+    writing: Arc<tokio::sync::Mutex<()>>,
     /// Serialises large timestamp requests while they are paced.
     large_counts: tokio::sync::Mutex<()>,
     wake: Notify,
@@ -151,7 +151,7 @@ impl PlacementDriver {
                 parts,
                 state: Mutex::new(None),
                 clock_error_at: Mutex::default(),
-                writing: tokio::sync::Mutex::new(()),
+                writing: Arc::default(),
                 large_counts: tokio::sync::Mutex::new(()),
                 wake: Notify::new(),
                 members,

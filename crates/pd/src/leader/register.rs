@@ -184,10 +184,11 @@ impl PlacementDriver {
             }
             Ok((changes, registered))
         };
-        let keep = |state: &mut LeaderState, registered: &Registered| {
+        let instance = request.instance;
+        let keep = move |state: &mut LeaderState, registered: &Registered| {
             let Registered { info, replaced, ids, is_new } = registered;
             if *is_new {
-                state.registered_by.insert(info.id, request.instance);
+                state.registered_by.insert(info.id, instance);
                 state.registered_at.insert(info.id, now);
                 state.schedule_at = now;
             }
@@ -245,7 +246,7 @@ impl PlacementDriver {
                 (),
             ))
         };
-        let keep = |state: &mut LeaderState, (): &()| {
+        let keep = move |state: &mut LeaderState, (): &()| {
             _ = state.registered_by.entry(store).or_insert(PLANNED)
         };
         self.change(row, keep).await

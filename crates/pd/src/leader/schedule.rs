@@ -217,7 +217,7 @@ impl PlacementDriver {
             Ok((row.into_iter().collect(), info))
         };
         let now = self.parts().runtime.now();
-        let keep = |state: &mut LeaderState, info: &StoreInfo| {
+        let keep = move |state: &mut LeaderState, info: &StoreInfo| {
             state.stores.insert(store, info.clone());
             state.schedule_at = now;
         };

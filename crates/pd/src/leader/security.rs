@@ -65,14 +65,9 @@ impl PlacementDriver {
             })
         };
         let local = || -> BoxFuture<_> {
-            // In a task of its own: a change that is cancelled midway would leave the leader's cache out of date.
-            let (done, outcome) = tokio::sync::oneshot::channel();
             let (driver, CommitRequest { base_version, policy, .. }) =
                 (self.clone(), request.clone());
-            let work =
-                async move { drop(done.send(driver.commit_here(base_version, policy).await)) };
-            self.parts().runtime.spawn(Box::pin(work));
-            Box::pin(async move { outcome.await.unwrap_or(Err(ServerError::Shutdown)) })
+            Box::pin(async move { driver.commit_here(base_version, policy).await })
         };
         self.route(was_forwarded, local, remote).await
     }
@@ -95,11 +90,12 @@ impl PlacementDriver {
         let plan = |state: &LeaderState| {
             let adopts =
                 copy.version > state.security.version && state.check_security(Some(copy)).is_ok();
-            Ok((adopts.then(|| meta_storage::security(copy)).into_iter().collect(), adopts))
+            let adopted = adopts.then(|| copy.clone());
+            Ok((adopted.iter().map(meta_storage::security).collect(), adopted))
         };
-        let adopt = |state: &mut LeaderState, adopts: &bool| {
-            if *adopts {
-                state.security = copy.clone();
+        let adopt = |state: &mut LeaderState, adopted: &Option<Policy>| {
+            if let Some(policy) = adopted {
+                state.security = policy.clone();
             }
         };
         self.change(plan, adopt).await.map(drop)

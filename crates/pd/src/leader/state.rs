@@ -9,9 +9,9 @@ use cribwork_placement::{
     Tso,
 };
 use cribwork_proto::cribwork::security::Policy;
-use cribwork_rpc::{ServerError, StoreInfo};
+use cribwork_rpc::{ServerError, StoreInfo, detached};
 use cribwork_types::mutant;
-use cribwork_types::{Cf, FeatureLevel, RangeId, ReplicaId, StoreId, WriteBatch};
+use cribwork_types::{BoxFuture, Cf, FeatureLevel, RangeId, ReplicaId, StoreId, WriteBatch};
 
 use super::PlacementDriver;
 use super::gc_safe_point::ResolveProgress;
@@ -349,19 +349,33 @@ impl PlacementDriver {
     }
 
     /// Changes the tables: `plan` computes rows from the in-memory state, and `commit` updates that state once they are
-    /// applied.
-    pub(super) async fn change<T>(
+    /// applied. Once the rows are planned, both steps run even if the caller is cancelled. Otherwise the tables
+    /// would have rows that this leader ignores and the next one obeys.
+    pub(super) async fn change<T: Send + 'static>(
         &self,
         plan: impl FnOnce(&LeaderState) -> Result<(Vec<Row>, T), ServerError>,
-        commit: impl FnOnce(&mut LeaderState, &T),
+        commit: impl FnOnce(&mut LeaderState, &T) + Send + 'static,
     ) -> Result<T, ServerError> {
-        let _writing = self.inner.writing.lock().await;
+        let writing = self.inner.writing.clone().lock_owned().await;
         let (term, rows, outcome) = self
             .with_state(|state| plan(state).map(|(rows, outcome)| (state.term, rows, outcome)))??;
-        if !rows.is_empty() {
-            self.write(term, rows).await?;
-        }
-        self.with_state(|state| commit(state, &outcome))?;
-        Ok(outcome)
+        let driver = self.clone();
+        self.detached(Box::pin(async move {
+            let _writing = writing;
+            if !rows.is_empty() {
+                driver.write(term, rows).await?;
+            }
+            driver.with_state(|state| commit(state, &outcome))?;
+            Ok(outcome)
+        }))
+        .await
+    }
+
+    /// Runs `work` in its own task, so that it finishes even if the caller is cancelled.
+    pub(super) async fn detached<T: Send + 'static>(
+        &self,
+        work: BoxFuture<Result<T, ServerError>>,
+    ) -> Result<T, ServerError> {
+        detached(&*self.parts().runtime, work).await
     }
 }

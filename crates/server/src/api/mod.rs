@@ -25,8 +25,7 @@ pub(crate) mod security_service;
 use cribwork_pd::InitHook;
 use cribwork_placement::BootstrapPlan;
 use cribwork_rpc::ServerError;
-use cribwork_types::{BoxFuture, ClusterId, Runtime, StoreId};
-use tokio::sync::oneshot;
+use cribwork_types::{ClusterId, StoreId};
 
 /// The requests that make a node a member of a cluster. The `node` folder implements them.
 #[tonic::async_trait]
@@ -38,18 +37,4 @@ pub(crate) trait BootstrapHook: InitHook {
         store: StoreId,
         plan: BootstrapPlan,
     ) -> Result<(), ServerError>;
-}
-
-/// Runs `work` in its own task, so that it completes even if the caller is cancelled.
-pub(crate) async fn detached<T: Send + 'static>(
-    runtime: &dyn Runtime,
-    work: BoxFuture<Result<T, ServerError>>,
-) -> Result<T, ServerError> {
-    let (sender, receiver) = oneshot::channel();
-    runtime.spawn(Box::pin(async move {
-        let result = work.await;
-        // The send fails if the caller was cancelled.
-        drop(sender.send(result));
-    }));
-    receiver.await.unwrap_or(Err(ServerError::Shutdown))
 }

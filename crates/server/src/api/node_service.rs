@@ -15,11 +15,11 @@ use cribwork_proto::cribwork::admin::{
     SplitRangeRequest, SplitRangeResponse, TransferRangeLeaderRequest, TransferRangeLeaderResponse,
     VerifyRangeResponse,
 };
-use cribwork_rpc::ServerError;
+use cribwork_rpc::{ServerError, detached};
 use cribwork_types::{ClusterId, RangeDescriptor, RangeEpoch, RangeId, ReplicaId, StoreId};
 use tonic::{Request, Response, Status};
 
-use super::{BootstrapHook, detached};
+use super::BootstrapHook;
 use crate::state::NodeState;
 
 /// Implements the `Node` service. Holds the node weakly, because connections may outlive it.

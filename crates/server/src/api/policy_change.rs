@@ -14,7 +14,7 @@ use cribwork_proto::cribwork::security::policies_client::PoliciesClient;
 use cribwork_proto::cribwork::security::{
     CertificateId, InstallRequest, NodeSecurity, Policy, TlsLevel,
 };
-use cribwork_rpc::{ServerError, StoreInfo};
+use cribwork_rpc::{ServerError, StoreInfo, detached};
 use cribwork_types::{FeatureLevel, RuntimeExt};
 use futures::future::join_all;
 use tonic::Code;
@@ -86,13 +86,13 @@ impl PolicyChange {
     /// Makes the change in a task of its own, so that a caller that gives up does not stop it halfway.
     pub(super) async fn run(self, change: Change) -> Result<Policy, ServerError> {
         let runtime = self.node.runtime.clone();
-        super::detached(&*runtime, Box::pin(async move { self.make(change).await })).await
+        detached(&*runtime, Box::pin(async move { self.make(change).await })).await
     }
 
     /// As [`Self::run`], for an edit of users, roles or the setting `auth`.
     pub(super) async fn run_edit(self, edit: Edit) -> Result<Policy, ServerError> {
         let runtime = self.node.runtime.clone();
-        super::detached(&*runtime, Box::pin(async move { self.change_rights(edit).await })).await
+        detached(&*runtime, Box::pin(async move { self.change_rights(edit).await })).await
     }
 
     fn user(&self) -> &str {

@@ -22,12 +22,12 @@ use cribwork_placement::{BootstrapPlan, PlannedStore, zones_in_turn};
 use cribwork_proto::cribwork::admin::{
     BootstrapRequest, IdentifyRequest, IdentifyResponse, InitResponse,
 };
-use cribwork_rpc::ServerError;
+use cribwork_rpc::{ServerError, detached};
 use cribwork_types::{ClusterId, CodedError, RuntimeExt, StoreId};
 use futures::future::join_all;
 
 use super::start_store;
-use crate::api::{BootstrapHook, detached};
+use crate::api::BootstrapHook;
 use crate::identity::InitProgress;
 use crate::state::NodeState;
 

@@ -7,6 +7,7 @@ use cribwork_proto::cribwork::admin::RegisterRequest;
 use cribwork_rpc::ServerError;
 use cribwork_testkit::wait_until_blocking;
 use cribwork_types::{FeatureLevel, StoreId, Timestamp};
+use futures::FutureExt;
 use tonic::Code;
 
 use super::harness::TestNode;
@@ -35,6 +36,21 @@ fn timestamps_rise_over_restarts() {
         let error = node.wait(node.driver.tso(count)).unwrap_err();
         assert_eq!(error.grpc_code(), Code::InvalidArgument, "{error}");
     }
+}
+
+/// A leader that did not know its stored safe point would accept a service safe point below it.
+#[test]
+fn a_change_whose_caller_is_cancelled_reaches_the_leaders_memory() {
+    let node = TestNode::first(1);
+    // The safe point stays below the newest timestamp.
+    let now = node.wait(node.driver.tso(3)).unwrap().get() - 2;
+    wait_until_blocking("the safe point to rise", || {
+        // Polls the call once and drops it, as the server does when the client's deadline passes.
+        node.wait(async { drop(node.driver.raise_safe_point(now).now_or_never()) });
+        node.driver.gc_status().is_some_and(|status| status.target_ts == now)
+    });
+    let lowest = node.wait(node.driver.service_safe_point("backup".into(), 60, now - 1));
+    assert_eq!(lowest.unwrap(), now, "the lower point is refused");
 }
 
 #[test]
