@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_engine::{Engine, LogWriter, LogWriterMetrics, LogWriterOptions, MemoryEngine};
-use cribwork_testkit::ManualRuntime;
+use cribwork_testkit::{ManualRuntime, wait_until};
 use cribwork_transport::Message;
 use cribwork_types::{
     Cf, KeyRange, RangeEpoch, ReplicaDescriptor, ReplicaId, ReplicaRole, Timestamp, WriteBatch, key,
@@ -222,9 +222,7 @@ async fn an_uninitialised_replica_is_removed_once_its_range_is_merged() {
     assert!(multi.replica_for_key(&source.span.start).is_none(), "it owns no keys");
     assert!(!multi.remove_if_merged(RANGE, &whole_range(3)), "that is from before the split");
     assert!(multi.remove_if_merged(RANGE, &whole_range(5)));
-    while multi.replica(RANGE).is_some() {
-        tokio::task::yield_now().await;
-    }
+    wait_until("the replica to be destroyed", || multi.replica(RANGE).is_none()).await;
     let destroyed = tombstone::read(multi.node.context.engine.as_ref(), RANGE).unwrap();
     assert_eq!(destroyed, Some(ReplicaId(72)));
 }

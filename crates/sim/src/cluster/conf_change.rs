@@ -98,7 +98,7 @@ pub(crate) async fn change_one(
     change_and_split(replica, vec![id], remove, &place, number, nodes).await;
 }
 
-/// Adds a learner on `store`, and returns its id. Each attempt has a new id, as each operator of the placement driver has.
+/// Adds a learner on `store`, and returns its id. Each attempt has a new id, as the placement driver's do.
 async fn add_learner(
     replica: &Arc<Replica>,
     place: &PlacementDriver,
