@@ -8,6 +8,7 @@ export CXX := ccache g++
 export CCACHE_DIR ?= $(CACHE)/ccache
 export CCACHE_MAXSIZE ?= 5G
 export PATH := $(HOME)/.cargo/bin:$(PATH)
+export RUSTC_WORKSPACE_WRAPPER := $(CURDIR)/deploy/rustc-wrapper.sh
 
 ROCKSDB_VERSION := $(shell sed -n '/^name = "librocksdb-sys"$$/{n;s/^version = ".*+\(.*\)"$$/\1/p;}' Cargo.lock)
 INSTALL_CONDA_ROCKSDB := deploy/conda-rocksdb.sh $(CACHE)/rocksdb $(ROCKSDB_VERSION)

@@ -12,7 +12,8 @@ cd "$clients/../.."
 # python/check.sh and the other figure scripts are older than this check.
 mapfile -t scripts < <(find tests/clients tests/upgrade benches/peers -name '*.sh' -not -path tests/clients/python/check.sh)
 shellcheck --external-sources "${scripts[@]}" tests/figures/{backup,console,feed,security,stall,scans}.sh .ci/run \
-  deploy/{conda-rocksdb,deny-test,deny,dist,unity-rocksdb}.sh deploy/debian/{postinst,prerm,postrm} examples/run.sh
+  deploy/{conda-rocksdb,deny-test,deny,dist,rustc-wrapper,unity-rocksdb}.sh \
+  deploy/debian/{postinst,prerm,postrm} examples/run.sh
 
 cd "$clients"
 ruff check --quiet . ../upgrade ../../benches/peers
