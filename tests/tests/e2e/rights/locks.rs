@@ -112,7 +112,9 @@ impl Locks {
         tenants.rig.wait(sdk(&tenants, "root").split(["b"])).unwrap();
         let (own, other) = wait_until("placement knows the split", LIMIT, || {
             let (own, other) = (tenants.context(b"a"), tenants.context(b"b"));
-            if own.region_id == other.region_id {
+            // The split may be reported between the two lookups, which leaves the first one stale.
+            let version = |context: &Context| context.region_epoch.as_ref().map(|it| it.version);
+            if own.region_id == other.region_id || version(&own) != version(&other) {
                 Err(format!("{own:?}"))
             } else {
                 Ok((own, other))
