@@ -89,16 +89,25 @@ impl PlacementDriver {
             apply_range_reports(state, request, now, wall_ms)
         })??;
         if !changed.is_empty() {
-            let rows = |_: &LeaderState| {
-                Ok((changed.iter().map(|it| meta_storage::range(it)).collect(), ()))
-            };
-            self.change(rows, |_, ()| {}).await?;
+            self.store_descriptors(changed).await?;
         }
         self.raise_feature_level().await?;
         if let Some(copy) = &request.policy {
             self.adopt_policy(copy).await?;
         }
         self.heartbeat_response(request)
+    }
+
+    /// Writes the directory's descriptors of `ranges` to the tables. This finishes even if the heartbeat is cancelled,
+    /// because a repeated report finds the directory unchanged and writes nothing. The descriptors are read when the
+    /// write is planned, so an older one never replaces a newer one.
+    async fn store_descriptors(&self, ranges: Vec<RangeId>) -> Result<(), ServerError> {
+        let rows = move |state: &LeaderState| {
+            let known = ranges.iter().filter_map(|range| state.directory.map().get_by_id(*range));
+            Ok((known.map(|entry| meta_storage::range(&entry.descriptor)).collect(), ()))
+        };
+        let driver = self.clone();
+        self.detached(Box::pin(async move { driver.change(rows, |_, ()| {}).await })).await
     }
 
     fn heartbeat_response(
@@ -174,10 +183,12 @@ fn apply_range_reports(
     request: &HeartbeatRequest,
     now: std::time::Duration,
     wall_ms: u64,
-) -> Result<Vec<Arc<RangeDescriptor>>, ServerError> {
+) -> Result<Vec<RangeId>, ServerError> {
+    // A malformed report fails the heartbeat before the directory changes.
+    let decoded = request.ranges.iter().map(|it| RangeDescriptor::decode(it.descriptor.clone()));
+    let descriptors = decoded.map(|it| it.map(Arc::new)).collect::<Result<Vec<_>, _>>()?;
     let mut changed = Vec::new();
-    for report in &request.ranges {
-        let descriptor = Arc::new(RangeDescriptor::decode(report.descriptor.clone())?);
+    for (report, descriptor) in request.ranges.iter().zip(descriptors) {
         let id = descriptor.id;
         // Only a leader's report of the leadership counts, because a follower may be behind.
         let leader = match report.is_leader {
@@ -211,7 +222,7 @@ fn apply_range_reports(
                     state.split_at.insert(id, now);
                 }
                 state.schedule_soon(now);
-                changed.push(descriptor);
+                changed.push(id);
             }
             Reported::Changed { .. } => {
                 finish_transfers(state, id, leader.map(|leader| leader.store), wall_ms);

@@ -167,6 +167,16 @@ impl TestNode {
         led: &[(RangeDescriptor, u64)],
         sync_ms: Option<u64>,
     ) -> HeartbeatResponse {
+        let request = HeartbeatRequest { full, sync_ms, ..self.heartbeat_request(store, led) };
+        self.wait(self.driver.heartbeat(request)).unwrap()
+    }
+
+    /// A heartbeat of `store` that reports only the given ranges.
+    pub(crate) fn heartbeat_request(
+        &self,
+        store: u64,
+        led: &[(RangeDescriptor, u64)],
+    ) -> HeartbeatRequest {
         let report = |(range, term): &(RangeDescriptor, u64)| RangeReport {
             descriptor: range.encode(),
             leader_replica: range.replica_on(StoreId(store)).unwrap().id.get(),
@@ -177,19 +187,16 @@ impl TestNode {
             ..RangeReport::default()
         };
         let planned = &self.plan.stores[store as usize - 1];
-        let request = HeartbeatRequest {
+        HeartbeatRequest {
             cluster_id: CLUSTER.get(),
             store,
             address: planned.address.clone(),
             http: planned.http.clone(),
-            full,
             ranges: led.iter().map(report).collect(),
             leaders: led.len() as u64,
-            sync_ms,
             feature_level: FeatureLevel::OWN.0,
             ..HeartbeatRequest::default()
-        };
-        self.wait(self.driver.heartbeat(request)).unwrap()
+        }
     }
 }
 

@@ -8,10 +8,11 @@ use cribwork_proto::cribwork::admin::operator::Step;
 use cribwork_proto::cribwork::admin::{DecisionInfo, HeartbeatRequest, HeartbeatResponse};
 use cribwork_router::split;
 use cribwork_testkit::wait_until_blocking;
-use cribwork_types::{FeatureLevel, RangeDescriptor, RangeId, ReplicaId, StoreId, key};
+use cribwork_types::{Cf, FeatureLevel, RangeDescriptor, RangeId, ReplicaId, StoreId, key};
+use futures::FutureExt;
 
 use super::harness::{CLUSTER, TestNode};
-use crate::leader::RangeSummary;
+use crate::leader::{RangeSummary, meta_storage};
 
 fn lookup(node: &TestNode, encoded: &[u8]) -> RangeSummary {
     // A restarted node has to load the tables first.
@@ -59,6 +60,33 @@ fn a_split_is_found_after_a_restart() {
     assert_eq!(leader(&node, &bound), Some(StoreId(2)));
     node.heartbeat(1, true, &[(right.clone(), 3)]);
     assert_eq!(leader(&node, &bound), Some(StoreId(2)), "of an earlier term");
+}
+
+#[test]
+fn a_descriptor_is_stored_although_its_heartbeat_was_cancelled() {
+    let node = TestNode::first(1);
+    let mut range = node.plan.ranges[0].clone();
+    node.heartbeat(1, true, &[(range.clone(), 1)]);
+    range.epoch.conf_ver += 1;
+    let request = node.heartbeat_request(1, &[(range.clone(), 1)]);
+    node.wait(async {
+        let _other_change = node.driver.inner.writing.lock().await;
+        assert!(node.driver.heartbeat(request).now_or_never().is_none());
+    });
+    assert_eq!(*lookup(&node, b"").descriptor, range);
+    let (key, row) = meta_storage::range(&range);
+    wait_until_blocking("the row", || node.engine().get(Cf::Meta, &key).unwrap() == row);
+}
+
+#[test]
+fn a_heartbeat_with_a_malformed_report_changes_no_range() {
+    let node = TestNode::first(1);
+    let mut newer = node.plan.ranges[0].clone();
+    newer.epoch.conf_ver += 1;
+    let mut request = node.heartbeat_request(1, &[(newer.clone(), 1), (newer, 1)]);
+    request.ranges[1].descriptor.truncate(3);
+    node.wait(node.driver.heartbeat(request)).unwrap_err();
+    assert_eq!(*lookup(&node, b"").descriptor, node.plan.ranges[0]);
 }
 
 #[test]
