@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_types::StoreId;
+use cribwork_types::{RuntimeExt, StoreId};
 
 use crate::apply::Job;
 use crate::replica::{Replica, deferred_follower};
@@ -11,6 +11,9 @@ use crate::store::MultiRaft;
 
 /// The number of leaderships that a stopping node transfers concurrently.
 const TRANSFERS_AT_ONCE: usize = 16;
+
+/// How long a stopping node waits for all its leadership transfers.
+const TRANSFERS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// After this long, a stopping node transfers no more leaderships of quiesced ranges.
 const QUIESCED_TRANSFERS_MAX: Duration = Duration::from_secs(2);
@@ -37,8 +40,16 @@ async fn transfer_away(replica: &Arc<Replica>) {
 }
 
 impl MultiRaft {
-    /// Transfers leaderships to live members, closes all Raft instances and drops the replicas.
+    /// Transfers leaderships to live members for up to 10 s, closes all Raft instances and drops the replicas.
     pub async fn shutdown(&self) {
+        let runtime = &self.node.context.runtime;
+        if runtime.timeout(TRANSFERS_TIMEOUT, self.transfer_leaderships()).await.is_err() {
+            tracing::warn!("stopping although some leadership transfers have not finished");
+        }
+        self.halt().await;
+    }
+
+    async fn transfer_leaderships(&self) {
         let mut leading = self.replicas().to_vec();
         leading.retain(|replica| replica.leader().is_self);
         leading.iter().for_each(Replica::flush_proposals);
@@ -55,7 +66,6 @@ impl MultiRaft {
             }
             futures::future::join_all(chunk.iter().map(transfer_away)).await;
         }
-        self.halt().await;
     }
 
     /// As [`MultiRaft::shutdown`], but transfers no leadership.

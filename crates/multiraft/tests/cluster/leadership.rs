@@ -1,8 +1,10 @@
 //! Failover, transfer, shutdown.
 
+use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
+use cribwork_multiraft::Replica;
 use cribwork_testkit::wait_until;
 use cribwork_types::StoreId;
 use tokio::time::Instant;
@@ -170,6 +172,15 @@ async fn leadership_is_transferred() {
     assert_eq!(cluster.get(RANGE, "k").await.as_deref(), Some(&b"w"[..]));
 }
 
+/// Polls `call` until it has begun a transfer, and no further: the target's message is not delivered yet.
+async fn poll_until_transferring(leader: &Replica, call: &mut Pin<Box<impl Future>>) {
+    std::future::poll_fn(|context| {
+        assert!(call.as_mut().poll(context).is_pending());
+        if leader.is_transferring() { Poll::Ready(()) } else { Poll::Pending }
+    })
+    .await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_failed_transfer_ends_although_its_caller_was_cancelled() {
     let cluster = Cluster::start().await;
@@ -178,12 +189,7 @@ async fn a_failed_transfer_ends_although_its_caller_was_cancelled() {
     let to = stores().into_iter().find(|store| *store != from).unwrap();
     wait_until("liveness", || cluster.nodes[&from].multi.store_is_live(to)).await;
     let (term, mut transfer) = (leader.leader().term, Box::pin(leader.transfer_leader(to)));
-    // Polls the call until the transfer has begun, and no further: the target's message is not delivered yet.
-    std::future::poll_fn(|context| {
-        assert!(transfer.as_mut().poll(context).is_pending());
-        if leader.is_transferring() { Poll::Ready(()) } else { Poll::Pending }
-    })
-    .await;
+    poll_until_transferring(&leader, &mut transfer).await;
     cluster.wire.isolate(to);
     drop(transfer);
 
@@ -219,6 +225,22 @@ async fn a_shutdown_transfers_leaderships_first() {
         others.iter().any(|store| cluster.replica(*store, RANGE).unwrap().leader().is_self)
     })
     .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_closes_the_replicas_although_its_transfers_time_out() {
+    let cluster = Cluster::start_tuned(|it| it.transfer_timeout = Duration::from_secs(60)).await;
+    cluster.put(RANGE, "k", "v").await;
+    let (from, leader) = (home(&cluster), cluster.leader(RANGE).await);
+    let multi = &cluster.nodes[&from].multi;
+    wait_until("liveness", || stores().iter().all(|it| *it == from || multi.store_is_live(*it)))
+        .await;
+    let (begun, mut shutdown) = (Instant::now(), Box::pin(multi.shutdown()));
+    poll_until_transferring(&leader, &mut shutdown).await;
+    cluster.wire.isolate(from);
+    shutdown.await;
+    assert_eq!(begun.elapsed().as_secs(), 10);
+    assert!(multi.replicas().is_empty());
 }
 
 /// This spreads the leaderships of one node.

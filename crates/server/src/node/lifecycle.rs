@@ -14,7 +14,7 @@ use cribwork_rpc::{AddressBook, HybridClock, ServerError};
 use cribwork_runtime::TokioRuntime;
 use cribwork_tls::Protocol;
 use cribwork_types::namespace::Name;
-use cribwork_types::{ClusterId, Runtime, RuntimeExt, StoreId};
+use cribwork_types::{ClusterId, Runtime, StoreId};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::sync::{oneshot, watch};
@@ -35,8 +35,6 @@ use crate::process_metrics::ProcessMetrics;
 use crate::security::Guard;
 use crate::state::{FatalHook, Gates, InspectState, NodeState};
 
-/// How long a shutdown waits for leadership transfers.
-const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which [`RunningNode::wait_ready`] checks readiness.
 const READY_POLL: Duration = Duration::from_millis(20);
 
@@ -373,11 +371,7 @@ impl RunningNode {
         state.set_stopping().await;
         if let Some(running) = state.running.get() {
             monitor::announce_stop(state, running).await;
-            let transferred =
-                state.runtime.timeout(LEADER_TRANSFER_TIMEOUT, running.multi.shutdown()).await;
-            if transferred.is_err() {
-                tracing::warn!("stopping although some leadership transfers have not finished");
-            }
+            running.multi.shutdown().await;
         }
         let engine: Arc<dyn Engine> = state.engine.clone();
         let writer = state.running.get().map(|running| running.writer.clone());
