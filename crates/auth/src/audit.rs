@@ -28,6 +28,8 @@ pub enum Outcome {
     Finished,
     /// The call has returned an error.
     Failed,
+    /// The call was cancelled before it returned, and may still take effect.
+    Cancelled,
 }
 
 impl Outcome {
@@ -40,6 +42,7 @@ impl Outcome {
             Outcome::Started | Outcome::Deleting => "started",
             Outcome::Finished => "finished",
             Outcome::Failed => "failed",
+            Outcome::Cancelled => "cancelled",
         }
     }
 }

@@ -10,10 +10,12 @@
 //! - `table`: the users of one version of the policy.
 //! - [`audit`]: the events of the audit log.
 //! - `caller`: [`Authority`], which holds a node's table; [`Caller`], one client; [`Tenant`], its current rights.
+//! - `audited_call`: [`AuditedCall`], which records the start and the end of a call.
 
 #![forbid(unsafe_code)]
 
 pub mod audit;
+mod audited_call;
 mod caller;
 pub mod change;
 #[cfg(test)]
@@ -26,6 +28,7 @@ mod table;
 mod tests;
 pub mod token;
 
+pub use audited_call::AuditedCall;
 pub use caller::{Authority, Caller, Denied, ON_BEHALF_HEADER, Tenant};
 pub use cribwork_proto::cribwork::security::{AuthMode, Right, Space};
 pub use quota::{OverQuota, Slot, Work};

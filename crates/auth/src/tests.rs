@@ -15,7 +15,8 @@ use crate::audit::{AuditFailed, Auditor, Event, Identity, Outcome};
 use crate::change::{ChangeError, apply, password_of, set_password, uses_etcd};
 use crate::rules::Rule;
 use crate::{
-    ANONYMOUS, AuthMode, Authority, Caller, ROOT, Right, Rights, Space, Table, rules, token,
+    ANONYMOUS, AuditedCall, AuthMode, Authority, Caller, ROOT, Right, Rights, Space, Table, rules,
+    token,
 };
 
 fn grant(right: Right, start: &'static str, end: &'static str) -> Grant {
@@ -165,6 +166,16 @@ fn anonymous_is_a_user_only_with_a_role() {
     assert!(exists(&granted) && !exists(&policy()));
     apply(&mut granted, &Change::RevokeRole(member(ANONYMOUS))).unwrap();
     assert!(!exists(&granted));
+}
+
+#[test]
+fn a_started_call_gets_one_final_line_even_if_it_is_cancelled() {
+    let (authority, outcomes) = authority();
+    let start = || AuditedCall::start(&caller(&authority, ROOT), "call", "").unwrap();
+    start().end(Outcome::Finished);
+    drop(start());
+    let expected = [Outcome::Started, Outcome::Finished, Outcome::Started, Outcome::Cancelled];
+    assert_eq!(*outcomes.0.lock().unwrap(), expected);
 }
 
 #[test]

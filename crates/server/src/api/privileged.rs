@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes, BytesMut};
 use cribwork_auth::audit::Outcome;
 use cribwork_auth::rules::Rule;
-use cribwork_auth::{Caller, Right};
+use cribwork_auth::{AuditedCall, Caller, Right};
 use cribwork_proto::cribwork::admin;
 use cribwork_proto::cribwork::security::change_request::Change;
 use cribwork_proto::cribwork::security::{ChangeRequest, RoleGrant};
@@ -48,25 +48,23 @@ impl PrivilegedCall {
     {
         let (head, body) = request.into_parts();
         let path = head.uri.path().to_owned();
-        let (body, target) = match self.start(&path, body).await {
+        let (body, audited) = match self.start(&path, body).await {
             Ok(started) => started,
             Err(status) => return Ok(status.into_http()),
         };
         let response = inner
             .oneshot(Request::from_parts(head, Body::new(axum::body::Body::from(body))))
             .await?;
-        if let Some(target) = target {
+        if let Some(audited) = audited {
             // A unary call that fails has its status in the headers.
             let has_failed = response.headers().contains_key(Status::GRPC_STATUS);
-            let outcome = if has_failed { Outcome::Failed } else { Outcome::Finished };
-            // The call has run, so a failure here is only logged.
-            _ = self.caller.audit(&path, &target, outcome);
+            audited.end(if has_failed { Outcome::Failed } else { Outcome::Finished });
         }
         Ok(response)
     }
 
-    /// Reads the request, and checks it. If it may change the cluster, records it and returns its target too.
-    async fn start(&self, path: &str, body: Body) -> Result<(Bytes, Option<String>), Status> {
+    /// Reads the request, and checks it. If it may change the cluster, records its start.
+    async fn start(&self, path: &str, body: Body) -> Result<(Bytes, Option<AuditedCall>), Status> {
         let body = first_message(body).await?;
         let only_reads =
             || decode::<admin::ConfigRequest>(&body).is_some_and(|it| it.value.is_none());
@@ -85,12 +83,8 @@ impl PrivilegedCall {
             return Ok((body, None));
         }
         let target = target(path, &body).unwrap_or_default();
-        self.guard
-            .authorizer
-            .audit_start(&self.caller, path, &target)
-            .await
-            .map_err(ServerError::from)?;
-        Ok((body, Some(target)))
+        let audited = self.guard.authorizer.audit_start(&self.caller, path, &target).await;
+        Ok((body, Some(audited.map_err(ServerError::from)?)))
     }
 }
 

@@ -3,10 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use cribwork_auth::audit::{AuditFailed, Outcome};
+use cribwork_auth::audit::AuditFailed;
 use cribwork_auth::rules::Rule;
 use cribwork_auth::{
-    ANONYMOUS, AuthMode, Authority, Caller, Denied, Need, Right, Rights, Tenant, mode_of,
+    ANONYMOUS, AuditedCall, AuthMode, Authority, Caller, Denied, Need, Right, Rights, Tenant,
+    mode_of,
 };
 use cribwork_proto::cribwork::security::Policy;
 use cribwork_rpc::ServerError;
@@ -133,10 +134,11 @@ impl Authorizer {
         caller: &Caller,
         call: &str,
         target: &str,
-    ) -> Result<(), AuditFailed> {
-        caller.audit(call, target, Outcome::Started)?;
+    ) -> Result<AuditedCall, AuditFailed> {
+        let audited = AuditedCall::start(caller, call, target)?;
         let log = self.log.clone();
-        self.runtime.blocking(move || log.sync()).await
+        self.runtime.blocking(move || log.sync()).await?;
+        Ok(audited)
     }
 
     /// Writes the counts of repeated events whose period is over, or with `all` every count.

@@ -109,11 +109,9 @@ impl Call {
         self.recheck_admin()?;
         let (Self { node, session, caller, login, path, header }, target) = (self, action.target());
         let started = node.guard.authorizer.audit_start(&caller, &path, &target).await;
-        started.map_err(|failed| status(failed.into()))?;
+        let audited = started.map_err(|failed| status(failed.into()))?;
         let changed = PolicyChange { node, session, login }.run_edit(action.into_edit()).await;
-        let outcome = if changed.is_ok() { Outcome::Finished } else { Outcome::Failed };
-        // The call has run, so a failure here is only logged.
-        _ = caller.audit(&path, &target, outcome);
+        audited.end(if changed.is_ok() { Outcome::Finished } else { Outcome::Failed });
         changed.map(|_| header).map_err(status)
     }
 
