@@ -15,7 +15,8 @@ use cribwork_types::namespace::{Name, area};
 use cribwork_types::{Cf, KeyRange, SplitMix64, WriteBatch};
 
 use crate::limits::{
-    DELETION_BYTES_MAX, KEY_BYTES_MAX, NESTING_MAX, READ_COST_MAX, REWRITTEN_BYTES_MAX,
+    DELETION_BYTES_MAX, KEY_BYTES_MAX, LEASES_MAX, NESTING_MAX, READ_COST_MAX, REQUEST_BYTES_MAX,
+    REWRITTEN_BYTES_MAX,
 };
 use crate::*;
 
@@ -282,6 +283,28 @@ fn a_lease_with_a_foreign_key_cannot_be_used() {
     assert!(revoke(&[KeyRange::new("a", "c")]).is_err());
     assert_eq!(revoke(&[KeyRange::new("a", "b"), KeyRange::new("c", "")]), Ok(5));
     assert!(store.pairs_at(0).is_empty());
+}
+
+#[test]
+fn the_size_limit_applies_only_to_transactions_that_may_write() {
+    let store = Store::new();
+    let compare = vec![Compare {
+        key: "a".into(),
+        target: CompareTarget::Value.into(),
+        target_union: Some(TargetUnion::Value(vec![0; REQUEST_BYTES_MAX].into())),
+        ..Compare::default()
+    }];
+    let large = |op| Request::Txn(TxnRequest { compare: compare.clone(), ..txn([op]) });
+    assert_eq!(store.run(large(Op::RequestRange(all(0)))).revision, 1);
+    assert_eq!(store.refusal(large(Op::RequestPut(put("a", "", 0)))), FailureKind::RequestTooLarge);
+}
+
+#[test]
+fn a_lease_over_the_limit_is_refused() {
+    let mut draft = Store::new().draft();
+    draft.state.leases = LEASES_MAX - 1;
+    assert_eq!(draft.grant(1, 60), Ok(60));
+    assert_eq!(draft.grant(2, 60).unwrap_err().kind, FailureKind::OverLimit);
 }
 
 #[test]

@@ -8,6 +8,7 @@ use cribwork_proto::etcd::etcdserverpb::request_op::Request as Op;
 use cribwork_proto::etcd::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use cribwork_types::KeyRange;
 
+use crate::evaluate::writes;
 use crate::interval::successor;
 use crate::limits::{
     KEY_BYTES_MAX, NESTING_MAX, OPERATIONS_IN_ALL_MAX, OPERATIONS_MAX, REQUEST_BYTES_MAX, TTL_MAX,
@@ -35,7 +36,7 @@ pub fn validate(request: &Request) -> Result<(), Failure> {
         Request::Grant(grant) => return require(grant.ttl <= TTL_MAX, FailureKind::TtlTooLarge),
         _ => return Ok(()),
     }
-    if request.encoded_len() > REQUEST_BYTES_MAX {
+    if request.encoded_len() > REQUEST_BYTES_MAX && writes(request) {
         let hint = format!("a request has at most {REQUEST_BYTES_MAX} bytes");
         return Err(Failure::new(FailureKind::RequestTooLarge, hint));
     }

@@ -16,6 +16,8 @@ use super::{LIMIT, start};
 
 const TOO_LARGE: &str = "etcdserver: request is too large";
 const TOO_MANY: &str = "etcdserver: too many operations in txn request";
+const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
+const STREAM_WATCHERS_MAX: usize = 16 * 1024;
 const KEY_BYTES_MAX: usize = 8128;
 const REQUEST_BYTES_MAX: usize = 3 << 19;
 
@@ -66,8 +68,7 @@ fn a_full_index_refuses_new_data_until_it_is_compacted() {
         Ok(revision) => Err(format!("revision {revision} was written")),
         Err(status) => Ok(status),
     });
-    let exceeded = "etcdserver: mvcc: database space exceeded";
-    assert_eq!((refusal.code(), refusal.message()), (Code::ResourceExhausted, exceeded));
+    assert_eq!((refusal.code(), refusal.message()), (Code::ResourceExhausted, NO_SPACE));
     assert_eq!(etcd.all(0).unwrap().count, 1);
 
     let deletion = etcd.delete_all();
@@ -76,6 +77,42 @@ fn a_full_index_refuses_new_data_until_it_is_compacted() {
     etcd.compact(revision).unwrap();
     let put = || etcd.put("k", "v").map_err(|status| status.to_string());
     assert_eq!(wait_until("the index has room", LIMIT, put), revision + 1);
+}
+
+#[test]
+fn a_full_disk_refuses_new_data_but_not_reads_or_deletions() {
+    let (cluster, etcd) = start(1);
+    let mut revision = etcd.put("k", "v").unwrap();
+    cluster.run(&["config", "set", "disk_reserve", "1000000TiB"]).ok();
+    let refusal = wait_until("the disk is full", LIMIT, || {
+        let put = etcd.put("k", "v").map(|written| revision = written);
+        put.err().ok_or_else(|| format!("revision {revision} was written"))
+    });
+    assert_eq!((refusal.code(), refusal.message()), (Code::ResourceExhausted, NO_SPACE));
+    assert_eq!(etcd.get("k").unwrap().unwrap().mod_revision, revision);
+    assert_eq!(etcd.delete_all().deleted, 1);
+
+    cluster.run(&["config", "set", "disk_reserve", "1MiB"]).ok();
+    let put = || etcd.put("k", "v").map_err(|status| status.to_string());
+    assert_eq!(wait_until("the disk has space", LIMIT, put), revision + 2);
+}
+
+#[test]
+fn a_watcher_over_the_limit_of_a_stream_is_refused_and_the_others_continue() {
+    let (_cluster, etcd) = start(1);
+    let requests = tokio_stream::iter((0..=STREAM_WATCHERS_MAX).map(|key| {
+        let create = WatchCreateRequest { key: key.to_string().into(), ..Default::default() };
+        WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+    }));
+    let mut responses = ask(WatchClient::new(etcd.0.clone()).watch(requests)).unwrap();
+    let mut next = || wait(responses.message()).unwrap().unwrap();
+    assert!((0..STREAM_WATCHERS_MAX).all(|_| !next().canceled));
+    let refused = next();
+    assert!(refused.canceled && refused.cancel_reason.contains("too many watchers"), "{refused:?}");
+
+    etcd.put("7", "v").unwrap();
+    let response = next();
+    assert_eq!((response.watch_id, response.events.len()), (7, 1));
 }
 
 #[test]
