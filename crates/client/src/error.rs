@@ -239,6 +239,12 @@ impl ClientError {
         matches!(self, ClientError::Refused { message, .. } if message.starts_with(ANSWER_TOO_LARGE))
     }
 
+    /// True if a retry may succeed. This includes an unknown outcome, so the request must be idempotent, or the caller
+    /// must handle that case first.
+    pub fn is_transient(&self) -> bool {
+        self.is_retryable() || matches!(self, ClientError::Unknown { .. })
+    }
+
     /// True if the transaction can be run again from the start: it had no effect, and the cause is transient.
     pub fn is_transaction_retryable(&self) -> bool {
         matches!(

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_client::ClientError;
-use cribwork_types::{CodedError, Runtime};
+use cribwork_types::Runtime;
 
 /// Exponential backoff with jitter between the attempts of one operation, up to 64 ms.
 #[derive(Debug, Default)]
@@ -22,12 +22,6 @@ impl Backoff {
     }
 }
 
-/// True if a retry may succeed. This includes an unknown outcome, so callers must either be idempotent or handle that
-/// case first.
-pub(crate) fn is_transient(error: &ClientError) -> bool {
-    error.is_retryable() || matches!(error, ClientError::Unknown { .. })
-}
-
 /// Retries `work` until it succeeds, fails permanently or `deadline` passes. `work` must be idempotent.
 pub(crate) async fn retry<T, F>(
     runtime: &Arc<dyn Runtime>,
@@ -43,7 +37,7 @@ where
             Ok(value) => return Ok(value),
             Err(error) => error,
         };
-        if !is_transient(&error) || runtime.now() >= deadline {
+        if !error.is_transient() || runtime.now() >= deadline {
             return Err(error);
         }
         tracing::debug!(%error, "retrying");

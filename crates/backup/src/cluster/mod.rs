@@ -26,7 +26,7 @@ pub use self::namespaces::release_holds;
 pub use self::restore_record::{
     RESTORE_KEY, UnfinishedRestore, cancel_restore, unfinished_restore,
 };
-pub(crate) use self::retry::{Backoff, is_transient};
+pub(crate) use self::retry::Backoff;
 pub(crate) use self::scan::Scan;
 use crate::error::BackupError;
 

@@ -3,17 +3,12 @@
 use std::time::Duration;
 
 use cribwork_client::ClientError;
-use cribwork_types::{CodedError, Runtime};
+use cribwork_types::Runtime;
 
 /// Attempts at one request. Each may take the client's whole timeout.
 const ATTEMPTS_MAX: u32 = 6;
 /// The first pause. Each further one is twice as long.
 const PAUSE: Duration = Duration::from_millis(100);
-
-/// True if an idempotent request that failed with `error` may succeed later.
-pub(crate) fn is_transient(error: &ClientError) -> bool {
-    error.is_retryable() || matches!(error, ClientError::Unknown { .. })
-}
 
 /// Counts the failures of one request.
 #[derive(Default)]
@@ -29,7 +24,7 @@ impl Backoff {
         error: ClientError,
     ) -> Result<(), ClientError> {
         self.failures += 1;
-        if !is_transient(&error) || self.failures == ATTEMPTS_MAX {
+        if !error.is_transient() || self.failures == ATTEMPTS_MAX {
             return Err(error);
         }
         tracing::info!(%error, "retrying");

@@ -13,7 +13,6 @@ use super::job::{Job, Tip};
 use super::namespaces::Leases;
 use super::options::{CreateOptions, Created, FullReason, NoIncrement};
 use super::run::Run;
-use crate::cluster::is_transient;
 use crate::cluster::namespaces::is_purged;
 use crate::error::BackupError;
 use crate::repository::Repository;
@@ -129,7 +128,7 @@ impl Follower<'_> {
             let Err(error) = self.attempt().await else { return Ok(()) };
             self.storage_failures += u32::from(matches!(error, BackupError::Storage { .. }));
             let may_pass = match &error {
-                BackupError::Client(error) => is_transient(error) || is_purged(error),
+                BackupError::Client(error) => error.is_transient() || is_purged(error),
                 BackupError::Storage { .. } => self.storage_failures < STORAGE_FAILURES_MAX,
                 BackupError::Concurrent
                 | BackupError::Destroyed(_)

@@ -14,7 +14,6 @@ use super::job::{Job, Tip};
 use super::options::{Created, FullReason, NoIncrement};
 use super::run::Run;
 use crate::chain::Interval;
-use crate::cluster::is_transient;
 use crate::cluster::namespaces::release;
 use crate::error::BackupError;
 use crate::format::{Manifest, names};
@@ -161,7 +160,7 @@ impl Job<'_> {
         };
         match self.cluster.retry(|| self.cluster.client.open_cursor(name, options.clone())).await {
             Ok(cursor) => Ok(Some(cursor)),
-            Err(error) if is_transient(&error) => Err(error),
+            Err(error) if error.is_transient() => Err(error),
             Err(error) => {
                 // The backup is still worth keeping, also if the cluster has too many cursors.
                 if FeedError::of(&error).is_none() {
@@ -175,7 +174,7 @@ impl Job<'_> {
     /// `None` also if the cluster has no cursors at all.
     async fn find_cursor(&self, name: &str) -> Result<Option<CursorInfo>, ClientError> {
         match self.cluster.retry(|| self.cluster.client.cursors()).await {
-            Err(error) if is_transient(&error) => Err(error),
+            Err(error) if error.is_transient() => Err(error),
             listed => Ok(listed.unwrap_or_default().into_iter().find(|it| it.name == name)),
         }
     }

@@ -11,7 +11,7 @@ use futures::{StreamExt, stream};
 use crate::drive::Outcome;
 use crate::history::report::nanos;
 use crate::options::OPERATION_TIMEOUT;
-use crate::retry::{Backoff, is_transient};
+use crate::retry::Backoff;
 
 /// How long the final reads are retried. The cluster may only just have recovered from a fault.
 const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(60);
@@ -66,7 +66,7 @@ impl Recorder {
                 }
                 (_, Some(error)) => error,
             };
-            if !is_transient(&error) || self.runtime.now() >= deadline {
+            if !error.is_transient() || self.runtime.now() >= deadline {
                 return Outcome::Failed(error.to_string());
             }
             backoff.wait(&*self.runtime).await;

@@ -17,7 +17,7 @@ use crate::drive::gaps::Touched;
 use crate::drive::{Outcome, Worker};
 use crate::keyspace::scramble;
 use crate::options::OPERATION_TIMEOUT;
-use crate::retry::{Backoff, is_transient};
+use crate::retry::Backoff;
 
 /// Maximum amount of one transfer.
 const AMOUNT_MAX: i64 = 100;
@@ -187,7 +187,7 @@ impl Worker for TransferWorker {
                 tracing::info!(worker = self.worker, %error, "the outcome of a transfer is unknown");
                 return Outcome::Unknown;
             }
-            if !is_transient(&error) || self.runtime.now() >= deadline {
+            if !error.is_transient() || self.runtime.now() >= deadline {
                 return Outcome::Failed(error.to_string());
             }
             tracing::debug!(worker = self.worker, %error, "retrying a transfer");

@@ -18,7 +18,7 @@ use crate::drive::progress::keys_bar;
 use crate::drive::{Outcome, Worker};
 use crate::keyspace::scramble;
 use crate::options::OPERATION_TIMEOUT;
-use crate::retry::{Backoff, is_transient, retry};
+use crate::retry::{Backoff, retry};
 use crate::zipfian::Zipfian;
 
 /// Maximum number of keys per preload request.
@@ -201,7 +201,7 @@ impl Worker for KvWorker {
                 }
                 Err(error) => error,
             };
-            if !is_transient(&error) || self.runtime.now() >= deadline {
+            if !error.is_transient() || self.runtime.now() >= deadline {
                 return Outcome::Failed(error.to_string());
             }
             backoff.wait(&*self.runtime).await;
