@@ -22,28 +22,28 @@ const RING_PAGES: usize = 8;
 #[derive(Default)]
 pub(crate) struct Hubs {
     by_name: Mutex<BTreeMap<Name, Arc<Hub>>>,
-    /// The seats of each user that has watchers in any namespace.
-    seats: Mutex<BTreeMap<String, Weak<()>>>,
+    /// The slots of each user that has watchers in any namespace.
+    slots: Mutex<BTreeMap<String, Weak<()>>>,
 }
 
-/// Counts one watcher of a user until it is dropped. All seats of a user share one reference count.
-pub(crate) type Seat = Arc<()>;
+/// Counts one watcher of a user until it is dropped. All slots of a user share one reference count.
+pub(crate) type WatcherSlot = Arc<()>;
 
 impl Hubs {
     pub(crate) fn of(&self, name: &Name) -> Arc<Hub> {
         self.by_name.lock().entry(name.clone()).or_default().clone()
     }
 
-    /// Takes a seat, unless `user` has `max` of them.
-    pub(crate) fn seat(&self, user: &str, max: usize) -> Option<Seat> {
-        let mut seats = self.seats.lock();
-        let seat = seats.get(user).and_then(Weak::upgrade).unwrap_or_else(|| {
+    /// Takes a slot, unless `user` has `max` of them.
+    pub(crate) fn take_slot(&self, user: &str, max: usize) -> Option<WatcherSlot> {
+        let mut slots = self.slots.lock();
+        let slot = slots.get(user).and_then(Weak::upgrade).unwrap_or_else(|| {
             let first = Arc::new(());
-            seats.retain(|_, it| it.strong_count() > 0);
-            seats.insert(user.to_owned(), Arc::downgrade(&first));
+            slots.retain(|_, it| it.strong_count() > 0);
+            slots.insert(user.to_owned(), Arc::downgrade(&first));
             first
         });
-        (Arc::strong_count(&seat) <= max).then_some(seat)
+        (Arc::strong_count(&slot) <= max).then_some(slot)
     }
 }
 
@@ -307,15 +307,15 @@ mod tests {
     }
 
     #[test]
-    fn each_user_has_its_own_seats_and_gets_them_back() {
+    fn each_user_has_its_own_slots_and_gets_them_back() {
         let hubs = Hubs::default();
-        let mut taken = ["a", "a", "b", "a"].map(|user| hubs.seat(user, 2));
+        let mut taken = ["a", "a", "b", "a"].map(|user| hubs.take_slot(user, 2));
         assert_eq!(taken.each_ref().map(Option::is_some), [true, true, true, false]);
         drop(taken[0].take());
-        assert!(hubs.seat("a", 2).is_some());
+        assert!(hubs.take_slot("a", 2).is_some());
         drop(taken);
-        assert!(hubs.seat("c", 2).is_some());
-        assert_eq!(hubs.seats.lock().len(), 1);
+        assert!(hubs.take_slot("c", 2).is_some());
+        assert_eq!(hubs.slots.lock().len(), 1);
     }
 
     #[test]

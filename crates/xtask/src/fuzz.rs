@@ -68,7 +68,7 @@ fn duration(text: &str) -> anyhow::Result<Duration> {
         let count: u64 = text.strip_suffix(unit)?.parse().ok()?;
         count.checked_mul(*seconds).map(Duration::from_secs)
     });
-    found.with_context(|| format!("{text:?} is no duration such as 90s, 10m or 8h"))
+    found.with_context(|| format!("{text:?} is not a duration such as 90s, 10m or 8h"))
 }
 
 /// One test.

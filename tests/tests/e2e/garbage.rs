@@ -58,7 +58,7 @@ async fn read(client: &Client, count: u32) -> Duration {
 }
 
 #[test]
-fn the_room_of_old_versions_comes_back() {
+fn gc_reclaims_the_space_of_old_versions() {
     let cluster = Cluster::with_ranges(3, 1);
     let clients = Load::new();
     let client = clients.block_on(connect(&cluster));

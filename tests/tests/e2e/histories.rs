@@ -68,7 +68,7 @@ fn only_snapshots_allow_skew() {
 
 /// A client that skips read validation violates serializability, and the workload reports the anomaly.
 #[test]
-fn what_is_not_serializable_is_noticed() {
+fn serializability_violations_are_detected() {
     let cluster = Cluster::with_ranges(3, 1);
     let skew = ["workload", "skew", "--isolation", "serializable", "--duration", "3s"];
     cluster.run(&skew).ok();

@@ -110,7 +110,7 @@ fn says_where_it_is_stuck() {
 }
 
 #[test]
-fn a_spent_budget_is_no_pass() {
+fn an_exhausted_budget_does_not_pass() {
     let history = of(&[("1 0-1 ok", PUT_A), ("1 2-3 ok", PUT_B), ("1 4-5 ok", GET_B)]);
     let options = |steps_max| Options { steps_max, ..Options::default() };
     let verdict = linearizable(&history, &options(1));

@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::errors::{invalid, no_leader, status};
 use crate::head::Heads;
 use crate::hub::Hub;
-use crate::route::Order;
+use crate::route::Operation;
 
 /// Maximum number of calls of one stream that are in flight.
 const CALLS_MAX: usize = 8192;
@@ -45,7 +45,7 @@ impl RelayApi {
             call.request.ok_or_else(|| invalid("the leader does not know this request"))?;
         cribwork_namespace::validate(&request)?;
         let lease_keys = call.lease_keys.map(|it| it.intervals.iter().map(from_wire).collect());
-        self.0.serve(&Order { name, request, lease_keys }).await
+        self.0.serve(&Operation { name, request, lease_keys }).await
     }
 
     async fn answer(self, call: Call) -> AnswerResponse {

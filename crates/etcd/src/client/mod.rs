@@ -20,10 +20,10 @@ use cribwork_types::namespace::Name;
 
 use crate::errors::{invalid, undetermined, unexpected};
 use crate::head::Heads;
-use crate::hub::{Hub, Seat, Subscription};
+use crate::hub::{Hub, Subscription, WatcherSlot};
 use crate::log::Log;
 use crate::parts::EtcdParts;
-use crate::route::Order;
+use crate::route::Operation;
 
 /// How often a read is repeated if a purge removes its values before they are fetched.
 const READ_ATTEMPTS: usize = 3;
@@ -78,15 +78,15 @@ impl Client {
     pub(crate) async fn call(&self, request: Request) -> Result<Answer, Failure> {
         validate(&request)?;
         let tenant = self.caller.as_ref().and_then(Caller::tenant);
-        let mut order = Order::new(&self.name, request);
+        let mut operation = Operation::new(&self.name, request);
         if let Some(tenant) = &tenant {
-            rights::admit(tenant, &mut order, self.parts().runtime.now())?;
+            rights::admit(tenant, &mut operation, self.parts().runtime.now())?;
         }
         let metrics = &self.parts().metrics;
-        let is_write = writes(&order.request);
+        let is_write = writes(&operation.request);
         if is_write { &metrics.writes } else { &metrics.reads }.inc();
         for _ in 0..READ_ATTEMPTS {
-            let mut answer = self.ask(&order).await?;
+            let mut answer = self.ask(&operation).await?;
             if !answer.missing.is_empty() {
                 match Box::pin(self.fetch_values(&mut answer)).await {
                     Ok(true) => {}
@@ -105,8 +105,9 @@ impl Client {
         Err(Failure::new(FailureKind::Storage, "a value is missing from the log"))
     }
 
-    async fn ask(&self, order: &Order) -> Result<Answer, Failure> {
-        let answer = self.log().router.call(order, self.name.start(), || self.heads.serve(order));
+    async fn ask(&self, operation: &Operation) -> Result<Answer, Failure> {
+        let answer =
+            self.log().router.call(operation, self.name.start(), || self.heads.serve(operation));
         answer.await.inspect(|answer| self.hub.observe(answer.revision, answer.term))
     }
 
@@ -120,7 +121,7 @@ impl Client {
 
     /// A linearizable read of the head's state. It needs no right.
     pub(crate) async fn status(&self) -> Result<(State, HeadStatus), Failure> {
-        split_status(self.ask(&Order::new(&self.name, Request::Status(true))).await?)
+        split_status(self.ask(&Operation::new(&self.name, Request::Status(true))).await?)
     }
 
     /// As [`Client::status`], but fails while the namespace serves no clients.
@@ -162,13 +163,13 @@ impl Client {
         is_within_rate
     }
 
-    /// Counts a watcher against the caller's share of the node. An unrestricted caller needs no seat.
-    pub(crate) fn seat(&self) -> Result<Option<Seat>, Failure> {
+    /// Counts a watcher against the caller's share of the node. An unrestricted caller needs no slot.
+    pub(crate) fn take_slot(&self) -> Result<Option<WatcherSlot>, Failure> {
         let tenant = self.caller.as_ref().and_then(Caller::tenant);
         let Some(tenant) = tenant.filter(|it| it.restriction().is_some()) else { return Ok(None) };
         let (user, max) = (&tenant.caller().identity().user, USER_WATCHERS_MAX);
         let over = || invalid(format!("too many watchers: a user has at most {max} on a node"));
-        self.heads.context.hubs.seat(user, max).map(Some).ok_or_else(over)
+        self.heads.context.hubs.take_slot(user, max).map(Some).ok_or_else(over)
     }
 
     /// Subscribes to the hub, which then follows the leader.

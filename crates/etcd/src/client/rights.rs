@@ -11,7 +11,7 @@ use cribwork_types::KeyRange;
 use cribwork_types::namespace::Name;
 use prost::Message;
 
-use crate::route::Order;
+use crate::route::Operation;
 
 /// This many bytes of a request or an answer count as one more request against the user's rate.
 const BYTES_PER_REQUEST: f64 = cribwork_multiraft::REQUEST_BYTES as f64;
@@ -119,8 +119,12 @@ fn audit(tenant: &Tenant, name: &Name, request: &Request) {
 }
 
 /// Checks the request's rights and the user's rate. The keys of a lease are checked where it is evaluated.
-pub(super) fn admit(tenant: &Tenant, order: &mut Order, now: Duration) -> Result<(), Failure> {
-    let Order { name, request, lease_keys } = order;
+pub(super) fn admit(
+    tenant: &Tenant,
+    operation: &mut Operation,
+    now: Duration,
+) -> Result<(), Failure> {
+    let Operation { name, request, lease_keys } = operation;
     tenant.check(call_name(request), |rights| needs(rights, name, request)).map_err(denied)?;
     // A user's writes must not make its own leases expire.
     let work = if matches!(request, Request::KeepAlive(_)) { Work::Ending } else { Work::Ordinary };

@@ -29,7 +29,7 @@ use self::queue::Work;
 use self::sequencer::Sequencers;
 use crate::errors::{no_leader, of_raft, of_stop, undetermined};
 use crate::log::segment;
-use crate::route::Order;
+use crate::route::Operation;
 
 /// How often a request fetches values that it turns out to need. They change if their keys are written meanwhile.
 const FETCHES_MAX: usize = 1024;
@@ -52,18 +52,20 @@ impl Heads {
     }
 
     /// Answers a call, or fails with `NoLeader` if this store does not lead its range.
-    pub(crate) async fn serve(&self, order: &Order) -> Result<Answer, Failure> {
-        if segment::is_about_log(&order.request) {
-            return Box::pin(segment::serve(&self.context.parts, order)).await;
+    pub(crate) async fn serve(&self, operation: &Operation) -> Result<Answer, Failure> {
+        if segment::is_about_log(&operation.request) {
+            return Box::pin(segment::serve(&self.context.parts, operation)).await;
         }
-        let replica = match self.context.head(&order.name) {
+        let replica = match self.context.head(&operation.name) {
             Some(replica) => replica,
-            None => return Err(Box::pin(self.create(&order.name)).await),
+            None => return Err(Box::pin(self.create(&operation.name)).await),
         };
-        let mut answer = match &order.request {
-            Request::MoveLeader(store) => Box::pin(self.hand_over(&replica, order, *store)).await?,
-            Request::KeepAlive(id) => Box::pin(self.keep_alive(&replica, order, *id)).await?,
-            _ => self.evaluate(&replica, order).await?,
+        let mut answer = match &operation.request {
+            Request::MoveLeader(store) => {
+                Box::pin(self.transfer_leadership(&replica, operation, *store)).await?
+            }
+            Request::KeepAlive(id) => Box::pin(self.keep_alive(&replica, operation, *id)).await?,
+            _ => self.evaluate(&replica, operation).await?,
         };
         match &mut answer.reply {
             Some(Reply::Status(status)) => {
@@ -72,7 +74,7 @@ impl Heads {
                 status.applied_index = replica.applied_index();
             }
             Some(Reply::TimeToLive(lease)) if lease.ttl > 0 => {
-                let (sequencer, now) = (self.sequencers.of(&order.name), self.context.now());
+                let (sequencer, now) = (self.sequencers.of(&operation.name), self.context.now());
                 lease.ttl = sequencer.leases.seconds_left(lease.id, now).unwrap_or(lease.ttl);
             }
             _ => {}
@@ -104,19 +106,25 @@ impl Heads {
     }
 
     /// Evaluates the request, and again whenever it has had to fetch values.
-    async fn evaluate(&self, replica: &Arc<Replica>, order: &Order) -> Result<Answer, Failure> {
-        let mut inputs = Inputs { lease_keys: order.lease_keys.clone(), ..Inputs::default() };
+    async fn evaluate(
+        &self,
+        replica: &Arc<Replica>,
+        operation: &Operation,
+    ) -> Result<Answer, Failure> {
+        let mut inputs = Inputs { lease_keys: operation.lease_keys.clone(), ..Inputs::default() };
         let mut purged = Vec::new();
         for _ in 0..FETCHES_MAX {
-            let result = match writes(&order.request) {
-                true => self.write(replica, order, inputs.clone()).await,
-                false => read::serve(&self.context, &self.counts, replica, order, &inputs).await,
+            let result = match writes(&operation.request) {
+                true => self.write(replica, operation, inputs.clone()).await,
+                false => {
+                    read::serve(&self.context, &self.counts, replica, operation, &inputs).await
+                }
             };
             let Err(Stop::Needs(needed)) = result else { return result.map_err(of_stop) };
             if needed.iter().any(|position| purged.contains(position)) {
                 return Err(Failure::new(FailureKind::Storage, "a value is missing from the log"));
             }
-            let fetched = Box::pin(self.context.log.values(&order.name, needed.clone())).await;
+            let fetched = Box::pin(self.context.log.values(&operation.name, needed.clone())).await;
             // The request has not run, whatever became of the fetch.
             inputs.fetched.extend(fetched.map_err(no_leader)?);
             purged = needed;
@@ -128,18 +136,18 @@ impl Heads {
     async fn write(
         &self,
         replica: &Arc<Replica>,
-        order: &Order,
+        operation: &Operation,
         inputs: Inputs,
     ) -> Result<Answer, Stop> {
         replica.token().await.map_err(of_raft)?;
-        let work = Work::Request(order.request.clone(), inputs);
-        let mut answer = self.sequencers.of(&order.name).queue.run(work).await?;
+        let work = Work::Request(operation.request.clone(), inputs);
+        let mut answer = self.sequencers.of(&operation.name).queue.run(work).await?;
         if strikes(Quirk::LoseAnswer) {
             return Err(undetermined("the answer was lost").into());
         }
         if !answer.missing.is_empty() {
             let snapshot = self.context.parts.engine.snapshot();
-            self.context.log.fill_cached(&order.name, &*snapshot, &mut answer);
+            self.context.log.fill_cached(&operation.name, &*snapshot, &mut answer);
         }
         Ok(answer)
     }
@@ -148,7 +156,7 @@ impl Heads {
     async fn keep_alive(
         &self,
         replica: &Arc<Replica>,
-        order: &Order,
+        operation: &Operation,
         id: i64,
     ) -> Result<Answer, Failure> {
         // A later leader starts the lease after this proof, and so ends it no earlier than this one would.
@@ -157,24 +165,24 @@ impl Heads {
             false => replica.read().await,
         };
         let term = view.map_err(of_raft)?.token.term();
-        let sequencer = self.sequencers.of(&order.name);
+        let sequencer = self.sequencers.of(&operation.name);
         match sequencer.leases.renew(id, term, self.context.now()) {
             Some(ttl) => {
                 let (revision, reply) = (sequencer.hub.last(), Some(Reply::Ttl(ttl)));
                 Ok(Answer { revision, term, reply, missing: Vec::new() })
             }
-            None => self.evaluate(replica, order).await,
+            None => self.evaluate(replica, operation).await,
         }
     }
 
-    async fn hand_over(
+    async fn transfer_leadership(
         &self,
         replica: &Arc<Replica>,
-        order: &Order,
+        operation: &Operation,
         store: u64,
     ) -> Result<Answer, Failure> {
         let status =
-            self.evaluate(replica, &Order::new(&order.name, Request::Status(true))).await?;
+            self.evaluate(replica, &Operation::new(&operation.name, Request::Status(true))).await?;
         let store = StoreId(store);
         if !replica.descriptor().voters().any(|voter| voter.store == store) {
             let hint = format!("store {store} has no replica of range {}", replica.range_id());

@@ -10,13 +10,13 @@ use cribwork_types::mutant;
 use super::context::{Context, INLINE_ROWS_MAX};
 use super::counts::Counts;
 use crate::errors::{no_leader, of_raft};
-use crate::route::Order;
+use crate::route::Operation;
 
 pub(super) async fn serve(
     context: &Context,
     counts: &Counts,
     replica: &Arc<Replica>,
-    Order { name, request, .. }: &Order,
+    Operation { name, request, .. }: &Operation,
     inputs: &Inputs,
 ) -> Result<Answer, Stop> {
     let before = replica.descriptor();

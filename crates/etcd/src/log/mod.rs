@@ -22,7 +22,7 @@ use cribwork_types::{KeyRange, RuntimeExt};
 
 use crate::errors::unexpected;
 use crate::parts::EtcdParts;
-use crate::route::{Order, Router};
+use crate::route::{Operation, Router};
 
 /// The values that an answer gets on the thread that serves it: at most this many, of this size together.
 const INLINE_VALUES_MAX: usize = 256;
@@ -142,8 +142,9 @@ impl Log {
     ) -> Result<Reply, Failure> {
         let key = keys::log(name, positions[0]);
         let positions = positions[..positions.len().min(POSITIONS_MAX)].to_vec();
-        let order = Order::new(name, request(Positions { positions }));
-        let answer = self.router.call(&order, &key, || segment::serve(&self.router.parts, &order));
+        let operation = Operation::new(name, request(Positions { positions }));
+        let answer =
+            self.router.call(&operation, &key, || segment::serve(&self.router.parts, &operation));
         answer.await?.reply.ok_or_else(unexpected)
     }
 }

@@ -11,16 +11,16 @@ use cribwork_types::{Cf, RuntimeExt, WriteBatch};
 
 use crate::errors::{invalid, no_leader, of_raft};
 use crate::parts::EtcdParts;
-use crate::route::Order;
+use crate::route::Operation;
 
 /// True for the requests that [`serve`] answers.
 pub(crate) fn is_about_log(request: &Request) -> bool {
     matches!(request, Request::Fetch(_) | Request::Erase(_) | Request::ReadLog(_))
 }
 
-pub(crate) async fn serve(parts: &EtcdParts, order: &Order) -> Result<Answer, Failure> {
-    let name = order.name.clone();
-    let reply = match order.request.clone() {
+pub(crate) async fn serve(parts: &EtcdParts, operation: &Operation) -> Result<Answer, Failure> {
+    let name = operation.name.clone();
+    let reply = match operation.request.clone() {
         Request::Fetch(wanted) => {
             let (_, view) = open(parts, &name, wanted.positions.first()).await?;
             let fetch = move || fetch(&name, &view, &wanted.positions);

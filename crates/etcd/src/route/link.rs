@@ -16,7 +16,7 @@ use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 use tonic::transport::Channel;
 
-use super::{CALL_TIMEOUT, Order};
+use super::{CALL_TIMEOUT, Operation};
 use crate::errors::{no_leader, unexpected};
 use crate::parts::EtcdParts;
 
@@ -31,13 +31,13 @@ type Done = oneshot::Sender<Result<Answer, Failure>>;
 /// The calls that were sent and not answered, by id; `None` once the stream has ended.
 type Pending = Arc<Mutex<Option<BTreeMap<u64, Done>>>>;
 
-pub(super) fn encode(parts: &EtcdParts, order: &Order) -> Call {
-    let lease_keys = order.lease_keys.as_ref();
+pub(super) fn encode(parts: &EtcdParts, operation: &Operation) -> Call {
+    let lease_keys = operation.lease_keys.as_ref();
     Call {
         id: 0,
         cluster_id: parts.cluster.get(),
-        namespace: order.name.as_str().to_owned(),
-        request: Some(order.request.clone()),
+        namespace: operation.name.as_str().to_owned(),
+        request: Some(operation.request.clone()),
         lease_keys: lease_keys.map(|it| Intervals { intervals: it.iter().map(to_wire).collect() }),
     }
 }

@@ -35,14 +35,14 @@ const BACKOFF_MAX: Duration = Duration::from_millis(32);
 const RECHECK_PERIOD: Duration = Duration::from_millis(100);
 
 /// A request for a namespace.
-pub(crate) struct Order {
+pub(crate) struct Operation {
     pub(crate) name: Name,
     pub(crate) request: Request,
     /// As in [`cribwork_namespace::Inputs`].
     pub(crate) lease_keys: Option<Vec<KeyRange>>,
 }
 
-impl Order {
+impl Operation {
     pub(crate) fn new(name: &Name, request: Request) -> Self {
         Self { name: name.clone(), request, lease_keys: None }
     }
@@ -77,10 +77,10 @@ impl Router {
         Self { leaders: Leaders::new(parts.clone()), parts, links: Mutex::default() }
     }
 
-    /// Has the leader of the range with the stored key `key` answer `order`. If that is this store, `local` does.
+    /// Has the leader of the range with the stored key `key` answer `operation`. If that is this store, `local` does.
     pub(crate) async fn call<F>(
         &self,
-        order: &Order,
+        operation: &Operation,
         key: &Bytes,
         local: impl Fn() -> F + Send + Sync,
     ) -> Result<Answer, Failure>
@@ -95,7 +95,9 @@ impl Router {
                     let left = deadline.saturating_sub(runtime.now());
                     let answered = match store == self.parts.store {
                         true => runtime.timeout(left, local()).await,
-                        false => runtime.timeout(left, Box::pin(self.ask(store, order, key))).await,
+                        false => {
+                            runtime.timeout(left, Box::pin(self.ask(store, operation, key))).await
+                        }
                     };
                     answered.unwrap_or_else(|_| Err(self.timed_out(store, left)))
                 }
@@ -108,7 +110,7 @@ impl Router {
                 result => return result,
             };
             self.leaders.forget(key);
-            let is_final = failure.kind == FailureKind::Undetermined && !order.is_repeatable();
+            let is_final = failure.kind == FailureKind::Undetermined && !operation.is_repeatable();
             if is_final || runtime.now() + backoff >= deadline {
                 self.parts.metrics.unavailable.inc();
                 return Err(failure);
@@ -148,11 +150,16 @@ impl Router {
         }
     }
 
-    async fn ask(&self, store: StoreId, order: &Order, key: &Bytes) -> Result<Answer, Failure> {
-        let call = link::encode(&self.parts, order);
+    async fn ask(
+        &self,
+        store: StoreId,
+        operation: &Operation,
+        key: &Bytes,
+    ) -> Result<Answer, Failure> {
+        let call = link::encode(&self.parts, operation);
         tokio::select! {
             biased;
-            answer = self.send(store, call, order.is_bulky()) => answer,
+            answer = self.send(store, call, operation.is_bulky()) => answer,
             () = self.replaced(store, key) => Err(undetermined("the leader has failed")),
         }
     }

@@ -244,9 +244,9 @@ impl WatchStream {
     }
 
     async fn create(&mut self, request: &WatchCreateRequest) -> Result<(), Failure> {
-        let (refusal, seat) =
-            (self.refusal(request, &Watcher::new(request, 0)), self.client.seat());
-        if let Some(cancel_reason) = refusal.or_else(|| seat.as_ref().err().map(Failure::text)) {
+        let (refusal, slot) =
+            (self.refusal(request, &Watcher::new(request, 0)), self.client.take_slot());
+        if let Some(cancel_reason) = refusal.or_else(|| slot.as_ref().err().map(Failure::text)) {
             let empty = self.empty(NO_ID, self.client.hub.revision());
             self.outbox.push_back(WatchResponse {
                 created: true,
@@ -265,7 +265,7 @@ impl WatchStream {
         self.outbox.push_back(WatchResponse { created: true, ..self.empty(id, state.revision) });
         let mut watcher = Watcher::new(request, state.revision);
         watcher.compacted = state.compacted;
-        watcher._seat = seat?;
+        watcher._slot = slot?;
         self.subscription.add(&watcher.keys);
         // The hub's summary up to now says nothing about the new watcher's keys.
         self.poll();

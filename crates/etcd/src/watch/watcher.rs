@@ -12,7 +12,7 @@ use cribwork_proto::etcd::mvccpb::event::EventType;
 use cribwork_types::{KeyRange, mutant};
 use prost::Message;
 
-use crate::hub::Seat;
+use crate::hub::WatcherSlot;
 use crate::log::Values;
 
 /// The size at which a response is divided, if its watcher allows that: etcd's default.
@@ -34,7 +34,7 @@ pub(super) struct Watcher {
     /// It has had events since the last period of progress notifications began.
     pub(super) had_events: bool,
     /// Counts it against its user's share of the node.
-    pub(super) _seat: Option<Seat>,
+    pub(super) _slot: Option<WatcherSlot>,
     allows_fragments: bool,
     skips_puts: bool,
     skips_deletes: bool,
@@ -67,7 +67,7 @@ impl Watcher {
             wants_previous: request.prev_kv,
             wants_progress: request.progress_notify,
             had_events: false,
-            _seat: None,
+            _slot: None,
             allows_fragments: request.fragment,
             skips_puts: skips(FilterType::Noput),
             skips_deletes: skips(FilterType::Nodelete),

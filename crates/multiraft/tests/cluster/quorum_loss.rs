@@ -44,7 +44,7 @@ async fn grow(cluster: &Cluster, range: RangeId, store: StoreId) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_of_three_goes_on_with_everything_and_grows_again() {
+async fn a_sole_survivor_recovers_and_re_replicates() {
     let mut cluster = Cluster::start().await;
     cluster.put(RANGE, "a", "1").await;
     let leader = cluster.leader(RANGE).await;

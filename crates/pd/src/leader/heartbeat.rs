@@ -177,7 +177,7 @@ fn merged_ranges(
     doubtful.iter().filter_map(now).collect()
 }
 
-/// Applies a heartbeat's range reports to the directory, and returns the descriptors that changed.
+/// Applies a heartbeat's range reports to the directory, and returns the ranges whose descriptors changed.
 fn apply_range_reports(
     state: &mut LeaderState,
     request: &HeartbeatRequest,

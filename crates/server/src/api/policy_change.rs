@@ -150,7 +150,7 @@ impl PolicyChange {
         }
     }
 
-    /// Refuses a policy under which a stranger could pose as a node, or the caller could not undo its change.
+    /// Refuses a policy under which any client could pose as a node, or the caller could not undo its change.
     fn check_outcome(&self, policy: &Policy) -> Result<(), ServerError> {
         let mode = mode_of(policy);
         if mode != AuthMode::Off

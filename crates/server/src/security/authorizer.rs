@@ -98,7 +98,7 @@ impl Authorizer {
         session.caller(&self.authority)
     }
 
-    /// Checks a call that the TLS level has admitted. Returns false if it runs although its caller may be a stranger.
+    /// Checks a call that the TLS level has admitted. Returns false if it runs although its caller may be unknown.
     pub(super) fn admit(
         &self,
         session: &Session,
@@ -111,7 +111,7 @@ impl Authorizer {
             (Rule::Data, Some(it))
                 if it.is_locked_out() && session.credentials().has_certificate() =>
             {
-                session.record_stranger();
+                session.record_unknown_user();
                 return Ok(false);
             }
             (_, Some(tenant)) => admit_tenant(&tenant, rule, call)?,

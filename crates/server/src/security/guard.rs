@@ -352,7 +352,7 @@ impl Guard {
     }
 
     /// Decides on a request that needs `rule`. `call` names it in the audit log. Returns false if the
-    /// caller may be a stranger.
+    /// caller may be unknown.
     pub(crate) fn admit(
         &self,
         session: &Session,

@@ -1,8 +1,8 @@
 //! [`Passwords`]: hashes and verifies passwords with Argon2id.
 //!
-//! A hash takes tens of milliseconds and 19 MiB, and strangers can ask for one. So a node computes one at a time, and
+//! A hash takes tens of milliseconds and 19 MiB, and any client can ask for one. So a node computes one at a time, and
 //! client hosts take turns. After a few wrong passwords, a host must pause before it tries the same user again. Other
-//! hosts need not, so that a stranger cannot lock a user out.
+//! hosts need not, so that an attacker cannot lock a user out.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

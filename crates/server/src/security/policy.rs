@@ -195,7 +195,7 @@ pub(crate) fn changed(policy: &Policy, change: &Change) -> Result<Policy, Server
     match change {
         Change::Tls(level) => {
             next.tls = *level;
-            // Below this level a stranger can pose as a node, and read the hashes and the keys of tokens.
+            // Below this level any client can pose as a node, and read the hashes and the keys of tokens.
             if level_of(&next) < TlsLevel::Peers {
                 next.passwords.clear();
             }

@@ -20,7 +20,7 @@ use super::policy::Credentials;
 /// Users whose tokens one connection may carry.
 const LOGINS_MAX: usize = 64;
 
-/// Names the user at a remote address: `node` for a node, and `anonymous` for a stranger.
+/// Names the user at a remote address: `node` for a node, and `anonymous` for an unauthenticated client.
 pub type Authenticator = Arc<dyn Fn(SocketAddr) -> String + Send + Sync>;
 
 /// The result of a TLS handshake.
@@ -52,7 +52,7 @@ pub(crate) struct Session {
     /// It has made a call that must end when its user is deleted.
     is_user: AtomicBool,
     /// It has made a key-value call as a user that did not exist.
-    is_stranger: AtomicBool,
+    is_unknown_user: AtomicBool,
     /// It has made a node's call.
     is_node: AtomicBool,
     /// It carries a stream of Raft messages.
@@ -72,7 +72,7 @@ impl Session {
         authenticated: Option<String>,
     ) -> Arc<Self> {
         let (handshake, caller, logins) = Default::default();
-        let (is_client, is_user, is_stranger, is_node, is_peer_stream) = Default::default();
+        let (is_client, is_user, is_unknown_user, is_node, is_peer_stream) = Default::default();
         Arc::new(Self {
             permit,
             address,
@@ -82,7 +82,7 @@ impl Session {
             logins,
             is_client,
             is_user,
-            is_stranger,
+            is_unknown_user,
             is_node,
             is_peer_stream,
             is_confirmed: AtomicBool::new(false),
@@ -187,8 +187,8 @@ impl Session {
     }
 
     /// Records a key-value call of a user that does not exist.
-    pub(super) fn record_stranger(&self) {
-        raise(&self.is_stranger);
+    pub(super) fn record_unknown_user(&self) {
+        raise(&self.is_unknown_user);
     }
 
     /// True if its user has been deleted or created since its streams were opened. Those of a new user were neither
@@ -198,7 +198,7 @@ impl Session {
         let is_user = self.is_user.load(Ordering::SeqCst);
         match tenant.is_some_and(|it| it.is_locked_out()) {
             true => is_user,
-            false => !is_user && self.is_stranger.load(Ordering::SeqCst),
+            false => !is_user && self.is_unknown_user.load(Ordering::SeqCst),
         }
     }
 

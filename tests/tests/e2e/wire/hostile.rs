@@ -101,7 +101,7 @@ fn a_crowd_of_clients_evicts_no_peer() {
 }
 
 #[test]
-fn crowds_make_room_for_others() {
+fn idle_connections_are_evicted_at_the_limit() {
     let mut scene = Scene::new();
     let silent = many(|| Connection::silent(&scene.grpc));
     scene.holds("silent connections");
@@ -263,7 +263,7 @@ fn messages_that_would_grow_are_refused() {
 }
 
 #[test]
-fn strangers_among_the_peers_are_refused() {
+fn unknown_peers_are_refused() {
     let mut scene = Scene::new();
     let channel = scene.wire.channel(&scene.grpc);
     let path = "/cribwork.peer.Peer/Deliver";

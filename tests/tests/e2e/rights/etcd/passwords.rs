@@ -237,7 +237,7 @@ fn delayed_past(client: &Client<'_>, call: &Call, change: &Call) -> String {
 }
 
 #[test]
-fn a_call_under_way_does_not_outlast_its_password_or_right() {
+fn a_call_in_flight_does_not_outlast_its_password_or_right() {
     let t = enforcing(1, &[]);
     add_bob(&Client::new(&t, "root"));
     t.change("role grant app admin");

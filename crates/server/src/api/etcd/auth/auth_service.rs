@@ -22,7 +22,7 @@ use crate::security::passwords::Verdict;
 use crate::security::policy::{TokenUser, refusal};
 use crate::state::NodeState;
 
-/// Size limit of a request. Strangers may call `Authenticate`, and their requests wait in a queue.
+/// Size limit of a request. Any client may call `Authenticate`, and those requests wait in a queue.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
 
 type Answer<T> = Result<Response<T>, Status>;
