@@ -53,5 +53,5 @@ pub use api::service::KvService;
 pub use concurrency::lock_waits::{BlockedRequest, LockWaits};
 pub use latency::{LATENCY_BUCKETS, Latencies, LatencyCounts};
 pub use metrics::KvMetrics;
-pub use parts::{KvLimits, KvParts, RangeOps};
+pub use parts::{KvLimits, KvParts, MessageLimits, RangeOps};
 pub use request::failure::UNDETERMINED;

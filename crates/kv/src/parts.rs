@@ -106,7 +106,7 @@ pub trait RangeOps: Send + Sync {
     }
 }
 
-/// Limits of the service. Unless a field says otherwise, a request over a limit gets `server_is_busy`.
+/// Limits of the service. A request over a limit gets `server_is_busy`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KvLimits {
     /// Commands in flight, over all clients.
@@ -119,13 +119,6 @@ pub struct KvLimits {
     pub latch_waiters_max: usize,
     /// Milliseconds that a refused client is asked to back off.
     pub busy_backoff_ms: u64,
-    /// Bytes of memory that one response may take. A read that needs more is refused.
-    pub answer_bytes_max: usize,
-    /// Bytes of memory that all unsent responses may take. At least twice `answer_bytes_max`.
-    pub answer_memory_max: usize,
-    /// Bytes of one `BatchCommands` message, and of all large messages that are being received. A larger message ends
-    /// its stream.
-    pub batch_bytes_max: usize,
 }
 
 impl Default for KvLimits {
@@ -136,6 +129,26 @@ impl Default for KvLimits {
             stream_commands_max: 4096,
             latch_waiters_max: 8192,
             busy_backoff_ms: 100,
+        }
+    }
+}
+
+/// Limits on the memory of messages. They are apart from [`KvLimits`], whose fields are fixed by a release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MessageLimits {
+    /// Bytes of memory that one response may take. A read that needs more is refused.
+    pub answer_bytes_max: usize,
+    /// Bytes of memory that all unsent responses may take. At least twice `answer_bytes_max`.
+    pub answer_memory_max: usize,
+    /// Bytes of one `BatchCommands` message, and of all large messages that are being received. A larger message ends
+    /// its stream.
+    pub batch_bytes_max: usize,
+}
+
+impl Default for MessageLimits {
+    fn default() -> Self {
+        Self {
             // The largest `split_size` and a quarter more.
             answer_bytes_max: 320 << 20,
             answer_memory_max: 640 << 20,

@@ -34,7 +34,7 @@ use crate::concurrency::latches::{HeldLatches, slot};
 use crate::request::origin::Origin;
 use crate::request::response::{KvResponse, failed};
 use crate::scheduler::command::Command;
-use crate::{KvLimits, KvMetrics, KvParts, KvService, LockWaits, RangeOps};
+use crate::{KvLimits, KvMetrics, KvParts, KvService, LockWaits, MessageLimits, RangeOps};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(77);
 /// Holds every key below "m".
@@ -220,14 +220,20 @@ impl Node {
     /// As [`Node::single`], with other limits.
     pub(crate) async fn single_with(limits: KvLimits) -> Self {
         let options = MultiRaftOptions::new(StoreId(1));
-        Self::start(options, 1, limits, &Arc::default()).await
+        Self::start(options, 1, (limits, MessageLimits::default()), &Arc::default()).await
+    }
+
+    /// As [`Node::single`], with other limits on messages.
+    pub(crate) async fn single_with_messages(limits: MessageLimits) -> Self {
+        let options = MultiRaftOptions::new(StoreId(1));
+        Self::start(options, 1, (KvLimits::default(), limits), &Arc::default()).await
     }
 
     /// As [`Node::single`], but a deferred write is never proposed because of its timer.
     pub(crate) async fn single_without_flush_timer() -> Self {
         let lazy_write = Duration::from_secs(24 * 3600);
         let options = MultiRaftOptions { lazy_write, ..MultiRaftOptions::new(StoreId(1)) };
-        Self::start(options, 1, KvLimits::default(), &Arc::default()).await
+        Self::start(options, 1, Default::default(), &Arc::default()).await
     }
 
     /// Stores 1 to 3; store 1 leads both ranges.
@@ -236,7 +242,7 @@ impl Node {
         for store in (1..=3).rev() {
             let options =
                 MultiRaftOptions { fate_timeout, ..MultiRaftOptions::new(StoreId(store)) };
-            nodes.insert(0, Self::start(options, 3, KvLimits::default(), &network).await);
+            nodes.insert(0, Self::start(options, 3, Default::default(), &network).await);
         }
         (nodes, network)
     }
@@ -244,7 +250,7 @@ impl Node {
     async fn start(
         options: MultiRaftOptions,
         stores: u64,
-        limits: KvLimits,
+        (limits, messages): (KvLimits, MessageLimits),
         network: &Arc<Network>,
     ) -> Self {
         let runtime: Arc<dyn Runtime> = Arc::new(TokioRuntime::new(Handle::current()));
@@ -279,7 +285,7 @@ impl Node {
             multi.create_range(range, leader).await.unwrap();
         }
         let clock = Arc::new(HybridClock::new(runtime.clone()));
-        let service = KvService::new(KvParts {
+        let parts = KvParts {
             store,
             cluster: CLUSTER,
             multi: multi.clone(),
@@ -294,7 +300,8 @@ impl Node {
             lock_waits,
             limits,
             metrics: KvMetrics::register(&mut registry),
-        });
+        };
+        let service = KvService::with_message_limits(parts, messages);
         network.services.lock().insert(store, service.clone());
         Self { store, multi, engine, clock, service }
     }

@@ -8,6 +8,7 @@ mod etcd;
 mod listing;
 #[cfg(target_os = "linux")]
 mod machine;
+mod network_limits;
 mod security;
 mod sizing;
 mod sources;
@@ -27,6 +28,7 @@ use serde::Deserialize;
 
 pub use self::console::{ConsoleConfig, ConsoleMode};
 pub use self::etcd::{EtcdConfig, EtcdNamespace};
+pub use self::network_limits::NetworkLimits;
 pub use self::security::{SecurityConfig, TlsMode};
 pub use self::trace::TraceConfig;
 
@@ -45,14 +47,33 @@ const BACKGROUND_WRITES_MIN: u64 = 16 << 20;
 /// The smallest memtable that RocksDB uses. A smaller cache or log size almost certainly lacks its unit.
 const ENGINE_SIZE_MIN: u64 = 64 << 10;
 
-/// With fewer connections, clients would evict the node's peers.
-const CONNECTIONS_MIN: usize = 64;
+/// The settings of a node that are not in [`Config`]. Programs build that type by literals, so it cannot gain fields.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ExtraConfig {
+    /// The keys of `[limits]` that [`LimitsConfig`] does not have.
+    pub limits: NetworkLimits,
+    /// The `[security]` table.
+    pub security: SecurityConfig,
+    /// The `[etcd]` table.
+    pub etcd: EtcdConfig,
+    /// The `[console]` table, for the program that mounts the console on the node.
+    pub console: ConsoleConfig,
+    /// The `[trace]` table, for the program that exports the node's traces.
+    pub trace: TraceConfig,
+}
 
-/// Allowed values of the message size limits: at least what every node accepts, at most what protobuf allows.
-const LARGE_MESSAGE_BYTES: std::ops::RangeInclusive<u64> = 16 << 20..=2 << 30;
+impl ExtraConfig {
+    /// Validates `config`, and the limits and etcd ports that go with it.
+    pub(crate) fn check(&self, config: &Config) -> Result<(), ServerError> {
+        config.check()?;
+        self.limits.check()?;
+        self.etcd.check(config)
+    }
+}
 
-/// All settings of a node. The defaults do not depend on the machine; [`Config::load`] sizes them for its memory
-/// and cores.
+/// The basic settings of a node; [`ExtraConfig`] has the others. The defaults do not depend on the machine;
+/// [`Config::load`] sizes them for its memory and cores.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Config {
@@ -313,18 +334,6 @@ pub struct LimitsConfig {
     /// Backoff suggested to a client whose request was rejected.
     #[serde(deserialize_with = "field::duration")]
     pub busy_backoff: Duration,
-    /// Memory limit of one response.
-    #[serde(deserialize_with = "field::size")]
-    pub answer_bytes_max: u64,
-    /// Memory limit of all responses that have not been sent yet.
-    #[serde(deserialize_with = "field::size")]
-    pub answer_memory_max: u64,
-    /// Size limit of one `BatchCommands` message, and of all large ones that are being received.
-    #[serde(deserialize_with = "field::size")]
-    pub batch_bytes_max: u64,
-    /// Maximum number of connections to the gRPC port, including those of peers.
-    #[serde(deserialize_with = "field::count")]
-    pub connections_max: usize,
 }
 
 impl Default for LimitsConfig {
@@ -336,11 +345,6 @@ impl Default for LimitsConfig {
             stream_commands_max: limits.stream_commands_max,
             latch_waiters_max: limits.latch_waiters_max,
             busy_backoff: Duration::from_millis(limits.busy_backoff_ms),
-            answer_bytes_max: limits.answer_bytes_max as u64,
-            answer_memory_max: limits.answer_memory_max as u64,
-            batch_bytes_max: limits.batch_bytes_max as u64,
-            // go-ycsb opens 128 connections to each store; client-go opens six by default.
-            connections_max: 8192,
         }
     }
 }
@@ -354,30 +358,7 @@ impl LimitsConfig {
             stream_commands_max: self.stream_commands_max.max(1),
             latch_waiters_max: self.latch_waiters_max,
             busy_backoff_ms: self.busy_backoff.as_millis() as u64,
-            answer_bytes_max: self.answer_bytes_max as usize,
-            answer_memory_max: self.answer_memory_max as usize,
-            batch_bytes_max: self.batch_bytes_max as usize,
         }
-    }
-
-    fn check(&self) -> Result<(), ServerError> {
-        let sizes = [
-            ("answer-bytes-max", self.answer_bytes_max),
-            ("batch-bytes-max", self.batch_bytes_max),
-        ];
-        if let Some((name, _)) = sizes.iter().find(|(_, size)| !LARGE_MESSAGE_BYTES.contains(size))
-        {
-            return Err(ServerError::Config(format!("limits.{name} must be from 16MiB to 2GiB")));
-        }
-        if self.connections_max < CONNECTIONS_MIN {
-            let why = format!("limits.connections-max must be at least {CONNECTIONS_MIN}");
-            return Err(ServerError::Config(why));
-        }
-        if self.answer_memory_max / 2 < self.answer_bytes_max {
-            let why = "limits.answer-memory-max must be at least twice limits.answer-bytes-max";
-            return Err(ServerError::Config(why.to_owned()));
-        }
-        Ok(())
     }
 }
 
@@ -467,7 +448,6 @@ impl Config {
             return fail("advertise must be an address that other nodes can reach".to_owned());
         }
         self.engine.check()?;
-        self.limits.check()?;
         self.raft.check()
     }
 }
@@ -563,8 +543,6 @@ mod tests {
         assert!(message("listen = \"0.0.0.0:20160\"").contains("advertise"));
         assert!(message("listen = \"20160\"").contains("HOST:PORT"));
         assert!(message("join = [\"a\"]").contains("HOST:PORT"));
-        assert!(message("[limits]\nbatch-bytes-max = \"1MiB\"").contains("batch-bytes-max"));
-        assert!(message("[limits]\nanswer-bytes-max = \"1GiB\"").contains("answer-memory-max"));
         assert!(message("advertise = 'a:0'").contains("advertise"));
         assert!(message("engine.block-cache = 512").contains("engine.block-cache"));
         assert!(message("engine.data-memtable = 0").contains("engine.data-memtable"));

@@ -28,6 +28,7 @@ wal-max = 1048576
 lease = "900ms"
 [limits]
 commands-in-flight-max = 7
+connections-max = 99
 busy-backoff = "1m 30s"
 [log]
 level = "info"
@@ -38,7 +39,9 @@ format = "json"
     // The parser builds a tree of tables with a source span for every key. Its own limits bound the memory.
     target.words(words).memory_per_byte(1_024).run(|bytes| {
         let text = String::from_utf8_lossy(bytes);
-        let read = Config::from_toml(&text).and_then(|config| config.check().map(|()| config));
+        let read = Config::parse(&text).map_err(|error| ServerError::Config(error.to_string()));
+        let read = read
+            .and_then(|(config, extra)| config.check().and(extra.limits.check()).map(|()| config));
         let read = read.map_err(|error| kind(&error));
         Shape::decoded(&read, |config| config.join.len())
     });

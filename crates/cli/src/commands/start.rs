@@ -77,7 +77,7 @@ fn start(global: &Global, mut settings: Settings, bootstrap: Bootstrap) -> Resul
     let config = &settings.config;
     if bootstrap == Bootstrap::SingleNode {
         dev::check(config)?;
-        dev::serve_etcd(&mut settings.etcd);
+        dev::serve_etcd(&mut settings.extra.etcd);
     }
     logging::start(&config.log.level, config.log.format.into())?;
     log_settings(&settings);
@@ -95,7 +95,7 @@ fn start(global: &Global, mut settings: Settings, bootstrap: Bootstrap) -> Resul
 }
 
 fn log_settings(settings: &Settings) {
-    let (config, memory) = (&settings.config, settings.memory);
+    let (budget, memory) = (settings.config.memory_budget(&settings.extra.limits), settings.memory);
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
         feature_level = FeatureLevel::OWN.0,
@@ -106,9 +106,9 @@ fn log_settings(settings: &Settings) {
     let settings: Vec<_> =
         settings.listed().into_iter().map(|(key, value)| format!("{key}={value}")).collect();
     tracing::info!(settings = %settings.join(" "), "configuration");
-    if memory.is_some_and(|memory| config.memory_budget() > memory) {
+    if memory.is_some_and(|memory| budget > memory) {
         tracing::warn!(
-            budget_mib = config.memory_budget() >> 20,
+            budget_mib = budget >> 20,
             "caches and budgets exceed the available memory; the node may be killed under heavy load"
         );
     }
@@ -129,21 +129,21 @@ async fn serve(
     bootstrap: Bootstrap,
     runtime: &TokioRuntime,
 ) -> Result<(), Failure> {
-    let Settings { config, security, etcd, console, trace, .. } = settings;
-    let console = Console::new(console);
-    let (mut signals, paths) = (Signals::take()?, security.paths()?);
+    let Settings { config, extra, .. } = settings;
+    let console = Console::new(extra.console.clone());
+    let (mut signals, paths) = (Signals::take()?, extra.security.paths()?);
     let mut hangups = paths.as_ref().map(|_| hangups()).transpose()?;
     let options = NodeOptions { runtime: Arc::new(runtime.clone()), ..NodeOptions::new(config) };
-    let mut exporter = traces::exporter(&trace, options.runtime.clone())?;
+    let mut exporter = traces::exporter(&extra.trace, options.runtime.clone())?;
     let node = tokio::select! {
-        started = Node::start_with_etcd(options, security, etcd.clone()) => started?,
+        started = Node::start_with(options, extra.clone()) => started?,
         () = signals.next() => return Ok(()),
     };
     console.mount(&node.handle());
     if let Some(url) = console.url(&node.handle()) {
         logging::status(&format!("console on {url}"));
     }
-    dev::announce_fallback(&node, &etcd);
+    dev::announce_fallback(&node, &extra.etcd);
     announce(&node, bootstrap);
     let prepare = async {
         match bootstrap {

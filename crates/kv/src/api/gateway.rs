@@ -102,7 +102,7 @@ impl Gateway {
             (Dialect::of(header(USER_AGENT.as_str())), header("grpc-encoding") == b"gzip");
         let caller = request.extensions().get().cloned();
         let input =
-            BatchMessages::new(request.into_body(), self.kv.scheduler.limits.batch_bytes_max, gzip);
+            BatchMessages::new(request.into_body(), self.kv.scheduler.batch_bytes_max, gzip);
         let responses = self.kv.spawn_stream(input, dialect, caller, via.disconnect());
         let mut response = Response::new(Body::new(ResponseBody::stream(responses)));
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));

@@ -206,13 +206,14 @@ mod tests {
 
     use super::*;
     use crate::scheduler::budget::ResponseBudget;
-    use crate::{KvLimits, KvMetrics};
+    use crate::{KvMetrics, MessageLimits};
 
     fn budget() -> Arc<ResponseBudget> {
         let runtime =
             Arc::new(cribwork_runtime::TokioRuntime::new(tokio::runtime::Handle::current()));
         ResponseBudget::new(
-            KvLimits::default(),
+            MessageLimits::default(),
+            100,
             runtime,
             KvMetrics::register(&mut Registry::default()),
         )

@@ -24,7 +24,7 @@ use crate::api::extensions::{Prepared, Via};
 use crate::api::outgoing::{Charged, Outgoing};
 use crate::api::stream::{MESSAGES_QUEUED_MAX, StreamTask};
 use crate::latency::Latencies;
-use crate::parts::KvParts;
+use crate::parts::{KvParts, MessageLimits};
 use crate::request::checks;
 use crate::request::failure::Failure;
 use crate::request::origin::Origin;
@@ -47,7 +47,12 @@ pub struct KvService {
 impl KvService {
     /// Builds the service. It spawns no task before the first request.
     pub fn new(parts: KvParts) -> Self {
-        Self { scheduler: Scheduler::new(parts) }
+        Self::with_message_limits(parts, MessageLimits::default())
+    }
+
+    /// As [`KvService::new`], with other limits on messages.
+    pub fn with_message_limits(parts: KvParts, limits: MessageLimits) -> Self {
+        Self { scheduler: Scheduler::new(parts, limits) }
     }
 
     /// Serves one batch stream command in process. A command that holds latches runs to completion even if the returned

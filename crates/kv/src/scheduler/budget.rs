@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::metrics::KvMetrics;
-use crate::parts::KvLimits;
+use crate::parts::MessageLimits;
 use crate::request::failure::{Failure, busy, response_too_large};
 use crate::request::response::memory;
 
@@ -39,7 +39,8 @@ pub(crate) const HEADROOM_BYTES: usize = 64 << 10;
 
 /// Memory for the responses of one node.
 pub(crate) struct ResponseBudget {
-    limits: KvLimits,
+    limits: MessageLimits,
+    busy_backoff_ms: u64,
     runtime: Arc<dyn Runtime>,
     /// Its gauge `answer_bytes` is the memory in use.
     metrics: KvMetrics,
@@ -68,12 +69,14 @@ struct Watch {
 
 impl ResponseBudget {
     pub(crate) fn new(
-        limits: KvLimits,
+        limits: MessageLimits,
+        busy_backoff_ms: u64,
         runtime: Arc<dyn Runtime>,
         metrics: KvMetrics,
     ) -> Arc<Self> {
         Arc::new(Self {
             limits,
+            busy_backoff_ms,
             runtime,
             metrics,
             waiting: AtomicUsize::new(0),
@@ -129,7 +132,7 @@ impl ResponseBudget {
 
     fn exhausted(&self) -> Failure {
         let why = "responses hold all the memory that limits.answer-memory-max allows";
-        busy(why, self.limits.busy_backoff_ms)
+        busy(why, self.busy_backoff_ms)
     }
 
     /// An allowance that takes memory as the response grows.
@@ -367,13 +370,13 @@ mod tests {
 
     /// 64 MiB in total, and 32 MiB for one response.
     fn budget() -> Arc<ResponseBudget> {
-        let limits = KvLimits {
+        let limits = MessageLimits {
             answer_bytes_max: 32 * MIB,
             answer_memory_max: 64 * MIB,
             ..Default::default()
         };
         let runtime = Arc::new(TokioRuntime::new(Handle::current()));
-        ResponseBudget::new(limits, runtime, KvMetrics::register(&mut Registry::default()))
+        ResponseBudget::new(limits, 100, runtime, KvMetrics::register(&mut Registry::default()))
     }
 
     #[tokio::test]

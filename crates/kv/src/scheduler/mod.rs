@@ -57,7 +57,7 @@ use crate::concurrency::lock_waits::LockWaits;
 use crate::concurrency::max_ts::MaxTs;
 use crate::concurrency::span_locks::SpanLocks;
 use crate::metrics::KvMetrics;
-use crate::parts::{KvLimits, KvParts, RangeOps};
+use crate::parts::{KvLimits, KvParts, MessageLimits, RangeOps};
 use crate::request::checks;
 use crate::request::context::Target;
 use crate::request::failure::Failure;
@@ -72,6 +72,7 @@ pub(crate) struct Scheduler {
     pub(crate) clock: Arc<HybridClock>,
     pub(crate) ranges: Arc<dyn RangeOps>,
     pub(crate) limits: KvLimits,
+    pub(crate) batch_bytes_max: usize,
     pub(crate) metrics: KvMetrics,
     pub(crate) tracer: Arc<Tracer>,
     pub(crate) lock_waits: Arc<LockWaits>,
@@ -91,11 +92,12 @@ pub(crate) struct Scheduler {
 }
 
 impl Scheduler {
-    pub(crate) fn new(parts: KvParts) -> Arc<Self> {
+    pub(crate) fn new(parts: KvParts, messages: MessageLimits) -> Arc<Self> {
         let (ranges, runtime) = (parts.ranges.clone(), parts.runtime.clone());
         Arc::new(Self {
             responses: ResponseBudget::new(
-                parts.limits.clone(),
+                messages,
+                parts.limits.busy_backoff_ms,
                 runtime.clone(),
                 parts.metrics.clone(),
             ),
@@ -115,6 +117,7 @@ impl Scheduler {
             ranges: parts.ranges,
             lock_waits: parts.lock_waits,
             limits: parts.limits,
+            batch_bytes_max: messages.batch_bytes_max,
             metrics: parts.metrics,
             spans: SpanLocks::default(),
             in_flight: InFlight::default(),

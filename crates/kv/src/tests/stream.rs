@@ -20,9 +20,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::KvLimits;
 use crate::request::origin::Origin;
 use crate::testing::{ALL_STORES, LOW, Node};
+use crate::{KvLimits, MessageLimits};
 
 type Responses = BoxStream<'static, Result<BatchCommandsResponse, Status>>;
 
@@ -259,9 +259,12 @@ async fn a_failed_input_ends_the_stream_with_its_status_after_the_responses() {
 #[tokio::test]
 async fn large_scans_take_turns_within_the_response_budget() {
     const MIB: usize = 1 << 20;
-    let limits =
-        KvLimits { answer_bytes_max: 24 * MIB, answer_memory_max: 48 * MIB, ..Default::default() };
-    let node = Node::single_with(limits).await;
+    let limits = MessageLimits {
+        answer_bytes_max: 24 * MIB,
+        answer_memory_max: 48 * MIB,
+        ..Default::default()
+    };
+    let node = Node::single_with_messages(limits).await;
     let keys: Vec<bytes::Bytes> = (10..30).map(|number| format!("k{number}").into()).collect();
     for key in &keys {
         let put = RawPutRequest { key: key.clone(), ..large_put(&node, MIB) };

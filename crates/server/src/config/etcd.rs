@@ -206,8 +206,8 @@ mod tests {
     fn load(text: &str) -> Result<EtcdConfig, String> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), text).unwrap();
-        Config::load_with_etcd(Some(file.path()), None)
-            .and_then(|(config, _, etcd)| etcd.check(&config).map(|()| etcd))
+        Config::load(Some(file.path()), None)
+            .and_then(|(config, extra)| extra.etcd.check(&config).map(|()| extra.etcd))
             .map_err(|error| error.to_string())
     }
 
@@ -252,7 +252,7 @@ mod tests {
     fn a_caller_that_would_ignore_the_table_refuses_it() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "etcd.listen = 'a:1'").unwrap();
-        let refusal = Config::load_secure(Some(file.path()), None).unwrap_err();
+        let refusal = Config::from_file(file.path()).unwrap_err();
         assert!(refusal.to_string().contains("etcd"), "{refusal}");
     }
 }

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use cribwork_rpc::units::format_size;
 
-use super::{Config, EngineConfig, LimitsConfig, LogConfig, LogFormat, RaftConfig};
+use super::{Config, EngineConfig, LimitsConfig, LogConfig, LogFormat, NetworkLimits, RaftConfig};
 
 type Listed = Vec<(&'static str, String)>;
 
 impl Config {
     /// Every setting as a dotted key and a TOML value. Lines of `key = value` make a file with the same settings.
-    pub fn settings(&self) -> Vec<(&'static str, String)> {
+    pub fn settings(&self, network: &NetworkLimits) -> Vec<(&'static str, String)> {
         // The patterns here name every field, so that a new setting cannot be left out.
         let Self {
             data_dir,
@@ -42,7 +42,7 @@ impl Config {
             LogFormat::Json => "json",
         };
         let log = vec![("log.level", text(level)), ("log.format", text(format))];
-        [top, of_engine(engine), of_raft(raft), of_limits(limits), log].concat()
+        [top, of_engine(engine), of_raft(raft), of_limits(limits, network), log].concat()
     }
 }
 
@@ -94,18 +94,16 @@ fn of_raft(raft: &RaftConfig) -> Listed {
     ]
 }
 
-fn of_limits(limits: &LimitsConfig) -> Listed {
+fn of_limits(limits: &LimitsConfig, network: &NetworkLimits) -> Listed {
     let LimitsConfig {
         commands_in_flight_max,
         bytes_in_flight_max,
         stream_commands_max,
         latch_waiters_max,
         busy_backoff,
-        answer_bytes_max,
-        answer_memory_max,
-        batch_bytes_max,
-        connections_max,
     } = *limits;
+    let NetworkLimits { answer_bytes_max, answer_memory_max, batch_bytes_max, connections_max } =
+        *network;
     vec![
         ("limits.commands-in-flight-max", commands_in_flight_max.to_string()),
         ("limits.bytes-in-flight-max", size(bytes_in_flight_max)),
@@ -143,17 +141,18 @@ mod tests {
 
     #[test]
     fn the_listing_reads_back_as_the_same_settings() {
-        let mut changed = Config::load(None, Some(1 << 30)).unwrap();
+        let (mut changed, extra) = Config::load(None, Some(1 << 30)).unwrap();
         changed.zone = "a \"b\"\\\n\u{1b}é".to_owned();
         changed.advertise = Some("[::1]:1".to_owned());
         changed.join = vec!["a:1".to_owned(), "b:2".to_owned()];
         changed.raft.lease = Duration::from_micros(1_500_001);
         changed.log.format = LogFormat::Json;
-        for config in [Config::default(), changed] {
-            let settings = config.settings();
+        for (config, limits) in [Default::default(), (changed, extra.limits)] {
+            let settings = config.settings(&limits);
             assert!(!settings.iter().any(|(_, value)| value.contains(char::is_control)));
             let lines = settings.iter().map(|(key, value)| format!("{key} = {value}\n"));
-            assert_eq!(Config::from_toml(&lines.collect::<String>()).unwrap(), config);
+            let (read, extra) = Config::parse(&lines.collect::<String>()).unwrap();
+            assert_eq!((read, extra.limits), (config, limits));
         }
     }
 }

@@ -137,7 +137,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let load = |text: &str| {
             std::fs::write(file.path(), text).unwrap();
-            Config::load_secure(Some(file.path()), None)
+            Config::load(Some(file.path()), None).map(|(config, extra)| (config, extra.security))
         };
         let (config, security) =
             load("zone = 'a'\n[security]\ncerts-dir = 'c'\nkey = 'k'").unwrap();

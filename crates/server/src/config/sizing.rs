@@ -3,7 +3,8 @@
 use cribwork_rpc::ServerError;
 use cribwork_rpc::units::format_size;
 
-use super::{Config, LARGE_MESSAGE_BYTES};
+use super::network_limits::LARGE_MESSAGE_BYTES;
+use super::{Config, NetworkLimits};
 
 const MIB: u64 = 1 << 20;
 
@@ -26,12 +27,12 @@ const DEFAULT_BACKGROUND_JOBS_MAX: usize = 8;
 
 impl Config {
     /// The bytes that all configurable caches and budgets take if they are full at the same time.
-    pub fn memory_budget(&self) -> u64 {
-        let (engine, limits) = (&self.engine, &self.limits);
+    pub fn memory_budget(&self, limits: &NetworkLimits) -> u64 {
+        let engine = &self.engine;
         let budgets = [
             engine.block_cache,
             engine.memtables_max,
-            limits.bytes_in_flight_max,
+            self.limits.bytes_in_flight_max,
             limits.answer_memory_max,
             limits.batch_bytes_max,
         ];
@@ -40,16 +41,21 @@ impl Config {
 }
 
 /// Sizes the settings that `file` omits, and rejects explicit ones that cannot fit into `memory`.
-pub(super) fn fit(config: &mut Config, memory: u64, file: &toml::Table) -> Result<(), ServerError> {
+pub(super) fn fit(
+    config: &mut Config,
+    limits: &mut NetworkLimits,
+    memory: u64,
+    file: &toml::Table,
+) -> Result<(), ServerError> {
     let given = |table: &str, key: &str| file.get(table).is_some_and(|it| it.get(key).is_some());
     let message_min = *LARGE_MESSAGE_BYTES.start();
-    let (engine, limits) = (&mut config.engine, &mut config.limits);
+    let engine = &mut config.engine;
     let scaled = [
         ("engine", "block-cache", &mut engine.block_cache, 8 * MIB),
         ("engine", "raft-memtable", &mut engine.raft_memtable, 4 * MIB),
         ("engine", "data-memtable", &mut engine.data_memtable, 2 * MIB),
         ("engine", "memtables-max", &mut engine.memtables_max, 24 * MIB),
-        ("limits", "bytes-in-flight-max", &mut limits.bytes_in_flight_max, message_min),
+        ("limits", "bytes-in-flight-max", &mut config.limits.bytes_in_flight_max, message_min),
         ("limits", "answer-bytes-max", &mut limits.answer_bytes_max, message_min),
         ("limits", "answer-memory-max", &mut limits.answer_memory_max, 2 * message_min),
         ("limits", "batch-bytes-max", &mut limits.batch_bytes_max, message_min),
@@ -114,18 +120,18 @@ mod tests {
 
     const GIB: u64 = 1 << 30;
 
-    fn sized(text: &str, memory: u64) -> Result<Config, ServerError> {
-        let mut config = Config::from_toml(text)?;
-        fit(&mut config, memory, &toml::from_str(text).unwrap())?;
-        config.check().map(|()| config)
+    fn sized(text: &str, memory: u64) -> Result<(Config, NetworkLimits), ServerError> {
+        let (mut config, mut extra) = Config::parse(text).unwrap();
+        fit(&mut config, &mut extra.limits, memory, &toml::from_str(text).unwrap())?;
+        config.check().and(extra.limits.check()).map(|()| (config, extra.limits))
     }
 
     #[test]
     fn enough_memory_keeps_the_defaults_and_more_goes_to_the_block_cache() {
-        assert_eq!(sized("", 3800 * MIB).unwrap(), Config::default());
+        assert_eq!(sized("", 3800 * MIB).unwrap(), Default::default());
         let mut expected = Config::default();
         expected.engine.block_cache = 128 * MIB + 4 * GIB;
-        assert_eq!(sized("", 36 * GIB).unwrap(), expected);
+        assert_eq!(sized("", 36 * GIB).unwrap(), (expected, NetworkLimits::default()));
     }
 
     #[test]
@@ -142,11 +148,13 @@ mod tests {
 
     #[test]
     fn little_memory_shrinks_every_budget() {
-        let half = sized("", 1792 * MIB).unwrap();
-        assert_eq!(half.memory_budget(), Config::default().memory_budget() / 2);
-        assert_eq!((half.engine.data_memtable, half.limits.answer_bytes_max), (8 * MIB, 160 * MIB));
+        let (half, limits) = sized("", 1792 * MIB).unwrap();
+        let full = Config::default().memory_budget(&NetworkLimits::default());
+        assert_eq!(half.memory_budget(&limits), full / 2);
+        assert_eq!((half.engine.data_memtable, limits.answer_bytes_max), (8 * MIB, 160 * MIB));
         for memory in (256..8192).step_by(37).map(|mib| mib * MIB + 1) {
-            let budget = sized("", memory).unwrap().memory_budget();
+            let (config, limits) = sized("", memory).unwrap();
+            let budget = config.memory_budget(&limits);
             assert!(budget <= memory / 4 * 3, "{budget} of {memory}");
         }
         for memory in [0, u64::MAX] {
@@ -157,14 +165,14 @@ mod tests {
     #[test]
     fn a_given_value_stays_even_if_it_equals_the_default() {
         for memory in [GIB, 64 * GIB] {
-            let config = sized("engine.block-cache = '128MiB'", memory).unwrap();
+            let (config, _) = sized("engine.block-cache = '128MiB'", memory).unwrap();
             assert_eq!(config.engine.block_cache, 128 * MIB);
         }
     }
 
     #[test]
     fn the_answer_limits_follow_each_other() {
-        let limits = |text| sized(text, GIB).unwrap().limits;
+        let limits = |text| sized(text, GIB).unwrap().1;
         assert_eq!(limits("limits.answer-bytes-max = '200MiB'").answer_memory_max, 400 * MIB);
         assert_eq!(limits("limits.answer-memory-max = '40MiB'").answer_bytes_max, 20 * MIB);
     }

@@ -1,24 +1,35 @@
 //! Reading settings: from a file, and one value at a time for flags and environment variables.
 
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::Path;
 
 use cribwork_rpc::{ServerError, units};
 use serde::Deserialize;
-use toml::de::{DeTable, Deserializer, ValueDeserializer};
+use serde::de::{Error as _, IgnoredAny};
+use toml::de::{DeTable, DeValue, Deserializer, ValueDeserializer};
 
-use super::{Config, ConsoleConfig, EtcdConfig, LogFormat, SecurityConfig, TraceConfig, sizing};
+use super::{Config, ExtraConfig, LogFormat, NetworkLimits, sizing};
 
 /// Size limit of a configuration file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// The tables of the file that are not part of [`Config`].
-const SECURITY_TABLE: &str = "security";
-const ETCD_TABLE: &str = "etcd";
-const CONSOLE_TABLE: &str = "console";
-const TRACE_TABLE: &str = "trace";
+/// The keys of `[limits]`: first those of [`LimitsConfig`](super::LimitsConfig), then those of [`NetworkLimits`].
+const LIMIT_KEYS: &[&str] = &[
+    "commands-in-flight-max",
+    "bytes-in-flight-max",
+    "stream-commands-max",
+    "latch-waiters-max",
+    "busy-backoff",
+    "answer-bytes-max",
+    "answer-memory-max",
+    "batch-bytes-max",
+    "connections-max",
+];
+const NETWORK_LIMIT_KEYS: &[&str] = LIMIT_KEYS.split_at(5).1;
 
 impl Config {
-    /// Parses settings from TOML text. Omitted settings keep their defaults.
+    /// Parses settings from TOML text. Omitted settings keep their defaults. Those of [`ExtraConfig`] are refused,
+    /// because the caller would start a node without them.
     ///
     /// # Errors
     /// [`ServerError::Config`], with the line and column.
@@ -26,97 +37,54 @@ impl Config {
         toml::from_str(text).map_err(|error| ServerError::Config(printable(&error)))
     }
 
-    /// Reads settings from a file.
+    /// As [`Config::from_toml`], from a file.
     ///
     /// # Errors
     /// [`ServerError::File`], or [`ServerError::Config`] that names file, line and column.
     pub fn from_file(path: &Path) -> Result<Self, ServerError> {
-        Self::load(Some(path), None)
+        toml::from_str(&read(path)?).map_err(|error| in_file(path, &error))
     }
 
-    /// Reads settings from a file, if there is one, and sizes the caches and budgets that it does not set for `memory`
+    /// Reads all settings from a file, if there is one, and sizes the caches and budgets that it omits for `memory`
     /// bytes, usually [`Config::available_memory`]. It also sizes the threads for the available cores. Without
     /// `memory`, all of these keep their defaults.
     ///
     /// # Errors
-    /// As [`Config::from_file`], and [`ServerError::Config`] if the file's caches cannot fit into `memory`.
-    pub fn load(path: Option<&Path>, memory: Option<u64>) -> Result<Self, ServerError> {
-        Ok(Self::load_tables(path, memory, &[])?.0)
-    }
-
-    /// As [`Config::load`], for a file that may have a `[security]` table. The functions above refuse that table,
-    /// because their callers would start a node without it.
-    ///
-    /// # Errors
-    /// As [`Config::load`].
-    pub fn load_secure(
+    /// As [`Config::from_file`], and [`ServerError::Config`] if the file's caches cannot fit into `memory`, or its
+    /// [`NetworkLimits`] are invalid.
+    pub fn load(
         path: Option<&Path>,
         memory: Option<u64>,
-    ) -> Result<(Self, SecurityConfig), ServerError> {
-        let (config, security, ..) = Self::load_tables(path, memory, &[SECURITY_TABLE])?;
-        Ok((config, security))
-    }
-
-    /// As [`Config::load_secure`], for a file that may have an `[etcd]` table too.
-    ///
-    /// # Errors
-    /// As [`Config::load`].
-    pub fn load_with_etcd(
-        path: Option<&Path>,
-        memory: Option<u64>,
-    ) -> Result<(Self, SecurityConfig, EtcdConfig), ServerError> {
-        let (config, security, etcd, ..) =
-            Self::load_tables(path, memory, &[SECURITY_TABLE, ETCD_TABLE])?;
-        Ok((config, security, etcd))
-    }
-
-    /// As [`Config::load_with_etcd`], for a file that may have `[console]` and `[trace]` tables too.
-    ///
-    /// # Errors
-    /// As [`Config::load`].
-    pub fn load_all(
-        path: Option<&Path>,
-        memory: Option<u64>,
-    ) -> Result<(Self, SecurityConfig, EtcdConfig, ConsoleConfig, TraceConfig), ServerError> {
-        Self::load_tables(path, memory, &[SECURITY_TABLE, ETCD_TABLE, CONSOLE_TABLE, TRACE_TABLE])
-    }
-
-    fn load_tables(
-        path: Option<&Path>,
-        memory: Option<u64>,
-        allowed: &[&str],
-    ) -> Result<(Self, SecurityConfig, EtcdConfig, ConsoleConfig, TraceConfig), ServerError> {
+    ) -> Result<(Self, ExtraConfig), ServerError> {
         let text = path.map(read).transpose()?.unwrap_or_default();
-        let in_file = |mut error: toml::de::Error| {
+        let locate = |mut error: toml::de::Error| {
             error.set_input(Some(&text));
-            ServerError::Config(format!(
-                "{}: {}",
-                path.unwrap_or(Path::new("")).display(),
-                printable(&error)
-            ))
+            in_file(path.unwrap_or(Path::new("")), &error)
         };
-        let mut table = DeTable::parse(&text).map_err(in_file)?;
-        let [security, etcd, console, trace] =
-            [SECURITY_TABLE, ETCD_TABLE, CONSOLE_TABLE, TRACE_TABLE].map(|name| {
-                allowed.contains(&name).then(|| table.get_mut().remove(name)).flatten()
-            });
-        let trace = trace.map(|it| TraceConfig::deserialize(ValueDeserializer::from(it)));
-        let trace = trace.transpose().map_err(in_file)?.unwrap_or_default();
-        let console = console.map(|it| ConsoleConfig::deserialize(ValueDeserializer::from(it)));
-        let console = console.transpose().map_err(in_file)?.unwrap_or_default();
-        let etcd = etcd.map(|it| EtcdConfig::deserialize(ValueDeserializer::from(it)));
-        let etcd = etcd.transpose().map_err(in_file)?.unwrap_or_default();
-        let security = security.map(|it| SecurityConfig::deserialize(ValueDeserializer::from(it)));
-        let security = security.transpose().map_err(in_file)?.unwrap_or_default();
-        let mut config = Self::deserialize(Deserializer::from(table)).map_err(in_file)?;
+        let (mut config, mut extra) = Self::parse(&text).map_err(locate)?;
         if let Some(memory) = memory {
-            let file = toml::from_str(&text).map_err(in_file)?;
-            sizing::fit(&mut config, memory, &file)?;
+            let file = toml::from_str(&text).map_err(locate)?;
+            sizing::fit(&mut config, &mut extra.limits, memory, &file)?;
             // This respects the process's CPU affinity and the quota of its cgroup.
             let cores = std::thread::available_parallelism().map_or(1, usize::from);
             sizing::fit_threads(&mut config, cores, &file);
         }
-        Ok((config, security, etcd, console, trace))
+        extra.limits.check()?;
+        Ok((config, extra))
+    }
+
+    /// Parses all settings of a file.
+    pub(crate) fn parse(text: &str) -> Result<(Self, ExtraConfig), toml::de::Error> {
+        let mut document = DeTable::parse(text)?;
+        let file = document.get_mut();
+        let extra = ExtraConfig {
+            limits: take_network_limits(file)?,
+            security: take_table(file, "security")?,
+            etcd: take_table(file, "etcd")?,
+            console: take_table(file, "console")?,
+            trace: take_table(file, "trace")?,
+        };
+        Ok((Self::deserialize(Deserializer::from(document))?, extra))
     }
 
     /// Parses `HOST:PORT` or a URL such as `http://HOST:PORT/`, and returns `HOST:PORT`.
@@ -170,6 +138,44 @@ impl LogFormat {
     }
 }
 
+/// Removes the table `name` from `file`, and parses it.
+fn take_table<'t, T: Deserialize<'t> + Default>(
+    file: &mut DeTable<'t>,
+    name: &str,
+) -> Result<T, toml::de::Error> {
+    let table = file.remove(name).map(|it| T::deserialize(ValueDeserializer::from(it)));
+    Ok(table.transpose()?.unwrap_or_default())
+}
+
+/// Removes the keys of [`NetworkLimits`] from the `[limits]` of `file`, and parses them.
+fn take_network_limits(file: &mut DeTable<'_>) -> Result<NetworkLimits, toml::de::Error> {
+    let Some(limits) = file.get_mut("limits") else { return Ok(NetworkLimits::default()) };
+    let whole = limits.clone();
+    let DeValue::Table(table) = limits.get_mut() else { return Ok(NetworkLimits::default()) };
+    for key in NETWORK_LIMIT_KEYS {
+        table.remove(*key);
+    }
+    BTreeMap::<LimitKey, IgnoredAny>::deserialize(ValueDeserializer::from(whole.clone()))?;
+    NetworkLimits::deserialize(ValueDeserializer::from(whole))
+}
+
+/// Any of [`LIMIT_KEYS`]. The error for another key lists them all, whichever type they belong to.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct LimitKey;
+
+impl<'t> Deserialize<'t> for LimitKey {
+    fn deserialize<D: serde::Deserializer<'t>>(source: D) -> Result<Self, D::Error> {
+        match String::deserialize(source)?.as_str() {
+            key if LIMIT_KEYS.contains(&key) => Ok(Self),
+            key => Err(D::Error::unknown_field(key, LIMIT_KEYS)),
+        }
+    }
+}
+
+fn in_file(path: &Path, error: &toml::de::Error) -> ServerError {
+    ServerError::Config(format!("{}: {}", path.display(), printable(error)))
+}
+
 /// Formats a TOML error, which quotes the offending line. Escapes control characters and non-ASCII whitespace.
 fn printable(error: &toml::de::Error) -> String {
     let escape = |c: char| match c {
@@ -201,7 +207,7 @@ mod tests {
     fn load(bytes: &[u8]) -> Result<Config, ServerError> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), bytes).unwrap();
-        Config::from_file(file.path())
+        Config::load(Some(file.path()), None).map(|(config, _)| config)
     }
 
     #[test]

@@ -19,7 +19,8 @@ const LAGGING_MAX: usize = 16 * 1024;
 pub(crate) fn settings(node: &NodeState) -> Vec<NodeSetting> {
     let config = Config { advertise: Some(node.address.clone()), ..node.config.clone() };
     let setting = |(key, value): (&str, String)| NodeSetting { key: key.to_owned(), value };
-    let tables = [config.settings(), node.guard.config.settings(), node.etcd_config.settings()];
+    let tables =
+        [config.settings(&node.limits), node.guard.config.settings(), node.etcd_config.settings()];
     let site = node.monitor.site_settings.lock().clone();
     tables.into_iter().flatten().chain(site).map(setting).collect()
 }

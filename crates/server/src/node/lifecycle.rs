@@ -26,7 +26,7 @@ use super::{join, open_store};
 use crate::api::etcd::Port;
 use crate::api::grpc::{self, NodeServices};
 use crate::api::http::{self, NodeHandle};
-use crate::config::{Config, EtcdConfig, SecurityConfig};
+use crate::config::{Config, ExtraConfig};
 use crate::identity::NodeRecords;
 use crate::monitor;
 use crate::monitor::ConnectionMetrics;
@@ -72,32 +72,21 @@ impl Node {
     /// [`ServerError::Config`] for invalid settings; [`ServerError::Engine`] if the data directory holds other files,
     /// is in use or has another format; [`ServerError::Listen`] if a port is in use.
     pub async fn start(options: NodeOptions) -> Result<RunningNode, ServerError> {
-        Self::start_secure(options, SecurityConfig::default()).await
+        Self::start_with(options, ExtraConfig::default()).await
     }
 
-    /// As [`Node::start`], with TLS. Connections over TLS to other nodes use TCP, whatever the network of `options`.
+    /// As [`Node::start`], with the limits, TLS and etcd ports of `extra`. Connections over TLS to other nodes use TCP,
+    /// whatever the network of `options`.
     ///
     /// # Errors
     /// As [`Node::start`]; [`ServerError::Remote`] with a `CW-TLS` code if the certificates are unusable.
-    pub async fn start_secure(
+    pub async fn start_with(
         options: NodeOptions,
-        security: SecurityConfig,
-    ) -> Result<RunningNode, ServerError> {
-        Self::start_with_etcd(options, security, EtcdConfig::default()).await
-    }
-
-    /// As [`Node::start_secure`], with a port for each etcd namespace of `etcd`.
-    ///
-    /// # Errors
-    /// As [`Node::start_secure`].
-    pub async fn start_with_etcd(
-        options: NodeOptions,
-        security: SecurityConfig,
-        etcd: EtcdConfig,
+        extra: ExtraConfig,
     ) -> Result<RunningNode, ServerError> {
         let NodeOptions { config, runtime, network, .. } = options;
-        config.check()?;
-        etcd.check(&config)?;
+        extra.check(&config)?;
+        let ExtraConfig { limits, security, etcd, .. } = extra;
         let data_dir = options.engine.is_none().then_some(&*config.data_dir);
         let guard =
             Guard::new(security, data_dir, network.authenticator().is_some(), runtime.clone())?;
@@ -114,9 +103,10 @@ impl Node {
         let bind = |address, limits| {
             Incoming::bind(&*network, address, limits, stop.clone(), runtime.clone())
         };
-        let grpc = bind(&config.listen, grpc::limits(config.limits.connections_max)).await?;
+        let grpc = bind(&config.listen, grpc::limits(limits.connections_max)).await?;
         let http = bind(&config.http, http::limits()).await?;
-        let ports = Port::bind_all(&config, &etcd, &*network, &runtime, &stop).await?;
+        let ports =
+            Port::bind_all(limits.connections_max, &etcd, &*network, &runtime, &stop).await?;
         let (health, health_service) = tonic_health::server::health_reporter();
         let mut registry = Registry::default();
         registry.register_collector(Box::new(ProcessMetrics));
@@ -149,6 +139,7 @@ impl Node {
             is_member: watch::Sender::new(false),
             runtime: runtime.clone(),
             config,
+            limits,
         });
         start_guard(&state)?;
         let node = start_servers(&state, grpc, http, ports, health_service);
@@ -201,7 +192,7 @@ fn start_servers(
     };
     let grpc = grpc.with_tls(&state.guard, Protocol::Grpc);
     let http = http.with_tls(&state.guard, Protocol::Http);
-    let quota = InboundQuota::new(state.config.limits.batch_bytes_max as usize);
+    let quota = InboundQuota::new(state.limits.batch_bytes_max as usize);
     let gates = state.gates.clone();
     let serving = grpc::serve(grpc, gates, quota, services, health, runtime.clone(), stop.clone());
     let mut servers = vec![

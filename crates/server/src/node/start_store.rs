@@ -96,7 +96,7 @@ pub(crate) async fn start(
 
     let pd = open_placement(node, &identity, plan, &multi);
     let ranges = LocalRanges::new(store, multi.clone(), pd.clone(), node.runtime.clone());
-    let kv = KvService::new(KvParts {
+    let kv = KvParts {
         store,
         cluster: identity.cluster,
         multi: multi.clone(),
@@ -106,7 +106,8 @@ pub(crate) async fn start(
         lock_waits,
         limits: node.config.limits.options(),
         metrics: KvMetrics::register(&mut node.registry.lock()),
-    });
+    };
+    let kv = KvService::with_message_limits(kv, node.limits.messages());
     open_gates(node, &kv, &pd);
     let parts = Started { multi, pd, ranges, queue, kv: kv.clone(), writer };
     start_feed(node, &identity, &parts);
@@ -225,7 +226,7 @@ fn start_etcd(
         generation: Box::new(move || connector.generation()),
         ports: node.etcd_ports.clone(),
         progress_interval: node.etcd_config.progress_interval,
-        response_bytes_max: node.config.limits.answer_bytes_max as usize,
+        response_bytes_max: node.limits.answer_bytes_max as usize,
         clock: node.clock.clone(),
         runtime: node.runtime.clone(),
         stop: node.stop.clone(),

@@ -20,7 +20,7 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
 use super::{Gates, InspectState, MonitorState, RunningStore};
-use crate::config::{Config, EtcdConfig};
+use crate::config::{Config, EtcdConfig, NetworkLimits};
 use crate::identity::NodeRecords;
 use crate::lineage::Witness;
 use crate::security::Guard;
@@ -36,6 +36,7 @@ pub type FatalHook = Arc<dyn Fn(EngineError) + Send + Sync>;
 /// The state of one node.
 pub(crate) struct NodeState {
     pub(crate) config: Config,
+    pub(crate) limits: NetworkLimits,
     pub(crate) etcd_config: EtcdConfig,
     pub(crate) runtime: Arc<dyn Runtime>,
     pub(crate) engine: Arc<dyn Engine>,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cribwork_multiraft::MultiRaft;
 use cribwork_server::{
-    Config, EtcdConfig, Node, NodeOptions, RaftConfig, RunningNode, SecurityConfig,
+    Config, EtcdConfig, ExtraConfig, Node, NodeOptions, RaftConfig, RunningNode,
 };
 use cribwork_types::StoreId;
 use parking_lot::Mutex;
@@ -110,7 +110,9 @@ impl Host {
                 host.incarnation.lock().fatal.get_or_insert_with(|| error.to_string());
             })),
         };
-        match Node::start_with_etcd(options, SecurityConfig::default(), self.etcd_config()).await {
+        let mut extra = ExtraConfig::default();
+        extra.etcd = self.etcd_config();
+        match Node::start_with(options, extra).await {
             Ok(node) => self.incarnation.lock().node = Some(node),
             // A disk failure at startup is handled like a later one.
             Err(error) => self.incarnation.lock().fatal = Some(error.to_string()),

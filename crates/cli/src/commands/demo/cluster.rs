@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use cribwork_embedded::LocalNode;
-use cribwork_server::{Config, EtcdConfig, FatalHook, SecurityConfig};
+use cribwork_server::{Config, FatalHook, SecurityConfig};
 use futures::future::try_join_all;
 use tokio::sync::watch;
 
@@ -47,7 +47,8 @@ impl Cluster {
         let stopping = Arc::new(AtomicBool::new(false));
         let faults = watch::Sender::new(vec![Faults::default(); count]);
         let share = Config::available_memory().map(|memory| memory / u64::from(flags.nodes));
-        let sized = Config::load(None, share)?;
+        let (sized, mut extra) = Config::load(None, share)?;
+        extra.security = security.clone();
         let mut nodes = Vec::new();
         for (index, (listen, http)) in grpc.iter().zip(http).enumerate() {
             let mut spec = NodeSpec {
@@ -58,17 +59,16 @@ impl Cluster {
                     join: grpc.to_vec(),
                     ..sized.clone()
                 },
-                security: security.clone(),
-                etcd: EtcdConfig::default(),
+                extra: extra.clone(),
                 on_fatal: exit_on_failure(stopping.clone(), format),
                 faulty: None,
             };
             if flags.stay {
                 spec.config.raft.log_entries_kept = LOG_ENTRIES_KEPT;
                 spec.config.raft.log_entries_max = LOG_ENTRIES_MAX;
-                spec.etcd.listen = Some("127.0.0.1:0".to_owned());
+                spec.extra.etcd.listen = Some("127.0.0.1:0".to_owned());
                 // A node that is given its engine has no default place for the audit log.
-                spec.security.audit_log =
+                spec.extra.security.audit_log =
                     flags.secure.then(|| spec.config.data_dir.join("audit.log"));
                 let network =
                     FaultyNetwork { index, addresses: grpc.to_vec(), faults: faults.subscribe() };

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use cribwork_embedded::LocalNode;
 use cribwork_server::{
-    Config, EtcdConfig, FatalHook, Node, NodeHandle, NodeOptions, RunningNode, SecurityConfig,
-    ServerError, TokioRuntime, tokio_runtime,
+    Config, ExtraConfig, FatalHook, Node, NodeHandle, NodeOptions, RunningNode, ServerError,
+    TokioRuntime, tokio_runtime,
 };
 use cribwork_types::{Runtime, RuntimeExt};
 use tokio::sync::{mpsc, oneshot};
@@ -24,8 +24,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Everything that is needed to start a node, and to start it again.
 pub(super) struct NodeSpec {
     pub(super) config: Config,
-    pub(super) security: SecurityConfig,
-    pub(super) etcd: EtcdConfig,
+    pub(super) extra: ExtraConfig,
     pub(super) on_fatal: FatalHook,
     /// `None` without `--stay`.
     pub(super) faulty: Option<(FaultyNetwork, FaultyDisk)>,
@@ -40,9 +39,9 @@ impl NodeSpec {
             options.network = Arc::new(network.clone());
             options.engine = Some(disk.open(&self.config, &**runtime).await?);
         }
-        let node = Node::start_with_etcd(options, self.security.clone(), self.etcd.clone()).await?;
+        let node = Node::start_with(options, self.extra.clone()).await?;
         // A restart binds the port that the first start picked.
-        self.etcd.listen = node.etcd_addrs().first().map(|(_, address)| address.to_string());
+        self.extra.etcd.listen = node.etcd_addrs().first().map(|(_, address)| address.to_string());
         Ok(node)
     }
 }
@@ -156,7 +155,7 @@ async fn serve(
             Command::Start(reply) => {
                 let started = spec.start(&runtime).await.map(|running| Started {
                     handle: node.insert(running).handle(),
-                    etcd: spec.etcd.listen.clone(),
+                    etcd: spec.extra.etcd.listen.clone(),
                 });
                 let _ = reply.send(started);
             }

@@ -1,8 +1,8 @@
 //! Resolves a node's settings. In order of precedence: flags, environment variables, the file, the defaults.
 
 use cribwork_server::{
-    Config, ConsoleConfig, EtcdConfig, EtcdNamespace, LogFormat, SecurityConfig, ServerError,
-    TraceConfig, parse_duration, parse_size,
+    Config, ConsoleConfig, EtcdNamespace, ExtraConfig, LogFormat, ServerError, TraceConfig,
+    parse_duration, parse_size,
 };
 
 use super::traces;
@@ -15,10 +15,7 @@ const MEMORY_MIN: u64 = 128 << 20;
 /// A node's resolved settings.
 pub(super) struct Settings {
     pub(super) config: Config,
-    pub(super) security: SecurityConfig,
-    pub(super) etcd: EtcdConfig,
-    pub(super) console: ConsoleConfig,
-    pub(super) trace: TraceConfig,
+    pub(super) extra: ExtraConfig,
     /// The bytes that caches and budgets are sized for; `None` if the system does not report its memory.
     pub(super) memory: Option<u64>,
 }
@@ -27,11 +24,11 @@ impl Settings {
     /// Every setting as a dotted key and a TOML value.
     pub(super) fn listed(&self) -> Vec<(&'static str, String)> {
         [
-            self.config.settings(),
-            self.security.settings(),
-            self.etcd.settings(),
-            self.console.settings(),
-            self.trace.settings(),
+            self.config.settings(&self.extra.limits),
+            self.extra.security.settings(),
+            self.extra.etcd.settings(),
+            self.extra.console.settings(),
+            self.extra.trace.settings(),
         ]
         .concat()
     }
@@ -46,8 +43,8 @@ pub(super) fn settings(global: &Global, flags: &Start) -> Result<Settings, Failu
     }
     let node = &flags.node;
     let memory = value("memory", &node.memory, parse_memory)?.or_else(Config::available_memory);
-    let (mut config, mut security, mut etcd, mut console, mut trace) =
-        Config::load_all(node.config.as_deref(), memory)?;
+    let (mut config, mut extra) = Config::load(node.config.as_deref(), memory)?;
+    let ExtraConfig { security, etcd, console, trace, .. } = &mut extra;
     let join = flags.join.as_ref().map(|lists| lists.join(","));
     let advertise = value("advertise", &node.advertise, Config::parse_address)?;
     let rebuild = value("rebuild-damaged", &flags.rebuild_damaged, Config::parse_bool)?;
@@ -92,8 +89,8 @@ pub(super) fn settings(global: &Global, flags: &Start) -> Result<Settings, Failu
     set(&mut console.hosts, value("console-host", &hosts, ConsoleConfig::parse_hosts)?);
     set(&mut trace.endpoint, node.trace_endpoint.clone().filter(|url| !url.trim().is_empty()));
     set(&mut trace.sample, value("trace-sample", &node.trace_sample, TraceConfig::parse_sample)?);
-    traces::endpoint(&trace)?;
-    Ok(Settings { config, security, etcd, console, trace, memory })
+    traces::endpoint(trace)?;
+    Ok(Settings { config, extra, memory })
 }
 
 /// Parses the value of a flag. A blank one counts as not given, because service files pass `--flag ${VARIABLE}`.
@@ -186,7 +183,7 @@ mod tests {
         let flags: String = SETTINGS.iter().filter(|_| source == 2).map(flag).collect();
         let config = settings_of(&format!("--config {}{flags}", path.display())).unwrap();
         std::fs::write(&path, file_of(source)).unwrap();
-        assert_eq!(config, Config::load(Some(&path), Config::available_memory()).unwrap());
+        assert_eq!(config, Config::load(Some(&path), Config::available_memory()).unwrap().0);
     }
 
     /// Each environment gets its own child process, which runs this same test.
@@ -258,7 +255,7 @@ mod tests {
 
     #[test]
     fn auditing_and_redaction_need_no_certificates() {
-        let security = resolve("--audit-log audit.jsonl --redact false").unwrap().security;
+        let security = resolve("--audit-log audit.jsonl --redact false").unwrap().extra.security;
         assert_eq!(security.audit_log, Some("audit.jsonl".into()));
         assert_eq!(security.redact, Some(false));
         assert!(security.paths().unwrap().is_none());
@@ -279,7 +276,8 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "[etcd]\nlisten = 'a:1'\nnamespaces = ['old=a:2']").unwrap();
         let flags = "--etcd-namespace b=a:3,b:3;c=a:4 --etcd-namespace d=a:5 --etcd-advertise b:1";
-        let etcd = resolve(&format!("--config {} {flags}", file.path().display())).unwrap().etcd;
+        let etcd =
+            resolve(&format!("--config {} {flags}", file.path().display())).unwrap().extra.etcd;
         assert_eq!((etcd.listen.as_deref(), etcd.advertise.as_deref()), (Some("a:1"), Some("b:1")));
         let namespaces: Vec<_> = etcd.namespaces.iter().map(ToString::to_string).collect();
         assert_eq!(namespaces, ["b=a:3,b:3", "c=a:4", "d=a:5"]);

@@ -28,7 +28,7 @@ use tonic::body::Body;
 use super::gateway;
 use super::services::{Call, Services};
 use crate::api::grpc::{self, CANCELLED_STREAMS_MAX, GRACE, HEADER_BYTES_MAX};
-use crate::config::{Config, EtcdConfig};
+use crate::config::EtcdConfig;
 use crate::net::{Connection, Incoming, Network};
 use crate::process_metrics;
 use crate::security::Session;
@@ -58,14 +58,14 @@ pub(crate) struct Port {
 impl Port {
     /// Binds the port of every namespace. They are returned in the order of their names, with `default` first.
     pub(crate) async fn bind_all(
-        config: &Config,
+        connections_max: usize,
         etcd: &EtcdConfig,
         network: &dyn Network,
         runtime: &Arc<dyn Runtime>,
         stop: &CancellationToken,
     ) -> Result<Vec<Self>, ServerError> {
         let namespaces = etcd.ports();
-        let limits = limits(config.limits.connections_max, namespaces.len());
+        let limits = limits(connections_max, namespaces.len());
         let mut ports = Vec::new();
         for namespace in namespaces {
             let listen = &namespace.listen;
