@@ -1,5 +1,4 @@
-//! A whole node without its network: single-key calls to the key-value service of an embedded node
-//! that is a cluster by itself.
+//! Single-key calls to the key-value service of an embedded single-node cluster, without the network.
 
 #![forbid(unsafe_code)]
 

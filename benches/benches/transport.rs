@@ -1,5 +1,4 @@
-//! Messages between two stores over TCP on loopback: how many a second when the stream is kept full,
-//! and how long one takes there and back when there is no other.
+//! Throughput and round-trip latency of messages between two stores, over loopback TCP.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::disallowed_methods, reason = "benchmarks measure real time")]

@@ -1,4 +1,4 @@
-//! The space of old versions and deleted values comes back, and readers hardly notice.
+//! GC reclaims the space of old versions and deleted values, with little effect on reads.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Ranges that grow are split by themselves, and say why when they are not.
+//! Automatic splits, and the reasons why a range is unsplittable.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Ranges are merged while money moves over them, by command and by themselves.
+//! Manual and automatic merges under the bank workload.
 
 use std::time::Duration;
 

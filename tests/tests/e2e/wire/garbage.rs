@@ -1,4 +1,4 @@
-//! Bytes that are no requests at all, on both ports, and streams that break their own rules.
+//! Malformed requests and streams, on both ports.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
