@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use cribwork_auth::audit::AuditFailed;
+use cribwork_auth::audit::{AuditFailed, Outcome};
 use cribwork_auth::rules::Rule;
 use cribwork_auth::{
     ANONYMOUS, AuditedCall, AuthMode, Authority, Caller, Denied, Need, Right, Rights, Tenant,
@@ -137,7 +137,10 @@ impl Authorizer {
     ) -> Result<AuditedCall, AuditFailed> {
         let audited = AuditedCall::start(caller, call, target)?;
         let log = self.log.clone();
-        self.runtime.blocking(move || log.sync()).await?;
+        if let Err(failed) = self.runtime.blocking(move || log.sync()).await {
+            audited.end(Outcome::Failed);
+            return Err(failed);
+        }
         Ok(audited)
     }
 
