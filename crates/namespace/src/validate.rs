@@ -37,7 +37,7 @@ pub fn validate(request: &Request) -> Result<(), Failure> {
         _ => return Ok(()),
     }
     if request.encoded_len() > REQUEST_BYTES_MAX && writes(request) {
-        let hint = format!("a request has at most {REQUEST_BYTES_MAX} bytes");
+        let hint = format!("a request that may write has at most {REQUEST_BYTES_MAX} bytes");
         return Err(Failure::new(FailureKind::RequestTooLarge, hint));
     }
     Ok(())

@@ -49,9 +49,9 @@ fn failed(failure: Failure) -> Status {
 }
 
 /// The first or the last key of a queue.
-fn end_of_queue(name: &[u8], operation: SortOrder) -> RangeRequest {
+fn end_of_queue(name: &[u8], order: SortOrder) -> RangeRequest {
     let key = Bytes::from([name, b"/"].concat());
-    let (sort_order, sort_target) = (operation.into(), SortTarget::Create.into());
+    let (sort_order, sort_target) = (order.into(), SortTarget::Create.into());
     RangeRequest {
         range_end: end_of_folder(&key),
         key,
