@@ -140,8 +140,7 @@ pub fn run_repository(root: &Path, options: &Options) -> anyhow::Result<Vec<Stri
 
 /// Builds the tests and asks each binary for its targets.
 fn list(root: &Path) -> anyhow::Result<Vec<Target>> {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let built = Command::new(cargo)
+    let built = crate::cargo::command()
         .args(["test", "--locked", "--workspace", "--lib", "--no-run"])
         .arg("--message-format=json-render-diagnostics")
         .current_dir(root)

@@ -15,6 +15,7 @@
 
 pub mod api;
 pub mod bench_table;
+mod cargo;
 mod files;
 pub mod fuzz;
 pub mod layering;

@@ -21,7 +21,7 @@ pub(super) type Externs = BTreeMap<String, PathBuf>;
 
 /// Runs `cargo check` on `packages`. Returns the workspace's crates and their direct dependencies.
 pub(super) fn check_packages(metadata: &Metadata, packages: &[String]) -> anyhow::Result<Externs> {
-    let output = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+    let output = crate::cargo::command()
         .args(["check", "--locked", "--message-format=json-render-diagnostics"])
         .args(packages.iter().map(|package| format!("--package={package}")))
         .current_dir(&metadata.workspace_root)
