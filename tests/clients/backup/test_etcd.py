@@ -94,11 +94,14 @@ def test_backups_under_load_and_compaction_restore_their_revisions(tmp_path: Pat
         def wait_for_writes(goal: int) -> None:
             wait_for("more writes", lambda: len(states) >= goal or writer.done())
 
-        writer, backups = pool.submit(write), []
+        writer, backups, stored = pool.submit(write), [], 0
         try:
             for _ in range(3):
                 wait_for_writes(len(states) + 20)
-                backups.append(source.ask("backup", "create", location, "--rate-limit", "4KiB"))
+                # The limit lets compactions overtake the backup. It grows with the backlog, because the writer outruns
+                # a fixed one, and each increment would then take several times as long as the last.
+                backlog, stored = len(states) - stored, len(states)
+                backups.append(source.ask("backup", "create", location, "--rate-limit", f"{4 + backlog // 20}KiB"))
         finally:
             stop.set()
         writer.result()

@@ -5,7 +5,6 @@ import random
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from itertools import count
 from pathlib import Path
 from threading import Event
 
@@ -19,6 +18,8 @@ from juicefs.volume import Volume
 from juicefs.webdav import WebDav
 
 ACCOUNTS = 200
+# JuiceFS stores objects under raw keys, and a backup also copies those that are inserted ahead of its scan.
+FILES_PER_WRITER = 250
 
 
 @contextmanager
@@ -42,7 +43,7 @@ def test_a_juicefs_volume_passes_fsck(cluster: Cluster, tmp_path: Path) -> None:
 
     def write(client: WebDav, directory: str) -> None:
         assert client.mkdir(directory)
-        for path in (f"{directory}/{number}" for number in count()):
+        for path in (f"{directory}/{number}" for number in range(FILES_PER_WRITER)):
             if stop.is_set():
                 return
             assert client.write(f"{path}.new", content(path))
