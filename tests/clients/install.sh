@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Installs what the client tests need into CLIENTS_CACHE (see env.sh). A second run takes a few seconds.
-#   install.sh python|juicefs|go|ycsb|java|docs|backup|feed|tls|etcd|console|monitoring|packages|lint...
+#   install.sh all|PART...
+# A part is a suite (see env.sh) or `lint`. `all` stands for all suites.
 # With NIGHTLY=1, `etcd` includes Patroni, PostgreSQL and Kubernetes' storage tests, which take minutes to compile.
 #
 # A toolchain that is already on PATH is used as it is. A missing one comes from conda-forge if micromamba is there,
@@ -227,13 +228,11 @@ install_lint() {
 
 mkdir -p "$CLIENTS_CACHE"
 install_python
+[[ $* != all ]] || set -- "${all_suites[@]}"
 for part in "$@"; do
-  case $part in
-    python) ;;
-    juicefs | go | ycsb | java | docs | backup | feed | tls | etcd | console | monitoring | packages | lint) "install_$part" ;;
-    *)
-      echo "usage: $0 python|juicefs|go|ycsb|java|docs|backup|feed|tls|etcd|console|monitoring|packages|lint..." >&2
-      exit 64
-      ;;
-  esac
+  if [[ " ${all_suites[*]} lint " != *" $part "* ]]; then
+    echo "usage: $0 all|PART..., where the parts are: ${all_suites[*]} lint" >&2
+    exit 64
+  fi
+  [[ $part == python ]] || "install_$part"
 done

@@ -7,8 +7,6 @@ set -euo pipefail
 # shellcheck source=tests/clients/env.sh
 . "$(dirname "$0")/env.sh"
 
-readonly all_suites=(go juicefs ycsb java python docs backup feed tls etcd console monitoring packages)
-
 usage() {
   echo "run.sh: $1" >&2
   echo "usage: $0 BINARY [SUITE...], where the suites are: ${all_suites[*]}" >&2
