@@ -18,7 +18,7 @@ from juicefs.volume import Volume
 from juicefs.webdav import WebDav
 
 ACCOUNTS = 200
-# JuiceFS stores objects under raw keys, and a backup also copies those that are inserted ahead of its scan.
+# Writers without a bound can outrun the rate limit, and the backup then takes minutes.
 FILES_PER_WRITER = 250
 
 

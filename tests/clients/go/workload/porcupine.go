@@ -11,7 +11,7 @@ import (
 )
 
 // A write with an unknown outcome may take effect at any time after its call, or never. As an operation that never
-// returns, each such write would double Porcupine's search, and client-go's retries produce dozens for one key.
+// returns, each such write would double Porcupine's search, and client-go's retries produce many for one key.
 // So the model only records the write as pending, and applies it when a response requires its value. That accepts the
 // same histories, because the write matters only to the next operation on its key, and only deletes share a value.
 
