@@ -10,6 +10,8 @@ use std::{env, fs, io};
 
 const REQUIRE: &str = "CRIBWORK_REQUIRE_CONSOLE";
 const FILES: [&str; 5] = ["index.html", "app.js", "app.css", "icon.svg", "licenses.txt"];
+/// Written by npm and its scripts, and not needed for the bundle. Watching them would rebuild the binary after each check.
+const OUTPUTS: [&str; 4] = ["node_modules", "generated", ".test", "dist"];
 /// Lines of a failed program's output that are shown.
 const OUTPUT_LINES_MAX: usize = 20;
 
@@ -19,14 +21,14 @@ fn watch(path: &Path) {
     println!("cargo::rerun-if-changed={}", path.display());
 }
 
-/// The entries of a directory, without the installed packages.
+/// The entries of a directory, without the [`OUTPUTS`].
 fn sources(directory: &Path) -> io::Result<Vec<DirEntry>> {
     let mut entries = fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?;
-    entries.retain(|entry| entry.file_name() != "node_modules");
+    entries.retain(|entry| OUTPUTS.iter().all(|output| entry.file_name() != *output));
     Ok(entries)
 }
 
-/// Creates a directory, or removes everything but the installed packages from it.
+/// Creates a directory, or removes everything but the [`OUTPUTS`] from it.
 fn clear(directory: &Path) -> io::Result<()> {
     fs::create_dir_all(directory)?;
     sources(directory)?.iter().map(DirEntry::path).try_for_each(|path| match path.is_dir() {

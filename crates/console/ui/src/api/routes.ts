@@ -3,7 +3,7 @@ import { keepSilentLanes } from "../core/lanes";
 import { withQuery, type Query } from "../core/route";
 import { appendSeries } from "../core/series";
 import { change, get, post, type Source } from "./client";
-import type { paths } from "./schema";
+import type { paths } from "../../generated/schema";
 import type { Fault, HeatMap, RangeLog, Schemas, Series, Session } from "./types";
 
 type Reads = {

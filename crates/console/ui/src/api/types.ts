@@ -1,5 +1,5 @@
 // Short names for the types that `npm run types` generates from openapi.json.
-import type { components } from "./schema";
+import type { components } from "../../generated/schema";
 
 export type Schemas = components["schemas"];
 export type Meta = Schemas["Meta"];
