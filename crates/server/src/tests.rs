@@ -6,4 +6,5 @@ mod disk;
 mod garbage;
 mod harness;
 mod inspect;
+mod range_sizes;
 mod single;

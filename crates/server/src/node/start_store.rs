@@ -269,7 +269,7 @@ fn start_heartbeat(
     etcd: &EtcdService,
 ) -> Arc<HeartbeatSender> {
     let Started { multi, pd, ranges, queue, .. } = parts;
-    let sizes = RangeSizes::new(node.engine.clone());
+    let sizes = RangeSizes::new(node.engine.clone(), node.runtime.clone());
     let collector = start_collector(node, parts, &sizes);
     let split_checker = SplitChecker::new(
         multi.clone(),

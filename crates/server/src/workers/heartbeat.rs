@@ -224,7 +224,7 @@ impl HeartbeatSender {
 
     /// Sends one heartbeat. Returns true if the next one must report all ranges.
     async fn send_heartbeat(self: &Arc<Self>, full: bool) -> Result<bool, ServerError> {
-        self.queue_changed_ranges();
+        self.queue_changed_ranges().await;
         let changed = self.parts.queue.take();
         let (request, reported) = self.request(full, &changed);
         match self.parts.pd.heartbeat(request).await {
@@ -468,11 +468,11 @@ impl HeartbeatSender {
         }
     }
 
-    fn queue_changed_ranges(&self) {
+    async fn queue_changed_ranges(&self) {
         let parts = &self.parts;
         let notable_bytes = parts.split_checker.limit_bytes() / 8;
-        let moved =
-            parts.sizes.refresh(&parts.multi.replicas(), parts.runtime.now(), notable_bytes);
+        parts.sizes.refresh(&parts.multi, notable_bytes).await;
+        let moved = parts.sizes.take_changed();
         let (by_size, by_load) =
             (parts.split_checker.take_changed(), parts.load_splitter.take_changed());
         parts.queue.extend(moved.into_iter().chain(by_size).chain(by_load));

@@ -1,16 +1,20 @@
 //! Approximate sizes of the local ranges. They are refreshed a few at a time, recently written ranges first.
+//!
+//! An estimate scans memtables and may read index blocks from disk, so it runs on the blocking pool.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_engine::Engine;
-use cribwork_multiraft::Replica;
-use cribwork_types::{KeyRange, RangeId, namespace};
+use cribwork_multiraft::{MultiRaft, Replica};
+use cribwork_types::{KeyRange, RangeId, Runtime, RuntimeExt, namespace};
 use parking_lot::Mutex;
 
 /// Minimum interval between refreshes.
 const PERIOD: Duration = Duration::from_secs(1);
+/// How long the store heartbeat waits for a refresh. A store whose heartbeats stop for 3 s counts as down.
+const REFRESH_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Every this many refreshes, the store's files are measured and departed ranges are dropped.
 const DISK_EVERY: u64 = 10;
 /// Ranges that each refresh estimates in round-robin order, whether or not they were written.
@@ -28,7 +32,11 @@ const REPORT_BYTES: u64 = 1 << 20;
 /// Sizes of a store's ranges and of its files.
 pub(crate) struct RangeSizes {
     engine: Arc<dyn Engine>,
+    runtime: Arc<dyn Runtime>,
+    /// Never held during a call to the engine, because tasks take it.
     estimates: Mutex<Estimates>,
+    /// Held while estimating, so that an estimate from before a split cannot replace a later one.
+    estimating: Mutex<()>,
 }
 
 #[derive(Default)]
@@ -38,6 +46,8 @@ struct Estimates {
     /// Total size of the store's files.
     used_bytes: u64,
     ranges: BTreeMap<RangeId, Size>,
+    /// The ranges whose size has changed enough to report.
+    changed: BTreeSet<RangeId>,
     /// The round-robin cursor: the last range that it visited.
     cursor: RangeId,
 }
@@ -63,8 +73,13 @@ impl Size {
 }
 
 impl RangeSizes {
-    pub(crate) fn new(engine: Arc<dyn Engine>) -> Arc<Self> {
-        Arc::new(Self { engine, estimates: Mutex::default() })
+    pub(crate) fn new(engine: Arc<dyn Engine>, runtime: Arc<dyn Runtime>) -> Arc<Self> {
+        Arc::new(Self {
+            engine,
+            runtime,
+            estimates: Mutex::default(),
+            estimating: Mutex::default(),
+        })
     }
 
     /// Total size of the store's files, as last measured.
@@ -84,24 +99,46 @@ impl RangeSizes {
         large.map(|(range, _)| *range).collect()
     }
 
-    /// Re-estimates some of `replicas` (ordered by id), at most once per period. Returns the ranges whose size has
-    /// changed enough to report.
+    /// Returns the ranges whose size a refresh has changed enough to report, since the last call.
+    pub(crate) fn take_changed(&self) -> BTreeSet<RangeId> {
+        std::mem::take(&mut self.estimates.lock().changed)
+    }
+
+    /// Re-estimates some ranges, at most once per period. After [`REFRESH_WAIT_MAX`], a refresh that has reached the
+    /// blocking pool continues in the background, and any other is left to the next call.
     ///
-    /// A range is estimated ahead of its turn once `notable_bytes` have been written to it. The threshold exists
-    /// because an estimate scans memtables.
-    pub(crate) fn refresh(
-        &self,
-        replicas: &[Arc<Replica>],
-        now: Duration,
-        notable_bytes: u64,
-    ) -> Vec<RangeId> {
-        let mut estimates = self.estimates.lock();
-        if estimates.refreshed_at.is_some_and(|refreshed_at| now < refreshed_at + PERIOD) {
-            return Vec::new();
+    /// A range is estimated ahead of its turn once `notable_bytes` have been written to it.
+    pub(crate) async fn refresh(self: &Arc<Self>, multi: &MultiRaft, notable_bytes: u64) {
+        let now = self.runtime.now();
+        if self.estimates.lock().refreshed_at.is_some_and(|at| now < at + PERIOD) {
+            return;
         }
+        let (sizes, multi) = (self.clone(), multi.clone());
+        let job = move || sizes.measure_due(&multi.replicas(), now, notable_bytes);
+        let _ = self.runtime.timeout(REFRESH_WAIT_MAX, self.runtime.blocking(job)).await;
+    }
+
+    /// Re-estimates one range immediately, and returns its size.
+    pub(crate) async fn refresh_one(self: &Arc<Self>, replica: &Arc<Replica>) -> u64 {
+        let (sizes, replica) = (self.clone(), replica.clone());
+        let job = move || {
+            let _estimating = sizes.estimating.lock();
+            sizes.measure(&replica);
+            sizes.of(replica.range_id())
+        };
+        self.runtime.blocking(job).await
+    }
+
+    /// One refresh of `replicas`, which are ordered by id.
+    fn measure_due(&self, replicas: &[Arc<Replica>], now: Duration, notable_bytes: u64) {
+        // Behind a stalled disk, waiting refreshes would fill the pool.
+        let Some(_estimating) = self.estimating.try_lock() else { return };
         let here: Vec<&Arc<Replica>> = replicas.iter().filter(|it| has_size(it)).collect();
-        if estimates.refreshes.is_multiple_of(DISK_EVERY) {
-            estimates.used_bytes = self.engine.used_bytes();
+        let measures_files = self.estimates.lock().refreshes.is_multiple_of(DISK_EVERY);
+        let used_bytes = measures_files.then(|| self.engine.used_bytes());
+        let mut estimates = self.estimates.lock();
+        if let Some(used_bytes) = used_bytes {
+            estimates.used_bytes = used_bytes;
             estimates.ranges.retain(|range, _| {
                 here.binary_search_by_key(range, |replica| replica.range_id()).is_ok()
             });
@@ -109,22 +146,20 @@ impl RangeSizes {
         estimates.refreshes += 1;
         estimates.refreshed_at = Some(now);
         let due = due(&mut estimates, &here, notable_bytes);
-        let moved = due.into_iter().filter(|replica| self.measure(&mut estimates, replica));
-        moved.map(|replica| replica.range_id()).collect()
-    }
-
-    /// Re-estimates one range immediately, and returns its size.
-    pub(crate) fn refresh_one(&self, replica: &Arc<Replica>) -> u64 {
-        let mut estimates = self.estimates.lock();
-        self.measure(&mut estimates, replica);
-        estimates.ranges.get(&replica.range_id()).map_or(0, |estimates| estimates.size_bytes)
+        drop(estimates);
+        for replica in due {
+            if self.measure(replica) {
+                self.estimates.lock().changed.insert(replica.range_id());
+            }
+        }
     }
 
     /// Estimates one range. Returns true if the size has changed enough to report.
-    fn measure(&self, estimates: &mut Estimates, replica: &Arc<Replica>) -> bool {
+    fn measure(&self, replica: &Replica) -> bool {
         let written_bytes = replica.written_bytes();
         let range = replica.descriptor();
         let size_bytes = size_bytes(&*self.engine, &range.span);
+        let mut estimates = self.estimates.lock();
         let now = Size {
             size_bytes,
             written_bytes,

@@ -168,7 +168,7 @@ impl SplitChecker {
                 && !replica.descriptor().is_joint()
                 && !namespace::is_namespace_range(&replica.descriptor().span)
                 && !self.failed.lock().contains_key(&range)
-                && self.is_due(&replica)
+                && self.is_due(&replica).await
             {
                 large.extend(self.split(&replica).await);
             }
@@ -176,8 +176,8 @@ impl SplitChecker {
     }
 
     /// True if the range is oversized, unless it is marked unsplittable and its size has changed by at most a quarter.
-    fn is_due(&self, replica: &Arc<Replica>) -> bool {
-        let (range, size) = (replica.range_id(), self.sizes.refresh_one(replica));
+    async fn is_due(&self, replica: &Arc<Replica>) -> bool {
+        let (range, size) = (replica.range_id(), self.sizes.refresh_one(replica).await);
         if size <= self.limit_bytes() {
             self.forget(range);
             return false;

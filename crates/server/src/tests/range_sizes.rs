@@ -1,0 +1,38 @@
+//! Size estimates while the disk is slow.
+
+use std::sync::{Arc, mpsc};
+
+use cribwork_engine::{Engine, MemoryEngine};
+use cribwork_runtime::TokioRuntime;
+use cribwork_testkit::wait_until_blocking;
+use cribwork_types::{Cf, WriteBatch, key};
+use futures::FutureExt;
+
+use super::harness::TestNode;
+use crate::workers::range_sizes::RangeSizes;
+
+#[test]
+fn a_late_estimate_blocks_no_task_and_is_still_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = TestNode::alone(dir.path(), 1);
+    let multi = node.node().multi().unwrap().clone();
+    let replica = multi.replica_for_key(&key::encode(b"k")).unwrap();
+    let (engine, mut batch) = (MemoryEngine::new(), WriteBatch::new());
+    batch.put(Cf::Raw, "k", vec![0; 2 << 20]);
+    engine.write(&batch).unwrap();
+
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let tokio = builder.enable_time().max_blocking_threads(1).build().unwrap();
+    let (release, released) = mpsc::channel::<()>();
+    tokio.spawn_blocking(move || released.recv());
+    let sizes = RangeSizes::new(engine, Arc::new(TokioRuntime::new(tokio.handle().clone())));
+    tokio.block_on(sizes.refresh(&multi, u64::MAX));
+    assert_eq!(sizes.refresh_one(&replica).now_or_never(), None);
+    assert_eq!(sizes.of(replica.range_id()), 0, "the estimates wait for the pool");
+
+    drop(release);
+    wait_until_blocking("the report", || sizes.take_changed().contains(&replica.range_id()));
+    assert!(tokio.block_on(sizes.refresh_one(&replica)) >= 2 << 20);
+    drop((multi, replica));
+    node.shutdown();
+}
