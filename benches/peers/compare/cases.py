@@ -59,15 +59,17 @@ class Case:
     peers: tuple[str, ...] = ()
     # 1 if clients of the etcd API connect to all nodes instead of the leader.
     spread: int = 0
-    # The size of the cluster and of the values, for `api-fill`.
+    # The size of the cluster, for `api-fill` and `sustained`.
     nodes: int = 3
+    # The size of a value, for `api-fill`.
     kib: int = 16
     # `--memory` of the nodes that serve the etcd API, in MiB. 0 leaves the default.
     memory: int = 0
 
     def __str__(self) -> str:
+        written = f"{self.mib:,} MiB, {self.nodes} node{'s' * (self.nodes != 1)}"
         if self.work == FILL:
-            return f"{FILL}, {self.mib:,} MiB, {self.nodes} node{'s' * (self.nodes != 1)}"
+            return f"{FILL}, {written}"
         if self.work == "api-failover":
             return self.work
         if self.work in API:
@@ -76,7 +78,7 @@ class Case:
         ranges = f"{self.ranges:,} range{'s' * (self.ranges != 1)}"
         if self.work == "presplit":
             return f"presplit, {ranges}"
-        size = f"{self.mib:,} MiB" if self.work == "sustained" else ranges
+        size = written if self.work == "sustained" else ranges
         workers = f"{self.workers} worker{'s' * (self.workers != 1)}"
         return f"{self.work}, {workers}, {size}" + (f", {self.rtt} ms" if self.rtt else "")
 
@@ -89,8 +91,8 @@ def parse(text: str) -> Case:
     case = replace(Case(work), **dict(map(_setting, settings)))
     if case.rtt and work in (*API, FILL):
         raise ValueError(f"{work} cannot run with rtt")
-    if case.nodes != Case.nodes and work != FILL:
-        raise ValueError(f"only {FILL} takes nodes")
+    if case.nodes != Case.nodes and work not in (FILL, "sustained"):
+        raise ValueError(f"only {FILL} and sustained take nodes")
     if case.peers and work == FILL:
         raise ValueError(f"{FILL} takes no peers: it compares with the namespace before it is filled")
     for peer in case.peers:

@@ -1,6 +1,8 @@
-"""Three Cribwork nodes under `cribwork workload` or go-ycsb."""
+"""Cribwork nodes under `cribwork workload` or go-ycsb."""
 
+import os
 import shutil
+import sys
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -33,8 +35,8 @@ LAST_SLICES = 3
 class Nodes(Cluster):
     """A cluster whose nodes may advertise other addresses than those they listen on."""
 
-    def __init__(self, directory: Path, binary: str) -> None:
-        super().__init__(directory, binary)
+    def __init__(self, directory: Path, binary: str, count: int) -> None:
+        super().__init__(directory, binary, range(1, count + 1))
         self._advertised = dict(self.addresses)
 
     def advertise(self, addresses: Sequence[str]) -> None:
@@ -55,13 +57,15 @@ class Nodes(Cluster):
 
 @contextmanager
 def _running(binary: str, case: Case, directory: Path) -> Iterator[Nodes]:
-    nodes = Nodes(directory, binary)
+    nodes = Nodes(directory, binary, case.nodes)
     with delayed(list(nodes.addresses.values()), case.rtt, directory) as addresses:
         nodes.advertise(addresses)
         with started(nodes):
             yield nodes
     for store in nodes.addresses:
         shutil.rmtree(directory / f"node{store}")
+    # A disk that discards the freed blocks would otherwise stall the next run.
+    os.sync()
 
 
 @contextmanager
@@ -98,8 +102,13 @@ def _load(nodes: Nodes, case: Case) -> Load:
 def _sustain(nodes: Nodes, case: Case) -> Sample:
     """Write values of 1 KiB at keys that almost never repeat. The cluster splits by size."""
     slices: list[Any] = []
-    while (ops := sum(report["ops"] for report in slices)) < case.mib * 1024:
-        slices.append(nodes.workload("kv", replace(case, ranges=1), SLICE_S, "--keys", 10**8, "--value-size", "1KiB"))
+    ops, rss_mib = 0, 0.0
+    while ops < case.mib * 1024:
+        report = nodes.workload("kv", replace(case, ranges=1), SLICE_S, "--keys", 10**8, "--value-size", "1KiB")
+        slices.append(report)
+        ops, rss_mib = ops + report["ops"], max(map(peak_rss_mib, nodes.pids()))
+        speed = f"{report['ops_per_s']:,.0f}/s, longest stall {report['max_gap_ms']:,.0f} ms"
+        print(f"  {ops // 1024:,} MiB: {speed}, peak RSS {rss_mib:,.0f} MiB", file=sys.stderr)
     last = slices[-LAST_SLICES:]
     return Sample(
         ops=ops,
@@ -110,7 +119,7 @@ def _sustain(nodes: Nodes, case: Case) -> Sample:
         cpu_s=cpu_seconds(nodes.pids()),
         more={
             "longest stall {:,.0f} ms": max(report["max_gap_ms"] for report in slices),
-            "peak RSS {:,.0f} MiB": max(map(peak_rss_mib, nodes.pids())),
+            "peak RSS {:,.0f} MiB": rss_mib,
         },
     )
 

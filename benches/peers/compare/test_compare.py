@@ -31,7 +31,7 @@ def test_a_case_has_settings_and_peers():
         ("get,peers=postgres", "not a peer for get: use etcd"),
         ("transfer,peers=postgres,rtt=2", "postgres cannot run with rtt"),
         ("api-put,rtt=2", "api-put cannot run with rtt"),
-        ("api-put,nodes=1", "only api-fill takes nodes"),
+        ("api-put,nodes=1", "only api-fill and sustained take nodes"),
         ("api-fill,peers=baseline", "api-fill takes no peers"),
     ],
 )
