@@ -3,13 +3,16 @@
 use std::sync::{Arc, mpsc};
 
 use cribwork_engine::{Engine, MemoryEngine};
-use cribwork_runtime::TokioRuntime;
+use cribwork_runtime::{TokioRuntime, tokio_runtime};
 use cribwork_testkit::wait_until_blocking;
-use cribwork_types::{Cf, WriteBatch, key};
+use cribwork_types::{Cf, RuntimeExt, WriteBatch, key};
 use futures::FutureExt;
 
 use super::harness::TestNode;
 use crate::workers::range_sizes::RangeSizes;
+
+/// More than the blocking pool runs at once.
+const STALLED_JOBS: usize = 100;
 
 #[test]
 fn a_late_estimate_blocks_no_task_and_is_still_reported() {
@@ -21,16 +24,20 @@ fn a_late_estimate_blocks_no_task_and_is_still_reported() {
     batch.put(Cf::Raw, "k", vec![0; 2 << 20]);
     engine.write(&batch).unwrap();
 
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    let tokio = builder.enable_time().max_blocking_threads(1).build().unwrap();
-    let (release, released) = mpsc::channel::<()>();
-    tokio.spawn_blocking(move || released.recv());
-    let sizes = RangeSizes::new(engine, Arc::new(TokioRuntime::new(tokio.handle().clone())));
+    let tokio = tokio_runtime(2).unwrap();
+    let runtime = Arc::new(TokioRuntime::new(tokio.handle().clone()));
+    let (releases, waits): (Vec<_>, Vec<_>) =
+        (0..STALLED_JOBS).map(|_| mpsc::channel::<()>()).unzip();
+    for released in waits {
+        // The first poll starts the job if the pool has room.
+        assert_eq!(runtime.blocking(move || released.recv()).now_or_never(), None);
+    }
+    let sizes = RangeSizes::new(engine, runtime);
     tokio.block_on(sizes.refresh(&multi, u64::MAX));
     assert_eq!(sizes.refresh_one(&replica).now_or_never(), None);
     assert_eq!(sizes.of(replica.range_id()), 0, "the estimates wait for the pool");
 
-    drop(release);
+    drop(releases);
     wait_until_blocking("the report", || sizes.take_changed().contains(&replica.range_id()));
     assert!(tokio.block_on(sizes.refresh_one(&replica)) >= 2 << 20);
     drop((multi, replica));

@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 
 /// Minimum interval between refreshes.
 const PERIOD: Duration = Duration::from_secs(1);
-/// How long the store heartbeat waits for a refresh. A store whose heartbeats stop for 3 s counts as down.
-const REFRESH_WAIT_MAX: Duration = Duration::from_secs(1);
+/// How long the store heartbeat waits for a refresh. A later heartbeat reports the result of a slower one.
+const REFRESH_WAIT_MAX: Duration = Duration::from_millis(100);
 /// Every this many refreshes, the store's files are measured and departed ranges are dropped.
 const DISK_EVERY: u64 = 10;
 /// Ranges that each refresh estimates in round-robin order, whether or not they were written.
@@ -42,6 +42,8 @@ pub(crate) struct RangeSizes {
 #[derive(Default)]
 struct Estimates {
     refreshed_at: Option<Duration>,
+    /// At most one refresh is in flight, so that they cannot fill the pool behind a stalled disk.
+    is_refreshing: bool,
     refreshes: u64,
     /// Total size of the store's files.
     used_bytes: u64,
@@ -50,6 +52,17 @@ struct Estimates {
     changed: BTreeSet<RangeId>,
     /// The round-robin cursor: the last range that it visited.
     cursor: RangeId,
+}
+
+impl Estimates {
+    /// Returns false if a refresh is in flight, or began less than a period ago.
+    fn begin_refresh(&mut self, now: Duration) -> bool {
+        if self.is_refreshing || self.refreshed_at.is_some_and(|at| now < at + PERIOD) {
+            return false;
+        }
+        (self.is_refreshing, self.refreshed_at) = (true, Some(now));
+        true
+    }
 }
 
 /// The last estimate of one range.
@@ -104,18 +117,21 @@ impl RangeSizes {
         std::mem::take(&mut self.estimates.lock().changed)
     }
 
-    /// Re-estimates some ranges, at most once per period. After [`REFRESH_WAIT_MAX`], a refresh that has reached the
-    /// blocking pool continues in the background, and any other is left to the next call.
+    /// Re-estimates some ranges, at most once per period. After [`REFRESH_WAIT_MAX`] it continues in the background.
     ///
     /// A range is estimated ahead of its turn once `notable_bytes` have been written to it.
     pub(crate) async fn refresh(self: &Arc<Self>, multi: &MultiRaft, notable_bytes: u64) {
-        let now = self.runtime.now();
-        if self.estimates.lock().refreshed_at.is_some_and(|at| now < at + PERIOD) {
+        if !self.estimates.lock().begin_refresh(self.runtime.now()) {
             return;
         }
         let (sizes, multi) = (self.clone(), multi.clone());
-        let job = move || sizes.measure_due(&multi.replicas(), now, notable_bytes);
-        let _ = self.runtime.timeout(REFRESH_WAIT_MAX, self.runtime.blocking(job)).await;
+        let mut refresh = self.runtime.run_blocking(Box::new(move || {
+            sizes.measure_due(&multi.replicas(), notable_bytes);
+            sizes.estimates.lock().is_refreshing = false;
+        }));
+        if self.runtime.timeout(REFRESH_WAIT_MAX, &mut refresh).await.is_err() {
+            self.runtime.spawn(refresh);
+        }
     }
 
     /// Re-estimates one range immediately, and returns its size.
@@ -130,9 +146,8 @@ impl RangeSizes {
     }
 
     /// One refresh of `replicas`, which are ordered by id.
-    fn measure_due(&self, replicas: &[Arc<Replica>], now: Duration, notable_bytes: u64) {
-        // Behind a stalled disk, waiting refreshes would fill the pool.
-        let Some(_estimating) = self.estimating.try_lock() else { return };
+    fn measure_due(&self, replicas: &[Arc<Replica>], notable_bytes: u64) {
+        let _estimating = self.estimating.lock();
         let here: Vec<&Arc<Replica>> = replicas.iter().filter(|it| has_size(it)).collect();
         let measures_files = self.estimates.lock().refreshes.is_multiple_of(DISK_EVERY);
         let used_bytes = measures_files.then(|| self.engine.used_bytes());
@@ -144,7 +159,6 @@ impl RangeSizes {
             });
         }
         estimates.refreshes += 1;
-        estimates.refreshed_at = Some(now);
         let due = due(&mut estimates, &here, notable_bytes);
         drop(estimates);
         for replica in due {
@@ -218,6 +232,16 @@ mod tests {
     use cribwork_types::{Cf, WriteBatch, key};
 
     use super::*;
+
+    #[test]
+    fn a_refresh_waits_for_the_last_one_and_for_its_period() {
+        let mut estimates = Estimates::default();
+        assert!(estimates.begin_refresh(Duration::ZERO));
+        assert!(!estimates.begin_refresh(5 * PERIOD));
+        estimates.is_refreshing = false;
+        assert!(!estimates.begin_refresh(PERIOD / 2));
+        assert!(estimates.begin_refresh(PERIOD));
+    }
 
     #[test]
     fn a_large_estimate_is_cached_until_it_ages_or_the_bounds_change() {
