@@ -199,6 +199,7 @@ pub(crate) struct Node {
     pub(crate) engine: Arc<HookedEngine>,
     pub(crate) clock: Arc<HybridClock>,
     pub(crate) service: KvService,
+    network: Arc<Network>,
 }
 
 fn descriptor(id: RangeId, span: KeyRange, stores: u64) -> RangeDescriptor {
@@ -303,7 +304,12 @@ impl Node {
         };
         let service = KvService::with_message_limits(parts, messages);
         network.services.lock().insert(store, service.clone());
-        Self { store, multi, engine, clock, service }
+        Self { store, multi, engine, clock, service, network: network.clone() }
+    }
+
+    /// Makes the timestamp oracle continue above `ts`, without the knowledge of this node's clock.
+    pub(crate) fn advance_oracle(&self, ts: u64) {
+        self.network.timestamps.fetch_max(ts - TIMESTAMPS.get(), Ordering::SeqCst);
     }
 
     /// A context that matches the current descriptor of a local range.

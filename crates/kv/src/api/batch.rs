@@ -165,6 +165,7 @@ impl<'c> Dispatcher<'c> {
         if !request.is_small()
             || self.inline_bytes > INLINE_BYTES_MAX
             || self.blocked.contains(&request.ts())
+            || !self.scheduler.is_plausible(request.ts())
         {
             return None;
         }
@@ -180,8 +181,7 @@ impl<'c> Dispatcher<'c> {
         let mut outcome = match target {
             Ok(target) => {
                 let handle = snapshots.handle(target.replica.range_id())?;
-                let snapshot =
-                    scheduler.check_ts(request.ts()).and_then(|()| scheduler.open(&target, handle));
+                let snapshot = scheduler.open(&target, handle);
                 let now_ms = scheduler.clock.now_ms();
                 let step = match snapshot {
                     Ok(snapshot) => scheduler

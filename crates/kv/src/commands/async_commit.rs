@@ -128,7 +128,7 @@ impl Command for CheckSecondaryLocksRequest {
     ) -> Result<CheckSecondaryLocksResponse, Failure> {
         checks::keys(&self.keys)?;
         let start_ts = Timestamp(self.start_version);
-        scheduler.check_written_ts(start_ts)?;
+        scheduler.check_written_ts(start_ts).await?;
         let write =
             scheduler.write(self.context.as_ref(), txn_keys(self.keys.iter()), |snapshot| {
                 all_inside(snapshot.range, &self.keys)?;

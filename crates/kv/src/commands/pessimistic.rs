@@ -345,7 +345,7 @@ impl Command for PessimisticLockRequest {
         let mut params = lock_params(self)?;
         params.lock_ttl_ms = scheduler.capped_ttl_ms(params.start_ts, params.lock_ttl_ms);
         for ts in [params.start_ts, params.for_update_ts, params.min_commit_ts] {
-            scheduler.check_written_ts(ts)?;
+            scheduler.check_written_ts(ts).await?;
         }
         // The request reads the keys at `for_update_ts`, whether or not it keeps the lock.
         scheduler.raise_max_ts(params.for_update_ts).await?;

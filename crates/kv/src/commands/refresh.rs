@@ -89,7 +89,7 @@ impl Command for RefreshRequest {
         let target = scheduler.target(self.context())?;
         let options = options(self.context(), false);
         let to = Timestamp(self.to);
-        scheduler.check_written_ts(to)?;
+        scheduler.check_written_ts(to).await?;
         let reads = self.spans.into_iter().map(|span| read_span(span, to));
         let reads: Vec<ReadSpan> = reads.collect::<Result<_, _>>()?;
         let params = RefreshParams {

@@ -43,8 +43,8 @@ impl Command for CleanupRequest {
     ) -> Result<CleanupResponse, Failure> {
         checks::key(&self.key)?;
         let (start_ts, now) = (Timestamp(self.start_version), Timestamp(self.current_ts));
-        scheduler.check_written_ts(start_ts)?;
-        scheduler.check_ts(now)?;
+        scheduler.check_written_ts(start_ts).await?;
+        scheduler.check_ts(now).await?;
         let locking = txn_keys(std::iter::once(&self.key));
         let write = scheduler.write(self.context.as_ref(), locking, |snapshot| {
             txn_key(snapshot.range, &self.key)?;
@@ -161,8 +161,8 @@ impl Command for CheckTxnStatusRequest {
             force_sync_commit: self.force_sync_commit,
             verify_is_primary: self.verify_is_primary,
         };
-        scheduler.check_written_ts(params.lock_ts)?;
-        scheduler.check_ts(params.current_ts)?;
+        scheduler.check_written_ts(params.lock_ts).await?;
+        scheduler.check_ts(params.current_ts).await?;
         // A pushed lock commits above the caller's snapshot, so that snapshot counts as a read.
         scheduler.raise_max_ts(params.caller_start_ts).await?;
         let write = scheduler.write(self.context.as_ref(), locking, |snapshot| {

@@ -172,9 +172,9 @@ impl Command for PrewriteRequest {
         check_prewrite(&self)?;
         let (context, options) = (self.context.take(), CommitOptions::of(&self));
         let mut params = prewrite_params(self)?;
-        scheduler.check_written_ts(params.start_ts)?;
-        scheduler.check_written_ts(params.min_commit_ts)?;
-        scheduler.check_written_ts(params.for_update_ts)?;
+        scheduler.check_written_ts(params.start_ts).await?;
+        scheduler.check_written_ts(params.min_commit_ts).await?;
+        scheduler.check_written_ts(params.for_update_ts).await?;
         params.lock_ttl_ms = scheduler.capped_ttl_ms(params.start_ts, params.lock_ttl_ms);
         // An existence check is a read that may leave no lock, so it has to raise `max_ts`.
         scheduler.raise_max_ts(params.start_ts).await?;
@@ -273,7 +273,7 @@ impl Command for BatchRollbackRequest {
     ) -> Result<BatchRollbackResponse, Failure> {
         checks::keys(&self.keys)?;
         let start_ts = Timestamp(self.start_version);
-        scheduler.check_written_ts(start_ts)?;
+        scheduler.check_written_ts(start_ts).await?;
         let write =
             scheduler.write(self.context.as_ref(), txn_keys(self.keys.iter()), |snapshot| {
                 all_inside(snapshot.range, &self.keys)?;

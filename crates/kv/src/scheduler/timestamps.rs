@@ -23,6 +23,8 @@ const TS_AHEAD_MAX: Duration = Duration::from_secs(600);
 const AHEAD_UNCHECKED: Duration = Duration::from_secs(1);
 /// How long a lock may outlive the last request of its transaction. A live lock holds back GC in the whole cluster.
 const LOCK_TTL_MAX: Duration = Duration::from_secs(3600);
+/// Milliseconds that a client should back off after the placement driver gave no timestamp.
+const ORACLE_BACKOFF_MS: u64 = 20;
 
 /// Shares one request for a timestamp among the commands that wait for one.
 #[derive(Default)]
@@ -48,26 +50,49 @@ impl SharedOracle {
     }
 }
 
+fn is_within_skew(ts: Timestamp, now_ms: u64) -> bool {
+    ts.physical_ms() <= now_ms + TS_AHEAD_MAX.as_millis() as u64
+}
+
 impl Scheduler {
+    /// True if `ts` passes [`Scheduler::check_ts`] without a request to the placement driver.
+    pub(crate) fn is_plausible(&self, ts: Timestamp) -> bool {
+        ts == Timestamp::MAX || is_within_skew(ts, self.clock.latest_ms())
+    }
+
     /// Refuses a timestamp that the placement driver cannot have allocated. `Timestamp::MAX` means "latest" and passes.
-    pub(crate) fn check_ts(&self, ts: Timestamp) -> Result<(), Failure> {
-        let limit_ms = self.clock.latest_ms() + TS_AHEAD_MAX.as_millis() as u64;
-        match ts == Timestamp::MAX || ts.physical_ms() <= limit_ms {
-            true => Ok(()),
-            false => Err(Failure::Refused(format!(
-                "timestamp {ts} is more than {} s ahead of the cluster's clock",
-                TS_AHEAD_MAX.as_secs()
-            ))),
+    ///
+    /// The local clock alone never causes a refusal. Timestamps may be far ahead of all wall clocks, and a restarted
+    /// node has not seen one yet. client-go would report a refused retry of a successful commit as a failure.
+    pub(crate) async fn check_ts(&self, ts: Timestamp) -> Result<(), Failure> {
+        // Boxed, so that this rare path does not enlarge the future of every command.
+        if self.is_plausible(ts)
+            || is_within_skew(ts, Box::pin(self.oracle_now()).await?.physical_ms())
+        {
+            return Ok(());
         }
+        Err(Failure::Refused(format!(
+            "timestamp {ts} is more than {} s ahead of the cluster's clock",
+            TS_AHEAD_MAX.as_secs()
+        )))
+    }
+
+    /// A new timestamp. Any error is retryable, because it says nothing about the request.
+    async fn oracle_now(&self) -> Result<Timestamp, Failure> {
+        let now = Stage::Admission.wait(pin!(self.oracle.now(&*self.ranges))).await;
+        now.map_err(|failure| match failure {
+            Failure::Region(_) => failure,
+            other => failure::busy(other.into_text(), ORACLE_BACKOFF_MS),
+        })
     }
 
     /// As [`Scheduler::check_ts`], for a timestamp that will be stored. `Timestamp::MAX` is refused.
-    pub(crate) fn check_written_ts(&self, ts: Timestamp) -> Result<(), Failure> {
+    pub(crate) async fn check_written_ts(&self, ts: Timestamp) -> Result<(), Failure> {
         match ts {
             Timestamp::MAX => {
                 Err(Failure::Refused("the maximum timestamp is not allowed here".into()))
             }
-            ts => self.check_ts(ts),
+            ts => self.check_ts(ts).await,
         }
     }
 
@@ -100,13 +125,13 @@ impl Scheduler {
 
     /// Refuses a future timestamp. Contacts the placement driver only if `ts` is ahead of the local clock.
     async fn check_issued(&self, ts: Timestamp) -> Result<(), Failure> {
-        self.check_ts(ts)?;
+        self.check_ts(ts).await?;
         if self.is_current(ts) { Ok(()) } else { self.check_with_oracle(ts).await }
     }
 
     /// Refuses a timestamp that the placement driver has not reached.
     pub(super) async fn check_with_oracle(&self, ts: Timestamp) -> Result<(), Failure> {
-        if Stage::Admission.wait(pin!(self.oracle.now(&*self.ranges))).await? < ts {
+        if self.oracle_now().await? < ts {
             return Err(Failure::Refused(format!("timestamp {ts} is in the future")));
         }
         Ok(())
@@ -114,7 +139,7 @@ impl Scheduler {
 
     /// Refuses a commit in the future, with which every other write of its keys would conflict until then.
     pub(crate) async fn check_commit_ts(&self, ts: Timestamp) -> Result<(), Failure> {
-        self.check_written_ts(ts)?;
+        self.check_written_ts(ts).await?;
         self.check_issued(ts).await
     }
 

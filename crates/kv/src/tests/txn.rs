@@ -372,6 +372,24 @@ async fn no_request_commits_in_the_future() {
     assert_eq!(node.call(commit(&node, ts(10), ts(11), &["a"])).await.error, None);
 }
 
+/// As after a restart, in a cluster whose clocks were once two hours ahead.
+#[tokio::test]
+async fn an_issued_timestamp_passes_however_far_the_clock_is_behind() {
+    let node = Node::single().await;
+    let start = ts(node.clock.now_ms() + 7_200_000);
+    node.advance_oracle(start + 2);
+    let locked = node.call(prewrite(&node, start, vec![mutation(Op::Put, "a", "x")])).await;
+    assert_eq!(locked, PrewriteResponse::default());
+    for attempt in ["first", "repeated"] {
+        let committed = node.call(commit(&node, start, start + 1, &["a"])).await;
+        assert_eq!((committed.error, committed.commit_version), (None, start + 1), "{attempt}");
+    }
+    let get = |version| get(&node, "a", version);
+    assert_eq!(node.call(get(start + 2)).await.value, "x");
+    let refused = node.call(get(start + ts(3_600_000))).await.error.unwrap();
+    assert!(refused.abort.contains("ahead of the cluster's clock"), "{refused:?}");
+}
+
 #[tokio::test]
 async fn a_lock_ends_within_an_hour_of_the_last_request() {
     let node = Node::single().await;
