@@ -135,7 +135,7 @@ impl RocksEngine {
     }
 
     /// Bytes of the keys and values of `range` that are in memtables. RocksDB has an estimate of its
-    /// own, but not in its C interface.
+    /// own, but the Rust binding does not expose it.
     fn memtable_size_bytes(&self, cf: Cf, range: &KeyRange) -> u64 {
         let mut options = within(range);
         options.set_read_tier(ReadTier::Memtable);

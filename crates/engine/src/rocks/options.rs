@@ -18,6 +18,10 @@ const INSERT_HINTS: &str = "memtable_insert_with_hint_prefix_extractor=fixed:9";
 /// For the other column families. After each range deletion, the next read fragments all range tombstones in the
 /// memtable again, at a cost quadratic in the overlapping ones. The memtable is therefore flushed at this many.
 const RANGE_DELETIONS: &str = "memtable_max_range_deletions=256";
+/// Erases the blocks of a deleted file from the block cache. RocksDB caches the index and filter of every file that it
+/// writes, so without this the cache grows with each compaction until it is full. The value is the one that RocksDB
+/// suggests: it stops looking for a file's data blocks once fewer than 5 % of them are found.
+const UNCACHE_DELETED_FILES: &str = "uncache_aggressiveness=300";
 /// Bloom filter bits per key: 1 % false positives.
 const BLOOM_BITS: f64 = 10.0;
 /// Fraction of a memtable used for its bloom filter, if it has one: over 10 bits per row.
@@ -95,7 +99,7 @@ pub(crate) fn families(
             _ => RANGE_DELETIONS,
         };
         let base = Options::default()
-            .get_options_from_string(text)
+            .get_options_from_string(format!("{text};{UNCACHE_DELETED_FILES}"))
             .map_err(|error| EngineError::from_rocks("set options", error))?;
         let family = family(cf, base, options, &cache);
         families.push(ColumnFamilyDescriptor::new(cf.name(), family));
@@ -149,6 +153,8 @@ fn family(cf: Cf, mut family: Options, options: &EngineOptions, cache: &Cache) -
 
 #[cfg(test)]
 mod tests {
+    use std::time::{Duration, Instant};
+
     use cribwork_types::{KeyRange, WriteBatch};
     use rocksdb::perf::{PerfContext, PerfMetric};
 
@@ -183,6 +189,30 @@ mod tests {
         let (raft, state) =
             (comparisons_per_insert(Cf::Raft, entry), comparisons_per_insert(Cf::State, applied));
         assert!(raft < 8 && state < 14, "{raft}, {state}");
+    }
+
+    #[test]
+    fn compactions_do_not_grow_the_block_cache() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = RocksEngine::open(dir.path(), EngineOptions::small()).unwrap();
+        let mut batch = WriteBatch::new();
+        for number in 0..10_000 {
+            batch.put(Cf::Raw, format!("{number:08}"), "value");
+        }
+        let rewrite = || {
+            engine.write(&batch).unwrap();
+            engine.compact(Cf::Raw, &KeyRange::all()).unwrap();
+        };
+        let cached = || engine.statistics().unwrap().block_cache_bytes;
+        rewrite();
+        let first = cached();
+        (0..10).for_each(|_| rewrite());
+        // A background thread releases obsolete files.
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while cached() >= 2 * first {
+            assert!(Instant::now() < deadline, "the cache grew from {first} to {} bytes", cached());
+            std::thread::yield_now();
+        }
     }
 
     #[test]
