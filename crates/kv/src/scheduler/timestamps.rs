@@ -144,9 +144,11 @@ impl Scheduler {
     }
 
     /// The TTL for a lock of `start_ts` whose client requests `ttl_ms`. It expires within [`LOCK_TTL_MAX`] from now.
+    ///
+    /// If the local clock is behind `start_ts`, as it may be after a restart, the limit counts from `start_ts`.
     pub(crate) fn capped_ttl_ms(&self, start_ts: Timestamp, ttl_ms: u64) -> u64 {
-        let latest_ms = self.clock.now_ms() + LOCK_TTL_MAX.as_millis() as u64;
-        ttl_ms.min(latest_ms.saturating_sub(start_ts.physical_ms()))
+        let age_ms = self.clock.now_ms().saturating_sub(start_ts.physical_ms());
+        ttl_ms.min(age_ms + LOCK_TTL_MAX.as_millis() as u64)
     }
 
     /// Raises `max_ts` above the reads of the range's earlier leaders, once for each term and epoch version.

@@ -393,9 +393,24 @@ async fn an_issued_timestamp_passes_however_far_the_clock_is_behind() {
 #[tokio::test]
 async fn a_lock_ends_within_an_hour_of_the_last_request() {
     let node = Node::single().await;
-    let (context, start_ms) = (node.context(LOW), node.clock.now_ms());
-    let start_version = ts(start_ms);
-    let put = prewrite(&node, start_version, vec![mutation(Op::Put, "a", "x")]);
+    let start_ms = node.clock.now_ms();
+    let ttls = longest_ttls_ms(&node, ts(start_ms)).await;
+    let allowed = 3_600_000..=3_600_000 + node.clock.now_ms() - start_ms;
+    assert!(ttls.len() == 2 && ttls.iter().all(|ttl| allowed.contains(ttl)), "{ttls:?}");
+}
+
+#[tokio::test]
+async fn a_clock_that_is_behind_does_not_shorten_a_new_lock() {
+    let node = Node::single().await;
+    let start = ts(node.clock.now_ms() + 7_200_000);
+    node.advance_oracle(start);
+    assert_eq!(longest_ttls_ms(&node, start).await, [3_600_000; 2]);
+}
+
+/// Requests an unlimited TTL with a prewrite, a pessimistic lock and a heartbeat. Returns the TTLs of the two locks.
+async fn longest_ttls_ms(node: &Node, start_version: u64) -> Vec<u64> {
+    let context = node.context(LOW);
+    let put = prewrite(node, start_version, vec![mutation(Op::Put, "a", "x")]);
     assert_eq!(node.call(PrewriteRequest { lock_ttl: u64::MAX, ..put }).await.errors, []);
     let lock = PessimisticLockRequest {
         context: context.clone(),
@@ -419,9 +434,5 @@ async fn a_lock_ends_within_an_hour_of_the_last_request() {
         .call(ScanLockRequest { context, max_version: u64::MAX, ..Default::default() })
         .await
         .locks;
-    let allowed = 3_600_000..=3_600_000 + node.clock.now_ms() - start_ms;
-    assert!(
-        locks.len() == 2 && locks.iter().all(|lock| allowed.contains(&lock.lock_ttl)),
-        "{locks:?}"
-    );
+    locks.iter().map(|lock| lock.lock_ttl).collect()
 }
