@@ -19,8 +19,8 @@ const INSERT_HINTS: &str = "memtable_insert_with_hint_prefix_extractor=fixed:9";
 /// memtable again, at a cost quadratic in the overlapping ones. The memtable is therefore flushed at this many.
 const RANGE_DELETIONS: &str = "memtable_max_range_deletions=256";
 /// Erases the blocks of a deleted file from the block cache. RocksDB caches the index and filter of every file that it
-/// writes, so without this the cache grows with each compaction until it is full. The value is the one that RocksDB
-/// suggests: it stops looking for a file's data blocks once fewer than 5 % of them are found.
+/// writes, so without this the cache grows with each compaction until it is full. At 300, RocksDB's planned default,
+/// it stops looking for a file's data blocks once fewer than 5 % of them are found.
 const UNCACHE_DELETED_FILES: &str = "uncache_aggressiveness=300";
 /// Bloom filter bits per key: 1 % false positives.
 const BLOOM_BITS: f64 = 10.0;
