@@ -343,12 +343,13 @@ impl Command for PessimisticLockRequest {
         let until = scheduler.runtime.now() + wait_limit(self.wait_timeout);
         let context = self.context.take();
         let mut params = lock_params(self)?;
-        params.lock_ttl_ms = scheduler.capped_ttl_ms(params.start_ts, params.lock_ttl_ms);
         for ts in [params.start_ts, params.for_update_ts, params.min_commit_ts] {
             scheduler.check_written_ts(ts).await?;
         }
         // The request reads the keys at `for_update_ts`, whether or not it keeps the lock.
         scheduler.raise_max_ts(params.for_update_ts).await?;
+        // After the checks, which may have advanced the clock.
+        params.lock_ttl_ms = scheduler.capped_ttl_ms(params.start_ts, params.lock_ttl_ms);
         match acquire(scheduler, context.as_ref(), &params, origin, until).await {
             Ok(keys) => Ok(lock_response(&params, keys)),
             Err(Failure::Key(error)) if params.with_conflict && origin.dialect.is_tikv() => {

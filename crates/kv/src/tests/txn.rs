@@ -393,9 +393,10 @@ async fn an_issued_timestamp_passes_however_far_the_clock_is_behind() {
 #[tokio::test]
 async fn a_lock_ends_within_an_hour_of_the_last_request() {
     let node = Node::single().await;
-    let start_ms = node.clock.now_ms();
+    // A TTL counts from the start timestamp, so it includes the transaction's age.
+    let start_ms = node.clock.now_ms() - 7_200_000;
     let ttls = longest_ttls_ms(&node, ts(start_ms)).await;
-    let allowed = 3_600_000..=3_600_000 + node.clock.now_ms() - start_ms;
+    let allowed = 10_800_000..=3_600_000 + node.clock.now_ms() - start_ms;
     assert!(ttls.len() == 2 && ttls.iter().all(|ttl| allowed.contains(ttl)), "{ttls:?}");
 }
 
