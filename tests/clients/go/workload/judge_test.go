@@ -56,12 +56,17 @@ func judgeTransactions(t *testing.T, c *cluster.Cluster, m mode, entries map[str
 		}
 	}
 
-	// Garbage collection must get past whatever the dead clients have left behind.
+	// Garbage collection must remove the locks of the dead clients. That may grant a new lock to a request of theirs
+	// that still waits on the server, so only the earlier locks count.
+	before, err := client.Locks(store, "a", "z")
+	require.NoError(t, err)
 	_, err = store.GC(t.Context(), timestamp)
 	require.NoError(t, err)
-	locked, err := client.LockedKeys(store, "a", "z")
+	after, err := client.Locks(store, "a", "z")
 	require.NoError(t, err)
-	assert.Empty(t, locked, "locks that outlive garbage collection")
+	for _, lock := range after {
+		assert.NotContains(t, before, lock, "a lock outlived garbage collection")
+	}
 }
 
 func judgeHistory(t *testing.T, dir, workload string, entries []history.Entry, finals []history.Operation) {

@@ -13,9 +13,25 @@ import (
 
 // LockedKeys lists the locked keys of [start, end) without resolving their locks.
 func LockedKeys(store *txnkv.Client, start, end string) ([]string, error) {
+	locks, err := Locks(store, start, end)
+	var keys []string
+	for _, lock := range locks {
+		keys = append(keys, lock.Key)
+	}
+	return keys, err
+}
+
+// Lock identifies one transaction's lock on a key.
+type Lock struct {
+	Key     string
+	StartTS uint64
+}
+
+// Locks lists the locks in [start, end).
+func Locks(store *txnkv.Client, start, end string) ([]Lock, error) {
 	const backoffMillis = 60_000
 	backoff := tikv.NewBackofferWithVars(context.Background(), backoffMillis, nil)
-	var keys []string
+	var locks []Lock
 	for start < end {
 		location, err := store.GetRegionCache().LocateKey(backoff, []byte(start))
 		if err != nil {
@@ -41,9 +57,9 @@ func LockedKeys(store *txnkv.Client, start, end string) ([]string, error) {
 			return nil, fmt.Errorf("ScanLock: %v", found.Error)
 		}
 		for _, lock := range found.Locks {
-			keys = append(keys, string(lock.Key))
+			locks = append(locks, Lock{Key: string(lock.Key), StartTS: lock.LockVersion})
 		}
 		start = upTo
 	}
-	return keys, nil
+	return locks, nil
 }
