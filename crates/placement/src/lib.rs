@@ -59,7 +59,7 @@ pub use schedulers::{
     PLACEMENT_MEMBERS_MAX, PLACEMENT_MEMBERS_MIN, REPAIR, REPLICA_BALANCE, SCATTER, Step,
     StoreNote, ZONE_SPREAD, balance_leaders, decommissioned_stores, explain_leader, explain_range,
     explain_store, next_step, placement_leader_transfer, placement_members, replace_inconsistent,
-    scatter, schedule,
+    scatter, schedule, schedule_during_restarts,
 };
 pub use time::{
     Batch, CheckedClock, ClusterClock, ClusterTime, PHYSICAL_LIMIT_MS, Tso, TsoError, WINDOW_MS,

@@ -394,6 +394,8 @@ bugs! {
     InspectionIsActivity = "inspection-is-activity",
     /// A leadership transfer stops midway when its caller is cancelled.
     TransferCancelled = "transfer-cancelled",
+    /// Leaders are scheduled onto a restarted store before its clients have reconnected.
+    LeadersReturnEarly = "leaders-return-early",
 }
 
 #[cfg(feature = "seeded-bugs")]

@@ -13,12 +13,18 @@ use crate::lease::support::{Support, SupportHeartbeat};
 /// Version 1 has no support fields.
 const VERSION: u8 = 2;
 
+/// How long clients may take to reconnect to a restarted store. client-go waits up to 3.6 s between two dials, and up
+/// to 2 s between two attempts to open its stream.
+const RECONNECT_PERIOD: Duration = Duration::from_secs(6);
+
 #[derive(Clone, Copy, Debug)]
 struct Peer {
     received_at: Duration,
     /// See [`Liveness::last_message`].
     last_message: Option<Duration>,
     incarnation: u64,
+    /// When the first heartbeat of this incarnation arrived, if an earlier incarnation was known.
+    restarted_at: Option<Duration>,
 }
 
 /// This store's view of which peers are live.
@@ -63,8 +69,14 @@ impl Liveness {
         reader.finish()?;
         support.receive(from, incarnation, heartbeat);
         let was = self.incarnation(from);
+        let received_at = self.clock.now();
+        let restarted_at =
+            self.peers.get(&from).and_then(|known| match known.incarnation == incarnation {
+                true => known.restarted_at,
+                false => Some(received_at),
+            });
         self.peers
-            .insert(from, Peer { received_at: self.clock.now(), last_message: None, incarnation });
+            .insert(from, Peer { received_at, last_message: None, incarnation, restarted_at });
         Ok(was != Some(incarnation))
     }
 
@@ -81,6 +93,12 @@ impl Liveness {
     /// comes later, because the kernel first frees the process's memory.
     pub(crate) fn last_message(&self, peer: StoreId) -> Option<Duration> {
         self.peers.get(&peer)?.last_message
+    }
+
+    /// True if `peer` has stopped or restarted within the last [`RECONNECT_PERIOD`].
+    pub(crate) fn is_restarting(&self, peer: StoreId) -> bool {
+        let since = self.peers.get(&peer).and_then(|it| it.last_message.max(it.restarted_at));
+        since.is_some_and(|since| self.clock.now() < since + RECONNECT_PERIOD)
     }
 
     /// Discounts a `gap` between two ticks in which this process was stopped or starved. Missing heartbeats in that

@@ -19,7 +19,7 @@ const TRANSFERS_TIMEOUT: Duration = Duration::from_secs(10);
 const QUIESCED_TRANSFERS_MAX: Duration = Duration::from_secs(2);
 
 /// Transfers one leadership to the first voter that accepts it. The order of the targets varies by range, to spread
-/// this node's leaderships.
+/// this node's leaderships. Stores that have just restarted come last, because clients may not reach them yet.
 async fn transfer_away(replica: &Arc<Replica>) {
     let descriptor = replica.descriptor();
     let mut targets: Vec<StoreId> = descriptor
@@ -30,7 +30,8 @@ async fn transfer_away(replica: &Arc<Replica>) {
         .collect();
     let others = targets.clone();
     targets.sort_by_key(|store| {
-        deferred_follower::place(descriptor.id, *store, others.iter().copied())
+        let place = deferred_follower::place(descriptor.id, *store, others.iter().copied());
+        (replica.context().liveness.is_restarting(*store), place)
     });
     for store in targets {
         if replica.transfer_leader(store).await.is_ok() {

@@ -263,6 +263,33 @@ async fn a_shutdown_picks_transfer_targets_by_range() {
     .await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_avoids_a_store_for_six_seconds_after_its_restart() {
+    let [first, second, third] = stores();
+    let members = descriptor_on(&[first, third, second]);
+    let mut cluster = Cluster::start_with(|_| {}, vec![members]).await;
+    cluster.put(RANGE, "k", "v").await;
+    let [leader, follower] = [first, second].map(|it| cluster.nodes[&it].multi.clone());
+    wait_until("liveness", || {
+        stores().iter().all(|it| leader.store_is_live(*it) && follower.store_is_live(*it))
+    })
+    .await;
+    assert!(!leader.store_is_restarting(third), "a first start is no restart");
+
+    let engine = cluster.kill(third);
+    wait_until("the store to be down", || !leader.store_is_live(third)).await;
+    cluster.boot(third, engine);
+    let restarted = Instant::now();
+    wait_until("its return", || leader.store_is_live(third) && follower.store_is_live(third)).await;
+    leader.shutdown().await;
+    let leads = |store| cluster.replica(store, RANGE).unwrap().leader().is_self;
+    wait_until("another leader", || leads(second) || leads(third)).await;
+    assert!(leads(second));
+
+    wait_until("the period to end", || !follower.store_is_restarting(third)).await;
+    assert_eq!(restarted.elapsed().as_secs(), 6);
+}
+
 /// Streams of appends are numbered, and the numbers start over with the process.
 #[tokio::test(start_paused = true)]
 async fn a_restarted_node_can_lead_again() {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cribwork_placement::{
-    Candidate, Decision, SCATTER, explain_range, explain_store, placement_members,
+    Candidate, Decision, LEADER_BALANCE, SCATTER, explain_range, explain_store, placement_members,
     replace_inconsistent,
 };
 use cribwork_proto::cribwork::admin::{CandidateInfo, DecisionInfo, ExplainResponse};
@@ -53,6 +53,11 @@ impl PlacementDriver {
                     &replace_inconsistent(&view, &policy, found, replaces),
                 ));
             }
+            let has_replica = |store: &StoreId| {
+                view.range(range).is_some_and(|it| it.descriptor.replica_on(*store).is_some())
+            };
+            let restarting = self.restarting_stores(state).into_iter().filter(has_replica);
+            decisions.extend(restarting.map(|store| about_restart(store, wall_ms)));
             if state.scattering.moves(range) {
                 let summary =
                     "is being scattered: the balance schedulers skip it until that is done";
@@ -81,6 +86,9 @@ impl PlacementDriver {
                 summary: note.summary,
                 ..DecisionInfo::default()
             }));
+            if self.restarting_stores(state).contains(&store) {
+                decisions.push(about_restart(store, wall_ms));
+            }
             known.then_some(decisions)
         })?;
         let decisions = decisions.ok_or_else(|| ServerError::NotFound(format!("store {store}")))?;
@@ -146,6 +154,11 @@ impl LeaderState {
         };
         running.map(info).collect()
     }
+}
+
+fn about_restart(store: StoreId, time_ms: u64) -> DecisionInfo {
+    let why = "leadership transfers to it wait until clients have had time to reconnect";
+    about(LEADER_BALANCE, format!("store {store} has just stopped or restarted: {why}"), time_ms)
 }
 
 fn about(scheduler: &str, summary: String, time_ms: u64) -> DecisionInfo {

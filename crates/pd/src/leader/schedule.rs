@@ -7,10 +7,10 @@ use std::time::Duration;
 use cribwork_multiraft::Replica;
 use cribwork_placement::{
     ClusterView, Decision, Operator, PlacementPolicy, RangeView, StoreState, StoreView,
-    decommissioned_stores, placement_leader_transfer, placement_members, schedule,
+    decommissioned_stores, placement_leader_transfer, placement_members, schedule_during_restarts,
 };
 use cribwork_rpc::{ServerError, StoreInfo};
-use cribwork_types::{RangeId, StoreId};
+use cribwork_types::{RangeId, StoreId, mutant};
 
 use super::PlacementDriver;
 use super::meta_storage;
@@ -97,7 +97,12 @@ impl LeaderState {
 
     /// Runs one pass: advances the running operators and starts new ones. Returns the steps to send, and the stores
     /// whose decommissioning is complete.
-    fn run_pass(&mut self, now: Duration, wall_ms: u64) -> (Vec<StepRequest>, Vec<StoreId>) {
+    fn run_pass(
+        &mut self,
+        restarting: &BTreeSet<StoreId>,
+        now: Duration,
+        wall_ms: u64,
+    ) -> (Vec<StepRequest>, Vec<StoreId>) {
         let policy = self.policy();
         let mut view = self.view(now);
         let mut requests = self.advance(&view, &policy, now, wall_ms, false);
@@ -111,13 +116,14 @@ impl LeaderState {
         decisions.extend(self.replace_inconsistent(&mut view, &policy));
         // Requested scatters come before routine scheduling, but leave half of the operator budget to repairs.
         decisions.extend(self.scatter(&mut view, &policy, now));
-        let planned = schedule(&view, &policy).into_iter();
+        let planned = schedule_during_restarts(&view, &policy, restarting).into_iter();
         decisions.extend(planned.filter(|decision| !self.scattering.forbids(decision)));
         for decision in decisions {
             self.begin(decision, now, wall_ms);
         }
         requests.extend(self.advance(&view, &policy, now, wall_ms, true));
-        let quiet = self.operators.is_empty() && self.cool_downs.is_empty();
+        let quiet =
+            self.operators.is_empty() && self.cool_downs.is_empty() && restarting.is_empty();
         self.schedule_at = now + if quiet { IDLE_PERIOD } else { PERIOD };
         let mut decommissioned = decommissioned_stores(&view);
         let holds =
@@ -188,7 +194,7 @@ impl PlacementDriver {
                 if let Some(group_replica) = &group_replica {
                     state.update_group(group_replica, now);
                 }
-                let outcome = state.run_pass(now, wall_ms);
+                let outcome = state.run_pass(&self.restarting_stores(state), now, wall_ms);
                 metrics.slow_disks.set(state.slow_disks.count(now) as i64);
                 metrics.differing_replaced.inc_by(std::mem::take(&mut state.replacements));
                 outcome
@@ -201,6 +207,19 @@ impl PlacementDriver {
                 self.log_failure(&format!("cannot mark store {store} as decommissioned"), &error);
             }
         }
+    }
+
+    /// The stores that get no leaders for now, because their clients may not have reconnected.
+    pub(super) fn restarting_stores(&self, state: &LeaderState) -> BTreeSet<StoreId> {
+        let (stores, multi) = (state.stores.keys().copied(), &self.parts().multi);
+        stores.filter(|it| multi.store_is_restarting(*it) && !mutant!(LeadersReturnEarly)).collect()
+    }
+
+    /// The operators in flight, each with the name of its scheduler. Empty unless this node is the placement leader.
+    pub fn operators(&self) -> Vec<(&'static str, Operator)> {
+        let state = self.inner.state.lock();
+        let running = state.iter().flat_map(|state| &state.operators);
+        running.map(|it| (it.scheduler, it.operator)).collect()
     }
 
     /// Persists a store's administrative state.

@@ -43,6 +43,6 @@ pub use placement_group::{
 pub use repair::REPAIR;
 pub use replica_balance::REPLICA_BALANCE;
 pub use scatter::{SCATTER, scatter};
-pub use schedule::{StoreNote, explain_range, explain_store, schedule};
+pub use schedule::{StoreNote, explain_range, explain_store, schedule, schedule_during_restarts};
 pub use steps::{Step, next_step};
 pub use zones::ZONE_SPREAD;

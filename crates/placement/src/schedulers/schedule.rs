@@ -1,5 +1,8 @@
 //! Runs all schedulers in priority order, and collects their explanations for a range or a store.
 
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
 use cribwork_types::{RangeId, StoreId};
 
 use crate::cluster::{DISK_FULL, DISK_SLOW};
@@ -19,12 +22,26 @@ use crate::{
 /// balance follows, with what is left of the operator budget. Hot range scheduling runs only if there is nothing else
 /// to do.
 pub fn schedule(view: &ClusterView, policy: &PlacementPolicy) -> Vec<Decision> {
+    schedule_during_restarts(view, policy, &BTreeSet::new())
+}
+
+/// As [`schedule`], but drain, leader balance and hot range scheduling move no leaders to the `restarting` stores,
+/// whose clients may not have reconnected yet.
+pub fn schedule_during_restarts(
+    view: &ClusterView,
+    policy: &PlacementPolicy,
+    restarting: &BTreeSet<StoreId>,
+) -> Vec<Decision> {
     let mut view = view.clone();
     let mut decisions = Vec::new();
     let repairs = repair::schedule(&mut ReplicaLedger::new(&view, policy));
     let no_repairs = repairs.is_empty();
     accept(&mut view, &mut decisions, repairs);
-    let drains = drain::schedule(&view, policy);
+    let mut drains = drain::schedule(&without_targets(&view, policy, restarting), policy);
+    let candidates = drains.iter_mut().flat_map(|decision| &mut decision.candidates);
+    for candidate in candidates.filter(|it| restarting.contains(&it.store)) {
+        candidate.rejected_because = Some("has just stopped or restarted".to_owned());
+    }
     accept(&mut view, &mut decisions, drains);
     let spreads = zones::schedule(&mut ReplicaLedger::new(&view, policy));
     accept(&mut view, &mut decisions, spreads);
@@ -34,11 +51,26 @@ pub fn schedule(view: &ClusterView, policy: &PlacementPolicy) -> Vec<Decision> {
         let merges = merge::schedule(&view, policy);
         accept(&mut view, &mut decisions, merges);
     }
+    let view = without_targets(&view, policy, restarting);
     decisions.extend(balance_leaders(&view, &policy.leaders));
     if decisions.is_empty() {
         decisions = hot::schedule(&view, policy);
     }
     decisions
+}
+
+/// The view without those of `stores` that could receive leaders. The others stay, because their leaders may have to be
+/// evicted.
+fn without_targets<'a>(
+    view: &'a ClusterView,
+    policy: &PlacementPolicy,
+    stores: &BTreeSet<StoreId>,
+) -> Cow<'a, ClusterView> {
+    let mut view = Cow::Borrowed(view);
+    if !stores.is_empty() {
+        view.to_mut().stores.retain(|it| !(stores.contains(&it.id) && it.keeps_leaders(policy)));
+    }
+    view
 }
 
 fn accept(view: &mut ClusterView, decisions: &mut Vec<Decision>, planned: Vec<Decision>) {

@@ -10,6 +10,7 @@ mod inconsistent;
 mod joins;
 mod merges;
 mod model;
+mod restarts;
 mod scatters;
 mod settle;
 mod steps;

@@ -10,6 +10,7 @@ use cribwork_multiraft::{Replica, SavedVote, has_open_split, stored_logs, tombst
 use cribwork_types::{KeyRange, RangeEpoch, RangeId, ReplicaDescriptor, ReplicaId, StoreId};
 
 use super::inspection::Inspections;
+use super::restarts::Restarts;
 use crate::cluster::Cluster;
 use crate::cluster::host::Host;
 use crate::recorder::Recorder;
@@ -19,7 +20,7 @@ use crate::report::Found;
 const NOTE_PERIOD: Duration = Duration::from_secs(1);
 /// Interval between checks of the Raft logs on disk.
 const LOG_PERIOD: Duration = Duration::from_millis(250);
-/// Interval between checks for lease reads during an unapplied split.
+/// Interval between checks for lease reads during an unapplied split, and of new operators.
 const SPLIT_PERIOD: Duration = Duration::from_millis(20);
 /// How long a leader may stay in a leadership transfer: twice `raft.transfer-timeout`.
 const TRANSFER_MAX: Duration = Duration::from_secs(2);
@@ -70,6 +71,8 @@ pub(crate) struct InvariantChecker {
     /// The last term in which a range was served, and how far its leader had applied.
     served: BTreeMap<RangeId, (u64, u64)>,
     seen: BTreeMap<(usize, RangeId, ReplicaId), ReplicaState>,
+    /// By host and incarnation.
+    restarts: BTreeMap<(usize, u64), Restarts>,
     pub(crate) found: Vec<Found>,
 }
 
@@ -118,6 +121,10 @@ impl InvariantChecker {
             }
             if splits {
                 self.check_split_fence(number, &host, now, &leases);
+                let restarts = self.restarts.entry((number, host.incarnation())).or_default();
+                if let Some(flaw) = restarts.check(&host, now) {
+                    self.found("restarts", format!("{now:?}: {flaw}"));
+                }
             }
         }
         self.check_lease_exclusivity(now, &leases);

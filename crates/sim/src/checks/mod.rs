@@ -2,8 +2,10 @@
 //!
 //! - `invariants`: Raft and lease invariants, checked throughout a run.
 //! - `inspection`: what the console would show of each replica, as part of those invariants.
+//! - `restarts`: leaders do not return to a restarted store too early, also as part of them.
 //! - `final_state`: convergence of the replicas, and the history checkers, at the end.
 
 pub(crate) mod final_state;
 mod inspection;
 pub(crate) mod invariants;
+mod restarts;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cribwork_multiraft::MultiRaft;
+use cribwork_placement::Operator;
 use cribwork_server::{
     Config, EtcdConfig, ExtraConfig, Node, NodeOptions, RaftConfig, RunningNode,
 };
@@ -171,6 +172,12 @@ impl Host {
     /// The node's Raft groups, once it has joined the cluster.
     pub(crate) fn multi(&self) -> Option<MultiRaft> {
         self.incarnation.lock().node.as_ref()?.multi()
+    }
+
+    /// The operators in flight and their schedulers, if the node is the placement leader.
+    pub(crate) fn operators(&self) -> Vec<(&'static str, Operator)> {
+        let driver = self.incarnation.lock().node.as_ref().and_then(|it| it.place());
+        driver.map(|it| it.operators()).unwrap_or_default()
     }
 
     /// The node's store id, once it has joined the cluster.
