@@ -1,6 +1,7 @@
 //! Store liveness: one small heartbeat per pair of stores and period, which replaces the heartbeats of thousands of
 //! idle groups.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -31,6 +32,8 @@ struct Peer {
 pub(crate) struct Liveness {
     store: StoreId,
     incarnation: u64,
+    /// When this process opened the store, unless the store was new.
+    restarted_at: OnceLock<Duration>,
     timeout: Duration,
     peers: DashMap<StoreId, Peer>,
     clock: std::sync::Arc<dyn cribwork_types::Runtime>,
@@ -43,7 +46,14 @@ impl Liveness {
         timeout: Duration,
         clock: std::sync::Arc<dyn cribwork_types::Runtime>,
     ) -> Self {
-        Self { store, incarnation, timeout, peers: DashMap::new(), clock }
+        Self {
+            store,
+            incarnation,
+            restarted_at: OnceLock::new(),
+            timeout,
+            peers: DashMap::new(),
+            clock,
+        }
     }
 
     /// Encodes this store's heartbeat: `version u8, incarnation u64`, followed by the support fields.
@@ -95,9 +105,17 @@ impl Liveness {
         self.peers.get(&peer)?.last_message
     }
 
-    /// True if `peer` has stopped or restarted within the last [`RECONNECT_PERIOD`].
-    pub(crate) fn is_restarting(&self, peer: StoreId) -> bool {
-        let since = self.peers.get(&peer).and_then(|it| it.last_message.max(it.restarted_at));
+    /// Records that an earlier process has served this store.
+    pub(crate) fn note_own_restart(&self) {
+        self.restarted_at.get_or_init(|| self.clock.now());
+    }
+
+    /// True if `store` has stopped or restarted within the last [`RECONNECT_PERIOD`].
+    pub(crate) fn is_restarting(&self, store: StoreId) -> bool {
+        let since = match store == self.store {
+            true => self.restarted_at.get().copied(),
+            false => self.peers.get(&store).and_then(|it| it.last_message.max(it.restarted_at)),
+        };
         since.is_some_and(|since| self.clock.now() < since + RECONNECT_PERIOD)
     }
 

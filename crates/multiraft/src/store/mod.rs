@@ -109,7 +109,7 @@ impl MultiRaft {
         self.node.context.liveness.is_live(store)
     }
 
-    /// True if the peer `store` has stopped or restarted so recently that its clients may not have reconnected. Leaders
+    /// True if `store` has stopped or restarted so recently that its clients may not have reconnected. Leaders
     /// should not move there yet: after a failed send, client-go reports even a write conflict as undetermined.
     pub fn store_is_restarting(&self, store: StoreId) -> bool {
         self.node.context.liveness.is_restarting(store)

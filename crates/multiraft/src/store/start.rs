@@ -78,7 +78,11 @@ impl MultiRaft {
         // (measured).
         node.context.runtime.spawn(Box::pin(task::run(node.applier.clone(), jobs)));
         removed.iter().for_each(|replica| node.applier.remove(replica));
-        Ok(Self { node })
+        let multi = Self { node };
+        if !multi.replicas().is_empty() {
+            multi.node.context.liveness.note_own_restart();
+        }
+        Ok(multi)
     }
 
     /// Connects the groups to the other nodes and starts the ticker.

@@ -274,11 +274,15 @@ async fn a_shutdown_avoids_a_store_for_six_seconds_after_its_restart() {
         stores().iter().all(|it| leader.store_is_live(*it) && follower.store_is_live(*it))
     })
     .await;
-    assert!(!leader.store_is_restarting(third), "a first start is no restart");
+    assert!(
+        !stores().iter().any(|it| leader.store_is_restarting(*it)),
+        "a first start is no restart"
+    );
 
     let engine = cluster.kill(third);
     wait_until("the store to be down", || !leader.store_is_live(third)).await;
     cluster.boot(third, engine);
+    assert!(cluster.nodes[&third].multi.store_is_restarting(third), "it may lead placement");
     let restarted = Instant::now();
     wait_until("its return", || leader.store_is_live(third) && follower.store_is_live(third)).await;
     leader.shutdown().await;

@@ -1,10 +1,11 @@
 //! `cribwork explain`: the recent decisions about a range or store, and what each scheduler would do now.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cribwork_placement::{
-    Candidate, Decision, LEADER_BALANCE, SCATTER, explain_range, explain_store, placement_members,
-    replace_inconsistent,
+    Candidate, Decision, LEADER_BALANCE, Operator, SCATTER, explain_range, explain_store,
+    placement_members, replace_inconsistent,
 };
 use cribwork_proto::cribwork::admin::{CandidateInfo, DecisionInfo, ExplainResponse};
 use cribwork_rpc::ServerError;
@@ -35,7 +36,13 @@ impl PlacementDriver {
                 _ => explain_range(&view, &policy, range),
             };
             let known = !thoughts.is_empty();
-            decisions.extend(thoughts.iter().map(|it| decision(wall_ms, it)));
+            let restarting = self.restarting_stores(state);
+            decisions.extend(
+                thoughts
+                    .iter()
+                    .filter(|it| !is_delayed(it, &restarting))
+                    .map(|it| decision(wall_ms, it)),
+            );
             if view
                 .range(range)
                 .is_some_and(|it| namespace::is_namespace_range(&it.descriptor.span))
@@ -56,7 +63,7 @@ impl PlacementDriver {
             let has_replica = |store: &StoreId| {
                 view.range(range).is_some_and(|it| it.descriptor.replica_on(*store).is_some())
             };
-            let restarting = self.restarting_stores(state).into_iter().filter(has_replica);
+            let restarting = restarting.into_iter().filter(has_replica);
             decisions.extend(restarting.map(|store| about_restart(store, wall_ms)));
             if state.scattering.moves(range) {
                 let summary =
@@ -154,6 +161,11 @@ impl LeaderState {
         };
         running.map(info).collect()
     }
+}
+
+/// True for a leadership transfer to one of the `restarting` stores.
+fn is_delayed(decision: &Decision, restarting: &BTreeSet<StoreId>) -> bool {
+    matches!(decision.operator, Some(Operator::TransferLeader { to, .. }) if restarting.contains(&to))
 }
 
 fn about_restart(store: StoreId, time_ms: u64) -> DecisionInfo {

@@ -55,6 +55,10 @@ pub fn schedule_during_restarts(
     decisions.extend(balance_leaders(&view, &policy.leaders));
     if decisions.is_empty() {
         decisions = hot::schedule(&view, policy);
+        // Replica balance might undo a replica move that was planned without some of the stores.
+        let is_transfer =
+            |it: &Decision| matches!(it.operator, Some(Operator::TransferLeader { .. }));
+        decisions.retain(|it| restarting.is_empty() || is_transfer(it));
     }
     decisions
 }

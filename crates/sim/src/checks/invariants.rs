@@ -71,8 +71,8 @@ pub(crate) struct InvariantChecker {
     /// The last term in which a range was served, and how far its leader had applied.
     served: BTreeMap<RangeId, (u64, u64)>,
     seen: BTreeMap<(usize, RangeId, ReplicaId), ReplicaState>,
-    /// By host and incarnation.
-    restarts: BTreeMap<(usize, u64), Restarts>,
+    /// By host.
+    restarts: BTreeMap<usize, Restarts>,
     pub(crate) found: Vec<Found>,
 }
 
@@ -121,7 +121,7 @@ impl InvariantChecker {
             }
             if splits {
                 self.check_split_fence(number, &host, now, &leases);
-                let restarts = self.restarts.entry((number, host.incarnation())).or_default();
+                let restarts = self.restarts.entry(number).or_default();
                 if let Some(flaw) = restarts.check(&host, now) {
                     self.found("restarts", format!("{now:?}: {flaw}"));
                 }
