@@ -108,6 +108,7 @@ class Gate:
             self.stop(store)
             self.start(store, binary)
             self.cluster.ask("drain", store, "--undo")
+            self.cluster.wait_until_leading(store)
 
     def mixed(self) -> None:
         """Nodes 1 and 2 run the new build, and node 3 the old one."""

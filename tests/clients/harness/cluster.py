@@ -81,6 +81,10 @@ class Cluster:
         wait_for("the nodes to be ready", lambda: all(map(self._is_ready, self.nodes)))
         wait_for("every range to have a leader", lambda: self.ask("status")["leaderless"] == 0)
 
+    def wait_until_leading(self, store: int) -> None:
+        """Wait until a store leads a range, which takes several seconds after a restart."""
+        wait_for(f"store {store} to lead", lambda: any(it["leader_store"] == store for it in self.ask("ranges")))
+
     def verify_replicas(self) -> None:
         """Fail if the replicas of a range differ."""
 

@@ -69,6 +69,7 @@ def test_failover(cluster: Cluster) -> None:
         wait_for_rounds(writer)
         cluster.start(killed)
         cluster.wait_until_ready()
+        cluster.wait_until_leading(killed)
         wait_for_rounds(writer)
 
         # A paused node keeps its connections open, so the client notices it by timeouts only.

@@ -118,7 +118,7 @@ def test_two_clients_race_through_the_loss_of_a_node(cluster: Cluster, storage: 
             cluster.start(victim)
             cluster.wait_until_ready()
             # The clients must have reconnected by then, or they report write conflicts as undetermined.
-            wait_for("leaders to return", lambda: any(it["leader_store"] == victim for it in cluster.ask("ranges")))
+            cluster.wait_until_leading(victim)
 
         returned = race(clients, "returned", restart)
         assert [played for played in returned if not played.is_clean()] == []

@@ -13,7 +13,8 @@ fn over_a_crash(workload: &[&str], tag: &str, checkers: &[&str]) -> (Cluster, Va
     let directory = TempDir::new().unwrap();
     let history = directory.path().join("history.jsonl");
     let history = history.to_str().unwrap();
-    let args = ["--duration", "5s", "--workers", "8", "--output", "json", "--history", history];
+    // Long enough for leaders to return to the restarted node.
+    let args = ["--duration", "9s", "--workers", "8", "--output", "json", "--history", history];
     let mut load = cluster.spawn(&[&["workload"], workload, &args[..]].concat());
     load.wait_for_load();
     // In the middle of the first of its 16 ranges.
