@@ -294,6 +294,27 @@ async fn a_shutdown_avoids_a_store_for_six_seconds_after_its_restart() {
     assert_eq!(restarted.elapsed().as_secs(), 6);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_reset_connection_marks_a_store_as_restarting_only_while_it_is_silent() {
+    let [first, second, third] = stores();
+    let mut cluster = Cluster::start_with(|_| {}, vec![descriptor_on(&stores())]).await;
+    cluster.put(RANGE, "k", "v").await;
+    let observer = cluster.nodes[&first].multi.clone();
+    wait_until("liveness", || stores().iter().all(|it| observer.store_is_live(*it))).await;
+
+    cluster.kill(third);
+    let killed = Instant::now();
+    for store in [second, third] {
+        observer.handler().on_disconnected(store);
+        assert!(observer.store_is_restarting(store));
+    }
+    wait_until("a heartbeat", || observer.store_is_live(second)).await;
+    assert!(!observer.store_is_restarting(second), "the same process is still running");
+
+    wait_until("the period to end", || !observer.store_is_restarting(third)).await;
+    assert_eq!(killed.elapsed().as_secs_f64().round() as u64, 6);
+}
+
 /// Streams of appends are numbered, and the numbers start over with the process.
 #[tokio::test(start_paused = true)]
 async fn a_restarted_node_can_lead_again() {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cribwork_placement::{Operator, StoreState, schedule_during_restarts};
+use cribwork_placement::{HOT_RANGES, Operator, RangeView, StoreState, schedule_during_restarts};
 use cribwork_types::StoreId;
 
 use crate::model::{Model, range, stores};
@@ -38,4 +38,34 @@ fn a_drain_skips_a_restarting_target_but_not_a_restarting_source() {
     assert_eq!(targets(&model, &[1]), [2, 2, 2, 3, 3, 3]);
     assert_eq!(targets(&model, &[2]), [3; 6]);
     assert!(targets(&model, &[2, 3]).is_empty());
+}
+
+/// The operators of a pass in which only hot range scheduling has work.
+fn hot_operators(model: &Model, restarting: &[u64]) -> Vec<Operator> {
+    let restarting: BTreeSet<_> = restarting.iter().copied().map(StoreId).collect();
+    let decisions = schedule_during_restarts(&model.view, &model.policy, &restarting);
+    assert!(decisions.iter().all(|it| it.scheduler == HOT_RANGES), "{decisions:?}");
+    decisions.iter().filter_map(|it| it.operator).collect()
+}
+
+#[test]
+fn hot_leaders_skip_a_restarting_store() {
+    let ranges = (0..12).map(|id| range(id + 1, &[1, 2, 3], id / 4 + 1));
+    let mut model = Model::new(stores(3), ranges.collect());
+    model.view.ranges[..4].iter_mut().for_each(|it| it.load = 3_000);
+    // Store 1 exchanges half of its hot leaders for cold ones.
+    assert_eq!(targets(&model, &[2]), [1, 1, 3, 3]);
+    assert_eq!(targets(&model, &[3]), [1, 1, 2, 2]);
+}
+
+#[test]
+fn hot_replicas_stay_while_any_store_restarts() {
+    // Stores 1 to 3 are equally busy and share no range with the others, so only a replica move can relieve them.
+    let busy = (0..12).map(|id| RangeView { load: 3_000, ..range(id + 1, &[1, 2, 3], id % 3 + 1) });
+    // The others hold and lead slightly less, so the move does not unbalance replicas or leaders.
+    let idle = (12..23).map(|id| range(id + 1, &[4, 5, 6], id % 3 + 4));
+    let model = Model::new(stores(6), busy.chain(idle).collect());
+    let planned = hot_operators(&model, &[]);
+    assert!(matches!(planned[..], [Operator::ChangeReplicas { .. }, ..]), "{planned:?}");
+    assert_eq!(hot_operators(&model, &[4]), []);
 }

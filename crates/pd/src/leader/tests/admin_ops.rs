@@ -109,6 +109,19 @@ fn ranges_are_scattered_on_request_and_balancing_waits() {
 }
 
 #[test]
+fn explain_names_a_store_that_has_just_restarted() {
+    let mentions = |node: &TestNode| {
+        node.wait(node.driver.tso(1)).unwrap();
+        let [first, second] = [1, 2].map(|store| node.driver.explain_store(StoreId(store)));
+        [node.driver.explain_range(RangeId(1)), first, second]
+            .map(|it| says(&it.unwrap().decisions, "store 1 has just stopped or restarted"))
+    };
+    let node = TestNode::first(1);
+    assert_eq!(mentions(&node), [false; 3]);
+    assert_eq!(mentions(&node.crash()), [true, true, false]);
+}
+
+#[test]
 fn explain_shows_a_result_for_all_ranges_and_stores_involved() {
     let node = four_stores(2);
     node.wait(node.driver.tso(1)).unwrap();
