@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cribwork_tests::Cluster;
+use cribwork_tests::{Cluster, wait_until};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -13,17 +13,22 @@ fn over_a_crash(workload: &[&str], tag: &str, checkers: &[&str]) -> (Cluster, Va
     let directory = TempDir::new().unwrap();
     let history = directory.path().join("history.jsonl");
     let history = history.to_str().unwrap();
-    // Long enough for leaders to return to the restarted node.
     let args = ["--duration", "9s", "--workers", "8", "--output", "json", "--history", history];
     let mut load = cluster.spawn(&[&["workload"], workload, &args[..]].concat());
     load.wait_for_load();
     // In the middle of the first of its 16 ranges.
     let tag: String = tag.bytes().map(|byte| format!("{byte:02x}")).collect();
-    cluster.run(&["split", &format!("0x{tag}08000000")]).ok();
+    let range = cluster.json(&["split", &format!("0x{tag}08000000")])["left"]["id"].to_string();
     assert!(load.is_running(), "the load ended before the crash: {}", load.stderr());
     cluster.node(1).kill9();
     cluster.node(1).restart();
     cluster.wait_ready();
+    // The balancer waits for several seconds after a restart, and the load may have ended by then.
+    wait_until("the restarted node leads", Duration::from_secs(30), || {
+        let transfer = cluster.run(&["transfer-leader", &range, "2"]);
+        if transfer.code == Some(0) { Ok(()) } else { Err(format!("{transfer:?}")) }
+    });
+    assert!(load.is_running(), "the load ended before the node led again: {}", load.stderr());
     let report = load.wait(Duration::from_secs(90)).json();
     eprintln!("{report}");
     assert_eq!(report["ok"], true, "{report}");
