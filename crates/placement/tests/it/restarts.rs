@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use cribwork_placement::{HOT_RANGES, Operator, RangeView, StoreState, schedule_during_restarts};
+use cribwork_placement::{
+    Decision, HOT_RANGES, Operator, RangeView, StoreState, schedule_during_restarts,
+};
 use cribwork_types::StoreId;
 
 use crate::model::{Model, range, stores};
@@ -12,10 +14,14 @@ fn unbalanced() -> Model {
     Model::new(stores(3), (1..=6).map(|id| range(id, &[1, 2, 3], 1)).collect())
 }
 
+fn plan(model: &Model, restarting: &[u64]) -> Vec<Decision> {
+    let restarting: BTreeSet<_> = restarting.iter().copied().map(StoreId).collect();
+    schedule_during_restarts(&model.view, &model.policy, &restarting)
+}
+
 /// The sorted targets of the planned transfers.
 fn targets(model: &Model, restarting: &[u64]) -> Vec<u64> {
-    let restarting: BTreeSet<_> = restarting.iter().copied().map(StoreId).collect();
-    let decisions = schedule_during_restarts(&model.view, &model.policy, &restarting);
+    let decisions = plan(model, restarting);
     let target = |operator| match operator {
         Some(Operator::TransferLeader { to, .. }) => to.get(),
         other => panic!("unexpected operator {other:?}"),
@@ -40,14 +46,6 @@ fn a_drain_skips_a_restarting_target_but_not_a_restarting_source() {
     assert!(targets(&model, &[2, 3]).is_empty());
 }
 
-/// The operators of a pass in which only hot range scheduling has work.
-fn hot_operators(model: &Model, restarting: &[u64]) -> Vec<Operator> {
-    let restarting: BTreeSet<_> = restarting.iter().copied().map(StoreId).collect();
-    let decisions = schedule_during_restarts(&model.view, &model.policy, &restarting);
-    assert!(decisions.iter().all(|it| it.scheduler == HOT_RANGES), "{decisions:?}");
-    decisions.iter().filter_map(|it| it.operator).collect()
-}
-
 #[test]
 fn hot_leaders_skip_a_restarting_store() {
     let ranges = (0..12).map(|id| range(id + 1, &[1, 2, 3], id / 4 + 1));
@@ -65,7 +63,8 @@ fn hot_replicas_stay_while_any_store_restarts() {
     // The others hold and lead slightly less, so the move does not unbalance replicas or leaders.
     let idle = (12..23).map(|id| range(id + 1, &[4, 5, 6], id % 3 + 4));
     let model = Model::new(stores(6), busy.chain(idle).collect());
-    let planned = hot_operators(&model, &[]);
-    assert!(matches!(planned[..], [Operator::ChangeReplicas { .. }, ..]), "{planned:?}");
-    assert_eq!(hot_operators(&model, &[4]), []);
+    let planned = &plan(&model, &[])[0];
+    assert_eq!(planned.scheduler, HOT_RANGES);
+    assert!(matches!(planned.operator, Some(Operator::ChangeReplicas { .. })), "{planned:?}");
+    assert!(plan(&model, &[4]).is_empty());
 }

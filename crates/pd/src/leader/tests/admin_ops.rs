@@ -111,7 +111,7 @@ fn ranges_are_scattered_on_request_and_balancing_waits() {
 #[test]
 fn explain_names_a_store_that_has_just_restarted() {
     let mentions = |node: &TestNode| {
-        node.wait(node.driver.tso(1)).unwrap();
+        wait_until_blocking("leadership", || node.driver.explain_range(RangeId(1)).is_ok());
         let [first, second] = [1, 2].map(|store| node.driver.explain_store(StoreId(store)));
         [node.driver.explain_range(RangeId(1)), first, second]
             .map(|it| says(&it.unwrap().decisions, "store 1 has just stopped or restarted"))
