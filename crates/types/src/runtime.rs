@@ -3,6 +3,7 @@
 
 use std::future::Future;
 use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -69,13 +70,19 @@ pub trait RuntimeExt: Runtime {
         &self,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + Send {
-        let (sender, result) = std::sync::mpsc::sync_channel(1);
-        let done = self.run_blocking(Box::new(move || drop(sender.send(job()))));
+        // A channel would be compiled again for each type of result.
+        let slot = Arc::new(Mutex::new(None));
+        let filled = slot.clone();
+        let done = self.run_blocking(Box::new(move || {
+            let result = job();
+            *filled.lock().unwrap_or_else(PoisonError::into_inner) = Some(result);
+        }));
         async move {
             done.await;
-            match result.try_recv() {
-                Ok(result) => result,
-                Err(_) => std::future::pending().await,
+            let result = slot.lock().unwrap_or_else(PoisonError::into_inner).take();
+            match result {
+                Some(result) => result,
+                None => std::future::pending().await,
             }
         }
     }
