@@ -3,7 +3,7 @@
 //! They are process-wide, so this file is its own test binary and has one test per switch.
 
 use cribwork_types::mutant;
-use cribwork_types::quirk::{Quirk, at_work, put_to_work, strikes};
+use cribwork_types::quirk::{Quirk, at_work, fires, put_to_work, strikes};
 use cribwork_types::seeded::{Bug, has, put_in};
 
 fn active_mutants() -> Vec<Bug> {
@@ -49,6 +49,14 @@ fn only_the_chosen_quirks_fire_and_the_seed_decides_when() {
     assert_eq!(with_seed(7), with_seed(7));
     assert_ne!(with_seed(7), with_seed(8));
     assert_eq!(enabled_quirks(), Quirk::ALL);
-    put_to_work(&[], 0);
+    let runs_with_site = |quirks| {
+        let has_site = |seed: &u64| {
+            put_to_work(quirks, *seed);
+            fires("a-named-site", 1)
+        };
+        (0..1000).filter(has_site).count()
+    };
+    assert!((400..600).contains(&runs_with_site(Quirk::ALL)));
+    assert_eq!(runs_with_site(&[]), 0);
     assert_eq!((enabled_quirks(), firing_quirks()), (vec![], vec![]), "off again");
 }

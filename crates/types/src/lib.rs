@@ -2,7 +2,7 @@
 //! descriptors, mutations, limits, the error trait, and the [`Runtime`] that provides time, randomness and tasks. The
 //! simulator's fault injection points are declared in [`quirk`] (buggify) and [`seeded`] (mutants).
 //!
-//! Nothing here does I/O, reads a clock or starts a task.
+//! Nothing here reads a clock or starts a task, and only a build with mutants does I/O.
 
 #![forbid(unsafe_code)]
 

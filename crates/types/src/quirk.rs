@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use crate::Runtime;
 
-/// Declares the quirks: description, variant, name, and how often an enabled quirk fires. Append new ones: the
-/// simulator draws one random number per quirk, in this order.
+/// Declares the quirks: description, variant, name, and how often an enabled quirk fires. The type is released and
+/// gains no variant: a new site calls [`fires`].
 macro_rules! quirks {
     ($($(#[doc = $what:literal])+ $variant:ident = $name:literal, 1 in $rate:literal,)+) => {
         /// A buggify site.
@@ -140,12 +140,18 @@ mod on {
     /// State of the generator that decides when quirks fire.
     static STATE: AtomicU64 = AtomicU64::new(0);
 
-    /// Enables exactly `quirks` in this process. `seed` determines when they fire.
+    /// Chooses the named sites that are enabled; 0 enables none.
+    static NAMED: AtomicU64 = AtomicU64::new(0);
+
+    /// Enables exactly `quirks` in this process. `seed` determines when they fire. Unless `quirks` is empty, it also
+    /// chooses half of the named sites.
     pub fn put_to_work(quirks: &[Quirk], seed: u64) {
         for (quirk, enabled) in Quirk::ALL.iter().zip(&ENABLED) {
             enabled.store(quirks.contains(quirk), Ordering::Relaxed);
         }
         STATE.store(seed, Ordering::Relaxed);
+        let named = if quirks.is_empty() { 0 } else { SplitMix64::new(seed).next_u64() };
+        NAMED.store(named, Ordering::Relaxed);
     }
 
     /// Whether `quirk` is enabled.
@@ -155,16 +161,25 @@ mod on {
 
     /// Whether `quirk` fires on this call.
     pub fn strikes(quirk: Quirk) -> bool {
-        if !at_work(quirk) {
-            return false;
-        }
+        at_work(quirk) && one_in(quirk.rate())
+    }
+
+    /// Whether the site `name` fires on this call. If it is enabled, it fires on one call in `rate`.
+    #[doc(hidden)]
+    pub fn fires(name: &str, rate: u64) -> bool {
+        let named = NAMED.load(Ordering::Relaxed);
+        let mix = |hash, byte| SplitMix64::new(hash ^ u64::from(byte)).next_u64();
+        named != 0 && name.bytes().fold(named, mix).is_multiple_of(2) && one_in(rate)
+    }
+
+    fn one_in(rate: u64) -> bool {
         let state = STATE.fetch_add(SplitMix64::STEP, Ordering::Relaxed);
-        SplitMix64::new(state).next_u64().is_multiple_of(quirk.rate())
+        SplitMix64::new(state).next_u64().is_multiple_of(rate)
     }
 }
 
 #[cfg(feature = "seeded-bugs")]
-pub use on::{at_work, put_to_work, strikes};
+pub use on::{at_work, fires, put_to_work, strikes};
 
 /// Whether `quirk` is enabled: never in this build.
 #[cfg(not(feature = "seeded-bugs"))]
@@ -177,6 +192,14 @@ pub const fn at_work(_: Quirk) -> bool {
 #[cfg(not(feature = "seeded-bugs"))]
 #[inline(always)]
 pub const fn strikes(_: Quirk) -> bool {
+    false
+}
+
+/// Whether the named site fires on this call: never in this build.
+#[cfg(not(feature = "seeded-bugs"))]
+#[doc(hidden)]
+#[inline(always)]
+pub const fn fires(_: &str, _: u64) -> bool {
     false
 }
 

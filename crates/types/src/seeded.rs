@@ -1,27 +1,36 @@
-//! Mutants: deliberate bugs that show that the simulator detects violations.
+//! Mutants: deliberate bugs that show that the tests and the simulator detect violations.
 //!
 //! A site tests for its mutant with [`mutant!`](crate::mutant). Without the feature `seeded-bugs`, which only the
 //! simulator enables, that is a constant `false` and the compiler removes the branch. This is mutation testing
 //! (DeMillo, Lipton, Sayward: Hints on Test Data Selection, 1978) with selected mutants: one for each rule whose
 //! violation must be detected.
+//!
+//! With the feature, `CRIBWORK_MUTANT=NAME` activates a mutant in any process, and `CRIBWORK_MUTANT=list` activates
+//! none but prints those whose sites the process reaches.
 
-/// True if the named [`Bug`](crate::seeded::Bug) is the active mutant; a constant `false` outside the simulator.
+/// True if this mutant is active; a constant `false` in a build without mutants.
+///
+/// A new mutant is named by a string, and needs no declaration here, so adding one rebuilds no lower crate. The
+/// released ones are variants of [`Bug`](crate::seeded::Bug).
 ///
 /// ```
-/// let check_conflicts = !cribwork_types::mutant!(SkipConflictCheck);
-/// assert!(check_conflicts);
+/// assert!(!cribwork_types::mutant!("apply-order-unchecked"));
+/// assert!(!cribwork_types::mutant!(SkipConflictCheck));
 /// ```
 #[macro_export]
 macro_rules! mutant {
     ($name:ident) => {
         $crate::seeded::has($crate::seeded::Bug::$name)
     };
+    ($name:literal) => {
+        $crate::seeded::is_selected($name)
+    };
 }
 
 /// Declares the mutants: description, variant, and name on the command line.
 macro_rules! bugs {
     ($($(#[doc = $what:literal])+ $variant:ident = $name:literal,)+) => {
-        /// A mutant.
+        /// A released mutant. Programs may match on this type, so it gains no variant.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[repr(u8)]
         pub enum Bug {
@@ -411,7 +420,41 @@ pub fn put_in(bug: Option<Bug>) {
 /// Whether `bug` is the active mutant.
 #[cfg(feature = "seeded-bugs")]
 pub fn has(bug: Bug) -> bool {
-    ACTIVE.load(std::sync::atomic::Ordering::Relaxed) == bug as u8
+    ACTIVE.load(std::sync::atomic::Ordering::Relaxed) == bug as u8 || is_selected(bug.name())
+}
+
+/// Whether `CRIBWORK_MUTANT` names this mutant.
+#[cfg(feature = "seeded-bugs")]
+#[doc(hidden)]
+pub fn is_selected(name: &'static str) -> bool {
+    static SELECTED: std::sync::LazyLock<Option<String>> =
+        std::sync::LazyLock::new(|| std::env::var("CRIBWORK_MUTANT").ok());
+    let Some(selected) = SELECTED.as_deref() else { return false };
+    if selected == name || selected == "list" {
+        report_reached(name);
+    }
+    selected == name
+}
+
+/// Prints the first visit to a site of the mutant. `eprintln!` would not do, because the test harness captures it.
+#[cfg(feature = "seeded-bugs")]
+fn report_reached(name: &'static str) {
+    use std::collections::BTreeSet;
+    use std::io::Write;
+    use std::sync::Mutex;
+
+    static REACHED: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
+    if REACHED.lock().is_ok_and(|mut reached| reached.insert(name)) {
+        let _ = std::io::stderr().write_all(format!("reached mutant {name}\n").as_bytes());
+    }
+}
+
+/// Whether `CRIBWORK_MUTANT` names this mutant: never in this build.
+#[cfg(not(feature = "seeded-bugs"))]
+#[doc(hidden)]
+#[inline(always)]
+pub const fn is_selected(_: &'static str) -> bool {
+    false
 }
 
 /// Whether `bug` is the active mutant: never in this build.
