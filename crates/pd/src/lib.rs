@@ -19,7 +19,8 @@ pub use admin::{
     AdminService, ExternalSetting, InitHook, PlacementView, UNREACHABLE, placement_view,
 };
 pub use api::{
-    CursorService, InternalKvClient, Located, PdService, Route, TxnStatus, check_split_bound,
+    CursorService, InternalKvClient, InternalRequest, Located, PdService, RangeLeader, Route,
+    TxnStatus, check_split_bound,
 };
 pub use leader::{
     AWAITS_INIT, DeadlockDetector, FORWARDED_METADATA, MetaRecovery, PlacementDriver,

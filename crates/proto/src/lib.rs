@@ -18,8 +18,12 @@ mod descriptors;
 #[cfg(test)]
 mod fuzz;
 mod generated;
+#[doc(hidden)]
+pub mod response;
 #[cfg(test)]
 mod tests;
+#[doc(hidden)]
+pub mod txn_status;
 mod weight;
 
 pub use codec::decode_bounded;

@@ -7,6 +7,7 @@ use cribwork_engine::EngineError;
 use cribwork_multiraft::RaftError;
 use cribwork_mvcc::MvccError;
 use cribwork_placement::PlacementError;
+use cribwork_proto::response::ResponseError;
 use cribwork_transport::{SendError, TransportError};
 use cribwork_types::{ClusterId, CodecError, CodedError, Feature, FeatureLevel, StoreId};
 use tonic::metadata::AsciiMetadataValue;
@@ -168,6 +169,16 @@ pub enum ServerError {
     /// The node is shutting down.
     #[error("the node is shutting down")]
     Shutdown,
+}
+
+#[doc(hidden)]
+impl From<ResponseError> for ServerError {
+    fn from(error: ResponseError) -> Self {
+        match error {
+            ResponseError::Routing(_) => Self::NotFound(error.to_string()),
+            ResponseError::Key(_) => Self::Invalid(error.to_string()),
+        }
+    }
 }
 
 impl ServerError {

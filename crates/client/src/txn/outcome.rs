@@ -2,6 +2,7 @@
 //! transaction is committed or can never commit.
 
 use cribwork_proto::kvrpcpb;
+use cribwork_proto::txn_status::PrimaryStatus;
 use cribwork_types::Timestamp;
 
 use super::commit::{Committed, Committer, Failed};
@@ -29,16 +30,13 @@ impl Committer {
         let request =
             kvrpcpb::CheckTxnStatusRequest { force_sync_commit: true, ..self.final_status_check() };
         let primary = txn_route_key(&self.primary);
-        let outcome = match self.core.send_key(&mut call, &primary, &request).await {
-            Ok(status) if status.commit_version > 0 => {
-                Some(Outcome::Committed(Timestamp(status.commit_version)))
-            }
-            Ok(status) if status.action() == kvrpcpb::Action::LockNotExistRollback => {
+        let response = self.core.send_key(&mut call, &primary, &request).await;
+        let outcome = match response.map(|it| (it.action(), PrimaryStatus::of(it))) {
+            Ok((_, Ok(PrimaryStatus::Committed(commit_ts)))) => Some(Outcome::Committed(commit_ts)),
+            Ok((kvrpcpb::Action::LockNotExistRollback, Ok(PrimaryStatus::RolledBack))) => {
                 Some(Outcome::NoTrace)
             }
-            Ok(status) if status.lock_ttl == 0 && status.error.is_none() => {
-                Some(Outcome::RolledBack)
-            }
+            Ok((_, Ok(PrimaryStatus::RolledBack))) => Some(Outcome::RolledBack),
             _ => None,
         };
         self.conclude(&mut call, error, outcome, locked).await

@@ -11,6 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_proto::deadlock::WaitForEntry;
 use cribwork_proto::kvrpcpb::{self, LockInfo};
+use cribwork_proto::response::{CheckErrors, ResponseError};
+use cribwork_proto::txn_status::{AsyncCommitStatus, PrimaryStatus, SecondaryLocks};
 use cribwork_types::Timestamp;
 use cribwork_types::mutant;
 use futures_util::StreamExt;
@@ -263,35 +265,31 @@ impl Core {
         };
         let primary = txn_route_key(&lock.primary_lock);
         let response = self.send_key(call, &primary, &request).await?;
-        if let Some(error) = response.error {
+        Ok(match PrimaryStatus::of(response).map_err(unresolved)? {
             // The transaction abandoned this primary and later locked it as a secondary. Its earlier locks are stale
             // however long it stays alive, and nothing else would remove them.
-            if error.primary_mismatch.is_some() && is_pessimistic(lock) {
-                return Ok(TxnStatus::RolledBack);
+            PrimaryStatus::NotPrimary(_) if is_pessimistic(lock) => TxnStatus::RolledBack,
+            PrimaryStatus::NotPrimary(_) | PrimaryStatus::Missing => {
+                TxnStatus::Alive { pushed: false }
             }
-            let undecided = error.txn_not_found.is_some() || error.primary_mismatch.is_some();
-            if undecided {
-                return Ok(TxnStatus::Alive { pushed: false });
+            PrimaryStatus::Committed(commit_ts) => {
+                self.statuses.insert(lock.lock_version, commit_ts.get());
+                TxnStatus::Committed(commit_ts.get())
             }
-            return Err(unresolved(&error));
-        }
-        if response.commit_version > 0 {
-            self.statuses.insert(lock.lock_version, response.commit_version);
-            return Ok(TxnStatus::Committed(response.commit_version));
-        }
-        if response.lock_ttl == 0 {
-            // Do not cache this for a pessimistic lock: its transaction may choose another primary and commit.
-            if !is_pessimistic(lock) {
-                self.statuses.insert(lock.lock_version, 0);
+            PrimaryStatus::RolledBack => {
+                // Do not cache this for a pessimistic lock: its transaction may choose another primary and commit.
+                if !is_pessimistic(lock) {
+                    self.statuses.insert(lock.lock_version, 0);
+                }
+                TxnStatus::RolledBack
             }
-            return Ok(TxnStatus::RolledBack);
-        }
-        let primary_lock = response.lock_info.clone().unwrap_or_default();
-        if primary_lock.use_async_commit && is_over(response.lock_ttl) {
-            return self.async_commit_status(call, request, primary_lock).await;
-        }
-        let pushed = response.action() == kvrpcpb::Action::MinCommitTsPushed;
-        Ok(TxnStatus::Alive { pushed })
+            PrimaryStatus::Locked { lock, ttl_ms, .. }
+                if lock.use_async_commit && is_over(ttl_ms) =>
+            {
+                self.async_commit_status(call, request, lock).await?
+            }
+            PrimaryStatus::Locked { is_pushed, .. } => TxnStatus::Alive { pushed: is_pushed },
+        })
     }
 
     /// Forces the outcome of a 1PC or async commit transaction. Returns its commit timestamp, or `None` if it can never
@@ -334,33 +332,25 @@ impl Core {
                 context: None,
             })
             .await?;
-        let (mut all_locked, mut fell_back) = (true, false);
-        let (mut committed, mut min_commit_ts) = (0, primary.min_commit_ts);
-        for (group, response) in responses {
-            if let Some(error) = response.error {
-                return Err(unresolved(&error));
+        let responses = responses.into_iter().map(|(group, response)| (group.len(), response));
+        let status = SecondaryLocks::of(responses).map_err(unresolved)?.status(&primary);
+        let committed = match status {
+            AsyncCommitStatus::Committed(ts) | AsyncCommitStatus::Prewritten(ts) => ts.get(),
+            AsyncCommitStatus::Incomplete => 0,
+            AsyncCommitStatus::TwoPhase => {
+                status_check.force_sync_commit = true;
+                let key = txn_route_key(&status_check.primary_key);
+                let response = self.send_key(call, &key, &status_check).await?;
+                match PrimaryStatus::of(response).map_err(unresolved) {
+                    Ok(PrimaryStatus::Committed(ts)) => ts.get(),
+                    Ok(PrimaryStatus::RolledBack) => 0,
+                    Ok(_) | Err(ClientError::Aborted { .. }) => {
+                        return Ok(TxnStatus::Alive { pushed: false });
+                    }
+                    Err(denial) => return Err(denial),
+                }
             }
-            committed = committed.max(response.commit_ts);
-            all_locked &= response.locks.len() == group.len();
-            for lock in response.locks {
-                fell_back |= !lock.use_async_commit;
-                min_commit_ts = min_commit_ts.max(lock.min_commit_ts);
-            }
-        }
-        if committed == 0 && fell_back && all_locked {
-            status_check.force_sync_commit = true;
-            let key = txn_route_key(&status_check.primary_key);
-            let response = self.send_key(call, &key, &status_check).await?;
-            if let Some(denial) = response.error.as_ref().and_then(|error| denied(&error.abort)) {
-                return Err(denial);
-            }
-            committed = response.commit_version;
-            if response.lock_ttl > 0 || response.error.is_some() {
-                return Ok(TxnStatus::Alive { pushed: false });
-            }
-        } else if committed == 0 && all_locked {
-            committed = min_commit_ts;
-        }
+        };
         // Later readers check the primary lock, so resolve it with the secondaries.
         let mut locks = vec![lock_of(&primary, primary.primary_lock.clone())];
         locks.extend(primary.secondaries.iter().map(|key| lock_of(&primary, key.clone())));
@@ -390,10 +380,7 @@ impl Core {
                 context: None,
             })
             .await?;
-        match responses.into_iter().find_map(|(_, response)| response.errors.into_iter().next()) {
-            Some(error) => Err(unresolved(&error)),
-            None => Ok(()),
-        }
+        all_resolved(responses)
     }
 
     /// Commits the locks of a finished transaction at `commit_ts`, or rolls them back if that is 0.
@@ -413,16 +400,21 @@ impl Core {
                 ..Default::default()
             })
             .await?;
-        match responses.into_iter().find_map(|(_, response)| response.error) {
-            Some(error) => Err(unresolved(&error)),
-            None => Ok(()),
-        }
+        all_resolved(responses)
     }
 }
 
+fn all_resolved<G>(responses: Vec<(G, impl CheckErrors)>) -> Result<(), ClientError> {
+    responses.into_iter().try_for_each(|(_, it)| it.check_errors().map(drop).map_err(unresolved))
+}
+
 /// Converts the error of a request that resolves a lock. A new transaction may succeed, unless a right is missing.
-fn unresolved(error: &kvrpcpb::KeyError) -> ClientError {
-    denied(&error.abort).unwrap_or_else(|| ClientError::Aborted { why: format!("{error:?}") })
+fn unresolved(error: ResponseError) -> ClientError {
+    match error {
+        ResponseError::Key(error) => denied(&error.abort)
+            .unwrap_or_else(|| ClientError::Aborted { why: format!("{error:?}") }),
+        ResponseError::Routing(error) => ClientError::Aborted { why: error.message },
+    }
 }
 
 fn is_pessimistic(lock: &LockInfo) -> bool {

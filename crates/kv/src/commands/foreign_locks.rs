@@ -12,7 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_auth::{Access, Need, Rights, Space};
 use cribwork_mvcc::{Lock, LockInfo, LockKind, MvccError, ReadView, release_pessimistic_locks};
-use cribwork_proto::kvrpcpb::{Action, CheckTxnStatusRequest, CheckTxnStatusResponse, Context};
+use cribwork_proto::kvrpcpb::{CheckTxnStatusRequest, Context};
+use cribwork_proto::txn_status::PrimaryStatus;
 use cribwork_types::{Cf, Timestamp, key};
 
 use crate::commands::decided_locks::{LOCKS_PER_PROPOSAL, resolve_decided};
@@ -169,39 +170,28 @@ async fn ask_primary(
         ..CheckTxnStatusRequest::default()
     };
     for _ in 0..STATUS_ATTEMPTS {
+        #[allow(clippy::disallowed_methods, reason = "`PrimaryStatus` checks the response")]
         let response = scheduler.ranges.check_status(request.clone()).await;
-        if let Some(status) = response.ok().and_then(|response| status_of(&response, lock)) {
-            return Ok(status);
+        if let Ok(Ok(primary)) = response.map(PrimaryStatus::of) {
+            return Ok(status_of(primary, lock));
         }
         scheduler.runtime.sleep(STATUS_PAUSE).await;
     }
     Err(unreachable())
 }
 
-/// Interprets the response of the primary of `lock`; `None` if it says nothing about the transaction.
-fn status_of(response: &CheckTxnStatusResponse, lock: &LockInfo) -> Option<Status> {
+/// What the status of its primary means for `lock`.
+fn status_of(primary: PrimaryStatus, lock: &LockInfo) -> Status {
     // Clients take a TTL of zero for a finished transaction.
     let alive = |ttl_ms: u64, is_pushed| Status::Alive { ttl_ms: ttl_ms.max(1), is_pushed };
-    if response.region_error.is_some() {
-        return None;
-    }
-    Some(match &response.error {
+    match primary {
         // The transaction has abandoned this primary, so the lock is stale.
-        Some(error) if error.primary_mismatch.is_some() && lock.kind == LockKind::Pessimistic => {
-            Status::RolledBack
-        }
-        Some(error) if error.primary_mismatch.is_some() || error.txn_not_found.is_some() => {
-            alive(lock.ttl_ms, false)
-        }
-        Some(_) => return None,
-        None if response.lock_info.is_some() => {
-            alive(response.lock_ttl, response.action() == Action::MinCommitTsPushed)
-        }
-        None if response.commit_version > 0 => {
-            Status::Committed(Timestamp(response.commit_version))
-        }
-        None => Status::RolledBack,
-    })
+        PrimaryStatus::NotPrimary(_) if lock.kind == LockKind::Pessimistic => Status::RolledBack,
+        PrimaryStatus::NotPrimary(_) | PrimaryStatus::Missing => alive(lock.ttl_ms, false),
+        PrimaryStatus::Locked { ttl_ms, is_pushed, .. } => alive(ttl_ms, is_pushed),
+        PrimaryStatus::Committed(commit_ts) => Status::Committed(commit_ts),
+        PrimaryStatus::RolledBack => Status::RolledBack,
+    }
 }
 
 /// Applies `status` to the locks on `keys` that still have the transaction and the primary of `asked`.

@@ -23,6 +23,7 @@ use bytes::Bytes;
 use cribwork_multiraft::{RaftError, ReadHandle};
 use cribwork_mvcc::KeySpan;
 use cribwork_proto::kvrpcpb::{Context, KeyRange as WireRange, ReadIndexRequest};
+use cribwork_proto::response::CheckErrors;
 use cribwork_types::mutant;
 use cribwork_types::{KeyRange, RangeId, ReplicaDescriptor, Runtime, RuntimeExt, Timestamp, key};
 use parking_lot::Mutex;
@@ -200,11 +201,12 @@ impl ReadIndexBatcher {
             start_ts: ts.get(),
             ranges: bounded(spans).into_iter().map(wire).collect(),
         };
+        #[allow(clippy::disallowed_methods, reason = "the response is checked below")]
         let call = self.ranges.read_index(leader.store, request);
         let why = match self.runtime.timeout(READ_INDEX_TIMEOUT, call).await {
-            Ok(Ok(response)) => match response.region_error {
-                None => return Ok(response.read_index),
-                Some(error) => error.message,
+            Ok(Ok(response)) => match response.check_errors() {
+                Ok(response) => return Ok(response.read_index),
+                Err(error) => error.to_string(),
             },
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("store {} did not respond in time", leader.store),

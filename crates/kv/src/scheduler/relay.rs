@@ -60,7 +60,9 @@ impl Scheduler {
             }
             return command.run(self, origin).await;
         };
-        let Ok(client) = self.ranges.store_client(leader.store).await else {
+        #[allow(clippy::disallowed_methods, reason = "the client receives the whole response")]
+        let client = self.ranges.store_client(leader.store).await;
+        let Ok(client) = client else {
             return command.run(self, origin).await;
         };
         if let Some(context) = command.context_mut() {

@@ -1,4 +1,4 @@
-//! The internal KV client: sends a request to a range's leader, on this node or another. It does not retry.
+//! The internal KV client: sends a request to a range's leader, on this node or another.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::leader::PlacementDriver;
 /// Timeout of one call.
 const CALL_LIMIT: Duration = Duration::from_secs(2);
 
-/// A minimal key-value client for the node's own background work. It makes one attempt per call and caches no routes.
+/// A minimal key-value client for the node's own background work. It caches no routes.
 #[derive(Clone)]
 pub struct InternalKvClient {
     driver: PlacementDriver,
@@ -63,6 +63,7 @@ impl InternalKvClient {
     }
 
     /// Finds the leader of the range that contains the encoded key `bound`.
+    #[allow(clippy::disallowed_methods, reason = "this method is disallowed itself")]
     pub async fn route(&self, bound: &Bytes) -> Result<Route, ServerError> {
         let request = GetRegionRequest { region_key: bound.clone(), ..GetRegionRequest::default() };
         let pd = PdService::new(self.driver.clone());
@@ -106,6 +107,7 @@ impl InternalKvClient {
     }
 
     /// A client of the key-value service of `store`.
+    #[allow(clippy::disallowed_methods, reason = "this method is disallowed itself")]
     pub async fn client(&self, store: StoreId) -> Result<TikvClient<Channel>, ServerError> {
         let parts = self.driver.parts();
         let missing = || ServerError::NotFound(format!("the address of store {store}"));
@@ -114,6 +116,7 @@ impl InternalKvClient {
     }
 
     /// Sends a ReadIndex request to the range's leader on `store`.
+    #[allow(clippy::disallowed_methods, reason = "this method is disallowed itself")]
     pub async fn read_index(
         &self,
         store: StoreId,

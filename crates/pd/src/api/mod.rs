@@ -20,6 +20,7 @@ mod etcd;
 mod fuzz;
 mod gc;
 mod kv_client;
+mod range_leader;
 mod responses;
 mod service;
 mod split_bound;
@@ -30,6 +31,7 @@ mod txn_status;
 
 pub use cursors::CursorService;
 pub use kv_client::{InternalKvClient, Located, Route};
+pub use range_leader::{InternalRequest, RangeLeader};
 pub use service::PdService;
 pub use split_bound::check_split_bound;
 pub use txn_status::TxnStatus;

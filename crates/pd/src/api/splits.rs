@@ -11,7 +11,7 @@ use cribwork_types::limits::{KEY_BYTES_MAX, SPLIT_KEYS_MAX};
 use cribwork_types::{RuntimeExt, key};
 
 use crate::api::check_split_bound;
-use crate::api::kv_client::{InternalKvClient, Route};
+use crate::api::kv_client::InternalKvClient;
 use crate::leader::PlacementDriver;
 
 /// Time limit of one call. PD's clients wait 3 s for the response.
@@ -90,17 +90,8 @@ async fn split_one_range(
     keys: &BTreeSet<Bytes>,
 ) -> Result<Vec<Region>, ServerError> {
     let first = keys.first().cloned().unwrap_or_default();
-    let Route { mut client, context, end } = kv.route(&key::encode(&first).into()).await?;
-    let is_inside = |key: &&Bytes| end.is_empty() || key::encode(key)[..] < end[..];
-    let request = SplitRegionRequest {
-        context: Some(context),
-        split_keys: keys.iter().take_while(is_inside).take(KEYS_AT_ONCE).cloned().collect(),
-        ..SplitRegionRequest::default()
-    };
-    let response = client.split_region(request).await?.into_inner();
-    match (response.region_error, response.errors.into_iter().next()) {
-        (Some(error), _) => Err(ServerError::NotFound(error.message)),
-        (None, Some(error)) => Err(ServerError::Invalid(error.abort)),
-        (None, None) => Ok(response.regions),
-    }
+    let leader = kv.leader(&key::encode(&first).into()).await?;
+    let inside = keys.iter().take_while(|key| leader.ends_after(key));
+    let split_keys = inside.take(KEYS_AT_ONCE).cloned().collect();
+    Ok(leader.send(SplitRegionRequest { split_keys, ..Default::default() }).await?.regions)
 }

@@ -2,6 +2,7 @@
 
 use cribwork_mvcc::{LockInfo, LockKind};
 use cribwork_proto::kvrpcpb::{CheckTxnStatusRequest, CheckTxnStatusResponse, Op};
+use cribwork_proto::txn_status::PrimaryStatus;
 use cribwork_rpc::ServerError;
 use cribwork_types::{Timestamp, key};
 
@@ -44,18 +45,19 @@ impl InternalKvClient {
             verify_is_primary: true,
             ..CheckTxnStatusRequest::default()
         };
-        let response = self.send_status_check(request).await?;
-        Ok(if is_orphaned(lock.kind, &response) {
-            TxnStatus::Decided(None)
-        } else {
-            status_of(&response)
-        })
+        let call = async {
+            let leader = self.leader(&key::encode(&lock.primary).into()).await?;
+            Ok(leader.call(request).await?)
+        };
+        let status = self.with_timeout(call).await?;
+        Ok(status.map_or(TxnStatus::Pending, |status| status_of(lock.kind, status)))
     }
 
     /// Sends `request` to the leader of its primary key. Of its context, only the request source is kept.
     ///
     /// # Errors
     /// [`ServerError`] if that leader does not respond.
+    #[allow(clippy::disallowed_methods, reason = "this method is disallowed itself")]
     pub async fn send_status_check(
         &self,
         mut request: CheckTxnStatusRequest,
@@ -71,33 +73,26 @@ impl InternalKvClient {
     }
 }
 
-/// True if a lock of this kind can never commit, because the lock on its primary names another primary. Otherwise two locks that name
-/// each other would hold back GC and feeds for ever.
-///
-/// A prewritten lock names the final primary, on which a pessimistic lock of an earlier attempt may still lie. That
-/// one is removed by its own check.
-fn is_orphaned(kind: LockKind, response: &CheckTxnStatusResponse) -> bool {
-    let found =
-        response.error.as_ref().and_then(|it| it.primary_mismatch.as_ref()?.lock_info.as_ref());
-    found.is_some_and(|found| {
-        kind == LockKind::Pessimistic || found.lock_type() != Op::PessimisticLock
-    })
-}
-
-/// Interprets a response. Anything but a definite outcome counts as pending.
-fn status_of(response: &CheckTxnStatusResponse) -> TxnStatus {
-    // A locked primary decides nothing: with async commit, the transaction may already be committed.
-    let locked = response.lock_ttl > 0 || response.lock_info.is_some();
-    if response.region_error.is_some() || response.error.is_some() {
-        return TxnStatus::Pending;
+/// What the primary's status means for a lock of this kind. Anything but a definite outcome counts as pending.
+fn status_of(kind: LockKind, primary: PrimaryStatus) -> TxnStatus {
+    match primary {
+        PrimaryStatus::Committed(commit_ts) => TxnStatus::Decided(Some(commit_ts)),
+        PrimaryStatus::RolledBack => TxnStatus::Decided(None),
+        // The lock can never commit. Without this rule, two locks that name each other would hold back GC and feeds for
+        // ever. A prewritten lock names the final primary, on which a pessimistic lock of an earlier attempt may still
+        // lie. That one is removed by its own check.
+        PrimaryStatus::NotPrimary(Some(found))
+            if kind == LockKind::Pessimistic || found.lock_type() != Op::PessimisticLock =>
+        {
+            TxnStatus::Decided(None)
+        }
+        PrimaryStatus::Locked { lock, .. } if !lock.use_async_commit && lock.min_commit_ts > 0 => {
+            TxnStatus::NotBefore(Timestamp(lock.min_commit_ts))
+        }
+        PrimaryStatus::Locked { .. } | PrimaryStatus::Missing | PrimaryStatus::NotPrimary(_) => {
+            TxnStatus::Pending
+        }
     }
-    if locked {
-        let primary =
-            response.lock_info.as_ref().filter(|it| !it.use_async_commit && it.min_commit_ts > 0);
-        return primary
-            .map_or(TxnStatus::Pending, |it| TxnStatus::NotBefore(Timestamp(it.min_commit_ts)));
-    }
-    TxnStatus::Decided((response.commit_version > 0).then_some(Timestamp(response.commit_version)))
 }
 
 #[cfg(test)]
@@ -108,13 +103,9 @@ mod tests {
 
     #[test]
     fn locks_that_name_each_other_do_not_wait_for_ever() {
-        let orphaned = |(asking, found): (LockKind, Op)| {
-            let lock_info =
-                Some(kvrpcpb::LockInfo { lock_type: found.into(), ..Default::default() });
-            let primary_mismatch = Some(kvrpcpb::PrimaryMismatch { lock_info });
-            let error =
-                Some(Box::new(kvrpcpb::KeyError { primary_mismatch, ..Default::default() }));
-            is_orphaned(asking, &CheckTxnStatusResponse { error, ..Default::default() })
+        let is_rolled_back = |(asking, found): (LockKind, Op)| {
+            let found = kvrpcpb::LockInfo { lock_type: found.into(), ..Default::default() };
+            status_of(asking, PrimaryStatus::NotPrimary(Some(found))) == TxnStatus::Decided(None)
         };
         let pairs = [
             (LockKind::Put, Op::Put),
@@ -122,26 +113,17 @@ mod tests {
             (LockKind::Pessimistic, Op::PessimisticLock),
             (LockKind::Put, Op::PessimisticLock),
         ];
-        assert_eq!(pairs.map(orphaned), [true, true, true, false]);
-        assert!(!is_orphaned(LockKind::Pessimistic, &CheckTxnStatusResponse::default()));
+        assert_eq!(pairs.map(is_rolled_back), [true, true, true, false]);
+        assert_eq!(status_of(LockKind::Pessimistic, PrimaryStatus::Missing), TxnStatus::Pending);
     }
 
     #[test]
-    fn only_a_definite_response_decides() {
-        let response = CheckTxnStatusResponse::default;
-        assert_eq!(status_of(&response()), TxnStatus::Decided(None));
-        let committed = CheckTxnStatusResponse { commit_version: 7, ..response() };
-        assert_eq!(status_of(&committed), TxnStatus::Decided(Some(Timestamp(7))));
-        let lock = kvrpcpb::LockInfo { min_commit_ts: 9, ..Default::default() };
-        let running = |lock| CheckTxnStatusResponse { lock_info: Some(lock), ..response() };
-        assert_eq!(status_of(&running(lock.clone())), TxnStatus::NotBefore(Timestamp(9)));
-        let pending = [
-            running(kvrpcpb::LockInfo { use_async_commit: true, ..lock }),
-            CheckTxnStatusResponse { lock_ttl: 1, ..response() },
-            CheckTxnStatusResponse { lock_info: Some(kvrpcpb::LockInfo::default()), ..response() },
-            CheckTxnStatusResponse { error: Some(Box::default()), ..response() },
-            CheckTxnStatusResponse { region_error: Some(Box::default()), ..response() },
-        ];
-        assert!(pending.iter().all(|response| status_of(response) == TxnStatus::Pending));
+    fn only_a_two_phase_lock_bounds_the_commit_timestamp() {
+        let status = |min_commit_ts, use_async_commit| {
+            let lock = kvrpcpb::LockInfo { min_commit_ts, use_async_commit, ..Default::default() };
+            status_of(LockKind::Put, PrimaryStatus::Locked { lock, ttl_ms: 1, is_pushed: false })
+        };
+        assert_eq!(status(9, false), TxnStatus::NotBefore(Timestamp(9)));
+        assert_eq!([status(9, true), status(0, false)], [TxnStatus::Pending; 2]);
     }
 }

@@ -7,31 +7,19 @@
 //! Any client can use another's start timestamp, so a lock belongs to the transaction only if it also names its primary.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_kv::maintenance::DECIDED;
-use cribwork_pd::{InternalKvClient, Route};
-use cribwork_proto::errorpb;
+use cribwork_pd::InternalKvClient;
 use cribwork_proto::kvrpcpb::{
     CheckSecondaryLocksRequest, CheckTxnStatusRequest, Context, LockInfo, ResolveLockRequest,
     ScanLockRequest,
 };
-use cribwork_proto::tikvpb::tikv_client::TikvClient;
+use cribwork_proto::txn_status::{AsyncCommitStatus, PrimaryStatus, SecondaryLocks};
 use cribwork_rpc::ServerError;
-use cribwork_types::{BoxFuture, key};
-use tonic::Status;
-use tonic::transport::Channel;
 
-/// How long each phase of a recovery retries.
-const TOTAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Backoff before a request to a range is retried.
-const RETRY_BACKOFF: Duration = Duration::from_millis(50);
-/// Maximum number of keys in one request.
-const KEYS_MAX: usize = 1024;
-
-/// A leader's response, with its routing error if it has one.
-type RangeResponse<T> = Result<(Option<Box<errorpb::Error>>, T), Status>;
+/// Maximum number of locks that one scan returns.
+const SCANNED_LOCKS_MAX: u32 = 1024;
 
 /// Recovers async commits through the leaders of their ranges, on any store.
 pub(crate) struct AsyncCommitRecovery {
@@ -54,45 +42,25 @@ impl AsyncCommitRecovery {
         keys.push(primary.primary_lock.clone());
         keys.sort_unstable();
         keys.dedup();
-        let check =
-            |mut client: TikvClient<Channel>, context, keys| -> BoxFuture<RangeResponse<_>> {
-                let request = CheckSecondaryLocksRequest { context, keys, start_version };
-                Box::pin(async move {
-                    let response = client.kv_check_secondary_locks(request).await?.into_inner();
-                    Ok((response.region_error.clone(), response))
-                })
-            };
-        let (mut committed, mut locks) = (0, Vec::new());
-        for response in self.send_to_leaders(&keys, check).await? {
-            committed = committed.max(response.commit_ts);
-            locks.extend(response.locks);
-        }
-        let commit_version = match (committed, async_commit_ts(&primary, &locks)) {
-            (0, None) => self.decide_at_primary(&primary).await?,
-            (0, Some(commit_ts)) | (commit_ts, _) => commit_ts,
+        let check = |keys| CheckSecondaryLocksRequest { context: None, keys, start_version };
+        let found = SecondaryLocks::of(self.client.send_by_range(&keys, check).await?)?;
+        let (status, mut locks) = (found.status(&primary), found.into_locks());
+        let commit_version = match commit_ts(&primary, status, &locks) {
+            Some(commit_ts) => commit_ts,
+            None => self.decide_at_primary(&primary).await?,
         };
         if own_keys(&primary, &keys, &locks).len() < keys.len() {
             // A range that knows the outcome lists no locks. Readers resolve any that the scan misses.
             locks.extend(self.scan_locks(&keys, start_version).await.unwrap_or_default());
         }
-        let resolve = |mut client: TikvClient<Channel>,
-                       context: Option<Context>,
-                       keys|
-         -> BoxFuture<RangeResponse<_>> {
-            let request = ResolveLockRequest {
-                context: context.map(|it| Context { request_source: DECIDED.to_owned(), ..it }),
-                start_version,
-                commit_version,
-                keys,
-                ..Default::default()
-            };
-            Box::pin(async move {
-                let response = client.kv_resolve_lock(request).await?.into_inner();
-                Ok((response.region_error, ()))
-            })
+        let resolve = |keys| ResolveLockRequest {
+            context: Some(Context { request_source: DECIDED.to_owned(), ..Context::default() }),
+            start_version,
+            commit_version,
+            keys,
+            ..Default::default()
         };
-        self.send_to_leaders(&own_keys(&primary, &keys, &locks), resolve).await?;
-        Ok(())
+        self.client.send_by_range(&own_keys(&primary, &keys, &locks), resolve).await.map(drop)
     }
 
     /// The first locks up to `max_version` between the lowest and the highest of `keys` in each range.
@@ -101,88 +69,38 @@ impl AsyncCommitRecovery {
         keys: &[Bytes],
         max_version: u64,
     ) -> Result<Vec<LockInfo>, ServerError> {
-        let scan = |mut client: TikvClient<Channel>,
-                    context,
-                    keys: Vec<Bytes>|
-         -> BoxFuture<RangeResponse<_>> {
+        let scan = |keys: Vec<Bytes>| {
             let mut end_key = keys.last().map(|last| last.to_vec()).unwrap_or_default();
             end_key.push(0);
-            let request = ScanLockRequest {
-                context,
+            ScanLockRequest {
+                context: None,
                 max_version,
                 start_key: keys.first().cloned().unwrap_or_default(),
                 end_key: end_key.into(),
-                limit: KEYS_MAX as u32,
-            };
-            Box::pin(async move {
-                let response = client.kv_scan_lock(request).await?.into_inner();
-                Ok((response.region_error, response.locks))
-            })
+                limit: SCANNED_LOCKS_MAX,
+            }
         };
-        let found: Vec<Vec<LockInfo>> = self.send_to_leaders(keys, scan).await?;
-        Ok(found.into_iter().flatten().collect())
+        let responses = self.client.send_by_range(keys, scan).await?;
+        Ok(responses.into_iter().flat_map(|(_, response)| response.locks).collect())
     }
 
     /// Forces a decision at the primary. Returns the commit timestamp, or 0 for a rollback.
     async fn decide_at_primary(&self, primary: &LockInfo) -> Result<u64, ServerError> {
-        let (key, lock_ts) = (primary.primary_lock.clone(), primary.lock_version);
-        let decide = |mut client: TikvClient<Channel>, context, _| -> BoxFuture<RangeResponse<_>> {
-            let request = CheckTxnStatusRequest {
-                context,
-                primary_key: key.clone(),
-                lock_ts,
-                current_ts: u64::MAX,
-                rollback_if_not_exist: true,
-                force_sync_commit: true,
-                verify_is_primary: true,
-                ..Default::default()
-            };
-            Box::pin(async move {
-                let response = client.kv_check_txn_status(request).await?.into_inner();
-                Ok((response.region_error, response.commit_version))
-            })
+        let decide = |_| CheckTxnStatusRequest {
+            primary_key: primary.primary_lock.clone(),
+            lock_ts: primary.lock_version,
+            current_ts: u64::MAX,
+            rollback_if_not_exist: true,
+            force_sync_commit: true,
+            verify_is_primary: true,
+            ..Default::default()
         };
-        Ok(self
-            .send_to_leaders(std::slice::from_ref(&key), decide)
-            .await?
-            .into_iter()
-            .max()
-            .unwrap_or_default())
-    }
-
-    /// Sends `call` to the leaders of `keys` (sorted, not encoded), each with its own keys, and collects the responses.
-    async fn send_to_leaders<T: Send>(
-        &self,
-        mut keys: &[Bytes],
-        call: impl Fn(TikvClient<Channel>, Option<Context>, Vec<Bytes>) -> BoxFuture<RangeResponse<T>>
-        + Sync,
-    ) -> Result<Vec<T>, ServerError> {
-        let runtime = self.client.runtime();
-        let deadline = runtime.now() + TOTAL_TIMEOUT;
-        let mut responses = Vec::new();
-        while let Some(first) = keys.first() {
-            let attempt = async {
-                let Route { client, context, end } =
-                    self.client.route(&key::encode(first).into()).await?;
-                let inside = |plain: &&Bytes| end.is_empty() || key::encode(plain)[..] < end[..];
-                let group: Vec<Bytes> =
-                    keys.iter().take_while(inside).take(KEYS_MAX).cloned().collect();
-                let count = group.len().max(1);
-                match call(client, Some(context), group).await? {
-                    (None, response) => Ok((count, response)),
-                    (Some(error), _) => Err(ServerError::NotFound(error.message)),
-                }
-            };
-            match self.client.with_timeout(attempt).await {
-                Ok((count, response)) => {
-                    responses.push(response);
-                    keys = &keys[count..];
-                }
-                Err(error) if runtime.now() >= deadline => return Err(error),
-                Err(_) => runtime.sleep(RETRY_BACKOFF).await,
-            }
+        let key = std::slice::from_ref(&primary.primary_lock);
+        match self.client.send_by_range(key, decide).await?.pop() {
+            Some((_, PrimaryStatus::Committed(commit_ts))) => Ok(commit_ts.get()),
+            Some((_, PrimaryStatus::RolledBack)) => Ok(0),
+            _ => Err(ServerError::NotFound("the transaction's outcome".to_owned())),
         }
-        Ok(responses)
     }
 }
 
@@ -191,10 +109,15 @@ fn is_own(primary: &LockInfo, lock: &LockInfo) -> bool {
     lock.lock_version == primary.lock_version && lock.primary_lock == primary.primary_lock
 }
 
-/// The commit timestamp, if all `locks` are async-commit locks of the transaction. Otherwise the primary decides.
-fn async_commit_ts(primary: &LockInfo, locks: &[LockInfo]) -> Option<u64> {
-    let complete = locks.iter().all(|lock| lock.use_async_commit && is_own(primary, lock));
-    complete.then(|| locks.iter().map(|lock| lock.min_commit_ts).max().unwrap_or_default())
+/// The commit timestamp, if the transaction's keys show that it is committed. Otherwise the primary decides.
+fn commit_ts(primary: &LockInfo, status: AsyncCommitStatus, locks: &[LockInfo]) -> Option<u64> {
+    match status {
+        AsyncCommitStatus::Committed(ts) => Some(ts.get()),
+        AsyncCommitStatus::Prewritten(ts) => {
+            locks.iter().all(|lock| is_own(primary, lock)).then_some(ts.get())
+        }
+        AsyncCommitStatus::Incomplete | AsyncCommitStatus::TwoPhase => None,
+    }
 }
 
 /// The primary key, and those of the sorted `keys` on which `locks` has a lock of the transaction. Sorted.
@@ -223,10 +146,11 @@ mod tests {
     fn a_lock_of_another_primary_neither_completes_a_commit_nor_is_resolved() {
         let (primary, keys) = (lock("a", "a", 6), ["a", "b", "c"].map(Bytes::from));
         let mut locks = [primary.clone(), lock("b", "a", 8), lock("c", "a", 7)];
-        assert_eq!(async_commit_ts(&primary, &locks), Some(8));
+        let status = AsyncCommitStatus::Prewritten(cribwork_types::Timestamp(8));
+        assert_eq!(commit_ts(&primary, status, &locks), Some(8));
         assert_eq!(own_keys(&primary, &keys, &locks), keys);
         locks[2] = lock("c", "z", 7);
-        assert_eq!(async_commit_ts(&primary, &locks), None);
+        assert_eq!(commit_ts(&primary, status, &locks), None);
         assert_eq!(own_keys(&primary, &keys, &locks), keys[..2]);
         assert_eq!(own_keys(&primary, &keys, &[]), keys[..1]);
     }

@@ -68,17 +68,8 @@ async fn destroy_in_one(
     bound: &Bytes,
     keys: &KeyRange,
 ) -> Result<Bytes, ServerError> {
-    let mut route = client.route(bound).await?;
-    let request = DeleteRangeRequest {
-        context: Some(route.context),
-        start_key: keys.start.clone(),
-        end_key: keys.end.clone(),
-        ..DeleteRangeRequest::default()
-    };
-    let response = route.client.kv_delete_range(request).await?.into_inner();
-    match response.region_error {
-        Some(error) => Err(ServerError::NotFound(error.message)),
-        None if !response.error.is_empty() => Err(ServerError::Invalid(response.error)),
-        None => Ok(route.end),
-    }
+    let leader = client.leader(bound).await?;
+    let (start_key, end_key) = (keys.start.clone(), keys.end.clone());
+    leader.send(DeleteRangeRequest { start_key, end_key, ..Default::default() }).await?;
+    Ok(leader.end().clone())
 }

@@ -234,6 +234,7 @@ impl RangeOps for LocalRanges {
         self.pd.begin_wait(wait, limit).await
     }
 
+    #[allow(clippy::disallowed_methods, reason = "this method is disallowed itself")]
     async fn read_index(
         &self,
         store: StoreId,
@@ -246,6 +247,7 @@ impl RangeOps for LocalRanges {
         AsyncCommitRecovery::new(InternalKvClient::new(self.pd.clone())).finish(primary).await
     }
 
+    #[allow(clippy::disallowed_methods, reason = "this method is disallowed itself")]
     async fn check_status(
         &self,
         request: CheckTxnStatusRequest,
@@ -253,6 +255,7 @@ impl RangeOps for LocalRanges {
         InternalKvClient::new(self.pd.clone()).send_status_check(request).await
     }
 
+    #[allow(clippy::disallowed_methods, reason = "this method is disallowed itself")]
     async fn store_client(&self, store: StoreId) -> Result<TikvClient<Channel>, ServerError> {
         InternalKvClient::new(self.pd.clone()).client(store).await
     }

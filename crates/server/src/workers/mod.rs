@@ -10,7 +10,7 @@
 //! - `local_ranges`: splits, merge steps, leadership transfers and conf changes on local ranges.
 //! - `async_commit_recovery`, `destroy_range`: requests of the key-value service that span ranges.
 
-mod async_commit_recovery;
+pub(crate) mod async_commit_recovery;
 pub(crate) mod consistency_check;
 mod destroy_range;
 pub(crate) mod disk_usage;

@@ -26,6 +26,7 @@ pub(super) struct GrpcStore {
 impl GrpcStore {
     pub(super) fn new(channel: Channel, runtime: Arc<dyn Runtime>) -> Self {
         let txn = TxnClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
+        #[allow(clippy::disallowed_methods, reason = "a channel passes on whole responses")]
         let client = TikvClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
         Self { client, txn, runtime, stream: RwLock::default() }
     }

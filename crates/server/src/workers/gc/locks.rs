@@ -78,16 +78,14 @@ impl Collector {
         };
         let client = &self.parts.client;
         let call = async {
-            let mut route = client.route(&key::encode(&newest.key).into()).await?;
+            let leader = client.leader(&key::encode(&newest.key).into()).await?;
             let request = PessimisticRollbackRequest {
-                context: Some(route.context),
+                context: None,
                 start_version: newest.lock_version.get(),
                 for_update_ts: newest.for_update_ts.get(),
                 keys: locks.iter().map(|lock| lock.key.clone()).collect(),
             };
-            // If the range refuses, the next scan finds the locks again.
-            route.client.kv_pessimistic_rollback(request).await?;
-            Ok(())
+            leader.send(request).await.map(drop)
         };
         client.with_timeout(call).await
     }
