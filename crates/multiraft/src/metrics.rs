@@ -21,6 +21,7 @@ pub struct MultiRaftMetrics {
     pub(crate) lease_renewals: Counter,
     pub(crate) log_cuts: Counter,
     pub(crate) rebuilt: Counter,
+    pub(crate) invariant_violations: Counter,
     pub(crate) transfers_failed: Counter,
     pub(crate) malformed_messages: Counter,
     pub(crate) messages_unknown_range: Counter,
@@ -59,6 +60,7 @@ impl MultiRaftMetrics {
             ("lease_renewals", "Heartbeats sent to renew a leader lease", &m.lease_renewals),
             ("log_cuts", "Raft log compactions", &m.log_cuts),
             ("rebuilt", "Raft instances rebuilt after a fatal error", &m.rebuilt),
+            ("invariant_violations", "Violated invariants of apply", &m.invariant_violations),
             ("transfers_failed", "Leadership transfers that timed out", &m.transfers_failed),
             ("malformed_messages", "Malformed messages dropped", &m.malformed_messages),
             (

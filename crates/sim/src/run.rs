@@ -247,6 +247,10 @@ impl Run<'_> {
             let what = "a consistency check found inconsistent replicas".to_owned();
             violations.push(Found { checker: "verify".into(), what });
         }
+        if coverage.contains_key("cribwork_raft_invariant_violations") {
+            let what = "a replica stopped at a violated invariant of apply".to_owned();
+            violations.push(Found { checker: "apply".into(), what });
+        }
         // Dropping a simulation that has panicked would panic again.
         if self.panicked {
             std::mem::forget(self.cluster);

@@ -1,4 +1,4 @@
-//! Mutants of the apply task that need logic of their own. The simulator must detect each of them.
+//! Mutants of the apply task that need logic of their own.
 
 use cribwork_engine::Engine;
 use cribwork_types::mutant;
@@ -35,4 +35,12 @@ pub(super) fn skip_unknown(store: StoreId, command: &Command) -> Option<Proposal
 /// Makes each replica skip the writes of one entry in 32, a different one on each replica.
 pub(super) fn skips_write(replica: ReplicaId, position: LogId) -> bool {
     mutant!(SkipApply) && (position.index + replica.get()).is_multiple_of(32)
+}
+
+/// Leaves a changed descriptor unwritten.
+pub(super) fn skips_descriptor(is_split: bool) -> bool {
+    match is_split {
+        true => mutant!(SplitNotWritten),
+        false => mutant!(MembersNotWritten),
+    }
 }

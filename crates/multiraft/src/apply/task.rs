@@ -3,6 +3,7 @@
 //! Invariants:
 //! * An entry's data, its applied index and the range's new state are in one write, so after a crash a replica is
 //!   exactly at some applied index.
+//! * Entries are applied in log order, each once, and write only inside their range.
 //! * Applying reads no clock, randomness or configuration: the same log gives the same bytes.
 //! * A command takes effect only under the epoch and the leader that it was evaluated under.
 
@@ -12,7 +13,7 @@ use std::sync::Arc;
 use cribwork_engine::Engine;
 use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, strikes};
-use cribwork_types::{Cf, Mutation, RangeDescriptor, RangeId, WriteBatch};
+use cribwork_types::{Cf, RangeDescriptor, RangeId, WriteBatch};
 use tokio::sync::mpsc;
 
 use crate::apply::mutants;
@@ -26,6 +27,7 @@ use crate::format::log_id::LogId;
 use crate::format::records::{AppliedRecord, Payload, ReplicaRecord};
 use crate::format::{conditional_delete, keys, tombstone};
 use crate::machine::effect::{Effect, RangeState, SplitEffect};
+use crate::machine::invariants::{check_bounds, check_order};
 use crate::machine::outcome::{Applied, ProposalOutcome};
 use crate::options::APPLY_BATCH_BYTES_MAX;
 use crate::replica::Replica;
@@ -339,8 +341,7 @@ fn prepare(
     let RangeState { descriptor, applied } = state;
     let descriptor = changed.then_some(descriptor);
     if let Some(descriptor) = &descriptor
-        && !mutant!(SplitNotWritten)
-        && (!mutant!(MembersNotWritten) || !children.is_empty())
+        && !mutants::skips_descriptor(!children.is_empty())
     {
         let id = replica.replica_id();
         let descriptor = descriptor.as_ref().clone();
@@ -363,6 +364,8 @@ fn prepare(
 
 impl Working<'_> {
     fn entry(&mut self, entry: Committed, batch: &mut WriteBatch) -> Result<(), RaftError> {
+        check_order(self.state.applied.position, entry.position)
+            .map_err(|why| self.violation(why))?;
         match entry.payload {
             Payload::Blank => {}
             Payload::Members(members) => {
@@ -401,11 +404,7 @@ impl Working<'_> {
             Err(outcome) => return Ok(outcome),
             Ok(Effect::Write(_)) if mutants::skips_write(self.replica.replica_id(), position) => {}
             Ok(Effect::Write(write)) => {
-                debug_assert!(
-                    self.holds(&write),
-                    "{} applies a write outside of its bounds",
-                    self.state.descriptor.id
-                );
+                check_bounds(&self.state.descriptor, &write).map_err(|why| self.violation(why))?;
                 self.replica.activity().note_deletions(&write);
                 self.replica.history_state().note_write(&write);
                 batch.append(write);
@@ -436,14 +435,12 @@ impl Working<'_> {
         Ok(ProposalOutcome::Applied(Applied { index: position.index }))
     }
 
-    /// True if `write` touches only keys of this range.
-    fn holds(&self, write: &WriteBatch) -> bool {
-        let span = &self.state.descriptor.span;
-        let inside = |mutation: &Mutation| match mutation {
-            Mutation::Put { key, .. } | Mutation::Delete { key, .. } => span.contains(key),
-            Mutation::DeleteRange { range, .. } => span.covers(range),
-        };
-        self.state.descriptor.id == RangeId::PLACEMENT || write.mutations.iter().all(inside)
+    /// Reports a violated invariant. The error stops the replica's Raft instance.
+    #[cold]
+    fn violation(&self, why: String) -> RaftError {
+        let range = self.state.descriptor.id;
+        self.applier.context.report_violation(range, &why);
+        RaftError::Fatal { range, why }
     }
 
     fn split(

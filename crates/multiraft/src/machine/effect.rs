@@ -84,7 +84,7 @@ impl RangeState {
 
     /// Marks the entry at `position` as applied.
     pub(crate) fn advance(&mut self, position: LogId) {
-        self.applied.position = self.applied.position.max(Some(position));
+        self.applied.position = Some(position);
     }
 
     /// Determines the effect of `command`, and updates the descriptor and the applied record.

@@ -7,5 +7,6 @@
 
 pub(crate) mod checksum;
 pub(crate) mod effect;
+pub(crate) mod invariants;
 pub(crate) mod outcome;
 pub(crate) mod overlay;

@@ -114,8 +114,17 @@ impl Registry {
         let replica = Replica::new(self.context.clone(), host.clone(), record, applied);
         prepare(&replica);
         self.context.note_leader_change();
-        let before = self.by_id.insert(range, replica.clone());
-        debug_assert!(before.is_none(), "range {range}: nothing replaces a replica");
+        if let Some(before) = self.by_id.insert(range, replica.clone()) {
+            // Both would write the same log and vote, so neither runs until the node restarts.
+            self.context.report_violation(range, "the store already has a replica of this range");
+            replica.lifecycle().retire();
+            before.lifecycle().retire();
+            self.context.runtime.spawn(Box::pin(async move {
+                if let Err(error) = before.close().await {
+                    error.log(range, "cannot stop the replica");
+                }
+            }));
+        }
         self.forget_sorted();
         if initialised && range != RangeId::PLACEMENT {
             self.map.write().insert(replica.descriptor());

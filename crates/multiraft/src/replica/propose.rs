@@ -24,6 +24,7 @@ use tokio::sync::oneshot;
 use crate::error::RaftError;
 use crate::format::command::{Body, Command, Evaluated, ProposalId, encode_payload};
 use crate::format::conditional_delete::ConditionalDelete;
+use crate::machine::invariants::check_bounds;
 use crate::machine::outcome::{Applied, ProposalOutcome};
 use crate::replica::Replica;
 use crate::replica::instance::{ActiveInstance, WriteError};
@@ -185,6 +186,18 @@ impl Replica {
         outcome.await.map_err(|_| RaftError::Undetermined { range, why })
     }
 
+    /// Refuses a write that apply would reject. Once committed, it would stop every replica.
+    fn check_write(&self, evaluated: Evaluated, batch: &WriteBatch) -> Result<(), String> {
+        cribwork_engine::check_keys(batch).map_err(|error| error.to_string())?;
+        let range = self.descriptor();
+        // A write of another version has no effect.
+        if evaluated.epoch.version == range.epoch.version {
+            check_bounds(&range, batch)
+        } else {
+            Ok(())
+        }
+    }
+
     /// Queues a command, and starts the batch task or, for a deferred command, the flush timer.
     fn enqueue(
         self: &Arc<Self>,
@@ -195,10 +208,9 @@ impl Replica {
         if let Some(feature) = command.feature().filter(|it| !self.context.has(*it)) {
             return Err(RaftError::NotAgreed { range, feature });
         }
-        if let Body::Write(batch) = &command.body {
-            // A write that the engine rejects must not be committed: applying it would stop every replica.
-            cribwork_engine::check_keys(batch)
-                .map_err(|error| RaftError::Refused { range, why: error.to_string() })?;
+        if let Body::Write(batch) | Body::Destroy(_, batch) = &command.body {
+            self.check_write(command.evaluated, batch)
+                .map_err(|why| RaftError::Refused { range, why })?;
         }
         let bytes = command.encode();
         if bytes.len() > ENTRY_BYTES_MAX {

@@ -125,3 +125,13 @@ async fn an_isolated_leader_neither_reads_nor_writes() {
     wait_until("the old leader to follow", || !old.leader().is_self).await;
     assert_eq!(cluster.get(RANGE, "k").await.as_deref(), Some(&b"2"[..]));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_write_outside_of_the_range_is_refused_before_it_reaches_the_log() {
+    let mut range = crate::harness::descriptor();
+    range.span.end = crate::harness::bound("m");
+    let cluster = Cluster::start_with(|_| {}, vec![range]).await;
+    let refused = put(&cluster.leader(RANGE).await, "z", "1").await;
+    assert!(matches!(refused, Err(RaftError::Refused { .. })), "{refused:?}");
+    cluster.put(RANGE, "a", "1").await;
+}

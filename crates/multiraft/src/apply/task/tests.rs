@@ -1,4 +1,4 @@
-//! What a barrier reports about the writes before it.
+//! What the apply task refuses, and what a barrier reports about the writes before it.
 
 #![allow(clippy::unwrap_used, reason = "tests unwrap")]
 
@@ -6,18 +6,22 @@ use tokio::sync::oneshot;
 
 use super::*;
 use crate::format::command::{Body, Evaluated, ProposalId, encode_payload};
+use crate::store::MultiRaft;
 use crate::store::tests::{RANGE, follower};
 
 /// Runs one apply batch: an entry with `bodies`, then a barrier. Returns whether each of the two succeeded.
 fn apply_then_barrier(bodies: Vec<Body>) -> [bool; 2] {
-    let multi = follower(true);
+    apply_at(&follower(true), LogId { term: 5, index: 1 }, bodies)
+}
+
+fn apply_at(multi: &MultiRaft, position: LogId, bodies: Vec<Body>) -> [bool; 2] {
     let replica = multi.replica(RANGE).unwrap();
-    let evaluated = Evaluated { term: 5, epoch: replica.descriptor().epoch };
+    let evaluated = Evaluated { term: position.term, epoch: replica.descriptor().epoch };
     let commands: Vec<_> =
         bodies.into_iter().map(|body| Command { evaluated, body }.encode()).collect();
     let payload =
         Payload::Commands(encode_payload(ProposalId { incarnation: 0, number: 1 }, &commands));
-    let entries = vec![Committed { position: LogId { term: 5, index: 1 }, payload }];
+    let entries = vec![Committed { position, payload }];
     let ((done, applied), (barrier, reached)) = (oneshot::channel(), oneshot::channel());
     let log = replica.open_log().unwrap();
     let jobs = [Job::Entries { replica, log, entries, done }, Job::Barrier { done: barrier }];
@@ -39,4 +43,50 @@ async fn a_barrier_fails_if_the_write_before_it_fails() {
     assert_eq!(apply_then_barrier(vec![rejected()]), [false, false]);
     // A checksum command forces a write before the apply batch ends.
     assert_eq!(apply_then_barrier(vec![rejected(), Body::Checksum]), [false, false]);
+}
+
+fn violations(multi: &MultiRaft) -> u64 {
+    multi.node.context.metrics.invariant_violations.get()
+}
+
+#[tokio::test]
+async fn an_entry_out_of_order_fails_without_effect() {
+    let multi = follower(true);
+    let apply = |term, index, key: &[u8]| {
+        let [is_applied, _] = apply_at(&multi, LogId { term, index }, vec![put(key.to_vec())]);
+        (is_applied, multi.node.context.engine.get(Cf::Raw, key).unwrap().is_some())
+    };
+    assert_eq!(apply(5, 1, b"first"), (true, true));
+    assert_eq!(apply(5, 3, b"gap"), (false, false), "an entry was applied after a gap");
+    assert_eq!(apply(5, 1, b"repeat"), (false, false));
+    assert_eq!(apply(4, 2, b"older term"), (false, false));
+    assert_eq!((multi.replica(RANGE).unwrap().applied_index(), violations(&multi)), (1, 3));
+    assert_eq!(apply(6, 2, b"second"), (true, true));
+}
+
+#[tokio::test]
+async fn a_write_outside_of_its_range_fails_without_effect() {
+    let multi = follower(true);
+    let replica = multi.replica(RANGE).unwrap();
+    let mut narrow = replica.descriptor().as_ref().clone();
+    narrow.span.end = "m".into();
+    replica.publish(replica.applied_record(), Some(Arc::new(narrow)));
+    let writes = vec![put(b"a".to_vec()), put(b"z".to_vec())];
+    let [is_applied, _] = apply_at(&multi, LogId { term: 5, index: 1 }, writes);
+    let stored = [b"a", b"z"].map(|key| multi.node.context.engine.get(Cf::Raw, key).unwrap());
+    assert_eq!(stored, [None, None], "a range wrote a key of its neighbour");
+    assert_eq!((is_applied, violations(&multi)), (false, 1));
+}
+
+#[tokio::test]
+async fn two_replicas_of_one_range_both_stop() {
+    let multi = follower(true);
+    let first = multi.replica(RANGE).unwrap();
+    first.instance().await.unwrap();
+    let descriptor = first.descriptor().as_ref().clone();
+    let record = ReplicaRecord { id: first.replica_id(), initialised: true, descriptor };
+    let second = multi.node.registry.register(first.host(), record, first.applied_record(), |_| {});
+    cribwork_testkit::wait_until("the first instance closes", || first.active().is_none()).await;
+    assert!(first.instance().await.is_err() && second.instance().await.is_err());
+    assert_eq!(violations(&multi), 1);
 }
