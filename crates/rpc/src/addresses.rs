@@ -11,7 +11,7 @@ use cribwork_proto::cribwork::inspect::inspect_client::InspectClient;
 use cribwork_proto::pdpb::pd_client::PdClient;
 use cribwork_transport::{AddressResolver, Connector, TransportError};
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
-use cribwork_types::{Runtime, RuntimeExt, StoreId};
+use cribwork_types::{Runtime, RuntimeExt, StoreId, mutant};
 use parking_lot::{Mutex, RwLock};
 use tonic::transport::Channel;
 
@@ -79,10 +79,12 @@ impl From<admin::StoreInfo> for StoreInfo {
     }
 }
 
-/// All stores of the cluster, as last received from the placement driver.
+/// All stores of the cluster, as last received from the placement driver or from the stores themselves.
 #[derive(Default)]
 pub struct AddressBook {
     stores: RwLock<BTreeMap<StoreId, StoreInfo>>,
+    /// The stores that have just answered at their address here, and whether the placement driver has the same one.
+    confirmed: Mutex<BTreeMap<StoreId, bool>>,
 }
 
 impl AddressBook {
@@ -113,6 +115,43 @@ impl AddressBook {
         }
         stores.insert(store.id, store);
         true
+    }
+
+    /// As [`AddressBook::set`], for a row of the placement driver. A confirmed address stays: the driver learns of a
+    /// move only through a quorum, which may need the new address.
+    #[doc(hidden)]
+    pub fn set_from_placement(&self, mut store: StoreInfo) -> bool {
+        let mut confirmed = self.confirmed.lock();
+        if let Some((agrees, known)) = confirmed.get_mut(&store.id).zip(self.get(store.id)) {
+            *agrees = known.address == store.address;
+            if !*agrees && !mutant!("confirmed-address-replaced") {
+                store = StoreInfo { state: store.state, ..known };
+            }
+        }
+        self.set(store)
+    }
+
+    /// Records the addresses and zone that a store has just reported itself. Returns true if anything changed.
+    #[doc(hidden)]
+    pub fn confirm(&self, store: StoreInfo) -> bool {
+        let mut confirmed = self.confirmed.lock();
+        let agrees = confirmed.entry(store.id).or_default();
+        let state = self.get(store.id).map(|known| known.state).unwrap_or_default();
+        let has_changed = self.set(StoreInfo { state, ..store });
+        *agrees &= !has_changed;
+        has_changed
+    }
+
+    /// Ends the confirmation of all stores but these, so that the placement driver's addresses apply again.
+    #[doc(hidden)]
+    pub fn keep_confirmed(&self, stores: &[StoreId]) {
+        self.confirmed.lock().retain(|store, _| stores.contains(store));
+    }
+
+    /// True if the placement driver has every confirmed address.
+    #[doc(hidden)]
+    pub fn placement_agrees(&self) -> bool {
+        self.confirmed.lock().values().all(|agrees| *agrees)
     }
 
     /// The entry for `store`.
@@ -221,6 +260,27 @@ mod tests {
         assert!(book.set(store));
         assert_eq!(book.address(StoreId(2)).as_deref(), Some("c:1"));
         assert_eq!(book.address(StoreId(3)), None);
+    }
+
+    #[test]
+    fn a_confirmed_address_prevails_while_its_store_answers_there() {
+        let (book, id) = (AddressBook::new(), StoreId(2));
+        let at = |address: &str, state| StoreInfo {
+            id,
+            address: address.into(),
+            state,
+            ..Default::default()
+        };
+        assert!(book.confirm(at("new:1", StoreState::Up)));
+        book.set_from_placement(at("old:1", StoreState::Draining));
+        let draining = at("new:1", StoreState::Draining);
+        assert_eq!(book.get(id), Some(draining.clone()), "the node dials an old address again");
+        assert!(!book.placement_agrees());
+        assert!(!book.set_from_placement(draining) && !book.confirm(at("new:1", StoreState::Up)));
+        assert!(book.placement_agrees());
+        book.keep_confirmed(&[]);
+        book.set_from_placement(at("third:1", StoreState::Up));
+        assert_eq!(book.address(id).as_deref(), Some("third:1"));
     }
 
     #[test]

@@ -291,7 +291,7 @@ impl PlacementDriver {
         }
         let mut state = LeaderState::new(term, stored, self.parts().runtime.now(), self.time_ms());
         for store in state.stores.values() {
-            self.parts().addresses.set(store.clone());
+            self.parts().addresses.set_from_placement(store.clone());
         }
         if let Some(upper_ms) = state.tso.window_needed(self.time_ms()) {
             self.write(term, vec![meta_storage::window(upper_ms)]).await?;

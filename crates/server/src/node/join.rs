@@ -7,10 +7,13 @@ use std::time::Duration;
 use cribwork_engine::StoreIdentity;
 use cribwork_pd::AWAITS_INIT;
 use cribwork_placement::{BootstrapPlan, IdAllocator, PlannedStore};
-use cribwork_proto::cribwork::admin::{RegisterRequest, RegisterResponse};
+use cribwork_proto::cribwork::admin::{IdentifyResponse, RegisterRequest, RegisterResponse};
 use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::{ClusterId, CodedError, FeatureLevel, RangeDescriptor, RuntimeExt, StoreId};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 
+use super::bootstrap::is_other_cluster;
 use super::start_store;
 use crate::state::NodeState;
 
@@ -117,39 +120,48 @@ pub(crate) async fn resume(
     start_store::start(node, identity, plan).await
 }
 
-/// Asks the nodes of the join list for their addresses until the placement leader responds. After a restart, any store
-/// may have a new address, including the placement leader. Logs once if a node belongs to another cluster.
+/// Asks the nodes of the join list for their addresses whenever the placement leader does not respond, and then until
+/// it has those addresses. Any store may have restarted under a new one, including the placement leader.
 pub(crate) async fn find_peers(node: Arc<NodeState>) {
     let mut logged_other_cluster = false;
     while let Ok(running) = node.running() {
-        if node.stop.is_cancelled() || running.heartbeat.placement_leader().is_some() {
-            return;
-        }
-        for address in node.config.join.iter().filter(|address| **address != node.address) {
-            match node.identify(address, running.cluster().get()).await {
-                Ok(peer) if peer.cluster_id == running.cluster().get() && peer.store_id != 0 => {
-                    if peer.store_id != running.store().get() {
-                        learn(&node, peer);
+        let mut answered = Vec::new();
+        if running.heartbeat.placement_leader().is_none() || !node.addresses.placement_agrees() {
+            let (node, cluster) = (&node, running.cluster().get());
+            let others = node.config.join.iter().filter(|address| **address != node.address);
+            // Concurrently, because an old address may only time out.
+            let mut calls = FuturesUnordered::new();
+            for address in others {
+                calls.push(async move { (address, node.identify(address, cluster).await) });
+            }
+            let is_peer = |store| store != 0 && store != running.store().get();
+            while let Some((address, response)) = calls.next().await {
+                match response {
+                    Ok(peer) if peer.cluster_id == cluster && is_peer(peer.store_id) => {
+                        answered.push(learn(node, peer));
                     }
+                    Err(error) if !logged_other_cluster && is_other_cluster(&error) => {
+                        logged_other_cluster = true;
+                        tracing::error!(address, %error, "a node of the join list is not of our cluster");
+                    }
+                    Ok(_) | Err(_) => {}
                 }
-                Err(error)
-                    if !logged_other_cluster && super::bootstrap::is_other_cluster(&error) =>
-                {
-                    logged_other_cluster = true;
-                    tracing::error!(address, %error, "a node of the join list is not of our cluster");
-                }
-                Ok(_) | Err(_) => {}
             }
         }
+        node.addresses.keep_confirmed(&answered);
         node.runtime.sleep(ROUND_PAUSE).await;
     }
 }
 
-fn learn(node: &NodeState, peer: cribwork_proto::cribwork::admin::IdentifyResponse) {
+/// Records a peer's addresses, and returns its store.
+fn learn(node: &NodeState, peer: IdentifyResponse) -> StoreId {
     let id = StoreId(peer.store_id);
-    let state = node.addresses.get(id).map(|known| known.state).unwrap_or_default();
     let (address, http, zone) = (peer.address, peer.http, peer.zone);
-    if node.addresses.set(StoreInfo { id, address, http, zone, state }) {
+    if node.addresses.confirm(StoreInfo { id, address, http, zone, ..StoreInfo::default() }) {
         tracing::info!(store = %id, "learned a store's new address");
+        if let Err(error) = node.records.save_stores(&node.addresses.all()) {
+            tracing::warn!(%error, "cannot persist the addresses of other stores");
+        }
     }
+    id
 }

@@ -245,15 +245,15 @@ pub struct RunningNode {
 
 impl RunningNode {
     async fn enter_cluster(&self) -> Result<(), ServerError> {
-        let (state, runtime) = (&self.state, &self.state.runtime);
-        match state.records.identity()? {
-            Some(identity) => {
-                let _joining = state.joining.lock().await;
-                join::resume(state, identity).await?;
-                runtime.spawn(Box::pin(join::find_peers(state.clone())));
-            }
-            None => runtime.spawn(Box::pin(join::find_cluster(state.clone()))),
+        let state = self.state.clone();
+        if let Some(identity) = state.records.identity()? {
+            let _joining = state.joining.lock().await;
+            join::resume(&state, identity).await?;
         }
+        self.state.runtime.spawn(Box::pin(async move {
+            join::find_cluster(state.clone()).await;
+            state.stop.run_until_cancelled(join::find_peers(state.clone())).await;
+        }));
         Ok(())
     }
 

@@ -207,6 +207,43 @@ fn a_node_that_comes_back_under_another_address_is_found() {
     cluster.shutdown();
 }
 
+/// Restarts the nodes from `first` on under the `addresses`, and waits until all nodes know them.
+fn move_nodes(cluster: &mut Cluster, first: usize, addresses: &[String]) {
+    cluster.nodes.drain(first..).for_each(TestNode::shutdown);
+    for (config, address) in cluster.configs[first..].iter_mut().zip(addresses) {
+        config.listen.clone_from(address);
+        config.join.extend_from_slice(addresses);
+        cluster.nodes.push(TestNode::start(config));
+    }
+    let current: BTreeSet<_> = cluster.configs.iter().map(|it| it.listen.clone()).collect();
+    for node in &cluster.nodes {
+        let book = node.node().state().addresses.clone();
+        wait_until_blocking("the node and the placement driver have the new addresses", || {
+            book.placement_agrees() && book.all().iter().all(|it| current.contains(&it.address))
+        });
+        node.wait_ready();
+    }
+}
+
+#[test]
+fn nodes_that_all_restart_under_new_addresses_find_each_other() {
+    let mut cluster = Cluster::ready(3, 1);
+    move_nodes(&mut cluster, 0, &free_addresses(3));
+    cluster.shutdown();
+}
+
+#[test]
+fn a_running_node_finds_a_majority_that_has_moved() {
+    let mut cluster = Cluster::ready(3, 1);
+    let later = free_addresses(2);
+    cluster.nodes.remove(0).shutdown();
+    cluster.configs[0].join.extend_from_slice(&later);
+    cluster.nodes.insert(0, TestNode::start(&cluster.configs[0]));
+    cluster.nodes[0].wait_ready();
+    move_nodes(&mut cluster, 1, &later);
+    cluster.shutdown();
+}
+
 #[test]
 fn init_refuses_a_list_with_a_member_of_a_cluster_and_writes_nothing() {
     let dir = tempfile::tempdir().unwrap();

@@ -365,7 +365,8 @@ impl HeartbeatSender {
         self.parts.pd.observe_leader_time(StoreId(leader), response.time_ms);
         // This store's own entry is authoritative, so the response does not overwrite it.
         let others = response.stores.into_iter().filter(|it| it.id != self.parts.store.id.get());
-        let updated = others.filter(|it| self.parts.addresses.set(it.clone().into())).count();
+        let updated =
+            others.filter(|it| self.parts.addresses.set_from_placement(it.clone().into())).count();
         if updated > 0
             && let Err(error) = self.parts.records.save_stores(&self.parts.addresses.all())
         {
