@@ -63,6 +63,9 @@ fn a_json_log_has_only_json_and_begins_with_version_and_configuration() {
     let ended = stop(node);
     let lines = json_lines(&ended);
     assert_eq!(lines[0]["fields"]["version"], env!("CARGO_PKG_VERSION"));
+    let commit = lines[0]["fields"]["commit"].as_str().unwrap();
+    let version = format!("cribwork {} (commit {commit})\n", env!("CARGO_PKG_VERSION"));
+    assert_eq!(run(&["--version"], LIMIT).stdout, version);
     assert_eq!(lines[0]["fields"]["memory_mib"], 448);
     let settings = lines[1]["fields"]["settings"].as_str().unwrap();
     assert!(settings.contains(r#"engine.block-cache="16MiB""#), "{settings}");

@@ -61,6 +61,9 @@ pub struct ExtraConfig {
     pub console: ConsoleConfig,
     /// The `[trace]` table, for the program that exports the node's traces.
     pub trace: TraceConfig,
+    /// The commit that the node reports. The program sets it, so that a new commit rebuilds no library.
+    #[doc(hidden)]
+    pub commit: &'static str,
 }
 
 impl ExtraConfig {

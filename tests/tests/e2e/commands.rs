@@ -80,7 +80,7 @@ fn check_nodes(cluster: &mut Cluster) {
             &[
                 &fields[..],
                 &["used_bytes", "capacity_bytes", "disk_full", "version"],
-                &["tls", "plaintext_connections"],
+                &["tls", "plaintext_connections", "commit"],
             ]
             .concat(),
         );

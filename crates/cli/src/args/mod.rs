@@ -43,9 +43,14 @@ pub(crate) use self::workload::{FeedLatency, Workload};
 
 const NODES_MAX: i64 = 16;
 
+/// The commit of this build, or `unknown`.
+pub(crate) const COMMIT: &str = env!("CRIBWORK_COMMIT");
+/// What `--version` prints after the program's name.
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("CRIBWORK_COMMIT"), ")");
+
 /// A distributed transactional key-value store, sharded into ranges that are replicated with Raft.
 #[derive(Debug, Parser)]
-#[command(name = "cribwork", version, subcommand_required = true)]
+#[command(name = "cribwork", version = VERSION, subcommand_required = true)]
 #[command(arg_required_else_help = true, after_help = AFTER_HELP)]
 pub(crate) struct Cli {
     #[command(flatten)]

@@ -98,6 +98,7 @@ fn log_settings(settings: &Settings) {
     let (budget, memory) = (settings.config.memory_budget(&settings.extra.limits), settings.memory);
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
+        commit = crate::args::COMMIT,
         feature_level = FeatureLevel::OWN.0,
         pid = std::process::id(),
         memory_mib = memory.map(|bytes| bytes >> 20),

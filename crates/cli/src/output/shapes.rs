@@ -6,13 +6,13 @@ use comfy_table::Table;
 pub(crate) use cribwork_console::shapes::Setting;
 use cribwork_console::shapes::{self, plain};
 use cribwork_proto::cribwork::admin;
+use cribwork_server::health::Survey;
 use serde::Serialize;
 
 use crate::output::hex;
 use crate::output::table;
 
 pub(crate) type Status = shapes::Status<u64>;
-pub(crate) type Node = shapes::Node<u64>;
 pub(crate) type Range = shapes::Range<u64>;
 pub(crate) type Transferred = shapes::Transferred<u64>;
 
@@ -87,6 +87,22 @@ pub(crate) struct Acknowledged {
     pub(crate) acknowledged: bool,
 }
 
+/// A row of `nodes`.
+#[derive(Serialize)]
+pub(crate) struct Node {
+    #[serde(flatten)]
+    node: shapes::Node<u64>,
+    /// Null if the node did not respond, or its build does not report a commit.
+    commit: Option<String>,
+}
+
+impl Node {
+    pub(crate) fn new(node: admin::NodeInfo, survey: &Survey) -> Self {
+        let commit = survey.report(node.store).map(|report| report.commit.clone());
+        Self { commit: commit.filter(|it| !it.is_empty()), node: shapes::Node::new(node, survey) }
+    }
+}
+
 pub(crate) fn nodes_table(nodes: &Vec<Node>) -> Table {
     let header = [
         "STORE",
@@ -101,11 +117,11 @@ pub(crate) fn nodes_table(nodes: &Vec<Node>) -> Table {
         "TLS",
         "PLAINTEXT",
     ];
-    let has_tls = nodes.iter().any(|node| node.plaintext_connections.is_some());
+    let has_tls = nodes.iter().any(|row| row.node.plaintext_connections.is_some());
     let columns = if has_tls { header.len() } else { header.len() - 2 };
     let mut rows = table([]);
-    rows.set_header(&header[..columns]);
-    for node in nodes {
+    rows.set_header(header[..columns].iter().chain(&["COMMIT"]));
+    for Node { node, commit } in nodes {
         let state = match node.disk_full {
             true => format!("{}, full", node.state),
             false => node.state.clone(),
@@ -123,7 +139,9 @@ pub(crate) fn nodes_table(nodes: &Vec<Node>) -> Table {
             node.tls.clone().unwrap_or("-".to_owned()),
             node.plaintext_connections.map_or("-".to_owned(), |count| count.to_string()),
         ];
-        rows.add_row(&cells[..columns]);
+        rows.add_row(
+            cells[..columns].iter().map(String::as_str).chain([commit.as_deref().unwrap_or("-")]),
+        );
     }
     rows
 }
@@ -170,7 +188,7 @@ pub(crate) fn size(bytes: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use cribwork_server::health::{PlacementView, Survey};
+    use cribwork_server::health::PlacementView;
     use cribwork_types::key;
 
     use super::*;
@@ -213,7 +231,7 @@ mod tests {
         let node = admin::NodeInfo { store: 1, state: "up".to_owned(), ..Default::default() };
         assert_eq!(
             json(&Node::new(node, &Survey::default())),
-            r#"{"store":1,"address":"","http":"","zone":"","state":"up","leaders":0,"replicas":0,"used_bytes":0,"capacity_bytes":0,"disk_full":false,"version":null,"tls":null,"plaintext_connections":null}"#
+            r#"{"store":1,"address":"","http":"","zone":"","state":"up","leaders":0,"replicas":0,"used_bytes":0,"capacity_bytes":0,"disk_full":false,"version":null,"tls":null,"plaintext_connections":null,"commit":null}"#
         );
     }
 

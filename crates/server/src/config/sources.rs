@@ -83,6 +83,7 @@ impl Config {
             etcd: take_table(file, "etcd")?,
             console: take_table(file, "console")?,
             trace: take_table(file, "trace")?,
+            ..ExtraConfig::default()
         };
         Ok((Self::deserialize(Deserializer::from(document))?, extra))
     }

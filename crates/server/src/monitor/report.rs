@@ -36,6 +36,7 @@ pub(crate) fn report(node: &NodeState) -> NodeReport {
     let mut report = NodeReport {
         instance: node.instance,
         version: env!("CARGO_PKG_VERSION").to_owned(),
+        commit: node.commit.to_owned(),
         feature_level: FeatureLevel::OWN.0,
         not_ready: node.readiness().err().unwrap_or_default(),
         stopping: node.stopping.load(Ordering::Acquire),

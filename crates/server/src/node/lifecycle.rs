@@ -86,7 +86,7 @@ impl Node {
     ) -> Result<RunningNode, ServerError> {
         let NodeOptions { config, runtime, network, .. } = options;
         extra.check(&config)?;
-        let ExtraConfig { limits, security, etcd, .. } = extra;
+        let ExtraConfig { limits, security, etcd, commit, .. } = extra;
         let data_dir = options.engine.is_none().then_some(&*config.data_dir);
         let guard =
             Guard::new(security, data_dir, network.authenticator().is_some(), runtime.clone())?;
@@ -140,6 +140,7 @@ impl Node {
             runtime: runtime.clone(),
             config,
             limits,
+            commit,
         });
         start_guard(&state)?;
         let node = start_servers(&state, grpc, http, ports, health_service);

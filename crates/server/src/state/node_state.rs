@@ -37,6 +37,8 @@ pub type FatalHook = Arc<dyn Fn(EngineError) + Send + Sync>;
 pub(crate) struct NodeState {
     pub(crate) config: Config,
     pub(crate) limits: NetworkLimits,
+    /// The commit of the build; empty if the program names none.
+    pub(crate) commit: &'static str,
     pub(crate) etcd_config: EtcdConfig,
     pub(crate) runtime: Arc<dyn Runtime>,
     pub(crate) engine: Arc<dyn Engine>,

@@ -126,6 +126,9 @@ fn one_node_is_healthy_and_tells_its_version_and_settings() {
     let version = cluster.json(&["version"]);
     assert_eq!(version["version"], env!("CARGO_PKG_VERSION"));
     assert_eq!(column(&version["nodes"], "version"), json!([env!("CARGO_PKG_VERSION")]));
+    let commits = json!([version["commit"].as_str().unwrap()]);
+    assert_eq!(column(&version["nodes"], "commit"), commits);
+    assert_eq!(column(&cluster.json(&["nodes"]), "commit"), commits);
     let address = cluster.endpoints()[0].clone();
     for command in [&["node-config"][..], &["node-config", "1"]] {
         let config = cluster.json(command);

@@ -48,6 +48,7 @@ impl Cluster {
         let faults = watch::Sender::new(vec![Faults::default(); count]);
         let share = Config::available_memory().map(|memory| memory / u64::from(flags.nodes));
         let (sized, mut extra) = Config::load(None, share)?;
+        extra.commit = crate::args::COMMIT;
         extra.security = security.clone();
         let mut nodes = Vec::new();
         for (index, (listen, http)) in grpc.iter().zip(http).enumerate() {

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::check::{Check, WaitFor};
 use super::report::Endpoint;
-use crate::args::Format;
+use crate::args::{COMMIT, Format};
 use crate::context::Context;
 use crate::output::failure::Failure;
 use crate::output::{line, print, table};
@@ -15,16 +15,18 @@ use crate::output::{line, print, table};
 #[derive(Serialize)]
 struct Versions<'c> {
     version: &'static str,
+    commit: &'static str,
     feature_level: u32,
     nodes: Vec<NodeVersion<'c>>,
 }
 
-/// The version and feature level are null if the node did not respond or its build does not report them.
+/// The version, commit and feature level are null if the node did not respond or its build does not report them.
 #[derive(Serialize)]
 struct NodeVersion<'c> {
     address: &'c str,
     store: Option<u64>,
     version: Option<&'c str>,
+    commit: Option<&'c str>,
     feature_level: Option<u32>,
     /// Why the node did not respond.
     error: Option<String>,
@@ -35,7 +37,8 @@ impl<'c> NodeVersion<'c> {
         let Endpoint { store, version, .. } = Endpoint::new(contact);
         let feature_level = version.and(contact.answer.as_ref().ok()).map(|it| it.feature_level);
         let error = contact.answer.as_ref().err().map(ToString::to_string);
-        Self { address: &contact.address, store, version, feature_level, error }
+        let commit = contact.answer.as_ref().ok().map(|it| &*it.commit).filter(|it| !it.is_empty());
+        Self { address: &contact.address, store, version, commit, feature_level, error }
     }
 }
 
@@ -45,18 +48,31 @@ pub(super) async fn version(context: &Context) -> Result<(), Failure> {
     nodes.sort_by_key(|node| (node.store.is_none(), node.store));
     let (version, feature_level) = (env!("CARGO_PKG_VERSION"), FeatureLevel::OWN.0);
     if context.global.output == Format::Table {
-        line(format!("cribwork {version}, feature level {feature_level}\n").as_bytes())?;
+        line(
+            format!("cribwork {version}, feature level {feature_level}, commit {COMMIT}\n")
+                .as_bytes(),
+        )?;
     }
-    print(context.global.output, &Versions { version, feature_level, nodes }, versions_table)
+    print(
+        context.global.output,
+        &Versions { version, commit: COMMIT, feature_level, nodes },
+        versions_table,
+    )
 }
 
 fn versions_table(versions: &Versions<'_>) -> Table {
-    let mut rows = table(["STORE", "ADDRESS", "VERSION", "FEATURE LEVEL"]);
+    let mut rows = table(["STORE", "ADDRESS", "VERSION", "FEATURE LEVEL", "COMMIT"]);
     let or_dash = |number: Option<u64>| number.map_or("-".to_owned(), |it| it.to_string());
     for node in &versions.nodes {
         let version = node.version.or(node.error.as_deref()).unwrap_or("an older build");
         let level = or_dash(node.feature_level.map(u64::from));
-        rows.add_row(vec![or_dash(node.store), node.address.to_owned(), version.to_owned(), level]);
+        rows.add_row(vec![
+            or_dash(node.store),
+            node.address.to_owned(),
+            version.to_owned(),
+            level,
+            node.commit.unwrap_or("-").to_owned(),
+        ]);
     }
     rows
 }

@@ -44,6 +44,7 @@ pub(super) fn settings(global: &Global, flags: &Start) -> Result<Settings, Failu
     let node = &flags.node;
     let memory = value("memory", &node.memory, parse_memory)?.or_else(Config::available_memory);
     let (mut config, mut extra) = Config::load(node.config.as_deref(), memory)?;
+    extra.commit = crate::args::COMMIT;
     let ExtraConfig { security, etcd, console, trace, .. } = &mut extra;
     let join = flags.join.as_ref().map(|lists| lists.join(","));
     let advertise = value("advertise", &node.advertise, Config::parse_address)?;
