@@ -1,6 +1,7 @@
 //! The RocksDB [`Engine`].
 //!
 //! - `options`: RocksDB's configuration.
+//! - `checksum`: the CRC-32C that RocksDB calls.
 //! - `log_check`: a check of the log files before they are opened.
 //! - `deletions`: the spans in which compaction may reclaim space.
 //! - `pressure`: how far flushes and compactions are behind.
@@ -11,6 +12,7 @@
 //! - `stopped`: read-only access to the store of a stopped node.
 //! - `mod.rs`: the engine.
 
+mod checksum;
 mod cursor;
 mod database;
 mod deletions;
