@@ -7,11 +7,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use cribwork_engine::MemoryEngine;
 use cribwork_engine::testing::HookedEngine;
-use cribwork_engine::{LogWriter, LogWriterMetrics, LogWriterOptions, MemoryEngine};
-use cribwork_multiraft::{
-    MultiRaft, MultiRaftMetrics, MultiRaftOptions, NewRange, NodeParts, Sender,
-};
+use cribwork_multiraft::testing::{MemoryNetwork, descriptor, open_store_with};
+use cribwork_multiraft::{MultiRaft, MultiRaftOptions, NewRange};
 use cribwork_placement::{DeadlockVictim, Wait, WaitGraph, WaitId};
 use cribwork_proto::kvrpcpb::{Context, LockInfo, ReadIndexRequest, ReadIndexResponse};
 use cribwork_proto::tikvpb::tikv_server::Tikv;
@@ -19,10 +18,10 @@ use cribwork_rpc::dialect::Dialect;
 use cribwork_rpc::{HybridClock, ServerError};
 use cribwork_runtime::TokioRuntime;
 use cribwork_testkit::wait_for;
-use cribwork_transport::{Class, Message, MessageHandler, SendError};
+use cribwork_transport::Class;
 use cribwork_types::{
-    Cf, ClusterId, FeatureLevel, KeyRange, RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor,
-    ReplicaId, ReplicaRole, Runtime, StoreId, Timestamp, key,
+    Cf, ClusterId, FeatureLevel, KeyRange, RangeDescriptor, RangeId, ReplicaId, Runtime, StoreId,
+    Timestamp, key,
 };
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
@@ -45,60 +44,37 @@ pub(crate) const HIGH: RangeId = RangeId(2);
 /// The test cluster allocates timestamps above this one.
 pub(crate) const TIMESTAMPS: Timestamp = Timestamp::new(1000, 0);
 
-/// A store id that stands for all stores.
-pub(crate) const ALL_STORES: u64 = u64::MAX;
-
-/// The network between the stores of a test.
-#[derive(Default)]
+/// What the stores of a test share.
 pub(crate) struct Network {
-    handlers: Mutex<HashMap<StoreId, Arc<dyn MessageHandler>>>,
-    cut: AtomicBool,
-    /// For the ReadIndex requests of followers.
+    /// Carries the Raft messages.
+    pub(crate) raft: Arc<MemoryNetwork>,
+    /// For the ReadIndex requests of followers, which fail while `cut` is set.
     services: Mutex<HashMap<StoreId, KvService>>,
-    /// The store that receives no log entries; 0 for none, [`ALL_STORES`] for all.
-    pub(crate) lagging: AtomicU64,
-    /// The store that is partitioned from the others' Raft traffic; 0 for none.
-    pub(crate) partitioned: AtomicU64,
+    cut: AtomicBool,
     /// No range is split at this bound.
     pub(crate) unsplittable: Mutex<Bytes>,
     /// Number of timestamps that all stores have allocated.
     timestamps: AtomicU64,
 }
 
+impl Default for Network {
+    fn default() -> Self {
+        let (services, cut, unsplittable, timestamps) = Default::default();
+        let raft = MemoryNetwork::new(Arc::new(TokioRuntime::new(Handle::current())));
+        Self { raft, services, cut, unsplittable, timestamps }
+    }
+}
+
 impl Network {
     /// Cuts every connection, or restores them.
     pub(crate) fn cut(&self, cut: bool) {
         self.cut.store(cut, Ordering::SeqCst);
-        let handlers = self.handlers.lock();
-        for (store, handler) in handlers.iter() {
-            for peer in handlers.keys().filter(|peer| *peer != store) {
-                match cut {
-                    true => handler.on_disconnected(*peer),
-                    false => handler.on_connected(*peer),
-                }
-            }
-        }
+        self.raft.set_down(cut);
     }
-}
 
-struct Port {
-    store: StoreId,
-    network: Arc<Network>,
-}
-
-impl Sender for Port {
-    fn send(&self, to: StoreId, class: Class, message: Message) -> Result<(), SendError> {
-        let network = &self.network;
-        let handler = network.handlers.lock().get(&to).cloned();
-        let partitioned = StoreId(network.partitioned.load(Ordering::SeqCst));
-        let lagging = network.lagging.load(Ordering::SeqCst);
-        let lost = network.cut.load(Ordering::SeqCst)
-            || [self.store, to].contains(&partitioned)
-            || (class == Class::Data && [to.get(), ALL_STORES].contains(&lagging));
-        if let Some(handler) = handler.filter(|_| !lost) {
-            handler.on_message(self.store, message);
-        }
-        Ok(())
+    /// Exactly these stores receive no log entries.
+    pub(crate) fn set_lagging(&self, stores: &'static [u64]) {
+        self.raft.drop_if(|(_, to), class, _| class == Class::Data && stores.contains(&to.get()));
     }
 }
 
@@ -202,16 +178,6 @@ pub(crate) struct Node {
     network: Arc<Network>,
 }
 
-fn descriptor(id: RangeId, span: KeyRange, stores: u64) -> RangeDescriptor {
-    let replica = |store| ReplicaDescriptor {
-        id: ReplicaId(id.get() * 10 + store),
-        store: StoreId(store),
-        role: ReplicaRole::Voter,
-    };
-    let replicas = (1..=stores).map(replica).collect();
-    RangeDescriptor { id, span, epoch: RangeEpoch::INITIAL, replicas }
-}
-
 impl Node {
     /// One store with the ranges [`LOW`] and [`HIGH`].
     pub(crate) async fn single() -> Self {
@@ -257,26 +223,16 @@ impl Node {
         let runtime: Arc<dyn Runtime> = Arc::new(TokioRuntime::new(Handle::current()));
         let engine = HookedEngine::new(MemoryEngine::new());
         let mut registry = Registry::default();
-        let writer = LogWriter::start(
+        let (store, lock_waits) = (options.store, Arc::new(LockWaits::default()));
+        let multi = open_store_with(
+            options,
             engine.clone(),
             runtime.clone(),
-            LogWriterOptions::default(),
-            LogWriterMetrics::register(&mut registry),
-            Arc::new(|error| panic!("the log writer failed: {error}")),
+            lock_waits.clone(),
+            &mut registry,
         );
-        let lock_waits = Arc::new(LockWaits::default());
-        let parts = NodeParts {
-            engine: engine.clone(),
-            writer,
-            runtime: runtime.clone(),
-            observer: lock_waits.clone(),
-            metrics: MultiRaftMetrics::register(&mut registry),
-        };
-        let store = options.store;
-        let multi = MultiRaft::open(options, parts).unwrap();
         multi.set_features(FeatureLevel::OWN);
-        network.handlers.lock().insert(store, multi.handler());
-        multi.start(Arc::new(Port { store, network: network.clone() }));
+        network.raft.attach(store, &multi);
         let middle = key::encode(b"m");
         for (id, span) in
             [(LOW, KeyRange::new("", middle.clone())), (HIGH, KeyRange::new(middle, ""))]

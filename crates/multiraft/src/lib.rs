@@ -30,6 +30,7 @@
 //! 10. `apply`: the apply task, which also installs snapshots and creates and destroys replicas.
 //! 11. `raft`: the openraft adapter.
 //! 12. `store`: [`MultiRaft`], the ticker and inbound messages.
+//! 13. `testing`: stores and an in-memory network, for the tests and benchmarks of all crates.
 
 #![forbid(unsafe_code)]
 
@@ -50,6 +51,8 @@ mod registry;
 mod replica;
 mod snapshot;
 mod store;
+#[doc(hidden)]
+pub mod testing;
 
 pub use apply::consistency_check::CfChecksums;
 pub use compat::*;

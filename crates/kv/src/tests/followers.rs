@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::pin::pin;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -87,11 +86,11 @@ async fn a_lagging_follower_returns_no_stale_value() {
     let (nodes, network) = three().await;
     put(&nodes[0], "old").await;
     assert_eq!(read(&nodes[1]).await, Ok("old".to_owned()));
-    network.lagging.store(2, Ordering::SeqCst);
+    network.set_lagging(&[2]);
     put(&nodes[0], "new").await;
     let error = read(&nodes[1]).await.unwrap_err();
     assert!(error.read_index_not_ready.is_some(), "{error:?}");
-    network.lagging.store(0, Ordering::SeqCst);
+    network.set_lagging(&[]);
     let found = wait_for("what was missed", async || read(&nodes[1]).await.ok()).await;
     assert_eq!(found, "new");
 }
@@ -100,7 +99,7 @@ async fn a_lagging_follower_returns_no_stale_value() {
 async fn a_deposed_leader_refuses_read_index() {
     let (nodes, network) = three().await;
     put(&nodes[0], "old").await;
-    network.partitioned.store(1, Ordering::SeqCst);
+    network.raft.isolate(nodes[0].store);
     wait_for("another leader", async || {
         let response = put(&nodes[1], "new").await;
         let other = put(&nodes[2], "new").await;

@@ -1,6 +1,5 @@
 //! Pessimistic transactions: locks, lock waits and deadlocks.
 
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use cribwork_proto::kvrpcpb::prewrite_request::{ForUpdateTsConstraint, PessimisticAction};
@@ -10,7 +9,7 @@ use cribwork_types::limits::{ANSWER_TOO_LARGE, VALUE_BYTES_MAX};
 use cribwork_types::{Cf, RangeId, Timestamp, WriteBatch, key};
 
 use crate::concurrency::key_hash::key_hash;
-use crate::testing::{ALL_STORES, HIGH, LOW, Node};
+use crate::testing::{HIGH, LOW, Node};
 
 fn ts(physical_ms: u64) -> u64 {
     physical_ms << 18
@@ -288,7 +287,7 @@ async fn a_lock_that_is_not_forced_is_never_granted_by_the_leader_alone() {
         (response.region_error.is_none() && response.errors.is_empty()).then_some(())
     })
     .await;
-    network.lagging.store(ALL_STORES, Ordering::SeqCst);
+    network.set_lagging(&[1, 2, 3]);
     let response = node.call(lock(node, 10, 10, &["a"])).await;
     assert!(response.region_error.is_some() || !response.errors.is_empty(), "{response:?}");
 }
@@ -298,13 +297,13 @@ async fn a_pipelined_lock_precedes_replication_and_prewrite_detects_its_loss() {
     let (nodes, network) = Node::three(Duration::from_secs(5)).await;
     let node = &nodes[0];
     take(node, 9, "b").await;
-    network.lagging.store(ALL_STORES, Ordering::SeqCst);
+    network.set_lagging(&[1, 2, 3]);
     let wake_up_mode = PessimisticLockWakeUpMode::WakeUpModeForceLock.into();
     let forced = PessimisticLockRequest { wake_up_mode, ..lock(node, 10, 10, &["a"]) };
     assert_eq!(node.call(forced).await.errors, []);
     // Only the leader's log has the lock, so it is lost with the leader.
-    network.partitioned.store(1, Ordering::SeqCst);
-    network.lagging.store(0, Ordering::SeqCst);
+    network.raft.isolate(nodes[0].store);
+    network.set_lagging(&[]);
     let leader = wait_for("another leader", async || {
         for node in &nodes[1..] {
             let response = node.call(lock(node, 11, 11, &["a"])).await;

@@ -21,7 +21,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::request::origin::Origin;
-use crate::testing::{ALL_STORES, LOW, Node};
+use crate::testing::{LOW, Node};
 use crate::{KvLimits, MessageLimits};
 
 type Responses = BoxStream<'static, Result<BatchCommandsResponse, Status>>;
@@ -237,7 +237,7 @@ async fn client_go_gets_no_key_error_for_a_commit_whose_outcome_is_unknown() {
     let is_locked = async || node.call(prewrite.clone()).await == PrewriteResponse::default();
     wait_for("a lock", async || is_locked().await.then_some(())).await;
     // The followers keep the leader's lease alive, but receive no entries.
-    network.lagging.store(ALL_STORES, std::sync::atomic::Ordering::SeqCst);
+    network.set_lagging(&[1, 2, 3]);
     let mut client = Client::speaking(node, Dialect::Tikv);
     let commit =
         CommitRequest { context, start_version: 10, keys: vec!["k".into()], commit_version: 11 };

@@ -119,7 +119,8 @@ mod tests {
     };
     use crate::replica::state::activity::Event;
     use crate::store::MultiRaft;
-    use crate::store::tests::{heartbeat_from_store_1, member, open_on};
+    use crate::store::tests::{heartbeat_from_store_1, member};
+    use crate::testing::open_store;
 
     /// Store 2 with 600 leaderless ranges that are also on store 1. All campaigns are due, and none has started.
     fn leaderless(store_1_lives: bool) -> MultiRaft {
@@ -132,7 +133,7 @@ mod tests {
         }
         engine.write(&batch).unwrap();
         let clock = ManualRuntime::cooperative();
-        let multi = open_on(clock.clone(), engine, StoreId(2));
+        let multi = open_store(StoreId(2), engine, clock.clone());
         clock.set_ms(10_000);
         if store_1_lives {
             heartbeat_from_store_1(&multi);
@@ -190,7 +191,7 @@ mod tests {
 
     #[tokio::test]
     async fn scans_are_frequent_until_all_ranges_have_leaders() {
-        let starting = open_on(ManualRuntime::cooperative(), MemoryEngine::new(), StoreId(2));
+        let starting = open_store(StoreId(2), MemoryEngine::new(), ManualRuntime::cooperative());
         assert!(!campaigns(&starting.node, &[]).all_led, "no replica may campaign yet");
         let multi = leaderless(true);
         let begun = campaigns(&multi.node, &multi.replicas()[..1]);

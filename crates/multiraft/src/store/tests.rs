@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use cribwork_engine::{Engine, LogWriter, LogWriterMetrics, LogWriterOptions, MemoryEngine};
+use cribwork_engine::{Engine, MemoryEngine};
 use cribwork_testkit::{ManualRuntime, wait_until};
 use cribwork_transport::Message;
 use cribwork_types::{
@@ -15,38 +15,18 @@ use tokio::sync::oneshot;
 
 use super::*;
 use crate::apply::{Committed, destroy};
-use crate::context::parts::NodeParts;
 use crate::format::command::{Body, Command, Evaluated, ProposalId, SplitCommand, encode_payload};
 use crate::format::initial_state::{InitialState, put_record};
 use crate::format::log_id::{HardState, LogId};
 use crate::format::records::{Payload, ReplicaRecord, encode_vote};
 use crate::format::{keys, kind, tombstone};
 use crate::machine::outcome::ProposalOutcome;
-use crate::metrics::MultiRaftMetrics;
-use crate::observer::NoObserver;
-use crate::options::MultiRaftOptions;
 use crate::replica::instance::WriteError;
 use crate::snapshot::staging;
+use crate::testing::open_store;
 
 pub(crate) fn open(engine: Arc<dyn Engine>, store: StoreId) -> MultiRaft {
-    open_on(ManualRuntime::cooperative(), engine, store)
-}
-
-pub(crate) fn open_on(
-    runtime: Arc<ManualRuntime>,
-    engine: Arc<dyn Engine>,
-    store: StoreId,
-) -> MultiRaft {
-    let writer = LogWriter::start(
-        engine.clone(),
-        runtime.clone(),
-        LogWriterOptions::default(),
-        LogWriterMetrics::register(&mut Default::default()),
-        Arc::new(|error| panic!("{error}")),
-    );
-    let metrics = MultiRaftMetrics::register(&mut Default::default());
-    let parts = NodeParts { engine, writer, runtime, observer: Arc::new(NoObserver), metrics };
-    MultiRaft::open(MultiRaftOptions::new(store), parts).unwrap()
+    open_store(store, engine, ManualRuntime::cooperative())
 }
 
 pub(crate) const RANGE: RangeId = RangeId(7);

@@ -1,118 +1,21 @@
 //! The cluster under test.
 
-use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_engine::{Engine, LogWriter, LogWriterMetrics, LogWriterOptions, MemoryEngine};
-use cribwork_multiraft::{
-    MultiRaft, MultiRaftMetrics, MultiRaftOptions, NoObserver, NodeParts, Replica, Sender,
-};
+use cribwork_engine::{Engine, MemoryEngine};
+use cribwork_multiraft::testing::{MemoryNetwork, metric, open_store_with};
+use cribwork_multiraft::{MultiRaft, MultiRaftOptions, NoObserver, Replica};
 use cribwork_testkit::{TestRuntime, TestRuntimeOptions, wait_until};
-use cribwork_transport::{Class, Message, MessageHandler, SendError};
 use cribwork_types::{
     Cf, FeatureLevel, KeyRange, RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor, ReplicaId,
     ReplicaRole, StoreId, WriteBatch, key,
 };
 use prometheus_client::registry::Registry;
-use tokio::sync::mpsc;
-use tokio::time::Instant;
 
 pub const RANGE: RangeId = RangeId(1);
-
-/// Takes messages with the time at which they arrive.
-type Lane = mpsc::UnboundedSender<(Instant, Message)>;
-
-/// Delivers messages in order per pair of stores, unless the pair is cut.
-#[derive(Default)]
-pub struct Wire {
-    lanes: Mutex<HashMap<(StoreId, StoreId), Lane>>,
-    handlers: Mutex<HashMap<StoreId, Arc<dyn MessageHandler>>>,
-    cut: Mutex<HashSet<StoreId>>,
-    /// Pairs that do not reach each other, both ways round.
-    parted: Mutex<HashSet<(StoreId, StoreId)>>,
-    /// How long each message takes.
-    delay: Mutex<Duration>,
-    /// Messages handed over so far, by sender and receiver.
-    delivered: Mutex<HashMap<(StoreId, StoreId), u64>>,
-    /// Bytes of payload in all of them.
-    delivered_bytes: Mutex<usize>,
-}
-
-impl Wire {
-    fn lane(self: &Arc<Self>, from: StoreId, to: StoreId) -> Lane {
-        let mut lanes = self.lanes.lock().unwrap();
-        let lane = lanes.entry((from, to)).or_insert_with(|| {
-            let (sender, mut messages) = mpsc::unbounded_channel::<(Instant, Message)>();
-            let wire = self.clone();
-            tokio::spawn(async move {
-                while let Some((due, message)) = messages.recv().await {
-                    if due > Instant::now() {
-                        pass(due - Instant::now()).await;
-                    }
-                    let cut = {
-                        let cut = wire.cut.lock().unwrap();
-                        cut.contains(&from) || cut.contains(&to)
-                    } || wire.parted.lock().unwrap().contains(&(from, to));
-                    let handler = wire.handlers.lock().unwrap().get(&to).cloned();
-                    if let (false, Some(handler)) = (cut, handler) {
-                        *wire.delivered.lock().unwrap().entry((from, to)).or_default() += 1;
-                        *wire.delivered_bytes.lock().unwrap() += message.payload.len();
-                        handler.on_message(from, message);
-                    }
-                }
-            });
-            sender
-        });
-        lane.clone()
-    }
-
-    /// The number of messages delivered from `from` to `to`.
-    pub fn delivered(&self, from: StoreId, to: StoreId) -> u64 {
-        self.delivered.lock().unwrap().get(&(from, to)).copied().unwrap_or_default()
-    }
-
-    pub fn delivered_bytes(&self) -> usize {
-        *self.delivered_bytes.lock().unwrap()
-    }
-
-    /// Delays every later message by half of `round_trip`.
-    pub fn set_round_trip(&self, round_trip: Duration) {
-        *self.delay.lock().unwrap() = round_trip / 2;
-    }
-
-    /// Nothing reaches or leaves `store` any more.
-    pub fn isolate(&self, store: StoreId) {
-        self.cut.lock().unwrap().insert(store);
-    }
-
-    /// Nothing passes between `one` and `other` any more.
-    pub fn part(&self, one: StoreId, other: StoreId) {
-        self.parted.lock().unwrap().extend([(one, other), (other, one)]);
-    }
-
-    pub fn heal(&self, store: StoreId) {
-        self.cut.lock().unwrap().remove(&store);
-    }
-}
-
-struct Port {
-    wire: Arc<Wire>,
-    from: StoreId,
-    /// openraft's own tasks outlive a killed node, and must not send messages as its successor.
-    runtime: Arc<TestRuntime>,
-}
-
-impl Sender for Port {
-    fn send(&self, to: StoreId, _: Class, message: Message) -> Result<(), SendError> {
-        if !self.runtime.is_stopped() {
-            let due = Instant::now() + *self.wire.delay.lock().unwrap();
-            let _ = self.wire.lane(self.from, to).send((due, message));
-        }
-        Ok(())
-    }
-}
 
 pub struct Node {
     pub multi: MultiRaft,
@@ -122,8 +25,8 @@ pub struct Node {
 }
 
 pub struct Cluster {
-    pub wire: Arc<Wire>,
-    pub nodes: HashMap<StoreId, Node>,
+    pub wire: Arc<MemoryNetwork>,
+    pub nodes: BTreeMap<StoreId, Node>,
     tune: fn(&mut MultiRaftOptions),
 }
 
@@ -186,18 +89,17 @@ impl Cluster {
     fn empty(tune: fn(&mut MultiRaftOptions)) -> Self {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
-        Self { wire: Arc::default(), nodes: HashMap::new(), tune }
+        let options = TestRuntimeOptions { seed: Some(0), ..Default::default() };
+        Self {
+            wire: MemoryNetwork::new(TestRuntime::with_options(options)),
+            nodes: BTreeMap::new(),
+            tune,
+        }
     }
 
     /// The sum of a counter over all nodes.
     pub fn counted(&self, name: &str) -> u64 {
-        let count = |node: &Node| {
-            let mut text = String::new();
-            prometheus_client::encoding::text::encode(&mut text, &node.metrics).unwrap();
-            let line = text.lines().find_map(|line| line.strip_prefix(name)).unwrap();
-            line.trim().parse::<u64>().unwrap()
-        };
-        self.nodes.values().map(count).sum()
+        self.nodes.values().map(|node| metric(&node.metrics, name)).sum()
     }
 
     pub fn boot(&mut self, store: StoreId, engine: Arc<MemoryEngine>) {
@@ -219,26 +121,11 @@ impl Cluster {
         });
         let mut options = MultiRaftOptions::new(store);
         (self.tune)(&mut options);
-        let writer = LogWriter::start(
-            disk.clone(),
-            runtime.clone(),
-            LogWriterOptions::default(),
-            LogWriterMetrics::register(&mut Default::default()),
-            Arc::new(|_| {}),
-        );
         let mut metrics = Registry::default();
-        let parts = NodeParts {
-            engine: disk,
-            writer,
-            runtime: runtime.clone(),
-            observer: Arc::new(NoObserver),
-            metrics: MultiRaftMetrics::register(&mut metrics),
-        };
-        let multi = MultiRaft::open(options, parts).unwrap();
+        let multi =
+            open_store_with(options, disk, runtime.clone(), Arc::new(NoObserver), &mut metrics);
         multi.set_features(FeatureLevel::OWN);
-        self.wire.handlers.lock().unwrap().insert(store, multi.handler());
-        let port = Port { wire: self.wire.clone(), from: store, runtime: runtime.clone() };
-        multi.start(Arc::new(port));
+        self.wire.attach(store, &multi);
         self.nodes.insert(store, Node { multi, engine, metrics, runtime });
     }
 
@@ -249,7 +136,7 @@ impl Cluster {
 
     /// The same, but the disk had taken so many of the batches that were not synced.
     pub fn kill_keeping(&mut self, store: StoreId, unsynced: usize) -> Arc<MemoryEngine> {
-        self.wire.handlers.lock().unwrap().remove(&store);
+        self.wire.detach(store);
         let node = self.nodes.remove(&store).unwrap();
         node.runtime.stop();
         node.engine.crash_keeping(unsynced)

@@ -105,8 +105,8 @@ async fn a_leader_without_a_quorum_steps_down() {
     assert!(cluster.replica(old, RANGE).unwrap().leader().is_self);
     // Three of five reach each other, but one of them also reaches the old leader.
     cluster.kill(dead);
-    cluster.wire.part(old, near);
-    cluster.wire.part(old, far);
+    cluster.wire.cut_link(old, near);
+    cluster.wire.cut_link(old, far);
     let others = [witness, near, far].map(|store| cluster.replica(store, RANGE).unwrap());
     let heir = || others.iter().find(|replica| replica.leader().is_self);
     wait_until("another leader", || heir().is_some()).await;

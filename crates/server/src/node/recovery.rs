@@ -120,19 +120,15 @@ mod tests {
     use bytes::Bytes;
     use cribwork_engine::testing::{HookedEngine, Operation};
     use cribwork_engine::{EngineError, MemoryEngine, StoreIdentity};
+    use cribwork_multiraft::testing::open_store;
     use cribwork_placement::{BootstrapPlan, PlannedStore};
+    use cribwork_runtime::TokioRuntime;
     use cribwork_types::{
         Cf, KeyRange, RangeDescriptor, RangeEpoch, ReplicaDescriptor, ReplicaId, ReplicaRole, key,
     };
 
     use super::*;
     use crate::identity::NodeRecords;
-    use cribwork_engine::{LogWriter, LogWriterMetrics, LogWriterOptions};
-    use cribwork_multiraft::{
-        MultiRaft, MultiRaftMetrics, MultiRaftOptions, NoObserver, NodeParts,
-    };
-    use cribwork_runtime::TokioRuntime;
-    use prometheus_client::registry::Registry;
 
     /// One row for each range other than the placement group.
     const ROWS: [&str; 3] = ["a", "n", "z"];
@@ -191,7 +187,7 @@ mod tests {
             }
         }
         engine.write(&rows).unwrap();
-        let groups = open_groups(&engine, store, runtime);
+        let groups = open_store(store, engine.clone(), runtime.clone());
         groups.create_ranges(seeds).await.unwrap();
         engine
     }
@@ -308,27 +304,5 @@ mod tests {
         let late = member(3);
         let refused = clusters(&[persisted(one), persisted(&late)], &runtime).unwrap_err();
         assert!(refused.to_string().contains("store 3 belongs to cluster 7"), "{refused}");
-    }
-
-    fn open_groups(
-        engine: &Arc<MemoryEngine>,
-        store: StoreId,
-        runtime: &Arc<dyn Runtime>,
-    ) -> MultiRaft {
-        let writer = LogWriter::start(
-            engine.clone() as Arc<dyn Engine>,
-            runtime.clone(),
-            LogWriterOptions::default(),
-            LogWriterMetrics::register(&mut Registry::default()),
-            Arc::new(|error| panic!("{error}")),
-        );
-        let parts = NodeParts {
-            engine: engine.clone(),
-            writer,
-            runtime: runtime.clone(),
-            observer: Arc::new(NoObserver),
-            metrics: MultiRaftMetrics::default(),
-        };
-        MultiRaft::open(MultiRaftOptions::new(store), parts).unwrap()
     }
 }

@@ -8,7 +8,8 @@ use super::*;
 use crate::format::initial_state::InitialState;
 use crate::format::keys;
 use crate::format::records::{Payload, ReplicaRecord, encode_entry};
-use crate::store::tests::{RANGE, member, open_on};
+use crate::store::tests::{RANGE, member};
+use crate::testing::open_store;
 
 const END: LogId = LogId { term: 5, index: 0 };
 
@@ -28,7 +29,7 @@ fn disk() -> Arc<MemoryEngine> {
 
 fn voter(engine: Arc<MemoryEngine>, age_ms: u64) -> Arc<Replica> {
     let clock = ManualRuntime::cooperative();
-    let multi = open_on(clock.clone(), engine, StoreId(2));
+    let multi = open_store(StoreId(2), engine, clock.clone());
     clock.set_ms(age_ms);
     multi.replica(RANGE).unwrap()
 }

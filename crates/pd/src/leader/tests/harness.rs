@@ -4,15 +4,13 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_engine::{Engine, LogWriter, LogWriterMetrics, LogWriterOptions, MemoryEngine};
-use cribwork_multiraft::{
-    MultiRaft, MultiRaftMetrics, MultiRaftOptions, NoObserver, NodeParts, Sender,
-};
+use cribwork_engine::MemoryEngine;
+use cribwork_multiraft::testing::{MemoryNetwork, open_store};
 use cribwork_placement::{BootstrapPlan, PlannedStore};
 use cribwork_proto::cribwork::admin::{HeartbeatRequest, HeartbeatResponse, RangeReport};
 use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError};
 use cribwork_runtime::{TokioRuntime, tokio_runtime};
-use cribwork_transport::{Class, Message, SendError, TcpConnector};
+use cribwork_transport::TcpConnector;
 use cribwork_types::{ClusterId, FeatureLevel, RangeDescriptor, Runtime, StoreId};
 use prometheus_client::registry::Registry;
 
@@ -20,13 +18,6 @@ use crate::api::PdService;
 use crate::leader::{PlacementDriver, PlacementDriverParts, PlacementMetrics};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(77);
-struct NoWire;
-
-impl Sender for NoWire {
-    fn send(&self, to: StoreId, _: Class, _: Message) -> Result<(), SendError> {
-        Err(SendError::UnknownStore { store: to })
-    }
-}
 
 /// Three stores, all at `address`. Only the first is a member of the placement group.
 fn plan(ranges: u32, address: SocketAddr) -> BootstrapPlan {
@@ -43,29 +34,6 @@ fn plan(ranges: u32, address: SocketAddr) -> BootstrapPlan {
     plan.placement.replicas.truncate(1);
     plan.placement_members.truncate(1);
     plan
-}
-
-/// Opens the Raft groups of `store`, as a node does.
-pub(crate) fn open_multi_raft(
-    engine: &Arc<MemoryEngine>,
-    store: StoreId,
-    runtime: &Arc<dyn Runtime>,
-) -> MultiRaft {
-    let writer = LogWriter::start(
-        engine.clone() as Arc<dyn Engine>,
-        runtime.clone(),
-        LogWriterOptions::default(),
-        LogWriterMetrics::register(&mut Registry::default()),
-        Arc::new(|error| panic!("{error}")),
-    );
-    let parts = NodeParts {
-        engine: engine.clone(),
-        writer,
-        runtime: runtime.clone(),
-        observer: Arc::new(NoObserver),
-        metrics: MultiRaftMetrics::default(),
-    };
-    MultiRaft::open(MultiRaftOptions::new(store), parts).unwrap()
 }
 
 /// Accepts connections and never responds, like a paused node, so that requests to it stay in flight.
@@ -104,8 +72,8 @@ impl TestNode {
         let runtime = tokio_runtime(2).unwrap();
         let _entered = runtime.enter();
         let clock: Arc<dyn Runtime> = Arc::new(TokioRuntime::new(runtime.handle().clone()));
-        let multi = open_multi_raft(&engine, store, &clock);
-        multi.start(Arc::new(NoWire));
+        let multi = open_store(store, engine.clone(), clock.clone());
+        MemoryNetwork::new(clock.clone()).attach(store, &multi);
         if plan.placement.replica_on(store).is_some() {
             let (group, leader) = (plan.placement.clone(), plan.placement.replicas[0]);
             runtime.block_on(multi.create_range(group, leader)).unwrap();
