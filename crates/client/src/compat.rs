@@ -2,22 +2,29 @@
 
 use cribwork_types::{KeyRange, Timestamp};
 
+/// The former name of `CommandResponse`.
 #[deprecated(note = "renamed to `CommandResponse`")]
-pub use crate::channel::CommandResponse as Answer;
+pub type Answer = crate::channel::CommandResponse;
+/// The former name of `RangeLocation`.
 #[deprecated(note = "renamed to `RangeLocation`")]
-pub use crate::channel::RangeLocation as Placed;
+pub type Placed = crate::channel::RangeLocation;
 #[deprecated(note = "renamed to `UnaryResponse`")]
 pub use crate::channel::UnaryResponse as UnaryAnswer;
+/// The former name of `RawPagedScan`.
 #[deprecated(note = "renamed to `RawPagedScan`")]
-pub use crate::raw::RawPagedScan as RawWalk;
+pub type RawWalk = crate::raw::RawPagedScan;
+/// The former name of `PagedScan`.
 #[deprecated(note = "renamed to `PagedScan`")]
-pub use crate::txn::PagedScan as RowsWalk;
+pub type RowsWalk = crate::txn::PagedScan;
+/// The former name of `ServiceSafePoint`.
 #[deprecated(note = "renamed to `ServiceSafePoint`")]
-pub use crate::txn::ServiceSafePoint as KeptVersions;
+pub type KeptVersions = crate::txn::ServiceSafePoint;
+/// The former name of `TxnRecordScan`.
 #[deprecated(note = "renamed to `TxnRecordScan`")]
-pub use crate::txn::TxnRecordScan as TracesWalk;
+pub type TracesWalk = crate::txn::TxnRecordScan;
+/// The former name of `TxnRecords`.
 #[deprecated(note = "renamed to `TxnRecords`")]
-pub use crate::txn::TxnRecords as Traces;
+pub type Traces = crate::txn::TxnRecords;
 use crate::{Client, PagedScan, RawClient, RawPagedScan, Snapshot, Transaction, TxnRecordScan};
 
 impl Client {

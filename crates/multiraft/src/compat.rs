@@ -12,14 +12,17 @@ use crate::{
     ReadHandle, Replica, WriteToken,
 };
 
+/// The former name of `CfChecksums`.
 #[deprecated(note = "renamed to `CfChecksums`")]
-pub use crate::apply::consistency_check::CfChecksums as FamilySums;
+pub type FamilySums = crate::apply::consistency_check::CfChecksums;
 #[deprecated(note = "renamed to `DiskUsage`")]
 pub use crate::context::disk_usage::DiskUsage as Room;
+/// The former name of `ConditionalDelete`.
 #[deprecated(note = "renamed to `ConditionalDelete`")]
-pub use crate::format::conditional_delete::ConditionalDelete as StaleRow;
+pub type StaleRow = crate::format::conditional_delete::ConditionalDelete;
+/// The former name of `Checksum`.
 #[deprecated(note = "renamed to `Checksum`")]
-pub use crate::machine::checksum::Checksum as Fingerprint;
+pub type Fingerprint = crate::machine::checksum::Checksum;
 
 /// The former name of `QUIESCE_AFTER`.
 #[deprecated(note = "renamed to `QUIESCE_AFTER`")]

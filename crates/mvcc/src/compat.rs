@@ -2,16 +2,21 @@
 
 use crate::{MvccError, ReadView, TxnRecordsOutcome, TxnRecordsParams};
 
+/// The former name of `CollectPosition`.
 #[deprecated(note = "renamed to `CollectPosition`")]
-pub use crate::CollectPosition as CollectPlace;
+pub type CollectPlace = crate::CollectPosition;
+/// The former name of `RefreshPosition`.
 #[deprecated(note = "renamed to `RefreshPosition`")]
-pub use crate::RefreshPosition as RefreshPlace;
+pub type RefreshPlace = crate::RefreshPosition;
+/// The former name of `TxnRecordsOutcome`.
 #[deprecated(note = "renamed to `TxnRecordsOutcome`")]
-pub use crate::TxnRecordsOutcome as TracesOutcome;
+pub type TracesOutcome = crate::TxnRecordsOutcome;
+/// The former name of `TxnRecordsParams`.
 #[deprecated(note = "renamed to `TxnRecordsParams`")]
-pub use crate::TxnRecordsParams as TracesParams;
+pub type TracesParams<'a> = crate::TxnRecordsParams<'a>;
+/// The former name of `TxnWrite`.
 #[deprecated(note = "renamed to `TxnWrite`")]
-pub use crate::TxnWrite as Trace;
+pub type Trace = crate::TxnWrite;
 
 /// The former name of [`txn_records`](crate::txn_records).
 ///

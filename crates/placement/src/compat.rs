@@ -7,10 +7,12 @@ use crate::{
     SlowDisks, StoreView, placement_leader_transfer, replace_inconsistent,
 };
 
+/// The former name of `DeadlockVictim`.
 #[deprecated(note = "renamed to `DeadlockVictim`")]
-pub use crate::DeadlockVictim as Refused;
+pub type Refused = crate::DeadlockVictim;
+/// The former name of `InconsistentReplica`.
 #[deprecated(note = "renamed to `InconsistentReplica`")]
-pub use crate::InconsistentReplica as Differing;
+pub type Differing = crate::InconsistentReplica;
 
 /// The released name of [`replace_inconsistent`].
 #[deprecated(note = "renamed to `replace_inconsistent`")]

@@ -19,11 +19,14 @@ pub mod pd {
 
 /// The placement driver, from `cribwork-pd`.
 pub mod place {
+    /// The former name of `PlacementDriver`.
     #[deprecated(note = "renamed to `PlacementDriver`")]
-    pub use cribwork_pd::PlacementDriver as Place;
+    pub type Place = cribwork_pd::PlacementDriver;
+    /// The former name of `PlacementDriverParts`.
     #[deprecated(note = "renamed to `PlacementDriverParts`")]
-    pub use cribwork_pd::PlacementDriverParts as PlaceParts;
+    pub type PlaceParts = cribwork_pd::PlacementDriverParts;
+    /// The former name of `PlacementMetrics`.
     #[deprecated(note = "renamed to `PlacementMetrics`")]
-    pub use cribwork_pd::PlacementMetrics as PlaceMetrics;
+    pub type PlaceMetrics = cribwork_pd::PlacementMetrics;
     pub use cribwork_pd::{PlacementDriver, PlacementDriverParts, PlacementMetrics};
 }

@@ -1,4 +1,5 @@
 //! Deprecated names of renamed public items.
 
+/// The former name of `TransactionSettings`.
 #[deprecated(note = "renamed to `TransactionSettings`")]
-pub use crate::report::TransactionSettings as Terms;
+pub type Terms = crate::report::TransactionSettings;
