@@ -19,6 +19,12 @@ ifeq ($(MAKECMDGOALS)$(ROCKSDB)$(RELEASE),demo)
 ROCKSDB := $(shell command -v micromamba >/dev/null && $(INSTALL_CONDA_ROCKSDB) && echo conda || echo unity)
 endif
 
+# Goals whose binaries stay on this machine take the prebuilt RocksDB if they can get it.
+DEVELOPMENT_GOALS := ab ab-baseline checkers fix fuzz mutants sim test test-build verify
+ifeq ($(ROCKSDB)$(filter-out $(DEVELOPMENT_GOALS),$(or $(MAKECMDGOALS),help)),)
+export ROCKSDB := $(shell command -v micromamba >/dev/null && $(INSTALL_CONDA_ROCKSDB) && echo conda || echo bundled)
+endif
+
 # ROCKSDB=conda links conda-forge's build of the same RocksDB version instead, and compiles none of it. Such a binary
 # needs the library in the cache directory, so it is for development and CI, never for a release.
 # ROCKSDB=unity compiles the bundled sources in a few minutes, mostly without optimisation.
@@ -47,10 +53,10 @@ FOR_RELEASE := env -u ROCKSDB_LIB_DIR -u ROCKSDB_STATIC \
 ARGS ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build quick demo dist dist-release test test-build test-workspace test-sim test-peers clients upgrade chaos verify audit lint fix bench peers sim mutants nightly fuzz figures
+.PHONY: help setup build quick demo dist dist-release test test-build test-workspace test-sim test-peers clients upgrade chaos verify audit lint fix bench ab ab-baseline ab-build peers sim mutants checkers nightly fuzz figures
 
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "  make %-8s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 
 setup: ## check for what the build needs; as root on Debian or Ubuntu, install what is missing
 	@deploy/setup.sh
@@ -159,6 +165,19 @@ fix: setup ## apply rustfmt and clippy's automatic fixes
 bench: setup ## criterion benchmarks, then one table
 	cargo bench -p cribwork-benches $(ARGS)
 	@cargo run --quiet -p cribwork-xtask -- bench-table
+
+CASE ?= transfer
+AB := $(CARGO_TARGET_DIR)/release/ab
+AB_BASELINE ?= $(CARGO_TARGET_DIR)/ab-baseline
+
+ab-build: setup
+	cargo build --profile bench -p cribwork-benches --bin ab
+
+ab-baseline: ab-build ## save this tree's build as the baseline of `make ab`
+	cp $(AB) $(AB_BASELINE)
+
+ab: ab-build ## compare this tree's speed and work with the baseline (CASE="get put,ranges=1000"; benches/README.md)
+	$(AB) compare $(AB_BASELINE) $(CASE)
 
 # `run` and `bank` are scripts that take their cases from CASES.
 peers: build ## compare with etcd, PostgreSQL and Dragonboat, half an hour (ARGS="latency"; benches/README.md)

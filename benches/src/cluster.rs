@@ -1,21 +1,46 @@
-//! Three nodes in one process, up to and including replication; above it is only the key-value
-//! service.
+//! Three nodes in one process, up to and including the key-value service.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_multiraft::{
-    MultiRaft, MultiRaftMetrics, MultiRaftOptions, NoObserver, NodeParts, Replica,
-};
+use cribwork_client::Client;
+use cribwork_engine::testing::{HookedEngine, Operation};
+use cribwork_engine::{Engine, EngineOptions, RocksEngine};
+use cribwork_kv::gateway::{Forwarder, Gateway};
+use cribwork_kv::{KvLimits, KvMetrics, KvParts, KvService, LockWaits};
+use cribwork_multiraft::testing::{descriptor, metric, open_store_with};
+use cribwork_multiraft::{MultiRaft, MultiRaftOptions, Replica};
 use cribwork_router::evenly_split_bounds;
+use cribwork_rpc::HybridClock;
+use cribwork_transport::TcpConnector;
 use cribwork_types::{
-    Cf, KeyRange, RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor, ReplicaId, ReplicaRole,
-    StoreId, WriteBatch,
+    Cf, FeatureLevel, KeyRange, RangeDescriptor, RangeId, ReplicaDescriptor, StoreId, WriteBatch,
 };
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::registry::Registry;
+use tempfile::TempDir;
 use tokio::runtime::Handle;
+use tonic::service::Routes;
 
-use crate::{Host, Loopback, Store};
+use crate::loopback::CLUSTER;
+use crate::placement::FixedPlacement;
+use crate::{Host, Loopback};
+
+/// The work that [`Cluster::work`] counts, and the metric of each kind.
+const WORK: [(&str, &str); 10] = [
+    ("client requests", "cribwork_kv_requests_total"),
+    ("engine bytes written", "engine_bytes_total"),
+    ("engine reads", "engine_reads_total"),
+    ("engine rows written", "engine_rows_total"),
+    ("engine writes", "engine_writes_total"),
+    ("fsyncs", "cribwork_log_fsyncs_total"),
+    ("peer bytes", "cribwork_transport_bytes_sent_total"),
+    ("peer frames", "cribwork_transport_frames_sent_total"),
+    ("peer messages", "cribwork_transport_messages_sent_total"),
+    ("raft rounds", "cribwork_raft_rounds_total"),
+];
 
 const STORES: [StoreId; 3] = [StoreId(1), StoreId(2), StoreId(3)];
 
@@ -50,7 +75,8 @@ impl Leader {
 struct Node {
     multi: MultiRaft,
     host: Host,
-    _store: Store,
+    registry: Registry,
+    _directory: TempDir,
 }
 
 /// Three nodes: each has one thread for its tasks, its own RocksDB, and its own port. One a process:
@@ -58,6 +84,7 @@ struct Node {
 pub struct Cluster {
     nodes: Vec<Node>,
     leaders: Vec<Leader>,
+    placement: Arc<FixedPlacement>,
 }
 
 impl Cluster {
@@ -65,9 +92,10 @@ impl Cluster {
     /// every group has applied a write.
     pub fn start(groups: u32) -> Self {
         let mut loopback = Loopback::bind(&STORES);
-        let nodes = STORES.map(|store| Node::start(store, &mut loopback)).into();
-        let mut cluster = Self { nodes, leaders: Vec::new() };
         let ranges = descriptors(groups);
+        let placement = Arc::new(FixedPlacement::new(&ranges, loopback.addresses()));
+        let nodes = STORES.map(|store| Node::start(store, &mut loopback, placement.clone())).into();
+        let mut cluster = Self { nodes, leaders: Vec::new(), placement };
         for node in &cluster.nodes {
             let (multi, ranges) = (node.multi.clone(), ranges.clone());
             node.host.run(async move { multi.create_ranges(ranges).await.unwrap() });
@@ -83,6 +111,20 @@ impl Cluster {
         cluster
     }
 
+    /// An SDK client on `host`, which reaches the nodes through gRPC.
+    #[doc(hidden)]
+    pub fn client(&self, host: &Host) -> Client {
+        host.run(self.placement.clone().connect(host.runtime()))
+    }
+
+    /// The work that all nodes have done so far, by kind.
+    #[doc(hidden)]
+    pub fn work(&self) -> BTreeMap<&'static str, u64> {
+        let total = |name| self.nodes.iter().map(|node| metric(&node.registry, name)).sum();
+        let counted = WORK.into_iter().map(|(kind, name)| (kind, total(name)));
+        counted.chain([("timestamps", self.placement.timestamps())]).collect()
+    }
+
     /// The leaders of all groups.
     pub fn leaders(&self) -> &[Leader] {
         &self.leaders
@@ -96,27 +138,61 @@ impl Cluster {
 }
 
 impl Node {
-    fn start(store: StoreId, loopback: &mut Loopback) -> Self {
-        let host = Host::start();
-        let runtime = host.runtime();
-        let files = Store::open(runtime.clone());
+    fn start(store: StoreId, loopback: &mut Loopback, placement: Arc<FixedPlacement>) -> Self {
+        let (host, directory) = (Host::start(), tempfile::tempdir().unwrap());
+        let (runtime, mut registry) = (host.runtime(), Registry::default());
+        let entered = host.handle().enter();
+        let rocks = RocksEngine::open(directory.path(), EngineOptions::default()).unwrap();
         let options = MultiRaftOptions {
             liveness_timeout: LIVENESS_TIMEOUT,
             fate_timeout: FATE_TIMEOUT,
             ..MultiRaftOptions::new(store)
         };
-        let parts = NodeParts {
-            engine: files.engine.clone(),
-            writer: files.writer.clone(),
-            runtime,
-            observer: Arc::new(NoObserver),
-            metrics: MultiRaftMetrics::default(),
-        };
-        let multi = host.run(async move { MultiRaft::open(options, parts).unwrap() });
-        let transport = loopback.start(store, &host, multi.handler());
+        let (engine, lock_waits) = (counted(rocks, &mut registry), Arc::new(LockWaits::default()));
+        let multi =
+            open_store_with(options, engine, runtime.clone(), lock_waits.clone(), &mut registry);
+        multi.set_features(FeatureLevel::OWN);
+        let kv = KvService::new(KvParts {
+            store,
+            cluster: CLUSTER,
+            multi: multi.clone(),
+            runtime: runtime.clone(),
+            clock: Arc::new(HybridClock::new(runtime.clone())),
+            ranges: placement,
+            lock_waits,
+            limits: KvLimits::default(),
+            metrics: KvMetrics::register(&mut registry),
+        });
+        let forwarder = Forwarder::new(Arc::default(), Arc::new(TcpConnector), runtime);
+        let services = Routes::new(Gateway::new(kv, forwarder));
+        let transport = loopback.start_with(store, &host, multi.handler(), services, &mut registry);
         multi.start(Arc::new(transport));
-        Self { multi, host, _store: files }
+        drop(entered);
+        Self { multi, host, registry, _directory: directory }
     }
+}
+
+/// Counts the engine's reads and writes in `registry`. A read is a lookup or a move of a cursor.
+fn counted(engine: Arc<dyn Engine>, registry: &mut Registry) -> Arc<dyn Engine> {
+    let [reads, writes, rows, bytes] = ["reads", "writes", "rows", "bytes"].map(|name| {
+        let counter: Counter = Counter::default();
+        registry.register(format!("engine_{name}"), name, counter.clone());
+        counter
+    });
+    let engine = HookedEngine::new(engine);
+    engine.set_hook(move |operation| {
+        match operation {
+            Operation::Write(batch) => {
+                writes.inc();
+                rows.inc_by(batch.mutations.len() as u64);
+                bytes.inc_by(batch.size_bytes() as u64);
+            }
+            Operation::Get(..) | Operation::CursorMove(_) => _ = reads.inc(),
+            _ => {}
+        }
+        Ok(())
+    });
+    engine
 }
 
 /// The first two bytes of the keys of group `index`: those of [`evenly_split_bounds`].
@@ -131,16 +207,10 @@ fn descriptors(groups: u32) -> Vec<(RangeDescriptor, ReplicaDescriptor)> {
     let mut start = Bytes::new();
     let mut ranges = Vec::new();
     for (index, end) in ends.into_iter().enumerate() {
-        let id = RangeId(index as u64 + 1);
-        let replicas = STORES.map(|store| ReplicaDescriptor {
-            id: ReplicaId(id.get() * STORES.len() as u64 + store.get()),
-            store,
-            role: ReplicaRole::Voter,
-        });
         let span = KeyRange { start, end: end.clone() };
-        let epoch = RangeEpoch::INITIAL;
-        let descriptor = RangeDescriptor { id, span, epoch, replicas: replicas.to_vec() };
-        ranges.push((descriptor, replicas[index % STORES.len()]));
+        let range = descriptor(RangeId(index as u64 + 1), span, STORES.len() as u64);
+        let leader = range.replicas[index % STORES.len()];
+        ranges.push((range, leader));
         start = end;
     }
     ranges

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 use std::thread::JoinHandle;
 
-use cribwork_server::{TokioRuntime, tokio_runtime};
+use cribwork_runtime::{TokioRuntime, tokio_runtime};
 use cribwork_types::Runtime;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;

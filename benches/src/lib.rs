@@ -1,6 +1,6 @@
 //! Criterion benchmarks of the crates, in `benches/`. The comparisons with other systems are a package of their own, `peers/`.
 //!
-//! This library holds what the criterion benchmarks share:
+//! This library holds what they share with `make ab` (`bin/ab`):
 //!
 //! * [`pure`] and [`system`]: how long and how often to measure.
 //! * [`Host`]: a thread with a tokio runtime, as a node has one; [`spread`] puts load on hosts.
@@ -21,6 +21,7 @@ mod cluster;
 mod host;
 mod load;
 mod loopback;
+mod placement;
 mod settings;
 mod store;
 

@@ -10,12 +10,13 @@ use cribwork_transport::{
 };
 use cribwork_types::{ClusterId, StoreId};
 use prometheus_client::registry::Registry;
+use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 
 use crate::Host;
 
-const CLUSTER: ClusterId = ClusterId(1);
+pub(crate) const CLUSTER: ClusterId = ClusterId(1);
 
 struct Addresses(BTreeMap<StoreId, String>);
 
@@ -52,6 +53,22 @@ impl Loopback {
         host: &Host,
         handler: Arc<dyn MessageHandler>,
     ) -> Transport {
+        self.start_with(store, host, handler, Routes::default(), &mut Registry::default())
+    }
+
+    pub(crate) fn addresses(&self) -> BTreeMap<StoreId, String> {
+        self.addresses.0.clone()
+    }
+
+    /// As [`Loopback::start`], with more `services` on the port.
+    pub(crate) fn start_with(
+        &mut self,
+        store: StoreId,
+        host: &Host,
+        handler: Arc<dyn MessageHandler>,
+        services: Routes,
+        registry: &mut Registry,
+    ) -> Transport {
         let listener = self.listeners.remove(&store).expect("each store starts once");
         let transport = Transport::start(
             PeerIdentity { cluster: CLUSTER, store },
@@ -60,13 +77,17 @@ impl Loopback {
             Arc::new(TcpConnector),
             host.runtime(),
             TransportOptions::default(),
-            TransportMetrics::new(&mut Registry::default()),
+            TransportMetrics::new(registry),
         );
         listener.set_nonblocking(true).unwrap();
-        let server = tune_server(Server::builder()).add_service(transport.service());
+        let server =
+            tune_server(Server::builder()).add_routes(services).add_service(transport.service());
         host.handle().spawn(async move {
             let listener = tokio::net::TcpListener::from_std(listener).unwrap();
-            server.serve_with_incoming(TcpIncoming::from(listener)).await.unwrap();
+            server
+                .serve_with_incoming(TcpIncoming::from(listener).with_nodelay(Some(true)))
+                .await
+                .unwrap();
         });
         transport
     }

@@ -1,0 +1,69 @@
+//! What to measure: `WORKLOAD[,NAME=VALUE...]`, as for `make peers`.
+
+use std::str::FromStr;
+
+use anyhow::{Context, bail};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Workload {
+    Put,
+    Get,
+    Transfer,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Case {
+    pub(crate) workload: Workload,
+    pub(crate) ranges: u32,
+    /// Operations in flight.
+    pub(crate) workers: u32,
+    /// Keys or accounts.
+    pub(crate) keys: u32,
+    /// Pairs of new processes.
+    pub(crate) pairs: u32,
+}
+
+impl FromStr for Case {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> anyhow::Result<Self> {
+        let mut parts = text.split(',');
+        let (workload, workers, keys) = match parts.next().unwrap_or_default() {
+            "put" => (Workload::Put, 64, 100_000),
+            "get" => (Workload::Get, 64, 20_000),
+            "transfer" => (Workload::Transfer, 16, 1000),
+            other => bail!("no workload {other:?}: use put, get or transfer"),
+        };
+        let mut case = Self { workload, ranges: 16, workers, keys, pairs: 7 };
+        for part in parts {
+            let (name, value) = part.split_once('=').unwrap_or((part, ""));
+            let (setting, least, most) = match name {
+                "ranges" => (&mut case.ranges, 1, 65_536),
+                "workers" => (&mut case.workers, 1, 1024),
+                "keys" => (&mut case.keys, 2, 10_000_000),
+                "pairs" => (&mut case.pairs, 1, 1000),
+                _ => bail!("no setting {name:?}: use ranges, workers, keys or pairs"),
+            };
+            let value = value.parse().ok().filter(|value| (least..=most).contains(value));
+            *setting = value.with_context(|| format!("{name} must be from {least} to {most}"))?;
+        }
+        Ok(case)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_case_is_parsed_or_refused_with_the_choices() {
+        let case: Case = "put,ranges=1000,workers=3".parse().unwrap();
+        assert_eq!((case.workload, case.ranges, case.workers), (Workload::Put, 1000, 3));
+        for (text, hint) in
+            [("bank", "or transfer"), ("get,rtt=2", "use ranges"), ("transfer,keys=1", "from 2")]
+        {
+            let error = text.parse::<Case>().unwrap_err().to_string();
+            assert!(error.contains(hint), "{error}");
+        }
+    }
+}
