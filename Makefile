@@ -148,6 +148,7 @@ verify: setup ## read-only checks: format, dependencies, lints, layering, tidine
 	cargo clippy --locked --workspace --all-targets -- -D warnings
 	cargo run --locked --quiet -p cribwork-xtask -- layering
 	cargo run --locked --quiet -p cribwork-xtask -- seeded
+	cargo run --locked --quiet -p cribwork-xtask -- additions
 	cargo run --locked --quiet -p cribwork-xtask -- tidy
 	RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps --workspace
 

@@ -3,12 +3,15 @@
 //! - `resolve`, `expand`: read the release's sources, and find its public paths.
 //! - `probes`: generates one use of each public item.
 //! - `compile`: type-checks those uses against the workspace.
+//! - `additions`: finds public items that the last release does not have.
 //!
 //! The compiler decides what is compatible, so re-exports from other crates and deprecated aliases pass.
 //! Not checked: auto traits such as `Send`, `const fn`, generic trait implementations, items behind a cargo
 //! feature, and the variants that a macro declares. The generated protobuf code is covered by the wire list
 //! in `tests/upgrade`.
 
+#[doc(hidden)]
+pub mod additions;
 mod compile;
 mod expand;
 mod probes;
@@ -25,6 +28,9 @@ use self::probes::Probe;
 use self::resolve::Release;
 use crate::files;
 use crate::source::Sources;
+
+/// The releases whose `#[doc(hidden)]` items must keep working too.
+const HIDDEN_ITEMS_KEPT: [&str; 2] = ["7855a27", "140a897"];
 
 /// Checks the workspace at `root` against the release `commit`, and returns one message per break.
 /// `packages` restricts the check to those packages, unless it is empty.
@@ -44,7 +50,11 @@ pub fn check_repository(
         .exec()
         .context("cargo metadata failed")?;
     let directory = metadata.target_directory.as_std_path().join("api").join(commit);
-    let mut probes = probes::generate(&Release::parse(&unpack(root, commit, &directory)?)?);
+    let mut release = Release::parse(&unpack(root, commit, &directory)?)?;
+    if !HIDDEN_ITEMS_KEPT.contains(&&commit[..7]) {
+        release = release.without_hidden();
+    }
+    let mut probes = probes::generate(&release);
 
     let list = format!("tests/upgrade/interfaces/{}.deviations", &commit[..7]);
     let accepted =
@@ -79,7 +89,10 @@ fn unpack(root: &Path, commit: &str, directory: &Path) -> anyhow::Result<Sources
     fs::create_dir_all(&source).with_context(|| format!("cannot create {}", source.display()))?;
     let mut git = Command::new("git");
     git.current_dir(root).args(["archive", "--output"]).arg(&archive).args([commit, "crates"]);
-    ensure!(git.status().context("cannot run git")?.success(), "git cannot export {commit}");
+    ensure!(
+        git.status().context("cannot run git")?.success(),
+        "git cannot export {commit}; in a shallow clone, run git fetch --unshallow"
+    );
     let status = Command::new("tar").current_dir(&source).arg("-xf").arg(&archive).status();
     ensure!(status.context("cannot run tar")?.success(), "tar cannot extract {commit}");
     files::read(&source, &files::list(&source)?)

@@ -16,6 +16,7 @@ usage: cargo run -p cribwork-xtask -- COMMAND
   seeded       check that only the simulator enables mutants
   tidy         check sizes, banned forms and words, module documentation, links and cited tests
   api          check that code written against a release still compiles: api COMMIT [PACKAGE...]
+  additions    check that each public item since the last release is intended, and can be extended
   bench-table  print the last benchmark run as a table
   fuzz         run the fuzz targets for longer than `make test` does:
                --duration 10m (each)  --target NAME  --input HEX  --seed N  --jobs N (at a time)";
@@ -42,6 +43,7 @@ fn main() -> ExitCode {
     let root = PathBuf::from(own).join("../..");
     let outcome = match command.as_str() {
         "layering" => layering::check_repository(&root),
+        "additions" => api::additions::check_repository(&root),
         "seeded" => seeded::check_repository(&root),
         "tidy" => tidy::check_repository(&root)
             .map(|findings| findings.iter().map(ToString::to_string).collect()),

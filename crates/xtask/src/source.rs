@@ -20,6 +20,8 @@ pub(crate) struct Module {
     pub(crate) items: Vec<Item>,
     /// Whether the module is declared `pub`.
     pub(crate) is_public: bool,
+    /// Whether the module is `#[doc(hidden)]`.
+    pub(crate) is_hidden: bool,
     /// Whether the module or one of its ancestors is compiled only for tests.
     pub(crate) is_test_only: bool,
 }
@@ -34,7 +36,13 @@ impl Tree {
     pub(crate) fn parse(sources: &Sources, root: &str) -> anyhow::Result<Self> {
         let mut tree = Self { modules: BTreeMap::new() };
         let items = parse_file(sources, root)?.items;
-        let module = Module { file: root.to_owned(), items, is_public: true, is_test_only: false };
+        let module = Module {
+            file: root.to_owned(),
+            items,
+            is_public: true,
+            is_hidden: false,
+            is_test_only: false,
+        };
         tree.add(sources, Vec::new(), parent(root), module)?;
         Ok(tree)
     }
@@ -69,7 +77,13 @@ impl Tree {
                 is_test_only |= self::is_test_only(&parsed.attrs);
                 (file, parsed.items)
             };
-            let child = Module { file, items, is_public: is_public(&child.vis), is_test_only };
+            let child = Module {
+                file,
+                items,
+                is_public: is_public(&child.vis),
+                is_hidden: is_hidden(&child.attrs),
+                is_test_only,
+            };
             self.add(sources, child_path(&path, &name), &below, child)?;
         }
         self.modules.insert(path, module);
@@ -113,6 +127,12 @@ pub(crate) fn join(directory: &str, relative: &str) -> String {
 
 pub(crate) fn is_public(visibility: &Visibility) -> bool {
     matches!(visibility, Visibility::Public(_))
+}
+
+/// Whether the attributes include `#[doc(hidden)]`.
+pub(crate) fn is_hidden(attributes: &[Attribute]) -> bool {
+    let mut docs = attributes.iter().filter(|attribute| attribute.path().is_ident("doc"));
+    docs.any(|doc| doc.parse_args::<syn::Ident>().is_ok_and(|word| word == "hidden"))
 }
 
 /// Returns the conditions of all `#[cfg(...)]` attributes.

@@ -51,6 +51,24 @@ impl Release {
         Ok(release)
     }
 
+    /// Leaves out everything that is `#[doc(hidden)]`.
+    pub(super) fn without_hidden(mut self) -> Self {
+        let mut hidden = Vec::new();
+        for (path, module) in &mut self.modules {
+            module.is_public &= !module.is_hidden;
+            for item in module.items.extract_if(.., |it| source::is_hidden(source::attributes(it)))
+            {
+                hidden.extend(
+                    source::definition(&item).map(|it| Target::Item(child_path(path, &it.0))),
+                );
+            }
+            module.items.iter_mut().for_each(remove_hidden_members);
+        }
+        self.public = self.public_paths();
+        self.public.retain(|target, _| !hidden.contains(target));
+        self
+    }
+
     fn public_paths(&self) -> BTreeMap<Target, Vec<String>> {
         let mut public: BTreeMap<Target, Vec<String>> = BTreeMap::new();
         let roots = self.modules.keys().filter(|path| path.len() == 1);
@@ -222,4 +240,23 @@ impl Release {
 /// Whether an item is part of a build without features.
 pub(super) fn is_unconditional(attributes: &[syn::Attribute]) -> bool {
     source::conditions(attributes).all(|condition| condition.path().is_ident("not"))
+}
+
+fn remove_hidden_members(item: &mut Item) {
+    match item {
+        Item::Impl(block) => block.items.retain(|member| match member {
+            syn::ImplItem::Fn(it) => !source::is_hidden(&it.attrs),
+            syn::ImplItem::Const(it) => !source::is_hidden(&it.attrs),
+            _ => true,
+        }),
+        Item::Trait(it) => it.items.retain(
+            |member| !matches!(member, syn::TraitItem::Fn(it) if source::is_hidden(&it.attrs)),
+        ),
+        Item::Struct(it) => {
+            for field in it.fields.iter_mut().filter(|field| source::is_hidden(&field.attrs)) {
+                field.vis = syn::Visibility::Inherited;
+            }
+        }
+        _ => {}
+    }
 }
