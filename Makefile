@@ -115,9 +115,8 @@ upgrade: $(if $(BIN),,build) ## compatibility checks and a rolling upgrade from 
 sim: setup ## simulated clusters with faults, by seed (ARGS="--seeds 1..101 --jobs 2")
 	cargo run --profile sim -p cribwork-sim -- run $(or $(ARGS),--seeds 1..21 --jobs 2)
 
-mutants: setup ## check that the simulator finds every mutant, and update docs/mutants.md
-	cargo run --profile sim -p cribwork-sim -- mutants \
-		$(or $(ARGS),--table docs/mutants.md --max-seeds 300 --duration 30s --jobs 2)
+mutants: test-build ## check that each mutant fails its test (ARGS="lost-vote"; docs/mutants.md)
+	cargo run --quiet -p cribwork-xtask -- mutants $(ARGS)
 
 nightly: setup ## thousands of seeds, every mutant, the long feed, etcd and package tests and the audit: hours; exit code 2 if anything is wrong (ARGS="--jobs 8")
 	cargo run --profile sim -p cribwork-sim -- nightly --table docs/mutants.md $(ARGS)

@@ -12,7 +12,8 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use cargo_metadata::Message;
+
+use crate::cargo::TestExecutable;
 
 /// The accepted arguments.
 pub const USAGE: &str =
@@ -140,30 +141,15 @@ pub fn run_repository(root: &Path, options: &Options) -> anyhow::Result<Vec<Stri
 
 /// Builds the tests and asks each binary for its targets.
 fn list(root: &Path) -> anyhow::Result<Vec<Target>> {
-    let built = crate::cargo::command()
-        .args(["test", "--locked", "--workspace", "--lib", "--no-run"])
-        .arg("--message-format=json-render-diagnostics")
-        .current_dir(root)
-        .stderr(Stdio::inherit())
-        .output()
-        .context("cannot run cargo")?;
-    ensure!(built.status.success(), "the tests cannot be built");
     let mut targets = Vec::new();
-    for message in Message::parse_stream(&*built.stdout) {
-        let Message::CompilerArtifact(artifact) = message? else { continue };
-        let Some(executable) = artifact.executable.filter(|_| artifact.profile.test) else {
-            continue;
-        };
-        let manifest = PathBuf::from(artifact.manifest_path);
-        let directory =
-            manifest.parent().context("the manifest has no parent directory")?.to_owned();
+    for TestExecutable { path: executable, directory, .. } in crate::cargo::build_tests(root)? {
         let listed = Command::new(&executable)
             .args(["fuzz::", "--list"])
             .output()
-            .with_context(|| format!("cannot run {executable}"))?;
+            .with_context(|| format!("cannot run {}", executable.display()))?;
         let listed = String::from_utf8_lossy(&listed.stdout).into_owned();
         targets.extend(paths(&listed).map(|path| Target {
-            executable: executable.clone().into(),
+            executable: executable.clone(),
             directory: directory.clone(),
             path,
         }));

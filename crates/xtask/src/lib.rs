@@ -4,6 +4,7 @@
 //! - [`seeded`]: mutants stay in the simulator.
 //! - [`tidy`]: sizes, words and forms of the source files; links and cited tests in the documents.
 //! - [`api`]: code written against a release's library crates still compiles.
+//! - `mutants`: each mutant fails its test.
 //! - [`fuzz`]: long runs of the fuzz targets.
 //! - [`bench_table`]: the last benchmark run as one table.
 //!
@@ -19,6 +20,8 @@ mod cargo;
 mod files;
 pub mod fuzz;
 pub mod layering;
+#[doc(hidden)]
+pub mod mutants;
 pub mod seeded;
 mod source;
 pub mod tidy;

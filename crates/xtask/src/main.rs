@@ -7,13 +7,14 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use cribwork_xtask::{api, bench_table, fuzz, layering, seeded, tidy};
+use cribwork_xtask::{api, bench_table, fuzz, layering, mutants, seeded, tidy};
 
 const USAGE: &str = "\
 usage: cargo run -p cribwork-xtask -- COMMAND
 
   layering     check the dependencies between crates, and between the folders of each
   seeded       check that only the simulator enables mutants
+  mutants      check that each mutant fails its test in tests/mutants.txt: mutants [NAME...]
   tidy         check sizes, banned forms and words, module documentation, links and cited tests
   api          check that code written against a release still compiles: api COMMIT [PACKAGE...]
   additions    check that each public item since the last release is intended, and can be extended
@@ -25,8 +26,7 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let (command, rest) = match arguments.as_slice() {
         [command] => (command, &[][..]),
-        [command, rest @ ..] if command == "api" => (command, rest),
-        [command, rest @ ..] if command == "fuzz" => (command, rest),
+        [command, rest @ ..] if ["api", "fuzz", "mutants"].contains(&&**command) => (command, rest),
         _ => {
             eprintln!("{USAGE}");
             return ExitCode::from(64);
@@ -44,6 +44,7 @@ fn main() -> ExitCode {
     let outcome = match command.as_str() {
         "layering" => layering::check_repository(&root),
         "additions" => api::additions::check_repository(&root),
+        "mutants" => mutants::prove_repository(&root, rest),
         "seeded" => seeded::check_repository(&root),
         "tidy" => tidy::check_repository(&root)
             .map(|findings| findings.iter().map(ToString::to_string).collect()),
