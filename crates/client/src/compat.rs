@@ -12,16 +12,16 @@ pub type Placed = crate::channel::RangeLocation;
 pub use crate::channel::UnaryResponse as UnaryAnswer;
 /// The former name of `RawPagedScan`.
 #[deprecated(note = "renamed to `RawPagedScan`")]
-pub type RawWalk = crate::raw::RawPagedScan;
+pub type RawWalk = RawPagedScan;
 /// The former name of `PagedScan`.
 #[deprecated(note = "renamed to `PagedScan`")]
-pub type RowsWalk = crate::txn::PagedScan;
+pub type RowsWalk = PagedScan;
 /// The former name of `ServiceSafePoint`.
 #[deprecated(note = "renamed to `ServiceSafePoint`")]
 pub type KeptVersions = crate::txn::ServiceSafePoint;
 /// The former name of `TxnRecordScan`.
 #[deprecated(note = "renamed to `TxnRecordScan`")]
-pub type TracesWalk = crate::txn::TxnRecordScan;
+pub type TracesWalk = TxnRecordScan;
 /// The former name of `TxnRecords`.
 #[deprecated(note = "renamed to `TxnRecords`")]
 pub type Traces = crate::txn::TxnRecords;

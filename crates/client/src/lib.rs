@@ -121,6 +121,7 @@ pub use channel::{
     StoreAddress, StoreChannel, UnaryRequest, UnaryResponse,
 };
 pub use client::Client;
+#[allow(deprecated, reason = "released names")]
 pub use compat::{
     Answer, KeptVersions, Placed, RawWalk, RowsWalk, Traces, TracesWalk, UnaryAnswer,
 };

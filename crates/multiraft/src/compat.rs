@@ -14,15 +14,15 @@ use crate::{
 
 /// The former name of `CfChecksums`.
 #[deprecated(note = "renamed to `CfChecksums`")]
-pub type FamilySums = crate::apply::consistency_check::CfChecksums;
+pub type FamilySums = CfChecksums;
 #[deprecated(note = "renamed to `DiskUsage`")]
 pub use crate::context::disk_usage::DiskUsage as Room;
 /// The former name of `ConditionalDelete`.
 #[deprecated(note = "renamed to `ConditionalDelete`")]
-pub type StaleRow = crate::format::conditional_delete::ConditionalDelete;
+pub type StaleRow = ConditionalDelete;
 /// The former name of `Checksum`.
 #[deprecated(note = "renamed to `Checksum`")]
-pub type Fingerprint = crate::machine::checksum::Checksum;
+pub type Fingerprint = Checksum;
 
 /// The former name of `QUIESCE_AFTER`.
 #[deprecated(note = "renamed to `QUIESCE_AFTER`")]

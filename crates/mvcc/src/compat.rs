@@ -10,10 +10,10 @@ pub type CollectPlace = crate::CollectPosition;
 pub type RefreshPlace = crate::RefreshPosition;
 /// The former name of `TxnRecordsOutcome`.
 #[deprecated(note = "renamed to `TxnRecordsOutcome`")]
-pub type TracesOutcome = crate::TxnRecordsOutcome;
+pub type TracesOutcome = TxnRecordsOutcome;
 /// The former name of `TxnRecordsParams`.
 #[deprecated(note = "renamed to `TxnRecordsParams`")]
-pub type TracesParams<'a> = crate::TxnRecordsParams<'a>;
+pub type TracesParams<'a> = TxnRecordsParams<'a>;
 /// The former name of `TxnWrite`.
 #[deprecated(note = "renamed to `TxnWrite`")]
 pub type Trace = crate::TxnWrite;

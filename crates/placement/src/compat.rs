@@ -12,7 +12,7 @@ use crate::{
 pub type Refused = crate::DeadlockVictim;
 /// The former name of `InconsistentReplica`.
 #[deprecated(note = "renamed to `InconsistentReplica`")]
-pub type Differing = crate::InconsistentReplica;
+pub type Differing = InconsistentReplica;
 
 /// The released name of [`replace_inconsistent`].
 #[deprecated(note = "renamed to `replace_inconsistent`")]

@@ -21,12 +21,12 @@ pub mod pd {
 pub mod place {
     /// The former name of `PlacementDriver`.
     #[deprecated(note = "renamed to `PlacementDriver`")]
-    pub type Place = cribwork_pd::PlacementDriver;
+    pub type Place = PlacementDriver;
     /// The former name of `PlacementDriverParts`.
     #[deprecated(note = "renamed to `PlacementDriverParts`")]
-    pub type PlaceParts = cribwork_pd::PlacementDriverParts;
+    pub type PlaceParts = PlacementDriverParts;
     /// The former name of `PlacementMetrics`.
     #[deprecated(note = "renamed to `PlacementMetrics`")]
-    pub type PlaceMetrics = cribwork_pd::PlacementMetrics;
+    pub type PlaceMetrics = PlacementMetrics;
     pub use cribwork_pd::{PlacementDriver, PlacementDriverParts, PlacementMetrics};
 }

@@ -33,6 +33,7 @@ mod setup;
 mod workloads;
 mod zipfian;
 
+#[allow(deprecated, reason = "released names")]
 pub use compat::Terms;
 pub use drive::Summary;
 pub use error::WorkloadError;
