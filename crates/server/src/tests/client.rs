@@ -12,7 +12,7 @@ use super::harness::TestNode;
 
 /// A minimal client of one node.
 pub(super) struct Client<'n> {
-    node: &'n TestNode,
+    pub(super) node: &'n TestNode,
     pub(super) tikv: TikvClient<Channel>,
     pub(super) pd: PdClient<Channel>,
 }

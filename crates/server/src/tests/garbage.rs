@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cribwork_multiraft::MergePart;
 use cribwork_proto::kvrpcpb::*;
 use cribwork_testkit::wait_until_blocking;
-use cribwork_types::{Cf, KeyRange, RangeId, key};
+use cribwork_types::{Cf, RangeId};
 use tonic::Request;
 
 use super::client::Client;

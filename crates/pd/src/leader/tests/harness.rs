@@ -4,7 +4,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_engine::MemoryEngine;
+use cribwork_engine::{Engine, MemoryEngine};
 use cribwork_multiraft::testing::{MemoryNetwork, open_store};
 use cribwork_placement::{BootstrapPlan, PlannedStore};
 use cribwork_proto::cribwork::admin::{HeartbeatRequest, HeartbeatResponse, RangeReport};
