@@ -1,6 +1,6 @@
 //! Keeps new public API deliberate, because a released item must work in every later release.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::Context;
@@ -32,11 +32,11 @@ pub fn check_repository(root: &Path) -> anyhow::Result<Vec<String>> {
 }
 
 fn check(released: &Release, current: Release, intended: &BTreeSet<&str>) -> Vec<String> {
-    let names = |it: &Release| probes::generate(it).into_iter().map(|probe| probe.name);
-    let old: BTreeSet<String> = names(released).collect();
-    let new: BTreeSet<String> = names(&current.without_hidden()).collect();
+    let old: BTreeSet<String> = probe_names(released).into_iter().flatten().collect();
+    let mut new = probe_names(&current.without_hidden());
+    new.retain(|names| !names.iter().any(|name| old.contains(name)));
     let (mut added, mut findings) = (BTreeSet::new(), Vec::new());
-    for (kind, path) in new.difference(&old).filter_map(|name| name.split_once(' ')) {
+    for (kind, path) in new.iter().filter_map(|names| names[0].split_once(' ')) {
         match kind {
             "literal" | "match" => findings.push(format!(
                 "{path} could never be extended: make it #[non_exhaustive], or give it a private field"
@@ -55,6 +55,20 @@ fn check(released: &Release, current: Release, intended: &BTreeSet<&str>) -> Vec
             .map(|path| format!("{path} is not new: remove it from {INTENDED}")),
     );
     findings
+}
+
+/// The name of each probe, once for each public path of its item. Another path thus adds no members to the API.
+fn probe_names(release: &Release) -> Vec<Vec<String>> {
+    let items: BTreeMap<&str, _> =
+        release.public.values().map(|paths| (&*paths[0], paths)).collect();
+    let with_each_path = |name: &str| {
+        let (kind, path) = name.split_once(' ').filter(|(kind, _)| *kind != "use")?;
+        let mut splits = (0..=path.len()).rev().filter_map(|at| path.split_at_checked(at));
+        let (paths, member) = splits.find_map(|(item, member)| Some((items.get(item)?, member)))?;
+        Some(paths.iter().map(|item| format!("{kind} {item}{member}")).collect())
+    };
+    let names = probes::generate(release).into_iter().map(|probe| probe.name);
+    names.map(|name| with_each_path(&name).unwrap_or_else(|| vec![name])).collect()
 }
 
 #[cfg(test)]

@@ -56,12 +56,15 @@ impl Release {
         let mut hidden = Vec::new();
         for (path, module) in &mut self.modules {
             module.is_public &= !module.is_hidden;
-            for item in module.items.extract_if(.., |it| source::is_hidden(source::attributes(it)))
-            {
+            for item in module.items.iter().filter(|it| source::is_hidden(source::attributes(it))) {
                 hidden.extend(
-                    source::definition(&item).map(|it| Target::Item(child_path(path, &it.0))),
+                    source::definition(item).map(|it| Target::Item(child_path(path, &it.0))),
                 );
             }
+            // Definitions stay, so that their names still resolve.
+            module.items.retain(|it| {
+                source::definition(it).is_some() || !source::is_hidden(source::attributes(it))
+            });
             module.items.iter_mut().for_each(remove_hidden_members);
         }
         self.public = self.public_paths();
