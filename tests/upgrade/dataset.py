@@ -28,6 +28,17 @@ class RawRow:
     expires: int
 
 
+@dataclass(order=True)
+class Change:
+    """A committed write. Changes sort as a feed delivers them."""
+
+    commit_ts: int
+    start_ts: int
+    key: str
+    # None for a deletion.
+    value_hex: str | None
+
+
 @dataclass
 class Expected:
     """What a reader must find. Values are hexadecimal."""
@@ -65,6 +76,7 @@ class Dataset:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.expected = Expected()
+        self.changes: list[Change] = []
         self._cluster_id = int(cluster.ask("status")["cluster_id"])
         cluster.split(*(prefix.encode() for prefix in (*PREFIXES, END)))
 
@@ -72,8 +84,13 @@ class Dataset:
         """Write one of everything, under keys that contain `tag`, a single character."""
         self._write_raw(tag)
         self._commit(dict.fromkeys(keys(f"{tag}put") + keys(f"{tag}del"), 1))
-        self.expected.history_ts, self.expected.history = self._timestamp(), dict(self.expected.txn)
+        self.expected.history_ts, self.expected.history = self.timestamp(), dict(self.expected.txn)
         self._commit(dict.fromkeys(keys(f"{tag}put"), 2) | dict.fromkeys(keys(f"{tag}del"), None))
+
+    def revise(self, tag: str) -> None:
+        """Delete one of the transactional keys of `write(tag)`, and replace the others."""
+        first, *others = keys(f"{tag}put")
+        self._commit({first: None} | dict.fromkeys(others, 4))
 
     def leave_locks(self, tag: str) -> None:
         """Abandon four transactions, as clients do that die at different steps. Call it after `write(tag)`."""
@@ -86,15 +103,14 @@ class Dataset:
         # An async commit is decided once all its keys are locked.
         locked = dict.fromkeys(keys(f"{tag}asy"), 1)
         self.expected.locks.append((self._prewrite(locked, async_commit=True), len(locked)))
-        self.expected.txn |= {key: value_of(key, 1).hex() for key in locked}
-        key, start = keys(f"{tag}pes")[0], self._timestamp()
+        key, start = keys(f"{tag}pes")[0], self.timestamp()
         fields = {"primary_lock": key.encode(), "start_version": start, "for_update_ts": start, "lock_ttl": LOCK_TTL_MS}
         self._call("KvPessimisticLock", key, mutations=[{"op": "PessimisticLock", "key": key.encode()}], **fields)
         self.expected.locks.append((start, 1))
 
     def hold_lock(self, key: str) -> None:
         """Lock a key for an hour, so that other transactions fail on it. `expected` does not record this."""
-        start = self._timestamp()
+        start = self.timestamp()
         fields = {"primary_lock": key.encode(), "start_version": start, "lock_ttl": 3_600_000}
         self._call("KvPrewrite", key, mutations=[{"op": "Put", "key": key.encode(), "value": b"held"}], **fields)
 
@@ -131,11 +147,11 @@ class Dataset:
 
     def _prewrite(self, versions: Versions, async_commit: bool = False) -> int:
         """Lock the keys, and return the start timestamp. The first key is the primary."""
-        start = self._timestamp()
+        start, commit = self.timestamp(), 0
         primary, *others = (key.encode() for key in versions)
         for key, version in versions.items():
             change = {"op": "Del"} if version is None else {"op": "Put", "value": value_of(key, version)}
-            self._call(
+            answer = self._call(
                 "KvPrewrite",
                 key,
                 mutations=[{"key": key.encode(), **change}],
@@ -145,21 +161,28 @@ class Dataset:
                 use_async_commit=async_commit,
                 secondaries=others if async_commit and key.encode() == primary else [],
             )
+            commit = max(commit, answer.min_commit_ts)
+        if async_commit:
+            self._remember(versions, start, commit)
         return start
 
     def _commit(self, versions: Versions, only_primary: bool = False) -> int:
         start = self._prewrite(versions)
-        commit = self._timestamp()
+        commit = self.timestamp()
         for key in list(versions)[: 1 if only_primary else None]:
             self._call("KvCommit", key, keys=[key.encode()], start_version=start, commit_version=commit)
+        self._remember(versions, start, commit)
+        return start
+
+    def _remember(self, versions: Versions, start: int, commit: int) -> None:
         for key, version in versions.items():
             if version is None:
                 del self.expected.txn[key]
             else:
                 self.expected.txn[key] = value_of(key, version).hex()
-        return start
+            self.changes.append(Change(commit, start, key, self.expected.txn.get(key)))
 
-    def _timestamp(self) -> int:
+    def timestamp(self) -> int:
         return rpc.timestamp(self.cluster.addresses[self.cluster.placement_leader()], self._cluster_id)
 
     def _call(self, method: str, routed_by: str, /, **fields: object) -> Any:

@@ -65,7 +65,7 @@ class Gate:
         self.restart(2, self.new)
         self.mixed()
         self.restart(3, self.new)
-        # Without hold_features the level would have risen by now, and this would be refused.
+        # If the new build has a higher level, only hold_features keeps this from being refused.
         self.restart(3, self.old)
         self.restart(3, self.new)
         self.release_level(new_level)
@@ -116,14 +116,14 @@ class Gate:
             self.start(SPARE, self.new)
         with self.step("the new build leads placement: split, merge, move"):
             self.lead_placement(1)
-            # Only the new build reads these spellings. The old one has to understand what is stored.
+            # The first release does not read these spellings, but has to understand what is stored.
             self.cluster.ask("config", "set", "hold_features", "yes", binary=self.new)
             self.cluster.ask("config", "set", "split_size", "0.125G", binary=self.new)
             self.reshape(b"bank\x40")
         with self.step("the old build leads placement: split, merge, move"):
             self.lead_placement(3)
             expect("split_size", self.cluster.ask("config", "get", "split_size")[0]["value"], "128MiB")
-            # This rewrites all stored settings, and must keep the one that the old build does not know.
+            # This rewrites all stored settings, and must keep any that the old build does not know.
             self.cluster.ask("config", "set", "repair_after", "10m")
             self.reshape(b"bank\xc0")
         self.data.write("m")

@@ -11,11 +11,17 @@ from harness.wait import PATIENCE
 # One flag in the short help, with the lines that continue its description.
 FLAG = re.compile(r"^ {2,6}(?:(-\w), )?(--[\w-]+)(\[=<| <)?(.*(?:\n {7,}.*)*)", re.MULTILINE)
 SUBCOMMAND = re.compile(r"^ {2,4}([a-z][a-z-]*)(?:  |$)", re.MULTILINE)
+# Tables of the configuration file that a node accepts, but does not name when it rejects an unknown key.
+UNLISTED_TABLES = ("console", "etcd", "security", "trace")
 
 
 def run(binary: str, *arguments: str | Path) -> subprocess.CompletedProcess[str]:
     command = [binary, *arguments]
     return subprocess.run(command, capture_output=True, text=True, env=environment(), timeout=PATIENCE, check=False)
+
+
+def has_command(binary: str, word: str) -> bool:
+    return run(binary, word, "-h").returncode == 0
 
 
 def command_line(binary: str, *words: str) -> Iterator[str]:
@@ -68,3 +74,6 @@ def node_settings(binary: str, directory: Path, *table: str) -> Iterator[str]:
         for key in re.findall(r"`([\w-]+)`", expected):
             yield f"setting node {'.'.join((*table, key))}"
             yield from node_settings(binary, directory, *table, key)
+    if not table:
+        for name in UNLISTED_TABLES:
+            yield from node_settings(binary, directory, name)

@@ -1,10 +1,10 @@
-"""Runs every command against a cluster, and collects JSON fields, exit codes, settings, routes, metrics and RPCs."""
+"""Runs commands against three nodes, and collects JSON fields, exit codes, settings, routes, metrics and RPCs."""
 
 import http.client
 import json
 import re
 import signal
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -12,6 +12,7 @@ from typing import Any
 from dataset import PREFIXES, Dataset
 from harness import rpc
 from harness.cluster import STORES, Cluster, CommandFailed, started
+from harness.process import Process
 from harness.wait import PATIENCE, wait_for
 from interface_cli import run
 from interface_wire import wire
@@ -20,6 +21,8 @@ from interface_wire import wire
 SPARE = 4
 JSON_TYPES = {dict: "object", list: "array", str: "string", bool: "boolean", int: "number", float: "number"}
 SHORT = ("--duration", "1s", "--workers", "4", "--ranges", "1")
+# With one of these flags, a command prints a document of another shape.
+SHAPING_FLAGS = ("--cancel", "--count", "--if-needed", "--keys-only", "--namespace", "--revoked")
 
 
 def fields(prefix: str, value: object) -> Iterator[str]:
@@ -38,8 +41,8 @@ def fields(prefix: str, value: object) -> Iterator[str]:
 class Observed(Cluster):
     """A cluster that adds what each command prints to `items`."""
 
-    def __init__(self, directory: Path, binary: str, commands: set[str]) -> None:
-        super().__init__(directory, binary)
+    def __init__(self, directory: Path, binary: str, commands: set[str], stores: Sequence[int] = STORES) -> None:
+        super().__init__(directory, binary, stores)
         self.commands = commands
         self.items: set[str] = set()
 
@@ -47,16 +50,27 @@ class Observed(Cluster):
         words = [str(argument) for argument in arguments]
         timeout = [] if "--timeout" in words else ["--timeout", f"{PATIENCE / 2:.0f}s"]
         result = run(self._binary, "--endpoints", self.endpoints, "--output", "json", *timeout, *words)
-        command = " ".join(words[: 2 if f"cribwork {' '.join(words[:2])}" in self.commands else 1])
+        length = 2 if f"cribwork {' '.join(words[:2])}" in self.commands else 1
+        command = " ".join([*words[:length], *(flag for flag in SHAPING_FLAGS if flag in words)])
         self.items.add(f"exit {result.returncode}")
-        answer = json.loads(result.stdout or "null")
-        if answer is not None:
-            self.items.update(fields(f"json {command} $", answer))
+        answers = self.add_lines(command, result.stdout)
         if result.returncode != 0:
             for line in result.stderr.splitlines()[-1:]:
                 self.items.update(fields("json failure $", json.loads(line)) if line.startswith("{") else ())
             raise CommandFailed(result)
-        return answer
+        return answers[-1] if answers else None
+
+    def add_lines(self, source: str, text: str) -> list[Any]:
+        """Record the fields of one JSON document per line, and return the documents."""
+        documents = [json.loads(line) for line in text.splitlines()]
+        for document in documents:
+            self.items.update(fields(f"json {source} $", document))
+        return documents
+
+    def spawn(self, *words: str) -> Process:
+        """Start a command in the background."""
+        command = [self._binary, "--endpoints", self.endpoints, "--output", "json", "--timeout", f"{PATIENCE:.0f}s"]
+        return Process([*command, *words], self.directory / f"{words[0]}.log")
 
     def status_of(self, *arguments: str | int) -> int:
         """Run a command that may fail, and return its exit code."""
@@ -139,7 +153,7 @@ def _read_and_write(cluster: Observed) -> None:
     held = f"{PREFIXES[0]}held"
     data.hold_lock(held)
     # On a busy machine the command may time out before it reports the lock.
-    for timeout in ("2s", "4s", "8s"):
+    for timeout in ("1s", "2s", "4s") * 5:
         cluster.expect_exit(1, "a locked key", "txn", "put", held, "1", "--timeout", timeout)
         if "json failure $.conflict: object" in cluster.items:
             break
@@ -188,4 +202,9 @@ def _lose_a_node(cluster: Observed) -> None:
     """Provoke the fields and labels that report an unreachable node."""
     cluster.stop(3, signal.SIGKILL)
     cluster.expect_exit(1, "verify with a node down", "verify")
+    if "cribwork health" in cluster.commands:
+        wait_for("the node to count as down", lambda: cluster.ask("status")["nodes_down"], interval=0.2)
+        cluster.expect_exit(1, "health with a node down", "health")
+        cluster.status_of("version")
+        cluster.ask("debug", "bundle", str(cluster.directory / "bundle.tar.gz"))
     cluster.scrape()

@@ -1,6 +1,9 @@
-"""The gRPC interface of a running node: its RPCs, messages and enums, as its reflection service describes them."""
+"""The gRPC interface of a running node: its RPCs, messages and enums, from reflection or from the proto files."""
 
+import subprocess
+import sys
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import grpc
@@ -25,14 +28,31 @@ def wire(address: str) -> Iterator[str]:
     with rpc.connect(address) as channel:
         yield from (f"rpc {method}" for method in UNDESCRIBED if _is_served(channel, method))
         for file in _files(channel):
-            yield from _types(file.package, file.message_type, file.enum_type)
-            for service in file.service:
-                for method in service.method:
-                    path = f"/{file.package}.{service.name}/{method.name}"
-                    request = "stream " * method.client_streaming + method.input_type[1:]
-                    response = "stream " * method.server_streaming + method.output_type[1:]
-                    if _is_served(channel, path):
-                        yield f"rpc {path}({request}) returns ({response})"
+            yield from _described(channel, file)
+
+
+def etcd_wire(address: str, etcd_address: str, sources: Path, directory: Path) -> Iterator[str]:
+    """Yield what proto/etcd defines. Reflection omits it, because the gRPC port has a subset under the same names."""
+    root, compiled = sources.resolve() / "proto", directory / "etcd.descriptors"
+    compiler = [sys.executable, "-m", "grpc_tools.protoc", f"--proto_path={root}", f"--descriptor_set_out={compiled}"]
+    subprocess.run([*compiler, *root.glob("etcd/*.proto")], check=True)
+    with rpc.connect(address) as channel, rpc.connect(etcd_address) as etcd_channel:
+        for file in descriptor_pb2.FileDescriptorSet.FromString(compiled.read_bytes()).file:
+            if file.package.startswith("cribwork."):
+                yield from _described(channel, file)
+            else:
+                yield from (item.replace(" ", " etcd ", 1) for item in _described(etcd_channel, file))
+
+
+def _described(channel: Any, file: Any) -> Iterator[str]:
+    yield from _types(file.package, file.message_type, file.enum_type)
+    for service in file.service:
+        for method in service.method:
+            path = f"/{file.package}.{service.name}/{method.name}"
+            request = "stream " * method.client_streaming + method.input_type[1:]
+            response = "stream " * method.server_streaming + method.output_type[1:]
+            if _is_served(channel, path):
+                yield f"rpc {path}({request}) returns ({response})"
 
 
 def _is_served(channel: Any, method: str) -> bool:

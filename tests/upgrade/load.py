@@ -35,7 +35,9 @@ def _rounds(command: list[str], loading: Event, done: Event) -> list[Any]:
                         loading.set()
             if child.returncode != 0:
                 raise AssertionError(f"{' '.join(command)} exited with {child.returncode}:\n{''.join(lines)}")
-            reports.append(json.loads(next(line for line in lines if line.startswith("{"))))
+            # Notes and warnings on stderr may be JSON too.
+            documents = (json.loads(line) for line in lines if line.startswith("{"))
+            reports.append(next(document for document in documents if "workload" in document))
     finally:
         loading.set()
     return reports

@@ -7,6 +7,7 @@
 #   run.sh binary COMMIT              builds a release once, and prints the path of its binary
 #   run.sh record COMMIT              writes interfaces/COMMIT.txt from a release
 #   run.sh store COMMIT               has a release write stores/COMMIT again
+#   run.sh backups COMMIT             has a release write backups/COMMIT again
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 # shellcheck source=tests/clients/env.sh
@@ -17,7 +18,7 @@ mapfile -t releases < <(grep --only-matching '^[0-9a-f]\{40\}' "$here/releases.t
 
 usage() {
   echo "run.sh: $1" >&2
-  echo "usage: $0 gate BINARY [OPTION...] | interface BINARY | api [PACKAGE...] | binary COMMIT | record COMMIT | store COMMIT" >&2
+  echo "usage: $0 gate BINARY [OPTION...] | interface BINARY | api [PACKAGE...] | {binary|record|store|backups} COMMIT" >&2
   exit 64
 }
 
@@ -40,13 +41,14 @@ build() {
 
 # check_interface BINARY
 check_interface() {
-  local commit
+  local commit lists=()
   [[ -f $1 && -x $1 ]] || usage "'$1' is not an executable file"
   "$clients/install.sh"
   for commit in "${releases[@]}"; do
-    echo "== interface of ${commit:0:7}"
-    python -u "$here/interface.py" check "$(realpath "$1")" "$here/../.." "$here/interfaces/${commit:0:7}.txt"
+    lists+=("$here/interfaces/${commit:0:7}.txt")
   done
+  echo "== interfaces of the releases"
+  python -u "$here/interface.py" check "$(realpath "$1")" "$here/../.." "${lists[@]}"
 }
 
 # check_api [PACKAGE...]
@@ -87,7 +89,7 @@ case ${1:-} in
     select_release "${2:-}"
     sources=$(mktemp -d)
     trap 'rm -rf "$sources"' EXIT
-    git -C "$here/../.." archive "$commit" crates | tar -x -C "$sources"
+    git -C "$here/../.." archive "$commit" crates proto | tar -x -C "$sources"
     python -u "$here/interface.py" record "$cache/$commit/cribwork" "$sources" "$here/interfaces/${commit:0:7}.txt"
     touch "$here/interfaces/${commit:0:7}.deviations"
     ;;
@@ -96,6 +98,10 @@ case ${1:-} in
     # RocksDB records the host name in its table files, so the node gets a neutral one in a namespace of its own.
     unshare --map-root-user --uts bash -c 'hostname cribwork && exec python "$@"' _ \
       "$here/store.py" "$cache/$commit/cribwork" "$here/stores/${commit:0:7}"
+    ;;
+  backups)
+    select_release "${2:-}"
+    python "$here/backups.py" "$cache/$commit/cribwork" "$here/backups/${commit:0:7}"
     ;;
   *) usage "no such command: '${1:-}'" ;;
 esac

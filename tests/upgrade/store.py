@@ -3,49 +3,105 @@
 Usage: store.py BINARY DIRECTORY
 """
 
-import json
-import shutil
 import signal
 import sys
 import tempfile
 from dataclasses import asdict
 from pathlib import Path
+from typing import Any
 
-from dataset import Dataset
-from harness.cluster import Cluster, started
+from dataset import LONG_TTL_S, PREFIXES, Dataset
+from fixture import save
+from gate import agreed_level
+from harness.cluster import Cluster, CommandFailed, started
+from interface_cli import has_command, run
+from namespace import Namespace
+from policy import Policy
 
 # The test must find the history, the locks and the ranges as they were, however old the store is.
 SETTINGS = {"replication_factor": "1", "gc_life_time": "0s", "merge": "off"}
+ETCD_SETTINGS = {"etcd_history": "0s"}
+# The prefixes of each cursor.
+CURSORS = {"whole": ("d/",), "two/spans": (PREFIXES[0], PREFIXES[2])}
 
 
-def main(binary: str, output: Path) -> None:
-    with tempfile.TemporaryDirectory() as directory, started(Cluster(Path(directory), binary, [1])) as cluster:
-        for key, value in SETTINGS.items():
+class Services:
+    """What the first release does not have: an etcd namespace, a security policy and cursors."""
+
+    def __init__(self, binary: str, data: Dataset, policy: Policy) -> None:
+        self.binary, self.data, self.policy = binary, data, policy
+        self.namespace = Namespace(policy.etcd)
+        self.began = data.timestamp()
+        self.checkpoints: dict[str, int] = {}
+
+    def write_first_half(self) -> None:
+        self.namespace.write("1")
+        self.namespace.compact(3)
+        self.policy.write()
+        self.advance("whole", self.data.changes[0].commit_ts)
+
+    def write_second_half(self) -> None:
+        self.namespace.write("2")
+        # The cursor stops before the first lock, which the feed would resolve.
+        self.advance("two/spans", self.data.expected.locks[0][0] - 1)
+
+    def advance(self, cursor: str, checkpoint: int) -> None:
+        flags = [f"--cursor={cursor}", f"--max-lag={LONG_TTL_S}s", f"--after={self.began}", f"--until={checkpoint}"]
+        flags += [f"--prefix={prefix}" for prefix in CURSORS[cursor]]
+        result = run(self.binary, "feed", "follow", "--endpoints", self.data.cluster.endpoints, *flags)
+        if result.returncode != 0:
+            raise CommandFailed(result)
+        self.checkpoints[cursor] = checkpoint
+
+    def finish(self) -> dict[str, Any]:
+        cursors = []
+        for listed in self.data.cluster.ask("feed", "cursors"):
+            prefixes, checkpoint = CURSORS[listed["name"]], self.checkpoints[listed["name"]]
+            stored = {key: listed[key] for key in ("name", "generation", "max_lag_ms", "spans")}
+            pending = sorted(
+                it for it in self.data.changes if it.commit_ts > checkpoint and it.key.startswith(prefixes)
+            )
+            cursors.append({"stored": stored | {"checkpoint": checkpoint}, "changes": list(map(asdict, pending))})
+        return {"etcd": self.namespace.expected(), "cursors": cursors, "policy": self.policy.enforce()}
+
+
+def write(directory: Path, binary: str) -> dict[str, Any]:
+    cluster = Cluster(directory, binary, [1])
+    policy = Policy(cluster) if has_command(binary, "etcd") else None
+    flags, settings = (policy.flags, SETTINGS | ETCD_SETTINGS) if policy else ([], SETTINGS)
+    with started(cluster, flags=flags):
+        agreed_level(cluster)
+        for key, value in settings.items():
             cluster.ask("config", "set", key, value)
         data = Dataset(cluster)
+        services = Services(binary, data, policy) if policy else None
         # A clean stop puts the first half into table files. A kill leaves the second half in the write-ahead log.
         data.write("1")
+        if services:
+            services.write_first_half()
         data.leave_locks("1")
         cluster.stop(1, signal.SIGTERM)
-        cluster.start(1)
+        cluster.start(1, flags=flags)
         cluster.wait_until_ready()
         data.write("2")
+        if services:
+            services.write_second_half()
         data.leave_locks("2")
         data.check_locks()
         expected = asdict(data.expected) | {
             "cluster_id": cluster.ask("status")["cluster_id"],
             "range_starts": [described["start_hex"] for described in cluster.ask("ranges")],
-            "settings": SETTINGS,
+            "settings": settings,
         }
+        if services:
+            expected |= services.finish()
         cluster.stop(1, signal.SIGKILL)
+    return expected
 
-        shutil.rmtree(output, ignore_errors=True)
-        # RocksDB's own log names paths of the machine.
-        shutil.copytree(Path(directory) / "node1", output / "data", ignore=shutil.ignore_patterns("LOG*", "LOCK"))
-        (output / "expected.json").write_text(json.dumps(expected, indent=1) + "\n")
-        for file in output.rglob("*"):
-            if file.is_file() and directory.encode() in file.read_bytes():
-                raise AssertionError(f"{file} names the directory that it was written in")
+
+def main(binary: str, output: Path) -> None:
+    with tempfile.TemporaryDirectory() as directory:
+        save(Path(directory) / "node1", output, write(Path(directory), binary))
 
 
 if __name__ == "__main__":
