@@ -1,16 +1,25 @@
-//! The store that each released commit wrote (`tests/upgrade/stores`) opens, and holds what was written to it.
+//! The stores and backups that each released commit wrote (`tests/upgrade`) still hold what was written to them.
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "test code, on the real clock")]
 
+#[path = "released/backups.rs"]
+mod backups;
+#[path = "released/cursors.rs"]
+mod cursors;
+#[path = "released/etcd.rs"]
+mod etcd;
+#[path = "released/rights.rs"]
+mod rights;
+
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use cribwork_client::{Client, ClientOptions, KvPair};
 use cribwork_server::TokioRuntime;
-use cribwork_tests::{Node, NodeFlags, run, wait_until};
+use cribwork_tests::{Finished, Node, NodeFlags, free_address, run, wait_until};
 use cribwork_types::{KeyRange, Timestamp};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -18,6 +27,48 @@ use tempfile::TempDir;
 const LIMIT: Duration = Duration::from_secs(60);
 /// More than a store holds.
 const ROWS_MAX: u32 = 1000;
+/// The release without backups, cursors, etcd namespaces and rights.
+const FIRST_RELEASE: &str = "7855a27";
+
+fn upgrade_directory() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("upgrade")
+}
+
+/// The first seven digits of each released commit.
+fn releases() -> Vec<String> {
+    let text = fs::read_to_string(upgrade_directory().join("releases.txt")).unwrap();
+    let commits = text.lines().filter(|it| !it.is_empty() && !it.starts_with('#'));
+    let releases: Vec<_> = commits.map(|commit| commit[..7].to_owned()).collect();
+    assert!(releases.len() > 1 && releases[0] == FIRST_RELEASE, "{releases:?}");
+    releases
+}
+
+fn expected_of(fixture: &Path) -> Value {
+    serde_json::from_slice(&fs::read(fixture.join("expected.json")).unwrap()).unwrap()
+}
+
+/// Starts a node on `data` with more `settings`, and returns it with the address of its etcd port.
+fn start_with_etcd(data: &Path, settings: &str) -> (Node, String) {
+    let port = free_address();
+    fs::write(data.with_extension("toml"), format!("etcd.listen = '{port}'\n{settings}")).unwrap();
+    (Node::start(NodeFlags::alone(data)).unwrap(), port)
+}
+
+#[track_caller]
+fn command(node: &Node, args: &[&str]) -> Finished {
+    run(&[args, &["--endpoints", &node.flags().listen, "--output", "json"]].concat(), LIMIT)
+}
+
+#[track_caller]
+fn block_on<T>(work: impl Future<Output = T>) -> T {
+    let tokio = tokio::runtime::Runtime::new().unwrap();
+    tokio.block_on(async { tokio::time::timeout(LIMIT, work).await }).expect("an end in time")
+}
+
+async fn connect(node: &Node) -> Client {
+    let runtime = Arc::new(TokioRuntime::new(tokio::runtime::Handle::current()));
+    Client::connect(ClientOptions::new([&node.flags().listen]), runtime).await.unwrap()
+}
 
 fn copy(from: &Path, to: &Path) {
     fs::create_dir(to).unwrap();
@@ -30,9 +81,12 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 /// Rows as `expected.json` has them: text keys and hexadecimal values.
 fn as_json(rows: Vec<KvPair>) -> Value {
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     rows.iter().map(|(key, value)| (str::from_utf8(key).unwrap(), hex(value))).collect()
 }
 
@@ -42,10 +96,25 @@ fn items(list: &Value) -> &[Value] {
     items
 }
 
-fn check_cluster(endpoint: &str, expected: &Value) {
-    let ask = |args: &[&str]| {
-        run(&[args, &["--endpoints", endpoint, "--output", "json"]].concat(), LIMIT).json()
-    };
+/// Compares two documents, but allows fields that a later build has added to an object.
+#[track_caller]
+fn assert_matches(found: &Value, expected: &Value) {
+    fn agrees(found: &Value, expected: &Value) -> bool {
+        match (found, expected) {
+            (Value::Object(found), Value::Object(expected)) => expected
+                .iter()
+                .all(|(key, value)| found.get(key).is_some_and(|it| agrees(it, value))),
+            (Value::Array(found), Value::Array(expected)) => {
+                found.len() == expected.len()
+                    && found.iter().zip(expected).all(|(a, b)| agrees(a, b))
+            }
+            _ => found == expected,
+        }
+    }
+    assert!(agrees(found, expected), "found {found}\nexpected {expected}");
+}
+
+fn check_cluster(ask: impl Fn(&[&str]) -> Value, expected: &Value) {
     assert_eq!(ask(&["status"])["cluster_id"], expected["cluster_id"]);
     let starts: Value = items(&ask(&["ranges"])).iter().map(|it| it["start_hex"].clone()).collect();
     assert_eq!(starts, expected["range_starts"]);
@@ -83,37 +152,52 @@ async fn check_transactions(client: &Client, expected: &Value) {
     }
 }
 
-fn check_release(store: &Path) {
-    let expected = serde_json::from_slice(&fs::read(store.join("expected.json")).unwrap()).unwrap();
-    let directory = TempDir::new().unwrap();
-    let flags = NodeFlags::alone(&directory.path().join("data"));
-    copy(&store.join("data"), &flags.data);
-    let mut node = Node::start(flags.clone()).unwrap();
-    wait_until("the node is ready", LIMIT, || node.is_ready());
-    check_cluster(&flags.listen, &expected);
-    let tokio = tokio::runtime::Runtime::new().unwrap();
-    tokio.block_on(async {
-        let runtime = Arc::new(TokioRuntime::new(tokio.handle().clone()));
-        let client = Client::connect(ClientOptions::new([&flags.listen]), runtime).await.unwrap();
-        check_raw(&client, &expected).await;
-        check_transactions(&client, &expected).await;
+/// Checks the raw and transactional keys, writes one more, and stops the node.
+fn check_rows(mut node: Node, expected: &Value) {
+    block_on(async {
+        let client = connect(&node).await;
+        check_raw(&client, expected).await;
+        check_transactions(&client, expected).await;
         let transaction = client.begin().await.unwrap();
         transaction.put("new", "value").unwrap();
         transaction.commit().await.unwrap();
     });
     node.stop("TERM").ok();
     // This reads every row of every family, and checks every checksum.
-    run(&["store", "show", flags.data.to_str().unwrap()], LIMIT).ok();
+    run(&["store", "show", node.flags().data.to_str().unwrap()], LIMIT).ok();
+}
+
+fn check_first_store(data: &Path, expected: &Value) {
+    let node = Node::start(NodeFlags::alone(data)).unwrap();
+    wait_until("the node is ready", LIMIT, || node.is_ready());
+    check_cluster(|args| command(&node, args).json(), expected);
+    check_rows(node, expected);
+}
+
+fn check_store(data: &Path, expected: &Value) {
+    let certs = rights::Certs::issue();
+    let (node, port) = start_with_etcd(data, &certs.node_settings());
+    wait_until("the node is ready", LIMIT, || node.is_ready());
+    check_cluster(|args| certs.command(&node, "root", args).json(), expected);
+    rights::check(&node, &port, &certs, &expected["policy"]);
+    // The remaining checks connect in plaintext.
+    certs.command(&node, "root", &["config", "set", "auth", "off"]).ok();
+    block_on(etcd::check_stored(&port, &expected["etcd"]));
+    cursors::check(&node, &expected["cursors"]);
+    check_rows(node, expected);
 }
 
 #[test]
 fn the_store_of_every_release_opens_and_holds_its_data() {
-    let upgrade = Path::new(env!("CARGO_MANIFEST_DIR")).join("upgrade");
-    let releases = fs::read_to_string(upgrade.join("releases.txt")).unwrap();
-    let commits: Vec<_> =
-        releases.lines().filter(|it| !it.is_empty() && !it.starts_with('#')).collect();
-    assert!(!commits.is_empty());
-    for commit in commits {
-        check_release(&upgrade.join("stores").join(&commit[..7]));
+    for release in releases() {
+        println!("the store of {release}");
+        let store = upgrade_directory().join("stores").join(&release);
+        let directory = TempDir::new().unwrap();
+        let data = directory.path().join("data");
+        copy(&store.join("data"), &data);
+        match release.as_str() {
+            FIRST_RELEASE => check_first_store(&data, &expected_of(&store)),
+            _ => check_store(&data, &expected_of(&store)),
+        }
     }
 }

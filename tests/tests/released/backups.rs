@@ -1,0 +1,69 @@
+//! The backup chains of each release, which `tests/upgrade/backups.py` writes.
+
+use cribwork_tests::{run, wait_until};
+use cribwork_types::KeyRange;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::{
+    LIMIT, ROWS_MAX, as_json, assert_matches, block_on, check_raw, command, connect, copy, etcd,
+    expected_of, items, releases, start_with_etcd, upgrade_directory,
+};
+
+/// Restores one point into a new cluster, and compares all rows.
+fn check_point(chain: &str, point: &Value) {
+    let directory = TempDir::new().unwrap();
+    let (node, port) = start_with_etcd(&directory.path().join("data"), "");
+    command(&node, &["init"]).ok();
+    wait_until("the node is ready", LIMIT, || node.is_ready());
+    wait_until("the cluster has a feature level", LIMIT, || {
+        let status = command(&node, &["status"]).json();
+        status["feature_level"].as_u64().filter(|&it| it > 0).ok_or_else(|| status.to_string())
+    });
+    match point["to"].as_u64() {
+        Some(to) => command(&node, &["restore", chain, "--to", &to.to_string()]).json(),
+        None => command(&node, &["restore", chain]).json(),
+    };
+    block_on(async {
+        let client = connect(&node).await;
+        check_raw(&client, point).await;
+        let snapshot = client.snapshot(client.timestamp().await.unwrap());
+        assert_eq!(as_json(snapshot.scan(KeyRange::all(), ROWS_MAX).await.unwrap()), point["txn"]);
+    });
+    match &point["etcd"] {
+        Value::Null => assert_eq!(command(&node, &["etcd", "list"]).json(), json!([])),
+        namespace => block_on(etcd::check_restored(&port, namespace)),
+    }
+}
+
+fn check_format(format: u64) {
+    for release in &releases()[1..] {
+        let fixture = upgrade_directory().join(format!("backups/{release}/format-{format}"));
+        let (expected, directory) = (expected_of(&fixture), TempDir::new().unwrap());
+        assert_eq!(items(&expected["backups"]).last().unwrap()["format"], format);
+        let chain = directory.path().join("chain");
+        copy(&fixture.join("data"), &chain);
+        let chain = chain.to_str().unwrap();
+        let verified = run(&["backup", "verify", chain, "--output", "json"], LIMIT).json();
+        assert_matches(&verified, &json!({"ok": true, "backups": expected["backups"]}));
+        for point in items(&expected["points"]) {
+            println!("the chain of {release}, restored to {}", point["to"]);
+            check_point(chain, point);
+        }
+    }
+}
+
+#[test]
+fn the_full_backup_of_every_release_is_restored() {
+    check_format(1);
+}
+
+#[test]
+fn the_increments_of_every_release_are_restored() {
+    check_format(2);
+}
+
+#[test]
+fn the_namespace_in_the_backups_of_every_release_is_restored() {
+    check_format(3);
+}
