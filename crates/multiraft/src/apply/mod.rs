@@ -14,6 +14,8 @@ pub(crate) mod install;
 pub(crate) mod merge;
 mod mutants;
 pub(crate) mod task;
+#[cfg(test)]
+pub(crate) mod tests;
 
 use std::sync::Arc;
 

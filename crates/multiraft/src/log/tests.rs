@@ -55,7 +55,8 @@ async fn a_truncation_is_written_before_it_returns() {
     log.truncate_after(Some(at(1))).await.unwrap();
     // The disk keeps everything that it was handed, and nothing else.
     let crashed = engine.crash_keeping(usize::MAX);
-    assert_eq!(RangeLog::load(RANGE, crashed.as_ref()).unwrap().last, Some(at(1)));
+    let last = RangeLog::load(RANGE, crashed.as_ref()).unwrap().last;
+    assert_eq!(last, Some(at(1)), "truncated entries returned after a crash");
 }
 
 /// Indexes of what is in memory, and of what a read from `first` on finds.
@@ -127,5 +128,15 @@ async fn old_applied_entries_leave_the_cache_and_stay_readable() {
     let before = log.read(0, 200).unwrap();
     log.note_applied(150);
     assert_eq!(log.inner.lock().tail.front().unwrap().0, at(150 - APPLIED_ENTRIES_KEPT));
-    assert_eq!(log.read(0, 200).unwrap(), before);
+    assert_eq!(log.read(0, 200).unwrap(), before, "a log read omitted the evicted entries");
+}
+
+#[tokio::test]
+async fn a_purge_keeps_all_later_entries() {
+    let engine = MemoryEngine::new();
+    let log = grown(&engine, 5).await;
+    log.purge(at(3)).await.unwrap();
+    log.writer.barrier().await.unwrap();
+    let last = RangeLog::load(RANGE, engine.as_ref()).unwrap().last;
+    assert_eq!(last, Some(at(4)), "a purge deleted an entry above its index");
 }

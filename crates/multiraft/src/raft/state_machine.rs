@@ -179,6 +179,8 @@ mod tests {
         machine(&old).apply(stream::iter([entry(1)])).await.unwrap();
         assert_eq!((replica.applied_index(), applied()), (1, 1));
         old.close();
+        machine(&old).apply(stream::iter([entry(2)])).await.unwrap();
+        assert_eq!(replica.applied_index(), 1, "a closed instance applied an entry");
         machine(&new).apply(stream::iter([entry(2), entry(3)])).await.unwrap();
         machine(&old).apply(stream::iter([entry(2)])).await.unwrap();
         assert_eq!((replica.applied_index(), applied()), (3, 3));

@@ -31,6 +31,8 @@ pub(crate) mod quiesced_election;
 pub(crate) mod read;
 pub(crate) mod split;
 pub(crate) mod state;
+#[cfg(test)]
+mod tests;
 pub(crate) mod transfer;
 
 use std::sync::Arc;

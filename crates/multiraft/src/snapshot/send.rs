@@ -148,9 +148,10 @@ impl Outbox<'_> {
         descriptor: &RangeDescriptor,
     ) -> Result<(), RaftError> {
         for (cf, span) in data_spans(descriptor) {
-            if cf == Cf::Lock && mutant!(SnapshotWithoutLocks)
-                || descriptor.id == RangeId::PLACEMENT && mutant!(GroupWithoutTables)
-            {
+            if cf == Cf::Lock && mutant!(SnapshotWithoutLocks) {
+                continue;
+            }
+            if descriptor.id == RangeId::PLACEMENT && mutant!(GroupWithoutTables) {
                 continue;
             }
             let mut next = Some(span.start.clone());

@@ -1,16 +1,20 @@
-//! The limits on received snapshots.
+//! What a snapshot carries, and the limits on received ones.
 
 #![allow(clippy::unwrap_used, reason = "tests unwrap")]
 
 use bytes::Bytes;
 use cribwork_transport::Message;
-use cribwork_types::ReplicaId;
+use cribwork_types::{Cf, ReplicaId};
 
 use super::*;
+use crate::apply::tests::{apply, row};
+use crate::format::command::Body;
 use crate::format::kind;
 use crate::options::SNAPSHOTS_RECEIVED_MAX;
 use crate::snapshot::chunk::{Head, LARGE, LAST, OFFER, encode_chunk, encode_head};
-use crate::store::tests::{RANGE, follower};
+use crate::snapshot::receive::Taken;
+use crate::store::MultiRaft;
+use crate::store::tests::{RANGE, follower, range_on, sent_by, store_with};
 
 /// A part of a snapshot for the replica of [`follower`].
 fn part(number: u32, flags: u8, body: &[u8]) -> Message {
@@ -52,4 +56,66 @@ async fn an_instance_is_held_until_its_snapshot_is_installed() {
     let free = Arc::strong_count(&active);
     active.raft.deliver(StoreId(1), part(1, LAST, &[]));
     assert_eq!(Arc::strong_count(&active), free + 1);
+}
+
+#[tokio::test]
+async fn a_snapshot_that_has_lost_a_chunk_is_refused() {
+    let multi = follower(true);
+    let replica = multi.replica(RANGE).unwrap();
+    let take = |message| multi.node.snapshots.take(StoreId(1), &message, &replica).err();
+    assert_eq!(take(offer(&replica, 0)), None);
+    assert!(
+        take(part(2, LAST, &[])).is_some(),
+        "a snapshot was accepted without one of its chunks"
+    );
+}
+
+/// Sends a snapshot, and receives it on the same store. Returns the applied index and the rows that arrive.
+async fn transfer(
+    multi: &MultiRaft,
+    (applied, snapshot): (AppliedRecord, RangeSnapshot),
+) -> (u64, WriteBatch) {
+    let (manager, peer, mut sent) = (&multi.node.snapshots, StoreId(3), sent_by(multi));
+    let replica = multi.replica(snapshot.descriptor.id).unwrap();
+    let receiving = async {
+        loop {
+            let message = sent.recv().await.unwrap();
+            let answer = || replica.context().rpcs.answer(peer, message.call, "yes".into());
+            match manager.take(peer, &message, &replica).unwrap() {
+                Taken::Part => {}
+                Taken::Accepted | Taken::Asked(_) => answer(),
+                Taken::Whole(whole) => {
+                    answer();
+                    return Ok(whole);
+                }
+            }
+        }
+    };
+    let sending =
+        send::send(manager, &replica, ReplicaId(73), peer, Bytes::new(), &applied, snapshot);
+    let (_, whole) = futures::future::try_join(sending, receiving).await.unwrap();
+    let SnapshotData::Received(rows) = whole.data.data else { panic!("it fits into memory") };
+    (whole.applied.position.unwrap().index, rows)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_carries_the_locks_and_the_index_at_which_it_was_taken() {
+    let (multi, replica, _) = store_with(range_on(3), 2).await;
+    let lock = |key| row(Cf::Lock, key, "lock");
+    apply(&multi, &replica, vec![Body::Write(lock("earlier"))]).await;
+    let taken = RangeSnapshot::take(&replica).unwrap().unwrap();
+    apply(&multi, &replica, vec![Body::Write(lock("later"))]).await;
+    let (index, rows) = transfer(&multi, taken).await;
+    assert_eq!(rows, lock("earlier"), "a snapshot did not carry the range's locks");
+    assert_eq!(index, 1, "a snapshot claimed an entry whose data it lacks");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_of_the_placement_group_carries_its_tables() {
+    let group = RangeDescriptor { id: RangeId::PLACEMENT, ..range_on(3) };
+    let (multi, replica, _) = store_with(group, 2).await;
+    let table = row(Cf::Meta, "a table", "row");
+    apply(&multi, &replica, vec![Body::Write(table.clone())]).await;
+    let (_, rows) = transfer(&multi, RangeSnapshot::take(&replica).unwrap().unwrap()).await;
+    assert_eq!(rows, table, "a snapshot did not carry the placement tables");
 }

@@ -1,4 +1,4 @@
-//! How a store starts from what it finds on disk, and handles leader hints.
+//! How a store starts from what it finds on disk, and handles leader hints. Also the fixtures of other unit tests.
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, reason = "tests unwrap")]
 
@@ -6,15 +6,16 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_engine::{Engine, MemoryEngine};
-use cribwork_testkit::{ManualRuntime, wait_until};
-use cribwork_transport::Message;
+use cribwork_testkit::{ManualRuntime, TestRuntime, wait_until};
+use cribwork_transport::{Class, Message, SendError};
 use cribwork_types::{
     Cf, KeyRange, RangeEpoch, ReplicaDescriptor, ReplicaId, ReplicaRole, Timestamp, WriteBatch, key,
 };
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
 use super::*;
 use crate::apply::{Committed, destroy};
+use crate::context::parts::Sender;
 use crate::format::command::{Body, Command, Evaluated, ProposalId, SplitCommand, encode_payload};
 use crate::format::initial_state::{InitialState, put_record};
 use crate::format::log_id::{HardState, LogId};
@@ -23,7 +24,7 @@ use crate::format::{keys, kind, tombstone};
 use crate::machine::outcome::ProposalOutcome;
 use crate::replica::instance::WriteError;
 use crate::snapshot::staging;
-use crate::testing::open_store;
+use crate::testing::{descriptor, open_store};
 
 pub(crate) fn open(engine: Arc<dyn Engine>, store: StoreId) -> MultiRaft {
     open_store(store, engine, ManualRuntime::cooperative())
@@ -51,6 +52,45 @@ pub(crate) fn follower_with(initialised: bool, mut batch: WriteBatch) -> MultiRa
     batch.put(Cf::Raft, keys::vote(RANGE), encode_vote(vote));
     engine.write(&batch).unwrap();
     open(engine, StoreId(2))
+}
+
+/// Store 1 with a new range, whose leader in term 1 is on store `leader`. It uses tokio's clock, and has no ticker.
+pub(crate) async fn store_with(
+    range: RangeDescriptor,
+    leader: u64,
+) -> (MultiRaft, Arc<Replica>, Arc<MemoryEngine>) {
+    let (engine, id) = (MemoryEngine::new(), range.id);
+    let multi = open_store(StoreId(1), engine.clone(), TestRuntime::new());
+    let leader = range.replica_on(StoreId(leader)).unwrap();
+    multi.create_range(range, leader).await.unwrap();
+    let replica = multi.replica(id).unwrap();
+    (multi, replica, engine)
+}
+
+/// [`RANGE`] with all keys, and the voters 71, 72 and so on.
+pub(crate) fn range_on(stores: u64) -> RangeDescriptor {
+    descriptor(RANGE, KeyRange::all(), stores)
+}
+
+/// The replica of a [`store_with`] after a power cut that keeps `unsynced` unsynced batches.
+pub(crate) fn restarted(engine: &MemoryEngine, unsynced: usize) -> Arc<Replica> {
+    open_store(StoreId(1), engine.crash_keeping(unsynced), TestRuntime::new())
+        .replica(RANGE)
+        .unwrap()
+}
+
+/// The messages that the store sends from now on. Unlike a network, this starts no ticker.
+pub(crate) fn sent_by(multi: &MultiRaft) -> mpsc::Receiver<Message> {
+    struct Recorder(mpsc::Sender<Message>);
+    impl Sender for Recorder {
+        fn send(&self, _: StoreId, _: Class, message: Message) -> Result<(), SendError> {
+            let _ = self.0.try_send(message);
+            Ok(())
+        }
+    }
+    let (sender, sent) = mpsc::channel(64);
+    assert!(multi.node.context.connect(Arc::new(Recorder(sender))));
+    sent
 }
 
 fn led_by(multi: &MultiRaft) -> (u64, Option<ReplicaId>) {
@@ -262,4 +302,13 @@ async fn a_response_to_an_earlier_incarnation_is_dropped() {
     for (_, answer) in &mut asked_now {
         assert_eq!(answer.try_recv(), Err(oneshot::error::TryRecvError::Empty));
     }
+}
+
+#[tokio::test]
+async fn a_restart_of_its_store_ends_a_leadership() {
+    let (multi, store_1) = (led_in_term_7(), open(MemoryEngine::new(), StoreId(1)));
+    tell(&multi, kind::LIVENESS, store_1.node.context.liveness_heartbeat(StoreId(2)));
+    assert!(multi.store_is_live(StoreId(1)));
+    let is_led = multi.replica(RANGE).unwrap().has_live_leader();
+    assert!(!is_led, "a restarted store was still taken for the leader");
 }

@@ -1,13 +1,14 @@
 //! Conf changes: learners, promotion, removal, and replicas that return after their removal.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use cribwork_engine::{Engine, MemoryEngine};
 use cribwork_multiraft::{RaftError, Replica, ReplicaChange};
 use cribwork_testkit::wait_until;
 use cribwork_types::{Cf, KeyRange, RangeDescriptor, RangeId, ReplicaId, ReplicaRole, StoreId};
 
-use crate::harness::{Cluster, RANGE, bound, descriptor, put, stores};
+use crate::harness::{Cluster, RANGE, bound, descriptor, eventually, put, stores};
 use crate::splits::{RIGHT, new_range};
 
 const FOURTH: StoreId = StoreId(4);
@@ -238,4 +239,34 @@ async fn no_voter_is_removed_until_the_remaining_ones_have_caught_up() {
         removed = right.change_replicas(remove.clone()).await;
     }
     assert_eq!(removed.unwrap().replicas.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_learner_gets_a_snapshot() {
+    let cluster = four_nodes().await;
+    cluster.put(RANGE, "a", "1").await;
+    add_learner(&cluster, FOURTH, NEWCOMER).await;
+    let has_data = eventually(|| holds(&cluster, FOURTH, "a")).await;
+    assert!(has_data, "a member that needs compacted entries got no snapshot");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_leader_leaves_a_joint_membership() {
+    let mut cluster = four_nodes().await;
+    cluster.put(RANGE, "a", "1").await;
+    add_learner(&cluster, FOURTH, NEWCOMER).await;
+    cluster.settle(RANGE).await;
+    cluster.put(RANGE, "a", "2").await;
+    cluster.settle(RANGE).await;
+    let (leader, round_trip) = (cluster.leader(RANGE).await, Duration::from_millis(40));
+    cluster.wire.set_round_trip(round_trip);
+    // The leader dies after it has sent the first step, and before that is acknowledged.
+    let promote = ReplicaChange::Members { promote: vec![NEWCOMER], remove: vec![] };
+    assert!(tokio::time::timeout(round_trip / 2, leader.change_replicas(promote)).await.is_err());
+    cluster.kill(home(&leader));
+    let next = cluster.leader(RANGE).await;
+    let role = || next.descriptor().replica(NEWCOMER).unwrap().role;
+    assert_ne!(role(), ReplicaRole::Learner);
+    let has_left = eventually(|| role() == ReplicaRole::Voter).await;
+    assert!(has_left, "the range stayed joint after its leader died");
 }

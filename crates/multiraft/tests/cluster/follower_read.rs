@@ -45,7 +45,8 @@ async fn an_isolated_follower_reports_that_it_is_behind() {
     cluster.put(RANGE, "k", "new").await;
     let index = cluster.leader(RANGE).await.applied_index();
     let error = follower.follower_read(index, Duration::from_millis(200)).await.err();
-    assert!(matches!(error, Some(RaftError::Behind { .. })), "{error:?}");
+    let is_refused = matches!(error, Some(RaftError::Behind { .. }));
+    assert!(is_refused, "a follower served a read before it applied the read index: {error:?}");
     cluster.wire.heal(store);
     let handle = follower.follower_read(index, LIMIT).await.unwrap();
     assert_eq!(handle.snapshot.get(Cf::Raw, b"k").unwrap().unwrap(), "new");

@@ -35,6 +35,11 @@ pub async fn pass(duration: Duration) {
     cribwork_types::Runtime::sleep(&*TestRuntime::new(), duration).await;
 }
 
+/// True if `condition` comes to hold within five seconds of the paused clock.
+pub async fn eventually(condition: impl FnMut() -> bool) -> bool {
+    tokio::time::timeout(Duration::from_secs(5), wait_until("a condition", condition)).await.is_ok()
+}
+
 pub fn stores() -> [StoreId; 3] {
     [StoreId(1), StoreId(2), StoreId(3)]
 }

@@ -35,9 +35,9 @@ async fn a_quiesced_replica_shows_its_log_and_stays_quiesced() {
         let entries = seen.log.entries;
         assert_eq!((entries[0].kind, entries.back().unwrap().kind), ("membership", "write"));
     }
-    assert_eq!(leader.last_use_ms(), used_ms);
+    assert_eq!(leader.last_use_ms(), used_ms, "an inspection counted as activity");
     pass(Duration::from_millis(1)).await;
-    assert!(all_are(&cluster, ReplicaState::Cold));
+    assert!(all_are(&cluster, ReplicaState::Cold), "an inspection woke a quiesced replica");
 }
 
 #[tokio::test(start_paused = true)]

@@ -9,7 +9,7 @@ use cribwork_testkit::wait_until;
 use cribwork_types::StoreId;
 use tokio::time::Instant;
 
-use crate::harness::{Cluster, RANGE, descriptor_on, put, stores};
+use crate::harness::{Cluster, RANGE, descriptor_on, eventually, put, stores};
 
 fn home(cluster: &Cluster) -> StoreId {
     stores()
@@ -182,6 +182,24 @@ async fn poll_until_transferring(leader: &Replica, call: &mut Pin<Box<impl Futur
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_transfer_ends_the_term_even_if_it_fails() {
+    let cluster = Cluster::start().await;
+    cluster.put(RANGE, "k", "v").await;
+    let ([from, to, _], leader) = (stores(), cluster.leader(RANGE).await);
+    wait_until("liveness", || cluster.nodes[&from].multi.store_is_live(to)).await;
+    let (term, mut transfer) = (leader.leader().term, Box::pin(leader.transfer_leader(to)));
+    poll_until_transferring(&leader, &mut transfer).await;
+    assert!(leader.try_read().is_none(), "a leader served a lease read during its transfer");
+    cluster.wire.isolate(to);
+    assert!(transfer.await.is_err());
+    // The target may still get the request, and win regardless of any lease.
+    let has_resumed = leader.token().await.is_ok_and(|token| token.term() == term);
+    assert!(!has_resumed, "a leader resumed its term after a failed transfer");
+    assert!(eventually(|| leader.leader().term > term).await, "a failed transfer never ended");
+    cluster.put(RANGE, "k", "w").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_failed_transfer_ends_although_its_caller_was_cancelled() {
     let cluster = Cluster::start().await;
     cluster.put(RANGE, "k", "v").await;
@@ -193,7 +211,7 @@ async fn a_failed_transfer_ends_although_its_caller_was_cancelled() {
     cluster.wire.isolate(to);
     drop(transfer);
 
-    wait_until("a new term", || leader.leader().term > term).await;
+    assert!(eventually(|| leader.leader().term > term).await, "a cancelled transfer never ended");
     cluster.put(RANGE, "k", "w").await;
     assert_eq!(cluster.get(RANGE, "k").await.as_deref(), Some(&b"w"[..]));
 }

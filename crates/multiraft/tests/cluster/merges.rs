@@ -163,7 +163,8 @@ async fn nothing_is_read_or_written_behind_the_freeze() {
     leader.prepare_merge_source(source).await.unwrap();
     let late = leader.propose(&token, one_put("z", "late")).await;
     assert!(matches!(late, Err(RaftError::EpochChanged { .. })), "{late:?}");
-    assert!(leader.try_read().is_none() && leader.lease_term().is_none());
+    assert!(leader.try_read().is_none(), "a frozen range served a read");
+    assert!(leader.lease_term().is_none());
     assert!(matches!(leader.token().await, Err(RaftError::Merging { .. })));
     assert!(leader.read().await.is_err());
     for store in stores() {

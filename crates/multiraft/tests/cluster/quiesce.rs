@@ -7,7 +7,7 @@ use cribwork_multiraft::{QUIESCE_AFTER, Replica, ReplicaState};
 use cribwork_testkit::wait_until;
 use cribwork_types::StoreId;
 
-use crate::harness::{Cluster, RANGE, put, stores};
+use crate::harness::{Cluster, RANGE, eventually, pass, put, stores};
 
 pub fn replicas(cluster: &Cluster) -> Vec<Arc<Replica>> {
     cluster.nodes.keys().map(|store| cluster.replica(*store, RANGE).unwrap()).collect()
@@ -112,6 +112,8 @@ async fn quiesced_followers_notice_the_death_of_a_quiesced_leader() {
     let mut cluster = cold_range().await;
     let dead = home(cluster.leader(RANGE).await.as_ref());
     cluster.kill(dead);
+    let is_led = || replicas(&cluster).iter().any(|it| it.leads());
+    assert!(eventually(is_led).await, "quiesced followers did not replace their dead leader");
     cluster.put(RANGE, "k", "w").await;
     assert_eq!(cluster.get(RANGE, "k").await.unwrap(), "w");
 }
@@ -156,4 +158,28 @@ async fn a_restarted_leader_is_not_trusted_to_lead_on() {
     })
     .await;
     assert_eq!(cluster.get(RANGE, "k").await.unwrap(), "v");
+}
+
+#[tokio::test(start_paused = true)]
+async fn candidates_that_lost_during_a_partition_campaign_again() {
+    let mut cluster = cold_range().await;
+    let [dead, away, _] = stores();
+    cluster.kill(dead);
+    cluster.wire.isolate(away);
+    pass(Duration::from_secs(2)).await;
+    assert!(cluster.counted("cribwork_raft_campaigns_total") >= 2);
+    cluster.wire.heal(away);
+    let is_led = || replicas(&cluster).iter().any(|it| it.leads());
+    assert!(eventually(is_led).await, "no candidate tried again after a lost election");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_with_a_write_in_flight_stays_active() {
+    let cluster = cold_range().await;
+    cluster.put(RANGE, "k", "w").await;
+    let leader = cluster.leader(RANGE).await;
+    cluster.wire.isolate(home(&leader));
+    let write = tokio::time::timeout(Duration::from_secs(2), put(&leader, "k", "x")).await;
+    assert_eq!(leader.state(), ReplicaState::Live, "a leader quiesced with a write in flight");
+    assert!(write.is_err(), "{write:?}");
 }

@@ -109,7 +109,7 @@ async fn a_quiesced_election_winner_reads_only_after_an_entry_of_its_term() {
     cluster.boot(store, engine);
     let leader = successor(&cluster, 1).await;
     assert_eq!((leader.state(), leader.applied_index()), (ReplicaState::Cold, 0));
-    assert!(leader.try_read().is_none());
+    assert!(leader.try_read().is_none(), "a new leader read before applying an entry of its term");
     leader.read().await.unwrap();
     assert_eq!(leader.applied_index(), 1);
     assert!(leader.try_read().is_some());

@@ -179,9 +179,8 @@ async fn replicas_hold_the_same_bytes() {
     }
 }
 
-/// If the caller of a split is cancelled, the fence stays up until the split is decided. This uses the real clock,
-/// because a paused one does not advance while the test polls.
-#[tokio::test]
+/// If the caller of a split is cancelled, the fence stays up until the split is decided.
+#[tokio::test(start_paused = true)]
 async fn reads_wait_for_a_split_whose_caller_has_left() {
     let cluster = Cluster::start().await;
     cluster.put(RANGE, "z", "1").await;
@@ -193,15 +192,13 @@ async fn reads_wait_for_a_split_whose_caller_has_left() {
         // Poll once, so that the split is in flight, and then drop it.
         assert!(futures::poll!(std::pin::pin!(splitting)).is_pending());
     }
-    let mut served = 0;
-    while leader.descriptor().epoch.version == 1 {
-        if let Some(handle) = leader.try_read() {
-            // The split may have been decided since the loop's check.
-            served += u32::from(handle.descriptor.epoch.version == 1);
-        }
-        tokio::task::yield_now().await;
-    }
-    assert_eq!(served, 0, "read while the split was pending");
+    cluster.wire.set_round_trip(std::time::Duration::from_millis(40));
+    wait_until("the split", || {
+        let is_decided = leader.descriptor().epoch.version > 1;
+        assert!(is_decided || leader.try_read().is_none(), "a leader read during a pending split");
+        is_decided
+    })
+    .await;
     wait_until("reads of the left side", || leader.try_read().is_some()).await;
     assert_eq!(cluster.get(RIGHT, "z").await.as_deref(), Some(&b"1"[..]));
 }

@@ -117,8 +117,8 @@ async fn an_isolated_leader_neither_reads_nor_writes() {
         .find(|replica| replica.leader().is_self)
         .unwrap();
     put(&new, "k", "2").await.unwrap();
-    assert!(old.try_read().is_none(), "the old leader's lease must be over");
-    assert!(old.read().await.is_err());
+    assert!(old.try_read().is_none(), "a deposed leader served a lease read");
+    assert!(old.read().await.is_err(), "a deposed leader served a read without a quorum");
     let write = put(&Arc::clone(&old), "k", "3").await;
     assert!(write.is_err(), "{write:?}");
     cluster.wire.heal(home);
@@ -134,4 +134,15 @@ async fn a_write_outside_of_the_range_is_refused_before_it_reaches_the_log() {
     let refused = put(&cluster.leader(RANGE).await, "z", "1").await;
     assert!(matches!(refused, Err(RaftError::Refused { .. })), "{refused:?}");
     cluster.put(RANGE, "a", "1").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_whose_acknowledgements_are_lost_is_undetermined() {
+    let cluster = Cluster::start().await;
+    cluster.put(RANGE, "k", "1").await;
+    let leader = cluster.leader(RANGE).await;
+    cluster.wire.drop_if(|(_, to), _, _| to == stores()[0]);
+    let write = put(&leader, "k", "2").await;
+    let is_open = matches!(write, Err(RaftError::Undetermined { .. }));
+    assert!(is_open, "a write that may still commit got a definite outcome: {write:?}");
 }

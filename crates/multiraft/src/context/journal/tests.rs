@@ -56,7 +56,11 @@ fn it_serves_only_intervals_that_it_has_recorded_whole() {
     let large = Bytes::from(vec![0; BYTES_MAX / 2]);
     commit(&journal, [("b".to_owned(), 50), ("b".to_owned(), 60)], &large);
     assert!(bytes(&journal) <= BYTES_MAX);
-    assert_eq!(timestamps(&journal, &all, 49, 99), None);
+    assert_eq!(
+        timestamps(&journal, &all, 49, 99),
+        None,
+        "the journal served an incomplete interval"
+    );
     assert_eq!(timestamps(&journal, &all, 50, 99), Some(vec![60]));
 
     runtime.set_ms(2 * IDLE_MAX.as_millis() as u64);

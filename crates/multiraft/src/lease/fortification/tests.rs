@@ -16,7 +16,10 @@ fn a_supported_leader_keeps_the_vote() {
     let fortification = Fortification::default();
     send_heartbeat(&support, &leader, 11);
     assert!(fortification.acknowledge(&support, 5, LEADER, NO_LEASE));
-    assert!(!fortification.grant_vote(&support, 6, OTHER, false), "it is supported");
+    assert!(
+        !fortification.grant_vote(&support, 6, OTHER, false),
+        "the replica voted against a leader that it supports"
+    );
     assert_eq!(fortification.term(), 5);
     clock.set_ms(200);
     send_heartbeat(&support, &leader, 11);
@@ -32,7 +35,7 @@ fn a_supported_leader_keeps_the_vote() {
     assert!(fortification.grant_vote(&support, 6, OTHER, false));
     assert!(
         !fortification.acknowledge(&support, 5, LEADER, NO_LEASE),
-        "the vote of a later term is given"
+        "the replica acknowledged a leader after voting in a later term"
     );
     assert!(fortification.acknowledge(&support, 6, OTHER, NO_LEASE));
 }

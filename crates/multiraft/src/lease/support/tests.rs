@@ -47,7 +47,7 @@ fn a_leader_counts_support_from_its_own_send_time() {
     answer(&leader, &member, 22);
     let epoch_id = leader.epoch_of(MEMBER).unwrap();
     assert!(leader.holds(MEMBER, epoch_id, at(1_259)));
-    assert!(!leader.holds(MEMBER, epoch_id, at(1_260)));
+    assert!(!leader.holds(MEMBER, epoch_id, at(1_260)), "a late response extended the support");
     member_clock.set_ms(70_299);
     assert!(member.given_to(LEADER).is_some());
     member_clock.set_ms(70_300);
@@ -90,8 +90,8 @@ fn restarted_support_has_a_new_epoch() {
     send_heartbeat(&member, &leader, 11);
     answer(&leader, &member, 22);
     let second = leader.epoch_of(MEMBER).unwrap();
-    assert_ne!(first, second, "it had lapsed for a moment");
-    assert!(!leader.holds(MEMBER, first, at(301)));
+    assert_ne!(first, second, "lapsed support resumed in its old epoch");
+    assert!(!leader.holds(MEMBER, first, at(301)), "support of an earlier epoch still counted");
     assert!(leader.holds(MEMBER, second, at(301)));
 
     // A restarted member has forgotten its support, and counts epochs from the start.
@@ -100,7 +100,7 @@ fn restarted_support_has_a_new_epoch() {
     send_heartbeat(&member, &leader, 11);
     send_heartbeat(&member, &leader, 11);
     answer(&leader, &member, 23);
-    assert!(!leader.holds(MEMBER, first, at(301)));
+    assert!(!leader.holds(MEMBER, first, at(301)), "support from before a restart still counted");
     assert!(!leader.holds(MEMBER, second, at(301)));
 
     // A restarted leader ignores support for its previous incarnation.

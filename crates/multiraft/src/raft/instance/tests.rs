@@ -1,27 +1,29 @@
-//! How an instance handles a snapshot.
+//! How an instance handles snapshots and elections.
 
+use cribwork_testkit::wait_for;
 use cribwork_types::{Cf, Timestamp, WriteBatch};
 use openraft_rt_tokio::TokioRuntime;
 
 use super::*;
 use crate::format::keys;
 use crate::format::log_id::LogId;
+use crate::format::message::{Ballot, Candidacy};
 use crate::format::records::{AppliedRecord, Payload, encode_entry};
 use crate::snapshot::{RangeSnapshot, SnapshotData};
-use crate::store::tests::{RANGE, follower, follower_with};
+use crate::store::tests::{RANGE, follower_with, range_on, sent_by, store_with};
 
 /// The acknowledgements of these entries were lost, and the leader has compacted its log since.
 #[tokio::test]
 async fn a_snapshot_that_ends_within_the_log_only_tells_what_is_committed() {
-    let multi = follower(true);
+    let (multi, replica, _) = store_with(range_on(2), 2).await;
     let services =
         Services { applier: multi.node.applier.clone(), snapshots: multi.node.snapshots.clone() };
-    let replica = multi.replica(RANGE).unwrap();
     let log = replica.open_log().unwrap();
     let raft = open::<TokioRuntime>(&services, &replica, &log, false).await.unwrap();
-    let (vote, at) = (types::vote(log.vote().unwrap()), |index| LogId { term: 5, index });
-    let entries = (0..=3).map(|index| types::entry(at(index), Payload::Blank)).collect();
-    let append = AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit: None };
+    let (vote, at) = (types::vote(log.vote().unwrap()), |index| LogId { term: 1, index });
+    let entries = (1..=3).map(|index| types::entry(at(index), Payload::Blank)).collect();
+    let prev_log_id = Some(types::log_id(at(0)));
+    let append = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit: None };
     assert!(raft.append_entries(append).await.unwrap().is_success());
 
     let data = RangeSnapshot {
@@ -75,4 +77,47 @@ async fn a_purge_interrupted_after_an_installation_is_redone() {
         let on_disk = replica.open_log().unwrap().bounds();
         assert_eq!(on_disk, (Some(installed), Some(next)), "term {replaced_term}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_votes_only_after_its_vote_lease() {
+    let (multi, replica, _) = store_with(range_on(3), 2).await;
+    let (mut sent, lease) = (sent_by(&multi), replica.context().options.lease);
+    let mut call = async |store: u64, kind, payload| {
+        let (from, to) = (ReplicaId(70 + store), replica.replica_id());
+        let request = Message { range: RANGE, from, to, kind, call: 1, payload };
+        multi.handler().on_message(StoreId(store), request);
+        wait_for("a response", async || sent.recv().await).await.payload
+    };
+    // No store votes during its first lease.
+    tokio::time::advance(lease).await;
+    let last = Some(LogId { term: 1, index: 0 });
+    let heartbeat = codec::encode_append::<TokioRuntime>(&AppendEntriesRequest {
+        vote: types::vote(HardState { term: 1, candidate: ReplicaId(72), committed: true }),
+        prev_log_id: last.map(types::log_id),
+        entries: vec![],
+        leader_commit: None,
+    });
+    call(2, kind::HEARTBEAT, heartbeat).await;
+
+    let vote = HardState { term: 2, candidate: ReplicaId(73), committed: false };
+    let request = Candidacy { vote, last, transfer: false };
+    let early = Ballot::decode(call(3, kind::VOTE, request.encode()).await).unwrap();
+    assert!(!early.granted, "a follower voted during its vote lease");
+    tokio::time::advance(lease).await;
+    let late = Ballot::decode(call(3, kind::VOTE, request.encode()).await).unwrap();
+    assert!(late.granted, "the vote lease for a dead leader did not end");
+}
+
+/// With a higher term, it would depose a healthy leader when it returns.
+#[tokio::test(start_paused = true)]
+async fn a_candidate_that_gets_no_response_keeps_its_term() {
+    let (multi, replica, _) = store_with(range_on(3), 2).await;
+    let (mut sent, active) = (sent_by(&multi), replica.instance().await.unwrap());
+    // openraft starts no pre-vote at the very instant at which it was built.
+    tokio::time::advance(Duration::from_millis(1)).await;
+    active.raft.campaign().await;
+    let request = wait_for("a request", async || sent.recv().await).await;
+    assert_eq!(active.raft.vote().term, 1, "a candidate raised its term without a pre-vote");
+    assert_eq!(request.kind, kind::PRE_VOTE);
 }

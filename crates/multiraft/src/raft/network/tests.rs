@@ -1,16 +1,16 @@
-//! The vote requests of a candidate that has fortified a leader.
+//! The vote requests of a candidate that has fortified a leader, and the lease that an acknowledgement earns.
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, reason = "tests unwrap")]
 
 use std::time::Duration;
 
-use cribwork_types::StoreId;
+use cribwork_types::{ReplicaRole, StoreId};
 use futures::FutureExt;
 use openraft_rt_tokio::TokioRuntime;
 
 use super::*;
 use crate::store::MultiRaft;
-use crate::store::tests::{RANGE, follower, heartbeat_from_store_1};
+use crate::store::tests::{RANGE, follower, heartbeat_from_store_1, range_on, store_with};
 
 /// The immediate error of requesting a vote in term 6.
 fn ask(multi: &MultiRaft, asked_to: bool) -> String {
@@ -45,4 +45,37 @@ async fn a_candidate_with_a_fortified_leader_requests_no_votes() {
         6,
         "it no longer acknowledges a leader of term 5"
     );
+}
+
+/// Has the member on `store` acknowledge a request of term 1 after `round_trip`.
+async fn acknowledge(multi: &MultiRaft, store: u64, round_trip: Duration) {
+    let (snapshots, leader) = (multi.node.snapshots.clone(), multi.replica(RANGE).unwrap());
+    let factory = NetworkFactory::<TokioRuntime>::new(snapshots, leader);
+    let network = factory.client(70 + store, &OnStore(StoreId(store)), true);
+    let asked = network.asking(1);
+    tokio::time::advance(round_trip).await;
+    network.answered(asked, &Appended { result: Ok(None), promised: true });
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_lease_ends_before_the_vote_lease_of_its_request() {
+    let (multi, leader, _) = store_with(range_on(3), 1).await;
+    let vote_lease = leader.context().options.lease;
+    acknowledge(&multi, 2, Duration::ZERO).await;
+    assert!(leader.try_read().is_some());
+    tokio::time::advance(vote_lease).await;
+    assert!(leader.try_read().is_none(), "the leader lease outlasted the vote lease");
+    acknowledge(&multi, 2, vote_lease).await;
+    assert!(leader.try_read().is_none(), "an ack that outlived its vote lease renewed the lease");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_voters_grant_a_leader_lease() {
+    let mut range = range_on(4);
+    range.replicas[3].role = ReplicaRole::Learner;
+    let (multi, leader, _) = store_with(range, 1).await;
+    acknowledge(&multi, 4, Duration::ZERO).await;
+    assert!(leader.try_read().is_none(), "a learner's ack earned a lease");
+    acknowledge(&multi, 2, Duration::ZERO).await;
+    assert!(leader.try_read().is_some());
 }

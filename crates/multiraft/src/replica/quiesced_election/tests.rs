@@ -50,19 +50,22 @@ async fn one_vote_in_a_term_also_after_a_power_cut() {
     assert_eq!(ask(&replica, kind::PRE_VOTE, 1, 6, END).await, Some(true));
     assert_eq!(ask(&replica, kind::VOTE, 3, 6, END).await, Some(true), "a pre-vote is not binding");
     let restarted = voter(engine.crash_keeping(0), 1000);
-    assert_eq!(ask(&restarted, kind::VOTE, 1, 6, END).await, None);
+    let granted = ask(&restarted, kind::VOTE, 1, 6, END).await;
+    assert_eq!(granted, None, "the replica voted twice in one term");
     assert_eq!(ask(&restarted, kind::VOTE, 1, 7, END).await, Some(true));
 }
 
 #[tokio::test]
 async fn a_vote_lease_of_an_earlier_incarnation_is_honoured() {
-    assert_eq!(ask(&voter(disk(), 100), kind::VOTE, 3, 6, END).await, Some(false));
+    let granted = ask(&voter(disk(), 100), kind::VOTE, 3, 6, END).await;
+    assert_eq!(granted, Some(false), "the replica voted within one lease of its restart");
 }
 
 #[tokio::test]
 async fn a_log_that_differs_is_left_to_an_instance() {
     for last in [LogId { term: 4, index: 9 }, LogId { index: 1, ..END }] {
-        assert_eq!(ask(&voter(disk(), 1000), kind::VOTE, 3, 6, last).await, None);
+        let granted = ask(&voter(disk(), 1000), kind::VOTE, 3, 6, last).await;
+        assert_eq!(granted, None, "a quiesced replica voted for a different log");
     }
 }
 
@@ -73,7 +76,8 @@ async fn a_replica_with_unapplied_entries_needs_an_instance() {
     batch.put(Cf::Raft, keys::entry(RANGE, 1), encode_entry(END.term, &Payload::Blank));
     engine.write(&batch).unwrap();
     let replica = voter(engine, 1000);
-    assert_eq!(ask(&replica, kind::VOTE, 3, 6, LogId { index: 1, ..END }).await, None);
+    let granted = ask(&replica, kind::VOTE, 3, 6, LogId { index: 1, ..END }).await;
+    assert_eq!(granted, None, "a replica with unapplied entries joined a quiesced election");
     assert_eq!(replica.campaign_quiesced().await, Err(NotElected::NeedsInstance));
 }
 

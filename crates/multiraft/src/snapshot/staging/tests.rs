@@ -120,7 +120,11 @@ fn a_crash_while_resuming_an_installation_is_recovered() {
         resume(&*engine).unwrap();
         let engine = engine.crash_keeping(kept);
         resume(&*engine).unwrap();
-        assert_eq!(held(&engine).0.len() as u64, ROWS + 1, "with {kept} batches");
+        assert_eq!(
+            held(&engine).0.len() as u64,
+            ROWS + 1,
+            "a resumed installation lost rows, with {kept} batches"
+        );
         assert!(is_clean(&engine), "with {kept} batches");
     }
 }
