@@ -80,7 +80,11 @@ mod tests {
     #[test]
     fn a_miss_discards_the_result_even_if_the_error_is_ignored() {
         assert_eq!(cache_only(|| 7), Some(7));
-        assert_eq!(cache_only(|| check_disk_read().is_err()), None);
+        assert_eq!(
+            cache_only(|| check_disk_read().is_err()),
+            None,
+            "a read that missed the cache gave a result"
+        );
         assert_eq!(check_disk_read(), Ok(()));
         assert_eq!(cache_only(|| 8), Some(8));
     }

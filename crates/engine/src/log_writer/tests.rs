@@ -270,3 +270,15 @@ async fn under_full_pressure_appends_are_slowed_and_direct_writers_wait() {
     fixture.engine.set_write_pressure(0.0);
     waiting.await;
 }
+
+#[tokio::test]
+async fn an_append_is_durable_when_it_is_acknowledged() {
+    let fixture = start(LogWriterOptions::default());
+    let (memory, (crash, crashed)) = (fixture.memory.clone(), oneshot::channel());
+    let done = Box::new(move |result: Result<(), EngineError>| {
+        drop(crash.send(result.map(|()| memory.crash())))
+    });
+    fixture.writer.append(LogWrite { done, ..fixture.write(1, true) }).await.unwrap();
+    let row = crashed.await.unwrap().unwrap().get(Cf::Raft, &1_u32.to_be_bytes()).unwrap();
+    assert!(row.is_some(), "an acknowledged append was lost in a crash");
+}

@@ -59,3 +59,13 @@ fn caller_errors_are_not_reported() {
     assert_eq!(engine.get(Cf::Raw, b"good"), Ok(None));
     assert_eq!(reports.load(Ordering::Relaxed), 0);
 }
+
+#[test]
+fn a_failed_sync_is_not_a_success() {
+    assert!(watched().0.sync().is_err(), "a failed sync was reported as a success");
+}
+
+#[test]
+fn a_damaged_row_is_not_absent() {
+    assert_ne!(watched().0.get(Cf::Raw, b"bad"), Ok(None), "a damaged row was reported as absent");
+}
