@@ -147,7 +147,11 @@ mod tests {
     #[test]
     fn one_wrong_clock_among_three_changes_nothing() {
         for wrong in [NOW + DAY, NOW - DAY, NOW + 60_000, 0, u64::MAX] {
-            assert_eq!(read(&mut among(wrong, &[NOW, NOW]), wrong, 0), (NOW, NOW, true));
+            assert_eq!(
+                read(&mut among(wrong, &[NOW, NOW]), wrong, 0),
+                (NOW, NOW, true),
+                "the node trusted its clock against both peers"
+            );
             assert_eq!(read(&mut among(NOW, &[wrong, NOW + 9]), NOW, 0), (NOW, NOW, false));
         }
     }

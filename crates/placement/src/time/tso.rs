@@ -181,7 +181,10 @@ mod tests {
             tso.window_needed(NOW + ms).into_iter().for_each(|upper| tso.window_persisted(upper));
             let next = tso.take(1, NOW + ms).unwrap();
             let is_caught_up = next.physical_ms == NOW + ms;
-            assert!(is_caught_up || next.physical_ms >= last.physical_ms + 50, "after {ms} ms");
+            assert!(
+                is_caught_up || next.physical_ms >= last.physical_ms + 50,
+                "timestamps stood still after {ms} ms"
+            );
             last = next;
             is_caught_up
         });
@@ -204,6 +207,16 @@ mod tests {
         let batch = tso.take(3, NOW - 400).unwrap();
         assert_eq!(batch, Batch { physical_ms: NOW, logical_last: 2, count: 3 });
         assert_eq!((batch.first(), batch.last()), (Timestamp::new(NOW, 0), Timestamp::new(NOW, 2)));
+    }
+
+    #[test]
+    fn a_new_leader_with_a_slow_clock_continues_above_the_old_one() {
+        let (mut old, behind) = (serving(NOW), NOW - 500);
+        let last = old.take(1, NOW).unwrap().last();
+        let mut new = Tso::recover(Some(old.window_ms()), behind);
+        new.window_needed(behind).into_iter().for_each(|upper| new.window_persisted(upper));
+        let first = new.take(1, behind).unwrap().first();
+        assert!(first > last, "timestamps went back after a change of leader");
     }
 
     #[test]

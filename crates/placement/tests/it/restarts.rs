@@ -41,7 +41,7 @@ fn leader_balance_skips_a_restarting_store() {
 fn a_drain_skips_a_restarting_target_but_not_a_restarting_source() {
     let mut model = unbalanced();
     model.store_mut(1).state = StoreState::Draining;
-    assert_eq!(targets(&model, &[1]), [2, 2, 2, 3, 3, 3]);
+    assert_eq!(targets(&model, &[1]), [2, 2, 2, 3, 3, 3], "leaders stayed on a draining store");
     assert_eq!(targets(&model, &[2]), [3; 6]);
     assert!(targets(&model, &[2, 3]).is_empty());
 }

@@ -59,6 +59,15 @@ fn stories() {
     assert!(count >= 8, "{count} stories found");
 }
 
+#[test]
+fn replica_counts_that_differ_by_one_are_balanced() {
+    let output = run_scenario("store 1-4\nrange 1 on=1,2,3\ndecide");
+    assert!(
+        output.ends_with("nothing\n"),
+        "a replica moved without improving the balance: {output}"
+    );
+}
+
 fn run_scenario(text: &str) -> String {
     let mut model = Model::new(Vec::new(), Vec::new());
     let mut output = Vec::new();
