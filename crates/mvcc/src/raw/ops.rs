@@ -191,7 +191,11 @@ mod tests {
     fn expired_values_are_absent() {
         let view = view();
         assert_eq!(raw_get(&view, Cf::Raw, b"b", 999).unwrap().unwrap(), "vb");
-        assert_eq!(raw_get(&view, Cf::Raw, b"b", 1000).unwrap(), None);
+        assert_eq!(
+            raw_get(&view, Cf::Raw, b"b", 1000).unwrap(),
+            None,
+            "an expired value was returned"
+        );
         assert_eq!(raw_ttl_left_s(&view, Cf::Raw, b"b", 1).unwrap(), Some(1));
         assert_eq!(raw_ttl_left_s(&view, Cf::Raw, b"b", 1000).unwrap(), None);
         assert_eq!(raw_ttl_left_s(&view, Cf::Raw, b"a", 1000).unwrap(), Some(0));

@@ -173,3 +173,15 @@ fn a_batch_is_bounded_by_its_bytes() {
     let found = collect(&view, &params).unwrap();
     assert!(found.resume.is_some() && found.batch.size_bytes() < 40 + 20, "{found:?}");
 }
+
+#[test]
+fn the_newest_version_at_the_safe_point_stays() {
+    let mut view = store(&History::from([((0, 1), Kind::Put), ((0, 2), Kind::Put)]));
+    let (before, span) = (reads(&view, 10), KeySpan::of(&KeyRange::all()));
+    let (safe_point, records_max, batch_bytes) = (Timestamp(10), usize::MAX, usize::MAX);
+    let params = CollectParams { span: &span, safe_point, resume: None, records_max, batch_bytes };
+    let found = collect(&view, &params).unwrap();
+    view.apply(&found.batch);
+    assert_eq!(reads(&view, 10), before, "garbage collection changed a read at the safe point");
+    assert_eq!(found.records, 1);
+}

@@ -6,5 +6,6 @@
 mod collect;
 mod cost;
 mod model;
+mod rules;
 mod script;
 mod script_text;

@@ -59,7 +59,7 @@ fn run_file(text: &str) -> String {
     blocks.join("\n\n") + "\n"
 }
 
-fn run_line(view: &mut MemoryView, line: &str) -> String {
+pub(crate) fn run_line(view: &mut MemoryView, line: &str) -> String {
     let args = Args::parse(line);
     match evaluate(view, &args) {
         Ok((batch, answer)) => {
