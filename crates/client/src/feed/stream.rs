@@ -210,3 +210,32 @@ impl Feed {
 fn ended() -> ChannelError {
     ChannelError::Unknown("the node ended the stream".to_owned())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Cluster, bytes};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_feed_resumes_between_the_changes_of_one_transaction() {
+        let change = |key| wire::Change {
+            key: bytes(key),
+            start_ts: 10,
+            commit_ts: 20,
+            ..Default::default()
+        };
+        let response = wire::FollowResponse { changes: vec![change("a")], checkpoint: 0 };
+        let mut feed = Feed {
+            nodes: Nodes::new(Cluster::new(&[]).client().await.core().clone()),
+            request: wire::FollowRequest::default(),
+            position: Position::at(Timestamp::ZERO),
+            pending: VecDeque::new(),
+            stream: Some(stream::iter([Ok(response)]).boxed()),
+            outage: None,
+        };
+        assert_eq!(feed.next().await, Ok(FeedEvent::Change(change("a").into())));
+        let after = |key| Change::from(change(key)).position();
+        assert!(*feed.position() < after("b"), "the feed would resume after an undelivered change");
+        assert_eq!(*feed.position(), after("a"));
+    }
+}

@@ -264,3 +264,41 @@ async fn a_commit_leaves_time_before_the_deadline_to_learn_its_outcome() {
     assert!(!matches!(error, ClientError::Unknown { .. }), "{error}");
     assert!(cluster.runtime.now() < deadline, "{:?}", cluster.runtime.now());
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_async_commit_is_above_a_read_between_its_prewrites() {
+    let (cluster, client) = setup().await;
+    cluster.fail_next("Prewrite", Fault::Skip);
+    cluster.refuse_next("Prewrite", errorpb::Error::default());
+    let transaction = client.begin().await.unwrap();
+    transaction.put("a", "1").unwrap();
+    transaction.put("z", "1").unwrap();
+    let read_ts = client.timestamp().await.unwrap();
+    let read = async {
+        assert!(cluster.until(|| cluster.sent("Prewrite") == 2).await);
+        assert_eq!(client.snapshot(read_ts).get("z").await, Ok(None));
+    };
+    let (committed, ()) = tokio::join!(transaction.commit(), read);
+    assert!(
+        committed.unwrap() > read_ts,
+        "a transaction committed into a snapshot that was read without it"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_secondary_commits_if_the_primary_cannot() {
+    let (cluster, client) = setup().await;
+    cluster.data.lock().declines = Some(KeyRange::all());
+    cluster.tso_delay_ms.store(10, Ordering::Relaxed);
+    let transaction = client.begin().await.unwrap();
+    transaction.put("a", "1").unwrap();
+    transaction.put("z", "1").unwrap();
+    // The primary loses its lock while the client waits for the commit timestamp.
+    let expire = async {
+        assert!(cluster.until(|| cluster.sent("Prewrite") == 2).await);
+        cluster.data.lock().locks.remove(&bytes("a")).unwrap();
+    };
+    let (outcome, ()) = tokio::join!(transaction.commit(), expire);
+    assert!(outcome.is_err(), "{outcome:?}");
+    assert_eq!(get(&client, "z").await, None, "a secondary committed without its primary");
+}

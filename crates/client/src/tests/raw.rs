@@ -67,7 +67,11 @@ async fn spans_are_deleted_and_checksummed() {
     let crc64_xor = u64::from(b'c' ^ b'f' ^ b'h' ^ b'p');
     assert_eq!(sum, Checksum { crc64_xor, keys: 4, bytes: 8 });
     raw.delete_range(KeyRange::new("c", "p")).await.unwrap();
-    assert_eq!(keys(raw.scan(KeyRange::all(), 100).await.unwrap()), "apz");
+    assert_eq!(
+        keys(raw.scan(KeyRange::all(), 100).await.unwrap()),
+        "apz",
+        "a deletion left keys in its interval"
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -219,8 +219,8 @@ async fn a_put_that_may_have_been_done_is_not_done_again() {
         let (cluster, client) = warm(&[]).await;
         cluster.fail_next("RawPut", fault);
         let outcome = client.raw().put("a", "1").await;
+        assert_eq!(cluster.sent("RawPut"), 1, "a write with an unknown outcome was repeated");
         assert!(matches!(outcome, Err(ClientError::Unknown { .. })), "{outcome:?}");
-        assert_eq!(cluster.sent("RawPut"), 1);
     }
 }
 

@@ -43,7 +43,10 @@ async fn of_two_that_write_what_the_other_one_reads_one_commits() {
         let outcome = second.commit().await;
         match isolation {
             Isolation::Snapshot => assert!(outcome.is_ok()),
-            Isolation::Serializable => assert_lost(&outcome, "a"),
+            Isolation::Serializable => {
+                assert!(outcome.is_err(), "serializable transactions committed a write skew");
+                assert_lost(&outcome, "a");
+            }
         }
         unlocked(&cluster).await;
     }

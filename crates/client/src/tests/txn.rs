@@ -319,7 +319,11 @@ async fn readers_resolve_abandoned_locks() {
     // The primary is committed: so is the other.
     let commit_ts = client.timestamp().await.unwrap();
     commit_key(&cluster, "a", start_ts, commit_ts);
-    assert_eq!(get(&client, "z").await, Some(bytes("abandoned")));
+    assert_eq!(
+        get(&client, "z").await,
+        Some(bytes("abandoned")),
+        "a reader rolled back a key of a transaction that committed"
+    );
     assert!(cluster.data.lock().locks.is_empty());
 }
 
