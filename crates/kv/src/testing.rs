@@ -17,7 +17,7 @@ use cribwork_proto::tikvpb::tikv_server::Tikv;
 use cribwork_rpc::dialect::Dialect;
 use cribwork_rpc::{HybridClock, ServerError};
 use cribwork_runtime::TokioRuntime;
-use cribwork_testkit::wait_for;
+use cribwork_testkit::{TestRuntime, TestRuntimeOptions, wait_for};
 use cribwork_transport::Class;
 use cribwork_types::{
     Cf, ClusterId, FeatureLevel, KeyRange, RangeDescriptor, RangeId, ReplicaId, Runtime, StoreId,
@@ -46,6 +46,8 @@ pub(crate) const TIMESTAMPS: Timestamp = Timestamp::new(1000, 0);
 
 /// What the stores of a test share.
 pub(crate) struct Network {
+    /// Creates the runtime of a store.
+    runtime: fn() -> Arc<dyn Runtime>,
     /// Carries the Raft messages.
     pub(crate) raft: Arc<MemoryNetwork>,
     /// For the ReadIndex requests of followers, which fail while `cut` is set.
@@ -59,13 +61,25 @@ pub(crate) struct Network {
 
 impl Default for Network {
     fn default() -> Self {
-        let (services, cut, unsplittable, timestamps) = Default::default();
-        let raft = MemoryNetwork::new(Arc::new(TokioRuntime::new(Handle::current())));
-        Self { raft, services, cut, unsplittable, timestamps }
+        Self::new(|| Arc::new(TokioRuntime::new(Handle::current())))
     }
 }
 
 impl Network {
+    fn new(runtime: fn() -> Arc<dyn Runtime>) -> Self {
+        let (services, cut, unsplittable, timestamps) = Default::default();
+        let raft = MemoryNetwork::new(runtime());
+        Self { runtime, raft, services, cut, unsplittable, timestamps }
+    }
+
+    /// Its stores use tokio's clock and start no threads, so the test can pause the clock.
+    fn in_virtual_time() -> Arc<Self> {
+        Arc::new(Self::new(|| {
+            let uptime = Duration::from_secs(1);
+            TestRuntime::with_options(TestRuntimeOptions { uptime, ..Default::default() })
+        }))
+    }
+
     /// Cuts every connection, or restores them.
     pub(crate) fn cut(&self, cut: bool) {
         self.cut.store(cut, Ordering::SeqCst);
@@ -184,6 +198,12 @@ impl Node {
         Self::single_with(KvLimits::default()).await
     }
 
+    /// As [`Node::single`], for a test with a paused clock.
+    pub(crate) async fn single_in_virtual_time() -> Self {
+        let options = MultiRaftOptions::new(StoreId(1));
+        Self::start(options, 1, Default::default(), &Network::in_virtual_time()).await
+    }
+
     /// As [`Node::single`], with other limits.
     pub(crate) async fn single_with(limits: KvLimits) -> Self {
         let options = MultiRaftOptions::new(StoreId(1));
@@ -205,7 +225,16 @@ impl Node {
 
     /// Stores 1 to 3; store 1 leads both ranges.
     pub(crate) async fn three(fate_timeout: Duration) -> (Vec<Self>, Arc<Network>) {
-        let (mut nodes, network) = (Vec::new(), Arc::new(Network::default()));
+        Self::three_on(Arc::default(), fate_timeout).await
+    }
+
+    /// As [`Node::three`], for a test with a paused clock.
+    pub(crate) async fn three_in_virtual_time(fate_timeout: Duration) -> (Vec<Self>, Arc<Network>) {
+        Self::three_on(Network::in_virtual_time(), fate_timeout).await
+    }
+
+    async fn three_on(network: Arc<Network>, fate_timeout: Duration) -> (Vec<Self>, Arc<Network>) {
+        let mut nodes = Vec::new();
         for store in (1..=3).rev() {
             let options =
                 MultiRaftOptions { fate_timeout, ..MultiRaftOptions::new(StoreId(store)) };
@@ -220,7 +249,7 @@ impl Node {
         (limits, messages): (KvLimits, MessageLimits),
         network: &Arc<Network>,
     ) -> Self {
-        let runtime: Arc<dyn Runtime> = Arc::new(TokioRuntime::new(Handle::current()));
+        let runtime = (network.runtime)();
         let engine = HookedEngine::new(MemoryEngine::new());
         let mut registry = Registry::default();
         let (store, lock_waits) = (options.store, Arc::new(LockWaits::default()));

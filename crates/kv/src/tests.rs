@@ -11,6 +11,7 @@ mod maintenance;
 mod pessimistic;
 mod raw;
 mod refresh;
+mod rights;
 mod stages;
 mod stream;
 mod txn;

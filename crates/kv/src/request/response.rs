@@ -281,7 +281,11 @@ mod tests {
         let commit = |dialect, failure| {
             failed_in_batch::<kvrpcpb::CommitResponse>(Kind::Commit, dialect, failure)
         };
-        assert_eq!(commit(Dialect::Tikv, lost()), None);
+        assert_eq!(
+            commit(Dialect::Tikv, lost()),
+            None,
+            "client-go was told that an undetermined commit failed"
+        );
         assert_eq!(commit(Dialect::Tikv, Failure::Internal("a read failed".into())), None);
         let ours = commit(Dialect::Cribwork, lost()).unwrap();
         assert_eq!((ours.region_error, &*ours.error.unwrap().abort), (None, "undetermined: lost"));

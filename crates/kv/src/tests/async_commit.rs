@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cribwork_proto::kvrpcpb::*;
-use cribwork_testkit::wait_for;
+use cribwork_testkit::{wait_for, wait_until};
 use cribwork_types::Timestamp;
 
 use crate::testing::{HIGH, LOW, Node, TIMESTAMPS};
@@ -39,13 +39,17 @@ fn get(node: &Node, key: &'static str, version: u64) -> GetRequest {
     GetRequest { context: node.context(LOW), key: key.into(), version, ..Default::default() }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn one_phase_commit_is_above_all_reads_and_idempotent() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     assert!(node.call(get(&node, "a", ts(2000))).await.not_found);
     let one = PrewriteRequest { try_one_pc: true, ..prewrite(&node, 10, &["a", "b"], &["b"]) };
     let response = node.call(one.clone()).await;
-    assert_eq!((response.one_pc_commit_ts, response.min_commit_ts), (ts(2000) + 1, 0));
+    assert_eq!(
+        (response.one_pc_commit_ts, response.min_commit_ts),
+        (ts(2000) + 1, 0),
+        "a commit fell below an earlier read"
+    );
     assert!(node.call(get(&node, "a", ts(2000))).await.not_found, "a snapshot does not change");
     assert_eq!(node.call(get(&node, "b", ts(2000) + 1)).await.value, "b");
     assert!(node.call(get(&node, "a", ts(3000))).await.error.is_none());
@@ -53,9 +57,9 @@ async fn one_phase_commit_is_above_all_reads_and_idempotent() {
     assert_eq!(node.service.scheduler.metrics.commits.get(), 1, "the repetition wrote nothing");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_first_commit_of_a_leader_is_above_what_others_have_read() {
-    let (nodes, _network) = Node::three(Duration::from_secs(5)).await;
+    let (nodes, _network) = Node::three_in_virtual_time(Duration::from_secs(5)).await;
     let one = |node: &Node, start, key: &'static str| PrewriteRequest {
         try_one_pc: true,
         primary_lock: key.into(),
@@ -74,9 +78,9 @@ async fn the_first_commit_of_a_leader_is_above_what_others_have_read() {
     assert_eq!(third, second, "and no other one");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_async_commit_is_done_when_all_its_keys_are_locked() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     let with = |keys: &[&'static str]| PrewriteRequest {
         use_async_commit: true,
         ..prewrite(&node, 10, keys, &["b", "z"])
@@ -110,9 +114,9 @@ async fn an_async_commit_is_done_when_all_its_keys_are_locked() {
     assert_eq!((decided.commit_version, decided.lock_ttl, decided.lock_info), (0, 0, None));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_async_commit_of_one_request_leaves_nothing_to_finish() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     let request =
         PrewriteRequest { use_async_commit: true, ..prewrite(&node, 10, &["a", "b"], &["b"]) };
     let commit_version = node.call(request).await.min_commit_ts;
@@ -131,9 +135,9 @@ async fn an_async_commit_of_one_request_leaves_nothing_to_finish() {
 }
 
 /// client-go does not list keys that are only checked, and such a check may fail.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_check_may_still_end_an_async_commit_whose_named_keys_are_here() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     // The check is in another request; or it is in this one, and a key to be written is not.
     let without = prewrite(&node, 10, &["a"], &[]);
     let mut with = prewrite(&node, 20, &["a"], &["z"]);
@@ -152,4 +156,32 @@ async fn a_check_may_still_end_an_async_commit_whose_named_keys_are_here() {
         assert_eq!(node.call(rollback).await, BatchRollbackResponse::default());
         assert!(node.call(get(&node, "a", u64::MAX)).await.not_found);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_waits_for_a_commit_in_flight() {
+    let (nodes, network) = Node::three_in_virtual_time(Duration::from_secs(5)).await;
+    let node = &nodes[0];
+    assert!(node.call(get(node, "a", ts(5))).await.not_found);
+    network.raft.set_round_trip(Duration::from_millis(40));
+    let commit = node.call(PrewriteRequest { try_one_pc: true, ..prewrite(node, 10, &["a"], &[]) });
+    let read = async {
+        wait_until("the proposal", || node.service.scheduler.metrics.proposals.get() > 0).await;
+        node.call(get(node, "a", ts(2000))).await
+    };
+    let (committed, read) = tokio::join!(commit, read);
+    assert!((1..ts(2000)).contains(&committed.one_pc_commit_ts), "{committed:?}");
+    assert_eq!(read.value, "a", "a read missed a commit below its timestamp");
+}
+
+#[tokio::test(start_paused = true)]
+async fn of_two_concurrent_writers_of_a_key_one_gets_the_lock() {
+    let (nodes, network) = Node::three_in_virtual_time(Duration::from_secs(5)).await;
+    network.raft.set_round_trip(Duration::from_millis(40));
+    let lock = async |start| {
+        nodes[0].call(prewrite(&nodes[0], start, &["a"], &[])).await == PrewriteResponse::default()
+    };
+    let (first, second) = tokio::join!(lock(10), lock(11));
+    assert!(!(first && second), "two transactions locked the same key");
+    assert!(first || second);
 }

@@ -54,15 +54,17 @@ async fn locks(node: &Node, key: &str) -> Vec<LockInfo> {
         .locks
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_optimistic_prewrite_is_checked_whatever_actions_it_lists() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     assert_eq!(node.call_as_tikv(prewrite(&node, 10, Op::Put, "a")).await.errors, []);
     commit(&node, 10, "a", ts(30)).await;
     for action in [PessimisticAction::SkipPessimisticCheck, PessimisticAction::DoPessimisticCheck] {
         let pessimistic_actions = vec![action.into()];
         let late = PrewriteRequest { pessimistic_actions, ..prewrite(&node, 20, Op::Put, "a") };
-        let conflict = node.call_as_tikv(late).await.errors.remove(0).conflict.unwrap();
+        let mut errors = node.call_as_tikv(late).await.errors;
+        assert!(!errors.is_empty(), "an optimistic prewrite ignored a commit after its start");
+        let conflict = errors.remove(0).conflict.unwrap();
         assert_eq!(conflict.conflict_commit_ts, ts(30));
     }
     for op in [Op::Insert, Op::CheckNotExists] {
@@ -71,14 +73,18 @@ async fn an_optimistic_prewrite_is_checked_whatever_actions_it_lists() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_repeat_after_max_commit_ts_reports_its_async_lock() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     let request = async_prewrite(&node, Op::Put, "b");
     let first = node.call_as_tikv(request.clone()).await;
     assert_eq!(first.min_commit_ts, ts(2000) + 1);
     read(&node, "other", 5000).await;
-    assert_eq!(node.call_as_tikv(request).await, first);
+    assert_eq!(
+        node.call_as_tikv(request).await,
+        first,
+        "a repeated prewrite fell back although its async lock stays"
+    );
 
     let late = node.call_as_tikv(async_prewrite(&node, Op::Put, "c")).await;
     assert_eq!(late, PrewriteResponse::default(), "a new lock falls back");
@@ -87,9 +93,9 @@ async fn a_repeat_after_max_commit_ts_reports_its_async_lock() {
     assert_eq!(is_async, [true, false]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_repeat_of_a_prewrite_that_fell_back_falls_back_too() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     read(&node, "other", 5000).await;
     let request = PrewriteRequest { try_one_pc: true, ..async_prewrite(&node, Op::Put, "a") };
     assert_eq!(node.call_as_tikv(request.clone()).await, PrewriteResponse::default());
@@ -100,20 +106,20 @@ async fn a_repeat_of_a_prewrite_that_fell_back_falls_back_too() {
     assert_eq!(locks(&node, "a").await.len(), 1, "the client has yet to commit it");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_checked_key_gets_no_lock_and_does_not_move_the_commit() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     for read_at_ms in [3000, 5000] {
         read(&node, "y", read_at_ms).await;
         let response = node.call_as_tikv(async_prewrite(&node, Op::CheckNotExists, "z")).await;
+        assert_eq!(locks(&node, "z").await, [], "a key that was only checked got a lock");
         assert_eq!((response.errors, response.min_commit_ts), (vec![], ts(2000) + 1));
-        assert_eq!(locks(&node, "z").await, []);
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lock_on_a_checked_key_is_resolved_below_its_minimum() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     read(&node, "y", 3000).await;
     // Without `max_commit_ts`, a checked key gets a lock.
     let check =
@@ -130,9 +136,9 @@ async fn a_lock_on_a_checked_key_is_resolved_below_its_minimum() {
     assert!(read(&node, "z", 9000).await.not_found);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_pessimistic_rollback_without_keys_releases_the_range() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     let lock = async |start_ms, for_update_ms, keys: Vec<String>| {
         let mutation = |key: String| Mutation {
             op: Op::PessimisticLock.into(),
@@ -187,9 +193,9 @@ fn lock(
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn fair_locking_gets_the_responses_of_tikv() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     for (key, op) in [("a", Op::Put), ("b", Op::Del)] {
         assert_eq!(node.call_as_tikv(prewrite(&node, 10, op, key)).await.errors, []);
         commit(&node, 10, key, ts(30)).await;
@@ -224,9 +230,9 @@ async fn fair_locking_gets_the_responses_of_tikv() {
     assert_eq!(failure(forced(50, "a")).await.locked.unwrap().lock_version, ts(20));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_left_over_pessimistic_lock_on_the_final_primary_counts_as_no_lock() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     assert_eq!(node.call_as_tikv(lock(&node, 10, "a", "given up")).await.errors, []);
     let status = |resolving_pessimistic_lock, rollback_if_not_exist| CheckTxnStatusRequest {
         context: node.context(LOW),
@@ -246,9 +252,9 @@ async fn a_left_over_pessimistic_lock_on_the_final_primary_counts_as_no_lock() {
     assert_eq!(locks(&node, "a").await, []);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_pessimistic_prewrite_does_not_wait_for_a_key_that_it_has_not_locked() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     assert_eq!(node.call_as_tikv(prewrite(&node, 10, Op::Put, "a")).await.errors, []);
     for (for_update_ts, lock_ttl) in [(0, 3000), (ts(20), 0)] {
         let request = PrewriteRequest { for_update_ts, ..prewrite(&node, 20, Op::Put, "a") };
@@ -257,9 +263,9 @@ async fn a_pessimistic_prewrite_does_not_wait_for_a_key_that_it_has_not_locked()
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn read_committed_ignores_locks() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     assert_eq!(node.call_as_tikv(prewrite(&node, 10, Op::Put, "a")).await.errors, []);
     commit(&node, 10, "a", ts(11)).await;
     for (op, key) in [(Op::Del, "a"), (Op::Put, "b")] {
@@ -291,9 +297,9 @@ async fn read_committed_ignores_locks() {
     assert!(node.call_as_tikv(checked).await.error.unwrap().abort.contains("RCCheckTS"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_partial_split_makes_client_go_retry() {
-    let (nodes, network) = Node::three(std::time::Duration::from_secs(5)).await;
+    let (nodes, network) = Node::three_in_virtual_time(std::time::Duration::from_secs(5)).await;
     let split = |keys: &[&'static str]| SplitRegionRequest {
         context: nodes[0].context(LOW),
         split_keys: keys.iter().map(|key| (*key).into()).collect(),
@@ -310,9 +316,9 @@ async fn a_partial_split_makes_client_go_retry() {
     assert_eq!((repeat.region_error, repeat.regions.len()), (None, 1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_scan_of_several_steps_finds_a_lock_at_its_end() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     for key in ["a", "b", "c", "d"] {
         let mut put = prewrite(&node, 10, Op::Put, key);
         put.mutations[0].value = vec![7; 300_000].into();

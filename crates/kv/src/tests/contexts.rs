@@ -20,9 +20,9 @@ async fn get_error(node: &Node, change: impl FnOnce(&mut Context)) -> errorpb::E
     *response.region_error.unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_check_has_its_error_in_tikvs_order() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     assert!(get(&node, node.context(LOW), "a").await.not_found);
     let no_context = get(&node, None, "a").await.region_error.unwrap();
     assert!(no_context.region_not_found.is_some() && no_context.message.contains("no context"));
@@ -64,9 +64,9 @@ async fn each_check_has_its_error_in_tikvs_order() {
     assert_eq!((&outside.key[..], &outside.end_key[..]), (&b"z"[..], &key::encode(b"m")[..]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn missing_context_fields_get_region_errors() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     let error = get_error(&node, |context| context.peer = None).await;
     assert_eq!(error.store_not_match.unwrap().request_store_id, 0);
     let error = get_error(&node, |context| context.region_id = 0).await;
@@ -80,9 +80,9 @@ async fn missing_context_fields_get_region_errors() {
     assert!(get(&node, Some(context), "a").await.not_found);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_follower_names_the_leader() {
-    let (nodes, _network) = Node::three(std::time::Duration::from_secs(3)).await;
+    let (nodes, _network) = Node::three_in_virtual_time(std::time::Duration::from_secs(3)).await;
     let put = RawPutRequest {
         context: nodes[0].context(LOW),
         key: "a".into(),
@@ -96,9 +96,9 @@ async fn a_follower_names_the_leader() {
     assert_eq!(not_leader.leader.unwrap().store_id, 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn other_versions_and_clusters_are_refused_by_name() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     for (change, word) in [
         (Context { api_version: ApiVersion::V2 as i32, ..Default::default() }, "api_version"),
         (Context { cluster_id: 5, ..Default::default() }, "cluster 77"),
@@ -114,9 +114,9 @@ async fn other_versions_and_clusters_are_refused_by_name() {
     assert!(get(&node, Some(context), "a").await.not_found);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn epoch_not_match_lists_the_ranges_after_a_split() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     let old = node.context(LOW);
     let split = SplitRegionRequest {
         context: old.clone(),
@@ -153,9 +153,9 @@ async fn epoch_not_match_lists_the_ranges_after_a_split() {
 }
 
 /// Completed splits stay, so the response is not an error, which would mean that nothing has happened.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_partial_split_returns_the_ranges_that_it_created() {
-    let (nodes, network) = Node::three(std::time::Duration::from_secs(3)).await;
+    let (nodes, network) = Node::three_in_virtual_time(std::time::Duration::from_secs(3)).await;
     let node = &nodes[0];
     let split = |keys: &[&'static str]| SplitRegionRequest {
         context: node.context(LOW),
@@ -175,4 +175,16 @@ async fn a_partial_split_returns_the_ranges_that_it_created() {
     assert_eq!(node.multi.replica(LOW).unwrap().descriptor(), before);
     network.unsplittable.lock().clear();
     assert_eq!(node.call(split(&["b", "c"])).await.regions.len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_range_serves_no_key_that_a_split_took_away() {
+    let node = Node::single_in_virtual_time().await;
+    let (old, split_keys) = (node.context(LOW), vec!["c".into()]);
+    let split = SplitRegionRequest { context: old.clone(), split_keys, ..Default::default() };
+    assert_eq!(node.call(split).await.regions.len(), 2);
+    for context in [old, node.context(LOW)] {
+        let response = get(&node, context, "d").await;
+        assert!(response.region_error.is_some(), "a range served a key outside its bounds");
+    }
 }

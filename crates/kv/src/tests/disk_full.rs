@@ -38,9 +38,9 @@ fn refused(error: Option<Box<errorpb::Error>>) {
     assert_eq!(full.store_id, [1]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_full_disk_refuses_only_new_data() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     let usual = DiskFullOpt::NotAllowedOnFull;
     assert_eq!(node.call(put(&node, usual)).await, RawPutResponse::default());
     for (key, start) in [("a", 10), ("b", 11), ("c", 12)] {
@@ -85,4 +85,13 @@ async fn a_full_disk_refuses_only_new_data() {
     refused(node.call(put(&node, urgent)).await.region_error);
     node.multi.set_disk_usage(DiskUsage::Enough);
     assert_eq!(node.call(put(&node, usual)).await, RawPutResponse::default());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_write_has_no_effect() {
+    let node = Node::single_in_virtual_time().await;
+    node.multi.set_disk_usage(DiskUsage::Reserve);
+    refused(node.call(put(&node, DiskFullOpt::NotAllowedOnFull)).await.region_error);
+    let get = RawGetRequest { context: node.context(LOW), key: "k".into(), ..Default::default() };
+    assert!(node.call(get).await.not_found, "a write that was refused for a full disk took effect");
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use cribwork_proto::errorpb;
 use cribwork_proto::kvrpcpb::*;
 use cribwork_proto::tikvpb::tikv_server::Tikv;
-use cribwork_testkit::wait_for;
+use cribwork_testkit::{wait_for, wait_until};
 use cribwork_types::{RuntimeExt, Timestamp};
 use tonic::Request;
 
@@ -61,10 +61,10 @@ async fn commit(node: &Node, start: u64, value: &'static str) -> u64 {
 }
 
 async fn three() -> (Vec<Node>, std::sync::Arc<crate::testing::Network>) {
-    Node::three(Duration::from_secs(5)).await
+    Node::three_in_virtual_time(Duration::from_secs(5)).await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_replica_returns_acknowledged_writes() {
     let (nodes, _network) = three().await;
     for round in 0..50 {
@@ -81,7 +81,7 @@ async fn every_replica_returns_acknowledged_writes() {
     assert_eq!(follower.service.scheduler.metrics.follower_reads.get(), 51);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lagging_follower_returns_no_stale_value() {
     let (nodes, network) = three().await;
     put(&nodes[0], "old").await;
@@ -95,7 +95,7 @@ async fn a_lagging_follower_returns_no_stale_value() {
     assert_eq!(found, "new");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_deposed_leader_refuses_read_index() {
     let (nodes, network) = three().await;
     put(&nodes[0], "old").await;
@@ -114,11 +114,15 @@ async fn a_deposed_leader_refuses_read_index() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn commits_are_above_what_followers_have_read() {
     let (nodes, _network) = three().await;
     assert!(nodes[1].call(get(&nodes[1], ts(2000))).await.not_found);
-    assert_eq!(commit(&nodes[0], 10, "x").await, ts(2000) + 1);
+    assert_eq!(
+        commit(&nodes[0], 10, "x").await,
+        ts(2000) + 1,
+        "a commit fell below a follower read"
+    );
     assert!(nodes[1].call(get(&nodes[1], ts(2000))).await.not_found, "a snapshot does not change");
     assert_eq!(nodes[2].call(get(&nodes[2], ts(2000) + 1)).await.value, "x");
     let keys = vec!["a".into(), "b".into()];
@@ -131,7 +135,7 @@ async fn commits_are_above_what_followers_have_read() {
     assert_eq!(commit(&nodes[0], 4500, "y").await, ts(4500) + 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_follower_read_waits_for_the_leaders_in_memory_locks() {
     let (nodes, _network) = three().await;
     put(&nodes[0], "any").await;
@@ -149,7 +153,7 @@ async fn a_follower_read_waits_for_the_leaders_in_memory_locks() {
     assert!(blocked.await.not_found);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn follower_reads_share_read_index_requests() {
     let (nodes, _network) = three().await;
     put(&nodes[0], "x").await;
@@ -163,7 +167,7 @@ async fn follower_reads_share_read_index_requests() {
     assert!(requests < 10, "{requests} ReadIndex requests for a hundred reads");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_follower_read_checks_its_epoch_after_catching_up() {
     let (nodes, _network) = three().await;
     put(&nodes[0], "x").await;
@@ -193,7 +197,7 @@ async fn safe_ts(node: &Node, start_key: Bytes) -> u64 {
     node.service.get_store_safe_ts(request).await.unwrap().into_inner().safe_ts
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_read_below_the_closed_timestamp_needs_no_leader() {
     let (nodes, network) = three().await;
     let follower = &nodes[1];
@@ -216,7 +220,7 @@ async fn a_read_below_the_closed_timestamp_needs_no_leader() {
     assert_eq!(newer.data_is_not_ready.unwrap().safe_ts, safe_ts(follower, all()).await);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_inconsistent_replica_redirects_reads_to_the_leader() {
     let (nodes, _network) = three().await;
     let committed = commit(&nodes[0], 10, "x").await;
@@ -236,4 +240,36 @@ async fn an_inconsistent_replica_redirects_reads_to_the_leader() {
     assert_eq!(nodes[2].call(get(&nodes[2], committed)).await.value, "x", "another follower");
     follower.multi.set_inconsistent(BTreeSet::new());
     assert_eq!(follower.call(get(follower, committed)).await.value, "x");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lagging_follower_serves_no_stale_read_that_misses_a_commit() {
+    let (nodes, network) = three().await;
+    let (follower, old) = (&nodes[1], commit(&nodes[0], 10, "old").await);
+    assert_eq!(follower.call(get(follower, old)).await.value, "old");
+    network.set_lagging(&[2]);
+    let new = commit(&nodes[0], 2000, "new").await;
+    follower.advance_oracle(new);
+    // The first read makes the follower close a timestamp.
+    for _ in 0..2 {
+        let response = follower.call(stale(follower, new)).await;
+        assert_ne!(response.value, "old", "a stale read missed a commit at its timestamp");
+        assert!(response.region_error.unwrap().data_is_not_ready.unwrap().safe_ts >= new);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_without_a_lease_reports_no_failed_comparison() {
+    let (nodes, network) = three().await;
+    assert_eq!(put(&nodes[0], "old").await, RawPutResponse::default());
+    network.raft.isolate(nodes[0].store);
+    let replica = nodes[0].multi.replica(LOW).unwrap();
+    wait_until("the lease has expired", || replica.try_read().is_none()).await;
+    let (context, previous_value) = (nodes[0].context(LOW), "new".into());
+    let swap = RawCasRequest { context, key: "a".into(), previous_value, ..Default::default() };
+    let response = nodes[0].call(swap).await;
+    assert!(
+        response.region_error.is_some(),
+        "a leader without a lease or a quorum returned a value: {response:?}"
+    );
 }

@@ -71,9 +71,9 @@ fn conflict(response: &RefreshResponse) -> Option<u64> {
     Some(conflict.conflict_commit_ts)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_later_commit_by_another_transaction_is_a_conflict() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     write(&node, ts(10), ts(20), &["b"]).await;
     write(&node, ts(11), ts(21), &["x"]).await;
     for (to, span, changed) in [
@@ -99,9 +99,9 @@ async fn a_later_commit_by_another_transaction_is_a_conflict() {
     assert_eq!((counted(LOW), counted(HIGH)), ([0, 0, 0, 4], [0, 0, 0, 1]), "counted by range");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lock_blocks_a_refresh_until_it_is_pushed() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     assert_eq!(node.call(prewrite(&node, ts(30), &["b"])).await.errors, []);
     let mut asked = request(&node, ts(40), vec![between("a", "c", ts(20)), key("b", ts(20))]);
     let locked = node.call(asked.clone()).await;
@@ -131,14 +131,18 @@ async fn a_lock_blocks_a_refresh_until_it_is_pushed() {
     assert_eq!(conflict(&refresh(&node, ts(41), vec![key("b", ts(20))]).await), Some(ts(41)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn later_async_commits_are_above_a_refresh() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     let to = ts(2000);
     let asked = request(&node, to, vec![key("a", ts(5)), between("b", "d", ts(5))]);
     assert_eq!(node.call(asked.clone()).await, RefreshResponse::default());
     let one = PrewriteRequest { try_one_pc: true, ..prewrite(&node, ts(10), &["a"]) };
-    assert_eq!(node.call(one).await.one_pc_commit_ts, to + 1);
+    assert_eq!(
+        node.call(one).await.one_pc_commit_ts,
+        to + 1,
+        "a commit fell below an earlier refresh"
+    );
     let secondaries = vec!["z".into()];
     let (start, keys) = (ts(11), &["c"]);
     let part =
@@ -149,9 +153,9 @@ async fn later_async_commits_are_above_a_refresh() {
     assert!(later.errors[0].locked.as_ref().unwrap().use_async_commit);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_refresh_waits_for_in_memory_locks() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     let memory_lock =
         node.service.scheduler.max_ts.lock_keys(LOW, &["b".into()], Timestamp(ts(100)));
     // Other keys and earlier timestamps do not wait.
@@ -169,14 +173,15 @@ async fn a_refresh_waits_for_in_memory_locks() {
     assert_eq!(conflict(&span.await), Some(ts(100)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_refresh_holds_across_a_leader_change() {
-    let (nodes, _network) = Node::three(Duration::from_secs(5)).await;
+    let (nodes, _network) = Node::three_in_virtual_time(Duration::from_secs(5)).await;
     let to = nodes[0].service.scheduler.ranges.tso(1).await.unwrap();
     assert!(to > TIMESTAMPS);
     let asked = refresh(&nodes[0], to.get(), vec![key("a", ts(5))]).await;
     assert_eq!(asked, RefreshResponse::default());
-    let follower = refresh(&nodes[1], to.get(), vec![key("a", ts(5))]).await;
+    // Not at the next leader, because even a refused refresh raises `max_ts`.
+    let follower = refresh(&nodes[2], to.get(), vec![key("a", ts(5))]).await;
     assert!(follower.region_error.unwrap().not_leader.is_some(), "only the leader refreshes");
     nodes[0].transfer_leader(LOW, 2).await;
     let committed = wait_for("a leader that serves", async || {
@@ -184,24 +189,25 @@ async fn a_refresh_holds_across_a_leader_change() {
         let response = nodes[1].call(one).await;
         response.region_error.is_none().then_some(response.one_pc_commit_ts)
     });
-    assert!(committed.await > to.get());
+    assert!(committed.await > to.get(), "a new leader committed below its predecessor's read");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_refresh_from_below_the_safe_point_is_refused() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     let replica = node.multi.replica(LOW).unwrap();
     let token = replica.token().await.unwrap();
     replica.raise_safe_point(&token, Timestamp(ts(50))).await.unwrap();
     let at = refresh(&node, ts(60), vec![key("a", ts(50))]).await;
     assert_eq!(at, RefreshResponse::default());
     let below = refresh(&node, ts(60), vec![key("a", ts(55)), key("b", ts(50) - 1)]).await;
+    assert!(!below.errors.is_empty(), "a read from below the GC safe point was accepted");
     assert!(below.errors[0].abort.starts_with("GC life time is shorter"), "{below:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_refresh_of_many_keys_checks_them_all() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     let keys: Vec<&'static str> = (0..600).map(|number| &*format!("k{number:04}").leak()).collect();
     let single = |from| keys.iter().map(|name| key(name, from)).collect::<Vec<_>>();
     assert_eq!(node.call(prewrite(&node, ts(10), &keys)).await.errors, []);
@@ -217,9 +223,9 @@ async fn a_refresh_of_many_keys_checks_them_all() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_invalid_refresh_is_refused() {
-    let node = Node::single().await;
+    let node = Node::single_in_virtual_time().await;
     let outside = async |spans: Vec<ReadSpan>| {
         let error = refresh(&node, ts(30), spans).await.region_error.unwrap();
         error.key_not_in_region.unwrap().key

@@ -12,9 +12,9 @@ use crate::testing::{LOW, Node};
 
 /// A write that timed out may still be in the log. Until its outcome is known, no command may be evaluated on its keys.
 /// Here a compare-and-swap would find the old value, succeed, and then overwrite the earlier write.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn latches_of_an_undetermined_write_are_held_until_its_outcome_is_known() {
-    let (nodes, network) = Node::three(Duration::from_millis(250)).await;
+    let (nodes, network) = Node::three_in_virtual_time(Duration::from_millis(250)).await;
     let node = &nodes[0];
     let pair = |key: &'static str, value: &'static str| KvPair {
         key: key.into(),
@@ -36,7 +36,10 @@ async fn latches_of_an_undetermined_write_are_held_until_its_outcome_is_known() 
     let lost = node.call(first).await;
     assert!(lost.error.starts_with(UNDETERMINED), "{lost:?}");
     let mut taken = pin!(node.hold_raw_latch(b"k"));
-    assert!(futures::poll!(taken.as_mut()).is_pending(), "the keys are latched");
+    assert!(
+        futures::poll!(taken.as_mut()).is_pending(),
+        "an undetermined write released its latches"
+    );
     let second = node.call(RawCasRequest {
         context: node.context(LOW),
         key: "k".into(),

@@ -1,0 +1,113 @@
+//! Requests of a user who has rights on only some keys.
+
+use std::sync::Arc;
+
+use cribwork_auth::audit::{AuditFailed, Auditor, Event, Identity};
+use cribwork_auth::{AuthMode, Authority, Right, Space, change};
+use cribwork_proto::cribwork::security::change_request::Change;
+use cribwork_proto::cribwork::security::{Grant, Policy, RoleGrant, UserRole};
+use cribwork_proto::kvrpcpb::*;
+use cribwork_proto::tikvpb::batch_commands_request::request::Cmd;
+use cribwork_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
+use cribwork_rpc::dialect::Dialect;
+use cribwork_types::Timestamp;
+
+use crate::api::batch::Dispatcher;
+use crate::request::origin::Origin;
+use crate::testing::{LOW, Node};
+
+struct NoAudit;
+
+impl Auditor for NoAudit {
+    fn record(&self, _: Event<'_>) -> Result<(), AuditFailed> {
+        Ok(())
+    }
+
+    fn count_throttled(&self) {}
+}
+
+/// A user who may read and write the transactional keys that begin with "a".
+fn alice() -> Origin {
+    let (right, space) = (Right::Write.into(), Space::Txn.into());
+    let grant = Some(Grant { right, space, start: "a".into(), end: "b".into() });
+    let mut policy = Policy::default();
+    for step in [
+        Change::CreateUser("alice".into()),
+        Change::CreateRole("app".into()),
+        Change::GrantRight(RoleGrant { role: "app".into(), grant }),
+        Change::GrantRole(UserRole { user: "alice".into(), role: "app".into() }),
+        Change::Auth(AuthMode::On.into()),
+    ] {
+        change::apply(&mut policy, &step).unwrap();
+    }
+    let authority = Authority::new(Arc::new(NoAudit));
+    authority.install(Arc::new(policy));
+    let caller = authority.caller(Identity { user: "alice".into(), ..Identity::default() });
+    Origin::new(Dialect::Cribwork, Some(&caller))
+}
+
+fn prewrite(node: &Node, key: &'static str, primary: &'static str) -> PrewriteRequest {
+    PrewriteRequest {
+        context: node.context(LOW),
+        mutations: vec![Mutation { key: key.into(), value: "v".into(), ..Default::default() }],
+        primary_lock: primary.into(),
+        start_version: Timestamp::new(node.clock.now_ms(), 0).get(),
+        lock_ttl: 3000,
+        ..Default::default()
+    }
+}
+
+fn get(node: &Node, key: &'static str) -> GetRequest {
+    GetRequest {
+        context: node.context(LOW),
+        key: key.into(),
+        version: u64::MAX,
+        ..Default::default()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_names_only_keys_that_its_user_may_write() {
+    let node = Node::single_in_virtual_time().await;
+    let (scheduler, own) = (&node.service.scheduler, prewrite(&node, "a", "a"));
+    let with_secondary =
+        PrewriteRequest { use_async_commit: true, secondaries: vec!["c".into()], ..own.clone() };
+    for request in [with_secondary, prewrite(&node, "a", "c")] {
+        let outcome = scheduler.serve(request, alice()).await;
+        assert!(outcome.is_err(), "a lock names a key that its user may not write");
+    }
+    assert_eq!(scheduler.serve(own, alice()).await.unwrap(), PrewriteResponse::default());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_inline_read_needs_its_right() {
+    let node = Node::single_in_virtual_time().await;
+    let put = PrewriteRequest { try_one_pc: true, ..prewrite(&node, "c", "c") };
+    assert!(node.call(put).await.one_pc_commit_ts > 0);
+    let read_inline = |origin| {
+        let (cmd, mut reply) = (Cmd::Get(get(&node, "c")), None);
+        let mut dispatcher =
+            Dispatcher::new(&node.service.scheduler, origin, 1, [&cmd].into_iter());
+        assert!(dispatcher.start(cmd, |sized| reply = sized.reply).is_none());
+        let Some(Reply::Get(response)) = reply else { panic!("{reply:?}") };
+        response
+    };
+    assert_eq!(read_inline(Origin::local()).value, "v");
+    let denied = read_inline(alice());
+    assert!(denied.value.is_empty(), "a user read a key without the right to it");
+    assert!(denied.error.unwrap().abort.contains("CW-AUTH-DENIED"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_user_cannot_decide_a_foreign_lock() {
+    let node = Node::single_in_virtual_time().await;
+    let foreign = prewrite(&node, "a", "c");
+    let (context, start_version) = (node.context(LOW), foreign.start_version);
+    assert_eq!(node.call(foreign).await, PrewriteResponse::default());
+    let commit_version = start_version + 1;
+    let resolve =
+        ResolveLockRequest { context, start_version, commit_version, ..Default::default() };
+    let outcome = node.service.scheduler.serve(resolve, alice()).await;
+    let lock = node.call(get(&node, "a")).await.error.and_then(|error| error.locked);
+    assert!(lock.is_some(), "a user committed a foreign lock without its primary: {outcome:?}");
+}
