@@ -1,8 +1,10 @@
-//! Tests of a repository without a cluster. `tests/e2e` and the simulator cover `create` and `restore`.
+//! Tests of a repository in memory. Only `interruptions` uses a cluster.
 
 mod fake_namespaces;
 mod increments;
+mod interruptions;
 mod namespaces;
+mod node;
 
 use std::num::NonZeroUsize;
 use std::path::Path;

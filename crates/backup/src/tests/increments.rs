@@ -146,7 +146,10 @@ fn at(ts: u64) -> RestorePoint {
 }
 
 /// Describes the state at `point`, as `txn keys | raw keys`.
-async fn text_at(repository: &Repository, point: RestorePoint) -> Result<String, BackupError> {
+pub(super) async fn text_at(
+    repository: &Repository,
+    point: RestorePoint,
+) -> Result<String, BackupError> {
     let describe = |state: State| {
         let pairs = state
             .iter()
@@ -419,4 +422,14 @@ async fn increments_without_their_full_backup_cover_nothing() {
 
     let missing = BackupError::Missing { name: names::manifest(1) };
     assert_eq!(verify_all(&without_first("Fii").await).await, Err(missing));
+}
+
+#[tokio::test]
+async fn a_restore_stops_at_its_time_within_an_increment() {
+    let mut builder = Builder::new();
+    builder.full(100, &State::new()).await;
+    let versions = [version("k", 110, Some("early")), version("k", 111, Some("late"))];
+    builder.increment(120, false, &[&versions]).await;
+    let state = text_at(&builder.repository, at(110)).await.unwrap();
+    assert_eq!(state, "k=early | raw=1", "a restore included a version after its target time");
 }
