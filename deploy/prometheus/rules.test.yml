@@ -114,6 +114,21 @@ tests:
       - { alertname: CribworkReplicasDiffer, eval_time: 3m, exp_alerts: *ReplicasDiffer }
       - { alertname: CribworkReplicasDiffer, eval_time: 70m, exp_alerts: [] }
 
+  - name: a replica stops until its node restarts
+    interval: 1m
+    input_series:
+      - series: cribwork_raft_invariant_violations_total{job="cribwork", instance="a"}
+        values: "0 1 1 0"
+    alert_rule_test:
+      - alertname: CribworkReplicaStopped
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: cribwork, instance: a }
+            exp_annotations:
+              summary: A replica on a has stopped at a violated invariant.
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkreplicastopped
+      - { alertname: CribworkReplicaStopped, eval_time: 3m, exp_alerts: [] }
+
   - name: a disk fills up
     interval: 1m
     input_series:

@@ -42,6 +42,14 @@ groups:
           summary: "Replicas of a range of {{ $labels.job }} hold different data."
           runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkreplicasdiffer
 
+      - alert: CribworkReplicaStopped
+        expr: cribwork_raft_invariant_violations_total > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "A replica on {{ $labels.instance }} has stopped at a violated invariant."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkreplicastopped
+
       - alert: CribworkDiskFull
         expr: cribwork_disk_full > 0
         for: 1m

@@ -435,12 +435,11 @@ impl Working<'_> {
         Ok(ProposalOutcome::Applied(Applied { index: position.index }))
     }
 
-    /// Reports a violated invariant. The error stops the replica's Raft instance.
+    /// Stops the replica, and returns the error for its Raft instance.
     #[cold]
     fn violation(&self, why: String) -> RaftError {
-        let range = self.state.descriptor.id;
-        self.applier.context.report_violation(range, &why);
-        RaftError::Fatal { range, why }
+        self.replica.stop_after_violation(&why);
+        RaftError::Fatal { range: self.replica.range_id(), why }
     }
 
     fn split(

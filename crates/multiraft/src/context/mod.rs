@@ -137,12 +137,6 @@ impl StoreContext {
         self.sender.set(sender).is_ok()
     }
 
-    /// Logs and counts a violated invariant of a replica, which the caller then stops.
-    pub(crate) fn report_violation(&self, range: RangeId, why: &str) {
-        tracing::error!(%range, why, "an invariant is violated: stopping the replica");
-        self.metrics.invariant_violations.inc();
-    }
-
     /// Stops the ticker and prevents new Raft instances.
     pub(crate) fn stop(&self) {
         self.stopping.store(true, Ordering::Release);

@@ -116,14 +116,8 @@ impl Registry {
         self.context.note_leader_change();
         if let Some(before) = self.by_id.insert(range, replica.clone()) {
             // Both would write the same log and vote, so neither runs until the node restarts.
-            self.context.report_violation(range, "the store already has a replica of this range");
             replica.lifecycle().retire();
-            before.lifecycle().retire();
-            self.context.runtime.spawn(Box::pin(async move {
-                if let Err(error) = before.close().await {
-                    error.log(range, "cannot stop the replica");
-                }
-            }));
+            before.stop_after_violation("the store has a second replica of this range");
         }
         self.forget_sorted();
         if initialised && range != RangeId::PLACEMENT {

@@ -151,6 +151,19 @@ impl Replica {
         applied
     }
 
+    /// Takes the replica out of service until the node restarts, because it has violated an invariant.
+    pub(crate) fn stop_after_violation(self: &Arc<Self>, why: &str) {
+        tracing::error!(range = %self.range, why, "an invariant is violated: stopping the replica");
+        self.context.metrics.invariant_violations.inc();
+        self.lifecycle.retire();
+        let replica = self.clone();
+        self.context.runtime.spawn(Box::pin(async move {
+            if let Err(error) = replica.close().await {
+                error.log(replica.range, "cannot stop the replica");
+            }
+        }));
+    }
+
     /// Rebuilds the instance, unless another task has already replaced `dead`.
     pub(crate) async fn restart(self: &Arc<Self>, dead: &Arc<ActiveInstance>) {
         let restarted = match self.close_if(|active| Arc::ptr_eq(active, dead)).await {

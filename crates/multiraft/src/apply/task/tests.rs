@@ -2,12 +2,16 @@
 
 #![allow(clippy::unwrap_used, reason = "tests unwrap")]
 
+use cribwork_engine::MemoryEngine;
+use cribwork_testkit::{TestRuntime, wait_for, wait_until};
+use cribwork_types::{KeyRange, StoreId};
 use tokio::sync::oneshot;
 
 use super::*;
 use crate::format::command::{Body, Evaluated, ProposalId, encode_payload};
 use crate::store::MultiRaft;
 use crate::store::tests::{RANGE, follower};
+use crate::testing::{MemoryNetwork, descriptor, open_store};
 
 /// Runs one apply batch: an entry with `bodies`, then a barrier. Returns whether each of the two succeeded.
 fn apply_then_barrier(bodies: Vec<Body>) -> [bool; 2] {
@@ -61,7 +65,6 @@ async fn an_entry_out_of_order_fails_without_effect() {
     assert_eq!(apply(5, 1, b"repeat"), (false, false));
     assert_eq!(apply(4, 2, b"older term"), (false, false));
     assert_eq!((multi.replica(RANGE).unwrap().applied_index(), violations(&multi)), (1, 3));
-    assert_eq!(apply(6, 2, b"second"), (true, true));
 }
 
 #[tokio::test]
@@ -86,7 +89,34 @@ async fn two_replicas_of_one_range_both_stop() {
     let descriptor = first.descriptor().as_ref().clone();
     let record = ReplicaRecord { id: first.replica_id(), initialised: true, descriptor };
     let second = multi.node.registry.register(first.host(), record, first.applied_record(), |_| {});
-    cribwork_testkit::wait_until("the first instance closes", || first.active().is_none()).await;
+    wait_until("the first instance closes", || first.active().is_none()).await;
     assert!(first.instance().await.is_err() && second.instance().await.is_err());
     assert_eq!(violations(&multi), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_sees_a_gap_stays_stopped_and_is_replaced() {
+    let (network, range) =
+        (MemoryNetwork::new(TestRuntime::new()), descriptor(RANGE, KeyRange::all(), 3));
+    let mut replicas = Vec::new();
+    for store in [3, 2, 1].map(StoreId) {
+        let multi = open_store(store, MemoryEngine::new(), TestRuntime::new());
+        network.attach(store, &multi);
+        multi.create_range(range.clone(), range.replicas[0]).await.unwrap();
+        replicas.push((multi.replica(RANGE).unwrap(), multi));
+    }
+    let write =
+        async |at: &Arc<Replica>| at.propose(&at.token().await.ok()?, WriteBatch::new()).await.ok();
+    let (leader, store) = replicas.pop().unwrap();
+    wait_for("a first write", async || write(&leader).await).await;
+    let mut behind = leader.applied_record();
+    behind.position.as_mut().unwrap().index -= 1;
+    leader.publish(behind, None);
+    assert_eq!(write(&leader).await, None);
+    wait_for("a write at a new leader", async || {
+        write(&replicas[0].0).await.or(write(&replicas[1].0).await)
+    })
+    .await;
+    assert!(leader.instance().await.is_err() && leader.read().await.is_err());
+    assert_eq!(violations(&store), 1);
 }
