@@ -37,7 +37,7 @@ jobs:
         env:
           DEB_MAINTAINER: ${{ vars.DEB_MAINTAINER }}
         run: |
-          docker run --rm --volume "$PWD:/src" --workdir /src --env DEB_MAINTAINER \
+          docker run --rm --volume "$PWD:/src" --workdir /src --env DEB_MAINTAINER --env CRIBWORK_COMMIT="$GITHUB_SHA" \
             --env SOURCE_DATE_EPOCH="$(git log -1 --format=%ct)" rust:1.95-bookworm make dist
       - name: Install, run and lint the .deb
         run: |

@@ -88,6 +88,8 @@ fn unpack(root: &Path, commit: &str, directory: &Path) -> anyhow::Result<Sources
     let (archive, source) = (directory.join("source.tar"), directory.join("source"));
     fs::create_dir_all(&source).with_context(|| format!("cannot create {}", source.display()))?;
     let mut git = Command::new("git");
+    // As in `files`: the checkout may belong to another user.
+    git.args(["-c", "safe.directory=*"]);
     git.current_dir(root).args(["archive", "--output"]).arg(&archive).args([commit, "crates"]);
     ensure!(
         git.status().context("cannot run git")?.success(),

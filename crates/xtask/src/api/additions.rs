@@ -19,6 +19,10 @@ const INTENDED: &str = "tests/upgrade/interfaces/unreleased.txt";
 /// # Errors
 /// When the release's commit is missing, or a source file cannot be parsed.
 pub fn check_repository(root: &Path) -> anyhow::Result<Vec<String>> {
+    if !root.join(".git").exists() {
+        println!("not checked: unpacked sources do not have the last release");
+        return Ok(Vec::new());
+    }
     let sources = files::read(root, &files::list(root)?)?;
     let entries = |file: &str| {
         let text = sources.get(file).with_context(|| format!("cannot read {file}"))?;
