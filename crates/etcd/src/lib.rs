@@ -28,6 +28,8 @@ mod metrics;
 mod parts;
 mod route;
 mod service;
+#[cfg(test)]
+mod tests;
 mod watch;
 
 pub use api::{CLUSTER_VERSION, EtcdApi, MESSAGE_BYTES_MAX, NamespacesApi, RelayApi, VERSION};

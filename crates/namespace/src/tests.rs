@@ -189,6 +189,29 @@ fn a_purge_leaves_no_row_of_deleted_keys_unless_a_hold_needs_it() {
 }
 
 #[test]
+fn a_purge_keeps_the_previous_values_of_the_compacted_revision() {
+    let store = Store::new();
+    store.run(Request::Put(put("a", "old", 0)));
+    let position = store.draft().state().newest.unwrap();
+    let revision = store.run(Request::Put(put("a", "new", 0))).revision;
+    store.run(Request::Compact(revision));
+    store.purge();
+    let previous = read_value(&store.name, &*store.engine.snapshot(), position).unwrap();
+    assert_eq!(previous, Some("old".into()), "a purge removed a value that a watcher still needs");
+}
+
+#[test]
+fn a_transaction_that_changes_nothing_takes_no_revision() {
+    let store = Store::new();
+    let before = store.run(Request::Put(put("a", "", 0))).revision;
+    let target_union = Some(TargetUnion::Version(0));
+    let compare = vec![Compare { key: "a".into(), target_union, ..Default::default() }];
+    let create = TxnRequest { compare, ..txn([Op::RequestPut(put("a", "", 0))]) };
+    let after = store.run(Request::Txn(create)).revision;
+    assert_eq!(after, before, "a transaction that changed nothing took a revision");
+}
+
+#[test]
 fn a_staged_revision_is_invisible_and_can_be_undone_after_any_entry() {
     let store = Store::new();
     store.run(grant(-1));
@@ -206,7 +229,7 @@ fn a_staged_revision_is_invisible_and_can_be_undone_after_any_entry() {
             return assert_eq!(store.pairs_at(401), pairs);
         }
         while store.draft().state().is_staged {
-            assert_eq!(store.pairs_at(0), pairs);
+            assert!(store.pairs_at(0) == pairs, "a read saw a partly written revision");
             let mut draft = store.draft();
             draft.unstage().unwrap();
             store.write(draft);

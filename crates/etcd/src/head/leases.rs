@@ -181,7 +181,7 @@ mod tests {
             vec![(1, Lease { ttl: 100, left_ms: 0 }), (2, Lease { ttl: 900, left_ms: 70_000 })],
             at(0),
         );
-        assert_eq!(leases.renew(2, 1, at(1)), None);
+        assert_eq!(leases.renew(2, 1, at(1)), None, "a keep-alive left the lease's checkpoint");
         let due = [(1, 40_001), (2, 10_001)].map(|(id, left_ms)| Due::Checkpoint { id, left_ms });
         assert_eq!(leases.take_due(at(60)), due);
         assert_eq!(leases.renew(1, 1, at(61)), None);

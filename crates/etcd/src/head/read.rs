@@ -23,7 +23,7 @@ pub(super) async fn serve(
     let view = if mutant!(EtcdStaleRead) { replica.evaluate().await } else { replica.read().await };
     let (view, mut inputs) = (view.map_err(of_raft)?, inputs.clone());
     // A view's descriptor may be newer than its snapshot. An empty snapshot would then look like a lost head.
-    if view.descriptor.span.end != before.span.end {
+    if view.descriptor.span.end != before.span.end && !mutant!("etcd-read-ignores-split") {
         return Err(no_leader("the head has split during the read").into());
     }
     if let Request::Range(range) = request {

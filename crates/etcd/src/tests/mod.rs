@@ -1,0 +1,6 @@
+//! Tests of one namespace on three stores in memory, on a paused clock.
+
+mod harness;
+mod reads;
+mod watches;
+mod writes;

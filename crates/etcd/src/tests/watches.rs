@@ -1,0 +1,99 @@
+//! What a watcher receives. A stream works only while it is polled, so a test decides how far it falls behind.
+
+use cribwork_namespace::Request;
+use cribwork_proto::etcd::etcdserverpb::watch_request::RequestUnion;
+use cribwork_proto::etcd::etcdserverpb::{
+    DeleteRangeRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+};
+use cribwork_testkit::wait_for;
+use futures::{StreamExt, stream};
+
+use super::harness::{Cluster, put, transfer_leadership};
+use crate::client::Client;
+use crate::watch::{Responses, open};
+
+/// Watches all keys from now on. The stream handles the request `then` when it is next polled.
+async fn watch(client: &Client, then: Option<RequestUnion>) -> Responses {
+    let all = WatchCreateRequest { range_end: "\0".into(), ..Default::default() };
+    let requests = stream::iter([Some(RequestUnion::CreateRequest(all)), then]);
+    let requests = requests.map(|request_union| WatchRequest { request_union }).map(Ok);
+    let mut responses = open(client.clone(), requests.boxed(), false);
+    assert!(next(&mut responses).await.created);
+    responses
+}
+
+async fn next(responses: &mut Responses) -> WatchResponse {
+    wait_for("a watch response", async || responses.next().await).await.unwrap()
+}
+
+fn revisions(response: &WatchResponse) -> Vec<i64> {
+    response.events.iter().flat_map(|event| &event.kv).map(|pair| pair.mod_revision).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_revision_arrives_in_one_response() {
+    let cluster = Cluster::start().await;
+    let client = &cluster.clients[0];
+    client.call(put("a")).await.unwrap();
+    client.call(put("b")).await.unwrap();
+    let mut responses = watch(client, None).await;
+    let both = DeleteRangeRequest { key: "a".into(), range_end: "c".into(), prev_kv: false };
+    client.call(Request::Delete(both)).await.unwrap();
+    assert_eq!(
+        revisions(&next(&mut responses).await),
+        [4, 4],
+        "a response ended within a revision"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn progress_follows_the_events_that_it_covers() {
+    let cluster = Cluster::start().await;
+    let client = &cluster.clients[0];
+    let mut responses =
+        watch(client, Some(RequestUnion::ProgressRequest(WatchProgressRequest {}))).await;
+    client.call(put("a")).await.unwrap();
+    assert_eq!(
+        revisions(&next(&mut responses).await),
+        [2],
+        "progress was reported before its events"
+    );
+    let progress = next(&mut responses).await;
+    assert_eq!((progress.events.len(), progress.header.unwrap().revision), (0, 2));
+}
+
+/// The next response to a watcher whose node has missed revisions 3 to 5, which another leader wrote.
+async fn response_after_gap(is_purged: bool) -> WatchResponse {
+    let cluster = Cluster::start().await;
+    let (own, other) = (&cluster.clients[0], &cluster.clients[1]);
+    own.call(put("a")).await.unwrap();
+    let mut responses = watch(own, None).await;
+    transfer_leadership(own, other).await;
+    for _ in 3..=5 {
+        other.call(put("a")).await.unwrap();
+    }
+    if is_purged {
+        other.call(Request::Compact(5)).await.unwrap();
+        wait_for("the purge", async || other.state().await.ok().filter(|it| it.purged == 5)).await;
+    }
+    transfer_leadership(other, own).await;
+    own.call(put("a")).await.unwrap();
+    next(&mut responses).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn revisions_that_the_node_missed_come_from_the_log() {
+    let response = response_after_gap(false).await;
+    assert_eq!(
+        revisions(&response),
+        [3, 4, 5],
+        "the watcher skipped revisions that its node missed"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watcher_that_needs_purged_revisions_is_cancelled() {
+    let response = response_after_gap(true).await;
+    assert!(response.canceled, "the watcher skipped purged revisions: {:?}", revisions(&response));
+    assert_eq!(response.compact_revision, 5);
+}
