@@ -26,6 +26,8 @@ mod metrics;
 mod parts;
 mod service;
 mod store;
+#[cfg(test)]
+mod tests;
 
 pub use metrics::FeedMetrics;
 pub use parts::FeedParts;

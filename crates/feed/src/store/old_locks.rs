@@ -192,3 +192,24 @@ impl OldLocks {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::harness::Cluster;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pushed_transaction_is_passed_only_as_far_as_it_was_pushed() {
+        let cluster = Cluster::start().await;
+        let start = Timestamp::new(cluster.now().await.physical_ms() - 1000, 0);
+        cluster.prewrite("a", start, false).await;
+        let pushed_to = cluster.now().await;
+        assert!(cluster.resolve(start).await.unwrap().resolved < pushed_to.get());
+        // What a status check records after a push.
+        for tracked in cluster.source.old_locks.state.lock().transactions.values_mut() {
+            tracked.floor = pushed_to;
+        }
+        let resolved = Timestamp(cluster.resolve(start).await.unwrap().resolved);
+        assert_eq!(resolved, pushed_to, "a feed passed a timestamp at which a lock can commit");
+    }
+}
