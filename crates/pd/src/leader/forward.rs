@@ -150,7 +150,7 @@ mod tests {
         };
         assert_eq!(target(0, Some(2)), Some(StoreId(2)));
         let later: Vec<_> = (1..=4).filter_map(|attempt| target(attempt, Some(2))).collect();
-        assert_eq!(later, ids(&[2, 3, 5, 1]));
+        assert_eq!(later, ids(&[2, 3, 5, 1]), "retries went only to the last known leader");
         let leaderless: Vec<_> = (0..4).filter_map(|attempt| target(attempt, None)).collect();
         assert_eq!(leaderless, ids(&[1, 2, 3, 5]));
         assert_eq!(forward_target(0, StoreId(1), None, ids(&[1]), ids(&[1])), None);

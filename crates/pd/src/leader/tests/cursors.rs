@@ -9,7 +9,7 @@ use tonic::Code;
 use super::harness::TestNode;
 
 fn upgraded() -> TestNode {
-    let node = TestNode::first(1);
+    let node = TestNode::paused(1, 1);
     for store in 1..=3 {
         node.heartbeat_of_build(store, FeatureLevel::OWN).unwrap();
     }
@@ -64,7 +64,9 @@ fn a_cursor_is_durable_moves_only_forward_and_fences_earlier_consumers() {
     assert_eq!(code(open(&node, other_keys)), "CW-SERVER-INVALID");
     let second = open(&node, named("a")).unwrap();
     assert_eq!((&second.spans, &second.position), (&spans, &Some(position.clone().into())));
-    assert_eq!(code(commit(&node, &first, position.clone())), FENCED_CODE);
+    let late = commit(&node, &first, position.clone());
+    assert!(late.is_err(), "a replaced consumer committed to the cursor");
+    assert_eq!(code(late), FENCED_CODE);
 
     assert!(node.wait(node.driver.delete_cursor("a", None)).unwrap());
     assert_eq!(code(commit(&node, &second, position.clone())), NO_CURSOR_CODE);
@@ -99,7 +101,7 @@ fn a_cursor_holds_the_safe_point_only_within_its_lag_limit() {
     let at = Timestamp::new(now(&node).physical_ms() - 5000, 0);
     let raise = || node.wait(node.driver.raise_safe_point(now(&node).get())).unwrap();
     open(&node, OpenRequest { after: Some(Position::at(at).into()), ..named("a") }).unwrap();
-    assert_eq!(raise(), at.get());
+    assert_eq!(raise(), at.get(), "the GC safe point passed a cursor");
 
     open(&node, OpenRequest { max_lag_ms: 1000, ..named("a") }).unwrap();
     assert!(raise() > at.get());

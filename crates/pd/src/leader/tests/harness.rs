@@ -5,22 +5,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_engine::{Engine, MemoryEngine};
+use cribwork_multiraft::MultiRaft;
 use cribwork_multiraft::testing::{MemoryNetwork, open_store};
 use cribwork_placement::{BootstrapPlan, PlannedStore};
 use cribwork_proto::cribwork::admin::{HeartbeatRequest, HeartbeatResponse, RangeReport};
 use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError};
 use cribwork_runtime::{TokioRuntime, tokio_runtime};
+use cribwork_testkit::{TestRuntime, wait_until};
 use cribwork_transport::TcpConnector;
 use cribwork_types::{ClusterId, FeatureLevel, RangeDescriptor, Runtime, StoreId};
 use prometheus_client::registry::Registry;
+use tokio::runtime::Builder;
 
 use crate::api::PdService;
 use crate::leader::{PlacementDriver, PlacementDriverParts, PlacementMetrics};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(77);
 
-/// Three stores, all at `address`. Only the first is a member of the placement group.
-fn plan(ranges: u32, address: SocketAddr) -> BootstrapPlan {
+/// Three stores, all at `address`. The first `members` of them are in the placement group.
+fn plan(ranges: u32, members: usize, address: SocketAddr) -> BootstrapPlan {
     let store = |id: u64| PlannedStore {
         id: StoreId(id),
         address: format!("s{id}@{address}"),
@@ -31,8 +34,8 @@ fn plan(ranges: u32, address: SocketAddr) -> BootstrapPlan {
     for store in &mut plan.stores {
         store.address = address.to_string();
     }
-    plan.placement.replicas.truncate(1);
-    plan.placement_members.truncate(1);
+    plan.placement.replicas.truncate(members);
+    plan.placement_members.truncate(members);
     plan
 }
 
@@ -48,6 +51,10 @@ pub(crate) struct TestNode {
     pub(crate) driver: PlacementDriver,
     pub(crate) plan: BootstrapPlan,
     silent: TcpListener,
+    is_paused: bool,
+    network: Arc<MemoryNetwork>,
+    /// The other members of the placement group. They run no driver.
+    others: Vec<MultiRaft>,
 }
 
 impl TestNode {
@@ -59,8 +66,16 @@ impl TestNode {
     /// The node of `store`, on an empty store.
     pub(crate) fn of(store: StoreId, ranges: u32) -> Self {
         let silent = silent();
-        let plan = plan(ranges, silent.local_addr().unwrap());
-        Self::on(MemoryEngine::new(), store, plan, silent)
+        let plan = plan(ranges, 1, silent.local_addr().unwrap());
+        Self::on(MemoryEngine::new(), store, plan, silent, false)
+    }
+
+    /// As [`Self::first`], with `members` stores in the placement group, and on a paused clock. The node runs only
+    /// while the test waits for it. A crash sets its wall clock back to the start.
+    pub(crate) fn paused(ranges: u32, members: usize) -> Self {
+        let silent = silent();
+        let plan = plan(ranges, members, silent.local_addr().unwrap());
+        Self::on(MemoryEngine::new(), StoreId(1), plan, silent, true)
     }
 
     fn on(
@@ -68,16 +83,30 @@ impl TestNode {
         store: StoreId,
         plan: BootstrapPlan,
         silent: TcpListener,
+        is_paused: bool,
     ) -> Self {
-        let runtime = tokio_runtime(2).unwrap();
+        let runtime = match is_paused {
+            true => Builder::new_current_thread().enable_all().start_paused(true).build().unwrap(),
+            false => tokio_runtime(2).unwrap(),
+        };
         let _entered = runtime.enter();
-        let clock: Arc<dyn Runtime> = Arc::new(TokioRuntime::new(runtime.handle().clone()));
-        let multi = open_store(store, engine.clone(), clock.clone());
-        MemoryNetwork::new(clock.clone()).attach(store, &multi);
-        if plan.placement.replica_on(store).is_some() {
-            let (group, leader) = (plan.placement.clone(), plan.placement.replicas[0]);
-            runtime.block_on(multi.create_range(group, leader)).unwrap();
-        }
+        let clock: Arc<dyn Runtime> = match is_paused {
+            true => TestRuntime::new(),
+            false => Arc::new(TokioRuntime::new(runtime.handle().clone())),
+        };
+        let network = MemoryNetwork::new(clock.clone());
+        let open = |store, engine: Arc<MemoryEngine>| {
+            let multi = open_store(store, engine, clock.clone());
+            network.attach(store, &multi);
+            if plan.placement.replica_on(store).is_some() {
+                let (group, leader) = (plan.placement.clone(), plan.placement.replicas[0]);
+                runtime.block_on(multi.create_range(group, leader)).unwrap();
+            }
+            multi
+        };
+        let others =
+            plan.placement_members[1..].iter().map(|it| open(*it, MemoryEngine::new())).collect();
+        let multi = open(store, engine.clone());
         let driver = PlacementDriver::new(PlacementDriverParts {
             store,
             cluster: CLUSTER,
@@ -90,14 +119,27 @@ impl TestNode {
             metrics: PlacementMetrics::register(&mut Registry::default()),
         });
         drop(_entered);
-        Self { runtime, engine, driver, plan, silent }
+        Self { runtime, engine, driver, plan, silent, is_paused, network, others }
     }
 
     /// Simulates a power failure, and returns the next incarnation.
     pub(crate) fn crash(self) -> Self {
         let engine = self.engine.crash();
         self.runtime.shutdown_background();
-        Self::on(engine, StoreId(1), self.plan, self.silent)
+        Self::on(engine, StoreId(1), self.plan, self.silent, self.is_paused)
+    }
+
+    /// Isolates the node, which does not notice, and waits until another member leads the placement group.
+    pub(crate) fn fail_over(&self) {
+        self.network.isolate(StoreId(1));
+        let leads = |multi: &MultiRaft| multi.replicas().iter().any(|replica| replica.leads());
+        self.wait(wait_until("a new leader", || self.others.iter().any(leads)));
+    }
+
+    /// Lets a node on a paused clock run for `time`.
+    pub(crate) fn run_for(&self, time: Duration) {
+        assert!(self.is_paused);
+        self.wait(async { self.driver.parts().runtime.sleep(time).await });
     }
 
     /// The node's store.

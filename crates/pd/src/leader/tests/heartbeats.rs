@@ -108,6 +108,24 @@ fn a_store_with_too_many_leaders_gets_transfer_operators() {
     assert!(transfers(&node.heartbeat(2, false, &[])).is_empty(), "store 2 has nothing to give");
 }
 
+#[test]
+fn a_restarted_store_gets_no_leaders_at_first() {
+    let node = TestNode::paused(16, 1);
+    node.heartbeat(1, true, &[]);
+    let node = node.crash();
+    let ranges: Vec<_> = user_ranges(&node).into_iter().map(|range| (range, 1)).collect();
+    let round = |_| {
+        node.run_for(Duration::from_millis(250));
+        node.heartbeat(1, true, &[]);
+        node.heartbeat(3, true, &[]);
+        transfers(&node.heartbeat(2, true, &ranges)).into_iter().map(|(_, to)| to)
+    };
+    let early: Vec<u64> = (0..16).flat_map(round).collect();
+    assert!(!early.contains(&1), "leaders moved to a store that had just restarted");
+    assert!(early.contains(&3));
+    assert!((0..100).flat_map(round).any(|to| to == 1), "the store never got a leader");
+}
+
 /// The ranges that `store` leads if three stores share them evenly.
 fn third(node: &TestNode, store: u64) -> Vec<(RangeDescriptor, u64)> {
     let ranges = user_ranges(node).into_iter().enumerate();

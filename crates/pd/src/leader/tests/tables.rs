@@ -11,6 +11,7 @@ use futures::FutureExt;
 use tonic::Code;
 
 use super::harness::TestNode;
+use crate::leader::schedule::DOWN_AFTER;
 
 fn register_request(address: &str, instance: u64) -> RegisterRequest {
     let (address, feature_level) = (address.to_owned(), FeatureLevel::OWN.0);
@@ -36,6 +37,28 @@ fn timestamps_rise_over_restarts() {
         let error = node.wait(node.driver.tso(count)).unwrap_err();
         assert_eq!(error.grpc_code(), Code::InvalidArgument, "{error}");
     }
+}
+
+#[test]
+fn timestamps_rise_over_a_restart_that_sets_the_clock_back() {
+    let node = TestNode::paused(1, 1);
+    // Several windows.
+    node.run_for(Duration::from_secs(10));
+    let before = node.wait(node.driver.tso(1)).unwrap();
+    let node = node.crash();
+    assert!(
+        node.wait(node.driver.tso(1)).unwrap() > before,
+        "timestamps went back after a restart"
+    );
+}
+
+#[test]
+fn a_deposed_leader_issues_no_timestamp() {
+    let node = TestNode::paused(1, 3);
+    node.wait(node.driver.tso(1)).unwrap();
+    node.fail_over();
+    let issued = node.wait(node.driver.serve_tso(1, true));
+    assert!(issued.is_err(), "a deposed placement leader issued a timestamp");
 }
 
 /// A leader that did not know its stored safe point would accept a service safe point below it.
@@ -69,12 +92,13 @@ fn timestamps_for_many_at_once_are_all_different() {
 
 #[test]
 fn ids_are_never_handed_out_twice() {
-    let mut node = TestNode::first(2);
+    let mut node = TestNode::paused(2, 1);
     let mut next = 0;
     for round in 0..3 {
         for count in [1, 7] {
             let first = node.wait(node.driver.alloc_ids(IdKind::Range, count)).unwrap();
-            assert!(first >= next.max(4), "three ranges are planned; {first} in round {round}");
+            // Three ranges are planned.
+            assert!(first >= next.max(4), "an id was allocated twice: {first} in round {round}");
             next = first + u64::from(count);
         }
         node = node.crash();
@@ -109,14 +133,15 @@ fn state(node: &TestNode, store: u64) -> String {
 
 #[test]
 fn a_wiped_node_becomes_a_new_store_once_the_old_one_is_down() {
-    let node = TestNode::first(1);
+    let node = TestNode::paused(1, 1);
     assert_eq!(node.wait(node.driver.register(register_request("n:4", 9))).unwrap().store_id, 4);
     node.heartbeat_of(4, "n:4");
     let ask = || node.wait(node.driver.register(register_request("n:4", 77)));
     let refused = ask().unwrap_err().to_string();
     assert!(refused.contains("store 4") && refused.contains("a moment ago"), "{refused}");
     assert_eq!(state(&node, 4), "up");
-    wait_until_blocking("store 4 is silent", || ask().is_ok());
+    node.run_for(DOWN_AFTER);
+    assert_eq!(ask().unwrap().store_id, 5, "a node without its data got its old store id");
     assert_eq!(ask().unwrap().store_id, 5, "the same process is the same store");
     assert!(state(&node, 4).starts_with("decommission"));
     // All of this is persisted.
