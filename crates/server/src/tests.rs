@@ -1,4 +1,4 @@
-//! Tests of whole nodes in one process, with real stores, real ports and one tokio runtime per node.
+//! Tests of whole nodes in one process, with one tokio runtime per node. Most have real stores and real ports.
 
 mod async_commit;
 mod client;
@@ -8,5 +8,8 @@ mod disk;
 mod garbage;
 mod harness;
 mod inspect;
+mod lineage;
+mod loopback;
 mod range_sizes;
 mod single;
+mod splits;

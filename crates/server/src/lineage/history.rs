@@ -77,7 +77,8 @@ mod tests {
             begin_run(&mut copy, incarnation);
             copy.last_mut().unwrap().step = 99;
             assert_eq!(check(&copy, mark(1, 10, 6)), Err(Gap::Behind));
-            assert_eq!(check(&copy, mark(2, 20, 0)), Err(Gap::Forked));
+            let forked = check(&copy, mark(2, 20, 0));
+            assert_eq!(forked, Err(Gap::Forked), "a copy's run passed as the original's");
         }
     }
 

@@ -15,7 +15,7 @@ const SECONDARY: &str = "z";
 #[test]
 fn recovery_decides_nothing_while_a_secondary_cannot_be_checked() {
     let dir = tempfile::tempdir().unwrap();
-    let node = TestNode::alone(dir.path(), 4);
+    let node = TestNode::paused(dir.path(), 4);
     let mut client = Client::of(&node);
     let prewrite = PrewriteRequest {
         context: client.context(PRIMARY),

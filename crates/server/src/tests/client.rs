@@ -19,8 +19,8 @@ pub(super) struct Client<'n> {
 
 impl<'n> Client<'n> {
     pub(super) fn of(node: &'n TestNode) -> Self {
-        let url = format!("http://{}", node.node().grpc_addr());
-        let channel = node.wait(Channel::from_shared(url).unwrap().connect()).unwrap();
+        let (connector, address) = (&node.node().state().connector, node.node().advertised());
+        let channel = node.wait(async { connector.connect(address).await }).unwrap();
         Self { node, tikv: TikvClient::new(channel.clone()), pd: PdClient::new(channel) }
     }
 

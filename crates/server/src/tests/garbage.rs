@@ -15,7 +15,7 @@ use super::harness::TestNode;
 #[test]
 fn old_versions_are_deleted_once_no_lock_needs_them() {
     let dir = tempfile::tempdir().unwrap();
-    let node = TestNode::alone(dir.path(), 4);
+    let node = TestNode::paused(dir.path(), 4);
     let mut client = Client::of(&node);
 
     // The primary commits and is written again; the client dies before it commits the other key, in another range.
@@ -32,10 +32,12 @@ fn old_versions_are_deleted_once_no_lock_needs_them() {
 
     let safe_point = client.now();
     assert_eq!(client.raise_safe_point(safe_point), safe_point);
-    wait_until_blocking("one version of each key is left", || {
-        (client.rows(Cf::Write), client.rows(Cf::Default), client.rows(Cf::Lock)) == (2, 0, 0)
+    node.wait_until("the old versions are gone", || {
+        client.rows(Cf::Write) <= 2 && client.rows(Cf::Default) == 0
     });
-    assert_eq!(client.get("z", safe_point).value, "both", "committed, as its primary was");
+    let secondary = client.get("z", safe_point).value;
+    assert_eq!(secondary, "both", "GC deleted a commit record that a lock still needed");
+    assert_eq!((client.rows(Cf::Write), client.rows(Cf::Lock)), (2, 0));
     assert_eq!(client.get("\u{1}primary", safe_point).value, "3");
     assert!(client.get("gone", u64::MAX).not_found);
 

@@ -6,11 +6,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_engine::{Engine, EngineOptions};
+use cribwork_engine::{Engine, EngineOptions, MemoryEngine};
 use cribwork_rpc::ServerError;
 use cribwork_runtime::{TokioRuntime, tokio_runtime};
-use cribwork_testkit::{ClockOverride, wait_until_blocking};
+use cribwork_testkit::{ClockOverride, TestRuntime, wait_until_blocking, wait_until_within};
+use tokio::runtime::Builder;
 
+use super::loopback::Loopback;
 use crate::{Config, Node, NodeOptions, RunningNode};
 
 /// Sleeps at least this long are pauses of background workers, not timeouts.
@@ -20,7 +22,8 @@ const LONG_PAUSE: Duration = Duration::from_secs(45);
 pub(crate) struct TestNode {
     runtime: tokio::runtime::Runtime,
     workers: TokioRuntime,
-    clock: Arc<ClockOverride<TokioRuntime>>,
+    /// `None` on a paused clock.
+    clock: Option<Arc<ClockOverride<TokioRuntime>>>,
     node: Option<RunningNode>,
 }
 
@@ -66,6 +69,25 @@ impl TestNode {
         node
     }
 
+    /// As [`TestNode::alone`], in memory and on a paused clock. The node runs only while the test waits for it.
+    pub(crate) fn paused(dir: &Path, ranges: u32) -> Self {
+        let runtime =
+            Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+        let _entered = runtime.enter();
+        let options = NodeOptions {
+            engine: Some(MemoryEngine::new()),
+            runtime: TestRuntime::new(),
+            network: Arc::new(Loopback::default()),
+            ..NodeOptions::new(config(dir))
+        };
+        let node = Some(runtime.block_on(Node::start(options)).unwrap());
+        let workers = TokioRuntime::new(runtime.handle().clone());
+        let node = Self { runtime, workers, clock: None, node };
+        node.init(ranges).unwrap();
+        node.wait_ready();
+        node
+    }
+
     pub(crate) fn try_start(config: &Config) -> Result<Self, ServerError> {
         Self::try_start_over(config, None, Duration::ZERO)
     }
@@ -90,17 +112,17 @@ impl TestNode {
         let options =
             NodeOptions { engine, runtime: clock.clone(), ..NodeOptions::new(config.clone()) };
         let node = Some(runtime.block_on(Node::start(options))?);
-        Ok(Self { runtime, workers, clock, node })
+        Ok(Self { runtime, workers, clock: Some(clock), node })
     }
 
     /// Sets the node's wall clock ahead of the machine's.
     pub(crate) fn set_clock_ahead(&self, by: Duration) {
-        self.clock.set_wall_offset_ms(by.as_millis() as i64);
+        self.clock.as_ref().unwrap().set_wall_offset_ms(by.as_millis() as i64);
     }
 
     /// Wakes the background workers that are in a long pause.
     pub(crate) fn end_long_pauses(&self) {
-        self.clock.end_sleeps(LONG_PAUSE);
+        self.clock.as_ref().unwrap().end_sleeps(LONG_PAUSE);
     }
 
     pub(crate) fn node(&self) -> &RunningNode {
@@ -113,6 +135,11 @@ impl TestNode {
             .runtime
             .block_on(async { tokio::time::timeout(Duration::from_secs(10), future).await });
         limited.unwrap_or_else(|_| panic!("too slow: {:?}", self.node().readiness()))
+    }
+
+    /// Polls until `condition` holds, for at most 30 seconds of the node's time.
+    pub(crate) fn wait_until(&self, what: &str, condition: impl FnMut() -> bool) {
+        self.runtime.block_on(wait_until_within(Duration::from_secs(30), what, condition));
     }
 
     pub(crate) fn init(&self, ranges: u32) -> Result<u32, ServerError> {

@@ -240,7 +240,6 @@ impl LoadSplitter {
         let unreadable = |error: EngineError| format!("its data cannot be read: {error}");
         let check = |bound: &Bytes| divides(&*snapshot, span, bound).map_err(unreadable);
         if let Some(bound) = mutants::lowest_split_key(span).filter(|_| mutant!(BusyCutsNothing)) {
-            assert!(!cfg!(debug_assertions) || check(&bound)?, "a split that leaves nothing");
             return Ok(bound);
         }
         for bound in bounds {

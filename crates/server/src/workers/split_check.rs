@@ -189,7 +189,7 @@ impl SplitChecker {
     }
 
     /// Splits one range. Returns both halves, or nothing if it was not split.
-    async fn split(&self, replica: &Arc<Replica>) -> Vec<RangeId> {
+    pub(crate) async fn split(&self, replica: &Arc<Replica>) -> Vec<RangeId> {
         let range = replica.range_id();
         let limit = self.limit_bytes();
         let bound =
@@ -256,16 +256,16 @@ impl SplitChecker {
             sampler.end_of_family();
         }
         let live_bytes = sampler.total_bytes();
-        let bound = match mutant!(SplitCutsNothing) {
-            true => mutants::lowest_split_key(span),
-            false => match sampler.choose(span) {
-                Some(bound) => {
-                    let (snapshot, span) = (snapshot.clone(), span.clone());
-                    let step = move || separator(&*snapshot, &span, &bound).map(|it| it.shortest());
-                    Some(self.runtime.blocking(step).await?)
-                }
-                None => None,
-            },
+        if mutant!(SplitCutsNothing) {
+            return Ok(SplitScan { bound: mutants::lowest_split_key(span), live_bytes });
+        }
+        let bound = match sampler.choose(span) {
+            Some(bound) => {
+                let (snapshot, span) = (snapshot.clone(), span.clone());
+                let step = move || separator(&*snapshot, &span, &bound).map(|it| it.shortest());
+                Some(self.runtime.blocking(step).await?)
+            }
+            None => None,
         };
         if cfg!(debug_assertions)
             && let Some(bound) = &bound
