@@ -92,7 +92,7 @@ test: setup ## all tests: units, real processes, the examples and the simulator
 	@$(MAKE) --no-print-directory --jobs 2 test-workspace test-sim
 
 # All tests share one build. Cargo unifies the features of what it builds together, so these debug binaries contain the
-# mutants, which only the simulator can activate.
+# mutants, which are inactive unless CRIBWORK_MUTANT names one.
 test-build: setup
 	cargo build --workspace --bins --tests
 
@@ -115,11 +115,15 @@ upgrade: $(if $(BIN),,build) ## compatibility checks and a rolling upgrade from 
 sim: setup ## simulated clusters with faults, by seed (ARGS="--seeds 1..101 --jobs 2")
 	cargo run --profile sim -p cribwork-sim -- run $(or $(ARGS),--seeds 1..21 --jobs 2)
 
+# This runs the xtask of the test build. `cargo run -p` would choose other features, and compile it again.
 mutants: test-build ## check that each mutant fails its test (ARGS="lost-vote"; docs/mutants.md)
-	cargo run --quiet -p cribwork-xtask -- mutants $(ARGS)
+	CARGO_MANIFEST_DIR=$(CURDIR)/crates/xtask $(CARGO_TARGET_DIR)/debug/xtask mutants $(ARGS)
+
+checkers: setup ## check that each of the simulator's checkers finds its mutant on fresh seeds
+	cargo run --profile sim -p cribwork-sim -- checkers $(or $(ARGS),--jobs 2)
 
 nightly: setup ## thousands of seeds, every mutant, the long feed, etcd and package tests and the audit: hours; exit code 2 if anything is wrong (ARGS="--jobs 8")
-	cargo run --profile sim -p cribwork-sim -- nightly --table docs/mutants.md $(ARGS)
+	cargo run --profile sim -p cribwork-sim -- nightly $(ARGS)
 	FEED_SECONDS=300 RESTORES=20 $(MAKE) --no-print-directory clients ARGS=feed/test_bank.py
 	NIGHTLY=1 $(MAKE) --no-print-directory clients lint ARGS=etcd
 	$(FOR_RELEASE) NIGHTLY=1 $(MAKE) --no-print-directory clients ARGS=packages ROCKSDB=bundled
