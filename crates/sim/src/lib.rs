@@ -21,6 +21,7 @@
 //! | `cluster` | hosts and the nodes on them |
 //! | `faults` | fault injection |
 //! | `checks` | invariants during a run, and checks of the final state |
+//! | `cli` | the subcommands of the binary |
 
 #![deny(unsafe_code)]
 #![allow(
@@ -28,6 +29,7 @@
     reason = "the clock, tasks and timers that it uses are the simulated ones"
 )]
 
+mod checkers;
 mod checks;
 mod client_go;
 mod cluster;
@@ -54,3 +56,11 @@ pub use plan::{
 pub use report::{Found, Report};
 pub use run::{run, run_until_violation};
 pub use score_table::ScoreTable;
+
+// For the binary.
+#[doc(hidden)]
+pub use {
+    checkers::CheckerProof,
+    plan::{Scenario, scenario_seed, workload_seed},
+    run::run_until_reported,
+};

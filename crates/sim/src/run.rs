@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cribwork_checker::{Op, Outcome};
+use cribwork_checker::{History, Op, Outcome};
 use cribwork_types::{quirk, seeded};
 
 use crate::checks::final_state;
@@ -16,7 +16,7 @@ use crate::faults::Faults;
 use crate::plan::Plan;
 use crate::recorder::Recorder;
 use crate::report::{Found, Report};
-use crate::traffic::{self, ExpiryResults, Phase, Shared};
+use crate::traffic::{self, Phase, Shared};
 
 /// Simulated time limit for bootstrapping the cluster and loading the initial data.
 const SETUP_MAX: Duration = Duration::from_secs(60);
@@ -30,6 +30,8 @@ const SETTLE_MAX: Duration = Duration::from_secs(120);
 const REST: Duration = Duration::from_secs(4);
 /// Interval between checks of whether the cluster has settled.
 const SETTLE_PERIOD: Duration = Duration::from_millis(200);
+/// Interval between checks of whether the wanted checkers have reported.
+const POLL_PERIOD: Duration = Duration::from_millis(250);
 
 /// Runs `plan`. A process can run only one plan at a time, and should run only one in all. A panic in a node ends the
 /// simulation and counts as a violation.
@@ -37,7 +39,7 @@ const SETTLE_PERIOD: Duration = Duration::from_millis(200);
 /// # Errors
 /// If a disk cannot be created.
 pub fn run(plan: &Plan) -> anyhow::Result<Report> {
-    simulate(plan, false)
+    simulate(plan, false, &[])
 }
 
 /// Like [`run`], but stops when the first invariant is violated. The report's first violation is the same.
@@ -45,10 +47,20 @@ pub fn run(plan: &Plan) -> anyhow::Result<Report> {
 /// # Errors
 /// If a disk cannot be created.
 pub fn run_until_violation(plan: &Plan) -> anyhow::Result<Report> {
-    simulate(plan, true)
+    simulate(plan, true, &[])
 }
 
-fn simulate(plan: &Plan, fail_fast: bool) -> anyhow::Result<Report> {
+/// Like [`run`], but stops once all of `checkers` have reported a violation, unless that list is empty. The history of
+/// a stopped run is not checked, because it lacks the operations in flight.
+///
+/// # Errors
+/// If a disk cannot be created.
+#[doc(hidden)]
+pub fn run_until_reported(plan: &Plan, checkers: &[&str]) -> anyhow::Result<Report> {
+    simulate(plan, false, checkers)
+}
+
+fn simulate(plan: &Plan, fail_fast: bool, wanted: &[&str]) -> anyhow::Result<Report> {
     let begun = Instant::now();
     entropy::seed(plan.seed);
     seeded::put_in(plan.bug);
@@ -63,8 +75,14 @@ fn simulate(plan: &Plan, fail_fast: bool) -> anyhow::Result<Report> {
         ranges: 0,
         panicked: false,
         fail_fast,
+        wanted,
+        next_poll: Duration::ZERO,
+        stopped: false,
     };
     traffic::start(&mut run.cluster.sim, plan, &run.shared);
+    if plan.has_lease_churn() {
+        traffic::etcd::start_lease_churn(&mut run.cluster.sim, run.shared.clone());
+    }
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| run.phases(plan))) {
         run.panicked = true;
         run.invariants.found("panic", text_of(&*panic));
@@ -79,6 +97,20 @@ fn text_of(panic: &(dyn std::any::Any + Send)) -> String {
         .unwrap_or_else(|| "a panic without a message".to_owned())
 }
 
+/// The violations that the nodes' own checks have counted.
+fn found_by_nodes(coverage: &BTreeMap<String, u64>) -> Vec<Found> {
+    let mut violations = Vec::new();
+    if coverage.contains_key("cribwork_verify_differing") {
+        let what = "a consistency check found inconsistent replicas".to_owned();
+        violations.push(Found { checker: "verify".into(), what });
+    }
+    if coverage.contains_key("cribwork_raft_invariant_violations") {
+        let what = "a replica stopped at a violated invariant of apply".to_owned();
+        violations.push(Found { checker: "apply".into(), what });
+    }
+    violations
+}
+
 struct Run<'s> {
     shared: Arc<Shared>,
     invariants: InvariantChecker,
@@ -88,6 +120,11 @@ struct Run<'s> {
     ranges: u64,
     panicked: bool,
     fail_fast: bool,
+    /// The checkers whose violations stop the run.
+    wanted: &'s [&'s str],
+    next_poll: Duration,
+    /// Whether they have all reported.
+    stopped: bool,
 }
 
 impl Run<'_> {
@@ -110,7 +147,8 @@ impl Run<'_> {
 
     /// Advances the simulation by one tick. Returns false if the run must end.
     fn step(&mut self) -> bool {
-        if self.fail_fast && !self.invariants.found.is_empty() {
+        self.stopped = self.stopped || self.have_wanted_reported();
+        if self.stopped || (self.fail_fast && !self.invariants.found.is_empty()) {
             return false;
         }
         if let Err(error) = self.cluster.step() {
@@ -121,6 +159,23 @@ impl Run<'_> {
         let now = self.cluster.now();
         self.faults.handle_fatal_errors(&mut self.cluster, now);
         true
+    }
+
+    fn have_wanted_reported(&mut self) -> bool {
+        if self.wanted.is_empty() {
+            return false;
+        }
+        // The invariants count at once, because a node may panic soon after it has violated one.
+        let mut polled = Vec::new();
+        if self.cluster.now() >= self.next_poll {
+            self.next_poll = self.cluster.now() + POLL_PERIOD;
+            polled = self.shared.violations();
+            if self.wanted.iter().any(|name| matches!(*name, "verify" | "apply")) {
+                polled.extend(found_by_nodes(&self.coverage()));
+            }
+        }
+        let found = || self.invariants.found.iter().chain(&polled);
+        self.wanted.iter().all(|name| found().any(|it| it.checker == *name))
     }
 
     /// Steps until `reached` returns true. Returns false on a timeout, or if the run must end.
@@ -204,7 +259,8 @@ impl Run<'_> {
         coverage
     }
 
-    fn report(mut self, plan: &Plan, begun: Instant) -> Report {
+    /// Checks the histories of all workloads. Returns how much each checker has checked, and the violations.
+    fn check(&mut self, plan: &Plan, history: &History) -> (BTreeMap<String, u64>, Vec<Found>) {
         let dump = match final_state::dump(&self.cluster) {
             Ok(dump) => Some(dump),
             Err(error) => {
@@ -213,25 +269,32 @@ impl Run<'_> {
             }
         };
         let settled = self.shared.phase() == Phase::Done;
+        let safe_point = final_state::safe_point(&self.cluster);
+        let (mut checked, mut violations) =
+            final_state::check_history(history, dump.as_ref().filter(|_| settled), safe_point);
+        checked.insert("expiry".to_owned(), self.shared.expiry.lock().reads);
+        violations.extend(self.shared.expiry.lock().violations());
+        violations.extend(self.shared.backups.lock().report(&mut checked));
+        violations.extend(self.shared.tenants.lock().report(&mut checked));
+        violations.extend(self.shared.feed.lock().report(history, &mut checked));
+        if plan.has_etcd() {
+            violations.extend(self.shared.etcd.lock().report(&mut checked));
+        }
+        (checked, violations)
+    }
+
+    fn report(mut self, plan: &Plan, begun: Instant) -> Report {
         let ops = self.recorder.len() as u64;
         let (history, mut trace, errors) = self.recorder.take();
         for host in &self.cluster.hosts {
             trace.note(&host.disk.syncs().to_be_bytes());
         }
-        let safe_point = final_state::safe_point(&self.cluster);
-        let (mut checked, found) =
-            final_state::check_history(&history, dump.as_ref().filter(|_| settled), safe_point);
+        let (checked, found) = match self.stopped {
+            true => (BTreeMap::new(), self.shared.violations()),
+            false => self.check(plan, &history),
+        };
         let mut violations = std::mem::take(&mut self.invariants.found);
         violations.extend(found);
-        let ExpiryResults { reads, wrong } = std::mem::take(&mut *self.shared.expiry.lock());
-        checked.insert("expiry".to_owned(), reads);
-        violations.extend(wrong.into_iter().map(|what| Found { checker: "expiry".into(), what }));
-        violations.extend(self.shared.backups.lock().report(&mut checked));
-        violations.extend(self.shared.tenants.lock().report(&mut checked));
-        violations.extend(self.shared.feed.lock().report(&history, &mut checked));
-        if plan.has_etcd() {
-            violations.extend(self.shared.etcd.lock().report(&mut checked));
-        }
         violations
             .extend(errors.into_iter().map(|what| Found { checker: "recorder".into(), what }));
         let broken = self.shared.go_findings.violations().into_iter();
@@ -242,17 +305,10 @@ impl Run<'_> {
         let simulated_s = self.cluster.now().as_secs_f64();
         let (elections, faults) = (self.invariants.elections(), self.faults.counts.clone());
         let (ranges, coverage) = (self.ranges, self.coverage());
-        // The nodes' own consistency checks must not find an inconsistent replica either.
-        if coverage.contains_key("cribwork_verify_differing") {
-            let what = "a consistency check found inconsistent replicas".to_owned();
-            violations.push(Found { checker: "verify".into(), what });
-        }
-        if coverage.contains_key("cribwork_raft_invariant_violations") {
-            let what = "a replica stopped at a violated invariant of apply".to_owned();
-            violations.push(Found { checker: "apply".into(), what });
-        }
-        // Dropping a simulation that has panicked would panic again.
-        if self.panicked {
+        violations.extend(found_by_nodes(&coverage));
+        // Dropping a simulation that has panicked would panic again. So would a tenant's unfinished commit, which is
+        // dropped outside its runtime and spawns a task.
+        if self.panicked || (plan.has_tenants() && self.shared.phase() != Phase::Done) {
             std::mem::forget(self.cluster);
         }
         Report {

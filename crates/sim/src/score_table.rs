@@ -1,4 +1,4 @@
-//! The table of `docs/mutants.md`: for each mutant, a seed that catches it.
+//! The table of `--table`: for each mutant, a seed that catches it.
 //!
 //! Any change to a node can change what a seed does, so a recorded seed is only the first guess. The search then
 //! alternates between seeds of the same theme, which inject the same kinds of faults, and all other seeds.

@@ -18,6 +18,8 @@ use crate::traffic::BANK_TOTAL;
 
 /// First process number under which the simulator records its final observations.
 const PROCESS: u64 = 2_000_000;
+/// What a checker reports if it gives up without a verdict.
+pub(crate) const EXHAUSTED: &str = "the search budget is exhausted";
 
 /// Why the cluster has not settled. `None` if the replicas of each range are at the same applied index and no lock is
 /// left.
@@ -195,7 +197,7 @@ pub(crate) fn check_history(
     for verdict in &report.verdicts {
         let checker = verdict.checker.to_owned();
         let violations = verdict.violations.iter().take(3).map(|violation| violation.what.clone());
-        let gave_up = verdict.exhausted.then(|| "the search budget is exhausted".to_owned());
+        let gave_up = verdict.exhausted.then(|| EXHAUSTED.to_owned());
         let whats = violations.chain(gave_up);
         found.extend(whats.map(|what| Found { checker: checker.clone(), what }));
     }

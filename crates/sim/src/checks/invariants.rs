@@ -24,7 +24,7 @@ const LOG_PERIOD: Duration = Duration::from_millis(250);
 const SPLIT_PERIOD: Duration = Duration::from_millis(20);
 /// How long a leader may stay in a leadership transfer: twice `raft.transfer-timeout`.
 const TRANSFER_MAX: Duration = Duration::from_secs(2);
-/// Most violations that are kept.
+/// Most violations that are kept, apart from the first of each checker.
 const FOUND_MAX: usize = 20;
 
 /// A replica's state at the last check.
@@ -404,7 +404,7 @@ impl InvariantChecker {
     }
 
     pub(crate) fn found(&mut self, checker: &str, what: String) {
-        if self.found.len() < FOUND_MAX {
+        if self.found.len() < FOUND_MAX || self.found.iter().all(|it| it.checker != checker) {
             self.found.push(Found { checker: checker.to_owned(), what });
         }
     }

@@ -4,6 +4,7 @@
 //! This is swarm testing (Groce and others, ISSTA 2012).
 
 mod scenario;
+mod workload;
 
 use std::time::Duration;
 
@@ -13,7 +14,9 @@ use serde::{Deserialize, Serialize};
 
 pub use self::scenario::FIRST_ETCD_SCENARIO_SEED;
 pub use self::scenario::FIRST_SCENARIO_SEED;
-use self::scenario::Scenario;
+pub use self::scenario::Scenario;
+use self::workload::Workload;
+pub use self::workload::{scenario_seed, workload_seed};
 use crate::env::store::StoreKind;
 use crate::random::Random;
 
@@ -403,6 +406,9 @@ pub struct Workers {
     pub backup: u64,
     /// Consumers of a feed over the other workloads. Twice as many workers follow keys of their own.
     pub feed: u64,
+    /// The workload of the scenario, which overrides that of the seed.
+    #[serde(skip)]
+    workload: Option<Workload>,
 }
 
 /// The mix of transaction modes.
@@ -438,8 +444,12 @@ pub(crate) const BOOT_CLOCK_OFF_MS: u64 = 2 * 86_400_000;
 impl Plan {
     /// The plan of `seed`.
     pub fn new(seed: u64, duration: Duration) -> Self {
+        Self::draw(seed, duration, Theme::of(seed), Scenario::of(seed))
+    }
+
+    fn draw(seed: u64, duration: Duration, theme: Theme, scenario: Option<&Scenario>) -> Self {
         let mut random = Random::new(seed, 1);
-        let (theme, scenario) = (Theme::of(seed), Scenario::of(seed));
+        let workload = scenario.map_or(Workload::of(seed), |it| it.workload);
         let nodes = match (theme, scenario) {
             (_, Some(scenario)) => scenario.nodes(),
             (Theme::Members, _) => 5,
@@ -483,8 +493,9 @@ impl Plan {
                 mortal: 0,
                 straggler: 0,
                 client_go: 0,
-                backup: u64::from((FIRST_BACKUP_SEED..FIRST_FEED_SEED).contains(&seed)),
-                feed: u64::from((FIRST_FEED_SEED..FIRST_TENANT_SEED).contains(&seed)),
+                backup: u64::from(workload == Workload::Backups),
+                feed: u64::from(workload == Workload::Feeds),
+                workload: scenario.map(|it| it.workload),
             },
             modes: Modes::of(seed),
             faults,
@@ -568,14 +579,23 @@ impl Plan {
         }
     }
 
+    fn workload(&self) -> Workload {
+        self.workers.workload.unwrap_or(Workload::of(self.seed))
+    }
+
     /// Whether the run has two tenants, and its nodes know their callers.
     pub(crate) fn has_tenants(&self) -> bool {
-        (FIRST_TENANT_SEED..FIRST_ETCD_SEED).contains(&self.seed)
+        self.workload() == Workload::Tenants
     }
 
     /// Whether the nodes serve an etcd namespace, and clients use it.
     pub(crate) fn has_etcd(&self) -> bool {
-        self.seed >= FIRST_ETCD_SEED
+        self.workload() == Workload::Etcd || self.has_lease_churn()
+    }
+
+    /// Whether some etcd clients only grant and revoke leases.
+    pub(crate) fn has_lease_churn(&self) -> bool {
+        self.workload() == Workload::EtcdLeaseChurn
     }
 
     /// Whether `kind` is enabled.

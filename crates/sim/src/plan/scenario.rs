@@ -2,12 +2,14 @@
 //!
 //! Some rules are guarded twice, or matter only within a window of milliseconds. A run with a theme reaches such a
 //! state once in dozens of seeds. A scenario tries it dozens of times in one run.
+//!
+//! Some seeds select a scenario by their number. `--scenario` selects one by its name, for any seed.
 
 use std::time::Duration;
 
 use cribwork_types::quirk::Quirk;
 
-use super::{FIRST_BACKUP_SEED, FaultKind, Plan};
+use super::{FIRST_BACKUP_SEED, FaultKind, Plan, Theme, Workload};
 
 /// Seeds from this one up to [`FIRST_BACKUP_SEED`] run the scenarios in turn.
 pub const FIRST_SCENARIO_SEED: u64 = 10_000;
@@ -15,7 +17,11 @@ pub const FIRST_SCENARIO_SEED: u64 = 10_000;
 pub const FIRST_ETCD_SCENARIO_SEED: u64 = 60_000;
 
 /// The faults and buggify sites of one scenario.
-pub(super) struct Scenario {
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Scenario {
+    name: &'static str,
+    pub(super) workload: Workload,
     /// Each is equally likely.
     faults: &'static [FaultKind],
     quirks: &'static [Quirk],
@@ -26,12 +32,13 @@ pub(super) struct Scenario {
 }
 
 const fn scenario(
+    name: &'static str,
     faults: &'static [FaultKind],
     quirks: &'static [Quirk],
     pause_ms: u64,
     shape: fn(&mut Plan),
 ) -> Scenario {
-    Scenario { faults, quirks, pause_ms, shape }
+    Scenario { name, workload: Workload::Basic, faults, quirks, pause_ms, shape }
 }
 
 /// There are sixteen, so seeds that are sixteen apart are alike, as with themes.
@@ -40,42 +47,68 @@ static SCENARIOS: [Scenario; 16] = {
     use Quirk::*;
     [
         // Followers restart while their isolated leader holds a lease.
-        scenario(&[Amnesia], &[], 1200, unchanged),
+        scenario("restarted-followers", &[Amnesia], &[], 1200, unchanged),
         // A leader is replaced while it is isolated, and is then heard again.
-        scenario(&[Isolate, OneWay], &[], 1500, idle_ranges),
+        scenario("replaced-leader", &[Isolate, OneWay], &[], 1500, idle_ranges),
         // One follower campaigns while the other still supports the leader.
-        scenario(&[Ring, Flap, Hold], &[BreakStream, Campaign, HeldCampaign], 700, idle_ranges),
+        scenario(
+            "lone-candidate",
+            &[Ring, Flap, Hold],
+            &[BreakStream, Campaign, HeldCampaign],
+            700,
+            idle_ranges,
+        ),
         // Acks and heartbeats arrive late.
-        scenario(&[Hold], &[HeldAck], 300, unchanged),
+        scenario("late-acks", &[Hold], &[HeldAck], 300, unchanged),
         // Nodes crash with unsynced entries, and restart before they are missed.
-        scenario(&[Crash, PowerLoss], &[SlowLog], 900, unchanged),
+        scenario("unsynced-crashes", &[Crash, PowerLoss], &[SlowLog], 900, unchanged),
         // A replica loses and regains leadership while a write is delayed.
-        scenario(&[TransferLeader], &[HoldTransfer, HeldWrite, LoseMessage], 300, unchanged),
+        scenario(
+            "delayed-writes",
+            &[TransferLeader],
+            &[HoldTransfer, HeldWrite, LoseMessage],
+            300,
+            unchanged,
+        ),
         // Timestamps come from a placement leader that has been replaced.
-        scenario(&[IsolatePlacement, CrashPlacement], &[], 2500, skewed_clocks),
+        scenario("skewed-placement", &[IsolatePlacement, CrashPlacement], &[], 2500, skewed_clocks),
         // Writes commit without their leader's knowledge.
-        scenario(&[Deaf], &[], 4000, contended),
+        scenario("deaf-leader", &[Deaf], &[], 4000, contended),
         // A deposed leader evaluates requests.
-        scenario(&[Isolate, Pause], &[HeldWrite], 1500, contended),
+        scenario("deposed-leader", &[Isolate, Pause], &[HeldWrite], 1500, contended),
         // Disks fail between the writes of one apply batch, and blocks are corrupt.
-        scenario(&[WriteFails, BitFlip], &[SmallApplyRound], 1000, unchanged),
+        scenario("failing-disks", &[WriteFails, BitFlip], &[SmallApplyRound], 1000, unchanged),
         // One client reaches only a deposed leader, while the other writes at its successor.
-        scenario(&[Halves, IsolatePlacement], &[], 3000, many_swaps),
+        scenario("divided-clients", &[Halves, IsolatePlacement], &[], 3000, many_swaps),
         // Replicas move back and forth, while messages for removed ones are late, and callers stop waiting.
         scenario(
+            "late-conf-changes",
             &[ChangeMembers, ChangeMembers, Hold],
             &[HeldAck, HeldApply, HoldTransfer, LeaveJoint],
             400,
             short_logs,
         ),
         // Ranges merge while a replica is behind.
-        scenario(&[Split, Merge, Merge, Isolate], &[HeldApply], 400, short_logs),
+        scenario("lagging-merges", &[Split, Merge, Merge, Isolate], &[HeldApply], 400, short_logs),
         // Followers serve reads while they are behind.
-        scenario(&[Slow, Hold], &[ReadAnywhere, HeldApply, SlowLog], 1000, contended),
+        scenario(
+            "follower-reads",
+            &[Slow, Hold],
+            &[ReadAnywhere, HeldApply, SlowLog],
+            1000,
+            contended,
+        ),
         // Leadership transfers fail because their messages are lost.
-        scenario(&[TransferLeader, TransferLeader, Flap], &[HoldTransfer], 500, idle_ranges),
+        scenario(
+            "lost-transfers",
+            &[TransferLeader, TransferLeader, Flap],
+            &[HoldTransfer],
+            500,
+            idle_ranges,
+        ),
         // Reads wait for the disk, and writes for compaction, while leaders and bounds change.
         scenario(
+            "slow-disks",
             &[TransferLeader, Split, Merge, Isolate],
             &[CacheMiss, SlowDisk, WritesPaced],
             700,
@@ -90,20 +123,174 @@ static ETCD_SCENARIOS: [Scenario; 4] = {
     use Quirk::*;
     [
         // A batch commits without the sequencer's knowledge.
-        scenario(&[Deaf], &[], 4000, few_writers),
+        scenario("etcd-deaf-leader", &[Deaf], &[], 4000, few_writers).with(Workload::Etcd),
         // A node with watchers misses revisions, which are compacted before it returns.
-        scenario(&[Isolate], &[SmallJournal, SmallFeedWindow, HeldRead], 2500, few_writers),
+        scenario(
+            "etcd-missed-revisions",
+            &[Isolate],
+            &[SmallJournal, SmallFeedWindow, HeldRead],
+            2500,
+            few_writers,
+        )
+        .with(Workload::Etcd),
         // Only one client reaches a deposed leader of the head.
-        scenario(&[IsolatePlacement], &[], 3000, few_writers),
+        scenario("etcd-deposed-leader", &[IsolatePlacement], &[], 3000, few_writers)
+            .with(Workload::Etcd),
         // No node fails, so leases reach their checkpoints, and purges overtake slow watchers.
         scenario(
+            "etcd-purges",
             &[Split],
             &[BriefLocks, SmallJournal, SmallFeedWindow, HeldRead],
             4000,
             few_writers,
-        ),
+        )
+        .with(Workload::Etcd),
     ]
 };
+
+/// The scenarios that no seed selects. Each has only the load that its checkers or tests need.
+static NAMED_ONLY: &[Scenario] = {
+    use FaultKind::*;
+    use Quirk::*;
+    &[
+        // No faults; raw keys with TTLs and interval deletions.
+        scenario("quiet", &[], &[], 1000, raw_extras),
+        // No faults; client-go's transactions contend.
+        scenario("client-go", &[], &[], 1000, client_go),
+        // Many transactions read after their snapshots have been collected.
+        scenario("old-snapshots", &[], &[BriefVersions], 1000, stragglers),
+        // Single machines lose power under many writes.
+        scenario("power-losses", &[PowerLoss], &[], 400, busy),
+        // All machines lose power at once.
+        scenario("outages", &[PowerLossAll], &[], 1500, light),
+        // All nodes restart repeatedly, with slow logs.
+        scenario(
+            "restart-storms",
+            &[RestartStorm],
+            &[SlowLog, EmptyEntries, SmallLogBatch],
+            1200,
+            busy,
+        ),
+        // Nodes restart during elections.
+        scenario(
+            "interrupted-elections",
+            &[RestartStorm, TransferLeader],
+            &[SlowLog],
+            500,
+            many_ranges,
+        ),
+        // Nodes restart, and leaders are balanced onto them.
+        scenario("crashes", &[Crash], &[], 2000, many_ranges),
+        // The placement leader crashes, and clocks differ.
+        scenario("placement-crashes", &[CrashPlacement], &[], 1500, light_and_skewed),
+        // Single nodes are isolated.
+        scenario("isolations", &[Isolate], &[], 2000, light),
+        // Leadership transfers with late messages and a slow apply.
+        scenario("transfers", &[TransferLeader], &[HoldTransfer, HeldApply], 100, busy),
+        // Splits, with slow logs that are compacted at once.
+        scenario("splits", &[Split], &[SlowLog], 200, busy_with_short_logs),
+        // Merges with a slow apply.
+        scenario("merges", &[Merge], &[HeldApply], 200, light),
+        // Merges, while restarted nodes run consistency checks continuously.
+        scenario("verified-merges", &[Merge, Merge, Crash], &[EagerVerify], 500, light),
+        // Conf changes, of which many stay joint for a while.
+        scenario("conf-changes", &[ChangeMembers], &[LeaveJoint], 200, raw_extras),
+        // Messages reach replicas after their removal.
+        scenario(
+            "late-removals",
+            &[ChangeMembers, ChangeMembers, Hold],
+            &[HeldAck, HeldApply, HoldTransfer, LeaveJoint],
+            150,
+            busy_with_short_logs,
+        ),
+        // Machines return with empty disks.
+        scenario("lost-disks", &[LoseDisk], &[], 500, light),
+        // A node joins, stores are decommissioned, and disks are lost.
+        scenario("store-changes", &[JoinStore, LeaveStore, LoseDisk], &[], 1000, few_writers),
+        // Restored and cloned disks; wrong clocks at start.
+        scenario(
+            "operator-errors",
+            &[RestoreCopy, DuplicateStore, BootWrongClock],
+            &[LeaveLocks],
+            600,
+            with_ttls,
+        ),
+        // Backups and restores, with occasional faults.
+        scenario("backups", &[Split, Split, TransferLeader, Crash], &[], 2000, bank)
+            .with(Workload::Backups),
+        // No faults; feeds follow the bank.
+        scenario("feeds", &[], &[], 1000, bank).with(Workload::Feeds),
+        // Two tenants, with occasional faults.
+        scenario("tenants", &[Crash, Isolate, Split, Merge], &[], 3000, light)
+            .with(Workload::Tenants),
+        // No faults; etcd's segments and pages hold only a few changes.
+        scenario(
+            "etcd-small-pages",
+            &[],
+            &[SmallRanges, SmallJournal, SmallFeedWindow],
+            1000,
+            light,
+        )
+        .with(Workload::Etcd),
+        // Four more workers grant and revoke leases, and responses are lost.
+        scenario("etcd-lease-churn", &[], &[LoseAnswer], 1000, light)
+            .with(Workload::EtcdLeaseChurn),
+    ]
+};
+
+/// Few ranges, exact wall clocks, no log compaction, and one writer of raw keys.
+fn light(plan: &mut Plan) {
+    (plan.ranges, plan.log_entries_max) = (1, 10_000);
+    plan.wall_off_ms.fill(0);
+    let workers = &mut plan.workers;
+    (workers.raw, workers.append, workers.register, workers.bank) = (1, 0, 0, 0);
+    (plan.modes.pessimistic, plan.modes.serializable) = (0, 0);
+}
+
+fn light_and_skewed(plan: &mut Plan) {
+    light(plan);
+    skewed_clocks(plan);
+}
+
+fn busy(plan: &mut Plan) {
+    light(plan);
+    many_swaps(plan);
+}
+
+fn busy_with_short_logs(plan: &mut Plan) {
+    busy(plan);
+    short_logs(plan);
+}
+
+fn many_ranges(plan: &mut Plan) {
+    light(plan);
+    plan.ranges = 8;
+}
+
+fn raw_extras(plan: &mut Plan) {
+    light(plan);
+    (plan.workers.sweep, plan.workers.mortal) = (4, 4);
+}
+
+fn with_ttls(plan: &mut Plan) {
+    few_writers(plan);
+    plan.workers.mortal = 2;
+}
+
+fn bank(plan: &mut Plan) {
+    light(plan);
+    plan.workers.bank = 2;
+}
+
+fn client_go(plan: &mut Plan) {
+    light(plan);
+    plan.workers.client_go = 12;
+}
+
+fn stragglers(plan: &mut Plan) {
+    light(plan);
+    plan.workers.straggler = 24;
+}
 
 fn unchanged(_: &mut Plan) {}
 
@@ -141,6 +328,30 @@ fn skewed_clocks(plan: &mut Plan) {
 }
 
 impl Scenario {
+    const fn with(self, workload: Workload) -> Self {
+        Self { workload, ..self }
+    }
+
+    /// All scenarios.
+    pub fn all() -> impl Iterator<Item = &'static Self> {
+        SCENARIOS.iter().chain(&ETCD_SCENARIOS).chain(NAMED_ONLY)
+    }
+
+    /// The scenario of this name.
+    pub fn named(name: &str) -> Option<&'static Self> {
+        Self::all().find(|scenario| scenario.name == name)
+    }
+
+    /// Its name on the command line.
+    pub fn name(&self) -> &'static str {
+        self.name
+    }
+
+    /// The plan that runs this scenario with `seed`.
+    pub fn plan(&self, seed: u64, duration: Duration) -> Plan {
+        Plan::draw(seed, duration, Theme::Everything, Some(self))
+    }
+
     /// The scenario of `seed`, if it has one.
     pub(super) fn of(seed: u64) -> Option<&'static Self> {
         if let Some(number) = seed.checked_sub(FIRST_ETCD_SCENARIO_SEED) {
@@ -171,6 +382,24 @@ impl Scenario {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_name_selects_the_same_scenario_for_every_seed() {
+        let plan = |name, seed| Scenario::named(name).unwrap().plan(seed, Duration::ZERO);
+        for seed in [1, 20_000, 30_000, 40_000, 50_000, u64::MAX] {
+            let extras = |name| {
+                let it = plan(name, seed);
+                (it.workers.backup, it.workers.feed, it.has_tenants(), it.has_etcd())
+            };
+            assert_eq!(extras("quiet"), (0, 0, false, false));
+            assert_eq!(extras("backups"), (1, 0, false, false));
+            assert_eq!(extras("tenants"), (0, 0, true, false));
+            assert_eq!(extras("etcd-purges"), (0, 0, false, true));
+        }
+        let (named, numbered) = (plan("late-acks", 10_003), Plan::new(10_003, Duration::ZERO));
+        assert_eq!(format!("{named:?}"), format!("{numbered:?}"));
+        assert!(Scenario::all().all(|it| std::ptr::eq(it, Scenario::named(it.name).unwrap())));
+    }
 
     #[test]
     fn a_scenario_has_only_its_own_faults() {

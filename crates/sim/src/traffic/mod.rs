@@ -15,7 +15,7 @@ mod append;
 mod backup;
 mod bank;
 mod delete_range;
-mod etcd;
+pub(crate) mod etcd;
 mod feed;
 mod final_reads;
 mod go;
@@ -48,11 +48,11 @@ use crate::env::network::{CLIENTS, SimNetwork, address};
 use crate::plan::{Modes, Plan};
 use crate::random::Random;
 use crate::recorder::{Invocation, Recorder};
+use crate::report::Found;
 
 pub(crate) use bank::TOTAL as BANK_TOTAL;
 use results::Results;
-pub(crate) use ttl::ExpiryResults;
-use ttl::TtlEntry;
+use ttl::{ExpiryResults, TtlEntry};
 use txn_mode::TxnMode;
 
 /// Longest pause of a worker between two operations.
@@ -166,6 +166,16 @@ impl Shared {
 
     pub(crate) fn enter(&self, phase: Phase) {
         self.phase.store(phase as u8, Ordering::Relaxed);
+    }
+
+    /// The violations that the workers themselves have found so far.
+    pub(crate) fn violations(&self) -> Vec<Found> {
+        let mut found = self.expiry.lock().violations();
+        found.extend_from_slice(self.backups.lock().violations());
+        found.extend_from_slice(self.tenants.lock().violations());
+        found.extend(self.feed.lock().violations());
+        found.extend_from_slice(self.etcd.lock().results.violations());
+        found
     }
 
     /// A runtime for one client, with an exact clock.

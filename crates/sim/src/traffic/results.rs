@@ -26,6 +26,11 @@ impl Results {
         }
     }
 
+    /// The violations so far.
+    pub(super) fn violations(&self) -> &[Found] {
+        &self.violations
+    }
+
     /// Adds the counts to `checked`, and takes the violations.
     pub(crate) fn report(&mut self, checked: &mut BTreeMap<String, u64>) -> Vec<Found> {
         checked.extend(self.counts.iter().map(|(event, count)| ((*event).to_owned(), *count)));

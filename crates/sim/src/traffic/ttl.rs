@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::{Worker, retry};
 use crate::env::clock::true_wall_ms;
 use crate::recorder::now;
+use crate::report::Found;
 
 /// Keys that a worker owns at a time.
 const KEYS: u64 = 4;
@@ -31,7 +32,14 @@ pub(crate) struct ExpiryResults {
     /// Number of key reads checked.
     pub(crate) reads: u64,
     /// The violations found.
-    pub(crate) wrong: Vec<String>,
+    wrong: Vec<String>,
+}
+
+impl ExpiryResults {
+    /// The violations so far.
+    pub(crate) fn violations(&self) -> Vec<Found> {
+        self.wrong.iter().cloned().map(|what| Found { checker: "expiry".into(), what }).collect()
+    }
 }
 
 /// A key with a TTL, and its value.

@@ -1,4 +1,6 @@
 //! End-to-end runs of the simulator's binary, each in its own process.
+//!
+//! The seeds are arbitrary. A test that needs an event runs a scenario that causes it, or sums over several runs.
 
 use std::path::PathBuf;
 use std::process::{Command, Output};
@@ -23,6 +25,14 @@ fn report(args: &[&str]) -> (Value, Option<i32>) {
         panic!("{error}: {}", String::from_utf8_lossy(&output.stderr));
     });
     (report, output.status.code())
+}
+
+/// Runs a scenario, which must have no violation.
+fn clean(scenario: &str, duration: &str, more: &[&str]) -> Value {
+    let args = [&["--seed", "1", "--scenario", scenario, "--duration", duration], more].concat();
+    let (report, code) = report(&args);
+    assert_eq!(code, Some(0), "{args:?}: {}", report["violations"]);
+    report
 }
 
 #[test]
@@ -79,41 +89,28 @@ fn clean_seeds_pass_and_exercise_every_checker() {
     }
 }
 
-/// These seeds have the theme `Stores`.
 #[test]
 fn stores_join_and_leave_and_lose_their_disks() {
-    let reports = ["14", "30", "46"].map(|seed| {
-        let (report, code) = report(&["--seed", seed, "--duration", "40s"]);
-        assert_eq!(code, Some(0), "seed {seed}: {}", report["violations"]);
-        report
-    });
+    let reports = [clean("store-changes", "40s", &[]), clean("lost-disks", "10s", &[])];
     for kind in ["join-store", "leave-store", "lose-disk"] {
         let came = |report: &Value| report["faults"][kind].as_u64().unwrap_or(0);
         assert!(reports.iter().map(came).sum::<u64>() > 0, "no {kind} in any run");
     }
 }
 
-/// These seeds have the theme `OperatorErrors`.
 #[test]
 fn copies_of_disks_and_wrong_clocks_do_no_harm() {
-    let reports = ["12", "28", "44", "60"].map(|seed| {
-        let (report, code) = report(&["--seed", seed, "--duration", "30s"]);
-        assert_eq!(code, Some(0), "seed {seed}: {}", report["violations"]);
-        report
-    });
-    for kind in ["restore-copy", "duplicate-store", "boot-wrong-clock"] {
-        let came = |report: &Value| report["faults"][kind].as_u64().unwrap_or(0);
-        assert!(reports.iter().map(came).sum::<u64>() > 0, "no {kind} in any run");
+    let kinds = ["restore-copy", "duplicate-store", "boot-wrong-clock"];
+    for kind in kinds {
+        let others: Vec<_> = kinds.into_iter().filter(|other| *other != kind).collect();
+        let report = clean("operator-errors", "20s", &["--without", &others.join(",")]);
+        assert!(report["faults"][kind].as_u64() > Some(0), "no {kind} in the run");
     }
 }
 
 #[test]
 fn backups_and_restores_survive_faults() {
-    let reports = ["20000", "20005", "20010"].map(|seed| {
-        let (report, code) = report(&["--seed", seed, "--duration", "20s"]);
-        assert_eq!(code, Some(0), "seed {seed}: {}", report["violations"]);
-        report
-    });
+    let report = clean("backups", "90s", &[]);
     for event in [
         "backups",
         "backups-pruned",
@@ -123,15 +120,13 @@ fn backups_and_restores_survive_faults() {
         "restores-fenced",
         "restores-to-a-time",
     ] {
-        let count = |report: &Value| report["checked"][event].as_u64().unwrap_or(0);
-        assert!(reports.iter().map(count).sum::<u64>() > 0, "no {event} in any run");
+        assert!(report["checked"][event].as_u64() > Some(0), "no {event}: {}", report["checked"]);
     }
 }
 
 #[test]
 fn a_misbehaving_tenant_does_the_other_no_harm() {
-    let (report, code) = report(&["--seed", "40000", "--duration", "20s"]);
-    assert_eq!(code, Some(0), "{}", report["violations"]);
+    let report = clean("tenants", "20s", &[]);
     for event in ["transfers", "reads", "totals", "responses", "refusals", "lies"] {
         let count = report["checked"][format!("tenant-{event}")].as_u64().unwrap_or(0);
         assert!(count > 0, "no tenant-{event}: {}", report["checked"]);
@@ -140,11 +135,8 @@ fn a_misbehaving_tenant_does_the_other_no_harm() {
 
 #[test]
 fn etcd_clients_keep_their_guarantees_under_faults() {
-    let reports = ["50000", "50001", "50007"].map(|seed| {
-        let (report, code) = report(&["--seed", seed, "--duration", "20s"]);
-        assert_eq!(code, Some(0), "seed {seed}: {}", report["violations"]);
-        report
-    });
+    let reports = ["etcd-small-pages", "etcd-deaf-leader", "etcd-missed-revisions"]
+        .map(|scenario| clean(scenario, "20s", &[]));
     let sum = |group: &str, name: String| -> u64 {
         reports.iter().map(|report| report[group][&name].as_u64().unwrap_or(0)).sum()
     };
@@ -165,16 +157,19 @@ fn etcd_clients_keep_their_guarantees_under_faults() {
     }
 }
 
-/// In this seed, a read of an empty namespace stalls until the first segment has split off.
-#[test]
-fn a_stalled_read_does_not_take_its_head_for_lost() {
-    let (report, code) = report(&["--seed", "50209", "--duration", "10s"]);
-    assert_eq!(code, Some(0), "{}", report["violations"]);
-}
-
 #[test]
 fn a_bug_is_found_and_the_exit_code_says_so() {
-    let args = ["run", "--seed", "1", "--duration", "20s", "--bug", "skip-apply"];
+    let args = [
+        "run",
+        "--seed",
+        "1",
+        "--duration",
+        "1s",
+        "--scenario",
+        "quiet",
+        "--bug",
+        "split-not-written",
+    ];
     let output = sim(&[&args[..], &["--without", "split", "--output", "json"]].concat());
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!((output.status.code(), &report["ok"]), (Some(2), &Value::Bool(false)), "{report}");
@@ -188,7 +183,16 @@ fn a_bug_is_found_and_the_exit_code_says_so() {
 
 #[test]
 fn fail_fast_reports_the_same_first_violation_sooner() {
-    let args = ["--seed", "1", "--duration", "10s", "--bug", "members-not-written"];
+    let args = [
+        "--seed",
+        "1",
+        "--duration",
+        "2s",
+        "--scenario",
+        "splits",
+        "--bug",
+        "inspection-is-activity",
+    ];
     let (whole, _) = report(&args);
     let (short, code) = report(&[&args[..], &["--fail-fast"]].concat());
     assert_eq!(code, Some(2), "{short}");
@@ -198,27 +202,44 @@ fn fail_fast_reports_the_same_first_violation_sooner() {
 
 #[test]
 fn mutants_reports_how_many_seeds_each_took() {
-    let bugs = ["--bugs", "skip-apply,no-latches", "--max-seeds", "10", "--duration", "20s"];
+    let bugs = [
+        "--bugs",
+        "inspection-is-activity,split-not-written",
+        "--scenario",
+        "quiet",
+        "--duration",
+        "1s",
+    ];
     let output = sim(&[&["mutants", "--output", "json"], &bugs[..]].concat());
     let mutants: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(output.status.code(), Some(0), "{mutants}");
     let mutants = mutants.as_array().unwrap();
     assert_eq!(mutants.len(), 2);
-    assert!(mutants.iter().all(|mutant| mutant["caught"] == true), "{mutants:?}");
+    assert!(
+        mutants.iter().all(|mutant| mutant["caught"] == true && mutant["seeds"] == 1),
+        "{mutants:?}"
+    );
 }
 
-/// The search starts at the seeds in docs/mutants.md, and goes on if a change to the server has outdated them.
 #[test]
-fn the_model_of_client_go_finds_the_bugs_that_our_client_cannot() {
-    let directory = tempfile::tempdir().unwrap();
-    let table = directory.path().join("mutants.md");
-    std::fs::write(&table, include_str!("../../../../docs/mutants.md")).unwrap();
-    let bugs =
-        "optimistic-unchecked,undetermined-as-abort,async-repeat-falls-back,checked-key-locked";
-    let search = ["--max-seeds", "300", "--duration", "30s", "--table", table.to_str().unwrap()];
-    let output = sim(&[&["mutants", "--bugs", bugs], &search[..]].concat());
+fn checkers_prints_its_seeds_and_the_detection_rates() {
+    let output = sim(&["checkers", "--only", "inspection", "--seeds", "2", "--first-seed", "5"]);
     let printed = String::from_utf8_lossy(&output.stdout);
-    assert!(printed.ends_with("4 of 4 caught\n"), "{printed}");
+    assert_eq!(output.status.code(), Some(0), "{printed}");
+    for part in ["--first-seed 5", "2 of 2  ok", "1 of 1 checkers", "1 of 1 scenarios are clean"] {
+        assert!(printed.contains(part), "{printed}");
+    }
+}
+
+#[test]
+fn until_stops_a_run_and_leaves_its_history_unchecked() {
+    let args =
+        ["--seed", "1", "--scenario", "quiet", "--bug", "expired-shown", "--until", "expiry"];
+    let (report, code) = report(&args);
+    assert_eq!(code, Some(2), "{report}");
+    assert_eq!(report["violations"][0]["checker"], "expiry");
+    assert!(report["simulated_s"].as_f64().unwrap() < 60.0, "{report}");
+    assert!(report["checked"].as_object().unwrap().is_empty(), "{report}");
 }
 
 #[test]
@@ -228,6 +249,9 @@ fn wrong_arguments_say_what_would_be_right() {
         (&["run", "--seeds", "9..3"][..], "must be larger"),
         (&["run", "--seed", "1", "--bug", "none"][..], "lists them"),
         (&["run", "--seed", "1", "--without", "rain"][..], "power-loss"),
+        (&["run", "--seed", "1", "--scenario", "rain"][..], "late-acks"),
+        (&["checkers", "--only", "panic"][..], "durability"),
+        (&["checkers", "--seeds", "0"][..], "--seeds"),
     ] {
         let output = sim(args);
         let text = String::from_utf8_lossy(&output.stderr).into_owned();

@@ -81,3 +81,10 @@ async fn move_leader(session: &mut Session) {
         session.count("etcd-leader-moves");
     }
 }
+
+/// Grants a lease and revokes it at once. Either call fails if a node runs it twice.
+pub(super) async fn grant_and_revoke(session: &mut Session) -> bool {
+    let id = session.unique();
+    session.call(Request::Grant(id, LONG_TTL)).await == Outcome::Done
+        && matches!(session.call(Request::Revoke(id)).await, Outcome::Revoked(_))
+}

@@ -129,3 +129,21 @@ impl Session {
         self.shared.phase() >= Phase::Recovery
     }
 }
+
+/// Starts workers that only grant and revoke leases, on a host of their own.
+pub(crate) fn start_lease_churn(sim: &mut turmoil::Sim<'_>, shared: Arc<Shared>) {
+    const PROCESSES: std::ops::Range<u64> = 4_000..4_004;
+    shared.unrecovered.fetch_add(1, Ordering::Relaxed);
+    sim.client("lease-churn", async move {
+        super::wait_for(&shared, Phase::Load).await;
+        let sessions = PROCESSES.map(|process| Session::new(&shared, process, None));
+        let workers = sessions.map(|mut session| async move {
+            while !(leases::grant_and_revoke(&mut session).await && session.is_calm()) {
+                sleep(session.random.millis(1..10)).await;
+            }
+        });
+        futures::future::join_all(workers).await;
+        shared.unrecovered.fetch_sub(1, Ordering::Relaxed);
+        Ok(())
+    });
+}

@@ -13,7 +13,7 @@ use crate::traffic::Results;
 #[derive(Default)]
 pub(crate) struct Record {
     history: History,
-    pub(super) results: Results,
+    pub(crate) results: Results,
     /// The highest revision in a response to a call.
     pub(super) revision: i64,
     /// The highest acknowledged compaction.

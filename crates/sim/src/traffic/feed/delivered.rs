@@ -123,6 +123,15 @@ impl Delivered {
             }
         }
         checked.extend(self.counts.iter().map(|(event, count)| ((*event).to_owned(), *count)));
-        self.violations.drain(..).map(|what| Found { checker: "feed".to_owned(), what }).collect()
+        self.violations()
+    }
+
+    /// The violations so far.
+    pub(crate) fn violations(&self) -> Vec<Found> {
+        self.violations
+            .iter()
+            .cloned()
+            .map(|what| Found { checker: "feed".to_owned(), what })
+            .collect()
     }
 }

@@ -1,0 +1,92 @@
+//! `checkers`: measures how often each checker finds its mutant.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use anyhow::Context;
+use cribwork_sim::{CheckerProof, Scenario};
+use parking_lot::Mutex;
+
+use super::args::{CheckersArgs, Common};
+use super::runs::{for_each_seed, replay};
+
+/// The share of the seeds on which a checker must find its mutant, percent.
+const DETECTED_PERCENT_MIN: u64 = 80;
+
+pub(crate) fn checkers_command(args: &CheckersArgs) -> anyhow::Result<bool> {
+    let first = args.first_seed.map_or_else(fresh_seed, Ok)?;
+    let seeds = (first, first.checked_add(args.seeds).context("--first-seed is too large")?);
+    println!("{} seeds, from --first-seed {first}", args.seeds);
+    let is_wanted = |checker: &&str| args.only.is_empty() || args.only.contains(checker);
+    let mut scenarios: BTreeMap<&str, Duration> = BTreeMap::new();
+    let (mut passed, mut total) = (0, 0);
+    for proof in CheckerProof::ALL {
+        let until: Vec<_> = proof.checkers.iter().copied().filter(is_wanted).collect();
+        if !until.is_empty() {
+            total += until.len();
+            passed += measure(proof, until, seeds, args.jobs)?;
+            let longest = scenarios.entry(proof.scenario).or_default();
+            *longest = proof.duration.max(*longest);
+        }
+    }
+    for (checker, why) in CheckerProof::UNPROVED.iter().filter(|(checker, _)| is_wanted(checker)) {
+        println!("{checker:<20} no mutant: {why}");
+    }
+    let mut clean = 0;
+    for (scenario, duration) in &scenarios {
+        clean += usize::from(is_clean(first, &options(scenario, *duration)?));
+    }
+    println!("{passed} of {total} checkers find their mutants");
+    println!("{clean} of {} scenarios are clean without a mutant", scenarios.len());
+    Ok(passed == total && clean == scenarios.len())
+}
+
+/// A seed from the clock, because `getrandom` returns the same numbers in every process of this program.
+fn fresh_seed() -> anyhow::Result<u64> {
+    Ok(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64)
+}
+
+fn options(scenario: &str, duration: Duration) -> anyhow::Result<Common> {
+    let scenario = Scenario::named(scenario).with_context(|| format!("no scenario {scenario}"))?;
+    Ok(Common { scenario: Some(scenario), ..Common::new(duration) })
+}
+
+/// Prints the detection rate of each checker in `until`. Returns how many of them pass.
+fn measure(
+    proof: &CheckerProof,
+    until: Vec<&'static str>,
+    seeds: (u64, u64),
+    jobs: usize,
+) -> anyhow::Result<usize> {
+    let common = Common { bug: Some(proof.bug), until, ..options(proof.scenario, proof.duration)? };
+    let reports = Mutex::new(Vec::new());
+    for_each_seed(seeds, jobs, &common, |report| {
+        reports.lock().push(report.clone());
+        Ok(())
+    });
+    let (reports, count, mut passed) = (reports.into_inner(), seeds.1 - seeds.0, 0);
+    for checker in &common.until {
+        let (hits, misses): (Vec<_>, Vec<_>) =
+            reports.iter().partition(|report| CheckerProof::is_detected(checker, report));
+        let (hits, bug, scenario) = (hits.len() as u64, proof.bug.name(), proof.scenario);
+        let passes = hits * 100 >= count * DETECTED_PERCENT_MIN;
+        let verdict = if passes { "ok" } else { "FAILED" };
+        println!("{checker:<20} {hits:>3} of {count}  {verdict:<6}  {bug} in {scenario}");
+        for miss in misses {
+            let instead = miss.violations.first().map_or("nothing", |found| &found.checker);
+            eprintln!("{}  # missed by {checker}; found {instead}", replay(miss.seed, &common)?);
+        }
+        passed += usize::from(passes);
+    }
+    Ok(passed)
+}
+
+/// Runs `seed`, and prints its violation if it has one.
+fn is_clean(seed: u64, common: &Common) -> bool {
+    for_each_seed((seed, seed + 1), 1, common, |report| {
+        if let Some(worst) = report.worst() {
+            println!("{}  # {worst}", replay(seed, common)?);
+        }
+        Ok(())
+    })
+}
