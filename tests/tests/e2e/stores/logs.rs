@@ -56,7 +56,11 @@ fn the_demo_logs_no_warning() {
 fn a_crash_is_one_warning_on_each_other_node() {
     let mut cluster = Cluster::with_ranges(3, 6);
     wait_healthy(&cluster);
-    assert!(cluster.led_by(2) > 0);
+    // On a busy machine, the first elections may leave a store without leaders until they are balanced.
+    wait_until("store 2 leads a range", LIMIT, || match cluster.led_by(2) {
+        0 => Err("it leads none".to_owned()),
+        _ => Ok(()),
+    });
     cluster.node(1).kill9();
     wait_for_line(&mut cluster, "took over ");
     for number in [0, 2] {
