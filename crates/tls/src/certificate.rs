@@ -3,7 +3,8 @@
 use std::net::IpAddr;
 use std::time::{Duration, UNIX_EPOCH};
 
-use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
+use x509_parser::asn1_rs::Tag;
+use x509_parser::prelude::{FromDer, GeneralName, X509Certificate, X509Name, X509Version};
 
 use crate::TlsError;
 
@@ -62,14 +63,18 @@ impl CertificateInfo {
         };
         let (_, parsed) = X509Certificate::from_der(der).map_err(|error| invalid(&error))?;
         let name = match parsed.subject().iter_common_name().collect::<Vec<_>>()[..] {
-            [] => "",
-            [name] => name.as_str().map_err(|error| invalid(&error))?,
+            // An authority's name is only shown. No handshake accepts one, or version 1, as a client's certificate.
+            _ if parsed.is_ca() || parsed.version() == X509Version::V1 => {
+                authority_name(parsed.subject()).unwrap_or_default()
+            }
+            [] => String::new(),
+            [name] => name.as_str().map_err(|error| invalid(&error))?.to_owned(),
             _ => return Err(invalid(&"it has several common names")),
         };
         let names = parsed.subject_alternative_name().map_err(|error| invalid(&error))?;
         let names = names.iter().flat_map(|extension| &extension.value.general_names);
         Ok(Self {
-            name: name.to_owned(),
+            name,
             issuer: parsed.issuer().to_string(),
             serial: parsed.serial.to_str_radix(16),
             not_before: parsed.validity().not_before.timestamp(),
@@ -81,10 +86,30 @@ impl CertificateInfo {
 
     /// The end of its validity in RFC 3339.
     pub fn expiry(&self) -> String {
-        const YEAR_10000: i64 = 253_402_300_800;
-        let seconds = self.not_after.clamp(0, YEAR_10000 - 1).unsigned_abs();
-        humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds)).to_string()
+        rfc3339(self.not_after)
     }
+}
+
+pub(crate) fn rfc3339(unix_s: i64) -> String {
+    const YEAR_10000: i64 = 253_402_300_800;
+    let seconds = unix_s.clamp(0, YEAR_10000 - 1).unsigned_abs();
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds)).to_string()
+}
+
+/// The last common name in `subject`, in whichever string type.
+pub(crate) fn authority_name(subject: &X509Name<'_>) -> Option<String> {
+    let value = subject.iter_common_name().last()?.attr_value();
+    let bytes_per_character = match value.tag() {
+        Tag::T61String => 1,
+        Tag::BmpString => 2,
+        Tag::UniversalString => 4,
+        _ => return Some(String::from_utf8_lossy(value.data).into_owned()),
+    };
+    let character = |bytes: &[u8]| {
+        let code = bytes.iter().fold(0, |code, byte| code << 8 | u32::from(*byte));
+        char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER)
+    };
+    Some(value.data.chunks(bytes_per_character).map(character).collect())
 }
 
 fn host(name: &GeneralName<'_>) -> Option<String> {

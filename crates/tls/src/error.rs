@@ -42,6 +42,9 @@ pub enum TlsError {
     /// An argument, a certificate or a handshake is invalid in another way.
     #[error("{0}")]
     Invalid(String),
+    /// An authority cannot issue a certificate that verifies.
+    #[error("{0}")]
+    Authority(String),
 }
 
 impl TlsError {
@@ -122,6 +125,7 @@ impl CodedError for TlsError {
             Self::WrongName(_) => "CW-TLS-WRONG-NAME",
             Self::Plaintext => "CW-TLS-PLAINTEXT",
             Self::Invalid(_) => "CW-TLS-INVALID",
+            Self::Authority(_) => "CW-TLS-AUTHORITY",
         }
     }
 
@@ -147,6 +151,9 @@ impl CodedError for TlsError {
             }
             Self::WrongName(_) => {
                 "a node's certificate needs the common name node, and must list the host that is dialled: see `cribwork cert node`"
+            }
+            Self::Authority(_) => {
+                "nothing was written; use an authority that is valid now and whose constraints allow this certificate"
             }
             Self::Plaintext => "connect without --certs-dir, or restart the node with it",
             Self::Invalid(_) => {

@@ -63,7 +63,7 @@ impl Paths {
 }
 
 /// Reads a text file, without the byte order mark that some editors add.
-pub(crate) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
+fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     let mut bytes = Vec::new();
     std::fs::File::open(path)
         .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
@@ -100,20 +100,30 @@ pub fn read_certificates(path: &Path) -> Result<Vec<CertificateInfo>, TlsError> 
 }
 
 pub(crate) fn read_roots(path: &Path) -> Result<Arc<RootCertStore>, TlsError> {
+    roots_of(path, read_chain(path)?)
+}
+
+/// Trusts `certificates`, which are from the file `path`.
+pub(crate) fn roots_of(
+    path: &Path,
+    certificates: impl IntoIterator<Item = CertificateDer<'static>>,
+) -> Result<Arc<RootCertStore>, TlsError> {
     let mut roots = RootCertStore::empty();
-    for certificate in read_chain(path)? {
+    for certificate in certificates {
         roots.add(certificate).map_err(|error| TlsError::file(path, error))?;
     }
     Ok(Arc::new(roots))
 }
 
+pub(crate) fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+    // The parser's own error could quote the key.
+    let no_key = |_| TlsError::file(path, "it holds no unencrypted private key in PEM");
+    PrivateKeyDer::from_pem_slice(&read(path)?).map_err(no_key)
+}
+
 /// Reads a certificate chain and its key, and checks that they belong together.
 pub(crate) fn read_pair(certificate: &Path, key: &Path) -> Result<Arc<CertifiedKey>, TlsError> {
-    let chain = read_chain(certificate)?;
-    // The parser's own error could quote the key.
-    let no_key = |_| TlsError::file(key, "it holds no unencrypted private key in PEM");
-    let private = PrivateKeyDer::from_pem_slice(&read(key)?).map_err(no_key)?;
-    match CertifiedKey::from_der(chain, private, &provider()) {
+    match CertifiedKey::from_der(read_chain(certificate)?, read_key(key)?, &provider()) {
         Ok(pair) => Ok(Arc::new(pair)),
         Err(rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => {
             let (key, certificate) = (key.display(), certificate.display());

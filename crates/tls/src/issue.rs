@@ -1,20 +1,20 @@
 //! Creates authorities and certificates: X.509 version 3, with ECDSA P-256 keys in PKCS#8.
-//! No function overwrites a key.
+//! A certificate is verified before it is written, and no function destroys a key.
 
 use std::fs::{DirBuilder, OpenOptions};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
+    KeyPair, KeyUsagePurpose,
 };
-use x509_parser::prelude::{FromDer, X509Certificate};
 
+use crate::authority::{Authority, Key};
 use crate::client::server_name;
-use crate::files::{provider, read, read_chain};
+use crate::files::provider;
 use crate::{ANONYMOUS, NODE, Paths, TlsError};
 
 /// A certificate is valid from this long before it is issued, for machines whose clocks are behind.
@@ -66,10 +66,10 @@ fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), TlsError> {
     })
 }
 
-/// Replaces a certificate in one step, because a node may reload it at any time.
-fn replace(path: &Path, text: &str) -> Result<(), TlsError> {
+/// Replaces a file in one step, because a node may reload it at any time.
+fn replace(path: &Path, text: &str, mode: u32) -> Result<(), TlsError> {
     let temporary = path.with_extension(format!("{}.new", hex::encode(random::<4>()?)));
-    write_new(&temporary, text, 0o644)?;
+    write_new(&temporary, text, mode)?;
     std::fs::rename(&temporary, path).map_err(|error| TlsError::file(path, error))
 }
 
@@ -78,11 +78,6 @@ fn check_absent<'p>(paths: impl IntoIterator<Item = &'p PathBuf>) -> Result<(), 
         Some(path) => Err(TlsError::Exists(path.clone())),
         None => Ok(()),
     }
-}
-
-fn read_key(path: &Path) -> Result<KeyPair, TlsError> {
-    let key = KeyPair::from_pem(&String::from_utf8_lossy(&read(path)?));
-    key.map_err(|_| TlsError::file(path, "it holds no unencrypted PKCS#8 key in PEM"))
 }
 
 /// Creates `directory` with both authorities, and returns the files.
@@ -109,51 +104,77 @@ pub fn authorities(directory: &Path, terms: Terms) -> Result<Vec<PathBuf>, TlsEr
     Ok(files.into())
 }
 
-/// The authority in `path` whose key lies beside that file. During a rotation the file holds several.
-fn issuer(path: &Path) -> Result<Issuer<'static, KeyPair>, TlsError> {
-    let (chain, key_path) = (read_chain(path)?, path.with_extension("key"));
-    let key = read_key(&key_path)?;
-    let has_key = |der: &[u8]| {
-        X509Certificate::from_der(der)
-            .is_ok_and(|(_, it)| *it.public_key().subject_public_key.data == *key.der_bytes())
-    };
-    let Some(certificate) = chain.iter().find(|der| has_key(der)) else {
-        let (key, path) = (key_path.display(), path.display());
-        return Err(TlsError::KeyMismatch(format!("{key} is the key of no authority in {path}")));
-    };
-    Issuer::from_ca_cert_der(certificate, key).map_err(|error| TlsError::file(path, error))
+/// Which key a certificate gets.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum KeyChoice {
+    /// A new one, where there is none yet.
+    First,
+    Existing,
+    /// A new one, in place of the existing one.
+    Replacement,
 }
 
+impl KeyChoice {
+    fn of(terms: Terms) -> Self {
+        if terms.renew { Self::Existing } else { Self::First }
+    }
+}
+
+/// Issues the certificate of `name`, which is a node's if it has `hosts`.
 fn sign(
-    mut params: CertificateParams,
-    authority: &Path,
     paths: &Paths,
-    renew: bool,
+    name: &str,
+    hosts: &[String],
+    terms: Terms,
+    choice: KeyChoice,
 ) -> Result<Vec<PathBuf>, TlsError> {
-    let path = paths.certificate.as_ref().ok_or_else(|| invalid("no certificate file is named"))?;
-    let issuer = issuer(authority)?;
-    let key = match renew {
-        true => read_key(&paths.key)?,
-        false => check_absent([&paths.key, path]).and(KeyPair::generate().map_err(invalid))?,
-    };
+    let mut params = params(name, hosts.to_vec(), terms)?;
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages.extend(hosts.first().map(|_| ExtendedKeyUsagePurpose::ServerAuth));
     params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
-    params.use_authority_key_identifier_extension = true;
-    let certificate = params.signed_by(&key, &issuer).map_err(invalid)?.pem();
-    if renew {
-        return replace(path, &certificate).map(|()| vec![path.clone()]);
+    let path = paths.certificate.as_ref().ok_or_else(|| invalid("no certificate file is named"))?;
+    let authority = Authority::read(if hosts.is_empty() { &paths.users_ca } else { &paths.ca })?;
+    let now_s = terms.now.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs() as i64);
+    match choice {
+        KeyChoice::Existing => {
+            let certificate = authority.issue(params, &Key::read(&paths.key)?, hosts, now_s)?;
+            return replace(path, &certificate, 0o644).map(|()| vec![path.clone()]);
+        }
+        KeyChoice::First => check_absent([&paths.key, path])?,
+        KeyChoice::Replacement => {}
     }
-    write_new(&paths.key, &key.serialize_pem(), 0o600)?;
-    write_new(path, &certificate, 0o644)?;
-    Ok(vec![paths.key.clone(), path.clone()])
+    let key = KeyPair::generate().map_err(invalid)?;
+    let certificate = authority.issue(params, &key, hosts, now_s)?;
+    let mut written = vec![paths.key.clone(), path.clone()];
+    if choice == KeyChoice::First {
+        write_new(&paths.key, &key.serialize_pem(), 0o600)?;
+        write_new(path, &certificate, 0o644)?;
+    } else {
+        written.extend(keep_old_key(&paths.key)?);
+        // The key goes first: after a crash in between, the old certificate still says that it needs a new one.
+        replace(&paths.key, &key.serialize_pem(), 0o600)?;
+        replace(path, &certificate, 0o644)?;
+    }
+    Ok(written)
 }
 
-/// Issues a node's certificate for `hosts`, and returns the files that it wrote.
-///
-/// # Errors
-/// [`TlsError::Exists`] unless it renews; [`TlsError::File`] without the authority or its key.
-pub fn node(paths: &Paths, hosts: &[String], terms: Terms) -> Result<Vec<PathBuf>, TlsError> {
+/// Copies the key at `path` to a new file beside it, and returns that file; `None` if there is no key.
+fn keep_old_key(path: &Path) -> Result<Option<PathBuf>, TlsError> {
+    let text = match std::fs::read_to_string(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        text => text.map_err(|error| TlsError::file(path, format!("cannot read it: {error}")))?,
+    };
+    let copy = path.with_extension(format!("{}.old", hex::encode(random::<4>()?)));
+    write_new(&copy, &text, 0o600).map(|()| Some(copy))
+}
+
+fn sign_node(
+    paths: &Paths,
+    hosts: &[String],
+    terms: Terms,
+    choice: KeyChoice,
+) -> Result<Vec<PathBuf>, TlsError> {
     let checked = |host: &String| match host.strip_prefix("*.") {
         Some(domain) => server_name(domain).map(|_| host.clone()),
         None => server_name(host).map(|name| name.to_str().into_owned()),
@@ -162,9 +183,28 @@ pub fn node(paths: &Paths, hosts: &[String], terms: Terms) -> Result<Vec<PathBuf
     if hosts.is_empty() {
         return Err(invalid("a node's certificate needs at least one host"));
     }
-    let mut params = params(NODE, hosts, terms)?;
-    params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
-    sign(params, &paths.ca, paths, terms.renew)
+    sign(paths, NODE, &hosts, terms, choice)
+}
+
+fn sign_user(
+    paths: &Paths,
+    name: &str,
+    terms: Terms,
+    choice: KeyChoice,
+) -> Result<Vec<PathBuf>, TlsError> {
+    if [NODE, ANONYMOUS].contains(&name) {
+        return Err(invalid(format!("the name {name} is reserved")));
+    }
+    sign(paths, name, &[], terms, choice)
+}
+
+/// Issues a node's certificate for `hosts`, and returns the files that it wrote.
+///
+/// # Errors
+/// [`TlsError::Exists`] unless it renews; [`TlsError::File`] without the authority or its key;
+/// [`TlsError::Authority`] if the certificate would not verify. Nothing is written then.
+pub fn node(paths: &Paths, hosts: &[String], terms: Terms) -> Result<Vec<PathBuf>, TlsError> {
+    sign_node(paths, hosts, terms, KeyChoice::of(terms))
 }
 
 /// Issues the certificate of the user `name`, and returns the files that it wrote.
@@ -172,8 +212,31 @@ pub fn node(paths: &Paths, hosts: &[String], terms: Terms) -> Result<Vec<PathBuf
 /// # Errors
 /// As [`node`]; [`TlsError::Invalid`] for a reserved name.
 pub fn user(paths: &Paths, name: &str, terms: Terms) -> Result<Vec<PathBuf>, TlsError> {
-    if [NODE, ANONYMOUS].contains(&name) {
-        return Err(invalid(format!("the name {name} is reserved")));
-    }
-    sign(params(name, Vec::new(), terms)?, &paths.users_ca, paths, terms.renew)
+    sign_user(paths, name, terms, KeyChoice::of(terms))
+}
+
+/// Replaces a node's certificate and key. The old key stays in a file beside the new one.
+///
+/// # Errors
+/// As [`node`].
+#[doc(hidden)]
+pub fn node_with_new_key(
+    paths: &Paths,
+    hosts: &[String],
+    terms: Terms,
+) -> Result<Vec<PathBuf>, TlsError> {
+    sign_node(paths, hosts, terms, KeyChoice::Replacement)
+}
+
+/// Replaces a user's certificate and key. The old key stays in a file beside the new one.
+///
+/// # Errors
+/// As [`user`].
+#[doc(hidden)]
+pub fn user_with_new_key(
+    paths: &Paths,
+    name: &str,
+    terms: Terms,
+) -> Result<Vec<PathBuf>, TlsError> {
+    sign_user(paths, name, terms, KeyChoice::Replacement)
 }

@@ -8,15 +8,19 @@
 //! - `error`: [`TlsError`], which says what is wrong and what to do.
 //! - `certificate`: the fields of a certificate.
 //! - `files`: the names of the files, and reading them.
-//! - `verify`: decides whether a certificate is a node's, a user's or neither.
+//! - `chain`: when a chain expires, and whether the users' authority can issue a node's certificate.
 //! - `client`: [`ClientTls`], the connecting side.
+//! - `verify`: decides whether a certificate is a node's, a user's or neither.
 //! - `node`: [`NodeTls`], a node's certificates for both sides.
-//! - `issue`: creates authorities and certificates (feature `issue`).
+//! - `authority`, `issue`: sign and verify new certificates, and write their files (feature `issue`).
 
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests unwrap and run on real time"))]
 
+#[cfg(any(test, feature = "issue"))]
+mod authority;
 mod certificate;
+mod chain;
 mod client;
 mod error;
 mod files;
@@ -30,6 +34,8 @@ mod tests;
 mod verify;
 
 pub use certificate::{ANONYMOUS, CertificateInfo, NODE, ROOT, check_user_name};
+#[doc(hidden)]
+pub use chain::{Expiry, SHARED_AUTHORITY_HINT, read_expiries, read_shared_authority};
 pub use client::{ClientTls, Dialed, connect_channel};
 pub use error::TlsError;
 pub use files::{Paths, read_certificates};

@@ -1,25 +1,25 @@
 //! A node's certificates, with which it accepts and opens connections.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::ServerCertVerifier;
+use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{RootCertStore, ServerConfig};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use crate::client::server_name;
-use crate::files::{provider, read_pair, read_roots};
-use crate::verify::Verifier;
+use crate::chain::{Expiry, Link, expiry, first_to_expire, shared_authority};
+use crate::files::{provider, read_chain, read_pair, roots_of};
+use crate::verify::{Verifier, check_server};
 use crate::{CertificateInfo, ClientTls, NODE, Paths, Revoked, TlsError};
 
 /// Bytes that are read from a client after its handshake has failed.
 const LINGER_BYTES_MAX: u64 = 64 << 10;
+/// Certificates of a client's chain that are searched for its expiry.
+const PEER_LINKS_MAX: usize = 16;
 
 /// The protocol inside TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +37,9 @@ pub enum Protocol {
 pub struct PeerCertificate {
     /// What it says.
     pub info: CertificateInfo,
+    /// When its chain expires.
+    #[doc(hidden)]
+    pub expiry: Expiry,
     chain: Vec<CertificateDer<'static>>,
 }
 
@@ -48,8 +51,12 @@ pub struct NodeTls {
     client: ClientTls,
     verifier: Arc<Verifier>,
     pair: Arc<CertifiedKey>,
-    roots: [Arc<RootCertStore>; 2],
+    node_authorities: Vec<Link>,
+    user_authorities: Vec<Link>,
     own: CertificateInfo,
+    expiry: Expiry,
+    /// Set at the start, or later if only a client's intermediates connect the two authorities.
+    shared_authority: OnceLock<String>,
 }
 
 impl NodeTls {
@@ -61,7 +68,10 @@ impl NodeTls {
     pub fn load(paths: &Paths, host: Option<&str>, revoked: Revoked) -> Result<Self, TlsError> {
         let missing = || TlsError::Invalid("a node needs a certificate".to_owned());
         let path = paths.certificate.as_deref().ok_or_else(missing)?;
-        let (nodes, users) = (read_roots(&paths.ca)?, read_roots(&paths.users_ca)?);
+        let (nodes, users) = (read_chain(&paths.ca)?, read_chain(&paths.users_ca)?);
+        let (node_authorities, user_authorities) =
+            (Link::parse_all(&nodes), Link::parse_all(&users));
+        let (nodes, users) = (roots_of(&paths.ca, nodes)?, roots_of(&paths.users_ca, users)?);
         let (pair, subject) = (read_pair(path, &paths.key)?, path.display().to_string());
         let own = CertificateInfo::parse(&pair.cert[0]).map_err(|it| TlsError::file(path, it))?;
         if own.name != NODE {
@@ -70,23 +80,24 @@ impl NodeTls {
         }
         let no_host = || TlsError::WrongName(format!("{subject} lists no host"));
         let listed = own.hosts.first().map(|host| host.replace('*', "any"));
-        let name = server_name(host.or(listed.as_deref()).ok_or_else(no_host)?)?;
-        WebPkiServerVerifier::builder_with_provider(nodes.clone(), provider())
-            .build()
-            .map_err(|error| TlsError::Invalid(error.to_string()))?
-            .verify_server_cert(&pair.cert[0], &pair.cert[1..], &name, &[], UnixTime::now())
-            .map_err(|error| TlsError::of_rustls(&subject, &error))?;
-        let verifier = Arc::new(Verifier::new(nodes.clone(), users.clone(), revoked)?);
+        let host = host.or(listed.as_deref()).ok_or_else(no_host)?;
+        check_server(&subject, &pair.cert, &nodes, host, UnixTime::now())?;
+        let verifier = Arc::new(Verifier::new(nodes.clone(), users, revoked)?);
         verifier.check(&subject, &pair.cert)?;
+        let links = Link::parse_all(&pair.cert);
+        let shared = shared_authority(&node_authorities, &user_authorities, &links);
         Ok(Self {
             grpc: server_config(&verifier, &pair, &["h2"])?,
             http: server_config(&verifier, &pair, &["http/1.1"])?,
             any: server_config(&verifier, &pair, &["h2", "http/1.1"])?,
-            client: ClientTls::new(nodes.clone(), Some(pair.clone()))?,
+            client: ClientTls::new(nodes, Some(pair.clone()))?,
             verifier,
             pair,
-            roots: [nodes, users],
             own,
+            expiry: expiry(&links[0], &links[1..], &node_authorities),
+            shared_authority: shared.map(OnceLock::from).unwrap_or_default(),
+            node_authorities,
+            user_authorities,
         })
     }
 
@@ -95,10 +106,29 @@ impl NodeTls {
         &self.own
     }
 
+    /// When the node's chain expires.
+    #[doc(hidden)]
+    pub fn expiry(&self) -> &Expiry {
+        &self.expiry
+    }
+
+    /// When the first authority of users expires.
+    #[doc(hidden)]
+    pub fn users_expiry(&self) -> Option<Expiry> {
+        first_to_expire(&self.user_authorities)
+    }
+
+    /// Says why the users' authority can issue a node's certificate; `None` if it is not known to.
+    #[doc(hidden)]
+    pub fn shared_authority(&self) -> Option<&str> {
+        self.shared_authority.get().map(String::as_str)
+    }
+
     /// True if both have the same certificates and authorities.
     pub fn is_same(&self, other: &Self) -> bool {
-        let mut roots = self.roots.iter().zip(&other.roots);
-        self.pair.cert == other.pair.cert && roots.all(|(ours, theirs)| ours.roots == theirs.roots)
+        self.pair.cert == other.pair.cert
+            && self.node_authorities == other.node_authorities
+            && self.user_authorities == other.user_authorities
     }
 
     /// The node's side when it connects to another node.
@@ -131,8 +161,26 @@ impl NodeTls {
         };
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
         let info = chain.first().map(|der| CertificateInfo::parse(der)).transpose();
-        let peer = info.map_err(io::Error::other)?.map(|info| PeerCertificate { info, chain });
+        let peer = info.map_err(io::Error::other)?.map(|info| self.describe(info, chain));
         Ok((stream, peer))
+    }
+
+    /// Describes a client's verified `chain`, whose first certificate says `info`.
+    fn describe(
+        &self,
+        info: CertificateInfo,
+        chain: Vec<CertificateDer<'static>>,
+    ) -> PeerCertificate {
+        let (nodes, users) = (&self.node_authorities, &self.user_authorities);
+        let links = Link::parse_all(&chain[..chain.len().min(PEER_LINKS_MAX)]);
+        if links.len() > 1
+            && self.shared_authority.get().is_none()
+            && let Some(why) = shared_authority(nodes, users, &links[1..])
+        {
+            self.shared_authority.get_or_init(|| why);
+        }
+        let authorities = if info.name == NODE { nodes } else { users };
+        PeerCertificate { expiry: expiry(&links[0], &links[1..], authorities), info, chain }
     }
 
     /// Verifies the certificate of an open connection again.

@@ -1,5 +1,7 @@
 //! Tests of issuing, of loading a node's files, and of handshakes on the loopback interface.
 
+mod chains;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};

@@ -4,7 +4,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use rustls::client::danger::HandshakeSignatureValid;
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -13,6 +14,7 @@ use rustls::{
     SignatureScheme,
 };
 
+use crate::client::server_name;
 use crate::files::{provider, read_pair, read_roots};
 use crate::{CertificateInfo, NODE, Paths, TlsError};
 
@@ -31,9 +33,25 @@ impl fmt::Debug for Verifier {
     }
 }
 
-fn of_roots(roots: Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
+pub(crate) fn of_roots(roots: Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
     let built = WebPkiClientVerifier::builder_with_provider(roots, provider()).build();
     built.map_err(|error| TlsError::Invalid(error.to_string()))
+}
+
+/// Verifies `chain` as a client that dials `host` would. `subject` names it in the error.
+pub(crate) fn check_server(
+    subject: &str,
+    chain: &[CertificateDer<'_>],
+    roots: &Arc<RootCertStore>,
+    host: &str,
+    now: UnixTime,
+) -> Result<(), TlsError> {
+    WebPkiServerVerifier::builder_with_provider(roots.clone(), provider())
+        .build()
+        .map_err(|error| TlsError::Invalid(error.to_string()))?
+        .verify_server_cert(&chain[0], &chain[1..], &server_name(host)?, &[], now)
+        .map(drop)
+        .map_err(|error| TlsError::of_rustls(subject, &error))
 }
 
 impl Verifier {

@@ -11,7 +11,7 @@ use crate::args::parse;
 pub(super) const CERT_HELP: &str = "\
 There are two authorities: ca.crt signs nodes, and users-ca.crt signs users. A node needs both, with node.crt and
 node.key. A client needs ca.crt, user.NAME.crt and user.NAME.key. Keep ca.key and users-ca.key off the nodes. No command
-overwrites a key.
+destroys a key, and each certificate is verified before it is written.
 
 Examples:
   cribwork cert init --certs-dir certs
@@ -102,6 +102,8 @@ pub(crate) enum Cert {
         revoked: bool,
     },
     /// Check that the certificates in --certs-dir are valid, trusted, and match their keys
+    ///
+    /// Also warns of one that expires within 14 days, and of a users' authority that can issue a node's certificate.
     Check {
         /// Also check that the node's certificate covers this host
         #[arg(long)]
@@ -116,9 +118,13 @@ pub(crate) struct Validity {
     /// How long it is valid
     #[arg(long, default_value = "1y", value_parser = parse::duration)]
     pub(crate) lifetime: Duration,
-    /// Keep the existing key, and replace its certificate; the old one stays valid until it expires
+    /// Replace the certificate, which stays valid until it expires. Keeps the key, unless the certificate was revoked
+    /// with this --certs-dir, or by the cluster that --endpoints names
     #[arg(long)]
     pub(crate) renew: bool,
+    /// With --renew, make a new key in any case
+    #[arg(long, requires = "renew")]
+    pub(crate) new_key: bool,
 }
 
 #[derive(Debug, Args)]

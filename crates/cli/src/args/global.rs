@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, FromArgMatches, ValueEnum};
 use cribwork_server::{Config, LogFormat};
 
@@ -21,6 +22,8 @@ pub(crate) struct Global {
     pub(crate) endpoints: Vec<String>,
     /// Why the endpoints could not be parsed. Only commands that use them fail with this error.
     pub(crate) endpoints_error: Option<String>,
+    /// The endpoints come from the flag or the environment, and not from the default.
+    pub(crate) names_endpoints: bool,
     pub(crate) timeout: Option<Duration>,
     pub(crate) output: Format,
     pub(crate) log_level: Option<String>,
@@ -85,6 +88,7 @@ impl FromArgMatches for Global {
         Ok(Self {
             endpoints,
             endpoints_error,
+            names_endpoints: matches.value_source("endpoints") != Some(ValueSource::DefaultValue),
             timeout,
             output,
             log_level,

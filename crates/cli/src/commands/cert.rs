@@ -1,20 +1,23 @@
-//! `cert`. This file issues certificates; `files` inspects them, and `cluster` needs a running cluster.
+//! `cert`. This file issues certificates; `renewal` decides whether they keep their keys, `files` inspects them, and
+//! `cluster` needs a running cluster.
 
 mod cluster;
 mod files;
+mod renewal;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use cribwork_tls::NODE;
 use cribwork_tls::issue::{self, Terms};
+use cribwork_tls::{NODE, Paths, read_expiries};
+use cribwork_types::mutant;
 use serde::Serialize;
 
 use crate::args::{Cert, Validity};
 use crate::context::Context;
 use crate::context::deadline::{Kind, within};
 use crate::output::failure::Failure;
-use crate::output::{print, table};
+use crate::output::{print, table, warn};
 
 #[derive(Serialize)]
 struct Written {
@@ -35,18 +38,46 @@ pub(crate) async fn cert(context: &Context, command: Cert) -> Result<(), Failure
         Cert::Check { host } => return files::check(context, directory(context)?, host.as_deref()),
         Cert::Init { lifetime } => issue::authorities(
             directory(context)?,
-            terms(context, Validity { lifetime, renew: false }),
+            terms(context, Validity { lifetime, renew: false, new_key: false }),
         )?,
         Cert::Node { hosts, validity } => {
             directory(context)?;
-            issue::node(&files.named(NODE)?, &hosts, terms(context, validity))?
+            let paths = files.named(NODE)?;
+            let written = match replaces_key(context, &paths, validity).await {
+                true => issue::node_with_new_key(&paths, &hosts, terms(context, validity))?,
+                false => issue::node(&paths, &hosts, terms(context, validity))?,
+            };
+            warn_of_early_expiry(context, &paths, &paths.ca);
+            written
         }
         Cert::User { name, validity } => {
             directory(context)?;
-            issue::user(&files.named(&name)?, &name, terms(context, validity))?
+            let paths = files.named(&name)?;
+            let written = match replaces_key(context, &paths, validity).await {
+                true => issue::user_with_new_key(&paths, &name, terms(context, validity))?,
+                false => issue::user(&paths, &name, terms(context, validity))?,
+            };
+            warn_of_early_expiry(context, &paths, &paths.users_ca);
+            written
         }
     };
     print_written(context, &written)
+}
+
+async fn replaces_key(context: &Context, paths: &Paths, validity: Validity) -> bool {
+    let checks = validity.renew && !mutant!("tls-renews-revoked-key");
+    validity.new_key || checks && renewal::needs_new_key(context, paths).await
+}
+
+/// Warns if the new certificate of `paths` outlives one of its `authorities`.
+fn warn_of_early_expiry(context: &Context, paths: &Paths, authorities: &Path) {
+    let expiries = paths.certificate.as_deref().and_then(|it| read_expiries(it, authorities).ok());
+    if let Some([expiry, ..]) = expiries.as_deref()
+        && let Some(authority) = &expiry.authority
+    {
+        let date = expiry.date();
+        warn(&context.global, &format!("it expires at {date}, with its authority {authority:?}"));
+    }
 }
 
 fn directory(context: &Context) -> Result<&Path, Failure> {
@@ -54,7 +85,7 @@ fn directory(context: &Context) -> Result<&Path, Failure> {
     context.global.certificates.certs_dir.as_deref().ok_or_else(missing)
 }
 
-fn terms(context: &Context, Validity { lifetime, renew }: Validity) -> Terms {
+fn terms(context: &Context, Validity { lifetime, renew, .. }: Validity) -> Terms {
     Terms { now: UNIX_EPOCH + Duration::from_millis(context.runtime.wall_ms()), lifetime, renew }
 }
 
@@ -65,4 +96,44 @@ fn print_written(context: &Context, paths: &[PathBuf]) -> Result<(), Failure> {
         rows.add_rows(it.written.iter().map(|path| [path]));
         rows
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use clap::Parser;
+    use cribwork_server::TokioRuntime;
+    use cribwork_tls::read_certificates;
+
+    use super::*;
+    use crate::args::{Cli, Command};
+
+    /// Runs `cert` with `args` in `directory`, and returns its context.
+    async fn run(directory: &Path, args: &[&str]) -> Context {
+        let line = [&["cribwork", "--certs-dir", directory.to_str().unwrap(), "cert"], args];
+        let Cli { global, command: Command::Cert(command), .. } = Cli::parse_from(line.concat())
+        else {
+            panic!("not cert");
+        };
+        let runtime = Arc::new(TokioRuntime::new(tokio::runtime::Handle::current()));
+        let context = Context { global, runtime, tls: None };
+        cert(&context, command).await.unwrap();
+        context
+    }
+
+    #[tokio::test]
+    async fn a_revoked_key_gets_no_new_certificate() {
+        let directory = tempfile::tempdir().unwrap();
+        let (directory, file) = (directory.path(), |name| directory.path().join(name));
+        run(directory, &["init"]).await;
+        let context = run(directory, &["user", "alice"]).await;
+        let leaked = std::fs::read(file("user.alice.key")).unwrap();
+        let serial = read_certificates(&file("user.alice.crt")).unwrap().remove(0).serial;
+        // As OpenSSL prints it.
+        renewal::record(&context, &format!("00:{}", serial.to_uppercase()), true);
+        run(directory, &["user", "alice", "--renew"]).await;
+        let key = std::fs::read(file("user.alice.key")).unwrap();
+        assert!(key != leaked, "a revoked key got a new certificate");
+    }
 }

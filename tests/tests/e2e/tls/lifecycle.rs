@@ -5,10 +5,10 @@ use std::fs;
 use cribwork_client::feed::{FeedEvent, FeedOptions};
 use cribwork_client::tls::TlsDial;
 use cribwork_client::{Client, ClientError, ClientOptions};
-use cribwork_tests::wait_until;
-use cribwork_tls::read_certificates;
+use cribwork_tests::{Finished, wait_until};
+use cribwork_tls::{issue, read_certificates};
 
-use super::{HOST, LIMIT, Rig, WHO_AM_I, assert_does_not_start, call, https_get};
+use super::{HOST, LIMIT, Rig, WHO_AM_I, assert_does_not_start, call, expired, https_get};
 
 const EXPIRY: &str = "cribwork_tls_certificate_expiry_timestamp_seconds";
 const RELOAD_FAILURES: &str = "cribwork_tls_reload_failures_total";
@@ -117,4 +117,35 @@ fn the_setting_survives_a_restart_and_then_needs_certificates() {
     let flags = rig.nodes[0].flags();
     fs::remove_file(flags.data.with_extension("toml")).unwrap();
     assert_does_not_start(flags, "CW-SERVER-CONFIG");
+}
+
+#[test]
+fn renewing_a_revoked_user_makes_a_new_key() {
+    let rig = Rig::cluster(1, "required");
+    let (key_file, record) = (rig.certs.path("user.alice.key"), rig.certs.path("revoked.txt"));
+    let renew = ["cert", "user", "alice", "--renew"];
+    let changes_key = |renew: &dyn Fn() -> Finished| {
+        let before = fs::read(&key_file).unwrap();
+        renew().ok();
+        rig.run("alice", &["whoami"]).ok();
+        fs::read(&key_file).unwrap() != before
+    };
+    let (offline, online) = (|| rig.certs.run(&renew), || rig.run("root", &renew));
+    assert!(!changes_key(&offline) && !changes_key(&online));
+    assert!(changes_key(&|| rig.certs.run(&[&renew[..], &["--new-key"]].concat())));
+
+    rig.change_policy(&["cert", "revoke", "alice"]);
+    assert!(changes_key(&offline), "the directory records the revocation");
+    rig.change_policy(&["cert", "revoke", "alice"]);
+    rig.change_policy(&["cert", "revoke", "alice", "--undo"]);
+    assert!(!changes_key(&offline));
+
+    // As if another machine had revoked it.
+    rig.change_policy(&["cert", "revoke", "alice"]);
+    fs::remove_file(&record).unwrap();
+    assert!(changes_key(&online), "the cluster refuses the old certificate");
+    issue::user(&rig.certs.user("alice"), "alice", expired()).unwrap();
+    rig.change_policy(&["cert", "revoke", "alice"]);
+    fs::remove_file(&record).unwrap();
+    assert!(changes_key(&online), "the cluster lists the expired certificate as revoked");
 }

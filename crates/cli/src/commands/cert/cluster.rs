@@ -5,6 +5,7 @@ use cribwork_client::proto::security::{CertificateId, Policy};
 use cribwork_tls::read_certificates;
 use serde::Serialize;
 
+use super::renewal;
 use crate::args::Revoke;
 use crate::context::Context;
 use crate::output::failure::Failure;
@@ -44,7 +45,17 @@ pub(super) fn change(context: &Context, flags: Revoke) -> Result<Change, Failure
 }
 
 pub(super) async fn revoke(context: &Context, change: Change) -> Result<(), Failure> {
-    print_revoked(context, context.admin().change_security_policy(change).await?)
+    let changed =
+        context.admin().change_security_policy(change.clone()).await.map_err(Failure::from);
+    // An incomplete change is stored nevertheless.
+    if changed.as_ref().err().is_none_or(|failure| failure.code == "CW-SECURITY-INCOMPLETE") {
+        match &change {
+            Change::Revoke(id) => renewal::record(context, &id.serial, true),
+            Change::Reinstate(serial) => renewal::record(context, serial, false),
+            _ => {}
+        }
+    }
+    print_revoked(context, changed?)
 }
 
 pub(super) async fn revoked(context: &Context) -> Result<(), Failure> {
