@@ -400,6 +400,131 @@ tests:
               runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkcertificateexpiring
       - { alertname: CribworkCertificateExpiring, eval_time: 10m, exp_alerts: [] }
 
+  - name: a namespace is full until it is compacted
+    interval: 1m
+    input_series:
+      - series: cribwork_etcd_full{job="cribwork", instance="a", etcd_namespace="k8s"}
+        values: "0x2 1x3 0"
+    alert_rule_test:
+      - { alertname: CribworkNamespaceFull, eval_time: 3m, exp_alerts: [] }
+      - alertname: CribworkNamespaceFull
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: cribwork, etcd_namespace: k8s }
+            exp_annotations:
+              summary: The etcd namespace k8s of cribwork is at its quota.
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworknamespacefull
+      - { alertname: CribworkNamespaceFull, eval_time: 7m, exp_alerts: [] }
+
+  - name: a namespace fills up, and another has no known quota
+    interval: 1m
+    input_series:
+      - series: cribwork_etcd_quota_used_bytes{job="cribwork", instance="a", etcd_namespace="k8s"}
+        values: "70+1x31"
+      - series: cribwork_etcd_quota_bytes{job="cribwork", instance="a", etcd_namespace="k8s"}
+        values: "100x31"
+      - series: cribwork_etcd_full{job="cribwork", instance="a", etcd_namespace="k8s"}
+        values: "0x30 1"
+      - series: cribwork_etcd_quota_used_bytes{job="cribwork", instance="a", etcd_namespace="new"}
+        values: "5x31"
+      - series: cribwork_etcd_quota_bytes{job="cribwork", instance="a", etcd_namespace="new"}
+        values: "0x31"
+    alert_rule_test:
+      - { alertname: CribworkNamespaceNearQuota, eval_time: 14m, exp_alerts: [] }
+      - alertname: CribworkNamespaceNearQuota
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: cribwork, etcd_namespace: k8s }
+            exp_annotations:
+              summary: The etcd namespace k8s of cribwork has used 80 % of its quota.
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworknamespacenearquota
+      - { alertname: CribworkNamespaceNearQuota, eval_time: 31m, exp_alerts: [] }
+
+  - name: a zone holds a quorum while the placement leader changes
+    interval: 1m
+    input_series:
+      - series: cribwork_cluster_warnings{job="cribwork", instance="a", kind="zone_holds_quorum", subject="east"}
+        values: "1x14 stale"
+      - series: cribwork_cluster_warnings{job="cribwork", instance="b", kind="zone_holds_quorum", subject="east"}
+        values: "_x15 1x20"
+    alert_rule_test:
+      - { alertname: CribworkZoneHoldsQuorum, eval_time: 29m, exp_alerts: [] }
+      - alertname: CribworkZoneHoldsQuorum
+        eval_time: 31m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: cribwork, subject: east }
+            exp_annotations:
+              summary: The loss of zone east would take a quorum in cribwork.
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkzoneholdsquorum
+
+  - name: a cursor and a transaction block garbage collection
+    interval: 1m
+    input_series:
+      - series: cribwork_cluster_warnings{job="cribwork", instance="a", kind="gc_blocked", subject="indexer"}
+        values: "1x65"
+      - series: cribwork_cluster_warnings{job="cribwork", instance="a", kind="gc_blocked", subject="transaction 7"}
+        values: "1x65"
+    alert_rule_test:
+      - { alertname: CribworkGcBlocked, eval_time: 59m, exp_alerts: [] }
+      - alertname: CribworkGcBlocked
+        eval_time: 61m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: cribwork, subject: indexer }
+            exp_annotations:
+              summary: The hold indexer blocks garbage collection in cribwork.
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkgcblocked
+
+  - name: a backup chain stops
+    interval: 1m
+    input_series:
+      - series: cribwork_cluster_warnings{job="cribwork", instance="a", kind="backup_stopped", subject="none"}
+        values: "0x9 stale"
+      - series: cribwork_cluster_warnings{job="cribwork", instance="a", kind="backup_stopped", subject="backup/1"}
+        values: "_x10 1x10"
+    alert_rule_test:
+      - { alertname: CribworkBackupStopped, eval_time: 9m, exp_alerts: [] }
+      - alertname: CribworkBackupStopped
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: cribwork, subject: backup/1 }
+            exp_annotations:
+              summary: The backup chain backup/1 of cribwork has stopped.
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkbackupstopped
+
+  - name: a job connects briefly with an old certificate
+    interval: 1m
+    input_series:
+      - series: cribwork_cluster_warnings{job="cribwork", instance="a", kind="certificate_expiring", subject="user alice"}
+        values: "_x5 1 stale"
+      - series: cribwork_cluster_warnings{job="cribwork", instance="a", kind="certificate_expiring", subject="store 1"}
+        values: "1x70"
+    alert_rule_test:
+      - { alertname: CribworkUserCertificateExpiring, eval_time: 4m, exp_alerts: [] }
+      - alertname: CribworkUserCertificateExpiring
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: cribwork, subject: user alice }
+            exp_annotations:
+              summary: The certificate of user alice in cribwork expires within 14 days.
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkusercertificateexpiring
+      - { alertname: CribworkUserCertificateExpiring, eval_time: 70m, exp_alerts: [] }
+
+  - name: two issuers share a root
+    interval: 1m
+    input_series:
+      - series: cribwork_cluster_warnings{job="cribwork", instance="a", kind="shared_authority", subject="ca.crt"}
+        values: "1x6 stale"
+    alert_rule_test:
+      - { alertname: CribworkSharedAuthority, eval_time: 4m, exp_alerts: [] }
+      - alertname: CribworkSharedAuthority
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: cribwork }
+            exp_annotations:
+              summary: The users' authority of cribwork can issue a node's certificate.
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworksharedauthority
+      - { alertname: CribworkSharedAuthority, eval_time: 10m, exp_alerts: [] }
+
   - name: an audit write fails
     interval: 1m
     input_series:

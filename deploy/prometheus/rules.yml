@@ -59,6 +59,15 @@ groups:
           summary: "The disk of {{ $labels.instance }} is full."
           runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkdiskfull
 
+      - alert: CribworkNamespaceFull
+        expr: max by (job, namespace, etcd_namespace) (cribwork_etcd_full) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The etcd namespace {{ $labels.etcd_namespace }} of {{ $labels.job }} is at its quota."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworknamespacefull
+
       - alert: CribworkUndeterminedWrites
         expr: increase(cribwork_kv_undetermined_total[5m]) > 0
         labels:
@@ -120,6 +129,30 @@ groups:
           summary: "Less than 15 % of the disk of {{ $labels.instance }} is free."
           runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkdiskspacelow
 
+      - alert: CribworkNamespaceNearQuota
+        expr: |
+          max by (job, namespace, etcd_namespace) (
+            cribwork_etcd_quota_used_bytes / (cribwork_etcd_quota_bytes > 0) unless cribwork_etcd_full > 0
+          ) >= 0.8
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The etcd namespace {{ $labels.etcd_namespace }} of {{ $labels.job }} has used 80 % of its quota."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworknamespacenearquota
+
+      - alert: CribworkZoneHoldsQuorum
+        expr: |
+          max by (job, namespace, subject) (
+            max_over_time(cribwork_cluster_warnings{kind="zone_holds_quorum"}[1m])
+          ) > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The loss of zone {{ $labels.subject }} would take a quorum in {{ $labels.job }}."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkzoneholdsquorum
+
       - alert: CribworkWrongClock
         expr: cribwork_node_wrong_clock > 0
         for: 2m
@@ -159,6 +192,19 @@ groups:
           summary: "An old transaction blocks garbage collection in {{ $labels.job }}."
           runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkgcheldback
 
+      # CribworkGcHeldBack covers transactions.
+      - alert: CribworkGcBlocked
+        expr: |
+          max by (job, namespace, subject) (
+            max_over_time(cribwork_cluster_warnings{kind="gc_blocked", subject!~"transaction .*"}[1m])
+          ) > 0
+        for: 60m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The hold {{ $labels.subject }} blocks garbage collection in {{ $labels.job }}."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkgcblocked
+
       # A life time of 0 keeps all versions on purpose.
       - alert: CribworkSafePointOld
         expr: |
@@ -181,6 +227,18 @@ groups:
           summary: "The cursor {{ $labels.cursor }} of {{ $labels.job }} may lose its history."
           runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkcursorbehind
 
+      - alert: CribworkBackupStopped
+        expr: |
+          max by (job, namespace, subject) (
+            max_over_time(cribwork_cluster_warnings{kind="backup_stopped"}[1m])
+          ) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The backup chain {{ $labels.subject }} of {{ $labels.job }} has stopped."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkbackupstopped
+
       - alert: CribworkCertificateExpiring
         expr: cribwork_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels:
@@ -188,6 +246,30 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires within 14 days."
           runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkcertificateexpiring
+
+      # Nodes see a user's certificate only while it is connected.
+      - alert: CribworkUserCertificateExpiring
+        expr: |
+          max by (job, namespace, subject) (
+            max_over_time(cribwork_cluster_warnings{kind="certificate_expiring", subject!~"store .*"}[1h])
+          ) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "The certificate of {{ $labels.subject }} in {{ $labels.job }} expires within 14 days."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkusercertificateexpiring
+
+      - alert: CribworkSharedAuthority
+        expr: |
+          max by (job, namespace) (
+            max_over_time(cribwork_cluster_warnings{kind="shared_authority"}[1m])
+          ) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The users' authority of {{ $labels.job }} can issue a node's certificate."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworksharedauthority
 
       - alert: CribworkAuditLogFailing
         expr: increase(cribwork_auth_audit_failures_total[10m]) > 0

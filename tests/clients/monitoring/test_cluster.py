@@ -1,13 +1,14 @@
 """Prometheus scrapes a real cluster over TLS. The tests share it, and the last one kills two of its nodes."""
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
 
 import pytest
 
 from harness.cluster import STORES, started
-from harness.ports import HOST
+from harness.etcd import Endpoints, Gateway
+from harness.ports import free_address
 from harness.process import Process
 from harness.wait import wait_for
 from monitoring.files import alert_queries, dashboard_queries
@@ -16,18 +17,25 @@ from tls.secure import SecureCluster, cert, issue, user_files
 
 
 class ScrapedCluster(SecureCluster):
+    def start(self, store: int, binary: str | None = None, flags: Sequence[str] = ()) -> None:
+        self.etcd_address = free_address()
+        super().start(store, binary, ["--etcd-listen", self.etcd_address, *flags])
+
     def targets(self) -> list[str]:
         return list(self._http.values())
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ScrapedCluster]:
-    """A cluster with certificates, an etcd port and a cursor, because some metrics exist only with those."""
+    """A cluster with certificates, an etcd key and a cursor, because some metrics exist only with those."""
     directory = tmp_path_factory.mktemp("monitoring")
     cluster = ScrapedCluster(directory, issue(directory / "certs"))
-    with started(cluster, ranges=4, flags=["--etcd-listen", f"{HOST}:0"]):
+    with started(cluster, ranges=4):
         level = cluster.ask("version")["feature_level"]
         wait_for("the feature level", lambda: cluster.ask("status")["feature_level"] == level)
+        gateway = Gateway(Endpoints((cluster.etcd_address,), cluster.certs))
+        wait_for("the etcd port", gateway.is_healthy)
+        gateway.put("key", "value")
         command = [os.environ["CRIBWORK"], "--endpoints", cluster.endpoints, *cluster.certs_flags()]
         with Process([*command, "feed", "follow", "--cursor", "indexer"], directory / "feed.log"):
             wait_for("the cursor", lambda: cluster.ask("feed", "cursors"))

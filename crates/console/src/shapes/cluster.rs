@@ -12,6 +12,7 @@ use super::keys::plain_bound;
 pub struct ProblemRow<'p, I> {
     kind: &'static str,
     store: Option<I>,
+    subject: Option<&'p str>,
     /// What is wrong.
     pub message: &'p str,
     /// What to do, with the command that helps.
@@ -23,6 +24,7 @@ impl<'p, I: From<u64>> From<&'p Problem> for ProblemRow<'p, I> {
         Self {
             kind: it.kind.name(),
             store: it.store.map(I::from),
+            subject: it.subject.as_deref(),
             message: &it.message,
             hint: &it.hint,
         }

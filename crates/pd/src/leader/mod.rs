@@ -26,6 +26,8 @@
 //! | `admin_ops`, `explain` | Operations that administrators request, and `cribwork explain` |
 //! | `gc_safe_point`, `retention` | The GC safe point, and how long old versions are kept |
 //! | `cursors`, `cursor_metrics` | The change feed's named cursors |
+//! | `risks` | Zones, holds and cursors about which the health check warns |
+//! | `restores` | When keys were restored from another cluster, for the change feed |
 //! | `security` | The stored security policy |
 //! | `deadlock` | The deadlock detector |
 //! | `recovery` | Rewrites the tables in a loss-of-quorum recovery |
@@ -51,7 +53,9 @@ mod operator_controller;
 mod queries;
 mod recovery;
 mod register;
+mod restores;
 mod retention;
+mod risks;
 mod scatter;
 mod schedule;
 mod security;

@@ -3,6 +3,8 @@
 //! Each fault is reported once, by its cause. For example, all peers of a dead store lose contact with it, but that is
 //! not a second problem.
 
+mod outlook;
+
 use std::collections::BTreeSet;
 
 use cribwork_placement::{SLOW_SYNC_MS, StoreState};
@@ -27,7 +29,8 @@ const RESTORE_QUORUM: &str =
 pub fn judge(survey: &Survey) -> Health {
     let mut stores = survey.listed();
     stores.retain(|node| node.state != StoreState::Decommissioned.name());
-    let mut judge = Judge { survey, stores, problems: Vec::new(), notes: Vec::new() };
+    let (problems, warnings, notes) = Default::default();
+    let mut judge = Judge { survey, stores, problems, warnings, notes };
     if survey.cluster().is_none() {
         judge.no_cluster();
         return judge.conclude();
@@ -51,6 +54,7 @@ pub fn judge(survey: &Survey) -> Health {
     reports.iter().for_each(|report| judge.readiness(report));
     survey.contacts.iter().filter(|it| it.is_endpoint).for_each(|it| judge.endpoint(it));
     judge.add_notes();
+    judge.outlook(&reports);
     judge.conclude()
 }
 
@@ -59,12 +63,13 @@ struct Judge<'s> {
     /// All but the decommissioned ones.
     stores: Vec<NodeInfo>,
     problems: Vec<Problem>,
+    warnings: Vec<Problem>,
     notes: Vec<String>,
 }
 
 impl Judge<'_> {
     fn add(&mut self, kind: Kind, store: Option<u64>, message: String, hint: impl Into<String>) {
-        self.problems.push(Problem { kind, store, message, hint: hint.into() });
+        self.problems.push(Problem { kind, store, subject: None, message, hint: hint.into() });
     }
 
     fn concerns(&self, store: u64) -> bool {
@@ -370,6 +375,7 @@ impl Judge<'_> {
 
     fn conclude(mut self) -> Health {
         self.problems.sort_by_key(|problem| (problem.kind, problem.store));
+        self.warnings.sort_by_key(|warning| (warning.kind, warning.store));
         let none_answers = !self.stores.iter().any(|node| self.survey.answers_at_its_address(node));
         let (verdict, summary) = match &self.problems[..] {
             [] => {
@@ -390,7 +396,8 @@ impl Judge<'_> {
                 }
             }
         };
-        Health { verdict, summary, problems: self.problems, notes: self.notes }
+        let Self { problems, warnings, notes, .. } = self;
+        Health { verdict, summary, problems, warnings, notes }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Cluster health checks: whether a cluster can serve, and what to do if it cannot.
 //!
 //! ```text
-//!  nodes --Monitor/Report--> Prober --> Survey --judge--> Health: a verdict, problems and notes
+//!  nodes --Monitor/Report--> Prober --> Survey --judge--> Health: a verdict, problems, warnings and notes
 //! ```
 //!
 //! The command line and the placement leader both survey a cluster and call the same pure [`judge()`]. So `cribwork

@@ -22,7 +22,7 @@ impl Verdict {
     }
 }
 
-/// The kinds of problems, the most serious first.
+/// The kinds of problems, the most serious first, and then those of warnings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum ProblemKind {
@@ -68,9 +68,38 @@ pub enum ProblemKind {
     UnderReplicated,
     /// A node fails its readiness check for a reason that no other problem names.
     NotReady,
+    /// An etcd namespace is at its quota, so it accepts no new data.
+    NamespaceFull,
+    /// A certificate in a node's chain has expired.
+    CertificateExpired,
+    /// A warning: the users' authority can issue a node's certificate.
+    SharedAuthority,
+    /// A warning: an etcd namespace is near its quota.
+    NamespaceNearQuota,
+    /// A warning: a certificate in the chain of a node or of a connected user expires soon.
+    CertificateExpiring,
+    /// A warning: a chain of backups has had no backup for longer than its cursor waits.
+    BackupStopped,
+    /// A warning: the loss of one zone would take a quorum.
+    ZoneHoldsQuorum,
+    /// A warning: a cursor, a service safe point or a transaction blocks garbage collection.
+    GcBlocked,
+    /// A warning: a consumer's cursor no longer holds its history.
+    CursorLapsed,
 }
 
 impl ProblemKind {
+    /// The kinds that are warnings.
+    pub(crate) const WARNINGS: [Self; 7] = [
+        Self::SharedAuthority,
+        Self::NamespaceNearQuota,
+        Self::CertificateExpiring,
+        Self::BackupStopped,
+        Self::ZoneHoldsQuorum,
+        Self::GcBlocked,
+        Self::CursorLapsed,
+    ];
+
     /// The name in JSON and in metric labels.
     pub const fn name(self) -> &'static str {
         match self {
@@ -95,6 +124,15 @@ impl ProblemKind {
             ProblemKind::Differing => "differing",
             ProblemKind::UnderReplicated => "under_replicated",
             ProblemKind::NotReady => "not_ready",
+            ProblemKind::NamespaceFull => "namespace_full",
+            ProblemKind::CertificateExpired => "certificate_expired",
+            ProblemKind::SharedAuthority => "shared_authority",
+            ProblemKind::NamespaceNearQuota => "namespace_near_quota",
+            ProblemKind::CertificateExpiring => "certificate_expiring",
+            ProblemKind::BackupStopped => "backup_stopped",
+            ProblemKind::ZoneHoldsQuorum => "zone_holds_quorum",
+            ProblemKind::GcBlocked => "gc_blocked",
+            ProblemKind::CursorLapsed => "cursor_lapsed",
         }
     }
 
@@ -112,9 +150,13 @@ impl ProblemKind {
     pub(super) fn stops_service(self) -> bool {
         self <= ProblemKind::Leaderless
     }
+
+    pub(super) fn is_warning(self) -> bool {
+        Self::WARNINGS.contains(&self)
+    }
 }
 
-/// One thing that is wrong. Its texts may quote what nodes said: escape them for a terminal.
+/// One thing that is wrong, or soon will be. Its texts may quote what nodes said: escape them for a terminal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Problem {
@@ -122,6 +164,9 @@ pub struct Problem {
     pub kind: ProblemKind,
     /// The store that has it, if it concerns one.
     pub store: Option<u64>,
+    /// The name of the namespace, certificate, zone or hold that it concerns, if any.
+    #[doc(hidden)]
+    pub subject: Option<String>,
     /// What is wrong.
     pub message: String,
     /// What to do, with the command that helps.
@@ -138,6 +183,9 @@ pub struct Health {
     pub summary: String,
     /// The most serious first. Empty exactly if the cluster is healthy.
     pub problems: Vec<Problem>,
+    /// What will cause trouble unless someone acts. Warnings do not affect the verdict.
+    #[doc(hidden)]
+    pub warnings: Vec<Problem>,
     /// Facts that an operator should know, but that are not faults.
     pub notes: Vec<String>,
 }

@@ -39,7 +39,7 @@ pub(crate) fn sample(node: &NodeState, running: &RunningStore) {
 }
 
 pub(crate) fn summary(node: &NodeState) -> SummaryResponse {
-    let expires_s = node.guard.certificates().map(|it| it.certificate().not_after);
+    let expires_s = node.guard.certificates().map(|it| it.expiry().at);
     SummaryResponse {
         store: node.running().map_or(0, |running| running.store().get()),
         time_ms: node.runtime.wall_ms(),

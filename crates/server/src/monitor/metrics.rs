@@ -5,12 +5,13 @@ use std::fmt;
 use std::sync::Weak;
 
 use cribwork_proto::cribwork::admin::NodeInfo;
-use cribwork_proto::cribwork::monitor::NodeReport;
+use cribwork_proto::cribwork::monitor::{NamespaceUsage, NodeReport};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 
 use super::report::report;
+use crate::health::{Problem, ProblemKind};
 use crate::state::{ClusterFigures, NodeState};
 
 #[derive(Debug)]
@@ -21,6 +22,7 @@ impl Collector for HealthMetrics {
         let Some(node) = self.0.upgrade() else { return Ok(()) };
         let report = report(&node);
         encode_node(&mut encoder, &report)?;
+        encode_namespaces(&mut encoder, &report.namespaces)?;
         if let Some(store) = &report.node {
             encode_store(&mut encoder, store)?;
         }
@@ -83,6 +85,41 @@ fn encode_node(encoder: &mut DescriptorEncoder<'_>, it: &NodeReport) -> fmt::Res
     build.encode_family(&[("version", it.version.as_str())])?.encode_gauge(&1_i64)
 }
 
+/// The label is not `namespace`, which Prometheus sets on Kubernetes.
+fn encode_namespaces(encoder: &mut DescriptorEncoder<'_>, all: &[NamespaceUsage]) -> fmt::Result {
+    type Value = fn(&NamespaceUsage) -> u64;
+    let gauges: [(&str, &str, Value); 3] = [
+        ("cribwork_etcd_quota_used_bytes", "What counts against the quota", |it| it.counted_bytes),
+        ("cribwork_etcd_quota_bytes", "The namespace's quota", |it| it.quota_bytes),
+        ("cribwork_etcd_full", "1 while the namespace refuses new data", |it| it.full.into()),
+    ];
+    for (name, help, value) in gauges {
+        let mut gauge = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        for usage in all {
+            let value = i64::try_from(value(usage)).unwrap_or(i64::MAX);
+            gauge
+                .encode_family(&[("etcd_namespace", usage.name.as_str())])?
+                .encode_gauge(&value)?;
+        }
+    }
+    Ok(())
+}
+
+fn encode_warnings(encoder: &mut DescriptorEncoder<'_>, all: &[Problem]) -> fmt::Result {
+    // Every kind has a series, so that a quiet alert can be told from one that has no data.
+    let quiet =
+        ProblemKind::WARNINGS.into_iter().filter(|kind| all.iter().all(|it| it.kind != *kind));
+    let mut series: BTreeMap<_, i64> = quiet.map(|kind| ((kind, "none"), 0)).collect();
+    for it in all {
+        *series.entry((it.kind, it.subject.as_deref().unwrap_or_default())).or_default() += 1;
+    }
+    let (name, help) = ("cribwork_cluster_warnings", "Current warnings, by kind and subject");
+    let mut gauge = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+    series.iter().try_for_each(|((kind, subject), count)| {
+        gauge.encode_family(&[("kind", kind.name()), ("subject", *subject)])?.encode_gauge(count)
+    })
+}
+
 fn encode_cluster(encoder: &mut DescriptorEncoder<'_>, cluster: &ClusterFigures) -> fmt::Result {
     let ClusterFigures { health, status, placement } = cluster;
     let gauges = [
@@ -108,6 +145,7 @@ fn encode_cluster(encoder: &mut DescriptorEncoder<'_>, cluster: &ClusterFigures)
     encode_float(encoder, name, help, placement.safe_point_age_ms as f64 / 1e3)?;
     let (name, help) = ("cribwork_cluster_gc_life_time_seconds", "Effective GC life time");
     encode_float(encoder, name, help, placement.gc_life_time_ms as f64 / 1e3)?;
+    encode_warnings(encoder, &health.warnings)?;
     let mut kinds = BTreeMap::<_, i64>::new();
     health.problems.iter().for_each(|problem| *kinds.entry(problem.kind).or_default() += 1);
     let (name, help) = ("cribwork_cluster_problems", "Current problems, by kind");

@@ -4,7 +4,8 @@ use std::sync::atomic::Ordering;
 
 use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::admin::NodeInfo;
-use cribwork_proto::cribwork::monitor::{LaggingReplica, NodeReport, NodeSetting};
+use cribwork_proto::cribwork::monitor::{LaggingReplica, NamespaceUsage, NodeReport, NodeSetting};
+use cribwork_proto::cribwork::namespaces::Summary;
 use cribwork_types::{FeatureLevel, RangeId, StoreId};
 
 use super::expected_peers;
@@ -46,6 +47,7 @@ pub(crate) fn report(node: &NodeState) -> NodeReport {
     if node.guard.has_certificates() {
         level_name(node.guard.level()).clone_into(&mut report.tls);
     }
+    node.guard.report_certificates(&mut report);
     match node.running() {
         Ok(running) => {
             add_cluster(&mut report, node, running);
@@ -77,6 +79,7 @@ fn add_cluster(report: &mut NodeReport, node: &NodeState, running: &RunningStore
     };
     report.lagging = monitor.lag.lock().lagging().iter().take(LAGGING_MAX).map(replica).collect();
     report.placement = pd.figures().ok();
+    pd.report_risks(report);
 }
 
 /// Adds the state of this store's replicas, disk and clock.
@@ -96,4 +99,12 @@ fn add_store(report: &mut NodeReport, mut row: NodeInfo, node: &NodeState, runni
     report.sync_ms =
         running.writer.recent_sync_time(node.runtime.now()).map(|it| it.as_millis() as u64);
     report.wrong_clock = running.pd.has_wrong_clock();
+    report.blocking_transaction = running.heartbeat.blocking_transaction();
+    let usage = |Summary { name, counted_bytes, quota_bytes, full, .. }| NamespaceUsage {
+        name,
+        counted_bytes,
+        quota_bytes,
+        full,
+    };
+    report.namespaces = running.etcd.led_namespaces().into_iter().map(usage).collect();
 }

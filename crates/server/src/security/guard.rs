@@ -12,9 +12,10 @@ use cribwork_auth::audit::Outcome;
 use cribwork_auth::change::password_of;
 use cribwork_auth::rules::{self, Rule};
 use cribwork_auth::{AuthMode, Caller, Denied};
+use cribwork_proto::cribwork::monitor::NodeReport;
 use cribwork_proto::cribwork::security::{NodeSecurity, Password, Policy, TlsLevel};
 use cribwork_rpc::ServerError;
-use cribwork_tls::{CertificateInfo, NodeTls, Paths, TlsError};
+use cribwork_tls::{CertificateInfo, NodeTls, Paths, SHARED_AUTHORITY_HINT, TlsError};
 use cribwork_types::{CodedError, Runtime, RuntimeExt};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
@@ -22,6 +23,7 @@ use tokio::sync::Notify;
 use tonic::Code;
 
 use super::authorizer::{Authorizer, admit_tenant};
+use super::expiries::expiries;
 use super::logins::{Login, Logins, Proof};
 use super::metrics::TlsMetrics;
 use super::passwords::{Passwords, Verdict};
@@ -73,6 +75,8 @@ pub(crate) struct Guard {
     reload: Notify,
     /// When the next failed handshake may be logged, by the runtime clock.
     log_at: Mutex<Duration>,
+    /// The last warning about the users' authority.
+    logged_authority: Mutex<Option<String>>,
     metrics: TlsMetrics,
 }
 
@@ -101,6 +105,7 @@ impl Guard {
             grace_end: Mutex::default(),
             reload: Notify::new(),
             log_at: Mutex::default(),
+            logged_authority: Mutex::default(),
             metrics: TlsMetrics::default(),
         };
         guard.load(None).map_err(|error| tls_error(&error))?;
@@ -140,7 +145,18 @@ impl Guard {
             self.authorizer.register(registry);
         }
         self.authorizer.reopen()?;
-        self.load(Some(host)).map(drop).map_err(|error| tls_error(&error))
+        self.load(Some(host)).map_err(|error| tls_error(&error))?;
+        self.log_shared_authority();
+        Ok(())
+    }
+
+    /// Warns if the users' authority can issue a node's certificate, once for each cause.
+    fn log_shared_authority(&self) {
+        let why = self.certificates().and_then(|tls| tls.shared_authority().map(str::to_owned));
+        let before = std::mem::replace(&mut *self.logged_authority.lock(), why.clone());
+        if let Some(why) = why.filter(|why| Some(why) != before.as_ref()) {
+            tracing::warn!(hint = SHARED_AUTHORITY_HINT, "{why}");
+        }
     }
 
     /// Reads the files, and uses them if they are valid. Returns true if they have changed.
@@ -152,7 +168,8 @@ impl Guard {
         if self.certificates().is_some_and(|current| current.is_same(&loaded)) {
             return Ok(false);
         }
-        self.metrics.expiry.set(loaded.certificate().not_after);
+        self.metrics.expiry.set(loaded.expiry().at);
+        self.metrics.users_expiry.set(loaded.users_expiry().map_or(0, |it| it.at));
         self.certificates.store(Some(Arc::new(loaded)));
         self.generation.fetch_add(1, Ordering::SeqCst);
         Ok(true)
@@ -324,7 +341,7 @@ impl Guard {
     pub(crate) fn accepts(&self, login: &Login) -> bool {
         let now_s = (self.runtime.wall_ms() / 1000) as i64;
         login.review(&self.policy(), &self.authorizer.authority.table(), |it| {
-            it.info.not_after < now_s || self.is_revoked(&it.info)
+            it.expiry.enforced_at < now_s || self.is_revoked(&it.info)
         })
     }
 
@@ -431,6 +448,15 @@ impl Guard {
         self.has_certificates().then_some(count as u64)
     }
 
+    /// Adds what the health check needs to know about certificates.
+    pub(crate) fn report_certificates(&self, report: &mut NodeReport) {
+        let Some(tls) = self.certificates() else { return };
+        let (sessions, now_s) = (self.open_sessions(), (self.runtime.wall_ms() / 1000) as i64);
+        let connected = sessions.iter().filter_map(|session| session.certificate());
+        report.certificates = expiries(&tls, connected, now_s);
+        tls.shared_authority().unwrap_or_default().clone_into(&mut report.shared_authority);
+    }
+
     /// The node's state, for the node that coordinates a change.
     pub(crate) fn describe(&self) -> NodeSecurity {
         let sessions = self.open_sessions();
@@ -462,7 +488,7 @@ impl Guard {
             let now_s = (self.runtime.wall_ms() / 1000) as i64;
             let sweep = move || {
                 guard.sweep(|tls, it| {
-                    it.info.not_after < now_s
+                    it.expiry.enforced_at < now_s
                         || guard.is_revoked(&it.info)
                         || (verify && tls.verify(it).is_err())
                 });
@@ -481,6 +507,7 @@ impl Guard {
                 self.log_reload(&loaded, requested || logged != loaded.clone().err());
                 logged = loaded.err();
             }
+            self.log_shared_authority();
         }
     }
 

@@ -7,6 +7,7 @@ use prometheus_client::registry::Registry;
 #[derive(Default)]
 pub(super) struct TlsMetrics {
     pub(super) expiry: Gauge,
+    pub(super) users_expiry: Gauge,
     pub(super) plaintext: Gauge,
     pub(super) handshake_failures: Counter,
     pub(super) reload_failures: Counter,
@@ -16,8 +17,14 @@ pub(super) struct TlsMetrics {
 impl TlsMetrics {
     pub(super) fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("cribwork_tls");
-        let help = "When the node's certificate expires, in Unix time";
+        let help = "When the node's certificate or an authority above it expires, in Unix time";
         registry.register("certificate_expiry_timestamp_seconds", help, self.expiry.clone());
+        let help = "When the first authority of users expires, in Unix time";
+        registry.register(
+            "users_authority_expiry_timestamp_seconds",
+            help,
+            self.users_expiry.clone(),
+        );
         let help = "Open client connections without TLS";
         registry.register("plaintext_connections", help, self.plaintext.clone());
         let help = "Inbound TLS handshakes that failed or timed out";

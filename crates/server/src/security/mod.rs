@@ -7,6 +7,7 @@
 //! - `authorizer`: [`Authorizer`], which checks calls against the users' rights.
 //! - `passwords`: hashes and verifies passwords, one at a time.
 //! - `logins`: [`Login`], an authenticated user that is not tied to a connection.
+//! - `expiries`: the certificates that expire first, for the health check.
 //! - `guard`: [`Guard`], which owns the certificates, the policy and the sessions.
 //! - `connector`: connections to other nodes, over TLS once the policy says so.
 
@@ -14,6 +15,7 @@ mod audit_file;
 mod audit_log;
 mod authorizer;
 mod connector;
+mod expiries;
 mod guard;
 mod logins;
 mod metrics;

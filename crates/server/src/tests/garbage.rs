@@ -107,8 +107,11 @@ fn a_live_transaction_holds_back_gc() {
     wait_until_blocking("the lock blocks GC", || {
         node.http("/metrics").1.contains("cribwork_gc_held_back 1\n")
     });
+    let warning = format!(r#"{{kind="gc_blocked",subject="transaction {start}"}} 1"#);
+    wait_until_blocking("health names it", || node.http("/metrics").1.contains(&warning));
     assert_eq!(client.get("a", start).value, "1");
     client.commit(start, "b");
+    wait_until_blocking("the warning ends", || !node.http("/metrics").1.contains(&warning));
     wait_until_blocking("the old version of a is gone", || client.rows(Cf::Write) == 2);
     assert!(client.get("a", start).error.is_some());
     drop(client);

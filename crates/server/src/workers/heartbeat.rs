@@ -21,6 +21,7 @@ use cribwork_proto::cribwork::admin::{
     DoubtfulReplica, HeartbeatRequest, HeartbeatResponse, NodeInfo, Operator, RangeReport,
     ReportDifferingRequest, operator,
 };
+use cribwork_proto::cribwork::monitor::BlockingTransaction;
 use cribwork_rpc::{AddressBook, HybridClock, ServerError, StoreInfo};
 use cribwork_types::{
     ClusterId, FeatureLevel, RangeDescriptor, RangeId, ReplicaId, Runtime, RuntimeExt, StoreId,
@@ -147,6 +148,11 @@ impl HeartbeatSender {
     /// This store's state, as last reported by the placement leader.
     pub(crate) fn state(&self) -> Option<StoreState> {
         *self.state.lock()
+    }
+
+    /// The oldest live transaction that keeps a range from being reported as free of old locks.
+    pub(crate) fn blocking_transaction(&self) -> Option<BlockingTransaction> {
+        self.parts.collector.blocking_transaction()
     }
 
     /// Fills in the disk figures that heartbeats carry.
@@ -395,6 +401,7 @@ impl HeartbeatSender {
         self.parts.collector.set(response.gc_wanted_ts, response.gc_safe_point);
         self.parts.multi.set_features(FeatureLevel(response.feature_level));
         self.parts.disk.set_reserve(response.disk_reserve_bytes);
+        self.parts.etcd.set_disk_low(self.parts.disk.is_low() || !response.full_stores.is_empty());
         self.parts.multi.set_full_stores(response.full_stores.into_iter().map(StoreId).collect());
         if let Some(after) = response.cold_after_ms {
             self.parts.multi.set_quiesce_after(Duration::from_millis(after));

@@ -16,6 +16,7 @@ pub(super) struct Report<'c> {
     verdict: &'static str,
     summary: &'c str,
     problems: Vec<ProblemRow<'c, u64>>,
+    warnings: Vec<ProblemRow<'c, u64>>,
     notes: &'c [String],
     endpoints: Vec<Endpoint<'c>>,
 }
@@ -73,6 +74,7 @@ impl<'c> Report<'c> {
             verdict: health.verdict.name(),
             summary: &health.summary,
             problems: health.problems.iter().map(ProblemRow::from).collect(),
+            warnings: health.warnings.iter().map(ProblemRow::from).collect(),
             notes: &health.notes,
             endpoints: endpoints.map(Endpoint::new).collect(),
         }
@@ -82,11 +84,13 @@ impl<'c> Report<'c> {
         Extended { report: self, more }
     }
 
-    /// Prints the verdict on one line, then each problem with its hint, then the notes.
+    /// Prints the verdict on one line, then each problem and warning with its hint, then the notes.
     pub(super) fn print_verdict(&self) -> Result<(), Failure> {
         let mut lines = vec![format!("{}: {}", self.verdict, self.summary)];
-        for ProblemRow { message, hint, .. } in &self.problems {
-            lines.extend([format!("  problem: {message}"), format!("     hint: {hint}")]);
+        for (label, rows) in [("problem", &self.problems), ("warning", &self.warnings)] {
+            for ProblemRow { message, hint, .. } in rows {
+                lines.extend([format!("  {label}: {message}"), format!("     hint: {hint}")]);
+            }
         }
         lines.extend(self.notes.iter().map(|note| format!("     note: {note}")));
         lines.iter().try_for_each(|text| line(escaped(text).as_bytes()))

@@ -39,11 +39,13 @@ pub(crate) async fn status(cluster: Cluster) -> Answer {
     let survey = survey(&cluster, &mut meta).await;
     let health = judge(&survey);
     let problems: Vec<ProblemRow<'_, Id>> = health.problems.iter().map(Into::into).collect();
+    let warnings: Vec<ProblemRow<'_, Id>> = health.warnings.iter().map(Into::into).collect();
     let more = json!({
         "store": Id::nonzero(cluster.own().store),
         "verdict": health.verdict.name(),
         "summary": health.summary,
         "problems": problems,
+        "warnings": warnings,
         "notes": health.notes,
     });
     meta.with(Extended { shared: Status::<Id>::new(&survey), more })

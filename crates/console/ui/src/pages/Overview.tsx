@@ -7,9 +7,33 @@ import { NodeLink } from "../components/links";
 import { Disk, hasFigures, NodeState } from "../components/node";
 import { Panel } from "../components/Panel";
 import { count, label, plural } from "../core/format";
+import type { Tone } from "../core/tone";
 import { Bank, useDemo } from "../demo/Bank";
 import { usePoll } from "../hooks/poll";
 import { Charts, TRAFFIC } from "../panels/Charts";
+
+function Findings(props: { title: string; tone: Tone; findings: Status["problems"] }): JSX.Element | null {
+  const { title, tone, findings } = props;
+  if (findings.length === 0) return null;
+  return (
+    <>
+      <h3>{title}</h3>
+      <ul class="stack" aria-label={title}>
+        {findings.map((finding, index) => (
+          <li key={index} class={`notice ${tone}`}>
+            <p class="row spread">
+              <b>
+                <Prose text={finding.message} />
+              </b>
+              {finding.store && <NodeLink id={finding.store} />}
+            </p>
+            <Prose text={finding.hint} />
+          </li>
+        ))}
+      </ul>
+    </>
+  );
+}
 
 function Health({ status }: { status: Status }): JSX.Element {
   const tone = ({ healthy: "good", degraded: "warn", unavailable: "bad" } as const)[status.verdict];
@@ -21,27 +45,17 @@ function Health({ status }: { status: Status }): JSX.Element {
       <div class={`verdict ${tone}`} role="status" aria-label="Verdict">
         <Icon name={tone} />
         <div>
-          <strong>{label(status.verdict)}</strong>
+          <strong>
+            {label(status.verdict)}
+            {status.warnings.length > 0 && `, with ${plural(status.warnings.length, "warning")}`}
+          </strong>
           <p>
             <Prose text={status.summary} />
           </p>
         </div>
       </div>
-      {status.problems.length > 0 && (
-        <ul class="stack" aria-label="Problems">
-          {status.problems.map((problem, index) => (
-            <li key={index} class={`notice ${tone}`}>
-              <p class="row spread">
-                <b>
-                  <Prose text={problem.message} />
-                </b>
-                {problem.store && <NodeLink id={problem.store} />}
-              </p>
-              <Prose text={problem.hint} />
-            </li>
-          ))}
-        </ul>
-      )}
+      <Findings title="Problems" tone={tone} findings={status.problems} />
+      <Findings title="Warnings" tone="warn" findings={status.warnings} />
       {status.notes.map((note) => (
         <p key={note} class="muted">
           <Prose text={note} />

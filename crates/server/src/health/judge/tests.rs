@@ -1,7 +1,10 @@
 //! Each fault, applied to the survey of a healthy cluster.
 
 use cribwork_proto::cribwork::admin::{StatusResponse, StoreInfo};
-use cribwork_proto::cribwork::monitor::{LaggingReplica, PlacementFigures};
+use cribwork_proto::cribwork::monitor::{
+    BlockingHold, BlockingTransaction, CertificateExpiry, CriticalZone, LaggingReplica,
+    LapsedCursor, NamespaceUsage, PlacementFigures,
+};
 
 use super::*;
 use crate::health::PlacementView;
@@ -251,5 +254,126 @@ fn the_first_mistakes_get_their_own_hints() {
         let health = judge(&Survey { contacts, placement: None });
         assert_eq!((health.verdict, health.problems[0].kind), (Verdict::Unavailable, kind));
         assert!(health.problems[0].hint.contains(hint), "{health:?}");
+    }
+}
+
+/// The only problem or warning after store 1 has reported something, with the verdict.
+fn finding(change: impl FnOnce(&mut NodeReport)) -> (Verdict, Kind, String) {
+    let mut survey = healthy(3);
+    change(report(&mut survey, 1));
+    let Health { verdict, problems, warnings, .. } = judge(&survey);
+    let [found] = &[problems, warnings].concat()[..] else { panic!("{:?}", judge(&survey)) };
+    (verdict, found.kind, format!("{}: {}", found.message, found.hint))
+}
+
+#[track_caller]
+fn assert_finds(found: (Verdict, Kind, String), verdict: Verdict, kind: Kind, words: &[&str]) {
+    assert_eq!((found.0, found.1), (verdict, kind));
+    assert!(words.iter().all(|it| found.2.contains(it)), "{}", found.2);
+}
+
+#[test]
+fn a_full_namespace_is_a_problem_and_a_nearly_full_one_a_warning() {
+    let usage = |name: &str, counted_bytes, quota_bytes| NamespaceUsage {
+        name: name.into(),
+        counted_bytes,
+        quota_bytes,
+        full: quota_bytes > 0 && counted_bytes > quota_bytes,
+    };
+    let with = |counted| {
+        let all = vec![usage("roomy", 799, 1000), usage("new", 5, 0), usage("k8s", counted, 1000)];
+        finding(|it| it.namespaces = all)
+    };
+    let near = ["namespace k8s has used 80 %", "etcd_index_max"];
+    assert_finds(with(800), Verdict::Healthy, Kind::NamespaceNearQuota, &near);
+    let full = ["namespace k8s is at its quota", "1.5 KiB of 1000 B", "compact"];
+    assert_finds(with(1536), Verdict::Degraded, Kind::NamespaceFull, &full);
+}
+
+#[test]
+fn a_certificate_is_named_two_weeks_before_it_expires() {
+    let row = |name: &str, authority: &str, days: i64| CertificateExpiry {
+        name: name.into(),
+        authority: authority.into(),
+        expires_at_s: 1_800_000_000,
+        left_s: days * 86_400,
+    };
+    let with = |expiring| finding(|it| it.certificates = vec![row("later", "", 14), expiring]);
+    for (expiring, words) in [
+        (
+            row("node", "", 13),
+            ["of store 1 expires in 13 days (2027-01-15T08:00:00Z)", "cert node"],
+        ),
+        (row("node", "middle", 1), ["with its authority \"middle\"", "renewed authority"]),
+        (row("alice", "", 2), ["of user alice expires in 2 days", "cert user alice --renew"]),
+        (row("", "users", -1), ["the users' authority \"users\" expired at", "renewed authority"]),
+    ] {
+        assert_finds(with(expiring), Verdict::Healthy, Kind::CertificateExpiring, &words);
+    }
+    let expired = with(row("node", "root", -1));
+    assert_finds(expired, Verdict::Degraded, Kind::CertificateExpired, &["store 1 expired at"]);
+}
+
+#[test]
+fn what_all_nodes_see_is_one_warning() {
+    let mut survey = healthy(3);
+    for store in 1..=3 {
+        let it = report(&mut survey, store);
+        it.shared_authority = "why".into();
+        it.certificates = vec![CertificateExpiry { name: "alice".into(), ..Default::default() }];
+        it.blocking_transaction =
+            Some(BlockingTransaction { start_ts: 9 - store as u64, range: 4 });
+    }
+    let health = judge(&survey);
+    let found: Vec<_> =
+        health.warnings.iter().map(|it| (it.kind, it.subject.as_deref().unwrap())).collect();
+    let expected = [
+        (Kind::SharedAuthority, "ca.crt"),
+        (Kind::CertificateExpiring, "user alice"),
+        (Kind::GcBlocked, "transaction 6"),
+    ];
+    assert_eq!((health.verdict, &found[..]), (Verdict::Healthy, &expected[..]));
+    assert_eq!(health.warnings[0].message, "on stores 1, 2, 3, why");
+}
+
+#[test]
+fn a_cluster_in_one_zone_gets_a_note_and_no_warning() {
+    let mut survey = healthy(3);
+    let zone = CriticalZone { zone: "a".into(), ranges: 10, placement: true };
+    report(&mut survey, 1).critical_zones = vec![zone];
+    view(&mut survey).nodes.iter_mut().for_each(|node| node.zone = "a".into());
+    assert_eq!((judge(&survey).warnings.len(), judge(&survey).notes.len()), (0, 1));
+    view(&mut survey).nodes[2].zone = "b".into();
+    let expected = "the loss of zone a would take the quorum of 10 ranges and the placement group";
+    assert_eq!(judge(&survey).warnings[0].message, expected);
+}
+
+#[test]
+fn holds_are_warnings_except_that_of_a_backup_chain_within_its_lag() {
+    const HOUR_MS: u64 = 3_600_000;
+    let hold = |kind: &str, name: &str| BlockingHold {
+        kind: kind.into(),
+        name: name.into(),
+        age_ms: 23 * HOUR_MS,
+        expires_in_ms: 3 * HOUR_MS,
+    };
+    for (blocking, words) in [
+        (hold("cursor", "indexer"), ["cursor indexer blocks", "delete-cursor indexer"]),
+        (hold("service", "backup/x"), ["safe point backup/x blocks", "ends in 3 hours"]),
+        (hold("service", "cribwork-client-1-a"), ["long transaction", "stop its client"]),
+    ] {
+        let found = finding(|it| it.blocking_holds = vec![hold("cursor", "backup/1"), blocking]);
+        assert_finds(found, Verdict::Healthy, Kind::GcBlocked, &words);
+    }
+    for (name, expired, kind, words) in [
+        ("backup/1", false, Kind::BackupStopped, ["backup/1 has stopped", "backup create"]),
+        ("indexer", false, Kind::CursorLapsed, ["indexer is 30 hours behind", "restart"]),
+        ("indexer", true, Kind::CursorLapsed, ["indexer has expired", "from a snapshot"]),
+    ] {
+        let (name, lag_ms, max_lag_ms) = (name.into(), 30 * HOUR_MS, 26 * HOUR_MS);
+        let found = finding(|it| {
+            it.lapsed_cursors = vec![LapsedCursor { name, lag_ms, max_lag_ms, expired }]
+        });
+        assert_finds(found, Verdict::Healthy, kind, &words);
     }
 }

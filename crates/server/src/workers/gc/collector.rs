@@ -8,12 +8,14 @@ use std::time::Duration;
 use cribwork_kv::maintenance::{Maintenance, MaintenanceError};
 use cribwork_multiraft::{MultiRaft, Replica, scan_interval};
 use cribwork_pd::InternalKvClient;
+use cribwork_proto::cribwork::monitor::BlockingTransaction;
 use cribwork_types::quirk::{Quirk, at_work};
 use cribwork_types::{RangeId, Runtime, Timestamp};
 use parking_lot::Mutex;
 use tokio::task::yield_now;
 use tokio_util::sync::CancellationToken;
 
+use super::locks::OldLocks;
 use super::metrics::GcMetrics;
 use super::sweep::{SweepResult, SweepStart};
 use crate::workers::range_sizes::RangeSizes;
@@ -43,6 +45,8 @@ pub(crate) struct CollectorParts {
 struct Progress {
     /// The range's epoch version, and the timestamp up to which it had no locks at that version.
     lock_free: Option<(u64, Timestamp)>,
+    /// The start of the oldest live transaction whose locks blocked the last check.
+    blocked_by: Option<Timestamp>,
     versions: Option<SweepResult>,
     expired: Option<SweepResult>,
 }
@@ -81,6 +85,14 @@ impl Collector {
         progress
             .filter(|progress| progress.0 == version)
             .map_or(Timestamp::ZERO, |progress| progress.1)
+    }
+
+    /// The oldest live transaction whose locks block garbage collection in a range that this store leads.
+    pub(crate) fn blocking_transaction(&self) -> Option<BlockingTransaction> {
+        let ranges = self.ranges.lock();
+        let (start_ts, range) =
+            ranges.iter().filter_map(|(range, it)| Some((it.blocked_by?, *range))).min()?;
+        Some(BlockingTransaction { start_ts: start_ts.get(), range: range.get() })
     }
 
     /// Runs until `stop`.
@@ -172,10 +184,16 @@ impl Collector {
         if self.lock_free_ts(range, replica.descriptor().epoch.version) >= target {
             return Ok(true);
         }
-        let Some(version) = self.resolve_old_locks(replica, target).await? else {
-            return Ok(false);
+        let version = match self.resolve_old_locks(replica, target).await? {
+            OldLocks::None { version } => version,
+            OldLocks::Found { live } => {
+                self.update(range, |progress| progress.blocked_by = live);
+                return Ok(false);
+            }
         };
-        self.update(range, |progress| progress.lock_free = Some((version, target)));
+        self.update(range, |progress| {
+            (progress.lock_free, progress.blocked_by) = (Some((version, target)), None);
+        });
         self.parts.queue.add(range);
         Ok(true)
     }

@@ -18,9 +18,16 @@ use super::Collector;
 /// Maximum number of locks per scan.
 const LOCKS_MAX: usize = 256;
 
+/// What a scan for old locks has found.
+pub(super) enum OldLocks {
+    /// No lock, at this epoch version of the range.
+    None { version: u64 },
+    /// Some locks. Those of live transactions stay, and the oldest of these began at `live`.
+    Found { live: Option<Timestamp> },
+}
+
 impl Collector {
-    /// Returns the range's epoch version if it has no lock with a start timestamp at or below `ts`. Otherwise resolves
-    /// the locks of finished transactions, and returns `None`.
+    /// Looks for locks with a start timestamp at or below `ts`, and resolves those of finished transactions.
     ///
     /// The scan sees every lock that such a transaction takes before it commits: the leader's snapshot is current, and
     /// any commit timestamp computed on this store from now on is above `ts`.
@@ -28,7 +35,7 @@ impl Collector {
         &self,
         replica: &Arc<Replica>,
         ts: Timestamp,
-    ) -> Result<Option<u64>, MaintenanceError> {
+    ) -> Result<OldLocks, MaintenanceError> {
         self.parts.kv.fence_writes(replica.range_id(), ts).await?;
         let handle = replica.read().await?;
         let (range, version) = (&handle.descriptor, handle.descriptor.epoch.version);
@@ -37,7 +44,7 @@ impl Collector {
         let scan = move || scan_locks(&View(&*snapshot), &span, ts, LOCKS_MAX);
         let locks = self.parts.runtime.blocking(scan).await?;
         if locks.is_empty() || mutant!(LocksLeftBehind) {
-            return Ok(Some(version));
+            return Ok(OldLocks::None { version });
         }
         let context = self.parts.kv.context(&handle);
         drop(handle);
@@ -51,9 +58,11 @@ impl Collector {
                 .push(lock);
         }
         let now = self.parts.client.now().await?;
+        let mut live = None;
         for ((start_ts, _, is_pessimistic), locks) in txns {
             let status = self.parts.client.check_txn_status(&locks[0], now, false).await?;
             let TxnStatus::Decided(commit_ts) = status else {
+                live.get_or_insert(start_ts);
                 continue;
             };
             let count = locks.len() as u64;
@@ -65,7 +74,7 @@ impl Collector {
             }
             self.parts.metrics.locks.inc_by(count);
         }
-        Ok(None)
+        Ok(OldLocks::Found { live })
     }
 
     /// Removes pessimistic locks of one transaction in one range.
