@@ -31,10 +31,15 @@ tls:
   # A Secret with ca.crt, users-ca.crt, node.crt and node.key.
   secretName: ""
   certManager:
-    # The issuer of the nodes' certificate, such as {name: cribwork-nodes}. It must provide ca.crt.
+    # The issuer of the nodes' certificate, such as {name: cribwork-nodes}. It must issue nothing else.
     issuerRef: {}
-    # A Secret whose ca.crt is the authority of users. Only that key is mounted.
+    # A Secret with that issuer's own certificate, which the nodes then trust alone. Set it if the issuer is an
+    # intermediate. If it is empty they trust the issuer's root, and so every issuer below that root can create a node.
+    nodesCaSecretName: ""
+    nodesCaKey: tls.crt
+    # A Secret with the authority of users. For an intermediate, set the key to tls.crt: its ca.crt is the root.
     usersCaSecretName: ""
+    usersCaKey: ca.crt
   # accept, peers or required. To turn TLS on in a running cluster, begin with accept.
   mode: required
 

@@ -59,6 +59,22 @@ def create_secrets(directory: Path, *hosts: str) -> None:
         shutil.copy(certs / source, directory / target)
 
 
+def create_issuer_secrets(directory: Path, host: str) -> None:
+    """Create the Secrets of cert-manager's issuers `nodes` and `users` under one root, and that of the nodes."""
+    request = ["openssl", "req", "-config", "/dev/null", "-x509", "-days", "90", "-noenc", "-newkey", "ed25519"]
+    request += ["-addext", "basicConstraints=critical,CA:TRUE"]
+    parent = ["-CA", "root/tls.crt", "-CAkey", "root/tls.key"]
+    for name in "root", "nodes", "users":
+        (directory / name).mkdir()
+        files = ["-keyout", f"{name}/tls.key", "-out", f"{name}/tls.crt"]
+        output(*request, "-subj", f"/CN={name}", *files, *([] if name == "root" else parent), cwd=directory)
+    (directory / "db-cribwork-node").mkdir()
+    files = ["--tls-cert=db-cribwork-node/tls.crt", "--tls-key=db-cribwork-node/tls.key", "--tls-ca=nodes/tls.crt"]
+    output(binary(), "cert", "node", host, "--certs-dir=.", *files, cwd=directory)
+    for name in "nodes", "users", "db-cribwork-node":
+        shutil.copy(directory / "root/tls.crt", directory / name / "ca.crt")
+
+
 class Pod:
     """The command and environment of a pod. Its volumes are below `directory`, beside the Secrets."""
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from packages.chart import CHART, DOMAIN, Pod, Release, Values, create_secrets, helm
+from packages.chart import CHART, DOMAIN, Pod, Release, Values, create_issuer_secrets, create_secrets, helm
 from packages.commands import ROOT, ROOT_PATH, UNSHARE, nightly, output
 
 CERT_MANAGER = {"issuerRef": {"name": "nodes"}, "usersCaSecretName": "users"}
@@ -54,6 +54,8 @@ def test_lint_and_schemas(tmp_path: Path) -> None:
         ({"tls": {"secretName": "certs", "certManager": CERT_MANAGER}}, "not both"),
         ({"tls": {"certManager": {"issuerRef": {"name": "nodes"}}}}, "needs usersCaSecretName"),
         ({"tls": {"certManager": {"usersCaSecretName": "users"}}}, "needs issuerRef"),
+        ({"tls": {"certManager": {"nodesCaSecretName": "nodes"}}}, "needs issuerRef"),
+        ({"tls": {"certManager": {**CERT_MANAGER, "nodesCaKey": "tls.key"}}}, "nodesCaKey"),
     ],
 )
 def test_bad_values_are_refused(values: Values, message: str) -> None:
@@ -104,6 +106,18 @@ def test_the_binary_accepts_the_commands(variant: str, tmp_path: Path) -> None:
         assert config["etcd"]["advertise"] == f"db-cribwork-1.{DOMAIN}:2379"
     # An unknown flag before --help is an error.
     output(*Pod(release, "Job", "init", tmp_path).command, "--help")
+
+
+@pytest.mark.parametrize("is_safe", [False, True])
+def test_two_issuers_under_one_root_can_be_kept_apart(is_safe: bool, tmp_path: Path) -> None:
+    create_issuer_secrets(tmp_path, f"*.{DOMAIN}")
+    safe = {"nodesCaSecretName": "nodes", "usersCaKey": "tls.crt"} if is_safe else {}
+    values = {"tls": {"certManager": {**CERT_MANAGER, **safe}}}
+    node = Pod(Release(values), "StatefulSet", "db-cribwork-1", tmp_path)
+    checked = output(node.command[0], "cert", "check", f"--host=db-cribwork-1.{DOMAIN}", env=node.env)
+    assert ("can issue a node's certificate" not in checked) == is_safe
+    notes = helm("install", "--dry-run=client", "db", values=values)
+    assert ("set tls.certManager.nodesCaSecretName" not in notes) == is_safe
 
 
 @nightly

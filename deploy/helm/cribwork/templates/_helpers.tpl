@@ -42,7 +42,7 @@ labels:
 {{- define "cribwork.tls" -}}
 {{- if and .Values.tls.secretName .Values.tls.certManager.issuerRef -}}
 {{- fail "set tls.secretName or tls.certManager.issuerRef, not both" -}}
-{{- else if and .Values.tls.certManager.usersCaSecretName (not .Values.tls.certManager.issuerRef) -}}
+{{- else if and (or .Values.tls.certManager.usersCaSecretName .Values.tls.certManager.nodesCaSecretName) (not .Values.tls.certManager.issuerRef) -}}
 {{- fail "tls.certManager needs issuerRef" -}}
 {{- else if or .Values.tls.secretName .Values.tls.certManager.issuerRef -}}
 true
@@ -103,12 +103,20 @@ securityContext:
       - secret:
           name: {{ include "cribwork.name" . }}-node
           items:
+            {{- if not .Values.tls.certManager.nodesCaSecretName }}
             - {key: ca.crt, path: ca.crt}
+            {{- end }}
             - {key: tls.crt, path: node.crt}
             - {key: tls.key, path: node.key}
+      {{- with .Values.tls.certManager.nodesCaSecretName }}
+      - secret:
+          name: {{ quote . }}
+          items:
+            - {key: {{ $.Values.tls.certManager.nodesCaKey | default "tls.crt" | quote }}, path: ca.crt}
+      {{- end }}
       - secret:
           name: {{ required "tls.certManager needs usersCaSecretName" .Values.tls.certManager.usersCaSecretName | quote }}
           items:
-            - {key: ca.crt, path: users-ca.crt}
+            - {key: {{ .Values.tls.certManager.usersCaKey | default "ca.crt" | quote }}, path: users-ca.crt}
       {{- end }}
 {{- end }}
