@@ -58,7 +58,8 @@ fn check_status(cluster: &Cluster, id: &Value) {
     let others =
         ["leaderless", "operators", "tso_physical_ms", "placement_stores", "placement_leader"];
     let health = ["nodes_full", "feature_level", "replication_factor", "below_factor"];
-    let report = ["without_quorum", "verdict", "summary", "problems", "notes", "endpoints"];
+    let report =
+        ["without_quorum", "verdict", "summary", "problems", "warnings", "notes", "endpoints"];
     has_fields(&status, &[&fields[..], &others, &health, &report].concat());
     assert_eq!(status["cluster_id"], *id);
     assert_eq!(status["nodes_down"], 0);
