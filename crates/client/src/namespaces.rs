@@ -61,11 +61,21 @@ impl NamespaceClient {
     /// # Errors
     /// [`ClientError`].
     pub async fn list(&self) -> Result<Vec<wire::Summary>, ClientError> {
+        Ok(self.list_with_hidden().await?.0)
+    }
+
+    /// As [`Self::list`], with the number of namespaces in use that the user may not read. Some older builds do not
+    /// tell that number.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    #[doc(hidden)]
+    pub async fn list_with_hidden(&self) -> Result<(Vec<wire::Summary>, Option<u64>), ClientError> {
         match self.call("list namespaces", (), |node, ()| async move { node.list().await }).await {
             Err(error) if NamespaceError::of(&error) == Some(NamespaceError::Unsupported) => {
-                Ok(Vec::new())
+                Ok((Vec::new(), Some(0)))
             }
-            listed => Ok(listed?.namespaces),
+            listed => listed.map(|it| (it.namespaces, it.hidden)),
         }
     }
 

@@ -1,7 +1,9 @@
 //! [`EtcdService`]: a node's part in all namespaces.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
+use cribwork_proto::cribwork::namespaces::Summary;
 use cribwork_proto::cribwork::namespaces::namespaces_server::NamespacesServer;
 use cribwork_proto::etcd::cribwork::relay::relay_server::RelayServer;
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
@@ -34,6 +36,18 @@ impl EtcdService {
     /// Sets the cluster's settings.
     pub fn configure(&self, settings: Settings) {
         *self.0.context.settings.lock() = Some(settings);
+    }
+
+    /// Sets whether this store's disk will soon be full, or another store's is. Chains of backups then lose their holds.
+    #[doc(hidden)]
+    pub fn set_disk_low(&self, is_low: bool) {
+        self.0.context.is_disk_low.store(is_low, Ordering::Relaxed);
+    }
+
+    /// The used namespaces whose heads this node leads. It reads one local row for each, and wakes no replica.
+    #[doc(hidden)]
+    pub fn led_namespaces(&self) -> Vec<Summary> {
+        NamespacesApi(self.0.clone()).led()
     }
 
     /// The services for the port of one namespace.

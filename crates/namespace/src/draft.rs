@@ -14,7 +14,7 @@ use prost::Message;
 use crate::keys::{self, Kind};
 use crate::limits::PAIR_OVERHEAD_BYTES;
 use crate::rows::{Rows, Scan};
-use crate::{Change, Failure, FailureKind, Position, State, Version};
+use crate::{Change, Failure, FailureKind, Position, State, Version, counted_bytes};
 
 /// What an evaluation depends on, besides rows and the request.
 #[derive(Clone, Copy, Debug)]
@@ -120,11 +120,8 @@ impl Draft {
         snapshot: Arc<dyn EngineSnapshot>,
         conditions: Conditions,
     ) -> Result<Self, Failure> {
+        let mut state = stored_state(name, &*snapshot)?;
         let rows = Rows::new(snapshot);
-        let mut state = match rows.get(&keys::row(name, Kind::State, b""))? {
-            Some(row) => State::decode(row)?,
-            None => State { revision: 1, compacted: -1, ..State::default() },
-        };
         if state.cluster == 0 {
             state.cluster = conditions.cluster;
         }
@@ -164,8 +161,7 @@ impl Draft {
 
     /// True if puts and grants are refused for lack of space.
     pub fn is_full(&self) -> bool {
-        let index_bytes = self.state.index_bytes.saturating_sub(self.state.exempt_bytes);
-        self.conditions.is_disk_full || index_bytes > self.conditions.index_bytes_max
+        self.conditions.is_disk_full || counted_bytes(&self.state) > self.conditions.index_bytes_max
     }
 
     /// Limits the rows that further requests may scan together.
@@ -197,6 +193,13 @@ impl Draft {
         }
         (self.has_changed, self.rewritten_bytes) = (false, 0);
         result
+    }
+
+    /// Continues at `revision` without any history, so that all watchers must list their keys again.
+    pub(crate) fn skip_to(&mut self, revision: i64) {
+        let state = &mut self.state;
+        (state.revision, state.compacted, state.floor) = (revision, revision, revision);
+        (state.time_ms, state.ended_bytes) = (state.time_ms.max(self.conditions.now_ms), 0);
     }
 
     /// The revision that the request in progress sees.
@@ -283,6 +286,18 @@ impl Draft {
         self.reply.bytes += PAIR_OVERHEAD_BYTES + key.len() + bytes as usize;
         self.check_reply_size(self.reply.bytes)
     }
+}
+
+/// The state of a namespace in a snapshot of its head.
+///
+/// # Errors
+/// If it cannot be read.
+#[doc(hidden)]
+pub fn stored_state(name: &Name, snapshot: &dyn EngineSnapshot) -> Result<State, Failure> {
+    Ok(match snapshot.get(Cf::Meta, &keys::row(name, Kind::State, b""))? {
+        Some(row) => State::decode(row)?,
+        None => State { revision: 1, compacted: -1, ..State::default() },
+    })
 }
 
 pub(crate) fn encoded(row: &impl Message) -> Option<Bytes> {

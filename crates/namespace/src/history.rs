@@ -3,6 +3,9 @@
 //! A compaction only forbids reads. The *floor* then rises to the compacted revision, or to the oldest hold. The purge
 //! removes the versions that ended *below* the floor, so the events at the floor keep their predecessors. It removes a
 //! version's log row first, because the superseded row is the only way to find that.
+//!
+//! Holds never refuse a write. The purge measures what they keep, which the quota then does not count, and they end
+//! early before they fill the index or a disk.
 
 use bytes::Bytes;
 use cribwork_proto::cribwork::namespaces::{ExportRequest, ExportResponse, HoldRequest, Pair};
@@ -12,9 +15,11 @@ use prost::Message;
 
 use crate::draft::{Draft, Stop, encoded};
 use crate::keys::{self, Kind};
-use crate::limits::{HOLDS_MAX, LABEL_BYTES_MAX, PAIR_OVERHEAD_BYTES, page_bytes};
+use crate::limits::{
+    BRIEF_HOLD_MS_MAX, HOLDS_MAX, LABEL_BYTES_MAX, PAIR_OVERHEAD_BYTES, page_bytes,
+};
 use crate::write::sizes;
-use crate::{Failure, FailureKind, Position, Version};
+use crate::{Failure, FailureKind, Position, State, Version};
 
 /// Maximum number of rows that one search for garbage reads.
 const SEARCH_ROWS_MAX: usize = 64 * 1024;
@@ -30,6 +35,36 @@ pub struct Garbage {
     pub rows: Vec<Bytes>,
     /// Where the search continues; `None` at the end.
     pub next: Option<Bytes>,
+}
+
+/// One pass over the superseded versions.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct Purge {
+    floor: i64,
+    compacted: i64,
+    /// The index bytes of the versions so far that ended from `floor` on, and below `compacted`.
+    held_bytes: u64,
+}
+
+impl Purge {
+    /// The purge that `state` needs, if any.
+    pub fn due(state: &State) -> Option<Self> {
+        let State { floor, compacted, purged, measured, .. } = *state;
+        let purge = Self { floor, compacted: compacted.max(floor), held_bytes: 0 };
+        (floor > purged || compacted > measured).then_some(purge)
+    }
+
+    fn below(floor: i64) -> Self {
+        Self { floor, compacted: floor, held_bytes: 0 }
+    }
+}
+
+/// The part of the index that the quota counts.
+#[doc(hidden)]
+pub fn counted_bytes(state: &State) -> u64 {
+    let held_bytes = if mutant!("etcd-quota-counts-holds") { 0 } else { state.held_bytes };
+    state.index_bytes.saturating_sub(state.exempt_bytes + held_bytes)
 }
 
 impl Draft {
@@ -63,6 +98,29 @@ impl Draft {
         }
         self.state.floor = self.state.floor.max(floor);
         Ok(())
+    }
+
+    /// Ends the holds that keep too much. On a full disk, those are all that keep anything. Otherwise brief holds stay,
+    /// and the others end if a disk is low, or if they keep more than the quota.
+    ///
+    /// # Errors
+    /// If the rows cannot be read.
+    #[doc(hidden)]
+    pub fn shed_holds(&mut self, is_disk_low: bool) -> Result<(), Stop> {
+        self.atomically(|draft| {
+            let State { floor, compacted, purged, held_bytes, .. } = draft.state;
+            // After the floor has risen, only the next purge shows what the remaining holds keep.
+            let is_too_much = purged >= floor && held_bytes > draft.conditions.index_bytes_max;
+            for (row, hold) in draft.holds_in_place()? {
+                let is_brief = hold.until_ms <= draft.conditions.now_ms + BRIEF_HOLD_MS_MAX;
+                let must_end = draft.conditions.is_disk_full
+                    || (!is_brief && (is_disk_low || (is_too_much && hold.revision <= floor)));
+                if must_end && hold.revision < compacted && !mutant!("etcd-holds-fill-disk") {
+                    draft.write(row, None);
+                }
+            }
+            draft.raise_floor()
+        })
     }
 
     /// Checks that the rows of `revision` exist, whether or not clients may read them.
@@ -165,6 +223,15 @@ impl Draft {
     /// # Errors
     /// If the rows cannot be read.
     pub fn find_garbage(&self, floor: i64, from: Option<Bytes>) -> Result<Garbage, Failure> {
+        self.search(&mut Purge::below(floor), from)
+    }
+
+    /// As [`Draft::find_garbage`], and adds the versions that holds keep to `purge`.
+    ///
+    /// # Errors
+    /// If the rows cannot be read.
+    #[doc(hidden)]
+    pub fn search(&self, purge: &mut Purge, from: Option<Bytes>) -> Result<Garbage, Failure> {
         let table = keys::table(&self.name, Kind::Superseded);
         let span = KeyRange { start: from.unwrap_or(table.start), end: table.end };
         let mut cursor = self.rows.snapshot.uncached_cursor(Cf::Meta, &span);
@@ -172,10 +239,13 @@ impl Draft {
         let mut found = cursor.seek_to_first()?;
         while found && rows < SEARCH_ROWS_MAX && bytes < page_bytes() {
             let version = Version::decode(cursor.value())?;
-            if version.ended < floor + i64::from(mutant!(EtcdPurgesTooMuch)) {
+            if version.ended < purge.floor + i64::from(mutant!(EtcdPurgesTooMuch)) {
                 bytes += PAIR_OVERHEAD_BYTES + cursor.key().len();
                 garbage.positions.extend(version.position);
                 garbage.rows.push(Bytes::copy_from_slice(cursor.key()));
+            } else if version.ended < purge.compacted {
+                let key = keys::superseded_key(&self.name, cursor.key())?;
+                purge.held_bytes += sizes(key.len(), &version).0;
             }
             (rows, found) = (rows + 1, cursor.next()?);
         }
@@ -196,15 +266,28 @@ impl Draft {
                 let (index_bytes, data_bytes) = sizes(key.len(), &version);
                 draft.state.index_bytes = draft.state.index_bytes.saturating_sub(index_bytes);
                 draft.state.data_bytes = draft.state.data_bytes.saturating_sub(data_bytes);
+                if version.ended < draft.state.measured {
+                    draft.state.held_bytes = draft.state.held_bytes.saturating_sub(index_bytes);
+                }
                 draft.write(row.clone(), None);
             }
-            if let Some(floor) = purged {
-                let state = &mut draft.state;
-                state.purged = state.purged.max(floor);
-                // Only a later revision lets a purge remove these versions, so they must not prevent one.
-                state.exempt_bytes = if floor == state.revision { state.ended_bytes } else { 0 };
-            }
             Ok(())
-        })
+        })?;
+        purged.into_iter().for_each(|floor| self.end_purge(Purge::below(floor)));
+        Ok(())
+    }
+
+    /// Records a purge that has searched all versions, and whose garbage is forgotten.
+    #[doc(hidden)]
+    pub fn end_purge(&mut self, Purge { floor, compacted, held_bytes }: Purge) {
+        let state = &mut self.state;
+        // Only a later revision lets a purge remove these versions, so they must not prevent one.
+        if compacted == state.revision {
+            state.exempt_bytes = state.ended_bytes;
+        } else if compacted != state.measured {
+            state.exempt_bytes = 0;
+        }
+        state.purged = state.purged.max(floor);
+        (state.measured, state.held_bytes) = (compacted, held_bytes);
     }
 }

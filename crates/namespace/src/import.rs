@@ -1,16 +1,18 @@
 //! Filling an empty namespace with pairs that keep their revisions.
 //!
-//! Their log rows get revision 0, where no watch looks. The revisions before the import's last step are compacted.
+//! Their log rows get a revision where no watch looks: 0 in a new namespace, and otherwise the current one, so that they
+//! are in the head's part of the log. The revisions before the import's last step are compacted.
 
 use bytes::Bytes;
 use cribwork_proto::cribwork::namespaces::import_request::Step;
 use cribwork_proto::cribwork::namespaces::{ImportRequest, Load, Pair};
+use cribwork_types::mutant;
 use prost::Message;
 
 use crate::draft::{Draft, Stop, encoded};
-use crate::keys::{self, Kind};
+use crate::keys;
 use crate::limits::{
-    IMPORTED_REVISION_MAX, LABEL_BYTES_MAX, LOAD_BYTES_MAX, LOAD_ROWS_MAX, TTL_MAX, page_bytes,
+    IMPORTED_REVISION_MAX, LABEL_BYTES_MAX, LOAD_BYTES_MAX, LOAD_ROWS_MAX, TTL_MAX,
 };
 use crate::validate::check_key;
 use crate::{Change, Failure, FailureKind, Version};
@@ -32,10 +34,11 @@ impl Draft {
             Some(_) if id.is_empty() || id.len() > LABEL_BYTES_MAX => {
                 Err(invalid(format!("the id of an import has 1 to {LABEL_BYTES_MAX} bytes")))
             }
+            Some(Step::Clear(clear)) => self.clear(id, clear),
             Some(Step::Begin(_) | Step::Finish(_)) if state.imported == *id => Ok(()),
             Some(Step::Begin(_)) if state.importing.is_empty() => {
                 if state.revision > 1 || state.leases > 0 {
-                    return Err(not_now(format!("namespace {name} is not new: choose another")));
+                    return Err(not_now(format!("namespace {name} is not new: use --replace")));
                 }
                 state.importing.clone_from(id);
                 Ok(())
@@ -46,7 +49,10 @@ impl Draft {
             Some(_) if state.importing != *id => {
                 Err(not_now(format!("namespace {name} has another import in progress: cancel it")))
             }
-            Some(Step::Begin(_)) => Ok(()),
+            Some(Step::Begin(_)) => self.continue_clearing(),
+            Some(_) if state.clearing.is_some() => {
+                Err(not_now(format!("namespace {name} has not been emptied yet")))
+            }
             Some(Step::Load(load)) => self.load(load),
             Some(Step::Finish(revision)) => {
                 let lowest = state.imported_revision.max(1) + 1;
@@ -54,9 +60,10 @@ impl Draft {
                     let why = format!("the revision must be {lowest} to {IMPORTED_REVISION_MAX}");
                     return Err(invalid(why));
                 }
-                (state.revision, state.compacted, state.floor) = (*revision, *revision, *revision);
-                state.time_ms = self.conditions.now_ms;
+                let own = if mutant!("etcd-replace-goes-back") { 0 } else { state.revision };
+                state.opened = (own + 1).max(*revision);
                 state.imported = std::mem::take(&mut state.importing);
+                self.skip_to(self.state.opened);
                 Ok(())
             }
         }
@@ -99,7 +106,8 @@ impl Draft {
             value_bytes,
             ..Version::default()
         };
-        let position = self.place(0, &key, &mut version);
+        let is_new = self.state.revision == 1 || mutant!("etcd-import-into-segment");
+        let position = self.place(if is_new { 0 } else { self.state.revision }, &key, &mut version);
         self.state.keys += 1;
         self.state.imported_revision = self.state.imported_revision.max(mod_revision);
         self.write(keys::current(&self.name, &key), encoded(&version));
@@ -108,41 +116,6 @@ impl Draft {
         }
         let change = Change { key, value, version: Some(version), previous: None, time_ms: 0 };
         self.write(keys::log(&self.name, position), encoded(&change));
-        Ok(())
-    }
-
-    /// Removes a page of what was loaded. The pairs become versions that have ended, which the next purge deletes.
-    fn cancel_import(&mut self) -> Result<(), Stop> {
-        if self.state.importing.is_empty() {
-            return Ok(());
-        }
-        let (name, mut rows, mut bytes) = (self.name.clone(), Vec::new(), 0);
-        for kind in [Kind::Current, Kind::Attached, Kind::Lease] {
-            self.each_row(keys::table(&name, kind), |row, value| {
-                bytes += 2 * (row.len() + value.len());
-                rows.push((kind, Bytes::copy_from_slice(row), Bytes::copy_from_slice(value)));
-                Ok(bytes < page_bytes())
-            })?;
-        }
-        let state = &mut self.state;
-        if rows.is_empty() {
-            (state.importing, state.imported_revision) = (String::new(), 0);
-            (state.keys, state.leases, state.floor, state.purged) = (0, 0, 1, 0);
-        } else {
-            // No other step may continue an import that has lost rows.
-            "cancelled".clone_into(&mut state.importing);
-        }
-        for (kind, row, value) in rows {
-            if matches!(kind, Kind::Current) {
-                // With the lowest revision, the row hides no later version of its key.
-                let version = Version { mod_revision: 1, ..Version::decode(value)? };
-                self.write(
-                    keys::superseded(&name, keys::rest(&name, &row), &version),
-                    encoded(&version),
-                );
-            }
-            self.write(row, None);
-        }
         Ok(())
     }
 }

@@ -8,11 +8,13 @@
 //! * `failure`, `limits`, `interval`, [`keys`]: errors, limits, intervals of user keys, and the keys of rows.
 //! * `validate`: checks that need no data.
 //! * `rows`, `draft`: reading and writing rows.
-//! * `range`, `write`, `txn`, `leases`, `history`, `import`: the requests. `recovery`: after a loss of quorum.
+//! * `range`, `write`, `txn`, `leases`, `history`, `clear`, `import`: the requests.
+//! * `recovery`: after a loss of quorum.
 //! * `evaluate`: dispatch. `staging`: revisions that take several Raft entries. `log`, `values`: reading the log.
 
 #![forbid(unsafe_code)]
 
+mod clear;
 mod draft;
 mod evaluate;
 mod failure;
@@ -38,10 +40,14 @@ pub use cribwork_proto::etcd::cribwork::relay::answer::Reply;
 pub use cribwork_proto::etcd::cribwork::relay::call::Request;
 pub use cribwork_proto::etcd::cribwork::relay::{Answer, FailureKind};
 pub use cribwork_proto::etcd::cribwork::rows::{Change, Position, State, Version};
+#[doc(hidden)]
+pub use draft::stored_state;
 pub use draft::{Conditions, Draft, Inputs, LeaseEvent, Stop};
 pub use evaluate::{grows, writes};
 pub use failure::Failure;
 pub use history::Garbage;
+#[doc(hidden)]
+pub use history::{Purge, counted_bytes};
 pub use interval::{from_wire, interval, to_wire};
 pub use leases::next_page;
 pub use log::{change_bytes, position_of, read_log, read_value, revision_of};

@@ -26,6 +26,8 @@ pub const TTL_MIN: i64 = 2;
 pub const TTL_MAX: i64 = 9_000_000_000;
 /// Maximum number of holds.
 pub const HOLDS_MAX: usize = 64;
+/// A hold with at most this time left is *brief*. A running backup renews such a hold, and a chain's lasts longer.
+pub(crate) const BRIEF_HOLD_MS_MAX: u64 = 60 * 60 * 1000;
 /// Maximum length of the name of a hold, or the id of an import.
 pub const LABEL_BYTES_MAX: usize = 256;
 /// Maximum number of pairs and leases in one step of an import.

@@ -1,14 +1,15 @@
 //! A namespace after a loss-of-quorum recovery, which shows as a new cluster id.
 //!
-//! The head may have lost revisions that clients have seen, and the log may have holes. So the namespace skips far
-//! ahead, and compacts its whole history, before it answers again.
+//! The head may have lost revisions that clients have seen, and the log may have holes. So the namespace skips
+//! ahead to the time in microseconds, as a restore does, and compacts its whole history before it answers again.
 
 use cribwork_proto::etcd::cribwork::rows::Lease;
+use cribwork_types::namespace::revision_by_clock;
 
 use crate::draft::{Draft, Stop, encoded};
 use crate::{Failure, FailureKind, Request, keys};
 
-/// Half of what a restore skips, so that a later restore of an older backup opens higher still.
+/// The revisions that are skipped if the clock is too far behind to give one.
 const SKIPPED_REVISIONS: i64 = 500_000_000;
 /// Maximum number of checkpoints that one entry clears.
 const CHECKPOINTS_MAX: usize = 32 * 1024;
@@ -42,10 +43,10 @@ impl Draft {
         }
         let state = &mut self.state;
         state.cluster = self.conditions.cluster;
-        if state.importing.is_empty() {
-            let revision = state.revision + SKIPPED_REVISIONS;
-            (state.revision, state.compacted, state.floor) = (revision, revision, revision);
-            state.ended_bytes = 0;
+        // A first import has given out no revision yet.
+        if state.importing.is_empty() || state.revision > 1 {
+            let by_clock = revision_by_clock(state.revision, state.time_ms, self.conditions.now_ms);
+            self.skip_to(by_clock.unwrap_or(self.state.revision + SKIPPED_REVISIONS));
         }
         Ok(())
     }

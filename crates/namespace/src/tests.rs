@@ -1,5 +1,8 @@
 //! Requests against an engine in memory. Equality with etcd is the job of the differential test in `tests/clients`.
 
+mod holds;
+mod replacing;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -91,13 +94,14 @@ impl Store {
 
     fn purge(&self) {
         let mut draft = self.draft();
-        let floor = draft.state().floor;
-        let garbage = draft.find_garbage(floor, None).unwrap();
+        let Some(mut purge) = Purge::due(draft.state()) else { return };
+        let garbage = draft.search(&mut purge, None).unwrap();
         assert_eq!(garbage.next, None);
         let mut erased = WriteBatch::new();
         garbage.positions.iter().for_each(|it| erased.delete(Cf::Meta, keys::log(&self.name, *it)));
         self.engine.write(&erased).unwrap();
-        draft.forget(&garbage.rows, Some(floor)).unwrap();
+        draft.forget(&garbage.rows, None).unwrap();
+        draft.end_purge(purge);
         self.write(draft);
     }
 
@@ -403,7 +407,7 @@ fn a_recovered_namespace_skips_revisions_and_restarts_its_leases() {
     let mut draft = store.draft();
     draft.checkpoint(1, 5).unwrap();
     store.write(draft);
-    store.conditions.cluster = 2;
+    (store.conditions.cluster, store.conditions.now_ms) = (2, 1_000_007);
     assert_eq!(store.refusal(Request::Status(true)), FailureKind::NoLeader);
     let mut draft = store.draft();
     draft.adopt().unwrap();
@@ -412,7 +416,12 @@ fn a_recovered_namespace_skips_revisions_and_restarts_its_leases() {
     assert_eq!(store.draft().lease(1).unwrap().unwrap().left_ms, 0);
     assert_eq!(store.refusal(Request::Range(all(3))), FailureKind::Compacted);
     assert_eq!(store.pairs_at(0)[&b"a"[..]], "v");
-    assert_eq!(store.run(Request::Put(put("b", "", 0))).revision, 500_000_003);
+    assert_eq!(store.run(Request::Put(put("b", "", 0))).revision, 1_000_007_001);
+    // A clock that is behind gives no revision.
+    (store.conditions.cluster, store.conditions.now_ms) = (3, 5);
+    let mut draft = store.draft();
+    draft.adopt().unwrap();
+    assert_eq!(draft.state().revision, 1_500_007_001);
 }
 
 #[test]

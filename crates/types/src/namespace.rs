@@ -45,6 +45,18 @@ pub fn is_namespace_range(span: &KeyRange) -> bool {
     AREA.contains(&span.start)
 }
 
+/// The revision at which a namespace continues at `now_ms` if its history is lost after `revision`, which it had at
+/// `then_ms`. `None` if the clock is too far behind to give one.
+///
+/// It is the time in microseconds, plus whatever `revision` was ahead of that. No namespace makes a revision in every
+/// microsecond, so this is above all revisions of the lost history, and of any earlier continuation.
+#[doc(hidden)]
+pub fn revision_by_clock(revision: i64, then_ms: u64, now_ms: u64) -> Option<i64> {
+    let micros = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX).saturating_mul(1000);
+    let ahead = revision.saturating_sub(micros(then_ms)).max(0);
+    Some(micros(now_ms).saturating_add(ahead)).filter(|it| *it > revision)
+}
+
 /// A text is not a valid name of a namespace.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -138,6 +150,15 @@ mod tests {
         for pair in names.windows(2) {
             assert!([pair[0].prefix(), &[0xFF; 64]].concat()[..] < pair[1].start()[..]);
         }
+    }
+
+    #[test]
+    fn a_revision_by_the_clock_keeps_its_distance_ahead_of_the_time() {
+        assert_eq!(revision_by_clock(7, 50, 60), Some(60_000));
+        assert_eq!(revision_by_clock(49_000, 50, 51), Some(51_000));
+        assert_eq!(revision_by_clock(900_000, 50, 60), Some(910_000));
+        assert_eq!(revision_by_clock(49_000, 50, 49), None);
+        assert_eq!(revision_by_clock(7, 0, u64::MAX), Some(i64::MAX));
     }
 
     #[test]

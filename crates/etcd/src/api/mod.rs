@@ -75,8 +75,17 @@ impl EtcdApi {
     /// # Errors
     /// Why the namespace does not serve.
     pub async fn health(&self) -> Result<(), String> {
-        match self.client.parts().runtime.timeout(HEALTH_TIMEOUT, self.client.state()).await {
-            Ok(state) => state.map(drop).map_err(|failure| failure.text()),
+        self.is_full().await.map(drop)
+    }
+
+    /// Makes a linearizable read, and returns true if the alarm `NOSPACE` is raised.
+    ///
+    /// # Errors
+    /// Why the namespace does not serve.
+    #[doc(hidden)]
+    pub async fn is_full(&self) -> Result<bool, String> {
+        match self.client.parts().runtime.timeout(HEALTH_TIMEOUT, self.client.open_status()).await {
+            Ok(status) => status.map(|(_, head)| head.is_full).map_err(|failure| failure.text()),
             Err(_) => Err("etcdserver: no leader".to_owned()),
         }
     }

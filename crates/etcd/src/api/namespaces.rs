@@ -1,12 +1,14 @@
 //! The `Namespaces` service, which backups and imports use.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_auth::{Access, Caller, Space};
 use cribwork_namespace::{
-    Change, Failure, FailureKind, Position, Reply, Request as Call, State, next_page,
+    Change, Failure, FailureKind, Position, Reply, Request as Call, State, counted_bytes, next_page,
 };
+use cribwork_proto::cribwork::namespaces::import_request::Step;
 use cribwork_proto::cribwork::namespaces::namespaces_server::Namespaces;
 use cribwork_proto::cribwork::namespaces::{
     self as wire, ExportRequest, ExportResponse, HistoryRequest, HistoryResponse, HoldRequest,
@@ -14,7 +16,8 @@ use cribwork_proto::cribwork::namespaces::{
 };
 use cribwork_proto::etcd::cribwork::relay::HeadStatus;
 use cribwork_types::namespace::{Name, area};
-use cribwork_types::{KeyRange, RuntimeExt};
+use cribwork_types::{FeatureLevel, KeyRange, RuntimeExt};
+use futures::future::join_all;
 use prost::Message;
 use tonic::{Request, Response, Status};
 
@@ -22,6 +25,9 @@ use super::HEALTH_TIMEOUT;
 use crate::client::{Client, split_status};
 use crate::errors::{invalid, no_leader, unexpected};
 use crate::head::Heads;
+
+/// The delay of a response to an import that waits for the purge. It paces the caller, which asks again at once.
+const PURGE_PAUSE: Duration = Duration::from_millis(200);
 
 /// Serves `cribwork.namespaces.Namespaces`.
 #[derive(Clone)]
@@ -37,32 +43,14 @@ fn respond<T>(result: Result<T, Failure>) -> Result<Response<T>, Status> {
     }))
 }
 
-fn summary(name: &Name, (state, head): (State, HeadStatus)) -> Summary {
-    let State {
-        revision,
-        compacted,
-        importing,
-        imported,
-        keys,
-        leases,
-        index_bytes,
-        data_bytes,
-        ..
-    } = state;
-    let (name, head, leader) = (name.to_string(), head.range, head.store);
-    Summary {
-        name,
-        revision,
-        compacted,
-        importing,
-        imported,
-        keys,
-        leases,
-        index_bytes,
-        data_bytes,
-        head,
-        leader,
-    }
+/// False for a namespace that has never been written to.
+fn is_used(it: &Summary) -> bool {
+    it.revision > 1 || it.leases > 0 || !it.importing.is_empty()
+}
+
+/// True for a namespace that has been emptied, and not written to since.
+fn is_emptied(it: &Summary) -> bool {
+    it.revision == it.opened && it.keys == 0 && it.leases == 0
 }
 
 fn change(Change { key, value, version, time_ms, .. }: Change) -> wire::Change {
@@ -80,6 +68,40 @@ fn change(Change { key, value, version, time_ms, .. }: Change) -> wire::Change {
 }
 
 impl NamespacesApi {
+    fn summary(&self, name: &Name, (state, head): (State, HeadStatus)) -> Summary {
+        let quota = self.0.context.settings().map(|it| it.index_bytes_max);
+        let counted_bytes = counted_bytes(&state);
+        Summary {
+            name: name.to_string(),
+            revision: state.revision,
+            compacted: state.compacted,
+            keys: state.keys,
+            leases: state.leases,
+            index_bytes: state.index_bytes,
+            data_bytes: state.data_bytes,
+            head: head.range,
+            leader: head.store,
+            counted_bytes,
+            quota_bytes: quota.unwrap_or(0),
+            full: quota.is_some_and(|quota| counted_bytes > quota),
+            held_bytes: state.held_bytes,
+            opened: state.opened,
+            clearing: state.clearing.is_some(),
+            importing: state.importing,
+            imported: state.imported,
+        }
+    }
+
+    /// The used namespaces whose heads this store leads.
+    pub(crate) fn led(&self) -> Vec<Summary> {
+        let store = self.0.context.parts.store.get();
+        let summaries = self.0.context.led_heads().into_iter().map(|(name, range, state)| {
+            let head = HeadStatus { range: range.get(), store, ..HeadStatus::default() };
+            self.summary(&name, (state, head))
+        });
+        summaries.filter(is_used).collect()
+    }
+
     fn client<T>(&self, request: &Request<T>, name: &str) -> Result<Client, Failure> {
         let name: Name = name.parse().map_err(invalid)?;
         let client = Client::detached(&self.0, &name).on_behalf(request);
@@ -125,19 +147,55 @@ impl NamespacesApi {
 
     async fn summaries(&self, caller: Option<&Caller>) -> Result<ListResponse, Failure> {
         let (tenant, mut namespaces) = (caller.and_then(Caller::tenant), Vec::new());
+        let mut hidden = Vec::new();
         for name in self.names().await? {
             let (start, end) = (format!("{name}/"), format!("{name}0"));
             let rights = tenant.as_ref().and_then(|tenant| tenant.restriction());
             if rights.is_some_and(|it| {
                 it.check_span(Access::Read, Space::Etcd, start.as_bytes(), end.as_bytes()).is_err()
             }) {
+                hidden.push(self.may_hold_data(name));
                 continue;
             }
-            let found = summary(&name, Client::detached(&self.0, &name).status().await?);
-            let is_used = found.revision > 1 || found.leases > 0 || !found.importing.is_empty();
-            namespaces.extend(is_used.then_some(found));
+            let found = self.summary(&name, Client::detached(&self.0, &name).status().await?);
+            namespaces.extend(is_used(&found).then_some(found));
         }
-        Ok(ListResponse { namespaces })
+        let hidden = join_all(hidden).await.into_iter().map(u64::from).sum();
+        Ok(ListResponse { namespaces, hidden: Some(hidden) })
+    }
+
+    /// Also true if the namespace does not answer, because that must not fail the list of a user who cannot read it.
+    async fn may_hold_data(&self, name: Name) -> bool {
+        let client = Client::detached(&self.0, &name);
+        let Ok(Ok(status)) = client.parts().runtime.timeout(HEALTH_TIMEOUT, client.status()).await
+        else {
+            return true;
+        };
+        let found = self.summary(&name, status);
+        is_used(&found) && !is_emptied(&found)
+    }
+
+    async fn import_step(&self, request: &Request<ImportRequest>) -> Result<Summary, Failure> {
+        let (import, parts) = (request.get_ref(), &self.0.context.parts);
+        let client = match import.step {
+            Some(Step::Clear(_)) => {
+                let client = self.existing(request, &import.namespace).await?;
+                // An older leader would open the namespace at a lower revision.
+                let unknown = || no_leader("the cluster's feature level is not known yet");
+                if parts.multi.features().ok_or_else(unknown)? < FeatureLevel::RESTORE {
+                    let why =
+                        "emptying a namespace needs all nodes upgraded, and hold_features off";
+                    return Err(Failure::new(FailureKind::Precondition, why));
+                }
+                client
+            }
+            _ => self.client(request, &import.namespace)?,
+        };
+        let status = split_status(client.call(Call::Import(import.clone())).await?)?;
+        if status.0.clearing.as_ref().is_some_and(|it| it.next.is_empty()) {
+            parts.runtime.sleep(PURGE_PAUSE).await;
+        }
+        Ok(self.summary(&client.name, status))
     }
 }
 
@@ -177,7 +235,7 @@ impl Namespaces for NamespacesApi {
         let held = async {
             let client = self.existing(&request, &request.get_ref().namespace).await?;
             let answer = client.call(Call::Hold(request.get_ref().clone())).await?;
-            Ok(summary(&client.name, split_status(answer)?))
+            Ok(self.summary(&client.name, split_status(answer)?))
         };
         respond(held.await)
     }
@@ -219,11 +277,6 @@ impl Namespaces for NamespacesApi {
     }
 
     async fn import(&self, request: Request<ImportRequest>) -> Result<Response<Summary>, Status> {
-        let imported = async {
-            let client = self.client(&request, &request.get_ref().namespace)?;
-            let answer = client.call(Call::Import(request.get_ref().clone())).await?;
-            Ok(summary(&client.name, split_status(answer)?))
-        };
-        respond(imported.await)
+        respond(self.import_step(&request).await)
     }
 }

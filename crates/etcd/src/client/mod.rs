@@ -125,13 +125,23 @@ impl Client {
     }
 
     /// As [`Client::status`], but fails while the namespace serves no clients.
-    pub(crate) async fn state(&self) -> Result<State, Failure> {
-        let (state, _) = self.status().await?;
+    pub(crate) async fn open_status(&self) -> Result<(State, HeadStatus), Failure> {
+        let status = self.status().await?;
         let why = || format!("namespace {} is being restored or imported", self.name);
-        match state.importing.is_empty() {
-            true => Ok(state),
+        match status.0.importing.is_empty() {
+            true => Ok(status),
             false => Err(Failure::new(FailureKind::Unavailable, why())),
         }
+    }
+
+    pub(crate) async fn state(&self) -> Result<State, Failure> {
+        Ok(self.open_status().await?.0)
+    }
+
+    /// The first revision whose events a watcher may get. A closed namespace has none so far.
+    pub(crate) async fn watchable(&self) -> Result<i64, Failure> {
+        let (state, _) = self.status().await?;
+        Ok(if state.importing.is_empty() { state.compacted } else { state.revision + 1 })
     }
 
     /// Checks that the caller has a right on `keys`. `call` names the request in the audit log.

@@ -6,7 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_auth::audit::Outcome;
 use cribwork_auth::{Access, Denied, Need, Right, Rights, Space, Tenant, Work};
+use cribwork_namespace::limits::LABEL_BYTES_MAX;
 use cribwork_namespace::{Answer, Failure, FailureKind, Request, interval, visit_keys};
+use cribwork_proto::cribwork::namespaces::ImportRequest;
+use cribwork_proto::cribwork::namespaces::import_request::Step;
 use cribwork_types::KeyRange;
 use cribwork_types::namespace::Name;
 use prost::Message;
@@ -99,7 +102,8 @@ fn call_name(request: &Request) -> &'static str {
     }
 }
 
-/// Records range deletes and compactions. They run even if that fails, because they may be what frees a full disk.
+/// Records range deletes, compactions and the clearing of a namespace. They run even if that fails, because they may be
+/// what frees a full disk.
 fn audit(tenant: &Tenant, name: &Name, request: &Request) {
     let record = |target: String| {
         _ = tenant.caller().audit(call_name(request), &target, Outcome::Deleting);
@@ -114,6 +118,11 @@ fn audit(tenant: &Tenant, name: &Name, request: &Request) {
         Request::Delete(delete) => _ = named(&delete.key, &delete.range_end, true),
         Request::Txn(txn) => _ = visit_keys(txn, &mut named),
         Request::Compact(revision) => record(format!("namespace {name}, revision {revision}")),
+        Request::Import(ImportRequest { id, step: Some(Step::Clear(clear)), .. })
+            if !clear.check_only =>
+        {
+            record(format!("namespace {name}, all keys, for {id:.LABEL_BYTES_MAX$}"));
+        }
         _ => {}
     }
 }

@@ -33,7 +33,11 @@ fn evaluate(draft: &mut Draft, work: &Work) -> Result<Answer, Stop> {
         }
         Work::Lease(Due::Checkpoint { id, left_ms }) => draft.checkpoint(*id, *left_ms)?,
         Work::ExpireHistory(history_ms) => draft.expire_history(*history_ms)?,
-        Work::Forget(rows, purged) => draft.forget(rows, *purged)?,
+        Work::ShedHolds { is_disk_low } => draft.shed_holds(*is_disk_low)?,
+        Work::Forget(rows, ended) => {
+            draft.forget(rows, None)?;
+            ended.iter().for_each(|purge| draft.end_purge(*purge));
+        }
     }
     Ok(Answer::default())
 }

@@ -1,12 +1,13 @@
 //! [`Context`]: what all heads of a store share.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use cribwork_multiraft::{ReadHandle, Replica};
-use cribwork_namespace::{Conditions, Draft, Failure};
-use cribwork_types::RuntimeExt;
+use cribwork_namespace::{Conditions, Draft, Failure, State, stored_state};
 use cribwork_types::namespace::Name;
+use cribwork_types::{RangeId, RuntimeExt};
 use parking_lot::Mutex;
 
 use crate::errors::{no_leader, of_raft};
@@ -23,12 +24,15 @@ pub(crate) struct Context {
     pub(crate) hubs: Hubs,
     /// `None` until the placement driver has sent them. Meanwhile nothing is compacted, split off or refused.
     pub(crate) settings: Mutex<Option<Settings>>,
+    /// This store's disk will soon be full, or another store's is.
+    pub(crate) is_disk_low: AtomicBool,
 }
 
 impl Context {
     pub(crate) fn new(log: Log) -> Self {
         let parts = log.router.parts.clone();
-        Self { parts, log, hubs: Hubs::default(), settings: Mutex::default() }
+        let (hubs, settings, is_disk_low) = Default::default();
+        Self { parts, log, hubs, settings, is_disk_low }
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -51,12 +55,30 @@ impl Context {
         Ok(replica.read().await.map_err(of_raft)?.token.term())
     }
 
+    /// The heads that this store leads, and their states as it has applied them. It wakes no replica.
+    pub(crate) fn led_heads(&self) -> Vec<(Name, RangeId, State)> {
+        let mut heads = Vec::new();
+        for replica in self.parts.multi.replicas().iter() {
+            if let Some(name) = Name::of_head(&replica.descriptor().span.start)
+                && replica.leader().is_self
+                && let Ok(state) = stored_state(&name, &*self.parts.engine.snapshot())
+            {
+                heads.push((name, replica.range_id(), state));
+            }
+        }
+        heads
+    }
+
+    pub(super) fn is_disk_full(&self, head: RangeId) -> bool {
+        self.parts.multi.check_disk_space(head, false).is_err()
+    }
+
     pub(super) fn conditions(&self, name: &Name, view: &ReadHandle) -> Conditions {
         Conditions {
             cluster: self.parts.cluster.get(),
             has_segments: view.descriptor.span.end.starts_with(name.prefix()),
             now_ms: self.parts.clock.now_ms(),
-            is_disk_full: self.parts.multi.check_disk_space(view.descriptor.id, false).is_err(),
+            is_disk_full: self.is_disk_full(view.descriptor.id),
             index_bytes_max: self.settings().map_or(u64::MAX, |it| it.index_bytes_max),
             reply_bytes_max: self.parts.response_bytes_max,
         }

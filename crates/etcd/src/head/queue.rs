@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use cribwork_namespace::{Answer, Failure, FailureKind, Inputs, Request, Stop};
+use cribwork_namespace::{Answer, Failure, FailureKind, Inputs, Purge, Request, Stop};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
@@ -22,8 +22,12 @@ pub(super) enum Work {
     Lease(Due),
     /// See `Draft::expire_history`.
     ExpireHistory(u64),
-    /// See `Draft::forget`.
-    Forget(Vec<Bytes>, Option<i64>),
+    /// See `Draft::shed_holds`.
+    ShedHolds {
+        is_disk_low: bool,
+    },
+    /// See `Draft::forget`. The last rows of a purge come with it.
+    Forget(Vec<Bytes>, Option<Purge>),
 }
 
 pub(super) struct Job {

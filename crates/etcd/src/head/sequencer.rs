@@ -234,7 +234,8 @@ impl Sequencer {
             return Ok(0);
         }
         let Commit { after, state, changes, lease_events, .. } = commit;
-        if !is_importing {
+        // The revisions that an import skips must reach the hub as a gap, which makes watchers check for a compaction.
+        if !is_importing && (state.importing.is_empty() || mutant!("etcd-clear-unnoticed")) {
             self.leases.applied(&lease_events, context.now());
             self.hub.append(after, state.revision, changes);
             context.parts.metrics.revisions.inc_by((state.revision - after) as u64);

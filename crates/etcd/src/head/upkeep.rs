@@ -1,10 +1,11 @@
 //! The background work of a head's leader. It runs beside the sequencer, and writes the head's rows through it.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cribwork_multiraft::Replica;
-use cribwork_namespace::{Draft, Failure, State, keys};
+use cribwork_namespace::{Draft, Failure, Purge, State, keys};
 use cribwork_types::namespace::Name;
 use cribwork_types::quirk::{Quirk, at_work};
 use cribwork_types::{Cf, RuntimeExt};
@@ -33,7 +34,12 @@ pub(super) struct Upkeep<'s> {
 impl Upkeep<'_> {
     /// Never returns.
     pub(super) async fn run(&self) {
-        futures::join!(self.expire_history(), self.purge_when_due(), self.split_when_due());
+        futures::join!(
+            self.expire_history(),
+            self.shed_holds(),
+            self.purge_when_due(),
+            self.split_when_due()
+        );
     }
 
     async fn pause(&self) {
@@ -60,29 +66,55 @@ impl Upkeep<'_> {
         }
     }
 
-    async fn purge_when_due(&self) {
+    /// Ends holds before what they keep can refuse a write.
+    async fn shed_holds(&self) {
         loop {
             self.pause().await;
-            let State { floor, purged, .. } = *self.state.lock();
-            if floor > purged {
-                self.report("purge", self.purge(floor).await);
+            let State { floor, compacted, held_bytes, .. } = *self.state.lock();
+            let is_disk_low = self.context.is_disk_low.load(Ordering::Relaxed)
+                || self.context.is_disk_full(self.replica.range_id());
+            let is_too_much =
+                self.context.settings().is_some_and(|it| held_bytes > it.index_bytes_max);
+            if floor < compacted && (is_disk_low || is_too_much) {
+                let shed = self.queue.run(Work::ShedHolds { is_disk_low }).await;
+                self.report("end holds", shed.map(drop).map_err(of_stop));
+                if self.state.lock().floor > floor {
+                    let why = if is_disk_low {
+                        "a disk is almost full"
+                    } else {
+                        "it kept more than etcd_index_max"
+                    };
+                    tracing::warn!(namespace = %self.name, why, "ended a backup's hold: the next backup copies the namespace again");
+                }
             }
         }
     }
 
-    /// Deletes the versions that ended below `floor`. It pauses for as long as it works.
-    async fn purge(&self, floor: i64) -> Result<(), Failure> {
+    async fn purge_when_due(&self) {
+        loop {
+            self.pause().await;
+            let due = Purge::due(&self.state.lock());
+            if let Some(purge) = due {
+                self.report("purge", self.purge(purge).await);
+            }
+        }
+    }
+
+    /// Deletes the versions that ended below the floor, and measures those that holds keep. It pauses for as long as it
+    /// works.
+    async fn purge(&self, mut purge: Purge) -> Result<(), Failure> {
         let (context, mut from) = (self.context, None);
         loop {
             let started = context.now();
             let view = self.replica.evaluate().await.map_err(of_raft)?;
-            let search = move |draft: Draft| draft.find_garbage(floor, from);
-            let garbage = context.on_pool(self.name, &view, search).await?;
+            let search = move |draft: Draft| draft.search(&mut purge, from).map(|it| (it, purge));
+            let garbage;
+            (garbage, purge) = context.on_pool(self.name, &view, search).await?;
             drop(view);
             context.log.erase(self.name, garbage.positions).await?;
             let (count, is_last) = (garbage.rows.len() as u64, garbage.next.is_none());
             if count > 0 || is_last {
-                let forget = Work::Forget(garbage.rows, is_last.then_some(floor));
+                let forget = Work::Forget(garbage.rows, is_last.then_some(purge));
                 self.queue.run(forget).await.map_err(of_stop)?;
                 context.parts.metrics.purged_versions.inc_by(count);
             }

@@ -1,14 +1,19 @@
 //! What a watcher receives. A stream works only while it is polled, so a test decides how far it falls behind.
 
+use std::time::Duration;
+
 use cribwork_namespace::Request;
+use cribwork_proto::cribwork::namespaces::import_request::Step;
+use cribwork_proto::cribwork::namespaces::{Clear, ImportRequest};
 use cribwork_proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use cribwork_proto::etcd::etcdserverpb::{
     DeleteRangeRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use cribwork_testkit::wait_for;
+use cribwork_types::RuntimeExt;
 use futures::{StreamExt, stream};
 
-use super::harness::{Cluster, put, transfer_leadership};
+use super::harness::{Cluster, pairs, put, transfer_leadership};
 use crate::client::Client;
 use crate::watch::{Responses, open};
 
@@ -96,4 +101,30 @@ async fn a_watcher_that_needs_purged_revisions_is_cancelled() {
     let response = response_after_gap(true).await;
     assert!(response.canceled, "the watcher skipped purged revisions: {:?}", revisions(&response));
     assert_eq!(response.compact_revision, 5);
+}
+
+fn import(step: Step) -> Request {
+    Request::Import(ImportRequest { id: "id".into(), step: Some(step), ..Default::default() })
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deletion_cancels_watchers_at_once_and_continues_under_the_next_leader() {
+    let cluster = Cluster::start().await;
+    let old = &cluster.clients[0];
+    old.call(put("a")).await.unwrap();
+    let mut responses = watch(old, None).await;
+    old.call(import(Step::Clear(Clear::default()))).await.unwrap();
+    let told = old.parts().runtime.timeout(Duration::from_secs(5), responses.next()).await;
+    let told = told.expect("a watcher did not learn that its keys are gone").unwrap().unwrap();
+    assert!(told.canceled && told.compact_revision > 3, "{told:?}");
+
+    let new = cluster.fail_over().await;
+    wait_for("the purge", async || {
+        new.call(import(Step::Begin(true))).await.ok()?;
+        new.status().await.ok().filter(|(state, _)| state.clearing.is_none())
+    })
+    .await;
+    let opened = new.call(import(Step::Finish(2))).await.unwrap().revision;
+    assert!(opened >= told.compact_revision && pairs(new).await.is_empty());
+    assert_eq!(new.state().await.unwrap().index_bytes, 0);
 }

@@ -46,7 +46,7 @@ pub(super) async fn from_log(
     };
     until = changes.iter().find(overflows).map_or(until, |it| until.min(revision_of(it)));
     changes.retain(|change| revision_of(change) <= until);
-    let compacted = client.state().await?.compacted;
+    let compacted = client.watchable().await?;
     if compacted > after + 1 && !mutant!(EtcdLogUnchecked) {
         return Ok(Err(compacted));
     }
@@ -132,7 +132,7 @@ pub(super) async fn previous_values(
     let Some((_, revision)) = needed.iter().find(|it| !values.contains_key(&it.0.sequence)) else {
         return Ok(Ok(values));
     };
-    match client.state().await?.compacted {
+    match client.watchable().await? {
         compacted if compacted > *revision => Ok(Err(compacted)),
         _ => Err(Failure::new(FailureKind::Storage, "a value is missing from the log")),
     }

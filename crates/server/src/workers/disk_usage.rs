@@ -104,12 +104,22 @@ impl DiskMonitor {
         self.seen.lock().1 != DiskUsage::Enough
     }
 
-    fn check(&self) {
-        let space = self.engine.disk_space();
-        let reserve_bytes = match self.reserve_bytes.load(Ordering::Relaxed) {
+    /// True if less than twice the reserve is free.
+    pub(crate) fn is_low(&self) -> bool {
+        let space = self.space();
+        space.capacity_bytes > 0 && space.available_bytes / 2 < self.reserve_bytes(space)
+    }
+
+    fn reserve_bytes(&self, space: DiskSpace) -> u64 {
+        match self.reserve_bytes.load(Ordering::Relaxed) {
             UNSET => RESERVE_BYTES.min(space.capacity_bytes / RESERVE_DIVISOR),
             bytes => bytes,
-        };
+        }
+    }
+
+    fn check(&self) {
+        let space = self.engine.disk_space();
+        let reserve_bytes = self.reserve_bytes(space);
         let mut seen = self.seen.lock();
         let (before, now) = (seen.1, room(space, reserve_bytes, seen.1));
         *seen = (space, now);

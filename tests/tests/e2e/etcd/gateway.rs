@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
 
+use cribwork_tests::wait_until;
 use cribwork_tls::{ClientTls, Paths, connect_channel};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -195,4 +196,23 @@ fn one_port_serves_grpc_and_json_over_tls() {
     assert_eq!(plaintext.send("GET /health", "", ""), 200);
     plaintext.read();
     assert_eq!(plaintext.post("/v3/kv/range", KEY_A).0, 401);
+}
+
+#[test]
+fn health_fails_while_the_namespace_is_full() {
+    let (mut cluster, etcd) = start(1);
+    cluster.run(&["config", "set", "etcd_index_max", "1KiB"]).ok();
+    wait_until("the index is full", LIMIT, || {
+        etcd.put("k".repeat(2000), "").err().ok_or_else(String::new)
+    });
+    let node = cluster.node(0);
+    let mut http = Http::new(dial(&address_in(|| node.log(), "default")));
+    assert_eq!(http.send("GET /health?exclude=CORRUPT", "", ""), 503);
+    assert_eq!(http.read().unwrap(), json!({ "health": "false", "reason": "ALARM NOSPACE" }));
+    for query in ["exclude=CORRUPT&exclude=NOSPACE", "serializable=true"] {
+        assert_eq!(http.send(&format!("GET /health?{query}"), "", ""), 200, "{query}");
+        assert_eq!(http.read().unwrap()["health"], "true");
+    }
+    assert_eq!(http.send("GET /readyz", "", ""), 200);
+    assert_eq!(cluster.json(&["etcd", "list"])[0]["full"], true);
 }

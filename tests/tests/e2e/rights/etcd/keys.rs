@@ -194,9 +194,18 @@ fn check_namespaces(t: &Tenants) {
     };
     for (user, listed, name) in [("writer", 0, "default"), ("owner", 1, "other")] {
         let client = Client::of_main_port(t, user);
-        assert_eq!(client.must(namespaces::ListRequest {}).namespaces.len(), listed, "{user}");
+        let list = client.must(namespaces::ListRequest {});
+        assert_eq!(
+            (list.namespaces.len(), list.hidden),
+            (listed, Some(2 - listed as u64)),
+            "{user}"
+        );
         let namespace = || name.to_owned();
-        let step = Some(namespaces::import_request::Step::Begin(true));
+        let import = |step| namespaces::ImportRequest {
+            namespace: namespace(),
+            id: "id".into(),
+            step: Some(step),
+        };
         let refusals = [
             client.call(export(name)).err(),
             client
@@ -210,11 +219,10 @@ fn check_namespaces(t: &Tenants) {
             client
                 .call(namespaces::LeasesRequest { namespace: namespace(), ..Default::default() })
                 .err(),
-            client
-                .call(namespaces::ImportRequest { namespace: namespace(), id: "id".into(), step })
-                .err(),
+            client.call(import(namespaces::import_request::Step::Begin(true))).err(),
+            client.call(import(namespaces::import_request::Step::Clear(Default::default()))).err(),
         ];
-        assert_eq!(refusals.map(|it| it.map(|it| it.code())), [Some(Code::PermissionDenied); 4]);
+        assert_eq!(refusals.map(|it| it.map(|it| it.code())), [Some(Code::PermissionDenied); 5]);
     }
     assert!(!Client::of_main_port(t, "owner").must(export("default")).pairs.is_empty());
 }

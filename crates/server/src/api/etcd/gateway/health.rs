@@ -13,16 +13,22 @@ use crate::security::Session;
 /// The reason that a caller without the right `monitor` is told.
 const UNHEALTHY: &str = "the namespace is unavailable";
 const STOPPING: &str = "the node is stopping";
+/// As etcd words it.
+const NO_SPACE: &str = "ALARM NOSPACE";
 
 /// `/health`. Liveness probes pass `serializable=true`, so that a node without a quorum is not restarted.
+/// Any other check also fails while the namespace has no space, unless it passes `exclude=NOSPACE`.
 pub(super) async fn health(
     services: &Services,
     session: &Session,
     query: Option<&str>,
 ) -> Response<Body> {
-    let is_local = query.is_some_and(|query| query.split('&').any(|it| it == "serializable=true"));
-    let (status, health, reason) = match check(services, session, is_local).await {
-        Ok(()) => (StatusCode::OK, "true", String::new()),
+    let has = |pair| query.is_some_and(|query| query.split('&').any(|it| it == pair));
+    let (status, health, reason) = match check(services, session, has("serializable=true")).await {
+        Ok(true) if !has("exclude=NOSPACE") => {
+            (StatusCode::SERVICE_UNAVAILABLE, "false", NO_SPACE.to_owned())
+        }
+        Ok(_) => (StatusCode::OK, "true", String::new()),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, "false", reason),
     };
     response::json(status, json!({ "health": health, "reason": reason }).to_string())
@@ -33,22 +39,22 @@ pub(super) fn live() -> Response<Body> {
     response::text(StatusCode::OK, "ok\n".to_owned())
 }
 
-/// `/readyz`: a linearizable read succeeds.
+/// `/readyz`: a linearizable read succeeds. As in etcd, a full namespace is ready, because it serves reads and deletions.
 pub(super) async fn ready(services: &Services, session: &Session) -> Response<Body> {
     match check(services, session, false).await {
-        Ok(()) => live(),
+        Ok(_) => live(),
         Err(reason) => response::text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
     }
 }
 
-/// Checks that the node is a member and, unless `is_local`, that it can read the namespace.
-async fn check(services: &Services, session: &Session, is_local: bool) -> Result<(), String> {
+/// Checks that the node is a member and, unless `is_local`, that it can read the namespace. Returns true if that is full.
+async fn check(services: &Services, session: &Session, is_local: bool) -> Result<bool, String> {
     let node = services.node.upgrade().ok_or(STOPPING)?;
     let checked = match node.running().map(|running| running.etcd.api(&services.name)) {
         Err(error) => Err(error.to_string()),
-        Ok(_) if is_local => Ok(()),
+        Ok(_) if is_local => Ok(false),
         Ok(_) if node.stopping.load(Ordering::Acquire) => Err(STOPPING.to_owned()),
-        Ok(api) => api.health().await,
+        Ok(api) => api.is_full().await,
     };
     checked.map_err(|reason| match node.guard.shows_details(session) {
         true => reason,
