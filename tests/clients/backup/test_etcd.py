@@ -30,8 +30,6 @@ from harness.process import Process
 from harness.wait import wait_for
 from tls.secure import issue
 
-JUMP = 1_000_000_000
-
 
 @contextmanager
 def new_cluster(directory: Path, certs: Path | None = None) -> Iterator[EtcdCluster]:
@@ -113,9 +111,10 @@ def test_backups_under_load_and_compaction_restore_their_revisions(tmp_path: Pat
     for index, backup in enumerate(backups):
         with new_cluster(tmp_path / f"target{index}") as target:
             assert target.ask("backup", "verify", location)["ok"]
-            target.ask("restore", location, "--to", backup["timestamp"])
+            report = target.ask("restore", location, "--to", backup["timestamp"])["namespaces"][0]
             restored = Gateway(target.etcd())
-            assert restored.revision() == held[index]["revision"] + JUMP
+            assert report["source_revision"] == held[index]["revision"]
+            assert restored.revision() == report["revision"] > max(states)
             assert pairs(restored) == states[held[index]["revision"]]
             assert leases(restored) == expected_leases
 
@@ -147,7 +146,7 @@ def test_follow_stores_changes_that_restore_to_a_time(cluster: EtcdCluster, tmp_
         assert [(each["source_revision"], each["compared"]) for each in report] == [(wanted, True)]
         restored = Gateway(target.etcd())
         assert pairs(restored) == expected
-        assert restored.put("next", "") == wanted + JUMP + 1
+        assert restored.put("next", "") == report[0]["revision"] + 1
 
     # The source's own namespace is in use, so the restore needs another name there.
     with pytest.raises(CommandFailed, match="CW-BACKUP-NAMESPACE-USED"):
@@ -238,6 +237,28 @@ def test_an_import_reports_a_source_that_has_moved_on(cluster: EtcdCluster, tmp_
         real.put("later", "")
         assert cluster.ask(*arguments) == first | {"resumed": True, "source_changed": True}
         assert pairs(Gateway(cluster.etcd())) == pairs(real, first["source_revision"])
+
+
+def test_an_import_replaces_a_used_namespace_only_if_asked(cluster: EtcdCluster, tmp_path: Path) -> None:
+    with running_etcd(tmp_path) as source:
+        real, gateway = Gateway(source), Gateway(cluster.etcd())
+        arguments = ("etcd", "import", "--from", source.urls)
+        real.put("k0001", "real")
+        fill(gateway)
+        for _ in range(2):
+            seen = gateway.put("test", "")
+            with pytest.raises(CommandFailed, match=r"CW-BACKUP-NAMESPACE-USED.*--replace"):
+                cluster.ask(*arguments)
+            assert gateway.revision() == seen
+            report = cluster.ask(*arguments, "--replace")
+            assert report["compared"]
+            assert gateway.revision() == report["revision"] > seen + 1
+            assert (pairs(gateway), leases(gateway)) == (pairs(real), {})
+
+        real.put("later", "")
+        gateway.call("kv/deleterange", key=encode("k0001"))
+        assert cluster.ask(*arguments)["source_changed"] is False
+        assert pairs(gateway) == pairs(real)
 
 
 def test_an_import_authenticates(cluster: EtcdCluster, tmp_path: Path) -> None:

@@ -1,6 +1,7 @@
 //! An etcd namespace, compared with the events that `tests/upgrade/namespace.py` wrote to it.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use cribwork_proto::etcd::etcdserverpb::kv_client::KvClient;
@@ -23,8 +24,6 @@ use super::{LIMIT, hex, items};
 
 /// As both bounds of an interval, it means all keys.
 const ALL: Bytes = Bytes::from_static(b"\0");
-/// The revisions that a restore skips.
-const RESTORE_GAP: i64 = 1_000_000_000;
 
 fn number(value: &Value) -> i64 {
     value.as_i64().unwrap()
@@ -119,8 +118,12 @@ pub(super) async fn check_stored(port: &str, expected: &Value) {
     check_present(&channel, expected, newest).await;
 }
 
-/// Checks a restored namespace, which has no history.
+/// Checks a restored namespace, which has no history. It has opened at the time of the restore, in microseconds.
 pub(super) async fn check_restored(port: &str, expected: &Value) {
-    let revision = number(&expected["revision"]) + RESTORE_GAP;
-    check_present(&connect(port).await, expected, revision).await;
+    let channel = connect(port).await;
+    let (revision, _) = read(&channel, 0).await.unwrap();
+    let opened = UNIX_EPOCH + Duration::from_micros(revision as u64);
+    let age = opened.elapsed().unwrap_or_else(|ahead| ahead.duration());
+    assert!(age < 10 * LIMIT, "{revision}");
+    check_present(&channel, expected, revision).await;
 }

@@ -1,4 +1,4 @@
-//! Fills a new etcd namespace, from a backup or from another source, and compares the result.
+//! Fills an etcd namespace, from a backup or from another source, and compares the result.
 //!
 //! Pairs are loaded in key order, one request at a time. So the namespace's number of keys tells a resumed import how
 //! many pairs it can skip.
@@ -6,15 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use cribwork_client::proto::namespaces::import_request::Step;
-use cribwork_client::proto::namespaces::{
-    ExportRequest, ImportRequest, Lease, Load, Pair, Summary,
-};
+use cribwork_client::proto::namespaces::{Lease, Load, Pair, Summary};
 use cribwork_client::{Client, ClientError};
 use cribwork_types::Runtime;
 
-use super::namespaces::{Namespaces, is_purged, namespaces};
+use super::namespaces::{Namespaces, digest, is_purged, namespaces};
+use super::target::{Target, opened, request};
 use crate::error::BackupError;
 use crate::format::{Digest, pairs};
 
@@ -71,24 +69,38 @@ impl NamespaceImport {
     /// until the import is finished or cancelled.
     ///
     /// # Errors
-    /// [`BackupError::NamespaceUsed`] unless the namespace is new, or holds this import.
+    /// [`BackupError::NamespaceUsed`] unless the namespace is empty, or holds this import and nothing else.
     pub async fn begin(
         client: &Client,
         runtime: &Arc<dyn Runtime>,
         name: &str,
         id: String,
     ) -> Result<Self, BackupError> {
+        Self::begin_with(client, runtime, name, id, false).await
+    }
+
+    /// As [`Self::begin`]. With `replace`, it first deletes whatever else the namespace holds.
+    ///
+    /// # Errors
+    /// As [`Self::begin`].
+    #[doc(hidden)]
+    pub async fn begin_with(
+        client: &Client,
+        runtime: &Arc<dyn Runtime>,
+        name: &str,
+        id: String,
+        replace: bool,
+    ) -> Result<Self, BackupError> {
         let service = namespaces(client, runtime);
-        check_target(&service.list().await?, name, &id)?;
-        Ok(Self::start(service, name, id).await?)
+        let target = Target::choose(&service.list().await?, name, id, replace, false)?;
+        Ok(Self::start(service, &target).await?)
     }
 
     pub(crate) async fn start(
         service: Arc<dyn Namespaces>,
-        name: &str,
-        id: String,
+        target: &Target,
     ) -> Result<Self, ClientError> {
-        let summary = service.import(request(name, &id, Step::Begin(true))).await?;
+        let (summary, id) = (target.close(&*service).await?, target.id.clone());
         Ok(Self {
             is_resumed: summary.imported == id || summary.keys + summary.leases > 0,
             present: summary.keys,
@@ -122,7 +134,7 @@ impl NamespaceImport {
     /// [`BackupError::PairTooLarge`], or the failure of a request.
     pub async fn add_pair(&mut self, pair: Pair) -> Result<(), BackupError> {
         check_size(&pair)?;
-        add_to_digest(&mut self.digest, &pair);
+        pairs::add_to_digest(&mut self.digest, &pair);
         if self.digest.rows > self.present && !self.is_finished() {
             self.reserve(pair.key.len() + pair.value.len()).await?;
             self.pending.pairs.push(pair);
@@ -170,7 +182,8 @@ impl NamespaceImport {
         Ok(())
     }
 
-    /// Opens the namespace at `revision`, reads its pairs back, and compares them with those that were added.
+    /// Opens the namespace at `revision`, or above its own revision if that is higher. Then reads its pairs back, and
+    /// compares them with those that were added.
     ///
     /// # Errors
     /// [`BackupError::NamespaceMismatch`], or the failure of a request.
@@ -178,7 +191,9 @@ impl NamespaceImport {
         self.flush().await?;
         let (name, expected, leases) = (self.summary.name.clone(), self.digest, self.leases);
         let mismatch = |why| BackupError::NamespaceMismatch { name: name.clone(), why };
-        if !self.is_finished() {
+        let revision = if self.is_finished() {
+            opened(&self.summary)
+        } else {
             // Leases can be counted only now: they begin to expire once the namespace is open.
             if self.summary.keys != expected.rows || self.summary.leases < leases {
                 return Err(mismatch(format!(
@@ -187,11 +202,12 @@ impl NamespaceImport {
                 )));
             }
             self.send(Step::Finish(revision)).await?;
-        }
+            if self.summary.opened > 0 { self.summary.opened } else { revision }
+        };
         // Without the right to hold, the comparison works until a client compacts.
         let is_held =
             self.service.hold(&name, COMPARE_HOLD, revision, COMPARE_HOLD_TTL).await.is_ok();
-        let found = self.read_back(revision).await;
+        let found = digest(&*self.service, &name, revision).await;
         if is_held
             && let Err(error) = self.service.hold(&name, COMPARE_HOLD, 0, Duration::ZERO).await
         {
@@ -211,30 +227,6 @@ impl NamespaceImport {
         let resumed = self.is_resumed;
         Ok(Imported { name, revision, keys: expected.rows, leases, resumed, compared })
     }
-
-    async fn read_back(&self, revision: i64) -> Result<Digest, ClientError> {
-        let (mut digest, mut start) = (Digest::default(), Bytes::new());
-        loop {
-            let namespace = self.summary.name.clone();
-            let page = self.service.export(ExportRequest { namespace, revision, start }).await?;
-            for pair in &page.pairs {
-                add_to_digest(&mut digest, pair);
-            }
-            if page.next.is_empty() {
-                return Ok(digest);
-            }
-            start = page.next;
-        }
-    }
-}
-
-fn request(namespace: &str, id: &str, step: Step) -> ImportRequest {
-    ImportRequest { namespace: namespace.to_owned(), id: id.to_owned(), step: Some(step) }
-}
-
-/// The time to live is left out, because a lease of a running etcd may expire before an import is resumed.
-fn add_to_digest(digest: &mut Digest, pair: &Pair) {
-    digest.add(&pair.key, &pairs::encode_pair(&Pair { lease_ttl: 0, ..pair.clone() }));
 }
 
 fn check_size(pair: &Pair) -> Result<(), BackupError> {
@@ -250,24 +242,6 @@ fn check_size(pair: &Pair) -> Result<(), BackupError> {
     let start = pair.key[..pair.key.len().min(QUOTED_BYTES_MAX)].escape_ascii();
     let more = if pair.key.len() > QUOTED_BYTES_MAX { "..." } else { "" };
     Err(BackupError::PairTooLarge { key: format!("{start}{more}"), why })
-}
-
-/// Fails unless the namespace `name` is new, or holds the import `id`.
-pub(crate) fn check_target(listed: &[Summary], name: &str, id: &str) -> Result<(), BackupError> {
-    let why = match listed.iter().find(|it| it.name == name) {
-        Some(it) if it.importing == id || it.imported == id => return Ok(()),
-        Some(it) if !it.importing.is_empty() => {
-            format!("it holds the unfinished import {:?}", it.importing)
-        }
-        Some(it) if it.revision > 1 || it.leases > 0 => {
-            format!(
-                "it is at revision {}, with {} keys and {} leases",
-                it.revision, it.keys, it.leases
-            )
-        }
-        _ => return Ok(()),
-    };
-    Err(BackupError::NamespaceUsed { name: name.to_owned(), why })
 }
 
 pub(crate) async fn cancel(service: &dyn Namespaces, name: &str) -> Result<(), ClientError> {

@@ -1,14 +1,18 @@
 //! Restores etcd namespaces, each through an import.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use cribwork_client::{Client, ClientError};
-use cribwork_types::Runtime;
+use cribwork_types::namespace::revision_by_clock;
+use cribwork_types::{Runtime, mutant};
 
+use super::records::Scope;
 use crate::chain::{Selection, Until};
-use crate::cluster::import::{cancel, check_target};
+use crate::cluster::import::cancel;
 use crate::cluster::namespaces::{Namespaces, namespaces, readable};
+use crate::cluster::target::{Target, opened};
 use crate::cluster::{Imported, NamespaceImport};
 use crate::error::BackupError;
 use crate::merge::NamespaceState;
@@ -16,8 +20,11 @@ use crate::progress::Stage;
 use crate::rate_limit::RateLimit;
 use crate::repository::Repository;
 
-/// A restored namespace opens this far above the restored revision, to skip those that its source gave out later.
+/// A restored namespace opens at the cluster's time in microseconds. If the cluster's clock is too far behind for that,
+/// it opens this far above the restored revision.
 pub const REVISION_JUMP: i64 = 1_000_000_000;
+/// The highest revision at which a namespace can open.
+const OPENING_MAX: i64 = 1 << 55;
 /// What the ids of a restore's imports start with.
 const ID_PREFIX: &str = "restore/";
 /// The id of an import whose cancellation has begun.
@@ -36,20 +43,34 @@ pub struct NamespaceOptions {
     pub bytes_per_second: Option<NonZeroU64>,
 }
 
-struct Planned {
-    state: NamespaceState,
-    target: String,
-    id: String,
+/// What a restore will do to one namespace.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PlannedNamespace {
+    /// The namespace in the backup.
+    pub name: String,
+    /// The namespace to fill.
+    pub target: String,
+    /// The revision that is restored.
+    pub revision: i64,
+    /// The keys of the target that are deleted first.
+    pub replaced_keys: u64,
 }
 
-/// Namespaces whose changes are merged, and whose targets were found new.
+struct Planned {
+    state: NamespaceState,
+    target: Target,
+}
+
+/// Namespaces whose changes are merged, and whose targets were found usable.
 pub(crate) struct NamespaceRestore {
     service: Arc<dyn Namespaces>,
     planned: Vec<Planned>,
 }
 
 impl Repository {
-    /// Restores one etcd namespace and nothing else. Its target must be new, or hold a restore of the same revision.
+    /// Restores one etcd namespace and nothing else. Its target must be empty, or hold a restore of the same revision
+    /// that no client has changed.
     ///
     /// # Errors
     /// [`BackupError`]. Once writing has begun, the target serves no etcd client until a later call completes the
@@ -60,13 +81,41 @@ impl Repository {
         client: &Client,
         options: &NamespaceOptions,
     ) -> Result<Imported, BackupError> {
-        let service = namespaces(client, &self.runtime);
-        let restore = NamespaceRestore::plan(self, service, selection, Some(options)).await?;
-        let imports = restore.begin().await?;
-        let rate_limit = RateLimit::new(self.runtime.clone(), options.bytes_per_second);
-        let restored = restore.complete(self, imports, &rate_limit).await?.pop();
-        restored.ok_or_else(|| BackupError::NotCovered("no namespace is selected".to_owned()))
+        let choices = Default::default();
+        let mut records = self.plan_records(selection, client, Scope::Namespace, choices).await?;
+        Ok(self.restore_namespace_with(selection, client, options, &mut records, false).await?.0)
     }
+
+    /// Makes the checks of [`Self::restore_namespace_with`], and writes nothing.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    #[doc(hidden)]
+    pub async fn plan_namespace(
+        &self,
+        selection: &Selection,
+        client: &Client,
+        options: &NamespaceOptions,
+        replace: bool,
+    ) -> Result<PlannedNamespace, BackupError> {
+        let service = namespaces(client, &self.runtime);
+        let restore =
+            NamespaceRestore::plan(self, service, selection, Some(options), replace).await?;
+        restore.targets().pop().ok_or_else(none_selected)
+    }
+}
+
+pub(super) fn none_selected() -> BackupError {
+    BackupError::NotCovered("no namespace is selected".to_owned())
+}
+
+/// The revision at which a restore of `state` opens at `now_ms`. It is above those that the source has given out since,
+/// and above those of all earlier restores, of which this cluster knows nothing.
+fn opening(state: &NamespaceState, now_ms: u64) -> i64 {
+    let by_clock = revision_by_clock(state.copy.revision, state.copy.time_ms, now_ms);
+    let by_clock =
+        by_clock.filter(|it| *it > state.revision && !mutant!("restore-repeats-revisions"));
+    by_clock.unwrap_or(state.revision + REVISION_JUMP)
 }
 
 impl NamespaceRestore {
@@ -75,46 +124,82 @@ impl NamespaceRestore {
         Self { service, planned: Vec::new() }
     }
 
-    /// Prepares all namespaces of `selection`, or `only` one. It writes nothing to the cluster.
+    /// Prepares all namespaces of `selection`, or `only` one. It writes nothing to the cluster. Call it before the restore
+    /// is recorded there: a record shows that an earlier process may have finished some namespaces.
     pub(crate) async fn plan(
         repository: &Repository,
         service: Arc<dyn Namespaces>,
         selection: &Selection,
         only: Option<&NamespaceOptions>,
+        replace: bool,
     ) -> Result<Self, BackupError> {
         let until = only.and_then(|it| it.revision).map_or(Until::of(selection), Until::Revision);
-        let (name, target) = (only.map(|it| &*it.name), only.and_then(|it| it.target.as_ref()));
-        let mut planned = Vec::new();
+        let (name, renamed) = (only.map(|it| &*it.name), only.and_then(|it| it.target.as_ref()));
+        let mut states = Vec::new();
         for history in repository.histories(selection, name, until).await? {
             repository.progress.begin(Stage::Merge, None);
-            let state = repository.merge_namespace(history, until).await?;
-            let (cluster, name) = (selection.full.cluster_id, &state.copy.name);
-            let id = format!("{ID_PREFIX}{cluster}/{name}/{}", state.revision);
-            let target = target.unwrap_or(name).clone();
-            planned.push(Planned { state, target, id });
+            states.push(repository.merge_namespace(history, until).await?);
         }
-        if !planned.is_empty() {
-            let listed = service.list().await?;
-            planned.iter().try_for_each(|it| check_target(&listed, &it.target, &it.id))?;
+        if states.is_empty() {
+            return Ok(Self::none(service));
+        }
+        let is_resumed = only.is_none() && service.is_restoring().await?;
+        let (listed, now_ms) = (service.list().await?, service.now_ms().await?);
+        let mut planned = Vec::new();
+        for state in states {
+            let (cluster, name, revision) =
+                (selection.full.cluster_id, &state.copy.name, state.revision);
+            if opening(&state, now_ms) > OPENING_MAX {
+                let why =
+                    format!("etcd namespace {name} cannot continue above revision {revision}");
+                return Err(BackupError::NotCovered(why));
+            }
+            let id = format!("{ID_PREFIX}{cluster}/{name}/{revision}");
+            let target = Target::choose(&listed, renamed.unwrap_or(name), id, replace, is_resumed)?;
+            target.check(&*service).await?;
+            planned.push(Planned { state, target });
+        }
+        // The merge has read the changes. A damaged copy, too, must show before anything is deleted.
+        if planned.iter().any(|it| it.target.is_replaced()) {
+            for Planned { state, .. } in &planned {
+                state.verify(repository).await?;
+            }
         }
         Ok(Self { service, planned })
     }
 
-    /// Closes all targets to etcd clients, or none that was open.
+    /// What the restore will do, in the order of the results of [`Self::complete`].
+    pub(crate) fn targets(&self) -> Vec<PlannedNamespace> {
+        let describe = |Planned { state, target }: &Planned| PlannedNamespace {
+            name: state.copy.name.clone(),
+            target: target.found.name.clone(),
+            revision: state.revision,
+            replaced_keys: if target.is_replaced() { target.found.keys } else { 0 },
+        };
+        self.planned.iter().map(describe).collect()
+    }
+
+    /// Closes all targets to etcd clients, and empties them. It replaces none before all others are closed, and reopens
+    /// those others if it fails.
     pub(crate) async fn begin(&self) -> Result<Vec<NamespaceImport>, ClientError> {
-        let mut imports: Vec<NamespaceImport> = Vec::new();
-        for Planned { target, id, .. } in &self.planned {
-            match NamespaceImport::start(self.service.clone(), target, id.clone()).await {
-                Ok(import) => imports.push(import),
+        let mut order: Vec<_> = self.planned.iter().map(|it| &it.target).enumerate().collect();
+        order.sort_by_key(|(_, target)| target.is_replaced());
+        let mut imports: BTreeMap<usize, NamespaceImport> = BTreeMap::new();
+        for (index, target) in order {
+            match NamespaceImport::start(self.service.clone(), target).await {
+                Ok(import) => drop(imports.insert(index, import)),
                 Err(error) => {
-                    for import in imports {
-                        import.abandon().await;
+                    for (index, import) in imports {
+                        // Clients must not take a replaced namespace for an empty one.
+                        if !self.planned[index].target.is_replaced() {
+                            import.abandon().await;
+                        }
                     }
                     return Err(error);
                 }
             }
         }
-        Ok(imports)
+        Ok(imports.into_values().collect())
     }
 
     /// Fills, opens and compares the namespaces, one after another. `imports` are those of [`Self::begin`].
@@ -125,11 +210,18 @@ impl NamespaceRestore {
         rate_limit: &RateLimit,
     ) -> Result<Vec<Imported>, BackupError> {
         let mut restored = Vec::new();
-        for (Planned { state, .. }, mut import) in self.planned.iter().zip(imports) {
+        for (Planned { state, target }, mut import) in self.planned.iter().zip(imports) {
+            let found = &target.found;
+            if target.is_finished() && found.revision != opened(found) {
+                tracing::warn!(
+                    "etcd namespace {} was restored before the interruption, and keeps its changes since then",
+                    found.name
+                );
+            }
             repository.progress.begin(Stage::Restore, None);
             state.load(repository, &mut import, rate_limit).await?;
             repository.progress.begin(Stage::Compare, None);
-            restored.push(import.finish(state.revision + REVISION_JUMP).await?);
+            restored.push(import.finish(opening(state, self.service.now_ms().await?)).await?);
         }
         Ok(restored)
     }

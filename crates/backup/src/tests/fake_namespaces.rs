@@ -29,6 +29,12 @@ pub(super) struct State {
     pub(super) tamper: Option<fn(&mut Pair)>,
     pub(super) loaded_pairs: usize,
     pub(super) lease_reads: usize,
+    /// The number of namespaces that the user may not read.
+    pub(super) hidden: u64,
+    /// The cluster has the record of an unfinished restore.
+    pub(super) is_restoring: bool,
+    /// The user may not write to this namespace.
+    pub(super) read_only: &'static str,
 }
 
 #[derive(Default)]
@@ -39,8 +45,10 @@ pub(super) struct Space {
     pub(super) importing: String,
     imported: String,
     /// 0 stands for revision 1.
-    newest: i64,
+    pub(super) newest: i64,
     floor: i64,
+    opened: i64,
+    clearing: bool,
 }
 
 fn refused(code: &str) -> ClientError {
@@ -91,6 +99,8 @@ impl Space {
             imported: self.imported.clone(),
             keys: self.pairs_at(i64::MAX).len() as u64,
             leases: self.leases.len() as u64,
+            opened: self.opened,
+            clearing: self.clearing,
             ..Summary::default()
         }
     }
@@ -160,8 +170,14 @@ impl Namespaces for Fake {
         Ok(self.0.lock().now_ms)
     }
 
-    async fn list(&self) -> Result<Vec<Summary>, ClientError> {
-        Ok(self.0.lock().spaces.iter().map(|(name, space)| space.summary(name)).collect())
+    async fn is_restoring(&self) -> Result<bool, ClientError> {
+        Ok(self.0.lock().is_restoring)
+    }
+
+    async fn list_with_hidden(&self) -> Result<(Vec<Summary>, Option<u64>), ClientError> {
+        let state = self.0.lock();
+        let listed = state.spaces.iter().map(|(name, space)| space.summary(name)).collect();
+        Ok((listed, Some(state.hidden)))
     }
 
     async fn hold(
@@ -211,18 +227,30 @@ impl Namespaces for Fake {
 
     async fn import(&self, it: wire::ImportRequest) -> Result<Summary, ClientError> {
         let mut state = self.0.lock();
+        if state.read_only == it.namespace {
+            return Err(refused("CW-AUTH-DENIED"));
+        }
         let space = state.space(&it.namespace);
         match it.step.unwrap() {
-            Step::Cancel(_) => *space = Space::default(),
+            Step::Cancel(_) => *space = Space { newest: space.newest, ..Space::default() },
+            Step::Clear(clear) if clear.check_only => {}
+            Step::Clear(clear) => {
+                assert_eq!(clear.opened, space.opened);
+                let (newest, importing) = (space.revision() + 1, it.id);
+                *space =
+                    Space { newest, floor: newest, importing, clearing: true, ..Space::default() };
+            }
             Step::Begin(_) if space.imported == it.id => {}
             Step::Begin(_) if space.importing.is_empty() && space.revision() == 1 => {
                 space.importing = it.id;
             }
             _ if space.importing != it.id => return Err(refused("another import")),
-            Step::Begin(_) => {}
+            Step::Begin(_) => space.clearing = false,
+            _ if space.clearing => return Err(refused("not emptied")),
             Step::Load(load) => state.load(&it.namespace, load)?,
             Step::Finish(revision) => {
-                (space.newest, space.floor) = (revision, revision);
+                let revision = revision.max(space.revision() + 1);
+                (space.newest, space.floor, space.opened) = (revision, revision, revision);
                 space.imported = std::mem::take(&mut space.importing);
             }
         }

@@ -7,6 +7,7 @@ use cribwork_testkit::SplitMix64;
 
 use super::fake_namespaces::Fake;
 use super::*;
+use crate::cluster::target::{Target, delete};
 use crate::create::holds::{Holds, move_chain_holds};
 use crate::create::namespaces::{Leases, NamespaceCopier, have_changed};
 use crate::create::run::Run;
@@ -44,7 +45,13 @@ impl Chain {
         let holds = Holds::new(&self.source, &run);
         let rate_limit = RateLimit::new(self.repository.runtime.clone(), None);
         let copier = NamespaceCopier { holds: &holds, rate_limit: &rate_limit, file_bytes: 200 };
-        let namespaces = holds.during(copier.back_up(self.before(), leases)).await?;
+        let namespaces = holds
+            .during(copier.back_up(
+                cluster::namespaces::readable(&self.source).await?,
+                self.before(),
+                leases,
+            ))
+            .await?;
         let increment = self.last.as_ref().map(|(last, sha256)| Increment {
             from: last.timestamp,
             full: 1,
@@ -82,6 +89,24 @@ impl Chain {
         have_changed(&self.source, self.before()).await.unwrap()
     }
 
+    async fn plan(
+        &self,
+        target: &Arc<Fake>,
+        replace: bool,
+    ) -> Result<NamespaceRestore, BackupError> {
+        let selection = self.repository.select(RestorePoint::Latest).await?;
+        NamespaceRestore::plan(&self.repository, target.clone(), &selection, None, replace).await
+    }
+
+    /// Restores the newest backup.
+    async fn restore(
+        &self,
+        target: &Arc<Fake>,
+        replace: bool,
+    ) -> Result<Vec<Imported>, BackupError> {
+        run(&self.repository, self.plan(target, replace).await?).await
+    }
+
     fn pairs(&self, name: &str, revision: i64) -> Vec<Pair> {
         self.source.0.lock().space(name).pairs_at(revision)
     }
@@ -94,7 +119,17 @@ async fn restore(
     only: Option<&NamespaceOptions>,
 ) -> Result<Vec<Imported>, BackupError> {
     let selection = repository.select(point).await?;
-    let restore = NamespaceRestore::plan(repository, target.clone(), &selection, only).await?;
+    run(
+        repository,
+        NamespaceRestore::plan(repository, target.clone(), &selection, only, false).await?,
+    )
+    .await
+}
+
+async fn run(
+    repository: &Repository,
+    restore: NamespaceRestore,
+) -> Result<Vec<Imported>, BackupError> {
     let rate_limit = RateLimit::new(repository.runtime.clone(), None);
     restore.complete(repository, restore.begin().await?, &rate_limit).await
 }
@@ -105,16 +140,15 @@ async fn restored(
     point: RestorePoint,
     only: Option<&NamespaceOptions>,
 ) -> Result<Vec<(i64, Vec<Pair>)>, BackupError> {
-    let target = Arc::new(Fake::default());
-    let imported = restore(repository, &target, point, only).await?;
+    let (target, selection) = (Arc::new(Fake::default()), repository.select(point).await?);
+    let restore =
+        NamespaceRestore::plan(repository, target.clone(), &selection, only, false).await?;
+    let revisions = restore.targets().into_iter().map(|it| it.revision);
+    let imported = run(repository, restore).await?;
     assert!(imported.iter().all(|it| it.compared && !it.resumed));
     let state = target.0.lock();
     assert!(state.spaces.values().all(|it| it.holds.is_empty()));
-    Ok(state
-        .spaces
-        .values()
-        .map(|it| (it.revision() - REVISION_JUMP, it.pairs_at(i64::MAX)))
-        .collect())
+    Ok(revisions.zip(state.spaces.values().map(|it| it.pairs_at(i64::MAX))).collect())
 }
 
 fn at_revision(name: &str, revision: i64) -> NamespaceOptions {
@@ -286,7 +320,127 @@ async fn an_interrupted_restore_sends_only_the_remaining_pairs() {
     assert!(target.0.lock().space("a").pairs_at(i64::MAX) == chain.pairs("a", 6));
     target.0.lock().write("a", &[("0", None)]);
     target.0.lock().space("a").compact();
+    target.0.lock().is_restoring = true;
     assert!(!run().await.unwrap()[0].compared);
+}
+
+fn cluster_at(now_ms: u64) -> Arc<Fake> {
+    let cluster = Arc::new(Fake::default());
+    cluster.0.lock().now_ms = now_ms;
+    cluster
+}
+
+#[tokio::test]
+async fn every_restore_opens_above_the_revisions_of_earlier_ones() {
+    const START_MS: u64 = 1_800_000_000_000;
+    // An ordinary namespace, one that was just restored, and one that is ahead of the clock.
+    for first in [0, START_MS as i64 * 1000, 1 << 52] {
+        let mut chain = Chain::new();
+        chain.source.0.lock().now_ms = START_MS;
+        chain.source.0.lock().space("a").newest = first;
+        let mut points = Vec::new();
+        for _ in 0..2 {
+            chain.put("a", "k", "v");
+            points
+                .push(RestorePoint::TimeMs(chain.back_up(Leases::Always).await.ts().physical_ms()));
+        }
+        chain.put("a", "k", "lost");
+        let mut seen = chain.source.0.lock().space("a").revision();
+        for (seconds, point) in (1..).zip([points[1], points[1], points[0], points[1]]) {
+            let target = cluster_at(START_MS + 1000 * seconds);
+            let opened =
+                restore(&chain.repository, &target, point, None).await.unwrap()[0].revision;
+            assert!(opened > seen + 1, "a revision went back: {opened} follows {seen}");
+            assert!(opened < 1 << 53);
+            // Half a million writes in a second.
+            seen = opened + 500_000;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_clock_that_is_behind_or_a_huge_revision_gives_no_low_revision() {
+    let mut chain = Chain::new();
+    chain.source.0.lock().now_ms = 9000;
+    chain.source.0.lock().space("a").newest = 8_000_000;
+    chain.put("a", "k", "v");
+    chain.back_up(Leases::Always).await;
+    let opened = chain.restore(&cluster_at(7000), false).await.unwrap()[0].revision;
+    assert_eq!(opened, 8_000_001 + REVISION_JUMP);
+    chain.source.0.lock().space("b").newest = 1 << 55;
+    chain.back_up(Leases::Always).await;
+    let target = cluster_at(10_000);
+    assert!(matches!(chain.restore(&target, false).await, Err(BackupError::NotCovered(_))));
+    assert!(target.0.lock().spaces.is_empty());
+}
+
+#[tokio::test]
+async fn a_changed_namespace_is_restored_again_only_if_it_is_empty_or_replaced() {
+    let (mut chain, target) = (Chain::new(), cluster_at(1000));
+    chain.put("a", "k", "saved");
+    chain.back_up(Leases::Always).await;
+    let first = chain.restore(&target, false).await.unwrap()[0].revision;
+    target.0.lock().now_ms += 1;
+    assert_eq!(chain.restore(&target, false).await.unwrap()[0].revision, first);
+    for (change, replace) in [(Some(("changed", 0)), true), (None, false)] {
+        target.0.lock().write("a", &[("k", change)]);
+        let seen = target.0.lock().space("a").revision();
+        if replace {
+            let outcome = chain.restore(&target, false).await;
+            let is_refused = matches!(outcome, Err(BackupError::NamespaceUsed { .. }));
+            assert!(is_refused, "a restore left a changed namespace as it was: {outcome:?}");
+        }
+        let planned = chain.plan(&target, replace).await.unwrap().targets();
+        assert_eq!((planned[0].revision, planned[0].replaced_keys), (2, u64::from(replace)));
+        assert_eq!(target.0.lock().space("a").revision(), seen);
+        let imported = chain.restore(&target, replace).await.unwrap().remove(0);
+        assert!(imported.revision > seen && imported.compared && !imported.resumed);
+        assert_eq!(target.0.lock().space("a").pairs_at(i64::MAX), chain.pairs("a", 2));
+    }
+}
+
+#[tokio::test]
+async fn nothing_is_replaced_if_a_right_is_missing_or_a_file_is_damaged() {
+    let (mut chain, target) = (Chain::new(), cluster_at(1000));
+    for name in ["a", "b", "c"] {
+        chain.put(name, "k", "saved");
+    }
+    let file = chain.back_up(Leases::Always).await.namespaces[2].files[0].name.clone();
+    for name in ["a", "b"] {
+        target.0.lock().write(name, &[("own", Some(("", 0)))]);
+    }
+    let is_refused = async || {
+        let outcome = chain.restore(&target, true).await;
+        outcome.is_err() && target.0.lock().space("a").pairs_at(i64::MAX).len() == 1
+    };
+    for name in ["b", "c"] {
+        target.0.lock().read_only = name;
+        assert!(is_refused().await, "{name}");
+    }
+    target.0.lock().read_only = "";
+    let mut damaged = content(&chain.repository, &file).await;
+    damaged[9] ^= 1;
+    replace(&chain.repository, &file, damaged).await;
+    assert!(is_refused().await);
+    assert!(target.0.lock().spaces.values().all(|it| it.importing.is_empty()));
+}
+
+#[tokio::test]
+async fn a_chain_does_not_bring_back_a_deleted_namespace() {
+    let mut chain = Chain::new();
+    chain.put("a", "old", "v");
+    chain.back_up(Leases::Always).await;
+    let (_, deleted) = delete(&chain.source, "a").await.unwrap().unwrap();
+    assert_eq!(delete(&chain.source, "a").await, Ok(None));
+    assert_eq!(delete(&chain.source, "typo").await, Ok(None));
+    assert!(chain.has_changed().await);
+    assert_eq!(chain.back_up(Leases::Always).await.namespaces[0].from, None);
+    let latest = restored(&chain.repository, RestorePoint::Latest, None).await;
+    assert_eq!(latest, Ok(vec![(deleted.revision, Vec::new())]));
+    chain.put("a", "new", "v");
+    assert_eq!(chain.back_up(Leases::Always).await.namespaces[0].from, Some(deleted.revision));
+    let latest = restored(&chain.repository, RestorePoint::Latest, None).await.unwrap();
+    assert_eq!(latest[0].1.iter().map(|it| &it.key).collect::<Vec<_>>(), ["new"]);
 }
 
 #[tokio::test]
@@ -327,8 +481,8 @@ async fn the_comparison_covers_values_revisions_versions_and_leases() {
 
 #[tokio::test]
 async fn an_import_names_a_key_that_is_too_long() {
-    let start = NamespaceImport::start(Arc::new(Fake::default()), "a", "id".to_owned());
-    let mut import = start.await.unwrap();
+    let target = Target::choose(&[], "a", "id".to_owned(), false, false).unwrap();
+    let mut import = NamespaceImport::start(Arc::new(Fake::default()), &target).await.unwrap();
     let pair = |bytes: usize| Pair {
         key: format!("\n{}", "k".repeat(bytes - 1)).into(),
         ..Pair::default()

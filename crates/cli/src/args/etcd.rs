@@ -11,15 +11,24 @@ To read and write a namespace's keys, point etcdctl at its etcd port.
 
 Examples:
   cribwork etcd list
-  cribwork etcd import --from http://10.0.0.1:2379,http://10.0.0.2:2379";
+  cribwork etcd import --from http://10.0.0.1:2379,http://10.0.0.2:2379
+  cribwork etcd delete test";
+
+const DELETE_HELP: &str = "\
+This cannot be undone, except from a backup. The namespace serves no etcd client until the command ends, and its watchers
+are told to list their keys again. It is then empty, and continues above its last revision. If the command is
+interrupted, run it again. --timeout applies to each request.
+
+Example:
+  cribwork etcd delete test";
 
 const IMPORT_HELP: &str = "\
 Stop the clients of the source first: later writes are not copied. The command reads all keys of etcd 3.4 or later at
 one revision, and keeps their revisions, versions and leases. It opens the namespace at the next revision, reads
 everything back, and compares it. Leases start again with their full time. History, users and roles are not copied.
 
-The namespace must never have had a key, and serves no etcd client during the import. If the command is interrupted, run
-it again: it resumes unless the source has compacted that revision. --timeout applies to each request.
+Without --replace, the namespace must have no key and no lease. It serves no etcd client during the import. If the command
+is interrupted, run it again: it resumes unless the source has compacted that revision. --timeout applies to each request.
 
 Examples:
   cribwork etcd import --from http://127.0.0.1:2379
@@ -32,9 +41,15 @@ Examples:
 pub(crate) enum Etcd {
     /// List the namespaces, with their revisions and sizes
     List,
-    /// Copy the keys and leases of a running etcd into a new namespace
+    /// Copy the keys and leases of a running etcd into a namespace
     #[command(after_help = IMPORT_HELP)]
     Import(EtcdImport),
+    /// Delete all keys, leases and history of a namespace
+    #[command(after_help = DELETE_HELP)]
+    Delete {
+        /// The namespace, as `etcd list` names it
+        namespace: Name,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -57,6 +72,9 @@ pub(crate) struct EtcdImport {
     /// A user of the source who may read all keys; without PASSWORD, it is read from CRIBWORK_FROM_PASSWORD
     #[arg(long, value_name = "NAME[:PASSWORD]")]
     pub(crate) from_user: Option<String>,
+    /// Delete the namespace's keys, leases and history first
+    #[arg(long, conflicts_with = "cancel")]
+    pub(crate) replace: bool,
     /// Cancel the namespace's unfinished import, and delete what it has loaded
     #[arg(long)]
     pub(crate) cancel: bool,

@@ -1,9 +1,10 @@
 //! `etcd`: the cluster's etcd namespaces.
 //!
-//! - `list`, `import`: the commands.
+//! - `list`, `import`, `delete`: the commands.
 //! - `source`: reads a running etcd.
 //! - `dial`: connects to its members.
 
+mod delete;
 mod dial;
 mod import;
 mod list;
@@ -17,12 +18,15 @@ use crate::output::failure::Failure;
 pub(crate) async fn etcd(context: &Context, command: Etcd) -> Result<(), Failure> {
     match command {
         Etcd::List => within(context, Kind::Read, list::list(context)).await,
+        Etcd::Delete { namespace } => {
+            within(context, Kind::Stream, delete::delete(context, namespace.as_str())).await
+        }
         Etcd::Import(flags) if flags.cancel => {
             within(context, Kind::Stream, import::cancel(context, flags.namespace.as_str())).await
         }
         Etcd::Import(flags) => {
             let source = source::Source::new(context, &flags)?;
-            let import = import::import(context, &source, flags.namespace.as_str());
+            let import = import::import(context, &source, flags.namespace.as_str(), flags.replace);
             within(context, Kind::Stream, import).await
         }
     }

@@ -15,7 +15,7 @@ const KEYS: i64 = 8;
 const VALUE_BYTES: usize = 64 << 10;
 
 /// The segments of `default`, the only namespace, newest first.
-fn segments(cluster: &Cluster) -> Vec<Value> {
+pub(super) fn segments(cluster: &Cluster) -> Vec<Value> {
     let ranges = cluster.json(&["ranges"]);
     let name: Name = Name::DEFAULT.parse().unwrap();
     let head: String = name.start().iter().map(|byte| format!("{byte:02x}")).collect();

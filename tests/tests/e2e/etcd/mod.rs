@@ -1,5 +1,6 @@
 //! The etcd API from outside, through generated gRPC clients and plain HTTP.
 
+mod backups;
 mod client;
 mod failover;
 mod gateway;

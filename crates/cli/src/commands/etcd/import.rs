@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use cribwork_backup::{BackupError, Imported, NamespaceImport, Progress, Stage, cancel_import};
+use cribwork_backup::{
+    BackupError, Imported, NamespaceImport, Progress, Stage, cancel_import, is_as_imported,
+};
 use cribwork_client::proto::namespaces::{Lease, Pair, Summary};
 use cribwork_proto::etcd::mvccpb::KeyValue;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -41,27 +43,35 @@ fn id_prefix(cluster_id: u64) -> String {
     format!("etcd/{cluster_id:x}/")
 }
 
-/// The revision of an earlier import from the same etcd, finished or not.
-fn earlier_revision(target: &Summary, cluster_id: u64) -> Option<i64> {
-    let id = if target.importing.is_empty() { &target.imported } else { &target.importing };
+/// The revision of an earlier import from the same etcd that is unfinished, or that is finished and need not be repeated.
+fn earlier_revision(target: &Summary, cluster_id: u64, replace: bool) -> Option<i64> {
+    let id = if is_as_imported(target) && !replace { &target.imported } else { &target.importing };
     id.strip_prefix(&id_prefix(cluster_id))?.parse().ok()
 }
 
-pub(super) async fn import(context: &Context, source: &Source, name: &str) -> Result<(), Failure> {
+pub(super) async fn import(
+    context: &Context,
+    source: &Source,
+    name: &str,
+    replace: bool,
+) -> Result<(), Failure> {
     let client = context.connect().await?;
     let target = client.namespaces().list().await?.into_iter().find(|it| it.name == name);
     let (target, current) = (target.unwrap_or_default(), source.head(0).await?);
-    let revision = earlier_revision(&target, current.cluster_id).unwrap_or(current.revision);
-    let id = format!("{}{revision}", id_prefix(current.cluster_id));
-    let is_finished = target.imported == id;
-    let head = match source.head(revision).await {
+    let earlier = earlier_revision(&target, current.cluster_id, replace);
+    let is_finished = earlier.is_some() && target.importing.is_empty();
+    let revision = earlier.unwrap_or(current.revision);
+    let (head, revision) = match source.head(revision).await {
         Err(failure) if failure.code == COMPACTED_CODE && is_finished => {
             let why = format!("it was imported from revision {revision} of this etcd");
             return Err(BackupError::NamespaceUsed { name: name.to_owned(), why }.into());
         }
-        head => head.map_err(|failure| at_revision(failure, revision))?,
+        Err(failure) if failure.code == COMPACTED_CODE && replace => (current, current.revision),
+        head => (head.map_err(|failure| at_revision(failure, revision))?, revision),
     };
-    let mut import = NamespaceImport::begin(&client, &context.runtime, name, id).await?;
+    let id = format!("{}{revision}", id_prefix(current.cluster_id));
+    let mut import =
+        NamespaceImport::begin_with(&client, &context.runtime, name, id, replace).await?;
     let bar = Bar::default();
     if let Err(failure) = copy(source, head, revision, &mut import, &bar).await {
         let mut failure = at_revision(failure, revision);
@@ -149,7 +159,7 @@ async fn has_changed(context: &Context, source: &Source, revision: i64) -> Optio
         Ok(now) if now.revision == revision => return Some(false),
         Ok(now) => {
             let text = format!(
-                "the source has changed during the import: the namespace has its state at revision {revision}, and lacks the writes up to revision {}; to copy those too, stop the source's clients and import into a new namespace",
+                "the source has changed during the import: the namespace has its state at revision {revision}, and lacks the writes up to revision {}; to copy those too, stop the source's clients and import again with --replace",
                 now.revision
             );
             (text, Some(true))
@@ -187,9 +197,23 @@ mod tests {
     #[test]
     fn only_an_import_from_the_same_cluster_is_resumed() {
         let importing = |id: &str| Summary { importing: id.to_owned(), ..Summary::default() };
-        assert_eq!(earlier_revision(&importing("etcd/ab/17"), 0xAB), Some(17));
+        assert_eq!(earlier_revision(&importing("etcd/ab/17"), 0xAB, false), Some(17));
         for id in ["etcd/abc/17", "restore/171/default/17", "cancelled", ""] {
-            assert_eq!(earlier_revision(&importing(id), 0xAB), None, "{id}");
+            assert_eq!(earlier_revision(&importing(id), 0xAB, false), None, "{id}");
         }
+    }
+
+    #[test]
+    fn a_finished_import_is_kept_unless_it_has_changed_or_is_replaced() {
+        let imported = "etcd/ab/17".to_owned();
+        let at = |revision| Summary {
+            imported: imported.clone(),
+            opened: 18,
+            revision,
+            ..Summary::default()
+        };
+        let found = [(18, false), (19, false), (18, true)]
+            .map(|(revision, replace)| earlier_revision(&at(revision), 0xAB, replace));
+        assert_eq!(found, [Some(17), None, None]);
     }
 }

@@ -1,6 +1,7 @@
 //! `etcd list`. Scripts rely on the JSON: fields may be added, but never renamed or removed.
 
 use comfy_table::Table;
+use cribwork_backup::{is_being_deleted, is_deleted};
 use cribwork_client::proto::namespaces::Summary;
 use serde::Serialize;
 
@@ -19,6 +20,13 @@ struct Namespace {
     keys: u64,
     leases: u64,
     index_bytes: u64,
+    /// The part of the index that the quota counts, the quota, and the part that only backups' holds keep. All are null
+    /// if the node does not tell them.
+    counted_bytes: Option<u64>,
+    quota_bytes: Option<u64>,
+    held_bytes: Option<u64>,
+    /// Puts are refused for the quota.
+    full: bool,
     data_bytes: u64,
     /// The range that orders the writes, and the store that leads it.
     head: u64,
@@ -31,14 +39,24 @@ struct Namespace {
 impl From<Summary> for Namespace {
     fn from(it: Summary) -> Self {
         let given = |id: String| Some(id).filter(|id| !id.is_empty());
+        let known = |bytes| (it.quota_bytes > 0).then_some(bytes);
+        let state = match it.importing.is_empty() {
+            true => "open",
+            false if is_being_deleted(&it) => "deleting",
+            false => "importing",
+        };
         Self {
             name: it.name,
-            state: if it.importing.is_empty() { "open" } else { "importing" },
+            state,
             revision: it.revision,
             compacted: Some(it.compacted).filter(|revision| *revision >= 0),
             keys: it.keys,
             leases: it.leases,
             index_bytes: it.index_bytes,
+            counted_bytes: known(it.counted_bytes),
+            quota_bytes: known(it.quota_bytes),
+            held_bytes: known(it.held_bytes),
+            full: it.full,
             data_bytes: it.data_bytes,
             head: it.head,
             leader: it.leader,
@@ -50,7 +68,8 @@ impl From<Summary> for Namespace {
 
 pub(super) async fn list(context: &Context) -> Result<(), Failure> {
     let listed = context.connect().await?.namespaces().list().await?;
-    let namespaces: Vec<Namespace> = listed.into_iter().map(Namespace::from).collect();
+    let namespaces: Vec<Namespace> =
+        listed.into_iter().filter(|it| !is_deleted(it)).map(Namespace::from).collect();
     print(context.global.output, &namespaces, |it| namespaces_table(it))
 }
 
@@ -66,6 +85,7 @@ fn namespaces_table(namespaces: &[Namespace]) -> Table {
         "DATA",
         "HEAD",
         "LEADER",
+        "QUOTA USED",
     ]);
     for it in namespaces {
         rows.add_row(vec![
@@ -79,6 +99,10 @@ fn namespaces_table(namespaces: &[Namespace]) -> Table {
             size(it.data_bytes),
             it.head.to_string(),
             it.leader.to_string(),
+            match it.counted_bytes.zip(it.quota_bytes) {
+                Some((counted, quota)) => format!("{}%", counted.saturating_mul(100) / quota),
+                None => "-".to_owned(),
+            },
         ]);
     }
     rows

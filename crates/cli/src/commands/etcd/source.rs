@@ -250,7 +250,7 @@ fn failure(address: &str, status: &Status, retryable: bool) -> Failure {
     let (code, hint) = match status.code() {
         Code::OutOfRange if status.message().ends_with("has been compacted") => (
             COMPACTED_CODE,
-            "stop the source's clients and its auto-compaction, run `cribwork etcd import --cancel`, and import again",
+            "stop the source's clients and its auto-compaction, and import again with --replace",
         ),
         Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated => {
             (SOURCE_CODE, "pass --from-user or --from-cert for a user who may read all keys")

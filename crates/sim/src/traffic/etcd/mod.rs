@@ -6,10 +6,12 @@
 //! - `keys`: reads, writes, transactions and compactions.
 //! - `leases`: the holders of leases.
 //! - `watches`: watchers, among them the one that supplies the checker's log.
+//! - `replacing`: replaces and deletes a second namespace.
 
 mod keys;
 mod leases;
 mod record;
+mod replacing;
 mod session;
 mod watches;
 mod wire;
@@ -25,6 +27,7 @@ use tokio::time::sleep;
 pub(crate) use self::record::Record;
 use self::session::Session;
 use super::{Phase, RECOVERY_SUCCESSES, Shared};
+use crate::plan::{FIRST_ETCD_SCENARIO_SEED, FIRST_ETCD_SEED};
 use crate::recorder::now;
 
 /// The process number of the first worker.
@@ -72,6 +75,12 @@ pub(super) fn start(shared: &Arc<Shared>, host: usize) -> Vec<JoinHandle<()>> {
     if host == 0 {
         // It runs until the final read is in the log.
         tokio::spawn(watches::supply_log(Session::new(shared, FIRST_PROCESS - 1, None)));
+        if (FIRST_ETCD_SEED..FIRST_ETCD_SCENARIO_SEED).contains(&shared.seed)
+            && shared.seed % 2 == 1
+        {
+            shared.unrecovered.fetch_add(1, Ordering::Relaxed);
+            tokio::spawn(replacing::run(Session::new(shared, FIRST_PROCESS - 3, None)));
+        }
     }
     let workers = (FIRST_PROCESS..).zip(workers(shared.nodes));
     let here = workers.filter(|(_, (_, own_host, _))| *own_host == host);

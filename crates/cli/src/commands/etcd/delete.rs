@@ -1,0 +1,38 @@
+//! `etcd delete`.
+
+use cribwork_backup::delete_namespace;
+use serde::Serialize;
+
+use crate::context::Context;
+use crate::output::failure::Failure;
+use crate::output::print_fields;
+
+/// The output of `etcd delete`.
+#[derive(Serialize)]
+struct Report {
+    namespace: String,
+    /// What the namespace held when this command began.
+    deleted_keys: u64,
+    deleted_leases: u64,
+    /// The revision at which it continues.
+    revision: i64,
+}
+
+pub(super) async fn delete(context: &Context, name: &str) -> Result<(), Failure> {
+    let client = context.connect().await?;
+    let Some((before, after)) = delete_namespace(&client, &context.runtime, name).await? else {
+        let message = format!("etcd namespace {name} does not exist, or this user may not read it");
+        return Err(Failure::new(
+            "CW-NAMESPACE-UNKNOWN",
+            message,
+            "`cribwork etcd list` lists them",
+        ));
+    };
+    let report = Report {
+        namespace: before.name,
+        deleted_keys: before.keys,
+        deleted_leases: before.leases,
+        revision: after.opened,
+    };
+    print_fields(context.global.output, &report)
+}
