@@ -10,10 +10,10 @@ use std::time::UNIX_EPOCH;
 use async_trait::async_trait;
 use bytes::Bytes;
 use object_store::local::LocalFileSystem;
+use object_store::path::Path as ObjectPath;
 use tokio::fs;
 
-use super::objects::ObjectStorage;
-use super::{FileInfo, LocationError, Storage, StorageError};
+use super::{FileInfo, LocationError, Storage, StorageError, objects};
 
 /// Files of a repository lie at most this many directories below its root.
 const DEPTH_MAX: usize = 2;
@@ -29,7 +29,7 @@ pub enum Access {
 
 pub(super) struct Directory {
     root: PathBuf,
-    objects: ObjectStorage<LocalFileSystem>,
+    files: LocalFileSystem,
 }
 
 impl Directory {
@@ -40,7 +40,7 @@ impl Directory {
             }
             std::fs::read_dir(path)?;
             let files = LocalFileSystem::new_with_prefix(path)?.with_fsync(true);
-            io::Result::Ok(Self { root: path.to_owned(), objects: ObjectStorage(files) })
+            io::Result::Ok(Self { root: path.to_owned(), files })
         };
         open().map_err(|error| {
             LocationError::Directory(format!("cannot open the directory {path:?}: {error}"))
@@ -85,11 +85,9 @@ impl Directory {
 #[async_trait]
 impl Storage for Directory {
     async fn create(&self, name: &str, content: Bytes) -> Result<(), StorageError> {
-        match self.objects.create(name, content).await {
-            // After a failed fsync a file can be read, although it may not be on the disk.
-            Err(StorageError::Unknown(why)) => Err(StorageError::Failed(why)),
-            outcome => outcome,
-        }
+        let outcome = objects::create(&self.files, &ObjectPath::from(name), content).await;
+        // It is never `Unknown`: after a failed fsync a file can be read, although it may not be on the disk.
+        outcome.map_err(|fault| StorageError::Failed(fault.text))?
     }
 
     async fn read(&self, name: &str, bytes_max: u64) -> Result<Bytes, StorageError> {
@@ -97,7 +95,8 @@ impl Storage for Directory {
         if fs::metadata(self.root.join(name)).await.is_ok_and(|metadata| !metadata.is_file()) {
             return Err(StorageError::NotFound);
         }
-        self.objects.read(name, bytes_max).await
+        let outcome = objects::read(&self.files, &ObjectPath::from(name), bytes_max).await;
+        outcome.map_err(|fault| StorageError::Failed(fault.text))?
     }
 
     async fn list(&self, directory: &str) -> Result<Vec<FileInfo>, StorageError> {

@@ -1,15 +1,38 @@
 //! Turns the location that a user gives into a [`Storage`].
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
+
+use object_store::client::ReqwestConnector;
 
 use super::directory::{Access, Directory};
-use super::s3::{self, S3Options};
-use super::{LocationError, Storage};
+use super::remote::Remote;
+use super::retry::RETRY_TIME;
+use super::transport::Network;
+use super::{LocationError, Storage, azure, gcs, s3};
 
-const S3_SCHEME: &str = "s3://";
+type OpenRemote = fn(Remote<'_>) -> Result<Arc<dyn Storage>, LocationError>;
 
-/// Opens a directory path, `file:///PATH` or `s3://BUCKET/PREFIX`. The storage needs a tokio runtime.
+/// The object stores, by their schemes.
+const STORES: [(&str, OpenRemote); 3] = [("s3", s3::open), ("gs", gcs::open), ("az", azure::open)];
+/// Schemes of other tools. Like those above, they start a mistyped URL rather than the name of a directory.
+const OTHER_SCHEMES: [&str; 6] = ["s3a", "gcs", "azure", "abfss", "http", "https"];
+
+/// How to reach an object store.
+#[derive(Clone, Default)]
+pub struct S3Options {
+    /// The URL of an S3-compatible server. It overrides `AWS_ENDPOINT_URL`.
+    pub endpoint: Option<String>,
+    /// Without fixed keys, allows asking for the credentials of the instance, container or web identity.
+    pub instance_credentials: bool,
+    /// The environment. Variables that start with `AWS_`, `GOOGLE_` or `AZURE_` are used, unless they are blank.
+    pub variables: BTreeMap<String, String>,
+}
+
+/// Opens a directory path, `file:///PATH`, `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`. The
+/// storage needs a tokio runtime. It retries a request to an object store for up to five minutes.
 ///
 /// # Errors
 /// [`LocationError`].
@@ -18,19 +41,53 @@ pub fn open(
     access: Access,
     options: &S3Options,
 ) -> Result<Arc<dyn Storage>, LocationError> {
+    open_with_retry_time(location, access, options, None)
+}
+
+/// Like [`open`], with another time for retries.
+///
+/// # Errors
+/// [`LocationError`].
+#[doc(hidden)]
+pub fn open_with_retry_time(
+    location: &str,
+    access: Access,
+    options: &S3Options,
+    retry_time: Option<Duration>,
+) -> Result<Arc<dyn Storage>, LocationError> {
+    let network = Arc::new(ReqwestConnector::default());
+    open_on(network, location, access, options, retry_time.unwrap_or(RETRY_TIME))
+}
+
+pub(super) fn open_on(
+    network: Network,
+    location: &str,
+    access: Access,
+    options: &S3Options,
+    retry_time: Duration,
+) -> Result<Arc<dyn Storage>, LocationError> {
     let invalid = |why: String| Err(LocationError::Invalid(why));
     let directory = |path: &Path| Ok(Arc::new(Directory::open(path, access)?) as Arc<dyn Storage>);
-    let starts_with = |prefix: &str| {
-        location.get(..prefix.len()).is_some_and(|it| it.eq_ignore_ascii_case(prefix))
+    let after = |prefix: &str| {
+        let (start, rest) = location.split_at_checked(prefix.len())?;
+        start.eq_ignore_ascii_case(prefix).then_some(rest)
     };
-    if starts_with(S3_SCHEME) {
-        return Ok(Arc::new(s3::open(&location[S3_SCHEME.len()..], options)?));
-    }
     // A mistyped URL must not become a local directory.
-    if starts_with("s3:") || starts_with("s3//") {
-        return invalid(format!("an S3 location starts with {S3_SCHEME}"));
+    let resembles =
+        |scheme| after(scheme).is_some_and(|it| it.starts_with([':', ';']) || it.starts_with("//"));
+    if let Some((scheme, open)) = STORES.into_iter().find(|(scheme, _)| resembles(scheme)) {
+        return match after(&format!("{scheme}://")) {
+            None => invalid(format!("the location must start with {scheme}://")),
+            Some(_) if scheme != "s3" && options.endpoint.is_some() => {
+                invalid(format!("--s3-endpoint does not apply to {scheme}://"))
+            }
+            Some(path) => open(Remote::new(path, options, retry_time, network)?),
+        };
     }
-    if starts_with("file:/") {
+    if let Some(scheme) = OTHER_SCHEMES.into_iter().find(|scheme| resembles(scheme)) {
+        return invalid(format!("the scheme {scheme:?} is not supported"));
+    }
+    if after("file:/").is_some() {
         let url = reqwest::Url::parse(location).ok().filter(|_| !location.contains(['?', '#']));
         return match url.and_then(|url| url.to_file_path().ok()) {
             Some(path) => directory(&path),
@@ -60,7 +117,14 @@ mod tests {
             "s3:bucket",
             "s3//bucket",
             "file:///a#1",
-            "gs://bucket",
+            "s3;//bucket",
+            "gs:bucket",
+            "gs//bucket",
+            "gcs://bucket",
+            "gcs:bucket",
+            "az:/container",
+            "AZ//container",
+            "https//account/container",
             "http://a/b",
             "file://backups/a",
         ] {

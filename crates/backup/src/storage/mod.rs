@@ -1,14 +1,35 @@
 //! Where backups are kept: the [`Storage`] trait and its implementations.
+//!
+//! `location` opens a `directory`, or a `bucket` that `s3`, `gcs` or `azure` configures with the help of `remote`. A
+//! bucket repeats its operations (`retry`) above the `object_store` crate, and sees their failures (`fault`) below it
+//! (`transport`).
 
 #[cfg(feature = "object-store")]
+mod azure;
+#[cfg(feature = "object-store")]
+mod bucket;
+#[cfg(feature = "object-store")]
 mod directory;
+#[cfg(feature = "object-store")]
+mod fault;
+#[cfg(feature = "object-store")]
+mod gcs;
 #[cfg(feature = "object-store")]
 mod location;
 mod memory;
 #[cfg(feature = "object-store")]
 mod objects;
 #[cfg(feature = "object-store")]
+mod remote;
+#[cfg(feature = "object-store")]
+mod retry;
+#[cfg(feature = "object-store")]
 mod s3;
+#[cfg(test)]
+#[cfg(feature = "object-store")]
+mod tests;
+#[cfg(feature = "object-store")]
+mod transport;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -16,10 +37,8 @@ use bytes::Bytes;
 #[cfg(feature = "object-store")]
 pub use self::directory::Access;
 #[cfg(feature = "object-store")]
-pub use self::location::open;
+pub use self::location::{S3Options, open, open_with_retry_time};
 pub use self::memory::MemoryStorage;
-#[cfg(feature = "object-store")]
-pub use self::s3::S3Options;
 
 /// A flat set of immutable files. Names are relative, with `/` as the separator.
 #[async_trait]
@@ -72,7 +91,7 @@ pub enum StorageError {
     /// The file has this size, which is above the limit.
     #[error("it is too large, at {0} bytes")]
     TooLarge(u64),
-    /// The request may have taken effect. If it has, the effect is durable.
+    /// The request may have taken effect. If it has, the effect is durable. A later request may succeed.
     #[error("{0}")]
     Unknown(String),
     /// The request failed. A file that exists nevertheless may not be durable.
@@ -87,8 +106,8 @@ pub enum LocationError {
     /// The location or an option is malformed.
     #[error("{0}")]
     Invalid(String),
-    /// No credentials for S3 were given.
-    #[error("no credentials for S3 are set")]
+    /// No credentials for the object store were given.
+    #[error("no credentials for the object store are set")]
     NoCredentials,
     /// The directory cannot be opened or created.
     #[error("{0}")]
@@ -111,9 +130,11 @@ impl cribwork_types::CodedError for LocationError {
 
     fn hint(&self) -> &'static str {
         match self {
-            Self::Invalid(_) => "use a directory path or s3://BUCKET/PREFIX",
+            Self::Invalid(_) => {
+                "use a directory path, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX, and check the store's variables"
+            }
             Self::NoCredentials => {
-                "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or pass --s3-instance-credentials to use the role of this machine"
+                "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY for s3://, GOOGLE_APPLICATION_CREDENTIALS for gs://, or AZURE_STORAGE_KEY for az://; or pass --instance-credentials to use the identity of this machine"
             }
             Self::Directory(_) => "check the path and its permissions",
         }

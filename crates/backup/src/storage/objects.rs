@@ -1,64 +1,31 @@
-//! A [`Storage`] over the `object_store` crate.
+//! Creates and reads files through the `object_store` crate, in one attempt.
 
-use std::error::Error as _;
-
-use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::TryStreamExt;
 use object_store::path::Path;
-use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
+use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode, PutOptions};
 
-use super::{FileInfo, Storage, StorageError};
+use super::StorageError;
+use super::fault::Fault;
+use super::transport::Upload;
 
-pub(super) struct ObjectStorage<S>(pub(super) S);
+/// The store's answer, or why there is none.
+type Attempt<T> = Result<Result<T, StorageError>, Fault>;
 
-#[async_trait]
-impl<S: ObjectStore> Storage for ObjectStorage<S> {
-    async fn create(&self, name: &str, content: Bytes) -> Result<(), StorageError> {
-        match self.0.put_opts(&Path::from(name), content.into(), PutMode::Create.into()).await {
-            Ok(_) => Ok(()),
-            Err(Error::AlreadyExists { .. }) => Err(StorageError::Exists),
-            Err(error @ Error::Generic { .. }) => Err(StorageError::Unknown(describe(&error))),
-            Err(error) => Err(failed(error)),
-        }
-    }
-
-    async fn read(&self, name: &str, bytes_max: u64) -> Result<Bytes, StorageError> {
-        match self.0.get(&Path::from(name)).await {
-            Ok(file) if file.meta.size > bytes_max => Err(StorageError::TooLarge(file.meta.size)),
-            Ok(file) => file.bytes().await.map_err(failed),
-            Err(Error::NotFound { .. }) => Err(StorageError::NotFound),
-            Err(error) => Err(failed(error)),
-        }
-    }
-
-    async fn list(&self, directory: &str) -> Result<Vec<FileInfo>, StorageError> {
-        let files = self.0.list(Some(&Path::from(directory))).map_ok(|meta| FileInfo {
-            name: meta.location.to_string(),
-            size: meta.size,
-            modified_ms: u64::try_from(meta.last_modified.timestamp_millis()).unwrap_or(0),
-        });
-        files.try_collect().await.map_err(failed)
-    }
-
-    async fn delete(&self, name: &str) -> Result<(), StorageError> {
-        match self.0.delete(&Path::from(name)).await {
-            Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(failed(error)),
-        }
+pub(super) async fn create(store: &impl ObjectStore, path: &Path, content: Bytes) -> Attempt<()> {
+    let mut options = PutOptions::from(PutMode::Create);
+    options.extensions.insert(Upload(content.clone()));
+    match store.put_opts(path, content.into(), options).await {
+        Ok(_) => Ok(Ok(())),
+        Err(Error::AlreadyExists { .. }) => Ok(Err(StorageError::Exists)),
+        Err(error) => Err(error.into()),
     }
 }
 
-fn failed(error: Error) -> StorageError {
-    StorageError::Failed(describe(&error))
-}
-
-/// The message of `error` with its root cause, such as "Connection refused", which HTTP errors leave out.
-fn describe(error: &Error) -> String {
-    let message = error.to_string();
-    let root = std::iter::successors(error.source(), |cause| (*cause).source()).last();
-    match root.map(ToString::to_string) {
-        Some(root) if !message.contains(&root) => format!("{message}: {root}"),
-        _ => message,
+pub(super) async fn read(store: &impl ObjectStore, path: &Path, bytes_max: u64) -> Attempt<Bytes> {
+    match store.get(path).await {
+        Ok(file) if file.meta.size > bytes_max => Ok(Err(StorageError::TooLarge(file.meta.size))),
+        Ok(file) => Ok(Ok(file.bytes().await?)),
+        Err(Error::NotFound { .. }) => Ok(Err(StorageError::NotFound)),
+        Err(error) => Err(error.into()),
     }
 }
