@@ -7,6 +7,7 @@ all_suites=(go juicefs ycsb java python docs backup feed tls etcd console monito
 export CLIENTS_CACHE=${CLIENTS_CACHE:-$HOME/.cache/cribwork/client-tests}
 export PATH=$CLIENTS_CACHE/venv/bin:$CLIENTS_CACHE/go/bin:$CLIENTS_CACHE/java/bin:$CLIENTS_CACHE/shellcheck/bin:$PATH
 PATH=$CLIENTS_CACHE/openssl/bin:$CLIENTS_CACHE/kubernetes/bin:$CLIENTS_CACHE/helm/bin:$CLIENTS_CACHE/actionlint/bin:$PATH
+PATH=$CLIENTS_CACHE/age/bin:$PATH
 export PYTHONPATH=$clients PYTHONDONTWRITEBYTECODE=1
 export RUFF_CACHE_DIR=$CLIENTS_CACHE/ruff MYPY_CACHE_DIR=$CLIENTS_CACHE/mypy
 

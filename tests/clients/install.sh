@@ -2,7 +2,8 @@
 # Installs what the client tests need into CLIENTS_CACHE (see env.sh). A second run takes a few seconds.
 #   install.sh all|PART...
 # A part is a suite (see env.sh) or `lint`. `all` stands for all suites.
-# With NIGHTLY=1, `etcd` includes Patroni, PostgreSQL and Kubernetes' storage tests, which take minutes to compile.
+# With NIGHTLY=1, `etcd` includes Patroni, PostgreSQL and Kubernetes' storage tests, which take minutes to compile,
+# and `backup` includes the emulators of Azure and GCS.
 #
 # A toolchain that is already on PATH is used as it is. A missing one comes from conda-forge if micromamba is there,
 # and otherwise from Debian's packages, which needs root.
@@ -10,7 +11,8 @@ set -euo pipefail
 # shellcheck source=tests/clients/env.sh
 . "$(dirname "$0")/env.sh"
 
-readonly go_minimum=1.26.0 kubernetes_version=1.34.3
+readonly go_minimum=1.26.0 kubernetes_version=1.34.3 minio_version=2025.01.20.14.49.07
+readonly azurite_version=3.35.0 fake_gcs_version=1.56.1
 
 has_python() { "${PYTHON:-python3.11}" -c 'import ensurepip, sys; sys.exit(sys.version_info[:2] != (3, 11))'; }
 has_java() { javac --release 17 --version && mvn --version; }
@@ -24,6 +26,11 @@ has_lintian() { lintian --version && ip -Version; }
 has_kubernetes() {
   [[ $(kube-apiserver --version) == *"v$kubernetes_version"* && $(kubectl version --client) == *"v$kubernetes_version"* ]]
 }
+has_minio() { "$CLIENTS_CACHE/minio/bin/minio" --version; }
+has_jq() { jq --version; }
+has_ip() { ip -Version; }
+has_age() { age --version && age-keygen --version; }
+has_node() { node --version && npm --version; }
 has_postgres() { [[ -x ${PG_BIN:-}/initdb ]] || compgen -G '/usr/lib/postgresql/*/bin/initdb'; }
 has_go() {
   local version
@@ -160,11 +167,15 @@ install_patroni() {
   cp "$requirements" "$target/requirements.txt"
 }
 
-install_etcd() {
-  install_etcd_programs
+install_kubernetes() {
   provide kubernetes "kube-apiserver and kubectl $kubernetes_version" \
     "kubernetes-server=$kubernetes_version kubernetes-client=$kubernetes_version" ""
   provide openssl "OpenSSL 3 or newer" "openssl=3" "openssl"
+}
+
+install_etcd() {
+  install_etcd_programs
+  install_kubernetes
   pip_install --requirement "$clients/etcd/requirements.txt"
   go -C "$clients/etcd/check" build -o "$CLIENTS_CACHE/bin/etcd-check" .
   [[ -n ${NIGHTLY:-} ]] || return 0
@@ -173,13 +184,37 @@ install_etcd() {
   go -C "$clients/etcd/storage" test -c -vet=off -o "$CLIENTS_CACHE/bin/etcd-storage" .
 }
 
+# run.sh needs `ip` for the network namespace in which MinIO and its clients run.
+install_minio() {
+  provide minio "MinIO (as $CLIENTS_CACHE/minio/bin/minio)" "minio-server=$minio_version" ""
+  provide ip ip "" "iproute2"
+}
+
+# Later versions of Azurite need Node.js 22.
+install_emulators() {
+  local azurite=$CLIENTS_CACHE/azurite
+  if ! grep --silent --fixed-strings "\"$azurite_version\"" "$azurite/package.json" 2>/dev/null; then
+    npm install --prefix "$azurite" --save-exact --ignore-scripts --no-audit --no-fund --no-update-notifier \
+      --loglevel error "azurite@$azurite_version" >&2
+  fi
+  GOBIN=$CLIENTS_CACHE/bin go install "github.com/fsouza/fake-gcs-server@v$fake_gcs_version"
+}
+
 install_backup() {
   install_etcd_programs
   install_juicefs
-  pip_install --requirement "$clients/backup/requirements.txt"
+  install_kubernetes
+  install_minio
+  provide age age "age=1.3.1" "age"
+  provide node "Node.js with npm" "" "nodejs npm"
+  [[ -z ${NIGHTLY:-} ]] || install_emulators
 }
 
-install_feed() { pip_install --requirement "$clients/backup/requirements.txt"; }
+install_feed() {
+  install_minio
+  provide node "Node.js with npm" "" "nodejs npm"
+  provide jq "jq" "" "jq"
+}
 
 # Only the screenshots need the font, so the tests also run without it.
 install_console() {

@@ -31,8 +31,19 @@ cd "$clients"
 output=$(mktemp)
 trap 'rm -f "$output"' EXIT
 
+# Runs a command in a network namespace that has only loopback, so that it cannot reach a cloud or its metadata service.
+isolated() {
+  local options=(--net)
+  ((EUID == 0)) || options+=(--map-root-user)
+  unshare "${options[@]}" bash -c 'ip link set lo up && exec "$@"' _ "$@"
+}
+
 run_suite() {
-  if [[ $1 == go ]]; then go/run.sh "$CRIBWORK"; else python -m pytest "$1"; fi
+  case ${1%%/*} in
+    go) go/run.sh "$CRIBWORK" ;;
+    backup | feed) isolated python -m pytest "$1" ;;
+    *) python -m pytest "$1" ;;
+  esac
 }
 
 passed=0 failed=0

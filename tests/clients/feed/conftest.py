@@ -1,5 +1,5 @@
 """Fixtures of the feed tests."""
 
-from backup.conftest import s3
+from backup.conftest import isolated, s3
 
-__all__ = ["s3"]
+__all__ = ["isolated", "s3"]
