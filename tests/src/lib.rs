@@ -17,6 +17,7 @@
 
 mod bank;
 mod cluster;
+mod exact;
 mod http;
 mod load;
 mod node;
@@ -27,6 +28,7 @@ mod turn;
 pub use bank::assert_sound;
 pub use cluster::Cluster;
 pub use cribwork_testkit::free_address;
+pub use exact::count_exact_integers;
 pub use http::http_get;
 pub use load::{Load, Pulse};
 pub use node::{Node, NodeFlags};

@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::exact::count_exact_integers;
 use crate::poll::wait_until;
 
 /// How long a workload may take to make its ranges and first keys. Nodes may still be busy with others.
@@ -222,7 +223,8 @@ impl Finished {
         }
     }
 
-    /// Checks that it succeeded and printed one JSON document on one line, and nothing else.
+    /// Checks that it succeeded and printed one JSON document on one line, and nothing else. Each large integer must
+    /// have its string.
     ///
     /// # Panics
     /// If it did not, with everything that it said.
@@ -231,7 +233,9 @@ impl Finished {
         let text = self.ok();
         let line = text.strip_suffix('\n').unwrap_or_default();
         assert!(!line.is_empty() && !line.contains('\n'), "not one line: {self:?}");
-        serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {self:?}"))
+        let json = serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {self:?}"));
+        count_exact_integers(&json);
+        json
     }
 
     #[track_caller]

@@ -15,6 +15,8 @@ pub mod feed;
 #[cfg(test)]
 mod fuzz;
 mod ids;
+#[doc(hidden)]
+pub mod json;
 pub mod key;
 mod key_range;
 pub mod limits;

@@ -11,11 +11,11 @@ const EVERY_KIND: &str = r#"{"process":1,"invoke":0,"complete":1,"outcome":"ok",
 {"process":1,"invoke":2,"complete":3,"outcome":"failed","op":{"kind":"delete","key":"a"}}
 {"process":1,"invoke":4,"complete":5,"outcome":"ok","op":{"kind":"cas","key":"a","expected":null,"value":"b","swapped":true,"previous":null}}
 {"process":1,"invoke":4,"complete":5,"outcome":"ok","op":{"kind":"cas","key":"a","expected":"b","value":"c","swapped":null}}
-{"process":2,"invoke":6,"complete":7,"outcome":"ok","op":{"kind":"txn","start_ts":18446744073709551614,"commit_ts":18446744073709551615,"steps":[{"kind":"get","key":"x","value":"1"},{"kind":"put","key":"x","value":"2"},{"kind":"delete","key":"y"},{"kind":"append","key":"z","element":3},{"kind":"list","key":"z","elements":[3]},{"kind":"scan","start":"x","end":"y","rows":{"x":"2"}},{"kind":"lock","key":"x"}],"isolation":"serializable"}}
+{"process":2,"invoke":6,"complete":7,"outcome":"ok","op":{"kind":"txn","start_ts":18446744073709551614,"start_ts_str":"18446744073709551614","commit_ts":18446744073709551615,"commit_ts_str":"18446744073709551615","steps":[{"kind":"get","key":"x","value":"1"},{"kind":"put","key":"x","value":"2"},{"kind":"delete","key":"y"},{"kind":"append","key":"z","element":3},{"kind":"list","key":"z","elements":[3]},{"kind":"scan","start":"x","end":"y","rows":{"x":"2"}},{"kind":"lock","key":"x"}],"isolation":"serializable"}}
 {"process":2,"invoke":8,"complete":9,"outcome":"ok","op":{"kind":"timestamps","first":1,"count":2}}
 {"process":2,"invoke":8,"complete":9,"outcome":"ok","op":{"kind":"watermark","name":"commit-index","of":"range 7 on store 2","value":3}}
-{"process":2,"invoke":8,"complete":9,"outcome":"ok","final":true,"op":{"kind":"bank","start_ts":5,"balances":{"a":-1,"b":2}}}
-{"process":2,"invoke":8,"complete":9,"outcome":"ok","op":{"kind":"fingerprint","range":1,"index":2,"store":3,"hash":18446744073709551615}}
+{"process":2,"invoke":8,"complete":9,"outcome":"ok","final":true,"op":{"kind":"bank","start_ts":5,"start_ts_str":"5","balances":{"a":-1,"b":2}}}
+{"process":2,"invoke":8,"complete":9,"outcome":"ok","op":{"kind":"fingerprint","range":1,"index":2,"store":3,"hash":18446744073709551615,"hash_str":"18446744073709551615"}}
 "#;
 
 #[test]
@@ -30,6 +30,16 @@ fn every_kind_round_trips_byte_for_byte() {
         _ => unreachable!(),
     };
     assert_eq!((found(3), found(4)), (Some(None), None), "null differs from an omitted field");
+}
+
+#[test]
+fn a_string_takes_precedence_over_its_rounded_number() {
+    let rounded = EVERY_KIND.replace(":18446744073709551615,", ":18446744073709552000,");
+    assert_eq!(history(&rounded).operations(), history(EVERY_KIND).operations());
+    let rows = EVERY_KIND.replace(r#""rows":{"x":"2"}"#, r#""rows":{"x":"2","x_str":"3"}"#);
+    let mut text = Vec::new();
+    history(&rows).write(&mut text).unwrap();
+    assert_eq!(String::from_utf8(text).unwrap(), rows, "a user's key was taken for a string field");
 }
 
 #[test]

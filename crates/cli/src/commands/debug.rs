@@ -22,7 +22,7 @@ use crate::args::{DebugCommand, Format};
 use crate::context::signals::Signals;
 use crate::context::{Context, preflight};
 use crate::output::failure::Failure;
-use crate::output::{escaped, line, print_fields, warn};
+use crate::output::{escaped, json_file, line, print_fields, warn};
 
 /// Nodes that are asked at once. Their responses are held in memory.
 const NODES_AT_ONCE: usize = 8;
@@ -59,7 +59,7 @@ async fn bundle(
     created: &str,
 ) -> Result<(), Failure> {
     let (survey, status) = inspect::survey(context).await?;
-    archive.add("status.json", &format!("{status:#}\n"))?;
+    archive.add("status.json", &json_file(&status))?;
     let collector = Collector::new(context, &survey);
     let mut missing = Vec::new();
     let mut add = |section: Section| -> Result<(), Failure> {
@@ -76,7 +76,7 @@ async fn bundle(
     }
     let manifest =
         json!({ "version": env!("CARGO_PKG_VERSION"), "created": created, "missing": missing });
-    archive.add("manifest.json", &format!("{manifest:#}\n"))?;
+    archive.add("manifest.json", &json_file(&manifest))?;
     let written = Written { path: path.display().to_string(), bytes: archive.finish()?, missing };
     if context.global.output == Format::Json {
         return print_fields(Format::Json, &written);

@@ -116,7 +116,7 @@ impl Failure {
     /// Prints the failure on stderr, as text or as a one-line JSON object.
     pub(crate) fn report(&self, format: Format) {
         if format == Format::Json
-            && let Ok(json) = serde_json::to_string(self)
+            && let Ok(json) = super::print::json(self)
         {
             eprintln!("{json}");
             return;

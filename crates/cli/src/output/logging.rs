@@ -1,11 +1,12 @@
 //! Logging setup and status lines, on stderr.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write};
 use std::panic::PanicHookInfo;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use cribwork_server::{Config, record_log_event};
+use cribwork_types::json::with_strings;
 use tracing::{Event, Subscriber};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
@@ -42,6 +43,20 @@ impl<S: Subscriber> Layer<S> for RecentLines {
     }
 }
 
+/// Adds the strings of large integers to JSON log lines, each of which arrives in one write.
+struct JsonLines<W>(W);
+
+impl<W: Write> Write for JsonLines<W> {
+    fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
+        self.0.write_all(with_strings(&String::from_utf8_lossy(line)).as_bytes())?;
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        self.0.flush()
+    }
+}
+
 /// The filter for `level`: a level, or a list of directives such as `info,cribwork_client=debug`.
 fn directives(level: &str) -> Result<String, String> {
     Ok(match Config::parse_log_level(level)?.as_str() {
@@ -67,7 +82,10 @@ pub(crate) fn start(level: &str, style: LogStyle) -> Result<(), Failure> {
         .with_ansi(style == LogStyle::Human && std::io::stderr().is_terminal());
     let started = match style {
         LogStyle::Human => builder.finish().with(RecentLines).try_init(),
-        LogStyle::Json => builder.json().finish().with(RecentLines).try_init(),
+        LogStyle::Json => {
+            let builder = builder.with_writer(|| JsonLines(std::io::stderr()));
+            builder.json().finish().with(RecentLines).try_init()
+        }
     };
     match started {
         Ok(()) if style == LogStyle::Json => {
@@ -112,6 +130,13 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_json_line_gets_the_strings_of_its_timestamps() {
+        let mut lines = JsonLines(Vec::new());
+        lines.write_all(b"{\"fields\":{\"start_ts\":7}}\n").unwrap();
+        assert_eq!(lines.0, b"{\"fields\":{\"start_ts\":7,\"start_ts_str\":\"7\"}}\n");
+    }
 
     #[test]
     fn only_plain_levels_are_completed() {

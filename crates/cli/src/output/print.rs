@@ -1,10 +1,13 @@
 //! Prints data on stdout, as a table or as one line of JSON, and notes and warnings on stderr.
+//!
+//! All JSON gets a string field beside each large integer, so no shape declares one.
 
 use std::fmt;
 use std::io::{ErrorKind, Write};
 
 use comfy_table::{Row, Table, presets};
 use cribwork_console::shapes::escaped;
+use cribwork_types::json::with_strings;
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
@@ -27,10 +30,9 @@ pub(crate) fn print<T: Serialize>(
 
 /// Prints one object as JSON, or as a table with one row per field.
 pub(crate) fn print_fields<T: Serialize>(format: Format, value: &T) -> Result<(), Failure> {
-    let json = json(value)?;
     let text = match format {
-        Format::Json => json,
-        Format::Table => fields(&json)?.trim_fmt(),
+        Format::Json => json(value)?,
+        Format::Table => fields(&plain_json(value)?)?.trim_fmt(),
     };
     line(text.as_bytes())
 }
@@ -93,7 +95,19 @@ pub(crate) fn table<const N: usize>(header: [&str; N]) -> Table {
     table
 }
 
-fn json<T: Serialize>(value: &T) -> Result<String, Failure> {
+/// One line of JSON.
+pub(super) fn json<T: Serialize>(value: &T) -> Result<String, Failure> {
+    Ok(with_strings(&plain_json(value)?))
+}
+
+/// Indented JSON and a newline, for a file.
+pub(crate) fn json_file(value: &Value) -> String {
+    let complete: Value = serde_json::from_str(&with_strings(&value.to_string()))
+        .expect("the JSON is valid, and no deeper than a message");
+    format!("{complete:#}\n")
+}
+
+fn plain_json<T: Serialize>(value: &T) -> Result<String, Failure> {
     serde_json::to_string(value).map_err(|error| {
         let hint = "this is a bug; please report it";
         Failure::new("CW-CLI-JSON", error.to_string(), hint)

@@ -5,8 +5,10 @@ use std::io::Write;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cribwork_types::json::EXACT_MAX;
 use cribwork_types::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use serde::{Deserialize, Serialize};
+use serde_json::Number;
 
 use super::input::from_hex;
 use crate::args::Family;
@@ -38,7 +40,10 @@ struct Line<'r> {
     #[serde(skip_serializing_if = "Option::is_none")]
     value_hex: Option<&'r str>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    ttl: Option<u64>,
+    ttl: Option<Number>,
+    /// Only for a `ttl` that JavaScript would round. It takes precedence.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl_str: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     cf: Option<Family>,
 }
@@ -50,7 +55,9 @@ impl Row {
         let (key_hex, value_hex) = (key_hex.as_deref(), value_hex.as_deref());
         let ttl = Some(self.ttl.as_secs()).filter(|seconds| *seconds > 0);
         let cf = self.family.filter(|family| *family != Family::Default);
-        serde_json::to_writer(&mut *out, &Line { key, key_hex, value, value_hex, ttl, cf })?;
+        let ttl_str = ttl.filter(|seconds| *seconds > EXACT_MAX).map(|it| it.to_string());
+        let line = Line { key, key_hex, value, value_hex, ttl: ttl.map(Number::from), ttl_str, cf };
+        serde_json::to_writer(&mut *out, &line)?;
         out.write_all(b"\n")
     }
 
@@ -74,7 +81,10 @@ impl Row {
                 value.len()
             ));
         }
-        Ok(Self { key, value, ttl: Duration::from_secs(line.ttl.unwrap_or(0)), family: line.cf })
+        let ttl = line.ttl_str.or(line.ttl.map(|number| number.to_string()));
+        let invalid = |ttl| format!("ttl {ttl:.40} is not a whole number of seconds");
+        let seconds = ttl.map_or(Ok(0), |ttl| ttl.parse().map_err(|_| invalid(ttl)))?;
+        Ok(Self { key, value, ttl: Duration::from_secs(seconds), family: line.cf })
     }
 }
 
@@ -130,6 +140,10 @@ mod tests {
         for (row, line) in [
             (row(b"0x61", "ä\n\"".as_bytes()), r#"{"key":"0x61","value":"ä\n\""}"#),
             (row(b"\xff", b"\x1b"), r#"{"key_hex":"ff","value_hex":"1b"}"#),
+            (
+                Row { ttl: Duration::from_secs(1 << 53), ..row(b"k", b"") },
+                r#"{"key":"k","value":"","ttl":9007199254740992,"ttl_str":"9007199254740992"}"#,
+            ),
             (expiring, r#"{"key":"k","value":"","ttl":9,"cf":"lock"}"#),
         ] {
             let mut written = Vec::new();

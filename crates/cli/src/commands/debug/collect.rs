@@ -21,6 +21,7 @@ use tonic::{Code, Response, Status};
 
 use super::redact::Redactor;
 use crate::context::Context;
+use crate::output::json_file;
 
 /// Problem ranges that are explained, and whose Raft state each node is asked for.
 const PROBLEM_RANGES_MAX: usize = 64;
@@ -58,7 +59,7 @@ impl Section {
     }
 
     fn add(&mut self, name: &str, json: Result<Value, String>) {
-        self.add_text(name, json.map(|json| format!("{json:#}\n")));
+        self.add_text(name, json.map(|json| json_file(&json)));
     }
 }
 
