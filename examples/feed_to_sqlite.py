@@ -2,7 +2,7 @@
 """Keeps a copy of transactional keys in SQLite, with an index by value. Applies every change exactly once.
 
 The changes up to a checkpoint and that checkpoint are stored in one SQLite transaction. After a crash, the feed resumes
-at the stored checkpoint. Readers of the database always see a snapshot of the cluster.
+at its position. Readers of the database always see a snapshot of the cluster. After a restore, the copy starts over.
 """
 
 import argparse
@@ -21,10 +21,12 @@ CREATE TABLE IF NOT EXISTS pairs (key BLOB PRIMARY KEY, value BLOB NOT NULL);
 CREATE INDEX IF NOT EXISTS pairs_by_value ON pairs (value);
 -- One row. `changes` counts the changes that were applied since the snapshot.
 CREATE TABLE IF NOT EXISTS progress (prefix TEXT NOT NULL, checkpoint INTEGER NOT NULL, changes INTEGER NOT NULL);
+-- One row: the checkpoint with its cluster, as the feed prints it.
+CREATE TABLE IF NOT EXISTS resume (position TEXT NOT NULL);
 """
 UPSERT = "INSERT OR REPLACE INTO pairs VALUES (?, ?)"
 
-# After these errors the changes since the checkpoint no longer exist.
+# After these errors the changes since the checkpoint no longer exist, or the cluster is another one.
 HISTORY_LOST = ("CW-FEED-TOO-OLD", "CW-FEED-HISTORY-DESTROYED")
 
 Line = dict[str, Any]
@@ -61,16 +63,18 @@ def field(line: Line, name: str) -> bytes:
 
 
 def load_snapshot(database: sqlite3.Connection, cribwork: Sequence[str], prefix: str) -> int:
-    """Replace the copy with a new snapshot, and return its timestamp."""
+    """Replace the copy with a new snapshot, and return its checkpoint."""
     # The first line of a new feed is a checkpoint at the present time.
     with closing(lines([*cribwork, "feed", "follow", "--prefix", prefix])) as feed:
-        checkpoint = int(next(feed)["checkpoint"])
+        first = next(feed)
+    checkpoint = int(first["checkpoint_str"])
     rows = lines([*cribwork, "txn", "export", "--prefix", prefix, "--at", str(checkpoint)])
     with database, closing(rows):
         database.execute("DELETE FROM pairs")
         database.execute("DELETE FROM progress")
         database.executemany(UPSERT, ((field(row, "key"), field(row, "value")) for row in rows))
         database.execute("INSERT INTO progress VALUES (?, ?, 0)", (prefix, checkpoint))
+        store_position(database, first["position"])
     print(f"loaded the snapshot at {checkpoint}", file=sys.stderr)
     return checkpoint
 
@@ -78,12 +82,15 @@ def load_snapshot(database: sqlite3.Connection, cribwork: Sequence[str], prefix:
 def follow(database: sqlite3.Connection, cribwork: Sequence[str], prefix: str, checkpoint: int) -> None:
     """Apply the changes after `checkpoint`, until the feed ends."""
     changes = 0
+    (position,) = database.execute("SELECT position FROM resume").fetchone() or (str(checkpoint),)
     try:
-        with closing(lines([*cribwork, "feed", "follow", "--prefix", prefix, "--after", str(checkpoint)])) as feed:
+        with closing(lines([*cribwork, "feed", "follow", "--prefix", prefix, "--after", position])) as feed:
             for line in feed:
-                if "checkpoint" in line:
-                    advance(database, checkpoint, line["checkpoint"], changes)
-                    checkpoint, changes = line["checkpoint"], 0
+                if "position" in line:
+                    reached = int(line["checkpoint_str"])
+                    store_position(database, line["position"])
+                    advance(database, checkpoint, reached, changes)
+                    checkpoint, changes = reached, 0
                     continue
                 if line["deleted"]:
                     database.execute("DELETE FROM pairs WHERE key = ?", (field(line, "key"),))
@@ -93,6 +100,10 @@ def follow(database: sqlite3.Connection, cribwork: Sequence[str], prefix: str, c
     finally:
         # The next feed repeats the changes after the last checkpoint.
         database.rollback()
+
+
+def store_position(database: sqlite3.Connection, position: str) -> None:
+    database.execute("INSERT OR REPLACE INTO resume (rowid, position) VALUES (1, ?)", (position,))
 
 
 def advance(database: sqlite3.Connection, old: int, new: int, changes: int) -> None:

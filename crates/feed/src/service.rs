@@ -9,7 +9,7 @@ use cribwork_proto::cribwork::feed::changes_server::Changes;
 use cribwork_proto::cribwork::feed::cursors_server::Cursors;
 use cribwork_proto::cribwork::feed::feed_server::Feed;
 use cribwork_rpc::ServerError;
-use cribwork_rpc::feed_error::{may_follow, requested_spans};
+use cribwork_rpc::feed_error::{FeedError, may_follow, requested_spans};
 use cribwork_types::feed::Position;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -43,19 +43,36 @@ impl FeedService {
         Self { stores, feeds: Arc::new(Semaphore::new(FEEDS_MAX)) }
     }
 
-    /// Checks a request for the user keys in `spans`, and prepares its rounds. The permit counts it as an open feed.
+    /// Checks the keys and the position of a request, and prepares its rounds. The permit counts it as an open feed.
     async fn rounds(
         &self,
-        spans: &[wire::Span],
-        after: Option<wire::Position>,
+        check: wire::CheckRequest,
     ) -> Result<(Rounds, OwnedSemaphorePermit), Status> {
-        let spans = requested_spans(spans)?;
+        let spans = requested_spans(&check.spans)?;
         let permit = self.feeds.clone().try_acquire_owned();
         let permit =
             permit.map_err(|_| ServerError::Busy { what: "the node's list of open feeds" })?;
-        self.stores.parts().cursors.check(Request::new(wire::CheckRequest { after })).await?;
+        self.stores.parts().cursors.check(Request::new(check)).await?;
         Ok((Rounds::new(self.stores.clone(), &spans), permit))
     }
+}
+
+/// Refuses a request for another cluster. Returns what the placement leader must check.
+fn position_check(
+    parts: &FeedParts,
+    request: &wire::FollowRequest,
+) -> Result<wire::CheckRequest, ServerError> {
+    parts.check_cluster(request.cluster_id).map_err(|error| match (error, &request.after) {
+        (ServerError::WrongCluster { ours, theirs }, Some(_)) => {
+            FeedError::OtherCluster { ours, theirs }.into()
+        }
+        (error, _) => error,
+    })?;
+    if request.identified && request.cluster_id == 0 {
+        return Err(ServerError::Invalid("an identified position needs a cluster id".to_owned()));
+    }
+    let (spans, after) = (request.spans.clone(), request.after.clone());
+    Ok(wire::CheckRequest { spans, after, identified: request.identified })
 }
 
 #[tonic::async_trait]
@@ -78,11 +95,11 @@ impl Feed for FeedService {
             .map(|it| it.count_feed(FEEDS_PER_USER_MAX))
             .transpose()
             .map_err(ServerError::from)?;
-        parts.check_cluster(request.cluster_id)?;
-        let (rounds, permit) = self.rounds(&request.spans, request.after.clone()).await?;
+        let check = position_check(&parts, &request)?;
+        let (rounds, permit) = self.rounds(check.clone()).await?;
         let after = request.after.map(Position::from);
         let (responses, receiver) = mpsc::channel(1);
-        let follower = Follower::new(rounds, request.unordered, responses.clone());
+        let follower = Follower::new(rounds, request.unordered, responses.clone()).checking(check);
         parts.runtime.clone().spawn(Box::pin(async move {
             parts.metrics.open.inc();
             let denied = async {
@@ -123,7 +140,8 @@ impl Feed for FeedService {
             .map(|it| it.count_feed(FEEDS_PER_USER_MAX))
             .transpose()
             .map_err(ServerError::from)?;
-        let (rounds, _permit) = self.rounds(spans, None).await?;
+        let check = wire::CheckRequest { spans: spans.clone(), ..Default::default() };
+        let (rounds, _permit) = self.rounds(check).await?;
         let mut status = rounds.status().await?;
         if let Some(rights) = tenant.as_ref().and_then(|tenant| tenant.restriction())
             && let Some(blocker) = &mut status.blocker

@@ -7,7 +7,7 @@ use cribwork_types::feed::{
     UNSUPPORTED_CODE,
 };
 use cribwork_types::limits::KEY_BYTES_MAX;
-use cribwork_types::{CodedError, KeyRange, SpanSet, Timestamp};
+use cribwork_types::{ClusterId, CodedError, KeyRange, SpanSet, Timestamp};
 use tonic::Code;
 
 use crate::error::ServerError;
@@ -37,6 +37,43 @@ pub enum FeedError {
     /// The position is from before a loss-of-quorum recovery, which may have lost changes.
     #[error("position {0} is from before a loss-of-quorum recovery of the cluster")]
     Recovered(Timestamp),
+    /// The position was issued by another cluster.
+    #[doc(hidden)]
+    #[error("the position is from cluster {theirs}, but this is cluster {ours}")]
+    OtherCluster {
+        /// This cluster.
+        ours: ClusterId,
+        /// The cluster of the position.
+        theirs: ClusterId,
+    },
+    /// The position is older than the cluster.
+    #[doc(hidden)]
+    #[error("position {position} is from before this cluster was created, at {ts}")]
+    BeforeCreation {
+        /// The consumer's position.
+        position: Timestamp,
+        /// The cluster's first position.
+        ts: Timestamp,
+    },
+    /// The feed's keys were restored from another cluster's backup after the position.
+    #[doc(hidden)]
+    #[error(
+        "position {position} is from before a restore of these keys from another cluster, at {ts}"
+    )]
+    Restored {
+        /// The consumer's position.
+        position: Timestamp,
+        /// When the restore was recorded.
+        ts: Timestamp,
+    },
+    /// The keys of the cursor with this name were restored from another cluster's backup since it was opened.
+    #[doc(hidden)]
+    #[error("the cursor {0} is from before a restore of its keys from another cluster")]
+    CursorRestored(String),
+    /// No cursor has this name, but one may have had it before a restore or a recovery.
+    #[doc(hidden)]
+    #[error("the cursor {0} does not exist, and may have been lost in a restore or a recovery")]
+    CursorLost(String),
     /// Another consumer has opened the cursor with this name.
     #[error("another consumer has opened the cursor {0}")]
     Fenced(String),
@@ -55,7 +92,13 @@ impl CodedError for FeedError {
     fn code(&self) -> &'static str {
         match self {
             Self::TooOld { .. } => TOO_OLD_CODE,
-            Self::Destroyed { .. } | Self::Recovered(_) => DESTROYED_CODE,
+            Self::Destroyed { .. }
+            | Self::Recovered(_)
+            | Self::OtherCluster { .. }
+            | Self::BeforeCreation { .. }
+            | Self::Restored { .. }
+            | Self::CursorRestored(_)
+            | Self::CursorLost(_) => DESTROYED_CODE,
             Self::Fenced(_) => FENCED_CODE,
             Self::NoCursor(_) => NO_CURSOR_CODE,
             Self::Unsupported(_) => UNSUPPORTED_CODE,
@@ -76,6 +119,17 @@ impl CodedError for FeedError {
             Self::Destroyed { .. } | Self::Recovered(_) => {
                 "start again from a new snapshot, and reset the cursor if there is one"
             }
+            Self::OtherCluster { .. }
+            | Self::BeforeCreation { .. }
+            | Self::Restored { .. }
+            | Self::CursorRestored(_) => {
+                "the consumer may hold changes that this cluster lacks: rebuild its copy from a \
+                 new snapshot, then start again there, and reset the cursor if there is one"
+            }
+            Self::CursorLost(_) => {
+                "if the consumer has run before, rebuild its copy from a new snapshot; then start \
+                 again, once with --reset, which also starts a new consumer"
+            }
             Self::Fenced(_) => "stop this consumer, or give each consumer its own cursor",
             Self::NoCursor(_) => "list the cursors with `cribwork feed cursors`",
             Self::Unsupported(_) => "upgrade all nodes, and turn hold_features off",
@@ -88,12 +142,11 @@ impl From<FeedError> for ServerError {
     /// Uses the variant that carries its own code, as an error from another node does.
     fn from(error: FeedError) -> Self {
         let grpc = match error {
-            FeedError::TooOld { .. } | FeedError::Destroyed { .. } | FeedError::Recovered(_) => {
-                Code::OutOfRange
-            }
             FeedError::Fenced(_) | FeedError::Unsupported(_) => Code::FailedPrecondition,
             FeedError::NoCursor(_) => Code::NotFound,
             FeedError::Unavailable(_) => Code::Unavailable,
+            // The others refuse a position.
+            _ => Code::OutOfRange,
         };
         let (code, hint) = (error.code().to_owned(), error.hint().to_owned());
         ServerError::Remote { grpc, code, message: error.to_string(), hint }
@@ -145,7 +198,16 @@ pub fn requested_spans(spans: &[Span]) -> Result<SpanSet, ServerError> {
 /// # Errors
 /// The missing right.
 pub fn may_follow(rights: &Rights, spans: &[Span]) -> Result<(), Need> {
-    let check = |span: &Span| rights.check_span(Access::Read, Space::Txn, &span.start, &span.end);
+    may_access(rights, Access::Read, spans)
+}
+
+/// Checks that `rights` allow `access` to the user keys in `spans`. No spans mean all keys.
+///
+/// # Errors
+/// The missing right.
+#[doc(hidden)]
+pub fn may_access(rights: &Rights, access: Access, spans: &[Span]) -> Result<(), Need> {
+    let check = |span: &Span| rights.check_span(access, Space::Txn, &span.start, &span.end);
     match spans {
         [] => check(&Span::default()),
         spans => spans.iter().try_for_each(check),

@@ -50,8 +50,11 @@ impl FeatureLevel {
     pub const SECURITY: FeatureLevel = FeatureLevel(Self::FEED.0 + 1);
     /// The level of etcd namespaces: ranges with rows in the `meta` column family, and rights on their keys.
     pub const ETCD: FeatureLevel = FeatureLevel(Self::SECURITY.0 + 1);
+    /// The level of restores that bring back a whole cluster: the row that records restores for the change feed.
+    #[doc(hidden)]
+    pub const RESTORE: FeatureLevel = FeatureLevel(Self::ETCD.0 + 1);
     /// The level of this build.
-    pub const OWN: FeatureLevel = Self::ETCD;
+    pub const OWN: FeatureLevel = Self::RESTORE;
 
     /// True if this level includes `feature`.
     pub const fn has(self, feature: Feature) -> bool {

@@ -5,13 +5,14 @@ mod cursors;
 mod delivery;
 mod locks;
 mod refusals;
+mod restores;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_client::feed::{Change, Feed, FeedError, FeedEvent, FeedOptions, Position};
 use cribwork_client::{Client, ClientError, ClientOptions};
-use cribwork_tests::{Cluster, Load, Process, wait_until};
+use cribwork_tests::{Cluster, Load, Process, count_exact_integers, wait_until};
 use cribwork_types::{KeyRange, Timestamp};
 use serde_json::Value;
 
@@ -128,7 +129,8 @@ impl Rig {
 /// The complete lines of JSON in `text`.
 fn json_lines(text: &str) -> Vec<Value> {
     let lines = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
-    lines.map(|line| serde_json::from_str(line).unwrap()).collect()
+    let lines = lines.map(|line| serde_json::from_str(line).unwrap());
+    lines.inspect(|line| _ = count_exact_integers(line)).collect()
 }
 
 /// Waits until `feed follow` has printed a checkpoint at or above `ts`.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use cribwork_types::Timestamp;
+use cribwork_types::{ClusterId, Timestamp};
 
 use crate::args::{Keys, parse};
 
@@ -13,13 +13,14 @@ feed.
 
 Examples:
   cribwork feed follow --prefix user/
-  cribwork feed follow --after 462872921866502146 --output json
+  cribwork feed follow --after 462872921866502146@7215489036172940513 --output json
   cribwork feed follow --cursor indexer --prefix user/ --output json
   cribwork feed status --prefix user/";
 
 const FOLLOW_HELP: &str = "\
 Prints one line for each change, and checkpoint lines between transactions. A checkpoint means that all changes up to its
-timestamp have been printed. To resume, discard the changes after the last checkpoint and pass it to --after.
+timestamp have been printed. To resume, discard the changes after the last checkpoint and pass its position to --after.
+A position is CHECKPOINT@CLUSTER. Any other cluster refuses it, including one that was restored from this one's backup.
 
 With --cursor, the cluster stores the last printed checkpoint about once a second, and holds back garbage collection
 there. After a crash, the changes since the stored checkpoint are printed again.
@@ -51,9 +52,9 @@ pub(crate) enum Feed {
 pub(crate) struct Follow {
     #[command(flatten)]
     pub(crate) keys: Keys,
-    /// Start after this timestamp or time; an existing cursor keeps its position [default: now]
-    #[arg(long, value_name = "TIME", value_parser = parse::timestamp)]
-    pub(crate) after: Option<Timestamp>,
+    /// Start after this position, timestamp or time; an existing cursor keeps its position [default: now]
+    #[arg(long, value_name = "POSITION", value_parser = start)]
+    pub(crate) after: Option<Start>,
     /// Print the changes up to and including this timestamp or time, then its checkpoint, and exit
     #[arg(long, value_name = "TIME", value_parser = parse::timestamp)]
     pub(crate) until: Option<Timestamp>,
@@ -63,10 +64,45 @@ pub(crate) struct Follow {
     /// How far the cursor may lag and still hold back garbage collection [default for a new cursor: 24h]
     #[arg(long, value_name = "DURATION", requires = "cursor", value_parser = parse::duration)]
     pub(crate) max_lag: Option<Duration>,
-    /// Discard the cursor's position and keys, and create it again
+    /// Discard the cursor's position and keys, and create it again; after a restore, a new cursor needs this too
     #[arg(long, requires = "cursor")]
     pub(crate) reset: bool,
     // Parsed only so that the error can explain why there is no such feed.
     #[arg(long, hide = true)]
     pub(crate) raw: bool,
+}
+
+/// Where a feed starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Start {
+    pub(crate) ts: Timestamp,
+    /// The cluster that issued the timestamp, if the consumer has stored it.
+    pub(crate) cluster: Option<ClusterId>,
+}
+
+/// Parses `CHECKPOINT@CLUSTER`, or a time.
+fn start(text: &str) -> Result<Start, String> {
+    let Some((ts, cluster)) = text.split_once('@') else {
+        let ts = parse::timestamp(text).map_err(|why| format!("{why}, or CHECKPOINT@CLUSTER"))?;
+        return Ok(Start { ts, cluster: None });
+    };
+    match (ts.parse(), cluster.parse()) {
+        (Ok(ts), Ok(id @ 1..)) => Ok(Start { ts: Timestamp(ts), cluster: Some(ClusterId(id)) }),
+        _ => Err("expected CHECKPOINT@CLUSTER, as in the `position` of a checkpoint".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_start_is_a_time_or_a_checkpoint_with_its_cluster() {
+        let at = |cluster| Ok(Start { ts: Timestamp(7), cluster });
+        assert_eq!(start("7"), at(None));
+        assert_eq!(start("7@18446744073709551615"), at(Some(ClusterId(u64::MAX))));
+        for text in ["", "7@", "@7", "7@0", "7@8@9", "4.6e17@8", "4.6e17", "null"] {
+            assert!(start(text).unwrap_err().contains("CHECKPOINT@CLUSTER"), "{text}");
+        }
+    }
 }

@@ -2,6 +2,7 @@
 
 use async_trait::async_trait;
 use cribwork_proto::cribwork::feed;
+use cribwork_types::feed::UNSUPPORTED_CODE;
 use futures_util::stream::BoxStream;
 
 use crate::channel::ChannelError;
@@ -39,4 +40,23 @@ pub trait FeedChannel: Send + Sync + 'static {
         &self,
         request: feed::DeleteRequest,
     ) -> Result<feed::DeleteResponse, ChannelError>;
+
+    /// Records a restore from another cluster.
+    #[doc(hidden)]
+    async fn record_restore(
+        &self,
+        _request: feed::RecordRestoreRequest,
+    ) -> Result<feed::RecordRestoreResponse, ChannelError> {
+        Err(unsupported("this channel cannot record a restore"))
+    }
+}
+
+/// The error for a call that the other side does not know.
+pub(super) fn unsupported(message: &str) -> ChannelError {
+    ChannelError::Refused {
+        code: UNSUPPORTED_CODE.to_owned(),
+        message: message.to_owned(),
+        hint: "upgrade all nodes".to_owned(),
+        retryable: false,
+    }
 }

@@ -39,7 +39,7 @@ pub struct CursorInfo {
     pub lag: Duration,
     /// The cursor holds back garbage collection while `lag` is at most this.
     pub max_lag: Duration,
-    /// True once garbage collection has passed the position.
+    /// True once garbage collection has passed the position, or after a restore of its keys or a recovery.
     pub expired: bool,
 }
 
@@ -69,7 +69,9 @@ impl Client {
     ///
     /// # Errors
     /// [`FeedError::TooOld`](super::FeedError::TooOld) if the cursor has expired, or a new one would start below the GC
-    /// safe point. Otherwise [`ClientError`], for example if the cursor exists with other spans.
+    /// safe point. [`FeedError::HistoryDestroyed`](super::FeedError::HistoryDestroyed) if its keys have been restored from
+    /// another cluster or recovered; a cursor is then created only with `reset`, or with a later `after`. Otherwise
+    /// [`ClientError`], for example if the cursor exists with other spans.
     pub async fn open_cursor(
         &self,
         name: &str,

@@ -40,7 +40,8 @@ use crate::{Bytes, Client, ClientError};
 pub enum FeedError {
     /// Garbage collection has passed the position. Start again from a snapshot.
     TooOld,
-    /// Keys were destroyed after the position, without a record of each. Start again from a snapshot.
+    /// Keys were destroyed after the position without a record of each, or the position or cursor is from another
+    /// history: from another cluster, or from before a restore or a recovery. Start again from a snapshot.
     HistoryDestroyed,
     /// Another consumer has opened the cursor.
     Fenced,
@@ -114,6 +115,21 @@ fn wire_spans(spans: &[KeyRange]) -> Vec<wire::Span> {
 }
 
 impl Client {
+    /// Records that the user keys in `spans` are being restored from another cluster's backup, so that feed positions and
+    /// cursors from before now are refused. No spans mean all keys. It needs the right to write them, and may be repeated.
+    ///
+    /// # Errors
+    /// [`ClientError`], including [`FeedError::Unsupported`] if the cluster cannot record restores.
+    #[doc(hidden)]
+    pub async fn record_restore(&self, spans: &[KeyRange]) -> Result<(), ClientError> {
+        let request = wire::RecordRestoreRequest { spans: wire_spans(spans) };
+        let mut nodes = Nodes::new(self.core().clone());
+        let recorded = nodes.call("record restore", request, |node, request| async move {
+            node.record_restore(request).await
+        });
+        recorded.await.map(drop)
+    }
+
     /// Reports what holds back a feed over the user keys in `spans`. No spans mean all keys.
     ///
     /// # Errors

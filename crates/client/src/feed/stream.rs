@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use cribwork_proto::cribwork::feed as wire;
-use cribwork_types::feed::Position;
-use cribwork_types::{KeyRange, Timestamp, mutant};
+use cribwork_types::feed::{DESTROYED_CODE, Position};
+use cribwork_types::{ClusterId, KeyRange, Timestamp, mutant};
 use futures_util::{Stream, StreamExt, stream};
 
 use super::nodes::Nodes;
@@ -90,16 +90,67 @@ impl Client {
     /// Opens a change feed. Without [`FeedOptions::after`], it has every transaction that begins after this call
     /// returns, and [`Feed::position`] is the timestamp of the snapshot that it continues.
     ///
-    /// A feed does not hold back garbage collection; a [`Cursor`](super::Cursor) does.
+    /// A feed does not hold back garbage collection; a [`Cursor`](super::Cursor) does. To continue at a position that
+    /// you have stored, use [`Client::resume_feed`].
     ///
     /// # Errors
     /// [`ClientError`]. If the position is too old, it may be [`Feed::next`] that fails.
     pub async fn feed(&self, options: FeedOptions) -> Result<Feed, ClientError> {
-        let cluster_id = self.cluster_id().await?.get();
+        // A consumer that starts now, or with an empty copy, holds nothing of another cluster.
+        let identified = options.after.as_ref().is_none_or(|after| after.ts == Timestamp::ZERO);
+        self.open_feed(self.cluster_id().await?, identified, options).await
+    }
+
+    /// Like [`Client::feed`], for a position that was stored together with its [`Feed::cluster_id`].
+    ///
+    /// A position alone is a timestamp, which is also valid in a cluster that was restored from a backup before that
+    /// time. With its cluster, it is refused by every other cluster, and no restore into its own cluster ends the feed.
+    ///
+    /// # Errors
+    /// [`FeedError::HistoryDestroyed`](super::FeedError::HistoryDestroyed) if this is another cluster. Otherwise as
+    /// [`Client::feed`].
+    pub async fn resume_feed(
+        &self,
+        cluster: ClusterId,
+        options: FeedOptions,
+    ) -> Result<Feed, ClientError> {
+        self.check_feed_cluster(cluster).await?;
+        self.open_feed(cluster, true, options).await
+    }
+
+    /// Refuses the positions of `theirs`, unless it is this cluster. Nodes of all releases can be asked.
+    ///
+    /// # Errors
+    /// As [`Client::resume_feed`].
+    #[doc(hidden)]
+    pub async fn check_feed_cluster(&self, theirs: ClusterId) -> Result<(), ClientError> {
+        let ours = self.cluster_id().await?;
+        if ours == theirs {
+            return Ok(());
+        }
+        let refusal = ChannelError::Refused {
+            code: DESTROYED_CODE.to_owned(),
+            message: format!("the position is from cluster {theirs}, but this is cluster {ours}"),
+            hint:
+                "check the endpoints; after a restore or a recovery, rebuild the copy from a new \
+                   snapshot, then start again there"
+                    .to_owned(),
+            retryable: false,
+        };
+        Err(ClientError::from_channel(WHAT, refusal))
+    }
+
+    async fn open_feed(
+        &self,
+        cluster: ClusterId,
+        identified: bool,
+        options: FeedOptions,
+    ) -> Result<Feed, ClientError> {
         let (spans, unordered) = (wire_spans(&options.spans), options.unordered);
+        let cluster_id = cluster.get();
         let mut feed = Feed {
             nodes: Nodes::new(self.core().clone()),
-            request: wire::FollowRequest { spans, after: None, unordered, cluster_id },
+            request: wire::FollowRequest { spans, after: None, unordered, cluster_id, identified },
             position: Position::at(Timestamp::ZERO),
             pending: VecDeque::new(),
             stream: None,
@@ -117,6 +168,11 @@ impl Client {
 }
 
 impl Feed {
+    /// The cluster that serves this feed. Store it with each position, for [`Client::resume_feed`].
+    pub fn cluster_id(&self) -> ClusterId {
+        ClusterId(self.request.cluster_id)
+    }
+
     /// The position after the last event that [`Self::next`] has returned. A new feed can resume there. In an
     /// unordered feed, it is the last checkpoint.
     pub fn position(&self) -> &Position {
@@ -224,7 +280,7 @@ mod tests {
             commit_ts: 20,
             ..Default::default()
         };
-        let response = wire::FollowResponse { changes: vec![change("a")], checkpoint: 0 };
+        let response = wire::FollowResponse { changes: vec![change("a")], ..Default::default() };
         let mut feed = Feed {
             nodes: Nodes::new(Cluster::new(&[]).client().await.core().clone()),
             request: wire::FollowRequest::default(),

@@ -7,14 +7,15 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cribwork_proto::cribwork::feed as wire;
+use cribwork_proto::cribwork::feed::cursors_server::Cursors;
 use cribwork_rpc::ServerError;
 use cribwork_rpc::feed_error::FeedError;
 use cribwork_types::feed::Position;
-use cribwork_types::{BoxFuture, KeyRange, RuntimeExt, StoreId, Timestamp};
+use cribwork_types::{BoxFuture, KeyRange, RuntimeExt, StoreId, Timestamp, mutant};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use tokio::sync::mpsc;
-use tonic::Status;
+use tonic::{Request, Status};
 
 use super::pace::{Finished, Pace};
 use super::plan::Plan;
@@ -37,6 +38,8 @@ pub(crate) struct Follower {
     rounds: Rounds,
     unordered: bool,
     responses: Responses,
+    /// The check of a starting position that may be from another cluster. A later restore can still refuse it.
+    check: Option<wire::CheckRequest>,
     /// What has been sent.
     position: Position,
     /// The changes that have been sent in the current round.
@@ -53,11 +56,18 @@ impl Follower {
             rounds,
             unordered,
             responses,
+            check: None,
             position: Position::at(Timestamp::ZERO),
             sent: 0,
             waits,
             awaited,
         }
+    }
+
+    /// Repeats `check` in every round, unless the position is known to be of this cluster.
+    pub(crate) fn checking(self, check: wire::CheckRequest) -> Self {
+        let is_own = check.identified || check.after.as_ref().is_none_or(|after| after.ts == 0);
+        Self { check: (!is_own && !mutant!("open-feed-outlives-restore")).then_some(check), ..self }
     }
 
     fn parts(&self) -> &FeedParts {
@@ -76,7 +86,8 @@ impl Follower {
         let mut pace = Pace::default();
         loop {
             let (begun, from) = (runtime.now(), self.position.complete_ts());
-            let round = self.rounds.run(Some(from), client.now().await?, ROUND_TIMEOUT).await?;
+            let to = round_end(self.parts(), self.check.clone()).await?;
+            let round = self.rounds.run(Some(from), to, ROUND_TIMEOUT).await?;
             let responses = round.complete()?.responses;
             let took = runtime.now().saturating_sub(begun);
             let ranges = responses.iter().map(|response| response.ranges).sum();
@@ -180,6 +191,9 @@ impl Follower {
         }
         if let Some(reached) = reached {
             response.checkpoint = if reached.within.is_none() { reached.ts.get() } else { 0 };
+            if response.checkpoint != 0 {
+                response.cluster_id = self.parts().cluster.get();
+            }
             self.position = reached;
         }
         match response == wire::FollowResponse::default() {
@@ -205,5 +219,21 @@ impl Follower {
             self.awaited.remove(&store);
             woken = self.waits.next().now_or_never().flatten();
         }
+    }
+}
+
+/// A new timestamp. If `check` passes, it is below the mark of any restore that would refuse the feed, so the consumer
+/// never gets a checkpoint at which it could resume after that restore.
+async fn round_end(
+    parts: &FeedParts,
+    check: Option<wire::CheckRequest>,
+) -> Result<Timestamp, ServerError> {
+    let checked = match check {
+        Some(check) => parts.cursors.check(Request::new(check)).await?.into_inner().now,
+        None => 0,
+    };
+    match checked {
+        0 => parts.client.now().await,
+        now => Ok(Timestamp(now)),
     }
 }

@@ -13,6 +13,7 @@ use cribwork_pd::{
     CursorService, InternalKvClient, PlacementDriver, PlacementDriverParts, PlacementMetrics,
 };
 use cribwork_placement::{BootstrapPlan, PlannedStore, Wait};
+use cribwork_proto::cribwork::admin::HeartbeatRequest;
 use cribwork_proto::cribwork::feed::{ResolveRequest, ResolveResponse};
 use cribwork_proto::kvrpcpb::{
     LockInfo, Mutation, PrewriteRequest, ReadIndexRequest, ReadIndexResponse,
@@ -39,6 +40,7 @@ pub(crate) struct Cluster {
     pub(super) replicas: Vec<Arc<Replica>>,
     network: Arc<MemoryNetwork>,
     kv: KvService,
+    driver: PlacementDriver,
 }
 
 impl Cluster {
@@ -53,9 +55,23 @@ impl Cluster {
         }
         (1..).zip(&stores).for_each(|(id, multi)| network.attach(StoreId(id), multi));
         let replicas: Vec<_> = stores.iter().flat_map(|multi| multi.replica(range.id)).collect();
-        let (kv, parts) = services(stores[0].clone(), runtime).await;
+        let (kv, driver, parts) = services(stores[0].clone(), runtime).await;
         replicas[0].read().await.unwrap();
-        Self { source: ChangeSource::new(Arc::new(parts)), replicas, network, kv }
+        Self { source: ChangeSource::new(Arc::new(parts)), replicas, network, kv, driver }
+    }
+
+    /// Reports this build's feature level, which the placement leader requires for checks and cursors.
+    pub(super) async fn raise_feature_level(&self) {
+        self.now().await;
+        let request = HeartbeatRequest {
+            cluster_id: self.source.parts.cluster.get(),
+            store: FIRST.get(),
+            address: "store:1".into(),
+            http: "store:2".into(),
+            feature_level: FeatureLevel::OWN.0,
+            ..Default::default()
+        };
+        self.driver.heartbeat(request).await.unwrap();
     }
 
     pub(crate) async fn now(&self) -> Timestamp {
@@ -102,7 +118,10 @@ impl Cluster {
     }
 }
 
-async fn services(multi: MultiRaft, runtime: Arc<dyn Runtime>) -> (KvService, FeedParts) {
+async fn services(
+    multi: MultiRaft,
+    runtime: Arc<dyn Runtime>,
+) -> (KvService, PlacementDriver, FeedParts) {
     let (store, cluster, registry) = (FIRST, ClusterId(77), &mut Registry::default());
     let planned = PlannedStore { id: store, address: "store:1".into(), http: "store:2".into() };
     let plan = BootstrapPlan::make(cluster, vec![planned], 1).unwrap();
@@ -138,14 +157,14 @@ async fn services(multi: MultiRaft, runtime: Arc<dyn Runtime>) -> (KvService, Fe
         multi,
         kv: Maintenance::new(&kv),
         client: InternalKvClient::new(driver.clone()),
-        cursors: CursorService::new(driver),
+        cursors: CursorService::new(driver.clone()),
         addresses,
         peers,
         runtime,
         stop: Default::default(),
         metrics: FeedMetrics::register(registry),
     };
-    (kv, parts)
+    (kv, driver, parts)
 }
 
 struct OnlyTimestamps(PlacementDriver);

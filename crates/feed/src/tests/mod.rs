@@ -2,11 +2,14 @@
 
 pub(crate) mod harness;
 
+use cribwork_proto::cribwork::feed::cursors_server::Cursors;
+use cribwork_proto::cribwork::feed::{CheckRequest, RecordRestoreRequest};
 use cribwork_rpc::ServerError;
 use cribwork_testkit::wait_for;
-use cribwork_types::feed::{DESTROYED_CODE, TOO_OLD_CODE};
-use cribwork_types::{Cf, KeyRange, SpanSet, WriteBatch, key};
+use cribwork_types::feed::{DESTROYED_CODE, Position, TOO_OLD_CODE};
+use cribwork_types::{Cf, KeyRange, SpanSet, Timestamp, WriteBatch, key};
 use tokio::sync::mpsc;
+use tonic::Request;
 
 use self::harness::Cluster;
 use crate::aggregator::follow::Follower;
@@ -73,4 +76,27 @@ async fn destroyed_changes_are_refused() {
     let read = cluster.resolve(before).await;
     assert!(fails_with(read, DESTROYED_CODE), "a feed passed over destroyed history");
     cluster.resolve(destroyed_at).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_open_feed_ends_before_it_passes_a_restore() {
+    let cluster = Cluster::start().await;
+    cluster.raise_feature_level().await;
+    let (parts, start) = (&cluster.source.parts, Position::at(cluster.now().await));
+    let check = CheckRequest { after: Some(start.clone().into()), ..Default::default() };
+    let rounds =
+        Rounds::new(Stores(cluster.source.clone()), &SpanSet::from_iter([KeyRange::all()]));
+    let (sender, mut responses) = mpsc::channel(1);
+    let feed = Follower::new(rounds, false, sender).checking(check.clone()).run(Some(start));
+    parts.runtime.spawn(Box::pin(async { drop(feed.await) }));
+    let mut next = async || wait_for("a response", async || Some(responses.recv().await)).await;
+    next().await.expect("a checkpoint").unwrap();
+
+    parts.cursors.record_restore(Request::new(RecordRestoreRequest::default())).await.unwrap();
+    while let Some(response) = next().await {
+        let ts = response.unwrap().checkpoint;
+        let after = Some(Position::at(Timestamp(ts)).into());
+        let resumed = parts.cursors.check(Request::new(CheckRequest { after, ..check.clone() }));
+        assert!(resumed.await.is_err(), "an open feed passed a restore");
+    }
 }

@@ -5,17 +5,17 @@
 
 use std::time::Duration;
 
-use cribwork_auth::{Caller, Tenant};
+use cribwork_auth::{Access, Caller, Tenant};
 use cribwork_multiraft::RaftError;
 use cribwork_proto::cribwork::feed::cursors_client::CursorsClient;
 use cribwork_proto::cribwork::feed::cursors_server::Cursors;
 use cribwork_proto::cribwork::feed::{
     CheckRequest, CheckResponse, CommitRequest, Cursor, DeleteRequest, DeleteResponse, ListRequest,
-    ListResponse, OpenRequest, Span,
+    ListResponse, OpenRequest, RecordRestoreRequest, RecordRestoreResponse, Span,
 };
 use cribwork_rpc::ServerError;
-use cribwork_rpc::feed_error::{FeedError, may_follow};
-use cribwork_types::BoxFuture;
+use cribwork_rpc::feed_error::{FeedError, may_access, may_follow};
+use cribwork_types::{BoxFuture, Timestamp};
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
@@ -178,6 +178,15 @@ impl CursorService {
     }
 }
 
+fn check_access<Q>(
+    request: &Request<Q>,
+    access: Access,
+    spans: &[Span],
+) -> Result<(), ServerError> {
+    let Some(tenant) = request.extensions().get().and_then(Caller::tenant) else { return Ok(()) };
+    Ok(tenant.check(CALL, |rights| may_access(rights, access, spans))?)
+}
+
 /// The caller, unless it needs no check because it may read all keys.
 fn partial_reader<Q>(request: &Request<Q>) -> Option<Tenant> {
     let tenant = request.extensions().get().and_then(Caller::tenant)?;
@@ -190,12 +199,33 @@ impl Cursors for CursorService {
         &self,
         request: Request<CheckRequest>,
     ) -> Result<Response<CheckResponse>, Status> {
+        // The result shows when these keys were restored.
+        if !request.get_ref().spans.is_empty() {
+            check_access(&request, Access::Read, &request.get_ref().spans)?;
+        }
+        let checked = self.serve(
+            request,
+            |driver, query, _| async move {
+                Ok(CheckResponse { now: driver.check_feed(query).await?.get() })
+            },
+            |mut client, request| async move { client.check(request).await },
+        );
+        let response = checked.await?;
+        self.driver.parts().clock.observe(Timestamp(response.get_ref().now));
+        Ok(response)
+    }
+
+    async fn record_restore(
+        &self,
+        request: Request<RecordRestoreRequest>,
+    ) -> Result<Response<RecordRestoreResponse>, Status> {
+        check_access(&request, Access::Write, &request.get_ref().spans)?;
         self.serve(
             request,
             |driver, query, _| async move {
-                driver.check_feed(query.after.map(Into::into)).await.map(|()| CheckResponse {})
+                driver.record_restore(&query.spans).await.map(|()| RecordRestoreResponse {})
             },
-            |mut client, request| async move { client.check(request).await },
+            |mut client, request| async move { client.record_restore(request).await },
         )
         .await
     }

@@ -3,6 +3,9 @@
 //! A cursor holds the safe point only while its lag is within its limit, because a hold keeps garbage in the whole
 //! cluster. It has *expired* once the safe point has passed it. Both follow from the row, so expiry writes nothing.
 //!
+//! A restore from another cluster expires the cursors of its keys that were opened before it. From then on, and after a
+//! recovery, a missing cursor may be a lost one, so it is created only by a reset or at a later position.
+//!
 //! A change may name the generation for which its caller's rights were `checked`, or 0 if there was no such cursor. It
 //! then fails with `ABORTED` if the cursor has been opened or deleted since, because its keys may differ.
 
@@ -12,8 +15,8 @@ use std::time::Duration;
 use cribwork_proto::cribwork::feed;
 use cribwork_rpc::ServerError;
 use cribwork_rpc::feed_error::{FeedError, check_position, requested_spans};
-use cribwork_types::feed::Position;
-use cribwork_types::{FeatureLevel, Timestamp, mutant};
+use cribwork_types::feed::{BACKUP_CURSOR_PREFIX, Position};
+use cribwork_types::{FeatureLevel, SpanSet, Timestamp, mutant};
 use tonic::Status;
 
 use super::PlacementDriver;
@@ -37,6 +40,11 @@ fn check_name(name: &str) -> Result<(), ServerError> {
     }
 }
 
+/// A backup chain records its cluster, so restores need not end its cursor.
+fn is_of_backup(name: &str) -> bool {
+    name.starts_with(BACKUP_CURSOR_PREFIX)
+}
+
 impl CursorRow {
     fn lag_ms(&self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.position.ts.physical_ms())
@@ -53,13 +61,51 @@ impl LeaderState {
     pub(super) fn cursor_holds(&self, now_ms: u64) -> impl Iterator<Item = (&str, Timestamp, u64)> {
         self.cursors.iter().filter_map(move |(name, row)| {
             let left_ms = row.max_lag_ms.checked_sub(row.lag_ms(now_ms))?;
-            let holds = !self.has_expired(row) && !mutant!(CursorHoldsNothing);
+            let holds = !self.has_expired(name, row) && !mutant!(CursorHoldsNothing);
             holds.then(|| (name.as_str(), row.position.complete_ts(), left_ms))
         })
     }
 
-    fn has_expired(&self, row: &CursorRow) -> bool {
+    fn has_expired(&self, name: &str, row: &CursorRow) -> bool {
         row.position.complete_ts().get() < self.safe_point.max(self.recovered_at)
+            || self.check_not_restored(name, row).is_err()
+    }
+
+    /// Compares the generation, which is the time of the last open. A commit could move the position past the restore.
+    fn check_not_restored(&self, name: &str, row: &CursorRow) -> Result<(), FeedError> {
+        let is_restored = self.restores.after(Timestamp(row.generation), &row.spans).is_some();
+        match is_restored && !is_of_backup(name) && !mutant!("cursor-outlives-restore") {
+            true => Err(FeedError::CursorRestored(name.to_owned())),
+            false => Ok(()),
+        }
+    }
+
+    /// Refuses a position that may be from another cluster. Position 0 is that of an empty copy, in any cluster.
+    fn check_origin(&self, position: &Position, spans: &SpanSet) -> Result<(), FeedError> {
+        if position.ts == Timestamp::ZERO || mutant!("feed-of-another-history") {
+            return Ok(());
+        }
+        if let Some(ts) = self.restores.after(position.complete_ts(), spans) {
+            return Err(FeedError::Restored { position: position.ts, ts });
+        }
+        match position.ts < self.created_at {
+            true => Err(FeedError::BeforeCreation { position: position.ts, ts: self.created_at }),
+            false => Ok(()),
+        }
+    }
+
+    /// Refuses to create a cursor for a consumer that may have had one in another history.
+    fn check_new(&self, request: &feed::OpenRequest, row: &CursorRow) -> Result<(), FeedError> {
+        if is_of_backup(&request.name) {
+            return Ok(());
+        }
+        let is_deliberate = request.reset || request.after.as_ref().is_some_and(|it| it.ts != 0);
+        let may_be_lost =
+            self.recovered_at != 0 || self.restores.after(Timestamp::ZERO, &row.spans).is_some();
+        if may_be_lost && !is_deliberate && !mutant!("lost-cursor-recreated") {
+            return Err(FeedError::CursorLost(request.name.clone()));
+        }
+        self.check_origin(&row.position, &row.spans)
     }
 
     fn check_generation(&self, name: &str, checked: Option<u64>) -> Result<(), ServerError> {
@@ -77,7 +123,7 @@ impl LeaderState {
         }
     }
 
-    fn describe(&self, name: &str, row: &CursorRow, now_ms: u64) -> feed::Cursor {
+    pub(super) fn describe(&self, name: &str, row: &CursorRow, now_ms: u64) -> feed::Cursor {
         feed::Cursor {
             name: name.to_owned(),
             spans: row.spans.spans().iter().cloned().map(Into::into).collect(),
@@ -85,7 +131,7 @@ impl LeaderState {
             generation: row.generation,
             max_lag_ms: row.max_lag_ms,
             lag_ms: row.lag_ms(now_ms),
-            expired: self.has_expired(row),
+            expired: self.has_expired(name, row),
         }
     }
 
@@ -112,11 +158,15 @@ impl LeaderState {
             None => {
                 let position = request.after.clone().map_or(Position::at(now), Into::into);
                 check_position(&position, now)?;
-                CursorRow { spans, position, generation: 0, max_lag_ms: MAX_LAG.as_millis() as u64 }
+                let (generation, max_lag_ms) = (now.get(), MAX_LAG.as_millis() as u64);
+                let row = CursorRow { spans, position, generation, max_lag_ms };
+                self.check_new(request, &row)?;
+                row
             }
         };
         self.check_recovery(&row.position)?;
-        if self.has_expired(&row) {
+        self.check_not_restored(&request.name, &row)?;
+        if self.has_expired(&request.name, &row) {
             let (position, safe_point) = (row.position.complete_ts(), Timestamp(self.safe_point));
             return Err(FeedError::TooOld { position, safe_point }.into());
         }
@@ -130,10 +180,14 @@ impl LeaderState {
 
     /// Rejects feed requests until every store supports them.
     fn check_feeds(&self) -> Result<(), FeedError> {
-        if self.features >= FeatureLevel::FEED {
+        self.check_level(FeatureLevel::FEED)
+    }
+
+    fn check_level(&self, needed: FeatureLevel) -> Result<(), FeedError> {
+        if self.features >= needed {
             return Ok(());
         }
-        let is_old = |level: Option<FeatureLevel>| level.is_some_and(|it| it < FeatureLevel::FEED);
+        let is_old = |level: Option<FeatureLevel>| level.is_some_and(|it| it < needed);
         Err(match self.known().find(|(_, level)| is_old(*level)) {
             Some((store, _)) => {
                 FeedError::Unsupported(format!("store {store} runs an older build"))
@@ -149,12 +203,38 @@ impl LeaderState {
 }
 
 impl PlacementDriver {
-    /// Fails if the cluster does not support feeds, or `after` is in the future or from before a recovery.
-    pub(crate) async fn check_feed(&self, after: Option<Position>) -> Result<(), ServerError> {
-        let now = self.take_timestamps(1).await?;
-        let after = after.unwrap_or(Position::at(now));
+    /// Fails if the cluster does not support feeds, or the position is in the future or may be of another history.
+    /// Returns a timestamp from before the check.
+    pub(crate) async fn check_feed(
+        &self,
+        request: feed::CheckRequest,
+    ) -> Result<Timestamp, ServerError> {
+        let (spans, now) = (requested_spans(&request.spans)?, self.take_timestamps(1).await?);
+        let is_own = request.identified || request.after.is_none();
+        let after = request.after.map_or(Position::at(now), Into::into);
         check_position(&after, now)?;
-        Ok(self.with_state(|state| state.check_feeds().and(state.check_recovery(&after)))??)
+        self.with_state(|state| {
+            state.check_feeds()?;
+            state.check_recovery(&after)?;
+            if is_own { Ok(()) } else { state.check_origin(&after, &spans) }
+        })??;
+        Ok(now)
+    }
+
+    /// Records that the user keys in `spans` are being restored from another cluster.
+    pub(crate) async fn record_restore(&self, spans: &[feed::Span]) -> Result<(), ServerError> {
+        let spans = requested_spans(spans)?;
+        // Until the first mark is stored, feeds and cursors can still pass its timestamp. None passes the second.
+        for _ in 0..2 {
+            let now = self.take_timestamps(1).await?;
+            let plan = |state: &LeaderState| {
+                state.check_level(FeatureLevel::RESTORE)?;
+                let restores = state.restores.with(&spans, now);
+                Ok((vec![meta_storage::restores(&restores)], restores))
+            };
+            self.change(plan, |state, restores| state.restores = restores.clone()).await?;
+        }
+        Ok(())
     }
 
     pub(crate) async fn open_cursor(
@@ -181,6 +261,7 @@ impl PlacementDriver {
             if old.generation != generation && !mutant!(CursorUnfenced) {
                 return Err(FeedError::Fenced(name.clone()).into());
             }
+            state.check_not_restored(&name, old)?;
             Ok(CursorRow { position: position.max(old.position.clone()), ..old.clone() })
         };
         self.write_cursor(&name, checked, moved).await
@@ -235,9 +316,10 @@ impl PlacementDriver {
     pub(super) fn report_cursors(&self) {
         let now_ms = self.time_ms();
         let lags = self.with_state(|state| {
-            let lag =
-                |row: &CursorRow| (row.lag_ms(now_ms), row.max_lag_ms, state.has_expired(row));
-            state.cursors.iter().map(|(name, row)| (name.clone(), lag(row))).collect()
+            let lag = |name: &str, row: &CursorRow| {
+                (row.lag_ms(now_ms), row.max_lag_ms, state.has_expired(name, row))
+            };
+            state.cursors.iter().map(|(name, row)| (name.clone(), lag(name, row))).collect()
         });
         let lags: BTreeMap<String, _> = lags.unwrap_or_default();
         self.parts().metrics.cursors.set(lags);

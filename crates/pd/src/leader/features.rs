@@ -68,8 +68,14 @@ impl PlacementDriver {
         }
         let plan = |state: &LeaderState| {
             let level = state.common_level();
-            let is_changed = level > state.features;
-            Ok((is_changed.then(|| meta_storage::features(level)).into_iter().collect(), level))
+            let mut rows = Vec::new();
+            if level > state.features {
+                rows.push(meta_storage::features(level));
+                if level >= FeatureLevel::RESTORE {
+                    rows.push(meta_storage::created_at(state.created_at));
+                }
+            }
+            Ok((rows, level))
         };
         let level = self.change(plan, |state, level| state.features = *level).await?;
         tracing::info!(%level, "raised the feature level, which all nodes now support");

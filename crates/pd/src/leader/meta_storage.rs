@@ -17,6 +17,8 @@ use cribwork_types::{
 };
 use prost::Message;
 
+use super::restores::{RestoreMark, Restores};
+
 #[cfg(test)]
 mod fuzz;
 
@@ -40,6 +42,10 @@ const CURSOR: u8 = b'u';
 const RECOVERED: u8 = b'h';
 /// Needs [`FeatureLevel::SECURITY`].
 const SECURITY: u8 = b'a';
+/// Needs [`FeatureLevel::RESTORE`].
+const CREATED: u8 = b'b';
+/// Needs [`FeatureLevel::RESTORE`].
+const RESTORES: u8 = b'e';
 
 /// A row to write: its key and value. `None` deletes the row.
 pub(super) type Row = (Vec<u8>, Option<Bytes>);
@@ -93,6 +99,35 @@ pub(super) fn safe_point(ts: u64) -> Row {
 /// A timestamp between those from before the last loss-of-quorum recovery and those after it.
 pub(super) fn recovered_at(ts: Timestamp) -> Row {
     (key(RECOVERED, 0), Some(number(ts.get())))
+}
+
+/// A timestamp at or below all that the cluster has issued.
+pub(super) fn created_at(ts: Timestamp) -> Row {
+    (key(CREATED, 0), Some(number(ts.get())))
+}
+
+/// When keys were restored from another cluster.
+pub(super) fn restores(restores: &Restores) -> Row {
+    let mut out = BytesMut::new();
+    out.put_u8(VERSION);
+    for mark in &restores.0 {
+        out.put_u64(mark.ts.get());
+        put_bytes(&mut out, &mark.span.start);
+        put_bytes(&mut out, &mark.span.end);
+    }
+    (key(RESTORES, 0), Some(out.freeze()))
+}
+
+fn read_restores(bytes: Bytes) -> Result<Restores, CodecError> {
+    let mut reader = Reader::new("restores row", bytes);
+    reader.version(VERSION)?;
+    let mut marks = Vec::new();
+    while reader.remaining() > 0 {
+        let ts = Timestamp(reader.u64()?);
+        let span = KeyRange { start: reader.bytes()?, end: reader.bytes()? };
+        marks.push(RestoreMark { span, ts });
+    }
+    Ok(Restores(marks))
 }
 
 /// The process instance that registered a store. It distinguishes a retried request from a node that has lost its data.
@@ -322,6 +357,8 @@ pub(super) struct Stored {
     pub(super) services: Vec<ServiceSafePoint>,
     pub(super) cursors: BTreeMap<String, CursorRow>,
     pub(super) recovered_at: u64,
+    pub(super) created_at: Timestamp,
+    pub(super) restores: Restores,
     pub(super) security: Policy,
     pub(super) stores: Vec<StoreInfo>,
     /// The process instance that registered each store.
@@ -366,6 +403,8 @@ impl Stored {
             CLUSTER => self.cluster = Some(read_number(value)?),
             IDS => self.ids = Some(IdAllocator::decode(value)?),
             RECOVERED => self.recovered_at = read_number(value)?,
+            CREATED => self.created_at = Timestamp(read_number(value)?),
+            RESTORES => self.restores = read_restores(value)?,
             SECURITY => self.security = read_security(value)?,
             WINDOW => self.window_ms = Some(read_number(value)?),
             FEATURES => {

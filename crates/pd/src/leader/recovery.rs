@@ -118,7 +118,7 @@ impl MetaRecovery {
             all.push(meta_storage::features(stored.features));
         }
         if stored.features >= FeatureLevel::FEED {
-            // The cursors stay, and expire. A consumer would silently create a missing one again.
+            // The cursors stay, and expire. This row refuses all that the rows of the creation and of restores did.
             all.push(meta_storage::recovered_at(Timestamp::new(window_ms - 1, 0)));
             all.extend(
                 stored.cursors.iter().map(|(name, row)| meta_storage::cursor(name, Some(row))),

@@ -11,12 +11,15 @@ use cribwork_placement::{
 use cribwork_proto::cribwork::security::Policy;
 use cribwork_rpc::{ServerError, StoreInfo, detached};
 use cribwork_types::mutant;
-use cribwork_types::{BoxFuture, Cf, FeatureLevel, RangeId, ReplicaId, StoreId, WriteBatch};
+use cribwork_types::{
+    BoxFuture, Cf, FeatureLevel, RangeId, ReplicaId, StoreId, Timestamp, WriteBatch,
+};
 
 use super::PlacementDriver;
 use super::gc_safe_point::ResolveProgress;
 use super::meta_storage::{self, CursorRow, MergeRow, Row, ServiceSafePoint, Stored};
 use super::queries::PollFindings;
+use super::restores::Restores;
 use super::scatter::Scattering;
 use super::settings::Settings;
 
@@ -103,6 +106,10 @@ pub(super) struct LeaderState {
     pub(super) cursors: BTreeMap<String, CursorRow>,
     /// Feed positions below this timestamp are from before a loss-of-quorum recovery.
     pub(super) recovered_at: u64,
+    /// No timestamp of this cluster is below this one. Zero if it is unknown: only the first leader knows it, until the
+    /// feature level allows its row.
+    pub(super) created_at: Timestamp,
+    pub(super) restores: Restores,
     /// When client-go last polled the GC safe point, by the runtime clock.
     pub(super) gc_polled_at: Option<Duration>,
     /// How far each range has resolved its locks.
@@ -172,6 +179,8 @@ impl LeaderState {
             services: stored.services,
             cursors: stored.cursors,
             recovered_at: stored.recovered_at,
+            created_at: stored.created_at,
+            restores: stored.restores,
             gc_polled_at: None,
             resolve_progress: ResolveProgress::default(),
             stores: stored.stores.into_iter().map(|store| (store.id, store)).collect(),
@@ -289,7 +298,11 @@ impl PlacementDriver {
             let handle = replica.read().await?;
             stored = Stored::load(handle.snapshot.as_ref())?;
         }
+        let is_first = stored.window_ms.is_none();
         let mut state = LeaderState::new(term, stored, self.parts().runtime.now(), self.time_ms());
+        if is_first {
+            state.created_at = Timestamp::new(state.tso.physical_ms(), 0);
+        }
         for store in state.stores.values() {
             self.parts().addresses.set_from_placement(store.clone());
         }

@@ -17,15 +17,22 @@ fn it_prints_the_changes_between_two_timestamps() {
     let bounds = ["--after", &after.to_string(), "--until", &until.to_string()];
 
     let lines = json_lines(rig.spawn_follow(&bounds).wait(LIMIT).ok());
-    assert_eq!(lines.first(), Some(&json!({"checkpoint": after.get()})));
-    assert_eq!(lines.last(), Some(&json!({"checkpoint": until})));
+    let cluster = rig.wait(rig.client.cluster_id()).unwrap();
+    let checkpoint = |ts: u64| {
+        let position = format!("{ts}@{cluster}");
+        json!({"checkpoint": ts, "checkpoint_str": ts.to_string(), "position": position})
+    };
+    assert_eq!(lines.first(), Some(&checkpoint(after.get())));
+    assert_eq!(lines.last(), Some(&checkpoint(until)));
     let printed: Vec<Value> =
         lines.into_iter().filter(|line| line["checkpoint"].is_null()).collect();
     let expected = [
         json!({"key": "a", "key_hex": "61", "value": null, "value_hex": null,
-            "deleted": true, "start_ts": start_ts, "commit_ts": until, "last": false}),
+            "deleted": true, "start_ts": start_ts, "commit_ts": until,
+            "start_ts_str": start_ts.to_string(), "commit_ts_str": until.to_string(), "last": false}),
         json!({"key": null, "key_hex": "61ff", "value": "\x1b\n", "value_hex": "1b0a",
-            "deleted": false, "start_ts": start_ts, "commit_ts": until, "last": true}),
+            "deleted": false, "start_ts": start_ts, "commit_ts": until,
+            "start_ts_str": start_ts.to_string(), "commit_ts_str": until.to_string(), "last": true}),
     ];
     assert_eq!(printed, expected);
 

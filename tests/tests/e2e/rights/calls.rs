@@ -97,6 +97,7 @@ methods! {
         Commit(feed::CommitRequest) -> feed::Cursor;
         List(feed::ListRequest) -> feed::ListResponse;
         Delete(feed::DeleteRequest) -> feed::DeleteResponse;
+        RecordRestore(feed::RecordRestoreRequest) -> feed::RecordRestoreResponse;
     }
     "cribwork.namespaces.Namespaces" {
         List(namespaces::ListRequest) -> namespaces::ListResponse;

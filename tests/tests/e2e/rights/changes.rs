@@ -127,6 +127,8 @@ fn check_cursors(t: &Tenants) {
         Call::of(open("new", foreign(), false)),
         Call::of(feed::CommitRequest { name: "theirs".into(), generation, position }),
         Call::of(feed::DeleteRequest { name: "theirs".into() }),
+        Call::of(feed::RecordRestoreRequest::default()),
+        Call::of(feed::RecordRestoreRequest { spans: foreign() }),
         Call::of(feed::FollowRequest::default()),
         Call::of(feed::FollowRequest {
             spans: [own_spans(), foreign()].concat(),

@@ -44,7 +44,7 @@ pub(super) async fn follow(context: &Context, flags: Follow) -> Result<(), Failu
         return Err(Failure::usage("raw keys have no history, so they have no change feed", hint));
     }
     let spans = selected(&flags.keys)?;
-    flags.after.map_or(Ok(()), |after| check_until(after, flags.until))?;
+    flags.after.map_or(Ok(()), |after| check_until(after.ts, flags.until))?;
     within(context, Kind::Stream, async {
         let mut signals = Signals::take()?;
         let (feed, mut cursor) = tokio::select! {
@@ -52,7 +52,7 @@ pub(super) async fn follow(context: &Context, flags: Follow) -> Result<(), Failu
             () = signals.next() => return Ok(()),
             () = printer::pipe_closed() => return Ok(()),
         };
-        let (printer, mut printed) = printer::start(context);
+        let (printer, mut printed) = printer::start(context, feed.cluster_id());
         let flushed = printed.checkpoint.clone();
         let ending = tokio::select! {
             outcome = print_all(context, feed, flags.until, printer, &mut printed) => Ending::Printed(outcome),
@@ -95,16 +95,21 @@ async fn open(
     spans: Vec<KeyRange>,
 ) -> Result<(Feed, Option<Cursor>), Failure> {
     let client = context.connect().await?;
-    let after = flags.after.map(Position::at);
+    let after = flags.after.map(|after| Position::at(after.ts));
+    let mut origin = flags.after.and_then(|after| after.cluster);
     let (options, cursor) = match &flags.cursor {
         None => (FeedOptions { spans, after, unordered: false }, None),
         Some(name) => {
-            // Checked first, so that a usage error neither leaves a new cursor nor resets one.
+            // Checked first, so that an error neither leaves a new cursor nor resets one. The feed then starts at the
+            // cursor, about which `origin` says nothing.
+            if let Some(cluster) = origin.take() {
+                retry(context, || client.check_feed_cluster(cluster)).await?;
+            }
             if flags.until.is_some() {
                 let cursors = retry(context, || client.cursors()).await?;
                 if flags.reset || cursors.iter().all(|cursor| cursor.name != *name) {
                     let now = retry(context, || client.timestamp()).await?;
-                    check_until(flags.after.unwrap_or(now), flags.until)?;
+                    check_until(flags.after.map_or(now, |after| after.ts), flags.until)?;
                 }
             }
             let options =
@@ -118,7 +123,10 @@ async fn open(
             (cursor.feed_options(), Some(cursor))
         }
     };
-    let feed = retry(context, || client.feed(options.clone())).await?;
+    let feed = match origin {
+        Some(cluster) => retry(context, || client.resume_feed(cluster, options.clone())).await?,
+        None => retry(context, || client.feed(options.clone())).await?,
+    };
     check_until(feed.position().ts, flags.until)?;
     Ok((feed, cursor))
 }

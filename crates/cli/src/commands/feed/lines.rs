@@ -4,6 +4,7 @@ use std::io::{Result, Write};
 
 use cribwork_backup::format_time;
 use cribwork_client::feed::{Change, FeedEvent};
+use cribwork_types::ClusterId;
 
 use crate::args::Format;
 use crate::output::escaped;
@@ -12,13 +13,21 @@ use crate::output::escaped;
 const HEX_CHUNK_BYTES: usize = 256;
 
 /// Writes one event and a newline.
-pub(super) fn write(out: &mut impl Write, format: Format, event: &FeedEvent) -> Result<()> {
+pub(super) fn write(
+    out: &mut impl Write,
+    format: Format,
+    cluster: ClusterId,
+    event: &FeedEvent,
+) -> Result<()> {
     match (format, event) {
         (Format::Json, FeedEvent::Change(change)) => change_as_json(out, change),
-        (Format::Json, FeedEvent::Checkpoint(ts)) => writeln!(out, r#"{{"checkpoint":{ts}}}"#),
+        (Format::Json, FeedEvent::Checkpoint(ts)) => writeln!(
+            out,
+            r#"{{"checkpoint":{ts},"checkpoint_str":"{ts}","position":"{ts}@{cluster}"}}"#
+        ),
         (Format::Table, FeedEvent::Change(change)) => change_as_text(out, change),
         (Format::Table, FeedEvent::Checkpoint(ts)) => {
-            writeln!(out, "{ts}\tcheckpoint\t{}", format_time(*ts))
+            writeln!(out, "{ts}\tcheckpoint\t{}\t{ts}@{cluster}", format_time(*ts))
         }
     }
 }
@@ -40,10 +49,8 @@ fn change_as_json(out: &mut impl Write, change: &Change) -> Result<()> {
         None => out.write_all(b"null")?,
     }
     let deleted = value.is_none();
-    writeln!(
-        out,
-        r#","deleted":{deleted},"start_ts":{start_ts},"commit_ts":{commit_ts},"last":{last}}}"#
-    )
+    write!(out, r#","deleted":{deleted},"start_ts":{start_ts},"start_ts_str":"{start_ts}""#)?;
+    writeln!(out, r#","commit_ts":{commit_ts},"commit_ts_str":"{commit_ts}","last":{last}}}"#)
 }
 
 fn quoted_hex(out: &mut impl Write, bytes: &[u8]) -> Result<()> {
@@ -83,7 +90,7 @@ mod tests {
 
     fn line(format: Format, event: &FeedEvent) -> String {
         let mut out = Vec::new();
-        write(&mut out, format, event).unwrap();
+        write(&mut out, format, ClusterId(9), event).unwrap();
         String::from_utf8(out).unwrap().strip_suffix('\n').unwrap().to_owned()
     }
 
@@ -103,10 +110,14 @@ mod tests {
                 r#"{"key":"a","key_hex":"61","value":null,"value_hex":null,"deleted":true,"#,
             ),
         ] {
-            let end = r#""start_ts":5,"commit_ts":7,"last":true}"#;
+            let end =
+                r#""start_ts":5,"start_ts_str":"5","commit_ts":7,"commit_ts_str":"7","last":true}"#;
             assert_eq!(line(Format::Json, &event), format!("{start}{end}"));
         }
-        assert_eq!(line(Format::Json, &FeedEvent::Checkpoint(Timestamp(7))), r#"{"checkpoint":7}"#);
+        assert_eq!(
+            line(Format::Json, &FeedEvent::Checkpoint(Timestamp(7))),
+            r#"{"checkpoint":7,"checkpoint_str":"7","position":"7@9"}"#
+        );
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::io::{BufWriter, ErrorKind, Write};
 use std::os::fd::AsFd;
 
 use cribwork_client::feed::FeedEvent;
-use cribwork_types::Timestamp;
+use cribwork_types::{ClusterId, Timestamp};
 use tokio::io::Interest;
 use tokio::net::unix::pipe;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -34,11 +34,12 @@ pub(super) struct Printed {
     ended: oneshot::Receiver<std::io::Result<()>>,
 }
 
-pub(super) fn start(context: &Context) -> (Printer, Printed) {
+pub(super) fn start(context: &Context, cluster: ClusterId) -> (Printer, Printed) {
     let (batches, queue) = mpsc::channel(QUEUED_BATCHES_MAX);
     let ((flushed, checkpoint), (end, ended)) = (watch::channel(None), oneshot::channel());
     let format = context.global.output;
-    let worker = async move { drop(end.send(write_batches(queue, format, flushed).await)) };
+    let worker =
+        async move { drop(end.send(write_batches(queue, format, cluster, flushed).await)) };
     context.runtime.spawn_worker("feed-printer", Box::pin(worker));
     (Printer { batches, batch: Vec::new(), batch_bytes: 0 }, Printed { checkpoint, ended })
 }
@@ -91,13 +92,14 @@ pub(super) async fn pipe_closed() {
 async fn write_batches(
     mut queue: mpsc::Receiver<Vec<FeedEvent>>,
     format: Format,
+    cluster: ClusterId,
     flushed: watch::Sender<Option<Timestamp>>,
 ) -> std::io::Result<()> {
     // `Stdout` would add its own line buffer.
     let stdout = File::from(std::io::stdout().as_fd().try_clone_to_owned()?);
     let mut out = BufWriter::with_capacity(BUFFER_BYTES, stdout);
     while let Some(batch) = queue.recv().await {
-        batch.iter().try_for_each(|event| lines::write(&mut out, format, event))?;
+        batch.iter().try_for_each(|event| lines::write(&mut out, format, cluster, event))?;
         out.flush()?;
         if let Some(FeedEvent::Checkpoint(ts)) = batch.last() {
             flushed.send_replace(Some(*ts));

@@ -4,12 +4,12 @@ use async_trait::async_trait;
 use cribwork_proto::cribwork::feed;
 use cribwork_proto::cribwork::feed::cursors_client::CursorsClient;
 use cribwork_proto::cribwork::feed::feed_client::FeedClient;
-use cribwork_types::feed::UNSUPPORTED_CODE;
 use futures_util::{StreamExt, TryStreamExt};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
 use super::{RESPONSE_BYTES_MAX, channel_error};
+use crate::channel::feed::unsupported;
 use crate::channel::{ChannelError, FeedChannel, FollowStream};
 
 pub(super) struct GrpcFeed {
@@ -28,12 +28,7 @@ impl GrpcFeed {
 
 fn into_result<T>(response: Result<Response<T>, Status>) -> Result<T, ChannelError> {
     response.map(Response::into_inner).map_err(|status| match status.code() {
-        Code::Unimplemented => ChannelError::Refused {
-            code: UNSUPPORTED_CODE.to_owned(),
-            message: "the node runs a build without the change feed".to_owned(),
-            hint: "upgrade all nodes".to_owned(),
-            retryable: false,
-        },
+        Code::Unimplemented => unsupported("the node runs a build without the change feed"),
         _ => channel_error(status),
     })
 }
@@ -72,5 +67,17 @@ impl FeedChannel for GrpcFeed {
         request: feed::DeleteRequest,
     ) -> Result<feed::DeleteResponse, ChannelError> {
         into_result(self.cursors.clone().delete(request).await)
+    }
+
+    async fn record_restore(
+        &self,
+        request: feed::RecordRestoreRequest,
+    ) -> Result<feed::RecordRestoreResponse, ChannelError> {
+        match self.cursors.clone().record_restore(request).await {
+            Err(status) if status.code() == Code::Unimplemented => {
+                Err(unsupported("a node runs a build that does not record restores"))
+            }
+            response => into_result(response),
+        }
     }
 }

@@ -12,7 +12,7 @@ fn joined((key, value): Row) -> Vec<u8> {
 }
 
 /// One valid row of each kind.
-fn sample_rows() -> [Row; 13] {
+fn sample_rows() -> [Row; 15] {
     let info = StoreInfo { id: StoreId(7), address: "a:1".into(), ..StoreInfo::default() };
     let point = ServiceSafePoint { service: "backup".into(), expires_ms: 5, safe_point: 6 };
     let descriptor = RangeDescriptor { id: RangeId(3), ..RangeDescriptor::default() };
@@ -38,6 +38,8 @@ fn sample_rows() -> [Row; 13] {
             revoked: vec![Default::default()],
             ..Policy::default()
         }),
+        restores(&Restores::default().with(&followed.spans, Timestamp(7))),
+        created_at(Timestamp(2)),
         cluster(3),
         ids(&IdAllocator::new()),
         window(9),
@@ -85,6 +87,10 @@ fn placement_rows() {
         if key.first() == Some(&SETTINGS) && read.is_ok() {
             let (_, encoded) = settings(&stored.settings);
             assert_eq!(encoded.as_deref(), Some(value), "settings have one encoding");
+        }
+        if key.first() == Some(&RESTORES) && read.is_ok() {
+            let (_, encoded) = restores(&stored.restores);
+            assert_eq!(encoded.as_deref(), Some(value), "restores have one encoding");
         }
         // Any stored settings give a valid policy: a value that cannot be parsed counts as unset.
         let policy = Settings::new(stored.settings).policy();

@@ -8,7 +8,7 @@ use tonic::Code;
 
 use super::harness::TestNode;
 
-fn upgraded() -> TestNode {
+pub(super) fn upgraded() -> TestNode {
     let node = TestNode::paused(1, 1);
     for store in 1..=3 {
         node.heartbeat_of_build(store, FeatureLevel::OWN).unwrap();
@@ -16,26 +16,30 @@ fn upgraded() -> TestNode {
     node
 }
 
-fn named(name: &str) -> OpenRequest {
+pub(super) fn named(name: &str) -> OpenRequest {
     OpenRequest { name: name.to_owned(), ..OpenRequest::default() }
 }
 
-fn open(node: &TestNode, request: OpenRequest) -> Result<Cursor, ServerError> {
+pub(super) fn open(node: &TestNode, request: OpenRequest) -> Result<Cursor, ServerError> {
     node.wait(node.driver.open_cursor(request, None))
 }
 
-fn commit(node: &TestNode, cursor: &Cursor, position: Position) -> Result<Position, ServerError> {
+pub(super) fn commit(
+    node: &TestNode,
+    cursor: &Cursor,
+    position: Position,
+) -> Result<Position, ServerError> {
     let (name, generation) = (cursor.name.clone(), cursor.generation);
     let request = CommitRequest { name, generation, position: Some(position.into()) };
     node.wait(node.driver.commit_cursor(request, None))
         .map(|cursor| cursor.position.unwrap().into())
 }
 
-fn now(node: &TestNode) -> Timestamp {
+pub(super) fn now(node: &TestNode) -> Timestamp {
     node.wait(node.driver.tso(1)).unwrap()
 }
 
-fn code<T: std::fmt::Debug>(result: Result<T, ServerError>) -> String {
+pub(super) fn code<T: std::fmt::Debug>(result: Result<T, ServerError>) -> String {
     let status = result.unwrap_err().status();
     status.metadata().get("cribwork-code").unwrap().to_str().unwrap().to_owned()
 }
@@ -98,7 +102,8 @@ fn a_change_applies_only_to_the_cursor_that_was_checked() {
 #[test]
 fn a_cursor_holds_the_safe_point_only_within_its_lag_limit() {
     let node = upgraded();
-    let at = Timestamp::new(now(&node).physical_ms() - 5000, 0);
+    let at = now(&node);
+    node.run_for(std::time::Duration::from_secs(5));
     let raise = || node.wait(node.driver.raise_safe_point(now(&node).get())).unwrap();
     open(&node, OpenRequest { after: Some(Position::at(at).into()), ..named("a") }).unwrap();
     assert_eq!(raise(), at.get(), "the GC safe point passed a cursor");

@@ -9,5 +9,6 @@ mod heartbeats;
 mod labels;
 mod merges;
 mod namespaces;
+mod restores;
 mod security;
 mod tables;

@@ -71,7 +71,11 @@ impl Consumer {
     async fn session(&mut self) -> Result<(), ClientError> {
         let after = self.state.as_ref().map(|(_, position)| position.clone());
         let options = FeedOptions { spans: self.spans.clone(), after, unordered: false };
-        let mut feed = self.worker.client.feed(options).await?;
+        let client = &self.worker.client;
+        let mut feed = match self.worker.random.chance(50) {
+            true => client.resume_feed(client.cluster_id().await?, options).await?,
+            false => client.feed(options).await?,
+        };
         if self.state.is_none() {
             let ts = feed.position().ts;
             self.state = Some((self.snapshot(ts).await?, Position::at(ts)));

@@ -73,6 +73,9 @@ async fn once(worker: &mut Worker) -> Result<(), ClientError> {
             _ => {}
         }
     }
+    if action == 5 && worker.random.chance(50) {
+        return check_restore(worker, &span, after, cursor.as_ref()).await;
+    }
     let followed = follow(worker, &span, after, &expected).await;
     let is_right = match (&followed, followed.as_ref().err().and_then(FeedError::of)) {
         (Ok(found), _) => action != 4 && *found == expected,
@@ -88,6 +91,45 @@ async fn once(worker: &mut Worker) -> Result<(), ClientError> {
     }
     match cursor {
         Some(cursor) => check_fencing(worker, cursor).await,
+        None => Ok(()),
+    }
+}
+
+/// Records a restore of `span`, which must end its open feed, its position `after` and its cursor. The feeds of other
+/// keys go on meanwhile.
+async fn check_restore(
+    worker: &Worker,
+    span: &KeyRange,
+    after: Timestamp,
+    cursor: Option<&Cursor>,
+) -> Result<(), ClientError> {
+    let (client, spans) = (&worker.client, vec![span.clone()]);
+    let options = FeedOptions { spans, after: Some(Position::at(after)), unordered: false };
+    let mut open = client.feed(options.clone()).await?;
+    client.record_restore(&options.spans).await?;
+    let recorded = client.timestamp().await?;
+    let passes = async {
+        while open.position().ts < recorded {
+            open.next().await?;
+        }
+        Ok(())
+    };
+    let mut outcomes =
+        vec![("an open feed", passes.await), ("a position", client.feed(options).await.map(drop))];
+    if let Some(cursor) = cursor {
+        let opened = client.open_cursor(&cursor.info().name, CursorOptions::default()).await;
+        outcomes.push(("a cursor", opened.map(drop)));
+    }
+    for (what, outcome) in outcomes {
+        match outcome {
+            Ok(()) => worker.shared.feed.lock().violation(format!("{what} outlived a restore")),
+            Err(error) if FeedError::of(&error).is_some() => {}
+            Err(error) => return Err(error),
+        }
+    }
+    worker.shared.feed.lock().count("feed-restores");
+    match cursor {
+        Some(cursor) => client.delete_cursor(&cursor.info().name).await.map(drop),
         None => Ok(()),
     }
 }
