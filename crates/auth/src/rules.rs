@@ -89,7 +89,9 @@ pub fn of_method(path: &str) -> Option<Rule> {
         ("cribwork.txn.Txn", "Refresh" | "Traces") => Rule::Data,
         ("grpc.health.v1.Health", "Check" | "Watch") => Rule::Open,
         ("cribwork.security.Security", "WhoAmI") => Rule::Connected,
-        ("cribwork.security.Security", "GetPolicy" | "Change") => Rule::Cluster(Right::Admin),
+        ("cribwork.security.Security", "GetPolicy" | "Change" | "ExportPolicy" | "ImportPolicy") => {
+            Rule::Cluster(Right::Admin)
+        }
         ("cribwork.monitor.Monitor", "Report") => Rule::Cluster(Right::Monitor),
         ("cribwork.feed.Cursors", "Open" | "Commit" | "List" | "Delete") => {
             Rule::Cluster(Right::Hold)
@@ -97,7 +99,7 @@ pub fn of_method(path: &str) -> Option<Rule> {
         ("cribwork.inspect.Inspect", _) => return of_inspect(method),
         ("cribwork.namespaces.Namespaces", "Hold") => Rule::Cluster(Right::Hold),
         ("cribwork.namespaces.Namespaces", "List" | "Export" | "History" | "Leases" | "Import")
-        | ("cribwork.feed.Cursors", "Check")
+        | ("cribwork.feed.Cursors", "Check" | "RecordRestore")
         | ("cribwork.console.Console", "Link")
         | ("cribwork.feed.Feed", "Follow" | "Status")
         | ("etcdserverpb.KV", "Range")

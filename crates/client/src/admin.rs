@@ -374,6 +374,26 @@ impl AdminClient {
         call.await
     }
 
+    /// Returns the security policy for a backup, with the hashes of passwords.
+    #[doc(hidden)]
+    pub async fn export_policy(&self) -> Result<security::Policy, ClientError> {
+        self.call("export policy", Effect::Read, |node| async move { node.export_policy().await })
+            .await
+    }
+
+    /// Restores the security policy of a backup, and returns once every node enforces it.
+    #[doc(hidden)]
+    pub async fn import_policy(
+        &self,
+        request: security::ImportPolicyRequest,
+    ) -> Result<(), ClientError> {
+        let call = self.call("import policy", Effect::Idempotent, move |node| {
+            let request = request.clone();
+            async move { node.import_policy(request).await }
+        });
+        call.await
+    }
+
     /// Tries the endpoints in turn, with backoff between rounds, until one responds or the call times out.
     async fn call<T, F>(
         &self,

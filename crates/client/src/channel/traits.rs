@@ -364,6 +364,18 @@ pub trait AdminChannel: Send + Sync + 'static {
     ) -> Result<security::Policy, ChannelError> {
         Err(ChannelError::refused("this channel has no security service".to_owned()))
     }
+
+    /// Returns the security policy for a backup.
+    #[doc(hidden)]
+    async fn export_policy(&self) -> Result<security::Policy, ChannelError> {
+        Err(ChannelError::refused("this channel has no security service".to_owned()))
+    }
+
+    /// Restores the security policy of a backup.
+    #[doc(hidden)]
+    async fn import_policy(&self, _: security::ImportPolicyRequest) -> Result<(), ChannelError> {
+        Err(ChannelError::refused("this channel has no security service".to_owned()))
+    }
 }
 
 /// Opens channels.

@@ -269,6 +269,7 @@ impl Settings {
             key: (*name).to_owned(),
             value: self.value(name),
             meaning: (*meaning).to_owned(),
+            is_default: Some(!self.set.contains_key(*name)),
         };
         let settings: Vec<Setting> = wanted.map(setting).collect();
         match settings.is_empty() {

@@ -3,6 +3,12 @@
 //!
 //! Nodes learn of a change at different moments. So the TLS level passes through [`TlsLevel::Dial`] in both
 //! directions: no node demands a node certificate while another still connects in plaintext.
+//!
+//! - `restored`: the policy that results from a restore. Pure.
+//! - `transfer`: exports the policy for a backup, and imports it.
+
+mod restored;
+mod transfer;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -110,7 +116,7 @@ impl PolicyChange {
             Change::Revoke(id) => {
                 self.require_certificate("revoking a certificate")?;
                 let id = CertificateId { serial: parse_serial(&id.serial)?, ..id };
-                self.check_unused(&id).await?;
+                self.check_unused(std::slice::from_ref(&id)).await?;
                 Ok(self.publish(Change::Revoke(id), None).await?.0)
             }
             Change::Reinstate(serial) => {
@@ -207,9 +213,10 @@ impl PolicyChange {
         }
     }
 
-    /// Refuses a revocation that would lock out its caller or a running node.
-    async fn check_unused(&self, entry: &CertificateId) -> Result<(), ServerError> {
-        let is_revoked = |id: &CertificateId| revokes(entry, &id.serial, &id.issuer);
+    /// Refuses revocations that would lock out their caller or a running node.
+    async fn check_unused(&self, entries: &[CertificateId]) -> Result<(), ServerError> {
+        let is_revoked =
+            |id: &CertificateId| entries.iter().any(|entry| revokes(entry, &id.serial, &id.issuer));
         if self.session.certificate().is_some_and(|own| is_revoked(&id_of(&own.info))) {
             let why = "this is the caller's own certificate: revoke it with another one";
             return Err(ServerError::Invalid(why.to_owned()));

@@ -12,7 +12,7 @@ use cribwork_auth::rules::Rule;
 use cribwork_auth::{AuditedCall, Caller, Right};
 use cribwork_proto::cribwork::admin;
 use cribwork_proto::cribwork::security::change_request::Change;
-use cribwork_proto::cribwork::security::{ChangeRequest, RoleGrant};
+use cribwork_proto::cribwork::security::{ChangeRequest, ImportPolicyRequest, RoleGrant};
 use cribwork_proto::{decode_bounded, pdpb};
 use cribwork_rpc::ServerError;
 use cribwork_types::KeyRange;
@@ -158,6 +158,12 @@ pub(crate) fn target(path: &str, body: &Bytes) -> Option<String> {
         "AdvanceTxnSafePoint" => fields::<pdpb::AdvanceTxnSafePointRequest>(body),
         "AdvanceGCSafePoint" => fields::<pdpb::AdvanceGcSafePointRequest>(body),
         "SetExternalTimestamp" => fields::<pdpb::SetExternalTimestampRequest>(body),
+        // The request holds the hashes of passwords, so only its totals are recorded.
+        "ImportPolicy" => {
+            let ImportPolicyRequest { policy, replace, dry_run } = decode(body)?;
+            let (users, roles) = policy.map(|it| (it.users.len(), it.roles.len()))?;
+            Some(format!("{users} users, {roles} roles, replace: {replace}, dry_run: {dry_run}"))
+        }
         "Change" => match decode::<ChangeRequest>(body)?.change? {
             Change::GrantRight(change) => role_grant("grant", &change),
             Change::RevokeRight(change) => role_grant("revoke", &change),

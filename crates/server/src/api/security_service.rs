@@ -9,8 +9,8 @@ use cribwork_proto::cribwork::security::change_request::Change;
 use cribwork_proto::cribwork::security::policies_server::Policies;
 use cribwork_proto::cribwork::security::security_server::Security;
 use cribwork_proto::cribwork::security::{
-    ChangeRequest, CommitRequest, GetPolicyRequest, InstallRequest, NodeSecurity, Policy,
-    WhoAmIRequest, WhoAmIResponse,
+    ChangeRequest, CommitRequest, GetPolicyRequest, ImportPolicyRequest, ImportPolicyResponse,
+    InstallRequest, NodeSecurity, Policy, WhoAmIRequest, WhoAmIResponse,
 };
 use cribwork_rpc::ServerError;
 use cribwork_types::RuntimeExt;
@@ -42,9 +42,12 @@ impl SecurityService {
         self.0.upgrade().ok_or(ServerError::Shutdown)
     }
 
+    fn request_of(&self, caller: &Extensions) -> Result<PolicyChange, ServerError> {
+        Ok(PolicyChange { node: self.node()?, session: session_of(caller)?, login: None })
+    }
+
     async fn make(&self, caller: &Extensions, change: Change) -> Result<Policy, ServerError> {
-        let (node, session) = (self.node()?, session_of(caller)?);
-        PolicyChange { node, session, login: None }.run(change).await.map(without_secrets)
+        self.request_of(caller)?.run(change).await.map(without_secrets)
     }
 }
 
@@ -65,7 +68,7 @@ impl Security for SecurityService {
             account,
             grants: grants.unwrap_or_default(),
             certificate: certificate.map(id_of),
-            expires: certificate.map(|it| it.expiry()).unwrap_or_default(),
+            expires: session.certificate().map(|it| it.expiry.date()).unwrap_or_default(),
         }))
     }
 
@@ -77,6 +80,23 @@ impl Security for SecurityService {
         let (_, caller, request) = request.into_parts();
         let missing = || ServerError::Invalid("the request names no change".to_owned());
         Ok(Response::new(self.make(&caller, request.change.ok_or_else(missing)?).await?))
+    }
+
+    async fn export_policy(
+        &self,
+        request: Request<GetPolicyRequest>,
+    ) -> Result<Response<Policy>, Status> {
+        let call = self.request_of(request.extensions())?;
+        Ok(Response::new(call.export().await?))
+    }
+
+    async fn import_policy(
+        &self,
+        request: Request<ImportPolicyRequest>,
+    ) -> Result<Response<ImportPolicyResponse>, Status> {
+        let (_, caller, request) = request.into_parts();
+        self.request_of(&caller)?.run_import(request).await?;
+        Ok(Response::new(ImportPolicyResponse {}))
     }
 }
 
@@ -100,7 +120,8 @@ impl ExternalSetting for PolicySetting {
             Self::Tls(it) => (level_name(it.node()?.guard.level()), TLS_MEANING),
             Self::Auth(it) => (mode_name(it.node()?.guard.authorizer.mode()), AUTH_MEANING),
         };
-        Ok(Setting { key: self.key().into(), value: value.into(), meaning: meaning.into() })
+        let (key, value, meaning) = (self.key().into(), value.into(), meaning.into());
+        Ok(Setting { key, value, meaning, is_default: None })
     }
 
     async fn set(&self, caller: &Extensions, value: &str) -> Result<(), ServerError> {

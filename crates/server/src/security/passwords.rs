@@ -26,6 +26,8 @@ const NAME_BYTES_MAX: usize = 256;
 /// The cost of new hashes, as OWASP recommends it.
 const MEMORY_KIB: u32 = 19 * 1024;
 const PASSES: u32 = 2;
+/// A restored hash may take this many times the memory, and the passes, of a new one.
+const COST_FACTOR_MAX: u32 = 8;
 const SALT_BYTES: usize = 16;
 const HASH_BYTES: usize = 32;
 /// Requests that wait for the worker: in all, and from one host.
@@ -93,6 +95,19 @@ fn secret(length: usize) -> Result<Bytes, ServerError> {
         ServerError::Config(format!("the system has no random numbers: {error}"))
     })?;
     Ok(bytes.into())
+}
+
+/// Checks a password from a backup, and gives it a new token key. Tokens of the backup's cluster are not valid here.
+pub(crate) fn adopted(password: Password) -> Result<Password, ServerError> {
+    let is_sound = password.hash.len() == HASH_BYTES
+        && password.salt.len() == SALT_BYTES
+        && (Params::MIN_M_COST..=MEMORY_KIB * COST_FACTOR_MAX).contains(&password.memory_kib)
+        && (1..=PASSES * COST_FACTOR_MAX).contains(&password.passes);
+    if !is_sound {
+        let why = format!("the password of user {:?} is not a valid hash", password.user);
+        return Err(ServerError::Invalid(why));
+    }
+    Ok(Password { token_key: secret(token::KEY_BYTES)?, ..password })
 }
 
 fn with_salt(salt: Bytes) -> Password {

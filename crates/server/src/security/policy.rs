@@ -192,11 +192,17 @@ pub(crate) fn check_growth(base: &Policy, next: &Policy) -> Result<(), ServerErr
 /// The policy after `change`, with the same version.
 pub(crate) fn changed(policy: &Policy, change: &Change) -> Result<Policy, ServerError> {
     let mut next = policy.clone();
+    apply(&mut next, change)?;
+    Ok(next)
+}
+
+/// Makes `change` in place. After an error the policy must be discarded.
+pub(crate) fn apply(next: &mut Policy, change: &Change) -> Result<(), ServerError> {
     match change {
         Change::Tls(level) => {
             next.tls = *level;
             // Below this level any client can pose as a node, and read the hashes and the keys of tokens.
-            if level_of(&next) < TlsLevel::Peers {
+            if level_of(next) < TlsLevel::Peers {
                 next.passwords.clear();
             }
         }
@@ -213,9 +219,9 @@ pub(crate) fn changed(policy: &Policy, change: &Change) -> Result<Policy, Server
         }
         Change::Revoke(id) => next.revoked.push(id.clone()),
         Change::Reinstate(serial) => next.revoked.retain(|entry| entry.serial != *serial),
-        other => cribwork_auth::change::apply(&mut next, other)?,
+        other => cribwork_auth::change::apply(next, other)?,
     }
-    Ok(next)
+    Ok(())
 }
 
 #[cfg(test)]

@@ -128,4 +128,15 @@ impl AdminChannel for GrpcAdmin {
             change => client.change(security::ChangeRequest { change }).await,
         })
     }
+
+    async fn export_policy(&self) -> Result<security::Policy, ChannelError> {
+        into_result(self.security.clone().export_policy(security::GetPolicyRequest {}).await)
+    }
+
+    async fn import_policy(
+        &self,
+        request: security::ImportPolicyRequest,
+    ) -> Result<(), ChannelError> {
+        into_result(self.security.clone().import_policy(request).await).map(drop)
+    }
 }
