@@ -10,7 +10,7 @@ use crate::storage::StorageError;
 /// Why an operation on a [`crate::Repository`] failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
-    /// A request to the cluster failed.
+    /// A request to the cluster failed, or a check of encryption or rights has refused the operation.
     #[error(transparent)]
     Client(#[from] ClientError),
     /// A request to the storage failed.
@@ -108,7 +108,7 @@ pub enum BackupError {
         why: String,
     },
     /// The target of an import or a restore has been written to.
-    #[error("etcd namespace {name} is not new: {why}")]
+    #[error("etcd namespace {name} is in use: {why}")]
     NamespaceUsed {
         /// The namespace.
         name: String,
@@ -133,6 +133,44 @@ pub enum BackupError {
     },
 }
 
+/// An error with its own code that travels as [`ClientError::Refused`], because [`BackupError`] is released and cannot
+/// gain a variant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Refusal {
+    code: &'static str,
+    hint: &'static str,
+}
+
+impl Refusal {
+    pub(crate) const KEY: Self = Self {
+        code: "CW-BACKUP-KEY",
+        hint: "pass --identity with the private key of one of the backup's recipients",
+    };
+    pub(crate) const PLAINTEXT: Self = Self {
+        code: "CW-BACKUP-ENCRYPTED",
+        hint: "pass --recipient with the chain's public key, or use another location",
+    };
+    pub(crate) const SECURITY: Self = Self {
+        code: "CW-BACKUP-SECURITY",
+        hint: "set up TLS and auth as in the source, and restore as root; or pass --security keep to restore under this cluster's rules",
+    };
+    const ALL: [Self; 3] = [Self::KEY, Self::PLAINTEXT, Self::SECURITY];
+
+    pub(crate) fn error(self, message: String) -> BackupError {
+        self.error_with_hint(message, self.hint.to_owned())
+    }
+
+    pub(crate) fn error_with_hint(self, message: String, advice: String) -> BackupError {
+        let server_code = self.code.to_owned();
+        ClientError::Refused { server_code, message, advice, retryable: false }.into()
+    }
+
+    fn of(error: &ClientError) -> Option<Self> {
+        let ClientError::Refused { server_code, .. } = error else { return None };
+        Self::ALL.into_iter().find(|it| it.code == server_code)
+    }
+}
+
 impl BackupError {
     /// True if a backup itself is defective, as opposed to unreachable.
     pub fn is_defect(&self) -> bool {
@@ -151,7 +189,7 @@ impl BackupError {
 impl CodedError for BackupError {
     fn code(&self) -> &'static str {
         match self {
-            Self::Client(error) => error.code(),
+            Self::Client(error) => Refusal::of(error).map_or(error.code(), |it| it.code),
             Self::Storage { .. } => "CW-BACKUP-STORAGE",
             Self::Overwrites => "CW-BACKUP-OVERWRITES",
             Self::Empty => "CW-BACKUP-EMPTY",
@@ -188,7 +226,7 @@ impl CodedError for BackupError {
 
     fn hint(&self) -> &'static str {
         match self {
-            Self::Client(error) => error.hint(),
+            Self::Client(error) => Refusal::of(error).map_or(error.hint(), |it| it.hint),
             Self::Storage { .. } => "check the location, its permissions and its free space",
             Self::Overwrites => "use a store that supports If-None-Match, or a directory",
             Self::Empty => "check the location; `cribwork backup create` makes a backup",
@@ -224,10 +262,10 @@ impl CodedError for BackupError {
                 "make sure that no application writes to these keys, and that none were destroyed"
             }
             Self::NamespaceUsed { .. } => {
-                "choose another namespace, or end an unfinished import with `cribwork etcd import --cancel --namespace NAME`"
+                "add --replace to delete what it holds, or choose another namespace"
             }
             Self::NamespaceMismatch { .. } => {
-                "keep clients away from it, and run the command again with a new namespace"
+                "keep clients away from it, and run the command again with --replace"
             }
             Self::PairTooLarge { .. } => {
                 "delete the key in the source, run `cribwork etcd import --cancel`, and import again"

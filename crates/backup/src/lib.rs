@@ -5,8 +5,8 @@
 //!
 //! The modules, lowest first:
 //!
-//! * `format/`: manifests, data files and digests. Pure.
-//! * `storage/`: the [`Storage`] trait, over memory, a directory or S3.
+//! * `format/`: manifests, data files, digests and encryption. Pure.
+//! * `storage/`: the [`Storage`] trait, over memory, a directory or an object store.
 //! * `error`, `progress`, `rate_limit`: errors, progress reports and pacing.
 //! * `cluster/`: scans, retries, the record of an unfinished restore, and imports into etcd namespaces.
 //! * `repository`, `namespace_files`: read and write the files of the chain.
@@ -39,18 +39,28 @@ pub use cluster::{
     Imported, NamespaceImport, RESTORE_KEY, UnfinishedRestore, cancel_import, cancel_restore,
     release_holds, unfinished_restore,
 };
+#[doc(hidden)]
+pub use cluster::{delete_namespace, is_as_imported, is_being_deleted, is_deleted};
+#[doc(hidden)]
+pub use create::Backup;
 pub use create::{CreateOptions, Created, FollowEvent, FollowOptions, FullReason};
 pub use error::BackupError;
 pub use format::{
     DataFile, Digest, FORMAT, Increment, Keyspace, LeaseTable, Manifest, NamespaceBackup, Part,
     Row, describe_spans, describe_ts, format_time,
 };
+#[doc(hidden)]
+pub use format::{Details, Keys, NewKey, Omission, OmissionKind};
 pub use progress::{Progress, Stage};
 pub use prune::{PruneOptions, Pruned};
 pub use repository::{Repository, Scratch};
+#[doc(hidden)]
+pub use restore::namespaces::PlannedNamespace;
+#[doc(hidden)]
+pub use restore::{Choice, Contents, Records, RestoredSecurity, RestoredSetting, Scope};
 pub use restore::{
     NamespaceOptions, REVISION_JUMP, RestoreOptions, Restored, cancel_namespace_restores,
 };
 #[cfg(feature = "object-store")]
-pub use storage::{Access, LocationError, S3Options, open};
+pub use storage::{Access, LocationError, S3Options, open, open_with_retry_time};
 pub use storage::{FileInfo, MemoryStorage, Storage, StorageError};

@@ -15,8 +15,7 @@ impl Repository {
         file: &DataFile,
         parse: fn(Row) -> Result<T, CodecError>,
     ) -> Result<Vec<T>, BackupError> {
-        let content = self.read(&file.name, rows::FILE_BYTES_MAX as u64).await?;
-        let rows = rows::decode(&content, file, &KeyRange::all());
+        let rows = rows::decode(&self.load(file).await?, file, &KeyRange::all());
         let rows = rows.map_err(|why| BackupError::damaged(&file.name, why))?;
         let parsed: Result<Vec<T>, CodecError> = rows.into_iter().map(parse).collect();
         self.progress.advance(file.bytes);

@@ -83,7 +83,7 @@ impl Repository {
         // An increment needs everything from its full backup on, unless an earlier call has deleted that.
         let full = backups[allowed].as_ref().and_then(|it| numbers.binary_search(&it.full).ok());
         let (deleted, kept) = numbers.split_at(full.unwrap_or(allowed));
-        let survey = self.survey_of(kept.to_vec(), Check::Presence, |entry| {
+        let survey = self.survey_of(kept.to_vec(), Check::Presence, |entry, _| {
             runs.remove(&entry.manifest.run);
         });
         if let Some(problem) = survey.await?.problems.into_iter().next() {

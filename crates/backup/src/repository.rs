@@ -11,10 +11,13 @@ use bytes::Bytes;
 use cribwork_types::{Runtime, mutant};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use crate::error::BackupError;
+use crate::error::{BackupError, Refusal};
 use crate::format::changes::{self, Bounds};
 use crate::format::rows::{self, Row};
-use crate::format::{DataFile, MANIFEST_BYTES_MAX, Manifest, ManifestError, Part, names, sha256};
+use crate::format::{
+    DataFile, DecryptError, Details, Keys, MANIFEST_FILE_BYTES_MAX, Manifest, ManifestError, Part,
+    Stored, names, sha256,
+};
 use crate::progress::{Progress, Stage};
 use crate::storage::{FileInfo, Storage, StorageError};
 
@@ -31,6 +34,7 @@ pub struct Repository {
     pub(crate) runtime: Arc<dyn Runtime>,
     pub(crate) progress: Arc<dyn Progress>,
     pub(crate) scratch: Scratch,
+    pub(crate) keys: Keys,
 }
 
 /// Where and in how much memory increments are merged.
@@ -51,7 +55,14 @@ impl Default for Scratch {
 impl Repository {
     /// Creates a repository that reports no progress.
     pub fn new(storage: Arc<dyn Storage>, runtime: Arc<dyn Runtime>) -> Self {
-        Self { storage, runtime, progress: Arc::new(()), scratch: Scratch::default() }
+        let (scratch, keys) = Default::default();
+        Self { storage, runtime, progress: Arc::new(()), scratch, keys }
+    }
+
+    /// Encrypts new backups to the recipients of `keys`, and reads backups with their identities.
+    #[doc(hidden)]
+    pub fn with_keys(self, keys: Keys) -> Self {
+        Self { keys, ..self }
     }
 
     /// Reports the progress of its operations to `progress`.
@@ -82,17 +93,14 @@ impl Repository {
     /// # Errors
     /// [`BackupError`] if it is missing, damaged or of a newer format.
     pub async fn manifest(&self, number: u64) -> Result<Manifest, BackupError> {
-        Ok(self.manifest_and_hash(number).await?.0)
+        Ok(self.stored(number).await?.manifest)
     }
 
-    /// Like [`Self::manifest`], with the SHA-256 of the file.
-    pub(crate) async fn manifest_and_hash(
-        &self,
-        number: u64,
-    ) -> Result<(Manifest, String), BackupError> {
+    /// Like [`Self::manifest`], with all that the file says.
+    pub(crate) async fn stored(&self, number: u64) -> Result<Stored, BackupError> {
         let name = names::manifest(number);
-        let content = self.read(&name, MANIFEST_BYTES_MAX).await?;
-        let manifest = Manifest::decode(&content, number).map_err(|error| match error {
+        let content = self.read(&name, MANIFEST_FILE_BYTES_MAX).await?;
+        let stored = Stored::decode(&content, number, &self.keys).map_err(|error| match error {
             ManifestError::NewerFormat(format) => {
                 BackupError::NewerFormat { name: name.clone(), format }
             }
@@ -104,7 +112,7 @@ impl Repository {
                 Err(BackupError::damaged(&checksum, format!("it does not match {name}")))
             }
             // The writer may have stopped right after the manifest.
-            Ok(_) | Err(BackupError::Missing { .. }) => Ok((manifest, sha256(&content))),
+            Ok(_) | Err(BackupError::Missing { .. }) => Ok(stored),
             Err(error) => Err(error),
         }
     }
@@ -115,24 +123,79 @@ impl Repository {
     /// [`BackupError`] if its file is missing or damaged.
     pub async fn rows(&self, part: &Part) -> Result<Vec<Row>, BackupError> {
         let Some(file) = &part.file else { return Ok(Vec::new()) };
-        let content = self.read(&file.name, rows::FILE_BYTES_MAX as u64).await?;
-        rows::decode(&content, file, &part.span)
+        rows::decode(&self.load(file).await?, file, &part.span)
             .map_err(|why| BackupError::damaged(&file.name, why))
     }
 
-    /// Reads every file of one backup, and checks its hash, its order, its bounds and its digest.
+    /// Fails if the backup is encrypted, and no identity fits.
+    pub(crate) fn require_key(&self, manifest: &Manifest) -> Result<(), BackupError> {
+        match manifest.is_locked() {
+            true => Err(self.no_key(&format!("backup {}", manifest.number))),
+            false => Ok(()),
+        }
+    }
+
+    fn no_key(&self, what: &str) -> BackupError {
+        Refusal::KEY.error(match self.keys.has_identities() {
+            true => format!("{what} is encrypted to another key than the given one"),
+            false => format!("{what} is encrypted, and no private key is given"),
+        })
+    }
+
+    /// Writes a data file, encrypted if there are recipients. Returns its entry for the manifest.
+    pub(crate) async fn store(
+        &self,
+        (mut file, mut content): (DataFile, Bytes),
+    ) -> Result<DataFile, BackupError> {
+        if let Some(encrypted) = self.keys.encrypt(&content) {
+            (file.size, file.sha256) = (encrypted.len() as u64, sha256(&encrypted));
+            content = encrypted.into();
+        }
+        self.write(&file.name, content).await?;
+        Ok(file)
+    }
+
+    /// Reads a data file, checks its size and hash, and decrypts it if necessary.
+    pub(crate) async fn load(&self, file: &DataFile) -> Result<Bytes, BackupError> {
+        let content = self.read_checked(file).await?;
+        match self.keys.decrypt(&content) {
+            Ok(plain) => Ok(plain.map_or(content, Bytes::from)),
+            Err(DecryptError::NoKey) => Err(self.no_key(&file.name)),
+            Err(DecryptError::Damaged(why)) => Err(BackupError::damaged(&file.name, why)),
+        }
+    }
+
+    async fn read_checked(&self, file: &DataFile) -> Result<Bytes, BackupError> {
+        let content = self.read(&file.name, rows::FILE_BYTES_MAX as u64).await?;
+        rows::check_stored(&content, file).map_err(|why| BackupError::damaged(&file.name, why))?;
+        Ok(content)
+    }
+
+    /// Reads every file of one backup, and checks its hash, its order, its bounds and its digest. Without any private
+    /// key, it checks only the hashes of an encrypted backup.
     ///
     /// # Errors
     /// [`BackupError`] for the first file that fails.
     pub async fn verify(&self, manifest: &Manifest) -> Result<(), BackupError> {
         self.check_presence(manifest).await?;
         self.progress.begin(Stage::Verify, Some(manifest.files().map(|file| file.bytes).sum()));
+        if manifest.is_locked() && !self.keys.has_identities() {
+            let files: Vec<DataFile> = manifest.files().cloned().collect();
+            return concurrently(&files, |file| self.verify_hash(file)).await.map(drop);
+        }
+        self.require_key(manifest)?;
         concurrently(&manifest.parts, |part| self.verify_part(part)).await?;
         for namespace in &manifest.namespaces {
             self.verify_namespace(namespace).await?;
         }
         let bounds = manifest.bounds();
         concurrently(manifest.change_files(), |it| self.verify_changes(it, &bounds)).await.map(drop)
+    }
+
+    async fn verify_hash(&self, file: &DataFile) -> Result<(), BackupError> {
+        self.read_checked(file).await?;
+        self.progress.advance(file.bytes);
+        Ok(())
     }
 
     async fn verify_part(&self, part: &Part) -> Result<(), BackupError> {
@@ -142,8 +205,7 @@ impl Repository {
     }
 
     async fn verify_changes(&self, file: &DataFile, bounds: &Bounds) -> Result<(), BackupError> {
-        let content = self.read(&file.name, rows::FILE_BYTES_MAX as u64).await?;
-        changes::decode(&content, file, bounds)
+        changes::decode(&self.load(file).await?, file, bounds)
             .map_err(|why| BackupError::damaged(&file.name, why))?;
         self.progress.advance(file.bytes);
         Ok(())
@@ -170,11 +232,13 @@ impl Repository {
 
     /// Writes a manifest, which completes its backup, and returns its SHA-256. Of two writers of one number, only the
     /// first succeeds.
-    pub(crate) async fn commit(&self, manifest: &Manifest) -> Result<String, BackupError> {
-        let (name, content) = (names::manifest(manifest.number), Bytes::from(manifest.encode()));
-        if content.len() as u64 > MANIFEST_BYTES_MAX {
-            return Err(BackupError::TooLarge);
-        }
+    pub(crate) async fn commit_with(
+        &self,
+        manifest: &Manifest,
+        details: &Details,
+    ) -> Result<String, BackupError> {
+        let content = Stored::encode(manifest, details, &self.keys).ok_or(BackupError::TooLarge)?;
+        let (name, content) = (names::manifest(manifest.number), Bytes::from(content));
         match self.write(&name, content.clone()).await {
             Err(BackupError::Storage { error: StorageError::Exists, .. }) => {
                 return Err(BackupError::Concurrent);

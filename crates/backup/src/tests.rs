@@ -1,10 +1,13 @@
-//! Tests of a repository in memory. Only `interruptions` uses a cluster.
+//! Tests of a repository in memory. Those that need a cluster start a `node`.
 
+mod encryption;
 mod fake_namespaces;
 mod increments;
 mod interruptions;
 mod namespaces;
 mod node;
+mod records;
+mod resumption;
 
 use std::num::NonZeroUsize;
 use std::path::Path;
@@ -27,6 +30,13 @@ const FORMAT_1: [&str; 4] = [
     "data/262144000-00000001/000000.crib",
     "data/262144000-00000001/000001.crib",
 ];
+
+impl Repository {
+    /// Writes a manifest without details.
+    async fn commit(&self, manifest: &Manifest) -> Result<String, BackupError> {
+        self.commit_with(manifest, &Details::default()).await
+    }
+}
 
 fn empty() -> (Repository, Arc<ManualRuntime>) {
     let runtime = ManualRuntime::inert();
@@ -160,7 +170,8 @@ async fn a_manifest_with_a_valid_checksum_is_still_validated() {
         repository.write(&names::manifest(1), manifest.encode().into()).await.unwrap();
         repository.manifest(1).await.unwrap_err().to_string()
     };
-    assert!(error(&|it| it.format = 4).await.contains("format 4, which is newer"));
+    assert!(error(&|it| it.format = 5).await.contains("format 5, which is newer"));
+    assert!(error(&|it| it.format = 4).await.contains("not those of format 4"));
     assert!(error(&|it| it.number = 2).await.contains("manifest of backup 2"));
     assert!(error(&|it| it.parts.truncate(3)).await.contains("do not cover"));
     assert!(error(&|it| it.run = "../x".to_owned()).await.contains("run is invalid"));

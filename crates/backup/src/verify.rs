@@ -1,13 +1,16 @@
 //! Checks the state that a chain holds for one time: its files, and optionally its content against the source cluster.
 
 use cribwork_client::Client;
+use cribwork_types::KeyRange;
 
-use crate::chain::{Selection, Walk};
+use crate::chain::{Selection, Until, Walk};
 use crate::cluster::Cluster;
+use crate::cluster::namespaces::{digest, is_purged, is_unused, namespaces, visible};
 use crate::error::BackupError;
-use crate::format::{Keyspace, Manifest};
+use crate::format::{Details, Digest, Keyspace, Manifest, Omission, OmissionKind, Stored};
 use crate::merge::Piece;
 use crate::progress::Stage;
+use crate::rate_limit::RateLimit;
 use crate::repository::{Repository, concurrently};
 
 impl Repository {
@@ -20,16 +23,26 @@ impl Repository {
         selection: &Selection,
         mut each: impl FnMut(&Manifest),
     ) -> Result<(), BackupError> {
+        self.verify_selection_in_detail(selection, |manifest, _| each(manifest)).await
+    }
+
+    /// Like [`Self::verify_selection`], with the details of each backup.
+    #[doc(hidden)]
+    pub async fn verify_selection_in_detail(
+        &self,
+        selection: &Selection,
+        mut each: impl FnMut(&Manifest, &Details),
+    ) -> Result<(), BackupError> {
         let mut walk = Walk::new(self, selection.numbers());
-        while let Some(manifest) = walk.next().await? {
+        while let Some(Stored { manifest, details, .. }) = walk.next_stored().await? {
             self.verify(&manifest).await?;
-            each(&manifest);
+            each(&manifest, &details);
         }
         Ok(())
     }
 
-    /// Reads the selected snapshot from the source cluster, and compares its transactional keys with what a restore
-    /// would write.
+    /// Reads the selected snapshot from the source cluster, and compares its transactional keys and etcd namespaces with
+    /// what a restore would write.
     ///
     /// # Errors
     /// [`BackupError::Mismatch`]; [`BackupError::SnapshotGone`] if the cluster no longer has the snapshot.
@@ -38,6 +51,19 @@ impl Repository {
         selection: &Selection,
         client: &Client,
     ) -> Result<(), BackupError> {
+        let unchecked = self.verify_against_in_detail(selection, client).await?;
+        unchecked.iter().for_each(|it| tracing::warn!("the comparison leaves out {it}"));
+        Ok(())
+    }
+
+    /// Like [`Self::verify_against`]. Returns the namespaces that it could not compare, or that the backup lacks.
+    #[doc(hidden)]
+    pub async fn verify_against_in_detail(
+        &self,
+        selection: &Selection,
+        client: &Client,
+    ) -> Result<Vec<Omission>, BackupError> {
+        self.require_key(&selection.full)?;
         let cluster = Cluster::new(client, &self.runtime);
         let (source, found) =
             (selection.full.cluster_id, cluster.retry(|| client.cluster_id()).await?);
@@ -49,7 +75,66 @@ impl Repository {
         let hold = cluster.hold(selection.ts).await?;
         let compared = self.compare_txn(selection, &cluster).await;
         hold.release().await;
-        compared
+        compared?;
+        match selection.full.spans == [KeyRange::all()] {
+            true => self.compare_namespaces(selection, client).await,
+            false => Ok(Vec::new()),
+        }
+    }
+
+    async fn compare_namespaces(
+        &self,
+        selection: &Selection,
+        client: &Client,
+    ) -> Result<Vec<Omission>, BackupError> {
+        let (service, until) = (namespaces(client, &self.runtime), Until::of(selection));
+        let (mut listed, hidden) = visible(&*service).await?;
+        let omission =
+            |name: Option<&str>, why: &str| Omission::new(OmissionKind::Namespace, name, why);
+        let mut unchecked = Vec::new();
+        if let Some(count) = hidden.filter(|count| *count > 0) {
+            unchecked.push(omission(None, &format!("this user may not read {count} of them")));
+        }
+        let histories = match self.histories(selection, None, until).await {
+            Err(BackupError::NotCovered(why)) => return Ok(vec![omission(None, &why)]),
+            histories => histories?,
+        };
+        for history in histories {
+            let state = self.merge_namespace(history, until).await?;
+            let name = &state.copy.name;
+            let now = listed.extract_if(.., |it| it.name == *name).next();
+            let found = match now
+                .filter(|it| it.importing.is_empty() && it.imported == state.copy.imported)
+            {
+                Some(_) => digest(&*service, name, state.revision).await.map(Some),
+                None => Ok(None),
+            };
+            let why = match found {
+                Ok(Some(found)) => {
+                    let (mut expected, unlimited) =
+                        (Digest::default(), RateLimit::new(self.runtime.clone(), None));
+                    state.load_pairs(self, &mut expected, &unlimited).await?;
+                    if found == expected {
+                        continue;
+                    }
+                    let why = format!("the cluster has {found}, and the backup {expected}");
+                    return Err(BackupError::NamespaceMismatch { name: name.clone(), why });
+                }
+                Ok(None) => "it was deleted or replaced since, or this user may not read it",
+                Err(error) if is_purged(&error) => {
+                    "the cluster has compacted the backup's revision"
+                }
+                Err(error) => return Err(error.into()),
+            };
+            unchecked.push(omission(Some(name), why));
+        }
+        let lacking = listed.iter().filter(|it| !is_unused(it));
+        unchecked.extend(
+            lacking.map(|it| {
+                omission(Some(&it.name), "the cluster has it now, and the backup does not")
+            }),
+        );
+        Ok(unchecked)
     }
 
     async fn compare_txn(

@@ -110,7 +110,7 @@ fn uses_endpoints(command: &Command) -> bool {
                     | Cert::List { revoked: false }
             )
             | Command::Backup(
-                Backup::List { .. } | Backup::Prune { .. } | Backup::Verify { against: false, .. }
+                Backup::List { .. } | Backup::Prune { .. } | Backup::Keygen { .. } | Backup::Verify { against: false, .. }
             )
     )
 }
@@ -228,6 +228,8 @@ mod tests {
             "etcd import",
             "etcd import --from https://127.0.0.1:1",
             "etcd import --cancel --namespace A",
+            "etcd import --cancel --replace",
+            "etcd delete",
             "backup list gs://bucket",
             "backup create a --span b a",
             "backup create a --rate-limit 0",

@@ -35,6 +35,13 @@ fn export(cluster: &Cluster, api: &str) -> String {
     cluster.run(&[api, "export", "--timeout", "60s"]).ok().to_owned()
 }
 
+/// The output of `backup create`, without the fields that `list` and `verify` lack.
+fn listed(mut created: Value) -> Value {
+    let is_own = |name: &str| name.starts_with("resumed_") || name.starts_with("copied_");
+    created.as_object_mut().unwrap().retain(|name, _| !is_own(name));
+    created
+}
+
 fn data_files(location: &Path) -> Vec<PathBuf> {
     let entries = |path: PathBuf| fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path());
     entries(location.join("data")).flat_map(entries).collect()
@@ -80,7 +87,7 @@ fn a_restore_brings_back_every_keyspace() {
 
     let created = source.run(&["backup", "create", url, "--output", "json"]);
     assert!(created.stderr.contains("raw keys have no snapshot"), "{created:?}");
-    let backup = created.json();
+    let backup = listed(created.json());
     assert_eq!((&backup["number"], &backup["txn_rows"]), (&json!(1), &json!(207)));
     assert_eq!(source.json(&["backup", "list", url]), json!([backup]));
     source.run(&["txn", "delete", "--prefix", "z/"]).ok();
@@ -96,8 +103,8 @@ fn a_restore_brings_back_every_keyspace() {
     let target = new_target(&source);
     target.run(&["config", "set", "split_size", "8MiB"]).ok();
     let restored = target.run(&["restore", url, "--output", "json"]);
-    assert!(restored.stderr.contains("split_size is 8MiB in this"), "{restored:?}");
-    assert!(!restored.stderr.contains("WARN"), "{restored:?}");
+    assert!(restored.stderr.contains("this cluster keeps 8MiB"), "{restored:?}");
+    assert_eq!(restored.stderr.matches("WARN").count(), 1, "{restored:?}");
     assert_eq!(restored.json()["digest"], backup["digest"]);
     let lasting = target.run(&["kv", "export", "--prefix", "lasting"]).json();
     assert!((3000..3602).contains(&lasting["ttl"].as_u64().unwrap()), "{lasting}");
@@ -168,7 +175,7 @@ fn a_defective_backup_is_never_reported_as_restored() {
         (&files[0], Some(flipped), "SHA-256"),
         (&manifest, None, "is missing"),
         (&manifest, Some(text.replace("\"number\":1", "\"number\":2").into()), "checksum"),
-        (&manifest, Some(text.replace("\"format\":1", "\"format\":4").into()), "newer"),
+        (&manifest, Some(text.replace("\"format\":1", "\"format\":5").into()), "newer"),
     ] {
         let original = fs::read(path).unwrap();
         content.map_or_else(|| fs::remove_file(path), |content| fs::write(path, content)).unwrap();
@@ -189,7 +196,7 @@ fn a_defective_backup_is_never_reported_as_restored() {
 }
 
 #[test]
-fn of_two_concurrent_backups_the_slower_one_leaves_nothing() {
+fn of_two_concurrent_backups_the_slower_one_fails() {
     let (source, directory) = (Cluster::with_ranges(1, 4), TempDir::new().unwrap());
     let url = directory.path().to_str().unwrap();
     fill(&source, 20);
@@ -197,11 +204,11 @@ fn of_two_concurrent_backups_the_slower_one_leaves_nothing() {
     let has_begun = || directory.path().join("data").metadata().map_err(|error| error.to_string());
     wait_until("the first backup begins", LIMIT, has_begun);
     slower.signal("STOP");
-    let backup = source.json(&["backup", "create", url]);
+    let backup = listed(source.json(&["backup", "create", url]));
     slower.signal("CONT");
     slower.wait(LIMIT).fails(1, &["CW-BACKUP-CONCURRENT"]);
-    assert_eq!(source.json(&["backup", "verify", url])["backups"], json!([backup]));
-    assert_eq!(backup["files"], data_files(directory.path()).len());
+    let verified = source.json(&["backup", "verify", url]);
+    assert_eq!(verified["backups"].as_array().unwrap().last(), Some(&backup));
 
     Load::new().block_on(async {
         let client = Client::connect_to(source.endpoints()).await.unwrap();

@@ -87,8 +87,17 @@ impl Rig {
     /// As [`Rig::start`], with `settings` at the top of each node's configuration file.
     pub(crate) fn start_with(count: usize, level: &str, settings: &str) -> Self {
         let (turn, certs, data) = (Turn::take(), Certs::new(), TempDir::new().unwrap());
-        let flags =
-            |number: usize| certs.node_flags(&data.path().join(format!("n{number}")), level);
+        let mut rig = Self { tasks: Load::new(), nodes: Vec::new(), certs, data, _turn: turn };
+        rig.replace_nodes(count, level, settings);
+        rig
+    }
+
+    /// Kills all nodes, and starts others with the same certificates and no data.
+    pub(crate) fn replace_nodes(&mut self, count: usize, level: &str, settings: &str) {
+        self.nodes.clear();
+        let generation = std::fs::read_dir(self.data.path()).unwrap().count();
+        let directory = |number: usize| self.data.path().join(format!("n{}", generation + number));
+        let flags = |number: usize| self.certs.node_flags(&directory(number), level);
         let flags: Vec<_> = (0..count).map(flags).collect();
         for file in flags.iter().map(|it| it.data.with_extension("toml")) {
             let security = std::fs::read_to_string(&file).unwrap();
@@ -96,8 +105,7 @@ impl Rig {
         }
         let join = flags.iter().map(|it| it.listen.as_str()).collect::<Vec<_>>().join(",");
         let start = |flags: NodeFlags| Node::start(NodeFlags { join: join.clone(), ..flags });
-        let nodes = flags.into_iter().map(start).collect::<Result<_, _>>().unwrap();
-        Self { tasks: Load::new(), nodes, certs, data, _turn: turn }
+        self.nodes = flags.into_iter().map(start).collect::<Result<_, _>>().unwrap();
     }
 
     /// Starts a cluster, and waits until it serves.
@@ -130,7 +138,7 @@ impl Rig {
 
     /// Runs a command against the first node, without certificates.
     #[track_caller]
-    fn run_plaintext(&self, args: &[&str]) -> Finished {
+    pub(crate) fn run_plaintext(&self, args: &[&str]) -> Finished {
         run(&[args, &["--endpoints", self.address(0)]].concat(), LIMIT)
     }
 

@@ -7,7 +7,7 @@ use cribwork_types::Timestamp;
 use super::{Selection, Walk};
 use crate::error::BackupError;
 use crate::format::pairs::Event;
-use crate::format::{NamespaceBackup, format_time};
+use crate::format::{NamespaceBackup, OmissionKind, format_time};
 use crate::repository::Repository;
 
 /// Where the changes of a namespace end.
@@ -76,6 +76,7 @@ impl Repository {
         only: Option<&str>,
         until: Until,
     ) -> Result<Vec<History>, BackupError> {
+        self.require_key(&selection.backup)?;
         let mut wanted: Vec<&str> = Vec::new();
         for backup in &selection.backup.namespaces {
             if only.is_none_or(|name| name == backup.name) {
@@ -84,7 +85,13 @@ impl Repository {
         }
         if wanted.is_empty() {
             let Some(name) = only else { return Ok(Vec::new()) };
-            let why = format!("backup {} has no etcd namespace {name}", selection.backup.number);
+            let number = selection.backup.number;
+            let mut why = format!("backup {number} has no etcd namespace {name}");
+            for omission in self.stored(number).await?.details.omitted {
+                if omission.kind == OmissionKind::Namespace {
+                    why += &format!("; it leaves out {omission}");
+                }
+            }
             return Err(BackupError::NotCovered(why));
         }
         let mut histories = Vec::new();

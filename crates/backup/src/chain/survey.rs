@@ -6,7 +6,7 @@ use cribwork_types::Timestamp;
 
 use super::walk::Walk;
 use crate::error::BackupError;
-use crate::format::{Manifest, describe_ts, names};
+use crate::format::{Details, Manifest, Stored, describe_ts, names};
 use crate::repository::Repository;
 
 /// How thoroughly a survey checks data files.
@@ -87,7 +87,17 @@ impl Repository {
     pub async fn survey(
         &self,
         check: Check,
-        each: impl FnMut(Entry<'_>),
+        mut each: impl FnMut(Entry<'_>),
+    ) -> Result<Survey, BackupError> {
+        self.survey_in_detail(check, |entry, _| each(entry)).await
+    }
+
+    /// Like [`Self::survey`], with the details of each backup.
+    #[doc(hidden)]
+    pub async fn survey_in_detail(
+        &self,
+        check: Check,
+        each: impl FnMut(Entry<'_>, &Details),
     ) -> Result<Survey, BackupError> {
         self.survey_of(self.numbers().await?, check, each).await
     }
@@ -97,23 +107,25 @@ impl Repository {
         &self,
         numbers: Vec<u64>,
         check: Check,
-        mut each: impl FnMut(Entry<'_>),
+        mut each: impl FnMut(Entry<'_>, &Details),
     ) -> Result<Survey, BackupError> {
         let mut walk = Walk::new(self, numbers.into_iter()).with_presence();
         let (mut survey, mut is_restorable, mut last_full) = (Survey::default(), false, None);
         loop {
-            let checked = match walk.next().await {
-                Ok(Some(it)) if check == Check::Content => self.verify(&it).await.map(|()| it),
-                Ok(Some(manifest)) => Ok(manifest),
+            let checked = match walk.next_stored().await {
+                Ok(Some(it)) if check == Check::Content => {
+                    self.verify(&it.manifest).await.map(|()| it)
+                }
+                Ok(Some(stored)) => Ok(stored),
                 Ok(None) => break,
                 Err(error) => Err(error),
             };
             match checked {
-                Ok(manifest) => {
+                Ok(Stored { manifest, details, .. }) => {
                     is_restorable |= manifest.increment.is_none();
                     last_full = Some(manifest.full_number());
                     let gap = if is_restorable { survey.cover(&manifest) } else { None };
-                    each(Entry { manifest: &manifest, is_restorable, gap });
+                    each(Entry { manifest: &manifest, is_restorable, gap }, &details);
                 }
                 Err(error @ BackupError::Storage { .. }) => return Err(error),
                 Err(error) => {

@@ -1,12 +1,12 @@
 //! Reads manifests in order, and checks that each increment continues the backup before it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use cribwork_types::Timestamp;
 use futures_util::future::join_all;
 
 use crate::error::BackupError;
-use crate::format::{Manifest, NamespaceBackup, names};
+use crate::format::{Details, Manifest, NamespaceBackup, Stored, names};
 use crate::repository::{CONCURRENT_FILES, Repository};
 
 /// What an increment must say about the backup before it, and what it inherits.
@@ -21,13 +21,17 @@ pub(crate) struct Link {
     pub(crate) cursor: Option<String>,
     /// Without their files.
     pub(crate) namespaces: Vec<NamespaceBackup>,
+    pub(crate) settings: BTreeMap<String, String>,
+    /// Without the security policy itself.
+    pub(crate) details: Details,
 }
 
 impl Link {
-    pub(crate) fn new(manifest: &Manifest, sha256: String) -> Self {
+    pub(crate) fn new(manifest: &Manifest, details: &Details, sha256: String) -> Self {
         let (full, cursor) = (manifest.full_number(), manifest.cursor.clone());
         let namespaces = manifest.namespaces.iter().map(NamespaceBackup::without_files).collect();
-        Self { number: manifest.number, ts: manifest.ts(), full, sha256, cursor, namespaces }
+        let (number, ts, settings) = (manifest.number, manifest.ts(), manifest.settings.clone());
+        Self { number, ts, full, sha256, cursor, namespaces, settings, details: details.redacted() }
     }
 
     fn check(&self, next: &Manifest) -> Result<(), BackupError> {
@@ -52,7 +56,7 @@ pub(crate) struct Walk<'r, N> {
     repository: &'r Repository,
     numbers: N,
     checks_presence: bool,
-    read_ahead: VecDeque<Result<(Manifest, String), BackupError>>,
+    read_ahead: VecDeque<Result<Stored, BackupError>>,
     /// Of the last manifest, unless that failed.
     link: Option<Link>,
 }
@@ -75,6 +79,11 @@ impl<'r, N: Iterator<Item = u64>> Walk<'r, N> {
 
     /// The next manifest; `None` at the end. The walk can go on after an error.
     pub(crate) async fn next(&mut self) -> Result<Option<Manifest>, BackupError> {
+        Ok(self.next_stored().await?.map(|it| it.manifest))
+    }
+
+    /// Like [`Self::next`], with all that the file says.
+    pub(crate) async fn next_stored(&mut self) -> Result<Option<Stored>, BackupError> {
         if self.read_ahead.is_empty() {
             // Whole batches, because a request that is not polled while the caller works could time out.
             let mut reads = Vec::new();
@@ -85,10 +94,10 @@ impl<'r, N: Iterator<Item = u64>> Walk<'r, N> {
         }
         let Some(outcome) = self.read_ahead.pop_front() else { return Ok(None) };
         let previous = self.link.take();
-        let (manifest, sha256) = outcome?;
-        previous.map_or(Ok(()), |link| link.check(&manifest))?;
-        self.link = Some(Link::new(&manifest, sha256));
-        Ok(Some(manifest))
+        let stored = outcome?;
+        previous.map_or(Ok(()), |link| link.check(&stored.manifest))?;
+        self.link = Some(Link::new(&stored.manifest, &stored.details, stored.sha256.clone()));
+        Ok(Some(stored))
     }
 }
 
@@ -96,10 +105,10 @@ async fn read(
     repository: &Repository,
     number: u64,
     checks_presence: bool,
-) -> Result<(Manifest, String), BackupError> {
-    let (manifest, sha256) = repository.manifest_and_hash(number).await?;
+) -> Result<Stored, BackupError> {
+    let stored = repository.stored(number).await?;
     if checks_presence {
-        repository.check_presence(&manifest).await?;
+        repository.check_presence(&stored.manifest).await?;
     }
-    Ok((manifest, sha256))
+    Ok(stored)
 }

@@ -2,22 +2,26 @@
 //!
 //! - `retry`: repeats requests through failovers.
 //! - `restore_record`: the key that marks an unfinished restore.
+//! - `records`: the cluster's settings and security policy, and what the user may read of them.
 //! - `scan`: reads one keyspace, page by page.
 //! - `compare`: compares a span with what a backup holds.
 //! - `namespaces`: the calls that read and fill etcd namespaces.
-//! - `import`: fills a new namespace, and compares the result.
+//! - `target`: checks and empties the namespace that an import fills.
+//! - `import`: fills a namespace, and compares the result.
 
 mod compare;
 pub(crate) mod import;
 pub(crate) mod namespaces;
+pub(crate) mod records;
 mod restore_record;
 mod retry;
 mod scan;
+pub(crate) mod target;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_client::{Client, ClientError, ServiceSafePoint};
+use cribwork_client::{AdminClient, Client, ClientError, ServiceSafePoint};
 use cribwork_types::{Runtime, Timestamp};
 
 pub(crate) use self::compare::Expected;
@@ -28,6 +32,8 @@ pub use self::restore_record::{
 };
 pub(crate) use self::retry::Backoff;
 pub(crate) use self::scan::Scan;
+#[doc(hidden)]
+pub use self::target::{delete_namespace, is_as_imported, is_being_deleted, is_deleted};
 use crate::error::BackupError;
 
 /// How often a new snapshot is tried if garbage collection passes it before it is protected.
@@ -36,12 +42,13 @@ const SNAPSHOT_ATTEMPTS_MAX: u32 = 5;
 /// A client whose requests are retried for longer than one call's timeout, because a failure discards hours of work.
 pub(crate) struct Cluster {
     pub(crate) client: Client,
+    pub(crate) admin: AdminClient,
     pub(crate) runtime: Arc<dyn Runtime>,
 }
 
 impl Cluster {
     pub(crate) fn new(client: &Client, runtime: &Arc<dyn Runtime>) -> Self {
-        Self { client: client.clone(), runtime: runtime.clone() }
+        Self { client: client.clone(), admin: client.admin(), runtime: runtime.clone() }
     }
 
     /// Runs an idempotent request, and repeats it after transient errors.

@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use cribwork_client::namespaces::{NamespaceClient, NamespaceError};
 use cribwork_client::proto::namespaces as wire;
 use cribwork_client::{Client, ClientError};
 use cribwork_types::Runtime;
 
 use super::Cluster;
-use crate::format::names;
+use crate::format::{Digest, names, pairs};
 
 /// The calls of [`NamespaceClient`], and the cluster's clock.
 #[async_trait]
@@ -18,7 +19,14 @@ pub(crate) trait Namespaces: Send + Sync {
     /// The cluster's time in Unix milliseconds.
     async fn now_ms(&self) -> Result<u64, ClientError>;
 
-    async fn list(&self) -> Result<Vec<wire::Summary>, ClientError>;
+    /// True if the cluster has the record of an unfinished restore.
+    async fn is_restoring(&self) -> Result<bool, ClientError>;
+
+    async fn list_with_hidden(&self) -> Result<(Vec<wire::Summary>, Option<u64>), ClientError>;
+
+    async fn list(&self) -> Result<Vec<wire::Summary>, ClientError> {
+        Ok(self.list_with_hidden().await?.0)
+    }
 
     /// Revision 0 is the current one. A zero `ttl` ends the hold.
     async fn hold(
@@ -51,14 +59,44 @@ pub(crate) fn is_purged(error: &ClientError) -> bool {
     NamespaceError::of(error) == Some(NamespaceError::NoRevision)
 }
 
+/// A namespace that never had a key and has no lease is not worth a place in a chain.
+pub(crate) fn is_unused(now: &wire::Summary) -> bool {
+    now.revision <= 1 && now.leases == 0
+}
+
 /// Lists the namespaces; none if the user may not ask.
 pub(crate) async fn readable(service: &dyn Namespaces) -> Result<Vec<wire::Summary>, ClientError> {
-    match service.list().await {
+    Ok(visible(service).await?.0)
+}
+
+/// Like [`readable`], with the number of namespaces that the user may not read, if the node tells it.
+pub(crate) async fn visible(
+    service: &dyn Namespaces,
+) -> Result<(Vec<wire::Summary>, Option<u64>), ClientError> {
+    match service.list_with_hidden().await {
         Err(error) if error.is_denied() => {
             tracing::info!(%error, "cannot list the etcd namespaces");
-            Ok(Vec::new())
+            Ok((Vec::new(), None))
         }
         listed => listed,
+    }
+}
+
+/// The digest of the pairs of a namespace at `revision`.
+pub(crate) async fn digest(
+    service: &dyn Namespaces,
+    name: &str,
+    revision: i64,
+) -> Result<Digest, ClientError> {
+    let (mut digest, mut start) = (Digest::default(), Bytes::new());
+    loop {
+        let namespace = name.to_owned();
+        let page = service.export(wire::ExportRequest { namespace, revision, start }).await?;
+        page.pairs.iter().for_each(|pair| pairs::add_to_digest(&mut digest, pair));
+        if page.next.is_empty() {
+            return Ok(digest);
+        }
+        start = page.next;
     }
 }
 
@@ -66,7 +104,10 @@ pub(crate) async fn readable(service: &dyn Namespaces) -> Result<Vec<wire::Summa
 pub(crate) async fn release(service: &dyn Namespaces, name: &str) {
     let released = async {
         for namespace in readable(service).await? {
-            service.hold(&namespace.name, name, 0, Duration::ZERO).await?;
+            // A closed namespace has no holds, and would refuse the call.
+            if namespace.importing.is_empty() {
+                service.hold(&namespace.name, name, 0, Duration::ZERO).await?;
+            }
         }
         Ok::<(), ClientError>(())
     };
@@ -95,8 +136,12 @@ impl Namespaces for Retrying {
         Ok(self.cluster.timestamp().await?.physical_ms())
     }
 
-    async fn list(&self) -> Result<Vec<wire::Summary>, ClientError> {
-        self.cluster.retry(|| self.client.list()).await
+    async fn is_restoring(&self) -> Result<bool, ClientError> {
+        Ok(self.cluster.retry(|| super::unfinished_restore(&self.cluster.client)).await?.is_some())
+    }
+
+    async fn list_with_hidden(&self) -> Result<(Vec<wire::Summary>, Option<u64>), ClientError> {
+        self.cluster.retry(|| self.client.list_with_hidden()).await
     }
 
     async fn hold(

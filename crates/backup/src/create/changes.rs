@@ -71,9 +71,8 @@ impl ChangeWriter {
         if self.files.len() == FILES_MAX {
             return Err(BackupError::TooLarge);
         }
-        let (file, content) = changes::encode(run.next_file(), std::mem::take(&mut self.pending));
-        run.repository.write(&file.name, content).await?;
-        self.files.push(file);
+        let file = changes::encode(run.next_file(), std::mem::take(&mut self.pending));
+        self.files.push(run.repository.store(file).await?);
         (self.stored_ts, self.pending_bytes) = (self.stored_ts.max(newest), 0);
         Ok(())
     }

@@ -11,7 +11,7 @@ use futures_util::future::{Either, select};
 use super::increment::Capture;
 use super::job::{Job, Tip};
 use super::namespaces::Leases;
-use super::options::{CreateOptions, Created, FullReason, NoIncrement};
+use super::options::{Backup, CreateOptions, Created, FullReason, NoIncrement};
 use super::run::Run;
 use crate::cluster::namespaces::is_purged;
 use crate::error::BackupError;
@@ -30,6 +30,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(8);
 const STORAGE_FAILURES_MAX: u32 = 6;
 /// After a planned full backup has failed, increments go on for this many times its duration before the next attempt.
 const FULL_RETRY_FACTOR: u32 = 4;
+/// A full backup is resumed after this many failures in a row, and then given up.
+const RESUMES_MAX: u32 = 3;
 /// How often the files of the whole chain since the last full backup are checked for presence.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
@@ -68,6 +70,23 @@ impl Repository {
         stop: impl Future<Output = ()> + Send,
         report: impl Fn(FollowEvent<'_>) + Send + Sync,
     ) -> Result<bool, BackupError> {
+        let report = |outcome: Result<&Backup, &BackupError>| {
+            report(
+                outcome.map_or_else(FollowEvent::Retrying, |it| FollowEvent::Created(&it.created)),
+            );
+        };
+        self.follow_in_detail(client, options, stop, report).await
+    }
+
+    /// Like [`Self::follow`]. It reports each backup, and each failure after which it tries again.
+    #[doc(hidden)]
+    pub async fn follow_in_detail(
+        &self,
+        client: &Client,
+        options: &FollowOptions,
+        stop: impl Future<Output = ()> + Send,
+        report: impl Fn(Result<&Backup, &BackupError>) + Send + Sync,
+    ) -> Result<bool, BackupError> {
         let (job, stop_at) = (Job::new(self, client, &options.create).await?, OnceLock::new());
         let follower = Follower {
             job: &job,
@@ -98,10 +117,12 @@ impl Repository {
     }
 }
 
+type Report<'r> = dyn Fn(Result<&Backup, &BackupError>) + Send + Sync + 'r;
+
 struct Follower<'f> {
     job: &'f Job<'f>,
     options: &'f FollowOptions,
-    report: &'f (dyn Fn(FollowEvent<'_>) + Send + Sync),
+    report: &'f Report<'f>,
     /// The timestamp that the chain must reach before the command ends.
     stop_at: &'f OnceLock<Timestamp>,
     tip: Tip,
@@ -139,7 +160,7 @@ impl Follower<'_> {
             if !may_pass {
                 return Err(error);
             }
-            (self.report)(FollowEvent::Retrying(&error));
+            (self.report)(Err(&error));
             let pause = PAUSE.saturating_mul(2_u32.saturating_pow(self.failures)).min(PAUSE_MAX);
             self.failures = self.failures.saturating_add(1);
             self.job.cluster.runtime.sleep(pause).await;
@@ -156,6 +177,13 @@ impl Follower<'_> {
                 NoIncrement::Impossible(_) => BackupError::NoFeed,
                 NoIncrement::Failed(error) => error,
             });
+        }
+        // An increment would end the chance to resume, so this comes first. A repeated failure must not stop them.
+        if self.failures <= RESUMES_MAX
+            && let Some(interrupted) = job.interrupted(&self.tip, true).await?
+        {
+            let backup = job.resume_full(&mut self.tip, interrupted).await?;
+            self.created(&backup);
         }
         let mut own_full = None;
         loop {
@@ -179,15 +207,15 @@ impl Follower<'_> {
                 job.cluster.runtime.sleep(self.options.interval).await;
             }
             let begun = job.cluster.runtime.now();
-            let created = job.full(&mut self.tip, at, reason).await.inspect_err(|_| {
+            let backup = job.full(&mut self.tip, at, reason).await.inspect_err(|_| {
                 let now = job.cluster.runtime.now();
                 self.full_not_before = now + (now - begun) * FULL_RETRY_FACTOR;
             })?;
-            self.created(&created);
-            if created.manifest.cursor.is_none() && is_repeated {
+            self.created(&backup);
+            if backup.created.manifest.cursor.is_none() && is_repeated {
                 return Err(BackupError::NoCursor);
             }
-            own_full = Some(created.manifest.number);
+            own_full = Some(backup.created.manifest.number);
         }
     }
 
@@ -211,12 +239,15 @@ impl Follower<'_> {
                 run.discard_on_error(capture.next(&self.tip, &run, is_due).await).await?;
             (from, started, behind) = (manifest.ts(), runtime.now(), Duration::ZERO);
             let published = job.publish_increment(&mut self.tip, &run, manifest, Leases::IfChanged);
-            let created = match published.await {
-                Ok(created) => created,
-                Err(failure) => return Err(failure.discard(&run).await.into()),
+            let backup = match published.await {
+                Ok(backup) => backup,
+                Err(failure) => {
+                    failure.discard(&run).await;
+                    return Err(failure.why);
+                }
             };
-            max_lag = created.max_lag.unwrap_or(max_lag);
-            self.created(&created);
+            max_lag = backup.created.max_lag.unwrap_or(max_lag);
+            self.created(&backup);
             let age = elapsed(self.tip.full_ts, from);
             let is_full_due = self.options.full_every.is_some_and(|every| age >= every);
             match stop_at.get() {
@@ -230,9 +261,9 @@ impl Follower<'_> {
         }
     }
 
-    fn created(&mut self, created: &Created) {
+    fn created(&mut self, backup: &Backup) {
         (self.failures, self.storage_failures) = (0, 0);
-        (self.report)(FollowEvent::Created(created));
+        (self.report)(Ok(backup));
     }
 }
 

@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
-use cribwork_client::ClientError;
 use cribwork_client::feed::FeedError;
+use cribwork_client::{ClientError, ServiceSafePoint};
 use cribwork_types::{Timestamp, mutant};
 
 use super::copy::copy;
 use super::holds::Holds;
 use super::job::{Job, Tip};
+use super::journal::{Interrupted, Journal};
 use super::namespaces::Leases;
-use super::options::{Created, FullReason};
+use super::options::{Backup, FullReason, NoIncrement};
 use super::publish::Unpublished;
 use super::run::Run;
 use crate::error::BackupError;
@@ -28,7 +29,7 @@ impl Job<'_> {
         tip: &mut Tip,
         at: Option<Timestamp>,
         reason: FullReason,
-    ) -> Result<Created, BackupError> {
+    ) -> Result<Backup, BackupError> {
         let hold = match at {
             None => self.cluster.hold_now().await?,
             Some(ts) => match self.cluster.hold(ts).await {
@@ -36,44 +37,65 @@ impl Job<'_> {
                 held => held?,
             },
         };
-        let ts = hold.ts();
+        if tip.has_other_key {
+            tracing::warn!("this is a full backup because the recipients have changed");
+        }
+        let (run, journal) = self.resumable(tip, hold.ts(), true);
+        self.run_full(tip, &run, journal, hold, reason).await
+    }
+
+    /// Completes a full backup that another process has begun.
+    pub(super) async fn resume_full(
+        &self,
+        tip: &mut Tip,
+        interrupted: Interrupted<'_>,
+    ) -> Result<Backup, BackupError> {
+        let (run, journal) = interrupted.into_parts();
+        let (hold, reason) = (self.cluster.hold(run.ts).await?, tip.base().err());
+        self.run_full(tip, &run, journal, hold, reason.unwrap_or(FullReason::Requested)).await
+    }
+
+    async fn run_full(
+        &self,
+        tip: &mut Tip,
+        run: &Run<'_>,
+        journal: Journal,
+        hold: ServiceSafePoint,
+        reason: FullReason,
+    ) -> Result<Backup, BackupError> {
+        // The hold lasts until the chain's cursor has taken over. The run's own cursor may be refused or deleted.
         let hold = Some(hold).filter(|_| !mutant!(BackupWithoutHold));
-        let run = Run::new(self.repository, ts);
-        // The hold lasts until the cursor has taken over, so that a killed scan leaves no cursor behind.
-        let holds = Holds::new(&*self.namespaces, &run);
-        let published = holds.during(self.write_full(tip, &holds, ts)).await;
+        let holds = Holds::new(&*self.namespaces, run);
+        let write = Box::pin(holds.during(self.write_full(tip, &holds)));
+        let published = self.journaled(run, journal, write).await;
         if let Some(hold) = hold {
             hold.release().await;
         }
-        match published {
-            Ok(created) => Ok(Created { full_reason: Some(reason), ..created }),
-            Err(failure) => Err(failure.discard(&run).await),
-        }
+        let mut backup = published.map_err(|failure| match failure.why {
+            NoIncrement::Failed(error) => error,
+            NoIncrement::Impossible(reason) => BackupError::NotCovered(reason.to_string()),
+        })?;
+        backup.created.full_reason = Some(reason);
+        Ok(backup)
     }
 
-    async fn write_full(
-        &self,
-        tip: &mut Tip,
-        holds: &Holds<'_>,
-        ts: Timestamp,
-    ) -> Result<Created, Unpublished> {
-        let run = holds.run;
+    async fn write_full(&self, tip: &mut Tip, holds: &Holds<'_>) -> Result<Backup, Unpublished> {
+        let (run, ts) = (holds.run, holds.run.ts);
         let mut manifest = self.manifest(tip, run, ts)?;
         if manifest.number == 1 {
             run.probe().await?;
         }
-        manifest.settings = self.settings().await?;
         self.refuse_unfinished_restore(ts).await?;
         self.repository.progress.begin(Stage::BackUp, None);
         // Namespaces come first, so that their revisions are close to the timestamp.
-        self.add_namespaces(tip, holds, &mut manifest, Leases::Always).await?;
+        let omitted = self.add_namespaces(tip, holds, &mut manifest, Leases::Always).await?;
         manifest.parts = copy(self, run, &Keyspace::ALL, ts).await?;
         self.refuse_destroyed(ts).await?;
-        self.publish(tip, manifest).await
+        self.publish(tip, run, manifest, omitted).await
     }
 
     /// Destroying keys bypasses snapshots, so the scan may have seen only some of them.
-    async fn refuse_destroyed(&self, ts: Timestamp) -> Result<(), BackupError> {
+    pub(super) async fn refuse_destroyed(&self, ts: Timestamp) -> Result<(), BackupError> {
         let (client, runtime) = (&self.cluster.client, &self.cluster.runtime);
         let deadline = runtime.now() + AVAILABLE_WAIT;
         loop {

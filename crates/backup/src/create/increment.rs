@@ -1,6 +1,5 @@
 //! Reads the change feed, and turns it into increments.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cribwork_client::feed::{Feed, FeedEvent, FeedOptions, Position};
@@ -10,15 +9,16 @@ use super::changes::ChangeWriter;
 use super::copy::copy;
 use super::holds::Holds;
 use super::job::{Job, Tip};
+use super::journal::Journal;
 use super::namespaces::{Leases, have_changed};
-use super::options::{Created, NoIncrement};
+use super::options::{Backup, NoIncrement};
 use super::publish::Unpublished;
 use super::run::Run;
 use crate::chain::Link;
 use crate::cluster::Backoff;
 use crate::error::BackupError;
 use crate::format::changes::Version;
-use crate::format::{DataFile, INCREMENT_FORMAT, Increment, Keyspace, Manifest, Part};
+use crate::format::{DataFile, INCREMENT_FORMAT, Increment, Keyspace, Manifest};
 use crate::progress::Stage;
 
 /// How often an increment is read again because another writer, such as `follow`, has extended the chain first.
@@ -27,23 +27,28 @@ const ATTEMPTS_MAX: u32 = 5;
 const STALL_WARNING: Duration = Duration::from_secs(60);
 /// How often the etcd namespaces are checked while only their changes would make an increment due.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The same for the settings and the security policy. Each check opens connections, which the cluster audits.
+const RECORDS_POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The changes after the end of the chain.
 pub(super) struct Capture<'j> {
     job: &'j Job<'j>,
     feed: Feed,
     writer: ChangeWriter,
-    /// When the namespaces may be checked again, by the runtime clock.
+    /// When the namespaces, and the records, may be checked again, by the runtime clock.
     poll_at: Duration,
+    poll_records_at: Duration,
 }
 
 impl<'j> Capture<'j> {
     pub(super) async fn open(job: &'j Job<'j>, base: &Link) -> Result<Self, NoIncrement> {
         let after = Some(Position::at(base.ts));
         let options = FeedOptions { spans: job.spans.clone(), after, unordered: true };
-        let feed = job.cluster.retry(|| job.cluster.client.feed(options.clone())).await?;
+        // With the chain's cluster, so that a restore of some keys into that cluster does not end the chain.
+        let (client, source) = (&job.cluster.client, cribwork_types::ClusterId(job.cluster_id));
+        let feed = job.cluster.retry(|| client.resume_feed(source, options.clone())).await?;
         let writer = ChangeWriter::new(base.ts, job.options.file_bytes);
-        Ok(Self { job, feed, writer, poll_at: Duration::ZERO })
+        Ok(Self { job, feed, writer, poll_at: Duration::ZERO, poll_records_at: Duration::ZERO })
     }
 
     /// Writes changes into `run`, up to the first checkpoint that `is_due` accepts. That also learns whether anything
@@ -67,7 +72,7 @@ impl<'j> Capture<'j> {
                 FeedEvent::Checkpoint(ts) => {
                     if self.writer.can_end_at(ts)
                         && (is_due(ts, self.writer.has_changes())
-                            || (is_due(ts, true) && self.poll_namespaces(base).await?))
+                            || (is_due(ts, true) && self.poll(base).await?))
                     {
                         break ts;
                     }
@@ -84,11 +89,17 @@ impl<'j> Capture<'j> {
         Ok(Manifest { format: INCREMENT_FORMAT, increment, ..self.job.manifest(tip, run, to)? })
     }
 
-    /// True if some namespace is found to have changed since `base`.
-    async fn poll_namespaces(&mut self, base: &Link) -> Result<bool, NoIncrement> {
+    /// True if some namespace, a setting or the security policy is found to have changed since `base`.
+    async fn poll(&mut self, base: &Link) -> Result<bool, NoIncrement> {
         let (job, now) = (self.job, self.job.cluster.runtime.now());
-        if !job.has_namespaces() || now < self.poll_at {
+        if !job.has_all_keys() || now < self.poll_at {
             return Ok(false);
+        }
+        if now >= self.poll_records_at {
+            self.poll_records_at = now + RECORDS_POLL_INTERVAL;
+            if job.have_records_changed(base).await? {
+                return Ok(true);
+            }
         }
         self.poll_at = now + POLL_INTERVAL;
         Ok(have_changed(&*job.namespaces, &base.namespaces).await?)
@@ -115,7 +126,7 @@ impl Job<'_> {
         &self,
         tip: &mut Tip,
         has_raw: bool,
-    ) -> Result<Created, NoIncrement> {
+    ) -> Result<Backup, NoIncrement> {
         let max_lag = self.check_cursor(tip).await?;
         let (now, from) =
             (self.cluster.timestamp().await?, tip.base().map_err(NoIncrement::Impossible)?.ts);
@@ -129,30 +140,44 @@ impl Job<'_> {
         created
     }
 
-    async fn write_increment(
+    pub(super) async fn write_increment(
         &self,
         tip: &mut Tip,
         has_raw: bool,
         now: Timestamp,
-    ) -> Result<Created, NoIncrement> {
+    ) -> Result<Backup, NoIncrement> {
         self.refuse_unfinished_restore(now).await?;
-        let (run, mut attempts) = (Run::new(self.repository, now), 1);
+        // Only the raw keys can be resumed: the feed delivers changes in no order.
+        let (run, journal) = match has_raw {
+            true => match self.interrupted(tip, false).await? {
+                Some(interrupted) => interrupted.into_parts(),
+                None => self.resumable(tip, now, false),
+            },
+            false => (Run::new(self.repository, now), Journal::None),
+        };
+        let write = Box::pin(self.fill_increment(tip, &run, has_raw, now));
+        self.journaled(&run, journal, write).await.map_err(|failure| failure.why)
+    }
+
+    async fn fill_increment(
+        &self,
+        tip: &mut Tip,
+        run: &Run<'_>,
+        has_raw: bool,
+        now: Timestamp,
+    ) -> Result<Backup, Unpublished> {
         self.repository.progress.begin(Stage::BackUp, None);
         // Raw keys come first, so that they are never newer than the increment's timestamp.
-        let raw = match has_raw {
-            true => Some(run.discard_on_error(self.copy_raw(&run, now).await).await?),
-            false => None,
-        };
+        let raw = if has_raw { copy(self, run, &Keyspace::RAW, now).await? } else { Vec::new() };
+        let mut attempts = 1;
         loop {
-            let mut manifest = run.discard_on_error(self.catch_up(tip, &run).await).await?;
-            if let (Some(raw), Some(increment)) = (&raw, &mut manifest.increment) {
-                increment.has_raw = true;
-                (manifest.parts, manifest.settings) = (raw.parts.clone(), raw.settings.clone());
-            }
-            match self.publish_increment(tip, &run, manifest, Leases::Always).await {
-                Ok(created) => return Ok(created),
-                Err(it) if it.error == BackupError::Concurrent && attempts < ATTEMPTS_MAX => {}
-                Err(failure) => return Err(failure.discard(&run).await.into()),
+            let mut manifest = self.catch_up(tip, run).await?;
+            manifest.parts = raw.clone();
+            manifest.increment.iter_mut().for_each(|increment| increment.has_raw = has_raw);
+            match self.publish_increment(tip, run, manifest, Leases::Always).await {
+                Err(it)
+                    if it.error() == Some(&BackupError::Concurrent) && attempts < ATTEMPTS_MAX => {}
+                published => return published,
             }
             attempts += 1;
         }
@@ -166,16 +191,16 @@ impl Job<'_> {
         run: &Run<'_>,
         mut manifest: Manifest,
         leases: Leases,
-    ) -> Result<Created, Unpublished> {
+    ) -> Result<Backup, Unpublished> {
         let holds = Holds::new(&*self.namespaces, run);
         let mut files: Vec<DataFile> = manifest.change_files().to_vec();
         let publish = async {
-            self.add_namespaces(tip, &holds, &mut manifest, leases).await?;
+            let omitted = self.add_namespaces(tip, &holds, &mut manifest, leases).await?;
             files.extend(manifest.namespace_files().cloned());
-            self.publish(tip, manifest).await
+            self.publish(tip, run, manifest, omitted).await
         };
-        let published: Result<Created, Unpublished> = holds.during(publish).await;
-        if matches!(&published, Err(it) if it.error == BackupError::Concurrent) {
+        let published: Result<Backup, Unpublished> = holds.during(publish).await;
+        if matches!(&published, Err(it) if it.error() == Some(&BackupError::Concurrent)) {
             for file in files {
                 if let Err(error) = self.repository.delete(&file.name).await {
                     tracing::info!(%error, "an unused file stays until its backup is pruned");
@@ -185,11 +210,6 @@ impl Job<'_> {
         published
     }
 
-    async fn copy_raw(&self, run: &Run<'_>, now: Timestamp) -> Result<RawCopy, BackupError> {
-        let parts = copy(self, run, &Keyspace::RAW, now).await?;
-        Ok(RawCopy { parts, settings: self.settings().await? })
-    }
-
     /// Writes the changes from the current end of the chain until now.
     async fn catch_up(&self, tip: &mut Tip, run: &Run<'_>) -> Result<Manifest, NoIncrement> {
         *tip = self.tip(tip).await?;
@@ -197,10 +217,4 @@ impl Job<'_> {
         let mut capture = Capture::open(self, tip.base().map_err(NoIncrement::Impossible)?).await?;
         capture.next(tip, run, |checkpoint, _| checkpoint >= now).await
     }
-}
-
-/// What an increment copies besides the changes.
-struct RawCopy {
-    parts: Vec<Part>,
-    settings: BTreeMap<String, String>,
 }

@@ -7,14 +7,14 @@ use cribwork_client::Client;
 use cribwork_types::{KeyRange, Timestamp};
 
 use super::holds::Holds;
-use super::namespaces::{Leases, NamespaceCopier};
+use super::namespaces::{Leases, NamespaceCopier, omissions};
 use super::options::{CreateOptions, FullReason};
 use super::run::Run;
 use crate::chain::{Link, Walk};
-use crate::cluster::namespaces::{Namespaces, namespaces};
+use crate::cluster::namespaces::{Namespaces, namespaces, visible};
 use crate::cluster::{Cluster, RESTORE_KEY, UnfinishedRestore};
-use crate::error::BackupError;
-use crate::format::{FULL_FORMAT, Manifest, names, spans};
+use crate::error::{BackupError, Refusal};
+use crate::format::{Details, FULL_FORMAT, Manifest, Omission, Stored, names, spans};
 use crate::rate_limit::RateLimit;
 use crate::repository::Repository;
 
@@ -23,7 +23,7 @@ pub(super) struct Job<'j> {
     pub(super) options: &'j CreateOptions,
     pub(super) cluster: Cluster,
     pub(super) namespaces: Arc<dyn Namespaces>,
-    cluster_id: u64,
+    pub(super) cluster_id: u64,
     /// Normalized.
     pub(super) spans: Vec<KeyRange>,
     pub(super) rate_limit: RateLimit,
@@ -40,6 +40,8 @@ pub(super) struct Tip {
     pub(super) full_ts: Timestamp,
     /// Why the newest backup cannot be restored.
     defect: Option<BackupError>,
+    /// True if the newest backup has other recipients. An increment on top of it would need both keys.
+    pub(super) has_other_key: bool,
 }
 
 impl Tip {
@@ -47,15 +49,16 @@ impl Tip {
     pub(super) fn base(&self) -> Result<&Link, FullReason> {
         match (&self.defect, &self.link) {
             (Some(defect), _) => Err(FullReason::Damaged(defect.to_string())),
+            (None, _) if self.has_other_key => Err(FullReason::Requested),
             (None, link) => link.as_ref().ok_or(FullReason::First),
         }
     }
 
     /// Moves on to a manifest that has been written.
-    pub(super) fn advance(&mut self, manifest: &Manifest, sha256: String) {
+    pub(super) fn advance(&mut self, manifest: &Manifest, details: &Details, sha256: String) {
         let full_ts = if manifest.increment.is_none() { manifest.ts() } else { self.full_ts };
-        let link = Some(Link::new(manifest, sha256));
-        *self = Self { number: manifest.number, link, full_ts, defect: None };
+        let link = Some(Link::new(manifest, details, sha256));
+        *self = Self { number: manifest.number, link, full_ts, defect: None, has_other_key: false };
     }
 }
 
@@ -76,27 +79,30 @@ impl<'j> Job<'j> {
         Ok(Self { repository, options, cluster, namespaces, cluster_id, spans, rate_limit })
     }
 
-    /// True if the chain includes the etcd namespaces, as one of all keys does.
-    pub(super) fn has_namespaces(&self) -> bool {
+    /// A chain of all keys also includes the etcd namespaces and the security policy.
+    pub(super) fn has_all_keys(&self) -> bool {
         self.spans == [KeyRange::all()]
     }
 
-    /// Writes the namespaces of the backup after `tip`, and adds them to its manifest.
+    /// Writes the namespaces of the backup after `tip`, and adds them to its manifest. Returns those left out.
     pub(super) async fn add_namespaces(
         &self,
         tip: &Tip,
         holds: &Holds<'_>,
         manifest: &mut Manifest,
         leases: Leases,
-    ) -> Result<(), BackupError> {
-        if self.has_namespaces() {
-            let link = tip.link.as_ref().filter(|_| manifest.increment.is_some());
-            let before = link.map(|link| link.namespaces.as_slice()).unwrap_or_default();
-            let (rate_limit, file_bytes) = (&self.rate_limit, self.options.file_bytes);
-            let copier = NamespaceCopier { holds, rate_limit, file_bytes };
-            manifest.set_namespaces(copier.back_up(before, leases).await?);
+    ) -> Result<Vec<Omission>, BackupError> {
+        if !self.has_all_keys() {
+            return Ok(Vec::new());
         }
-        Ok(())
+        let link = tip.link.as_ref().filter(|_| manifest.increment.is_some());
+        let before = link.map(|link| link.namespaces.as_slice()).unwrap_or_default();
+        let (listed, hidden) = visible(&*self.namespaces).await?;
+        let omitted = omissions(&self.cluster, &listed, hidden).await?;
+        let (rate_limit, file_bytes) = (&self.rate_limit, self.options.file_bytes);
+        let copier = NamespaceCopier { holds, rate_limit, file_bytes };
+        manifest.set_namespaces(copier.back_up(listed, before, leases).await?);
+        Ok(omitted)
     }
 
     /// Reads the end of the chain, and checks that its newest backup can be restored. The backups up to `known`, an
@@ -105,10 +111,11 @@ impl<'j> Job<'j> {
         let numbers = self.repository.numbers().await?;
         let mut tip = Tip { number: numbers.last().copied().unwrap_or(0), ..Tip::default() };
         for number in numbers.into_iter().rev() {
-            match self.repository.manifest_and_hash(number).await {
-                Ok((manifest, sha256)) => {
-                    self.check_source(&manifest)?;
-                    tip.link = Some(Link::new(&manifest, sha256));
+            match self.repository.stored(number).await {
+                Ok(Stored { manifest, details, sha256 }) => {
+                    tip.has_other_key = self.has_other_key(&manifest, &details)?;
+                    self.check_source(&manifest, &details, tip.has_other_key)?;
+                    tip.link = Some(Link::new(&manifest, &details, sha256));
                     break;
                 }
                 // A damaged backup is a reason to take a full one.
@@ -132,11 +139,34 @@ impl<'j> Job<'j> {
         }
     }
 
+    /// True if `last` is encrypted differently from what this job writes. A forgotten option must not end encryption.
+    fn has_other_key(&self, last: &Manifest, details: &Details) -> Result<bool, BackupError> {
+        let keys = &self.repository.keys;
+        match &details.encryption {
+            Some(_) if !keys.encrypts() => Err(Refusal::PLAINTEXT.error(
+                "the location holds encrypted backups, and no recipient is given".to_owned(),
+            )),
+            Some(it) => Ok(it.recipients_tag != keys.tag(&last.run, &[])),
+            None => Ok(keys.encrypts()),
+        }
+    }
+
     /// Checks that a backup of the chain belongs to this cluster and these spans.
-    fn check_source(&self, last: &Manifest) -> Result<(), BackupError> {
+    fn check_source(
+        &self,
+        last: &Manifest,
+        details: &Details,
+        has_other_key: bool,
+    ) -> Result<(), BackupError> {
+        let hides_other_spans = details.encryption.as_ref().is_some_and(|it| {
+            let tag = self.repository.keys.tag(&last.run, &self.spans);
+            it.all_keys != self.has_all_keys() || (!has_other_key && it.spans_tag != tag)
+        });
         let why = if last.cluster_id != self.cluster_id {
             format!("of cluster {}, and this is cluster {}", last.cluster_id, self.cluster_id)
-        } else if last.spans != self.spans {
+        } else if hides_other_spans {
+            format!("of other keys than {}", spans::describe(&self.spans))
+        } else if !last.is_locked() && last.spans != self.spans {
             format!("of {}, not of {}", spans::describe(&last.spans), spans::describe(&self.spans))
         } else {
             return Ok(());
@@ -168,19 +198,6 @@ impl<'j> Job<'j> {
             increment: None,
             namespaces: Vec::new(),
         })
-    }
-
-    /// The cluster's settings; none if the user may not read them. A restore only compares them with its target's.
-    pub(super) async fn settings(&self) -> Result<BTreeMap<String, String>, BackupError> {
-        let admin = self.cluster.client.admin();
-        let settings = match self.cluster.retry(|| admin.config("", None)).await {
-            Err(error) if error.is_denied() => {
-                tracing::info!(%error, "the backup does not record the cluster's settings");
-                Vec::new()
-            }
-            settings => settings?,
-        };
-        Ok(settings.into_iter().map(|setting| (setting.key, setting.value)).collect())
     }
 
     /// A backup of a partial restore would look complete.

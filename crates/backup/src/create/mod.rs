@@ -1,8 +1,10 @@
 //! Appends backups to a chain.
 //!
 //! - `options`: options and results.
-//! - `run`: the directory of one backup's data files.
+//! - `run`: the directory of one backup's data files, and of its journal.
 //! - `job`: what the backups of one command share, and the end of the chain.
+//! - `journal`: makes a run resumable, and finds an interrupted one.
+//! - `records`: the cluster's settings and security policy.
 //! - `copy`: scans keyspaces into data files.
 //! - `changes`: collects versions into change files.
 //! - `holds`, `namespaces`: keep revisions of etcd namespaces readable, and copy them.
@@ -17,9 +19,11 @@ mod full;
 pub(crate) mod holds;
 mod increment;
 mod job;
+mod journal;
 pub(crate) mod namespaces;
 mod options;
 mod publish;
+mod records;
 pub(crate) mod run;
 
 use cribwork_client::Client;
@@ -27,14 +31,16 @@ use cribwork_client::Client;
 pub use self::follow::{FollowEvent, FollowOptions};
 use self::job::{Job, Tip};
 use self::options::NoIncrement;
-pub use self::options::{CreateOptions, Created, FullReason};
+pub use self::options::{Backup, CreateOptions, Created, FullReason};
 use crate::error::BackupError;
 use crate::repository::Repository;
 
 impl Repository {
     /// Appends an increment with a copy of the raw keys. If that is impossible, or the options say so, it appends a
     /// full backup: a snapshot of the transactional keys, and the current raw keys. A backup of all keys includes the
-    /// etcd namespaces that the user may read.
+    /// etcd namespaces, settings and security records that the user may read.
+    ///
+    /// If a full backup was interrupted, it completes that, appends the changes since then, and returns this increment.
     ///
     /// # Errors
     /// [`BackupError`]. Every backup in the chain is then whole. If writing the manifest failed, the new one may be
@@ -44,17 +50,42 @@ impl Repository {
         client: &Client,
         options: &CreateOptions,
     ) -> Result<Created, BackupError> {
+        Ok(self.create_in_detail(client, options).await?.1.created)
+    }
+
+    /// Like [`Self::create`]. Returns the full backup that it has resumed, if any, and the newest backup.
+    #[doc(hidden)]
+    pub async fn create_in_detail(
+        &self,
+        client: &Client,
+        options: &CreateOptions,
+    ) -> Result<(Option<Backup>, Backup), BackupError> {
         let job = Job::new(self, client, options).await?;
         let mut tip = job.tip(&Tip::default()).await?;
-        if options.no_cursor {
-            return job.full(&mut tip, None, FullReason::Requested).await;
-        }
-        let (at, reason) = match job.increment(&mut tip, !options.full).await {
-            Ok(created) if options.full => (Some(created.manifest.ts()), FullReason::Requested),
-            Ok(created) => return Ok(created),
+        let mut resumed = None;
+        let increment = match job.interrupted(&tip, true).await? {
+            Some(interrupted) => {
+                let hold = job.cluster.hold(interrupted.run.ts).await?;
+                let caught_up = async {
+                    resumed = Some(job.resume_full(&mut tip, interrupted).await?);
+                    // The caller expects the state as of this call, and the snapshot is older.
+                    job.write_increment(&mut tip, false, job.cluster.timestamp().await?).await
+                };
+                let increment = caught_up.await;
+                hold.release().await;
+                increment
+            }
+            None if options.no_cursor => Err(NoIncrement::Impossible(FullReason::Requested)),
+            None => job.increment(&mut tip, !options.full).await,
+        };
+        let (at, reason) = match increment {
+            Ok(backup) if options.full && resumed.is_none() => {
+                (Some(backup.created.manifest.ts()), FullReason::Requested)
+            }
+            Ok(backup) => return Ok((resumed, backup)),
             Err(NoIncrement::Impossible(reason)) => (None, reason),
             Err(NoIncrement::Failed(error)) => return Err(error),
         };
-        job.full(&mut tip, at, reason).await
+        Ok((resumed, job.full(&mut tip, at, reason).await?))
     }
 }

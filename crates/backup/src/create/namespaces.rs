@@ -1,17 +1,21 @@
 //! Copies etcd namespaces, or their changes since the backup before, into data files.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_client::ClientError;
 use cribwork_client::proto::namespaces::{ExportRequest, HistoryRequest, LeasesRequest, Summary};
+use cribwork_types::KeyRange;
 
 use super::holds::Holds;
-use crate::cluster::namespaces::{Namespaces, is_purged, readable};
+use crate::cluster::Cluster;
+use crate::cluster::namespaces::{Namespaces, is_purged, is_unused, readable};
 use crate::error::BackupError;
+use crate::format::journal::{Entry, Pairs};
 use crate::format::pairs::{self, Event, Revisions};
 use crate::format::rows::FileWriter;
-use crate::format::{DataFile, LeaseTable, NamespaceBackup, Row};
+use crate::format::{DataFile, LeaseTable, NamespaceBackup, Omission, OmissionKind, Row};
 use crate::rate_limit::RateLimit;
 
 /// `follow` reads a table of more leases than this at most once per [`LARGE_TABLE_INTERVAL`]. Only leases without keys
@@ -39,11 +43,6 @@ fn base_of<'b>(before: &'b [NamespaceBackup], now: &Summary) -> Option<&'b Names
     before.iter().find(|it| it.name == now.name && it.imported == now.imported)
 }
 
-/// A namespace that never had a key and has no lease is not worth a place in a chain.
-fn is_unused(now: &Summary) -> bool {
-    now.revision <= 1 && now.leases == 0
-}
-
 /// True if an increment of `follow` would hold more than the backup `before`.
 pub(crate) async fn have_changed(
     service: &dyn Namespaces,
@@ -57,6 +56,32 @@ pub(crate) async fn have_changed(
     }))
 }
 
+/// The namespaces that a backup leaves out, given those that its user sees and the number of `hidden` ones.
+pub(crate) async fn omissions(
+    cluster: &Cluster,
+    listed: &[Summary],
+    hidden: Option<u64>,
+) -> Result<Vec<Omission>, ClientError> {
+    let omission = |name, why| Omission::new(OmissionKind::Namespace, name, why);
+    let mut omitted = Vec::new();
+    for now in listed.iter().filter(|now| !now.importing.is_empty()) {
+        omitted.push(omission(Some(&now.name), "it is being imported or deleted".to_owned()));
+    }
+    if hidden != Some(0) {
+        let user = cluster.user().await?;
+        let which = match hidden {
+            Some(count) => format!("read on {count} of them"),
+            // An older node does not say whether there are any.
+            None => "read on all of them".to_owned(),
+        };
+        if hidden.is_some() || !user.reads_all_namespaces() {
+            let why = format!("{}; grant it with --space etcd --prefix \"\"", user.lacks(&which));
+            omitted.push(omission(None, why));
+        }
+    }
+    Ok(omitted)
+}
+
 /// Writes the namespaces of one backup.
 pub(crate) struct NamespaceCopier<'c> {
     pub(crate) holds: &'c Holds<'c>,
@@ -65,35 +90,29 @@ pub(crate) struct NamespaceCopier<'c> {
 }
 
 impl NamespaceCopier<'_> {
-    /// Backs up all namespaces that the user may read. It writes only the changes of those that continue `before`.
+    /// Backs up the `listed` namespaces. It writes only the changes of those that continue `before`.
     pub(crate) async fn back_up(
         &self,
+        listed: Vec<Summary>,
         before: &[NamespaceBackup],
         leases: Leases,
     ) -> Result<Vec<NamespaceBackup>, BackupError> {
-        let listed = readable(self.holds.service).await?;
-        for NamespaceBackup { name, revision, .. } in before {
-            // A namespace that had only leases is no longer listed once they have ended.
-            if *revision > 1 && !listed.iter().any(|it| it.name == *name) {
-                tracing::warn!("etcd namespace {name} is left out: this user cannot read it");
-            }
-        }
         // All revisions are chosen before any is read, so that they are close to the backup's timestamp.
         let mut chosen = Vec::new();
         for now in listed {
             let base = base_of(before, &now);
-            if !now.importing.is_empty() {
-                tracing::warn!("etcd namespace {} is left out: it is being imported", now.name);
-            } else if base.is_some() || !is_unused(&now) {
+            if now.importing.is_empty() && (base.is_some() || !is_unused(&now)) {
                 chosen.push(self.choose(now, base).await?);
             }
         }
         let time_ms = if chosen.is_empty() { 0 } else { self.holds.service.now_ms().await? };
         let mut backups = Vec::new();
         for (now, base) in chosen {
+            let begun = self.inherited(&now).find(|it| it.revision == now.revision);
+            let time_ms = begun.filter(|_| base.is_none()).map_or(time_ms, |it| it.time_ms);
             let files = match base {
                 Some(base) => self.changes(&now, base.revision).await?,
-                None => self.pairs(&now).await?,
+                None => self.pairs(&now, time_ms).await?,
             };
             let table = match base {
                 Some(base)
@@ -137,23 +156,72 @@ impl NamespaceCopier<'_> {
                 held => return Ok((held?, base)),
             }
         }
+        let begun = self.inherited(&now).map(|it| it.revision).max();
+        if let Some(revision) = begun {
+            match self.holds.take(&now.name, Some(revision)).await {
+                Err(error) if is_purged(&error) => {}
+                held => return Ok((Summary { revision, ..held? }, None)),
+            }
+        }
         Ok((self.holds.take(&now.name, None).await?, None))
     }
 
-    async fn pairs(&self, now: &Summary) -> Result<Vec<DataFile>, BackupError> {
+    /// The files that earlier processes of a resumed full backup have written for this namespace.
+    fn inherited(&self, now: &Summary) -> impl Iterator<Item = &Pairs> + use<'_> {
+        let (name, imported) = (now.name.clone(), now.imported.clone());
+        let entries = self.holds.run.inherited.as_deref().unwrap_or_default();
+        entries.iter().filter_map(move |entry| match entry {
+            Entry::Pairs(it) if it.name == name && it.imported == imported => Some(it),
+            _ => None,
+        })
+    }
+
+    async fn pairs(&self, now: &Summary, time_ms: u64) -> Result<Vec<DataFile>, BackupError> {
         let (mut files, mut start) = (Files::default(), Bytes::new());
+        let inherited = self.inherited(now).filter(|it| it.revision == now.revision);
+        let inherited: BTreeMap<_, _> = inherited.map(|it| (&it.span.start, it)).collect();
+        while let Some(Pairs { span, file, .. }) = inherited.get(&start) {
+            self.holds.run.repository.progress.advance(file.bytes);
+            files.stored.push(file.clone());
+            if span.end.is_empty() {
+                return Ok(files.stored);
+            }
+            start = span.end.clone();
+        }
+        // The first key of the open file.
+        let mut first = start.clone();
         loop {
             let request =
                 ExportRequest { namespace: now.name.clone(), revision: now.revision, start };
             let page = self.holds.service.export(request).await?;
             for pair in &page.pairs {
+                if self.is_full(&files) {
+                    let end = Bytes::copy_from_slice(&pair.key);
+                    let span = KeyRange::new(std::mem::replace(&mut first, end.clone()), end);
+                    self.store_pairs(&mut files, now, time_ms, span).await?;
+                }
                 self.add(&mut files, pairs::pair_row(pair)).await?;
             }
             if page.next.is_empty() {
-                return self.finish(files).await;
+                self.store_pairs(&mut files, now, time_ms, KeyRange::new(first, "")).await?;
+                return Ok(files.stored);
             }
             start = page.next;
         }
+    }
+
+    /// Stores the open file, which has all pairs of `span`, and records it in the journal.
+    async fn store_pairs(
+        &self,
+        files: &mut Files,
+        now: &Summary,
+        time_ms: u64,
+        span: KeyRange,
+    ) -> Result<(), BackupError> {
+        let Some(file) = self.store(files).await? else { return Ok(()) };
+        let (name, imported, revision) = (now.name.clone(), now.imported.clone(), now.revision);
+        let pairs = Pairs { name, imported, revision, time_ms, span, file };
+        self.holds.run.record(Entry::Pairs(pairs)).await
     }
 
     async fn changes(&self, now: &Summary, after: i64) -> Result<Vec<DataFile>, BackupError> {
@@ -203,8 +271,12 @@ impl NamespaceCopier<'_> {
         }
     }
 
+    fn is_full(&self, files: &Files) -> bool {
+        files.writer.as_ref().is_some_and(|writer| writer.is_full(self.file_bytes))
+    }
+
     async fn add(&self, files: &mut Files, row: Row) -> Result<(), BackupError> {
-        if files.writer.as_ref().is_some_and(|writer| writer.is_full(self.file_bytes)) {
+        if self.is_full(files) {
             self.store(files).await?;
         }
         files.writer.get_or_insert_with(FileWriter::new).add(&row);
@@ -214,12 +286,12 @@ impl NamespaceCopier<'_> {
         Ok(())
     }
 
-    async fn store(&self, files: &mut Files) -> Result<(), BackupError> {
-        let Some(writer) = files.writer.take() else { return Ok(()) };
-        let (file, content) = writer.finish(self.holds.run.next_file());
-        self.holds.run.repository.write(&file.name, content).await?;
-        files.stored.push(file);
-        Ok(())
+    /// Stores the open file, if there is one.
+    async fn store(&self, files: &mut Files) -> Result<Option<DataFile>, BackupError> {
+        let (run, Some(writer)) = (self.holds.run, files.writer.take()) else { return Ok(None) };
+        let file = run.repository.store(writer.finish(run.next_file())).await?;
+        files.stored.push(file.clone());
+        Ok(Some(file))
     }
 
     async fn finish(&self, mut files: Files) -> Result<Vec<DataFile>, BackupError> {

@@ -10,8 +10,8 @@ use cribwork_types::KeyRange;
 
 use crate::chain::Interval;
 use crate::error::BackupError;
-use crate::format::Manifest;
 use crate::format::rows::FILE_BYTES;
+use crate::format::{Details, Manifest};
 
 /// Options of [`crate::Repository::create`].
 #[derive(Clone, Debug)]
@@ -57,12 +57,24 @@ pub struct Created {
     pub max_lag: Option<Duration>,
 }
 
+/// A new backup, with what the released [`Created`] has no fields for.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Backup {
+    /// The backup.
+    pub created: Created,
+    /// What it leaves out, and whether it is encrypted.
+    pub details: Details,
+    /// The bytes of keys and values that an interrupted process had already stored.
+    pub resumed_bytes: u64,
+}
+
 /// Why a backup is a full one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FullReason {
     /// The location held no backup.
     First,
-    /// The options ask for it.
+    /// The options ask for it, or name other recipients than the newest backup has.
     Requested,
     /// The newest backup left no cursor.
     NoCursor,

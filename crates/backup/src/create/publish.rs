@@ -11,33 +11,46 @@ use cribwork_types::{Timestamp, mutant};
 
 use super::holds::move_chain_holds;
 use super::job::{Job, Tip};
-use super::options::{Created, FullReason, NoIncrement};
+use super::options::{Backup, Created, FullReason, NoIncrement};
 use super::run::Run;
 use crate::chain::Interval;
 use crate::cluster::namespaces::release;
 use crate::error::BackupError;
-use crate::format::{Manifest, names};
+use crate::format::{Details, Manifest, Omission, names};
 
 /// Why a backup was not published.
 pub(super) struct Unpublished {
-    pub(super) error: BackupError,
+    pub(super) why: NoIncrement,
     /// True if its manifest may exist nevertheless.
     may_exist: bool,
 }
 
+impl From<NoIncrement> for Unpublished {
+    fn from(why: NoIncrement) -> Self {
+        Self { why, may_exist: false }
+    }
+}
+
 impl From<BackupError> for Unpublished {
     fn from(error: BackupError) -> Self {
-        Self { error, may_exist: false }
+        NoIncrement::Failed(error).into()
     }
 }
 
 impl Unpublished {
+    /// `None` if only a full backup can extend the chain.
+    pub(super) fn error(&self) -> Option<&BackupError> {
+        match &self.why {
+            NoIncrement::Failed(error) => Some(error),
+            NoIncrement::Impossible(_) => None,
+        }
+    }
+
     /// Deletes the backup's files, unless a manifest may name them.
-    pub(super) async fn discard(self, run: &Run<'_>) -> BackupError {
+    pub(super) async fn discard(&self, run: &Run<'_>) {
         if !self.may_exist {
             run.discard().await;
         }
-        self.error
     }
 }
 
@@ -55,12 +68,18 @@ impl Job<'_> {
         }))
     }
 
-    /// Appends `manifest`, whose data files are written, to the chain.
+    /// Appends `manifest`, whose data files are written, to the chain. It lacks the `omitted` namespaces.
     pub(super) async fn publish(
         &self,
         tip: &mut Tip,
+        run: &Run<'_>,
         mut manifest: Manifest,
-    ) -> Result<Created, Unpublished> {
+        omitted: Vec<Omission>,
+    ) -> Result<Backup, Unpublished> {
+        // The records come last, so that they include a revocation during the scan.
+        let base = tip.link.as_ref().filter(|_| manifest.increment.is_some());
+        let details =
+            self.add_records(&mut manifest, base, omitted).await.map_err(BackupError::from)?;
         // A manifest that a restore would reject must not look like a backup.
         let name = names::manifest(manifest.number);
         manifest.validate(manifest.number).map_err(|why| BackupError::damaged(&name, why))?;
@@ -71,7 +90,7 @@ impl Job<'_> {
             move_cursor(cursor, manifest.ts()).await;
         }
         let previous = tip.link.as_ref().and_then(|link| link.cursor.clone());
-        let sha256 = match self.commit_next(tip, &manifest).await {
+        let sha256 = match self.commit_next(tip, &manifest, &details).await {
             Ok(sha256) => sha256,
             Err(failure) => {
                 if !failure.may_exist && manifest.cursor != previous {
@@ -83,7 +102,7 @@ impl Job<'_> {
         let before = tip.link.as_ref().filter(|_| manifest.increment.is_none());
         let gap = before.and_then(|link| Interval::between(link.ts, manifest.ts()));
         let previous_ts = tip.link.as_ref().map(|link| link.ts);
-        tip.advance(&manifest, sha256);
+        tip.advance(&manifest, &details, sha256);
         match &mut cursor {
             Some(cursor) => {
                 move_cursor(cursor, manifest.ts()).await;
@@ -93,10 +112,17 @@ impl Job<'_> {
             None => self.delete_own_cursor(previous.as_deref(), previous_ts).await,
         }
         let max_lag = cursor.map(|cursor| cursor.info().max_lag);
-        Ok(Created { manifest, full_reason: None, gap, max_lag })
+        let resumed_bytes = run.resumed_bytes(&manifest);
+        let created = Created { manifest, full_reason: None, gap, max_lag };
+        Ok(Backup { created, details, resumed_bytes })
     }
 
-    async fn commit_next(&self, tip: &Tip, manifest: &Manifest) -> Result<String, Unpublished> {
+    async fn commit_next(
+        &self,
+        tip: &Tip,
+        manifest: &Manifest,
+        details: &Details,
+    ) -> Result<String, Unpublished> {
         // A slow run could otherwise take a number that other runs have used and pruned. Pruning deletes the oldest
         // first, so an increment need not list the chain.
         let is_overtaken = match manifest.increment {
@@ -109,9 +135,9 @@ impl Job<'_> {
         if is_overtaken {
             return Err(BackupError::Concurrent.into());
         }
-        self.repository.commit(manifest).await.map_err(|error| Unpublished {
+        self.repository.commit_with(manifest, details).await.map_err(|error| Unpublished {
             may_exist: matches!(error, BackupError::Storage { .. }),
-            error,
+            why: NoIncrement::Failed(error),
         })
     }
 
@@ -203,7 +229,7 @@ impl Job<'_> {
     }
 
     async fn release_holds(&self, cursor: &str) {
-        if self.has_namespaces() {
+        if self.has_all_keys() {
             release(&*self.namespaces, cursor).await;
         }
     }

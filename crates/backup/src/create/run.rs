@@ -1,31 +1,93 @@
-//! The directory into which one backup writes its data files.
+//! The directory into which one backup writes its data files, and the journal from which it can be resumed.
+//!
+//! A process that resumes a run cannot know that the first one has ended. So each process has its own file names, and
+//! the first to create the run's claim decides whether the files are kept or deleted.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use cribwork_types::Timestamp;
+use cribwork_types::{Timestamp, mutant};
 
 use crate::error::BackupError;
-use crate::format::names;
-use crate::repository::Repository;
+use crate::format::journal::{self, Entry, RECORD_BYTES_MAX};
+use crate::format::{Keys, Manifest, names};
+use crate::repository::{Repository, concurrently};
 use crate::storage::StorageError;
+
+/// The contents of the claim. That of a deletion is empty, so that it fits on a full disk.
+const RESUMED: &[u8] = b"resumed";
+const DELETED: &[u8] = b"";
+/// The numbers of a resuming process's files start at a random multiple of this.
+const FILES_PER_PROCESS: u64 = 1_000_000_000;
 
 pub(crate) struct Run<'r> {
     pub(super) repository: &'r Repository,
     pub(crate) name: String,
-    /// The number of files begun so far.
+    /// When it began, which for a full backup is its snapshot.
+    pub(super) ts: Timestamp,
+    /// The number of the next file.
     files: AtomicU64,
+    /// The keys of the journal, once the run has one.
+    journal: OnceLock<Keys>,
+    /// The files that earlier processes have written, if this one has resumed the run.
+    pub(super) inherited: Option<Vec<Entry>>,
 }
 
 impl<'r> Run<'r> {
     pub(crate) fn new(repository: &'r Repository, ts: Timestamp) -> Self {
         let name = names::run(ts.get(), repository.runtime.random_u64() as u32);
-        Self { repository, name, files: AtomicU64::new(0) }
+        let (files, journal) = (AtomicU64::new(0), OnceLock::new());
+        Self { repository, name, ts, files, journal, inherited: None }
+    }
+
+    /// Takes over the run `name`, whose journal has `keys`. `None` if its first process is deleting it.
+    pub(super) async fn resume(
+        repository: &'r Repository,
+        name: &str,
+        ts: Timestamp,
+        keys: Keys,
+    ) -> Result<Option<Self>, BackupError> {
+        if !claim(repository, name, RESUMED).await? {
+            return Ok(None);
+        }
+        let listed = repository.list(&names::run_directory(name)).await?;
+        let sizes: BTreeMap<_, _> = listed.into_iter().map(|it| (it.name, it.size)).collect();
+        let entries: Vec<String> = sizes.keys().filter(|it| names::is_entry(it)).cloned().collect();
+        let read = concurrently(&entries, |entry| read_entry(repository, entry, &keys)).await?;
+        let mut inherited: Vec<Entry> = read.into_iter().flatten().collect();
+        inherited.retain(|it| it.file().is_some_and(|it| sizes.get(&it.name) == Some(&it.size)));
+        let first = (1 + repository.runtime.random_u64() % FILES_PER_PROCESS) * FILES_PER_PROCESS;
+        let (name, files, journal) = (name.to_owned(), first.into(), keys.into());
+        Ok(Some(Self { repository, name, ts, files, journal, inherited: Some(inherited) }))
     }
 
     /// A name for another data file.
     pub(super) fn next_file(&self) -> String {
         names::data_file(&self.name, self.files.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// From now on, another process may resume the run.
+    pub(super) fn start_journal(&self, keys: Keys) {
+        self.journal.get_or_init(|| keys);
+    }
+
+    pub(super) fn has_journal(&self) -> bool {
+        self.journal.get().is_some()
+    }
+
+    /// Records a data file that has been written.
+    pub(super) async fn record(&self, entry: Entry) -> Result<(), BackupError> {
+        let (Some(keys), Some(file)) = (self.journal.get(), entry.file()) else { return Ok(()) };
+        self.repository.write(&names::entry(&file.name), journal::encode(&entry, keys).into()).await
+    }
+
+    /// The bytes of keys and values that `manifest` has from earlier processes.
+    pub(super) fn resumed_bytes(&self, manifest: &Manifest) -> u64 {
+        let files = self.inherited.iter().flatten().filter_map(Entry::file);
+        let names: BTreeSet<&str> = files.map(|file| &*file.name).collect();
+        manifest.files().filter(|it| names.contains(&*it.name)).map(|it| it.bytes).sum()
     }
 
     /// Fails if the storage overwrites files, as some S3-compatible stores do.
@@ -52,16 +114,59 @@ impl<'r> Run<'r> {
         outcome
     }
 
-    /// Deletes the files of a failed run, so that a full disk does not stay full.
+    /// Deletes the files of a failed run, so that a full disk does not stay full. Those of a resumed run stay, because
+    /// the manifest of another process may name them.
     pub(super) async fn discard(&self) {
         let deleted = async {
-            for file in self.repository.list(&names::run_directory(&self.name)).await? {
-                self.repository.delete(&file.name).await?;
+            let is_shared = self.has_journal() && !mutant!("resumed-run-deleted");
+            if is_shared && !claim(self.repository, &self.name, DELETED).await? {
+                return Ok(());
             }
-            Ok::<(), BackupError>(())
+            // The claim goes last. A process that creates it again then finds nothing to resume.
+            let claim = names::claim(&self.name);
+            self.delete_files(|name| name != claim).await?;
+            self.repository.delete(&claim).await
         };
         if let Err(error) = deleted.await {
             tracing::info!(%error, "the files of the failed backup stay until they are pruned");
         }
+    }
+
+    /// Deletes the journal of a published run. The claim stays, for a first process that is still running.
+    pub(super) async fn discard_journal(&self) {
+        let start = names::start(&self.name);
+        if let Err(error) = self.delete_files(|name| name == start || names::is_entry(name)).await {
+            tracing::debug!(%error, "the journal stays until its backup is pruned");
+        }
+    }
+
+    async fn delete_files(&self, is_due: impl Fn(&str) -> bool) -> Result<(), BackupError> {
+        let mut files = self.repository.list(&names::run_directory(&self.name)).await?;
+        files.retain(|file| is_due(&file.name));
+        concurrently(&files, |file| self.repository.delete(&file.name)).await.map(drop)
+    }
+}
+
+/// Creates the claim of `run`. Returns false if it exists with the other content.
+async fn claim(
+    repository: &Repository,
+    run: &str,
+    content: &'static [u8],
+) -> Result<bool, BackupError> {
+    match repository.write(&names::claim(run), Bytes::from_static(content)).await {
+        Err(BackupError::Storage { error: StorageError::Exists, .. }) => Ok(false),
+        written => written.map(|()| true),
+    }
+}
+
+/// `None` if the entry is unusable, so that its keys are copied again.
+async fn read_entry(
+    repository: &Repository,
+    name: &str,
+    keys: &Keys,
+) -> Result<Option<Entry>, BackupError> {
+    match repository.read(name, RECORD_BYTES_MAX).await {
+        Err(error) if error.is_defect() => Ok(None),
+        content => Ok(journal::decode(&content?, keys)),
     }
 }

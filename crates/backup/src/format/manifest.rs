@@ -3,15 +3,20 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use cribwork_types::{KeyRange, Timestamp};
+use cribwork_types::{KeyRange, Timestamp, mutant};
 use serde::{Deserialize, Serialize};
 
 use super::changes::Bounds;
 use super::rows::{FILE_BYTES_MAX, FILE_ROWS_MAX};
-use super::{Digest, FORMAT, FULL_FORMAT, INCREMENT_FORMAT, NamespaceBackup, names, sha256, spans};
+use super::{
+    Digest, FORMAT, FULL_FORMAT, INCREMENT_FORMAT, NAMESPACE_FORMAT, NamespaceBackup, names,
+    sha256, spans,
+};
 
 /// The limit of a manifest. It bounds the memory of a command, and allows about 2 TiB of data with keys of 50 bytes.
 pub(crate) const MANIFEST_BYTES_MAX: u64 = 64 << 20;
+/// The limit of its file. That of an encrypted backup has a part of the manifest, and all of it in Base64.
+pub(crate) const MANIFEST_FILE_BYTES_MAX: u64 = 160 << 20;
 
 const ENCODABLE: &str = "a manifest has only string keys";
 const HASH_PREFIX: &str = "{\"sha256\":\"";
@@ -73,10 +78,11 @@ pub struct Manifest {
     pub timestamp: u64,
     /// The name of the directory with the data files.
     pub run: String,
-    /// The keys that were backed up, as disjoint spans in key order.
+    /// The keys that were backed up, as disjoint spans in key order. Empty if the backup is encrypted, and was read
+    /// without its key.
     #[serde(with = "spans::many")]
     pub spans: Vec<KeyRange>,
-    /// The source's cluster settings, if the backup has raw keys. A restore does not apply them.
+    /// The source's cluster settings, as far as the backup's user could read them.
     pub settings: BTreeMap<String, String>,
     /// The parts of each copied keyspace tile `spans`, so a lost part cannot pass for an absence of data.
     pub parts: Vec<Part>,
@@ -159,6 +165,27 @@ impl Manifest {
         Timestamp(self.timestamp)
     }
 
+    /// True if the backup is encrypted, and was read without its key.
+    pub(crate) fn is_locked(&self) -> bool {
+        self.spans.is_empty()
+    }
+
+    /// What anybody may know of an encrypted backup: no key, no hash of plaintext, and no setting.
+    pub(super) fn redacted(&self) -> Self {
+        let mut it = Self { spans: Vec::new(), settings: BTreeMap::new(), ..self.clone() };
+        it.parts.retain(|part| part.file.is_some());
+        if !mutant!("manifest-in-plaintext") {
+            it.parts.iter_mut().for_each(|part| part.span = KeyRange::all());
+        }
+        let of_parts = it.parts.iter_mut().filter_map(|part| part.file.as_mut());
+        let of_changes = it.increment.iter_mut().flat_map(|increment| &mut increment.files);
+        let of_namespaces = it.namespaces.iter_mut().flat_map(|namespace| {
+            namespace.files.iter_mut().chain(namespace.leases.files.iter_mut().flatten())
+        });
+        of_parts.chain(of_changes).chain(of_namespaces).for_each(|file| file.digest.hash = 0);
+        it
+    }
+
     /// The number of the full backup that a restore of this backup starts with.
     pub fn full_number(&self) -> u64 {
         self.increment.as_ref().map_or(self.number, |increment| increment.full)
@@ -191,7 +218,7 @@ impl Manifest {
     /// The lowest format that has all its fields. Older builds refuse it, instead of ignoring some of them.
     fn lowest_format(&self) -> u32 {
         match (self.namespaces.is_empty(), &self.increment) {
-            (false, _) => FORMAT,
+            (false, _) => NAMESPACE_FORMAT,
             (true, Some(_)) => INCREMENT_FORMAT,
             (true, None) => FULL_FORMAT,
         }
@@ -225,13 +252,9 @@ impl Manifest {
         parts.filter_map(|part| Some(part.file.as_ref()?.rows)).sum()
     }
 
+    #[cfg(test)]
     pub(crate) fn encode(&self) -> Vec<u8> {
-        // The last byte of the header replaces the opening brace.
-        let mut content = vec![0; HEADER_BYTES - 1];
-        serde_json::to_writer(&mut content, self).expect(ENCODABLE);
-        content.push(b'\n');
-        seal(&mut content);
-        content
+        sealed(self)
     }
 
     /// Decodes and validates the manifest that is stored under `number`.
@@ -246,8 +269,7 @@ impl Manifest {
         if format > u64::from(FORMAT) {
             return Err(ManifestError::NewerFormat(format));
         }
-        let parts = content.split_at_checked(HEADER_BYTES);
-        if parts.is_none_or(|(found, body)| found != header(body).as_bytes()) {
+        if !is_sealed(content) {
             return Err(ManifestError::Damaged("its checksum does not match".to_owned()));
         }
         let manifest: Self = serde_json::from_slice(content).map_err(damaged)?;
@@ -262,13 +284,15 @@ impl Manifest {
         if self.format == 0 || !names::is_run(&self.run) {
             return Err("its format or run is invalid".to_owned());
         }
-        if self.spans.is_empty() || spans::normalize(&self.spans) != self.spans {
+        if (self.is_locked() && self.format != FORMAT)
+            || spans::normalize(&self.spans) != self.spans
+        {
             return Err("its spans are empty, unordered or overlapping".to_owned());
         }
         if self.cursor.as_ref().is_some_and(|name| !names::is_cursor(name)) {
             return Err("its cursor is not one of a backup".to_owned());
         }
-        if self.format != self.lowest_format() {
+        if self.format != self.lowest_format() && self.format != FORMAT {
             return Err(format!("its fields are not those of format {}", self.format));
         }
         if let Some(increment) = &self.increment
@@ -283,7 +307,7 @@ impl Manifest {
             };
             let parts = self.parts.iter().filter(|part| part.keyspace == keyspace);
             let copied = if is_copied { &self.spans[..] } else { &[] };
-            if !spans::tiles(copied, parts.map(|part| &part.span)) {
+            if !self.is_locked() && !spans::tiles(copied, parts.map(|part| &part.span)) {
                 return Err(format!("its parts do not cover the {keyspace} keys exactly once"));
             }
         }
@@ -320,8 +344,24 @@ fn header(body: &[u8]) -> String {
     format!("{HASH_PREFIX}{}{HASH_SUFFIX}", sha256(body))
 }
 
+/// Encodes a struct as one line of JSON that starts with its checksum.
+pub(super) fn sealed(value: &impl Serialize) -> Vec<u8> {
+    // The last byte of the header replaces the opening brace.
+    let mut content = vec![0; HEADER_BYTES - 1];
+    serde_json::to_writer(&mut content, value).expect(ENCODABLE);
+    content.push(b'\n');
+    seal(&mut content);
+    content
+}
+
+/// True if `content` starts with the checksum of its rest.
+pub(super) fn is_sealed(content: &[u8]) -> bool {
+    let parts = content.split_at_checked(HEADER_BYTES);
+    parts.is_some_and(|(found, body)| found == header(body).as_bytes())
+}
+
 /// Writes the header of a manifest, with the checksum of the rest.
-pub(super) fn seal(content: &mut [u8]) {
+pub(crate) fn seal(content: &mut [u8]) {
     if let Some((found, body)) = content.split_at_mut_checked(HEADER_BYTES) {
         found.copy_from_slice(header(body).as_bytes());
     }

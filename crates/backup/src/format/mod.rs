@@ -1,9 +1,12 @@
-//! The backup format: file names, manifests, data files and digests. No I/O.
+//! The backup format: file names, manifests, data files, digests and encryption. No I/O.
 
 pub(crate) mod changes;
+mod details;
 mod digest;
 #[cfg(test)]
 mod fuzz;
+pub(crate) mod journal;
+mod keys;
 mod manifest;
 pub(crate) mod names;
 mod namespace;
@@ -16,15 +19,24 @@ use std::time::{Duration, UNIX_EPOCH};
 use cribwork_types::Timestamp;
 use sha2::{Digest as _, Sha256};
 
+pub use self::details::{Details, Omission, OmissionKind};
+pub(crate) use self::details::{Security, Stored};
 pub use self::digest::Digest;
+pub(crate) use self::keys::DecryptError;
+pub use self::keys::{Keys, NewKey};
+#[cfg(test)]
+pub(crate) use self::manifest::seal;
 pub use self::manifest::{DataFile, Increment, Keyspace, Manifest, Part};
-pub(crate) use self::manifest::{MANIFEST_BYTES_MAX, ManifestError};
+pub(crate) use self::manifest::{MANIFEST_BYTES_MAX, MANIFEST_FILE_BYTES_MAX, ManifestError};
 pub use self::namespace::{LeaseTable, NamespaceBackup};
 pub use self::rows::Row;
 pub use self::spans::describe as describe_spans;
 
-/// The newest format that this build reads, and the format of backups with etcd namespaces.
-pub const FORMAT: u32 = 3;
+/// The newest format that this build reads. It is that of backups that are encrypted, have security records, or leave
+/// something out.
+pub const FORMAT: u32 = 4;
+/// The format of other backups with etcd namespaces.
+pub(crate) const NAMESPACE_FORMAT: u32 = 3;
 /// The format of other increments.
 pub(crate) const INCREMENT_FORMAT: u32 = 2;
 /// The format of other full backups. Builds that know no increments can restore them.

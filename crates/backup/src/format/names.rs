@@ -10,6 +10,12 @@ pub(crate) const DATA: &str = "data";
 const NUMBER_DIGITS: usize = 10;
 pub(crate) const NUMBER_MAX: u64 = 10_u64.pow(NUMBER_DIGITS as u32) - 1;
 const PROBE: &str = "probe";
+const START: &str = "start";
+const CLAIM: &str = "claim";
+const DATA_SUFFIX: &str = ".crib";
+const ENTRY_SUFFIX: &str = ".done";
+/// What the cursor of a running or interrupted backup starts with.
+const RUN_CURSOR_PREFIX: &str = "backup-run/";
 
 pub(crate) fn manifest(number: u64) -> String {
     format!("{CHAIN}/{number:0NUMBER_DIGITS$}.json")
@@ -44,7 +50,36 @@ pub(crate) fn run_directory(run: &str) -> String {
 }
 
 pub(crate) fn data_file(run: &str, index: u64) -> String {
-    format!("{DATA}/{run}/{index:06}.crib")
+    format!("{DATA}/{run}/{index:06}{DATA_SUFFIX}")
+}
+
+/// The cursor that keeps the snapshot of `run`, so that the run can be resumed.
+pub(crate) fn run_cursor(run: &str) -> String {
+    format!("{RUN_CURSOR_PREFIX}{run}")
+}
+
+/// The inverse of [`run_cursor`].
+pub(crate) fn run_of_cursor(name: &str) -> Option<&str> {
+    name.strip_prefix(RUN_CURSOR_PREFIX).filter(|run| is_run(run))
+}
+
+/// The first file of a run's journal.
+pub(crate) fn start(run: &str) -> String {
+    format!("{DATA}/{run}/{START}")
+}
+
+/// The journal's entry about a data file.
+pub(crate) fn entry(data_file: &str) -> String {
+    format!("{}{ENTRY_SUFFIX}", data_file.trim_end_matches(DATA_SUFFIX))
+}
+
+pub(crate) fn is_entry(name: &str) -> bool {
+    name.ends_with(ENTRY_SUFFIX)
+}
+
+/// The file that decides between a process that resumes `run` and one that deletes it.
+pub(crate) fn claim(run: &str) -> String {
+    format!("{DATA}/{run}/{CLAIM}")
 }
 
 /// The file with which a run tests that the storage refuses to overwrite.
@@ -59,11 +94,12 @@ pub(crate) fn number_of(name: &str) -> Option<u64> {
     (is_ours && matches!(extension, "json" | "sha256")).then(|| digits.parse().ok())?
 }
 
-/// The run that wrote a data file or a probe. A file system's temporary suffix, `#` and digits, is allowed.
+/// The run that wrote a file. A file system's temporary suffix, `#` and digits, is allowed.
 pub(crate) fn run_of(name: &str) -> Option<&str> {
     let whole = name.split_once('#').filter(|(_, suffix)| is_digits(suffix));
     let (run, file) = split_data(whole.map_or(name, |(name, _)| name))?;
-    (file == PROBE || is_data_file(file)).then_some(run)
+    let is_entry = file.strip_suffix(ENTRY_SUFFIX).is_some_and(is_digits);
+    ([PROBE, START, CLAIM].contains(&file) || is_entry || is_data_file(file)).then_some(run)
 }
 
 /// True if `name` is a data file of `run`. Such a name cannot lead out of the repository.
@@ -82,7 +118,7 @@ fn split_data(name: &str) -> Option<(&str, &str)> {
 }
 
 fn is_data_file(file: &str) -> bool {
-    file.strip_suffix(".crib").is_some_and(is_digits)
+    file.strip_suffix(DATA_SUFFIX).is_some_and(is_digits)
 }
 
 fn is_digits(text: &str) -> bool {
@@ -100,7 +136,9 @@ mod tests {
         for name in ["chain/42.json", "chain/0000000042.json.bak", "chain/+000000042.json"] {
             assert_eq!(number_of(name), None, "{name}");
         }
-        for name in [data_file(&run, 3), probe(&run), data_file(&run, 3) + "#1"] {
+        let file = data_file(&run, 3);
+        for name in [entry(&file), start(&run), claim(&run), probe(&run), file.clone() + "#1", file]
+        {
             assert_eq!(run_of(&name), Some("7-000000ab"), "{name}");
         }
         for name in ["data/photos/000001.crib", "data/7-000000ab/notes.txt", "data/db/000020.log"] {

@@ -5,7 +5,7 @@ use cribwork_client::proto::namespaces::{Change, Lease, Pair};
 use cribwork_types::CodecError;
 use cribwork_types::codec::{Reader, put_bytes};
 
-use super::Row;
+use super::{Digest, Row};
 
 /// The bytes of a pair's five numbers.
 const NUMBERS_BYTES: usize = 5 * 8;
@@ -38,6 +38,11 @@ pub(crate) fn decode_pair(key: Bytes, encoded: Bytes) -> Result<Pair, CodecError
         return Err(reader.malformed("an impossible key, version or revision"));
     }
     Ok(Pair { key, value: reader.rest(), create_revision, mod_revision, version, lease, lease_ttl })
+}
+
+/// The time to live is left out, because a lease of a running etcd may expire before an import is resumed.
+pub(crate) fn add_to_digest(digest: &mut Digest, pair: &Pair) {
+    digest.add(&pair.key, &encode_pair(&Pair { lease_ttl: 0, ..pair.clone() }));
 }
 
 pub(crate) fn pair_row(pair: &Pair) -> Row {

@@ -137,12 +137,17 @@ pub(crate) fn decode(content: &[u8], file: &DataFile, span: &KeyRange) -> Result
     Ok(rows)
 }
 
-/// Checks the size and hash of a file, and decompresses no more than its entry in the manifest allows.
-pub(super) fn decompress(content: &[u8], file: &DataFile, magic: &[u8]) -> Result<Bytes, String> {
+/// Checks the size and hash of a file as it is stored.
+pub(crate) fn check_stored(content: &[u8], file: &DataFile) -> Result<(), String> {
     check_size(content.len() as u64, file)?;
-    if sha256(content) != file.sha256 {
-        return Err("its SHA-256 differs from the one in the manifest".to_owned());
+    match sha256(content) == file.sha256 {
+        true => Ok(()),
+        false => Err("its SHA-256 differs from the one in the manifest".to_owned()),
     }
+}
+
+/// Decompresses no more of a file than its entry in the manifest allows.
+pub(super) fn decompress(content: &[u8], file: &DataFile, magic: &[u8]) -> Result<Bytes, String> {
     let expected = file.bytes as usize + file.rows as usize * ROW_OVERHEAD_MAX + magic.len();
     let mut plain = Vec::with_capacity(expected);
     let read = FrameDecoder::new(content).take(expected as u64 + 1).read_to_end(&mut plain);

@@ -38,6 +38,25 @@ pub(crate) fn divide(span: &KeyRange, keys: &[Bytes]) -> Vec<KeyRange> {
     starts.zip(ends).map(|(start, end)| KeyRange::new(start.clone(), end.clone())).collect()
 }
 
+/// What remains of the normalized `spans` without `taken`, which are ascending and disjoint, and each within one span.
+pub(crate) fn without<'t>(
+    spans: &[KeyRange],
+    taken: impl Iterator<Item = &'t KeyRange>,
+) -> Vec<KeyRange> {
+    let (mut taken, mut rest) = (taken.peekable(), Vec::new());
+    for span in spans {
+        let mut start = Some(&span.start);
+        while let (Some(from), Some(next)) = (start, taken.next_if(|it| span.covers(it))) {
+            if *from < next.start {
+                rest.push(KeyRange::new(from.clone(), next.start.clone()));
+            }
+            start = Some(&next.end).filter(|end| **end != span.end);
+        }
+        rest.extend(start.map(|start| KeyRange::new(start.clone(), span.end.clone())));
+    }
+    rest
+}
+
 /// True if `parts`, in order, cover the normalized `spans` exactly once.
 pub(crate) fn tiles<'p>(spans: &[KeyRange], mut parts: impl Iterator<Item = &'p KeyRange>) -> bool {
     for span in spans {
@@ -136,6 +155,14 @@ mod tests {
         let keys = ["a", "b", "c", "d"].map(Bytes::from);
         assert_eq!(divide(&KeyRange::new("b", "d"), &keys), spans("b-c c-d"));
         assert_eq!(divide(&KeyRange::all(), &keys[..1]), spans("-a a-"));
+    }
+
+    #[test]
+    fn taken_spans_leave_their_gaps() {
+        let rest = |taken| without(&spans("-c x-"), spans(taken).iter());
+        assert_eq!(rest(""), spans("-c x-"));
+        assert_eq!(rest("-a b-c y-z"), spans("a-b x-y z-"));
+        assert_eq!(rest("a-b x-y y-"), spans("-a b-c"));
     }
 
     #[test]

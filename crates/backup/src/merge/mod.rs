@@ -23,7 +23,7 @@ use crate::chain::{Selection, Walk};
 use crate::cluster::{Cluster, Expected};
 use crate::error::BackupError;
 use crate::format::changes::{self, Bounds};
-use crate::format::rows::{FILE_BYTES_MAX, Totals};
+use crate::format::rows::Totals;
 use crate::format::{DataFile, Digest, Keyspace, Row, spans};
 use crate::progress::Stage;
 use crate::repository::{CONCURRENT_FILES, Repository};
@@ -72,7 +72,7 @@ impl Repository {
     ) -> Result<(), BackupError> {
         let mut reads = Vec::new();
         for (file, _) in &files {
-            reads.push(self.read(&file.name, FILE_BYTES_MAX as u64));
+            reads.push(self.load(file));
         }
         let contents = try_join_all(reads).await?;
         for (content, (file, bounds)) in contents.into_iter().zip(&files) {
@@ -140,6 +140,14 @@ impl Merged<'_> {
                 Ok(Some(Totals::of(&self.rows(piece).await?).digest))
             }
             listed => Ok(listed),
+        }
+    }
+
+    /// The number of rows of a piece. It reads the piece only if the manifest does not say.
+    pub(crate) async fn count(&self, piece: &Piece<'_>) -> Result<u64, BackupError> {
+        match piece.listed_digest() {
+            Some(digest) => Ok(digest.rows),
+            None => Ok(self.rows(piece).await?.len() as u64),
         }
     }
 

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use cribwork_client::proto::namespaces::Pair;
 use cribwork_types::Timestamp;
 
 use super::sort::{Sorted, Sorter};
@@ -10,7 +11,7 @@ use crate::chain::{History, Until};
 use crate::cluster::NamespaceImport;
 use crate::error::BackupError;
 use crate::format::changes::Version;
-use crate::format::{DataFile, NamespaceBackup, pairs};
+use crate::format::{DataFile, Digest, NamespaceBackup, pairs};
 use crate::rate_limit::RateLimit;
 use crate::repository::Repository;
 
@@ -57,12 +58,54 @@ impl Repository {
     }
 }
 
+/// Takes the pairs of a namespace in key order.
+pub(crate) trait PairSink: Send {
+    fn add(&mut self, pair: Pair) -> impl Future<Output = Result<(), BackupError>> + Send;
+}
+
+impl PairSink for NamespaceImport {
+    async fn add(&mut self, pair: Pair) -> Result<(), BackupError> {
+        self.add_pair(pair).await
+    }
+}
+
+impl PairSink for Digest {
+    async fn add(&mut self, pair: Pair) -> Result<(), BackupError> {
+        pairs::add_to_digest(self, &pair);
+        Ok(())
+    }
+}
+
 impl NamespaceState {
+    /// Reads and checks the files that [`Self::load`] needs.
+    pub(crate) async fn verify(&self, repository: &Repository) -> Result<(), BackupError> {
+        repository.verify_namespace(&self.copy).await?;
+        for file in &self.leases {
+            repository.leases(file).await?;
+        }
+        Ok(())
+    }
+
     /// Adds the pairs in key order, and then the leases.
     pub(crate) async fn load(
         &self,
         repository: &Repository,
         import: &mut NamespaceImport,
+        rate_limit: &RateLimit,
+    ) -> Result<(), BackupError> {
+        self.load_pairs(repository, import, rate_limit).await?;
+        for file in &self.leases {
+            for lease in repository.leases(file).await? {
+                import.add_lease(lease).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn load_pairs(
+        &self,
+        repository: &Repository,
+        import: &mut impl PairSink,
         rate_limit: &RateLimit,
     ) -> Result<(), BackupError> {
         let mut changes = Changes { sorted: &self.changes, chunk: 0, versions: VecDeque::new() };
@@ -71,17 +114,11 @@ impl NamespaceState {
             for pair in repository.pairs(file, self.copy.revision, &mut last_key).await? {
                 if !changes.load_up_to(Some(&pair.key), import, rate_limit).await? {
                     rate_limit.consume((pair.key.len() + pair.value.len()) as u64).await;
-                    import.add_pair(pair).await?;
+                    import.add(pair).await?;
                 }
             }
         }
-        changes.load_up_to(None, import, rate_limit).await?;
-        for file in &self.leases {
-            for lease in repository.leases(file).await? {
-                import.add_lease(lease).await?;
-            }
-        }
-        Ok(())
+        changes.load_up_to(None, import, rate_limit).await.map(drop)
     }
 }
 
@@ -98,7 +135,7 @@ impl Changes<'_> {
     async fn load_up_to(
         &mut self,
         last: Option<&Bytes>,
-        import: &mut NamespaceImport,
+        import: &mut impl PairSink,
         rate_limit: &RateLimit,
     ) -> Result<bool, BackupError> {
         let mut has_changed = false;
@@ -109,7 +146,7 @@ impl Changes<'_> {
             let pair = pairs::decode_pair(version.key, value)
                 .map_err(|error| BackupError::damaged("a merged change", error.to_string()))?;
             rate_limit.consume(bytes).await;
-            import.add_pair(pair).await?;
+            import.add(pair).await?;
         }
         Ok(has_changed)
     }

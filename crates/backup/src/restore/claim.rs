@@ -10,7 +10,7 @@ use cribwork_client::{ClientError, Isolation, Transaction, TransactionOptions};
 use cribwork_types::{KeyRange, Timestamp, mutant};
 
 use crate::chain::Selection;
-use crate::cluster::{Cluster, RESTORE_KEY, Scan, UnfinishedRestore};
+use crate::cluster::{Cluster, RESTORE_KEY, Scan, UnfinishedRestore, unfinished_restore};
 use crate::error::BackupError;
 use crate::format::Keyspace;
 
@@ -31,10 +31,22 @@ impl<'c> Claim<'c> {
         selection: &Selection,
         spans: Vec<KeyRange>,
     ) -> Result<Self, BackupError> {
-        let (timestamp, run) = (selection.ts.get(), selection.backup.run.clone());
-        let own = UnfinishedRestore { timestamp, spans, run, owner: cluster.runtime.random_u64() };
+        let own = record(cluster, selection, spans);
         let is_resumed = cluster.retry(|| try_take(cluster, &own)).await??;
         Ok(Self { cluster, record: own.encode(), is_resumed })
+    }
+
+    /// Makes the checks of [`Self::take`], and writes nothing.
+    pub(super) async fn check_target(
+        cluster: &Cluster,
+        selection: &Selection,
+        spans: Vec<KeyRange>,
+    ) -> Result<(), BackupError> {
+        let own = record(cluster, selection, spans);
+        match cluster.retry(|| unfinished_restore(&cluster.client)).await? {
+            Some(other) if other.is_same_restore(&own) => Ok(()),
+            other => check_empty(cluster, &own, other, cluster.timestamp().await?).await,
+        }
     }
 
     pub(super) fn is_resumed(&self) -> bool {
@@ -71,6 +83,11 @@ impl<'c> Claim<'c> {
         }
         transaction.commit().await.map(|_| true)
     }
+}
+
+fn record(cluster: &Cluster, selection: &Selection, spans: Vec<KeyRange>) -> UnfinishedRestore {
+    let (timestamp, run) = (selection.ts.get(), selection.backup.run.clone());
+    UnfinishedRestore { timestamp, spans, run, owner: cluster.runtime.random_u64() }
 }
 
 /// Checks the target and writes the record in one transaction, which conflicts with any other claim in between.

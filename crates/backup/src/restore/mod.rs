@@ -2,6 +2,7 @@
 //!
 //! - `plan`: orders the pieces, and chooses split keys. Pure.
 //! - `claim`: claims the target, and fences earlier processes.
+//! - `records`: the security policy and the settings.
 //! - `presplit`: splits and scatters the target.
 //! - `write`: writes rows in batches.
 //! - `namespaces`: restores etcd namespaces.
@@ -10,16 +11,20 @@ mod claim;
 pub(crate) mod namespaces;
 mod plan;
 mod presplit;
+mod records;
 mod write;
 
 use std::num::NonZeroU64;
 
-use cribwork_client::Client;
+use cribwork_client::feed::FeedError;
+use cribwork_client::{Client, ClientError};
 use cribwork_types::{KeyRange, mutant};
+use futures_util::TryFutureExt;
 
 use self::claim::Claim;
-use self::namespaces::NamespaceRestore;
 pub use self::namespaces::{NamespaceOptions, REVISION_JUMP, cancel_namespace_restores};
+use self::namespaces::{NamespaceRestore, PlannedNamespace};
+pub use self::records::{Choice, Records, RestoredSecurity, RestoredSetting, Scope};
 use self::write::Writer;
 use crate::chain::Selection;
 use crate::cluster::{self, Cluster, Expected, Imported, NamespaceImport, Scan};
@@ -58,66 +63,177 @@ pub struct Restored {
     pub namespaces: Vec<Imported>,
 }
 
+/// What a restore finds in the backup.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Contents {
+    /// The number of transactional keys.
+    pub txn_rows: u64,
+    /// The number of raw keys, including those that have expired.
+    pub raw_rows: u64,
+    /// The selected spans in which the backup has no key.
+    pub unmatched: Vec<KeyRange>,
+    /// The etcd namespaces.
+    pub namespaces: Vec<PlannedNamespace>,
+}
+
+/// A restore whose backups and namespaces have passed their checks.
+struct Prepared<'p> {
+    cluster: Cluster,
+    spans: Vec<KeyRange>,
+    merged: Merged<'p>,
+    namespaces: NamespaceRestore,
+}
+
+impl Prepared<'_> {
+    /// Sums up the number of rows of each piece.
+    fn contents(&self, counts: &[(&Piece<'_>, u64)]) -> Contents {
+        let mut contents =
+            Contents { namespaces: self.namespaces.targets(), ..Contents::default() };
+        contents.unmatched.clone_from(&self.spans);
+        for (piece, rows) in counts.iter().filter(|(_, rows)| *rows > 0) {
+            contents.unmatched.retain(|span| !span.covers(&piece.span));
+            match piece.part.keyspace {
+                Keyspace::Txn => contents.txn_rows += rows,
+                _ => contents.raw_rows += rows,
+            }
+        }
+        contents
+    }
+}
+
 impl Repository {
     /// Writes the selected state into a cluster, and compares the result with the backups. The target's spans must be
-    /// empty, or hold an unfinished restore of the same keys and the same selection. Its etcd namespaces must be new.
+    /// empty, or hold an unfinished restore of the same keys and the same selection. Its etcd namespaces must be empty.
+    ///
+    /// A restore of all keys into another cluster first applies the source's users, revocations and settings, unless
+    /// the target has its own.
     ///
     /// # Errors
-    /// [`BackupError`]. Once writing has begun, the restore stays [unfinished](crate::unfinished_restore) until a later
-    /// call completes it.
+    /// [`BackupError`], also if the target would serve the data to a client that the source refused. Once writing has
+    /// begun, the restore stays [unfinished](crate::unfinished_restore) until a later call completes it.
     pub async fn restore(
         &self,
         selection: &Selection,
         client: &Client,
         options: &RestoreOptions,
     ) -> Result<Restored, BackupError> {
-        let spans = plan::spans(&selection.full, options.spans.as_deref())?;
-        self.check_presence(&selection.full).await?;
-        if selection.raw.number != selection.full.number {
-            self.check_presence(&selection.raw).await?;
-        }
-        let merged = self.merge(selection, &spans).await?;
+        let scope = options.spans.as_deref().map_or(Scope::All, Scope::Keys);
+        let mut records = self.plan_records(selection, client, scope, Default::default()).await?;
+        let restore = self.restore_with(selection, client, options, &mut records, false);
+        let (restored, _) = Box::pin(restore).await?;
+        records.omitted.iter().for_each(|it| tracing::warn!("the restore leaves out {it}"));
+        Ok(restored)
+    }
+
+    /// Makes the checks of [`Self::restore_with`], and writes nothing.
+    #[doc(hidden)]
+    pub async fn check_restore(
+        &self,
+        selection: &Selection,
+        client: &Client,
+        options: &RestoreOptions,
+        replace: bool,
+    ) -> Result<Contents, BackupError> {
+        let prepared = self.prepare(selection, client, options, replace).await?;
+        Claim::check_target(&prepared.cluster, selection, prepared.spans.clone()).await?;
+        let pieces = prepared.merged.pieces();
+        let count = |piece| prepared.merged.count(piece).map_ok(move |rows| (piece, rows));
+        Ok(prepared.contents(&concurrently(&pieces, count).await?))
+    }
+
+    /// As [`Self::restore`], with the `records` of [`Self::plan_records`]. With `replace`, it first deletes what the
+    /// etcd namespaces hold.
+    #[doc(hidden)]
+    pub async fn restore_with(
+        &self,
+        selection: &Selection,
+        client: &Client,
+        options: &RestoreOptions,
+        records: &mut Records,
+        replace: bool,
+    ) -> Result<(Restored, Contents), BackupError> {
+        let prepared = self.prepare(selection, client, options, replace).await?;
+        let Prepared { cluster, spans, merged, namespaces } = &prepared;
         let pieces = merged.pieces();
-        let cluster = Cluster::new(client, &self.runtime);
-        let service = cluster::namespaces::namespaces(client, &self.runtime);
-        let namespaces = match options.spans {
-            Some(_) => NamespaceRestore::none(service),
-            None => NamespaceRestore::plan(self, service, selection, None).await?,
-        };
-        let claim = Claim::take(&cluster, selection, spans).await?;
-        let imports = begin_imports(&namespaces, &claim).await?;
+        let claim = Claim::take(cluster, selection, spans.clone()).await?;
+        let imports = begin(&prepared, records, &claim).await?;
         let total = pieces.iter().map(Piece::bytes).sum();
         self.progress.begin(Stage::Restore, Some(total));
         if let Some(range_bytes) = options.range_bytes {
-            presplit::presplit(&cluster, plan::split_keys(&pieces, range_bytes.get())).await;
+            presplit::presplit(cluster, plan::split_keys(&pieces, range_bytes.get())).await;
         }
         let rate_limit = RateLimit::new(self.runtime.clone(), options.bytes_per_second);
-        let writer = Writer::new(&cluster, &claim, rate_limit, &*self.progress);
-        let (order, is_resumed) = (plan::interleave(&pieces), claim.is_resumed());
-        let rows =
-            concurrently(&order, |it| self.write_piece(&cluster, &merged, &writer, it, is_resumed))
-                .await?;
+        let writer = Writer::new(cluster, &claim, rate_limit, &*self.progress);
+        let (order, resumed) = (plan::interleave(&pieces), claim.is_resumed());
+        let write = |piece| {
+            self.write_piece(cluster, merged, &writer, piece, resumed)
+                .map_ok(move |rows| (piece, rows))
+        };
+        let contents = prepared.contents(&concurrently(&order, |piece| write(*piece)).await?);
         self.progress.begin(Stage::Compare, Some(total));
-        let txn_digest = match self.compare_all(&cluster, &merged, &pieces).await {
+        let txn_digest = match self.compare_all(cluster, merged, &pieces).await {
             Ok(digest) => digest,
             // Applications may have written since another process finished the restore.
             Err(error) => return Err(claim.check().await.err().unwrap_or(error)),
         };
         let rate_limit = RateLimit::new(self.runtime.clone(), options.bytes_per_second);
         let namespaces = namespaces.complete(self, imports, &rate_limit).await?;
+        // A consumer that has started during the restore has seen only a part of it.
+        end_feeds(&prepared, records).await?;
         claim.release().await?;
-        let expired_rows = writer.expired_rows();
-        Ok(Restored {
-            resumed: is_resumed,
-            txn_digest,
-            raw_rows: rows.into_iter().sum::<u64>() - expired_rows,
-            expired_rows,
-            written_bytes: writer.written_bytes(),
-            namespaces,
-        })
+        let (expired_rows, written_bytes) = (writer.expired_rows(), writer.written_bytes());
+        let raw_rows = contents.raw_rows - expired_rows;
+        Ok((
+            Restored { resumed, txn_digest, raw_rows, expired_rows, written_bytes, namespaces },
+            contents,
+        ))
     }
 
-    /// Writes one piece, unless an earlier process has. Returns the number of its raw rows.
+    /// As [`Self::restore_namespace`], with `records` and `replace` as in [`Self::restore_with`].
+    #[doc(hidden)]
+    pub async fn restore_namespace_with(
+        &self,
+        selection: &Selection,
+        client: &Client,
+        options: &NamespaceOptions,
+        records: &mut Records,
+        replace: bool,
+    ) -> Result<(Imported, PlannedNamespace), BackupError> {
+        let cluster = Cluster::new(client, &self.runtime);
+        let service = cluster::namespaces::namespaces(client, &self.runtime);
+        let restore =
+            NamespaceRestore::plan(self, service, selection, Some(options), replace).await?;
+        records.apply(&cluster).await?;
+        let imports = restore.begin().await?;
+        let rate_limit = RateLimit::new(self.runtime.clone(), options.bytes_per_second);
+        let restored = restore.complete(self, imports, &rate_limit).await?.pop();
+        restored.zip(restore.targets().pop()).ok_or_else(namespaces::none_selected)
+    }
+
+    async fn prepare<'p>(
+        &'p self,
+        selection: &'p Selection,
+        client: &Client,
+        options: &RestoreOptions,
+        replace: bool,
+    ) -> Result<Prepared<'p>, BackupError> {
+        self.require_key(&selection.full)?;
+        let spans = plan::spans(&selection.full, options.spans.as_deref())?;
+        self.check_presence(&selection.full).await?;
+        if selection.raw.number != selection.full.number {
+            self.check_presence(&selection.raw).await?;
+        }
+        let merged = self.merge(selection, &spans).await?;
+        let service = cluster::namespaces::namespaces(client, &self.runtime);
+        let namespaces = match options.spans {
+            Some(_) => NamespaceRestore::none(service),
+            None => NamespaceRestore::plan(self, service, selection, None, replace).await?,
+        };
+        Ok(Prepared { cluster: Cluster::new(client, &self.runtime), spans, merged, namespaces })
+    }
+
+    /// Writes one piece, unless an earlier process has. Returns the number of its rows.
     async fn write_piece(
         &self,
         cluster: &Cluster,
@@ -144,7 +260,7 @@ impl Repository {
                 rows.len() as u64
             }
         };
-        Ok(if keyspace == Keyspace::Txn { 0 } else { count })
+        Ok(count)
     }
 
     /// Compares every piece at one timestamp, and returns the digest of the transactional keys.
@@ -170,12 +286,19 @@ impl Repository {
     }
 }
 
-/// Closes the namespaces to their clients. If that fails, a new claim is released, because nothing has been written.
-async fn begin_imports(
-    namespaces: &NamespaceRestore,
+/// Protects the target, tells its consumers, and closes the namespaces to their clients. If that fails, a new claim is
+/// released, because no data has been written.
+async fn begin(
+    prepared: &Prepared<'_>,
+    records: &mut Records,
     claim: &Claim<'_>,
 ) -> Result<Vec<NamespaceImport>, BackupError> {
-    let imports = namespaces.begin().await;
+    let steps = async {
+        records.apply(&prepared.cluster).await?;
+        end_feeds(prepared, records).await?;
+        prepared.namespaces.begin().await
+    };
+    let imports = steps.await;
     if imports.is_err()
         && !claim.is_resumed()
         && let Err(error) = claim.release().await
@@ -183,6 +306,21 @@ async fn begin_imports(
         tracing::warn!(%error, "the record of the restore stays until it is cancelled");
     }
     Ok(imports?)
+}
+
+/// Makes the target refuse earlier feed positions. In the backup's own cluster, feeds deliver a restore as ordinary changes.
+async fn end_feeds(prepared: &Prepared<'_>, records: &Records) -> Result<(), ClientError> {
+    let Prepared { cluster, spans, .. } = prepared;
+    if !records.is_foreign {
+        return Ok(());
+    }
+    match cluster.retry(|| cluster.client.record_restore(spans)).await {
+        Err(error) if FeedError::of(&error) == Some(FeedError::Unsupported) => {
+            tracing::warn!(%error, "consumers of the feed will not notice the restore; rebuild their copies");
+            Ok(())
+        }
+        recorded => recorded,
+    }
 }
 
 /// True if the target already holds all of a piece. The target itself is the record of progress.

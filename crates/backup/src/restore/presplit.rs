@@ -27,7 +27,7 @@ async fn split_and_scatter(cluster: &Cluster, keys: Vec<Bytes>) -> Result<(), Cl
     if ids.is_empty() {
         return Ok(());
     }
-    let (admin, runtime) = (cluster.client.admin(), &cluster.runtime);
+    let (admin, runtime) = (&cluster.admin, &cluster.runtime);
     let deadline = runtime.now() + SCATTER_WAIT;
     let mut has_begun = false;
     loop {

@@ -159,10 +159,10 @@ pub(super) async fn text_at(
     Ok(state_at(repository, point, &KeyRange::all()).await?.map(describe).join(" | "))
 }
 
-/// Loads `testdata/format-2`, which every later build must read. Returns the names of its files too.
-async fn format_2() -> (Repository, Vec<String>) {
-    let root =
-        Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").unwrap()).join("testdata/format-2");
+/// Loads a chain of `testdata`, which every later build must read. Returns the names of its files too.
+pub(super) async fn sample(format: u32) -> (Repository, Vec<String>) {
+    let root = Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").unwrap())
+        .join(format!("testdata/format-{format}"));
     let (repository, mut pending, mut names) = (empty().0, vec![root.clone()], Vec::new());
     while let Some(path) = pending.pop() {
         if path.is_dir() {
@@ -178,7 +178,7 @@ async fn format_2() -> (Repository, Vec<String>) {
 
 #[tokio::test]
 async fn format_2_stays_readable() {
-    let (repository, _) = format_2().await;
+    let (repository, _) = sample(2).await;
     for (ts, expected) in [
         (100, "a=old b=old | raw=1"),
         (109, "a=old b=old | raw=1"),
@@ -199,7 +199,7 @@ async fn format_2_stays_readable() {
 
 #[tokio::test]
 async fn a_changed_or_missing_file_of_any_increment_is_detected() {
-    let (repository, names) = format_2().await;
+    let (repository, names) = sample(2).await;
     for name in names.iter().filter(|name| !name.ends_with(".sha256")) {
         let original = content(&repository, name).await;
         let flipped = (0..original.len()).step_by(7).map(|index| {

@@ -9,10 +9,10 @@ use parking_lot::Mutex;
 use super::increments::text_at;
 use super::*;
 
-type Hook = BoxFuture<Result<(), StorageError>>;
+pub(super) type Hook = BoxFuture<Result<(), StorageError>>;
 
 #[derive(Clone, Copy, PartialEq)]
-enum Call {
+pub(super) enum Call {
     Create,
     Read,
     Delete,
@@ -21,13 +21,13 @@ enum Call {
 struct HookedStorage {
     inner: Arc<dyn Storage>,
     call: Call,
-    directory: &'static str,
+    is_due: Box<dyn Fn(&str) -> bool + Send + Sync>,
     hook: Mutex<Option<Hook>>,
 }
 
 impl HookedStorage {
     async fn before(&self, call: Call, name: &str) -> Result<(), StorageError> {
-        let is_due = call == self.call && name.starts_with(self.directory);
+        let is_due = call == self.call && (self.is_due)(name);
         let Some(hook) = self.hook.lock().take_if(|_| is_due) else { return Ok(()) };
         hook.await
     }
@@ -56,25 +56,40 @@ impl Storage for HookedStorage {
 }
 
 /// The same repository, in which `hook` runs before the first `call` on a file in `directory`, and may fail it.
-fn hooked(repository: &Repository, call: Call, directory: &'static str, hook: Hook) -> Repository {
+pub(super) fn hooked(
+    repository: &Repository,
+    call: Call,
+    directory: &'static str,
+    hook: Hook,
+) -> Repository {
+    hooked_if(repository, call, move |name| name.starts_with(directory), hook)
+}
+
+/// As [`hooked`], for the first file whose name `is_due`.
+pub(super) fn hooked_if(
+    repository: &Repository,
+    call: Call,
+    is_due: impl Fn(&str) -> bool + Send + Sync + 'static,
+    hook: Hook,
+) -> Repository {
     let (inner, hook) = (repository.storage.clone(), Mutex::new(Some(hook)));
-    let storage = Arc::new(HookedStorage { inner, call, directory, hook });
+    let storage = Arc::new(HookedStorage { inner, call, is_due: Box::new(is_due), hook });
     Repository { storage, ..repository.clone() }
 }
 
-fn fail(error: fn(String) -> StorageError) -> Hook {
+pub(super) fn fail(error: fn(String) -> StorageError) -> Hook {
     Box::pin(async move { Err(error("scripted".to_owned())) })
 }
 
 /// An empty repository, and a cluster in which "a" and "b" have the value "old".
-async fn setup() -> (Repository, Client, cribwork_server::RunningNode) {
+pub(super) async fn setup() -> (Repository, Client, cribwork_server::RunningNode) {
     let ((node, client), runtime) = (node::start().await, TestRuntime::new());
     write(&client, &["a", "b"], Some("old")).await;
     (Repository::new(Arc::new(MemoryStorage::new(runtime.clone())), runtime), client, node)
 }
 
 /// Puts or deletes `keys` in one transaction.
-async fn write(client: &Client, keys: &[&'static str], value: Option<&'static str>) {
+pub(super) async fn write(client: &Client, keys: &[&'static str], value: Option<&'static str>) {
     let transaction = client.begin().await.unwrap();
     for key in keys {
         match value {
@@ -85,15 +100,21 @@ async fn write(client: &Client, keys: &[&'static str], value: Option<&'static st
     transaction.commit().await.unwrap();
 }
 
-async fn get(client: &Client, key: &'static str) -> Option<Bytes> {
+pub(super) async fn get(client: &Client, key: &'static str) -> Option<Bytes> {
     client.snapshot(client.timestamp().await.unwrap()).get(key).await.unwrap()
 }
 
-async fn create(repository: &Repository, client: &Client) -> Result<Manifest, BackupError> {
+pub(super) async fn create(
+    repository: &Repository,
+    client: &Client,
+) -> Result<Manifest, BackupError> {
     Ok(Box::pin(repository.create(client, &CreateOptions::default())).await?.manifest)
 }
 
-async fn restore(repository: &Repository, client: &Client) -> Result<Restored, BackupError> {
+pub(super) async fn restore(
+    repository: &Repository,
+    client: &Client,
+) -> Result<Restored, BackupError> {
     let selection = repository.select(RestorePoint::Latest).await?;
     Box::pin(repository.restore(&selection, client, &RestoreOptions::default())).await
 }
@@ -127,7 +148,7 @@ async fn a_full_backup_holds_no_write_after_its_timestamp() {
         write(&other, &["b"], Some("new")).await;
         Ok(())
     });
-    // The first backup writes a probe file after it has its timestamp, and before it scans.
+    // A backup writes the start of its journal after it has its timestamp, and before it scans.
     create(&hooked(&repository, Call::Create, names::DATA, overwrite), &client).await.unwrap();
     assert_eq!(get(&client, "b").await.unwrap(), "new");
     let state = text_at(&repository, RestorePoint::Latest).await.unwrap();

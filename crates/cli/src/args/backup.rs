@@ -5,19 +5,24 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use cribwork_backup::RestorePoint;
 use cribwork_types::namespace::Name;
 
 use crate::args::parse;
 
 pub(super) const BACKUP_HELP: &str = "\
-A URL is a directory on this machine, or s3://BUCKET/PREFIX. It holds a chain of backups of one cluster. For S3, set
-AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION. Backups are not encrypted.
+A URL holds a chain of backups of one cluster. It is a directory on this machine, or one of these, with its variables:
+  s3://BUCKET/PREFIX     AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION
+  gs://BUCKET/PREFIX     GOOGLE_APPLICATION_CREDENTIALS
+  az://CONTAINER/PREFIX  AZURE_STORAGE_ACCOUNT, and AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN
+
+With --recipient, backups are encrypted, and only `verify` and `restore` use the private key.
 
 Examples:
   cribwork backup create /backups/main
   cribwork backup create s3://backups/main --rate-limit 20MiB
+  cribwork backup create /backups/secret --recipient $(cribwork backup keygen backup.key)
   cribwork backup follow /backups/main --full-every 1d
   cribwork backup verify /backups/main
   cribwork backup prune /backups/main --keep 7
@@ -27,7 +32,10 @@ const CREATE_HELP: &str = "\
 The first backup is a full one: a consistent snapshot of the transactional keys. Later ones are increments, with every
 change since the backup before, so that any time in between can be restored. Each backup copies all raw keys, one after
 another, so their copy is consistent only if no client writes them meanwhile. Without --prefix and --span, backups also
-hold the etcd namespaces, with their changes and leases.
+hold the etcd namespaces, the users, roles, passwords and revocations, and the settings. A backup records and prints
+what its user may not read.
+
+If a backup is interrupted, run the same command again within an hour to resume it.
 
 The chain's cursor holds back garbage collection in the whole cluster until the next backup, for up to --max-lag. For a
 single backup, pass --no-cursor. --timeout applies to each request to the cluster.";
@@ -39,7 +47,8 @@ nothing changes, it writes an increment every five minutes. It waits for an unav
 when it is started again. On SIGINT or SIGTERM it writes a last increment.";
 
 const VERIFY_HELP: &str = "\
-Reads every file, and checks its hash, its order and its bounds. It needs no cluster, unless --against is given.";
+Reads every file, and checks its hash, its order and its bounds. It needs no cluster, unless --against is given. Of an
+encrypted backup it checks only the hashes, unless --identity is given.";
 
 const PRUNE_HELP: &str = "\
 Deletes an old backup only if every given rule allows it. The newest backup always stays, and so does everything
@@ -52,16 +61,19 @@ command has succeeded: a restore is not atomic. If it is interrupted, run the sa
 reports success only after it has read everything back and compared it with the backup. --timeout applies to each
 request to the cluster.
 
-Without --prefix and --span, it also restores the etcd namespaces, which must be new in the cluster. Each opens
-1,000,000,000 revisions above the restored one, so that its clients list their keys again.
+Without --prefix and --span, it also restores the etcd namespaces, which must be empty unless --replace is given. Each
+opens at a much higher revision, so that its clients list their keys again. In another cluster than the backup's own, it
+first restores the users, roles, passwords, revocations and settings. It refuses a cluster that would let a client read
+the data whom the source refused.
 
 Examples:
   cribwork restore /backups/main
+  cribwork restore /backups/secret --identity backup.key --dry-run
   cribwork restore s3://backups/main --to 462872921866502146 --prefix user/
   cribwork restore /backups/main --to 2030-01-31T12:00:00Z
   cribwork restore /backups/main --namespace default --revision 4711 --as before";
 
-const URL: &str = "A directory, or s3://BUCKET/PREFIX";
+const URL: &str = "A directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX";
 
 /// Subcommands of `backup`.
 #[derive(Debug, Subcommand)]
@@ -103,6 +115,8 @@ pub(crate) enum Backup {
         #[arg(help = URL)]
         url: String,
         #[command(flatten)]
+        identity: Identity,
+        #[command(flatten)]
         s3: S3,
     },
     /// Check that the backups are complete and undamaged
@@ -113,10 +127,12 @@ pub(crate) enum Backup {
         /// Check only the backups that a restore to this timestamp or RFC 3339 time needs
         #[arg(long, value_name = "TIME", value_parser = parse::restore_point)]
         at: Option<RestorePoint>,
-        /// Also compare the transactional keys at that time, or of the newest backup, with the source cluster, which
-        /// must still have that snapshot
+        /// Also compare the transactional keys and etcd namespaces at that time, or of the newest backup, with the source
+        /// cluster, which must still have that snapshot
         #[arg(long)]
         against: bool,
+        #[command(flatten)]
+        identity: Identity,
         #[command(flatten)]
         temp_dir: TempDir,
         #[command(flatten)]
@@ -139,6 +155,25 @@ pub(crate) enum Backup {
         #[command(flatten)]
         s3: S3,
     },
+    /// Write a new private key for encrypted backups to a file, and print its public key
+    Keygen {
+        /// The file to create; keep it away from the cluster and the backups
+        file: PathBuf,
+        /// Make a key that also resists quantum computers; the `age` command reads it from version 1.3 on
+        #[arg(long)]
+        post_quantum: bool,
+    },
+}
+
+/// What a restore does with one kind of the cluster's records.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum RecordChoice {
+    /// Restore them with all keys into another cluster, without overwriting that cluster's own
+    Auto,
+    /// Overwrite the cluster's with the backup's
+    Replace,
+    /// Leave the cluster's as they are
+    Keep,
 }
 
 #[derive(Debug, Args)]
@@ -162,6 +197,20 @@ pub(crate) struct Restore {
     /// Write at most this many bytes of keys and values per second, such as 20MiB
     #[arg(long, value_name = "SIZE", value_parser = parse::rate)]
     pub(crate) rate_limit: Option<NonZeroU64>,
+    /// First delete what the etcd namespaces hold; raw and transactional keys are never deleted
+    #[arg(long, conflicts_with_all = ["prefix", "span", "cancel"])]
+    pub(crate) replace: bool,
+    /// What happens to users, roles, passwords, revocations, auth and tls
+    #[arg(long, value_name = "CHOICE", default_value = "auto", conflicts_with = "cancel")]
+    pub(crate) security: RecordChoice,
+    /// What happens to the cluster's other settings
+    #[arg(long, value_name = "CHOICE", default_value = "auto", conflicts_with = "cancel")]
+    pub(crate) settings: RecordChoice,
+    /// Check the backup and the cluster, print what would be restored, and change nothing
+    #[arg(long, conflicts_with = "cancel")]
+    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) identity: Identity,
     /// Cancel an unfinished restore; the keys that it has written stay, apart from those of unfinished namespaces
     #[arg(long, conflicts_with_all = ["url", "to", "prefix", "span", "rate_limit"])]
     pub(crate) cancel: bool,
@@ -182,6 +231,19 @@ pub(crate) struct BackupSource {
     /// How long the chain's cursor holds back garbage collection for the next increment [default: as before, or 24h]
     #[arg(long, value_name = "DURATION", value_parser = positive)]
     pub(crate) max_lag: Option<Duration>,
+    /// Encrypt to this public key of `backup keygen` or `age-keygen`; may be repeated
+    #[arg(long, value_name = "KEY")]
+    pub(crate) recipient: Vec<String>,
+    /// Encrypt to the public keys in this file, one per line; may be repeated
+    #[arg(long, value_name = "FILE")]
+    pub(crate) recipients_file: Vec<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Identity {
+    /// Decrypt with the private keys in this file; may be repeated
+    #[arg(long = "identity", value_name = "FILE")]
+    pub(crate) identity_files: Vec<PathBuf>,
 }
 
 #[derive(Debug, Args)]
@@ -207,9 +269,12 @@ pub(crate) struct S3 {
     /// URL of an S3-compatible server [default: AWS_ENDPOINT_URL, or Amazon S3]
     #[arg(long, value_name = "URL")]
     pub(crate) s3_endpoint: Option<String>,
-    /// If no keys are set, get credentials from the instance metadata service, the container or a web identity
-    #[arg(long)]
+    /// If no keys are set, get credentials for S3, GCS or Azure from the metadata service, the container or a web identity
+    #[arg(long, visible_alias = "instance-credentials")]
     pub(crate) s3_instance_credentials: bool,
+    /// How long to retry a request to an object store after it has failed [default: 5m]
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
+    pub(crate) retry_time: Option<Duration>,
 }
 
 fn positive(text: &str) -> Result<Duration, String> {

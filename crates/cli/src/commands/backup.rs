@@ -1,11 +1,13 @@
 //! `backup` and `restore`.
 //!
 //! - `create` (with `follow`), `inspect` (`list` and `verify`), `prune`, `restore`: the commands.
+//! - `keys`: `keygen`, and the options that name keys.
 //! - `progress`: the progress bar.
 //! - `summary`: how a backup is printed.
 
 mod create;
 mod inspect;
+mod keys;
 mod progress;
 mod prune;
 mod restore;
@@ -29,23 +31,30 @@ pub(crate) async fn backup(context: &Context, command: Backup) -> Result<(), Fai
     let existing = |url: &str, s3| open(context, url, s3, Access::Existing);
     match command {
         Backup::Create { url, full, no_cursor, source, s3 } => {
+            let keys = keys::recipients(&source)?;
             let options = CreateOptions { full, no_cursor, ..create::options(source)? };
-            create::create(context, &url, s3, options).await
+            create::create(context, &url, s3, keys, options).await
         }
         Backup::Follow { url, interval, full_every, source, s3 } => {
+            let keys = keys::recipients(&source)?;
             let options = FollowOptions { create: create::options(source)?, interval, full_every };
-            create::follow(context, &url, s3, options).await
+            create::follow(context, &url, s3, keys, options).await
         }
-        Backup::List { url, s3 } => inspect::list(context, &existing(&url, s3)?.0).await,
-        Backup::Verify { url, at, against, temp_dir, s3 } => {
+        Backup::List { url, identity, s3 } => {
+            let keys = keys::identities(&identity)?;
+            inspect::list(context, &existing(&url, s3)?.0.with_keys(keys)).await
+        }
+        Backup::Verify { url, at, against, identity, temp_dir, s3 } => {
+            let keys = keys::identities(&identity)?;
             let (repository, bar) = existing(&url, s3)?;
-            let repository = repository.with_scratch(scratch(temp_dir));
+            let repository = repository.with_scratch(scratch(temp_dir)).with_keys(keys);
             inspect::verify(context, &repository, &bar, at, against).await
         }
         Backup::Prune { url, keep, older_than, dry_run, s3 } => {
             let options = PruneOptions { keep, older_than, dry_run };
             prune::prune(context, &existing(&url, s3)?.0, options).await
         }
+        Backup::Keygen { file, post_quantum } => keys::keygen(context, &file, post_quantum),
     }
 }
 
@@ -63,7 +72,8 @@ fn open(
         instance_credentials: s3.s3_instance_credentials,
         variables: variables.collect(),
     };
-    let (storage, bar) = (cribwork_backup::open(url, access, &options)?, Arc::new(Bar::default()));
+    let storage = cribwork_backup::open_with_retry_time(url, access, &options, s3.retry_time)?;
+    let bar = Arc::new(Bar::default());
     Ok((Repository::new(storage, context.runtime.clone()).with_progress(bar.clone()), bar))
 }
 

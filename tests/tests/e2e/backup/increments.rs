@@ -8,7 +8,7 @@ use cribwork_tests::{Cluster, Load, Process, wait_until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{LIMIT, export, fill, new_target};
+use super::{LIMIT, export, fill, listed, new_target};
 
 fn with_client<T>(cluster: &Cluster, work: impl AsyncFnOnce(&Client) -> T) -> T {
     Load::new()
@@ -146,7 +146,7 @@ fn lost_history_causes_a_full_backup_and_a_visible_gap() {
             "{created:?}"
         );
         assert_eq!(created.json()["gap"]["first"], last["timestamp"].as_u64().unwrap() + 1);
-        last = created.json();
+        last = listed(created.json());
         assert_eq!(source.json(&["backup", "list", url]).as_array().unwrap().last(), Some(&last));
         source.run(&["restore", url, "--to", &lost.to_string()]).fails(1, &["does not cover"]);
         assert_eq!(cursors(&source), [cursor_of(&last)]);

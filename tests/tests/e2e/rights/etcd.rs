@@ -3,10 +3,12 @@
 //! - `methods`: every method and HTTP route, called by every kind of caller.
 //! - `keys`: rights on keys.
 //! - `passwords`: passwords, tokens and the `Auth` service.
+//! - `restore`: what backups and restores do with rights.
 
 mod keys;
 mod methods;
 mod passwords;
+mod restore;
 
 use cribwork_proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use cribwork_proto::etcd::etcdserverpb::{

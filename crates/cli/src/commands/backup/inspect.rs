@@ -1,6 +1,8 @@
 //! `backup list` and `backup verify`. Both go on after an unusable backup, print the usable ones, and then fail.
 
-use cribwork_backup::{BackupError, Check, Interval, Repository, RestorePoint, describe_ts};
+use cribwork_backup::{
+    BackupError, Check, Details, Entry, Interval, Omission, Repository, RestorePoint, describe_ts,
+};
 use serde::Serialize;
 
 use super::progress::Bar;
@@ -19,6 +21,12 @@ struct Verified {
     backups: Vec<Summary>,
     /// True if the selected time, or the newest backup, matches the source cluster.
     compared: bool,
+    /// False if only the hashes of some encrypted backup were checked.
+    decrypted: bool,
+    /// What the last of the backups leaves out.
+    omitted: Vec<Omission>,
+    /// The namespaces that `--against` could not compare, or that the backup lacks.
+    not_compared: Vec<Omission>,
 }
 
 /// The outcome of checking some backups.
@@ -32,8 +40,9 @@ struct Checked {
 impl Checked {
     async fn of_chain(repository: &Repository, check: Check) -> Result<Self, BackupError> {
         let mut usable = Vec::new();
-        let survey =
-            repository.survey(check, |entry| usable.push(Summary::of_entry(entry))).await?;
+        let each =
+            |entry: Entry<'_>, details: &Details| usable.push(Summary::of_entry(entry, details));
+        let survey = repository.survey_in_detail(check, each).await?;
         Ok(Self { usable, covered: survey.covered, problems: survey.problems })
     }
 }
@@ -49,6 +58,15 @@ fn print_coverage(covered: &[Interval]) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+/// Warns of what the last of `backups` leaves out, and returns that.
+fn warn_omitted(context: &Context, backups: &[Summary]) -> Vec<Omission> {
+    let Some(Summary { number, omitted, .. }) = backups.last() else { return Vec::new() };
+    omitted
+        .iter()
+        .for_each(|it| warn(&context.global, &format!("backup {number} leaves out {it}")));
+    omitted.clone()
 }
 
 /// Fails with the last of `problems`, after warning of the others.
@@ -67,6 +85,7 @@ pub(super) async fn list(context: &Context, repository: &Repository) -> Result<(
     if context.global.output == Format::Table {
         print_coverage(&covered)?;
     }
+    warn_omitted(context, &usable);
     conclude(context, problems)
 }
 
@@ -87,7 +106,9 @@ pub(super) async fn verify(
         Some(point) => {
             let selection = repository.select(point).await?;
             repository
-                .verify_selection(&selection, |it| checked.usable.push(Summary::new(it)))
+                .verify_selection_in_detail(&selection, |it, details| {
+                    checked.usable.push(Summary::new(it, details))
+                })
                 .await?;
             Some(RestorePoint::Timestamp(selection.ts))
         }
@@ -97,22 +118,39 @@ pub(super) async fn verify(
     if usable.is_empty() {
         return conclude(context, problems).and(Err(BackupError::Empty.into()));
     }
-    let (ok, mut matched) = (problems.is_empty(), None);
+    let (ok, mut matched, mut not_compared) = (problems.is_empty(), None, Vec::new());
     if let Some(point) = point.filter(|_| against && ok) {
         let selection = repository.select(point).await?;
-        let compare =
-            async { Ok(repository.verify_against(&selection, &context.connect().await?).await?) };
+        let compare = async {
+            let client = context.connect().await?;
+            not_compared = repository.verify_against_in_detail(&selection, &client).await?;
+            Ok(())
+        };
         within(context, Kind::Stream, compare).await?;
         bar.clear();
         matched = Some((selection.backup.number, describe_ts(selection.ts)));
     }
-    let verified = Verified { ok, backups: usable, compared: matched.is_some() };
+    let (omitted, decrypted) =
+        (warn_omitted(context, &usable), !usable.iter().any(|it| it.is_locked));
+    not_compared
+        .iter()
+        .for_each(|it| warn(&context.global, &format!("the comparison leaves out {it}")));
+    let compared = matched.is_some();
+    let verified = Verified { ok, backups: usable, compared, decrypted, omitted, not_compared };
     print(context.global.output, &verified, |it| summaries_table(&it.backups))?;
     if context.global.output == Format::Table && ok {
-        line(b"ok: every file is present and undamaged")?;
-        if let Some((number, ts)) = matched {
-            line(format!("ok: backup {number} matches the cluster at {ts}").as_bytes())?;
-        }
+        print_verdict(&verified, matched)?;
     }
     conclude(context, problems)
+}
+
+fn print_verdict(verified: &Verified, matched: Option<(u64, String)>) -> Result<(), Failure> {
+    line(match verified.decrypted {
+        true => b"ok: every file is present and undamaged",
+        false => b"ok: every file is present and has its hash; pass --identity to check that it can be decrypted",
+    })?;
+    let Some((number, ts)) = matched else { return Ok(()) };
+    let is_complete = verified.omitted.is_empty() && verified.not_compared.is_empty();
+    let limit = if is_complete { "" } else { ", apart from what is left out" };
+    line(format!("ok: backup {number} matches the cluster at {ts}{limit}").as_bytes())
 }

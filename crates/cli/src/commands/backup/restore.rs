@@ -1,72 +1,31 @@
 //! `restore`, and the line of `status` about an unfinished one.
 
-use std::collections::BTreeMap;
+mod report;
+
 use std::num::NonZeroU64;
 use std::time::Duration;
 
 use cribwork_backup::{
-    Access, BackupError, Imported, NamespaceOptions, REVISION_JUMP, Repository, RestoreOptions,
-    Restored, Selection, UnfinishedRestore, cancel_namespace_restores, cancel_restore, describe_ts,
-    format_time, unfinished_restore,
+    Access, BackupError, Choice, NamespaceOptions, Records, Repository, RestoreOptions, Scope,
+    Selection, UnfinishedRestore, cancel_namespace_restores, cancel_restore, describe_ts,
+    unfinished_restore,
 };
+use cribwork_client::Client;
 use cribwork_server::parse_size;
-use cribwork_types::RuntimeExt;
+use cribwork_types::{KeyRange, RuntimeExt};
 use serde::Serialize;
 
 use super::progress::Bar;
 use super::summary::{self, Span};
-use super::{open, scratch, spans};
-use crate::args::{Format, Restore};
+use super::{keys, open, scratch, spans};
+use crate::args::{Format, RecordChoice, Restore};
 use crate::context::Context;
 use crate::context::deadline::{Kind, within};
 use crate::output::failure::Failure;
-use crate::output::{line, note, print_fields};
+use crate::output::{line, note, print_fields, warn};
 
 /// How long `status` waits for the record of a restore.
 const STATUS_WAIT: Duration = Duration::from_millis(500);
-
-/// The output of `restore`.
-#[derive(Serialize)]
-struct Report {
-    backup: u64,
-    timestamp: u64,
-    time: String,
-    /// The full backup that the restore started with.
-    full_backup: u64,
-    /// The backup whose raw keys were restored.
-    raw_backup: u64,
-    raw_timestamp: u64,
-    resumed: bool,
-    txn_rows: u64,
-    raw_rows: u64,
-    expired_rows: u64,
-    written_bytes: u64,
-    /// Of the transactional keys, as read back from the cluster.
-    digest: String,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    namespaces: Vec<Namespace>,
-}
-
-/// A restored etcd namespace, which is also the output of `restore --namespace`.
-#[derive(Serialize)]
-struct Namespace {
-    namespace: String,
-    /// The revision that was restored.
-    source_revision: i64,
-    /// The revision at which the namespace was opened.
-    revision: i64,
-    keys: u64,
-    leases: u64,
-    resumed: bool,
-    compared: bool,
-}
-
-impl From<Imported> for Namespace {
-    fn from(Imported { name, revision, keys, leases, resumed, compared }: Imported) -> Self {
-        let source_revision = revision - REVISION_JUMP;
-        Self { namespace: name, source_revision, revision, keys, leases, resumed, compared }
-    }
-}
 
 /// An unfinished restore, in the output of `status` and `restore --cancel`.
 #[derive(Serialize)]
@@ -83,93 +42,152 @@ impl From<UnfinishedRestore> for Unfinished {
     }
 }
 
-pub(crate) async fn restore(context: &Context, flags: Restore) -> Result<(), Failure> {
-    let Restore { url, to, keys, namespace, target, revision, rate_limit, cancel: _, temp_dir, s3 } =
-        flags;
-    let Some(url) = url else { return within(context, Kind::BulkWrite, cancel(context)).await };
-    let spans = spans(keys)?;
-    let (repository, bar) = open(context, &url, s3, Access::Existing)?;
-    let repository = repository.with_scratch(scratch(temp_dir));
-    let selection = repository.select(to.unwrap_or_default()).await?;
-    if let Some(name) = namespace {
-        let (name, target) = (name.to_string(), target.map(|name| name.to_string()));
-        let options = NamespaceOptions { name, target, revision, bytes_per_second: rate_limit };
-        let restore = restore_namespace(context, &repository, &bar, &selection, &options);
-        return within(context, Kind::Stream, restore).await;
+impl From<RecordChoice> for Choice {
+    fn from(choice: RecordChoice) -> Self {
+        match choice {
+            RecordChoice::Auto => Self::Auto,
+            RecordChoice::Replace => Self::Replace,
+            RecordChoice::Keep => Self::Keep,
+        }
     }
+}
+
+/// One run of `restore`.
+struct Command<'c> {
+    context: &'c Context,
+    repository: Repository,
+    bar: &'c Bar,
+    /// For security records, and for settings.
+    choices: (Choice, Choice),
+    replace: bool,
+    dry_run: bool,
+}
+
+pub(crate) async fn restore(context: &Context, flags: Restore) -> Result<(), Failure> {
+    let Some(url) = flags.url else {
+        return within(context, Kind::BulkWrite, cancel(context)).await;
+    };
+    let (spans, keys) = (spans(flags.keys)?, keys::identities(&flags.identity)?);
+    let (repository, bar) = open(context, &url, flags.s3, Access::Existing)?;
+    let repository = repository.with_scratch(scratch(flags.temp_dir)).with_keys(keys);
+    let selection = repository.select(flags.to.unwrap_or_default()).await?;
+    let (choices, replace, dry_run) =
+        ((flags.security.into(), flags.settings.into()), flags.replace, flags.dry_run);
+    let command = Command { context, repository, bar: &bar, choices, replace, dry_run };
+    let (revision, bytes_per_second) = (flags.revision, flags.rate_limit);
     within(context, Kind::Stream, async {
         let client = context.connect().await?;
-        let selection = match unfinished_restore(&client).await? {
-            Some(unfinished) => repository.select_resumed(selection, &unfinished).await?,
-            None => selection,
+        let Some(name) = flags.namespace else {
+            return Box::pin(command.restore_keys(&client, selection, spans, bytes_per_second))
+                .await;
         };
-        let settings = match client.admin().config("", None).await {
-            Err(error) if error.is_denied() => {
-                let text = "without the right operate, the target is not split in advance";
-                note(&context.global, text);
-                Vec::new()
-            }
-            settings => settings?,
-        };
-        let settings: BTreeMap<_, _> = settings.into_iter().map(|it| (it.key, it.value)).collect();
-        // Half of the split size leaves room to grow.
-        let split_size = settings.get("split_size").and_then(|size| parse_size(size).ok());
-        let range_bytes = split_size.and_then(|size| NonZeroU64::new(size / 2));
-        let options = RestoreOptions { spans, bytes_per_second: rate_limit, range_bytes };
-        let restored = repository.restore(&selection, &client, &options).await;
-        bar.clear();
-        let restored = restored.map_err(|error| failure(error, bar.has_begun_to_write()))?;
-        for (name, source) in &selection.raw.settings {
-            if let Some(here) = settings.get(name).filter(|here| *here != source) {
-                let text = format!(
-                    "the setting {name} is {here} in this cluster, and was {source} in the source"
-                );
-                note(&context.global, &text);
-            }
-        }
-        if selection.raw.ts() != selection.ts {
-            let (number, ts) = (selection.raw.number, describe_ts(selection.raw.ts()));
-            let text =
-                format!("raw keys have no history: they are those of backup {number}, at {ts}");
-            note(&context.global, &text);
-        }
-        print_fields(context.global.output, &Report::new(&selection, restored))
+        let (name, target) = (name.to_string(), flags.target.map(|name| name.to_string()));
+        let options = NamespaceOptions { name, target, revision, bytes_per_second };
+        Box::pin(command.restore_namespace(&client, &selection, &options)).await
     })
     .await
 }
 
-async fn restore_namespace(
-    context: &Context,
-    repository: &Repository,
-    bar: &Bar,
-    selection: &Selection,
-    options: &NamespaceOptions,
-) -> Result<(), Failure> {
-    let restored =
-        repository.restore_namespace(selection, &context.connect().await?, options).await;
-    bar.clear();
-    let restored = restored.map_err(|error| failure(error, bar.has_begun_to_write()))?;
-    print_fields(context.global.output, &Namespace::from(restored))
-}
+impl Command<'_> {
+    async fn restore_keys(
+        &self,
+        client: &Client,
+        selection: Selection,
+        spans: Option<Vec<KeyRange>>,
+        bytes_per_second: Option<NonZeroU64>,
+    ) -> Result<(), Failure> {
+        let (repository, global) = (&self.repository, &self.context.global);
+        let selection = match unfinished_restore(client).await? {
+            Some(unfinished) => repository.select_resumed(selection, &unfinished).await?,
+            None => selection,
+        };
+        let scope = spans.as_deref().map_or(Scope::All, Scope::Keys);
+        let mut records = repository.plan_records(&selection, client, scope, self.choices).await?;
+        let range_bytes = self.range_bytes(client, &records).await?;
+        let options = RestoreOptions { spans, bytes_per_second, range_bytes };
+        let (restored, mut contents) = if self.dry_run {
+            let checked = repository.check_restore(&selection, client, &options, self.replace);
+            (None, self.conclude(checked.await)?)
+        } else {
+            let restore =
+                repository.restore_with(&selection, client, &options, &mut records, self.replace);
+            let (restored, contents) = self.conclude(restore.await)?;
+            (Some(restored), contents)
+        };
+        contents.unmatched.retain(|_| options.spans.is_some());
+        for span in &contents.unmatched {
+            warn(global, &format!("the backup has no key in {span}"));
+        }
+        self.warn_omitted(&records);
+        if selection.raw.ts() != selection.ts {
+            let (number, ts) = (selection.raw.number, describe_ts(selection.raw.ts()));
+            note(
+                global,
+                &format!("raw keys have no history: they are those of backup {number}, at {ts}"),
+            );
+        }
+        report::print_keys(global.output, &selection, restored, contents, records)
+    }
 
-impl Report {
-    fn new(selection: &Selection, restored: Restored) -> Self {
-        let Restored { resumed, txn_digest, raw_rows, expired_rows, written_bytes, namespaces } =
-            restored;
-        Self {
-            backup: selection.backup.number,
-            timestamp: selection.ts.get(),
-            time: format_time(selection.ts),
-            full_backup: selection.full.number,
-            raw_backup: selection.raw.number,
-            raw_timestamp: selection.raw.timestamp,
-            resumed,
-            txn_rows: txn_digest.rows,
-            raw_rows,
-            expired_rows,
-            written_bytes,
-            digest: format!("{:032x}", txn_digest.hash),
-            namespaces: namespaces.into_iter().map(Namespace::from).collect(),
+    async fn restore_namespace(
+        &self,
+        client: &Client,
+        selection: &Selection,
+        options: &NamespaceOptions,
+    ) -> Result<(), Failure> {
+        let (repository, replace) = (&self.repository, self.replace);
+        let mut records =
+            repository.plan_records(selection, client, Scope::Namespace, self.choices).await?;
+        let (imported, planned) = if self.dry_run {
+            (
+                None,
+                self.conclude(
+                    repository.plan_namespace(selection, client, options, replace).await,
+                )?,
+            )
+        } else {
+            let restore = repository.restore_namespace_with(
+                selection,
+                client,
+                options,
+                &mut records,
+                replace,
+            );
+            let (imported, planned) = self.conclude(restore.await)?;
+            (Some(imported), planned)
+        };
+        self.warn_omitted(&records);
+        report::print_namespace(self.context.global.output, planned, imported, records)
+    }
+
+    /// Half of the split size that the target will have, which leaves room to grow.
+    async fn range_bytes(
+        &self,
+        client: &Client,
+        records: &Records,
+    ) -> Result<Option<NonZeroU64>, Failure> {
+        const SPLIT_SIZE: &str = "split_size";
+        let own = match client.admin().config("", None).await {
+            Err(error) if error.is_denied() => {
+                let text = "without the right operate, the target is not split in advance";
+                note(&self.context.global, text);
+                return Ok(None);
+            }
+            settings => settings?.into_iter().find(|it| it.key == SPLIT_SIZE).map(|it| it.value),
+        };
+        let restored = records.settings.iter().find(|it| it.name == SPLIT_SIZE).map(|it| &it.value);
+        let size = restored.or(own.as_ref()).and_then(|size| parse_size(size).ok());
+        Ok(size.and_then(|size| NonZeroU64::new(size / 2)))
+    }
+
+    fn conclude<T>(&self, outcome: Result<T, BackupError>) -> Result<T, Failure> {
+        self.bar.clear();
+        outcome.map_err(|error| failure(error, self.bar.has_begun_to_write()))
+    }
+
+    fn warn_omitted(&self, records: &Records) {
+        for omission in &records.omitted {
+            warn(&self.context.global, &format!("the restore leaves out {omission}"));
         }
     }
 }

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use comfy_table::Table;
-use cribwork_backup::{Entry, Interval, Manifest, NamespaceBackup, describe_spans, format_time};
+use cribwork_backup::{
+    Backup, Details, Entry, Interval, Manifest, NamespaceBackup, Omission, describe_spans,
+    format_time,
+};
 use cribwork_types::KeyRange;
 use serde::Serialize;
 
@@ -13,7 +16,7 @@ use crate::output::{hex, table};
 /// A row of `backup list`.
 #[derive(Debug, Serialize)]
 pub(super) struct Summary {
-    number: u64,
+    pub(super) number: u64,
     kind: &'static str,
     /// The timestamp after which an increment begins.
     from: Option<u64>,
@@ -27,7 +30,7 @@ pub(super) struct Summary {
     has_raw: bool,
     raw_rows: u64,
     /// Of keys and values.
-    bytes: u64,
+    pub(super) bytes: u64,
     files: usize,
     /// Of the data files.
     stored_bytes: u64,
@@ -40,9 +43,15 @@ pub(super) struct Summary {
     gap: Option<Gap>,
     settings: BTreeMap<String, String>,
     namespaces: Vec<Namespace>,
+    /// True if it has users, roles, passwords and revocations.
+    has_security: bool,
+    pub(super) omitted: Vec<Omission>,
+    encrypted: bool,
     /// The spans, for the table.
     #[serde(skip)]
     keys: String,
+    #[serde(skip)]
+    pub(super) is_locked: bool,
 }
 
 /// An etcd namespace in a backup.
@@ -83,8 +92,11 @@ pub(super) fn spans(spans: &[KeyRange]) -> Vec<Span> {
 }
 
 impl Summary {
-    pub(super) fn new(manifest: &Manifest) -> Self {
+    pub(super) fn new(manifest: &Manifest, details: &Details) -> Self {
         let (increment, digest) = (manifest.increment.as_ref(), manifest.txn_digest());
+        // Without the key of an encrypted backup, its spans and digests are hidden.
+        let is_locked = manifest.spans.is_empty();
+        let known = if details.has_all_keys() { &[KeyRange::all()] } else { &manifest.spans[..] };
         Self {
             number: manifest.number,
             kind: if increment.is_some() { "increment" } else { "full" },
@@ -93,43 +105,58 @@ impl Summary {
             time: format_time(manifest.ts()),
             cluster_id: manifest.cluster_id,
             format: manifest.format,
-            spans: spans(&manifest.spans),
+            spans: spans(known),
             txn_rows: manifest.txn_rows(),
             has_raw: manifest.has_raw(),
             raw_rows: manifest.raw_rows(),
             bytes: manifest.files().map(|file| file.bytes).sum(),
             files: manifest.files().count(),
             stored_bytes: manifest.files().map(|file| file.size).sum(),
-            digest: increment.is_none().then(|| format!("{:032x}", digest.hash)),
+            digest: (increment.is_none() && !is_locked).then(|| format!("{:032x}", digest.hash)),
             cursor: manifest.cursor.clone(),
             restorable: true,
             gap: None,
             settings: manifest.settings.clone(),
             namespaces: manifest.namespaces.iter().map(Namespace::from).collect(),
-            keys: describe_spans(&manifest.spans),
+            has_security: details.has_security(),
+            omitted: details.omitted.clone(),
+            encrypted: details.is_encrypted(),
+            keys: if known.is_empty() { "some keys".to_owned() } else { describe_spans(known) },
+            is_locked,
         }
     }
 
-    pub(super) fn of_entry(Entry { manifest, is_restorable, gap }: Entry<'_>) -> Self {
-        Self { restorable: is_restorable, ..Self::new(manifest) }.with_gap(gap)
+    pub(super) fn of_entry(
+        Entry { manifest, is_restorable, gap }: Entry<'_>,
+        details: &Details,
+    ) -> Self {
+        Self { restorable: is_restorable, ..Self::new(manifest, details) }.with_gap(gap)
     }
 
-    pub(super) fn with_gap(self, gap: Option<Interval>) -> Self {
+    pub(super) fn of_backup(Backup { created, details, .. }: &Backup) -> Self {
+        Self::new(&created.manifest, details).with_gap(created.gap)
+    }
+
+    fn with_gap(self, gap: Option<Interval>) -> Self {
         Self { gap: gap.map(|it| Gap { first: it.first.get(), last: it.last.get() }), ..self }
     }
 
-    /// The namespaces and their revisions, as the end of a list.
-    fn revisions(&self) -> String {
+    /// What it holds besides keys, and what it lacks, as the end of a list.
+    fn rest(&self) -> String {
         let each = |it: &Namespace| format!(", etcd {} at revision {}", it.name, it.revision);
-        self.namespaces.iter().map(each).collect::<Vec<_>>().concat()
+        let mut words: Vec<String> = self.namespaces.iter().map(each).collect();
+        words.extend(self.has_security.then(|| ", users".to_owned()));
+        words.extend(self.encrypted.then(|| "; encrypted".to_owned()));
+        words.extend(self.omitted.iter().map(|it| format!("; without {}", it.subject())));
+        words.concat()
     }
 
     /// One line, for `backup follow`.
     pub(super) fn line(&self) -> String {
         let Self { number, kind, time, timestamp, txn_rows, raw_rows, .. } = self;
-        let (stored, revisions) = (size(self.stored_bytes), self.revisions());
+        let (stored, rest) = (size(self.stored_bytes), self.rest());
         format!(
-            "backup {number}: {kind} at {timestamp} ({time}), {txn_rows} txn rows, {raw_rows} raw rows, {stored}{revisions}"
+            "backup {number}: {kind} at {timestamp} ({time}), {txn_rows} txn rows, {raw_rows} raw rows, {stored}{rest}"
         )
     }
 }
@@ -156,7 +183,7 @@ pub(super) fn summaries_table(summaries: &[Summary]) -> Table {
             if it.has_raw { it.raw_rows.to_string() } else { "-".to_owned() },
             size(it.bytes),
             size(it.stored_bytes),
-            format!("{}{}", it.keys, it.revisions()),
+            format!("{}{}", it.keys, it.rest()),
         ]);
     }
     rows

@@ -6,7 +6,8 @@ use std::num::{NonZeroU64, NonZeroUsize};
 use std::time::Duration;
 
 use cribwork_backup::{
-    BackupError, Check, CreateOptions, FullReason, Manifest, PruneOptions, Repository, RestorePoint,
+    Backup, BackupError, Check, CreateOptions, Created, FullReason, Manifest, PruneOptions,
+    Repository, RestorePoint,
 };
 use cribwork_checker::Op;
 use cribwork_types::{KeyRange, Timestamp};
@@ -52,14 +53,14 @@ async fn round(worker: &mut Worker, views: &Views) -> bool {
         max_lag: Some(MAX_LAG),
     };
     let (begun, started, lifetime) = (worker.begin(), now(), draw_lifetime(worker, 1500));
-    let created = timeout(lifetime, views.faulty.create(&worker.client, &options)).await;
+    let created = timeout(lifetime, views.faulty.create_in_detail(&worker.client, &options)).await;
     let is_hold_certain = now() - started < HOLD_CERTAIN
         && u128::from(worker.shared.wall_off_max_ms) < HOLD_CERTAIN.as_millis();
     let newest = check_chain(worker, &views.exact).await;
     let shared = worker.shared.clone();
     let violation = |what| shared.backups.lock().violation("backup", what);
-    let created = match created {
-        Ok(Ok(created)) => created,
+    let (resumed, created) = match created {
+        Ok(Ok((resumed, newest))) => (resumed, newest.created),
         Ok(Err(error)) => {
             shared.failed(&error);
             let is_expected = match &error {
@@ -89,6 +90,10 @@ async fn round(worker: &mut Worker, views: &Views) -> bool {
         }
     }
     shared.backups.lock().count("backups", 1);
+    if let Some(Backup { created: Created { manifest: full, .. }, .. }) = resumed {
+        shared.backups.lock().count("backups-resumed", 1);
+        compare(worker, &views.exact, full.ts()).await;
+    }
     compare_random_time(worker, &views.exact, &manifest).await;
     prune(worker, views).await;
     if check_chain(worker, &views.exact).await != newest {
@@ -111,6 +116,10 @@ async fn balances(repository: &Repository, manifest: &Manifest) -> Op {
 async fn compare_random_time(worker: &mut Worker, repository: &Repository, manifest: &Manifest) {
     let Some(increment) = &manifest.increment else { return };
     let ts = Timestamp(worker.random.within(increment.from + 1..manifest.timestamp + 1));
+    compare(worker, repository, ts).await;
+}
+
+async fn compare(worker: &Worker, repository: &Repository, ts: Timestamp) {
     let compare = async {
         let selection = repository.select(RestorePoint::Timestamp(ts)).await?;
         repository.verify_against(&selection, &worker.client).await

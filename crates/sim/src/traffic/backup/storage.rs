@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use cribwork_backup::{FileInfo, MemoryStorage, Repository, Scratch, Storage, StorageError};
+use cribwork_backup::{
+    FileInfo, Keys, MemoryStorage, NewKey, Repository, Scratch, Storage, StorageError,
+};
 use parking_lot::Mutex;
 
 use crate::random::Random;
@@ -14,6 +16,9 @@ use crate::traffic::{Phase, Shared, Worker};
 const FAILURE_PERCENT: u64 = 2;
 /// The chance that the outcome of creating a file is unknown, percent. Half of those have taken effect.
 const UNKNOWN_PERCENT: u64 = 6;
+
+/// The chance that a repository is encrypted, percent.
+const ENCRYPTED_PERCENT: u64 = 25;
 
 /// Two views of the same new repository.
 pub(super) struct Views {
@@ -33,8 +38,17 @@ impl Views {
         // A few versions fill the smaller sort buffers, so merges take several passes.
         let scratch =
             Scratch { directory: None, sort_bytes: *worker.random.pick(&[1, 500, 20_000]) };
-        let exact = Repository::new(files, runtime.clone()).with_scratch(scratch.clone());
-        Self { faulty: Repository::new(faulty, runtime).with_scratch(scratch), exact }
+        let mut keys = Keys::default();
+        if worker.random.chance(ENCRYPTED_PERCENT) {
+            let NewKey { identity, recipient } = NewKey::generate(false);
+            let added = keys.add_recipients(&recipient).and(keys.add_identities(&identity));
+            added.expect("a new key is valid");
+        }
+        let open = |storage: Arc<dyn Storage>| {
+            let repository = Repository::new(storage, runtime.clone());
+            repository.with_scratch(scratch.clone()).with_keys(keys.clone())
+        };
+        Self { faulty: open(faulty), exact: open(files) }
     }
 }
 

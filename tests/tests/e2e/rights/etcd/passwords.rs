@@ -14,7 +14,7 @@ use super::{Client, PORTS, Refusal, USER_EMPTY, enforcing, get, put};
 use crate::rights::calls::{Call, Verdict, send, send_later};
 use crate::rights::{FOREIGN, LIMIT, MARKER, Tenants};
 
-const INVALID_TOKEN: Refusal = (Code::Unauthenticated, "etcdserver: invalid auth token");
+pub(super) const INVALID_TOKEN: Refusal = (Code::Unauthenticated, "etcdserver: invalid auth token");
 const AUTH_FAILED: Refusal =
     (Code::InvalidArgument, "etcdserver: authentication failed, invalid user ID or password");
 const NOT_ENABLED: Refusal =
@@ -47,19 +47,19 @@ fn join(user: &str, role: &str) -> AuthUserGrantRoleRequest {
 }
 
 /// Creates the user `bob`, who may write `a/`.
-fn add_bob(admin: &Client<'_>) {
+pub(super) fn add_bob(admin: &Client<'_>) {
     admin.must(add_user("bob", "first"));
     admin.must(AuthRoleAddRequest { name: "app".into() });
     admin.must(permit(Type::Readwrite));
     admin.must(join("bob", "app"));
 }
 
-fn stranger(t: &Tenants, node: usize) -> Client<'_> {
+pub(super) fn stranger(t: &Tenants, node: usize) -> Client<'_> {
     Client::at(t, node, "default", "anonymous")
 }
 
 /// A new connection without a certificate, with a new token.
-fn logged_in<'t>(t: &'t Tenants, name: &str, suffix: &str) -> Client<'t> {
+pub(super) fn logged_in<'t>(t: &'t Tenants, name: &str, suffix: &str) -> Client<'t> {
     let client = stranger(t, 0);
     client.with_token(&client.must(login(name, suffix)).token)
 }

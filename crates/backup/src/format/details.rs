@@ -1,0 +1,237 @@
+//! The fields that format 4 adds to a manifest, and the file of an encrypted one.
+
+use std::fmt;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use cribwork_client::proto::security::Policy;
+use cribwork_types::KeyRange;
+use prost::Message as _;
+use serde::{Deserialize, Serialize};
+
+use super::manifest::sealed;
+use super::{DecryptError, FORMAT, Keys, MANIFEST_BYTES_MAX, Manifest, ManifestError, sha256};
+
+/// What a manifest says besides the fields of [`Manifest`], which is released and cannot gain any.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Details {
+    /// What a backup of all keys leaves out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub omitted: Vec<Omission>,
+    /// `None` if the cluster had no security records, or they are left out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) security: Option<Security>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) encryption: Option<Encryption>,
+}
+
+/// Something that a backup, a restore or a comparison has left out.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Omission {
+    /// What it is.
+    pub kind: OmissionKind,
+    /// The namespace or the setting, if it is one and its name is known.
+    pub name: Option<String>,
+    /// Why, and what would include it.
+    pub reason: String,
+}
+
+/// What can be left out.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum OmissionKind {
+    /// One etcd namespace, or several.
+    Namespace,
+    /// Users, roles, passwords and revocations.
+    Security,
+    /// One cluster setting, or all.
+    Setting,
+}
+
+impl Omission {
+    pub(crate) fn new(kind: OmissionKind, name: Option<&str>, reason: impl Into<String>) -> Self {
+        Self { kind, name: name.map(str::to_owned), reason: reason.into() }
+    }
+
+    /// Names what is left out.
+    pub fn subject(&self) -> String {
+        match (self.kind, &self.name) {
+            (OmissionKind::Namespace, Some(name)) => format!("etcd namespace {name}"),
+            (OmissionKind::Namespace, None) => "etcd namespaces".to_owned(),
+            (OmissionKind::Security, _) => "users, roles, passwords and revocations".to_owned(),
+            (OmissionKind::Setting, Some(name)) => format!("the setting {name}"),
+            (OmissionKind::Setting, None) => "the cluster's settings".to_owned(),
+        }
+    }
+}
+
+impl fmt::Display for Omission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.subject(), self.reason)
+    }
+}
+
+/// The cluster's security policy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Security {
+    pub(crate) version: u64,
+    /// The number of the backup that has `policy`. Increments do not repeat an unchanged one.
+    pub(crate) backup: u64,
+    /// The protocol buffer, in Base64.
+    policy: Option<String>,
+}
+
+impl Security {
+    pub(crate) fn new(policy: &Policy, backup: u64) -> Self {
+        let encoded = BASE64.encode(policy.encode_to_vec());
+        Self { version: policy.version, backup, policy: Some(encoded) }
+    }
+
+    /// The entry of a later increment, while the policy stays the same.
+    pub(crate) fn reference(&self) -> Self {
+        Self { policy: None, ..*self }
+    }
+
+    pub(crate) fn policy(&self) -> Option<Policy> {
+        Policy::decode(&BASE64.decode(self.policy.as_ref()?).ok()?[..]).ok()
+    }
+}
+
+/// What a job without a private key needs to continue an encrypted chain.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Encryption {
+    pub(crate) all_keys: bool,
+    /// [`Keys::tag`] without spans, and with them.
+    pub(crate) recipients_tag: String,
+    pub(crate) spans_tag: String,
+}
+
+impl Details {
+    /// True if the backup is encrypted.
+    pub fn is_encrypted(&self) -> bool {
+        self.encryption.is_some()
+    }
+
+    /// True if the backup is encrypted, and of all keys. Its manifest says so only to a reader with the key.
+    pub fn has_all_keys(&self) -> bool {
+        self.encryption.as_ref().is_some_and(|it| it.all_keys)
+    }
+
+    /// True if a restore of the backup finds users, roles, passwords and revocations.
+    pub fn has_security(&self) -> bool {
+        self.security.is_some()
+    }
+
+    pub(crate) fn omits(&self, kind: OmissionKind) -> bool {
+        self.omitted.iter().any(|it| it.kind == kind)
+    }
+
+    /// Without the policy itself.
+    pub(crate) fn redacted(&self) -> Self {
+        let security = self.security.as_ref().map(Security::reference);
+        Self { omitted: self.omitted.clone(), security, encryption: self.encryption.clone() }
+    }
+
+    /// Notes the encryption by `keys`, if they have recipients, and gives `manifest` the format that the details need.
+    pub(crate) fn complete(&mut self, manifest: &mut Manifest, keys: &Keys) {
+        self.encryption = keys.encrypts().then(|| Encryption {
+            all_keys: manifest.spans == [KeyRange::all()],
+            recipients_tag: keys.tag(&manifest.run, &[]),
+            spans_tag: keys.tag(&manifest.run, &manifest.spans),
+        });
+        if *self != Self::default() {
+            manifest.format = FORMAT;
+        }
+    }
+
+    fn is_valid(&self, manifest: &Manifest) -> bool {
+        let has_sound_security = self.security.as_ref().is_none_or(|it| {
+            let has_policy = it.backup == manifest.number && !manifest.is_locked();
+            (manifest.full_number()..=manifest.number).contains(&it.backup)
+                && has_policy == it.policy().is_some()
+        });
+        has_sound_security && (manifest.format == FORMAT) == (*self != Self::default())
+    }
+}
+
+/// The content of a manifest's file.
+#[derive(Serialize)]
+struct File<'f> {
+    #[serde(flatten)]
+    manifest: &'f Manifest,
+    #[serde(flatten)]
+    details: &'f Details,
+    /// The whole manifest, encrypted and in Base64. The other fields are then redacted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    encrypted: Option<String>,
+}
+
+/// A manifest that has been read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Stored {
+    pub(crate) manifest: Manifest,
+    pub(crate) details: Details,
+    /// Of the file.
+    pub(crate) sha256: String,
+}
+
+impl Stored {
+    /// The file of a manifest; `None` if that is too large.
+    pub(crate) fn encode(manifest: &Manifest, details: &Details, keys: &Keys) -> Option<Vec<u8>> {
+        let whole = sealed(&File { manifest, details, encrypted: None });
+        if whole.len() as u64 > MANIFEST_BYTES_MAX {
+            return None;
+        }
+        let Some(encrypted) = keys.encrypt(&whole) else { return Some(whole) };
+        let (manifest, details) = (&manifest.redacted(), &details.redacted());
+        Some(sealed(&File { manifest, details, encrypted: Some(BASE64.encode(encrypted)) }))
+    }
+
+    /// Decodes and validates the file of backup `number`. If none of `keys` fits, the manifest stays
+    /// [locked](Manifest::is_locked).
+    pub(crate) fn decode(content: &[u8], number: u64, keys: &Keys) -> Result<Self, ManifestError> {
+        let (outer, encrypted) = Self::parse(content, number)?;
+        if outer.details.is_encrypted() != encrypted.is_some()
+            || outer.manifest.is_locked() != encrypted.is_some()
+        {
+            return Err(damaged("it is encrypted only in part"));
+        }
+        let Some(encrypted) = encrypted.filter(|_| keys.has_identities()) else { return Ok(outer) };
+        let whole = match keys.decrypt(&BASE64.decode(encrypted).map_err(damaged)?) {
+            Ok(whole) => whole.ok_or_else(|| damaged("its encrypted part is not encrypted"))?,
+            Err(DecryptError::NoKey) => return Ok(outer),
+            Err(DecryptError::Damaged(why)) => return Err(damaged(why)),
+        };
+        let (inner, _) = Self::parse(&whole, number)?;
+        if inner.manifest.redacted() != outer.manifest || inner.details.redacted() != outer.details
+        {
+            return Err(damaged("its readable part differs from its encrypted part"));
+        }
+        Ok(Self { sha256: outer.sha256, ..inner })
+    }
+
+    /// Returns the readable part of a file, and the encrypted one.
+    fn parse(content: &[u8], number: u64) -> Result<(Self, Option<String>), ManifestError> {
+        #[derive(Deserialize)]
+        struct Encrypted {
+            encrypted: Option<String>,
+        }
+        let manifest = Manifest::decode(content, number)?;
+        let details: Details = serde_json::from_slice(content).map_err(damaged)?;
+        if !details.is_valid(&manifest) {
+            return Err(damaged(format!("its fields are not those of format {}", manifest.format)));
+        }
+        let Encrypted { encrypted } = serde_json::from_slice(content).map_err(damaged)?;
+        Ok((Self { manifest, details, sha256: sha256(content) }, encrypted))
+    }
+}
+
+fn damaged(why: impl ToString) -> ManifestError {
+    ManifestError::Damaged(why.to_string())
+}
