@@ -32,7 +32,7 @@ fn a_new_cluster_is_what_the_documentation_says() {
     let ranges = RANGES.to_string();
     let init = ["init", "--endpoints", &endpoint, "--ranges", &ranges, "--output", "json"];
     let made = cribwork_tests::run(&init, Duration::from_secs(90)).json();
-    has_fields(&made, &["cluster_id", "stores", "ranges"]);
+    has_fields(&made, &["cluster_id", "cluster_id_str", "stores", "ranges"]);
     assert_eq!((&made["stores"], &made["ranges"]), (&json!(3), &json!(RANGES + 1)), "{made}");
     cluster.wait_ready();
 
@@ -42,7 +42,8 @@ fn a_new_cluster_is_what_the_documentation_says() {
     let again = cribwork_tests::run(&init, Duration::from_secs(90));
     again.fails(1, &["already initialised", "CW-SERVER-ALREADY-INITIALISED"]);
     let existing = cluster.json(&["init", "--if-needed"]);
-    assert_eq!(existing, json!({ "cluster_id": made["cluster_id"] }));
+    let (id, id_str) = (&made["cluster_id"], &made["cluster_id_str"]);
+    assert_eq!(existing, json!({ "cluster_id": id, "cluster_id_str": id_str }));
     assert_eq!(cluster.json(&["status"])["cluster_id"], made["cluster_id"], "nothing has changed");
     check_leaders_spread(&cluster);
     check_metrics(&mut cluster);
@@ -54,7 +55,8 @@ fn check_status(cluster: &Cluster, id: &Value) {
         let all = status["nodes_up"] == 3 && status["leaderless"] == 0;
         if all { Ok(status) } else { Err(status.to_string()) }
     });
-    let fields = ["cluster_id", "nodes_up", "nodes_down", "ranges", "under_replicated"];
+    let fields =
+        ["cluster_id", "cluster_id_str", "nodes_up", "nodes_down", "ranges", "under_replicated"];
     let others =
         ["leaderless", "operators", "tso_physical_ms", "placement_stores", "placement_leader"];
     let health = ["nodes_full", "feature_level", "replication_factor", "below_factor"];
