@@ -1,6 +1,7 @@
 """What a killed backup copies again, and how much memory a backup needs."""
 
 import os
+import resource
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -64,6 +65,8 @@ def peak_memory(cluster: Cluster, *arguments: str) -> int:
     command = [os.environ["CRIBWORK"], "--endpoints", cluster.endpoints, "--timeout", "180s", *arguments]
     _, status, usage = os.wait4(os.posix_spawn(command[0], command, environment()), 0)
     assert status == 0
+    # A child's figure starts at that of its parent.
+    assert usage.ru_maxrss > resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     return usage.ru_maxrss << 10
 
 
