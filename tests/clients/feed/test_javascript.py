@@ -2,6 +2,7 @@
 
 import json
 import random
+import socket
 import subprocess
 from pathlib import Path
 
@@ -119,3 +120,18 @@ def test_it_is_told_to_start_again_after_a_restore(tmp_path: Path) -> None:
                 example.state.unlink()
                 with example.start() as rebuilt:
                     assert example.wait_until_past(rebuilt, 0) == {b"order/1": b"open"}
+
+
+def test_the_command_ends_with_its_reader_during_an_outage(tmp_path: Path) -> None:
+    """Node.js connects a child's output to a socket, not to a pipe."""
+    reader, writer = socket.socketpair()
+    with reader, writer, started(Cluster(tmp_path, stores=[1])) as cluster:
+        feed = subprocess.Popen(command(cluster, "feed", "follow"), stdout=writer.fileno(), env=environment())
+        try:
+            reader.settimeout(PATIENCE)
+            assert reader.recv(1) == b"{"
+            cluster.stop(1)
+            reader.close()
+            assert feed.wait(PATIENCE) == 0
+        finally:
+            feed.kill()

@@ -50,7 +50,7 @@ pub(super) async fn follow(context: &Context, flags: Follow) -> Result<(), Failu
         let (feed, mut cursor) = tokio::select! {
             opened = open(context, &flags, spans) => opened?,
             () = signals.next() => return Ok(()),
-            () = printer::pipe_closed() => return Ok(()),
+            () = printer::pipe_closed(context) => return Ok(()),
         };
         let (printer, mut printed) = printer::start(context, feed.cluster_id());
         let flushed = printed.checkpoint.clone();
@@ -58,7 +58,7 @@ pub(super) async fn follow(context: &Context, flags: Follow) -> Result<(), Failu
             outcome = print_all(context, feed, flags.until, printer, &mut printed) => Ending::Printed(outcome),
             error = keep_committing(context, cursor.as_mut(), &flushed) => Ending::CursorLost(error),
             () = signals.next() => Ending::Stopped,
-            () = printer::pipe_closed() => Ending::Stopped,
+            () = printer::pipe_closed(context) => Ending::Stopped,
         };
         let outcome = match ending {
             Ending::Printed(outcome) => outcome,

@@ -3,6 +3,8 @@
 use std::fs::File;
 use std::io::{BufWriter, ErrorKind, Write};
 use std::os::fd::AsFd;
+use std::os::unix::fs::FileTypeExt;
+use std::time::Duration;
 
 use cribwork_client::feed::FeedEvent;
 use cribwork_types::{ClusterId, Timestamp};
@@ -19,6 +21,8 @@ use crate::output::failure::Failure;
 const BATCH_BYTES_MAX: usize = 256 << 10;
 const QUEUED_BATCHES_MAX: usize = 4;
 const BUFFER_BYTES: usize = 256 << 10;
+/// How often a socket on stdout is checked for its reader.
+const SOCKET_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The input of the printing thread. Dropping it discards the unsent batch, which has no checkpoint.
 pub(super) struct Printer {
@@ -77,7 +81,16 @@ impl Printed {
 }
 
 /// Completes when stdout is a pipe whose reader has closed it. A write would show that too, but an outage has none.
-pub(super) async fn pipe_closed() {
+pub(super) async fn pipe_closed(context: &Context) {
+    // The pipes of Node.js are sockets, which report no error until a write. An empty one is enough.
+    if let Ok(mut stdout) = std::io::stdout().as_fd().try_clone_to_owned().map(File::from)
+        && stdout.metadata().is_ok_and(|it| it.file_type().is_socket())
+    {
+        while !stdout.write(&[]).is_err_and(|error| error.kind() == ErrorKind::BrokenPipe) {
+            context.runtime.sleep(SOCKET_POLL_INTERVAL).await;
+        }
+        return;
+    }
     // The unchecked constructor leaves stdout blocking. It fails for a regular file, which has no reader to lose.
     let stdout = std::io::stdout().as_fd().try_clone_to_owned();
     if let Ok(stdout) = stdout.and_then(pipe::Sender::from_owned_fd_unchecked)
