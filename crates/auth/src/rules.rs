@@ -89,9 +89,10 @@ pub fn of_method(path: &str) -> Option<Rule> {
         ("cribwork.txn.Txn", "Refresh" | "Traces") => Rule::Data,
         ("grpc.health.v1.Health", "Check" | "Watch") => Rule::Open,
         ("cribwork.security.Security", "WhoAmI") => Rule::Connected,
-        ("cribwork.security.Security", "GetPolicy" | "Change" | "ExportPolicy" | "ImportPolicy") => {
-            Rule::Cluster(Right::Admin)
-        }
+        (
+            "cribwork.security.Security",
+            "GetPolicy" | "Change" | "ExportPolicy" | "ImportPolicy",
+        ) => Rule::Cluster(Right::Admin),
         ("cribwork.monitor.Monitor", "Report") => Rule::Cluster(Right::Monitor),
         ("cribwork.feed.Cursors", "Open" | "Commit" | "List" | "Delete") => {
             Rule::Cluster(Right::Hold)

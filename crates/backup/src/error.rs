@@ -10,7 +10,7 @@ use crate::storage::StorageError;
 /// Why an operation on a [`crate::Repository`] failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
-    /// A request to the cluster failed, or a check of encryption or rights has refused the operation.
+    /// A request to the cluster failed, or a check of encryption, rights or quotas has refused the operation.
     #[error(transparent)]
     Client(#[from] ClientError),
     /// A request to the storage failed.
@@ -154,7 +154,11 @@ impl Refusal {
         code: "CW-BACKUP-SECURITY",
         hint: "set up TLS and auth as in the source, and restore as root; or pass --security keep to restore under this cluster's rules",
     };
-    const ALL: [Self; 3] = [Self::KEY, Self::PLAINTEXT, Self::SECURITY];
+    pub(crate) const QUOTA: Self = Self {
+        code: "CW-BACKUP-QUOTA",
+        hint: "raise it with `cribwork config set etcd_index_max`",
+    };
+    const ALL: [Self; 4] = [Self::KEY, Self::PLAINTEXT, Self::SECURITY, Self::QUOTA];
 
     pub(crate) fn error(self, message: String) -> BackupError {
         self.error_with_hint(message, self.hint.to_owned())

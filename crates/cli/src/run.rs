@@ -110,7 +110,10 @@ fn uses_endpoints(command: &Command) -> bool {
                     | Cert::List { revoked: false }
             )
             | Command::Backup(
-                Backup::List { .. } | Backup::Prune { .. } | Backup::Keygen { .. } | Backup::Verify { against: false, .. }
+                Backup::List { .. }
+                    | Backup::Prune { .. }
+                    | Backup::Keygen { .. }
+                    | Backup::Verify { against: false, .. }
             )
     )
 }

@@ -8,13 +8,13 @@ use bytes::Bytes;
 use cribwork_engine::{EngineError, EngineSnapshot};
 use cribwork_proto::etcd::cribwork::relay::ValueRef;
 use cribwork_types::namespace::Name;
-use cribwork_types::{Cf, KeyRange, Mutation};
+use cribwork_types::{Cf, KeyRange, Mutation, mutant};
 use prost::Message;
 
 use crate::keys::{self, Kind};
 use crate::limits::PAIR_OVERHEAD_BYTES;
 use crate::rows::{Rows, Scan};
-use crate::{Change, Failure, FailureKind, Position, State, Version, counted_bytes};
+use crate::{Change, Failure, FailureKind, Position, State, Version};
 
 /// What an evaluation depends on, besides rows and the request.
 #[derive(Clone, Copy, Debug)]
@@ -108,6 +108,13 @@ pub struct Draft {
     /// The read cost of the requests before it.
     pub(crate) earlier_cost: usize,
     rows_left: Cell<usize>,
+}
+
+/// The part of the index that the quota counts.
+#[doc(hidden)]
+pub fn counted_bytes(state: &State) -> u64 {
+    let held_bytes = if mutant!("etcd-quota-counts-holds") { 0 } else { state.held_bytes };
+    state.index_bytes.saturating_sub(state.exempt_bytes + held_bytes)
 }
 
 impl Draft {

@@ -60,13 +60,6 @@ impl Purge {
     }
 }
 
-/// The part of the index that the quota counts.
-#[doc(hidden)]
-pub fn counted_bytes(state: &State) -> u64 {
-    let held_bytes = if mutant!("etcd-quota-counts-holds") { 0 } else { state.held_bytes };
-    state.index_bytes.saturating_sub(state.exempt_bytes + held_bytes)
-}
-
 impl Draft {
     pub(crate) fn compact(&mut self, revision: i64) -> Result<(), Stop> {
         if revision <= self.state.compacted {

@@ -40,14 +40,14 @@ pub use cribwork_proto::etcd::cribwork::relay::answer::Reply;
 pub use cribwork_proto::etcd::cribwork::relay::call::Request;
 pub use cribwork_proto::etcd::cribwork::relay::{Answer, FailureKind};
 pub use cribwork_proto::etcd::cribwork::rows::{Change, Position, State, Version};
-#[doc(hidden)]
-pub use draft::stored_state;
 pub use draft::{Conditions, Draft, Inputs, LeaseEvent, Stop};
+#[doc(hidden)]
+pub use draft::{counted_bytes, stored_state};
 pub use evaluate::{grows, writes};
 pub use failure::Failure;
 pub use history::Garbage;
 #[doc(hidden)]
-pub use history::{Purge, counted_bytes};
+pub use history::Purge;
 pub use interval::{from_wire, interval, to_wire};
 pub use leases::next_page;
 pub use log::{change_bytes, position_of, read_log, read_value, revision_of};

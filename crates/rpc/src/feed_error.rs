@@ -119,10 +119,11 @@ impl CodedError for FeedError {
             Self::Destroyed { .. } | Self::Recovered(_) => {
                 "start again from a new snapshot, and reset the cursor if there is one"
             }
-            Self::OtherCluster { .. }
-            | Self::BeforeCreation { .. }
-            | Self::Restored { .. }
-            | Self::CursorRestored(_) => {
+            Self::BeforeCreation { .. } => {
+                "if the position is from another cluster, rebuild its copy from a new snapshot, and \
+                 start again there; to read this cluster from its beginning, pass --after 0"
+            }
+            Self::OtherCluster { .. } | Self::Restored { .. } | Self::CursorRestored(_) => {
                 "the consumer may hold changes that this cluster lacks: rebuild its copy from a \
                  new snapshot, then start again there, and reset the cursor if there is one"
             }

@@ -13,6 +13,30 @@ pub const SPANS_MAX: usize = 1024;
 pub const SPAN_BYTES_MAX: usize = 32 << 10;
 /// The cursors that backups create have names with this prefix.
 pub const BACKUP_CURSOR_PREFIX: &str = "backup/";
+/// The same for the cursor that lets an interrupted backup resume.
+#[doc(hidden)]
+pub const RUN_CURSOR_PREFIX: &str = "backup-run/";
+
+/// True if `text` names a run of a backup: a timestamp, `-`, and eight hexadecimal digits.
+#[doc(hidden)]
+pub fn is_backup_run(text: &str) -> bool {
+    text.split_once('-').is_some_and(|(ts, random)| {
+        let is_number = (1..=20).contains(&ts.len()) && ts.bytes().all(|it| it.is_ascii_digit());
+        is_number && random.len() == 8 && random.bytes().all(|it| it.is_ascii_hexdigit())
+    })
+}
+
+/// True for the cursor of a chain of backups. A consumer's cursor may have the same prefix.
+#[doc(hidden)]
+pub fn is_chain_cursor(name: &str) -> bool {
+    name.strip_prefix(BACKUP_CURSOR_PREFIX).is_some_and(is_backup_run)
+}
+
+/// The run of a backup that is running or was interrupted, if `name` is its cursor.
+#[doc(hidden)]
+pub fn run_of_cursor(name: &str) -> Option<&str> {
+    name.strip_prefix(RUN_CURSOR_PREFIX).filter(|run| is_backup_run(run))
+}
 
 /// Error code: garbage collection has passed the position.
 pub const TOO_OLD_CODE: &str = "CW-FEED-TOO-OLD";

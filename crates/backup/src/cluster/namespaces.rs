@@ -119,7 +119,7 @@ pub(crate) async fn release(service: &dyn Namespaces, name: &str) {
 /// Ends the holds that a chain of backups has on etcd namespaces. `cursor` names the chain's cursor; for any other
 /// cursor this does nothing.
 pub async fn release_holds(client: &Client, runtime: &Arc<dyn Runtime>, cursor: &str) {
-    if names::is_cursor(cursor) {
+    if names::is_chain_cursor(cursor) {
         let service = namespaces(client, runtime);
         release(&*service, cursor).await;
     }

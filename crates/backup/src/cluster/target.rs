@@ -11,7 +11,7 @@ use super::namespaces::{Namespaces, namespaces};
 use crate::error::BackupError;
 
 /// A deletion is an import of nothing, whose id starts like this.
-const DELETION_PREFIX: &str = "delete/";
+pub(crate) const DELETION_PREFIX: &str = "delete/";
 /// How often the purge of an emptied namespace may show no progress. The node delays each response, so this is minutes.
 const IDLE_POLLS_MAX: u32 = 1000;
 

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use cribwork_client::Client;
-use cribwork_types::{RuntimeExt, Timestamp};
+use cribwork_types::{CodedError, RuntimeExt, Timestamp};
 use futures_util::future::{Either, select};
 
 use super::increment::Capture;
@@ -26,7 +26,7 @@ const STOP_WAIT: Duration = Duration::from_secs(10);
 /// The pause after a failure. It doubles with each further one, up to the maximum.
 const PAUSE: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(8);
-/// A storage that fails this often in a row, such as a full disk, ends the command.
+/// A storage that refuses this often in a row, such as a full disk, ends the command. An outage does not count.
 const STORAGE_FAILURES_MAX: u32 = 6;
 /// After a planned full backup has failed, increments go on for this many times its duration before the next attempt.
 const FULL_RETRY_FACTOR: u32 = 4;
@@ -59,10 +59,10 @@ impl Repository {
     /// Appends increments without raw keys, and a full backup whenever one is needed, until `stop` completes. It then
     /// writes a last increment, and returns true if that was done in time.
     ///
-    /// It waits for an unavailable cluster without limit, and continues after the backups of other writers.
+    /// It waits for an unavailable cluster or storage without limit, and continues after the backups of other writers.
     ///
     /// # Errors
-    /// [`BackupError`] if trying again cannot help, or the storage keeps failing.
+    /// [`BackupError`] if trying again cannot help, or the storage keeps refusing.
     pub async fn follow(
         &self,
         client: &Client,
@@ -147,7 +147,8 @@ impl Follower<'_> {
     async fn run(mut self) -> Result<(), BackupError> {
         loop {
             let Err(error) = self.attempt().await else { return Ok(()) };
-            self.storage_failures += u32::from(matches!(error, BackupError::Storage { .. }));
+            self.storage_failures +=
+                u32::from(matches!(error, BackupError::Storage { .. }) && !error.is_retryable());
             let may_pass = match &error {
                 BackupError::Client(error) => error.is_transient() || is_purged(error),
                 BackupError::Storage { .. } => self.storage_failures < STORAGE_FAILURES_MAX,

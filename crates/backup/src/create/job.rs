@@ -114,7 +114,7 @@ impl<'j> Job<'j> {
             match self.repository.stored(number).await {
                 Ok(Stored { manifest, details, sha256 }) => {
                     tip.has_other_key = self.has_other_key(&manifest, &details)?;
-                    self.check_source(&manifest, &details, tip.has_other_key)?;
+                    self.check_source(&manifest, &details, tip.has_other_key).await?;
                     tip.link = Some(Link::new(&manifest, &details, sha256));
                     break;
                 }
@@ -152,12 +152,17 @@ impl<'j> Job<'j> {
     }
 
     /// Checks that a backup of the chain belongs to this cluster and these spans.
-    fn check_source(
+    async fn check_source(
         &self,
         last: &Manifest,
         details: &Details,
         has_other_key: bool,
     ) -> Result<(), BackupError> {
+        // Under other recipients the tag says nothing, but the chain's cursor has the same spans.
+        let mut known = Some(last.spans.clone()).filter(|_| !last.is_locked());
+        if let Some(cursor) = last.cursor.as_ref().filter(|_| has_other_key && known.is_none()) {
+            known = self.find_cursor(cursor).await?.map(|cursor| cursor.spans);
+        }
         let hides_other_spans = details.encryption.as_ref().is_some_and(|it| {
             let tag = self.repository.keys.tag(&last.run, &self.spans);
             it.all_keys != self.has_all_keys() || (!has_other_key && it.spans_tag != tag)
@@ -166,8 +171,8 @@ impl<'j> Job<'j> {
             format!("of cluster {}, and this is cluster {}", last.cluster_id, self.cluster_id)
         } else if hides_other_spans {
             format!("of other keys than {}", spans::describe(&self.spans))
-        } else if !last.is_locked() && last.spans != self.spans {
-            format!("of {}, not of {}", spans::describe(&last.spans), spans::describe(&self.spans))
+        } else if let Some(known) = known.filter(|it| *it != self.spans) {
+            format!("of {}, not of {}", spans::describe(&known), spans::describe(&self.spans))
         } else {
             return Ok(());
         };

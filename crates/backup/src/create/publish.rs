@@ -93,7 +93,11 @@ impl Job<'_> {
         let sha256 = match self.commit_next(tip, &manifest, &details).await {
             Ok(sha256) => sha256,
             Err(failure) => {
-                if !failure.may_exist && manifest.cursor != previous {
+                // A new cursor is named after the run, so another process of that run has the same one.
+                if !failure.may_exist
+                    && manifest.cursor != previous
+                    && run.claim_for_deletion().await == Ok(true)
+                {
                     self.delete_cursor(manifest.cursor.as_deref()).await;
                 }
                 return Err(failure);
@@ -198,7 +202,7 @@ impl Job<'_> {
     }
 
     /// `None` also if the cluster has no cursors at all.
-    async fn find_cursor(&self, name: &str) -> Result<Option<CursorInfo>, ClientError> {
+    pub(super) async fn find_cursor(&self, name: &str) -> Result<Option<CursorInfo>, ClientError> {
         match self.cluster.retry(|| self.cluster.client.cursors()).await {
             Err(error) if error.is_transient() => Err(error),
             listed => Ok(listed.unwrap_or_default().into_iter().find(|it| it.name == name)),

@@ -42,8 +42,8 @@ impl Job<'_> {
     /// True if the settings or the policy differ from those in `base`.
     pub(super) async fn have_records_changed(&self, base: &Link) -> Result<bool, ClientError> {
         let user = self.cluster.user().await?;
-        // A job that has read an encrypted manifest does not know its settings.
-        if !base.settings.is_empty() && self.settings(&user).await? != base.settings {
+        // They also count as changed if the job has read an encrypted manifest, and so does not know them.
+        if self.settings(&user).await? != base.settings {
             return Ok(true);
         }
         let is_included = self.has_all_keys() && !base.details.omits(OmissionKind::Security);

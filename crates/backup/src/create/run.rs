@@ -114,12 +114,19 @@ impl<'r> Run<'r> {
         outcome
     }
 
+    /// True if no other process has resumed the run, and none can from now on.
+    pub(super) async fn claim_for_deletion(&self) -> Result<bool, BackupError> {
+        match self.has_journal() && !mutant!("resumed-run-deleted") {
+            true => claim(self.repository, &self.name, DELETED).await,
+            false => Ok(true),
+        }
+    }
+
     /// Deletes the files of a failed run, so that a full disk does not stay full. Those of a resumed run stay, because
     /// the manifest of another process may name them.
     pub(super) async fn discard(&self) {
         let deleted = async {
-            let is_shared = self.has_journal() && !mutant!("resumed-run-deleted");
-            if is_shared && !claim(self.repository, &self.name, DELETED).await? {
+            if !self.claim_for_deletion().await? {
                 return Ok(());
             }
             // The claim goes last. A process that creates it again then finds nothing to resume.

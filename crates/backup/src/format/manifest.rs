@@ -289,7 +289,8 @@ impl Manifest {
         {
             return Err("its spans are empty, unordered or overlapping".to_owned());
         }
-        if self.cursor.as_ref().is_some_and(|name| !names::is_cursor(name)) {
+        // A manifest must not make a command move or delete any other cursor.
+        if self.cursor.as_ref().is_some_and(|name| !names::is_chain_cursor(name)) {
             return Err("its cursor is not one of a backup".to_owned());
         }
         if self.format != self.lowest_format() && self.format != FORMAT {

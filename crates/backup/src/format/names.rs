@@ -1,6 +1,7 @@
 //! The names of the files in a repository. Files with other names are never read or deleted.
 
-use cribwork_types::feed::BACKUP_CURSOR_PREFIX;
+use cribwork_types::feed::{BACKUP_CURSOR_PREFIX, RUN_CURSOR_PREFIX};
+pub(crate) use cribwork_types::feed::{is_backup_run as is_run, is_chain_cursor, run_of_cursor};
 
 /// The directory of manifests and their checksum files.
 pub(crate) const CHAIN: &str = "chain";
@@ -14,8 +15,6 @@ const START: &str = "start";
 const CLAIM: &str = "claim";
 const DATA_SUFFIX: &str = ".crib";
 const ENTRY_SUFFIX: &str = ".done";
-/// What the cursor of a running or interrupted backup starts with.
-const RUN_CURSOR_PREFIX: &str = "backup-run/";
 
 pub(crate) fn manifest(number: u64) -> String {
     format!("{CHAIN}/{number:0NUMBER_DIGITS$}.json")
@@ -40,11 +39,6 @@ pub(crate) fn cursor(run: &str) -> String {
     format!("{BACKUP_CURSOR_PREFIX}{run}")
 }
 
-/// True if a backup could have created this cursor. A manifest cannot make a command move or delete any other.
-pub(crate) fn is_cursor(name: &str) -> bool {
-    name.strip_prefix(BACKUP_CURSOR_PREFIX).is_some_and(is_run)
-}
-
 pub(crate) fn run_directory(run: &str) -> String {
     format!("{DATA}/{run}")
 }
@@ -56,11 +50,6 @@ pub(crate) fn data_file(run: &str, index: u64) -> String {
 /// The cursor that keeps the snapshot of `run`, so that the run can be resumed.
 pub(crate) fn run_cursor(run: &str) -> String {
     format!("{RUN_CURSOR_PREFIX}{run}")
-}
-
-/// The inverse of [`run_cursor`].
-pub(crate) fn run_of_cursor(name: &str) -> Option<&str> {
-    name.strip_prefix(RUN_CURSOR_PREFIX).filter(|run| is_run(run))
 }
 
 /// The first file of a run's journal.
@@ -105,12 +94,6 @@ pub(crate) fn run_of(name: &str) -> Option<&str> {
 /// True if `name` is a data file of `run`. Such a name cannot lead out of the repository.
 pub(crate) fn is_data_file_of(run: &str, name: &str) -> bool {
     split_data(name).is_some_and(|(found, file)| found == run && is_data_file(file))
-}
-
-pub(crate) fn is_run(run: &str) -> bool {
-    run.split_once('-').is_some_and(|(ts, random)| {
-        is_digits(ts) && random.len() == 8 && random.bytes().all(|byte| byte.is_ascii_hexdigit())
-    })
 }
 
 fn split_data(name: &str) -> Option<(&str, &str)> {

@@ -16,7 +16,7 @@ mod spill;
 use cribwork_types::{KeyRange, Timestamp, mutant};
 use futures_util::future::try_join_all;
 
-pub(crate) use self::namespace::NamespaceState;
+pub(crate) use self::namespace::{NamespaceState, PairSink};
 pub(crate) use self::piece::Piece;
 use self::sort::{Sorted, Sorter};
 use crate::chain::{Selection, Walk};

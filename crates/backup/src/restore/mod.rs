@@ -133,9 +133,10 @@ impl Repository {
         selection: &Selection,
         client: &Client,
         options: &RestoreOptions,
+        records: &Records,
         replace: bool,
     ) -> Result<Contents, BackupError> {
-        let prepared = self.prepare(selection, client, options, replace).await?;
+        let prepared = self.prepare(selection, client, options, records, replace).await?;
         Claim::check_target(&prepared.cluster, selection, prepared.spans.clone()).await?;
         let pieces = prepared.merged.pieces();
         let count = |piece| prepared.merged.count(piece).map_ok(move |rows| (piece, rows));
@@ -153,7 +154,7 @@ impl Repository {
         records: &mut Records,
         replace: bool,
     ) -> Result<(Restored, Contents), BackupError> {
-        let prepared = self.prepare(selection, client, options, replace).await?;
+        let prepared = self.prepare(selection, client, options, records, replace).await?;
         let Prepared { cluster, spans, merged, namespaces } = &prepared;
         let pieces = merged.pieces();
         let claim = Claim::take(cluster, selection, spans.clone()).await?;
@@ -204,6 +205,7 @@ impl Repository {
         let service = cluster::namespaces::namespaces(client, &self.runtime);
         let restore =
             NamespaceRestore::plan(self, service, selection, Some(options), replace).await?;
+        restore.check_room(self, records).await?;
         records.apply(&cluster).await?;
         let imports = restore.begin().await?;
         let rate_limit = RateLimit::new(self.runtime.clone(), options.bytes_per_second);
@@ -216,6 +218,7 @@ impl Repository {
         selection: &'p Selection,
         client: &Client,
         options: &RestoreOptions,
+        records: &Records,
         replace: bool,
     ) -> Result<Prepared<'p>, BackupError> {
         self.require_key(&selection.full)?;
@@ -230,6 +233,7 @@ impl Repository {
             Some(_) => NamespaceRestore::none(service),
             None => NamespaceRestore::plan(self, service, selection, None, replace).await?,
         };
+        namespaces.check_room(self, records).await?;
         Ok(Prepared { cluster: Cluster::new(client, &self.runtime), spans, merged, namespaces })
     }
 

@@ -4,18 +4,19 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
+use cribwork_client::proto::namespaces::Pair;
 use cribwork_client::{Client, ClientError};
 use cribwork_types::namespace::revision_by_clock;
 use cribwork_types::{Runtime, mutant};
 
-use super::records::Scope;
+use super::records::{Records, Scope};
 use crate::chain::{Selection, Until};
 use crate::cluster::import::cancel;
 use crate::cluster::namespaces::{Namespaces, namespaces, readable};
-use crate::cluster::target::{Target, opened};
+use crate::cluster::target::{DELETION_PREFIX, Target, opened};
 use crate::cluster::{Imported, NamespaceImport};
-use crate::error::BackupError;
-use crate::merge::NamespaceState;
+use crate::error::{BackupError, Refusal};
+use crate::merge::{NamespaceState, PairSink};
 use crate::progress::Stage;
 use crate::rate_limit::RateLimit;
 use crate::repository::Repository;
@@ -25,6 +26,10 @@ use crate::repository::Repository;
 pub const REVISION_JUMP: i64 = 1_000_000_000;
 /// The highest revision at which a namespace can open.
 const OPENING_MAX: i64 = 1 << 55;
+/// What a pair takes in a namespace's index, besides its key.
+const INDEX_ROW_BYTES: u64 = 64;
+/// The setting that limits that index.
+const QUOTA: &str = "etcd_index_max";
 /// What the ids of a restore's imports start with.
 const ID_PREFIX: &str = "restore/";
 /// The id of an import whose cancellation has begun.
@@ -81,8 +86,8 @@ impl Repository {
         client: &Client,
         options: &NamespaceOptions,
     ) -> Result<Imported, BackupError> {
-        let choices = Default::default();
-        let mut records = self.plan_records(selection, client, Scope::Namespace, choices).await?;
+        let scope = Scope::Namespace(options.target.as_ref().unwrap_or(&options.name));
+        let mut records = self.plan_records(selection, client, scope, Default::default()).await?;
         Ok(self.restore_namespace_with(selection, client, options, &mut records, false).await?.0)
     }
 
@@ -96,11 +101,13 @@ impl Repository {
         selection: &Selection,
         client: &Client,
         options: &NamespaceOptions,
+        records: &Records,
         replace: bool,
     ) -> Result<PlannedNamespace, BackupError> {
         let service = namespaces(client, &self.runtime);
         let restore =
             NamespaceRestore::plan(self, service, selection, Some(options), replace).await?;
+        restore.check_room(self, records).await?;
         restore.targets().pop().ok_or_else(none_selected)
     }
 }
@@ -116,6 +123,20 @@ fn opening(state: &NamespaceState, now_ms: u64) -> i64 {
     let by_clock =
         by_clock.filter(|it| *it > state.revision && !mutant!("restore-repeats-revisions"));
     by_clock.unwrap_or(state.revision + REVISION_JUMP)
+}
+
+fn is_deleted(NamespaceState { copy, revision, .. }: &NamespaceState) -> bool {
+    copy.imported.starts_with(DELETION_PREFIX) && *revision == copy.revision && copy.rows() == 0
+}
+
+/// Sums up the index that pairs need.
+struct IndexBytes(u64);
+
+impl PairSink for IndexBytes {
+    async fn add(&mut self, pair: Pair) -> Result<(), BackupError> {
+        self.0 += pair.key.len() as u64 + INDEX_ROW_BYTES;
+        Ok(())
+    }
 }
 
 impl NamespaceRestore {
@@ -154,6 +175,11 @@ impl NamespaceRestore {
                     format!("etcd namespace {name} cannot continue above revision {revision}");
                 return Err(BackupError::NotCovered(why));
             }
+            // A chain keeps a deleted namespace only for its revision, which is no reason to empty a live one.
+            let is_live = listed.iter().any(|it| it.name == *name && it.keys + it.leases > 0);
+            if only.is_none() && is_live && is_deleted(&state) {
+                continue;
+            }
             let id = format!("{ID_PREFIX}{cluster}/{name}/{revision}");
             let target = Target::choose(&listed, renamed.unwrap_or(name), id, replace, is_resumed)?;
             target.check(&*service).await?;
@@ -166,6 +192,33 @@ impl NamespaceRestore {
             }
         }
         Ok(Self { service, planned })
+    }
+
+    /// Fails if a namespace would be emptied for pairs that exceed its quota. A restored quota has held them before.
+    pub(super) async fn check_room(
+        &self,
+        repository: &Repository,
+        records: &Records,
+    ) -> Result<(), BackupError> {
+        if records.settings.iter().any(|it| it.name == QUOTA) {
+            return Ok(());
+        }
+        let unlimited = RateLimit::new(repository.runtime.clone(), None);
+        for Planned { state, target } in &self.planned {
+            let (name, quota, mut needed) =
+                (&target.found.name, target.found.quota_bytes, IndexBytes(0));
+            if target.is_replaced() && quota > 0 {
+                state.load_pairs(repository, &mut needed, &unlimited).await?;
+            }
+            if needed.0 > quota {
+                let why = format!(
+                    "etcd namespace {name} needs an index of {} bytes, and {QUOTA} is {quota}",
+                    needed.0
+                );
+                return Err(Refusal::QUOTA.error(why));
+            }
+        }
+        Ok(())
     }
 
     /// What the restore will do, in the order of the results of [`Self::complete`].

@@ -5,17 +5,20 @@
 use std::collections::BTreeMap;
 
 use cribwork_client::proto::admin::Setting;
-use cribwork_client::proto::security::{AuthMode, ImportPolicyRequest, Policy, TlsLevel};
+use cribwork_client::proto::security::{
+    AuthMode, ImportPolicyRequest, Policy, Right, Space, TlsLevel,
+};
 use cribwork_client::{Client, ClientError};
 use cribwork_types::{KeyRange, mutant};
+use futures_util::{StreamExt, stream};
 use serde::Serialize;
 
 use crate::chain::Selection;
-use crate::cluster::Cluster;
 use crate::cluster::records::{AUTH_ON, TLS_REQUIRED, User, is_refused, values};
+use crate::cluster::{Cluster, RESTORE_KEY};
 use crate::error::{BackupError, Refusal};
 use crate::format::{Omission, OmissionKind, Stored, names, spans};
-use crate::repository::Repository;
+use crate::repository::{CONCURRENT_FILES, Repository};
 
 /// Settings that are never restored as settings: those of the security policy, and the state of an upgrade.
 const NOT_SETTINGS: [&str; 3] = [AUTH_ON.0, TLS_REQUIRED.0, "hold_features"];
@@ -43,8 +46,8 @@ pub enum Scope<'s> {
     All,
     /// These keys, and no etcd namespace.
     Keys(&'s [KeyRange]),
-    /// One etcd namespace.
-    Namespace,
+    /// One etcd namespace, by its name in the target.
+    Namespace(&'s str),
 }
 
 /// What a restore changes besides keys.
@@ -95,7 +98,9 @@ struct Source {
     /// The newest policy, and the number of its backup.
     policy: Option<(Policy, u64)>,
     /// Why there is none, or no newer one.
-    omitted: Option<Omission>,
+    omitted: Option<String>,
+    /// True if a later backup may have taken rights away, and cannot be read.
+    is_hidden: bool,
     is_auth_on: bool,
     is_tls_required: bool,
 }
@@ -112,6 +117,23 @@ fn security_omitted(why: impl Into<String>) -> Omission {
 fn selected_settings(selection: &Selection) -> &BTreeMap<String, String> {
     let own = &selection.backup.settings;
     if own.is_empty() { &selection.raw.settings } else { own }
+}
+
+/// The keys that a restore writes, as grants name them.
+fn written(selection: &Selection, scope: Scope<'_>) -> Vec<(Space, KeyRange)> {
+    let namespace =
+        |name: &str| (Space::Etcd, KeyRange::new(format!("{name}/"), format!("{name}0")));
+    let (spans, namespaces) = match scope {
+        Scope::All => (&selection.full.spans[..], &selection.backup.namespaces[..]),
+        Scope::Keys(spans) => (spans, &[][..]),
+        Scope::Namespace(name) => return vec![namespace(name)],
+    };
+    let mut written = vec![(Space::Txn, KeyRange::new(RESTORE_KEY, [RESTORE_KEY, &[0]].concat()))];
+    written.extend(
+        spans.iter().flat_map(|it| [Space::Txn, Space::Raw].map(|space| (space, it.clone()))),
+    );
+    written.extend(namespaces.iter().map(|it| namespace(&it.name)));
+    written
 }
 
 impl Repository {
@@ -135,7 +157,7 @@ impl Repository {
         let is_whole = match scope {
             Scope::All => selection.full.spans == [KeyRange::all()],
             Scope::Keys(keys) => spans::normalize(keys) == [KeyRange::all()],
-            Scope::Namespace => false,
+            Scope::Namespace(_) => false,
         };
         let mut records = Records { is_foreign, ..Records::default() };
         let selected = self.stored(selection.backup.number).await?;
@@ -153,8 +175,9 @@ impl Repository {
         let own = cluster.settings(&user).await?;
         let target = Target { cluster: &cluster, user, settings: own.unwrap_or_default() };
         if is_due(security) {
-            let source = self.source(selection, &selected).await?;
+            let source = self.source(selection).await?;
             target.plan_security(source, security, is_whole, &mut records).await?;
+            target.check_writes(&records, &written(selection, scope))?;
         }
         if is_due(settings) && (is_whole || settings == Choice::Replace) {
             records.omitted.extend(omitted(OmissionKind::Setting));
@@ -163,49 +186,62 @@ impl Repository {
         Ok(records)
     }
 
-    /// Uses the newest backup, also for a restore to an earlier time: a right that was taken away since stays away.
-    async fn source(
-        &self,
-        selection: &Selection,
-        selected: &Stored,
-    ) -> Result<Source, BackupError> {
-        let last = self.numbers().await?.last().copied().unwrap_or(selected.manifest.number);
-        let last = if mutant!("restore-older-rights") { selected.manifest.number } else { last };
-        let (newest, mut omitted) = match self.stored(last).await {
-            Ok(newest) if !newest.manifest.is_locked() => (newest, None),
-            Err(error @ BackupError::Storage { .. }) => return Err(error),
-            unread => {
-                let why =
-                    unread.map_or_else(|it| it.to_string(), |_| "it has another key".to_owned());
-                let why = format!(
-                    "their later changes are unknown, because backup {last} is unreadable: {why}"
-                );
-                (selected.clone(), Some(security_omitted(why)))
+    /// Uses the newest backup that has the policy, also for a restore to an earlier time: a right that was taken away
+    /// since stays away.
+    async fn source(&self, selection: &Selection) -> Result<Source, BackupError> {
+        let mut numbers = self.numbers().await?;
+        numbers.retain(|number| *number >= selection.full.number);
+        if mutant!("restore-older-rights") {
+            numbers.retain(|number| *number <= selection.backup.number);
+        }
+        let reads = numbers.into_iter().rev().map(|number| self.stored(number));
+        let mut reads = stream::iter(reads).buffered(CONCURRENT_FILES);
+        let (mut policy, mut lack, mut settings) = (None, None, None);
+        let (mut damaged, mut locked) = (None, None);
+        while let Some(read) = reads.next().await {
+            let backup = match read {
+                Ok(backup) => backup,
+                Err(error @ BackupError::Storage { .. }) => return Err(error),
+                Err(error) => {
+                    damaged.get_or_insert(error.to_string());
+                    continue;
+                }
+            };
+            if backup.manifest.is_locked() {
+                locked.get_or_insert(backup);
+                continue;
             }
-        };
-        let settings = match &newest.manifest.settings {
-            own if own.is_empty() => selected_settings(selection),
-            own => own,
-        };
+            let Stored { manifest, details, .. } = &backup;
+            settings = settings.or(Some(manifest.settings.clone()).filter(|it| !it.is_empty()));
+            let Some(omission) =
+                details.omitted.iter().find(|it| it.kind == OmissionKind::Security)
+            else {
+                policy = self.policy_of(&backup).await?;
+                break;
+            };
+            lack.get_or_insert(format!(
+                "backup {} leaves them out: {}",
+                manifest.number, omission.reason
+            ));
+        }
+        let settings = settings.as_ref().unwrap_or(selected_settings(selection));
         // An older build recorded no settings if its user might not read them.
         let is_auth_on = settings.is_empty() || has(settings, AUTH_ON);
+        let version = policy.as_ref().map(|(policy, _)| policy.version);
+        let locked = locked.filter(|Stored { details, .. }| {
+            details.security.as_ref().map(|it| it.version) != version
+                || details.omits(OmissionKind::Security)
+        });
+        let locked = locked.map(|it| format!("backup {} needs another key", it.manifest.number));
+        let is_hidden = locked.is_some() || (damaged.is_some() && (policy.is_some() || is_auth_on));
+        let omitted = match (locked.or(damaged).or(lack), &policy) {
+            (Some(why), Some((_, backup))) => {
+                Some(format!("their changes after backup {backup} are unknown; {why}"))
+            }
+            (why, _) => why,
+        };
         let is_tls_required = has(settings, TLS_REQUIRED);
-        let mut policy = self.policy_of(&newest).await?;
-        if let Some(lack) =
-            newest.details.omitted.iter().find(|it| it.kind == OmissionKind::Security)
-        {
-            policy = match self.policy_of(selected).await? {
-                None => self.policy_of(&self.stored(selection.full.number).await?).await?,
-                found => found,
-            };
-            let which = policy.as_ref().map_or(String::new(), |it| {
-                format!("their changes after backup {} are unknown; ", it.1)
-            });
-            let (number, why) = (newest.manifest.number, &lack.reason);
-            omitted =
-                Some(security_omitted(format!("{which}backup {number} leaves them out: {why}")));
-        }
-        Ok(Source { policy, omitted, is_auth_on, is_tls_required })
+        Ok(Source { policy, omitted, is_hidden, is_auth_on, is_tls_required })
     }
 
     async fn policy_of(&self, backup: &Stored) -> Result<Option<(Policy, u64)>, BackupError> {
@@ -240,14 +276,20 @@ impl Target<'_> {
         is_whole: bool,
         records: &mut Records,
     ) -> Result<(), BackupError> {
-        let Source { policy, omitted, is_auth_on, is_tls_required } = source;
+        let Source { policy, omitted, is_hidden, is_auth_on, is_tls_required } = source;
+        if let Some(why) = omitted.as_ref().filter(|_| is_hidden && choice == Choice::Auto) {
+            let hint = "add its key with --identity or repair it; or pass --security replace for the older users, or --security keep for this cluster's";
+            let message =
+                format!("the source's newest users, revocations and auth cannot be read: {why}");
+            return Err(Refusal::SECURITY.error_with_hint(message, hint.to_owned()));
+        }
         let has_tls = has(&values(&self.settings), TLS_REQUIRED);
         let is_wanted = is_whole || choice == Choice::Replace;
         let has_policy = policy.is_some();
         let mut gains_auth = false;
         if let Some((mut policy, backup)) = policy.filter(|_| is_wanted) {
-            // The source's nodes may have required TLS by a flag.
-            if is_tls_required && !has_tls {
+            // The source's nodes may have required TLS by a flag, which some node here may lack.
+            if is_tls_required {
                 policy.tls = TlsLevel::Required.into();
             }
             gains_auth = policy.auth() == AuthMode::On;
@@ -272,7 +314,7 @@ impl Target<'_> {
             (_, true) if !is_wanted => {
                 "a restore of some keys applies them only with --security replace"
             }
-            (Some(omitted), _) => &omitted.reason,
+            (Some(why), _) => why,
             (None, _) => "the backup does not have them",
         };
         if let Some(lacks) =
@@ -286,6 +328,41 @@ impl Target<'_> {
             records.import.is_none() && (has_policy || is_auth_on || choice == Choice::Replace);
         if is_missing || (omitted.is_some() && is_wanted) {
             records.omitted.push(security_omitted(why));
+        }
+        Ok(())
+    }
+
+    /// Fails if the restored policy would not let this user finish the restore.
+    fn check_writes(
+        &self,
+        records: &Records,
+        written: &[(Space, KeyRange)],
+    ) -> Result<(), BackupError> {
+        let Some(ImportPolicyRequest { policy: Some(policy), replace, .. }) = &records.import
+        else {
+            return Ok(());
+        };
+        let name = self.user.name();
+        let is_enforced = policy.auth() == AuthMode::On || (*replace && self.user.is_auth_on());
+        // The built-in users have all rights, and are not listed. The import refuses any other who is not.
+        let Some(user) = policy.users.iter().find(|it| it.name == name).filter(|_| is_enforced)
+        else {
+            return Ok(());
+        };
+        for (space, keys) in written {
+            let roles = policy.roles.iter().filter(|role| user.roles.contains(&role.name));
+            let grants = roles.flat_map(|role| &role.grants);
+            let grants = grants.filter(|it| it.right() == Right::Write && it.space() == *space);
+            let granted: Vec<_> =
+                grants.map(|it| KeyRange::new(it.start.clone(), it.end.clone())).collect();
+            if !spans::normalize(&granted).iter().any(|it| it.covers(keys)) {
+                let message = format!(
+                    "under the backup's auth, user {name:?} may not write all that is restored"
+                );
+                return Err(
+                    Refusal::SECURITY.error_with_hint(message, "restore as root".to_owned())
+                );
+            }
         }
         Ok(())
     }

@@ -67,8 +67,10 @@ async fn no_file_shows_a_key_or_a_value() {
     let reader = with_identity(&plain, &identity);
     let rows = reader.rows(&reader.manifest(1).await.unwrap().parts[1]).await.unwrap();
     assert_eq!(rows, [Row { key: "secret2".into(), value: "secret".into(), expires_s: None }]);
-    let other = create_of(&job, &client, "s").await.unwrap_err();
-    assert_eq!(other.code(), "CW-BACKUP-OTHER-SOURCE");
+    for job in [job, with_recipient(&plain, &key_pair().0)] {
+        let other = create_of(&job, &client, "s").await.unwrap_err();
+        assert_eq!(other.code(), "CW-BACKUP-OTHER-SOURCE");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,6 +4,7 @@ use cribwork_client::Client;
 use cribwork_client::proto::security::change_request::Change;
 use cribwork_types::CodedError;
 
+use super::encryption::{key_pair, with_recipient};
 use super::interruptions::{create, get, restore, setup, write};
 use super::*;
 use crate::format::Stored;
@@ -17,6 +18,11 @@ async fn from_elsewhere(repository: &Repository, change: impl Fn(&mut Manifest))
     let mut previous = String::new();
     for number in repository.numbers().await.unwrap() {
         let Stored { mut manifest, details, .. } = repository.stored(number).await.unwrap();
+        if manifest.is_locked() {
+            let name = names::manifest(number);
+            copy.write(&name, content(repository, &name).await.into()).await.unwrap();
+            continue;
+        }
         manifest.cluster_id ^= 1;
         manifest.increment.iter_mut().for_each(|it| it.previous_sha256.clone_from(&previous));
         change(&mut manifest);
@@ -91,6 +97,29 @@ async fn a_restore_to_an_earlier_time_has_the_newest_users() {
     assert_eq!((users(&target).await, get(&target, "a").await), (vec!["own".to_owned()], None));
     restore_with(&copy, &target, point, (Choice::Replace, Choice::Auto)).await.unwrap();
     assert_eq!(users(&target).await, ["current"], "a restore brought back a deleted user");
+}
+
+#[tokio::test(start_paused = true)]
+async fn older_users_are_not_restored_unasked_if_newer_ones_are_unreadable() {
+    let (repository, client, _node) = setup().await;
+    change(&client, Change::CreateUser("former".into())).await;
+    let point = RestorePoint::Timestamp(create(&repository, &client).await.unwrap().ts());
+    change(&client, Change::DeleteUser("former".into())).await;
+    change(&client, Change::CreateUser("current".into())).await;
+    create(&with_recipient(&repository, &key_pair().0), &client).await.unwrap();
+    write(&client, &["a", "b"], None).await;
+    let copy = from_elsewhere(&repository, |_| {}).await;
+    for cause in ["backup 2 needs another key", "0000000002.json is damaged"] {
+        let refused = restore_with(&copy, &client, point, Default::default()).await.unwrap_err();
+        assert!(
+            refused.code() == "CW-BACKUP-SECURITY" && refused.to_string().contains(cause),
+            "{refused}"
+        );
+        replace(&copy, &names::manifest(2), Vec::new()).await;
+    }
+    let records =
+        restore_with(&copy, &client, point, (Choice::Replace, Choice::Auto)).await.unwrap();
+    assert!(records.omitted[0].reason.contains("changes after backup 1 are unknown"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -173,8 +202,10 @@ async fn a_dry_run_counts_the_keys_and_writes_nothing() {
     let selection = repository.select(RestorePoint::Latest).await.unwrap();
     let spans = vec![KeyRange::new("a", "aa"), KeyRange::new("x", "y")];
     let options = RestoreOptions { spans: Some(spans.clone()), ..RestoreOptions::default() };
-    let check =
-        async || Box::pin(repository.check_restore(&selection, &client, &options, false)).await;
+    let records = Records::default();
+    let check = async || {
+        Box::pin(repository.check_restore(&selection, &client, &options, &records, false)).await
+    };
     assert!(matches!(check().await, Err(BackupError::NotEmpty { .. })));
     write(&client, &["a"], None).await;
     let contents = check().await.unwrap();

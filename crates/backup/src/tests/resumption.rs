@@ -184,6 +184,8 @@ async fn a_slow_process_deletes_no_file_of_the_one_that_has_resumed_its_run() {
     let outcome = Box::pin(late(&repository, overtake).create(&client, &options())).await;
     assert_eq!(outcome, Err(BackupError::Concurrent));
     assert_eq!(verify_all(&repository).await, Ok(()), "a failed process deleted files of a backup");
+    let next = create(&repository, &client).await.1.created;
+    assert_eq!(next.full_reason, None, "the chain has lost its cursor");
 }
 
 #[tokio::test(start_paused = true)]

@@ -27,7 +27,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::{Args, Parser, Subcommand};
 
-pub(crate) use self::backup::{Backup, BackupSource, Identity, Keys, RecordChoice, Restore, S3, TempDir};
+pub(crate) use self::backup::{
+    Backup, BackupSource, Identity, Keys, RecordChoice, Restore, S3, TempDir,
+};
 pub(crate) use self::cert::{Cert, Certificates, Revoke, Validity};
 pub(crate) use self::data::{
     Apply, Cas, Data, Delete, Family, Get, Kv, KvCommand, Listing, Put, Show, Span, Txn,

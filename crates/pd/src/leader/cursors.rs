@@ -15,7 +15,7 @@ use std::time::Duration;
 use cribwork_proto::cribwork::feed;
 use cribwork_rpc::ServerError;
 use cribwork_rpc::feed_error::{FeedError, check_position, requested_spans};
-use cribwork_types::feed::{BACKUP_CURSOR_PREFIX, Position};
+use cribwork_types::feed::{Position, is_chain_cursor, run_of_cursor};
 use cribwork_types::{FeatureLevel, SpanSet, Timestamp, mutant};
 use tonic::Status;
 
@@ -40,9 +40,9 @@ fn check_name(name: &str) -> Result<(), ServerError> {
     }
 }
 
-/// A backup chain records its cluster, so restores need not end its cursor.
+/// A backup records its cluster, so restores need not end its cursor.
 fn is_of_backup(name: &str) -> bool {
-    name.starts_with(BACKUP_CURSOR_PREFIX)
+    is_chain_cursor(name) || run_of_cursor(name).is_some()
 }
 
 impl CursorRow {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cribwork_proto::cribwork::monitor::{BlockingHold, CriticalZone, LapsedCursor, NodeReport};
-use cribwork_types::feed::BACKUP_CURSOR_PREFIX;
+use cribwork_types::feed::is_chain_cursor;
 use cribwork_types::{RangeDescriptor, ReplicaRole, StoreId, Timestamp};
 
 use super::PlacementDriver;
@@ -65,7 +65,7 @@ impl LeaderState {
                 expired: it.expired,
             })
             .collect();
-        lapsed.sort_by_key(|it| !it.name.starts_with(BACKUP_CURSOR_PREFIX));
+        lapsed.sort_by_key(|it| !is_chain_cursor(&it.name));
         lapsed.truncate(LAPSED_MAX);
         lapsed
     }

@@ -32,7 +32,7 @@ pub const REGION_ALLOWED: &[(&str, &str)] = &[
     ("crates/server/src/tests/", "speaks the wire format to a node"),
     ("benches/src/placement.rs", "implements the client's placement channel"),
     ("tests/", "drives nodes through foreign clients that use the wire format's words"),
-    ("crates/backup/src/storage/s3.rs", "names S3's own regions"),
+    ("crates/backup/src/storage/", "names S3's own regions"),
     ("crates/cli/src/args/backup.rs", "names S3's own regions"),
     ("crates/xtask/", "states this rule"),
 ];

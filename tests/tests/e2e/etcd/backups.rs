@@ -8,7 +8,7 @@ use tonic::Code;
 
 use super::client::{Etcd, ask, noise, put_of, txn_of};
 use super::history::segments;
-use super::{LIMIT, connect, start};
+use super::{LIMIT, address_in, connect, start};
 
 /// The namespace `default` in `etcd list`, once `is_reached` holds.
 fn listed(cluster: &Cluster, what: &str, is_reached: impl Fn(&Value) -> bool) -> Value {
@@ -116,4 +116,29 @@ fn a_restore_replaces_a_used_namespace_only_if_asked_and_never_repeats_a_revisio
         etcd.delete_all();
         check(target.json(&["restore", location]), &etcd);
     }
+}
+
+#[test]
+fn replace_deletes_nothing_that_it_cannot_replace() {
+    let (directory, (mut cluster, etcd)) = (tempfile::tempdir().unwrap(), start(1));
+    let location = directory.path().to_str().unwrap();
+    ask(etcd.kv().txn(txn_of((0..100).map(|key| RequestPut(put_of(format!("{key:02}"), ""))))))
+        .unwrap();
+    cluster.run(&["backup", "create", location]).ok();
+    cluster.run(&["etcd", "delete", "default"]).ok();
+    let deleted = directory.path().join("deleted").display().to_string();
+    cluster.run(&["backup", "create", &deleted]).ok();
+    etcd.put("live", "v").unwrap();
+
+    cluster.run(&["config", "set", "etcd_index_max", "4KiB"]).ok();
+    listed(&cluster, "the quota", |it| it["quota_bytes"] == 4096);
+    for extra in [&["--dry-run"][..], &["--namespace", "default"], &[]] {
+        let restore = [&["restore", location, "--replace"], extra].concat();
+        cluster.run(&restore).fails(1, &["CW-BACKUP-QUOTA", "6600 bytes"]);
+    }
+    cluster.run(&["restore", &deleted, "--replace"]).ok();
+    let node = cluster.node(0);
+    let own = format!("http://{}", address_in(|| node.log(), "default"));
+    cluster.run(&["etcd", "import", "--from", &own, "--replace"]).fails(64, &["this cluster"]);
+    assert_eq!(keys(&etcd), ["live"]);
 }

@@ -70,7 +70,7 @@ const EMPTY: [(Need, &str, &str); 28] = [
         "AllocID ScatterRegion SplitRegions SplitAndScatterRegions UpdateGCSafePoint AdvanceTxnSafePoint
          AdvanceGCSafePoint SetExternalTimestamp",
     ),
-    (Need::Admin, "cribwork.security.Security", "GetPolicy"),
+    (Need::Admin, "cribwork.security.Security", "GetPolicy ExportPolicy ImportPolicy"),
     (
         Need::Node,
         "cribwork.admin.Node",
@@ -146,13 +146,18 @@ pub(super) fn control() -> Vec<Sample> {
         Need::Admin,
         Call::untyped("/cribwork.security.Security/Change", security::ChangeRequest { change }),
     );
-    let open =
-        feed::OpenRequest { name: "sample".into(), spans: own_spans(), ..Default::default() };
+    // The sample of `RecordRestore` would expire any other cursor.
+    let open = feed::OpenRequest {
+        name: "backup/1-00000001".into(),
+        spans: own_spans(),
+        ..Default::default()
+    };
     let valid = [
         (Need::User, Call::of(TsoRequest { count: 1, ..Default::default() })),
         (Need::TxnRead, Call::of(feed::FollowRequest { spans: own_spans(), ..Default::default() })),
         (Need::TxnRead, Call::of(feed::StatusRequest { spans: own_spans() })),
         (Need::HoldAndTxnRead, Call::of(open)),
+        (Need::TxnWrite, Call::of(feed::RecordRestoreRequest { spans: own_spans() })),
     ];
     samples.extend(
         valid.map(|(need, call)| Sample { shows: Some(""), ..Sample::control(need, call) }),

@@ -106,7 +106,8 @@ impl Command<'_> {
         let range_bytes = self.range_bytes(client, &records).await?;
         let options = RestoreOptions { spans, bytes_per_second, range_bytes };
         let (restored, mut contents) = if self.dry_run {
-            let checked = repository.check_restore(&selection, client, &options, self.replace);
+            let checked =
+                repository.check_restore(&selection, client, &options, &records, self.replace);
             (None, self.conclude(checked.await)?)
         } else {
             let restore =
@@ -136,13 +137,13 @@ impl Command<'_> {
         options: &NamespaceOptions,
     ) -> Result<(), Failure> {
         let (repository, replace) = (&self.repository, self.replace);
-        let mut records =
-            repository.plan_records(selection, client, Scope::Namespace, self.choices).await?;
+        let scope = Scope::Namespace(options.target.as_ref().unwrap_or(&options.name));
+        let mut records = repository.plan_records(selection, client, scope, self.choices).await?;
         let (imported, planned) = if self.dry_run {
             (
                 None,
                 self.conclude(
-                    repository.plan_namespace(selection, client, options, replace).await,
+                    repository.plan_namespace(selection, client, options, &records, replace).await,
                 )?,
             )
         } else {

@@ -58,6 +58,13 @@ pub(super) async fn import(
     let client = context.connect().await?;
     let target = client.namespaces().list().await?.into_iter().find(|it| it.name == name);
     let (target, current) = (target.unwrap_or_default(), source.head(0).await?);
+    // The etcd API does not say which namespace a port serves.
+    if replace && current.cluster_id == client.cluster_id().await?.get() {
+        return Err(Failure::usage(
+            "--from names a port of this cluster, so --replace could delete the source",
+            "check --from; to copy between namespaces, run `cribwork etcd delete` on the target, and import without --replace",
+        ));
+    }
     let earlier = earlier_revision(&target, current.cluster_id, replace);
     let is_finished = earlier.is_some() && target.importing.is_empty();
     let revision = earlier.unwrap_or(current.revision);

@@ -3,7 +3,7 @@
 use cribwork_auth::{Access, Right, Rights, Space};
 use cribwork_client::feed::CursorInfo;
 use cribwork_types::KeyRange;
-use cribwork_types::feed::BACKUP_CURSOR_PREFIX;
+use cribwork_types::feed::{is_chain_cursor, run_of_cursor};
 use serde_json::{Value, json};
 
 use super::answer::{Answer, Meta, shown};
@@ -51,7 +51,8 @@ fn row(it: CursorInfo) -> Value {
         })
     };
     let checkpoint = it.position.complete_ts();
-    let kind = if it.name.starts_with(BACKUP_CURSOR_PREFIX) { "backup" } else { "feed" };
+    let is_backup = is_chain_cursor(&it.name) || run_of_cursor(&it.name).is_some();
+    let kind = if is_backup { "backup" } else { "feed" };
     json!({
         "name": it.name,
         "kind": kind,

@@ -62,7 +62,7 @@ fn a_position_from_before_the_cluster_is_refused_without_any_restore() {
 fn a_restore_expires_the_cursors_of_its_keys() {
     let node = upgraded();
     let early = open(&node, named("early")).unwrap();
-    open(&node, named("backup/chain")).unwrap();
+    open(&node, named("backup/1-00000001")).unwrap();
     open(&node, OpenRequest { spans: keys("b", ""), ..named("other") }).unwrap();
     restore(&node).unwrap();
     let moved = commit(&node, &early, Position::at(now(&node)));
@@ -71,7 +71,7 @@ fn a_restore_expires_the_cursors_of_its_keys() {
     let cursors = node.wait(node.driver.list_cursors()).unwrap();
     let expired: Vec<_> = cursors.iter().filter(|it| it.expired).map(|it| &it.name).collect();
     assert_eq!(expired, ["early"]);
-    open(&node, named("backup/chain")).unwrap();
+    open(&node, named("backup/1-00000001")).unwrap();
     open(&node, named("other")).unwrap();
     open(&node, OpenRequest { reset: true, ..named("early") }).unwrap();
     open(&node, named("early")).unwrap();
@@ -92,7 +92,7 @@ fn after_a_restore_a_new_cursor_needs_a_deliberate_start() {
     assert_eq!(node.wait(node.driver.list_cursors()).unwrap(), []);
     for request in [
         at(now(&node), "later"),
-        at(before, "backup/chain"),
+        at(before, "backup/1-00000001"),
         OpenRequest { reset: true, ..named("now") },
         OpenRequest { spans: keys("b", ""), ..named("other") },
     ] {

@@ -1,6 +1,7 @@
 //! Exports the policy for a backup, and imports it in a restore.
 
 use bytes::Bytes;
+use cribwork_auth::change::uses_etcd;
 use cribwork_proto::cribwork::security::{ImportPolicyRequest, Policy, TlsLevel};
 use cribwork_rpc::{ServerError, detached};
 
@@ -65,6 +66,9 @@ impl PolicyChange {
                 ),
                 error => error,
             })?;
+        }
+        if uses_etcd(next) && !uses_etcd(current) {
+            self.await_etcd_level().await?;
         }
         check_growth(current, next)?;
         self.check_outcome(next)

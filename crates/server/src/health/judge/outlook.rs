@@ -7,7 +7,7 @@ use cribwork_proto::cribwork::monitor::{
 };
 use cribwork_tls::{Expiry, NODE, SHARED_AUTHORITY_HINT};
 use cribwork_types::Timestamp;
-use cribwork_types::feed::BACKUP_CURSOR_PREFIX;
+use cribwork_types::feed::{is_chain_cursor, run_of_cursor};
 
 use super::{Judge, count, ids};
 use crate::health::survey::store_of;
@@ -168,12 +168,19 @@ impl Judge<'_> {
         let age = period(*age_ms);
         let (holder, hint) = match kind.as_str() {
             // A chain needs these versions for its next increment.
-            "cursor" if name.starts_with(BACKUP_CURSOR_PREFIX) => {
+            "cursor" if is_chain_cursor(name) => {
                 let left = period(*expires_in_ms);
                 return self.notes.push(format!(
                     "the backup chain {name} keeps {age} of old versions; its next backup is due within {left}"
                 ));
             }
+            "cursor" if run_of_cursor(name).is_some() => (
+                format!("the cursor {name} of a running or interrupted backup"),
+                format!(
+                    "let it finish, or run it again; unless renewed, the hold ends in {}",
+                    period(*expires_in_ms)
+                ),
+            ),
             "cursor" => (
                 format!("the cursor {name}"),
                 format!("restart its consumer, or run `cribwork feed delete-cursor {name}`"),
@@ -213,7 +220,12 @@ impl Judge<'_> {
         let (lag, max_lag) = (period(*lag_ms), period(*max_lag_ms));
         let delete = format!("if it is no longer needed, run `cribwork feed delete-cursor {name}`");
         let loss = if *expired { "its history is gone" } else { "its history may go at any time" };
-        let (kind, message, remedy) = match (name.starts_with(BACKUP_CURSOR_PREFIX), expired) {
+        let (kind, message, remedy) = match (is_chain_cursor(name), expired) {
+            _ if run_of_cursor(name).is_some() => (
+                Kind::BackupStopped,
+                format!("the backup with the cursor {name} began {lag} ago, and was interrupted"),
+                "run `cribwork backup create` again, which starts over",
+            ),
             (true, _) => (
                 Kind::BackupStopped,
                 format!("the backup chain {name} has stopped: its last backup is {lag} old"),

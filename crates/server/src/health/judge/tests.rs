@@ -362,11 +362,19 @@ fn holds_are_warnings_except_that_of_a_backup_chain_within_its_lag() {
         (hold("service", "backup/x"), ["safe point backup/x blocks", "ends in 3 hours"]),
         (hold("service", "cribwork-client-1-a"), ["long transaction", "stop its client"]),
     ] {
-        let found = finding(|it| it.blocking_holds = vec![hold("cursor", "backup/1"), blocking]);
+        let found =
+            finding(|it| it.blocking_holds = vec![hold("cursor", "backup/1-00000001"), blocking]);
         assert_finds(found, Verdict::Healthy, Kind::GcBlocked, &words);
     }
     for (name, expired, kind, words) in [
-        ("backup/1", false, Kind::BackupStopped, ["backup/1 has stopped", "backup create"]),
+        ("backup/mine", false, Kind::CursorLapsed, ["the cursor backup/mine", "its consumer"]),
+        ("backup-run/1-00000001", true, Kind::BackupStopped, ["was interrupted", "starts over"]),
+        (
+            "backup/1-00000001",
+            false,
+            Kind::BackupStopped,
+            ["backup/1-00000001 has stopped", "backup create"],
+        ),
         ("indexer", false, Kind::CursorLapsed, ["indexer is 30 hours behind", "restart"]),
         ("indexer", true, Kind::CursorLapsed, ["indexer has expired", "from a snapshot"]),
     ] {

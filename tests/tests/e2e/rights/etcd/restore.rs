@@ -63,6 +63,7 @@ fn a_restore_admits_exactly_those_whom_the_source_admitted() {
     t.rig
         .run("writer", &words(&restore))
         .fails(1, &["CW-BACKUP-SECURITY", "would lack the right admin"]);
+    t.rig.run("admin", &words(&restore)).fails(1, &["CW-BACKUP-SECURITY", "may not write all"]);
     t.rig.run("former", &words(&restore)).fails(1, &["CW-BACKUP-SECURITY", "revokes"]);
     t.rig
         .run("root", &words(&format!("{restore} --prefix a/")))
@@ -140,4 +141,22 @@ fn a_backup_with_too_few_rights_says_what_it_lacks() {
         unmatched.code == Some(0) && unmatched.stderr.contains("has no key in"),
         "{unmatched:?}"
     );
+}
+
+#[test]
+fn a_revocation_survives_later_backups_that_lack_it() {
+    let mut t = enforcing(1, &["reader"]);
+    t.create_with("job", &READS_KEYS);
+    let create = format!("backup create {}", path(&t, "backup"));
+    for command in ["txn put a/k 1", &create, "cert revoke reader", &create] {
+        t.change(command);
+    }
+    t.rig.run("job", &words(&create)).ok();
+    lose_cluster(&mut t, 1, "required");
+    let restored = json_as(&t, "root", &format!("restore {}", path(&t, "backup")));
+    assert_eq!(
+        (&restored["security"]["backup"], kinds(&restored["omitted"])),
+        (&json!(2), vec!["security", "setting"])
+    );
+    t.rig.run("reader", &["txn", "get", "a/k"]).fails(1, &["revoked"]);
 }
