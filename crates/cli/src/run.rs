@@ -233,7 +233,7 @@ mod tests {
             "etcd import --cancel --namespace A",
             "etcd import --cancel --replace",
             "etcd delete",
-            "backup list gs://bucket",
+            "backup list gcs://bucket",
             "backup create a --span b a",
             "backup create a --rate-limit 0",
             "backup create a --no-cursor --max-lag 1h",

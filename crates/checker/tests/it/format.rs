@@ -101,7 +101,7 @@ fn impossible_operations_are_refused_with_their_line() {
     refused("\"complete\":1", "\"complete\":null", 1, "never completed");
     refused("\"count\":2", "\"count\":0", 7, "no timestamps");
     refused("\"first\":1,", "\"first\":18446744073709551615,", 7, "beyond 64 bits");
-    refused("18446744073709551615", "5", 6, "commits no later");
+    refused("\"18446744073709551615\"", "\"5\"", 6, "commits no later");
 }
 
 #[test]
