@@ -141,7 +141,7 @@ impl Judge<'_> {
     }
 
     fn zone(&mut self, CriticalZone { zone, ranges, placement }: &CriticalZone) {
-        // Whoever puts all nodes into one zone does not expect to survive its loss.
+        // A cluster with all nodes in one zone is not meant to survive its loss.
         if self.stores.iter().all(|node| node.zone == *zone) {
             return self
                 .notes
