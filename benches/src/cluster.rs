@@ -63,8 +63,11 @@ pub struct Leader {
 impl Leader {
     /// Replicates one raw put; returns when it is applied at the leader.
     pub async fn put(&self, number: u64, value: &'static [u8]) {
+        self.put_key([&self.prefix[..], format!("{number:014}").as_bytes()].concat(), value).await;
+    }
+
+    async fn put_key(&self, name: Vec<u8>, value: &'static [u8]) {
         let token = self.replica.token().await.unwrap();
-        let name = [&self.prefix[..], format!("{number:014}").as_bytes()].concat();
         let mut batch = WriteBatch::new();
         batch.put(Cf::Raw, name, value);
         self.replica.propose(&token, batch).await.unwrap();
@@ -91,8 +94,17 @@ impl Cluster {
     /// Starts the nodes with `groups` groups of three, whose leaders are spread evenly, and waits until
     /// every group has applied a write.
     pub fn start(groups: u32) -> Self {
+        let mut bounds = evenly_split_bounds(groups).unwrap();
+        bounds.pop();
+        Self::with_bounds(bounds)
+    }
+
+    /// Like [`Cluster::start`], with these bounds between the groups. [`Leader::prefix`] does not follow them.
+    #[doc(hidden)]
+    pub fn with_bounds(bounds: Vec<Bytes>) -> Self {
         let mut loopback = Loopback::bind(&STORES);
-        let ranges = descriptors(groups);
+        let ranges = descriptors(bounds);
+        let groups = ranges.len() as u32;
         let placement = Arc::new(FixedPlacement::new(&ranges, loopback.addresses()));
         let nodes = STORES.map(|store| Node::start(store, &mut loopback, placement.clone())).into();
         let mut cluster = Self { nodes, leaders: Vec::new(), placement };
@@ -106,7 +118,8 @@ impl Cluster {
             let prefix = prefix(index as u32, groups);
             let leader = Leader { handle: node.host.handle().clone(), replica, prefix };
             cluster.leaders.push(leader.clone());
-            node.host.run(async move { leader.put(0, b"first").await });
+            let first = [&range.span.start[..], &[0]].concat();
+            node.host.run(async move { leader.put_key(first, b"first").await });
         }
         cluster
     }
@@ -200,13 +213,11 @@ fn prefix(index: u32, groups: u32) -> [u8; 2] {
     (((u64::from(index) << 16) / u64::from(groups)) as u16).to_be_bytes()
 }
 
-/// `groups` ranges that tile the key space, and the first leader of each.
-fn descriptors(groups: u32) -> Vec<(RangeDescriptor, ReplicaDescriptor)> {
-    let mut ends = evenly_split_bounds(groups).unwrap();
-    *ends.last_mut().expect("one bound a range") = Bytes::new();
+/// The ranges into which `bounds` divide the key space, and the first leader of each.
+fn descriptors(bounds: Vec<Bytes>) -> Vec<(RangeDescriptor, ReplicaDescriptor)> {
     let mut start = Bytes::new();
     let mut ranges = Vec::new();
-    for (index, end) in ends.into_iter().enumerate() {
+    for (index, end) in bounds.into_iter().chain([Bytes::new()]).enumerate() {
         let span = KeyRange { start, end: end.clone() };
         let range = descriptor(RangeId(index as u64 + 1), span, STORES.len() as u64);
         let leader = range.replicas[index % STORES.len()];

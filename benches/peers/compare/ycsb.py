@@ -34,7 +34,7 @@ def prepare(case: Case, driver: list[str]) -> Load:
     def run(phase: str, operations: int) -> Sample:
         command: list[object] = [programs.ycsb(), phase, _workloads() / f"workload{case.work[-1]}", *driver]
         command += [f"recordcount={case.keys}", f"operationcount={operations}", f"threadcount={case.workers}"]
-        # Ranges can only be split within the first 8 bytes of a raw key, so the prefix is short.
+        # The prefix is short, so that encoded bounds divide the keys.
         command += ["table=u", "keyprefix=", "outputstyle=json", "silence=false", "measurement.interval=86400"]
         # go-ycsb's own workload E scans one row. YCSB's scans up to 100.
         return parse(output_of([*command, "maxscanlength=100"]))

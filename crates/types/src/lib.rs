@@ -18,6 +18,8 @@ mod ids;
 #[doc(hidden)]
 pub mod json;
 pub mod key;
+#[doc(hidden)]
+pub mod key_shape;
 mod key_range;
 pub mod limits;
 mod mutation;

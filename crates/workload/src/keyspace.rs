@@ -1,24 +1,74 @@
-//! The key layout of a workload: a 4-byte tag, a 4-byte big-endian spread number, and a workload-specific suffix. The
-//! tag separates workloads. The spread number determines the key's slot, the index of the workload's range that holds
+//! The keys of a workload: a prefix, a 4-byte tag, a 32-bit spread number in some shape, and a workload-specific suffix.
+//! The tag separates workloads. The spread number determines the key's slot, the index of the workload's range that holds
 //! it, so no lookup is needed.
 
 use bytes::Bytes;
-use cribwork_router::tagged_bounds;
+use cribwork_types::key_shape::KeyShape;
 use cribwork_types::{KeyRange, SplitMix64, key};
 
-/// The tag and how many ranges its keys are split into.
-#[derive(Clone, Copy, Debug)]
+use crate::WorkloadError;
+
+/// Maximum length of a prefix. It leaves room for the rest of every workload's keys.
+const PREFIX_BYTES_MAX: usize = 4096;
+
+/// How a workload's keys begin. The default has no prefix, and a binary spread number.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeyLayout {
+    prefix: Bytes,
+    shape: KeyShape,
+}
+
+impl KeyLayout {
+    /// # Errors
+    /// [`WorkloadError::Invalid`] if the prefix is too long, or lies among the reserved keys.
+    pub fn new(prefix: Bytes, shape: KeyShape) -> Result<Self, WorkloadError> {
+        let why = match prefix.len() {
+            length if length > PREFIX_BYTES_MAX => {
+                format!("must have at most {PREFIX_BYTES_MAX} bytes, but has {length}")
+            }
+            _ if prefix.starts_with(&[0xFF; 8]) => {
+                "must not begin with eight bytes 0xFF".to_owned()
+            }
+            _ => return Ok(Self { prefix, shape }),
+        };
+        Err(WorkloadError::invalid("key prefix", why))
+    }
+}
+
+/// The layout, the tag, and how many ranges the keys are split into.
+#[derive(Clone, Debug)]
 pub(crate) struct KeySpace {
+    layout: KeyLayout,
     tag: [u8; 4],
     ranges: u32,
+    /// Whether ranges are split at raw keys, and not at their encodings.
+    splits_raw: bool,
 }
 
 impl KeySpace {
-    /// Length of the tag and the spread number.
-    pub(crate) const PREFIX_BYTES: usize = 8;
-
+    /// A space with the default layout.
     pub(crate) fn new(tag: [u8; 4], ranges: u32) -> Self {
-        Self { tag, ranges: ranges.max(1) }
+        Self { layout: KeyLayout::default(), tag, ranges: ranges.max(1), splits_raw: false }
+    }
+
+    /// This space with another layout, for transactional keys.
+    pub(crate) fn with(self, layout: &KeyLayout) -> Self {
+        Self { layout: layout.clone(), ..self }
+    }
+
+    /// This space for raw keys. Encodings divide those of the default layout, which differ in their first eight bytes,
+    /// so that layout also runs on clusters that cannot split at a raw key.
+    pub(crate) fn raw(self) -> Self {
+        Self { splits_raw: self.layout != KeyLayout::default(), ..self }
+    }
+
+    pub(crate) fn splits_raw(&self) -> bool {
+        self.splits_raw
+    }
+
+    pub(crate) fn shape(&self) -> KeyShape {
+        self.layout.shape
     }
 
     /// Number of ranges of this workload.
@@ -31,39 +81,46 @@ impl KeySpace {
         (((u64::from(spread) + 1) * u64::from(self.ranges) - 1) >> 32) as usize
     }
 
-    /// `tag ++ spread`, with room for `more` bytes.
+    /// The length of every [`Self::prefix`].
+    pub(crate) fn prefix_bytes(&self) -> usize {
+        self.layout.prefix.len() + self.tag.len() + self.layout.shape.width()
+    }
+
+    /// A key up to its spread number, with room for `more` bytes.
     pub(crate) fn prefix(&self, spread: u32, more: usize) -> Vec<u8> {
-        let mut key = Vec::with_capacity(Self::PREFIX_BYTES + more);
+        let mut key = Vec::with_capacity(self.prefix_bytes() + more);
+        key.extend_from_slice(&self.layout.prefix);
         key.extend_from_slice(&self.tag);
-        key.extend_from_slice(&spread.to_be_bytes());
+        self.layout.shape.write(spread, &mut key);
         key
     }
 
-    /// The encoded split bounds. The first is at the start of the tag; there are none for a single range.
-    pub(crate) fn bounds(&self) -> Vec<Bytes> {
-        if self.ranges == 1 {
-            return Vec::new();
-        }
-        tagged_bounds(self.tag, self.ranges)
-    }
-
-    /// The plain keys whose encodings are [`Self::bounds`].
+    /// The plain keys to split at. The first is at the start of the tag; there are none for a single range.
     pub(crate) fn split_keys(&self) -> Vec<Bytes> {
-        let decode = |bound: Bytes| key::decode(&bound).expect("a bound is an encoding");
-        self.bounds().into_iter().map(|bound| decode(bound).into()).collect()
+        let slots = (0..self.ranges).filter(|_| self.ranges > 1);
+        slots.map(|slot| self.prefix(spread_evenly(slot, self.ranges), 0).into()).collect()
     }
 
-    /// A plain key above every one with the tag.
+    /// The range bounds that a split at [`Self::split_keys`] makes.
+    pub(crate) fn bounds(&self) -> Vec<Bytes> {
+        self.split_keys().into_iter().map(|key| self.bound(key)).collect()
+    }
+
+    fn bound(&self, plain: Bytes) -> Bytes {
+        if self.splits_raw { plain } else { key::encode(&plain).into() }
+    }
+
+    /// A plain key above every one with the prefix and the tag.
     pub(crate) fn end(&self) -> Bytes {
         let mut end = self.tag;
         // Tags are ASCII letters: this does not overflow.
         end[3] += 1;
-        Bytes::copy_from_slice(&end)
+        [&self.layout.prefix[..], &end].concat().into()
     }
 
-    /// From the first bound to above every key with the tag; bounds are encoded.
+    /// From the first bound to above every key of this space, in range bounds.
     pub(crate) fn span(&self) -> KeyRange {
-        KeyRange::new(key::encode(&self.prefix(0, 0)), key::encode(&self.end()))
+        KeyRange::new(self.bound(self.prefix(0, 0).into()), self.bound(self.end()))
     }
 }
 
@@ -79,6 +136,8 @@ pub(crate) fn scramble(number: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use cribwork_types::key_shape::LONG_PREFIX;
+
     use super::*;
 
     /// A key lies at or above bound `slot` and below bound `slot + 1`, whatever the number of ranges.
@@ -87,7 +146,7 @@ mod tests {
         for ranges in [2, 3, 7, 16, 1000] {
             let space = KeySpace::new(*b"test", ranges);
             let bounds = space.bounds();
-            assert_eq!(bounds.len(), space.slots());
+            assert_eq!(bounds, cribwork_router::tagged_bounds(*b"test", ranges));
             let edges = (0..ranges).flat_map(|i| {
                 let edge = spread_evenly(i, ranges);
                 [edge.saturating_sub(1), edge, edge.saturating_add(1)]
@@ -102,6 +161,29 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn raw_keys_of_every_shape_lie_between_their_bounds() {
+        for shape in KeyShape::ALL {
+            let layout = KeyLayout::new(LONG_PREFIX.into(), shape).unwrap();
+            let space = KeySpace::new(*b"test", 7).with(&layout).raw();
+            let bounds = space.bounds();
+            for spread in (0..100).map(|number| scramble(number) as u32).chain([0, u32::MAX]) {
+                let key = space.prefix(spread, 0);
+                assert!(key.starts_with(LONG_PREFIX.as_bytes()) && space.span().contains(&key));
+                assert_eq!(key.len(), space.prefix_bytes());
+                assert_eq!(bounds.partition_point(|bound| *bound <= key), space.slot(spread) + 1);
+            }
+        }
+        assert!(!KeySpace::new(*b"test", 7).raw().splits_raw());
+    }
+
+    #[test]
+    fn a_prefix_must_leave_room_for_the_keys() {
+        let is_valid = |prefix: Vec<u8>| KeyLayout::new(prefix.into(), KeyShape::Uuid).is_ok();
+        assert!(is_valid(vec![b'k'; PREFIX_BYTES_MAX]) && is_valid(vec![0xFF; 7]));
+        assert!(!is_valid(vec![b'k'; PREFIX_BYTES_MAX + 1]) && !is_valid(vec![0xFF; 8]));
     }
 
     #[test]

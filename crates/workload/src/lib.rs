@@ -38,6 +38,8 @@ pub use compat::Terms;
 pub use drive::Summary;
 pub use error::WorkloadError;
 pub use history::report::{CheckerVerdict, HistoryReport};
+#[doc(hidden)]
+pub use keyspace::KeyLayout;
 pub use options::CommonOptions;
 pub use report::{Anomalies, TransactionSettings, Verdict};
 pub use workloads::append::{AppendOptions, run_append};
@@ -46,3 +48,8 @@ pub use workloads::kv::{Api, Distribution, KvOptions, KvReport, run_kv};
 pub use workloads::register::{RegisterOptions, run_register};
 pub use workloads::skew::{SkewOptions, run_skew};
 pub use workloads::ycsb::{CoreWorkload, YcsbOptions, YcsbReport, run_ycsb};
+#[doc(hidden)]
+pub use workloads::{
+    append::run_append_on, bank::run_bank_on, kv::run_kv_on, register::run_register_on,
+    skew::run_skew_on, ycsb::run_ycsb_on,
+};

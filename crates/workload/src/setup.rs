@@ -73,11 +73,15 @@ async fn split_missing(client: &Client, space: &KeySpace) -> Result<(), ClientEr
         let missing: Vec<Bytes> =
             keys.filter(|(bound, _)| !starts.contains(bound)).map(|(_, key)| key).collect();
         attempts += 1;
-        match client.split(missing).await {
+        let split = match space.splits_raw() {
+            true => client.split_raw(missing).await.map(drop),
+            false => client.split(missing).await.map(drop),
+        };
+        match split {
             Err(error) if error.is_denied() => return Err(error),
             // A merge or another client's split may be changing the range, and a new request would succeed.
             Err(ClientError::Refused { .. }) if attempts < SPLIT_ATTEMPTS => {}
-            result => return result.map(drop),
+            result => return result,
         }
     }
 }

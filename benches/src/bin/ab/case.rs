@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use anyhow::{Context, bail};
+use cribwork_types::key_shape::KeyShape;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Workload {
@@ -21,6 +22,8 @@ pub(crate) struct Case {
     pub(crate) keys: u32,
     /// Pairs of new processes.
     pub(crate) pairs: u32,
+    /// What follows the long prefix that all keys share; `None` if they share none.
+    pub(crate) shape: Option<KeyShape>,
 }
 
 impl FromStr for Case {
@@ -34,15 +37,19 @@ impl FromStr for Case {
             "transfer" => (Workload::Transfer, 16, 1000),
             other => bail!("no workload {other:?}: use put, get or transfer"),
         };
-        let mut case = Self { workload, ranges: 16, workers, keys, pairs: 7 };
+        let mut case = Self { workload, ranges: 16, workers, keys, pairs: 7, shape: None };
         for part in parts {
             let (name, value) = part.split_once('=').unwrap_or((part, ""));
             let (setting, least, most) = match name {
+                "shape" => {
+                    case.shape = Some(value.parse().map_err(anyhow::Error::msg)?);
+                    continue;
+                }
                 "ranges" => (&mut case.ranges, 1, 65_536),
                 "workers" => (&mut case.workers, 1, 1024),
                 "keys" => (&mut case.keys, 2, 10_000_000),
                 "pairs" => (&mut case.pairs, 1, 1000),
-                _ => bail!("no setting {name:?}: use ranges, workers, keys or pairs"),
+                _ => bail!("no setting {name:?}: use ranges, workers, keys, shape or pairs"),
             };
             let value = value.parse().ok().filter(|value| (least..=most).contains(value));
             *setting = value.with_context(|| format!("{name} must be from {least} to {most}"))?;
@@ -59,6 +66,7 @@ mod tests {
     fn a_case_is_parsed_or_refused_with_the_choices() {
         let case: Case = "put,ranges=1000,workers=3".parse().unwrap();
         assert_eq!((case.workload, case.ranges, case.workers), (Workload::Put, 1000, 3));
+        assert_eq!("get,shape=uuid".parse::<Case>().unwrap().shape, Some(KeyShape::Uuid));
         for (text, hint) in
             [("bank", "or transfer"), ("get,rtt=2", "use ranges"), ("transfer,keys=1", "from 2")]
         {

@@ -7,6 +7,7 @@
 
 mod case;
 mod compare;
+mod keys;
 mod report;
 mod serve;
 

@@ -36,13 +36,22 @@ struct Load {
 
 impl Load {
     fn start(case: Case) -> Self {
-        let (cluster, host) = (Cluster::start(case.ranges), Host::start());
+        let cluster =
+            case.bounds().map_or_else(|| Cluster::start(case.ranges), Cluster::with_bounds);
+        let host = Host::start();
         let client = cluster.client(&host);
         let load = Self { case, client, host, cluster, operations: 0, elapsed: Duration::ZERO };
         match case.workload {
             Workload::Put => {}
-            Workload::Get => _ = load.spread(case.keys.into(), put),
-            Workload::Transfer => _ = load.spread(case.keys.into(), open_account),
+            Workload::Get => {
+                _ = load
+                    .spread(case.keys.into(), move |client, number| put(client, case.key(number)))
+            }
+            Workload::Transfer => {
+                _ = load.spread(case.keys.into(), move |client, number| {
+                    open_account(client, case.key(number))
+                })
+            }
         }
         load
     }
@@ -65,16 +74,16 @@ impl Load {
 
     /// Runs the next `count` operations, which are the same in every build.
     fn run(&mut self, count: u64) -> anyhow::Result<Totals> {
-        let (workload, keys, first) =
-            (self.case.workload, u64::from(self.case.keys), self.operations);
+        let (case, keys, first) = (self.case, u64::from(self.case.keys), self.operations);
         self.elapsed += self.spread(count, move |client, number| async move {
             let mut random = SplitMix64::new(first + number);
             let one = random.next_u64() % keys;
             let other = (one + 1 + random.next_u64() % (keys - 1)) % keys;
-            match workload {
+            let one = case.key(one);
+            match case.workload {
                 Workload::Put => put(client, one).await,
                 Workload::Get => get(client, one).await,
-                Workload::Transfer => Box::pin(transfer(client, one, other)).await,
+                Workload::Transfer => Box::pin(transfer(client, one, case.key(other))).await,
             }
         });
         self.operations += count;
@@ -103,33 +112,27 @@ impl Load {
     }
 }
 
-/// 16 bytes, spread evenly over the ranges.
-fn key(number: u64) -> Bytes {
-    let prefix = SplitMix64::new(number).next_u64() as u16;
-    [&prefix.to_be_bytes(), format!("{number:014}").as_bytes()].concat().into()
+async fn put(client: Client, key: Bytes) -> Result<(), ClientError> {
+    client.raw().put(key, VALUE).await
 }
 
-async fn put(client: Client, number: u64) -> Result<(), ClientError> {
-    client.raw().put(key(number), VALUE).await
-}
-
-async fn get(client: Client, number: u64) -> Result<(), ClientError> {
-    assert_eq!(client.raw().get(key(number)).await?.as_deref(), Some(VALUE));
+async fn get(client: Client, key: Bytes) -> Result<(), ClientError> {
+    assert_eq!(client.raw().get(key).await?.as_deref(), Some(VALUE));
     Ok(())
 }
 
-async fn open_account(client: Client, number: u64) -> Result<(), ClientError> {
+async fn open_account(client: Client, key: Bytes) -> Result<(), ClientError> {
     let transaction = client.begin().await?;
-    transaction.put(key(number), OPENING_BALANCE.to_be_bytes().to_vec())?;
+    transaction.put(key, OPENING_BALANCE.to_be_bytes().to_vec())?;
     transaction.commit().await.map(drop)
 }
 
 /// The requests of `workload bank` without receipts.
-async fn transfer(client: Client, from: u64, to: u64) -> Result<(), ClientError> {
+async fn transfer(client: Client, payer: Bytes, payee: Bytes) -> Result<(), ClientError> {
+    let (payer, payee) = (&payer, &payee);
     let body = |transaction: Transaction| async move {
-        let payer = key(from);
-        for (account, mut value) in transaction.batch_get([payer.clone(), key(to)]).await? {
-            let balance = value.get_i64() + if account == payer { -1 } else { 1 };
+        for (account, mut value) in transaction.batch_get([payer.clone(), payee.clone()]).await? {
+            let balance = value.get_i64() + if account == *payer { -1 } else { 1 };
             transaction.put(account, balance.to_be_bytes().to_vec())?;
         }
         Ok(())

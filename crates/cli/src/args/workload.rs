@@ -3,12 +3,14 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bytes::Bytes;
 use clap::{Args, Subcommand, ValueEnum};
 use cribwork_checker::Options as CheckOptions;
 use cribwork_client::{Isolation, Mode, TransactionOptions};
+use cribwork_types::key_shape::KeyShape;
 use cribwork_workload::{
-    Api, AppendOptions, BankOptions, CommonOptions, CoreWorkload, Distribution, KvOptions,
-    RegisterOptions, SkewOptions, YcsbOptions,
+    Api, AppendOptions, BankOptions, CommonOptions, CoreWorkload, Distribution, KeyLayout,
+    KvOptions, RegisterOptions, SkewOptions, WorkloadError, YcsbOptions,
 };
 
 use crate::args::parse;
@@ -68,7 +70,8 @@ Examples:
     #[command(after_help = "\
 Examples:
   cribwork workload kv --workers 64 --duration 30s
-  cribwork workload kv --read-percent 95 --distribution zipfian --keys 1000000")]
+  cribwork workload kv --read-percent 95 --distribution zipfian --keys 1000000
+  cribwork workload kv --key-prefix session: --key-shape uuid")]
     Kv(Kv),
     /// Run one of the six YCSB core workloads
     #[command(after_help = "\
@@ -107,6 +110,21 @@ Examples:
 }
 
 impl Workload {
+    /// How the keys begin.
+    pub(crate) fn layout(&self) -> Result<KeyLayout, WorkloadError> {
+        match self {
+            Workload::Bank(Bank { load, .. })
+            | Workload::Register(History { load, .. })
+            | Workload::Append(Append { history: History { load, .. }, .. })
+            | Workload::Skew(Skew { load, .. })
+            | Workload::Kv(Kv { load, .. })
+            | Workload::Ycsb(Ycsb { load, .. }) => {
+                KeyLayout::new(load.key_prefix.clone().unwrap_or_default(), load.key_shape)
+            }
+            Workload::Feed(_) | Workload::Check(_) => Ok(KeyLayout::default()),
+        }
+    }
+
     /// Whether the client should skip the read refresh that makes transactions serializable.
     pub(crate) fn without_refresh(&self) -> bool {
         match self {
@@ -133,7 +151,7 @@ pub(crate) struct FeedLatency {
 }
 
 /// Options of all workloads.
-#[derive(Clone, Copy, Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(crate) struct LoadFlags {
     /// Number of concurrent operations
     #[arg(long, default_value_t = 16)]
@@ -147,11 +165,17 @@ pub(crate) struct LoadFlags {
     /// Number of ranges to split the workload's keys into; 1 means no splitting
     #[arg(long, default_value_t = 16)]
     ranges: u32,
+    /// What every key starts with: text, or 0x and hexadecimal digits [default: none]
+    #[arg(long, value_name = "PREFIX", value_parser = parse::bound)]
+    key_prefix: Option<Bytes>,
+    /// What sets the keys apart: binary, counter, time or uuid
+    #[arg(long, value_name = "SHAPE", default_value = "binary")]
+    key_shape: KeyShape,
 }
 
-impl From<LoadFlags> for CommonOptions {
-    fn from(load: LoadFlags) -> Self {
-        let LoadFlags { workers, duration, seed, ranges } = load;
+impl From<&LoadFlags> for CommonOptions {
+    fn from(load: &LoadFlags) -> Self {
+        let LoadFlags { workers, duration, seed, ranges, .. } = *load;
         Self { workers, duration, seed, ranges }
     }
 }
@@ -202,7 +226,7 @@ enum IsolationName {
     Serializable,
 }
 
-#[derive(Clone, Copy, Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(crate) struct Bank {
     #[command(flatten)]
     transaction: TransactionFlags,
@@ -219,7 +243,7 @@ pub(crate) struct Bank {
 impl From<Bank> for BankOptions {
     fn from(bank: Bank) -> Self {
         Self {
-            common: bank.load.into(),
+            common: (&bank.load).into(),
             accounts: bank.accounts,
             receipts: bank.receipts == Switch::On,
             transaction: bank.transaction.into(),
@@ -248,7 +272,7 @@ pub(crate) struct History {
 
 impl From<&History> for RegisterOptions {
     fn from(flags: &History) -> Self {
-        Self { common: flags.load.into(), keys: flags.keys }
+        Self { common: (&flags.load).into(), keys: flags.keys }
     }
 }
 
@@ -262,7 +286,7 @@ pub(crate) struct Append {
 
 impl From<&Append> for AppendOptions {
     fn from(flags: &Append) -> Self {
-        let History { keys, load, .. } = flags.history;
+        let History { keys, ref load, .. } = flags.history;
         Self { common: load.into(), keys, transaction: flags.transaction.into() }
     }
 }
@@ -280,11 +304,11 @@ pub(crate) struct Skew {
 
 impl From<&Skew> for SkewOptions {
     fn from(flags: &Skew) -> Self {
-        Self { common: flags.load.into(), transaction: flags.transaction.into() }
+        Self { common: (&flags.load).into(), transaction: flags.transaction.into() }
     }
 }
 
-#[derive(Clone, Copy, Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(crate) struct Kv {
     /// Use the raw API, or one transaction per operation
     #[arg(long, value_enum, default_value_t = ApiName::Raw)]
@@ -292,7 +316,7 @@ pub(crate) struct Kv {
     /// Percentage of operations that are reads; if above 0, all keys are loaded first
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=100))]
     read_percent: u32,
-    /// Size of a key, at least 16B
+    /// Size to which shorter keys are padded, at least 16B
     #[arg(long, default_value = "16B", value_parser = parse::size)]
     key_size: u32,
     /// Size of a value
@@ -311,7 +335,7 @@ pub(crate) struct Kv {
 impl From<Kv> for KvOptions {
     fn from(kv: Kv) -> Self {
         Self {
-            common: kv.load.into(),
+            common: (&kv.load).into(),
             api: kv.api.into(),
             read_percent: kv.read_percent,
             key_bytes: kv.key_size,
@@ -346,7 +370,7 @@ enum DistributionName {
     Zipfian,
 }
 
-#[derive(Clone, Copy, Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(crate) struct Ycsb {
     /// The core workload to run
     #[arg(long, value_enum)]
@@ -366,7 +390,7 @@ pub(crate) struct Ycsb {
 
 impl From<Ycsb> for YcsbOptions {
     fn from(flags: Ycsb) -> Self {
-        let Ycsb { workload, api, value_size, keys, load } = flags;
+        let Ycsb { workload, api, value_size, keys, ref load } = flags;
         Self {
             common: load.into(),
             workload: match workload {

@@ -12,9 +12,9 @@ use cribwork_checker::{History, Options as CheckOptions};
 use cribwork_client::{Client, ClientOptions};
 use cribwork_types::Runtime;
 use cribwork_workload::{
-    AppendOptions, BankOptions, HistoryReport, KvOptions, KvReport, RegisterOptions, SkewOptions,
-    Summary, Verdict, WorkloadError, YcsbOptions, run_append, run_bank, run_kv, run_register,
-    run_skew, run_ycsb,
+    AppendOptions, BankOptions, HistoryReport, KeyLayout, KvOptions, KvReport, RegisterOptions,
+    SkewOptions, Summary, Verdict, WorkloadError, YcsbOptions, run_append_on, run_bank_on,
+    run_kv_on, run_register_on, run_skew_on, run_ycsb_on,
 };
 
 use self::check::check;
@@ -28,37 +28,38 @@ pub(crate) async fn workload(context: &Context, workload: Workload) -> Result<()
     if let Workload::Check(flags) = &workload {
         return check(&flags.file, &CheckOptions::from(flags), format);
     }
+    let layout = workload.layout()?;
     let without_refresh = workload.without_refresh();
     let options = ClientOptions { without_refresh, ..context.options() };
     let client = context.connect_with(options).await?;
     match workload {
         Workload::Bank(options) => {
-            bank(&client, &context.runtime, &BankOptions::from(options), format).await
+            bank(&client, &context.runtime, &BankOptions::from(options), &layout, format).await
         }
         Workload::Register(flags) => {
             let options = RegisterOptions::from(&flags);
-            let run = run_register(&client, &context.runtime, &options);
+            let run = run_register_on(&client, &context.runtime, &options, &layout);
             run_recorded(run, flags.file.as_deref(), format).await
         }
         Workload::Append(flags) => {
             let options = AppendOptions::from(&flags);
-            let run = run_append(&client, &context.runtime, &options);
+            let run = run_append_on(&client, &context.runtime, &options, &layout);
             run_recorded(run, flags.history.file.as_deref(), format).await
         }
         Workload::Skew(flags) => {
             let options = SkewOptions::from(&flags);
-            let run = run_skew(&client, &context.runtime, &options);
+            let run = run_skew_on(&client, &context.runtime, &options, &layout);
             run_recorded(run, flags.history.as_deref(), format).await
         }
         Workload::Kv(options) => {
             let options = KvOptions::from(options);
-            let report: KvReport = run_kv(&client, &context.runtime, &options).await?;
+            let report: KvReport = run_kv_on(&client, &context.runtime, &options, &layout).await?;
             print_fields(format, &report)?;
             require_success(&report.summary)
         }
         Workload::Ycsb(options) => {
             let options = YcsbOptions::from(options);
-            let report = run_ycsb(&client, &context.runtime, &options).await?;
+            let report = run_ycsb_on(&client, &context.runtime, &options, &layout).await?;
             print_fields(format, &report)?;
             require_success(&report.summary)
         }
@@ -72,9 +73,10 @@ pub(crate) async fn bank(
     client: &Client,
     runtime: &Arc<dyn Runtime>,
     options: &BankOptions,
+    layout: &KeyLayout,
     format: Format,
 ) -> Result<(), Failure> {
-    let report = run_bank(client, runtime, options).await?;
+    let report = run_bank_on(client, runtime, options, layout).await?;
     print_fields(format, &report)?;
     check_verdict(report.verdict, &report.evidence)
 }

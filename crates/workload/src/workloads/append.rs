@@ -22,7 +22,7 @@ use self::worker::{AppendWorker, FinalRead};
 use crate::drive::drive;
 use crate::history::recorder::final_reads;
 use crate::history::report::{HistoryReport, checker_options, clock_zero_unix_ms, history_of};
-use crate::keyspace::{KeySpace, spread_evenly};
+use crate::keyspace::{KeyLayout, KeySpace, spread_evenly};
 use crate::options::check_bounds;
 use crate::setup::{prepare, run_number};
 use crate::zipfian::Zipfian;
@@ -111,13 +111,27 @@ pub async fn run_append(
     runtime: &Arc<dyn Runtime>,
     options: &AppendOptions,
 ) -> Result<(HistoryReport, History), WorkloadError> {
+    run_append_on(client, runtime, options, &KeyLayout::default()).await
+}
+
+/// [`run_append`] on keys of another layout.
+///
+/// # Errors
+/// [`WorkloadError`] if the workload could not run.
+#[doc(hidden)]
+pub async fn run_append_on(
+    client: &Client,
+    runtime: &Arc<dyn Runtime>,
+    options: &AppendOptions,
+    layout: &KeyLayout,
+) -> Result<(HistoryReport, History), WorkloadError> {
     options.common.check()?;
     check_bounds("keys", options.keys, 1, KEYS_MAX)?;
-    let space = KeySpace::new(TAG, options.common.ranges);
+    let space = KeySpace::new(TAG, options.common.ranges).with(layout);
     prepare(client, runtime, &space).await?;
     let run = run_number(client, runtime).await?;
     let txn_options = options.transaction;
-    let lists = Arc::new(Lists::new(space, run, options.keys, txn_options));
+    let lists = Arc::new(Lists::new(space.clone(), run, options.keys, txn_options));
     let seed = options.common.seed.unwrap_or_else(|| runtime.random_u64());
     tracing::info!(seed, %run, "starting the append workload");
     let clock_zero = clock_zero_unix_ms(runtime);

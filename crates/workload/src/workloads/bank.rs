@@ -30,7 +30,7 @@ pub use self::live::{LiveBank, LiveBankStatus};
 pub use self::report::BankReport;
 use self::worker::TransferWorker;
 use crate::drive::drive;
-use crate::keyspace::KeySpace;
+use crate::keyspace::{KeyLayout, KeySpace};
 use crate::options::{OPERATION_TIMEOUT, check_bounds};
 use crate::retry::retry;
 use crate::setup::{prepare, run_number};
@@ -75,12 +75,26 @@ pub async fn run_bank(
     runtime: &Arc<dyn Runtime>,
     options: &BankOptions,
 ) -> Result<BankReport, WorkloadError> {
+    run_bank_on(client, runtime, options, &KeyLayout::default()).await
+}
+
+/// [`run_bank`] on keys of another layout.
+///
+/// # Errors
+/// [`WorkloadError`] if the workload could not run.
+#[doc(hidden)]
+pub async fn run_bank_on(
+    client: &Client,
+    runtime: &Arc<dyn Runtime>,
+    options: &BankOptions,
+    layout: &KeyLayout,
+) -> Result<BankReport, WorkloadError> {
     options.common.check()?;
     check_bounds("accounts", options.accounts, 2, ACCOUNTS_MAX)?;
-    let space = KeySpace::new(TAG, options.common.ranges);
+    let space = KeySpace::new(TAG, options.common.ranges).with(layout);
     prepare(client, runtime, &space).await?;
     let run = run_number(client, runtime).await?;
-    let ledger = Arc::new(Ledger::new(space, run, options.accounts));
+    let ledger = Arc::new(Ledger::new(space.clone(), run, options.accounts));
     open_accounts(client, runtime, &ledger).await?;
 
     let seed = options.common.seed.unwrap_or_else(|| runtime.random_u64());

@@ -1,7 +1,8 @@
 //! The key-value benchmark: single-key reads and writes, raw or as one transaction per operation.
 //!
 //! Keys: `"wkv_" ++ spread u32 ++ number u64`, padded with zeros. The spread number is a hash of the key's number, so
-//! consecutive keys, and the hot keys of a skewed distribution, lie in different ranges.
+//! consecutive keys, and the hot keys of a skewed distribution, lie in different ranges. Counters and times ascend with
+//! the number instead, as an application's do, so all inserts go to the last range.
 //!
 //! Nothing is checked here, so a write whose response was lost is simply retried. [`super::ycsb`] uses the same code
 //! with other operation mixes.
@@ -20,7 +21,7 @@ use serde::Serialize;
 pub(crate) use self::worker::Mix;
 use self::worker::{KvWorker, preload};
 use crate::drive::drive;
-use crate::keyspace::{KeySpace, scramble};
+use crate::keyspace::{KeyLayout, KeySpace, scramble, spread_evenly};
 use crate::options::check_bounds;
 use crate::setup::prepare;
 use crate::zipfian::Zipfian;
@@ -122,7 +123,8 @@ struct Table {
 impl Table {
     fn new(space: KeySpace, key_bytes: u32, keys: u32) -> Self {
         let (next, end) = (keys.into(), keys.into());
-        Self { space, key_bytes: key_bytes as usize, keys, next, end }
+        let key_bytes = (key_bytes as usize).max(space.prefix_bytes() + size_of::<u64>());
+        Self { space, key_bytes, keys, next, end }
     }
 
     fn inserted(&self, number: u32) {
@@ -134,16 +136,20 @@ impl Table {
         KeyRange { start: self.key(number), end: self.space.end() }
     }
 
-    fn spread(number: u32) -> u32 {
-        (scramble(u64::from(number)) >> 32) as u32
+    fn spread(&self, number: u32) -> u32 {
+        match self.space.shape().ascends() {
+            true if number < self.keys => spread_evenly(number, self.keys),
+            true => u32::MAX,
+            false => (scramble(u64::from(number)) >> 32) as u32,
+        }
     }
 
     fn slot(&self, number: u32) -> usize {
-        self.space.slot(Self::spread(number))
+        self.space.slot(self.spread(number))
     }
 
     fn key(&self, number: u32) -> Bytes {
-        let mut key = self.space.prefix(Self::spread(number), self.key_bytes);
+        let mut key = self.space.prefix(self.spread(number), self.key_bytes);
         key.extend_from_slice(&u64::from(number).to_be_bytes());
         key.resize(self.key_bytes, 0);
         key.into()
@@ -159,8 +165,22 @@ pub async fn run_kv(
     runtime: &Arc<dyn Runtime>,
     options: &KvOptions,
 ) -> Result<KvReport, WorkloadError> {
+    run_kv_on(client, runtime, options, &KeyLayout::default()).await
+}
+
+/// [`run_kv`] on keys of another layout.
+///
+/// # Errors
+/// [`WorkloadError`] if the workload could not run.
+#[doc(hidden)]
+pub async fn run_kv_on(
+    client: &Client,
+    runtime: &Arc<dyn Runtime>,
+    options: &KvOptions,
+    layout: &KeyLayout,
+) -> Result<KvReport, WorkloadError> {
     let mix = Mix { reads: options.read_percent, ..Mix::default() };
-    let summary = run_mix(client, runtime, options, (NAME, TAG), mix).await?;
+    let summary = run_mix(client, runtime, options, layout, (NAME, TAG), mix).await?;
     Ok(KvReport { summary })
 }
 
@@ -172,13 +192,15 @@ pub(crate) async fn run_mix(
     client: &Client,
     runtime: &Arc<dyn Runtime>,
     options: &KvOptions,
+    layout: &KeyLayout,
     (name, tag): (&'static str, [u8; 4]),
     mix: Mix,
 ) -> Result<Summary, WorkloadError> {
     options.check()?;
-    let space = KeySpace::new(tag, options.common.ranges);
+    let space = KeySpace::new(tag, options.common.ranges).with(layout);
+    let space = if options.api == Api::Raw { space.raw() } else { space };
     prepare(client, runtime, &space).await?;
-    let table = Arc::new(Table::new(space, options.key_bytes, options.keys));
+    let table = Arc::new(Table::new(space.clone(), options.key_bytes, options.keys));
     let seed = options.common.seed.unwrap_or_else(|| runtime.random_u64());
     tracing::info!(seed, name, "starting the workload");
     if mix != Mix::default() {
@@ -200,6 +222,8 @@ pub(crate) async fn run_mix(
 
 #[cfg(test)]
 mod tests {
+    use cribwork_types::key_shape::{KeyShape, LONG_PREFIX};
+
     use super::*;
 
     #[test]
@@ -217,6 +241,17 @@ mod tests {
                 used[slot] += 1;
             }
             assert!(used.iter().all(|count| *count > 10), "{used:?}");
+        }
+    }
+
+    #[test]
+    fn only_counters_and_times_ascend_and_no_key_is_cut_short() {
+        for shape in KeyShape::ALL {
+            let layout = KeyLayout::new(LONG_PREFIX.into(), shape).unwrap();
+            let table = Table::new(KeySpace::new(TAG, 4).with(&layout), 16, 100);
+            let keys: Vec<Bytes> = (0..110).map(|number| table.key(number)).collect();
+            assert_eq!(keys.is_sorted_by(|a, b| a < b), shape.ascends(), "{shape:?}");
+            assert!(keys[107].ends_with(&107_u64.to_be_bytes()));
         }
     }
 

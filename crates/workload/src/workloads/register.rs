@@ -25,7 +25,7 @@ use crate::drive::drive;
 use crate::history::report::{
     HistoryReport, checker_options, clock_zero_unix_ms, history_of, nanos,
 };
-use crate::keyspace::{KeySpace, spread_evenly};
+use crate::keyspace::{KeyLayout, KeySpace, spread_evenly};
 use crate::options::check_bounds;
 use crate::retry::retry;
 use crate::setup::{prepare, run_number};
@@ -55,7 +55,7 @@ impl Default for RegisterOptions {
 }
 
 /// The keys of one run.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Registers {
     space: KeySpace,
     run: Timestamp,
@@ -84,18 +84,32 @@ pub async fn run_register(
     runtime: &Arc<dyn Runtime>,
     options: &RegisterOptions,
 ) -> Result<(HistoryReport, History), WorkloadError> {
+    run_register_on(client, runtime, options, &KeyLayout::default()).await
+}
+
+/// [`run_register`] on keys of another layout.
+///
+/// # Errors
+/// [`WorkloadError`] if the workload could not run.
+#[doc(hidden)]
+pub async fn run_register_on(
+    client: &Client,
+    runtime: &Arc<dyn Runtime>,
+    options: &RegisterOptions,
+    layout: &KeyLayout,
+) -> Result<(HistoryReport, History), WorkloadError> {
     options.common.check()?;
     check_bounds("keys", options.keys, 1, KEYS_MAX)?;
-    let space = KeySpace::new(TAG, options.common.ranges);
+    let space = KeySpace::new(TAG, options.common.ranges).with(layout).raw();
     prepare(client, runtime, &space).await?;
     let run = run_number(client, runtime).await?;
-    let registers = Registers { space, run, keys: options.keys };
+    let registers = Registers { space: space.clone(), run, keys: options.keys };
     let seed = options.common.seed.unwrap_or_else(|| runtime.random_u64());
     tracing::info!(seed, %run, "starting the register workload");
     let clock_zero = clock_zero_unix_ms(runtime);
 
     let workers = (0..options.common.workers)
-        .map(|worker| RegisterWorker::new(client, runtime, registers, worker, seed))
+        .map(|worker| RegisterWorker::new(client, runtime, registers.clone(), worker, seed))
         .collect();
     let (workers, summary) = drive(NAME, runtime, &options.common, space.slots(), workers).await?;
     let mut operations: Vec<Operation> =
@@ -150,7 +164,7 @@ mod tests {
     fn keys_of_a_run_lie_in_their_slots_and_in_no_other_run() {
         let registers = Registers { space: KeySpace::new(TAG, 4), run: Timestamp(9), keys: 32 };
         let bounds = registers.space.split_keys();
-        let next = Registers { run: Timestamp(10), ..registers };
+        let next = Registers { run: Timestamp(10), ..registers.clone() };
         for number in 0..32 {
             let (key, slot) = (registers.key(number), registers.slot(number));
             assert!(bounds[slot] <= key && bounds.get(slot + 1).is_none_or(|bound| *bound > key));

@@ -34,7 +34,7 @@ use self::worker::{CaseTxn, SkewWorker};
 use crate::drive::drive;
 use crate::history::recorder::final_reads;
 use crate::history::report::{HistoryReport, checker_options, clock_zero_unix_ms, history_of};
-use crate::keyspace::{KeySpace, scramble};
+use crate::keyspace::{KeyLayout, KeySpace, scramble};
 use crate::setup::{prepare, run_number};
 use crate::{CommonOptions, WorkloadError};
 
@@ -132,11 +132,25 @@ pub async fn run_skew(
     runtime: &Arc<dyn Runtime>,
     options: &SkewOptions,
 ) -> Result<(HistoryReport, History), WorkloadError> {
+    run_skew_on(client, runtime, options, &KeyLayout::default()).await
+}
+
+/// [`run_skew`] on keys of another layout.
+///
+/// # Errors
+/// [`WorkloadError`] if the workload could not run.
+#[doc(hidden)]
+pub async fn run_skew_on(
+    client: &Client,
+    runtime: &Arc<dyn Runtime>,
+    options: &SkewOptions,
+    layout: &KeyLayout,
+) -> Result<(HistoryReport, History), WorkloadError> {
     options.common.check()?;
-    let space = KeySpace::new(TAG, options.common.ranges);
+    let space = KeySpace::new(TAG, options.common.ranges).with(layout);
     prepare(client, runtime, &space).await?;
     let run = run_number(client, runtime).await?;
-    let cases = Arc::new(Cases { space, run, started: AtomicU64::new(0) });
+    let cases = Arc::new(Cases { space: space.clone(), run, started: AtomicU64::new(0) });
     let seed = options.common.seed.unwrap_or_else(|| runtime.random_u64());
     tracing::info!(seed, %run, "starting the skew workload");
     let clock_zero = clock_zero_unix_ms(runtime);

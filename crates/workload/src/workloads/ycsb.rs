@@ -10,7 +10,7 @@ use cribwork_types::Runtime;
 use serde::Serialize;
 
 use super::kv::{Mix, run_mix};
-use crate::{Api, CommonOptions, Distribution, KvOptions, Summary, WorkloadError};
+use crate::{Api, CommonOptions, Distribution, KeyLayout, KvOptions, Summary, WorkloadError};
 
 const NAME: &str = "ycsb";
 const TAG: [u8; 4] = *b"ycsb";
@@ -96,10 +96,24 @@ pub async fn run_ycsb(
     runtime: &Arc<dyn Runtime>,
     options: &YcsbOptions,
 ) -> Result<YcsbReport, WorkloadError> {
+    run_ycsb_on(client, runtime, options, &KeyLayout::default()).await
+}
+
+/// [`run_ycsb`] on keys of another layout.
+///
+/// # Errors
+/// [`WorkloadError`] if the workload could not run.
+#[doc(hidden)]
+pub async fn run_ycsb_on(
+    client: &Client,
+    runtime: &Arc<dyn Runtime>,
+    options: &YcsbOptions,
+    layout: &KeyLayout,
+) -> Result<YcsbReport, WorkloadError> {
     let YcsbOptions { common, workload, api, value_bytes, keys } = options.clone();
     let distribution = workload.distribution();
     let table = KvOptions { common, api, value_bytes, keys, distribution, ..KvOptions::default() };
-    let summary = run_mix(client, runtime, &table, (NAME, TAG), workload.mix()).await?;
+    let summary = run_mix(client, runtime, &table, layout, (NAME, TAG), workload.mix()).await?;
     Ok(YcsbReport { summary, core_workload: workload })
 }
 

@@ -71,7 +71,7 @@ pub(super) async fn total(
         let last = (first + READ_BATCH).min(ledger.accounts());
         let keys = (first..last).map(|account| ledger.account_key(account));
         for (key, value) in snapshot.batch_get(keys).await? {
-            if let Some(Row::Balance(balance)) = Ledger::parse(&key, &value) {
+            if let Some(Row::Balance(balance)) = ledger.parse(&key, &value) {
                 total += balance;
             }
         }
@@ -114,7 +114,7 @@ async fn read_account(
 ) -> Result<(u32, Vec<Option<Row>>), ClientError> {
     let (mut rows, mut walk) = (Vec::new(), snapshot.scan_pages(ledger.account_span(account)));
     while let Some(page) = walk.next().await? {
-        rows.extend(page.iter().map(|(key, value)| Ledger::parse(key, value)));
+        rows.extend(page.iter().map(|(key, value)| ledger.parse(key, value)));
     }
     Ok((account, rows))
 }

@@ -20,7 +20,6 @@ pub(super) const OPENING_BALANCE: i64 = 1000;
 
 const RUN_BYTES: usize = 8;
 const ATTEMPT_BYTES: usize = 12;
-const ACCOUNT_KEY_BYTES: usize = KeySpace::PREFIX_BYTES + RUN_BYTES;
 
 /// Identifies one attempt of a transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -103,9 +102,9 @@ impl Ledger {
     }
 
     /// Parses a row from [`Self::account_span`]. Returns `None` if the workload never writes such a row.
-    pub(super) fn parse(key: &[u8], value: &[u8]) -> Option<Row> {
+    pub(super) fn parse(&self, key: &[u8], value: &[u8]) -> Option<Row> {
         let text = std::str::from_utf8(value).ok()?;
-        let rest = key.get(ACCOUNT_KEY_BYTES..)?;
+        let rest = key.get(self.space.prefix_bytes() + RUN_BYTES..)?;
         if rest.is_empty() {
             return text.parse().ok().map(Row::Balance);
         }
@@ -157,9 +156,9 @@ mod tests {
         let ledger = ledger(10);
         let id = AttemptId { worker: 7, number: 1 << 40 };
         let transfer = Transfer { from: 3, to: 9, amount: 17 };
-        let row = Ledger::parse(&ledger.receipt_key(3, id), &receipt_value(&transfer));
+        let row = ledger.parse(&ledger.receipt_key(3, id), &receipt_value(&transfer));
         assert_eq!(row, Some(Row::Receipt(id, transfer)));
-        let row = Ledger::parse(&ledger.account_key(3), &balance_value(-4));
+        let row = ledger.parse(&ledger.account_key(3), &balance_value(-4));
         assert_eq!(row, Some(Row::Balance(-4)));
     }
 
@@ -168,11 +167,11 @@ mod tests {
         let ledger = ledger(10);
         let receipt = ledger.receipt_key(3, AttemptId { worker: 0, number: 0 });
         for value in ["", "1 2", "1 2 x", "1 2 3 4", "-1 2 3"] {
-            assert_eq!(Ledger::parse(&receipt, value.as_bytes()), None, "{value}");
+            assert_eq!(ledger.parse(&receipt, value.as_bytes()), None, "{value}");
         }
-        assert_eq!(Ledger::parse(&receipt[..20], b"1 2 3"), None);
-        assert_eq!(Ledger::parse(&receipt[..10], b"1"), None);
-        assert_eq!(Ledger::parse(&ledger.account_key(3), b"\xFF"), None);
+        assert_eq!(ledger.parse(&receipt[..20], b"1 2 3"), None);
+        assert_eq!(ledger.parse(&receipt[..10], b"1"), None);
+        assert_eq!(ledger.parse(&ledger.account_key(3), b"\xFF"), None);
     }
 
     #[test]

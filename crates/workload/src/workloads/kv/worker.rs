@@ -224,7 +224,7 @@ pub(super) async fn preload(
     seed: u64,
 ) -> Result<(), WorkloadError> {
     let access = Access { client: client.clone(), api: options.api };
-    let pair_bytes = options.key_bytes + options.value_bytes;
+    let pair_bytes = table.key_bytes as u32 + options.value_bytes;
     let batch_keys = (PRELOAD_BYTES / pair_bytes).clamp(1, PRELOAD_KEYS);
     let bar = keys_bar(table.keys);
     let written = stream::iter((0..table.keys).step_by(batch_keys as usize))

@@ -66,11 +66,11 @@ impl RegisterWorker {
         Self {
             client: client.clone(),
             runtime: runtime.clone(),
-            registers,
             worker,
             random: StdRng::seed_from_u64(scramble(seed) ^ u64::from(worker)),
             generated: 0,
             seen: vec![None; registers.keys as usize],
+            registers,
             record: Vec::new(),
         }
     }
