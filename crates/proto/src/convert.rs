@@ -149,7 +149,7 @@ impl TryFrom<metapb::Region> for RangeDescriptor {
             return Err(ConvertError::Missing { message, field: "id" });
         }
         for (field, bound) in [("start_key", &region.start_key), ("end_key", &region.end_key)] {
-            if !key::is_bound(bound) {
+            if !key::is_bound(bound) && !key::is_raw_bound(bound) {
                 let why = "is not a memcomparable encoding";
                 return Err(ConvertError::Invalid { message, field, why });
             }

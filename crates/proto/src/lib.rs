@@ -11,6 +11,8 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may unwrap"))]
 
 mod boxed;
+#[doc(hidden)]
+pub mod bounds;
 mod codec;
 mod convert;
 mod convert_feed;

@@ -22,6 +22,7 @@ mod error;
 mod load_key;
 mod merge;
 mod range_map;
+mod raw_only;
 mod separator;
 mod split;
 mod split_key;
@@ -34,9 +35,13 @@ pub use client_cache::{ClientCache, ROUTES_MAX, Route};
 pub use compat::*;
 pub use epoch::{EpochNeed, Stale, check_epoch};
 pub use error::RouterError;
+#[doc(hidden)]
+pub use load_key::load_bounds_or_raw;
 pub use load_key::{LOAD_SAMPLES_MIN, LoadSample, LoadUnsplittable, load_bounds};
 pub use merge::{MergeError, merge};
 pub use range_map::{Inserted, LeaderUpdate, RangeEntry, RangeMap};
+#[doc(hidden)]
+pub use raw_only::{can_merge, missing_guard, with_guards};
 pub use separator::Separator;
 pub use split::{SplitError, split};
 pub use split_key::{KeyForm, SplitSampler};

@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use cribwork_types::{KeyRange, key};
 
-use crate::split_key::bounds_near;
+use crate::split_key::{bounds_near, raw_bound_at};
 use crate::{KeyForm, Separator};
 
 /// Minimum number of samples for a meaningful result.
@@ -124,6 +124,33 @@ pub fn load_bounds(
     samples: &[LoadSample],
     span: &KeyRange,
 ) -> Result<Vec<Bytes>, LoadUnsplittable> {
+    bounds_among(samples, span, |sample| bounds_near(&sample.first, sample.form))
+}
+
+/// As [`load_bounds`]. If `allows_raw`, raw bounds are tried where no encoding divides the load.
+///
+/// # Errors
+/// [`LoadUnsplittable`] if there is none.
+#[doc(hidden)]
+pub fn load_bounds_or_raw(
+    samples: &[LoadSample],
+    span: &KeyRange,
+    allows_raw: bool,
+) -> Result<Vec<Bytes>, LoadUnsplittable> {
+    match load_bounds(samples, span) {
+        Err(LoadUnsplittable::OnePlace) if allows_raw => {
+            bounds_among(samples, span, |it| raw_bound_at(&it.first, it.form).into_iter().collect())
+        }
+        outcome => outcome,
+    }
+}
+
+/// The bounds that divide the load, among those that `near` proposes for samples near the middle.
+fn bounds_among(
+    samples: &[LoadSample],
+    span: &KeyRange,
+    near: impl Fn(&LoadSample) -> Vec<Bytes>,
+) -> Result<Vec<Bytes>, LoadUnsplittable> {
     let all = Edges::of(samples);
     let (earlier, later) = samples.split_at(samples.len() / 2);
     let halves = [Edges::of(earlier), Edges::of(later)];
@@ -131,8 +158,7 @@ pub fn load_bounds(
     sorted.sort_by(|a, b| a.first.cmp(&b.first));
     let middle = &sorted[sorted.len() / 4..sorted.len() - sorted.len() / 4];
     let tried = middle.iter().step_by(middle.len().div_ceil(TRIED).max(1));
-    let mut bounds: Vec<Bytes> =
-        tried.flat_map(|sample| bounds_near(&sample.first, sample.form)).collect();
+    let mut bounds: Vec<Bytes> = tried.flat_map(|sample| near(sample)).collect();
     bounds.retain(|bound| {
         span.contains(bound) && *bound != span.start && all.are_divided(bound, SHARE_ONE_IN)
     });
@@ -159,6 +185,17 @@ mod tests {
 
     fn txn(key: &[u8]) -> LoadSample {
         LoadSample::new([(&key::encode(key)[..], KeyForm::Encoded)]).unwrap()
+    }
+
+    #[test]
+    fn load_under_one_prefix_is_divided_by_a_raw_bound() {
+        let samples: Vec<_> =
+            anywhere(200).map(|number| plain(format!("session:{number}").as_bytes())).collect();
+        let bounds = |allows_raw| load_bounds_or_raw(&samples, &KeyRange::all(), allows_raw);
+        assert_eq!(bounds(false), Err(LoadUnsplittable::OnePlace));
+        let best = bounds(true).unwrap().swap_remove(0);
+        let left = samples.iter().filter(|sample| sample.first < best).count();
+        assert!(key::is_raw_bound(&best) && (90..=110).contains(&left), "{left}");
     }
 
     /// Numbers from 0 to 999 in no order.

@@ -5,10 +5,12 @@ use std::collections::BTreeSet;
 
 use cribwork_types::{KeyRange, RangeDescriptor, RangeEpoch, ReplicaRole, StoreId};
 
+use crate::raw_only::can_merge;
+
 /// Why two ranges cannot be merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MergeError {
-    /// The right one does not begin where the left one ends.
+    /// The right one does not begin where the left one ends, or the bound between them guards raw-only ranges.
     #[error("the ranges are not adjacent")]
     NoNeighbours,
     /// One of the ranges is empty, like the placement group, or both are the same range.
@@ -37,6 +39,9 @@ pub fn merge(
         return Err(MergeError::NoPart);
     }
     if left.span.end.is_empty() || left.span.end != right.span.start {
+        return Err(MergeError::NoNeighbours);
+    }
+    if !can_merge(&left.span, &right.span) {
         return Err(MergeError::NoNeighbours);
     }
     let all_vote = |range: &RangeDescriptor| {

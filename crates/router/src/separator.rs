@@ -16,7 +16,7 @@ pub struct Separator {
 }
 
 impl Separator {
-    /// Starts from the encoded split key `bound`.
+    /// Starts from the split key `bound`.
     pub fn new(bound: Bytes) -> Self {
         Self { bound, below: None, above: None }
     }
@@ -35,11 +35,17 @@ impl Separator {
     /// The encoding of the shortest prefix that separates the two sides, or the bound itself if a side has no key.
     ///
     /// The prefix is one of the first key on the right, or of the bound. Both are tried because a raw key is compared
-    /// unencoded, and may sort below the encodings of its own prefixes.
+    /// unencoded, and may sort below the encodings of its own prefixes. A raw bound is cut without being encoded.
     pub fn shortest(self) -> Bytes {
         let (Some(below), Some((above, form))) = (self.below, self.above) else {
             return self.bound;
         };
+        if key::is_raw_bound(&self.bound) {
+            let mut prefixes = (1..self.bound.len()).map(|length| self.bound.slice(..length));
+            let shorter =
+                prefixes.find(|prefix| below[..] < prefix[..] && key::is_raw_bound(prefix));
+            return shorter.unwrap_or(self.bound);
+        }
         let user_key = |stored: &[u8]| key::decode_prefix(stored).unwrap_or_default().0;
         let right = match form {
             KeyForm::Plain => above.clone(),
@@ -85,6 +91,14 @@ mod tests {
         assert_eq!(shortest("mail/bob@example.com", &keys), "mail/b");
         assert_eq!(shortest("mail/alice@example.com\0", &keys), "mail/b");
         assert_eq!(shortest("mail/bob@example.com", &keys[2..]), "mail/bob@example.com");
+    }
+
+    #[test]
+    fn a_raw_bound_is_cut_too() {
+        let mut separator = Separator::new("session:5-secret".into());
+        separator.keep(b"session:4-secret", KeyForm::Plain);
+        separator.keep(b"session:5-secret", KeyForm::Plain);
+        assert_eq!(separator.shortest(), "session:5");
     }
 
     #[test]

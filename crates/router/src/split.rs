@@ -9,10 +9,12 @@ use cribwork_types::{
     KeyRange, RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor, ReplicaId, StoreId, key,
 };
 
+use crate::raw_only::missing_guard;
+
 /// Why a split cannot be made.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SplitError {
-    /// The key is empty or not a memcomparable encoding.
+    /// The key is empty, or is neither an encoding nor a raw bound whose right side would hold only raw keys.
     #[error("{} is not an encoded key", shown(.key))]
     NotABound {
         /// The key given.
@@ -57,7 +59,7 @@ fn shown(key: &[u8]) -> String {
     format!("0x{digits}")
 }
 
-/// Splits `parent` at `key`, an encoded bound strictly inside.
+/// Splits `parent` at `key`, a bound strictly inside. A raw bound needs its guard bound to exist already.
 ///
 /// The left keeps the id, its replicas and `[start, key)`. The right gets `right_id`, `[key, end)` and
 /// for each member of the parent a replica on the same store, in the same role, with the id that
@@ -73,7 +75,7 @@ pub fn split(
     right_id: RangeId,
     right_replicas: &[(StoreId, ReplicaId)],
 ) -> Result<(RangeDescriptor, RangeDescriptor), SplitError> {
-    if key.is_empty() || !key::is_bound(key) {
+    if key.is_empty() || !(key::is_bound(key) || key::is_raw_bound(key)) {
         return Err(SplitError::NotABound { key: key.clone() });
     }
     if *key == parent.span.start {
@@ -81,6 +83,9 @@ pub fn split(
     }
     if !parent.span.contains(key) {
         return Err(SplitError::Outside { range: parent.id, key: key.clone() });
+    }
+    if missing_guard(key, &parent.span.end).is_some() {
+        return Err(SplitError::NotABound { key: key.clone() });
     }
     if right_id == parent.id || right_id == RangeId::PLACEMENT {
         return Err(SplitError::RightId { id: right_id });

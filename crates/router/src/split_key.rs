@@ -1,9 +1,9 @@
 //! Chooses the key for a size-based split: one near the middle of the range's bytes.
 //!
 //! The caller scans the range and passes in every row. About a thousand rows are sampled, each weighted by the bytes
-//! that it represents. A split key must be an encoded user key, but raw keys are compared with it unencoded. Raw keys
-//! that share their first eight bytes, followed by a byte other than `FF`, therefore fall on the same side of every
-//! split key. Such data may be unsplittable, and a key that would leave one side empty is never proposed.
+//! that it represents. Raw keys that share their first eight bytes fall on the same side of every encoding, and only a
+//! raw bound divides them. An encoding is preferred, because TiKV's clients route by it directly. A key that would leave
+//! one side empty is never proposed.
 
 use bytes::Bytes;
 use cribwork_types::{KeyRange, key};
@@ -101,7 +101,13 @@ impl SplitSampler {
 
     /// The most balanced split key inside `span`, according to the samples, that has a row on each side. `None` if
     /// there is none near the middle.
-    pub fn choose(mut self, span: &KeyRange) -> Option<Bytes> {
+    pub fn choose(self, span: &KeyRange) -> Option<Bytes> {
+        self.choose_or_raw(span, false)
+    }
+
+    /// As [`Self::choose`]. If `allows_raw`, a raw bound is chosen where it is far more balanced than any encoding.
+    #[doc(hidden)]
+    pub fn choose_or_raw(mut self, span: &KeyRange, allows_raw: bool) -> Option<Bytes> {
         self.end_of_family();
         let (lowest, highest) = (self.lowest.take()?, self.highest.take()?);
         self.samples.sort_by(|a, b| a.stored.cmp(&b.stored));
@@ -121,9 +127,18 @@ impl SplitSampler {
         let divides = |bound: &Bytes| {
             span.contains(bound) && *bound != span.start && lowest < *bound && highest >= *bound
         };
-        let bounds = self.samples[around].iter().flat_map(|it| bounds_near(&it.stored, it.form));
-        bounds.filter(divides).min_by_key(off_balance)
+        let near = &self.samples[around];
+        let encoded = near.iter().flat_map(|it| bounds_near(&it.stored, it.form));
+        let raw =
+            near.iter().filter(|_| allows_raw).flat_map(|it| raw_bound_at(&it.stored, it.form));
+        let penalty = |bound: &Bytes| u64::from(key::is_raw_bound(bound)) * (self.total / 8 + 1);
+        encoded.chain(raw).filter(divides).min_by_key(|bound| off_balance(bound) + penalty(bound))
     }
+}
+
+/// The bound that a split at a raw row makes.
+pub(crate) fn raw_bound_at(stored: &[u8], form: KeyForm) -> Option<Bytes> {
+    (form == KeyForm::Plain && !stored.is_empty()).then(|| key::raw_split_bound(stored))
 }
 
 /// Candidate split keys near a row.
@@ -155,6 +170,24 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_raw_bound_is_chosen_only_where_no_encoding_comes_near() {
+        let middle = |prefix: &str| {
+            let mut sampler = SplitSampler::new(100);
+            sampler.row(b"a", KeyForm::Plain, 100);
+            for number in 0..100 {
+                sampler.row(
+                    format!("{prefix}{number:02}-and-more").as_bytes(),
+                    KeyForm::Plain,
+                    100,
+                );
+            }
+            sampler.choose_or_raw(&KeyRange::all(), true).unwrap()
+        };
+        assert_eq!(middle("session:"), "session:50-and-more");
+        assert!(key::is_bound(&middle("user:")));
+    }
 
     fn choose(rows: &[(Vec<u8>, KeyForm, usize)], span: &KeyRange) -> Option<Bytes> {
         let mut sampler =

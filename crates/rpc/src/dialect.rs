@@ -44,9 +44,38 @@ impl Dialect {
     }
 }
 
+/// True if the client of a call stays correct when it sees raw-only ranges beside covering regions (decision 0066):
+/// client-go, `tikv-python`, and TiKV's Rust client with its Python binding.
+///
+/// client-java does not: it takes a region's start for the start of a range deletion. Released versions of
+/// `cribwork-client` refuse raw bounds, and the first of them sent only the version of tonic.
+#[doc(hidden)]
+pub fn accepts_raw_bounds(metadata: &MetadataMap) -> bool {
+    let user_agent = metadata.get("user-agent").map_or(&[][..], |it| it.as_encoded_bytes());
+    Dialect::of(user_agent) == Dialect::Go
+        || user_agent.starts_with(b"grpc-python")
+        || (user_agent.starts_with(b"tonic/") && !user_agent.starts_with(b"tonic/0.14."))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_known_clients_are_shown_raw_bounds() {
+        let accepts = |user_agent: &str| {
+            let mut metadata = MetadataMap::new();
+            metadata.insert("user-agent", user_agent.parse().unwrap());
+            accepts_raw_bounds(&metadata)
+        };
+        for known in ["grpc-go/1.54.0", "tonic/0.10.2", "grpc-python-asyncio/1.66.0 grpc-c/43.0.0"]
+        {
+            assert!(accepts(known), "{known}");
+        }
+        for other in ["grpc-java-netty/1.48.0", "tonic/0.14.9", "cribwork-client/0.1.0", "curl/8"] {
+            assert!(!accepts(other), "{other}");
+        }
+    }
 
     #[test]
     fn the_first_product_in_the_user_agent_decides() {

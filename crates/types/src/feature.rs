@@ -53,8 +53,11 @@ impl FeatureLevel {
     /// The level of restores that bring back a whole cluster: the row that records restores for the change feed.
     #[doc(hidden)]
     pub const RESTORE: FeatureLevel = FeatureLevel(Self::ETCD.0 + 1);
+    /// The level of large clusters: range bounds that are not encodings, and the settings that limit moves.
+    #[doc(hidden)]
+    pub const GROWTH: FeatureLevel = FeatureLevel(Self::RESTORE.0 + 1);
     /// The level of this build.
-    pub const OWN: FeatureLevel = Self::RESTORE;
+    pub const OWN: FeatureLevel = Self::GROWTH;
 
     /// True if this level includes `feature`.
     pub const fn has(self, feature: Feature) -> bool {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cribwork_router::SplitError;
 use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, at_work};
-use cribwork_types::{RangeDescriptor, RangeId, ReplicaId, StoreId};
+use cribwork_types::{FeatureLevel, RangeDescriptor, RangeId, ReplicaId, StoreId, key};
 
 use crate::error::RaftError;
 use crate::format::command::{Body, Command, SplitCommand};
@@ -28,7 +28,7 @@ pub struct NewRange {
 }
 
 impl Replica {
-    /// Splits the range at `key`, an encoded bound strictly inside it, and returns the left and right sides. This
+    /// Splits the range at `key`, a bound strictly inside it, and returns the left and right sides. This
     /// replica serves no read until the outcome is known, even if the caller is cancelled.
     ///
     /// # Errors
@@ -60,6 +60,11 @@ impl Replica {
         let range = self.range_id();
         if self.is_merging() && !mutant!(SplitWhilePinned) {
             return Err(RaftError::ChangeFailed { range, why: "it is about to be merged" });
+        }
+        let is_raw = splits.iter().any(|(bound, _)| key::is_raw_bound(bound));
+        if is_raw && self.context.features() < Some(FeatureLevel::GROWTH) {
+            let why = "a split at a raw key needs every node to run this release".to_owned();
+            return Err(RaftError::Refused { range, why });
         }
         let now = self.descriptor();
         let leader = self.first_leader(&now, splits.len());

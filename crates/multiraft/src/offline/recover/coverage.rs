@@ -50,7 +50,11 @@ pub(super) fn check_coverage<'a>(
 }
 
 impl Coverage {
-    fn gap(&mut self, gap: KeyRange) {
+    fn gap(&mut self, mut gap: KeyRange) {
+        if let Some(guard) = cribwork_router::missing_guard(&gap.start, &gap.end) {
+            self.gaps.push(KeyRange { start: gap.start, end: guard.clone() });
+            gap.start = guard;
+        }
         // The bound above all user keys must remain a range bound.
         let top = key::top_bound();
         if gap.start < top && gap.contains(&top) {
@@ -81,6 +85,14 @@ mod tests {
     fn covered(ranges: &[RangeDescriptor]) -> Result<(Vec<u64>, Vec<KeyRange>), [u64; 2]> {
         let coverage = check_coverage(ranges).map_err(|both| both.map(RangeId::get))?;
         Ok((coverage.absorbed.iter().map(|it| it.get()).collect(), coverage.gaps))
+    }
+
+    #[test]
+    fn a_gap_after_a_raw_bound_is_split_at_its_guard() {
+        let ranges = [range(1, 3, "", "session:4"), range(2, 1, "t", "")];
+        let guard = key::encode(b"session:");
+        let gaps = vec![KeyRange::new("session:4", guard.clone()), KeyRange::new(guard, "t")];
+        assert_eq!(covered(&ranges), Ok((vec![], gaps)));
     }
 
     #[test]
