@@ -53,6 +53,7 @@ pub struct KvMetrics {
     pub(crate) answer_waits: Counter,
     pub(crate) stalled_clients: Counter,
     pub(crate) relayed_writes: Counter,
+    pub(crate) covering_relays: Counter,
     pub(crate) slow_requests: Counter,
     pub(crate) traces_exported: Counter,
     pub(crate) traces_dropped: Counter,
@@ -93,6 +94,7 @@ impl KvMetrics {
             answer_waits: Counter::default(),
             stalled_clients: Counter::default(),
             relayed_writes: Counter::default(),
+            covering_relays: Counter::default(),
             slow_requests: Counter::default(),
             traces_exported: Counter::default(),
             traces_dropped: Counter::default(),
@@ -156,6 +158,11 @@ impl KvMetrics {
             "relayed_writes",
             "Writes that a follower relayed to the leader",
             &self.relayed_writes,
+        );
+        counter(
+            "covering_relays",
+            "Raw requests that this store relayed to raw-only ranges",
+            &self.covering_relays,
         );
         counter("answer_waits", "Reads that waited for response memory", &self.answer_waits);
         counter(

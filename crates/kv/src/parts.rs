@@ -11,6 +11,7 @@ use cribwork_proto::kvrpcpb::{
     CheckTxnStatusRequest, CheckTxnStatusResponse, LockInfo, ReadIndexRequest, ReadIndexResponse,
 };
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
+use cribwork_router::Route;
 use cribwork_rpc::{HybridClock, ServerError};
 use cribwork_types::limits::ENTRY_BYTES_MAX;
 use cribwork_types::{ClusterId, KeyRange, RangeDescriptor, RangeId, Runtime, StoreId, Timestamp};
@@ -22,7 +23,7 @@ use crate::metrics::KvMetrics;
 /// What the service needs from the rest of the node and, through it, from the placement driver.
 #[async_trait]
 pub trait RangeOps: Send + Sync {
-    /// Splits a range that this store leads at `bound` (encoded): allocates ids from the placement driver, then
+    /// Splits a range that this store leads at `bound`: allocates ids from the placement driver, then
     /// proposes the split. Returns the left and the right range.
     ///
     /// # Errors
@@ -34,7 +35,7 @@ pub trait RangeOps: Send + Sync {
     ) -> Result<(RangeDescriptor, RangeDescriptor), ServerError>;
 
     /// Like [`Self::split_here`] for `bounds`, which descend, in one step. It may make only some of the
-    /// splits, but at least one. Returns both sides of each.
+    /// splits, but at least one, and adds the guards that raw bounds need. Returns both sides of each.
     ///
     /// # Errors
     /// As [`Self::split_here`], if no split was made.
@@ -103,6 +104,16 @@ pub trait RangeOps: Send + Sync {
     /// [`ServerError`] if the store is unknown or cannot be reached.
     async fn store_client(&self, store: StoreId) -> Result<TikvClient<Channel>, ServerError> {
         Err(ServerError::NotFound(format!("the address of store {store}")))
+    }
+
+    /// Looks up the range that contains `key`, or with `previous` the range before that one. Without it, covering
+    /// regions relay nothing.
+    ///
+    /// # Errors
+    /// [`ServerError`] if the placement driver does not respond, or has a gap there.
+    #[doc(hidden)]
+    async fn find_range(&self, _key: Bytes, _previous: bool) -> Result<Route, ServerError> {
+        Err(ServerError::DirectoryGap)
     }
 }
 

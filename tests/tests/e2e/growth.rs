@@ -74,8 +74,8 @@ fn a_range_that_cannot_be_divided_says_so() {
     let cluster = Cluster::with_ranges(1, 1);
     cluster.run(&["config", "set", "split_size", "1MiB"]).ok();
     let value = "v".repeat(100_000);
-    for number in 0..14 {
-        cluster.run(&["kv", "put", &format!("sameeight{number:02}"), &value]).ok();
+    for _ in 0..14 {
+        cluster.run(&["txn", "put", "versions", &value]).ok();
     }
     let before = ids(&cluster);
     wait_until("the reason to be reported", LIMIT, || {
@@ -89,9 +89,9 @@ fn a_range_that_cannot_be_divided_says_so() {
         }
     });
     assert_eq!(ids(&cluster), before, "nothing was split");
-    // As soon as there is something to tell apart, there is a place to split at.
-    for number in 0..14 {
-        cluster.run(&["kv", "put", &format!("another{number:02}"), &value]).ok();
+    // Raw keys can be told apart, although they share a prefix.
+    for number in 0..28 {
+        cluster.run(&["kv", "put", &format!("versions-of-{number:02}"), &value]).ok();
     }
     wait_until("the range to be split", LIMIT, || match ids(&cluster).len() {
         count if count > before.len() => Ok(()),

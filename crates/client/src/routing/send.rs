@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cribwork_proto::bounds::BoundsView;
 use cribwork_proto::{errorpb, kvrpcpb, metapb};
 use cribwork_router::Route;
 use cribwork_types::limits::REFUSED;
@@ -39,11 +40,8 @@ pub(crate) trait Item: Clone + Send + 'static {
     fn size_bytes(&self) -> usize;
     /// Splits off and returns the part at or above `bound`, the end of the range that contains the route key. Single
     /// keys are never split.
-    ///
-    /// # Errors
-    /// [`ClientError::Protocol`] if the bound is not an encoded key.
-    fn cut(&mut self, _bound: &Bytes) -> Result<Option<Self>, ClientError> {
-        Ok(None)
+    fn cut(&mut self, _bound: &Bytes) -> Option<Self> {
+        None
     }
 }
 
@@ -218,7 +216,7 @@ impl Core {
         let mut rest = None;
         while let Some(mut item) = rest.take().or_else(|| items.next()) {
             let route = self.route(call, &item.route_key()).await?;
-            rest = item.cut(&route.descriptor.span.end)?;
+            rest = item.cut(&route.descriptor.span.end);
             let size = item.size_bytes() + extra;
             let id = route.descriptor.id;
             let (_, group, bytes) = open.entry(id).or_insert_with(|| (route, Vec::new(), 0));
@@ -462,6 +460,7 @@ fn set_target(
     context.peer = Some(replica.into());
     context.max_execution_duration_ms = limit.as_millis() as u64;
     context.is_retry_request = call.turn > 0;
+    BoundsView::of_own_client().mark(context);
 }
 
 /// Converts `raft_entry_too_large`. Nodes also use it for refusals, because no client retries it.
@@ -519,6 +518,23 @@ impl Item for RawKey {
 
     fn size_bytes(&self) -> usize {
         self.0.len()
+    }
+}
+
+/// A key at which to split. It goes to the range that contains its bound.
+#[derive(Clone, Debug)]
+pub(crate) struct SplitKey {
+    pub(crate) key: Bytes,
+    pub(crate) bound: Bytes,
+}
+
+impl Item for SplitKey {
+    fn route_key(&self) -> Bytes {
+        self.bound.clone()
+    }
+
+    fn size_bytes(&self) -> usize {
+        self.key.len()
     }
 }
 

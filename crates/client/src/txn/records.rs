@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cribwork_proto::cribwork::txn::{Trace, TracesRequest};
 use cribwork_proto::kvrpcpb::LockInfo;
-use cribwork_types::{KeyRange, RangeId, Timestamp};
+use cribwork_types::{KeyRange, RangeId, Timestamp, key};
 
 use crate::ClientError;
 use crate::routing::core::Core;
@@ -70,7 +70,8 @@ impl TxnRecordScan {
             return Err(ClientError::server(response.error));
         }
         let range = &route.descriptor;
-        let next = if response.next.is_empty() { range.span.end.clone() } else { response.next };
+        let next =
+            if response.next.is_empty() { key::ceiling(&range.span.end) } else { response.next };
         let rest = KeyRange { start: next, end };
         self.rest = (!rest.start.is_empty() && !rest.is_empty()).then_some(rest);
         Ok(Some(TxnRecords { range: range.id, locks: response.locks, records: response.records }))

@@ -7,12 +7,11 @@
 use bytes::Bytes;
 use cribwork_proto::cribwork::txn::{ReadSpan, RefreshRequest};
 use cribwork_proto::kvrpcpb::Context;
-use cribwork_types::Timestamp;
+use cribwork_types::{Timestamp, key};
 use parking_lot::Mutex;
 
 use super::prewrite::DEADLOCK_WAIT;
 use super::resolve::{Waiter, key_failure};
-use super::snapshot::user_bound;
 use crate::ClientError;
 use crate::routing::call::Call;
 use crate::routing::core::Core;
@@ -27,14 +26,14 @@ impl Item for ReadSpan {
         self.start.len() + self.end.len()
     }
 
-    fn cut(&mut self, bound: &Bytes) -> Result<Option<Self>, ClientError> {
-        if bound.is_empty() || (!self.end.is_empty() && txn_route_key(&self.end) <= *bound) {
-            return Ok(None);
+    fn cut(&mut self, bound: &Bytes) -> Option<Self> {
+        let bound = key::user_bound(bound);
+        if bound.is_empty() || (!self.end.is_empty() && self.end <= bound) {
+            return None;
         }
-        let bound = user_bound(bound)?;
         let rest = Self { start: bound.clone(), end: self.end.clone(), from: self.from };
         self.end = bound;
-        Ok(Some(rest))
+        Some(rest)
     }
 }
 

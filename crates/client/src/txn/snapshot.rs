@@ -270,8 +270,13 @@ impl Snapshot {
         part: &KeyRange,
     ) -> Result<Vec<KvPair>, ClientError> {
         while let Some(rest) = pages.rest() {
-            let route = pages.route(&self.core, call, txn_route_key).await?;
-            let range = user_span(&route.descriptor.span)?.intersection(part);
+            let mut route = pages.route(&self.core, call, txn_route_key).await?;
+            // A reverse scan skips the raw-only ranges below a bound.
+            while key::is_raw_bound(&route.descriptor.span.start) {
+                let gap = key::gap_start(&route.descriptor.span.start);
+                route = Box::pin(self.core.route_below(call, &gap)).await?;
+            }
+            let range = user_span(&route.descriptor.span).intersection(part);
             let asked = pages.rows(limit);
             let request = self.scan_request(rest.intersection(&range), asked, pages);
             let response = match self.core.attempt(call, &route, request).await? {
@@ -356,17 +361,7 @@ fn take_rows(
     Ok(if locks.is_empty() { Ok(rows) } else { Err(locks) })
 }
 
-/// Decodes the bounds of a range to user keys.
-fn user_span(span: &KeyRange) -> Result<KeyRange, ClientError> {
-    Ok(KeyRange { start: user_bound(&span.start)?, end: user_bound(&span.end)? })
-}
-
-/// Decodes a range bound to a user key. An empty bound stays empty.
-pub(super) fn user_bound(bound: &Bytes) -> Result<Bytes, ClientError> {
-    match bound.is_empty() {
-        true => Ok(Bytes::new()),
-        false => key::decode(bound)
-            .map(Bytes::from)
-            .map_err(|error| ClientError::Protocol { what: "range bound", why: error.to_string() }),
-    }
+/// The transactional keys of a range, unencoded.
+fn user_span(span: &KeyRange) -> KeyRange {
+    KeyRange { start: key::user_bound(&span.start), end: key::user_bound(&span.end) }
 }

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_multiraft::{ReadHandle, Replica};
+use cribwork_proto::bounds::BoundsView;
 use cribwork_proto::kvrpcpb::{GetHealthFeedbackResponse, HealthFeedback};
 use cribwork_proto::tikvpb::BatchCommandsEmptyResponse;
 use cribwork_proto::tikvpb::batch_commands_request::request::Cmd;
@@ -197,6 +198,10 @@ impl<'c> Dispatcher<'c> {
                     }
                 }
                 let outcome = step.map(|step| step.response);
+                // The key may be one that a covering region relays.
+                if outcome.as_ref().is_err_and(Failure::is_outside_range) {
+                    return None;
+                }
                 let locked = R::locked(&outcome);
                 if !locked.is_empty() && (self.commits || scheduler.is_being_written(&locked)) {
                     return None;
@@ -207,6 +212,9 @@ impl<'c> Dispatcher<'c> {
             }
             Err(failure) => Err(failure),
         };
+        if let Err(failure) = &mut outcome {
+            failure.show(BoundsView::of_context(request.context()));
+        }
         let took = scheduler.runtime.now().saturating_sub(started);
         if let Some(tenant) = tenant.filter(|_| is_admitted) {
             charge(request, tenant, started);

@@ -12,7 +12,7 @@ use cribwork_proto::tikvpb::batch_commands_request::request::Cmd;
 use cribwork_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
 use cribwork_proto::tikvpb::tikv_server::Tikv;
 use cribwork_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
-use cribwork_rpc::dialect::Dialect;
+use cribwork_rpc::dialect::{Dialect, accepts_raw_bounds};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use tokio::sync::mpsc;
@@ -92,6 +92,7 @@ impl KvService {
             dialect => dialect,
         };
         let mut origin = Origin::new(dialect, extensions.get());
+        origin.accepts_raw_bounds = accepts_raw_bounds(&metadata);
         origin.parent = self.scheduler.tracer.parent_of(&metadata);
         let outcome = self.scheduler.serve_detached(command, origin).await;
         let mut response =

@@ -2,7 +2,7 @@
 //! response.
 //!
 //! * `read`: runs every read that returns data under the response budget.
-//! * `raw_read`, `raw_write`: the raw API.
+//! * `raw_read`, `raw_write`: the raw API. `raw_relay`: its requests to a covering region.
 //! * `txn_read`: snapshot reads. `txn_write`: prewrite, commit, rollback and TTL heartbeat.
 //! * `txn_status`: status checks.
 //! * `async_commit`: async commit and 1PC. `pessimistic`: pessimistic locks. `resolve`: lock resolution.
@@ -16,6 +16,7 @@ mod destroy;
 mod foreign_locks;
 mod pessimistic;
 mod raw_read;
+mod raw_relay;
 mod raw_write;
 mod read;
 mod refresh;

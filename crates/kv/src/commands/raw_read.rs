@@ -27,6 +27,7 @@ use crate::scheduler::Scheduler;
 use crate::scheduler::authorization::requests;
 use crate::scheduler::budget::Allowance;
 use crate::scheduler::command::{Command, PointRead, Step};
+use crate::scheduler::covering::{Covering, Divisible};
 use crate::scheduler::disk_reads::StepKind;
 use crate::scheduler::paged_scan::{PagedScan, STEP_BYTES};
 use crate::scheduler::snapshot::RangeSnapshot;
@@ -142,17 +143,17 @@ impl Scan {
         found.into_iter().map(pair).collect()
     }
 
-    /// Appends up to `limit` rows of `keys`, clipped to the range.
+    /// Appends up to `limit` rows of `keys`, which lie in the range.
     async fn run(
         &self,
         scheduler: &Scheduler,
         snapshot: &RangeSnapshot<'_>,
-        keys: &KeyRange,
+        keys: KeyRange,
         limit: usize,
         allowance: &mut Allowance<'_>,
         found: &mut Vec<KvPair>,
     ) -> Result<(), Failure> {
-        let mut pages = PagedScan::new(raw_span(snapshot.range, keys), self.reverse, limit);
+        let mut pages = PagedScan::new(keys, self.reverse, limit);
         while let Some((rest, count)) = pages.step() {
             let rows =
                 scheduler.disk.step(StepKind::Scan, || self.rows(snapshot, rest, count)).await?;
@@ -182,8 +183,9 @@ impl Read for RawScanRequest {
         let with_ttl = self.context.as_ref().is_some_and(|it| it.request_source == WITH_TTL);
         let scan = Scan { cf, key_only, reverse, with_ttl, now_ms: scheduler.clock.now_ms() };
         let keys = scanned(self.start_key.clone(), self.end_key.clone(), reverse);
+        let keys = raw_span(self.context(), snapshot.range, &keys)?;
         let mut kvs = Vec::new();
-        scan.run(scheduler, &snapshot, &keys, limit, allowance, &mut kvs).await?;
+        scan.run(scheduler, &snapshot, keys, limit, allowance, &mut kvs).await?;
         target.replica.load().count(pairs_bytes(&kvs), || load::raw(kvs.iter().map(|kv| &kv.key)));
         Ok(RawScanResponse { kvs, ..Default::default() })
     }
@@ -206,7 +208,8 @@ impl Read for RawBatchScanRequest {
             Scan { cf, key_only, reverse, with_ttl: false, now_ms: scheduler.clock.now_ms() };
         let mut kvs = Vec::new();
         for keys in batch_scan_spans(self) {
-            scan.run(scheduler, &snapshot, &keys, limit, allowance, &mut kvs).await?;
+            let keys = raw_span(self.context(), snapshot.range, &keys)?;
+            scan.run(scheduler, &snapshot, keys, limit, allowance, &mut kvs).await?;
             yield_now().await;
         }
         target.replica.load().count(pairs_bytes(&kvs), || load::raw(kvs.iter().map(|kv| &kv.key)));
@@ -215,6 +218,8 @@ impl Read for RawBatchScanRequest {
 }
 
 impl Command for RawChecksumRequest {
+    const COVERING: Option<Covering<Self>> = Self::DIVIDED;
+
     async fn run(
         self,
         scheduler: &Arc<Scheduler>,
@@ -231,7 +236,8 @@ impl Command for RawChecksumRequest {
         let mut sum = RawChecksum::default();
         for range in self.ranges {
             let keys = KeyRange { start: range.start_key, end: range.end_key };
-            let mut pages = PagedScan::new(raw_span(snapshot.range, &keys), false, usize::MAX);
+            let keys = raw_span(self.context.as_ref(), snapshot.range, &keys)?;
+            let mut pages = PagedScan::new(keys, false, usize::MAX);
             while let Some((rest, count)) = pages.step() {
                 let rows = scheduler
                     .disk

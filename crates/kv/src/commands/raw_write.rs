@@ -23,6 +23,7 @@ use crate::request::failure::Failure;
 use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
 use crate::scheduler::command::Command;
+use crate::scheduler::covering::{Covering, Divisible};
 use crate::scheduler::latching::Locking;
 
 fn locking<'k>(for_cas: bool, cf: Cf, keys: impl Iterator<Item = &'k Bytes>) -> Locking {
@@ -37,6 +38,8 @@ fn put(batch: &mut WriteBatch, cf: Cf, key: Bytes, value: Bytes, expires_at_ms: 
 }
 
 impl Command for RawPutRequest {
+    const COVERING: Option<Covering<Self>> = Self::DIVIDED;
+
     fn must_finish(&self) -> bool {
         self.for_cas
     }
@@ -59,20 +62,9 @@ impl Command for RawPutRequest {
     }
 }
 
-/// The TTL of each pair by index. A request has one for each pair, one for all, or only the deprecated `ttl` field.
-fn ttl_of(request: &RawBatchPutRequest) -> Result<impl Fn(usize) -> u64 + Send + use<>, Failure> {
-    let ttls = match request.ttls.len() {
-        0 => vec![request.ttl],
-        count if count == 1 || count == request.pairs.len() => request.ttls.clone(),
-        count => {
-            let pairs = request.pairs.len();
-            return Err(Failure::Refused(format!("{count} ttls for {pairs} pairs")));
-        }
-    };
-    Ok(move |index| ttls.get(index).or(ttls.first()).copied().unwrap_or_default())
-}
-
 impl Command for RawBatchPutRequest {
+    const COVERING: Option<Covering<Self>> = Self::DIVIDED;
+
     fn must_finish(&self) -> bool {
         self.for_cas
     }
@@ -82,13 +74,8 @@ impl Command for RawBatchPutRequest {
         scheduler: &Arc<Scheduler>,
         _: &Origin,
     ) -> Result<RawBatchPutResponse, Failure> {
-        checks::count(self.pairs.len())?;
-        for pair in &self.pairs {
-            checks::key(&pair.key)?;
-            checks::value(&pair.value)?;
-        }
+        let ttl = checks::batch_put(&self)?;
         let cf = checks::cf(&self.cf)?;
-        let ttl = ttl_of(&self)?;
         let locking = locking(self.for_cas, cf, self.pairs.iter().map(|pair| &pair.key));
         let Self { context, pairs, .. } = self;
         let write = scheduler.write_blind(context.as_ref(), locking, |range| {
@@ -127,6 +114,8 @@ async fn delete(
 }
 
 impl Command for RawDeleteRequest {
+    const COVERING: Option<Covering<Self>> = Self::DIVIDED;
+
     fn must_finish(&self) -> bool {
         self.for_cas
     }
@@ -143,6 +132,8 @@ impl Command for RawDeleteRequest {
 }
 
 impl Command for RawBatchDeleteRequest {
+    const COVERING: Option<Covering<Self>> = Self::DIVIDED;
+
     fn must_finish(&self) -> bool {
         self.for_cas
     }
@@ -158,6 +149,8 @@ impl Command for RawBatchDeleteRequest {
 }
 
 impl Command for RawDeleteRangeRequest {
+    const COVERING: Option<Covering<Self>> = Self::DIVIDED;
+
     async fn run(
         self,
         scheduler: &Arc<Scheduler>,
@@ -169,7 +162,7 @@ impl Command for RawDeleteRangeRequest {
         let keys = KeyRange { start: self.start_key, end: self.end_key };
         let write = scheduler.write_blind(self.context.as_ref(), Locking::Nothing, |range| {
             let mut batch = WriteBatch::new();
-            let span = raw_span(range, &keys);
+            let span = raw_span(self.context.as_ref(), range, &keys)?;
             if !span.is_empty() {
                 batch.delete_range(cf, span);
             }
@@ -181,6 +174,8 @@ impl Command for RawDeleteRangeRequest {
 }
 
 impl Command for RawCasRequest {
+    const COVERING: Option<Covering<Self>> = Self::DIVIDED;
+
     fn must_finish(&self) -> bool {
         true
     }

@@ -15,6 +15,7 @@ use crate::request::response::KvResponse;
 use crate::scheduler::Scheduler;
 use crate::scheduler::budget::Allowance;
 use crate::scheduler::command::{Command, PointRead};
+use crate::scheduler::covering::{Covering, Divisible};
 use crate::scheduler::disk_reads::StepKind;
 use crate::trace::Stage;
 
@@ -99,8 +100,10 @@ async fn read_keys<R: PointRead>(
 }
 
 macro_rules! reads {
-    ($($request:ident)*) => {$(
+    ($covering:expr; $($request:ident)*) => {$(
         impl Command for kvrpcpb::$request {
+            const COVERING: Option<Covering<Self>> = $covering;
+
             async fn run(self, scheduler: &Arc<Scheduler>, origin: &Origin) -> Result<Self::Response, Failure> {
                 within_budget(scheduler, &self, origin.dialect).await
             }
@@ -108,7 +111,8 @@ macro_rules! reads {
     )*};
 }
 
+reads! { None; GetRequest BatchGetRequest ScanRequest ScanLockRequest }
 reads! {
-    GetRequest BatchGetRequest ScanRequest ScanLockRequest
+    Divisible::DIVIDED;
     RawGetRequest RawBatchGetRequest RawGetKeyTtlRequest RawScanRequest RawBatchScanRequest
 }

@@ -14,7 +14,7 @@ use crate::commands::read::Read;
 use crate::concurrency::max_ts::ReadSet;
 use crate::request::call::Call;
 use crate::request::checks;
-use crate::request::context::{Target, scanned, txn_key, txn_span};
+use crate::request::context::{Target, scanned, txn_key, txn_scan, txn_span};
 use crate::request::failure::Failure;
 use crate::request::key_error::lock_info;
 use crate::request::load;
@@ -201,6 +201,7 @@ async fn scan(
     let snapshot = scheduler.open(target, &handle)?;
     snapshot.check_read(ts)?;
     let mut view = isolated(&snapshot, request.context())?;
+    txn_scan(snapshot.range, &request.start_key)?;
     // A sampled scan returns every n-th row, starting with the first.
     let sample = (request.sample_step as usize).max(1);
     let mut pages = PagedScan::new(keys, reverse, (request.limit as usize).saturating_mul(sample));

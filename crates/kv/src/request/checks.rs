@@ -72,6 +72,21 @@ pub(crate) fn keys(keys: &[Bytes]) -> Result<(), Failure> {
     keys.iter().try_for_each(|one| key(one))
 }
 
+/// Checks the pairs of a batch put, and returns the TTL of each by index. A request has one for each pair, one for all,
+/// or only the deprecated `ttl` field.
+pub(crate) fn batch_put(
+    request: &kvrpcpb::RawBatchPutRequest,
+) -> Result<impl Fn(usize) -> u64 + Send + use<>, Failure> {
+    count(request.pairs.len())?;
+    request.pairs.iter().try_for_each(|pair| key(&pair.key).and_then(|()| value(&pair.value)))?;
+    let ttls = match request.ttls.len() {
+        0 => vec![request.ttl],
+        count if count == 1 || count == request.pairs.len() => request.ttls.clone(),
+        count => return refused(format!("{count} ttls for {} pairs", request.pairs.len())),
+    };
+    Ok(move |index| ttls.get(index).or(ttls.first()).copied().unwrap_or_default())
+}
+
 /// Checks the limit of a raw scan.
 pub(crate) fn scan_limit(limit: u32) -> Result<usize, Failure> {
     match limit {

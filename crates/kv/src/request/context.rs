@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cribwork_multiraft::{MultiRaft, Replica};
 use cribwork_mvcc::KeySpan;
+use cribwork_proto::bounds::{self, BoundsView, covered_beyond};
 use cribwork_proto::kvrpcpb::Context;
 use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, at_work};
@@ -47,7 +48,7 @@ impl Target {
         if peer.store_id != store.get() {
             return Err(failure::store_not_match(peer.store_id, store.get()));
         }
-        let range = RangeId(context.region_id);
+        let range = bounds::range_id(context.region_id);
         if range == RangeId::PLACEMENT {
             let message = "the request's context names no range".to_owned();
             return Err(failure::region_not_found(range, message));
@@ -60,7 +61,9 @@ impl Target {
         if peer.id != replica.replica_id().get() {
             return Err(failure::mismatch_peer_id(peer.id, replica.replica_id().get()));
         }
-        let epoch = context.region_epoch.map(RangeEpoch::from).unwrap_or_default();
+        let mut epoch = context.region_epoch.map(RangeEpoch::from).unwrap_or_default();
+        let is_raw_only = || key::is_raw_bound(&replica.descriptor().span.start);
+        epoch.version = bounds::true_version(epoch, is_raw_only);
         let stale_read = context.stale_read || at_work(Quirk::ReadAnywhere);
         // An inconsistent replica serves no follower reads: it redirects the client to the leader.
         let follower_read = (context.replica_read || stale_read) && !replica.is_inconsistent();
@@ -135,7 +138,12 @@ pub(crate) fn all_inside(range: &RangeDescriptor, keys: &[Bytes]) -> Result<(), 
 
 /// Checks that an interval of transactional keys (plain) lies in the range.
 pub(crate) fn txn_keys_between(range: &RangeDescriptor, keys: &KeyRange) -> Result<(), Failure> {
-    if range.span.covers(KeySpan::of(keys).encoded()) || mutant!(SkipRequestCheck) {
+    // No transactional key lies between a raw bound and its ceiling.
+    let beyond = covered_beyond(&range.span);
+    let span = beyond.map(|beyond| KeyRange { start: range.span.start.clone(), end: beyond.end });
+    if span.as_ref().unwrap_or(&range.span).covers(KeySpan::of(keys).encoded())
+        || mutant!(SkipRequestCheck)
+    {
         return Ok(());
     }
     let start_inside = range.span.contains(&key::encode(&keys.start));
@@ -144,8 +152,22 @@ pub(crate) fn txn_keys_between(range: &RangeDescriptor, keys: &KeyRange) -> Resu
 }
 
 /// The part of an interval of raw keys that lies in the range.
-pub(crate) fn raw_span(range: &RangeDescriptor, keys: &KeyRange) -> KeyRange {
-    keys.intersection(&range.span)
+///
+/// # Errors
+/// `key_not_in_region` if the client sees a covering region, and would miss the keys that it has beyond the range. Such a
+/// request is relayed, unless the replica's bounds changed after it arrived.
+pub(crate) fn raw_span(
+    context: Option<&Context>,
+    range: &RangeDescriptor,
+    keys: &KeyRange,
+) -> Result<KeyRange, Failure> {
+    let is_covering = BoundsView::of_context(context) == BoundsView::Covering;
+    match covered_beyond(&range.span).filter(|beyond| is_covering && beyond.overlaps(keys)) {
+        Some(beyond) if !mutant!("covering-region-clipped") => {
+            Err(failure::key_not_in_region(&beyond.start, range))
+        }
+        _ => Ok(keys.intersection(&range.span)),
+    }
 }
 
 /// The part of an interval of transactional keys (plain) that lies in the range.
@@ -153,10 +175,47 @@ pub(crate) fn txn_span(range: &RangeDescriptor, keys: &KeyRange) -> KeySpan {
     KeySpan::of(keys).clip(&range.span)
 }
 
+/// Refuses a transactional scan of a range below the lowest encoding. A client decodes the end of its covering region as
+/// "no bound", and would take the empty result for that of the whole scan.
+pub(crate) fn txn_scan(range: &RangeDescriptor, start: &[u8]) -> Result<(), Failure> {
+    let is_below = !range.span.end.is_empty() && range.span.end <= key::encode(&[]);
+    if is_below { Err(failure::key_not_in_region(start, range)) } else { Ok(()) }
+}
+
 /// The interval that a scan covers. A reverse scan names its upper bound first.
 pub(crate) fn scanned(start: Bytes, end: Bytes, reverse: bool) -> KeyRange {
     match reverse {
         false => KeyRange { start, end },
         true => KeyRange { start: end, end: start },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_whose_end_decodes_as_no_bound_serves_no_transactional_scan() {
+        let scan = |end: Vec<u8>| {
+            let range = RangeDescriptor { span: KeyRange::new("", end), ..Default::default() };
+            txn_scan(&range, b"").is_ok()
+        };
+        assert_eq!([scan(vec![0; 12]), scan(key::encode(b""))], [false; 2]);
+        assert_eq!([scan(key::encode(b"\0")), scan(Vec::new())], [true; 2]);
+    }
+
+    #[test]
+    fn a_scan_of_a_covering_region_is_never_clipped_to_its_range() {
+        let span = KeyRange::new(key::encode(b"m"), "session:4");
+        let range = RangeDescriptor { span: span.clone(), ..RangeDescriptor::default() };
+        let clip = |view: BoundsView, keys: KeyRange| {
+            let mut context = Context::default();
+            view.mark(&mut context);
+            raw_span(Some(&context), &range, &keys).ok()
+        };
+        assert_eq!(clip(BoundsView::Exact, KeyRange::all()), Some(span));
+        let inside = KeyRange::new("n", "session:2");
+        assert_eq!(clip(BoundsView::Covering, inside.clone()), Some(inside));
+        assert_eq!(clip(BoundsView::Covering, KeyRange::all()), None, "a scan loses rows");
     }
 }

@@ -4,12 +4,13 @@ use cribwork_auth::Denied;
 use cribwork_engine::has_missed_cache;
 use cribwork_multiraft::RaftError;
 use cribwork_mvcc::MvccError;
-use cribwork_proto::{errorpb, kvrpcpb};
+use cribwork_proto::bounds::BoundsView;
+use cribwork_proto::{errorpb, kvrpcpb, metapb};
 use cribwork_rpc::ServerError;
 use cribwork_types::limits::{ANSWER_TOO_LARGE, MESSAGE_BYTES_MAX, REFUSED};
 use cribwork_types::redact::Shown;
 use cribwork_types::{
-    CodedError, RangeDescriptor, RangeId, ReplicaDescriptor, ReplicaId, StoreId, Timestamp,
+    CodedError, RangeDescriptor, RangeId, ReplicaDescriptor, ReplicaId, StoreId, Timestamp, key,
 };
 
 use crate::request::key_error::key_error;
@@ -62,6 +63,31 @@ impl Failure {
             }
             other => kvrpcpb::KeyError { abort: other.into_text(), ..Default::default() },
         }
+    }
+
+    /// Rewrites the ranges in a region error for a client that sent its request by `view`. Transactional clients decode
+    /// their bounds.
+    pub(crate) fn show(&mut self, mut view: BoundsView) {
+        let Failure::Region(error) = self else { return };
+        if let Some(errorpb::EpochNotMatch { current_regions }) = &mut error.epoch_not_match {
+            let is_raw_only =
+                current_regions.first().is_some_and(|it| key::is_raw_bound(&it.start_key));
+            if view == BoundsView::Covering && is_raw_only {
+                view = BoundsView::Raw;
+            }
+            *current_regions = current_regions.drain(..).filter_map(|it| view.show(it)).collect();
+        }
+        if let Some(outside) = &mut error.key_not_in_region
+            && view == BoundsView::Covering
+        {
+            outside.start_key = key::ceiling(&outside.start_key);
+            outside.end_key = key::ceiling(&outside.end_key);
+        }
+    }
+
+    /// True for `key_not_in_region`.
+    pub(crate) fn is_outside_range(&self) -> bool {
+        matches!(self, Failure::Region(error) if error.key_not_in_region.is_some())
     }
 
     /// Converts the error of a proposal. Unlike for a read, a shutdown of the replica leaves the outcome undetermined.
@@ -182,6 +208,14 @@ pub(crate) fn epoch_not_match<'d>(
 ) -> Failure {
     region(format!("range {range} has changed since its bounds were looked up"), |error| {
         let current_regions = current.map(Into::into).collect();
+        error.epoch_not_match = Some(errorpb::EpochNotMatch { current_regions });
+    })
+}
+
+/// Makes a client drop its route and look it up again. Clients that can do so cache `instead` in its place.
+pub(crate) fn look_up_again(message: String, instead: Option<metapb::Region>) -> Failure {
+    region(message, |error| {
+        let current_regions = instead.into_iter().collect();
         error.epoch_not_match = Some(errorpb::EpochNotMatch { current_regions });
     })
 }

@@ -11,6 +11,8 @@ use crate::request::trace_parent::TraceParent;
 #[derive(Clone)]
 pub(crate) struct Origin {
     pub(crate) dialect: Dialect,
+    /// The client can leave a covering region by looking up a raw key. Known only for unary calls.
+    pub(crate) accepts_raw_bounds: bool,
     /// `None` if nothing is checked: for a node, in process, or while `auth` is off.
     pub(crate) tenant: Option<Tenant>,
     /// The client's span. It is behind a pointer, because most requests have none and their futures hold an origin.
@@ -20,7 +22,8 @@ pub(crate) struct Origin {
 impl Origin {
     /// The origin of a request that `caller` sends now.
     pub(crate) fn new(dialect: Dialect, caller: Option<&Caller>) -> Self {
-        Self { dialect, tenant: caller.and_then(Caller::tenant), parent: None }
+        let tenant = caller.and_then(Caller::tenant);
+        Self { dialect, accepts_raw_bounds: false, tenant, parent: None }
     }
 
     /// The origin of a request from this process.

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use cribwork_proto::bounds::BoundsView;
 use cribwork_types::BoxFuture;
 use cribwork_types::quirk::{Quirk, strikes};
 use tokio::sync::oneshot;
@@ -61,7 +62,7 @@ impl Scheduler {
     ) -> Result<C::Response, Failure> {
         let started = self.runtime.now();
         let bytes = command.weight();
-        let tenant = origin.tenant.clone();
+        let (tenant, view) = (origin.tenant.clone(), BoundsView::of_context(command.context()));
         let begun = Begun::of(&command, &origin);
         let mut stopwatch = Stopwatch::new(&*self.runtime, &self.multi, begun.range);
         let authorized = tenant.as_ref().map_or(Ok(()), |tenant| {
@@ -79,14 +80,7 @@ impl Scheduler {
                 let is_unchecked =
                     |ts: &_| origin.restriction().is_some() && !self.needs_no_check(*ts, &origin);
                 let unchecked_ts = Some(command.read_ts()).filter(is_unchecked);
-                let scheduler = self.clone();
-                let run: BoxFuture<_> = match self.ignored_leader(command.context(), origin.dialect)
-                {
-                    Some(leader) => {
-                        Box::pin(async move { scheduler.serve_for(leader, command, &origin).await })
-                    }
-                    None => Box::pin(async move { command.run(&scheduler, &origin).await }),
-                };
+                let run = self.start(command, origin);
                 let mut work = pin!(async move {
                     if let Some(ts) = unchecked_ts {
                         Box::pin(self.check_with_oracle(ts)).await?;
@@ -97,6 +91,9 @@ impl Scheduler {
             }
             Err(failure) => Err(failure),
         };
+        if let Err(failure) = &mut outcome {
+            failure.show(view);
+        }
         let took = self.runtime.now().saturating_sub(started);
         if let Some(tenant) = &tenant {
             conclude(&mut outcome, tenant, started + took);
@@ -106,6 +103,29 @@ impl Scheduler {
             self.tracer.record(&begun, tenant.as_ref(), &mut outcome, took, stopwatch.waits());
         }
         outcome
+    }
+
+    /// The future that runs an admitted command, on this store or through others.
+    fn start<C: Command>(
+        self: &Arc<Self>,
+        command: C,
+        origin: Origin,
+    ) -> BoxFuture<Result<C::Response, Failure>> {
+        if let Some(raw) = C::COVERING
+            && let Some(range) = self.covering_range(&command, raw.reaches)
+        {
+            return match self.redirect(&range, &origin) {
+                Some(failure) => Box::pin(std::future::ready(Err(failure))),
+                None => (raw.relay)(command, range, self.clone(), origin),
+            };
+        }
+        let scheduler = self.clone();
+        match self.ignored_leader(command.context(), origin.dialect) {
+            Some(leader) => {
+                Box::pin(async move { scheduler.serve_for(leader, command, &origin).await })
+            }
+            None => Box::pin(async move { command.run(&scheduler, &origin).await }),
+        }
     }
 
     /// As [`Scheduler::serve`], for a caller that may drop the future. A command that must finish runs in its own task.

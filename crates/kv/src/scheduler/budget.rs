@@ -87,6 +87,11 @@ impl ResponseBudget {
         })
     }
 
+    /// The size of the largest response.
+    pub(crate) fn response_bytes_max(&self) -> usize {
+        self.limits.answer_bytes_max
+    }
+
     /// Bytes in use.
     pub(crate) fn used(&self) -> usize {
         self.metrics.answer_bytes.get().max(0) as usize

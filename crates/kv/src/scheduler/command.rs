@@ -10,10 +10,14 @@ use crate::request::call::Call;
 use crate::request::failure::Failure;
 use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
+use crate::scheduler::covering::Covering;
 use crate::scheduler::snapshot::RangeSnapshot;
 
 /// A request that the scheduler can run.
 pub(crate) trait Command: Call {
+    /// For a raw command, how a covering region serves it.
+    const COVERING: Option<Covering<Self>> = None;
+
     /// Executes the command.
     fn run(
         self,

@@ -10,6 +10,7 @@
 //! * `authorization`: a user's rights and rate.
 //! * `flow_control`: paces writes while compaction is behind.
 //! * `relay`: serves client-go at a follower when it ignores the leader hint.
+//! * `covering`: serves the raw keys that a covering region has beyond its range.
 //! * `timestamps`: validates timestamps, and raises and syncs `max_ts`. `safe_point`: checks against the GC safe point.
 //! * `snapshot`: snapshots for reads. `paged_scan`: long scans in steps. `disk_reads`: steps that wait for the disk.
 //! * `read_index`: follower reads. `closed_ts`: stale reads at a closed timestamp.
@@ -22,6 +23,7 @@ pub(crate) mod budget;
 mod closed_ts;
 pub(crate) mod command;
 pub(crate) mod commit_wait;
+pub(crate) mod covering;
 pub(crate) mod disk_reads;
 pub(crate) mod flow_control;
 pub(crate) mod latching;
@@ -48,6 +50,7 @@ use parking_lot::Mutex;
 
 use self::admission::InFlight;
 use self::budget::ResponseBudget;
+use self::covering::RelayState;
 use self::disk_reads::DiskReads;
 use self::flow_control::FlowControl;
 use self::read_index::ReadIndexBatcher;
@@ -80,6 +83,7 @@ pub(crate) struct Scheduler {
     spans: SpanLocks,
     pub(crate) in_flight: InFlight,
     flow_control: FlowControl,
+    relays: RelayState,
     pub(crate) responses: Arc<ResponseBudget>,
     pub(crate) disk: DiskReads,
     ttl_values_written: AtomicU64,
@@ -122,6 +126,7 @@ impl Scheduler {
             spans: SpanLocks::default(),
             in_flight: InFlight::default(),
             flow_control: FlowControl::default(),
+            relays: RelayState::default(),
             ttl_values_written: AtomicU64::new(0),
             rows_written: AtomicU64::new(0),
             max_ts: Arc::default(),

@@ -243,10 +243,9 @@ fn bounded(spans: Vec<KeyRange>) -> Vec<KeyRange> {
 
 /// The read set as intervals of plain keys.
 fn spans(read_set: ReadSet<'_>) -> Vec<KeyRange> {
-    let plain = |bound: &Bytes| key::decode(bound).map(Bytes::from).unwrap_or_default();
     let interval = |span: &KeySpan| {
         let KeyRange { start, end } = span.encoded();
-        KeyRange { start: plain(start), end: plain(end) }
+        KeyRange { start: key::user_bound(start), end: key::user_bound(end) }
     };
     match read_set {
         ReadSet::Keys(keys) => {

@@ -83,7 +83,9 @@ impl Begun {
         Self {
             kind: C::KIND,
             key: request.first_key().cloned().unwrap_or_default(),
-            range: RangeId(request.context().map_or(0, |context| context.region_id)),
+            range: cribwork_proto::bounds::range_id(
+                request.context().map_or(0, |context| context.region_id),
+            ),
             start_ts: request.txn_ts(),
             parent: origin.parent.clone(),
         }

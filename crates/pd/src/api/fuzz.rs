@@ -79,7 +79,7 @@ fn heartbeat(node: &TestNode) -> HeartbeatRequest {
         kept_whole: "unsplittable".into(),
         load: Some(9),
         busy_whole: "one place".into(),
-        unlocked_ts: 0,
+        ..RangeReport::default()
     };
     HeartbeatRequest {
         cluster_id: CLUSTER.get(),

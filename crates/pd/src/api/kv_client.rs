@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cribwork_proto::bounds::BoundsView;
 use cribwork_proto::kvrpcpb::{Context, ReadIndexRequest, ReadIndexResponse};
 use cribwork_proto::pdpb::pd_server::Pd;
-use cribwork_proto::pdpb::{GetRegionRequest, ScanRegionsRequest};
+use cribwork_proto::pdpb::{GetRegionRequest, RequestHeader, ScanRegionsRequest};
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
 use cribwork_rpc::ServerError;
-use cribwork_types::{KeyRange, RangeId, Runtime, RuntimeExt, StoreId, Timestamp};
+use cribwork_types::{KeyRange, RangeDescriptor, RangeId, Runtime, RuntimeExt, StoreId, Timestamp};
 use tonic::Request;
 use tonic::transport::Channel;
 
@@ -40,7 +41,7 @@ pub struct Route {
 pub struct Located {
     /// Its id.
     pub range: RangeId,
-    /// Its encoded bounds.
+    /// Its true bounds.
     pub span: KeyRange,
     /// The store of its leader, if one is known.
     pub leader: Option<StoreId>,
@@ -62,7 +63,8 @@ impl InternalKvClient {
         &self.driver.parts().runtime
     }
 
-    /// Finds the leader of the range that contains the encoded key `bound`.
+    /// Finds the leader of the range that contains the encoded key `bound`. The route is that of a covering region, so
+    /// a walk over transactional keys skips raw-only ranges.
     #[allow(clippy::disallowed_methods, reason = "this method is disallowed itself")]
     pub async fn route(&self, bound: &Bytes) -> Result<Route, ServerError> {
         let request = GetRegionRequest { region_key: bound.clone(), ..GetRegionRequest::default() };
@@ -82,15 +84,29 @@ impl InternalKvClient {
 
     /// Looks up the range that contains the stored key `key`, without connecting to it.
     pub async fn locate(&self, key: &Bytes) -> Result<Located, ServerError> {
-        let request = GetRegionRequest { region_key: key.clone(), ..GetRegionRequest::default() };
+        let found = self.find(key.clone(), false).await?;
+        let (range, span) = (found.descriptor.id, found.descriptor.span.clone());
+        Ok(Located { range, span, leader: found.leader.map(|leader| leader.store) })
+    }
+
+    /// The true descriptor and the leader of the range that contains the stored key `region_key`, or with `previous` of
+    /// the range before that one.
+    #[doc(hidden)]
+    pub async fn find(
+        &self,
+        region_key: Bytes,
+        previous: bool,
+    ) -> Result<cribwork_router::Route, ServerError> {
+        let sender_id = BoundsView::Exact.sender_id();
+        let header = Some(RequestHeader { sender_id, ..RequestHeader::default() });
+        let request = Request::new(GetRegionRequest { header, region_key, need_buckets: false });
         let pd = PdService::new(self.driver.clone());
-        let found = pd.get_region(Request::new(request)).await?.into_inner();
-        let region = found.region.ok_or(ServerError::DirectoryGap)?;
-        Ok(Located {
-            range: RangeId(region.id),
-            span: KeyRange { start: region.start_key, end: region.end_key },
-            leader: found.leader.map(|peer| StoreId(peer.store_id)),
-        })
+        let found = if previous { pd.get_prev_region(request) } else { pd.get_region(request) };
+        let found = found.await?.into_inner();
+        let descriptor = found.region.and_then(|region| RangeDescriptor::try_from(region).ok());
+        let descriptor = Arc::new(descriptor.ok_or(ServerError::DirectoryGap)?);
+        let leader = found.leader.and_then(|peer| peer.try_into().ok());
+        Ok(cribwork_router::Route { descriptor, leader })
     }
 
     /// The start keys of the ranges that begin inside the encoded `span`, in order, up to the limit of one scan.

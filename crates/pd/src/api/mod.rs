@@ -20,6 +20,7 @@ mod etcd;
 mod fuzz;
 mod gc;
 mod kv_client;
+mod lookups;
 mod range_leader;
 mod responses;
 mod service;

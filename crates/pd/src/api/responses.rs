@@ -1,17 +1,13 @@
 //! Builds the responses of the `PD` service from the placement leader's state.
 
-use std::collections::BTreeMap;
-
 use cribwork_placement::{SCATTER, StoreState};
+use cribwork_proto::bounds::range_id;
 use cribwork_proto::{metapb, pdpb};
 use cribwork_rpc::{OverTls, ServerError, StoreInfo};
-use cribwork_types::limits::BATCH_KEYS_MAX;
-use cribwork_types::{KeyRange, RangeId, StoreId};
+use cribwork_types::StoreId;
 
-use crate::leader::{PlacementDriver, RangeSummary};
+use crate::leader::PlacementDriver;
 
-/// Maximum number of ranges that one scan returns.
-const SCAN_RANGES_MAX: usize = 10_000;
 /// The operator name that clients poll for while they wait for a scatter.
 const SCATTER_DESC: &str = "scatter-region";
 /// The version that this server reports. Clients compare it with TiKV's versions.
@@ -84,132 +80,6 @@ pub(super) fn members<T>(
     }
 }
 
-/// A range and its leader. Clients need a leader, so a leaderless range names a voter, which campaigns as soon as it
-/// gets a request.
-fn region(row: &RangeSummary) -> (metapb::Region, Option<metapb::Peer>) {
-    (row.descriptor.as_ref().into(), row.leader.or(row.fallback).map(Into::into))
-}
-
-pub(super) fn one(driver: &PlacementDriver, row: Option<RangeSummary>) -> pdpb::GetRegionResponse {
-    let (region, leader) = match &row {
-        Some(row) => {
-            let (region, leader) = region(row);
-            (Some(region), leader)
-        }
-        None => (None, None),
-    };
-    pdpb::GetRegionResponse { header: header(driver), region, leader, ..Default::default() }
-}
-
-pub(super) fn by_id(
-    driver: &PlacementDriver,
-    id: u64,
-) -> Result<pdpb::GetRegionResponse, ServerError> {
-    Ok(one(driver, driver.range_by_id(RangeId(id))?))
-}
-
-pub(super) fn query(
-    driver: &PlacementDriver,
-    request: &pdpb::QueryRegionRequest,
-) -> Result<pdpb::QueryRegionResponse, ServerError> {
-    let count = request.ids.len() + request.keys.len() + request.prev_keys.len();
-    if count > BATCH_KEYS_MAX {
-        return Err(ServerError::Invalid(format!(
-            "{count} lookups in one request, at most {BATCH_KEYS_MAX} are allowed"
-        )));
-    }
-    let mut found = BTreeMap::new();
-    let mut note = |row: Option<RangeSummary>| {
-        let Some(row) = row else { return 0 };
-        let id = row.descriptor.id.get();
-        found.entry(id).or_insert_with(|| wire_region(region(&row)));
-        id
-    };
-    let mut response = pdpb::QueryRegionResponse { header: header(driver), ..Default::default() };
-    for key in &request.keys {
-        response.key_id_map.push(note(Some(driver.range_of(key)?)));
-    }
-    for key in &request.prev_keys {
-        response.prev_key_id_map.push(note(driver.range_before(key)?));
-    }
-    for id in &request.ids {
-        note(driver.range_by_id(RangeId(*id))?);
-    }
-    let entry = |(id, region)| pdpb::RegionById { id, region: Some(region) };
-    response.regions_by_id = found.into_iter().map(entry).collect();
-    Ok(response)
-}
-
-/// The ranges that overlap `span`, at most `limit`.
-///
-/// # Errors
-/// [`ServerError::DirectoryGap`] while a split is only half reported. Clients would skip the missing keys, or fail.
-fn contiguous(
-    driver: &PlacementDriver,
-    span: &KeyRange,
-    limit: usize,
-) -> Result<Vec<RangeSummary>, ServerError> {
-    let rows = driver.ranges(span, limit)?;
-    let spans: Vec<&KeyRange> = rows.iter().map(|row| &row.descriptor.span).collect();
-    let reaches_end =
-        |last: &&KeyRange| last.end.is_empty() || (!span.end.is_empty() && last.end >= span.end);
-    let is_whole = spans.first().is_some_and(|first| first.contains(&span.start))
-        && spans.windows(2).all(|pair| pair[0].end == pair[1].start)
-        && (rows.len() == limit || spans.last().is_some_and(reaches_end));
-    if is_whole || span.is_empty() { Ok(rows) } else { Err(ServerError::DirectoryGap) }
-}
-
-fn limit(asked: i32) -> usize {
-    match usize::try_from(asked) {
-        Ok(0) | Err(_) => SCAN_RANGES_MAX,
-        Ok(limit) => limit.min(SCAN_RANGES_MAX),
-    }
-}
-
-pub(super) fn scan(
-    driver: &PlacementDriver,
-    request: &pdpb::ScanRegionsRequest,
-) -> Result<pdpb::ScanRegionsResponse, ServerError> {
-    let span = KeyRange::new(request.start_key.clone(), request.end_key.clone());
-    let rows = contiguous(driver, &span, limit(request.limit))?;
-    let found: Vec<_> = rows.iter().map(region).collect();
-    Ok(pdpb::ScanRegionsResponse {
-        header: header(driver),
-        region_metas: found.iter().map(|(region, _)| region.clone()).collect(),
-        leaders: found.iter().map(|(_, leader)| leader.unwrap_or_default()).collect(),
-        regions: found.into_iter().map(wire_region).collect(),
-    })
-}
-
-fn wire_region((region, leader): (metapb::Region, Option<metapb::Peer>)) -> pdpb::Region {
-    pdpb::Region { region: Some(region), leader, ..Default::default() }
-}
-
-pub(super) fn batch_scan(
-    driver: &PlacementDriver,
-    request: &pdpb::BatchScanRegionsRequest,
-) -> Result<pdpb::BatchScanRegionsResponse, ServerError> {
-    let mut regions: Vec<pdpb::Region> = Vec::new();
-    let mut last = RangeId(0);
-    for span in &request.ranges {
-        let span = KeyRange::new(span.start_key.clone(), span.end_key.clone());
-        let left = limit(request.limit).saturating_sub(regions.len());
-        if left == 0 {
-            break;
-        }
-        // One extra, because the first range may be the last one of the previous span.
-        for row in contiguous(driver, &span, left + 1)? {
-            // Neighbouring spans may share a range.
-            if row.descriptor.id != last {
-                last = row.descriptor.id;
-                regions.push(wire_region(region(&row)));
-            }
-        }
-    }
-    regions.truncate(limit(request.limit));
-    Ok(pdpb::BatchScanRegionsResponse { header: header(driver), regions })
-}
-
 fn store(info: &StoreInfo) -> metapb::Store {
     let (state, node_state) = match info.state {
         StoreState::Decommissioned => (metapb::StoreState::Tombstone, metapb::NodeState::Removed),
@@ -261,7 +131,7 @@ pub(super) fn scatter_region(
         [] => std::slice::from_ref(&request.region_id),
         ids => ids,
     };
-    driver.scatter_group(&request.group, &ids.iter().copied().map(RangeId).collect())?;
+    driver.scatter_group(&request.group, &ids.iter().copied().map(range_id).collect())?;
     Ok(pdpb::ScatterRegionResponse { header: header(driver), finished_percentage: 100 })
 }
 
@@ -279,7 +149,7 @@ pub(super) fn get_operator(
     driver: &PlacementDriver,
     region_id: u64,
 ) -> Result<pdpb::GetOperatorResponse, ServerError> {
-    let by = driver.changed_by(RangeId(region_id))?;
+    let by = driver.changed_by(range_id(region_id))?;
     let desc = match by {
         Some(SCATTER) => SCATTER_DESC,
         by => by.unwrap_or_default(),

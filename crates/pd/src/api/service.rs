@@ -12,7 +12,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::splits::split;
-use super::{gc, responses};
+use super::{gc, lookups, responses};
 use crate::leader::{PlacementDriver, forwarded, is_forwarded};
 
 /// Serves `pdpb.PD` on any node.
@@ -69,7 +69,7 @@ impl PdService {
         }
         let request = if was_forwarded { forwarded(query) } else { Request::new(query) };
         let local = |it: Self, query| -> BoxFuture<_> {
-            Box::pin(async move { responses::query(&it.driver, &query) })
+            Box::pin(async move { lookups::query(&it.driver, &query) })
         };
         let remote = |mut client: PdClient<Channel>,
                       request: Request<pdpb::QueryRegionRequest>|
@@ -101,6 +101,16 @@ macro_rules! own_cluster {
             return Ok(Response::new(pdpb::$response { header, ..Default::default() }));
         }
     };
+}
+
+/// A lookup whose header names the view of its client.
+macro_rules! with_view {
+    ($request:ident) => {{
+        let mut request = $request;
+        let view = lookups::view_of_call(request.metadata());
+        lookups::name_view(&mut request.get_mut().header, view);
+        request
+    }};
 }
 
 /// Forwards a call to the leader's `PD` service.
@@ -205,10 +215,8 @@ impl Pd for PdService {
         request: Request<pdpb::GetRegionRequest>,
     ) -> Result<Response<pdpb::GetRegionResponse>, Status> {
         own_cluster!(self, request, GetRegionResponse);
-        let local = local!(|it, q: pdpb::GetRegionRequest| {
-            Ok(responses::one(&it.driver, Some(it.driver.range_of(&q.region_key)?)))
-        });
-        self.serve(request, local, remote!(get_region)).await
+        let local = local!(|it, q: pdpb::GetRegionRequest| lookups::by_key(&it.driver, &q));
+        self.serve(with_view!(request), local, remote!(get_region)).await
     }
 
     async fn get_prev_region(
@@ -216,10 +224,8 @@ impl Pd for PdService {
         request: Request<pdpb::GetRegionRequest>,
     ) -> Result<Response<pdpb::GetRegionResponse>, Status> {
         own_cluster!(self, request, GetRegionResponse);
-        let local = local!(|it, q: pdpb::GetRegionRequest| {
-            Ok(responses::one(&it.driver, it.driver.range_before(&q.region_key)?))
-        });
-        self.serve(request, local, remote!(get_prev_region)).await
+        let local = local!(|it, q: pdpb::GetRegionRequest| lookups::previous(&it.driver, &q));
+        self.serve(with_view!(request), local, remote!(get_prev_region)).await
     }
 
     async fn get_region_by_id(
@@ -227,9 +233,8 @@ impl Pd for PdService {
         request: Request<pdpb::GetRegionByIdRequest>,
     ) -> Result<Response<pdpb::GetRegionResponse>, Status> {
         own_cluster!(self, request, GetRegionResponse);
-        let local =
-            local!(|it, q: pdpb::GetRegionByIdRequest| responses::by_id(&it.driver, q.region_id));
-        self.serve(request, local, remote!(get_region_by_id)).await
+        let local = local!(|it, q: pdpb::GetRegionByIdRequest| lookups::by_id(&it.driver, &q));
+        self.serve(with_view!(request), local, remote!(get_region_by_id)).await
     }
 
     async fn query_region(
@@ -237,9 +242,14 @@ impl Pd for PdService {
         request: Request<Streaming<pdpb::QueryRegionRequest>>,
     ) -> Result<Response<Self::QueryRegionStream>, Status> {
         let (service, was_forwarded) = (self.clone(), is_forwarded(&request));
+        let view = lookups::view_of_call(request.metadata());
         let responses = request.into_inner().then(move |query| {
             let service = service.clone();
-            async move { service.query_once(query?, was_forwarded).await }
+            async move {
+                let mut query = query?;
+                lookups::name_view(&mut query.header, view);
+                service.query_once(query, was_forwarded).await
+            }
         });
         Ok(Response::new(responses.boxed()))
     }
@@ -249,8 +259,8 @@ impl Pd for PdService {
         request: Request<pdpb::ScanRegionsRequest>,
     ) -> Result<Response<pdpb::ScanRegionsResponse>, Status> {
         own_cluster!(self, request, ScanRegionsResponse);
-        let local = local!(|it, q: pdpb::ScanRegionsRequest| responses::scan(&it.driver, &q));
-        self.serve(request, local, remote!(scan_regions)).await
+        let local = local!(|it, q: pdpb::ScanRegionsRequest| lookups::scan(&it.driver, &q));
+        self.serve(with_view!(request), local, remote!(scan_regions)).await
     }
 
     async fn batch_scan_regions(
@@ -259,8 +269,8 @@ impl Pd for PdService {
     ) -> Result<Response<pdpb::BatchScanRegionsResponse>, Status> {
         own_cluster!(self, request, BatchScanRegionsResponse);
         let local =
-            local!(|it, q: pdpb::BatchScanRegionsRequest| responses::batch_scan(&it.driver, &q));
-        self.serve(request, local, remote!(batch_scan_regions)).await
+            local!(|it, q: pdpb::BatchScanRegionsRequest| lookups::batch_scan(&it.driver, &q));
+        self.serve(with_view!(request), local, remote!(batch_scan_regions)).await
     }
 
     async fn scatter_region(

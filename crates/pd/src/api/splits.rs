@@ -1,6 +1,6 @@
 //! `SplitRegions`: splits ranges at the given keys, by sending requests to their leaders.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,7 +8,7 @@ use cribwork_proto::kvrpcpb::SplitRegionRequest;
 use cribwork_proto::metapb::Region;
 use cribwork_rpc::ServerError;
 use cribwork_types::limits::{KEY_BYTES_MAX, SPLIT_KEYS_MAX};
-use cribwork_types::{RuntimeExt, key};
+use cribwork_types::{FeatureLevel, RuntimeExt, key};
 
 use crate::api::check_split_bound;
 use crate::api::kv_client::InternalKvClient;
@@ -30,12 +30,20 @@ pub(super) struct Splits {
     pub(super) range_ids: Vec<u64>,
 }
 
-/// Decodes a key for a range's leader. Clients send encoded keys to PD, except for raw clients.
-fn plain(key: Bytes) -> Bytes {
-    match key::decode(&key) {
-        Ok(plain) => plain.into(),
-        Err(_) => key,
-    }
+/// A key for a range's leader.
+struct SplitKey {
+    plain: Bytes,
+    is_raw: bool,
+}
+
+/// A requested key, after its bound. Clients send encoded keys to PD, except for raw clients.
+fn split_key(key: Bytes, allows_raw: bool) -> (Bytes, SplitKey) {
+    let (bound, plain, is_raw) = match key::decode(&key) {
+        Ok(plain) => (key, plain.into(), false),
+        Err(_) if allows_raw => (key::raw_split_bound(&key), key, true),
+        Err(_) => (key::encode(&key).into(), key, false),
+    };
+    (bound, SplitKey { plain, is_raw })
 }
 
 /// Splits at as many of `keys` as the time limit allows. Repeating the call handles the rest.
@@ -50,14 +58,15 @@ pub(super) async fn split(
     if keys.len() > SPLIT_KEYS_MAX {
         return refuse(format!("{} split keys, at most {SPLIT_KEYS_MAX} are allowed", keys.len()));
     }
-    let mut left: BTreeSet<Bytes> = keys.into_iter().map(plain).collect();
-    if let Some(key) = left.iter().find(|key| !(1..=KEY_BYTES_MAX).contains(&key.len())) {
-        let length = key.len();
+    let allows_raw = driver.parts().multi.features() >= Some(FeatureLevel::GROWTH);
+    let mut left: BTreeMap<_, _> = keys.into_iter().map(|key| split_key(key, allows_raw)).collect();
+    let mut lengths = left.values().map(|key| key.plain.len());
+    if let Some(length) = lengths.find(|length| !(1..=KEY_BYTES_MAX).contains(length)) {
         return refuse(format!(
             "a split key has {length} bytes, but must have 1 to {KEY_BYTES_MAX}"
         ));
     }
-    left.iter().try_for_each(|plain| check_split_bound(&key::encode(plain)))?;
+    left.keys().try_for_each(|bound| check_split_bound(bound))?;
     let (asked, mut range_ids) = (left.len(), Vec::new());
     let kv = InternalKvClient::new(driver.clone());
     let work = async {
@@ -65,7 +74,7 @@ pub(super) async fn split(
             match split_one_range(&kv, &left).await {
                 Ok(ranges) => {
                     for range in ranges {
-                        if left.remove(&plain(range.start_key)) {
+                        if left.remove(&range.start_key).is_some() {
                             range_ids.push(range.id);
                         }
                     }
@@ -83,15 +92,20 @@ pub(super) async fn split(
     Ok(Splits { percentage, range_ids })
 }
 
-/// Splits the range that contains the first of the unencoded `keys`, at the keys that it contains. Returns the
+/// Splits the region that contains the first of the bounds, at those of the same API that it contains. Returns the
 /// resulting ranges.
 async fn split_one_range(
     kv: &InternalKvClient,
-    keys: &BTreeSet<Bytes>,
+    keys: &BTreeMap<Bytes, SplitKey>,
 ) -> Result<Vec<Region>, ServerError> {
-    let first = keys.first().cloned().unwrap_or_default();
-    let leader = kv.leader(&key::encode(&first).into()).await?;
-    let inside = keys.iter().take_while(|key| leader.ends_after(key));
-    let split_keys = inside.take(KEYS_AT_ONCE).cloned().collect();
-    Ok(leader.send(SplitRegionRequest { split_keys, ..Default::default() }).await?.regions)
+    let Some((first, SplitKey { is_raw, .. })) = keys.first_key_value() else {
+        return Ok(Vec::new());
+    };
+    let leader = kv.leader(first).await?;
+    let (end, is_raw_kv) = (leader.end(), *is_raw);
+    let inside = keys.iter().take_while(|(bound, _)| end.is_empty() || *bound < end);
+    let alike = inside.filter(|(_, key)| key.is_raw == is_raw_kv);
+    let split_keys = alike.take(KEYS_AT_ONCE).map(|(_, key)| key.plain.clone()).collect();
+    let request = SplitRegionRequest { split_keys, is_raw_kv, ..Default::default() };
+    Ok(leader.send(request).await?.regions)
 }

@@ -310,7 +310,7 @@ fn a_query_finds_regions_by_key_previous_key_and_id() {
         ids: vec![id(3), 999],
         header: None,
     };
-    let response = super::responses::query(&node.driver, &request).unwrap();
+    let response = super::lookups::query(&node.driver, &request).unwrap();
     assert_eq!(
         (response.key_id_map, response.prev_key_id_map),
         (vec![id(1), id(0), id(1)], vec![0, id(1)])

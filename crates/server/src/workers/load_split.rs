@@ -2,7 +2,7 @@
 //!
 //! Once a second, the store checks the load of each range. It samples the keys that requests touch in each range over
 //! the limit. If the range stays over the limit for [`BUSY_CHECKS`] checks, the samples yield a split key, or show that
-//! no split would help ([`load_bounds`]). Both halves are then measured again. The placement driver decides where their
+//! no split would help ([`load_bounds_or_raw`]). Both halves are then measured again. The placement driver decides where their
 //! leaders go. The ranges of etcd namespaces are measured, but never split here.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -16,7 +16,7 @@ use cribwork_kv::RangeOps;
 use cribwork_multiraft::{MultiRaft, Replica};
 use cribwork_pd::SPLIT_LOAD;
 use cribwork_proto::cribwork::admin::ServedRequests;
-use cribwork_router::{LOAD_SAMPLES_MIN, LoadSample, load_bounds};
+use cribwork_router::{LOAD_SAMPLES_MIN, LoadSample, load_bounds_or_raw};
 use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, at_work};
 use cribwork_types::{KeyRange, RangeId, Runtime, namespace};
@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::local_ranges::LocalRanges;
 use super::range_loads::{LoadSamples, RangeLoads};
-use super::split_check::{divides, separator};
+use super::split_check::{allows_raw_bounds, divides, separator};
 use crate::mutants;
 
 /// The limit under [`Quirk::BusyRanges`].
@@ -235,7 +235,8 @@ impl LoadSplitter {
 
     /// Returns the best split key with data on both sides, or the reason why there is none.
     fn find_split_key(&self, span: &KeyRange, samples: &[LoadSample]) -> Result<Bytes, String> {
-        let bounds = load_bounds(samples, span).map_err(|whole| whole.why().to_owned())?;
+        let bounds = load_bounds_or_raw(samples, span, allows_raw_bounds(&self.multi));
+        let bounds = bounds.map_err(|whole| whole.why().to_owned())?;
         let snapshot = self.engine.snapshot();
         let unreadable = |error: EngineError| format!("its data cannot be read: {error}");
         let check = |bound: &Bytes| divides(&*snapshot, span, bound).map_err(unreadable);

@@ -17,6 +17,7 @@ use cribwork_proto::kvrpcpb::{
     CheckTxnStatusRequest, CheckTxnStatusResponse, LockInfo, ReadIndexRequest, ReadIndexResponse,
 };
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
+use cribwork_router::{Route, with_guards};
 use cribwork_rpc::ServerError;
 use cribwork_types::{
     KeyRange, RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor, ReplicaId, Runtime, StoreId,
@@ -189,8 +190,10 @@ impl LocalRanges {
     ) -> Result<Vec<(RangeDescriptor, RangeDescriptor)>, ServerError> {
         // Check leadership first, so that a follower allocates no ids.
         let token = replica.token().await?;
-        let stores: Vec<StoreId> =
-            replica.descriptor().replicas.iter().map(|replica| replica.store).collect();
+        let range = replica.descriptor();
+        let stores: Vec<StoreId> = range.replicas.iter().map(|replica| replica.store).collect();
+        let mut bounds = with_guards(bounds, &range.span.end);
+        bounds.truncate(SPLITS_AT_ONCE_MAX);
         let count = bounds.len() as u32;
         let ranges = (self.pd.alloc_ids(IdKind::Range, count).await?..).map(RangeId);
         let first = self.pd.alloc_ids(IdKind::Replica, count * stores.len() as u32).await?;
@@ -210,7 +213,9 @@ impl RangeOps for LocalRanges {
         range: RangeId,
         bound: Bytes,
     ) -> Result<(RangeDescriptor, RangeDescriptor), ServerError> {
-        Ok(self.split_many_here(range, &[bound]).await?.swap_remove(0))
+        // The split at a raw bound follows that at its guard.
+        let mut made = self.split_many_here(range, &[bound]).await?;
+        Ok(made.swap_remove(made.len() - 1))
     }
 
     async fn split_many_here(
@@ -258,6 +263,11 @@ impl RangeOps for LocalRanges {
     #[allow(clippy::disallowed_methods, reason = "this method is disallowed itself")]
     async fn store_client(&self, store: StoreId) -> Result<TikvClient<Channel>, ServerError> {
         InternalKvClient::new(self.pd.clone()).client(store).await
+    }
+
+    async fn find_range(&self, key: Bytes, previous: bool) -> Result<Route, ServerError> {
+        let client = InternalKvClient::new(self.pd.clone());
+        client.with_timeout(client.find(key, previous)).await
     }
 }
 

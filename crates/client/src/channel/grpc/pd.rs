@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use cribwork_proto::bounds::BoundsView;
 use cribwork_proto::pdpb::pd_client::PdClient;
 use cribwork_proto::{ConvertError, metapb, pdpb};
 use cribwork_types::{
@@ -83,6 +84,12 @@ impl GrpcPd {
 
     fn header(&self) -> Option<pdpb::RequestHeader> {
         Some(pdpb::RequestHeader { cluster_id: self.cluster.get(), sender_id: 0 })
+    }
+
+    /// The header of a range lookup, which says in which form this client wants bounds.
+    fn lookup_header(&self) -> Option<pdpb::RequestHeader> {
+        let sender_id = BoundsView::of_own_client().sender_id();
+        Some(pdpb::RequestHeader { cluster_id: self.cluster.get(), sender_id })
     }
 
     fn adopt(&self, link: Arc<Link>, members: Members) {
@@ -304,20 +311,26 @@ impl PdChannel for GrpcPd {
     }
 
     async fn get_region(&self, key: Bytes) -> Result<Option<RangeLocation>, ChannelError> {
-        let request =
-            pdpb::GetRegionRequest { header: self.header(), region_key: key, need_buckets: false };
+        let request = pdpb::GetRegionRequest {
+            header: self.lookup_header(),
+            region_key: key,
+            need_buckets: false,
+        };
         found(self.call(|mut pd| async move { pd.get_region(request).await }).await?)
     }
 
     async fn get_prev_region(&self, key: Bytes) -> Result<Option<RangeLocation>, ChannelError> {
-        let request =
-            pdpb::GetRegionRequest { header: self.header(), region_key: key, need_buckets: false };
+        let request = pdpb::GetRegionRequest {
+            header: self.lookup_header(),
+            region_key: key,
+            need_buckets: false,
+        };
         found(self.call(|mut pd| async move { pd.get_prev_region(request).await }).await?)
     }
 
     async fn get_region_by_id(&self, id: RangeId) -> Result<Option<RangeLocation>, ChannelError> {
         let request = pdpb::GetRegionByIdRequest {
-            header: self.header(),
+            header: self.lookup_header(),
             region_id: id.get(),
             need_buckets: false,
         };
@@ -330,7 +343,7 @@ impl PdChannel for GrpcPd {
         limit: u32,
     ) -> Result<Vec<RangeLocation>, ChannelError> {
         let request = pdpb::ScanRegionsRequest {
-            header: self.header(),
+            header: self.lookup_header(),
             start_key: span.start,
             limit: i32::try_from(limit).unwrap_or(i32::MAX),
             end_key: span.end,
