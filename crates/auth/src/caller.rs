@@ -119,6 +119,12 @@ impl Caller {
         self.tenant().map_or(Ok(()), |tenant| tenant.check(call, needs))
     }
 
+    /// Signals each later change of the policy. For calls whose checks are too many to repeat at every wait.
+    #[doc(hidden)]
+    pub fn policy_changes(&self) -> watch::Receiver<()> {
+        self.0.authority.installed.subscribe()
+    }
+
     /// Repeats a check after every change of the policy, and returns when it fails. For calls that stay open.
     pub async fn until_denied(
         &self,

@@ -3,7 +3,7 @@
 //! The changes come from the sequencer if this node leads the head, and otherwise from the leader's node. They are kept
 //! in a bounded ring. After a gap the ring starts over, and watchers read the missing revisions from the log.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -14,6 +14,8 @@ use cribwork_types::namespace::Name;
 use cribwork_types::{KeyRange, mutant};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
+
+use crate::intervals::{Interval, IntervalMap, bounds};
 
 /// The size of a ring, in pages.
 const RING_PAGES: usize = 8;
@@ -79,41 +81,49 @@ struct Inner {
     last: i64,
     subscribers: BTreeMap<u64, Subscriber>,
     last_subscriber: u64,
-    single_keys: BTreeMap<Bytes, Registrations>,
-    /// By start and end.
-    intervals: BTreeMap<(Bytes, Bytes), Registrations>,
+    intervals: IntervalMap<Registrations>,
     is_followed: bool,
 }
 
 struct Subscriber {
-    /// The first revision since its last poll that may concern it.
-    hit: Option<i64>,
+    hits: Hits,
     wake: Arc<Notify>,
 }
 
+/// What has happened to a subscriber's intervals since its last poll.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Hits {
+    /// The intervals that have changed, each with the revision of its first change.
+    pub(crate) intervals: BTreeMap<Interval, i64>,
+    /// The first revision that the ring has missed. Any interval may have changed in it.
+    pub(crate) gap: Option<i64>,
+}
+
 impl Subscriber {
-    fn hit(&mut self, revision: i64) {
-        if self.hit.is_none() {
+    /// Wakes the subscriber, unless it has been woken since its last poll. Returns its hits.
+    fn hit(&mut self) -> &mut Hits {
+        if self.hits.intervals.is_empty() && self.hits.gap.is_none() {
             self.wake.notify_one();
         }
-        self.hit = Some(self.hit.map_or(revision, |hit| hit.min(revision)));
+        &mut self.hits
     }
 }
 
 impl Inner {
     fn wake_for(&mut self, changes: &[Change]) {
-        let Self { subscribers, single_keys, intervals, .. } = self;
-        let mut hit = |registrations: &Registrations, change: &Change| {
-            for id in registrations.keys() {
-                subscribers.entry(*id).and_modify(|it| it.hit(revision_of(change)));
-            }
-        };
+        let Self { subscribers, intervals, .. } = self;
+        // By address, which is cheaper to compare than the bounds.
+        let mut seen = BTreeSet::new();
         for change in changes {
-            single_keys.get(&change.key).into_iter().for_each(|it| hit(it, change));
-        }
-        for ((start, end), registrations) in intervals {
-            let is_inside = |it: &&Change| it.key >= *start && (end.is_empty() || it.key < *end);
-            changes.iter().find(is_inside).into_iter().for_each(|it| hit(registrations, it));
+            for (interval, registrations) in intervals.containing(&change.key) {
+                if !seen.insert(std::ptr::from_ref(interval).addr()) {
+                    continue;
+                }
+                for id in registrations.keys() {
+                    let Some(hits) = subscribers.get_mut(id).map(Subscriber::hit) else { continue };
+                    hits.intervals.entry(interval.clone()).or_insert(revision_of(change));
+                }
+            }
         }
     }
 
@@ -164,7 +174,7 @@ impl Hub {
         }
         if after > last && !(mutant!(EtcdRingGap) && last > 0) {
             inner.after = after;
-            inner.subscribers.values_mut().for_each(|it| it.hit(last + 1));
+            inner.subscribers.values_mut().for_each(|it| _ = it.hit().gap.get_or_insert(last + 1));
         }
         changes.retain(|change| revision_of(change) > last);
         inner.wake_for(&changes);
@@ -206,10 +216,10 @@ impl Hub {
     pub(crate) fn subscribe(self: &Arc<Self>) -> (Subscription, bool) {
         let (mut inner, wake) = (self.inner.lock(), Arc::new(Notify::new()));
         inner.last_subscriber += 1;
-        let (id, since) = (inner.last_subscriber, inner.last);
-        inner.subscribers.insert(id, Subscriber { hit: None, wake: wake.clone() });
+        let id = inner.last_subscriber;
+        inner.subscribers.insert(id, Subscriber { hits: Hits::default(), wake: wake.clone() });
         let must_follow = !std::mem::replace(&mut inner.is_followed, true);
-        (Subscription { hub: self.clone(), id, since, wake }, must_follow)
+        (Subscription { hub: self.clone(), id, wake }, must_follow)
     }
 
     /// Returns true if there is no subscriber. The caller must then stop following the leader.
@@ -226,10 +236,6 @@ impl Hub {
 /// The state of the ring at a subscriber's poll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Polled {
-    /// No change after `quiet_after`, up to and including `quiet_until`, concerns an interval that was registered before
-    /// the previous poll.
-    pub(crate) quiet_after: i64,
-    pub(crate) quiet_until: i64,
     /// The ring has the revisions after `after`, up to and including `last`.
     pub(crate) after: i64,
     pub(crate) last: i64,
@@ -239,43 +245,36 @@ pub(crate) struct Polled {
 pub(crate) struct Subscription {
     hub: Arc<Hub>,
     id: u64,
-    since: i64,
     wake: Arc<Notify>,
-}
-
-fn count<K: Ord + Clone>(table: &mut BTreeMap<K, Registrations>, key: K, id: u64, by: isize) {
-    let registrations = table.entry(key.clone()).or_default();
-    let count = registrations.remove(&id).unwrap_or(0).saturating_add_signed(by);
-    if count > 0 {
-        registrations.insert(id, count);
-    } else if registrations.is_empty() {
-        table.remove(&key);
-    }
 }
 
 impl Subscription {
     pub(crate) fn add(&self, keys: &KeyRange) {
-        self.count(keys, 1);
+        self.hub.inner.lock().intervals.update(keys, |registrations| {
+            *registrations.entry(self.id).or_default() += 1;
+            true
+        });
     }
 
     pub(crate) fn remove(&self, keys: &KeyRange) {
-        self.count(keys, -1);
+        let Inner { intervals, subscribers, .. } = &mut *self.hub.inner.lock();
+        intervals.update(keys, |registrations| {
+            match registrations.remove(&self.id) {
+                Some(count) if count > 1 => _ = registrations.insert(self.id, count - 1),
+                _ => {
+                    let own = subscribers.entry(self.id);
+                    own.and_modify(|it| _ = it.hits.intervals.remove(&bounds(keys)));
+                }
+            }
+            !registrations.is_empty()
+        });
     }
 
-    fn count(&self, KeyRange { start, end }: &KeyRange, by: isize) {
+    /// The hits cover the revisions since the previous poll, for the intervals that were registered before it.
+    pub(crate) fn poll(&mut self) -> (Polled, Hits) {
         let mut inner = self.hub.inner.lock();
-        match end.strip_suffix(&[0]) == Some(start) {
-            true => count(&mut inner.single_keys, start.clone(), self.id, by),
-            false => count(&mut inner.intervals, (start.clone(), end.clone()), self.id, by),
-        }
-    }
-
-    pub(crate) fn poll(&mut self) -> Polled {
-        let mut inner = self.hub.inner.lock();
-        let hit = inner.subscribers.get_mut(&self.id).and_then(|it| it.hit.take());
-        let (after, last) = (inner.after, inner.last);
-        let quiet_after = std::mem::replace(&mut self.since, last);
-        Polled { quiet_after, quiet_until: hit.map_or(last, |hit| hit - 1), after, last }
+        let hits = inner.subscribers.get_mut(&self.id).map(|it| std::mem::take(&mut it.hits));
+        (Polled { after: inner.after, last: inner.last }, hits.unwrap_or_default())
     }
 
     /// Completes when a poll is worthwhile.
@@ -338,15 +337,15 @@ mod tests {
     }
 
     #[test]
-    fn a_subscriber_skips_only_revisions_that_do_not_concern_it() {
+    fn a_subscriber_learns_the_first_change_of_each_of_its_intervals() {
         let hub = Arc::new(Hub::default());
         hub.append(1, 1, Vec::new());
         let (mut subscription, _) = hub.subscribe();
-        let mut quiet = |append: &dyn Fn(), keys: Option<KeyRange>| {
+        let mut hits = |append: &dyn Fn(), keys: Option<KeyRange>| {
             keys.iter().for_each(|keys| subscription.add(keys));
             append();
-            let polled = subscription.poll();
-            (polled.quiet_after, polled.quiet_until)
+            let Hits { intervals, gap } = subscription.poll().1;
+            (intervals.into_values().collect::<Vec<_>>(), gap)
         };
         let two = |after, keys: [&'static str; 2]| {
             hub.append(
@@ -355,9 +354,11 @@ mod tests {
                 vec![change(after + 1, keys[0], 0), change(after + 2, keys[1], 0)],
             );
         };
-        assert_eq!(quiet(&|| two(1, ["aa", "a"]), Some(KeyRange::new("a", "a\0"))), (1, 2));
-        assert_eq!(quiet(&|| two(3, ["b", "d"]), Some(KeyRange::new("c", "d"))), (3, 5));
-        assert_eq!(quiet(&|| two(5, ["c", "a"]), None), (5, 5));
-        assert_eq!(quiet(&|| two(8, ["x", "x"]), None), (7, 7));
+        let (a, c) = (KeyRange::new("a", "a\0"), KeyRange::new("c", "d"));
+        assert_eq!(hits(&|| two(1, ["aa", "a"]), Some(a)), (vec![3], None));
+        assert_eq!(hits(&|| two(3, ["b", "d"]), Some(c)), (vec![], None));
+        assert_eq!(hits(&|| two(5, ["c", "a"]), None), (vec![7, 6], None));
+        assert_eq!(hits(&|| two(7, ["c", "cc"]), None), (vec![8], None));
+        assert_eq!(hits(&|| two(10, ["x", "x"]), None), (vec![], Some(10)));
     }
 }

@@ -8,6 +8,7 @@
 //!
 //! Modules, lowest first:
 //! * `metrics`, `parts`, `errors`: the metrics, the dependencies, and conversions of errors.
+//! * `intervals`: a map of intervals that finds those that contain a key.
 //! * `hub`: the recent changes of a namespace on this node.
 //! * `route/`: sending a call to the leader of a range.
 //! * `log/`: reading and deleting log rows, wherever they are.
@@ -23,6 +24,7 @@ mod client;
 mod errors;
 mod head;
 mod hub;
+mod intervals;
 mod log;
 mod metrics;
 mod parts;

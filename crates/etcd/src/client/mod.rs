@@ -9,7 +9,7 @@ mod tail;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cribwork_auth::{Access, Caller, Rights, Work};
+use cribwork_auth::{Access, Caller, Work};
 use cribwork_namespace::{
     Answer, Failure, FailureKind, Reply, Request, State, fill, validate, writes,
 };
@@ -149,17 +149,6 @@ impl Client {
         let Some(caller) = &self.caller else { return Ok(()) };
         let checked = caller.check(call, |it| rights::on_keys(it, &self.name, access, keys));
         checked.map_err(rights::denied)
-    }
-
-    /// Completes when the caller may no longer read one of `intervals`.
-    pub(crate) async fn until_denied(&self, call: &str, intervals: &[&KeyRange]) {
-        let Some(caller) = &self.caller else { return std::future::pending().await };
-        let needs = |it: &Rights| {
-            intervals
-                .iter()
-                .try_for_each(|keys| rights::on_keys(it, &self.name, Access::Read, keys))
-        };
-        caller.until_denied(call, needs).await;
     }
 
     /// Counts one request against the caller's rate. Returns false if the rate allows none now.

@@ -7,7 +7,8 @@ use cribwork_proto::cribwork::namespaces::import_request::Step;
 use cribwork_proto::cribwork::namespaces::{Clear, ImportRequest};
 use cribwork_proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use cribwork_proto::etcd::etcdserverpb::{
-    DeleteRangeRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+    DeleteRangeRequest, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
+    WatchResponse,
 };
 use cribwork_testkit::wait_for;
 use cribwork_types::RuntimeExt;
@@ -15,7 +16,7 @@ use futures::{StreamExt, stream};
 
 use super::harness::{Cluster, pairs, put, transfer_leadership};
 use crate::client::Client;
-use crate::watch::{Responses, open};
+use crate::watch::{COUNTED, Responses, open};
 
 /// Watches all keys from now on. The stream handles the request `then` when it is next polled.
 async fn watch(client: &Client, then: Option<RequestUnion>) -> Responses {
@@ -65,6 +66,41 @@ async fn progress_follows_the_events_that_it_covers() {
     );
     let progress = next(&mut responses).await;
     assert_eq!((progress.events.len(), progress.header.unwrap().revision), (0, 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watcher_costs_the_same_however_many_others_its_stream_has() {
+    const WATCHERS: i64 = 500;
+    let cluster = Cluster::start().await;
+    let client = &cluster.clients[0];
+    let (sender, requests) = futures::channel::mpsc::unbounded();
+    let send = |it| sender.unbounded_send(Ok(WatchRequest { request_union: Some(it) })).unwrap();
+    let mut responses = open(client.clone(), requests.boxed(), false);
+    for id in 0..WATCHERS {
+        let (key, range_end) = (format!("{id}/").into(), format!("{id}0").into());
+        let request = WatchCreateRequest { key, range_end, ..Default::default() };
+        send(RequestUnion::CreateRequest(request));
+        assert!(next(&mut responses).await.created);
+    }
+    let work = COUNTED.take();
+    assert!(work <= 4 * WATCHERS as usize, "creating the watchers took {work} steps");
+
+    for (revision, key, id) in [(2, "7/a", 7), (3, "499/a", 499), (4, "7/b", 7)] {
+        client.call(put(key)).await.unwrap();
+        let response = next(&mut responses).await;
+        assert_eq!((response.watch_id, revisions(&response)), (id, vec![revision]));
+    }
+    let work = COUNTED.take();
+    assert!((3..=15).contains(&work), "three events took {work} steps");
+
+    send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+    assert_eq!(next(&mut responses).await.header.unwrap().revision, 4, "idle watchers keep up");
+    for watch_id in 0..WATCHERS {
+        send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
+        assert!(next(&mut responses).await.canceled);
+    }
+    let work = COUNTED.take();
+    assert!(work <= 4 * WATCHERS as usize, "cancelling the watchers took {work} steps");
 }
 
 /// The next response to a watcher whose node has missed revisions 3 to 5, which another leader wrote.

@@ -14,7 +14,7 @@ use crate::hub::Page;
 use crate::log::Values;
 
 /// With more intervals than this, the log is read without a filter.
-const FILTERS_MAX: usize = 64;
+pub(super) const FILTERS_MAX: usize = 64;
 
 /// Whole revisions after `after` from the log, up to `until` at most, with the changes that `watchers` want.
 /// Returns the compacted revision instead if it has passed the first of them.

@@ -1,10 +1,11 @@
 //! The state of one `Watch` call: its watchers, its requests, and the order of its responses.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::future::pending;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use cribwork_auth::Access;
+use cribwork_auth::{Access, Caller};
 use cribwork_namespace::limits::KEY_BYTES_MAX;
 use cribwork_namespace::{Failure, FailureKind};
 use cribwork_proto::etcd::etcdserverpb::watch_request::RequestUnion;
@@ -12,9 +13,11 @@ use cribwork_proto::etcd::etcdserverpb::{WatchCreateRequest, WatchRequest, Watch
 use cribwork_types::mutant;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
+use tokio::sync::watch::Receiver;
 use tonic::Status;
 
 use super::pages;
+use super::set::Watchers;
 use super::turn::Turn;
 use super::watcher::Watcher;
 use crate::client::Client;
@@ -42,10 +45,11 @@ pub(crate) fn open(client: Client, requests: Requests, requires_leader: bool) ->
     let watch = Box::new(WatchStream {
         subscription: client.subscribe(),
         notify_at: client.parts().runtime.now() + client.parts().progress_interval,
+        policy_changes: client.caller.as_ref().map(Caller::policy_changes),
         client,
         requests: requests.chain(stream::pending()).boxed(),
         request: None,
-        watchers: BTreeMap::new(),
+        watchers: Watchers::default(),
         next_id: 0,
         outbox: VecDeque::new(),
         delivery: None,
@@ -77,10 +81,12 @@ struct Delivery {
 struct WatchStream {
     client: Client,
     subscription: Subscription,
+    /// `None` if the caller is never checked.
+    policy_changes: Option<Receiver<()>>,
     requests: Requests,
     /// A request that has been received, and not handled.
     request: Option<WatchRequest>,
-    watchers: BTreeMap<i64, Watcher>,
+    watchers: Watchers,
     next_id: i64,
     /// Responses that are built: the fragments of one, or at most one for each watcher.
     outbox: VecDeque<WatchResponse>,
@@ -96,7 +102,7 @@ struct WatchStream {
 
 impl Drop for WatchStream {
     fn drop(&mut self) {
-        self.watchers.values().for_each(|watcher| self.subscription.remove(&watcher.keys));
+        self.watchers.all(&mut self.turn).for_each(|(_, it)| self.subscription.remove(&it.keys));
         self.client.parts().metrics.watchers.dec_by(self.watchers.len() as i64);
     }
 }
@@ -172,7 +178,10 @@ impl WatchStream {
     /// Waits for something to do.
     async fn wait(&mut self) -> Result<(), Status> {
         let is_delayed = self.request.is_some();
-        let Self { client, subscription, requests, watchers, progress_due, notify_at, .. } = self;
+        let wants_progress = self.watchers.wants_progress();
+        let Self {
+            client, subscription, requests, policy_changes, progress_due, notify_at, ..
+        } = self;
         let runtime = &client.parts().runtime;
         let progress = async {
             match progress_due {
@@ -181,7 +190,7 @@ impl WatchStream {
             }
         };
         let period = async {
-            match watchers.values().any(|watcher| watcher.wants_progress) {
+            match wants_progress {
                 true => runtime.sleep(notify_at.saturating_sub(runtime.now())).await,
                 false => pending().await,
             }
@@ -192,12 +201,14 @@ impl WatchStream {
                 false => pending().await,
             }
         };
-        let mut intervals: Vec<_> = match client.caller {
-            Some(_) => watchers.values().map(|watcher| &watcher.keys).collect(),
-            None => Vec::new(),
+        let new_policy = async {
+            match policy_changes {
+                // The caller keeps the sender alive, so the wait cannot fail.
+                Some(changes) => _ = changes.changed().await,
+                None => pending().await,
+            }
         };
-        intervals.dedup();
-        let is_denied = tokio::select! {
+        let has_new_policy = tokio::select! {
             biased;
             () = subscription.woken() => false,
             request = requests.next(), if !is_delayed => {
@@ -207,10 +218,10 @@ impl WatchStream {
             () = pause => false,
             () = progress => false,
             () = period => false,
-            () = client.until_denied(CALL, &intervals), if !intervals.is_empty() => true,
+            () = new_policy => true,
         };
-        if is_denied {
-            let ids: Vec<i64> = self.watchers.keys().copied().collect();
+        if has_new_policy {
+            let ids: Vec<i64> = self.watchers.all(&mut self.turn).map(|(id, _)| id).collect();
             ids.into_iter().for_each(|id| _ = self.is_allowed(id));
         }
         Ok(())
@@ -230,7 +241,7 @@ impl WatchStream {
             DENIED.to_owned()
         } else if watcher.keys.is_empty() {
             "mvcc: watcher range is empty".to_owned()
-        } else if request.watch_id != 0 && self.watchers.contains_key(&request.watch_id) {
+        } else if request.watch_id != 0 && self.watchers.get(request.watch_id).is_some() {
             "mvcc: duplicate watch ID provided on the WatchStream".to_owned()
         } else if request.key.len().max(request.range_end.len()) > KEY_BYTES_MAX + 1 {
             invalid(format!("a key has at most {KEY_BYTES_MAX} bytes")).text()
@@ -259,7 +270,7 @@ impl WatchStream {
         let state = self.client.state().await?;
         let mut id = request.watch_id;
         if id == 0 {
-            id = (self.next_id..).find(|id| !self.watchers.contains_key(id)).unwrap_or_default();
+            id = (self.next_id..).find(|id| self.watchers.get(*id).is_none()).unwrap_or_default();
             self.next_id = id + 1;
         }
         self.outbox.push_back(WatchResponse { created: true, ..self.empty(id, state.revision) });
@@ -279,7 +290,7 @@ impl WatchStream {
     }
 
     fn remove(&mut self, id: i64) -> bool {
-        let Some(watcher) = self.watchers.remove(&id) else { return false };
+        let Some(watcher) = self.watchers.remove(id) else { return false };
         self.subscription.remove(&watcher.keys);
         self.client.parts().metrics.watchers.dec();
         true
@@ -296,8 +307,7 @@ impl WatchStream {
     /// Cancels those of the watchers that need a revision below `compact_revision`.
     fn cancel_compacted(&mut self, ids: &[i64], compact_revision: i64) {
         for &id in ids {
-            if self.watchers.get(&id).is_some_and(|it| it.next < compact_revision)
-                && self.remove(id)
+            if self.watchers.get(id).is_some_and(|it| it.next < compact_revision) && self.remove(id)
             {
                 let empty = self.empty(id, 0);
                 self.outbox.push_back(WatchResponse { canceled: true, compact_revision, ..empty });
@@ -308,20 +318,17 @@ impl WatchStream {
     /// Cancels the watcher if its right has ended.
     fn is_allowed(&mut self, id: i64) -> bool {
         let check = |it: &Watcher| self.client.check(CALL, Access::Read, &it.keys).is_ok();
-        let is_allowed = self.watchers.get(&id).is_some_and(check);
+        let is_allowed = self.watchers.get(id).is_some_and(check);
         if !is_allowed {
             self.cancel(id, DENIED);
         }
         is_allowed
     }
 
-    /// Moves the watchers past the revisions that concern none of them.
+    /// Finds the watchers that have fallen behind since the last poll.
     fn poll(&mut self) -> Polled {
-        let polled = self.subscription.poll();
-        self.turn.count(self.watchers.len());
-        for watcher in self.watchers.values_mut().filter(|it| it.next > polled.quiet_after) {
-            watcher.next = watcher.next.max(polled.quiet_until + 1);
-        }
+        let (polled, hits) = self.subscription.poll();
+        self.watchers.poll(hits, polled.last, &mut self.turn);
         polled
     }
 
@@ -330,9 +337,9 @@ impl WatchStream {
         if let Some(due) = self.progress_due {
             // A watcher that starts in the future would move backwards, so the request is dropped, as in etcd.
             let known = self.client.hub.revision().max(last);
-            let reached = self.watchers.values().map(|it| it.next - 1).min();
-            let ahead = self.watchers.values().map(|it| it.start.max(it.next - 1)).max();
-            match reached.zip(ahead) {
+            let all = self.watchers.all(&mut self.turn);
+            let each = all.map(|(_, it)| (it.next - 1, it.start.max(it.next - 1)));
+            match each.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1))) {
                 Some((reached, ahead)) if ahead <= known => {
                     let reached = if mutant!(EtcdEarlyProgress) { known } else { reached };
                     self.progress_due = Some(due.max(ahead));
@@ -347,7 +354,7 @@ impl WatchStream {
         let parts = self.client.parts();
         if parts.runtime.now() >= self.notify_at {
             self.notify_at = parts.runtime.now() + parts.progress_interval;
-            for (&watch_id, watcher) in &mut self.watchers {
+            for (watch_id, watcher) in self.watchers.all(&mut self.turn) {
                 if let Some(revision) = watcher.end_period(last) {
                     let header = self.client.header(revision);
                     self.outbox.push_back(WatchResponse { header, watch_id, ..Default::default() });
@@ -358,45 +365,70 @@ impl WatchStream {
 
     /// Loads the next page for the watchers that are behind. Returns false if there are none.
     async fn load(&mut self, polled: Polled) -> Result<bool, Failure> {
-        let nexts = || self.watchers.values().map(|it| it.next).filter(|next| *next <= polled.last);
-        let in_ring = nexts().filter(|next| *next > polled.after).min();
-        let in_log = nexts().filter(|next| *next <= polled.after).min();
+        let lowest = |revisions| self.watchers.behind(revisions).next().map(|(_, it)| it.next);
+        let (in_log, in_ring) = (lowest(0..=polled.after), lowest(polled.after + 1..=polled.last));
         self.read_log_last = in_log.is_some() && (in_ring.is_none() || !self.read_log_last);
         let Some(first) = (if self.read_log_last { in_log } else { in_ring }) else {
             return Ok(false);
         };
         let last = if self.read_log_last { polled.after } else { polled.last };
-        let behind = self.watchers.iter().rev().filter(|(_, it)| (first..=last).contains(&it.next));
-        let (mut ids, watchers): (Vec<i64>, Vec<&Watcher>) =
-            behind.map(|(id, it)| (*id, it)).unzip();
         let page = match self.read_log_last {
-            true => Box::pin(pages::from_log(&self.client, &watchers, first - 1, last)).await?,
+            true => {
+                // One more than the limit shows that the log is to be read without a filter.
+                let some = self.watchers.behind(first..=last).take(pages::FILTERS_MAX + 1);
+                let some: Vec<&Watcher> = some.map(|(_, watcher)| watcher).collect();
+                Box::pin(pages::from_log(&self.client, &some, first - 1, last)).await?
+            }
             false => Ok(self.client.hub.page(first - 1)),
         };
-        let loaded = match page {
+        match page {
             // The ring has moved on since the poll.
-            Ok(page) if page.after >= first => return Ok(true),
-            Ok(page) => {
-                let previous = match pages::previous_values(&self.client, &watchers, &page).await {
-                    Err(failure) if failure.kind == FailureKind::OverLimit => {
-                        let max = self.client.parts().response_bytes_max;
-                        let (fitting, oversized) = pages::divide(&ids, &watchers, &page, max).await;
-                        oversized.into_iter().for_each(|id| self.cancel(id, &failure.text()));
-                        ids = fitting;
-                        let watchers: Vec<_> = ids.iter().map(|id| &self.watchers[id]).collect();
-                        pages::previous_values(&self.client, &watchers, &page).await?
-                    }
-                    previous => previous?,
-                };
-                previous.map(|previous| (page, previous))
+            Ok(page) if page.after >= first => {}
+            Ok(page) => self.begin_delivery(first..=last.min(page.until), page).await?,
+            Err(compacted) => {
+                let ids = self.ids_behind(first..=last.min(compacted - 1));
+                self.cancel_compacted(&ids, compacted);
             }
-            Err(compacted) => Err(compacted),
-        };
-        match loaded {
-            Ok((page, previous)) => self.delivery = Some(Delivery { page, previous, ids }),
-            Err(compacted) => self.cancel_compacted(&ids, compacted),
         }
         Ok(true)
+    }
+
+    /// The watchers that need one of `revisions` next, the highest id first.
+    fn ids_behind(&mut self, revisions: RangeInclusive<i64>) -> Vec<i64> {
+        let mut ids: Vec<i64> = self.watchers.behind(revisions).map(|(id, _)| id).collect();
+        self.turn.count(ids.len());
+        ids.sort_unstable_by(|a, b| b.cmp(a));
+        ids
+    }
+
+    fn with_ids(&self, ids: &[i64]) -> Vec<&Watcher> {
+        ids.iter().filter_map(|id| self.watchers.get(*id)).collect()
+    }
+
+    /// Loads the previous values of `page` for the watchers that need one of `revisions` next.
+    async fn begin_delivery(
+        &mut self,
+        revisions: RangeInclusive<i64>,
+        page: Page,
+    ) -> Result<(), Failure> {
+        let mut ids = self.ids_behind(revisions);
+        let watchers = self.with_ids(&ids);
+        let previous = match pages::previous_values(&self.client, &watchers, &page).await {
+            Err(failure) if failure.kind == FailureKind::OverLimit => {
+                let max = self.client.parts().response_bytes_max;
+                let (fitting, oversized) = pages::divide(&ids, &watchers, &page, max).await;
+                oversized.into_iter().for_each(|id| self.cancel(id, &failure.text()));
+                ids = fitting;
+                let watchers = self.with_ids(&ids);
+                pages::previous_values(&self.client, &watchers, &page).await?
+            }
+            previous => previous?,
+        };
+        match previous {
+            Ok(previous) => self.delivery = Some(Delivery { page, previous, ids }),
+            Err(compacted) => self.cancel_compacted(&ids, compacted),
+        }
+        Ok(())
     }
 
     /// Builds the responses of one watcher for the loaded page. Returns false if there is no page.
@@ -405,15 +437,12 @@ impl WatchStream {
         let Some(id) = delivery.ids.pop() else { return true };
         let Delivery { page, previous, .. } = &delivery;
         self.turn.count(page.changes.len());
-        let events = self.watchers.get(&id).map(|it| it.events(&page.changes, previous));
+        let events = self.watchers.get(id).map(|it| it.events(&page.changes, previous));
         let events = events.filter(|events| !events.is_empty() && self.is_allowed(id));
         let empty = self.empty(id, page.until);
-        if let Some(watcher) = self.watchers.get_mut(&id) {
-            watcher.next = watcher.next.max(page.until + 1);
-            if let Some(events) = events {
-                watcher.had_events = true;
-                watcher.respond(events, empty, &mut self.outbox);
-            }
+        if let Some((watcher, events)) = self.watchers.advance(id, page.until).zip(events) {
+            watcher.had_events = true;
+            watcher.respond(events, empty, &mut self.outbox);
         }
         self.delivery = Some(delivery);
         true

@@ -3,6 +3,12 @@
 /// A turn ends after this many comparisons of a watcher with a change.
 pub(super) const COMPARISONS_MAX: usize = 64 * 1024;
 
+#[cfg(test)]
+thread_local! {
+    /// All comparisons of the test's thread.
+    pub(crate) static COUNTED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
 /// The comparisons since the task last yielded.
 #[derive(Default)]
 pub(super) struct Turn(usize);
@@ -10,6 +16,8 @@ pub(super) struct Turn(usize);
 impl Turn {
     pub(super) fn count(&mut self, comparisons: usize) {
         self.0 += comparisons;
+        #[cfg(test)]
+        COUNTED.set(COUNTED.get() + comparisons);
     }
 
     pub(super) fn is_over(&self) -> bool {

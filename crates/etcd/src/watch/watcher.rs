@@ -25,7 +25,7 @@ pub(super) struct Watcher {
     pub(super) keys: KeyRange,
     /// The revision that the client has asked for; 0 for none.
     pub(super) start: i64,
-    /// The first revision whose events have not been sent.
+    /// The first revision whose events have not been sent. Its set raises it only when a change concerns the watcher.
     pub(super) next: i64,
     /// The compacted revision at its creation. As in etcd, the events of that revision have no previous pairs.
     pub(super) compacted: i64,
