@@ -251,6 +251,10 @@ impl Divisible for RawScanRequest {
         scan_span(self).overlaps(span)
     }
 
+    fn is_reverse(&self) -> bool {
+        self.reverse
+    }
+
     async fn relay(self, relay: &Relay) -> Result<Self::Response, Failure> {
         let (_turn, mut allowance) = relay.begin_rows().await;
         let mut kvs = Vec::new();
@@ -262,6 +266,10 @@ impl Divisible for RawScanRequest {
 impl Divisible for RawBatchScanRequest {
     fn reaches(&self, span: &KeyRange) -> bool {
         batch_scan_spans(self).any(|keys| keys.overlaps(span))
+    }
+
+    fn is_reverse(&self) -> bool {
+        self.reverse
     }
 
     async fn relay(self, relay: &Relay) -> Result<Self::Response, Failure> {

@@ -76,6 +76,9 @@ impl Failure {
                 view = BoundsView::Raw;
             }
             *current_regions = current_regions.drain(..).filter_map(|it| view.show(it)).collect();
+            // A transactional client would cache this end as "no bound".
+            let lowest = key::encode(&[]);
+            current_regions.retain(|it| view != BoundsView::Covering || it.end_key != lowest);
         }
         if let Some(outside) = &mut error.key_not_in_region
             && view == BoundsView::Covering
@@ -212,6 +215,15 @@ pub(crate) fn epoch_not_match<'d>(
     })
 }
 
+/// The range cannot serve for a moment. This is not `server_is_busy`, because TiKV's clients ignore its `backoff_ms`, and
+/// wait a second or more.
+pub(crate) fn back_off(range: RangeId, message: String) -> Failure {
+    region(message, |error| {
+        let region_id = range.get();
+        error.proposal_in_merging_mode = Some(errorpb::ProposalInMergingMode { region_id });
+    })
+}
+
 /// Makes a client drop its route and look it up again. Clients that can do so cache `instead` in its place.
 pub(crate) fn look_up_again(message: String, instead: Option<metapb::Region>) -> Failure {
     region(message, |error| {
@@ -242,11 +254,7 @@ impl From<RaftError> for Failure {
                 epoch_not_match(range, current.iter())
             }
             RaftError::RangeNotFound { range, .. } => region_not_found(range, message),
-            // Not `server_is_busy`: TiKV's clients ignore its `backoff_ms`, and wait a second or more.
-            RaftError::Merging { range, .. } => region(message, |error| {
-                let region_id = range.get();
-                error.proposal_in_merging_mode = Some(errorpb::ProposalInMergingMode { region_id });
-            }),
+            RaftError::Merging { range, .. } => back_off(range, message),
             RaftError::Busy { .. } | RaftError::NotAgreed { .. } => busy(message, QUEUE_BACKOFF_MS),
             RaftError::TooLarge { range, size_bytes, .. } => region(message, |error| {
                 error.raft_entry_too_large = Some(errorpb::RaftEntryTooLarge {
@@ -319,6 +327,22 @@ mod tests {
             assert!(failure.into_key_error().abort.starts_with(UNDETERMINED));
         }
         assert!(matches!(Failure::from(RaftError::Shutdown), Failure::Region(_)));
+    }
+
+    #[test]
+    fn an_error_lists_no_region_whose_end_decodes_as_no_bound() {
+        let range = |id, start: Vec<u8>, end: Vec<u8>| RangeDescriptor {
+            id: RangeId(id),
+            span: cribwork_types::KeyRange::new(start, end),
+            ..RangeDescriptor::default()
+        };
+        let (raw, guard) = (vec![0; 12], key::encode(b""));
+        let ranges =
+            [range(1, vec![], raw.clone()), range(2, raw, guard.clone()), range(3, guard, vec![])];
+        let mut failure = epoch_not_match(RangeId(1), ranges.iter());
+        failure.show(BoundsView::Covering);
+        let Failure::Region(error) = failure else { panic!("{failure:?}") };
+        assert_eq!(error.epoch_not_match.unwrap().current_regions, [(&ranges[2]).into()]);
     }
 
     #[test]

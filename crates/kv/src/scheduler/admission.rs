@@ -114,7 +114,8 @@ impl Scheduler {
         if let Some(raw) = C::COVERING
             && let Some(range) = self.covering_range(&command, raw.reaches)
         {
-            return match self.redirect(&range, &origin) {
+            let may_redirect = !(raw.is_reverse)(&command);
+            return match may_redirect.then(|| self.redirect(&range, &origin)).flatten() {
                 Some(failure) => Box::pin(std::future::ready(Err(failure))),
                 None => (raw.relay)(command, range, self.clone(), origin),
             };

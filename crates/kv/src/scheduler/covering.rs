@@ -52,6 +52,7 @@ type Outcome<C> = BoxFuture<Result<<C as Call>::Response, Failure>>;
 /// How a covering region serves one kind of request.
 pub(crate) struct Covering<C: Call> {
     pub(super) reaches: fn(&C, &KeyRange) -> bool,
+    pub(super) is_reverse: fn(&C) -> bool,
     pub(super) relay: fn(C, Arc<RangeDescriptor>, Arc<Scheduler>, Origin) -> Outcome<C>,
 }
 
@@ -60,6 +61,7 @@ pub(crate) trait Divisible: Call {
     /// The value of [`Command::COVERING`](crate::scheduler::command::Command::COVERING).
     const DIVIDED: Option<Covering<Self>> = Some(Covering {
         reaches: Self::reaches,
+        is_reverse: Self::is_reverse,
         relay: |command, range, scheduler, origin| {
             let relay = Relay::new(scheduler, &range, command.context(), origin);
             Box::pin(async move { Stage::Replication.wait(pin!(command.relay(&relay))).await })
@@ -68,6 +70,11 @@ pub(crate) trait Divisible: Call {
 
     /// True if the request names a key of `span`.
     fn reaches(&self, span: &KeyRange) -> bool;
+
+    /// True for a reverse scan. It is never redirected, because its client would look up the region's end again.
+    fn is_reverse(&self) -> bool {
+        false
+    }
 
     /// Sends each range its part, and combines the responses.
     fn relay(self, relay: &Relay) -> impl Future<Output = Result<Self::Response, Failure>> + Send;
@@ -212,7 +219,7 @@ impl Relay {
                 Err(why) => why,
             };
             if runtime.now() >= deadline {
-                return Err(failure::look_up_again(format!("cannot relay: {why}"), None));
+                return Err(failure::back_off(self.shown.id, format!("cannot relay: {why}")));
             }
             runtime.sleep(std::mem::replace(&mut pause, RETRY_PAUSE)).await;
         }
