@@ -1,6 +1,7 @@
 //! The bootstrap plan of a new cluster. The node that receives `init` computes it once, stores it, and sends it to all
 //! other nodes. After a crash, it resumes with the same plan.
 
+mod first_replicas;
 mod round_robin;
 
 use std::collections::BTreeSet;
@@ -64,6 +65,18 @@ impl BootstrapPlan {
         stores: Vec<PlannedStore>,
         range_count: u32,
     ) -> Result<Self, PlacementError> {
+        let unzoned = stores.into_iter().map(|store| (store, String::new()));
+        Self::make_in_zones(cluster, unzoned.collect(), range_count)
+    }
+
+    /// As [`Self::make`], for stores with these zones.
+    #[doc(hidden)]
+    pub fn make_in_zones(
+        cluster: ClusterId,
+        stores: Vec<(PlannedStore, String)>,
+        range_count: u32,
+    ) -> Result<Self, PlacementError> {
+        let (stores, zones): (Vec<PlannedStore>, Vec<String>) = stores.into_iter().unzip();
         if cluster.get() == 0 {
             return Err(PlacementError::NoClusterId);
         }
@@ -86,7 +99,9 @@ impl BootstrapPlan {
         let bounds = evenly_split_bounds(range_count)?;
         let starts = [Bytes::new()].into_iter().chain(bounds.iter().cloned());
         let ends = bounds.iter().cloned().chain([Bytes::new()]);
-        let members = replica_round_robin(&store_ids, bounds.len() + 1, REPLICAS_PER_RANGE);
+        let zoned: Vec<_> =
+            store_ids.iter().copied().zip(zones.iter().map(String::as_str)).collect();
+        let members = first_replicas::place(&zoned, bounds.len() + 1, REPLICAS_PER_RANGE);
         let first = ids.reserve(IdKind::Range, members.len() as u64)?;
         let mut ranges = Vec::with_capacity(members.len());
         for (((start, end), members), id) in starts.zip(ends).zip(members).zip(first..) {

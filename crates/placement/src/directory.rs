@@ -1,10 +1,13 @@
 //! The range directory: the ranges and their leaders, as reported in store heartbeats. Reports are accepted by epoch
 //! and term only, so late, repeated and reordered reports are harmless.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cribwork_router::{Inserted, LeaderUpdate, RangeMap};
+use cribwork_router::{Inserted, LeaderUpdate, RangeEntry, RangeMap};
 use cribwork_types::{RangeDescriptor, RangeId, ReplicaDescriptor};
+
+use crate::layout::Layout;
 
 /// The result of [`Directory::report`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,12 +32,64 @@ pub enum Reported {
 #[derive(Clone, Debug, Default)]
 pub struct Directory {
     map: RangeMap,
+    /// The number of ranges with each layout.
+    layouts: BTreeMap<Layout, u64>,
+    /// The ranges that have changed or gone since they were last taken, if the directory keeps track of them.
+    changed: Option<BTreeSet<RangeId>>,
 }
 
 impl Directory {
     /// An empty directory.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// An empty directory that queues its changes for [`Self::take_changed`].
+    #[doc(hidden)]
+    pub fn with_change_queue() -> Self {
+        Self { changed: Some(BTreeSet::new()), ..Self::default() }
+    }
+
+    /// Queues a range as changed, because something that is kept beside the directory has.
+    #[doc(hidden)]
+    pub fn mark_changed(&mut self, range: RangeId) {
+        if let Some(changed) = &mut self.changed {
+            changed.insert(range);
+        }
+    }
+
+    /// Takes up to `limit` ranges from the queue of changes. They may no longer exist.
+    #[doc(hidden)]
+    pub fn take_changed(&mut self, limit: usize) -> Vec<RangeId> {
+        std::iter::from_fn(|| self.changed.as_mut()?.pop_first()).take(limit).collect()
+    }
+
+    /// Each layout, with its number of ranges.
+    #[doc(hidden)]
+    pub fn layouts(&self) -> impl Iterator<Item = (&Layout, u64)> {
+        self.layouts.iter().map(|(layout, count)| (layout, *count))
+    }
+
+    /// The number of ranges whose layout is `wanted`.
+    #[doc(hidden)]
+    pub fn count(&self, wanted: impl Fn(&Layout) -> bool) -> u64 {
+        self.layouts().filter(|(layout, _)| wanted(layout)).map(|(_, count)| count).sum()
+    }
+
+    /// Accounts for the change of range `id`, which has ended the entries `gone`.
+    fn note_change<'a>(&mut self, id: RangeId, gone: impl Iterator<Item = &'a RangeEntry>) {
+        for entry in gone {
+            self.mark_changed(entry.descriptor.id);
+            let layout = Layout::of(&entry.descriptor, entry.leader);
+            match self.layouts.get_mut(&layout) {
+                Some(count) if *count > 1 => *count -= 1,
+                _ => _ = self.layouts.remove(&layout),
+            }
+        }
+        self.mark_changed(id);
+        if let Some(entry) = self.map.get_by_id(id) {
+            *self.layouts.entry(Layout::of(&entry.descriptor, entry.leader)).or_default() += 1;
+        }
     }
 
     /// The ranges, for lookups.
@@ -54,6 +109,7 @@ impl Directory {
         if leader.is_some_and(|leader| descriptor.replica(leader.id).is_none()) {
             return Reported::Refused;
         }
+        let before = self.map.get_by_id(id).cloned();
         let replaced = match self.map.insert(descriptor) {
             Inserted::Empty => return Reported::Refused,
             Inserted::Stale { .. } => return Reported::Stale,
@@ -63,6 +119,9 @@ impl Directory {
         // A newer descriptor may come from an older term, because a deposed leader reports what it committed before.
         // Then the descriptor is accepted, but the leader is not.
         let update = self.map.update_leader(id, leader, term);
+        if replaced.is_some() || update == LeaderUpdate::Changed {
+            self.note_change(id, before.iter().chain(replaced.iter().flatten()));
+        }
         match (replaced, update) {
             (Some(replaced), _) => {
                 let replaced = replaced.iter().map(|entry| entry.descriptor.id).collect();
@@ -128,6 +187,24 @@ mod tests {
         assert_eq!(outcome, Reported::Changed { descriptor: true, replaced: vec![] });
         let entry = directory.map().get_by_id(RangeId(1)).unwrap();
         assert_eq!((entry.leader, entry.term), (Some(two), 6));
+    }
+
+    #[test]
+    fn layouts_and_the_queue_follow_every_change() {
+        let mut directory = Directory::with_change_queue();
+        let first = range(1, "", 1);
+        let mut report = |range: Arc<RangeDescriptor>, leader: Option<usize>, term| {
+            directory.report(range.clone(), leader.map(|at| range.replicas[at]), term);
+            let layouts =
+                directory.layouts().map(|(it, count)| (it.leader().map(StoreId::get), count));
+            let layouts: Vec<_> = layouts.collect();
+            (layouts, directory.take_changed(9).into_iter().map(RangeId::get).collect::<Vec<_>>())
+        };
+        assert_eq!(report(first.clone(), None, 0), (vec![(None, 1)], vec![1]));
+        assert_eq!(report(first.clone(), Some(0), 5), (vec![(Some(1), 1)], vec![1]));
+        assert_eq!(report(first.clone(), Some(0), 5), (vec![(Some(1), 1)], vec![]));
+        assert_eq!(report(first, Some(1), 4), (vec![(Some(1), 1)], vec![]));
+        assert_eq!(report(range(2, "m", 2), Some(1), 5), (vec![(Some(2), 1)], vec![1, 2]));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use cribwork_router::RangeMap;
 use cribwork_types::ring::Ring;
-use cribwork_types::{RangeId, key};
+use cribwork_types::{RangeDescriptor, RangeId, key};
 
 const SHORT_PERIOD: Duration = Duration::from_secs(10);
 const SHORT_PER_LONG: usize = 6;
@@ -96,19 +96,38 @@ impl HeatMap {
 
     /// Completes the columns that are due.
     pub fn advance(&mut self, ranges: &RangeMap, now: Duration, wall_ms: u64) {
-        if now < self.short_period.began + SHORT_PERIOD {
+        let descriptors = || ranges.iter().map(|entry| &*entry.descriptor);
+        self.advance_over(ranges.len(), descriptors, now, wall_ms);
+    }
+
+    /// When the next column is due.
+    #[doc(hidden)]
+    pub fn due_at(&self) -> Duration {
+        self.short_period.began + SHORT_PERIOD
+    }
+
+    /// As [`Self::advance`], for `count` ranges that `ranges` lists in key order.
+    #[doc(hidden)]
+    pub fn advance_over<'a, I: Iterator<Item = &'a RangeDescriptor>>(
+        &mut self,
+        count: usize,
+        ranges: impl Fn() -> I,
+        now: Duration,
+        wall_ms: u64,
+    ) {
+        if now < self.due_at() {
             return;
         }
         let previous = self.short.back().map(|column| &**column);
         // Columns stay in order even if the wall clock is set back.
         let time_ms = previous.map_or(0, |column| column.time_ms + 1).max(wall_ms);
         let period = std::mem::replace(&mut self.short_period, Period::new(now));
-        let column = Arc::new(period.column(ranges, now, time_ms, previous));
+        let column = Arc::new(period.column(count, ranges(), now, time_ms, previous));
         self.hottest = period.hottest(column.duration_ms);
         self.short.push_back(column.clone());
         if self.short.len().is_multiple_of(SHORT_PER_LONG) {
             let period = std::mem::replace(&mut self.long_period, Period::new(now));
-            self.long.push(Arc::new(period.column(ranges, now, time_ms, Some(&column))));
+            self.long.push(Arc::new(period.column(count, ranges(), now, time_ms, Some(&column))));
         }
         if self.short.len() == SHORT_COLUMNS_MAX {
             self.short.drain(..SHORT_PER_LONG);
@@ -145,17 +164,18 @@ impl Period {
         all
     }
 
-    fn column(
+    fn column<'a>(
         &self,
-        ranges: &RangeMap,
+        count: usize,
+        ranges: impl Iterator<Item = &'a RangeDescriptor>,
         now: Duration,
         time_ms: u64,
         previous: Option<&HeatColumn>,
     ) -> HeatColumn {
         let duration_ms = now.saturating_sub(self.began).as_millis() as u64;
-        let per_bucket = ranges.len().div_ceil(BUCKETS_MAX);
+        let per_bucket = count.div_ceil(BUCKETS_MAX);
         let (mut buckets, mut bucket, mut highest) = (Vec::new(), HeatBucket::default(), 0);
-        for range in ranges.iter().map(|entry| &entry.descriptor) {
+        for range in ranges {
             if bucket.ranges as usize >= per_bucket {
                 let start = bound(&range.span.start, previous);
                 if start > bucket.start {
@@ -179,7 +199,8 @@ impl Period {
 /// `start`, cut to the limit. It shares its memory with an equal bound of the `previous` column.
 fn bound(start: &[u8], previous: Option<&HeatColumn>) -> Arc<[u8]> {
     let mut cut = start[..start.len().min(BOUND_BYTES_MAX)].to_vec();
-    if cut.len() < start.len() {
+    // A raw bound is only cut, unless it starts like an encoding, beside which it must keep its order.
+    if cut.len() < start.len() && cut.chunks(9).all(|group| group[8] == 0xFF) {
         // An empty last group makes it a valid encoding again.
         cut.extend(key::encode(b""));
     }

@@ -6,6 +6,7 @@
 //! - `time`: the timestamp oracle's arithmetic ([`Tso`]) and checked wall clocks ([`ClusterClock`]).
 //! - `id_kind`, `error`, `id_allocator`: [`PlacementError`] and the id counters ([`IdAllocator`]).
 //! - `features`: the feature level of a cluster with mixed builds ([`common_level`]).
+//! - `layout`: what ranges on the same stores have in common.
 //! - `directory`: the range [`Directory`], built from store heartbeats.
 //! - `heat_map`: load by key and time ([`HeatMap`]).
 //! - `wait_graph`: deadlock detection ([`WaitGraph`]).
@@ -29,6 +30,7 @@ mod fuzz;
 mod heat_map;
 mod id_allocator;
 mod id_kind;
+mod layout;
 mod schedulers;
 mod time;
 mod wait_graph;
@@ -44,7 +46,8 @@ pub use cluster::policy::{
     ReplicationFactor, SLOW_SYNC_MS, STRAY_LEARNER_MS,
 };
 pub use cluster::{
-    Candidate, ClusterView, Decision, Operator, RangeView, SlowDisks, StoreState, StoreView,
+    Candidate, ClusterView, Decision, ExtraPolicy, IndexedView, Operator, RangeView, SlowDisks,
+    StoreState, StoreView,
 };
 #[allow(deprecated, reason = "the released names stay exported")]
 pub use compat::{Differing, Refused, heal, placement_handover};
@@ -54,12 +57,13 @@ pub use features::common_level;
 pub use heat_map::{HeatBucket, HeatColumn, HeatMap};
 pub use id_allocator::IdAllocator;
 pub use id_kind::IdKind;
+pub use layout::Layout;
 pub use schedulers::{
-    DRAIN, HEAL, HOT_RANGES, InconsistentReplica, LEADER_BALANCE, MERGE, PLACEMENT_MEMBERS,
-    PLACEMENT_MEMBERS_MAX, PLACEMENT_MEMBERS_MIN, REPAIR, REPLICA_BALANCE, SCATTER, Step,
-    StoreNote, ZONE_SPREAD, balance_leaders, decommissioned_stores, explain_leader, explain_range,
-    explain_store, next_step, placement_leader_transfer, placement_members, replace_inconsistent,
-    scatter, schedule, schedule_during_restarts,
+    COPYSETS, DRAIN, HEAL, HOT_RANGES, InconsistentReplica, LEADER_BALANCE, MERGE,
+    PLACEMENT_MEMBERS, PLACEMENT_MEMBERS_MAX, PLACEMENT_MEMBERS_MIN, REPAIR, REPLICA_BALANCE,
+    SCATTER, Step, StoreNote, ZONE_SPREAD, balance_leaders, decommissioned_stores, explain_leader,
+    explain_range, explain_store, next_step, placement_leader_transfer, placement_members,
+    replace_inconsistent, scatter, schedule, schedule_during_restarts,
 };
 pub use time::{
     Batch, CheckedClock, ClusterClock, ClusterTime, PHYSICAL_LIMIT_MS, Tso, TsoError, WINDOW_MS,

@@ -1,4 +1,4 @@
-//! The initial placement of a new cluster's replicas.
+//! Orders in which the stores of a new cluster take turns.
 
 use std::collections::BTreeMap;
 

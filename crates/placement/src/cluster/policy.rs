@@ -2,9 +2,9 @@
 
 use crate::PlacementError;
 
-/// Maximum number of concurrent operators.
+/// Maximum number of concurrent leadership transfers.
 pub const OPERATORS_MAX: usize = 32;
-/// Maximum number of concurrent operators that involve one store, as source or as target.
+/// Maximum number of concurrent leadership transfers that involve one store, as source or as target.
 pub const OPERATORS_PER_STORE_MAX: usize = 16;
 /// A store whose last heartbeat is older gets no leaders and no replicas. In milliseconds.
 pub const HEARTBEAT_AGE_MAX_MS: u64 = 3_000;
@@ -15,10 +15,15 @@ pub const GROUP_RANGES_MIN: usize = 4;
 pub const REPAIR_AFTER_MS: u64 = 5 * 60 * 1000;
 /// How long a learner without an operator is kept, in milliseconds. Longer than any operator takes.
 pub const STRAY_LEARNER_MS: u64 = 2 * 60 * 1000;
-/// Maximum number of concurrent replica changes.
-pub const REPLICA_CHANGES_MAX: usize = 8;
-/// Maximum number of concurrent replica changes that involve one store. Each needs a snapshot.
-pub const REPLICA_CHANGES_PER_STORE_MAX: usize = 4;
+/// Maximum number of concurrent replica changes. It only bounds the placement leader's work: the limits for each store
+/// set the pace.
+pub const REPLICA_CHANGES_MAX: usize = 1024;
+/// Maximum number of concurrent replica changes that add a replica to one store, or remove one from it.
+pub const REPLICA_CHANGES_PER_STORE_MAX: usize = 8;
+/// Maximum number of new replicas whose snapshots one store sends concurrently.
+const SENDS_PER_STORE_MAX: usize = 4;
+/// How many ranges two stores share before they take further peers. So many take a few minutes to send in a repair.
+pub(crate) const SHARED_RANGES_MAX: u64 = 256;
 /// The fixed weight of a replica, added to its size, because an empty replica has a cost too.
 pub const REPLICA_WEIGHT_BYTES: u64 = 4 << 20;
 /// The tolerance of replica balance, in percent of the mean. The loads of two stores may differ by this much, and a
@@ -49,9 +54,9 @@ pub const MERGES_MAX: usize = 4;
 /// The limits of leader balance and hot range scheduling.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BalancePolicy {
-    /// Maximum number of operators in flight, including those in the view.
+    /// Maximum number of transfers in flight, including those in the view.
     pub operators_max: usize,
-    /// Maximum number of operators in flight that involve one store. Below 2, moves that need an intermediate store are
+    /// Maximum number of transfers in flight that involve one store. Below 2, moves that need an intermediate store are
     /// never made.
     pub operators_per_store_max: usize,
     /// A store with an older heartbeat is excluded. In milliseconds.
@@ -120,7 +125,7 @@ pub struct PlacementPolicy {
     /// Maximum number of replica changes in flight. Balancing uses at most half of this and of the per-store limit,
     /// which leaves room for repairs.
     pub replica_changes_max: usize,
-    /// Maximum number of replica changes in flight that involve one store.
+    /// Maximum number of replica changes in flight that add a replica to one store, or remove one from it.
     pub replica_changes_per_store_max: usize,
     /// The fixed weight of a replica, added to its size.
     pub replica_weight_bytes: u64,
@@ -163,6 +168,32 @@ impl Default for PlacementPolicy {
             merge_after_ms: MERGE_AFTER_MS,
             merge_unchanged_ms: MERGE_UNCHANGED_MS,
             merges_max: MERGES_MAX,
+        }
+    }
+}
+
+/// More limits of the schedulers. [`PlacementPolicy`] is released, and cannot gain fields.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ExtraPolicy {
+    /// Maximum number of new replicas in flight for the ranges that one store leads, because it sends their snapshots.
+    /// Balancing uses at most half of this.
+    pub sends_per_store_max: usize,
+    /// How many ranges two stores share before they take further peers; 0 places replicas without regard to peers.
+    pub shared_ranges_max: u64,
+    /// Whether replicas may move for the sake of copysets alone.
+    pub regroups: bool,
+    /// Adjacent ranges with more rows together are not merged.
+    pub merge_rows_max: u64,
+}
+
+impl Default for ExtraPolicy {
+    fn default() -> Self {
+        Self {
+            sends_per_store_max: SENDS_PER_STORE_MAX,
+            shared_ranges_max: SHARED_RANGES_MAX,
+            regroups: true,
+            merge_rows_max: u64::MAX,
         }
     }
 }

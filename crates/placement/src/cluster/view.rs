@@ -11,8 +11,6 @@ use crate::{Operator, PlacementPolicy};
 pub(crate) const DISK_FULL: &str = "has a full disk";
 /// The reason why a store's leaders are evicted until its disk recovers.
 pub(crate) const DISK_SLOW: &str = "has a slow disk";
-/// The reason why a replica must not lead, even on a healthy store.
-const INCONSISTENT: &str = "holds an inconsistent replica";
 
 /// A store's lifecycle state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -142,11 +140,6 @@ impl ClusterView {
     /// The store with this id.
     pub fn store(&self, id: StoreId) -> Option<&StoreView> {
         self.stores.iter().find(|store| store.id == id)
-    }
-
-    /// Why the replica of `range` on `store` must not lead, if it must not.
-    pub(crate) fn inconsistency(&self, range: RangeId, store: StoreId) -> Option<&'static str> {
-        self.differing.contains(&(range, store)).then_some(INCONSISTENT)
     }
 
     /// The range with this id.

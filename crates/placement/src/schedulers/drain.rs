@@ -7,7 +7,7 @@ use cribwork_types::mutant;
 use cribwork_types::{RangeId, StoreId};
 
 use crate::{
-    Candidate, ClusterView, Decision, Operator, PlacementPolicy, RangeView, StoreState, StoreView,
+    Candidate, Decision, IndexedView, Operator, PlacementPolicy, RangeView, StoreState, StoreView,
 };
 
 /// The name of the drain scheduler.
@@ -15,7 +15,7 @@ pub const DRAIN: &str = "drain";
 
 /// Leader counts per store, with transfers in flight or planned counted as done.
 struct LeaderCounts<'a> {
-    view: &'a ClusterView,
+    view: &'a IndexedView,
     policy: &'a PlacementPolicy,
     led: BTreeMap<StoreId, u64>,
     operators: BTreeMap<StoreId, usize>,
@@ -24,27 +24,32 @@ struct LeaderCounts<'a> {
 }
 
 /// Plans transfers away from the stores that must not have leaders.
-pub(crate) fn schedule(view: &ClusterView, policy: &PlacementPolicy) -> Vec<Decision> {
+pub(crate) fn schedule(view: &IndexedView, policy: &PlacementPolicy) -> Vec<Decision> {
     if !view.stores.iter().any(|store| eviction_reason(store).is_some()) {
         return Vec::new();
     }
     let mut leaders = LeaderCounts::new(view, policy);
+    let mut queue = view.ranges.queue(|alike| {
+        let store = view.store(alike.layout.leader()?)?;
+        eviction_reason(store).filter(|_| !alike.layout.is_joint()).map(drop)
+    });
     let mut decisions = Vec::new();
-    for range in &view.ranges {
-        if leaders.operators_total >= policy.leaders.operators_max {
-            break;
-        }
+    while leaders.operators_total < policy.leaders.operators_max
+        && let Some(range) = queue.pop()
+    {
         let decision = leaders.decide(range);
         if let Some(operator) = &decision.operator {
             leaders.record(operator);
             decisions.push(decision);
+        } else if !leaders.is_special(range) {
+            queue.skip_layout();
         }
     }
     decisions
 }
 
 /// The drain scheduler's decision for one range.
-pub(crate) fn decide(view: &ClusterView, policy: &PlacementPolicy, range: &RangeView) -> Decision {
+pub(crate) fn decide(view: &IndexedView, policy: &PlacementPolicy, range: &RangeView) -> Decision {
     LeaderCounts::new(view, policy).decide(range)
 }
 
@@ -60,47 +65,41 @@ fn eviction_reason(store: &StoreView) -> Option<String> {
 }
 
 impl<'a> LeaderCounts<'a> {
-    fn new(view: &'a ClusterView, policy: &'a PlacementPolicy) -> Self {
+    fn new(view: &'a IndexedView, policy: &'a PlacementPolicy) -> Self {
         let mut leaders = Self {
             view,
             policy,
-            led: BTreeMap::new(),
+            led: view.ranges.all_totals().map(|(store, totals)| (store, totals.leaders)).collect(),
             operators: BTreeMap::new(),
             operators_total: 0,
             busy: BTreeSet::new(),
         };
-        let mut moving: BTreeMap<RangeId, StoreId> = BTreeMap::new();
-        for operator in &view.operators {
-            leaders.count_operator(operator);
-            if let Operator::TransferLeader { range, to, .. } = operator {
-                moving.insert(*range, *to);
-            }
-        }
-        for range in &view.ranges {
-            let to = moving.get(&range.descriptor.id).copied();
-            if let Some(leader) = to.or(range.leader.map(|leader| leader.store)) {
-                *leaders.led.entry(leader).or_default() += 1;
-            }
-        }
+        view.operators.iter().for_each(|operator| leaders.record(operator));
         leaders
     }
 
-    fn count_operator(&mut self, operator: &Operator) {
+    /// Counts an operator as in flight.
+    fn record(&mut self, operator: &Operator) {
         self.busy.extend(operator.ranges());
+        let Operator::TransferLeader { range, to, .. } = *operator else { return };
         self.operators_total += 1;
         for store in operator.stores() {
             *self.operators.entry(store).or_default() += 1;
         }
+        let Some(range) = self.view.range(range) else { return };
+        if let Some(leader) = range.leader {
+            let led = self.led.entry(leader.store).or_default();
+            *led = led.saturating_sub(1);
+        }
+        *self.led.entry(to).or_default() += 1;
     }
 
-    /// Counts a newly planned operator.
-    fn record(&mut self, operator: &Operator) {
-        self.count_operator(operator);
-        if let Operator::TransferLeader { from, to, .. } = *operator {
-            let from = self.led.entry(from).or_default();
-            *from = from.saturating_sub(1);
-            *self.led.entry(to).or_default() += 1;
-        }
+    /// True if another range with the same layout might move although this one cannot.
+    fn is_special(&self, range: &RangeView) -> bool {
+        let id = range.descriptor.id;
+        self.busy.contains(&id)
+            || self.view.recently_moved.contains(&id)
+            || range.descriptor.voters().any(|it| self.view.inconsistency(id, it.store).is_some())
     }
 
     fn led(&self, store: StoreId) -> u64 {
@@ -186,11 +185,13 @@ impl<'a> LeaderCounts<'a> {
     }
 }
 
-/// The decommissioning stores that have no replicas left.
-pub fn decommissioned_stores(view: &ClusterView) -> Vec<StoreId> {
-    let leaving = view.stores.iter().filter(|store| store.state == StoreState::Decommissioning);
-    let mut leaving: BTreeSet<StoreId> = leaving.map(|store| store.id).collect();
-    let members = view.ranges.iter().flat_map(|range| &range.descriptor.replicas);
-    members.for_each(|member| _ = leaving.remove(&member.store));
-    leaving.into_iter().collect()
+impl IndexedView {
+    /// See [`decommissioned_stores`](crate::decommissioned_stores).
+    pub fn decommissioned_stores(&self) -> Vec<StoreId> {
+        let leaving = self.stores.iter().filter(|store| store.state == StoreState::Decommissioning);
+        leaving
+            .map(|store| store.id)
+            .filter(|store| self.ranges.totals(*store).replicas == 0)
+            .collect()
+    }
 }

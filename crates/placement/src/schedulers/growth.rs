@@ -5,7 +5,7 @@
 //! only if it would survive the failure of that store, and of every zone whose failure it survives now.
 //! Nor do two new voters give a zone the majority in a range of three or more.
 
-use cribwork_types::StoreId;
+use cribwork_types::{RangeId, StoreId};
 
 use crate::schedulers::replica_ledger::{ReplicaLedger, Urgency};
 use crate::{RangeView, StoreView};
@@ -57,7 +57,8 @@ pub(crate) fn spare_stores<'a>(
 }
 
 /// The best store to gain a voter together with `first`: by zone, then one that has a learner, then one that
-/// is not busy, then by load. A learner comes before being busy so that a running operator keeps its choice.
+/// is not busy, then by copyset and load. A learner comes before being busy so that a running operator keeps its
+/// choice.
 fn second_store(ledger: &ReplicaLedger<'_>, range: &RangeView, first: StoreId) -> Option<StoreId> {
     let first_zone = ledger.view.store(first).map_or("", |store| store.zone.as_str());
     let in_first_zone = |store: &StoreView| !first_zone.is_empty() && store.zone == first_zone;
@@ -71,7 +72,9 @@ fn second_store(ledger: &ReplicaLedger<'_>, range: &RangeView, first: StoreId) -
             ledger.zone_peers(range, store.id, None) + usize::from(in_first_zone(store));
         let lacks_learner = range.descriptor.replica_on(store.id).is_none();
         let is_busy = !ledger.store_has_room(store.id, Urgency::Repair);
-        (zone_peers, lacks_learner, is_busy, ledger.load(store.id), store.id)
+        let is_stranger = range.descriptor.id != RangeId::PLACEMENT
+            && ledger.view.copysets.separate(first, store.id);
+        (zone_peers, lacks_learner, is_busy, is_stranger, ledger.level(store.id), store.id)
     };
     spare_stores(ledger, range).filter(is_allowed).min_by_key(rank).map(|store| store.id)
 }

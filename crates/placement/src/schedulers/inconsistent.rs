@@ -8,7 +8,7 @@ use cribwork_types::{RangeId, ReplicaDescriptor, ReplicaId};
 
 use crate::schedulers::repair;
 use crate::schedulers::replica_ledger::{ReplicaLedger, Urgency};
-use crate::{ClusterView, Decision, Operator, PlacementPolicy, StoreView};
+use crate::{Decision, IndexedView, Operator, PlacementPolicy, StoreView};
 
 /// The name of the scheduler that replaces inconsistent replicas.
 pub const HEAL: &str = "heal";
@@ -26,67 +26,72 @@ pub struct InconsistentReplica {
     pub index: u64,
 }
 
-/// The decision for an inconsistent replica. It always loses leadership, but is only replaced if `replaces` is true.
-pub fn replace_inconsistent(
-    view: &ClusterView,
-    policy: &PlacementPolicy,
-    found: &InconsistentReplica,
-    replaces: bool,
-) -> Decision {
-    let (id, from) = (found.range, found.replica.store);
-    let differs = format!("the replica on store {from} is inconsistent at index {}", found.index);
-    let nothing =
-        |why: &str| Decision::nothing(id, HEAL, Vec::new(), format_args!("{differs}: {why}"));
-    let Some(range) = view.range(id) else {
-        return nothing("the range no longer exists");
-    };
-    if range.descriptor.replica(found.replica.id).is_none() {
-        return nothing("it has been removed");
-    }
-    let ledger = ReplicaLedger::new(view, policy);
-    if let Some(why) = ledger.blocked(range) {
-        return nothing(&why);
-    }
-    let agrees = |voter: &ReplicaDescriptor| found.agreeing.contains(&voter.id);
-    let sound: Vec<ReplicaDescriptor> =
-        range.descriptor.voters().filter(agrees).filter(|it| ledger.is_live(it.store)).collect();
-    let decide = |operator, chosen, what: &str| Decision {
-        subject: id,
-        scheduler: HEAL,
-        operator: Some(operator),
-        chosen: Some(chosen),
-        candidates: Vec::new(),
-        summary: format!("range {id}: {differs}: {what}"),
-    };
-    if range.leader.is_some_and(|leader| leader.id == found.replica.id) {
-        let stores = sound.iter().filter_map(|voter| view.store(voter.store));
-        let ready = stores.filter(|store| store.may_lead(policy));
-        // A store that would evict the leader again comes last.
-        let rank = |store: &&StoreView| (!store.keeps_leaders(policy), store.leaders, store.id);
-        return match ready.min_by_key(rank).map(|store| store.id) {
-            Some(to) => {
-                let operator = Operator::TransferLeader { range: id, from, to };
-                decide(operator, to, &format!("transfer leadership to store {to}"))
-            }
-            None => nothing("it is the leader, and no other replica can take over"),
+impl IndexedView {
+    /// See [`replace_inconsistent`](crate::replace_inconsistent).
+    pub fn replace_inconsistent(
+        &self,
+        policy: &PlacementPolicy,
+        found: &InconsistentReplica,
+        replaces: bool,
+    ) -> Decision {
+        let (id, from) = (found.range, found.replica.store);
+        let differs =
+            format!("the replica on store {from} is inconsistent at index {}", found.index);
+        let nothing =
+            |why: &str| Decision::nothing(id, HEAL, Vec::new(), format_args!("{differs}: {why}"));
+        let Some(range) = self.range(id) else {
+            return nothing("the range no longer exists");
         };
+        if range.descriptor.replica(found.replica.id).is_none() {
+            return nothing("it has been removed");
+        }
+        let ledger = ReplicaLedger::new(self, policy);
+        if let Some(why) = ledger.blocked(range) {
+            return nothing(&why);
+        }
+        let agrees = |voter: &ReplicaDescriptor| found.agreeing.contains(&voter.id);
+        let sound: Vec<ReplicaDescriptor> = range
+            .descriptor
+            .voters()
+            .filter(agrees)
+            .filter(|it| ledger.is_live(it.store))
+            .collect();
+        let decide = |operator, chosen, what: &str| Decision {
+            subject: id,
+            scheduler: HEAL,
+            operator: Some(operator),
+            chosen: Some(chosen),
+            candidates: Vec::new(),
+            summary: format!("range {id}: {differs}: {what}"),
+        };
+        if range.leader.is_some_and(|leader| leader.id == found.replica.id) {
+            let stores = sound.iter().filter_map(|voter| self.store(voter.store));
+            let ready = stores.filter(|store| store.may_lead(policy));
+            // A store that would evict the leader again comes last.
+            let rank = |store: &&StoreView| (!store.keeps_leaders(policy), store.leaders, store.id);
+            return match ready.min_by_key(rank).map(|store| store.id) {
+                Some(to) => {
+                    let operator = Operator::TransferLeader { range: id, from, to };
+                    decide(operator, to, &format!("transfer leadership to store {to}"))
+                }
+                None => nothing("it is the leader, and no other replica can take over"),
+            };
+        }
+        if !replaces {
+            return nothing(
+                "it stays, because replace_differing is off or another replacement comes first",
+            );
+        }
+        if sound.len() <= range.descriptor.voters().count() / 2 {
+            return nothing("too few of the consistent replicas are live");
+        }
+        if !range.leader.is_some_and(|leader| agrees(&leader)) {
+            return nothing("the leader was not part of the consistency check");
+        }
+        if !ledger.has_room(Urgency::Repair) || !repair::all_are_healthy(&ledger) {
+            return nothing("repairs come first");
+        }
+        let operator = Operator::ChangeReplicas { range: id, add: None, remove: Some(from) };
+        decide(operator, from, "remove it and re-replicate the range")
     }
-    if !replaces {
-        return nothing(
-            "it stays, because replace_differing is off or another replacement comes first",
-        );
-    }
-    if sound.len() <= range.descriptor.voters().count() / 2 {
-        return nothing("too few of the consistent replicas are live");
-    }
-    if !range.leader.is_some_and(|leader| agrees(&leader)) {
-        return nothing("the leader was not part of the consistency check");
-    }
-    if !ledger.has_room(Urgency::Repair)
-        || !view.ranges.iter().all(|range| repair::is_healthy(&ledger, range))
-    {
-        return nothing("repairs come first");
-    }
-    let operator = Operator::ChangeReplicas { range: id, add: None, remove: Some(from) };
-    decide(operator, from, "remove it and re-replicate the range")
 }

@@ -23,19 +23,38 @@ pub(crate) mod hot;
 mod ledger;
 mod path;
 
-use ledger::{LeaderLedger, Scope};
+use ledger::{LeaderLedger, Scope, ineligible};
 
-use crate::{BalancePolicy, ClusterView, Decision};
+use crate::cluster::LeaderInputs;
+use crate::{BalancePolicy, Decision, IndexedView};
 
-pub use explain::explain_leader;
+pub(crate) use explain::decide;
 pub use hot::HOT_RANGES;
 
 /// The name of the leader balance scheduler.
 pub const LEADER_BALANCE: &str = "leader-balance";
 
-/// The transfers that improve leader balance now: as many as the policy allows in addition to those in flight, and at
-/// most one per range. Empty if the leaders are balanced. All of them may run concurrently.
-pub fn balance_leaders(view: &ClusterView, policy: &BalancePolicy) -> Vec<Decision> {
+/// As [`schedule`]. That visits every range, so it is skipped while its inputs are those with which it found nothing.
+pub(crate) fn schedule_if_changed(view: &mut IndexedView, policy: &BalancePolicy) -> Vec<Decision> {
+    let eligible = view.stores.iter().filter(|store| ineligible(store, policy).is_none());
+    let inputs = LeaderInputs {
+        version: view.ranges.version(),
+        stores: eligible.map(|store| store.id).collect(),
+        differing: view.differing.clone(),
+        policy: policy.clone(),
+    };
+    if view.leaders_balanced.as_ref() == Some(&inputs) {
+        return Vec::new();
+    }
+    let decisions = schedule(view, policy);
+    if decisions.is_empty() && view.operators.is_empty() && view.recently_moved.is_empty() {
+        view.leaders_balanced = Some(inputs);
+    }
+    decisions
+}
+
+/// See [`balance_leaders`](crate::balance_leaders).
+pub(crate) fn schedule(view: &IndexedView, policy: &BalancePolicy) -> Vec<Decision> {
     let mut ledger = LeaderLedger::new(view, policy);
     let mut decisions = Vec::new();
     let scopes = (0..ledger.groups.len()).map(Scope::Group).chain([Scope::All]);

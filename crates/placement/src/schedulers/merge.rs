@@ -13,7 +13,7 @@ use cribwork_types::{RangeDescriptor, RangeId, ReplicaRole, key};
 
 use crate::schedulers::replica_ledger::{ReplicaLedger, mib, seconds};
 use crate::schedulers::{heads, repair, zones};
-use crate::{ClusterView, Decision, Operator, PlacementPolicy, RangeView, StoreView};
+use crate::{Decision, IndexedView, Operator, PlacementPolicy, RangeView, StoreView};
 
 /// The name of the merge scheduler.
 pub const MERGE: &str = "merge";
@@ -42,10 +42,6 @@ impl<'a> Pair<'a> {
         self.size_bytes() < policy.merge_below_bytes
     }
 
-    fn is_old(self, policy: &PlacementPolicy) -> bool {
-        self.ranges().iter().all(|range| range.uncut_ms >= policy.merge_after_ms)
-    }
-
     /// The number of the right range's replicas that must move to match the left range's stores.
     fn moves(self) -> usize {
         let (left, right) = (&self.left.descriptor, &self.right.descriptor);
@@ -63,10 +59,12 @@ impl<'a> Pair<'a> {
     }
 }
 
-/// True if `right` begins where `left` ends.
+/// True if `right` begins where `left` ends, at a bound that a merge may remove.
 pub(crate) fn are_neighbours(left: &RangeDescriptor, right: &RangeDescriptor) -> bool {
     // An empty end key means the end of the keyspace, but an empty start key means its beginning.
-    !left.span.end.is_empty() && left.span.end == right.span.start
+    !left.span.end.is_empty()
+        && left.span.end == right.span.start
+        && cribwork_router::can_merge(&left.span, &right.span)
 }
 
 /// True for the empty range above all user keys. It covers keys that clients cannot write, and is never merged.
@@ -75,14 +73,14 @@ pub(crate) fn is_top(range: &RangeDescriptor) -> bool {
 }
 
 /// Plans merges of small adjacent ranges, up to the limit on merges.
-pub(crate) fn schedule(view: &ClusterView, policy: &PlacementPolicy) -> Vec<Decision> {
+pub(crate) fn schedule(view: &IndexedView, policy: &PlacementPolicy) -> Vec<Decision> {
     let room = room(view, policy);
     if policy.merge_below_bytes == 0 || room == 0 {
         return Vec::new();
     }
-    // In a large cluster most pairs, often all, are too large or too recently split. Then this costs only a sort.
-    let mut pairs = pairs(view);
-    pairs.retain(|pair| pair.is_small(policy) && pair.is_old(policy));
+    let small = view.ranges.small_pairs(policy.merge_after_ms);
+    let mut pairs: Vec<Pair<'_>> =
+        small.filter_map(|[left, right]| Pair::new(left, right)).collect();
     if pairs.is_empty() {
         return Vec::new();
     }
@@ -105,18 +103,10 @@ pub(crate) fn schedule(view: &ClusterView, policy: &PlacementPolicy) -> Vec<Deci
 }
 
 /// How many more merges may start.
-fn room(view: &ClusterView, policy: &PlacementPolicy) -> usize {
+fn room(view: &IndexedView, policy: &PlacementPolicy) -> usize {
     let operators = view.operators.iter();
     let merges = operators.filter(|operator| matches!(operator, Operator::Merge { .. })).count();
     policy.merges_max.saturating_sub(merges)
-}
-
-/// All pairs of adjacent ranges, in key order.
-fn pairs(view: &ClusterView) -> Vec<Pair<'_>> {
-    let mut ranges: Vec<&RangeView> = view.ranges.iter().collect();
-    ranges.sort_unstable_by(|a, b| a.descriptor.span.start.cmp(&b.descriptor.span.start));
-    let pairs = ranges.iter().zip(ranges.iter().skip(1));
-    pairs.filter_map(|(left, right)| Pair::new(left, right)).collect()
 }
 
 /// The decision to merge `pair`, described from the point of view of its range `subject`.
@@ -154,6 +144,17 @@ fn merge_blocker(ledger: &ReplicaLedger<'_>, pair: Pair<'_>) -> Option<String> {
     if let Some(why) = heads::merge_blocker(pair.ranges().map(|range| &*range.descriptor)) {
         return Some(why);
     }
+    let mut rows = 0_u64;
+    for id in pair.ranges().map(|range| range.descriptor.id) {
+        let Some(more) = ledger.view.ranges.rows(id) else {
+            return Some(format!("range {id}: its size is not known yet"));
+        };
+        rows = rows.saturating_add(more);
+    }
+    let rows_max = ledger.view.extra.merge_rows_max;
+    if rows > rows_max {
+        return Some(format!("together they hold {rows} rows, more than {rows_max}"));
+    }
     if !pair.is_small(policy) {
         let (size, below) = (mib(pair.size_bytes()), mib(policy.merge_below_bytes));
         return Some(format!("together they hold {size}, and the merge threshold is {below}"));
@@ -189,12 +190,12 @@ fn obstacle(ledger: &ReplicaLedger<'_>, range: &RangeView) -> Option<String> {
     if !repair::is_healthy(ledger, range) {
         return Some("it needs repair first".to_owned());
     }
-    let (age, least) = (range.uncut_ms, ledger.policy.merge_after_ms);
+    let (age, least) = (ledger.view.ranges.uncut_ms(range), ledger.policy.merge_after_ms);
     if age < least {
         let (age, least) = (seconds(age), seconds(least));
         return Some(format!("it was split {age} ago, and must wait {least} before a merge"));
     }
-    let (age, least) = (range.unchanged_ms, ledger.policy.merge_unchanged_ms);
+    let (age, least) = (ledger.view.ranges.unchanged_ms(range), ledger.policy.merge_unchanged_ms);
     if age < least {
         let (age, least) = (seconds(age), seconds(least));
         return Some(format!("it changed {age} ago, and must be unchanged for {least}"));
@@ -232,14 +233,15 @@ pub(crate) fn decide(ledger: &ReplicaLedger<'_>, range: &RangeView) -> Decision 
     if ledger.policy.merge_below_bytes == 0 {
         return nothing("merging is off");
     }
-    let others = || ledger.view.ranges.iter();
-    let left = others().find_map(|left| Pair::new(left, range));
-    let right = others().find_map(|right| Pair::new(range, right));
+    let [left, right] = ledger.view.ranges.neighbours(id);
+    let left = left.and_then(|left| Pair::new(left, range));
+    let right = right.and_then(|right| Pair::new(range, right));
     let pairs: Vec<Pair<'_>> = [left, right].into_iter().flatten().collect();
     if pairs.is_empty() {
         return nothing("it has no neighbour");
     }
-    let no_repairs = repair::schedule(&mut ledger.clone()).is_empty();
+    let no_repairs =
+        !repair::is_under_way(ledger) && repair::schedule(&mut ledger.clone()).is_empty();
     let planned = if no_repairs { schedule(ledger.view, ledger.policy) } else { Vec::new() };
     let is_planned = |pair: &&Pair<'_>| {
         let operator = Some(pair.operator());

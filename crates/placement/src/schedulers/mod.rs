@@ -13,10 +13,13 @@
 //! | `replica_balance` | Balances replica counts and sizes |
 //! | `merge` | Merges small adjacent ranges |
 //! | `leader_balance` | Balances leader counts, and the request load of hot ranges |
+//! | `copysets` | Keeps each store's ranges on few peers |
 //! | `scatter` | Spreads a set of ranges on request |
 //! | `placement_group` | The members and the leader of the placement group |
 //! | `schedule` | Runs the periodic schedulers in priority order |
+//! | `plain_view` | The schedulers for callers that have no indexed view |
 
+mod copysets;
 mod drain;
 mod growth;
 mod heads;
@@ -24,6 +27,7 @@ mod inconsistent;
 mod leader_balance;
 mod merge;
 mod placement_group;
+mod plain_view;
 mod repair;
 mod replica_balance;
 mod replica_ledger;
@@ -32,17 +36,20 @@ mod schedule;
 mod steps;
 mod zones;
 
-pub use drain::{DRAIN, decommissioned_stores};
-pub use inconsistent::{HEAL, InconsistentReplica, replace_inconsistent};
-pub use leader_balance::{HOT_RANGES, LEADER_BALANCE, balance_leaders, explain_leader};
+pub use copysets::COPYSETS;
+pub use drain::DRAIN;
+pub use inconsistent::{HEAL, InconsistentReplica};
+pub use leader_balance::{HOT_RANGES, LEADER_BALANCE};
 pub use merge::MERGE;
-pub use placement_group::{
-    PLACEMENT_MEMBERS, PLACEMENT_MEMBERS_MAX, PLACEMENT_MEMBERS_MIN, placement_leader_transfer,
-    placement_members,
+pub use placement_group::{PLACEMENT_MEMBERS, PLACEMENT_MEMBERS_MAX, PLACEMENT_MEMBERS_MIN};
+pub use plain_view::{
+    balance_leaders, decommissioned_stores, explain_leader, explain_range, explain_store,
+    next_step, placement_leader_transfer, placement_members, replace_inconsistent, scatter,
+    schedule, schedule_during_restarts,
 };
 pub use repair::REPAIR;
 pub use replica_balance::REPLICA_BALANCE;
-pub use scatter::{SCATTER, scatter};
-pub use schedule::{StoreNote, explain_range, explain_store, schedule, schedule_during_restarts};
-pub use steps::{Step, next_step};
+pub use scatter::SCATTER;
+pub use schedule::StoreNote;
+pub use steps::Step;
 pub use zones::ZONE_SPREAD;

@@ -8,7 +8,7 @@ use crate::cluster::DISK_SLOW;
 use crate::schedulers::replica_ledger::ReplicaLedger;
 use crate::schedulers::{repair, zones};
 use crate::{
-    ClusterView, Decision, Operator, PlacementPolicy, RangeView, ReplicationFactor, StoreState,
+    Decision, IndexedView, Operator, PlacementPolicy, RangeView, ReplicationFactor, StoreState,
     StoreView,
 };
 
@@ -24,35 +24,29 @@ pub const PLACEMENT_MEMBERS_MAX: usize = 5;
 /// The reason why a store should not lead the placement group, which issues timestamps.
 const WRONG_CLOCK: &str = "has a wrong clock";
 
-/// The decision for the placement group's membership. The group is not among the view's ranges, but its operators are
-/// among the view's operators.
-///
-/// First the group is repaired like any range. Then members that share a zone unnecessarily move, one at a time, and
-/// only while all members are live. With too few stores for three members, the group does not grow to two, because the
-/// failure of either would stop it. It does keep the members that it already has.
-pub fn placement_members(
-    view: &ClusterView,
-    group: &RangeView,
-    policy: &PlacementPolicy,
-) -> Decision {
-    let (wanted, voters) = (members_wanted(view, policy), group.descriptor.voters().count());
-    let stays = |store: StoreId| view.store(store).is_some_and(|it| !is_leaving(it.state));
-    if wanted == 1 && voters > 1 && group.descriptor.voters().all(|it| stays(it.store)) {
-        let why = format!("{voters} members, and too few stores for {PLACEMENT_MEMBERS_MIN}");
-        return Decision::nothing(group.descriptor.id, PLACEMENT_MEMBERS, Vec::new(), why);
-    }
-    let factor = ReplicationFactor::new(wanted as u64).unwrap_or_default();
-    let policy = PlacementPolicy { replication_factor: factor, ..policy.clone() };
-    let ledger = ReplicaLedger::new(view, &policy);
-    match repair::unmovable(&ledger, group).is_none() && zones::crowding(&ledger, group) > 0 {
-        true => zones::decide(&ledger, group, PLACEMENT_MEMBERS),
-        false => repair::decide(&ledger, group, PLACEMENT_MEMBERS),
+impl IndexedView {
+    /// See [`placement_members`](crate::placement_members).
+    pub fn placement_members(&self, group: &RangeView, policy: &PlacementPolicy) -> Decision {
+        let (wanted, voters) =
+            (members_wanted(&self.stores, policy), group.descriptor.voters().count());
+        let stays = |store: StoreId| self.store(store).is_some_and(|it| !is_leaving(it.state));
+        if wanted == 1 && voters > 1 && group.descriptor.voters().all(|it| stays(it.store)) {
+            let why = format!("{voters} members, and too few stores for {PLACEMENT_MEMBERS_MIN}");
+            return Decision::nothing(group.descriptor.id, PLACEMENT_MEMBERS, Vec::new(), why);
+        }
+        let factor = ReplicationFactor::new(wanted as u64).unwrap_or_default();
+        let policy = PlacementPolicy { replication_factor: factor, ..policy.clone() };
+        let ledger = ReplicaLedger::new(self, &policy);
+        match repair::unmovable(&ledger, group).is_none() && zones::crowding(&ledger, group) > 0 {
+            true => zones::decide(&ledger, group, PLACEMENT_MEMBERS),
+            false => repair::decide(&ledger, group, PLACEMENT_MEMBERS),
+        }
     }
 }
 
 /// The target size of the group: 1, 3 or 5, and at most the number of stores that are not being removed.
-fn members_wanted(view: &ClusterView, policy: &PlacementPolicy) -> usize {
-    let stay = view.stores.iter().filter(|store| !is_leaving(store.state)).count();
+fn members_wanted(stores: &[StoreView], policy: &PlacementPolicy) -> usize {
+    let stay = stores.iter().filter(|store| !is_leaving(store.state)).count();
     let replicas = policy.replication_factor.get();
     let most = replicas.clamp(PLACEMENT_MEMBERS_MIN, PLACEMENT_MEMBERS_MAX);
     [most, PLACEMENT_MEMBERS_MIN].into_iter().find(|members| *members <= stay).unwrap_or(1)
@@ -86,31 +80,32 @@ fn problem(store: &StoreView) -> Option<&'static str> {
     (store.slow_for_ms > 0).then_some(DISK_SLOW)
 }
 
-/// Transfers the placement group's leadership if the leader's store is draining or being removed. Also does so if that
-/// store has a wrong clock or a slow disk and another member is healthy.
-pub fn placement_leader_transfer(view: &ClusterView, group: &RangeView) -> Option<Decision> {
-    let id = group.descriptor.id;
-    let leader = view.store(group.leader?.store)?;
-    let is_leaving_service = !matches!(leader.state, StoreState::Up | StoreState::Down);
-    let problem_found = problem(leader).filter(|_| !view.recently_moved.contains(&id));
-    let why = if is_leaving_service { "is leaving service" } else { problem_found? };
-    let others = group.descriptor.voters().filter_map(|voter| view.store(voter.store));
-    let others = others.filter(|it| it.id != leader.id && it.state == StoreState::Up);
-    // A leader that is leaving service takes the first member if none is healthy.
-    let ranked = others.map(|it| (problem(it).is_some(), it.id));
-    let (_, to) = ranked
-        .filter(|(problem_found, _)| is_leaving_service || !problem_found)
-        .min_by_key(|(problem_found, _)| *problem_found)?;
-    let in_flight = view.operators.iter().flat_map(Operator::ranges).any(|it| it == id);
-    let from = leader.id;
-    (!in_flight).then(|| Decision {
-        subject: id,
-        scheduler: PLACEMENT_MEMBERS,
-        operator: Some(Operator::TransferLeader { range: id, from, to }),
-        chosen: Some(to),
-        candidates: Vec::new(),
-        summary: format!("transfer placement leadership to store {to}: store {from} {why}"),
-    })
+impl IndexedView {
+    /// See [`placement_leader_transfer`](crate::placement_leader_transfer).
+    pub fn placement_leader_transfer(&self, group: &RangeView) -> Option<Decision> {
+        let id = group.descriptor.id;
+        let leader = self.store(group.leader?.store)?;
+        let is_leaving_service = !matches!(leader.state, StoreState::Up | StoreState::Down);
+        let problem_found = problem(leader).filter(|_| !self.recently_moved.contains(&id));
+        let why = if is_leaving_service { "is leaving service" } else { problem_found? };
+        let others = group.descriptor.voters().filter_map(|voter| self.store(voter.store));
+        let others = others.filter(|it| it.id != leader.id && it.state == StoreState::Up);
+        // A leader that is leaving service takes the first member if none is healthy.
+        let ranked = others.map(|it| (problem(it).is_some(), it.id));
+        let (_, to) = ranked
+            .filter(|(problem_found, _)| is_leaving_service || !problem_found)
+            .min_by_key(|(problem_found, _)| *problem_found)?;
+        let in_flight = self.operators.iter().flat_map(Operator::ranges).any(|it| it == id);
+        let from = leader.id;
+        (!in_flight).then(|| Decision {
+            subject: id,
+            scheduler: PLACEMENT_MEMBERS,
+            operator: Some(Operator::TransferLeader { range: id, from, to }),
+            chosen: Some(to),
+            candidates: Vec::new(),
+            summary: format!("transfer placement leadership to store {to}: store {from} {why}"),
+        })
+    }
 }
 
 #[cfg(test)]
@@ -120,6 +115,7 @@ mod tests {
     use cribwork_types::{RangeDescriptor, RangeId, ReplicaDescriptor, ReplicaId, ReplicaRole};
 
     use super::*;
+    use crate::{ClusterView, placement_leader_transfer, placement_members};
 
     fn store(id: u64, state: StoreState) -> StoreView {
         let capacity_bytes = 1 << 40;
@@ -176,7 +172,7 @@ mod tests {
         let members = |stores: usize, factor| {
             let replication_factor = ReplicationFactor::new(factor).unwrap();
             let policy = PlacementPolicy { replication_factor, ..PlacementPolicy::default() };
-            members_wanted(&view(&vec![Up; stores]), &policy)
+            members_wanted(&view(&vec![Up; stores]).stores, &policy)
         };
         assert_eq!([1, 2, 3, 4, 5, 9].map(|stores| members(stores, 5)), [1, 1, 3, 3, 5, 5]);
         assert_eq!([1, 2, 3, 9].map(|stores| members(stores, 1)), [1, 1, 3, 3]);

@@ -12,8 +12,9 @@
 //! No change is made unless both the old and the new voters have a live quorum. Ranges with the fewest live voters are
 //! repaired first.
 
-use cribwork_types::{ReplicaDescriptor, ReplicaRole, StoreId};
+use cribwork_types::{RangeId, ReplicaDescriptor, ReplicaRole, StoreId};
 
+use crate::cluster::range_table::LayoutRanges;
 use crate::schedulers::growth::{self, Growth};
 use crate::schedulers::replica_ledger::{ReplicaLedger, Requirements, Urgency, seconds};
 use crate::schedulers::steps::quorum_is_live;
@@ -32,28 +33,51 @@ enum Need {
     DropLearner(ReplicaDescriptor, String),
 }
 
-/// Plans the most urgent repairs, up to the limit on replica changes.
+/// Plans the most urgent repairs, up to the limits on replica changes.
 pub(crate) fn schedule(ledger: &mut ReplicaLedger<'_>) -> Vec<Decision> {
-    let mut to_repair: Vec<(usize, &RangeView)> = Vec::new();
-    for range in &ledger.view.ranges {
-        if need(ledger, range).is_some() {
-            let live = range.descriptor.voters().filter(|voter| ledger.is_live(voter.store));
-            to_repair.push((live.count(), range));
-        }
-    }
-    to_repair.sort_by_key(|(live, range)| (*live, range.descriptor.id));
+    let view = ledger.view;
+    let mut queue = view.ranges.queue(|alike| {
+        let live = alike.layout.voters().iter().filter(|voter| ledger.is_live(**voter));
+        (ledger.can_change(alike.layout) && may_need_repair(ledger, alike)).then(|| live.count())
+    });
     let mut decisions = Vec::new();
-    for (_, range) in to_repair {
-        if !ledger.has_room(Urgency::Repair) {
-            break;
+    while ledger.has_room(Urgency::Repair)
+        && let Some(range) = queue.pop()
+    {
+        if ledger.must_wait(range) || is_healthy(ledger, range) {
+            continue;
         }
         let decision = decide(ledger, range, REPAIR);
-        if let Some(operator) = &decision.operator {
-            ledger.record(operator, Some(range));
-            decisions.push(decision);
-        }
+        let Some(operator) = &decision.operator else {
+            queue.skip_layout();
+            continue;
+        };
+        ledger.record(operator, Some(range));
+        decisions.push(decision);
     }
     decisions
+}
+
+/// False if all these ranges are healthy. Only the removal of a learner depends on more than the layout.
+fn may_need_repair(ledger: &ReplicaLedger<'_>, alike: LayoutRanges<'_>) -> bool {
+    alike.layout.has_learner() || alike.sample().is_some_and(|range| !is_healthy(ledger, range))
+}
+
+/// True if every range is healthy.
+pub(crate) fn all_are_healthy(ledger: &ReplicaLedger<'_>) -> bool {
+    let doubtful = ledger.view.ranges.layouts().filter(|alike| may_need_repair(ledger, *alike));
+    doubtful.flat_map(LayoutRanges::iter).all(|range| is_healthy(ledger, range))
+}
+
+/// True if an operator in flight adds a missing voter or replaces a lost one. Balancing would compete with it for disks
+/// and the network.
+pub(crate) fn is_under_way(ledger: &ReplicaLedger<'_>) -> bool {
+    ledger.view.operators.iter().any(|operator| match *operator {
+        Operator::ChangeReplicas { range, add: Some(_), remove } => {
+            range != RangeId::PLACEMENT && remove.is_none_or(|store| lost(ledger, store).is_some())
+        }
+        _ => false,
+    })
 }
 
 /// True if the range has the right number of voters, none of them is lost, and no learner needs to be removed.
@@ -244,7 +268,8 @@ fn need(ledger: &ReplicaLedger<'_>, range: &RangeView) -> Option<Need> {
         return Some(Need::DropLearner(learner, why));
     }
     let stray = learners(range).next();
-    let stray = stray.filter(|_| range.unchanged_ms >= ledger.policy.stray_learner_ms)?;
+    let age_ms = || ledger.view.ranges.unchanged_ms(range);
+    let stray = stray.filter(|_| age_ms() >= ledger.policy.stray_learner_ms)?;
     Some(Need::DropLearner(stray, "it was never promoted".to_owned()))
 }
 

@@ -3,7 +3,10 @@
 //!
 //! **Zones come before load.** Among the eligible stores, only those whose zone holds the fewest other replicas of the
 //! range are compared by load. If all of them are busy, the range waits, because a worse zone now would cost another
-//! move later. A store without a zone counts as its own zone.
+//! move later. A store without a zone counts as its own zone. Copysets come next, but never make a range wait.
+//!
+//! **Limits are for each store**, so a larger cluster moves more replicas at once: the changes that add to it or remove
+//! from it, and the snapshots that it sends as a leader.
 
 mod choice;
 
@@ -12,10 +15,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use cribwork_types::{RangeId, ReplicaDescriptor, StoreId};
 
 use crate::cluster::DISK_FULL;
+use crate::layout::Layout;
 use crate::schedulers::growth::{self, Growth};
-use crate::{ClusterView, Operator, PlacementPolicy, RangeView, StoreState, StoreView};
+use crate::{IndexedView, Operator, PlacementPolicy, RangeView, StoreState, StoreView};
 
 pub(crate) use choice::Requirements;
+
+/// The [share](ReplicaLedger::share) of the store with the largest disk.
+pub(crate) const FULL_SHARE: u64 = 1000;
+/// If no disk is smaller than this percentage of the largest, all count as equal.
+const EQUAL_DISKS_PERCENT: u64 = 90;
 
 /// How much of the limits on replica changes a scheduler may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,29 +38,31 @@ pub(crate) enum Urgency {
 /// The stores' loads and replica changes. Updated as each change is planned.
 #[derive(Clone, Debug)]
 pub(crate) struct ReplicaLedger<'a> {
-    pub(crate) view: &'a ClusterView,
+    pub(crate) view: &'a IndexedView,
     pub(crate) policy: &'a PlacementPolicy,
     /// The load of each store in bytes, with changes in flight counted as done.
     loads: BTreeMap<StoreId, u64>,
     /// The replica count of each store, with changes in flight counted as done.
     held: BTreeMap<StoreId, u64>,
-    /// The size of the largest range, in bytes.
-    largest: u64,
+    /// Empty if all disks are equal.
+    shares: BTreeMap<StoreId, u64>,
     /// The number of replica changes in flight or planned that involve each store.
     changes: BTreeMap<StoreId, usize>,
     changes_total: usize,
+    /// The number of new replicas in flight or planned for the ranges that each store leads.
+    sends: BTreeMap<StoreId, usize>,
     /// Ranges with an operator of any kind.
     busy: BTreeSet<RangeId>,
 }
 
 impl<'a> ReplicaLedger<'a> {
-    pub(crate) fn new(view: &'a ClusterView, policy: &'a PlacementPolicy) -> Self {
+    pub(crate) fn new(view: &'a IndexedView, policy: &'a PlacementPolicy) -> Self {
         Self::counting(view, policy, view.operators.iter())
     }
 
     /// The state at the time the operator of `range` was planned: without that operator and later ones.
     pub(crate) fn before(
-        view: &'a ClusterView,
+        view: &'a IndexedView,
         policy: &'a PlacementPolicy,
         range: RangeId,
     ) -> Self {
@@ -59,7 +70,7 @@ impl<'a> ReplicaLedger<'a> {
     }
 
     fn counting(
-        view: &'a ClusterView,
+        view: &'a IndexedView,
         policy: &'a PlacementPolicy,
         operators: impl Iterator<Item = &'a Operator>,
     ) -> Self {
@@ -68,17 +79,16 @@ impl<'a> ReplicaLedger<'a> {
             policy,
             loads: view.stores.iter().map(|store| (store.id, 0)).collect(),
             held: BTreeMap::new(),
-            largest: 0,
+            shares: shares(&view.stores),
+            sends: BTreeMap::new(),
             changes: BTreeMap::new(),
             changes_total: 0,
             busy: BTreeSet::new(),
         };
-        for range in &view.ranges {
-            ledger.largest = ledger.largest.max(range.size_bytes);
-            for replica in &range.descriptor.replicas {
-                *ledger.loads.entry(replica.store).or_default() += ledger.weight(range);
-                *ledger.held.entry(replica.store).or_default() += 1;
-            }
+        for (store, totals) in view.ranges.all_totals() {
+            let fixed = totals.replicas.saturating_mul(policy.replica_weight_bytes);
+            ledger.loads.insert(store, totals.bytes.saturating_add(fixed));
+            ledger.held.insert(store, totals.replicas);
         }
         for operator in operators {
             ledger.record(operator, view.range(operator.range()));
@@ -112,6 +122,9 @@ impl<'a> ReplicaLedger<'a> {
         let Some(range) = range else {
             return;
         };
+        if let Some(leader) = range.leader {
+            *self.sends.entry(leader.store).or_default() += add.iter().chain(&second).count();
+        }
         let (weight, on) = (self.weight(range), |store| range.descriptor.replica_on(store));
         for store in [add, second].into_iter().flatten().filter(|store| on(*store).is_none()) {
             *self.loads.entry(store).or_default() += weight;
@@ -151,9 +164,21 @@ impl<'a> ReplicaLedger<'a> {
         range.size_bytes + self.policy.replica_weight_bytes
     }
 
-    /// The size of the largest range, in bytes.
-    pub(crate) fn largest(&self) -> u64 {
-        self.largest
+    /// How much `store` should hold, by the size of its disk: at most [`FULL_SHARE`], and at least 1.
+    pub(crate) fn share(&self, store: StoreId) -> u64 {
+        self.shares.get(&store).copied().unwrap_or(FULL_SHARE)
+    }
+
+    /// The load of `store` as if it had the largest disk. Balance makes these levels equal.
+    pub(crate) fn level(&self, store: StoreId) -> u64 {
+        scale(self.load(store), FULL_SHARE, self.share(store))
+    }
+
+    /// Twice the weight that would have to move for two stores to have the same level.
+    pub(crate) fn gap(&self, from: StoreId, to: StoreId) -> u64 {
+        let (giving, taking) = (self.share(from), self.share(to));
+        let excess = self.level(from).saturating_sub(self.level(to));
+        scale(excess, 2 * giving * taking, FULL_SHARE * (giving + taking))
     }
 
     /// The load of `store`, in bytes.
@@ -193,6 +218,32 @@ impl<'a> ReplicaLedger<'a> {
 
     fn changes(&self, store: StoreId) -> usize {
         self.changes.get(&store).copied().unwrap_or_default()
+    }
+
+    /// The number of replica changes in flight or planned.
+    pub(crate) fn changes_total(&self) -> usize {
+        self.changes_total
+    }
+
+    fn sends(&self, store: StoreId) -> usize {
+        self.sends.get(&store).copied().unwrap_or_default()
+    }
+
+    /// True if the leader of `range` may send another snapshot.
+    pub(crate) fn can_send(&self, range: &RangeView, urgency: Urgency) -> bool {
+        let most = bound(self.view.extra.sends_per_store_max, urgency);
+        range.leader.is_none_or(|leader| self.sends(leader.store) < most)
+    }
+
+    /// False if all ranges with this layout are [blocked](Self::blocked).
+    pub(crate) fn can_change(&self, layout: &Layout) -> bool {
+        !layout.is_joint() && layout.leader().is_some_and(|leader| self.is_live(leader))
+    }
+
+    /// True if this range is [blocked](Self::blocked), whatever its layout.
+    pub(crate) fn must_wait(&self, range: &RangeView) -> bool {
+        let id = range.descriptor.id;
+        self.is_busy(id) || self.view.recently_moved.contains(&id)
     }
 
     /// Why no operator may start on this range now, if so.
@@ -245,19 +296,42 @@ impl<'a> ReplicaLedger<'a> {
             .then(|| format!("uses {percent} % of its file system"))
     }
 
-    /// The voter to remove first. In order of preference, it is down, shares its zone, is a follower, and is on a
-    /// heavily loaded store.
+    /// The voter to remove first. In order of preference, it is down, shares its zone, is a follower, is outside
+    /// the leader's copyset, and is on a heavily loaded store.
     pub(crate) fn worst_voter(&self, range: &RangeView) -> Option<ReplicaDescriptor> {
         range.descriptor.voters().max_by_key(|voter| {
             (
                 !self.is_live(voter.store),
                 self.zone_peers(range, voter.store, None),
                 range.leader.map(|leader| leader.id) != Some(voter.id),
-                self.load(voter.store),
+                range.leader.is_some_and(|it| self.view.copysets.separate(it.store, voter.store)),
+                self.level(voter.store),
                 voter.store,
             )
         })
     }
+}
+
+/// The share of each store, if the disks differ. A store that has reported no size counts as average.
+fn shares(stores: &[StoreView]) -> BTreeMap<StoreId, u64> {
+    let staying = || stores.iter().filter(|store| store.state != StoreState::Decommissioned);
+    let known = || staying().map(|store| store.capacity_bytes).filter(|bytes| *bytes > 0);
+    let largest = known().max().unwrap_or_default();
+    if known().all(|bytes| bytes >= scale(largest, EQUAL_DISKS_PERCENT, 100)) {
+        return BTreeMap::new();
+    }
+    let share = |bytes| scale(bytes, FULL_SHARE, largest).max(1);
+    let average = known().map(share).sum::<u64>() / known().count() as u64;
+    let of = |store: &StoreView| match store.capacity_bytes {
+        0 => (store.id, average),
+        bytes => (store.id, share(bytes)),
+    };
+    staying().map(of).collect()
+}
+
+/// `value * times / over`, without an overflow in between.
+pub(crate) fn scale(value: u64, times: u64, over: u64) -> u64 {
+    u64::try_from(u128::from(value) * u128::from(times) / u128::from(over)).unwrap_or(u64::MAX)
 }
 
 fn bound(most: usize, urgency: Urgency) -> usize {

@@ -4,6 +4,10 @@
 //! Only the requested ranges and those scattered before them are counted. A replica moves from the store that holds
 //! most of them to one that holds at least two fewer, and leaders move by the same rule. So the scheduler converges,
 //! and then returns no decisions. The leader of an etcd namespace's head stays where it is.
+//!
+//! If the cluster has fixed copysets, the ranges are first divided among those, and then spread within each.
+
+mod homes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +15,7 @@ use cribwork_types::{RangeId, StoreId};
 
 use crate::schedulers::replica_ledger::{ReplicaLedger, Requirements, Urgency};
 use crate::schedulers::{heads, repair};
-use crate::{ClusterView, Decision, Operator, PlacementPolicy, RangeView, StoreView};
+use crate::{Decision, IndexedView, Operator, PlacementPolicy, RangeView, StoreView};
 
 /// The name of the scatter scheduler.
 pub const SCATTER: &str = "scatter";
@@ -25,68 +29,78 @@ fn count(counts: &Counts, store: StoreId) -> u64 {
     counts.get(&store).copied().unwrap_or_default()
 }
 
-/// The decisions that spread `ranges` further, at most one per range. Empty if they are as spread out as the limits
-/// allow. The ranges in `settled` are counted but not moved, because the ranges of one table are often submitted one
-/// after another.
-pub fn scatter(
-    view: &ClusterView,
-    policy: &PlacementPolicy,
-    ranges: &BTreeSet<RangeId>,
-    settled: &BTreeSet<RangeId>,
-) -> Vec<Decision> {
-    let mut ledger = ReplicaLedger::new(view, policy);
-    let moves = |range: &&RangeView| ranges.contains(&range.descriptor.id);
-    let counted = |range: &&RangeView| moves(range) || settled.contains(&range.descriptor.id);
-    let all: Vec<&RangeView> = view.ranges.iter().filter(counted).collect();
-    let (mut held, mut led) = counts(view, &all);
-    let mut transfers_left = policy.leaders.operators_max.saturating_sub(view.operators.len());
-    let mut decisions = Vec::new();
-    for range in all.into_iter().filter(moves) {
-        let mut decision = move_replica(&ledger, range, &held);
-        if decision.is_none() && transfers_left > 0 {
-            decision = move_leader(&ledger, range, &led);
+impl IndexedView {
+    /// See [`scatter`](crate::scatter()).
+    pub fn scatter(
+        &self,
+        policy: &PlacementPolicy,
+        ranges: &BTreeSet<RangeId>,
+        settled: &BTreeSet<RangeId>,
+    ) -> Vec<Decision> {
+        let mut ledger = ReplicaLedger::new(self, policy);
+        let mut all: Vec<&RangeView> =
+            ranges.union(settled).filter_map(|id| self.range(*id)).collect();
+        all.sort_by(|a, b| a.descriptor.span.start.cmp(&b.descriptor.span.start));
+        let (mut held, mut led, mut placed) = (Counts::new(), Counts::new(), Vec::new());
+        let operators = self.operators.iter().flat_map(|it| it.ranges().map(move |id| (id, it)));
+        let operators: BTreeMap<RangeId, &Operator> = operators.collect();
+        for range in &all {
+            let id = range.descriptor.id;
+            let (holders, leader) = outcome(range, operators.get(&id).copied());
+            holders.iter().for_each(|store| shift(&mut held, None, Some(*store)));
+            shift(&mut led, None, leader);
+            placed.push((holders, ranges.contains(&id)));
         }
-        let Some(decision) = decision else {
-            continue;
-        };
-        match decision.operator {
-            Some(Operator::TransferLeader { from, to, .. }) => {
-                transfers_left -= 1;
-                shift(&mut led, Some(from), Some(to));
+        let homes = homes::assign(&ledger, &placed);
+        let mut transfers_left =
+            policy.leaders.operators_max.saturating_sub(self.transfers().count());
+        let mut decisions = Vec::new();
+        for (at, range) in all.into_iter().enumerate().filter(|(at, _)| placed[*at].1) {
+            let home = homes.get(at).map(|set| &self.copysets.sets()[*set][..]);
+            let mut decision = move_replica(&ledger, range, &held, home);
+            // The leader of a range that waits to move to another copyset would have to move again.
+            let is_away = home.is_some_and(|home| placed[at].0.iter().any(|it| !home.contains(it)));
+            if decision.is_none() && transfers_left > 0 && !(is_away && ledger.changes_total() > 0)
+            {
+                decision = move_leader(&ledger, range, &led);
             }
-            Some(Operator::ChangeReplicas { add, remove, .. }) => shift(&mut held, remove, add),
-            Some(Operator::Merge { .. }) | None => {}
+            let Some(decision) = decision else {
+                continue;
+            };
+            match decision.operator {
+                Some(Operator::TransferLeader { from, to, .. }) => {
+                    transfers_left -= 1;
+                    shift(&mut led, Some(from), Some(to));
+                }
+                Some(Operator::ChangeReplicas { add, remove, .. }) => shift(&mut held, remove, add),
+                Some(Operator::Merge { .. }) | None => {}
+            }
+            if let Some(operator) = &decision.operator {
+                ledger.record(operator, Some(range));
+            }
+            decisions.push(decision);
         }
-        if let Some(operator) = &decision.operator {
-            ledger.record(operator, Some(range));
-        }
-        decisions.push(decision);
+        decisions
     }
-    decisions
 }
 
-/// The replica and leader counts of the ranges per store, with operators in flight counted as done.
-fn counts(view: &ClusterView, set: &[&RangeView]) -> (Counts, Counts) {
-    let (mut held, mut led) = (Counts::new(), Counts::new());
-    for range in set {
-        let mut holders: BTreeSet<StoreId> =
-            range.descriptor.voters().map(|voter| voter.store).collect();
-        let mut leader = range.leader.map(|leader| leader.store);
-        let id = range.descriptor.id;
-        match view.operators.iter().find(|operator| operator.ranges().any(|it| it == id)) {
-            Some(Operator::TransferLeader { to, .. }) => leader = Some(*to),
-            Some(Operator::ChangeReplicas { add, remove, .. }) => {
-                remove.iter().for_each(|store| _ = holders.remove(store));
-                holders.extend(add);
-            }
-            // The source of a merge ceases to exist.
-            Some(Operator::Merge { range, .. }) if *range == id => continue,
-            Some(Operator::Merge { .. }) | None => {}
+/// The stores of a range's voters and of its leader, once its operator is done.
+fn outcome(range: &RangeView, operator: Option<&Operator>) -> (BTreeSet<StoreId>, Option<StoreId>) {
+    let mut holders: BTreeSet<StoreId> = range.descriptor.voters().map(|it| it.store).collect();
+    let mut leader = range.leader.map(|leader| leader.store);
+    match operator {
+        Some(Operator::TransferLeader { to, .. }) => leader = Some(*to),
+        Some(Operator::ChangeReplicas { add, remove, .. }) => {
+            remove.iter().for_each(|store| _ = holders.remove(store));
+            holders.extend(add);
         }
-        holders.into_iter().for_each(|store| *held.entry(store).or_default() += 1);
-        leader.into_iter().for_each(|store| *led.entry(store).or_default() += 1);
+        // The source of a merge ceases to exist.
+        Some(Operator::Merge { range: source, .. }) if *source == range.descriptor.id => {
+            return Default::default();
+        }
+        Some(Operator::Merge { .. }) | None => {}
     }
-    (held, led)
+    (holders, leader)
 }
 
 fn shift(counts: &mut Counts, from: Option<StoreId>, to: Option<StoreId>) {
@@ -99,23 +113,40 @@ fn shift(counts: &mut Counts, from: Option<StoreId>, to: Option<StoreId>) {
     }
 }
 
-fn move_replica(ledger: &ReplicaLedger<'_>, range: &RangeView, held: &Counts) -> Option<Decision> {
-    if ledger.blocked(range).is_some()
+/// Moves a replica into the copyset `home`, or else to a store within it that holds fewer of the ranges.
+fn move_replica(
+    ledger: &ReplicaLedger<'_>,
+    range: &RangeView,
+    held: &Counts,
+    home: Option<&[StoreId]>,
+) -> Option<Decision> {
+    if !ledger.has_room(Urgency::Balance)
+        || !ledger.can_send(range, Urgency::Balance)
+        || ledger.blocked(range).is_some()
         || repair::unmovable(ledger, range).is_some()
-        || !ledger.has_room(Urgency::Balance)
     {
         return None;
     }
     let id = range.descriptor.id;
     let leader = range.leader.map(|leader| leader.id);
+    let is_outside = |store| home.is_some_and(|home| !home.contains(&store));
+    let is_away = range.descriptor.voters().any(|voter| is_outside(voter.store));
     let voters = range.descriptor.voters().filter(|voter| !heads::is_led_by(range, voter.store));
-    let free = voters.filter(|voter| ledger.store_has_room(voter.store, Urgency::Balance));
-    let from = free.max_by_key(|voter| (count(held, voter.store), leader != Some(voter.id)))?.store;
+    let leaving = voters.filter(|voter| is_outside(voter.store) == is_away);
+    let free = leaving.filter(|voter| ledger.store_has_room(voter.store, Urgency::Balance));
+    let from = free
+        .max_by_key(|voter| {
+            let is_follower = leader != Some(voter.id);
+            (is_away && is_follower, count(held, voter.store), is_follower)
+        })?
+        .store;
     let refuse = |store: &StoreView| {
         let zone_peers = ledger.zone_peers(range, store.id, Some(from));
         if zone_peers > ledger.zone_peers(range, from, None) {
             Some("its zone holds more of the range's replicas".to_owned())
-        } else if count(held, store.id) + GAIN_MIN > count(held, from) {
+        } else if is_outside(store.id) {
+            Some("is outside the copyset that the range is assigned to".to_owned())
+        } else if !is_away && count(held, store.id) + GAIN_MIN > count(held, from) {
             Some(format!("holds {} of these ranges", count(held, store.id)))
         } else {
             None

@@ -1,107 +1,99 @@
 //! Runs all schedulers in priority order, and collects their explanations for a range or a store.
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use cribwork_types::{RangeId, StoreId};
 
+use crate::cluster::range_table::StoreTotals;
 use crate::cluster::{DISK_FULL, DISK_SLOW};
-use crate::schedulers::leader_balance::hot;
+use crate::schedulers::leader_balance::{self, hot};
 use crate::schedulers::replica_balance::Spread;
-use crate::schedulers::replica_ledger::{ReplicaLedger, mib, seconds};
-use crate::schedulers::{drain, merge, placement_group, repair, replica_balance, zones};
+use crate::schedulers::replica_ledger::{FULL_SHARE, ReplicaLedger, mib, seconds};
+use crate::schedulers::{copysets, drain, merge, placement_group, repair, replica_balance, zones};
 use crate::{
-    ClusterView, DRAIN, Decision, HOT_RANGES, LEADER_BALANCE, MERGE, Operator, PLACEMENT_MEMBERS,
-    PlacementPolicy, REPAIR, REPLICA_BALANCE, RangeView, StoreState, StoreView, ZONE_SPREAD,
-    balance_leaders, explain_leader,
+    COPYSETS, DRAIN, Decision, HOT_RANGES, IndexedView, LEADER_BALANCE, MERGE, Operator,
+    PLACEMENT_MEMBERS, PlacementPolicy, REPAIR, REPLICA_BALANCE, RangeView, StoreState, StoreView,
+    ZONE_SPREAD,
 };
 
-/// The operators to start now: as many as the policy allows in addition to those in flight, and at most one per range.
-///
-/// Repair runs first, then drain, then zone spread. Replica balance and merge run only if no repair was planned. Leader
-/// balance follows, with what is left of the operator budget. Hot range scheduling runs only if there is nothing else
-/// to do.
-pub fn schedule(view: &ClusterView, policy: &PlacementPolicy) -> Vec<Decision> {
-    schedule_during_restarts(view, policy, &BTreeSet::new())
-}
+impl IndexedView {
+    /// See [`schedule_during_restarts`](crate::schedule_during_restarts).
+    pub fn schedule(
+        &mut self,
+        policy: &PlacementPolicy,
+        restarting: &BTreeSet<StoreId>,
+    ) -> Vec<Decision> {
+        let mut view = self.clone();
+        let mut decisions = Vec::new();
+        let mut ledger = ReplicaLedger::new(&view, policy);
+        let repairs = repair::schedule(&mut ledger);
+        let no_repairs = repairs.is_empty() && !repair::is_under_way(&ledger);
+        accept(&mut view, &mut decisions, repairs);
+        let mut drains = drain::schedule(&without_targets(&view, policy, restarting), policy);
+        let candidates = drains.iter_mut().flat_map(|decision| &mut decision.candidates);
+        for candidate in candidates.filter(|it| restarting.contains(&it.store)) {
+            candidate.rejected_because = Some("has just stopped or restarted".to_owned());
+        }
+        accept(&mut view, &mut decisions, drains);
+        let spreads = zones::schedule(&mut ReplicaLedger::new(&view, policy));
+        accept(&mut view, &mut decisions, spreads);
+        if no_repairs {
+            let moves = replica_balance::schedule(&mut ReplicaLedger::new(&view, policy));
+            accept(&mut view, &mut decisions, moves);
+            let merges = merge::schedule(&view, policy);
+            accept(&mut view, &mut decisions, merges);
+        }
+        let mut view = without_targets(&view, policy, restarting);
+        decisions.extend(leader_balance::schedule_if_changed(&mut view, &policy.leaders));
+        self.leaders_balanced = view.leaders_balanced.take();
+        if decisions.is_empty() {
+            decisions = hot::schedule(&view, policy);
+            // Replica balance might undo a replica move that was planned without some of the stores.
+            let is_transfer =
+                |it: &Decision| matches!(it.operator, Some(Operator::TransferLeader { .. }));
+            decisions.retain(|it| restarting.is_empty() || is_transfer(it));
+        }
+        if decisions.is_empty() && restarting.is_empty() {
+            decisions = copysets::schedule(&ReplicaLedger::new(&view, policy));
+        }
+        decisions
+    }
 
-/// As [`schedule`], but drain, leader balance and hot range scheduling move no leaders to the `restarting` stores,
-/// whose clients may not have reconnected yet.
-pub fn schedule_during_restarts(
-    view: &ClusterView,
-    policy: &PlacementPolicy,
-    restarting: &BTreeSet<StoreId>,
-) -> Vec<Decision> {
-    let mut view = view.clone();
-    let mut decisions = Vec::new();
-    let repairs = repair::schedule(&mut ReplicaLedger::new(&view, policy));
-    let no_repairs = repairs.is_empty();
-    accept(&mut view, &mut decisions, repairs);
-    let mut drains = drain::schedule(&without_targets(&view, policy, restarting), policy);
-    let candidates = drains.iter_mut().flat_map(|decision| &mut decision.candidates);
-    for candidate in candidates.filter(|it| restarting.contains(&it.store)) {
-        candidate.rejected_because = Some("has just stopped or restarted".to_owned());
+    /// See [`explain_range`](crate::explain_range).
+    pub fn explain_range(&self, policy: &PlacementPolicy, range: RangeId) -> Vec<Decision> {
+        let Some(seen) = self.range(range) else {
+            return Vec::new();
+        };
+        let ledger = ReplicaLedger::new(self, policy);
+        let mut decisions = vec![
+            repair::decide(&ledger, seen, REPAIR),
+            drain::decide(self, policy, seen),
+            zones::decide(&ledger, seen, ZONE_SPREAD),
+            replica_balance::decide(&ledger, seen),
+            merge::decide(&ledger, seen),
+        ];
+        decisions.extend(leader_balance::decide(self, &policy.leaders, range));
+        decisions.extend(hot::decide(self, policy, seen));
+        decisions.extend(copysets::decide(&ledger, seen));
+        decisions
     }
-    accept(&mut view, &mut decisions, drains);
-    let spreads = zones::schedule(&mut ReplicaLedger::new(&view, policy));
-    accept(&mut view, &mut decisions, spreads);
-    if no_repairs {
-        let moves = replica_balance::schedule(&mut ReplicaLedger::new(&view, policy));
-        accept(&mut view, &mut decisions, moves);
-        let merges = merge::schedule(&view, policy);
-        accept(&mut view, &mut decisions, merges);
-    }
-    let view = without_targets(&view, policy, restarting);
-    decisions.extend(balance_leaders(&view, &policy.leaders));
-    if decisions.is_empty() {
-        decisions = hot::schedule(&view, policy);
-        // Replica balance might undo a replica move that was planned without some of the stores.
-        let is_transfer =
-            |it: &Decision| matches!(it.operator, Some(Operator::TransferLeader { .. }));
-        decisions.retain(|it| restarting.is_empty() || is_transfer(it));
-    }
-    decisions
 }
 
 /// The view without those of `stores` that could receive leaders. The others stay, because their leaders may have to be
 /// evicted.
-fn without_targets<'a>(
-    view: &'a ClusterView,
+fn without_targets(
+    view: &IndexedView,
     policy: &PlacementPolicy,
     stores: &BTreeSet<StoreId>,
-) -> Cow<'a, ClusterView> {
-    let mut view = Cow::Borrowed(view);
-    if !stores.is_empty() {
-        view.to_mut().stores.retain(|it| !(stores.contains(&it.id) && it.keeps_leaders(policy)));
-    }
+) -> IndexedView {
+    let mut view = view.clone();
+    view.stores.retain(|it| !(stores.contains(&it.id) && it.keeps_leaders(policy)));
     view
 }
 
-fn accept(view: &mut ClusterView, decisions: &mut Vec<Decision>, planned: Vec<Decision>) {
+fn accept(view: &mut IndexedView, decisions: &mut Vec<Decision>, planned: Vec<Decision>) {
     view.operators.extend(planned.iter().filter_map(|decision| decision.operator));
     decisions.extend(planned);
-}
-
-/// What each scheduler would do about a range now, or why it would do nothing. Empty if the range is not in the view.
-pub fn explain_range(
-    view: &ClusterView,
-    policy: &PlacementPolicy,
-    range: RangeId,
-) -> Vec<Decision> {
-    let Some(seen) = view.range(range) else {
-        return Vec::new();
-    };
-    let ledger = ReplicaLedger::new(view, policy);
-    let mut decisions = vec![
-        repair::decide(&ledger, seen, REPAIR),
-        drain::decide(view, policy, seen),
-        zones::decide(&ledger, seen, ZONE_SPREAD),
-        replica_balance::decide(&ledger, seen),
-        merge::decide(&ledger, seen),
-    ];
-    decisions.extend(explain_leader(view, &policy.leaders, range));
-    decisions.extend(hot::decide(view, policy, seen));
-    decisions
 }
 
 /// A scheduler's assessment of a store.
@@ -113,47 +105,48 @@ pub struct StoreNote {
     pub summary: String,
 }
 
-/// Each scheduler's assessment of a store, and the store's role in the placement `group`, if that is given. Empty if
-/// the store is not in the view.
-pub fn explain_store(
-    view: &ClusterView,
-    policy: &PlacementPolicy,
-    group: Option<&RangeView>,
-    store: StoreId,
-) -> Vec<StoreNote> {
-    let Some(seen) = view.store(store) else {
-        return Vec::new();
-    };
-    let ledger = ReplicaLedger::new(view, policy);
-    let members = view.ranges.iter().flat_map(|range| &range.descriptor.replicas);
-    let held = members.filter(|member| member.store == store).count();
-    let led = view.ranges.iter().filter_map(|range| range.leader);
-    let led = led.filter(|leader| leader.store == store).count();
-    let changing = |operator: &&Operator| operator.stores().any(|it| it == store);
-    let operators = view.operators.iter().filter(changing).count();
-    let note = |scheduler, summary| StoreNote { scheduler, summary };
-    let mut notes = vec![
-        note(REPAIR, describe_repair(&ledger, seen, held)),
-        note(DRAIN, describe_drain(seen, held, led)),
-        note(ZONE_SPREAD, zones::describe_store(&ledger, seen)),
-        note(REPLICA_BALANCE, describe_balance(&ledger, seen, held)),
-        note(MERGE, merge::describe_store(&ledger, seen)),
-        note(
-            LEADER_BALANCE,
-            format!(
-                "store {store}: leads {led} of {} ranges; operators in flight: {operators}",
-                view.ranges.len()
+impl IndexedView {
+    /// See [`explain_store`](crate::explain_store).
+    pub fn explain_store(
+        &self,
+        policy: &PlacementPolicy,
+        group: Option<&RangeView>,
+        store: StoreId,
+    ) -> Vec<StoreNote> {
+        let Some(seen) = self.store(store) else {
+            return Vec::new();
+        };
+        let ledger = ReplicaLedger::new(self, policy);
+        let StoreTotals { replicas: held, leaders: led, .. } = self.ranges.totals(store);
+        let changing = |operator: &&Operator| operator.stores().any(|it| it == store);
+        let operators = self.operators.iter().filter(changing).count();
+        let note = |scheduler, summary| StoreNote { scheduler, summary };
+        let mut notes = vec![
+            note(REPAIR, describe_repair(&ledger, seen, held)),
+            note(DRAIN, describe_drain(seen, held, led)),
+            note(ZONE_SPREAD, zones::describe_store(&ledger, seen)),
+            note(REPLICA_BALANCE, describe_balance(&ledger, seen, held)),
+            note(MERGE, merge::describe_store(&ledger, seen)),
+            note(
+                LEADER_BALANCE,
+                format!(
+                    "store {store}: leads {led} of {} ranges; operators in flight: {operators}",
+                    self.ranges.len()
+                ),
             ),
-        ),
-        note(HOT_RANGES, hot::describe_store(view, policy, seen)),
-    ];
-    notes.extend(
-        group.map(|group| note(PLACEMENT_MEMBERS, placement_group::describe_store(group, seen))),
-    );
-    notes
+            note(HOT_RANGES, hot::describe_store(self, policy, seen)),
+        ];
+        notes
+            .extend(copysets::describe_store(&ledger, seen).map(|summary| note(COPYSETS, summary)));
+        notes
+            .extend(group.map(|group| {
+                note(PLACEMENT_MEMBERS, placement_group::describe_store(group, seen))
+            }));
+        notes
+    }
 }
 
-fn describe_repair(ledger: &ReplicaLedger<'_>, store: &StoreView, held: usize) -> String {
+fn describe_repair(ledger: &ReplicaLedger<'_>, store: &StoreView, held: u64) -> String {
     let id = store.id;
     if let Some(why) = repair::lost(ledger, id) {
         return match held {
@@ -173,7 +166,7 @@ fn describe_repair(ledger: &ReplicaLedger<'_>, store: &StoreView, held: usize) -
     )
 }
 
-fn describe_drain(store: &StoreView, held: usize, led: usize) -> String {
+fn describe_drain(store: &StoreView, held: u64, led: u64) -> String {
     let id = store.id;
     match store.state {
         StoreState::Draining => format!("store {id}: is draining, {led} leaders are left"),
@@ -196,10 +189,16 @@ fn describe_drain(store: &StoreView, held: usize, led: usize) -> String {
     }
 }
 
-fn describe_balance(ledger: &ReplicaLedger<'_>, store: &StoreView, held: usize) -> String {
+fn describe_balance(ledger: &ReplicaLedger<'_>, store: &StoreView, held: u64) -> String {
     let (id, load, spread) = (store.id, mib(ledger.load(store.id)), Spread::of(ledger));
     if let Some(why) = ledger.ineligible(store) {
         return format!("store {id}: gets no replicas: {why}");
     }
-    format!("store {id}: holds {load} in {held} replicas; {}", spread.describe())
+    let disk = match ledger.share(id) {
+        FULL_SHARE => String::new(),
+        share => {
+            format!(", on a disk with {} % of the largest one's size", share * 100 / FULL_SHARE)
+        }
+    };
+    format!("store {id}: holds {load} in {held} replicas{disk}; {}", spread.describe())
 }

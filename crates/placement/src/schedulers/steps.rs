@@ -1,6 +1,6 @@
 //! The next step that an [`Operator`] needs.
 //!
-//! An operator describes a target state, not a procedure: [`next_step`] derives the next step from the range's current
+//! An operator describes a target state, not a procedure: [`next_step`](crate::next_step) derives the next step from the range's current
 //! state. So it is harmless if a step is lost, repeated or made by another actor, and a new placement leader can
 //! continue from a half-finished change.
 
@@ -12,7 +12,7 @@ use crate::schedulers::growth::{self, Growth};
 use crate::schedulers::heads;
 use crate::schedulers::merge::{are_neighbours, is_top};
 use crate::schedulers::replica_ledger::ReplicaLedger;
-use crate::{ClusterView, Operator, PlacementPolicy, RangeView, StoreView};
+use crate::{IndexedView, Operator, PlacementPolicy, RangeView, StoreView};
 
 /// The next step of an operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,30 +62,31 @@ fn abort(why: impl Into<String>) -> Step {
     Step::Abort { why: why.into() }
 }
 
-/// The next step of an operator, given the current state of its range. The caller executes the step, and calls this
-/// again after the range's next report.
-pub fn next_step(
-    operator: &Operator,
-    range: &RangeView,
-    view: &ClusterView,
-    policy: &PlacementPolicy,
-) -> Step {
-    let leader = free_leader(range);
-    let descriptor = &range.descriptor;
-    match (*operator, leader) {
-        (Operator::Merge { into, .. }, _) => merge(range, into, view, policy),
-        (_, Err(why)) => wait(why),
-        (Operator::TransferLeader { from, to, .. }, Ok(leader)) => {
-            let voter = descriptor.replica_on(to).filter(|replica| replica.role.votes());
-            match leader {
-                store if store == to => Step::Done,
-                store if store != from => abort(format!("store {store} is now the leader")),
-                _ if voter.is_none() => abort(format!("store {to} no longer holds a voter")),
-                _ => Step::TransferLeader { to },
+impl IndexedView {
+    /// See [`next_step`](crate::next_step).
+    pub fn next_step(
+        &self,
+        operator: &Operator,
+        range: &RangeView,
+        policy: &PlacementPolicy,
+    ) -> Step {
+        let leader = free_leader(range);
+        let descriptor = &range.descriptor;
+        match (*operator, leader) {
+            (Operator::Merge { into, .. }, _) => merge(range, into, self, policy),
+            (_, Err(why)) => wait(why),
+            (Operator::TransferLeader { from, to, .. }, Ok(leader)) => {
+                let voter = descriptor.replica_on(to).filter(|replica| replica.role.votes());
+                match leader {
+                    store if store == to => Step::Done,
+                    store if store != from => abort(format!("store {store} is now the leader")),
+                    _ if voter.is_none() => abort(format!("store {to} no longer holds a voter")),
+                    _ => Step::TransferLeader { to },
+                }
             }
-        }
-        (Operator::ChangeReplicas { add, remove, .. }, Ok(leader)) => {
-            Change { range, view, policy, leader }.towards(add, remove)
+            (Operator::ChangeReplicas { add, remove, .. }, Ok(leader)) => {
+                Change { range, view: self, policy, leader }.towards(add, remove)
+            }
         }
     }
 }
@@ -101,7 +102,7 @@ fn free_leader(range: &RangeView) -> Result<StoreId, &'static str> {
 
 /// The next step of merging `range` into its left neighbour: first its replicas move to that range's stores, and then
 /// it is merged.
-fn merge(range: &RangeView, into: RangeId, view: &ClusterView, policy: &PlacementPolicy) -> Step {
+fn merge(range: &RangeView, into: RangeId, view: &IndexedView, policy: &PlacementPolicy) -> Step {
     let source = &range.descriptor;
     let Some(target_view) = view.range(into) else {
         return abort(format!("range {into} no longer exists"));
@@ -143,7 +144,7 @@ fn merge(range: &RangeView, into: RangeId, view: &ClusterView, policy: &Placemen
 /// A replica change of a range that has a leader and is not in a joint configuration.
 struct Change<'a> {
     range: &'a RangeView,
-    view: &'a ClusterView,
+    view: &'a IndexedView,
     policy: &'a PlacementPolicy,
     leader: StoreId,
 }
@@ -153,7 +154,7 @@ impl Change<'_> {
     fn towards(&self, add: Option<StoreId>, remove: Option<StoreId>) -> Step {
         let descriptor = &self.range.descriptor;
         let votes = |store| descriptor.replica_on(store).is_some_and(|it| it.role.votes());
-        // An even number always gains a single voter, so it needs no `ReplicaLedger`, which visit every range.
+        // An even number always gains a single voter, so it needs no ledger.
         let is_odd = !descriptor.voters().count().is_multiple_of(2);
         match (add, remove.filter(|store| descriptor.replica_on(*store).is_some())) {
             (Some(first), None) if is_odd && !votes(first) && self.is_live(first) => {

@@ -3,6 +3,7 @@
 //! A move takes a voter to a zone with fewer other voters of its range. The sum over zones of the squared number of
 //! voters therefore falls with every move, so the scheduler converges.
 
+use crate::cluster::range_table::LayoutRanges;
 use crate::schedulers::repair;
 use crate::schedulers::replica_ledger::{ReplicaLedger, Requirements, Urgency};
 use crate::{Decision, Operator, RangeView, StoreView};
@@ -12,19 +13,25 @@ pub const ZONE_SPREAD: &str = "zone-spread";
 
 /// Plans moves for ranges whose replicas share a zone unnecessarily.
 pub(crate) fn schedule(ledger: &mut ReplicaLedger<'_>) -> Vec<Decision> {
+    let view = ledger.view;
+    let mut queue = view.ranges.queue(|alike| {
+        let may_move = ledger.can_change(alike.layout) && !alike.layout.has_learner();
+        (may_move && crowding(ledger, alike.sample()?) > 0).then_some(())
+    });
     let mut decisions = Vec::new();
-    for range in &ledger.view.ranges {
-        if !ledger.has_room(Urgency::Balance) {
-            break;
-        }
-        if crowding(ledger, range) == 0 {
+    while ledger.has_room(Urgency::Balance)
+        && let Some(range) = queue.pop()
+    {
+        if ledger.must_wait(range) {
             continue;
         }
         let decision = decide(ledger, range, ZONE_SPREAD);
-        if let Some(operator) = &decision.operator {
-            ledger.record(operator, Some(range));
-            decisions.push(decision);
-        }
+        let Some(operator) = &decision.operator else {
+            queue.skip_layout();
+            continue;
+        };
+        ledger.record(operator, Some(range));
+        decisions.push(decision);
     }
     decisions
 }
@@ -41,9 +48,10 @@ pub(crate) fn describe_store(ledger: &ReplicaLedger<'_>, store: &StoreView) -> S
     if zone.is_empty() {
         return format!("store {id}: has no zone");
     }
-    let votes = |range: &&RangeView| range.descriptor.voters().any(|voter| voter.store == id);
-    let held = ledger.view.ranges.iter().filter(votes);
-    let crowded = held.filter(|range| ledger.zone_peers(range, id, None) > 0).count();
+    let held = ledger.view.ranges.layouts().filter(|alike| alike.layout.voters().contains(&id));
+    let shares_zone = |range: &RangeView| ledger.zone_peers(range, id, None) > 0;
+    let crowded = held.filter(|alike| alike.sample().is_some_and(shares_zone));
+    let crowded: u64 = crowded.map(LayoutRanges::len).sum();
     format!(
         "store {id}: is in zone {zone}; {crowded} of its replicas share the zone with another replica of their range"
     )
@@ -76,7 +84,7 @@ pub(crate) fn decide(
     });
     let leader = range.leader.map(|leader| leader.id);
     let leaving = crowded
-        .max_by_key(|voter| (leader != Some(voter.id), ledger.load(voter.store), voter.store));
+        .max_by_key(|voter| (leader != Some(voter.id), ledger.level(voter.store), voter.store));
     let Some(leaving) = leaving else {
         return nothing(Vec::new(), "the stores that share a zone are busy".to_owned());
     };

@@ -3,11 +3,13 @@
 // The lint exempts test functions but not their helpers.
 #![allow(clippy::unwrap_used)]
 
+mod copysets;
 mod growth;
 mod heads;
 mod hot;
 mod inconsistent;
 mod joins;
+mod large;
 mod merges;
 mod model;
 mod restarts;

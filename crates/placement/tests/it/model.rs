@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_placement::{
-    ClusterView, Decision, HEAL, Operator, PlacementPolicy, REPAIR, RangeView, SlowDisks, Step,
-    StoreState, StoreView, next_step, schedule,
+    ClusterView, Decision, ExtraPolicy, HEAL, IndexedView, Operator, PlacementPolicy, REPAIR,
+    RangeView, SlowDisks, Step, StoreState, StoreView, next_step,
 };
 use cribwork_types::{
     KeyRange, RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor, ReplicaId, ReplicaRole,
@@ -19,6 +19,7 @@ use cribwork_types::{
 pub(crate) const ROUND_MS: u64 = 500;
 /// Rounds after which an operator times out.
 const PATIENCE: u32 = 60;
+const SETTLE_ROUNDS_MAX: u32 = 2_000;
 
 /// The outcome of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +40,10 @@ struct Running {
 pub(crate) struct Model {
     pub(crate) view: ClusterView,
     pub(crate) policy: PlacementPolicy,
+    pub(crate) extra: ExtraPolicy,
+    /// How long the schedulers skip a range after its operator is done.
+    pub(crate) cool_down_ms: u64,
+    cool_downs: BTreeMap<RangeId, u64>,
     running: Vec<Running>,
     /// The operator whose step is being carried out.
     stepping: Option<Operator>,
@@ -46,7 +51,7 @@ pub(crate) struct Model {
     shrinking: BTreeSet<RangeId>,
     next_replica: u64,
     slow_disks: SlowDisks,
-    now_ms: u64,
+    pub(crate) now_ms: u64,
 }
 
 /// What happened in a round.
@@ -90,6 +95,9 @@ impl Model {
         let mut model = Self {
             view,
             policy,
+            extra: ExtraPolicy::default(),
+            cool_down_ms: 0,
+            cool_downs: BTreeMap::new(),
             running: Vec::new(),
             stepping: None,
             shrinking: BTreeSet::new(),
@@ -184,9 +192,32 @@ impl Model {
     pub(crate) fn round(&mut self, outcome: &mut dyn FnMut() -> Outcome) -> Round {
         let steps = self.steps(outcome);
         self.update_slow_disks();
-        let decisions = schedule(&self.view, &self.policy);
+        let mut view = IndexedView::new(&self.view, &self.policy, self.extra);
+        let decisions = view.schedule(&self.policy, &BTreeSet::new());
         self.start(&decisions);
         Round { steps, decisions }
+    }
+
+    /// Runs rounds until nothing is left to do, and returns all decisions.
+    pub(crate) fn settle(&mut self) -> Vec<Decision> {
+        let mut decisions = Vec::new();
+        for _ in 0..SETTLE_ROUNDS_MAX {
+            decisions.extend(self.round(&mut || Outcome::Done).decisions);
+            if self.is_idle() && self.view.recently_moved.is_empty() {
+                return decisions;
+            }
+        }
+        let last: Vec<_> = decisions.iter().rev().take(12).map(|it| &it.summary).collect();
+        panic!("does not settle: {last:#?}");
+    }
+
+    /// The number of replicas on each store.
+    pub(crate) fn held(&self) -> Vec<u64> {
+        let on = |store: &StoreView| {
+            let ranges = self.view.ranges.iter();
+            ranges.filter(|it| it.descriptor.replica_on(store.id).is_some()).count() as u64
+        };
+        self.view.stores.iter().map(on).collect()
     }
 
     /// A round without the schedulers.
@@ -210,7 +241,7 @@ impl Model {
             let text = describe(&step);
             running.rounds += 1;
             match (&step, outcome()) {
-                (Step::Done, _) => {}
+                (Step::Done, _) => _ = self.cool_downs.insert(id, self.now_ms + self.cool_down_ms),
                 (Step::Abort { .. }, _) => {
                     self.view.recently_moved.extend(running.operator.ranges());
                     steps.push((id, text));
@@ -229,6 +260,8 @@ impl Model {
                 }
             }
         }
+        self.cool_downs.retain(|_, until| *until > self.now_ms);
+        self.view.recently_moved.extend(self.cool_downs.keys());
         self.view.operators = self.running.iter().map(|running| running.operator).collect();
         steps
     }
@@ -430,7 +463,12 @@ impl Model {
         let replicas = self.view.operators.iter();
         let replicas = replicas.filter(|it| matches!(it, Operator::ChangeReplicas { .. }));
         assert!(replicas.clone().count() <= self.policy.replica_changes_max);
-        for store in replicas.flat_map(Operator::stores).filter(|store| self.is_live(*store)) {
+        // A store that is being emptied may lose any number of replicas at once.
+        let target = |operator: &Operator| match operator {
+            Operator::ChangeReplicas { add, .. } => *add,
+            _ => None,
+        };
+        for store in replicas.filter_map(target).filter(|store| self.is_live(*store)) {
             *changes.entry(store).or_default() += 1;
         }
         let merges = self.view.operators.iter().filter(|it| matches!(it, Operator::Merge { .. }));

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cribwork_placement::{
-    Decision, Operator, REPLICA_BALANCE, ReplicationFactor, StoreState, ZONE_SPREAD, explain_range,
-    explain_store,
+    COPYSETS, Decision, Operator, REPLICA_BALANCE, ReplicationFactor, StoreState, ZONE_SPREAD,
+    explain_range, explain_store,
 };
 use cribwork_types::{RangeId, StoreId};
 use proptest::prelude::*;
@@ -106,7 +106,7 @@ fn check_zones(model: &mut Model, round: &Round) {
         else {
             continue;
         };
-        if ![REPLICA_BALANCE, ZONE_SPREAD].contains(&decision.scheduler) {
+        if ![REPLICA_BALANCE, ZONE_SPREAD, COPYSETS].contains(&decision.scheduler) {
             continue;
         }
         let before = crowding(model, decision.subject);
@@ -157,7 +157,7 @@ fn check_at_rest(model: &Model, seed: u64) {
         assert!(unzoned || used.len() == most, "seed {seed}: {used:?} of {zones:?}");
     }
     for store in &model.view.stores {
-        assert_eq!(explain_store(&model.view, &model.policy, None, store.id).len(), 7);
+        assert!(explain_store(&model.view, &model.policy, None, store.id).len() >= 7);
     }
 }
 

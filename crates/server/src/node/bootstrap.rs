@@ -77,7 +77,7 @@ impl NodeState {
                 id => break ClusterId(id),
             }
         };
-        let plan = BootstrapPlan::make(cluster, stores, ranges.max(1))?;
+        let plan = BootstrapPlan::make_in_zones(cluster, stores, ranges.max(1))?;
         let _joining = self.joining.lock().await;
         if let Some(identity) = self.records.identity()? {
             return Err(ServerError::AlreadyInitialised { cluster: identity.cluster });
@@ -89,12 +89,12 @@ impl NodeState {
     /// Identifies all nodes of the join list in parallel, and numbers their stores from 1 in the list's order. If this
     /// node is not in the list, it becomes store 1.
     ///
-    /// The result interleaves zones. Adjacent stores share ranges and the placement group, so they should be in
-    /// different zones where possible.
+    /// The result has each store's zone, and interleaves the zones. Adjacent stores share ranges and the placement
+    /// group, so they should be in different zones where possible.
     pub(crate) async fn gather_stores(
         self: &Arc<Self>,
         join: &[String],
-    ) -> Result<Vec<PlannedStore>, ServerError> {
+    ) -> Result<Vec<(PlannedStore, String)>, ServerError> {
         let deadline = self.runtime.now() + INIT_TIMEOUT;
         let responses =
             join_all(join.iter().map(|address| async move {
@@ -115,10 +115,8 @@ impl NodeState {
         if nodes.iter().all(|node| node.instance != self.instance) {
             nodes.insert(0, self.identify_response()?);
         }
-        let planned = |(node, id): (IdentifyResponse, u64)| PlannedStore {
-            id: StoreId(id),
-            address: node.address,
-            http: node.http,
+        let planned = |(node, id): (IdentifyResponse, u64)| {
+            (PlannedStore { id: StoreId(id), address: node.address, http: node.http }, node.zone)
         };
         let numbered: Vec<(IdentifyResponse, u64)> = nodes.into_iter().zip(1..).collect();
         let ordered = zones_in_turn(numbered, |(node, _)| node.zone.as_str());

@@ -4,9 +4,9 @@ use cribwork_types::{RangeId, key};
 
 use super::ledger::{Hop, Item, LeaderLedger, Scope, ineligible};
 use super::path::GAIN_MIN;
-use super::{LEADER_BALANCE, balance_leaders};
+use super::{LEADER_BALANCE, schedule};
 use crate::schedulers::heads;
-use crate::{BalancePolicy, Candidate, ClusterView, Decision, Operator, StoreView};
+use crate::{BalancePolicy, Candidate, Decision, IndexedView, Operator, StoreView};
 
 /// The decision for `hop`, described in the state before it. It is number `step` in a path of `steps` hops.
 pub(super) fn decision(
@@ -45,13 +45,13 @@ pub(super) fn decision(
 
 /// The leader balance scheduler's decision for one range. A decision without an operator says why the leader stays.
 /// `None` if the range is not in the view.
-pub fn explain_leader(
-    view: &ClusterView,
+pub(crate) fn decide(
+    view: &IndexedView,
     policy: &BalancePolicy,
     range: RangeId,
 ) -> Option<Decision> {
-    let seen = view.ranges.iter().find(|seen| seen.descriptor.id == range)?;
-    let decisions = balance_leaders(view, policy);
+    let seen = view.range(range)?;
+    let decisions = schedule(view, policy);
     let planned = decisions.len();
     if let Some(decision) = decisions.into_iter().find(|decision| decision.subject == range) {
         return Some(decision);

@@ -15,11 +15,11 @@ use std::collections::BTreeMap;
 
 use cribwork_types::StoreId;
 
-use super::ledger::{Hop, Item, LeaderLedger, StoreIndex};
+use super::ledger::{Hop, Item, LeaderLedger, StoreIndex, ineligible};
 use crate::schedulers::repair;
 use crate::schedulers::replica_balance::Spread;
 use crate::schedulers::replica_ledger::{ReplicaLedger, Urgency};
-use crate::{ClusterView, Decision, PlacementPolicy};
+use crate::{BalancePolicy, Decision, IndexedView, PlacementPolicy};
 
 pub(crate) use explain::{decide, describe_store};
 
@@ -34,9 +34,8 @@ struct Rebalance {
 }
 
 /// Plans transfers from busy stores to idle ones, or else a replica move that enables such a transfer.
-pub(crate) fn schedule(view: &ClusterView, policy: &PlacementPolicy) -> Vec<Decision> {
-    // The common case: the whole cluster's load is below the threshold.
-    if view.ranges.iter().map(|range| range.load).sum::<u64>() <= policy.leaders.hot_load_min {
+pub(crate) fn schedule(view: &IndexedView, policy: &PlacementPolicy) -> Vec<Decision> {
+    if !may_be_uneven(view, &policy.leaders) {
         return Vec::new();
     }
     let mut ledger = LeaderLedger::new(view, &policy.leaders);
@@ -55,6 +54,25 @@ pub(crate) fn schedule(view: &ClusterView, policy: &PlacementPolicy) -> Vec<Deci
         decisions.extend(move_follower(&ledger, policy));
     }
     decisions
+}
+
+/// False in the common cases, which the running totals show: the whole cluster's load is low, or it is even.
+fn may_be_uneven(view: &IndexedView, policy: &BalancePolicy) -> bool {
+    let total =
+        view.ranges.all_totals().map(|(_, totals)| totals.load).fold(0, u64::saturating_add);
+    let eligible = view.stores.iter().filter(|store| ineligible(store, policy).is_none());
+    let loads: Vec<u64> = eligible.map(|store| view.ranges.totals(store.id).load).collect();
+    let difference =
+        loads.iter().max().zip(loads.iter().min()).map_or(0, |(most, least)| most - least);
+    total > policy.hot_load_min
+        && (view.transfers().next().is_some() || difference > load_spread(&loads, policy).1)
+}
+
+/// The mean of these store loads, and the tolerated difference between two of them.
+fn load_spread(loads: &[u64], policy: &BalancePolicy) -> (u64, u64) {
+    let mean = loads.iter().sum::<u64>() / loads.len().max(1) as u64;
+    let allowed = mean.saturating_mul(policy.hot_spread_percent) / 100;
+    (mean, allowed.max(policy.hot_load_min))
 }
 
 /// Moves a follower of a hot range to an idle store, so that the leadership can follow.
@@ -88,17 +106,15 @@ fn follower(
     let may_leave = |from: &StoreId| {
         held.store_has_room(*from, Urgency::Balance)
             && held.zone_peers(range, to, Some(*from)) <= held.zone_peers(range, *from, None)
-            && spread.stays(held, range, *from, to)
+            && spread.stays(held, held.weight(range), *from, to)
     };
-    followers.filter(may_leave).max_by_key(|store| (held.load(*store), *store))
+    followers.filter(may_leave).max_by_key(|store| (held.level(*store), *store))
 }
 
 impl LeaderLedger<'_> {
     /// The mean store load, and the tolerated difference between two stores.
     fn load_spread(&self) -> (u64, u64) {
-        let mean = self.loads.iter().sum::<u64>() / self.loads.len().max(1) as u64;
-        let allowed = mean.saturating_mul(self.policy.hot_spread_percent) / 100;
-        (mean, allowed.max(self.policy.hot_load_min))
+        load_spread(&self.loads, self.policy)
     }
 
     /// Finds a move for the most unequal pair of stores that has one. `could_lead` says whether a store could lead a

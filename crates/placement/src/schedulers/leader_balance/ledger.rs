@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cribwork_types::{RangeDescriptor, RangeId, StoreId, key};
 
 use crate::schedulers::heads;
-use crate::{BalancePolicy, ClusterView, Operator, RangeView, StoreState, StoreView};
+use crate::{BalancePolicy, IndexedView, Operator, RangeView, StoreState, StoreView};
 
 /// Which ranges are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ pub(super) struct Hop {
 /// The planner's working state. Updated as each transfer is planned.
 #[derive(Debug)]
 pub(super) struct LeaderLedger<'a> {
-    pub(super) view: &'a ClusterView,
+    pub(super) view: &'a IndexedView,
     pub(super) policy: &'a BalancePolicy,
     /// The eligible stores.
     pub(super) stores: Vec<StoreId>,
@@ -69,13 +69,13 @@ pub(super) struct LeaderLedger<'a> {
     pub(super) leaders: Vec<u64>,
     /// The total load of the ranges that each store leads.
     pub(super) loads: Vec<u64>,
-    /// The number of operators in flight or planned that involve each store.
+    /// The number of transfers in flight or planned that involve each store.
     pub(super) operators: Vec<usize>,
     pub(super) operators_total: usize,
 }
 
 impl<'a> LeaderLedger<'a> {
-    pub(super) fn new(view: &'a ClusterView, policy: &'a BalancePolicy) -> Self {
+    pub(super) fn new(view: &'a IndexedView, policy: &'a BalancePolicy) -> Self {
         let eligible = view.stores.iter().filter(|store| ineligible(store, policy).is_none());
         let stores: Vec<StoreId> =
             eligible.map(|store| store.id).collect::<BTreeSet<_>>().into_iter().collect();
@@ -89,7 +89,7 @@ impl<'a> LeaderLedger<'a> {
             leaders: vec![0; count],
             loads: vec![0; count],
             operators: vec![0; count],
-            operators_total: view.operators.len(),
+            operators_total: view.transfers().count(),
         };
         ledger.add_ranges();
         ledger.add_groups();
@@ -109,14 +109,14 @@ impl<'a> LeaderLedger<'a> {
                 Operator::ChangeReplicas { .. } | Operator::Merge { .. } => None,
             };
             in_flight.extend(operator.ranges().map(|range| (range, to)));
-            for store in operator.stores() {
+            for store in operator.stores().filter(|_| to.is_some()) {
                 if let Some(index) = self.index(store) {
                     self.operators[index] += 1;
                 }
             }
         }
         let top = key::top_bound();
-        for range in &self.view.ranges {
+        for range in self.view.ranges.iter() {
             let descriptor = &*range.descriptor;
             if descriptor.span.start == top {
                 continue;
@@ -220,6 +220,5 @@ pub(super) fn ineligible(store: &StoreView, policy: &BalancePolicy) -> Option<St
 }
 
 fn tag(descriptor: &RangeDescriptor) -> Option<[u8; 4]> {
-    let start = key::decode(&descriptor.span.start).ok()?;
-    start.first_chunk().copied()
+    key::user_bound(&descriptor.span.start).first_chunk().copied()
 }

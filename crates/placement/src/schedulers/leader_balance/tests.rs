@@ -11,7 +11,9 @@ use cribwork_types::{
 };
 
 use super::*;
-use crate::{Operator, RangeView, StoreState, StoreView};
+use crate::{
+    ClusterView, Operator, RangeView, StoreState, StoreView, balance_leaders, explain_leader,
+};
 
 /// A small linear congruential generator: the same numbers on every run.
 struct Numbers(u64);

@@ -42,20 +42,19 @@ fn candidates(
     from: StoreId,
     chosen: Option<StoreId>,
 ) -> Vec<Candidate> {
-    let (load, held, spread) = (ledger.load(from), ledger.held(from), Spread::of(ledger));
+    let (held, spread) = (ledger.held(from), Spread::of(ledger));
     let refuse = |store: &StoreView| {
-        let excess = load.saturating_sub(ledger.load(store.id));
         let peers = ledger.zone_peers(range, store.id, Some(from));
         let holds = ledger.held(store.id);
         if peers > ledger.zone_peers(range, from, None) {
             Some("its zone holds more of the range's replicas".to_owned())
-        } else if spread.counts_differ(held, holds) {
+        } else if spread.counts_differ(ledger, from, store.id) {
             None
-        } else if excess <= spread.allowed {
+        } else if !spread.loads_differ(ledger, from, store.id) {
             Some("has about the same load".to_owned())
-        } else if ledger.weight(range).saturating_mul(2) > excess {
+        } else if ledger.weight(range).saturating_mul(2) > ledger.gap(from, store.id) {
             Some("has too much load for a move to improve the balance".to_owned())
-        } else if !spread.counts_allow(held, holds) {
+        } else if !spread.counts_allow(ledger, from, store.id) {
             Some(format!("holds {holds} replicas, and store {from} only {held}"))
         } else {
             None
@@ -93,7 +92,7 @@ pub(crate) fn decide(ledger: &ReplicaLedger<'_>, range: &RangeView) -> Decision 
     if let Some(decision) = planned.into_iter().find(|decision| decision.subject == id) {
         return decision;
     }
-    let fullest = range.descriptor.voters().max_by_key(|voter| ledger.load(voter.store));
+    let fullest = range.descriptor.voters().max_by_key(|voter| ledger.level(voter.store));
     let Some(from) = fullest.map(|voter| voter.store) else {
         return nothing(Vec::new(), "it has no voters".to_owned());
     };
@@ -107,18 +106,4 @@ pub(crate) fn decide(ledger: &ReplicaLedger<'_>, range: &RangeView) -> Decision 
         _ => format!("{count} moves of other ranges come first"),
     };
     nothing(candidates(ledger, range, from, None), why)
-}
-
-impl Spread {
-    /// Describes the mean and the tolerances.
-    pub(crate) fn describe(&self) -> String {
-        format!(
-            "the mean of {} stores is {}, differences of {} and counts of {} to {} replicas are tolerated",
-            self.stores,
-            mib(self.mean),
-            mib(self.allowed),
-            self.fair.start(),
-            self.fair.end()
-        )
-    }
 }

@@ -2,10 +2,14 @@
 
 use std::cmp::Reverse;
 
-use cribwork_types::{ReplicaRole, StoreId};
+use cribwork_types::{RangeId, ReplicaRole, StoreId};
 
 use super::{ReplicaLedger, Urgency};
+use crate::cluster::copysets::Distance;
 use crate::{Candidate, RangeView, StoreView};
+
+/// A store is preferred for its copyset only up to this percentage above the lowest level, plus two replicas.
+const COPYSET_EXCESS_PERCENT: u64 = 10;
 
 /// The requirements for a new replica's store.
 pub(crate) struct Requirements<'a> {
@@ -32,7 +36,10 @@ struct Fit {
     zone_peers: usize,
     /// A store that already has a learner of the range is preferred, because it needs no new snapshot.
     has_learner: Reverse<bool>,
-    load: u64,
+    /// Balance would soon move the replica on.
+    is_overloaded: bool,
+    distance: Distance,
+    level: u64,
     store: StoreId,
 }
 
@@ -54,37 +61,62 @@ impl ReplicaLedger<'_> {
         }
         candidates.sort_by_key(|candidate| candidate.store);
         let fewest_peers = fits.iter().map(|fit| fit.zone_peers).min();
+        self.mark_overloaded(wanted.range, &mut fits, fewest_peers);
         let best = fits.iter().filter(|fit| Some(fit.zone_peers) == fewest_peers);
+        let can_send = self.can_send(wanted.range, wanted.urgency);
         let has_room = |fit: &&Fit| self.store_has_room(fit.store, wanted.urgency);
-        let chosen = best.clone().filter(has_room).min().map(|fit| fit.store);
-        for fit in &fits {
-            if Some(fit.store) == chosen {
-                continue;
-            }
-            let why = if Some(fit.zone_peers) != fewest_peers {
-                "its zone holds more of the range's replicas than another store's zone".to_owned()
-            } else if !has_room(&fit) {
-                format!("has reached its limit of {} replica changes", self.changes(fit.store))
-            } else {
-                format!("store {} is at least as good", chosen.map_or(0, StoreId::get))
+        let chosen = best.clone().filter(has_room).min().filter(|_| can_send);
+        for fit in fits.iter().filter(|fit| Some(*fit) != chosen) {
+            let why = match chosen {
+                _ if Some(fit.zone_peers) != fewest_peers => {
+                    "its zone holds more of the range's replicas than another store's zone"
+                        .to_owned()
+                }
+                _ if !has_room(&fit) => {
+                    format!("has reached its limit of {} replica changes", self.changes(fit.store))
+                }
+                None => "waits for the range's leader".to_owned(),
+                Some(chosen) if chosen.distance < fit.distance && fit.level < chosen.level => {
+                    format!("store {} is a closer peer of the range's other stores", chosen.store)
+                }
+                Some(chosen) => format!("store {} is at least as good", chosen.store),
             };
             let place = candidates.binary_search_by_key(&fit.store, |it| it.store);
             if let Ok(place) = place {
                 candidates[place].rejected_because = Some(why);
             }
         }
-        let why_none = match best.min() {
-            None => "no store could take a replica".to_owned(),
-            Some(fit) => format!("store {}, the best target, is busy", fit.store),
+        let why_none = match (best.min(), wanted.range.leader.filter(|_| !can_send)) {
+            (None, _) => "no store could take a replica".to_owned(),
+            (Some(_), Some(leader)) => {
+                let (store, sends) = (leader.store, self.sends(leader.store));
+                format!("its leader, store {store}, has reached its limit of {sends} snapshots")
+            }
+            (Some(fit), None) => format!("store {}, the best target, is busy", fit.store),
         };
-        Choice { chosen, candidates, why_none }
+        Choice { chosen: chosen.map(|fit| fit.store), candidates, why_none }
+    }
+
+    fn mark_overloaded(&self, range: &RangeView, fits: &mut [Fit], zone_peers: Option<usize>) {
+        let rivals = fits.iter().filter(|fit| Some(fit.zone_peers) == zone_peers);
+        let lowest = rivals.map(|fit| fit.level).min().unwrap_or_default();
+        let most = lowest + lowest / 100 * COPYSET_EXCESS_PERCENT + 2 * self.weight(range);
+        for fit in fits.iter_mut().filter(|fit| fit.level > most) {
+            (fit.is_overloaded, fit.distance) = (true, Distance::default());
+        }
     }
 
     fn fit(&self, wanted: &Requirements<'_>, store: StoreId) -> Fit {
+        let range = &wanted.range.descriptor;
+        // The placement group follows no copyset.
+        let voters = range.voters().filter(|_| range.id != RangeId::PLACEMENT);
+        let others = voters.map(|voter| voter.store).filter(|it| Some(*it) != wanted.leaving);
         Fit {
             zone_peers: self.zone_peers(wanted.range, store, wanted.leaving),
-            has_learner: Reverse(wanted.range.descriptor.replica_on(store).is_some()),
-            load: self.load(store),
+            has_learner: Reverse(range.replica_on(store).is_some()),
+            is_overloaded: false,
+            distance: self.view.copysets.distance(store, others),
+            level: self.level(store),
             store,
         }
     }

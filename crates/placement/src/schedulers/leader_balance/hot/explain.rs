@@ -5,7 +5,7 @@ use cribwork_types::StoreId;
 use super::{HOT_RANGES, Rebalance, schedule};
 use crate::schedulers::heads;
 use crate::schedulers::leader_balance::ledger::{Hop, Item, LeaderLedger, ineligible};
-use crate::{Candidate, ClusterView, Decision, Operator, PlacementPolicy, RangeView, StoreView};
+use crate::{Candidate, Decision, IndexedView, Operator, PlacementPolicy, RangeView, StoreView};
 
 /// The decision for `hop`, described in the state before it. In an exchange, `other` is the opposite transfer.
 pub(super) fn transfer(ledger: &LeaderLedger<'_>, hop: Hop, other: Option<Hop>) -> Decision {
@@ -84,7 +84,7 @@ fn candidates(
 
 /// The hot range scheduler's decision for one range. `None` for the empty range above all user keys.
 pub(crate) fn decide(
-    view: &ClusterView,
+    view: &IndexedView,
     policy: &PlacementPolicy,
     range: &RangeView,
 ) -> Option<Decision> {
@@ -136,7 +136,7 @@ pub(crate) fn decide(
 
 /// The hot range scheduler's assessment of a store.
 pub(crate) fn describe_store(
-    view: &ClusterView,
+    view: &IndexedView,
     policy: &PlacementPolicy,
     store: &StoreView,
 ) -> String {
