@@ -5,6 +5,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cribwork_types::{Cf, KeyRange, Mutation, WriteBatch, key, limits};
 
+use crate::incoming::Incoming;
+use crate::scratch::Scratch;
+use crate::summary::part::PartsBuilder;
+use crate::summary::search::Finder;
+use crate::summary::{Found, Search, SizeProfile};
 use crate::{EngineError, EngineStatistics};
 
 /// Maximum length of a stored key, in bytes: the longest encoded user key plus a timestamp.
@@ -27,6 +32,11 @@ pub fn check_keys(batch: &WriteBatch) -> Result<(), EngineError> {
         None => Ok(()),
         Some(length) => Err(EngineError::KeyTooLong { length, limit: KEY_STORED_BYTES_MAX }),
     }
+}
+
+/// A key of [`Cf::Write`] without its timestamp.
+pub(crate) fn unversioned(key: &[u8]) -> &[u8] {
+    &key[..key.len().saturating_sub(size_of::<u64>())]
 }
 
 /// An ordered key-value store with column families, one write-ahead log, and snapshots.
@@ -85,8 +95,18 @@ pub trait Engine: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// True if deleted rows take at least a quarter of the space of `range`, and at least 1 MiB. Reads the live
-    /// rows to find out, so it may block for seconds.
+    /// Rewrites one table file that has no summary because an older release wrote it. Returns its span, or `None` once
+    /// no such file is left. Blocks until done, which may take seconds.
+    ///
+    /// # Errors
+    /// [`EngineError`] once the store has failed.
+    #[doc(hidden)]
+    fn rewrite_old_file(&self) -> Result<Option<KeyRange>, EngineError> {
+        Ok(None)
+    }
+
+    /// True if deleted rows take at least a quarter of the space of `range`, and at least 1 MiB. Unless there are too
+    /// few tombstones for that, it reads the live rows to find out, so it may block for seconds.
     ///
     /// # Errors
     /// [`EngineError`] on I/O failure or corruption.
@@ -103,6 +123,21 @@ pub trait Engine: Send + Sync + 'static {
     /// The engine's memory, files and background work, for metrics; `None` if it has no such figures. Reads no file,
     /// but takes the engine's locks, so do not call it per request.
     fn statistics(&self) -> Option<EngineStatistics> {
+        None
+    }
+
+    /// Empty temporary space on the store's disk, or in memory if the store is.
+    ///
+    /// # Errors
+    /// If no file can be created.
+    #[doc(hidden)]
+    fn scratch(&self) -> std::io::Result<Box<dyn Scratch>> {
+        Ok(Box::new(Vec::new()))
+    }
+
+    /// The files that wait to be ingested, or `None` if the engine cannot ingest any.
+    #[doc(hidden)]
+    fn incoming(&self) -> Option<Arc<dyn Incoming>> {
         None
     }
 
@@ -137,6 +172,63 @@ pub trait EngineSnapshot: Send + Sync + 'static {
     fn uncached_cursor(&self, cf: Cf, range: &KeyRange) -> Box<dyn Cursor + Send + '_> {
         self.cursor(cf, range)
     }
+
+    /// A cursor over [`Cf::Write`] for point lookups, which skips the table files that hold no version of the key. Only
+    /// `seek`, to a key with its timestamp, and `next` may be used. After that key's last version the cursor may end.
+    #[doc(hidden)]
+    fn versions_cursor(&self, range: &KeyRange) -> Box<dyn Cursor + Send + '_> {
+        self.cursor(Cf::Write, range)
+    }
+
+    /// Estimates the plain bytes and rows of `range` in `cf`, and how they are spread. RocksDB reads the range's rows
+    /// in memtables, and the properties of its table files as they are now, but no data block.
+    ///
+    /// # Errors
+    /// [`EngineError`] on I/O failure or corruption.
+    #[doc(hidden)]
+    fn sizes(&self, cf: Cf, range: &KeyRange) -> Result<SizeProfile, EngineError> {
+        scan_sizes(self, cf, range, u64::MAX)
+    }
+
+    /// Finds spans of `range` in `cf` that hold all of this snapshot's rows that `search` describes. RocksDB reads the
+    /// range's rows in memtables, and only those parts of table files whose properties show such times.
+    ///
+    /// # Errors
+    /// [`EngineError`] on I/O failure or corruption.
+    #[doc(hidden)]
+    fn search(&self, cf: Cf, range: &KeyRange, search: Search) -> Result<Found, EngineError> {
+        let (mut finder, mut rows) =
+            (Finder::new(cf, range, search, &[]), self.uncached_cursor(cf, range));
+        let mut more = rows.seek_to_first()?;
+        while more && finder.add_recent(rows.key(), rows.value()) {
+            more = rows.next()?;
+        }
+        Ok(finder.finish(|_, _, _| false))
+    }
+}
+
+/// The most samples that [`scan_sizes`] keeps.
+const SCANNED_PARTS_MAX: usize = 1024;
+
+/// The exact size of the live rows of `range` in `cf`, from a scan. The scan ends once it is past `bytes_max`.
+///
+/// # Errors
+/// [`EngineError`] on I/O failure or corruption.
+#[doc(hidden)]
+pub fn scan_sizes<S: EngineSnapshot + ?Sized>(
+    snapshot: &S,
+    cf: Cf,
+    range: &KeyRange,
+    bytes_max: u64,
+) -> Result<SizeProfile, EngineError> {
+    let mut builder = PartsBuilder::new(cf, SCANNED_PARTS_MAX);
+    let mut rows = snapshot.uncached_cursor(cf, range);
+    let mut more = rows.seek_to_first()?;
+    while more && builder.total_bytes <= bytes_max {
+        builder.add(rows.key(), rows.value());
+        more = rows.next()?;
+    }
+    Ok(SizeProfile::of_scan(cf, range, builder.parts()))
 }
 
 /// An iterator over the keys within fixed bounds. Each move returns whether the cursor is on a key; [`Cursor::key`] and

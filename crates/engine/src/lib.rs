@@ -11,10 +11,11 @@
 //! ```
 //!
 //! Invariant: all writes go through the engine's single write-ahead log in order, so after a crash the store holds a
-//! prefix of the writes that includes everything synced.
+//! prefix of the writes that includes everything synced. Only ingested files are outside that order.
 //!
 //! Modules, lowest first:
-//! - `error`, `options`, `metrics`, `statistics`, `api`, `cache_only`, `identity`, `mutants`: the traits and shared types;
+//! - `summary/`: sizes and searches from the summaries of table files;
+//! - `error`, `options`, `metrics`, `statistics`, `scratch`, `incoming`, `api`, `cache_only`, `identity`, `mutants`: the traits and shared types;
 //! - `data_dir/`: the directory's lock, format version and corruption marker;
 //! - `memory/` and `rocks/`: the two engines;
 //! - `watched`, `log_writer` and [`testing`]: layers over any engine.
@@ -29,27 +30,37 @@ mod error;
 #[cfg(test)]
 mod fuzz;
 mod identity;
+mod incoming;
 mod log_writer;
 mod memory;
 mod metrics;
 mod mutants;
 mod options;
 mod rocks;
+mod scratch;
 mod statistics;
+#[doc(hidden)]
+pub mod summary;
 pub mod testing;
 mod watched;
 
 pub use api::{Cursor, DiskSpace, Engine, EngineSnapshot, KEY_STORED_BYTES_MAX, check_keys};
+#[doc(hidden)]
+pub use api::scan_sizes;
 pub use cache_only::{cache_only, check_disk_read, has_missed_cache};
 pub use data_dir::damage::{finish_set_aside, has_database, note_damage, noted_damage, set_aside};
 pub use data_dir::format::FORMAT_VERSION;
 pub use error::EngineError;
 pub use identity::{IDENTITY_KEY, StoreIdentity, identity, save_identity};
+#[doc(hidden)]
+pub use incoming::{Incoming, IncomingStep, Intercepted, RangeEnds};
 pub use log_writer::{LogCallback, LogWrite, LogWriter, LogWriterOptions};
 pub use memory::MemoryEngine;
 pub use metrics::LogWriterMetrics;
 pub use options::EngineOptions;
 pub use rocks::RocksEngine;
 pub use rocks::stopped::{StoppedStore, TableFile};
+#[doc(hidden)]
+pub use scratch::Scratch;
 pub use statistics::{EngineStatistics, FamilyStatistics};
 pub use watched::Watched;

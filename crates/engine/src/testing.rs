@@ -10,6 +10,8 @@ use bytes::Bytes;
 use cribwork_types::{Cf, KeyRange, WriteBatch};
 use parking_lot::{Condvar, Mutex};
 
+use crate::incoming::{Incoming, IncomingStep, Intercepted};
+use crate::summary::{Found, Search, SizeProfile};
 use crate::{Cursor, DiskSpace, Engine, EngineError, EngineSnapshot, EngineStatistics};
 
 /// An operation that a [`HookedEngine`] is about to run.
@@ -24,6 +26,9 @@ pub enum Operation<'a> {
     Get(Cf, &'a [u8]),
     /// Any move of a cursor over this column family.
     CursorMove(Cf),
+    /// A change to the incoming files, or their ingestion.
+    #[doc(hidden)]
+    Incoming(IncomingStep),
 }
 
 type HookFn = dyn Fn(Operation<'_>) -> Result<(), EngineError> + Send + Sync;
@@ -154,6 +159,10 @@ impl Engine for HookedEngine {
         self.inner.approximate_size_bytes(cf, range)
     }
 
+    fn scratch(&self) -> std::io::Result<Box<dyn crate::Scratch>> {
+        self.inner.scratch()
+    }
+
     fn used_bytes(&self) -> u64 {
         self.inner.used_bytes()
     }
@@ -182,6 +191,12 @@ impl Engine for HookedEngine {
         self.inner.statistics()
     }
 
+    fn incoming(&self) -> Option<Arc<dyn Incoming>> {
+        let (inner, hook) = (self.inner.incoming()?, Arc::clone(&self.hook));
+        let before = move |step| hook.call(Operation::Incoming(step));
+        Some(Arc::new(Intercepted { inner, before, on_error: |_: &EngineError| {} }))
+    }
+
     fn flush(&self) -> Result<(), EngineError> {
         self.before_sync()?;
         self.inner.flush()
@@ -194,6 +209,14 @@ struct HookedSnapshot {
 }
 
 impl EngineSnapshot for HookedSnapshot {
+    fn sizes(&self, cf: Cf, range: &KeyRange) -> Result<SizeProfile, EngineError> {
+        self.inner.sizes(cf, range)
+    }
+
+    fn search(&self, cf: Cf, range: &KeyRange, search: Search) -> Result<Found, EngineError> {
+        self.inner.search(cf, range, search)
+    }
+
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.hook.call(Operation::Get(cf, key))?;
         self.inner.get(cf, key)
@@ -201,6 +224,11 @@ impl EngineSnapshot for HookedSnapshot {
 
     fn cursor(&self, cf: Cf, range: &KeyRange) -> Box<dyn Cursor + Send + '_> {
         Box::new(HookedCursor { inner: self.inner.cursor(cf, range), hook: &self.hook, cf })
+    }
+
+    fn versions_cursor(&self, range: &KeyRange) -> Box<dyn Cursor + Send + '_> {
+        let inner = self.inner.versions_cursor(range);
+        Box::new(HookedCursor { inner, hook: &self.hook, cf: Cf::Write })
     }
 }
 

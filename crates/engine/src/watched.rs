@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use cribwork_types::{Cf, KeyRange, WriteBatch, mutant};
 
+use crate::incoming::{Incoming, Intercepted};
 use crate::mutants::hide_error;
+use crate::summary::{Found, Search, SizeProfile};
 use crate::{Cursor, DiskSpace, Engine, EngineError, EngineSnapshot, EngineStatistics, cache_only};
 
 /// Receives the first failure.
@@ -81,6 +83,10 @@ impl Engine for Watched {
         self.engine.approximate_size_bytes(cf, range)
     }
 
+    fn scratch(&self) -> std::io::Result<Box<dyn crate::Scratch>> {
+        self.engine.scratch()
+    }
+
     fn used_bytes(&self) -> u64 {
         self.engine.used_bytes()
     }
@@ -91,6 +97,10 @@ impl Engine for Watched {
 
     fn compact(&self, cf: Cf, range: &KeyRange) -> Result<(), EngineError> {
         self.reporter.check(self.engine.compact(cf, range))
+    }
+
+    fn rewrite_old_file(&self) -> Result<Option<KeyRange>, EngineError> {
+        self.reporter.check(self.engine.rewrite_old_file())
     }
 
     fn take_deleted_spans(&self, cf: Cf) -> Vec<KeyRange> {
@@ -109,6 +119,12 @@ impl Engine for Watched {
         self.engine.statistics()
     }
 
+    fn incoming(&self) -> Option<Arc<dyn Incoming>> {
+        let reporter = self.reporter.clone();
+        let on_error = move |error: &EngineError| drop(reporter.check::<()>(Err(error.clone())));
+        Some(Arc::new(Intercepted { inner: self.engine.incoming()?, before: |_| Ok(()), on_error }))
+    }
+
     fn flush(&self) -> Result<(), EngineError> {
         self.reporter.check(self.engine.flush())
     }
@@ -120,6 +136,14 @@ struct WatchedSnapshot {
 }
 
 impl EngineSnapshot for WatchedSnapshot {
+    fn sizes(&self, cf: Cf, range: &KeyRange) -> Result<SizeProfile, EngineError> {
+        self.reporter.check(self.snapshot.sizes(cf, range))
+    }
+
+    fn search(&self, cf: Cf, range: &KeyRange, search: Search) -> Result<Found, EngineError> {
+        self.reporter.check(self.snapshot.search(cf, range, search))
+    }
+
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.reporter.check(hide_error(self.snapshot.get(cf, key)))
     }
@@ -129,6 +153,11 @@ impl EngineSnapshot for WatchedSnapshot {
             cursor: self.snapshot.cursor(cf, range),
             reporter: &self.reporter,
         })
+    }
+
+    fn versions_cursor(&self, range: &KeyRange) -> Box<dyn Cursor + Send + '_> {
+        let cursor = self.snapshot.versions_cursor(range);
+        Box::new(WatchedCursor { cursor, reporter: &self.reporter })
     }
 
     fn uncached_cursor(&self, cf: Cf, range: &KeyRange) -> Box<dyn Cursor + Send + '_> {

@@ -18,6 +18,13 @@ pub trait ReadView {
 
     /// An unpositioned cursor over the stored keys of `range` in `cf`. This crate never passes an empty `range`.
     fn cursor(&self, cf: Cf, range: &KeyRange) -> Box<dyn ViewCursor + '_>;
+
+    /// A cursor over [`Cf::Write`] for point lookups, which a store can answer from its filters. This crate only seeks
+    /// versioned keys with it and steps forward, and the cursor may end after the last version of the key sought.
+    #[doc(hidden)]
+    fn versions_cursor(&self, range: &KeyRange) -> Box<dyn ViewCursor + '_> {
+        self.cursor(Cf::Write, range)
+    }
 }
 
 /// An iterator over the stored keys within fixed bounds. Each move returns whether the cursor is on a key. After

@@ -2,7 +2,9 @@
 //!
 //! - `mod.rs`: the engine, its snapshots and cursors.
 //! - `state`: the multi-version data and its durable copy.
+//! - `incoming`: files to be ingested.
 
+mod incoming;
 mod state;
 
 use std::ops::Bound;
@@ -12,14 +14,23 @@ use bytes::Bytes;
 use cribwork_types::{Cf, KeyRange, WriteBatch};
 use parking_lot::RwLock;
 
+use self::incoming::MemoryIncoming;
 use self::state::{State, bounds};
-use crate::api::check_keys;
+use crate::api::{check_keys, unversioned};
+use crate::incoming::Incoming;
 use crate::{Cursor, DiskSpace, Engine, EngineError, EngineSnapshot};
 
 /// An in-memory engine that behaves like [`crate::RocksEngine`] and can simulate a crash.
-#[derive(Default)]
 pub struct MemoryEngine {
     state: Arc<RwLock<State>>,
+    incoming: Arc<MemoryIncoming>,
+}
+
+impl Default for MemoryEngine {
+    fn default() -> Self {
+        let incoming = Arc::<MemoryIncoming>::default();
+        Self { state: incoming.state.clone(), incoming }
+    }
 }
 
 impl MemoryEngine {
@@ -35,8 +46,9 @@ impl MemoryEngine {
 
     /// Like [`Self::crash`], but also keeps up to `unsynced` of the batches written since the last sync, oldest first.
     pub fn crash_keeping(&self, unsynced: usize) -> Arc<MemoryEngine> {
-        let state = State::after_crash(&self.state.read(), unsynced);
-        Arc::new(MemoryEngine { state: Arc::new(RwLock::new(state)) })
+        let state = Arc::new(RwLock::new(State::after_crash(&self.state.read(), unsynced)));
+        let incoming = Arc::new(self.incoming.after_crash(state.clone()));
+        Arc::new(MemoryEngine { state, incoming })
     }
 }
 
@@ -78,6 +90,10 @@ impl Engine for MemoryEngine {
         DiskSpace::default()
     }
 
+    fn incoming(&self) -> Option<Arc<dyn Incoming>> {
+        Some(self.incoming.clone())
+    }
+
     fn flush(&self) -> Result<(), EngineError> {
         self.sync()
     }
@@ -100,7 +116,12 @@ impl EngineSnapshot for MemorySnapshot {
     }
 
     fn cursor(&self, cf: Cf, range: &KeyRange) -> Box<dyn Cursor + Send + '_> {
-        Box::new(MemoryCursor { snapshot: self, cf, range: range.clone(), row: None })
+        Box::new(MemoryCursor::new(self, cf, range))
+    }
+
+    fn versions_cursor(&self, range: &KeyRange) -> Box<dyn Cursor + Send + '_> {
+        let cursor = MemoryCursor::new(self, Cf::Write, range);
+        Box::new(MemoryCursor { only_versions_of: Some(Vec::new()), ..cursor })
     }
 }
 
@@ -110,15 +131,22 @@ struct MemoryCursor<'a> {
     range: KeyRange,
     /// The key and value under the cursor.
     row: Option<(Bytes, Bytes)>,
+    /// For a cursor over versions: the key that was last sought, without its timestamp.
+    only_versions_of: Option<Vec<u8>>,
 }
 
-impl MemoryCursor<'_> {
+impl<'a> MemoryCursor<'a> {
+    fn new(snapshot: &'a MemorySnapshot, cf: Cf, range: &KeyRange) -> Self {
+        Self { snapshot, cf, range: range.clone(), row: None, only_versions_of: None }
+    }
+
     fn find(&self, bounds: (Bound<&[u8]>, Bound<&[u8]>), backward: bool) -> Option<(Bytes, Bytes)> {
         self.snapshot.state.read().find(self.cf, bounds, self.snapshot.sequence, backward)
     }
 
     fn land(&mut self, row: Option<(Bytes, Bytes)>) -> Result<bool, EngineError> {
-        self.row = row;
+        let sought = self.only_versions_of.as_ref();
+        self.row = row.filter(|(key, _)| sought.is_none_or(|sought| unversioned(key) == sought));
         Ok(self.row.is_some())
     }
 
@@ -139,6 +167,9 @@ impl Cursor for MemoryCursor<'_> {
     }
 
     fn seek(&mut self, key: &[u8]) -> Result<bool, EngineError> {
+        if let Some(sought) = &mut self.only_versions_of {
+            unversioned(key).clone_into(sought);
+        }
         let start = Bound::Included(key.max(&self.range.start[..]));
         let row = self.find((start, bounds(&self.range).1), false);
         self.land(row)

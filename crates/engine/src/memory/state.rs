@@ -71,6 +71,29 @@ impl State {
         self.collect();
     }
 
+    /// Adds sorted puts of one column family, which are durable at once. Like RocksDB's flush of a memtable, this syncs
+    /// earlier batches only if one of them changes a key between the first put and the last.
+    pub(crate) fn ingest(&mut self, rows: &WriteBatch) {
+        let (Some(Mutation::Put { cf, key: first, .. }), Some(Mutation::Put { key: last, .. })) =
+            (rows.mutations.first(), rows.mutations.last())
+        else {
+            return;
+        };
+        let span = KeyRange::new(first.clone(), [last, &[0][..]].concat());
+        let overlaps = |mutation: &Mutation| match mutation {
+            Mutation::Put { cf: of, key, .. } | Mutation::Delete { cf: of, key } => {
+                of == cf && span.contains(key)
+            }
+            Mutation::DeleteRange { cf: of, range } => of == cf && span.overlaps(range),
+        };
+        if self.unsynced.iter().flat_map(|batch| &batch.mutations).any(overlaps) {
+            self.sync();
+        }
+        self.write(rows);
+        self.unsynced.pop_back();
+        apply_plain(&mut self.durable, rows);
+    }
+
     fn set(&mut self, cf: Cf, key: &Bytes, value: Option<Bytes>) {
         let sequence = self.sequence;
         let versions = self.families[cf as usize].entry(key.clone()).or_default();

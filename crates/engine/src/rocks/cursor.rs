@@ -7,6 +7,8 @@ use cribwork_types::{Cf, KeyRange};
 use rocksdb::{DB, DBRawIterator, ErrorKind, ReadOptions, ReadTier, Snapshot};
 
 use super::database::Database;
+use super::summaries;
+use crate::summary::{Found, Search, SizeProfile};
 use crate::{Cursor, EngineError, EngineSnapshot, cache_only};
 
 /// A cache-only cursor over [`Cf::Meta`] misses if one step passes more deleted or overwritten rows than this. Its
@@ -80,9 +82,35 @@ impl RocksSnapshot {
         let family = self.database.family(cf);
         Box::new(RocksCursor { rows: self.snapshot.raw_iterator_cf_opt(&family, options) })
     }
+
+    /// A cursor over the rows of `range` that are in memtables. It keeps those memtables, also after a flush.
+    fn memtables(&self, cf: Cf, range: &KeyRange) -> RocksCursor<'_> {
+        let mut options = ReadOptions::default();
+        options.set_total_order_seek(true);
+        options.set_read_tier(ReadTier::Memtable);
+        options.set_iterate_lower_bound(&range.start[..]);
+        if let Some(end) = bound(&range.end) {
+            options.set_iterate_upper_bound(end);
+        }
+        RocksCursor { rows: self.snapshot.raw_iterator_cf_opt(&self.database.family(cf), options) }
+    }
 }
 
 impl EngineSnapshot for RocksSnapshot {
+    fn sizes(&self, cf: Cf, range: &KeyRange) -> Result<SizeProfile, EngineError> {
+        if range.is_empty() {
+            return Ok(SizeProfile::default());
+        }
+        summaries::sizes(&self.database, cf, range, &mut self.memtables(cf, range))
+    }
+
+    fn search(&self, cf: Cf, range: &KeyRange, search: Search) -> Result<Found, EngineError> {
+        if range.is_empty() {
+            return Ok(Found::default());
+        }
+        summaries::search(&self.database, cf, range, search, &mut self.memtables(cf, range))
+    }
+
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         let family = self.database.family(cf);
         let value = self.database.db.get_pinned_cf_opt(&family, key, self.read_options());
@@ -92,6 +120,12 @@ impl EngineSnapshot for RocksSnapshot {
 
     fn cursor(&self, cf: Cf, range: &KeyRange) -> Box<dyn Cursor + Send + '_> {
         self.cursor_with(cf, range, ReadOptions::default())
+    }
+
+    fn versions_cursor(&self, range: &KeyRange) -> Box<dyn Cursor + Send + '_> {
+        let mut options = ReadOptions::default();
+        options.set_prefix_same_as_start(true);
+        self.cursor_with(Cf::Write, range, options)
     }
 
     fn uncached_cursor(&self, cf: Cf, range: &KeyRange) -> Box<dyn Cursor + Send + '_> {

@@ -2,26 +2,38 @@
 //!
 //! - `options`: RocksDB's configuration.
 //! - `checksum`: the CRC-32C that RocksDB calls.
+//! - `properties`: the collector of table properties, and access to single files.
+//! - `alignment`: table files that end where ranges end.
 //! - `log_check`: a check of the log files before they are opened.
 //! - `deletions`: the spans in which compaction may reclaim space.
+//! - `dead_rows`: whether a span can hold much deleted data.
+//! - `old_files`: rewrites files without table properties.
 //! - `pressure`: how far flushes and compactions are behind.
 //! - `statistics`: the figures behind the metrics.
 //! - `reclaim`: gradual freeing of deleted files.
 //! - `database`: the open database.
+//! - `summaries`: sizes and searches from table properties.
 //! - `cursor`: snapshots and cursors.
+//! - `incoming`: files to be ingested.
 //! - `stopped`: read-only access to the store of a stopped node.
 //! - `mod.rs`: the engine.
 
+mod alignment;
 mod checksum;
 mod cursor;
 mod database;
+mod dead_rows;
 mod deletions;
+mod incoming;
 mod log_check;
+mod old_files;
 mod options;
 mod pressure;
+mod properties;
 mod reclaim;
 mod statistics;
 pub(crate) mod stopped;
+mod summaries;
 
 use std::fs;
 use std::path::Path;
@@ -31,13 +43,17 @@ use bytes::Bytes;
 use cribwork_types::{Cf, KeyRange, Mutation, WriteBatch};
 use rocksdb::{CompactOptions, DB, FlushOptions, Range, ReadOptions, ReadTier, WriteOptions};
 
+use self::alignment::Alignment;
 use self::cursor::{RocksSnapshot, bound};
 use self::database::Database;
 use self::deletions::Deletions;
+use self::incoming::RocksIncoming;
 use self::log_check::check_logs;
+use self::old_files::OldFiles;
 use self::reclaim::Reclaimer;
 use crate::api::check_keys;
 use crate::data_dir::format::DataDir;
+use crate::incoming::Incoming;
 use crate::{
     DiskSpace, Engine, EngineError, EngineOptions, EngineSnapshot, EngineStatistics,
     KEY_STORED_BYTES_MAX,
@@ -63,6 +79,8 @@ pub struct RocksEngine {
     /// The first failed write or sync. Set once; from then on only reads are served.
     failure: OnceLock<EngineError>,
     deletions: Deletions,
+    old_files: OldFiles,
+    incoming: Arc<RocksIncoming>,
     _reclaimer: Reclaimer,
 }
 
@@ -80,8 +98,11 @@ impl RocksEngine {
             check_logs(&dir.database())?;
         }
         let db_options = options::database(&options, dir.is_new())?;
-        let families = options::families(&options)?;
-        let db = DB::open_cf_descriptors(&db_options, dir.database(), families)
+        let (mut families, alignment) = (options::families(&options)?, Arc::<Alignment>::default());
+        for cf in Cf::DATA.into_iter().chain([Cf::Meta]) {
+            alignment.install(&mut families[cf as usize]);
+        }
+        let db = DB::open_cf_descriptors(&db_options, dir.database(), options::named(&families))
             .map_err(|error| EngineError::from_rocks("open database", error))?;
         if dir.is_new() {
             db.flush_wal(true).map_err(|error| EngineError::from_rocks("sync", error))?;
@@ -95,10 +116,15 @@ impl RocksEngine {
         let write_options = [hinted, WriteOptions::default()];
         let files =
             db.live_files().map_err(|error| EngineError::from_rocks("list files", error))?;
+        let database = Arc::new(Database::new(db, dir));
+        let file_bytes = options::incoming_file_bytes(&options);
+        let incoming = RocksIncoming::new(database.clone(), families, file_bytes, alignment);
         Ok(Arc::new(RocksEngine {
             deletions: Deletions::in_files(&files),
-            _reclaimer: Reclaimer::start(dir.database()),
-            database: Arc::new(Database::new(db, dir)),
+            old_files: OldFiles::among(&files),
+            incoming: Arc::new(incoming),
+            _reclaimer: Reclaimer::start(database.directory()),
+            database,
             write_options,
             failure: OnceLock::new(),
         }))
@@ -206,6 +232,10 @@ impl Engine for RocksEngine {
         in_files.iter().sum::<u64>() + self.memtable_size_bytes(cf, range)
     }
 
+    fn scratch(&self) -> std::io::Result<Box<dyn crate::Scratch>> {
+        crate::scratch::file_in(&self.database.directory())
+    }
+
     fn used_bytes(&self) -> u64 {
         let files = fs::read_dir(self.database.dir.database());
         let lengths = files.into_iter().flatten().flatten().flat_map(|entry| entry.metadata());
@@ -233,6 +263,11 @@ impl Engine for RocksEngine {
         Ok(())
     }
 
+    fn rewrite_old_file(&self) -> Result<Option<KeyRange>, EngineError> {
+        self.check_failure()?;
+        Ok(self.old_files.rewrite_one(&self.database))
+    }
+
     fn take_deleted_spans(&self, cf: Cf) -> Vec<KeyRange> {
         self.deletions.take(cf)
     }
@@ -244,6 +279,12 @@ impl Engine for RocksEngine {
         else {
             return Ok(false);
         };
+        if cf != Cf::Raft
+            && !self.deletions.has_cleared(cf, range)
+            && !dead_rows::may_take(&self.database, cf, range, stored - live_max)?
+        {
+            return Ok(false);
+        }
         let mut options = within(range);
         options.fill_cache(false);
         let mut rows = self.database.db.raw_iterator_cf_opt(&self.database.family(cf), options);
@@ -266,6 +307,10 @@ impl Engine for RocksEngine {
 
     fn statistics(&self) -> Option<EngineStatistics> {
         Some(statistics::of(&self.database))
+    }
+
+    fn incoming(&self) -> Option<Arc<dyn Incoming>> {
+        Some(self.incoming.clone())
     }
 
     fn flush(&self) -> Result<(), EngineError> {

@@ -2,15 +2,20 @@
 
 use cribwork_types::Cf;
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode, LogLevel,
-    Options,
+    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType,
+    DBRecoveryMode, LogLevel, Options, SliceTransform,
 };
 
 use super::pressure;
+use crate::api::unversioned;
 use crate::{EngineError, EngineOptions};
 
-/// Options that the Rust binding has no function for; see [`database`].
-const TEXT_OPTIONS: &str = "track_and_verify_wals=true";
+/// Options that the Rust binding has no function for; see [`database`]. The second makes every iterator see all keys in
+/// order, unless it asks for a prefix seek. Otherwise a scan of `write` would skip files, and lose rows.
+const TEXT_OPTIONS: &str = "track_and_verify_wals=true;prefix_seek_opt_in_only=true";
+/// Table files record the name of their prefix extractor. RocksDB seeks without a filter in those with another name, or
+/// none, so a change to [`unversioned`] needs a new name.
+const VERSIONS_PREFIX: &str = "cribwork.unversioned";
 /// For column families whose keys start with a 9-byte prefix of range id and row kind. A memtable insert starts from
 /// the last row with the same prefix, which is nearly always adjacent. This costs about 250 bytes per prefix. RocksDB
 /// ignores the hint when it writes the batches of several threads concurrently.
@@ -35,11 +40,8 @@ const RATE_LIMITER_REFILL_US: i64 = 2_500;
 const RATE_LIMITER_FAIRNESS: i32 = 10;
 /// Flushes and compactions sync their files in chunks of this size, because the log's fsync waits for in-flight writes.
 const BYTES_PER_SYNC: u64 = 256 << 10;
-/// Level-0 files that trigger a compaction in the value column families. Each such compaction rewrites the next level,
-/// so twice the default halves that cost.
-const VALUE_LEVEL0_FILES: i32 = 8;
-/// The same for the other column families, where most reads probe every level-0 file: RocksDB's default.
-const LEVEL0_FILES: i32 = 4;
+/// The most threads of one compaction out of level 0. Only one such compaction runs in a column family at a time.
+const SUBCOMPACTIONS_MAX: i32 = 4;
 const INFO_LOG_FILES: usize = 4;
 const INFO_LOG_BYTES: usize = 8 << 20;
 
@@ -73,6 +75,7 @@ pub(crate) fn database(options: &EngineOptions, is_new: bool) -> Result<Options,
     db.set_max_total_wal_size(options.wal_bytes_max);
     db.set_db_write_buffer_size(options.memtables_bytes_max);
     db.set_max_background_jobs(options.background_jobs);
+    db.set_max_subcompactions((options.background_jobs / 2).clamp(1, SUBCOMPACTIONS_MAX) as u32);
     db.set_max_open_files(options.open_files_max);
     db.set_bytes_per_sync(BYTES_PER_SYNC);
     db.set_writable_file_max_buffer_size(BYTES_PER_SYNC);
@@ -87,12 +90,10 @@ pub(crate) fn database(options: &EngineOptions, is_new: bool) -> Result<Options,
     Ok(db)
 }
 
-/// The options of every column family, including RocksDB's own `default`, which stays empty.
-pub(crate) fn families(
-    options: &EngineOptions,
-) -> Result<Vec<ColumnFamilyDescriptor>, EngineError> {
+/// The options of each column family, in the order of [`Cf::ALL`].
+pub(crate) fn families(options: &EngineOptions) -> Result<Vec<Options>, EngineError> {
     let cache = Cache::new_lru_cache(options.block_cache_bytes);
-    let mut families = Vec::with_capacity(Cf::ALL.len() + 1);
+    let mut families = Vec::with_capacity(Cf::ALL.len());
     for cf in Cf::ALL {
         let text = match cf {
             Cf::Raft | Cf::State => INSERT_HINTS,
@@ -101,12 +102,27 @@ pub(crate) fn families(
         let base = Options::default()
             .get_options_from_string(format!("{text};{UNCACHE_DELETED_FILES}"))
             .map_err(|error| EngineError::from_rocks("set options", error))?;
-        let family = family(cf, base, options, &cache);
-        families.push(ColumnFamilyDescriptor::new(cf.name(), family));
+        families.push(family(cf, base, options, &cache));
     }
-    families
-        .push(ColumnFamilyDescriptor::new(rocksdb::DEFAULT_COLUMN_FAMILY_NAME, Options::default()));
     Ok(families)
+}
+
+/// Names the [`families`], and adds RocksDB's own `default`, which stays empty.
+pub(crate) fn named(families: &[Options]) -> Vec<ColumnFamilyDescriptor> {
+    let own = Cf::ALL.into_iter().map(Cf::name).zip(families.iter().cloned());
+    let all = own.chain([(rocksdb::DEFAULT_COLUMN_FAMILY_NAME, Options::default())]);
+    all.map(|(name, options)| ColumnFamilyDescriptor::new(name, options)).collect()
+}
+
+/// The size of the files that compactions write to the first two levels below level 0. It doubles with each further
+/// level. Short-lived files are small, because a disk mounted with `discard` stalls while a file is deleted.
+fn upper_file_bytes(options: &EngineOptions) -> u64 {
+    options.data_memtable_bytes as u64 / 2
+}
+
+/// The size of the files of a snapshot, which are meant for the last level.
+pub(super) fn incoming_file_bytes(options: &EngineOptions) -> u64 {
+    4 * upper_file_bytes(options)
 }
 
 fn family(cf: Cf, mut family: Options, options: &EngineOptions, cache: &Cache) -> Options {
@@ -119,23 +135,30 @@ fn family(cf: Cf, mut family: Options, options: &EngineOptions, cache: &Cache) -
     if cf != Cf::Raft {
         table.set_bloom_filter(BLOOM_BITS, false);
     }
-    let (memtable_bytes, level0_files) = match cf {
-        Cf::Raft => (options.raft_memtable_bytes, LEVEL0_FILES),
-        Cf::Raw | Cf::Default | Cf::Meta => (2 * options.data_memtable_bytes, VALUE_LEVEL0_FILES),
-        _ => (options.data_memtable_bytes, LEVEL0_FILES),
+    if !matches!(cf, Cf::Raft | Cf::State) {
+        // The indexes and filters of a large store exceed the block cache. A read that misses it loads one partition of
+        // 4 KiB, not those of a whole file. Only the small index of the partitions stays in the cache.
+        table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+        table.set_partition_filters(true);
+        table.set_pin_top_level_index_and_filter(true);
+    }
+    let memtable_bytes = match cf {
+        Cf::Raft => options.raft_memtable_bytes,
+        Cf::Raw | Cf::Default | Cf::Meta => 2 * options.data_memtable_bytes,
+        _ => options.data_memtable_bytes,
     };
+    let (level0_files, pressed) = pressure::level0_files(cf);
     family.set_block_based_table_factory(&table);
     family.set_compression_type(DBCompressionType::Lz4);
     family.set_level_compaction_dynamic_level_bytes(true);
     family.set_write_buffer_size(memtable_bytes);
     family.set_max_write_buffer_number(MEMTABLES_MAX);
-    family.set_level_zero_file_num_compaction_trigger(level0_files);
+    family.set_level_zero_file_num_compaction_trigger(level0_files as i32);
     // RocksDB's own stalls are the last resort, after the log writer has slowed writers down.
-    family.set_level_zero_slowdown_writes_trigger(pressure::LEVEL0_FILES.end as i32 + 8);
-    family.set_level_zero_stop_writes_trigger(pressure::LEVEL0_FILES.end as i32 + 16);
-    family.set_max_bytes_for_level_base(2 * level0_files as u64 * memtable_bytes as u64);
-    // Keep short-lived files small: a disk mounted with `discard` stalls while a file is deleted.
-    family.set_target_file_size_base(options.data_memtable_bytes as u64 / 2);
+    family.set_level_zero_slowdown_writes_trigger(pressed.end as i32 + 8);
+    family.set_level_zero_stop_writes_trigger(pressed.end as i32 + 16);
+    family.set_max_bytes_for_level_base(2 * level0_files * memtable_bytes as u64);
+    family.set_target_file_size_base(upper_file_bytes(options));
     family.set_target_file_size_multiplier(2);
     if matches!(cf, Cf::Lock | Cf::Write) {
         // Point lookups here are mostly for absent keys: locks that were not written recently, and the key of a commit
@@ -143,11 +166,21 @@ fn family(cf: Cf, mut family: Options, options: &EngineOptions, cache: &Cache) -
         family.set_memtable_whole_key_filtering(true);
         family.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_PART);
     }
+    if cf == Cf::Write {
+        // Gets and prewrites seek a key's newest version, so the filters also hold each key without its timestamp.
+        family.set_prefix_extractor(SliceTransform::create(
+            VERSIONS_PREFIX,
+            unversioned,
+            Some(|_| true),
+        ));
+        family.set_memtable_prefix_bloom_ratio(2.0 * MEMTABLE_FILTER_PART);
+    }
     if cf == Cf::Meta {
         // Namespaces read their index by seeks, and their log by keys that exist. Filters in the last level would save
         // few reads, and would take the block cache's space from the index rows.
         family.set_optimize_filters_for_hits(true);
     }
+    super::properties::collect(cf, &mut family);
     family
 }
 
@@ -189,6 +222,43 @@ mod tests {
         let (raft, state) =
             (comparisons_per_insert(Cf::Raft, entry), comparisons_per_insert(Cf::State, applied));
         assert!(raft < 8 && state < 14, "{raft}, {state}");
+    }
+
+    /// The options that RocksDB reports for a store with these settings.
+    fn reported(options: EngineOptions) -> String {
+        let dir = tempfile::tempdir().unwrap();
+        drop(RocksEngine::open(dir.path(), options).unwrap());
+        std::fs::read_to_string(dir.path().join("db/LOG")).unwrap()
+    }
+
+    #[test]
+    fn subcompactions_follow_the_threads_and_files_the_memtables() {
+        let small = EngineOptions::small();
+        let large = EngineOptions { background_jobs: 8, data_memtable_bytes: 64 << 20, ..small };
+        for (options, threads, file_mib) in [(small, 1, 1), (large, 4, 32)] {
+            let log = reported(options);
+            assert!(log.contains(&format!("max_subcompactions: {threads}\n")));
+            assert!(log.contains(&format!("target_file_size_base: {}\n", file_mib << 20)));
+        }
+    }
+
+    #[test]
+    fn a_read_loads_only_a_part_of_a_large_index_and_filter() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = EngineOptions { block_cache_bytes: 64 << 10, ..EngineOptions::default() };
+        let engine = RocksEngine::open(dir.path(), options).unwrap();
+        let mut batch = WriteBatch::new();
+        (0..200_000).for_each(|number| batch.put(Cf::Raw, format!("{number:08}"), "value"));
+        engine.write(&batch).unwrap();
+        engine.compact(Cf::Raw, &KeyRange::all()).unwrap();
+        let mut counts = PerfContext::default();
+        counts.reset();
+        for number in (0..200_000).step_by(2000) {
+            assert!(engine.get(Cf::Raw, format!("{number:08}").as_bytes()).unwrap().is_some());
+        }
+        // The whole filter has 250 kB.
+        let bytes = counts.metric(PerfMetric::BlockReadByte) / 100;
+        assert!(bytes < 32 << 10, "{bytes} bytes for each read");
     }
 
     #[test]

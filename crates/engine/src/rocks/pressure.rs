@@ -10,23 +10,34 @@ use rocksdb::properties::{self, PropName};
 
 use super::database::Database;
 
-/// The level-0 files of a column family between which the pressure rises from 0 to 1.
-pub(super) const LEVEL0_FILES: Range<u64> = 16..32;
-/// The same for memtables that wait to be flushed. RocksDB stops writes at four.
+/// The memtables that wait to be flushed, between which the pressure rises from 0 to 1. RocksDB stops writes at four.
 const UNFLUSHED_MEMTABLES: Range<u64> = 1..3;
 /// The same for bytes that wait to be compacted. RocksDB delays writes from 64 GiB on.
 const UNCOMPACTED_BYTES: Range<u64> = 16 << 30..60 << 30;
 
+/// The level-0 files of `cf` that start a compaction, and those between which the pressure rises from 0 to 1.
+///
+/// Each such compaction rewrites the next level, so more files mean fewer bytes written. But a seek reads every file.
+pub(super) fn level0_files(cf: Cf) -> (u64, Range<u64>) {
+    match cf {
+        // These take most of the bytes, and are mostly read by key, through filters.
+        Cf::Raw | Cf::Default => (16, 24..40),
+        // Namespaces have large values too, but seek in their index.
+        Cf::Meta => (8, 16..32),
+        _ => (4, 16..32),
+    }
+}
+
 /// The highest pressure of any column family.
 pub(super) fn of(database: &Database) -> f64 {
     let level0 = properties::num_files_at_level(0);
-    let measures: [(&PropName, Range<u64>); 3] = [
-        (&level0, LEVEL0_FILES),
-        (properties::NUM_IMMUTABLE_MEM_TABLE, UNFLUSHED_MEMTABLES),
-        (properties::ESTIMATE_PENDING_COMPACTION_BYTES, UNCOMPACTED_BYTES),
-    ];
     let mut pressure = 0.0;
     for cf in Cf::ALL {
+        let measures: [(&PropName, Range<u64>); 3] = [
+            (&level0, level0_files(cf).1),
+            (properties::NUM_IMMUTABLE_MEM_TABLE, UNFLUSHED_MEMTABLES),
+            (properties::ESTIMATE_PENDING_COMPACTION_BYTES, UNCOMPACTED_BYTES),
+        ];
         for (name, limits) in &measures {
             let excess = database.property(cf, name).saturating_sub(limits.start);
             pressure = f64::max(pressure, excess as f64 / (limits.end - limits.start) as f64);
@@ -58,7 +69,7 @@ mod tests {
             }
             engine.write_pressure()
         };
-        assert_eq!([16, 8, 8].map(add_files), [0.0, 0.5, 1.0]);
+        assert_eq!([24, 8, 8].map(add_files), [0.0, 0.5, 1.0]);
         engine.compact(Cf::Raw, &KeyRange::all()).unwrap();
         assert_eq!(engine.write_pressure(), 0.0);
     }

@@ -46,7 +46,7 @@ impl StoppedStore {
         check_logs(&dir.database())?;
         let options = EngineOptions::default();
         let db_options = options::database(&options, false)?;
-        let families = options::families(&options)?;
+        let families = options::named(&options::families(&options)?);
         let db = DB::open_cf_descriptors_read_only(&db_options, dir.database(), families, false)
             .map_err(|error| EngineError::from_rocks("open database", error))?;
         Ok(StoppedStore { database: Arc::new(Database::new(db, dir)) })

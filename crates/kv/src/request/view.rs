@@ -21,6 +21,10 @@ impl ReadView for View<'_> {
     fn cursor(&self, cf: Cf, range: &KeyRange) -> Box<dyn ViewCursor + '_> {
         Box::new(CursorView(self.0.cursor(cf, range)))
     }
+
+    fn versions_cursor(&self, range: &KeyRange) -> Box<dyn ViewCursor + '_> {
+        Box::new(CursorView(self.0.versions_cursor(range)))
+    }
 }
 
 /// Like [`View`], for background scans: what its cursors read is not added to the engine's cache.
@@ -57,6 +61,10 @@ impl ReadView for Isolated<'_> {
             // An encoded key has at least nine bytes, so none is below this end.
             false => self.view.cursor(cf, &KeyRange::new("", "\0")),
         }
+    }
+
+    fn versions_cursor(&self, range: &KeyRange) -> Box<dyn ViewCursor + '_> {
+        self.view.versions_cursor(range)
     }
 }
 

@@ -58,7 +58,7 @@ impl<'v> Versions<'v> {
         self.sought.extend_from_slice(&(!ts.get()).to_be_bytes());
         let cursor = match &mut self.cursor {
             Some(cursor) => cursor,
-            None => self.cursor.insert(self.view.cursor(Cf::Write, &self.span)),
+            None => self.cursor.insert(self.view.versions_cursor(&self.span)),
         };
         Ok(cursor.seek(&self.sought)? && is_version_of(cursor.key(), encoded))
     }

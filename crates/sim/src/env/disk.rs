@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use bytes::Bytes;
+use cribwork_engine::summary::{Found, Search, SizeProfile};
 use cribwork_engine::{Cursor, DiskSpace, Engine, EngineError, EngineSnapshot};
+use cribwork_engine::{Incoming, IncomingStep, Intercepted};
 use cribwork_types::quirk::{Quirk, strikes};
 use cribwork_types::{Cf, KeyRange, SplitMix64, WriteBatch};
 use parking_lot::Mutex;
@@ -50,7 +52,7 @@ pub(crate) struct SimDisk {
 
 /// Number of blocks on a disk.
 const BLOCKS: u64 = 64;
-/// The capacity that the disk reports. Nodes keep 1 GiB of it free.
+/// The capacity that the disk reports. Nodes keep 1 or 2 GiB of it free.
 const CAPACITY_BYTES: u64 = 100 << 30;
 
 impl SimDisk {
@@ -236,6 +238,16 @@ impl Engine for DiskEngine {
         DiskSpace { capacity_bytes: CAPACITY_BYTES, available_bytes }
     }
 
+    fn incoming(&self) -> Option<Arc<dyn Incoming>> {
+        let (inner, disk) = (self.engine.incoming()?, self.disk.clone());
+        let before = move |step| match step {
+            IncomingStep::Append => disk.check("write", DiskFault::WriteFails),
+            IncomingStep::Finish | IncomingStep::Ingest => disk.check("sync", DiskFault::SyncFails),
+            IncomingStep::Remove => Ok(()),
+        };
+        Some(Arc::new(Intercepted { inner, before, on_error: |_: &EngineError| {} }))
+    }
+
     fn flush(&self) -> Result<(), EngineError> {
         self.sync()
     }
@@ -253,6 +265,14 @@ struct DiskSnapshot {
 }
 
 impl EngineSnapshot for DiskSnapshot {
+    fn sizes(&self, cf: Cf, range: &KeyRange) -> Result<SizeProfile, EngineError> {
+        self.snapshot.sizes(cf, range)
+    }
+
+    fn search(&self, cf: Cf, range: &KeyRange, search: Search) -> Result<Found, EngineError> {
+        self.snapshot.search(cf, range, search)
+    }
+
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         check_cache()?;
         self.disk.check_block(cf, key)?;
@@ -261,6 +281,11 @@ impl EngineSnapshot for DiskSnapshot {
 
     fn cursor(&self, cf: Cf, range: &KeyRange) -> Box<dyn Cursor + Send + '_> {
         Box::new(DiskCursor { disk: &self.disk, cf, cursor: self.snapshot.cursor(cf, range) })
+    }
+
+    fn versions_cursor(&self, range: &KeyRange) -> Box<dyn Cursor + Send + '_> {
+        let cursor = self.snapshot.versions_cursor(range);
+        Box::new(DiskCursor { disk: &self.disk, cf: Cf::Write, cursor })
     }
 }
 
