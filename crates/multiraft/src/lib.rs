@@ -26,7 +26,7 @@
 //! 6. `context`: the services that all replicas of a store share.
 //! 7. `replica`: one replica, its state and its operations.
 //! 8. `registry`: the replicas of a store, by id and by key.
-//! 9. `snapshot`: sending, receiving and staging snapshots.
+//! 9. `snapshot`: sending, receiving and ingesting snapshots.
 //! 10. `apply`: the apply task, which also installs snapshots and creates and destroys replicas.
 //! 11. `raft`: the openraft adapter.
 //! 12. `store`: [`MultiRaft`], the ticker and inbound messages.
@@ -79,6 +79,8 @@ pub use offline::recover::{
     Continuation, FreeIds, HighestIds, Loss, RecoveredRange, Recovery, RecoveryPlan,
 };
 pub use options::MultiRaftOptions;
+#[doc(hidden)]
+pub use options::{SNAPSHOTS_RECEIVED_MAX, SNAPSHOTS_SENT_MAX};
 pub use replica::conf_change::ReplicaChange;
 pub use replica::leadership::LeaderView;
 pub use replica::load::{LoadMeter, REQUEST_BYTES};

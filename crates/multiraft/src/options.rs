@@ -44,7 +44,7 @@ pub struct MultiRaftOptions {
     pub live_idle_max: usize,
     /// The node's total snapshot send rate, in bytes per second; 0 for no limit.
     pub snapshot_bytes_per_second: u64,
-    /// The largest snapshot that is received into memory, in bytes. A larger one is staged in the store.
+    /// The largest snapshot that is installed as one batch, in bytes. A larger one is staged as table files.
     pub snapshot_memory_bytes_max: usize,
     /// The bytes of a snapshot sent before flow control starts, while older builds may be present. They cannot answer
     /// flow control requests, and accept no snapshot larger than the default.
@@ -81,7 +81,7 @@ impl MultiRaftOptions {
             tail_cache_bytes_max: 1 << 20,
             live_idle_max: 2_000,
             snapshot_bytes_per_second: 100 << 20,
-            snapshot_memory_bytes_max: 64 << 20,
+            snapshot_memory_bytes_max: 1 << 20,
             snapshot_unasked_bytes: 512 << 20,
             lazy_commit: Duration::from_millis(5),
             lazy_apply: Duration::from_millis(250),
@@ -166,15 +166,19 @@ pub(crate) const SNAPSHOT_BODY_BYTES_MAX: usize =
 /// Bodies of one snapshot that may wait to be staged. This exceeds what is sent between two flow control requests, or
 /// before the first.
 pub(crate) const SNAPSHOT_BODIES_QUEUED_MAX: usize = 8192;
-/// Bytes of a snapshot sent between two flow control requests.
-pub(crate) const SNAPSHOT_ASKED_BYTES: u64 = 64 << 20;
-/// Bytes of a staged snapshot that one write moves into place.
+/// Bytes of a snapshot sent between two flow control requests. Twice as many may wait in the receiver's memory.
+pub(crate) const SNAPSHOT_ASKED_BYTES: u64 = 4 << 20;
+/// A snapshot of more bytes counts as large.
+pub(crate) const SNAPSHOT_LARGE_BYTES: u64 = 64 << 20;
+/// Bytes of the rows that an older release staged which one write moves into place.
 pub(crate) const SNAPSHOT_PIECE_BYTES: usize = 1 << 20;
 /// The slowest installation rate that a sender waits for, in bytes per second.
 pub(crate) const SNAPSHOT_INSTALLED_BYTES_MIN: u64 = 4 << 20;
-/// Snapshots that a node sends concurrently. The limit applies separately to small and large ones.
-pub(crate) const SNAPSHOTS_SENT_MAX: usize = 2;
-/// Snapshots that a node receives concurrently. The limit applies separately to small and large ones.
-pub(crate) const SNAPSHOTS_RECEIVED_MAX: usize = 4;
+/// Snapshots that a node sends concurrently by default. The limit applies separately to small and large ones.
+#[doc(hidden)]
+pub const SNAPSHOTS_SENT_MAX: usize = 4;
+/// Snapshots that a node receives concurrently by default. The limit applies separately to small and large ones.
+#[doc(hidden)]
+pub const SNAPSHOTS_RECEIVED_MAX: usize = 8;
 /// Messages that wait for one replica's instance to be built.
 pub(crate) const WAKING_MESSAGES_MAX: usize = 64;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cribwork_types::mutant;
-use cribwork_types::{RangeDescriptor, RangeId, WriteBatch};
+use cribwork_types::{KeyRange, RangeDescriptor, RangeId, WriteBatch};
 use tokio::sync::oneshot;
 
 use crate::apply::{Applier, Done, Job, merge};
@@ -14,7 +14,7 @@ use crate::format::records::{AppliedRecord, ReplicaRecord};
 use crate::format::tombstone;
 use crate::machine::outcome::ProposalOutcome;
 use crate::replica::Replica;
-use crate::snapshot::staging::{Installation, fits, move_all, wait_for_space};
+use crate::snapshot::installation::{Installation, Source};
 use crate::snapshot::{RangeSnapshot, SnapshotData};
 
 /// Replaces the local data of a range with a snapshot, and reports to `done`. Only the apply task calls this. It does
@@ -70,8 +70,34 @@ fn may_replace(
     Ok(())
 }
 
-/// Writes an in-memory snapshot in one batch. For a staged one, deletes the old data and returns the installation that
-/// remains to be done.
+/// Deletes the rows of the `replaced` ranges that lie outside of `new`, and with `inside` also all rows within it.
+fn delete_old(
+    replaced: &[Arc<RangeDescriptor>],
+    new: &RangeDescriptor,
+    inside: bool,
+) -> WriteBatch {
+    let (mut batch, new) = (WriteBatch::new(), data_spans(new));
+    if mutant!(SnapshotOverOldData) {
+        return batch;
+    }
+    for (cf, old) in replaced.iter().flat_map(|range| data_spans(range)) {
+        let Some((_, new)) = new.iter().find(|(of, _)| *of == cf) else {
+            batch.delete_range(cf, old);
+            continue;
+        };
+        let below = (!new.start.is_empty()).then(|| KeyRange::new("", new.start.clone()));
+        let above = (!new.end.is_empty()).then(|| KeyRange::new(new.end.clone(), ""));
+        for outside in below.iter().chain(&above).filter(|outside| outside.overlaps(&old)) {
+            batch.delete_range(cf, outside.intersection(&old));
+        }
+    }
+    if inside {
+        new.into_iter().for_each(|(cf, span)| batch.delete_range(cf, span));
+    }
+    batch
+}
+
+/// Writes an in-memory snapshot in one batch. For a staged one, begins the installation and returns it.
 fn replace(
     applier: &Arc<Applier>,
     replica: &Arc<Replica>,
@@ -81,16 +107,12 @@ fn replace(
     let (range, old) = (replica.range_id(), replica.descriptor());
     let RangeSnapshot { descriptor, merging, safe_point, destroyed, data } = snapshot;
     may_replace(applier, replica, &descriptor)?;
-    let mut batch = WriteBatch::new();
-    let mut replaced = if replica.is_initialised() { data_spans(&old) } else { Vec::new() };
+    let mut replaced = Vec::from_iter(replica.is_initialised().then(|| old.clone()));
     let absorbed = applier.registry.merged_into(&descriptor);
     // The merged range may have been split again on other stores.
-    replaced.extend(absorbed.iter().flat_map(|source| data_spans(&source.descriptor())));
-    for (cf, span) in replaced.into_iter().chain(data_spans(&descriptor)) {
-        if !mutant!(SnapshotOverOldData) {
-            batch.delete_range(cf, span);
-        }
-    }
+    replaced.extend(absorbed.iter().map(|source| source.descriptor()));
+    // An installation deletes the rows inside its own span later, off the apply task.
+    let mut batch = delete_old(&replaced, &descriptor, matches!(data, SnapshotData::Received(_)));
     for source in &absorbed {
         tombstone::write_tombstone(&mut batch, source.range_id(), source.replica_id());
     }
@@ -104,12 +126,14 @@ fn replace(
         SnapshotData::Local(_) => return Ok(None),
         SnapshotData::Received(puts) => {
             batch.append(puts);
-            let installation = Installation::at_once(record, applied);
+            let installation = Installation { source: Source::Batch, record, applied };
             installation.end(&mut batch);
             (installation, true)
         }
         SnapshotData::Staged(staging) => {
-            let installation = Installation::of(&staging, record, applied);
+            let why = "the snapshot's files are incomplete";
+            let files = staging.take().ok_or(RaftError::Refused { range, why: why.into() })?;
+            let installation = Installation { source: Source::Files(files), record, applied };
             installation.begin(&mut batch, &old);
             (installation, false)
         }
@@ -154,7 +178,7 @@ fn publish(applier: &Arc<Applier>, replica: &Arc<Replica>, installation: Install
     applier.context.observer.range_changed(replica.descriptor());
 }
 
-/// Moves a staged snapshot into place in the background, and then has the apply task finish the installation.
+/// Puts a staged snapshot in place in the background, and then has the apply task finish the installation.
 fn install_staged(
     applier: &Arc<Applier>,
     replica: &Arc<Replica>,
@@ -163,16 +187,28 @@ fn install_staged(
 ) {
     let (applier, replica) = (applier.clone(), replica.clone());
     replica.context().runtime.clone().spawn(Box::pin(async move {
-        if let Err(error) = move_all(replica.context(), &installation).await {
-            replica.installation_ended(false);
-            let _ = done.send(Err(error));
-            return;
-        }
-        let job = Job::Installed { replica: replica.clone(), installation, done };
-        if applier.submit_apply(job).await.is_err() {
-            replica.installation_ended(false);
+        let ended = complete(&applier, &replica, &installation).await;
+        let is_whole = ended.is_ok();
+        let _ = done.send(ended);
+        if is_whole && let Err(error) = installation.remove_files(&applier.context).await {
+            error.log(replica.range_id(), "the next start will delete the files of a snapshot");
         }
     }));
+}
+
+async fn complete(
+    applier: &Applier,
+    replica: &Arc<Replica>,
+    installation: &Installation,
+) -> Result<(), RaftError> {
+    let (done, ended) = oneshot::channel();
+    let submitted = async {
+        installation.put_in_place(&applier.context).await?;
+        let (replica, installation) = (replica.clone(), installation.clone());
+        applier.submit_apply(Job::Installed { replica, installation, done }).await
+    };
+    submitted.await.inspect_err(|_| replica.installation_ended(false))?;
+    ended.await.map_err(|_| RaftError::Shutdown)?
 }
 
 impl Applier {
@@ -188,12 +224,9 @@ impl Applier {
         let Some(replica) = self.resume_installation(&installation) else { return };
         replica.applied().raise_safe_point(installation.applied.safe_point);
         let applier = self.clone();
-        self.context.runtime.spawn(Box::pin(async move { let range = replica.range_id();
-            let has_space = || fits(applier.context.engine.as_ref(), &installation);
-            wait_for_space(&applier.context, &installation, has_space).await;
-            let (done, ended) = oneshot::channel();
-            install_staged(&applier, &replica, installation, done);
-            if let Ok(Err(error)) = ended.await
+        self.context.runtime.spawn(Box::pin(async move {
+            let range = replica.range_id();
+            if let Err(error) = complete(&applier, &replica, &installation).await
                 && !applier.context.is_stopping()
             {
                 tracing::error!(%range, %error, "cannot install a snapshot: the range is out of service");

@@ -34,7 +34,7 @@ use crate::registry::Registry;
 use crate::replica::Replica;
 use crate::replica::instance::Host;
 use crate::snapshot::RangeSnapshot;
-use crate::snapshot::staging::Installation;
+use crate::snapshot::installation::Installation;
 
 /// One committed entry.
 pub(crate) struct Committed {
@@ -60,7 +60,7 @@ pub(crate) enum Job {
         snapshot: Box<RangeSnapshot>,
         done: Done,
     },
-    /// The data of a staged snapshot has been moved into place.
+    /// The data of a staged snapshot is in place.
     Installed { replica: Arc<Replica>, installation: Installation, done: Done },
     /// A peer has sent the descriptor of a range in which this store should hold replica `id`.
     CreateUninitialised {

@@ -8,7 +8,7 @@ const VOTE: u8 = 2;
 const PURGED: u8 = 3;
 const STAGED: u8 = 4;
 
-/// An id that no range has. Staged snapshots are stored under it.
+/// An id that no range has. Older releases staged snapshots under it.
 const NO_RANGE: RangeId = RangeId(u64::MAX);
 
 const REPLICA: u8 = b'r';

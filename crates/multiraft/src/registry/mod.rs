@@ -23,7 +23,7 @@ pub(crate) struct Registry {
     /// All replicas sorted by range id. A change clears this cache.
     sorted: Mutex<Option<Arc<[Arc<Replica>]>>>,
     /// The descriptors of initialised replicas, by key.
-    map: RwLock<RangeMap>,
+    map: Arc<RwLock<RangeMap>>,
     /// True while ranges are being created, so that an unknown range may be about to appear.
     creating: AtomicBool,
 }
@@ -34,7 +34,7 @@ impl Registry {
             context,
             by_id: DashMap::new(),
             sorted: Mutex::default(),
-            map: RwLock::new(RangeMap::new()),
+            map: Arc::new(RwLock::new(RangeMap::new())),
             creating: AtomicBool::new(false),
         })
     }
@@ -43,6 +43,16 @@ impl Registry {
     pub(crate) fn replica_for_key(&self, encoded_key: &[u8]) -> Option<Arc<Replica>> {
         let range = self.map.read().get(encoded_key)?.descriptor.id;
         self.replica(range)
+    }
+
+    /// Lets the engine look up where the ranges of this store end.
+    pub(crate) fn range_ends(&self) -> cribwork_engine::RangeEnds {
+        let map = self.map.clone();
+        Box::new(move |key| {
+            let (map, rest) = (map.read(), cribwork_types::KeyRange::new(key.to_vec(), ""));
+            let end = map.scan(&rest, 1).next().map(|entry| entry.descriptor.span.end.clone());
+            end.filter(|end| !end.is_empty())
+        })
     }
 
     /// True if `replica` is the registered replica of its range.

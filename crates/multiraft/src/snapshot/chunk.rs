@@ -18,7 +18,7 @@ pub(crate) const OFFER: u8 = 4;
 /// A flow control request without data. The receiver responds once it has written out all earlier chunks.
 pub(crate) const ASK: u8 = 8;
 
-/// On an offer: the sender expects the snapshot to be too large for memory. Older builds neither set nor read this.
+/// On an offer: the sender expects the snapshot to be large, and to take long. Older builds neither set nor read this.
 pub(crate) const LARGE: u8 = 16;
 
 /// Encodes one message of a snapshot: `number u32, flags u8, crc u32, part of a body`. The first body is the head, and

@@ -1,25 +1,30 @@
 //! Raft snapshots: the data of a range at one applied index, for a member that needs compacted entries.
 //!
 //! Taking a snapshot reads only metadata; an engine snapshot pins the data until it is sent. The data travels as chunks
-//! of puts, each with a checksum, in the transport's lowest class. The receiver collects the chunks in memory and
-//! installs them as one batch, so an interrupted transfer leaves nothing behind. A snapshot too large for memory is
-//! staged in the store until it is complete.
+//! of puts, each with a checksum, in the transport's lowest class. The receiver writes them as table files, which
+//! it ingests once the snapshot is complete, so an interrupted transfer changes nothing. A tiny snapshot stays in memory
+//! and is installed as one batch.
 //!
 //! * [`chunk`]: the wire format.
 //! * [`send`], [`receive`]: the two ends of a transfer.
-//! * [`staging`]: large snapshots on disk, and their recovery after a crash.
+//! * [`staging`]: writing the table files.
+//! * [`installation`]: ingesting them, and the recovery after a crash.
+//! * [`staged_rows`]: installations that an older release began.
 
 pub(crate) mod chunk;
 #[cfg(test)]
 pub(crate) mod fuzz;
+pub(crate) mod installation;
 pub(crate) mod receive;
 pub(crate) mod send;
+mod staged_rows;
 pub(crate) mod staging;
 #[cfg(test)]
 pub(crate) mod tests;
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use cribwork_engine::{Engine, EngineSnapshot};
 use cribwork_types::{RangeDescriptor, RangeId, StoreId, Timestamp, WriteBatch};
@@ -31,7 +36,7 @@ use crate::context::rate_limiter::RateLimiter;
 use crate::error::RaftError;
 use crate::format::destroyed::Destroyed;
 use crate::format::records::{AppliedRecord, Merging};
-use crate::options::{MultiRaftOptions, SNAPSHOTS_SENT_MAX};
+use crate::options::{MultiRaftOptions, SNAPSHOTS_RECEIVED_MAX, SNAPSHOTS_SENT_MAX};
 use crate::registry::Registry;
 use crate::replica::Replica;
 use crate::snapshot::receive::Arriving;
@@ -54,7 +59,7 @@ pub(crate) enum SnapshotData {
     Local(Arc<dyn EngineSnapshot>),
     /// Received into memory: puts, ordered by column family.
     Received(WriteBatch),
-    /// Received into the store, because it is too large for memory.
+    /// Received into table files.
     Staged(Staging),
 }
 
@@ -63,9 +68,11 @@ pub(crate) struct SnapshotManager {
     registry: Arc<Registry>,
     /// Snapshots being received, by sender and range. Small and large ones are limited separately.
     arriving: Mutex<HashMap<(StoreId, RangeId), Arriving>>,
-    /// Permits to send a snapshot that fits into its receiver's memory.
+    /// The limit on `arriving`, for each of the two sizes.
+    received_max: AtomicUsize,
+    /// Permits to send a small snapshot.
     small_permits: Semaphore,
-    /// Permits to send a larger one. It may take hours, and must not block the small ones.
+    /// Permits to send a large one. It may take hours, and must not block the small ones.
     large_permits: Semaphore,
     rate_limiter: RateLimiter,
 }
@@ -75,10 +82,20 @@ impl SnapshotManager {
         Arc::new(Self {
             registry,
             arriving: Mutex::default(),
+            received_max: AtomicUsize::new(SNAPSHOTS_RECEIVED_MAX),
             small_permits: Semaphore::new(SNAPSHOTS_SENT_MAX),
             large_permits: Semaphore::new(SNAPSHOTS_SENT_MAX),
             rate_limiter: RateLimiter::new(options.snapshot_bytes_per_second),
         })
+    }
+
+    /// Replaces the default limits. No snapshot may have been sent yet.
+    pub(crate) fn set_limits(&self, sent_max: usize, received_max: usize) {
+        self.received_max.store(received_max, Ordering::Relaxed);
+        for permits in [&self.small_permits, &self.large_permits] {
+            permits.forget_permits(permits.available_permits());
+            permits.add_permits(sent_max);
+        }
     }
 }
 
@@ -92,10 +109,10 @@ impl RangeSnapshot {
         }))
     }
 
-    /// Waits until all staged data, if any, is written.
+    /// Completes and syncs the snapshot's files, if it has any.
     pub(crate) fn kept(&self) -> impl Future<Output = Result<(), RaftError>> + Send + use<> {
         let written = match &self.data {
-            SnapshotData::Staged(staging) => Some(staging.written()),
+            SnapshotData::Staged(staging) => Some(staging.finish()),
             SnapshotData::Local(_) | SnapshotData::Received(_) => None,
         };
         async move {

@@ -1,19 +1,22 @@
-//! Receiving a snapshot: chunks are collected in memory, or staged in the store if they are too large.
+//! Receiving a snapshot: chunks are checked and staged as table files, or collected in memory while they are few.
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use cribwork_engine::KEY_STORED_BYTES_MAX;
 use cribwork_transport::Message;
 use cribwork_types::codec::Reader;
 use cribwork_types::mutant;
-use cribwork_types::{RangeId, StoreId, WriteBatch};
+use cribwork_types::{Cf, KeyRange, Mutation, RangeId, StoreId, WriteBatch};
 use tokio::sync::oneshot;
 
 use crate::context::StoreContext;
+use crate::format::keys::data_spans;
 use crate::format::records::AppliedRecord;
-use crate::options::{SNAPSHOT_BODY_BYTES_MAX, SNAPSHOTS_RECEIVED_MAX};
+use crate::options::{SNAPSHOT_BODY_BYTES_MAX, SNAPSHOT_LARGE_BYTES};
 use crate::replica::Replica;
 use crate::snapshot::chunk::{ASK, Head, LARGE, LAST, MORE, OFFER, decode_chunk, head};
 use crate::snapshot::staging::Staging;
@@ -21,6 +24,8 @@ use crate::snapshot::{RangeSnapshot, SnapshotData, SnapshotManager, has_space};
 
 /// The receiver drops a snapshot after this long without a chunk.
 const IDLE_MAX: Duration = Duration::from_secs(10);
+/// The receiver keeps as much disk space free as it has received, up to this, for the compactions that may follow.
+const SPARE_BYTES_MAX: usize = 256 << 20;
 
 /// A snapshot that is being received.
 pub(crate) struct Arriving {
@@ -30,12 +35,13 @@ pub(crate) struct Arriving {
     head: Head,
     /// Parts of a body that is not complete yet.
     parts: BytesMut,
-    /// The complete bodies, encoded and decoded, while the snapshot is in memory.
-    bodies: Vec<Bytes>,
+    /// The range's span in each column family, and the last key received there.
+    spans: Vec<(Cf, KeyRange, Option<Bytes>)>,
+    /// The rows that are not staged.
     batch: WriteBatch,
     /// The size of all complete bodies.
     bytes: usize,
-    /// Where the bodies go once the snapshot is too large for memory.
+    /// Where the rows go once they are too many for one batch.
     staging: Option<Staging>,
     /// When the last part arrived, by the runtime clock.
     touched: Duration,
@@ -122,7 +128,8 @@ impl SnapshotManager {
             let is_large = flags & LARGE != 0;
             let others = arriving.iter().filter(|(other, _)| **other != key);
             // A large snapshot may take hours, and must not block small ones.
-            if others.filter(|(_, it)| it.is_large == is_large).count() >= SNAPSHOTS_RECEIVED_MAX {
+            let alike = others.filter(|(_, it)| it.is_large == is_large).count();
+            if alike >= self.received_max.load(Ordering::Relaxed) {
                 return Err("too many concurrent snapshots");
             }
             let head = head(part).map_err(|_| "a damaged head")?;
@@ -161,34 +168,49 @@ impl SnapshotManager {
 
 impl Arriving {
     fn new(head: Head, is_large: bool, touched: Duration) -> Self {
-        let (parts, bodies, batch) = (BytesMut::new(), Vec::new(), WriteBatch::new());
-        Self { is_large, next: 1, head, parts, bodies, batch, bytes: 0, staging: None, touched }
+        let spans = data_spans(&head.descriptor).into_iter();
+        let spans = spans.map(|(cf, span)| (cf, span, None)).collect();
+        let (parts, batch) = (BytesMut::new(), WriteBatch::new());
+        Self { is_large, next: 1, head, parts, spans, batch, bytes: 0, staging: None, touched }
     }
 
     /// Handles a complete body.
-    fn body(&mut self, context: &Arc<StoreContext>) -> Result<(), &'static str> {
+    fn body(&mut self, context: &StoreContext) -> Result<(), &'static str> {
         let body = std::mem::take(&mut self.parts).freeze();
-        let mut reader = Reader::new("snapshot chunk", body.clone());
-        let puts = WriteBatch::decode(&mut reader).map_err(|_| "a damaged batch")?;
         self.bytes += body.len();
-        if let Some(staging) = &self.staging {
-            // Installing writes all data a second time, and cannot be undone.
-            if !has_space(context.engine.as_ref(), self.bytes as u64) {
-                return Err("not enough disk space to stage and install it");
-            }
-            return staging.push(body);
+        let puts = WriteBatch::decode(&mut Reader::new("snapshot chunk", body));
+        let puts = puts.map_err(|_| "a damaged batch")?;
+        if !puts.mutations.iter().all(|row| self.admit(row)) && !mutant!("snapshot-rows-unchecked")
+        {
+            return Err("a row is out of order, or outside of the range");
         }
-        self.bodies.push(body);
         self.batch.append(puts);
-        // Stage a large snapshot from the start, or large ones would use as much memory as the small ones.
-        if self.is_large || context.options.is_staged(self.bytes) {
-            let staging = self.staging.insert(Staging::begin(context));
-            self.batch = WriteBatch::new();
-            return std::mem::take(&mut self.bodies)
-                .into_iter()
-                .try_for_each(|it| staging.push(it));
+        if self.staging.is_none() && context.options.is_staged(self.bytes) {
+            self.staging = Staging::begin(context);
         }
-        Ok(())
+        match &self.staging {
+            Some(_) if !has_space(&*context.engine, self.bytes.min(SPARE_BYTES_MAX) as u64) => {
+                Err("not enough disk space for it")
+            }
+            Some(staging) => staging.push(std::mem::take(&mut self.batch)),
+            None if self.bytes as u64 > SNAPSHOT_LARGE_BYTES
+                && context.options.is_staged(self.bytes) =>
+            {
+                Err("it is too large for memory, and the engine cannot ingest files")
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Notes a row. False unless it is a put inside the range, after the previous one of its column family. A table
+    /// file can hold no other, and a failure to write one would stop the node.
+    fn admit(&mut self, row: &Mutation) -> bool {
+        let Mutation::Put { cf, key, .. } = row else { return false };
+        let Some((_, span, last)) = self.spans.iter_mut().find(|(of, ..)| of == cf) else {
+            return false;
+        };
+        let ascends = last.replace(key.clone()).is_none_or(|last| last < key);
+        ascends && span.contains(key) && key.len() <= KEY_STORED_BYTES_MAX
     }
 
     fn complete(self) -> Complete {

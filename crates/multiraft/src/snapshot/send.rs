@@ -20,7 +20,9 @@ use crate::error::RaftError;
 use crate::format::keys::data_spans;
 use crate::format::kind;
 use crate::format::records::AppliedRecord;
-use crate::options::{SNAPSHOT_ASKED_BYTES, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_INSTALLED_BYTES_MIN};
+use crate::options::{
+    SNAPSHOT_ASKED_BYTES, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_INSTALLED_BYTES_MIN, SNAPSHOT_LARGE_BYTES,
+};
 use crate::replica::Replica;
 use crate::snapshot::chunk::{ASK, Head, LARGE, LAST, MORE, OFFER, encode_chunk, encode_head};
 use crate::snapshot::{Counted, RangeSnapshot, SnapshotData, SnapshotManager};
@@ -48,7 +50,7 @@ pub(crate) async fn send(
     let total_bytes = data_spans(&snapshot.descriptor).iter().map(size).sum::<u64>();
     // Do this before waiting for a permit, which may take long.
     replica.retention().raise_allowance(total_bytes);
-    let (turns, size) = match total_bytes > context.options.snapshot_memory_bytes_max as u64 {
+    let (turns, size) = match total_bytes > SNAPSHOT_LARGE_BYTES {
         true => (&manager.large_permits, LARGE),
         false => (&manager.small_permits, 0),
     };
@@ -80,6 +82,7 @@ pub(crate) async fn send(
         number: 0,
         bytes: 0,
         asks_at,
+        asked: None,
         answer,
     };
     outbox.send_part(OFFER | size, &head).await?;
@@ -137,6 +140,8 @@ struct Outbox<'a> {
     bytes: u64,
     /// The value of `bytes` at which the next flow control request is sent.
     asks_at: u64,
+    /// The last flow control request, and its response.
+    asked: Option<(OpenCall<'a>, oneshot::Receiver<Bytes>)>,
     /// The response to the whole snapshot.
     answer: oneshot::Receiver<Bytes>,
 }
@@ -180,8 +185,8 @@ impl Outbox<'_> {
         Ok(())
     }
 
-    /// Flow control: the receiver writes a large snapshot to its store as it arrives, which may be slower than sending
-    /// it.
+    /// Flow control: the receiver writes a snapshot to its disk as it arrives, which may be slower than sending it. The
+    /// sender waits for the response to its previous request, so that data flows during each round trip.
     async fn wait_for_receiver(&mut self) -> Result<(), RaftError> {
         if self.bytes < self.asks_at {
             return Ok(());
@@ -190,11 +195,12 @@ impl Outbox<'_> {
         let replica = self.replica;
         let context = replica.context();
         let (call, answer) = context.rpcs.open_slow(self.store);
-        let _open = OpenCall { context, call };
+        let previous = self.asked.replace((OpenCall { context, call }, answer));
         let whole = std::mem::replace(&mut self.call, call);
         let asked = self.send_part(ASK, &[]).await;
         self.call = whole;
         asked?;
+        let Some((_open, answer)) = previous else { return Ok(()) };
         match context.runtime.timeout(ANSWER_TIMEOUT, answer).await {
             Ok(Ok(yes)) if !yes.is_empty() => Ok(()),
             _ => {

@@ -45,6 +45,36 @@ async fn small_snapshots_do_not_wait_for_large_ones() {
     assert!(takes(0, LARGE) && takes(most, 0), "a sender that starts over keeps its slot");
 }
 
+#[tokio::test]
+async fn the_limits_can_be_set() {
+    let multi = follower(true);
+    multi.set_snapshot_limits(1, 2);
+    let (replica, manager) = (multi.replica(RANGE).unwrap(), &multi.node.snapshots);
+    let takes = |from| manager.take(StoreId(from), &offer(&replica, 0), &replica).is_ok();
+    assert_eq!([1, 2, 3].map(takes), [true, true, false]);
+    let permits = [&manager.small_permits, &manager.large_permits];
+    assert_eq!(permits.map(Semaphore::available_permits), [1, 1]);
+}
+
+#[tokio::test]
+async fn a_snapshot_with_a_misplaced_row_is_refused() {
+    let multi = follower(true);
+    let replica = multi.replica(RANGE).unwrap();
+    let take = |message| multi.node.snapshots.take(StoreId(1), &message, &replica).is_ok();
+    let body = |number, rows: &WriteBatch| {
+        let mut body = bytes::BytesMut::new();
+        rows.encode_into(&mut body);
+        part(number, 0, &body)
+    };
+    let mut deletion = WriteBatch::new();
+    deletion.delete(Cf::Raw, "z");
+    let puts = [(Cf::Raw, "a"), (Cf::Raw, "b"), (Cf::State, "z"), (Cf::Meta, "a table")];
+    for wrong in puts.map(|(cf, key)| row(cf, key, "v")).iter().chain([&deletion]) {
+        assert!(take(offer(&replica, 0)) && take(body(1, &row(Cf::Raw, "b", "v"))));
+        assert!(!take(body(2, wrong)), "a snapshot with a misplaced row was accepted: {wrong:?}");
+    }
+}
+
 /// Writing staged data may take longer than a follower stays active without messages. Holding the instance keeps the
 /// replica from quiescing, which would waste the whole transfer.
 #[tokio::test]

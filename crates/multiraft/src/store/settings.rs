@@ -27,6 +27,12 @@ impl MultiRaft {
         self.node.context.quiesce.set(after);
     }
 
+    /// Sets how many snapshots this store sends and receives at once. Call it before [`MultiRaft::start`].
+    #[doc(hidden)]
+    pub fn set_snapshot_limits(&self, sent_max: usize, received_max: usize) {
+        self.node.snapshots.set_limits(sent_max, received_max);
+    }
+
     /// Sets this store's disk usage.
     pub fn set_disk_usage(&self, usage: DiskUsage) {
         self.node.context.disks.set_own(self.node.context.options.store, usage);
@@ -51,5 +57,20 @@ impl MultiRaft {
     /// How far the engine's flushes and compactions are behind: 0 if not at all, 1 or more once apply waits for them.
     pub fn write_pressure(&self) -> f64 {
         self.node.context.engine.write_pressure()
+    }
+
+    /// Capacity and free space of the store's file system.
+    #[doc(hidden)]
+    pub fn disk_space(&self) -> cribwork_engine::DiskSpace {
+        self.node.context.engine.disk_space()
+    }
+
+    /// Temporary space on the store's disk.
+    ///
+    /// # Errors
+    /// If no file can be created.
+    #[doc(hidden)]
+    pub fn scratch(&self) -> std::io::Result<Box<dyn cribwork_engine::Scratch>> {
+        self.node.context.engine.scratch()
     }
 }

@@ -15,13 +15,13 @@ use crate::options::MultiRaftOptions;
 use crate::raft::{OpenraftFactory, RaftRuntime, Services};
 use crate::registry::Registry;
 use crate::replica::Replica;
-use crate::snapshot::{SnapshotManager, staging};
+use crate::snapshot::{SnapshotManager, installation};
 use crate::store::{MultiRaft, Node, ticker};
 
 /// Fills the registry. Returns the replicas that are no longer members of their ranges.
 fn load(node: &Arc<Node>) -> Result<Vec<Arc<Replica>>, RaftError> {
     let (context, host) = (&node.context, node.as_host());
-    let unfinished = staging::resume(context.engine.as_ref())?;
+    let unfinished = installation::resume(context.engine.as_ref())?;
     let mut forgotten = Vec::new();
     let snapshot = context.engine.snapshot();
     let mut cursor = snapshot.cursor(Cf::State, &keys::all_replicas());
@@ -74,6 +74,9 @@ impl MultiRaft {
         let factory = Box::new(OpenraftFactory::<RaftRuntime>::new(services));
         let node = Arc::new(Node { context, registry, snapshots, applier, factory });
         let removed = load(&node)?;
+        if let Some(incoming) = node.context.engine.incoming() {
+            incoming.align_files(node.registry.range_ends());
+        }
         // The apply task runs on the node's runtime: passing work to another thread costs more than applying it
         // (measured).
         node.context.runtime.spawn(Box::pin(task::run(node.applier.clone(), jobs)));

@@ -23,7 +23,7 @@ use crate::format::records::{Payload, ReplicaRecord, encode_vote};
 use crate::format::{keys, kind, tombstone};
 use crate::machine::outcome::ProposalOutcome;
 use crate::replica::instance::WriteError;
-use crate::snapshot::staging;
+use crate::snapshot::installation::older_tests;
 use crate::testing::{descriptor, open_store};
 
 pub(crate) fn open(engine: Arc<dyn Engine>, store: StoreId) -> MultiRaft {
@@ -139,8 +139,8 @@ async fn an_uninitialised_replica_remembers_its_leader() {
 /// destroyed.
 #[tokio::test]
 async fn a_range_that_is_half_installed_is_out_of_service_and_nothing_else_is() {
-    let multi = open(staging::tests::damaged(), StoreId(1));
-    let (range, node) = (staging::tests::RANGE, &multi.node);
+    let multi = open(older_tests::damaged(), StoreId(1));
+    let (range, node) = (older_tests::RANGE, &multi.node);
     let replica = multi.replica(range).unwrap();
     assert!(replica.instance().await.is_err());
     let of = |span| RangeDescriptor { id: RangeId(5), span, ..RangeDescriptor::default() };

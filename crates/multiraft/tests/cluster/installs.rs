@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use cribwork_engine::{DiskSpace, Engine, MemoryEngine};
 use cribwork_multiraft::{MultiRaftOptions, stored_logs};
 use cribwork_testkit::wait_until;
-use cribwork_types::{Cf, KeyRange, Mutation, StoreId, WriteBatch};
+use cribwork_types::{Cf, Mutation, StoreId, WriteBatch};
 
 use crate::dying::dying_disk;
 use crate::harness::{Cluster, RANGE, stores};
@@ -123,7 +123,7 @@ async fn one_behind(tune: fn(&mut MultiRaftOptions)) -> (Cluster, StoreId, Arc<M
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_too_large_for_memory_is_staged_on_disk() {
+async fn a_snapshot_too_large_for_one_batch_is_ingested() {
     let (mut cluster, behind, engine) = one_behind(staged).await;
     cluster.boot(behind, engine);
     cluster.settle(RANGE).await;
@@ -133,17 +133,13 @@ async fn a_snapshot_too_large_for_memory_is_staged_on_disk() {
         let value = engine.get(Cf::Raw, format!("large {number}").as_bytes()).unwrap();
         assert_eq!(value.map(|value| value.len()), Some(60_000), "{number}");
     }
-    // Staged rows sort after all groups.
-    let staged = KeyRange::new(vec![u8::MAX; 8], "");
-    wait_until("nothing to be left staged", || {
-        !engine.snapshot().cursor(Cf::Raft, &staged).seek_to_first().unwrap()
-    })
-    .await;
+    let incoming = engine.incoming().unwrap();
+    wait_until("the files to be deleted", || incoming.sets().unwrap().is_empty()).await;
 }
 
-/// Staged rows are written again before their space is freed. The disk would fill up halfway, and again at every start.
+/// A write that fails for lack of space would stop the node.
 #[tokio::test(start_paused = true)]
-async fn a_large_snapshot_that_fits_only_once_is_refused_before_anything_is_replaced() {
+async fn a_snapshot_that_would_fill_the_disk_is_refused_before_anything_is_replaced() {
     let (mut cluster, behind, engine) = one_behind(staged).await;
     // The snapshot has 600 kB.
     let space = DiskSpace { capacity_bytes: 100 << 20, available_bytes: 400_000 };

@@ -1,17 +1,20 @@
-//! Snapshot installation with a power cut at every step.
+//! Installations of staged rows that an older release left, with a power cut at every step.
 
 #![allow(clippy::unwrap_used, reason = "tests unwrap")]
 
 use cribwork_engine::testing::HookedEngine;
 use cribwork_engine::{DiskSpace, MemoryEngine};
 use cribwork_fuzz::{Shape, target};
-use cribwork_types::{ReplicaDescriptor, ReplicaId, ReplicaRole, StoreId};
+use cribwork_types::{KeyRange, ReplicaDescriptor, ReplicaId, ReplicaRole, StoreId};
 
 use super::*;
+use crate::context::disk_usage::DiskUsage;
 use crate::format::fuzz;
 use crate::format::keys::data_spans;
 use crate::format::log_id::LogId;
 use crate::format::records::Members;
+use crate::options::SNAPSHOT_PIECE_BYTES;
+use crate::snapshot::staged_rows::move_piece;
 use crate::store::tests::open;
 
 pub(crate) const RANGE: RangeId = RangeId(4);
@@ -56,7 +59,8 @@ fn install(engine: &MemoryEngine) {
         batch.put(Cf::Raft, keys::staged(STAGED, number), body.freeze());
         engine.write(&batch).unwrap();
     }
-    let installation = Installation { staged: STAGED, record: record(), applied: applied(90) };
+    let source = Source::Rows(STAGED);
+    let installation = Installation { source, record: record(), applied: applied(90) };
     let mut batch = WriteBatch::new();
     for (cf, span) in data_spans(&record().descriptor) {
         batch.delete_range(cf, span);
@@ -204,9 +208,13 @@ async fn an_installation_continues_only_with_disk_space() {
 
 #[test]
 fn installations() {
-    let seed = Installation { staged: 7, record: record(), applied: applied(2) }.encode();
-    assert!(Installation::decode(seed.clone()).is_ok());
-    target("installations").seed(seed).repair(fuzz::seal).run(|bytes| {
+    let files = Files { set: 7, counts: vec![(Cf::Write, 1), (Cf::Raw, 9)] };
+    let seeds = [Source::Rows(7), Source::Files(files)].map(|source| {
+        let installation = Installation { source, record: record(), applied: applied(2) };
+        assert_eq!(Installation::decode(installation.encode()).unwrap(), installation);
+        installation.encode()
+    });
+    target("installations").seeds(seeds).repair(fuzz::seal).run(|bytes| {
         let decoded = Installation::decode(Bytes::copy_from_slice(bytes));
         if let Ok(installation) = &decoded {
             assert_eq!(installation.encode(), bytes, "an installation has one encoding");
