@@ -135,7 +135,7 @@ chaos: setup ## faults on real processes under load, as root (ARGS="--duration 3
 	cargo build --release -p cribwork-chaos
 	$(CARGO_TARGET_DIR)/release/cribwork-chaos $(ARGS)
 
-figures: build ## measure the figures of docs/performance.md, about an hour (ARGS="kill drain"; tests/figures)
+figures: build ## measure the figures of docs/performance.md, some hours (ARGS="kill drain"; tests/figures)
 	cargo build --release -p cribwork-checker --example second_opinion
 	tests/figures/all.sh $(ARGS)
 

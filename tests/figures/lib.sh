@@ -1,7 +1,7 @@
 # What the scripts share: a cluster of real processes, commands to it, loads, and the line at the end. Sourced.
 # Everything lives below $work, and every process that was started is killed, whyever the script ends.
 #
-# Environment: CRIBWORK (the binary), TMPDIR (a real disk: on a tmpfs fsync is free), KEEP=1 (leaves data and logs).
+# Environment: BIN or CRIBWORK (the binary), TMPDIR (a real disk: on a tmpfs fsync is free), KEEP=1 (leaves data and logs).
 
 set -euo pipefail
 shopt -s inherit_errexit
@@ -11,6 +11,7 @@ for tool in jq ps mktemp; do
   command -v "$tool" >/dev/null || { echo "$figure: no $tool; install jq, procps and coreutils" >&2; exit 1; }
 done
 [[ -n ${EPOCHREALTIME:-} ]] || { echo "$figure: needs bash 5 or later" >&2; exit 1; }
+CRIBWORK=${BIN:-${CRIBWORK:-}}
 CRIBWORK=${CRIBWORK:-${CARGO_TARGET_DIR:-$(dirname "${BASH_SOURCE[0]}")/../../target}/release/cribwork}
 [[ -x $CRIBWORK ]] || { echo "$figure: no $CRIBWORK; run \`make figures ARGS=$figure\`, or set CRIBWORK" >&2; exit 1; }
 # Settings of whoever runs this are not those of the nodes.
@@ -19,7 +20,9 @@ unset "${!CRIBWORK_@}"
 work=$(mktemp -d "${TMPDIR:-/tmp}/cribwork-figures.XXXXXX")
 grpc=() http=() pids=() # By node, from 1: ports, and processes that run.
 leaving=""              # The process of a node that was told to stop.
-load=""                 # The process of the load.
+joins=()                # By node: the endpoints of its cluster.
+node_flags=()           # More flags for the nodes that start from now on.
+load=""                 # The processes of the load.
 concluded=""
 
 say() { echo "$figure: $*" >&2; }
@@ -105,7 +108,8 @@ start_node() {
   [[ -n ${grpc[node]:-} ]] || grpc[node]=$(free_port)
   [[ -n ${http[node]:-} ]] || http[node]=$(free_port)
   "$CRIBWORK" start --data-dir "$work/$node" --listen "127.0.0.1:${grpc[node]}" \
-    --http "127.0.0.1:${http[node]}" --join "$CRIBWORK_ENDPOINTS" >>"$work/$node.log" 2>&1 &
+    --http "127.0.0.1:${http[node]}" --join "${joins[node]:-$CRIBWORK_ENDPOINTS}" "${node_flags[@]}" \
+    >>"$work/$node.log" 2>&1 &
   pids[node]=$!
   # So that the shell does not tell of its end.
   disown "$!"
@@ -140,7 +144,7 @@ all_ready() {
   done
 }
 
-wait_ready() { await "all nodes to be ready" 120 all_ready; }
+wait_ready() { await "all nodes to be ready" "${start_seconds:-120}" all_ready; }
 
 # Ends all nodes as a crash does, and starts them again; `restart_ms` is how long it took until all served.
 restart_all() {
@@ -152,11 +156,12 @@ restart_all() {
   restart_ms=$(($(now_ms) - begun))
 }
 
-# CPU time of all nodes. The command name may hold spaces: fields count from its closing parenthesis.
+# cpu_ms [NODES]: CPU time of all nodes, or of these. The command name may hold spaces: fields count from its closing
+# parenthesis.
 cpu_ms() {
-  local pid stat fields ticks=0
-  for pid in "${pids[@]}"; do
-    read -r stat <"/proc/$pid/stat"
+  local node stat fields ticks=0
+  for node in ${1:-"${!pids[@]}"}; do
+    read -r stat <"/proc/${pids[node]}/stat"
     read -ra fields <<<"${stat##*) }"
     ticks=$((ticks + fields[11] + fields[12]))
   done
@@ -185,23 +190,59 @@ metric() {
   echo "$sum"
 }
 
+# io_bytes NODE FIELD: what its process has read (rchar) or written (wchar), whether or not the page cache had it.
+io_bytes() {
+  local name value
+  while read -r name value; do
+    if [[ $name == "$2:" ]]; then echo "$value"; fi
+  done <"/proc/${pids[$1]}/io"
+}
+
+# wait_still NODE SECONDS: until the node has read and written under 1 MiB in five seconds, so that no compaction runs.
+wait_still() {
+  local deadline=$((SECONDS + $2)) before=-1048576 now
+  while now=$(($(io_bytes "$1" rchar) + $(io_bytes "$1" wchar))) && ((now - before >= 1048576)); do
+    check_nodes
+    ((SECONDS < deadline)) || fail "node $1 keeps reading or writing"
+    before=$now
+    sleep 5
+  done
+}
+
 # start_cluster NODES RANGES: in place of the one before. `init_ms` is how long it took from `init` until all served.
 start_cluster() {
-  local node begun
   kill_all
   rm -rf "${work:?}"/*
-  grpc=() http=() CRIBWORK_ENDPOINTS=""
-  for ((node = 1; node <= $1; node++)); do
+  grpc=() http=() joins=()
+  add_cluster "$@"
+}
+
+# add_cluster NODES RANGES: beside those that run, with the next node numbers. Commands go to it from now on.
+add_cluster() {
+  local node begun first=$((${#grpc[@]} + 1)) last=$((${#grpc[@]} + $1))
+  CRIBWORK_ENDPOINTS=""
+  for ((node = first; node <= last; node++)); do
     grpc[node]=$(free_port)
     CRIBWORK_ENDPOINTS+="${CRIBWORK_ENDPOINTS:+,}127.0.0.1:${grpc[node]}"
   done
   export CRIBWORK_ENDPOINTS
-  for ((node = 1; node <= $1; node++)); do start_node "$node"; done
-  for ((node = 1; node <= $1; node++)); do await "node $node to listen" 30 port_open "${grpc[node]}"; done
+  for ((node = first; node <= last; node++)); do
+    joins[node]=$CRIBWORK_ENDPOINTS
+    start_node "$node"
+  done
+  for ((node = first; node <= last; node++)); do await "node $node to listen" 30 port_open "${grpc[node]}"; done
   begun=$(now_ms)
-  ask init --ranges "$2" --timeout 120s >/dev/null
+  ask init --ranges "$2" --timeout "${start_seconds:-120}s" >/dev/null
   wait_ready
   init_ms=$(($(now_ms) - begun))
+}
+
+# configure KEY VALUE [KEY VALUE...]: changes settings of the cluster.
+configure() {
+  while (($#)); do
+    ask config set "$1" "$2" --timeout 60s >/dev/null
+    shift 2
+  done
 }
 
 # ask COMMAND...: what `cribwork COMMAND...` answers, in JSON.
@@ -262,6 +303,52 @@ run_load() {
 
 # said FIELD: of the last report.
 said() { jq ".$1" <<<"$report"; }
+
+# Builds tests/clients/go/load, the load through client-go, and installs Go if it is missing.
+build_go_load() {
+  say "building the load"
+  (
+    # shellcheck source=tests/clients/env.sh
+    . "$(dirname "${BASH_SOURCE[0]}")/../clients/env.sh"
+    go -C "$clients/go" build -o "$work/.load" ./load 2>/dev/null && exit
+    "$clients/install.sh" go
+    go -C "$clients/go" build -o "$work/.load" ./load
+  ) >&2
+}
+
+# go_load SECONDS ACTION FLAG...: runs that program, which stops its load after SECONDS; what it says is in `report`.
+go_load() {
+  load_until=$((SECONDS + $1 + 180))
+  "$work/.load" "$2" -endpoints "$CRIBWORK_ENDPOINTS" -log "$work/client.log" -duration "$1s" "${@:3}" \
+    >"$work/load.json" 2>"$work/load.log" &
+  load=$!
+  disown "$load"
+  end_load
+}
+
+# go_fill SECONDS FLAG...: writes all keys, or gives up after SECONDS.
+go_fill() {
+  go_load "$1" fill "${@:2}"
+  [[ $(said complete) == true ]] || fail "only $(said mib) MiB were written in $1 s"
+}
+
+# median NUMBER...
+median() { jq -s 'sort | .[length / 2 | floor]' <<<"$*"; }
+
+# quotient A B: to two decimal places.
+quotient() { jq -n "$1 / $2 * 100 | round / 100"; }
+
+# shares: a JSON array of the bytes that each of the stores holds, by the sizes of its ranges.
+shares() {
+  ask ranges | jq -c --argjson nodes ${#pids[@]} \
+    '[range(1; $nodes + 1) as $store | map(select(any(.replicas[]; .store == $store)) | .size_bytes // 0) | add // 0]'
+}
+
+# wait_split MIB SECONDS: until no range is larger, and placement has nothing left to do.
+wait_split() {
+  pause=1 await "ranges of at most $1 MiB" "$2" sees ranges "map(.size_bytes // 0) | max | . > 0 and . <= $1 * 1048576"
+  wait_calm "$2"
+}
 
 # order TAG KIND...: gives one order of these kinds, chosen at random like its range. It may be refused. TAG is what the
 # load's keys begin with, in hexadecimal; four bytes that spread them follow.

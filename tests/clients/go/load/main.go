@@ -1,0 +1,79 @@
+// Load puts load on a cluster with the unmodified client-go, for the scripts in tests/figures.
+//
+//	load ACTION -endpoints HOST:PORT,... [FLAG...]
+//
+// It prints one line of JSON, and fails at the first error. The actions are:
+//
+//	fill        writes every key once
+//	get, put    read or write random keys for the duration
+//	count       scans the raw keys of the prefix, and checks that they ascend
+//	timestamps  takes one timestamp after the other, and watches the threads of the process -pid
+package main
+
+import (
+	"encoding/json"
+	"flag"
+	"fmt"
+	"os"
+	"strings"
+	"time"
+
+	"cribwork/tests/clients/go/internal/client"
+)
+
+type options struct {
+	endpoints                         []string
+	prefix, shape                     string
+	first, keys, step                 int
+	valueBytes, batch, workers, pid   int
+	isTransactional, scansBeforeStart bool
+	duration                          time.Duration
+}
+
+var actions = map[string]func(options) (*report, error){
+	"fill": fill, "get": get, "put": put, "count": count, "timestamps": timestamps,
+}
+
+func main() {
+	if err := run(os.Args[1:]); err != nil {
+		fmt.Fprintln(os.Stderr, "load:", err)
+		os.Exit(1)
+	}
+}
+
+func run(arguments []string) error {
+	if len(arguments) == 0 || actions[arguments[0]] == nil {
+		return fmt.Errorf("name an action: fill, get, put, count or timestamps")
+	}
+	var o options
+	flags := flag.NewFlagSet("load", flag.ExitOnError)
+	endpoints := flags.String("endpoints", "", "the addresses of the nodes")
+	logFile := flags.String("log", "", "the file for client-go's log")
+	flags.StringVar(&o.prefix, "prefix", "", "the start of every key")
+	flags.StringVar(&o.shape, "shape", "uuid", "what follows it: uuid or counter")
+	flags.IntVar(&o.keys, "keys", 10_000, "the number of keys")
+	flags.IntVar(&o.first, "first", 0, "fill: the number of the first key to write")
+	flags.IntVar(&o.step, "step", 1, "fill: the distance between the numbers of two keys")
+	flags.IntVar(&o.batch, "batch", 1, "fill: keys in each call")
+	flags.BoolVar(&o.isTransactional, "txn", false, "fill: write in transactions")
+	flags.BoolVar(&o.scansBeforeStart, "scan-first", false, "get, put: scan the prefix first")
+	flags.IntVar(&o.valueBytes, "value", 128, "the size of a value")
+	flags.IntVar(&o.workers, "workers", 16, "calls in flight")
+	flags.IntVar(&o.pid, "pid", 0, "timestamps: the node's process")
+	flags.DurationVar(&o.duration, "duration", 10*time.Second, "when to stop")
+	if err := flags.Parse(arguments[1:]); err != nil {
+		return err
+	}
+	if *endpoints == "" || min(o.keys, o.step, o.batch, o.valueBytes, o.workers) < 1 || shapes[o.shape] == nil {
+		return fmt.Errorf("it needs -endpoints, positive numbers, and the shape uuid or counter")
+	}
+	o.endpoints = strings.Split(*endpoints, ",")
+	if err := client.Configure(*logFile); err != nil {
+		return err
+	}
+	result, err := actions[arguments[0]](o)
+	if err != nil {
+		return err
+	}
+	return json.NewEncoder(os.Stdout).Encode(result)
+}
