@@ -3,7 +3,7 @@
 
 clients=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 # shellcheck disable=SC2034 # run.sh and install.sh use it.
-all_suites=(go juicefs ycsb java python docs backup feed tls etcd console monitoring packages)
+all_suites=(go juicefs ycsb java python prefix docs backup feed tls etcd console monitoring packages)
 export CLIENTS_CACHE=${CLIENTS_CACHE:-$HOME/.cache/cribwork/client-tests}
 export PATH=$CLIENTS_CACHE/venv/bin:$CLIENTS_CACHE/go/bin:$CLIENTS_CACHE/java/bin:$CLIENTS_CACHE/shellcheck/bin:$PATH
 PATH=$CLIENTS_CACHE/openssl/bin:$CLIENTS_CACHE/kubernetes/bin:$CLIENTS_CACHE/helm/bin:$CLIENTS_CACHE/actionlint/bin:$PATH

@@ -108,6 +108,14 @@ install_java() {
   javac --release 17 -Xlint:all -Werror -cp "$jars/*" -d "$classes" "$clients"/java/*.java
 }
 
+install_prefix() {
+  install_go
+  # Another suite may be running the Java classes.
+  [[ $CLIENTS_CACHE/classes/Driver.class -nt $clients/java/Driver.java ]] || install_java
+  go -C "$clients/go" build -o "$CLIENTS_CACHE/bin/driver-go-2026" ./driver
+  go -C "$clients/go" build -modfile v207.mod -tags v207 -o "$CLIENTS_CACHE/bin/driver-go-v207" ./driver
+}
+
 install_docs() {
   install_go
   install_juicefs

@@ -16,6 +16,13 @@ def installed(name: str) -> Path:
     return Path(os.environ["CLIENTS_CACHE"]) / name
 
 
+def java(*arguments: str) -> list[str | Path]:
+    """Return the command that runs a program of the Java suite."""
+    classpath = f"{installed('classes')}:{installed('jars')}/*"
+    # The programs are too short to gain from the optimising compiler.
+    return ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", classpath, *arguments]
+
+
 def environment() -> dict[str, str]:
     """Return this process's environment without the user's own Cribwork settings."""
     return {name: value for name, value in os.environ.items() if not name.startswith("CRIBWORK_")}

@@ -15,6 +15,9 @@ final class Checks {
 
   private static final int PATIENCE_MS = 60_000;
 
+  /** What all keys start with. */
+  private static final ByteString PREFIX = bytes(System.getenv().getOrDefault("KEY_PREFIX", ""));
+
   private Checks() {}
 
   static ByteString bytes(String text) {
@@ -22,7 +25,7 @@ final class Checks {
   }
 
   static ByteString key(int range, String name) {
-    return ByteString.copyFrom(new byte[] {(byte) (range * 256 / RANGES + 1)}).concat(bytes(name));
+    return PREFIX.concat(ByteString.copyFrom(new byte[] {(byte) (range * 256 / RANGES + 1)})).concat(bytes(name));
   }
 
   static SortedMap<ByteString, ByteString> emptyRows() {

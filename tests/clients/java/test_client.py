@@ -8,20 +8,15 @@ import pytest
 
 from harness.cluster import Cluster, running_cluster
 from harness.ports import free_address
-from harness.process import Process, installed, run
+from harness.prefix import KEY_PREFIX, reshaped
+from harness.process import Process, java, run
 from harness.wait import wait_for
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with running_cluster(tmp_path_factory.mktemp("java"), ranges=16) as started:
+    with running_cluster(tmp_path_factory.mktemp("java"), ranges=16) as started, reshaped(started):
         yield started
-
-
-def java(*arguments: str) -> list[str | Path]:
-    classpath = f"{installed('classes')}:{installed('jars')}/*"
-    # The programs are too short to gain from the optimising compiler.
-    return ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", classpath, *arguments]
 
 
 @pytest.mark.parametrize("part", ["single_keys", "batches_and_scans", "compare_and_set", "large_page"])
@@ -43,6 +38,7 @@ def wait_for_rounds(writer: Process) -> None:
     wait_for("writes to every range", lambda: rounds() >= target)
 
 
+@pytest.mark.skipif(bool(KEY_PREFIX), reason="it needs the 16 ranges of `init`")
 def test_forwarding_reaches_a_leader_that_the_client_cannot(tmp_path: Path) -> None:
     with running_cluster(tmp_path, ranges=16) as cluster:
         (cut_off, *_) = cluster.nodes.keys() - {cluster.placement_leader()}
@@ -73,7 +69,7 @@ def test_failover(cluster: Cluster) -> None:
         wait_for_rounds(writer)
 
         # A paused node keeps its connections open, so the client notices it by timeouts only.
-        paused = cluster.nodes[cluster.leader_of(b"\x01")]
+        paused = cluster.nodes[cluster.leader_of(KEY_PREFIX + b"\x01")]
         paused.send(signal.SIGSTOP)
         wait_for_rounds(writer)
         paused.send(signal.SIGCONT)

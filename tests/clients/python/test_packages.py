@@ -7,13 +7,15 @@ import pytest
 
 from harness.cluster import Cluster
 from harness.markdown import example
+from harness.prefix import reshaped
 from harness.process import run
 
 
 @pytest.mark.parametrize("package", ["tikv_client", "tikv_python"])
 def test_the_package_passes_its_checks(cluster: Cluster, package: str) -> None:
     checks = Path(__file__).with_name(f"{package}.check.py")
-    run([sys.executable, checks, cluster.endpoints], cluster.directory / "checks.log")
+    with reshaped(cluster):
+        run([sys.executable, checks, cluster.endpoints], cluster.directory / "checks.log")
 
 
 def test_the_tikv_client_example_runs_and_exits_cleanly(cluster: Cluster) -> None:

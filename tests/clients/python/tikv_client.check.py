@@ -11,12 +11,13 @@ from tikv_client import RawClient, TransactionClient
 warnings.simplefilter("ignore", DeprecationWarning)
 
 KEYS = 40
+KEY_PREFIX = os.environ.get("KEY_PREFIX", "").encode()
 TRANSFERS = 20
 
 
 def key(number):
-    """Spread over all of the key space."""
-    return bytes([number * 256 // KEYS]) + b"python/%d" % number
+    """Spread over all of the key space, or of KEY_PREFIX."""
+    return KEY_PREFIX + bytes([number * 256 // KEYS]) + b"python/%d" % number
 
 
 def expect(found, wanted, what):
@@ -78,6 +79,8 @@ def transactions(endpoints):
     txn = client.begin(pessimistic=False)
     # Around the keys that a demo's own bank has left.
     spans = [(key(0), b"bank"), (b"banl", b"\xff\xff")]
+    if KEY_PREFIX:
+        spans = [(key(0), b"\xff\xff")]
     found = [found for span in spans for found, _ in txn.scan(*span, limit=100)]
     expect(found, accounts, "all accounts in order")
     for account in accounts:

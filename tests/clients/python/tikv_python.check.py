@@ -1,17 +1,20 @@
 """The package tikv-python 0.1.1 (pure Python, raw calls only) against a running cluster."""
 
 import asyncio
+import os
 import sys
 
 import tikv
 
 KEYS = 40
+KEY_PREFIX = os.environ.get("KEY_PREFIX", "").encode()
 PREFIX = b"pure/"
+SWAPPED = KEY_PREFIX + b"swapped"
 
 
 def key(number):
-    """Spread over all of the key space."""
-    return bytes([number * 256 // KEYS]) + PREFIX + b"%d" % number
+    """Spread over all of the key space, or of KEY_PREFIX."""
+    return KEY_PREFIX + bytes([number * 256 // KEYS]) + PREFIX + b"%d" % number
 
 
 def expect(found, wanted, what):
@@ -60,14 +63,14 @@ def blocking(endpoints):
 
 def swaps(endpoints):
     with tikv.RawClient(endpoints, atomic=True) as client:
-        client.delete(b"swapped")
-        expect(client.compare_and_swap(b"swapped", b"x", b"a").swapped, False, "a swap from nothing")
-        expect(client.compare_and_swap(b"swapped", None, b"a").swapped, True, "the first swap")
-        result = client.compare_and_swap(b"swapped", None, b"b")
+        client.delete(SWAPPED)
+        expect(client.compare_and_swap(SWAPPED, b"x", b"a").swapped, False, "a swap from nothing")
+        expect(client.compare_and_swap(SWAPPED, None, b"a").swapped, True, "the first swap")
+        result = client.compare_and_swap(SWAPPED, None, b"b")
         expect((result.swapped, result.previous), (False, b"a"), "a swap that is too late")
-        expect(client.compare_and_swap(b"swapped", b"a", b"b").swapped, True, "the second swap")
-        expect(client.get(b"swapped"), b"b", "the value")
-        client.delete(b"swapped")
+        expect(client.compare_and_swap(SWAPPED, b"a", b"b").swapped, True, "the second swap")
+        expect(client.get(SWAPPED), b"b", "the value")
+        client.delete(SWAPPED)
 
 
 async def concurrent(endpoints):

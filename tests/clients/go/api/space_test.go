@@ -27,10 +27,10 @@ var spaceCount atomic.Int64
 
 // newSpace splits the test's keys into ranges at the given names.
 //
-// Bounds are stored with a marker after every eight bytes, and raw keys are compared with that form. The
-// prefix is short so that a split also separates raw keys with names of four bytes.
+// Without cluster.KeyPrefix, the prefix is so short that a split of the transactional keys also separates raw
+// keys with names of four bytes.
 func newSpace(t *testing.T, c *cluster.Cluster, splits ...string) space {
-	s := space{t, c, fmt.Sprintf("%03d/", spaceCount.Add(1))}
+	s := space{t, c, fmt.Sprintf("%s%03d/", cluster.KeyPrefix, spaceCount.Add(1))}
 	require.NoError(t, c.Split(s.keys(splits...)...))
 	return s
 }

@@ -3,6 +3,8 @@ package workload
 import (
 	"fmt"
 	"math/rand/v2"
+
+	"cribwork/tests/clients/go/internal/cluster"
 )
 
 // Each workload has few keys, so that transactions conflict often. The keys lie in groups, and the receipts
@@ -14,8 +16,10 @@ const (
 	keyCount     = groupCount * keysPerGroup
 )
 
-// groupPrefix keeps raw keys within eight bytes: a split cannot separate raw keys that share their first eight.
-func groupPrefix(workload string, group int) string { return fmt.Sprintf("%s/%d/", workload, group) }
+// Without cluster.KeyPrefix, raw keys have eight bytes, so that a split of the transactional keys separates them too.
+func groupPrefix(workload string, group int) string {
+	return fmt.Sprintf("%s%s/%d/", cluster.KeyPrefix, workload, group)
+}
 
 func keyName(workload string, key int) string {
 	return fmt.Sprintf("%sk%d", groupPrefix(workload, key/keysPerGroup), key%keysPerGroup)

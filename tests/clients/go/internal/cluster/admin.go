@@ -2,6 +2,8 @@ package cluster
 
 import (
 	"encoding/json"
+	"errors"
+	"os"
 	"strconv"
 	"strings"
 )
@@ -20,10 +22,20 @@ func (c *Cluster) Command(result any, args ...string) error {
 	return json.Unmarshal(output, result)
 }
 
-// Split makes each key the bound of a range. It fails for a key that is a bound already.
+// KeyPrefix is what the tests' keys start with.
+var KeyPrefix = os.Getenv("KEY_PREFIX")
+
+// Split makes each key the bound of a range; under KeyPrefix, also as a raw key. It fails for a key that is a bound
+// already.
 func (c *Cluster) Split(keys ...string) error {
 	for _, key := range keys {
-		if err := c.Command(nil, "split", key, "--timeout", Patience.String()); err != nil {
+		split := []string{"split", key, "--timeout", Patience.String()}
+		err := c.Command(nil, split...)
+		if KeyPrefix != "" {
+			// A merge may have removed only one of the two bounds, so the first error does not end the split.
+			err = errors.Join(err, c.Command(nil, append(split, "--raw")...))
+		}
+		if err != nil {
 			return err
 		}
 	}
