@@ -13,6 +13,8 @@ pub struct FeedMetrics {
     pub(crate) scanned_pages: Counter,
     pub(crate) pushes: Counter,
     pub(crate) journal_bytes: Gauge,
+    /// Also limits the scratch space of the node's feeds.
+    pub(crate) spilled_bytes: Gauge,
 }
 
 impl FeedMetrics {
@@ -30,6 +32,8 @@ impl FeedMetrics {
         registry.register("cribwork_feed_pushes", help, m.pushes.clone());
         let help = "Memory of this store's journal of recent commits, at its last use";
         registry.register("cribwork_feed_journal_bytes", help, m.journal_bytes.clone());
+        let help = "Disk space in which this node sorts the backlogs of ordered feeds";
+        registry.register("cribwork_feed_spilled_bytes", help, m.spilled_bytes.clone());
         m
     }
 }

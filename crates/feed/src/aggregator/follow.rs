@@ -1,17 +1,19 @@
 //! The loop of one feed: run a round, send what it has resolved, and wait until the next round is worthwhile.
 //!
 //! The queue to the consumer holds one response. A consumer that does not read therefore causes no rounds, and costs at
-//! most one window of memory.
+//! most one window and a few pages of memory, and the scratch space of its backlog.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::time::Duration;
 
+use cribwork_engine::DiskSpace;
 use cribwork_proto::cribwork::feed as wire;
 use cribwork_proto::cribwork::feed::cursors_server::Cursors;
 use cribwork_rpc::ServerError;
 use cribwork_rpc::feed_error::FeedError;
 use cribwork_types::feed::Position;
-use cribwork_types::{BoxFuture, KeyRange, RuntimeExt, StoreId, Timestamp, mutant};
+use cribwork_types::{BoxFuture, KeyRange, Runtime, RuntimeExt, StoreId, Timestamp, mutant};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use tokio::sync::mpsc;
@@ -19,14 +21,19 @@ use tonic::{Request, Status};
 
 use super::pace::{Finished, Pace};
 use super::plan::Plan;
-use super::round::{RETRY, ROUND_TIMEOUT, Rounds};
-use super::stores::is_final;
+use super::round::{ROUND_TIMEOUT, Rounds};
+use super::runs::Runs;
+use super::scans::Scans;
 use super::window::Window;
 use crate::parts::{CHANGE_OVERHEAD, FeedParts, bytes_limit};
 use crate::store::wire_spans;
 
 /// The memory in which an ordered feed sorts changes.
 const WINDOW_BYTES: usize = 16 << 20;
+/// The full windows that one pass keeps on disk.
+const RUNS_MAX: usize = 1024;
+/// All feeds of a node together take at most its free disk space divided by this.
+const SPILL_DIVISOR: u64 = 8;
 /// A response to the consumer ends after this many bytes of changes.
 const RESPONSE_BYTES: usize = 1 << 20;
 
@@ -115,61 +122,62 @@ impl Follower {
         }
     }
 
-    /// Sends the changes of `plan`, or as many as fit into a window.
+    /// Sends the changes of `plan`, or as many as memory and scratch space can sort.
     async fn step(&mut self, plan: Plan, from: Timestamp) -> Result<(), ServerError> {
-        let mut window = Window::new(self.position.clone(), plan.to, bytes_limit(WINDOW_BYTES, 12));
-        self.take(plan.changes, &mut window).await?;
-        for span in plan.scan.spans() {
-            let mut rest = span.clone();
-            loop {
-                let page = self.scan(&rest, from, window.wants_to()).await?;
-                self.take(page.changes, &mut window).await?;
-                if page.next.is_empty() {
-                    break;
-                }
-                rest.start = page.next;
-            }
+        let runs_max = bytes_limit(RUNS_MAX * CHANGE_OVERHEAD, 3) / CHANGE_OVERHEAD;
+        let window =
+            Window::new(self.position.clone(), plan.to, bytes_limit(WINDOW_BYTES, 12), runs_max);
+        let mut window = self.take(plan.changes, window).await?;
+        let (mut scans, stores) = (Scans::new(&plan.scans), self.rounds.stores.clone());
+        loop {
+            let (cluster_id, from, to) =
+                (self.parts().cluster.get(), from.get(), window.wants_to().get());
+            let scan = |span: KeyRange| {
+                let request = wire::ScanRequest { cluster_id, span: Some(span.into()), from, to };
+                stores.scan(request, ROUND_TIMEOUT)
+            };
+            let Some(changes) = scans.next(scan).await? else { break };
+            window = self.take(changes, window).await?;
         }
-        let (changes, reached) = window.finish();
-        self.send(changes, Some(reached)).await
+        let (runtime, may_block) = (self.parts().runtime.clone(), window.has_spilled());
+        let mut sorted = sort(&*runtime, may_block, move || window.finish()).await?;
+        loop {
+            let bytes = bytes_limit(RESPONSE_BYTES, 3);
+            let (batch, rest) = sort(&*runtime, may_block, move || {
+                let batch = sorted.next(bytes)?;
+                // Freeing the scratch space may block too.
+                let rest = (!batch.is_last).then_some(sorted);
+                Ok((batch, rest))
+            })
+            .await?;
+            self.send(batch.changes, Some(batch.reached)).await?;
+            let Some(rest) = rest else { return Ok(()) };
+            sorted = rest;
+        }
     }
 
     async fn take(
         &mut self,
         changes: Vec<wire::Change>,
-        window: &mut Window,
-    ) -> Result<(), ServerError> {
+        mut window: Window,
+    ) -> Result<Window, ServerError> {
         if self.unordered {
-            return self.send(changes, None).await;
+            return self.send(changes, None).await.map(|()| window);
         }
-        changes.into_iter().for_each(|change| window.add(change));
-        Ok(())
-    }
-
-    /// Scans one page, and retries while its range moves.
-    async fn scan(
-        &mut self,
-        span: &KeyRange,
-        from: Timestamp,
-        to: Timestamp,
-    ) -> Result<wire::ScanResponse, ServerError> {
-        let (runtime, cluster_id) = (&self.parts().runtime, self.parts().cluster.get());
-        let span = Some(span.clone().into());
-        let request = wire::ScanRequest { cluster_id, span, from: from.get(), to: to.get() };
-        let deadline = runtime.now() + ROUND_TIMEOUT;
-        loop {
-            match self.rounds.stores.scan(request.clone()).await {
-                Ok(page) => return Ok(page),
-                Err(error) if is_final(&error) => return Err(error),
-                Err(error) if runtime.now() >= deadline => {
-                    return Err(FeedError::Unavailable(format!(
-                        "cannot scan for changes: {error}"
-                    ))
-                    .into());
-                }
-                Err(_) => runtime.sleep(RETRY).await,
+        let parts = self.rounds.stores.0.parts.clone();
+        for change in changes {
+            window.add(change);
+            if window.is_full() {
+                let (multi, spilled) = (parts.multi.clone(), parts.metrics.spilled_bytes.clone());
+                let make_room = move || {
+                    let may_grow = may_spill(spilled.get().unsigned_abs(), multi.disk_space());
+                    window.make_room(may_grow, || Ok(Runs::new(multi.scratch()?, spilled)))?;
+                    Ok(window)
+                };
+                window = sort(&*parts.runtime, true, make_room).await?;
             }
         }
+        Ok(window)
     }
 
     /// Sends `changes`, followed by a checkpoint if they reach a whole timestamp.
@@ -220,6 +228,24 @@ impl Follower {
             woken = self.waits.next().now_or_never().flatten();
         }
     }
+}
+
+/// True if the node's feeds, which have `spilled` bytes on disk, may add a run.
+fn may_spill(spilled: u64, disk: DiskSpace) -> bool {
+    let wanted = spilled + WINDOW_BYTES as u64;
+    disk.capacity_bytes == 0 || wanted <= (disk.available_bytes + spilled) / SPILL_DIVISOR
+}
+
+/// Runs a step of the sort, on the blocking pool if it `may_block`.
+async fn sort<T: Send + 'static>(
+    runtime: &dyn Runtime,
+    may_block: bool,
+    step: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, ServerError> {
+    let done = if may_block { runtime.blocking(step).await } else { step() };
+    done.map_err(|error| {
+        FeedError::Unavailable(format!("cannot sort changes on disk: {error}")).into()
+    })
 }
 
 /// A new timestamp. If `check` passes, it is below the mark of any restore that would refuse the feed, so the consumer

@@ -3,7 +3,9 @@
 //! * `stores`: calls to one store, local or remote.
 //! * `plan`: what a round's responses allow the feed to send. Pure.
 //! * `pace`: when the next round starts. Pure.
-//! * `window`: sorts changes in bounded memory. Pure.
+//! * `runs`: sorted runs in scratch space, and their merge.
+//! * `window`: sorts changes in bounded memory.
+//! * `scans`: reads the pages of several stores at a time.
 //! * `round`: collects responses until they cover the feed's spans.
 //! * `follow`: the loop of one feed.
 
@@ -11,5 +13,7 @@ pub(crate) mod follow;
 mod pace;
 mod plan;
 pub(crate) mod round;
+mod runs;
+mod scans;
 pub(crate) mod stores;
 mod window;

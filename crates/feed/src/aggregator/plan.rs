@@ -14,8 +14,8 @@ pub(super) struct Plan {
     pub(super) has_more: bool,
     /// The changes that the stores have listed. Two stores may have listed the same one.
     pub(super) changes: Vec<wire::Change>,
-    /// The keys whose changes are missing from `changes`.
-    pub(super) scan: SpanSet,
+    /// The keys whose changes are missing from `changes`, for each store that has some. They are disjoint.
+    pub(super) scans: Vec<SpanSet>,
 }
 
 impl Plan {
@@ -27,21 +27,23 @@ impl Plan {
             return None;
         }
         let to = match responses.iter().any(|it| !it.unlisted.is_empty()) {
-            // A scan costs the same for any interval, so it should cover as much as possible.
+            // A scan asks every range, whatever the interval, so it should cover as much as possible.
             true => resolved,
             // The changes of one timestamp may not fit into a response.
             false => listed_to.max(from.next()).min(resolved),
         };
-        let (mut changes, mut scan) = (Vec::new(), Vec::new());
+        let (mut changes, mut scans) = (Vec::new(), Vec::new());
         for response in responses {
-            scan.extend(response.unlisted);
+            let mut scan = response.unlisted;
             match response.listed_to >= to.get() {
                 true => changes
                     .extend(response.changes.into_iter().filter(|it| it.commit_ts <= to.get())),
                 false => scan.extend(response.listed),
             }
+            let scan = scans.iter().fold(span_set(scan), |scan, other| scan.without(other));
+            scans.extend((!scan.is_empty()).then_some(scan));
         }
-        Some(Self { to, has_more: to < resolved, changes, scan: span_set(scan) })
+        Some(Self { to, has_more: to < resolved, changes, scans })
     }
 }
 
@@ -68,14 +70,14 @@ mod tests {
         }
     }
 
-    fn plan(responses: [wire::ResolveResponse; 2]) -> Option<(u64, bool, usize, SpanSet)> {
+    fn plan(responses: [wire::ResolveResponse; 2]) -> Option<(u64, bool, usize, Vec<SpanSet>)> {
         let plan = Plan::of(responses.into(), Timestamp(10))?;
-        Some((plan.to.get(), plan.has_more, plan.changes.len(), plan.scan))
+        Some((plan.to.get(), plan.has_more, plan.changes.len(), plan.scans))
     }
 
     #[test]
     fn a_step_ends_at_the_earliest_lock_or_full_response() {
-        let none = SpanSet::default;
+        let none = Vec::new;
         assert_eq!(plan([store("a", 30, 30), store("b", 20, 20)]), Some((20, false, 4, none())));
         assert_eq!(plan([store("a", 15, 30), store("b", 20, 20)]), Some((15, true, 2, none())));
         assert_eq!(plan([store("a", 30, 30), store("b", 7, 7)]), None);
@@ -84,9 +86,10 @@ mod tests {
     #[test]
     fn what_a_response_lacks_is_scanned() {
         let too_large = plan([store("a", 10, 30), store("b", 30, 30)]);
-        assert_eq!(too_large, Some((11, true, 0, span_set(vec![span("a")]))));
-        let behind = wire::ResolveResponse { unlisted: vec![span("c")], ..store("b", 30, 30) };
-        let both = span_set(vec![span("a"), span("c")]);
+        assert_eq!(too_large, Some((11, true, 0, vec![span_set(vec![span("a")])])));
+        let behind =
+            wire::ResolveResponse { unlisted: vec![span("a"), span("c")], ..store("b", 30, 30) };
+        let both = vec![span_set(vec![span("a")]), span_set(vec![span("c")])];
         assert_eq!(plan([store("a", 15, 30), behind]), Some((30, false, 4, both)));
     }
 }

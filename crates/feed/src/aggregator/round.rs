@@ -21,7 +21,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a slow store keeps the others from being asked for its keys.
 const ATTEMPT: Duration = Duration::from_millis(250);
 /// The pause before the third and later attempts of a round.
-pub(super) const RETRY: Duration = Duration::from_millis(25);
+const RETRY: Duration = Duration::from_millis(25);
 /// How often the stores that lead nothing are asked too. That keeps their journals running for a failover.
 const ASK_ALL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of unavailable ranges that a status names.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use cribwork_proto::cribwork::feed as wire;
 use cribwork_proto::cribwork::feed::changes_client::ChangesClient;
 use cribwork_rpc::ServerError;
+use cribwork_rpc::feed_error::FeedError;
 use cribwork_types::feed::{DESTROYED_CODE, TOO_OLD_CODE};
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
 use cribwork_types::{BoxFuture, RuntimeExt, StoreId};
@@ -18,6 +19,8 @@ use crate::store::{ChangeSource, WAIT_MAX};
 
 /// Timeout of a `Resolve` or `Scan` call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The pause after a failed `Scan` call.
+const SCAN_RETRY: Duration = Duration::from_millis(25);
 /// How long a failed `Wait` call takes, so that an unreachable store does not cause continuous rounds.
 const WAIT_RETRY: Duration = Duration::from_millis(100);
 
@@ -66,8 +69,35 @@ impl Stores {
         Box::pin(async move { (store, outcome.await.unwrap_or(Err(ServerError::Shutdown))) })
     }
 
+    /// Scans one page, and retries for `limit` while its range moves. Runs in its own task, so that a feed whose
+    /// consumer has stopped reading neither holds a store's turn nor runs into a timeout.
+    pub(super) fn scan(
+        &self,
+        request: wire::ScanRequest,
+        limit: Duration,
+    ) -> BoxFuture<Result<wire::ScanResponse, ServerError>> {
+        let ((done, outcome), stores) = (oneshot::channel(), self.clone());
+        self.parts().runtime.spawn(Box::pin(async move {
+            let runtime = &stores.parts().runtime;
+            let deadline = runtime.now() + limit;
+            let page = loop {
+                match stores.scan_at_leader(request.clone()).await {
+                    Ok(page) => break Ok(page),
+                    Err(error) if is_final(&error) => break Err(error),
+                    Err(error) if done.is_closed() || runtime.now() >= deadline => {
+                        let why = format!("cannot scan for changes: {error}");
+                        break Err(FeedError::Unavailable(why).into());
+                    }
+                    Err(_) => runtime.sleep(SCAN_RETRY).await,
+                }
+            };
+            drop(done.send(page));
+        }));
+        Box::pin(async move { outcome.await.unwrap_or(Err(ServerError::Shutdown)) })
+    }
+
     /// Scans a page at the leader of the range in which the request's span starts.
-    pub(super) async fn scan(
+    async fn scan_at_leader(
         &self,
         request: wire::ScanRequest,
     ) -> Result<wire::ScanResponse, ServerError> {

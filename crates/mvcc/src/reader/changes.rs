@@ -79,28 +79,75 @@ pub fn scan_changes(
     view: &dyn ReadView,
     scan: &ChangeScan,
 ) -> Result<(Vec<Change>, Option<Bytes>), MvccError> {
-    let (mut changes, mut records, mut bytes) = (Vec::new(), 0, 0);
-    if scan.span.is_empty() {
-        return Ok((changes, None));
-    }
-    let mut cursor = view.cursor(Cf::Write, &scan.span);
-    let mut more = cursor.seek_to_first()?;
-    while more {
-        if records > 0 && (records >= scan.records_max || bytes >= scan.bytes_max) {
-            return Ok((changes, Some(Bytes::copy_from_slice(cursor.key()))));
+    scan_changes_in(view, scan, std::slice::from_ref(&scan.span))
+}
+
+/// Like [`scan_changes`], but reads only `spans`, which are in order and lie within the scan's span.
+///
+/// # Errors
+/// [`MvccError`] if the store failed.
+#[doc(hidden)]
+pub fn scan_changes_in(
+    view: &dyn ReadView,
+    scan: &ChangeScan,
+    spans: &[KeyRange],
+) -> Result<(Vec<Change>, Option<Bytes>), MvccError> {
+    let mut page = Page::default();
+    for span in spans.iter().filter(|span| !span.is_empty()) {
+        if page.is_full(scan) {
+            return Ok((page.changes, Some(span.start.clone())));
         }
-        records += 1;
-        let (_, commit_ts) = key::split_versioned(cursor.key())?;
+        // A cursor would read a block of each level, and a point read stops at the one that has the row.
+        if span.end.strip_suffix(&[0]) == Some(&span.start[..]) {
+            if let Some(record) = view.get(Cf::Write, &span.start)? {
+                page.add(view, scan, &span.start, &record)?;
+            }
+            continue;
+        }
+        let mut cursor = view.cursor(Cf::Write, span);
+        let mut more = cursor.seek_to_first()?;
+        while more {
+            if page.is_full(scan) {
+                return Ok((page.changes, Some(Bytes::copy_from_slice(cursor.key()))));
+            }
+            page.add(view, scan, cursor.key(), cursor.value())?;
+            more = cursor.next()?;
+        }
+    }
+    Ok((page.changes, None))
+}
+
+/// What a scan has found so far, and what counts against its limits.
+#[derive(Default)]
+struct Page {
+    changes: Vec<Change>,
+    records: usize,
+    bytes: usize,
+}
+
+impl Page {
+    fn is_full(&self, scan: &ChangeScan) -> bool {
+        self.records > 0 && (self.records >= scan.records_max || self.bytes >= scan.bytes_max)
+    }
+
+    fn add(
+        &mut self,
+        view: &dyn ReadView,
+        scan: &ChangeScan,
+        stored_key: &[u8],
+        record: &[u8],
+    ) -> Result<(), MvccError> {
+        self.records += 1;
+        let (_, commit_ts) = key::split_versioned(stored_key)?;
         if scan.from < commit_ts
             && commit_ts <= scan.to
-            && let Some(change) = Change::read(view, cursor.key(), cursor.value())?
+            && let Some(change) = Change::read(view, stored_key, record)?
         {
-            bytes += change.bytes();
-            changes.push(change);
+            self.bytes += change.bytes();
+            self.changes.push(change);
         }
-        more = cursor.next()?;
+        Ok(())
     }
-    Ok((changes, None))
 }
 
 #[cfg(test)]
