@@ -152,7 +152,7 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), Failure> {
         }
         Command::Workload(_) => Kind::Stream,
         Command::Init(_) => Kind::Init,
-        Command::Verify { .. } => Kind::BulkRead,
+        Command::Verify { .. } | Command::Ranges { .. } => Kind::BulkRead,
         Command::Split { .. }
         | Command::TransferLeader { .. }
         | Command::Config(ConfigCommand::Set { .. }) => Kind::Write,
@@ -169,9 +169,10 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), Failure> {
 async fn run_on_cluster(context: &Context, command: Command) -> Result<(), Failure> {
     match command {
         Command::Init(init) => init::init(context, init).await,
-        Command::Ranges => ranges::ranges(context).await,
+        Command::Ranges { from, raw, limit } => ranges::ranges(context, from, raw, limit).await,
         Command::Range { id } => ranges::range(context, id).await,
-        Command::Split { key } => ranges::split(context, key).await,
+        Command::Split { key, raw: false } => ranges::split(context, key).await,
+        Command::Split { key, raw: true } => ranges::split_raw(context, key).await,
         Command::TransferLeader { id, store } => ranges::transfer_leader(context, id, store).await,
         Command::MoveReplica { id, from, to } => operators::replica(context, id, from, to).await,
         Command::Merge { id } => operators::merge(context, id).await,

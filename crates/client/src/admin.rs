@@ -133,14 +133,7 @@ impl AdminClient {
     pub async fn ranges(&self) -> Result<Vec<admin::RangeInfo>, ClientError> {
         let (mut ranges, mut start_key) = (Vec::new(), Bytes::new());
         loop {
-            let request = admin::RangesRequest { start_key: start_key.clone(), limit: PAGE };
-            let page = self
-                .call("ranges", Effect::Read, move |node| {
-                    let request = request.clone();
-                    async move { node.ranges(request).await }
-                })
-                .await?
-                .ranges;
+            let page = self.ranges_from(start_key.clone(), PAGE).await?;
             let end = page.last().map(|range| range.end.clone()).unwrap_or_default();
             ranges.extend(page);
             if end <= start_key {
@@ -148,6 +141,22 @@ impl AdminClient {
             }
             start_key = end;
         }
+    }
+
+    /// Returns one page of at most `limit` ranges, from the one that contains `start_key`, which has the form of a
+    /// bound. The next page starts at the end of the last range.
+    #[doc(hidden)]
+    pub async fn ranges_from(
+        &self,
+        start_key: Bytes,
+        limit: u32,
+    ) -> Result<Vec<admin::RangeInfo>, ClientError> {
+        let request = admin::RangesRequest { start_key, limit, query: None };
+        let page = self.call("ranges", Effect::Read, move |node| {
+            let request = request.clone();
+            async move { node.ranges(request).await }
+        });
+        Ok(page.await?.ranges)
     }
 
     /// Returns one range; `None` if no range has this id.
@@ -166,15 +175,11 @@ impl AdminClient {
     /// # Errors
     /// [`ClientError`].
     pub async fn range_of(&self, key: Bytes) -> Result<Option<admin::RangeInfo>, ClientError> {
-        let request = admin::RangesRequest { start_key: key.clone(), limit: 1 };
-        let page = self.call("ranges", Effect::Read, move |node| {
-            let request = request.clone();
-            async move { node.ranges(request).await }
-        });
+        let page = self.ranges_from(key.clone(), 1).await?;
         let holds = |range: &admin::RangeInfo| {
             range.start <= key && (range.end.is_empty() || key < range.end)
         };
-        Ok(page.await?.ranges.into_iter().find(holds))
+        Ok(page.into_iter().find(holds))
     }
 
     /// Splits a range at a user key. Returns the ranges on either side.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_proto::kvrpcpb;
 use cribwork_types::limits::SPLIT_KEYS_MAX;
-use cribwork_types::{ClusterId, KeyRange, RangeDescriptor, Runtime, RuntimeExt, Timestamp};
+use cribwork_types::{ClusterId, KeyRange, RangeDescriptor, Runtime, RuntimeExt, Timestamp, key};
 
 use crate::channel::{
     ChannelError, Connector, RangeLocation, StoreAddress, UnaryRequest, UnaryResponse,
@@ -15,12 +15,15 @@ use crate::channel::{
 use crate::error::denied;
 use crate::routing::core::Core;
 use crate::routing::request::Effect;
-use crate::routing::send::{TxnKey, txn_route_key};
+use crate::routing::send::{SplitKey, txn_route_key};
 use crate::validate::checked_key;
 use crate::{
     AdminClient, ClientError, ClientOptions, GrpcConnector, RawClient, ServiceSafePoint, Snapshot,
     Transaction, TransactionOptions, TxnRecordScan,
 };
+
+/// Ranges in one response of the placement driver.
+const RANGES_PER_PAGE: usize = 512;
 
 /// A client of one cluster. Cheap to clone; all clones share routes, connections and timestamps.
 #[derive(Clone)]
@@ -207,7 +210,8 @@ impl Client {
     }
 
     /// Returns the first `limit` ranges (0: all) that overlap `span` (encoded bounds), in key order. The client
-    /// caches their routes, so later requests to them need no lookup.
+    /// caches their routes, so later requests to them need no lookup. They are fetched in pages, so concurrent splits
+    /// may or may not appear.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -216,14 +220,39 @@ impl Client {
         span: KeyRange,
         limit: u32,
     ) -> Result<Vec<RangeLocation>, ClientError> {
-        let mut call = self.core.call("ranges", Effect::Read);
-        let scan = self.core.call_pd(&mut call, move |pd| {
-            let span = span.clone();
-            async move { pd.scan_regions(span, limit).await }
-        });
-        let ranges = scan.await?;
-        ranges.iter().for_each(|range| drop(self.core.cache_route(range.clone())));
-        Ok(ranges)
+        let limit = if limit == 0 { usize::MAX } else { limit as usize };
+        let (mut ranges, mut rest) = (Vec::<RangeLocation>::new(), span);
+        loop {
+            let (span, wanted) = (rest.clone(), RANGES_PER_PAGE.min(limit - ranges.len()));
+            let mut call = self.core.call("ranges", Effect::Read);
+            let scan = self.core.call_pd(&mut call, move |pd| {
+                let span = span.clone();
+                async move { pd.scan_regions(span, wanted as u32).await }
+            });
+            let page = scan.await?;
+            page.iter().for_each(|range| drop(self.core.cache_route(range.clone())));
+            let end =
+                page.last().filter(|_| page.len() >= wanted).map(|it| it.range.span.end.clone());
+            // A merge since the last page may have absorbed its last ranges.
+            let first = page.first().map(|it| &it.range.span.start);
+            while ranges
+                .pop_if(|it| first.is_some_and(|first| it.range.span.end > *first))
+                .is_some()
+            {}
+            ranges.extend(page);
+            match end.filter(|end| *end > rest.start && rest.contains(end)) {
+                Some(end) if ranges.len() < limit => rest.start = end,
+                _ => return Ok(ranges),
+            }
+        }
+    }
+
+    /// Returns the number of stores.
+    #[doc(hidden)]
+    pub async fn store_count(&self) -> Result<usize, ClientError> {
+        let mut call = self.core.call("stores", Effect::Read);
+        let stores = self.core.call_pd(&mut call, |pd| async move { pd.get_all_stores().await });
+        Ok(stores.await?.len())
     }
 
     /// Splits ranges at the given user keys; keys that already are range bounds are skipped. Returns the ranges that
@@ -235,8 +264,30 @@ impl Client {
         &self,
         keys: impl IntoIterator<Item = impl Into<Bytes>>,
     ) -> Result<Vec<RangeDescriptor>, ClientError> {
+        self.split_at(keys, false).await
+    }
+
+    /// As [`Self::split`], for keys of the raw API. Raw keys that share their first eight bytes can be parted only by
+    /// this call, once every node runs a release that has it.
+    ///
+    /// # Errors
+    /// [`ClientError`]; any of the splits may have happened.
+    pub async fn split_raw(
+        &self,
+        keys: impl IntoIterator<Item = impl Into<Bytes>>,
+    ) -> Result<Vec<RangeDescriptor>, ClientError> {
+        self.split_at(keys, true).await
+    }
+
+    async fn split_at(
+        &self,
+        keys: impl IntoIterator<Item = impl Into<Bytes>>,
+        is_raw_kv: bool,
+    ) -> Result<Vec<RangeDescriptor>, ClientError> {
+        let bound_of = if is_raw_kv { key::raw_split_bound } else { txn_route_key };
+        let split_key = |key: Bytes| SplitKey { bound: bound_of(&key), key };
         let keys: Result<Vec<_>, _> =
-            keys.into_iter().map(|key| checked_key(key).map(TxnKey)).collect();
+            keys.into_iter().map(|key| checked_key(key).map(split_key)).collect();
         let wrong = |why: String| ClientError::Protocol { what: "split", why };
         let mut call = self.core.call("split", Effect::Idempotent);
         let (mut keys, mut ranges) = (keys?, HashMap::new());
@@ -246,7 +297,8 @@ impl Client {
             let responses = self
                 .core
                 .send_grouped(&mut call, next, |group| kvrpcpb::SplitRegionRequest {
-                    split_keys: group.iter().map(|key| key.0.clone()).collect(),
+                    split_keys: group.iter().map(|it| it.key.clone()).collect(),
+                    is_raw_kv,
                     ..Default::default()
                 })
                 .await?;
@@ -266,7 +318,7 @@ impl Client {
             let starts: HashSet<Bytes> =
                 ranges.values().map(|range| range.span.start.clone()).collect();
             let asked = keys.len();
-            keys.retain(|key| !starts.contains(&txn_route_key(&key.0)));
+            keys.retain(|key| !starts.contains(&key.bound));
             if keys.len() == asked {
                 return Err(wrong("no range was split at any of the keys".to_owned()));
             }

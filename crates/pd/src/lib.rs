@@ -18,10 +18,14 @@ mod leader;
 pub use admin::{
     AdminService, ExternalSetting, InitHook, PlacementView, UNREACHABLE, placement_view,
 };
+#[doc(hidden)]
+pub use admin::{RangeFacts, RangeSelector};
 pub use api::{
     CursorService, InternalKvClient, InternalRequest, Located, PdService, RangeLeader, Route,
     TxnStatus, check_split_bound,
 };
+#[doc(hidden)]
+pub use leader::SPLIT_ROWS;
 pub use leader::{
     AWAITS_INIT, DeadlockDetector, FORWARDED_METADATA, MetaRecovery, PlacementDriver,
     PlacementDriverParts, PlacementMetrics, PollFindings, RecoveredCluster, SPLIT_LOAD,

@@ -75,6 +75,15 @@ def test_ranges_are_paged_and_searched(plain: Cluster) -> None:
     assert api.complete("ranges?filter=large")["total"] == 0
 
 
+def test_a_raw_bound_is_shown_as_its_key(plain: Cluster) -> None:
+    api, right = api_of(plain), plain.ask("split", "--raw", "session:5")["right"]
+    assert right["start_hex"] == b"session:5".hex()
+    found = api.until("ranges?key=session:7&space=raw", lambda it: column(it["ranges"], "id") == [str(right["id"])])
+    assert found["ranges"][0]["start"] == "session:5"
+    page = plain.ask("ranges", "--raw", "--from", "session:7", "--limit", "2")
+    assert [it["start_hex"] for it in page] == [right["start_hex"], right["end_hex"]]
+
+
 def test_writes_appear_in_the_log_and_the_history(plain: Cluster) -> None:
     api = api_of(plain)
     plain.ask("kv", "put", "logged", "secret" * 500)

@@ -86,18 +86,36 @@ pub(crate) enum Command {
     #[command(flatten)]
     Inspect(Inspect),
     /// List the ranges in key order
-    Ranges,
+    #[command(
+        after_help = "Examples:\n  cribwork ranges\n  cribwork ranges --from user/5000 --limit 100"
+    )]
+    Ranges {
+        /// Start with the range of this key: text, or 0x followed by hexadecimal digits
+        #[arg(long, value_name = "KEY", value_parser = parse::key)]
+        from: Option<Bytes>,
+        /// The key of --from is one of the raw API, or a range bound
+        #[arg(long, requires = "from")]
+        raw: bool,
+        /// List at most this many ranges
+        #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
+        limit: Option<u64>,
+    },
     /// Show one range; `kv locate` and `txn locate` find the range of a key
     Range {
         /// Range ID, as listed by `cribwork ranges`
         id: u64,
     },
     /// Split a range at a key
-    #[command(after_help = "Examples:\n  cribwork split user/5000\n  cribwork split 0x00ff")]
+    #[command(
+        after_help = "Examples:\n  cribwork split user/5000\n  cribwork split 0x00ff\n  cribwork split --raw session:5000"
+    )]
     Split {
         /// The first key of the new range: text, or 0x followed by hexadecimal digits
         #[arg(value_parser = parse::key)]
         key: Bytes,
+        /// The key is one of the raw API. Only this parts raw keys that share their first eight bytes
+        #[arg(long)]
+        raw: bool,
     },
     /// Transfer the leadership of a range to another store
     TransferLeader {

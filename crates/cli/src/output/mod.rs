@@ -13,5 +13,5 @@ pub(crate) mod shapes;
 pub(crate) use cribwork_console::shapes::{as_argument, escaped, escaped_lines, hex, is_control};
 
 pub(crate) use self::print::{
-    bytes, json_file, line, note, print, print_fields, render, table, warn,
+    Pages, bytes, json_file, line, note, print, print_fields, render, table, warn,
 };

@@ -28,6 +28,55 @@ pub(crate) fn print<T: Serialize>(
     line(text.as_bytes())
 }
 
+/// Prints a list page by page: as one JSON array, or as one table whose columns are aligned within each page.
+pub(crate) struct Pages {
+    format: Format,
+    has_begun: bool,
+}
+
+impl Pages {
+    pub(crate) fn new(format: Format) -> Self {
+        Self { format, has_begun: false }
+    }
+
+    pub(crate) fn print<T: Serialize>(
+        &mut self,
+        rows: &[T],
+        table: impl FnOnce() -> Table,
+    ) -> Result<(), Failure> {
+        bytes(self.text(rows, table)?.as_bytes())
+    }
+
+    fn text<T: Serialize>(
+        &mut self,
+        rows: &[T],
+        table: impl FnOnce() -> Table,
+    ) -> Result<String, Failure> {
+        if self.has_begun && rows.is_empty() {
+            return Ok(String::new());
+        }
+        let has_begun = std::mem::replace(&mut self.has_begun, true);
+        Ok(match self.format {
+            Format::Json => {
+                let array = json(&rows)?;
+                format!("{}{}", if has_begun { ',' } else { '[' }, &array[1..array.len() - 1])
+            }
+            Format::Table => {
+                let text = render(&table());
+                text.lines().skip(usize::from(has_begun)).flat_map(|line| [line, "\n"]).collect()
+            }
+        })
+    }
+
+    /// Ends a list of at least one page.
+    pub(crate) fn finish(self) -> Result<(), Failure> {
+        match self.format {
+            Format::Json => line(b"]"),
+            Format::Table => Ok(()),
+        }
+    }
+}
+
 /// Prints one object as JSON, or as a table with one row per field.
 pub(crate) fn print_fields<T: Serialize>(format: Format, value: &T) -> Result<(), Failure> {
     let text = match format {
@@ -183,6 +232,24 @@ mod tests {
         let text = fields(r#"{"a":"x\ry","l":["\u0007"]}"#).unwrap().trim_fmt();
         assert_eq!(text.split_whitespace().collect::<Vec<_>>(), ["a", r"x\ry", "l", r"\x07"]);
         assert_eq!(escaped_lines("a\n\tb\r"), "a\n\tb\\r");
+    }
+
+    #[test]
+    fn pages_continue_one_array_or_table() {
+        let text = |format| {
+            let mut pages = Pages::new(format);
+            let page = |rows: &[u8]| {
+                let mut cells = table(["N"]);
+                cells.add_rows(rows.iter().map(|row| [row]));
+                pages.text(rows, || cells).unwrap()
+            };
+            [&[1, 2][..], &[3], &[]].map(page).concat()
+        };
+        assert_eq!(text(Format::Json), "[1,2,3");
+        assert_eq!(
+            text(Format::Table).split_whitespace().collect::<Vec<_>>(),
+            ["N", "1", "2", "3"]
+        );
     }
 
     #[test]

@@ -95,7 +95,7 @@ impl AdminChannel for Node {
             ..Default::default()
         };
         let ranges = (first..5).take(2).map(range).collect();
-        self.respond(admin::RangesResponse { ranges })
+        self.respond(admin::RangesResponse { ranges, counts: None })
     }
 
     async fn range(&self, _: RangeId) -> Result<admin::GetRangeResponse, ChannelError> {

@@ -141,7 +141,7 @@ pub struct Replica<I> {
     role: String,
 }
 
-/// A row of `ranges`. The bounds are encoded keys, in hexadecimal; an empty end means unbounded.
+/// A row of `ranges`. The bounds are encoded or raw keys, in hexadecimal; an empty end means unbounded.
 #[derive(Debug, Serialize)]
 pub struct Range<I> {
     /// Its id.

@@ -43,13 +43,14 @@ pub fn plain(bytes: &[u8]) -> String {
     std::str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned)
 }
 
-/// Decodes and escapes a range bound; `empty` stands for an open one.
+/// Decodes and escapes a range bound. A raw bound is shown as the raw key that it is, and `empty` stands for an open one.
 pub fn plain_bound(bound: &[u8], empty: &str) -> String {
     if bound.is_empty() {
         return empty.to_owned();
     }
     match key::decode(bound) {
         Ok(plain) => namespace_bound(&plain).unwrap_or_else(|| plain.escape_ascii().to_string()),
+        Err(_) if key::is_raw_bound(bound) => bound.escape_ascii().to_string(),
         Err(_) => format!("0x{}", hex(bound)),
     }
 }
@@ -78,6 +79,11 @@ mod tests {
         assert_eq!(end(b"a\xff\xff"), &b"b"[..]);
         assert_eq!(end(b"\xff"), &b""[..]);
         assert_eq!(end(b""), &b""[..]);
+    }
+
+    #[test]
+    fn a_raw_bound_shows_its_key() {
+        assert_eq!(plain_bound(b"session:42\n", ""), r"session:42\n");
     }
 
     #[test]

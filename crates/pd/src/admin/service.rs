@@ -8,21 +8,20 @@ use cribwork_proto::cribwork::admin::admin_server::Admin;
 use cribwork_proto::cribwork::admin::{
     CompareReplicasRequest, ConfigRequest, ConfigResponse, DecommissionRequest, DrainRequest,
     ExplainRequest, ExplainResponse, GetRangeRequest, GetRangeResponse, InitRequest, InitResponse,
-    MergeRequest, MoveReplicaRequest, NodesRequest, NodesResponse, Progress, RangeInfo,
-    RangesRequest, RangesResponse, ScatterRequest, Setting, SplitRangeRequest, SplitRequest,
-    SplitResponse, StatusRequest, StatusResponse, TransferLeaderRequest, TransferLeaderResponse,
+    MergeRequest, MoveReplicaRequest, NodesRequest, NodesResponse, Progress, RangesRequest,
+    RangesResponse, ScatterRequest, Setting, SplitRangeRequest, SplitRequest, SplitResponse,
+    StatusRequest, StatusResponse, TransferLeaderRequest, TransferLeaderResponse,
     VerifyRangeRequest, VerifyRangeResponse, explain_request,
 };
 use cribwork_rpc::ServerError;
-use cribwork_types::{BoxFuture, KeyRange, RangeId, StoreId, limits};
+use cribwork_types::{BoxFuture, RangeId, RuntimeExt, StoreId, limits};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
+use super::ranges::{self, range_info};
 use super::status::{node_info, placement_view};
 use crate::leader::{PlacementDriver, RangeSummary, encoded, forwarded, is_forwarded};
 
-/// Maximum number of ranges per response. The caller continues after the last one.
-const RANGES_PER_RESPONSE_MAX: usize = 4096;
 /// How long a split is retried while its range is changing.
 const SPLIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of a forwarded call: longer than any call takes on the leader.
@@ -196,16 +195,6 @@ impl AdminService {
     }
 }
 
-fn range_info(row: &RangeSummary) -> RangeInfo {
-    let range: &cribwork_types::RangeDescriptor = &row.descriptor;
-    RangeInfo {
-        leader_store: row.leader.map_or(0, |leader| leader.store.get()),
-        size_bytes: row.size_bytes,
-        state: row.state().to_owned(),
-        ..RangeInfo::from(range)
-    }
-}
-
 /// Forwards a call to the leader's `Admin` service.
 macro_rules! remote {
     ($method:ident) => {
@@ -254,14 +243,8 @@ impl Admin for AdminService {
         request: Request<RangesRequest>,
     ) -> Result<Response<RangesResponse>, Status> {
         let local = local!(|it, query: RangesRequest| {
-            let limit = match query.limit as usize {
-                0 => RANGES_PER_RESPONSE_MAX,
-                limit => limit.min(RANGES_PER_RESPONSE_MAX),
-            };
             it.driver.await_heartbeats().await;
-            let span = KeyRange::new(query.start_key, bytes::Bytes::new());
-            let ranges = it.driver.ranges(&span, limit)?.iter().map(range_info).collect();
-            Ok(RangesResponse { ranges })
+            ranges::page(&it.driver, query).await
         });
         self.serve(request, local, remote!(ranges)).await
     }
@@ -340,11 +323,14 @@ impl Admin for AdminService {
     ) -> Result<Response<ExplainResponse>, Status> {
         let local = local!(|it, query: ExplainRequest| {
             it.driver.await_heartbeats().await;
-            match query.subject {
-                Some(explain_request::Subject::Range(id)) => it.driver.explain_range(RangeId(id)),
-                Some(explain_request::Subject::Store(id)) => it.driver.explain_store(StoreId(id)),
+            // It waits for a running pass, and runs the schedulers itself.
+            let (runtime, driver) = (&it.driver.parts().runtime, it.driver.clone());
+            let explain = move || match query.subject {
+                Some(explain_request::Subject::Range(id)) => driver.explain_range(RangeId(id)),
+                Some(explain_request::Subject::Store(id)) => driver.explain_store(StoreId(id)),
                 None => Err(ServerError::Invalid("name a range or a store to explain".to_owned())),
-            }
+            };
+            runtime.blocking(explain).await
         });
         self.serve(request, local, remote!(explain)).await
     }

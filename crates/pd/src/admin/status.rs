@@ -5,7 +5,7 @@ use cribwork_proto::cribwork::admin::{NodeInfo, StatusResponse};
 use cribwork_rpc::ServerError;
 use cribwork_types::StoreId;
 
-use crate::leader::{PlacementDriver, RangeSummary, StoreSummary};
+use crate::leader::{PlacementDriver, StoreSummary};
 
 /// The state of a store that is running, but does not respond at its advertised address.
 pub const UNREACHABLE: &str = "unreachable";
@@ -21,18 +21,18 @@ pub struct PlacementView {
 
 /// Builds the view. Fails on a node that is not the placement leader.
 pub fn placement_view(driver: &PlacementDriver) -> Result<PlacementView, ServerError> {
-    let (stores, ranges) = (driver.stores()?, driver.all_ranges()?);
+    let (stores, (ranges, under_replicated, leaderless)) =
+        (driver.stores()?, driver.range_counts()?);
     let (operators, tso_physical_ms) = driver.running()?;
     let staying = stores.iter().filter(|store| store.info.state != StoreState::Decommissioned);
     let nodes = |wanted: fn(&&StoreSummary) -> bool| staying.clone().filter(wanted).count() as u32;
-    let count = |wanted: fn(&&RangeSummary) -> bool| ranges.iter().filter(wanted).count() as u64;
     let status = StatusResponse {
         cluster_id: driver.cluster().get(),
         nodes_up: nodes(|store| store.is_live && !store.is_unreachable),
         nodes_down: nodes(|store| !store.is_live || store.is_unreachable),
-        ranges: ranges.len() as u64,
-        under_replicated: count(|range| range.missing > 0),
-        leaderless: count(|range| range.leader.is_none()),
+        ranges,
+        under_replicated,
+        leaderless,
         operators,
         tso_physical_ms,
         placement_stores: driver.members().into_iter().map(StoreId::get).collect(),

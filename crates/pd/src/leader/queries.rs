@@ -1,10 +1,10 @@
 //! Lookups of ranges and stores in the placement leader's state.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_placement::StoreState;
+use cribwork_placement::{Layout, StoreState};
 use cribwork_proto::cribwork::monitor::PlacementFigures;
 use cribwork_router::RangeEntry;
 use cribwork_rpc::{ServerError, StoreInfo};
@@ -13,8 +13,11 @@ use cribwork_types::{
 };
 
 use super::PlacementDriver;
-use super::schedule::DOWN_AFTER;
 use super::state::LeaderState;
+use super::view::DOWN_AFTER;
+
+/// The ranges that a listing reads each time that it holds the lock.
+const RANGES_PER_LOCK: usize = 512;
 
 /// How long the same voter is suggested as leader of a leaderless range, in seconds.
 const FALLBACK_ROTATION_S: u64 = 2;
@@ -167,15 +170,70 @@ impl PlacementDriver {
         span: &KeyRange,
         limit: usize,
     ) -> Result<Vec<RangeSummary>, ServerError> {
-        self.query(|state, now| {
-            let entries = state.directory.map().scan(span, limit);
-            entries.map(|entry| row(state, entry, now)).collect()
+        let mut ranges: Vec<RangeSummary> = Vec::new();
+        self.visit_ranges(span, limit, |range| {
+            // A merge since the last batch may have absorbed its last ranges.
+            let start = &range.descriptor.span.start;
+            while ranges.pop_if(|last| last.descriptor.span.end > *start).is_some() {}
+            ranges.push(range);
+        })?;
+        Ok(ranges)
+    }
+
+    /// Calls `visit` with the ranges that overlap `span`, in key order, at most `limit` times. It holds the lock for one
+    /// batch at a time, and not during `visit`, so the directory may change in between.
+    pub(crate) fn visit_ranges(
+        &self,
+        span: &KeyRange,
+        mut limit: usize,
+        mut visit: impl FnMut(RangeSummary),
+    ) -> Result<(), ServerError> {
+        let mut rest = span.clone();
+        loop {
+            let batch: Vec<RangeSummary> = self.query(|state, now| {
+                let entries = state.directory.map().scan(&rest, limit.min(RANGES_PER_LOCK));
+                entries.map(|entry| row(state, entry, now)).collect()
+            })?;
+            limit -= batch.len();
+            let end = batch.get(RANGES_PER_LOCK - 1).map(|last| last.descriptor.span.end.clone());
+            batch.into_iter().for_each(&mut visit);
+            match end.filter(|end| !end.is_empty() && rest.contains(end)) {
+                Some(end) if limit > 0 => rest.start = end,
+                _ => return Ok(()),
+            }
+        }
+    }
+
+    /// The load of the busiest ranges, and the size at which a range is split.
+    pub(crate) fn hottest_and_split_size(&self) -> Result<(BTreeMap<u64, u64>, u64), ServerError> {
+        self.query(|state, _| {
+            let loads = state.heat.hottest().iter().map(|(range, load)| (range.get(), *load));
+            (loads.collect(), state.settings.split_size_bytes())
         })
     }
 
-    /// All ranges, in key order.
-    pub(crate) fn all_ranges(&self) -> Result<Vec<RangeSummary>, ServerError> {
-        self.ranges(&KeyRange::all(), usize::MAX)
+    /// The numbers of all ranges, of the under-replicated ones, and of the leaderless ones.
+    pub(crate) fn range_counts(&self) -> Result<(u64, u64, u64), ServerError> {
+        self.query(|state, now| {
+            let (directory, findings) = (&state.directory, &state.findings);
+            let is_live = |store| state.store_is_live(store, now);
+            let is_short = |layout: &Layout| {
+                let fails =
+                    |store: &StoreId| !is_live(*store) || findings.unreachable.contains(store);
+                layout.voters().iter().any(fails) || state.lacking(layout.voters().len()) > 0
+            };
+            // Only these ranges can be worse off than their layouts.
+            let lagging = findings.lagging.iter().map(|(range, _)| range);
+            let suspects: BTreeSet<&RangeId> = lagging.chain(state.inconsistent.keys()).collect();
+            let suspects = suspects.into_iter().filter_map(|id| directory.map().get_by_id(*id));
+            let worse = suspects.filter(|entry| {
+                row(state, entry, now).missing > 0
+                    && !is_short(&Layout::of(&entry.descriptor, None))
+            });
+            let under_replicated = directory.count(is_short) + worse.count() as u64;
+            let leaderless = directory.count(|layout| !layout.leader().is_some_and(is_live));
+            (directory.map().len() as u64, under_replicated, leaderless)
+        })
     }
 
     /// The address and administrative state of each store, ordered by id. The cost is independent of the number of
@@ -187,10 +245,10 @@ impl PlacementDriver {
     /// All stores with their statistics, ordered by id.
     pub fn stores(&self) -> Result<Vec<StoreSummary>, ServerError> {
         self.query(|state, now| {
-            let mut led = std::collections::BTreeMap::<StoreId, u64>::new();
-            for entry in state.directory.map().iter() {
-                if let Some(leader) = entry.leader.filter(|it| state.store_is_live(it.store, now)) {
-                    *led.entry(leader.store).or_default() += 1;
+            let mut led = BTreeMap::<StoreId, u64>::new();
+            for (layout, ranges) in state.directory.layouts() {
+                if let Some(leader) = layout.leader().filter(|it| state.store_is_live(*it, now)) {
+                    *led.entry(leader).or_default() += ranges;
                 }
             }
             let store = |info: &StoreInfo| {
@@ -258,12 +316,12 @@ impl PlacementDriver {
                 gc_life_time_ms: state.life_time(now, now_ms).as_millis() as u64,
                 ..PlacementFigures::default()
             };
-            for RangeEntry { descriptor, .. } in state.directory.map().iter() {
-                let voters = descriptor.voters().count();
+            for (layout, ranges) in state.directory.layouts() {
+                let voters = layout.voters().len();
                 let live =
-                    descriptor.voters().filter(|it| state.store_is_live(it.store, now)).count();
-                figures.below_factor += u64::from(voters < factor);
-                figures.without_quorum += u64::from(live * 2 <= voters);
+                    layout.voters().iter().filter(|it| state.store_is_live(**it, now)).count();
+                figures.below_factor += ranges * u64::from(voters < factor);
+                figures.without_quorum += ranges * u64::from(live * 2 <= voters);
             }
             figures
         })

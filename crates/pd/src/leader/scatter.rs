@@ -10,8 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_placement::{
-    ClusterView, Decision, HOT_RANGES, LEADER_BALANCE, Operator, PlacementPolicy, REPLICA_BALANCE,
-    SCATTER, scatter,
+    COPYSETS, Decision, HOT_RANGES, LEADER_BALANCE, REPLICA_BALANCE, SCATTER,
 };
 use cribwork_proto::cribwork::admin::{Progress, ScatterRequest};
 use cribwork_rpc::ServerError;
@@ -19,15 +18,16 @@ use cribwork_types::RangeId;
 
 use super::PlacementDriver;
 use super::admin_ops::{done, in_progress};
+use super::plan::ScatterGroup;
 use super::state::LeaderState;
 
 /// How long a range stays on the list. A range that has not settled by then has nowhere to go.
 const ENTRY_TTL: Duration = Duration::from_secs(600);
-/// Maximum number of ranges on the list.
+/// Maximum number of ranges that clients have put on the list. The directory bounds those of [`ADMIN_GROUP`].
 const RANGES_MAX: usize = 65_536;
 /// Maximum length of a group's name, in bytes.
 const GROUP_BYTES_MAX: usize = 256;
-/// Maximum number of groups per scheduling pass. Each costs a scan of all ranges.
+/// Maximum number of groups per scheduling pass. Each costs a scan of the list.
 const GROUPS_PER_PASS: usize = 4;
 /// The single group for admin requests. A later request replaces the earlier one.
 const ADMIN_GROUP: &str = "ordered by people";
@@ -64,7 +64,8 @@ impl Scattering {
         }
         self.ranges.retain(|_, entry| entry.until > now);
         let new = ranges.iter().filter(|range| !self.ranges.contains_key(range)).count();
-        if self.ranges.len() + new > RANGES_MAX {
+        let of_clients = self.ranges.values().filter(|entry| &*entry.group != ADMIN_GROUP).count();
+        if group != ADMIN_GROUP && of_clients + new > RANGES_MAX {
             return Err(ServerError::Busy { what: "the list of ranges to be scattered" });
         }
         let group: Arc<str> = group.into();
@@ -82,7 +83,7 @@ impl Scattering {
 
     /// True if a balance scheduler's decision would move a range that is being scattered.
     pub(super) fn forbids(&self, decision: &Decision) -> bool {
-        let balances = [REPLICA_BALANCE, LEADER_BALANCE, HOT_RANGES];
+        let balances = [REPLICA_BALANCE, LEADER_BALANCE, HOT_RANGES, COPYSETS];
         balances.contains(&decision.scheduler) && self.moves(decision.subject)
     }
 
@@ -105,50 +106,26 @@ impl Scattering {
         let wanted = ranges.filter(|(_, entry)| entry.group == *group && entry.settled == settled);
         wanted.map(|(range, _)| *range).collect()
     }
-}
 
-/// True if nothing temporarily blocks these ranges from moving. Only then does the lack of a move mean that they have
-/// settled.
-fn is_unblocked(view: &ClusterView, ranges: &BTreeSet<RangeId>) -> bool {
-    let disturbs = |operator: &Operator| {
-        matches!(operator, Operator::ChangeReplicas { .. })
-            || operator.ranges().any(|range| ranges.contains(&range))
-    };
-    !view.operators.iter().any(disturbs) && view.recently_moved.is_disjoint(ranges)
+    /// Drops the expired entries, and returns the groups for this pass.
+    pub(super) fn due(&mut self, now: Duration) -> Vec<ScatterGroup> {
+        self.ranges.retain(|_, entry| entry.until > now);
+        let groups = self.next_groups();
+        let ranges = |it| ScatterGroup { moving: self.of(it, false), settled: self.of(it, true) };
+        groups.iter().map(ranges).collect()
+    }
+
+    /// Records that these ranges have settled.
+    pub(super) fn settle(&mut self, ranges: &[RangeId]) {
+        for range in ranges {
+            if let Some(entry) = self.ranges.get_mut(range) {
+                entry.settled = true;
+            }
+        }
+    }
 }
 
 impl LeaderState {
-    /// Returns the decisions that scatter the listed ranges further, and adds their operators to `view`.
-    pub(super) fn scatter(
-        &mut self,
-        view: &mut ClusterView,
-        policy: &PlacementPolicy,
-        now: Duration,
-    ) -> Vec<Decision> {
-        let scattering = &mut self.scattering;
-        scattering.ranges.retain(|_, entry| entry.until > now);
-        let mut all = Vec::new();
-        for group in scattering.next_groups() {
-            let (moving, settled) = (scattering.of(&group, false), scattering.of(&group, true));
-            let decisions = scatter(view, policy, &moving, &settled);
-            if decisions.is_empty() && is_unblocked(view, &moving) {
-                // A range that was just split off may not have been reported yet, and a range without a leader cannot
-                // move.
-                let map = self.directory.map();
-                let is_led =
-                    |range: &&RangeId| map.get_by_id(**range).is_some_and(|it| it.leader.is_some());
-                for range in moving.iter().filter(is_led) {
-                    if let Some(entry) = scattering.ranges.get_mut(range) {
-                        entry.settled = true;
-                    }
-                }
-            }
-            view.operators.extend(decisions.iter().filter_map(|decision| decision.operator));
-            all.extend(decisions);
-        }
-        all
-    }
-
     fn begin_scatter(&mut self, ranges: &[u64], now: Duration) -> Result<Progress, ServerError> {
         let map = self.directory.map();
         let ranges: BTreeSet<RangeId> = match ranges {
@@ -220,5 +197,20 @@ impl PlacementDriver {
             let found = running.find(|it| it.operator.ranges().any(|changed| changed == range));
             found.map(|running| running.scheduler)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_clients_are_limited_in_the_number_of_ranges() {
+        let (mut list, now) = (Scattering::default(), Duration::ZERO);
+        let ranges = |ids: std::ops::Range<u64>| ids.map(RangeId).collect::<BTreeSet<_>>();
+        list.add(ADMIN_GROUP, &ranges(0..100_000), now).unwrap();
+        list.add("table", &ranges(100_000..100_010), now).unwrap();
+        let refused = list.add("table", &ranges(200_000..300_000), now);
+        assert!(matches!(refused, Err(ServerError::Busy { .. })));
     }
 }

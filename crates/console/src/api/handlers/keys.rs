@@ -112,7 +112,7 @@ async fn cut_of(
     let routed = KeyRange::new(space.route_key(&span.start), space.route_key(&span.end));
     let ranges = client.ranges(routed, PAGE_RANGES_MAX + 1).await?;
     let beyond = ranges.get(PAGE_RANGES_MAX as usize);
-    let cut = beyond.and_then(|it| space.user_key(&it.range.span.start));
+    let cut = beyond.map(|it| space.user_key(&it.range.span.start));
     Ok(cut.filter(|key| *key > span.start && span.contains(key)))
 }
 

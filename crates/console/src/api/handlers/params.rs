@@ -52,10 +52,10 @@ impl KeySpace {
     }
 
     /// The first user key at or above a range bound.
-    pub(super) fn user_key(self, bound: &Bytes) -> Option<Bytes> {
+    pub(super) fn user_key(self, bound: &Bytes) -> Bytes {
         match self {
-            Self::Txn => key::decode(bound).ok().map(Bytes::from),
-            Self::Raw => Some(bound.clone()),
+            Self::Txn => key::user_bound(bound),
+            Self::Raw => bound.clone(),
         }
     }
 }

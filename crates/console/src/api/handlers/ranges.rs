@@ -1,12 +1,13 @@
 //! `ranges`, `ranges/ID` and `explain`.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use cribwork_pd::{RangeFacts, RangeSelector};
 use cribwork_proto::cribwork::admin::explain_request::Subject;
-use cribwork_proto::cribwork::admin::{ConfigResponse, RangeInfo};
+use cribwork_proto::cribwork::admin::{ConfigResponse, RangeFilter, RangeInfo, RangeQuery};
 use cribwork_proto::cribwork::inspect::HeatMapResponse;
 use cribwork_rpc::{ServerError, parse_size};
+use cribwork_types::KeyRange;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tonic::Code;
@@ -14,14 +15,13 @@ use tonic::Code;
 use super::answer::{Answer, Extended, Meta, unavailable};
 use super::log::RangeViews;
 use super::params::{Key, KeySpace, checked_limit};
-use crate::api::sources::{Cluster, Directory, Reading, Source, Target};
+use crate::api::sources::{Cluster, Directory, Reading, Selected, Source, Target};
 use crate::error::ApiError;
 use crate::extract::{Path, Query};
 use crate::shapes::{Explanation, Id, Range, plain_bound};
 
 const PAGE_DEFAULT: usize = 100;
 const FULL_PAGE_MAX: usize = 1_000;
-/// More than a directory holds.
 const COMPACT_PAGE_MAX: usize = 40_000;
 const COMPACT_START_CHARS_MAX: usize = 48;
 
@@ -50,16 +50,34 @@ pub(crate) struct ListQuery {
     space: KeySpace,
     filter: Option<Filter>,
     store: Option<Id>,
-    offset: usize,
+    offset: u64,
     limit: Option<usize>,
     form: Form,
 }
 
+impl ListQuery {
+    fn for_leader(&self) -> RangeQuery {
+        let filter = match self.filter {
+            None => RangeFilter::Unspecified,
+            Some(Filter::Leaderless) => RangeFilter::Leaderless,
+            Some(Filter::UnderReplicated) => RangeFilter::UnderReplicated,
+            Some(Filter::Hot) => RangeFilter::Hot,
+            Some(Filter::Large) => RangeFilter::Large,
+        };
+        RangeQuery {
+            filter: filter.into(),
+            store: self.store.map(|Id(store)| store),
+            key: self.key.as_ref().map(|Key(key)| self.space.route_key(key)),
+            offset: self.offset,
+        }
+    }
+}
+
 #[derive(Serialize)]
 struct Page<'r> {
-    total: usize,
+    total: u64,
     counts: Value,
-    next_offset: Option<usize>,
+    next_offset: Option<u64>,
     ranges: Vec<Extended<Range<Id>>>,
     compact: Option<Compact<'r>>,
 }
@@ -77,7 +95,7 @@ struct Compact<'r> {
 /// Filters and formats ranges, with the facts that their descriptors lack.
 struct Listing {
     loads: BTreeMap<u64, u64>,
-    large_above: u64,
+    split_size: u64,
 }
 
 impl Listing {
@@ -87,7 +105,7 @@ impl Listing {
         let split_size = setting.and_then(|it| parse_size(&it.value).ok());
         Self {
             loads: hottest.map(|it| (it.range, it.load)).collect(),
-            large_above: split_size.map_or(u64::MAX, |size| size / 2),
+            split_size: split_size.unwrap_or(u64::MAX),
         }
     }
 
@@ -95,51 +113,34 @@ impl Listing {
         self.loads.get(&range.id).copied().unwrap_or(0)
     }
 
-    fn passes(&self, filter: Filter, range: &RangeInfo) -> bool {
-        match filter {
-            Filter::Leaderless => range.leader_store == 0,
-            Filter::UnderReplicated => range.state == "under_replicated",
-            Filter::Hot => self.load(range) > 0,
-            Filter::Large => range.size_bytes > self.large_above,
+    /// Selects a page as the placement leader would.
+    fn select(&self, all: &[RangeInfo], query: &RangeQuery, limit: usize) -> Selected {
+        let mut selector = RangeSelector::new(query, limit, &self.loads, self.split_size);
+        for range in all {
+            let RangeInfo { id, size_bytes, ref state, .. } = *range;
+            let span = &KeyRange::new(range.start.clone(), range.end.clone());
+            let stores = range.replicas.iter().map(|replica| replica.store);
+            selector.add(RangeFacts { id, span, state, size_bytes, stores }, || range);
         }
+        let (ranges, counts) = selector.finish();
+        Selected { ranges: ranges.into_iter().cloned().collect(), counts }
     }
 
-    fn select<'r>(&self, all: &'r [RangeInfo], query: &ListQuery) -> Vec<&'r RangeInfo> {
-        let mut found: Vec<_> = all.iter().collect();
-        if let Some(Key(key)) = &query.key {
-            let key = query.space.route_key(key);
-            found.retain(|it| it.start <= key && (it.end.is_empty() || key < it.end));
-        }
-        if let Some(Id(store)) = query.store {
-            found.retain(|it| it.replicas.iter().any(|replica| replica.store == store));
-        }
-        found.retain(|it| query.filter.is_none_or(|filter| self.passes(filter, it)));
-        match query.filter {
-            Some(Filter::Hot) => found.sort_by_key(|it| Reverse(self.load(it))),
-            Some(Filter::Large) => found.sort_by_key(|it| Reverse(it.size_bytes)),
-            _ => {}
-        }
-        found
-    }
-
-    fn page<'r>(&self, all: &'r [RangeInfo], query: &ListQuery, limit: usize) -> Page<'r> {
-        let found = self.select(all, query);
-        let end = query.offset.saturating_add(limit).min(found.len());
-        let page = &found[query.offset.min(end)..end];
+    fn page<'r>(&self, selected: &'r Selected, query: &ListQuery) -> Page<'r> {
+        let Selected { ranges: page, counts } = selected;
         let (ranges, compact) = match query.form {
             Form::Full => (page.iter().map(|it| self.row(it)).collect(), None),
             Form::Compact => (Vec::new(), Some(self.compact(page))),
         };
-        let count = |filter: Filter| all.iter().filter(|it| self.passes(filter, it)).count();
+        let (total, end) = (counts.matching, query.offset.saturating_add(page.len() as u64));
         let counts = json!({
-            "all": all.len(),
-            "leaderless": count(Filter::Leaderless),
-            "under_replicated": count(Filter::UnderReplicated),
-            "hot": count(Filter::Hot),
-            "large": count(Filter::Large),
+            "all": counts.all,
+            "leaderless": counts.leaderless,
+            "under_replicated": counts.under_replicated,
+            "hot": counts.hot,
+            "large": counts.large,
         });
-        let next_offset = (end < found.len()).then_some(end);
-        Page { total: found.len(), counts, next_offset, ranges, compact }
+        Page { total, counts, next_offset: (end < total).then_some(end), ranges, compact }
     }
 
     fn row(&self, range: &RangeInfo) -> Extended<Range<Id>> {
@@ -149,8 +150,8 @@ impl Listing {
         Extended { shared, more }
     }
 
-    fn compact<'r>(&self, page: &[&'r RangeInfo]) -> Compact<'r> {
-        let ranges = || page.iter().copied();
+    fn compact<'r>(&self, page: &'r [RangeInfo]) -> Compact<'r> {
+        let ranges = || page.iter();
         let start = |range: &RangeInfo| {
             let mut text = plain_bound(&range.start, "-inf");
             text.truncate(text.floor_char_boundary(COMPACT_START_CHARS_MAX));
@@ -173,35 +174,60 @@ pub(crate) async fn list(cluster: Cluster, Query(query): Query<ListQuery>) -> An
     let mut meta = Meta::new(&cluster);
     let leader = cluster.placement_leader().await;
     let (heat, settings) = (cluster.heat(leader.as_ref(), false), cluster.settings());
-    let (source, reading) = newest_directory(&cluster, leader.is_some(), &mut meta).await;
+    let asked = query.for_leader();
+    let listed = newest_list(&cluster, leader.is_some(), &asked, limit, &mut meta).await;
     let (heat, settings) = (heat.await, settings.await);
-    let directory = meta.aged(&reading).ok_or_else(|| unavailable(&reading))?;
-    for (store, error) in &directory.missing {
-        meta.node_failed(&Target::from(store), error);
-    }
     let listing = Listing::new(heat.current(), settings.last.as_deref());
-    let more = json!({ "source": source, "truncated": directory.truncated });
-    meta.with(Extended { shared: listing.page(&directory.ranges, &query, limit), more })
+    let answer = |meta: Meta, selected: &Selected, source: Source, truncated: bool| {
+        let more = json!({ "source": source, "truncated": truncated });
+        meta.with(Extended { shared: listing.page(selected, &query), more })
+    };
+    match listed {
+        Listed::Page(reading) => {
+            let selected = meta.aged(&reading).and_then(Option::as_ref);
+            answer(meta, selected.ok_or_else(|| unavailable(&reading))?, Source::Placement, false)
+        }
+        Listed::All(source, reading) => {
+            let directory = meta.aged(&reading).ok_or_else(|| unavailable(&reading))?;
+            for (store, error) in &directory.missing {
+                meta.node_failed(&Target::from(store), error);
+            }
+            let selected = listing.select(&directory.ranges, &asked, limit);
+            answer(meta, &selected, source, directory.truncated)
+        }
+    }
 }
 
-/// The placement leader's directory. If that is out of date, as under a leader without a quorum, it asks the nodes.
-async fn newest_directory(
+enum Listed {
+    /// The page that the placement leader has selected.
+    Page(Reading<Option<Selected>>),
+    /// A directory, from which the console selects it.
+    All(Source, Reading<Directory>),
+}
+
+/// Asks the placement leader. If its list is out of date, as under a leader without a quorum, it asks the nodes.
+async fn newest_list(
     cluster: &Cluster,
     has_leader: bool,
+    query: &RangeQuery,
+    limit: usize,
     meta: &mut Meta,
-) -> (Source, Reading<Directory>) {
+) -> Listed {
     if !has_leader {
         meta.placement_failed(&ServerError::NotPlacementLeader { leader: None });
-        return (Source::Nodes, cluster.directory(Source::Nodes).await);
+        return Listed::All(Source::Nodes, cluster.directory(Source::Nodes).await);
     }
-    let listed = cluster.directory(Source::Placement).await;
-    let Some(error) = &listed.error else { return (Source::Placement, listed) };
-    meta.placement_failed(error);
+    let page = cluster.page(query, limit).await;
+    let (error, has_last, listed) = if page.last.as_deref().is_some_and(Option::is_none) {
+        let all = cluster.directory(Source::Placement).await;
+        (all.error.clone(), all.last.is_some(), Listed::All(Source::Placement, all))
+    } else {
+        (page.error.clone(), page.last.is_some(), Listed::Page(page))
+    };
+    let Some(error) = error else { return listed };
+    meta.placement_failed(&error);
     let local = cluster.directory(Source::Nodes).await;
-    match listed.last.is_some() && local.current().is_none() {
-        true => (Source::Placement, listed),
-        false => (Source::Nodes, local),
-    }
+    if has_last && local.current().is_none() { listed } else { Listed::All(Source::Nodes, local) }
 }
 
 pub(crate) async fn one(cluster: Cluster, Path(id): Path<u64>) -> Answer {
@@ -253,7 +279,7 @@ mod tests {
     use super::*;
 
     /// The ids of a page, and the next offset.
-    fn page(query: &str) -> (Vec<u64>, Option<usize>) {
+    fn page(query: &str) -> (Vec<u64>, Option<u64>) {
         let bound = |key: &'static str| KeySpace::Txn.route_key(&Bytes::from(key));
         let range = |id: u64, start, end, state: &str| RangeInfo {
             id,
@@ -269,8 +295,10 @@ mod tests {
             range(2, "g", "p", "leaderless"),
             range(3, "p", "", "under_replicated"),
         ];
-        let listing = Listing { loads: BTreeMap::from([(1, 5), (3, 9)]), large_above: 10 };
-        let page = listing.page(&all, &serde_urlencoded::from_str(query).unwrap(), 2);
+        let listing = Listing { loads: BTreeMap::from([(1, 5), (3, 9)]), split_size: 20 };
+        let query: ListQuery = serde_urlencoded::from_str(query).unwrap();
+        let selected = listing.select(&all, &query.for_leader(), 2);
+        let page = listing.page(&selected, &query);
         (page.ranges.iter().map(|it| it.shared.id.0).collect(), page.next_offset)
     }
 
@@ -280,6 +308,7 @@ mod tests {
         assert_eq!(page("filter=under_replicated").0, [3]);
         assert_eq!(page("filter=hot").0, [3, 1]);
         assert_eq!(page("filter=large").0, [3, 2]);
+        assert_eq!(page("filter=large&offset=1").0, [2]);
     }
 
     #[test]
@@ -293,6 +322,6 @@ mod tests {
     fn pages_end_with_the_list() {
         assert_eq!(page(""), (vec![1, 2], Some(2)));
         assert_eq!(page("offset=2"), (vec![3], None));
-        assert_eq!(page(&format!("offset={}", usize::MAX)), (vec![], None));
+        assert_eq!(page(&format!("offset={}", u64::MAX)), (vec![], None));
     }
 }

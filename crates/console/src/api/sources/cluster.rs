@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::FromRequestParts;
+use bytes::Bytes;
 use cribwork_proto::cribwork::admin::admin_client::AdminClient;
 use cribwork_proto::cribwork::admin::explain_request::Subject;
 use cribwork_proto::cribwork::feed::cursors_client::CursorsClient;
@@ -25,7 +26,7 @@ use tokio::sync::Semaphore;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
-use super::directory::{self, Directory, Source};
+use super::directory::{self, Directory, Selected, Source};
 use super::poll::{Poll, Reading};
 use crate::error::ApiError;
 use crate::viewer::Viewer;
@@ -39,6 +40,9 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Keys of a poll whose values take a few KiB, and of one whose values take up to about 100 KiB.
 const SMALL_VALUES_MAX: usize = 256;
 const LARGE_VALUES_MAX: usize = 64;
+/// Keys of the poll of pages with more than [`SMALL_PAGE_RANGES`] ranges, which take megabytes.
+const HUGE_VALUES_MAX: usize = 8;
+const SMALL_PAGE_RANGES: usize = 250;
 /// Concurrent reads of stored keys. Each may hold one value of the largest size.
 const DATA_READS_MAX: usize = 2;
 /// Events in one response.
@@ -61,11 +65,18 @@ impl From<&StoreInfo> for Target {
 pub(crate) type Readings<V> = Vec<(Target, Reading<V>)>;
 /// A read that has started. Several of them run concurrently, even if they are awaited in turn.
 type Pending<V> = BoxFuture<Reading<V>>;
+/// The filter, store, key, offset and limit of a page of ranges.
+type PageKey = (i32, Option<u64>, Option<Bytes>, u64, usize);
 type Report = Result<NodeReport, NoAnswer>;
 
 /// The lifetime of a value whose cost grows with the number of ranges: about 5 s for 10,000.
 fn lifetime_for(ranges: u64) -> Duration {
     PAGE_LIFETIME + Duration::from_micros(400 * ranges.min(30_000))
+}
+
+/// The leader counts all ranges for each page, but sends only the page.
+fn page_lifetime(page: &Option<Selected>) -> Duration {
+    lifetime_for(page.as_ref().map_or(0, |it| it.counts.all / 16 + it.ranges.len() as u64))
 }
 
 fn report_lifetime(report: &Report) -> Duration {
@@ -84,6 +95,8 @@ struct Polls {
     transactions: Poll<u64, inspect::TransactionsResponse>,
     heat: Poll<bool, inspect::HeatMapResponse>,
     placement: Poll<(), PlacementView>,
+    small_pages: Poll<PageKey, Option<Selected>>,
+    large_pages: Poll<PageKey, Option<Selected>>,
     directory: Poll<Source, Directory>,
     ranges: Poll<u64, admin::GetRangeResponse>,
     explanations: Poll<(bool, u64), admin::ExplainResponse>,
@@ -106,6 +119,8 @@ impl Polls {
             transactions: Poll::new(SMALL_VALUES_MAX, |_| PAGE_LIFETIME),
             heat: Poll::new(2, |_| 4 * PAGE_LIFETIME),
             placement: Poll::new(1, |it: &PlacementView| lifetime_for(it.status.ranges / 2)),
+            small_pages: Poll::new(LARGE_VALUES_MAX, page_lifetime),
+            large_pages: Poll::new(HUGE_VALUES_MAX, page_lifetime),
             directory: Poll::new(2, |it: &Directory| lifetime_for(it.ranges.len() as u64)),
             ranges: Poll::new(SMALL_VALUES_MAX, |_| PAGE_LIFETIME),
             explanations: Poll::new(LARGE_VALUES_MAX, |_| 4 * PAGE_LIFETIME),
@@ -330,6 +345,18 @@ impl Cluster {
             let nodes = client.nodes(admin::NodesRequest {}).await?.into_inner().nodes;
             Ok(PlacementView { status, nodes })
         })
+    }
+
+    /// One page of ranges from the placement leader; `None` if its build cannot select one.
+    pub(crate) fn page(
+        &self,
+        query: &admin::RangeQuery,
+        limit: usize,
+    ) -> Pending<Option<Selected>> {
+        let Polls { small_pages, large_pages, .. } = &*self.polls;
+        let poll = if limit <= SMALL_PAGE_RANGES { small_pages } else { large_pages };
+        let key = (query.filter, query.store, query.key.clone(), query.offset, limit);
+        self.read(poll, key, directory::select(self.node.clone(), query.clone(), limit))
     }
 
     pub(crate) fn directory(&self, source: Source) -> Pending<Directory> {

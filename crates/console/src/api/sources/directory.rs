@@ -1,11 +1,12 @@
-//! The list of all ranges: the placement leader's directory, or else the union of the nodes' replicas.
+//! Lists of ranges. The placement leader selects each page. If its build cannot, or there is no leader, the console keeps
+//! a directory of its own: a copy of the leader's, or the union of the nodes' replicas.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_proto::cribwork::admin::admin_client::AdminClient;
-use cribwork_proto::cribwork::admin::{RangeInfo, RangesRequest};
+use cribwork_proto::cribwork::admin::{RangeCounts, RangeInfo, RangeQuery, RangesRequest};
 use cribwork_proto::cribwork::inspect::{LocalReplica, ReplicasRequest, ReplicasResponse};
 use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_server::NodeHandle;
@@ -42,6 +43,38 @@ pub(crate) struct Directory {
     pub(crate) missing: Vec<(StoreInfo, ServerError)>,
 }
 
+/// One page of the ranges that match a query.
+#[derive(Default)]
+pub(crate) struct Selected {
+    pub(crate) ranges: Vec<RangeInfo>,
+    pub(crate) counts: RangeCounts,
+}
+
+/// Asks the placement leader for a page, which ends early at the memory limit. `None` if its build knows no queries.
+pub(super) async fn select(
+    node: NodeHandle,
+    mut query: RangeQuery,
+    limit: usize,
+) -> Result<Option<Selected>, ServerError> {
+    let mut admin = AdminClient::new(node.channel()).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let (mut ranges, mut bytes) = (Vec::new(), 0);
+    loop {
+        let wanted = (limit - ranges.len()) as u32;
+        let request =
+            RangesRequest { start_key: Bytes::new(), limit: wanted, query: Some(query.clone()) };
+        let response = admin.ranges(request).await?.into_inner();
+        let Some(counts) = response.counts else { return Ok(None) };
+        let is_empty = response.ranges.is_empty();
+        query.offset = query.offset.saturating_add(response.ranges.len() as u64);
+        bytes += response.ranges.iter().map(memory_of).sum::<usize>();
+        ranges.extend(response.ranges);
+        let is_full = ranges.len() >= limit || bytes >= LIST_BYTES_MAX;
+        if is_empty || is_full || query.offset >= counts.matching {
+            return Ok(Some(Selected { ranges, counts }));
+        }
+    }
+}
+
 fn memory_of(range: &RangeInfo) -> usize {
     RANGE_BYTES + range.start.len() + range.end.len()
 }
@@ -55,7 +88,7 @@ pub(super) async fn of_placement(node: NodeHandle) -> Result<Directory, ServerEr
     let mut admin = AdminClient::new(node.channel()).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let (mut ranges, mut bytes, mut start_key) = (Vec::new(), 0, Bytes::new());
     loop {
-        let request = RangesRequest { start_key, limit: PAGE_RANGES };
+        let request = RangesRequest { start_key, limit: PAGE_RANGES, query: None };
         let page = admin.ranges(request).await?.into_inner().ranges;
         start_key = page.last().map(|last| last.end.clone()).unwrap_or_default();
         bytes += page.iter().map(memory_of).sum::<usize>();

@@ -48,9 +48,6 @@ function log(range: string): Source<RangeLog> {
   return { ...source, update: async (old) => keepSilentLanes(old, await get(source)) };
 }
 
-/** More than a node lists, so that the map takes one request. */
-const MAP_RANGES_MAX = 40_000;
-
 export const api = {
   session: () => read("session"),
   status: () => read("status"),
@@ -61,7 +58,7 @@ export const api = {
   explain: (query: Query) => read("explain", query),
   series,
   heatMap,
-  rangeMap: () => read("ranges", { form: "compact", limit: MAP_RANGES_MAX }),
+  rangeMap: (offset: number, limit: number) => read("ranges", { form: "compact", offset, limit }),
   events: (query: Query) => read("events", query),
   transactions: () => read("txns"),
   transaction: (ts: string, key: string) => read("txns/{ts}", { key }, ts),

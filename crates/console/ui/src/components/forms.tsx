@@ -1,5 +1,6 @@
 import type { ComponentChildren, JSX } from "preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
+import { count } from "../core/format";
 import { useAction } from "../hooks/action";
 import { Choice, FailureNotice } from "./basics";
 
@@ -120,21 +121,59 @@ export function KeySearch({
 export function Pager({
   previous,
   next,
+  ends,
+  name = "Paging",
   children,
 }: {
   previous?: () => void;
   next?: () => void;
+  /** Goes to the first or the last page, in a list whose length is known. */
+  ends?: { first: () => void; last: () => void };
+  name?: string;
   children: ComponentChildren;
 }): JSX.Element {
   return (
-    <nav class="row end" aria-label="Paging">
+    <nav class="row end" aria-label={name}>
       <span class="muted">{children}</span>
+      {ends && (
+        <button aria-disabled={!previous} onClick={previous && ends.first}>
+          First
+        </button>
+      )}
       <button aria-disabled={!previous} onClick={previous}>
         Previous
       </button>
       <button aria-disabled={!next} onClick={next}>
         Next
       </button>
+      {ends && (
+        <button aria-disabled={!next} onClick={next && ends.last}>
+          Last
+        </button>
+      )}
     </nav>
+  );
+}
+
+/** Pages through a list of `total` items, of which `shown` follow `offset`. */
+export function OffsetPager(props: {
+  name?: string;
+  offset: number;
+  size: number;
+  shown: number;
+  total: number;
+  go: (offset: number) => void;
+}): JSX.Element {
+  const { name, offset, size, shown, total, go } = props;
+  const last = Math.max(0, Math.ceil(total / size) - 1) * size;
+  return (
+    <Pager
+      name={name}
+      previous={offset > 0 ? () => go(Math.max(0, offset - size)) : undefined}
+      next={offset + shown < total ? () => go(offset + shown) : undefined}
+      ends={{ first: () => go(0), last: () => go(last) }}
+    >
+      {shown > 0 && `${count(offset + 1)} to ${count(offset + shown)} of ${count(total)}`}
+    </Pager>
   );
 }

@@ -2,7 +2,7 @@ import type { JSX } from "preact";
 import { api } from "../api/routes";
 import type { Schemas } from "../api/types";
 import { Choice, KeySpan, Notice, PageHead, Prose, State } from "../components/basics";
-import { KeySearch, Pager } from "../components/forms";
+import { KeySearch, OffsetPager } from "../components/forms";
 import { NodeLink, RangeLink } from "../components/links";
 import { Panel } from "../components/Panel";
 import { Table } from "../components/Table";
@@ -25,7 +25,7 @@ function RangeTable({ ranges, source, truncated }: Schemas["Ranges"]): JSX.Eleme
       )}
       {truncated && (
         <Notice tone="warn">
-          <Prose text="The cluster has more ranges than the console lists. Run `cribwork ranges` to see all." />
+          <Prose text="Until a placement leader of this release responds, the console lists only some of the ranges. `cribwork ranges` lists all." />
         </Notice>
       )}
       <Table
@@ -94,14 +94,13 @@ export function Ranges({ query }: Route): JSX.Element {
       >
         {(ranges) => <RangeTable {...ranges} />}
       </Panel>
-      <Pager
-        previous={offset > 0 ? () => go({ offset: Math.max(0, offset - PAGE_SIZE) }) : undefined}
-        next={data?.next_offset ? () => go({ offset: data.next_offset }) : undefined}
-      >
-        {data &&
-          data.ranges.length > 0 &&
-          `${count(offset + 1)} to ${count(offset + data.ranges.length)} of ${count(data.total)}`}
-      </Pager>
+      <OffsetPager
+        offset={offset}
+        size={PAGE_SIZE}
+        shown={data?.ranges.length ?? 0}
+        total={data?.total ?? 0}
+        go={(offset) => go({ offset: offset || null })}
+      />
     </>
   );
 }

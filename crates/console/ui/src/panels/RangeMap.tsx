@@ -5,6 +5,7 @@ import type { CompactRanges } from "../api/types";
 import { Choice, Empty } from "../components/basics";
 import type { Pen } from "../components/Canvas";
 import { CellPicker, HeatScale } from "../components/CellPicker";
+import { OffsetPager } from "../components/forms";
 import { Panel } from "../components/Panel";
 import { bytes, count, label, plural } from "../core/format";
 import { cellOrigin, heatLevel, squares } from "../core/grid";
@@ -16,6 +17,8 @@ import { useWidth } from "../hooks/width";
 
 /** The map of a large cluster is polled less often, so that it fetches at most this many ranges per second. */
 const RANGES_PER_POLL = 2000;
+/** The ranges on one page of the map, which the placement leader sends in one response. */
+const PAGE_SIZE = 4000;
 const HEIGHT = 260;
 const MODES = { leaders: "Leader", states: "State", loads: "Load", sizes: "Size" };
 
@@ -101,23 +104,41 @@ function Squares({ ranges, mode }: { ranges: CompactRanges; mode: Mode }): JSX.E
   );
 }
 
-/** Every range as a square, in key order. */
+/** Each range of one page as a square, in key order. */
 export function RangeMap(): JSX.Element {
   const [mode, setMode] = useState<Mode>("leaders");
-  const source = usePoll(api.rangeMap(), pollInterval);
+  const [offset, setOffset] = useState(0);
+  const source = usePoll(api.rangeMap(offset, PAGE_SIZE), pollInterval);
+  const total = source.data?.total ?? 0;
   return (
-    <Panel
-      title="Range map"
-      source={source}
-      actions={<Choice name="Colour by" options={MODES} value={mode} onChange={setMode} />}
-    >
-      {({ compact }) =>
-        compact?.ids.length ? <Squares ranges={compact} mode={mode} /> : <Empty>No node has reported a range.</Empty>
-      }
-    </Panel>
+    <>
+      <Panel
+        title="Range map"
+        source={source}
+        actions={<Choice name="Colour by" options={MODES} value={mode} onChange={setMode} />}
+      >
+        {({ compact }) =>
+          compact?.ids.length ? (
+            <Squares ranges={compact} mode={mode} />
+          ) : (
+            <Empty>{offset > 0 ? "The ranges end before this page." : "No node has reported a range."}</Empty>
+          )
+        }
+      </Panel>
+      {(offset > 0 || total > PAGE_SIZE) && (
+        <OffsetPager
+          name="Paging of the map"
+          offset={offset}
+          size={PAGE_SIZE}
+          shown={source.data?.compact?.ids.length ?? 0}
+          total={total}
+          go={setOffset}
+        />
+      )}
+    </>
   );
 }
 
 function pollInterval({ total }: { total: number }): number {
-  return PAGE_POLL_MS * Math.max(1, total / RANGES_PER_POLL);
+  return PAGE_POLL_MS * Math.max(1, Math.min(total, PAGE_SIZE) / RANGES_PER_POLL);
 }
