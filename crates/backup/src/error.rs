@@ -57,8 +57,8 @@ pub enum BackupError {
     /// The location holds backups of another cluster, or of other keys.
     #[error("{0}")]
     OtherSource(String),
-    /// The manifest would exceed its size limit.
-    #[error("the backup has too many files for one manifest")]
+    /// The selected spans would exceed the size limit of a manifest.
+    #[error("the backup has too many spans for one manifest")]
     TooLarge,
     /// Another process has added a backup in the meantime.
     #[error("another backup was written to this location at the same time")]
@@ -240,7 +240,7 @@ impl CodedError for BackupError {
             Self::NewerFormat { .. } => "use a newer build of cribwork",
             Self::NotCovered(_) => "`cribwork backup list` shows the times and keys of the backups",
             Self::OtherSource(_) => "use a separate location for each cluster and set of keys",
-            Self::TooLarge => "back up fewer keys to each location, with --prefix or --span",
+            Self::TooLarge => "pass fewer or shorter values of --prefix and --span",
             Self::Concurrent => "check `cribwork backup list`, and run one backup at a time",
             Self::SnapshotGone(_) => "old snapshots stay readable only for gc_life_time",
             Self::Destroyed(_) => {

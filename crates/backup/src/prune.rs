@@ -95,15 +95,15 @@ impl Repository {
             finished.contains(run) || files.iter().all(|file| file.modified_ms < idle_since_ms)
         });
         let files: Vec<FileInfo> = runs.into_values().flatten().collect();
-        let chain = deleted.iter().flat_map(|it| [names::checksum(*it), names::manifest(*it)]);
-        let mut names: Vec<String> = chain.chain(files.iter().map(|it| it.name.clone())).collect();
-        if mutant!(PruneFilesFirst) {
-            names.rotate_right(files.len());
-        }
         if !options.dry_run {
-            for name in &names {
-                self.delete(name).await?;
+            if mutant!(PruneFilesFirst) {
+                self.delete_all(&files).await?;
             }
+            for number in deleted {
+                self.delete(&names::checksum(*number)).await?;
+                self.delete(&names::manifest(*number)).await?;
+            }
+            self.delete_all(&files).await?;
         }
         let bytes = files.iter().map(|file| file.size).sum();
         Ok(Pruned {

@@ -1,7 +1,7 @@
 //! [`Repository`]: reads the chain of backups in a storage, and appends to it.
 //!
-//! A backup's files are written in this order: data files, manifest, checksum file. They are deleted in the opposite
-//! order. So every manifest has its data, and a checksum file without a manifest proves that the manifest was lost.
+//! A backup's files are written in this order: data files, index files, manifest, checksum file. They are deleted in the
+//! opposite order. So every manifest has its data, and a checksum file without a manifest proves that the manifest was lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -9,20 +9,27 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cribwork_types::{Runtime, mutant};
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::error::{BackupError, Refusal};
 use crate::format::changes::{self, Bounds};
+use crate::format::index::{self, INDEX_FILE_BYTES_MAX, INDEX_FILES_PER_MANIFEST, IndexFile};
 use crate::format::rows::{self, Row};
 use crate::format::{
-    DataFile, DecryptError, Details, Keys, MANIFEST_FILE_BYTES_MAX, Manifest, ManifestError, Part,
-    Stored, names, sha256,
+    DataFile, DecryptError, Details, FORMAT, Keys, MANIFEST_BYTES_MAX, MANIFEST_FILE_BYTES_MAX,
+    Manifest, ManifestError, Part, Stored, encoded_bytes, names, sha256,
 };
 use crate::progress::{Progress, Stage};
 use crate::storage::{FileInfo, Storage, StorageError};
 
-/// Files that an operation handles at a time. Together with the size limit of a file, this bounds its memory.
+/// Files that an operation handles at a time, unless it works on a cluster with more stores. Together with the size limit
+/// of a file, this bounds its memory.
 pub(crate) const CONCURRENT_FILES: usize = 4;
+/// Requests without a data file that are in flight at a time: deletions, and reads of the journal.
+pub(crate) const CONCURRENT_REQUESTS: usize = 64;
+/// A manifest above this size is divided. The rest is for its checksum and its cursor.
+const UNDIVIDED_BYTES_MAX: u64 = MANIFEST_BYTES_MAX - 1024;
 /// The limit of [`Scratch::sort_bytes`].
 pub(crate) const SORT_BYTES_MAX: u64 = 64 << 20;
 const CHECKSUM_FILE_BYTES_MAX: u64 = 1024;
@@ -35,6 +42,8 @@ pub struct Repository {
     pub(crate) progress: Arc<dyn Progress>,
     pub(crate) scratch: Scratch,
     pub(crate) keys: Keys,
+    /// A manifest above this size is divided.
+    pub(crate) manifest_bytes: u64,
 }
 
 /// Where and in how much memory increments are merged.
@@ -55,8 +64,14 @@ impl Default for Scratch {
 impl Repository {
     /// Creates a repository that reports no progress.
     pub fn new(storage: Arc<dyn Storage>, runtime: Arc<dyn Runtime>) -> Self {
-        let (scratch, keys) = Default::default();
-        Self { storage, runtime, progress: Arc::new(()), scratch, keys }
+        let ((scratch, keys), manifest_bytes) = (Default::default(), UNDIVIDED_BYTES_MAX);
+        Self { storage, runtime, progress: Arc::new(()), scratch, keys, manifest_bytes }
+    }
+
+    /// Divides new manifests from a smaller size on, so that tests reach that with little data.
+    #[doc(hidden)]
+    pub fn with_manifest_bytes(self, bytes: u64) -> Self {
+        Self { manifest_bytes: bytes.min(UNDIVIDED_BYTES_MAX), ..self }
     }
 
     /// Encrypts new backups to the recipients of `keys`, and reads backups with their identities.
@@ -98,6 +113,37 @@ impl Repository {
 
     /// Like [`Self::manifest`], with all that the file says.
     pub(crate) async fn stored(&self, number: u64) -> Result<Stored, BackupError> {
+        self.read_index(self.root(number).await?, number).await
+    }
+
+    /// Completes and validates the divided manifest of backup `number`. It returns any other as it is.
+    pub(crate) async fn read_index(
+        &self,
+        mut stored: Stored,
+        number: u64,
+    ) -> Result<Stored, BackupError> {
+        let (files, protection) = (std::mem::take(&mut stored.unread), stored.protection());
+        if files.is_empty() {
+            return Ok(stored);
+        }
+        for batch in files.chunks(CONCURRENT_FILES) {
+            let mut reads = Vec::new();
+            for file in batch {
+                reads.push(self.read(&file.name, INDEX_FILE_BYTES_MAX));
+            }
+            for (content, file) in try_join_all(reads).await?.into_iter().zip(batch) {
+                index::decode(&content, file, protection, &self.keys)
+                    .and_then(|entries| stored.manifest.extend(entries))
+                    .map_err(|why| BackupError::damaged(&file.name, why))?;
+            }
+        }
+        let validated = stored.manifest.validate(number);
+        validated.map_err(|why| BackupError::damaged(&names::manifest(number), why))?;
+        Ok(stored)
+    }
+
+    /// Reads the file of a manifest, but not its index files.
+    pub(crate) async fn root(&self, number: u64) -> Result<Stored, BackupError> {
         let name = names::manifest(number);
         let content = self.read(&name, MANIFEST_FILE_BYTES_MAX).await?;
         let stored = Stored::decode(&content, number, &self.keys).map_err(|error| match error {
@@ -230,14 +276,40 @@ impl Repository {
         })
     }
 
+    /// Writes the index files of a manifest that is too large for one file, and gives it the format that has them.
+    /// Returns none for any other.
+    pub(crate) async fn write_index(
+        &self,
+        manifest: &mut Manifest,
+        details: &Details,
+    ) -> Result<Vec<IndexFile>, BackupError> {
+        let mut files = Vec::new();
+        if encoded_bytes(manifest) + encoded_bytes(details) <= self.manifest_bytes {
+            return Ok(files);
+        }
+        let mut encoder =
+            index::Encoder::new(manifest, self.manifest_bytes / INDEX_FILES_PER_MANIFEST);
+        while let Some((file, content)) = encoder.next(&self.keys) {
+            self.write(&file.name, content.into()).await?;
+            files.push(file);
+        }
+        drop(encoder);
+        if !files.is_empty() {
+            manifest.format = FORMAT;
+        }
+        Ok(files)
+    }
+
     /// Writes a manifest, which completes its backup, and returns its SHA-256. Of two writers of one number, only the
     /// first succeeds.
     pub(crate) async fn commit_with(
         &self,
         manifest: &Manifest,
         details: &Details,
+        index: &[IndexFile],
     ) -> Result<String, BackupError> {
-        let content = Stored::encode(manifest, details, &self.keys).ok_or(BackupError::TooLarge)?;
+        let content =
+            Stored::encode(manifest, details, index, &self.keys).ok_or(BackupError::TooLarge)?;
         let (name, content) = (names::manifest(manifest.number), Bytes::from(content));
         match self.write(&name, content.clone()).await {
             Err(BackupError::Storage { error: StorageError::Exists, .. }) => {
@@ -281,6 +353,11 @@ impl Repository {
         self.storage.delete(name).await.map_err(|error| BackupError::storage("delete", name, error))
     }
 
+    /// Deletes `files` in any order.
+    pub(crate) async fn delete_all(&self, files: &[FileInfo]) -> Result<(), BackupError> {
+        at_a_time(CONCURRENT_REQUESTS, files, |file| self.delete(&file.name)).await.map(drop)
+    }
+
     pub(crate) async fn read(&self, name: &str, bytes_max: u64) -> Result<Bytes, BackupError> {
         self.storage.read(name, bytes_max).await.map_err(|error| match error {
             StorageError::NotFound => BackupError::Missing { name: name.to_owned() },
@@ -299,7 +376,19 @@ pub(crate) async fn concurrently<'i, I, T, F>(
 where
     F: Future<Output = Result<T, BackupError>>,
 {
+    at_a_time(CONCURRENT_FILES, items, task).await
+}
+
+/// As [`concurrently`], `count` at a time.
+pub(crate) async fn at_a_time<'i, I, T, F>(
+    count: usize,
+    items: &'i [I],
+    task: impl Fn(&'i I) -> F,
+) -> Result<Vec<T>, BackupError>
+where
+    F: Future<Output = Result<T, BackupError>>,
+{
     // The closure takes an index, because the compiler cannot prove a future `Send` if it takes a reference.
     let tasks = (0..items.len()).map(move |index| task(&items[index]));
-    stream::iter(tasks).buffer_unordered(CONCURRENT_FILES).try_collect().await
+    stream::iter(tasks).buffer_unordered(count).try_collect().await
 }

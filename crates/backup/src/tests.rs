@@ -4,6 +4,7 @@ mod encryption;
 mod fake_namespaces;
 mod increments;
 mod interruptions;
+mod large;
 mod namespaces;
 mod node;
 mod records;
@@ -34,7 +35,7 @@ const FORMAT_1: [&str; 4] = [
 impl Repository {
     /// Writes a manifest without details.
     async fn commit(&self, manifest: &Manifest) -> Result<String, BackupError> {
-        self.commit_with(manifest, &Details::default()).await
+        self.commit_with(manifest, &Details::default(), &[]).await
     }
 }
 

@@ -11,7 +11,7 @@ use crate::format::{Details, Digest, Keyspace, Manifest, Omission, OmissionKind,
 use crate::merge::Piece;
 use crate::progress::Stage;
 use crate::rate_limit::RateLimit;
-use crate::repository::{Repository, concurrently};
+use crate::repository::Repository;
 
 impl Repository {
     /// Applies [`Self::verify`] to every backup that `selection` needs, and calls `each` with those that pass.
@@ -146,6 +146,6 @@ impl Repository {
         let mut pieces = merged.pieces();
         pieces.retain(|piece| piece.part.keyspace == Keyspace::Txn);
         self.progress.begin(Stage::Compare, Some(pieces.iter().map(Piece::bytes).sum()));
-        concurrently(&pieces, |piece| merged.compare(cluster, piece, selection.ts)).await.map(drop)
+        merged.compare_all(cluster, &pieces, selection.ts).await.map(drop)
     }
 }

@@ -51,12 +51,13 @@ impl Link {
     }
 }
 
-/// Reads the manifests of consecutive backups. It holds [`CONCURRENT_FILES`] of them at a time.
+/// Reads the manifests of consecutive backups. It holds [`CONCURRENT_FILES`] of them at a time, of which at most one
+/// has the entries of its index files.
 pub(crate) struct Walk<'r, N> {
     repository: &'r Repository,
     numbers: N,
     checks_presence: bool,
-    read_ahead: VecDeque<Result<Stored, BackupError>>,
+    read_ahead: VecDeque<Result<(u64, Stored), BackupError>>,
     /// Of the last manifest, unless that failed.
     link: Option<Link>,
 }
@@ -94,7 +95,13 @@ impl<'r, N: Iterator<Item = u64>> Walk<'r, N> {
         }
         let Some(outcome) = self.read_ahead.pop_front() else { return Ok(None) };
         let previous = self.link.take();
-        let stored = outcome?;
+        let (number, mut stored) = outcome?;
+        if !stored.unread.is_empty() {
+            stored = self.repository.read_index(stored, number).await?;
+            if self.checks_presence {
+                self.repository.check_presence(&stored.manifest).await?;
+            }
+        }
         previous.map_or(Ok(()), |link| link.check(&stored.manifest))?;
         self.link = Some(Link::new(&stored.manifest, &stored.details, stored.sha256.clone()));
         Ok(Some(stored))
@@ -105,10 +112,10 @@ async fn read(
     repository: &Repository,
     number: u64,
     checks_presence: bool,
-) -> Result<Stored, BackupError> {
-    let stored = repository.stored(number).await?;
+) -> Result<(u64, Stored), BackupError> {
+    let stored = repository.root(number).await?;
     if checks_presence {
         repository.check_presence(&stored.manifest).await?;
     }
-    Ok(stored)
+    Ok((number, stored))
 }

@@ -3,6 +3,7 @@
 //! - `retry`: repeats requests through failovers.
 //! - `restore_record`: the key that marks an unfinished restore.
 //! - `records`: the cluster's settings and security policy, and what the user may read of them.
+//! - `layout`: the ranges and stores, which decide how much runs at a time, and in which order.
 //! - `scan`: reads one keyspace, page by page.
 //! - `compare`: compares a span with what a backup holds.
 //! - `namespaces`: the calls that read and fill etcd namespaces.
@@ -11,6 +12,7 @@
 
 mod compare;
 pub(crate) mod import;
+mod layout;
 pub(crate) mod namespaces;
 pub(crate) mod records;
 mod restore_record;
@@ -26,6 +28,7 @@ use cribwork_types::{Runtime, Timestamp};
 
 pub(crate) use self::compare::Expected;
 pub use self::import::{Imported, NamespaceImport, cancel_import};
+pub(crate) use self::layout::Layout;
 pub use self::namespaces::release_holds;
 pub use self::restore_record::{
     RESTORE_KEY, UnfinishedRestore, cancel_restore, unfinished_restore,

@@ -9,9 +9,6 @@ use crate::format::DataFile;
 use crate::format::changes::{self, Version};
 use crate::format::rows::{FILE_BYTES, FILE_ROWS_MAX};
 
-/// The change files of one increment: about 2 TiB. Their entries fit into a manifest.
-const FILES_MAX: usize = 128 << 10;
-
 /// Takes versions in any order, also repeated ones. It holds one file of them in memory.
 pub(super) struct ChangeWriter {
     /// Versions at or below this belong to earlier backups.
@@ -68,9 +65,6 @@ impl ChangeWriter {
 
     async fn store(&mut self, run: &Run<'_>) -> Result<(), BackupError> {
         let Some(newest) = self.pending.iter().map(|it| it.commit_ts).max() else { return Ok(()) };
-        if self.files.len() == FILES_MAX {
-            return Err(BackupError::TooLarge);
-        }
         let file = changes::encode(run.next_file(), std::mem::take(&mut self.pending));
         self.files.push(run.repository.store(file).await?);
         (self.stored_ts, self.pending_bytes) = (self.stored_ts.max(newest), 0);

@@ -1,22 +1,16 @@
 //! Copies whole keyspaces into data files.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-
 use bytes::Bytes;
-use cribwork_types::{KeyRange, Timestamp, key, mutant};
+use cribwork_types::{KeyRange, Timestamp, mutant};
 
 use super::job::Job;
 use super::run::Run;
-use crate::cluster::{Cluster, Scan};
+use crate::cluster::{Layout, Scan};
 use crate::error::BackupError;
 use crate::format::journal::Entry;
 use crate::format::rows::FileWriter;
-use crate::format::{Digest, Keyspace, MANIFEST_BYTES_MAX, Part, Row, spans};
-use crate::repository::concurrently;
-
-/// The ranges are divided into this many groups, each of which one task scans. There are more groups than concurrent
-/// tasks, because their sizes differ.
-const GROUPS_MAX: usize = 16;
+use crate::format::{Digest, Keyspace, Part, Row, spans};
+use crate::repository::at_a_time;
 
 /// Copies the job's spans of `keyspaces`, and returns parts that tile them. Transactional keys are read at `ts`. A
 /// resumed run copies only what it lacks.
@@ -26,17 +20,21 @@ pub(super) async fn copy(
     keyspaces: &[Keyspace],
     ts: Timestamp,
 ) -> Result<Vec<Part>, BackupError> {
-    let bounds = group_bounds(&job.cluster, &job.spans).await?;
-    let copier = Copier { job, run, ts, manifest_bytes: AtomicU64::new(0) };
+    let layout = job.cluster.layout().await?;
+    let copier = Copier { job, run, ts, layout: &layout };
     let (mut parts, mut groups) = (Vec::new(), Vec::new());
-    for keyspace in keyspaces {
-        let kept = copier.inherited(*keyspace).await?;
+    for &keyspace in keyspaces {
+        let kept = copier.inherited(keyspace).await?;
+        let (bounds, mut own) = (layout.group_bounds(keyspace, &job.spans), Vec::new());
         for gap in spans::without(&job.spans, kept.iter().map(|part| &part.span)) {
-            groups.extend(spans::divide(&gap, &bounds).into_iter().map(|span| (*keyspace, span)));
+            own.extend(spans::divide(&gap, &bounds));
         }
+        let order = layout.spread(&own, |span| (keyspace, &span.start));
+        groups.extend(order.into_iter().map(|span| (keyspace, span.clone())));
         parts.extend(kept);
     }
-    let copied = concurrently(&groups, |(keyspace, span)| copier.copy(*keyspace, span.clone()));
+    let copied =
+        at_a_time(layout.files(), &groups, |(keyspace, span)| copier.copy(*keyspace, span.clone()));
     parts.extend(copied.await?.into_iter().flatten());
     parts.sort_by_key(|part| (part.keyspace as u8, part.span.start.clone()));
     Ok(parts)
@@ -47,8 +45,7 @@ struct Copier<'r> {
     job: &'r Job<'r>,
     run: &'r Run<'r>,
     ts: Timestamp,
-    /// The size of the files' entries in the manifest.
-    manifest_bytes: AtomicU64,
+    layout: &'r Layout,
 }
 
 impl Copier<'_> {
@@ -57,17 +54,16 @@ impl Copier<'_> {
         let mut parts = Vec::new();
         for entry in self.run.inherited.iter().flatten() {
             match entry {
-                Entry::Part(part) if part.keyspace == keyspace => parts.push(part.clone()),
+                Entry::Part(part) if part.keyspace == keyspace => parts.push(part),
                 _ => {}
             }
         }
-        let checked = concurrently(&parts, |part| self.if_current(part)).await?;
+        let checked = at_a_time(self.layout.files(), &parts, |part| self.if_current(part)).await?;
         let mut parts: Vec<&Part> = checked.into_iter().flatten().collect();
         parts.sort_by_key(|part| (&part.span.start, part.file.as_ref().map(|file| &file.name)));
         // Several processes may have copied the same keys.
         parts.dedup_by(|later, earlier| earlier.span.overlaps(&later.span));
         for part in &parts {
-            self.count(part)?;
             self.job.repository.progress.advance(part.file.as_ref().map_or(0, |file| file.bytes));
         }
         Ok(parts.into_iter().cloned().collect())
@@ -138,28 +134,6 @@ impl Copier<'_> {
         let file = self.job.repository.store(writer.finish(self.run.next_file())).await?;
         let part = Part { keyspace, span, file: Some(file) };
         self.run.record(Entry::Part(part.clone())).await?;
-        self.count(&part)?;
         Ok(part)
     }
-
-    /// Fails as soon as the parts would not fit into a manifest.
-    fn count(&self, part: &Part) -> Result<(), BackupError> {
-        let bytes = part.encoded_bytes();
-        match self.manifest_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > MANIFEST_BYTES_MAX {
-            true => Err(BackupError::TooLarge),
-            false => Ok(()),
-        }
-    }
-}
-
-/// Ascending user keys that divide the ranges of `spans` into groups. The choice affects only the speed.
-async fn group_bounds(cluster: &Cluster, spans: &[KeyRange]) -> Result<Vec<Bytes>, BackupError> {
-    let ranges = cluster.retry(|| cluster.client.ranges(KeyRange::all(), 0)).await?;
-    let starts = ranges.iter().filter_map(|it| key::decode(&it.range.span.start).ok());
-    let mut starts: Vec<Bytes> =
-        starts.filter(|key| spans.iter().any(|span| span.contains(key))).map(Bytes::from).collect();
-    starts.sort_unstable();
-    starts.dedup();
-    let step = starts.len().div_ceil(GROUPS_MAX).max(1);
-    Ok(starts.into_iter().skip(step - 1).step_by(step).collect())
 }

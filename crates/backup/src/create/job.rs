@@ -14,9 +14,14 @@ use crate::chain::{Link, Walk};
 use crate::cluster::namespaces::{Namespaces, namespaces, visible};
 use crate::cluster::{Cluster, RESTORE_KEY, UnfinishedRestore};
 use crate::error::{BackupError, Refusal};
-use crate::format::{Details, FULL_FORMAT, Manifest, Omission, Stored, names, spans};
+use crate::format::{
+    Details, FULL_FORMAT, MANIFEST_BYTES_MAX, Manifest, Omission, Stored, names, spans,
+};
 use crate::rate_limit::RateLimit;
 use crate::repository::Repository;
+
+/// The limit of the spans in a manifest.
+const SPANS_BYTES_MAX: u64 = MANIFEST_BYTES_MAX / 2;
 
 pub(super) struct Job<'j> {
     pub(super) repository: &'j Repository,
@@ -73,6 +78,10 @@ impl<'j> Job<'j> {
         if spans.is_empty() {
             return Err(BackupError::NotCovered("no keys are selected".to_owned()));
         }
+        // All else in a manifest is small, or goes into its index files.
+        if spans.iter().map(spans::encoded_bytes).sum::<u64>() > SPANS_BYTES_MAX {
+            return Err(BackupError::TooLarge);
+        }
         let cluster_id = cluster.retry(|| client.cluster_id()).await?.get();
         let rate_limit = RateLimit::new(repository.runtime.clone(), options.bytes_per_second);
         let namespaces = namespaces(client, &repository.runtime);
@@ -112,7 +121,7 @@ impl<'j> Job<'j> {
         let mut tip = Tip { number: numbers.last().copied().unwrap_or(0), ..Tip::default() };
         for number in numbers.into_iter().rev() {
             match self.repository.stored(number).await {
-                Ok(Stored { manifest, details, sha256 }) => {
+                Ok(Stored { manifest, details, sha256, .. }) => {
                     tip.has_other_key = self.has_other_key(&manifest, &details)?;
                     self.check_source(&manifest, &details, tip.has_other_key).await?;
                     tip.link = Some(Link::new(&manifest, &details, sha256));

@@ -16,6 +16,7 @@ use super::run::Run;
 use crate::chain::Interval;
 use crate::cluster::namespaces::release;
 use crate::error::BackupError;
+use crate::format::index::IndexFile;
 use crate::format::{Details, Manifest, Omission, names};
 
 /// Why a backup was not published.
@@ -84,13 +85,14 @@ impl Job<'_> {
         let name = names::manifest(manifest.number);
         manifest.validate(manifest.number).map_err(|why| BackupError::damaged(&name, why))?;
         self.repository.check_presence(&manifest).await?;
+        let index = self.repository.write_index(&mut manifest, &details).await?;
         let mut cursor = self.cursor_for(tip, &manifest).await.map_err(BackupError::from)?;
         manifest.cursor = cursor.as_ref().map(|cursor| cursor.info().name.clone());
         if let Some(cursor) = cursor.as_mut().filter(|_| mutant!(CursorBeforeManifest)) {
             move_cursor(cursor, manifest.ts()).await;
         }
         let previous = tip.link.as_ref().and_then(|link| link.cursor.clone());
-        let sha256 = match self.commit_next(tip, &manifest, &details).await {
+        let sha256 = match self.commit_next(tip, &manifest, &details, &index).await {
             Ok(sha256) => sha256,
             Err(failure) => {
                 // A new cursor is named after the run, so another process of that run has the same one.
@@ -126,12 +128,13 @@ impl Job<'_> {
         tip: &Tip,
         manifest: &Manifest,
         details: &Details,
+        index: &[IndexFile],
     ) -> Result<String, Unpublished> {
         // A slow run could otherwise take a number that other runs have used and pruned. Pruning deletes the oldest
         // first, so an increment need not list the chain.
         let is_overtaken = match manifest.increment {
             None => self.repository.numbers().await?.last() >= Some(&manifest.number),
-            Some(_) => match self.repository.manifest(tip.number).await {
+            Some(_) => match self.repository.root(tip.number).await {
                 Err(error) if error.is_defect() => true,
                 read => read.map(|_| false)?,
             },
@@ -139,7 +142,7 @@ impl Job<'_> {
         if is_overtaken {
             return Err(BackupError::Concurrent.into());
         }
-        self.repository.commit_with(manifest, details).await.map_err(|error| Unpublished {
+        self.repository.commit_with(manifest, details, index).await.map_err(|error| Unpublished {
             may_exist: matches!(error, BackupError::Storage { .. }),
             why: NoIncrement::Failed(error),
         })

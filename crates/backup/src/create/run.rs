@@ -13,7 +13,7 @@ use cribwork_types::{Timestamp, mutant};
 use crate::error::BackupError;
 use crate::format::journal::{self, Entry, RECORD_BYTES_MAX};
 use crate::format::{Keys, Manifest, names};
-use crate::repository::{Repository, concurrently};
+use crate::repository::{CONCURRENT_REQUESTS, Repository, at_a_time};
 use crate::storage::StorageError;
 
 /// The contents of the claim. That of a deletion is empty, so that it fits on a full disk.
@@ -55,7 +55,8 @@ impl<'r> Run<'r> {
         let listed = repository.list(&names::run_directory(name)).await?;
         let sizes: BTreeMap<_, _> = listed.into_iter().map(|it| (it.name, it.size)).collect();
         let entries: Vec<String> = sizes.keys().filter(|it| names::is_entry(it)).cloned().collect();
-        let read = concurrently(&entries, |entry| read_entry(repository, entry, &keys)).await?;
+        let read = at_a_time(CONCURRENT_REQUESTS, &entries, |it| read_entry(repository, it, &keys))
+            .await?;
         let mut inherited: Vec<Entry> = read.into_iter().flatten().collect();
         inherited.retain(|it| it.file().is_some_and(|it| sizes.get(&it.name) == Some(&it.size)));
         let first = (1 + repository.runtime.random_u64() % FILES_PER_PROCESS) * FILES_PER_PROCESS;
@@ -150,7 +151,7 @@ impl<'r> Run<'r> {
     async fn delete_files(&self, is_due: impl Fn(&str) -> bool) -> Result<(), BackupError> {
         let mut files = self.repository.list(&names::run_directory(&self.name)).await?;
         files.retain(|file| is_due(&file.name));
-        concurrently(&files, |file| self.repository.delete(&file.name)).await.map(drop)
+        self.repository.delete_all(&files).await
     }
 }
 

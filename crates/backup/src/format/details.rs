@@ -9,8 +9,11 @@ use cribwork_types::KeyRange;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
+use super::index::{IndexFile, Protection};
 use super::manifest::sealed;
-use super::{DecryptError, FORMAT, Keys, MANIFEST_BYTES_MAX, Manifest, ManifestError, sha256};
+use super::{
+    DecryptError, FORMAT, Keys, MANIFEST_BYTES_MAX, Manifest, ManifestError, names, sha256,
+};
 
 /// What a manifest says besides the fields of [`Manifest`], which is released and cannot gain any.
 #[doc(hidden)]
@@ -150,13 +153,14 @@ impl Details {
         }
     }
 
-    fn is_valid(&self, manifest: &Manifest) -> bool {
+    fn is_valid(&self, manifest: &Manifest, is_divided: bool) -> bool {
         let has_sound_security = self.security.as_ref().is_none_or(|it| {
             let has_policy = it.backup == manifest.number && !manifest.is_locked();
             (manifest.full_number()..=manifest.number).contains(&it.backup)
                 && has_policy == it.policy().is_some()
         });
-        has_sound_security && (manifest.format == FORMAT) == (*self != Self::default())
+        has_sound_security
+            && (manifest.format == FORMAT) == (is_divided || *self != Self::default())
     }
 }
 
@@ -167,6 +171,8 @@ struct File<'f> {
     manifest: &'f Manifest,
     #[serde(flatten)]
     details: &'f Details,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    index: &'f [IndexFile],
     /// The whole manifest, encrypted and in Base64. The other fields are then redacted.
     #[serde(skip_serializing_if = "Option::is_none")]
     encrypted: Option<String>,
@@ -179,18 +185,35 @@ pub(crate) struct Stored {
     pub(crate) details: Details,
     /// Of the file.
     pub(crate) sha256: String,
+    /// The index files whose entries `manifest` still lacks. It is validated only once it has them.
+    pub(crate) unread: Vec<IndexFile>,
 }
 
 impl Stored {
-    /// The file of a manifest; `None` if that is too large.
-    pub(crate) fn encode(manifest: &Manifest, details: &Details, keys: &Keys) -> Option<Vec<u8>> {
-        let whole = sealed(&File { manifest, details, encrypted: None });
+    /// The file of a manifest, which is only its root if it has an `index`. `None` if that is too large.
+    pub(crate) fn encode(
+        manifest: &Manifest,
+        details: &Details,
+        index: &[IndexFile],
+        keys: &Keys,
+    ) -> Option<Vec<u8>> {
+        let root = (!index.is_empty()).then(|| manifest.root());
+        let manifest = root.as_ref().unwrap_or(manifest);
+        let whole = sealed(&File { manifest, details, index, encrypted: None });
         if whole.len() as u64 > MANIFEST_BYTES_MAX {
             return None;
         }
         let Some(encrypted) = keys.encrypt(&whole) else { return Some(whole) };
         let (manifest, details) = (&manifest.redacted(), &details.redacted());
-        Some(sealed(&File { manifest, details, encrypted: Some(BASE64.encode(encrypted)) }))
+        Some(sealed(&File { manifest, details, index, encrypted: Some(BASE64.encode(encrypted)) }))
+    }
+
+    pub(crate) fn protection(&self) -> Protection {
+        match (self.details.is_encrypted(), self.manifest.is_locked()) {
+            (false, _) => Protection::Plain,
+            (true, true) => Protection::Locked,
+            (true, false) => Protection::Unlocked,
+        }
     }
 
     /// Decodes and validates the file of backup `number`. If none of `keys` fits, the manifest stays
@@ -209,7 +232,9 @@ impl Stored {
             Err(DecryptError::Damaged(why)) => return Err(damaged(why)),
         };
         let (inner, _) = Self::parse(&whole, number)?;
-        if inner.manifest.redacted() != outer.manifest || inner.details.redacted() != outer.details
+        if inner.manifest.redacted() != outer.manifest
+            || inner.details.redacted() != outer.details
+            || inner.unread != outer.unread
         {
             return Err(damaged("its readable part differs from its encrypted part"));
         }
@@ -219,16 +244,28 @@ impl Stored {
     /// Returns the readable part of a file, and the encrypted one.
     fn parse(content: &[u8], number: u64) -> Result<(Self, Option<String>), ManifestError> {
         #[derive(Deserialize)]
-        struct Encrypted {
+        struct Rest {
+            #[serde(default)]
+            index: Vec<IndexFile>,
             encrypted: Option<String>,
         }
-        let manifest = Manifest::decode(content, number)?;
+        let manifest = Manifest::parse(content)?;
+        let Rest { index, encrypted } = serde_json::from_slice(content).map_err(damaged)?;
+        if index.is_empty() {
+            manifest.validate(number).map_err(damaged)?;
+        } else if manifest != manifest.root() {
+            return Err(damaged("it has both an index and files of its own"));
+        }
+        if let Some(file) =
+            index.iter().find(|it| !names::is_index_file_of(&manifest.run, &it.name))
+        {
+            return Err(damaged(format!("the file name {:?} is outside the backup", file.name)));
+        }
         let details: Details = serde_json::from_slice(content).map_err(damaged)?;
-        if !details.is_valid(&manifest) {
+        if !details.is_valid(&manifest, !index.is_empty()) {
             return Err(damaged(format!("its fields are not those of format {}", manifest.format)));
         }
-        let Encrypted { encrypted } = serde_json::from_slice(content).map_err(damaged)?;
-        Ok((Self { manifest, details, sha256: sha256(content) }, encrypted))
+        Ok((Self { manifest, details, sha256: sha256(content), unread: index }, encrypted))
     }
 }
 

@@ -1,7 +1,7 @@
 //! The manifest of a backup: JSON that starts with the SHA-256 of the rest of the file.
 
 use std::collections::BTreeMap;
-use std::fmt;
+use std::{fmt, io};
 
 use cribwork_types::{KeyRange, Timestamp, mutant};
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ use super::{
     sha256, spans,
 };
 
-/// The limit of a manifest. It bounds the memory of a command, and allows about 2 TiB of data with keys of 50 bytes.
+/// The limit of a manifest in one file. A larger one is divided into a root and index files.
 pub(crate) const MANIFEST_BYTES_MAX: u64 = 64 << 20;
 /// The limit of its file. That of an encrypted backup has a part of the manifest, and all of it in Base64.
 pub(crate) const MANIFEST_FILE_BYTES_MAX: u64 = 160 << 20;
@@ -128,9 +128,13 @@ pub struct Part {
 }
 
 impl Part {
-    /// The size of its entry in a manifest.
-    pub(crate) fn encoded_bytes(&self) -> u64 {
-        serde_json::to_vec(self).expect(ENCODABLE).len() as u64
+    /// What anybody may know of a part of an encrypted backup; `None` if it has no file.
+    pub(super) fn redacted(&self) -> Option<Self> {
+        let mut file = self.file.clone()?;
+        file.redact();
+        let span =
+            if mutant!("manifest-in-plaintext") { self.span.clone() } else { KeyRange::all() };
+        Some(Self { keyspace: self.keyspace, span, file: Some(file) })
     }
 }
 
@@ -150,6 +154,13 @@ pub struct DataFile {
     pub bytes: u64,
     /// The digest of the rows that never expire.
     pub digest: Digest,
+}
+
+impl DataFile {
+    /// Removes the hash of its plaintext.
+    pub(super) fn redact(&mut self) {
+        self.digest.hash = 0;
+    }
 }
 
 /// Why a manifest cannot be used.
@@ -173,16 +184,12 @@ impl Manifest {
     /// What anybody may know of an encrypted backup: no key, no hash of plaintext, and no setting.
     pub(super) fn redacted(&self) -> Self {
         let mut it = Self { spans: Vec::new(), settings: BTreeMap::new(), ..self.clone() };
-        it.parts.retain(|part| part.file.is_some());
-        if !mutant!("manifest-in-plaintext") {
-            it.parts.iter_mut().for_each(|part| part.span = KeyRange::all());
-        }
-        let of_parts = it.parts.iter_mut().filter_map(|part| part.file.as_mut());
+        it.parts = self.parts.iter().filter_map(Part::redacted).collect();
         let of_changes = it.increment.iter_mut().flat_map(|increment| &mut increment.files);
         let of_namespaces = it.namespaces.iter_mut().flat_map(|namespace| {
             namespace.files.iter_mut().chain(namespace.leases.files.iter_mut().flatten())
         });
-        of_parts.chain(of_changes).chain(of_namespaces).for_each(|file| file.digest.hash = 0);
+        of_changes.chain(of_namespaces).for_each(DataFile::redact);
         it
     }
 
@@ -258,7 +265,15 @@ impl Manifest {
     }
 
     /// Decodes and validates the manifest that is stored under `number`.
+    #[cfg(test)]
     pub(crate) fn decode(content: &[u8], number: u64) -> Result<Self, ManifestError> {
+        let manifest = Self::parse(content)?;
+        manifest.validate(number).map_err(ManifestError::Damaged)?;
+        Ok(manifest)
+    }
+
+    /// Checks only the format and the checksum.
+    pub(super) fn parse(content: &[u8]) -> Result<Self, ManifestError> {
         #[derive(Deserialize)]
         struct Version {
             format: u64,
@@ -272,9 +287,7 @@ impl Manifest {
         if !is_sealed(content) {
             return Err(ManifestError::Damaged("its checksum does not match".to_owned()));
         }
-        let manifest: Self = serde_json::from_slice(content).map_err(damaged)?;
-        manifest.validate(number).map_err(ManifestError::Damaged)?;
-        Ok(manifest)
+        serde_json::from_slice(content).map_err(damaged)
     }
 
     pub(crate) fn validate(&self, number: u64) -> Result<(), String> {
@@ -339,6 +352,24 @@ impl Manifest {
             && (!digest_covers_all || file.digest.rows == file.rows);
         if fits { Ok(()) } else { Err(format!("the totals of {} are impossible", file.name)) }
     }
+}
+
+/// The size of `value` in JSON.
+pub(crate) fn encoded_bytes(value: &impl Serialize) -> u64 {
+    struct Counter(u64);
+    impl io::Write for Counter {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0 += bytes.len() as u64;
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+    let mut counter = Counter(0);
+    serde_json::to_writer(&mut counter, value).expect(ENCODABLE);
+    counter.0
 }
 
 fn header(body: &[u8]) -> String {

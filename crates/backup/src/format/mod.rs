@@ -1,10 +1,11 @@
-//! The backup format: file names, manifests, data files, digests and encryption. No I/O.
+//! The backup format: file names, manifests and their index files, data files, digests and encryption. No I/O.
 
 pub(crate) mod changes;
 mod details;
 mod digest;
 #[cfg(test)]
 mod fuzz;
+pub(crate) mod index;
 pub(crate) mod journal;
 mod keys;
 mod manifest;
@@ -27,13 +28,15 @@ pub use self::keys::{Keys, NewKey};
 #[cfg(test)]
 pub(crate) use self::manifest::seal;
 pub use self::manifest::{DataFile, Increment, Keyspace, Manifest, Part};
-pub(crate) use self::manifest::{MANIFEST_BYTES_MAX, MANIFEST_FILE_BYTES_MAX, ManifestError};
+pub(crate) use self::manifest::{
+    MANIFEST_BYTES_MAX, MANIFEST_FILE_BYTES_MAX, ManifestError, encoded_bytes,
+};
 pub use self::namespace::{LeaseTable, NamespaceBackup};
 pub use self::rows::Row;
 pub use self::spans::describe as describe_spans;
 
-/// The newest format that this build reads. It is that of backups that are encrypted, have security records, or leave
-/// something out.
+/// The newest format that this build reads. It is that of backups that are encrypted, have security records, leave
+/// something out, or have a divided manifest.
 pub const FORMAT: u32 = 4;
 /// The format of other backups with etcd namespaces.
 pub(crate) const NAMESPACE_FORMAT: u32 = 3;

@@ -15,6 +15,7 @@ const START: &str = "start";
 const CLAIM: &str = "claim";
 const DATA_SUFFIX: &str = ".crib";
 const ENTRY_SUFFIX: &str = ".done";
+const INDEX_SUFFIX: &str = ".index";
 
 pub(crate) fn manifest(number: u64) -> String {
     format!("{CHAIN}/{number:0NUMBER_DIGITS$}.json")
@@ -45,6 +46,11 @@ pub(crate) fn run_directory(run: &str) -> String {
 
 pub(crate) fn data_file(run: &str, index: u64) -> String {
     format!("{DATA}/{run}/{index:06}{DATA_SUFFIX}")
+}
+
+/// An index file is named after its hash, so that no two processes of one run need the same name for different contents.
+pub(crate) fn index_file(run: &str, sha256: &str) -> String {
+    format!("{DATA}/{run}/{sha256}{INDEX_SUFFIX}")
 }
 
 /// The cursor that keeps the snapshot of `run`, so that the run can be resumed.
@@ -88,12 +94,23 @@ pub(crate) fn run_of(name: &str) -> Option<&str> {
     let whole = name.split_once('#').filter(|(_, suffix)| is_digits(suffix));
     let (run, file) = split_data(whole.map_or(name, |(name, _)| name))?;
     let is_entry = file.strip_suffix(ENTRY_SUFFIX).is_some_and(is_digits);
-    ([PROBE, START, CLAIM].contains(&file) || is_entry || is_data_file(file)).then_some(run)
+    let is_listed = is_data_file(file) || is_index_file(file);
+    ([PROBE, START, CLAIM].contains(&file) || is_entry || is_listed).then_some(run)
 }
 
 /// True if `name` is a data file of `run`. Such a name cannot lead out of the repository.
 pub(crate) fn is_data_file_of(run: &str, name: &str) -> bool {
     split_data(name).is_some_and(|(found, file)| found == run && is_data_file(file))
+}
+
+/// As [`is_data_file_of`], for an index file.
+pub(crate) fn is_index_file_of(run: &str, name: &str) -> bool {
+    split_data(name).is_some_and(|(found, file)| found == run && is_index_file(file))
+}
+
+fn is_index_file(file: &str) -> bool {
+    let is_hash = |it: &str| it.len() == 64 && it.bytes().all(|byte| byte.is_ascii_hexdigit());
+    file.strip_suffix(INDEX_SUFFIX).is_some_and(is_hash)
 }
 
 fn split_data(name: &str) -> Option<(&str, &str)> {

@@ -32,7 +32,8 @@ pub(crate) fn contains(spans: &[KeyRange], key: &[u8]) -> bool {
 
 /// Divides `span` at those of the ascending `keys` that lie inside it.
 pub(crate) fn divide(span: &KeyRange, keys: &[Bytes]) -> Vec<KeyRange> {
-    let inner = || keys.iter().filter(|key| span.contains(key) && **key != span.start);
+    let above = &keys[keys.partition_point(|key| *key <= span.start)..];
+    let inner = || above.iter().take_while(|key| span.contains(key));
     let starts = std::iter::once(&span.start).chain(inner());
     let ends = inner().chain([&span.end]);
     starts.zip(ends).map(|(start, end)| KeyRange::new(start.clone(), end.clone())).collect()
@@ -81,6 +82,11 @@ pub fn describe(spans: &[KeyRange]) -> String {
         [only] if *only == KeyRange::all() => "all keys".to_owned(),
         _ => spans.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "),
     }
+}
+
+/// The size of a span in a manifest.
+pub(crate) fn encoded_bytes(span: &KeyRange) -> u64 {
+    super::encoded_bytes(&HexSpan::new(span))
 }
 
 /// A span in JSON.

@@ -26,7 +26,7 @@ use crate::format::changes::{self, Bounds};
 use crate::format::rows::Totals;
 use crate::format::{DataFile, Digest, Keyspace, Row, spans};
 use crate::progress::Stage;
-use crate::repository::{CONCURRENT_FILES, Repository};
+use crate::repository::{CONCURRENT_FILES, Repository, at_a_time};
 
 /// The state of some spans at the timestamp of a selection.
 pub(crate) struct Merged<'m> {
@@ -151,8 +151,20 @@ impl Merged<'_> {
         }
     }
 
-    /// Compares a piece with the cluster at `ts`, and returns the digest of its transactional keys.
-    pub(crate) async fn compare(
+    /// Compares `pieces` with the cluster at `ts`, and returns the digest of their transactional keys.
+    pub(crate) async fn compare_all(
+        &self,
+        cluster: &Cluster,
+        pieces: &[Piece<'_>],
+        ts: Timestamp,
+    ) -> Result<Digest, BackupError> {
+        let layout = cluster.layout().await?;
+        let order = layout.spread(pieces, Piece::start);
+        let digests = at_a_time(layout.files(), &order, |it| self.compare(cluster, it, ts)).await?;
+        Ok(digests.into_iter().sum())
+    }
+
+    async fn compare(
         &self,
         cluster: &Cluster,
         piece: &Piece<'_>,

@@ -1,9 +1,10 @@
 //! Divides a part of a backup, with the changes of its keys, into pieces that fit into memory.
 
+use bytes::Bytes;
 use cribwork_types::KeyRange;
 
 use super::spill::Chunk;
-use crate::format::{Digest, Part};
+use crate::format::{Digest, Keyspace, Part};
 
 /// The chunks of changes in a piece. With the size of a data file, this bounds the memory of the piece.
 const CHUNKS_MAX: usize = 4;
@@ -25,6 +26,11 @@ impl<'m> Piece<'m> {
     /// A piece whose keys have not changed since the part was written.
     pub(crate) fn unchanged(part: &'m Part, span: KeyRange) -> Self {
         Self { part, span, chunks: &[], shares: 1 }
+    }
+
+    /// Its keyspace, and its first key.
+    pub(crate) fn start(&self) -> (Keyspace, &Bytes) {
+        (self.part.keyspace, &self.span.start)
     }
 
     /// True if it is known to have no rows.

@@ -1,6 +1,6 @@
 //! Restores a backup with ordinary writes.
 //!
-//! - `plan`: orders the pieces, and chooses split keys. Pure.
+//! - `plan`: chooses the spans and the split keys. Pure.
 //! - `claim`: claims the target, and fences earlier processes.
 //! - `records`: the security policy and the settings.
 //! - `presplit`: splits and scatters the target.
@@ -33,7 +33,7 @@ use crate::format::{Digest, Keyspace, Row};
 use crate::merge::{Merged, Piece};
 use crate::progress::Stage;
 use crate::rate_limit::RateLimit;
-use crate::repository::{Repository, concurrently};
+use crate::repository::{Repository, at_a_time, concurrently};
 
 /// Options of [`Repository::restore`].
 #[derive(Clone, Debug, Default)]
@@ -162,16 +162,18 @@ impl Repository {
         let total = pieces.iter().map(Piece::bytes).sum();
         self.progress.begin(Stage::Restore, Some(total));
         if let Some(range_bytes) = options.range_bytes {
-            presplit::presplit(cluster, plan::split_keys(&pieces, range_bytes.get())).await;
+            presplit::presplit(cluster, plan::split_bounds(&pieces, range_bytes.get())).await;
         }
         let rate_limit = RateLimit::new(self.runtime.clone(), options.bytes_per_second);
         let writer = Writer::new(cluster, &claim, rate_limit, &*self.progress);
-        let (order, resumed) = (plan::interleave(&pieces), claim.is_resumed());
+        let layout = cluster.layout().await?;
+        let (order, resumed) = (layout.spread(&pieces, Piece::start), claim.is_resumed());
         let write = |piece| {
             self.write_piece(cluster, merged, &writer, piece, resumed)
                 .map_ok(move |rows| (piece, rows))
         };
-        let contents = prepared.contents(&concurrently(&order, |piece| write(*piece)).await?);
+        let counts = at_a_time(layout.files(), &order, |piece| write(*piece)).await?;
+        let contents = prepared.contents(&counts);
         self.progress.begin(Stage::Compare, Some(total));
         let txn_digest = match self.compare_all(cluster, merged, &pieces).await {
             Ok(digest) => digest,
@@ -282,11 +284,11 @@ impl Repository {
             }
             Err(error) => return Err(error),
         };
-        let digests = concurrently(pieces, |it| merged.compare(cluster, it, ts)).await;
+        let digest = merged.compare_all(cluster, pieces, ts).await;
         if let Some(hold) = hold {
             hold.release().await;
         }
-        Ok(digests?.into_iter().sum())
+        digest
     }
 }
 

@@ -26,7 +26,7 @@ async fn from_elsewhere(repository: &Repository, change: impl Fn(&mut Manifest))
         manifest.cluster_id ^= 1;
         manifest.increment.iter_mut().for_each(|it| it.previous_sha256.clone_from(&previous));
         change(&mut manifest);
-        previous = copy.commit_with(&manifest, &details).await.unwrap();
+        previous = copy.commit_with(&manifest, &details, &[]).await.unwrap();
     }
     copy
 }

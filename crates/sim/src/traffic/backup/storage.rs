@@ -44,8 +44,11 @@ impl Views {
             let added = keys.add_recipients(&recipient).and(keys.add_identities(&identity));
             added.expect("a new key is valid");
         }
+        // The smaller limits divide manifests into index files.
+        let manifest_bytes = *worker.random.pick(&[1_000, 10_000, u64::MAX]);
         let open = |storage: Arc<dyn Storage>| {
-            let repository = Repository::new(storage, runtime.clone());
+            let repository =
+                Repository::new(storage, runtime.clone()).with_manifest_bytes(manifest_bytes);
             repository.with_scratch(scratch.clone()).with_keys(keys.clone())
         };
         Self { faulty: open(faulty), exact: open(files) }
