@@ -102,8 +102,14 @@ fn of_limits(limits: &LimitsConfig, network: &NetworkLimits) -> Listed {
         latch_waiters_max,
         busy_backoff,
     } = *limits;
-    let NetworkLimits { answer_bytes_max, answer_memory_max, batch_bytes_max, connections_max } =
-        *network;
+    let NetworkLimits {
+        answer_bytes_max,
+        answer_memory_max,
+        batch_bytes_max,
+        connections_max,
+        snapshots_sent_max,
+        snapshots_received_max,
+    } = *network;
     vec![
         ("limits.commands-in-flight-max", commands_in_flight_max.to_string()),
         ("limits.bytes-in-flight-max", size(bytes_in_flight_max)),
@@ -114,6 +120,8 @@ fn of_limits(limits: &LimitsConfig, network: &NetworkLimits) -> Listed {
         ("limits.answer-memory-max", size(answer_memory_max)),
         ("limits.batch-bytes-max", size(batch_bytes_max)),
         ("limits.connections-max", connections_max.to_string()),
+        ("limits.snapshots-sent-max", snapshots_sent_max.to_string()),
+        ("limits.snapshots-received-max", snapshots_received_max.to_string()),
     ]
 }
 

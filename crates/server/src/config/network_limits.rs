@@ -1,12 +1,16 @@
 //! [`NetworkLimits`]: the limits on messages and connections in the `[limits]` table.
 
 use cribwork_kv::MessageLimits;
+use cribwork_multiraft::{SNAPSHOTS_RECEIVED_MAX, SNAPSHOTS_SENT_MAX};
 use cribwork_rpc::ServerError;
 use cribwork_rpc::units::field;
 use serde::Deserialize;
 
 /// With fewer connections, clients would evict the node's peers.
 const CONNECTIONS_MIN: usize = 64;
+
+/// Allowed limits on concurrent snapshots.
+const SNAPSHOTS: std::ops::RangeInclusive<usize> = 1..=64;
 
 /// Allowed values of the message size limits: at least what every node accepts, at most what protobuf allows.
 pub(super) const LARGE_MESSAGE_BYTES: std::ops::RangeInclusive<u64> = 16 << 20..=2 << 30;
@@ -28,6 +32,14 @@ pub struct NetworkLimits {
     /// Maximum number of connections to the gRPC port, including those of peers.
     #[serde(deserialize_with = "field::count")]
     pub connections_max: usize,
+    /// Maximum number of snapshots that the node sends at once, for small and for large ones each.
+    #[doc(hidden)]
+    #[serde(deserialize_with = "field::count")]
+    pub snapshots_sent_max: usize,
+    /// The same for those that it receives.
+    #[doc(hidden)]
+    #[serde(deserialize_with = "field::count")]
+    pub snapshots_received_max: usize,
 }
 
 impl Default for NetworkLimits {
@@ -39,6 +51,8 @@ impl Default for NetworkLimits {
             batch_bytes_max: limits.batch_bytes_max as u64,
             // go-ycsb opens 128 connections to each store; client-go opens six by default.
             connections_max: 8192,
+            snapshots_sent_max: SNAPSHOTS_SENT_MAX,
+            snapshots_received_max: SNAPSHOTS_RECEIVED_MAX,
         }
     }
 }
@@ -64,6 +78,13 @@ impl NetworkLimits {
         if self.connections_max < CONNECTIONS_MIN {
             let why = format!("limits.connections-max must be at least {CONNECTIONS_MIN}");
             return Err(ServerError::Config(why));
+        }
+        let counts = [
+            ("snapshots-sent-max", self.snapshots_sent_max),
+            ("snapshots-received-max", self.snapshots_received_max),
+        ];
+        if let Some((name, _)) = counts.iter().find(|(_, count)| !SNAPSHOTS.contains(count)) {
+            return Err(ServerError::Config(format!("limits.{name} must be from 1 to 64")));
         }
         if self.answer_memory_max / 2 < self.answer_bytes_max {
             let why = "limits.answer-memory-max must be at least twice limits.answer-bytes-max";
@@ -91,6 +112,8 @@ mod tests {
         for (line, hints) in [
             ("batch-bytes-max = '1MiB'", &["limits.batch-bytes-max"][..]),
             ("answer-bytes-max = '1GiB'", &["limits.answer-memory-max"]),
+            ("snapshots-sent-max = 0", &["limits.snapshots-sent-max", "1 to 64"]),
+            ("snapshots-received-max = 65", &["limits.snapshots-received-max"]),
             ("connections-max = 'many'", &["line 2"]),
             ("connection-max = 99", &["line 2", "`connections-max`", "`busy-backoff`"]),
         ] {

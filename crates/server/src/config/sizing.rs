@@ -4,26 +4,36 @@ use cribwork_rpc::ServerError;
 use cribwork_rpc::units::format_size;
 
 use super::network_limits::LARGE_MESSAGE_BYTES;
-use super::{Config, NetworkLimits};
+use super::{Config, EngineConfig, NetworkLimits};
 
 const MIB: u64 = 1 << 20;
 
 /// The defaults apply from this much memory on. They are tuned for a 4 GiB machine, of which the kernel keeps a part.
 const FULL_SIZE_FROM: u64 = 3584 * MIB;
-/// Memory beyond this makes the block cache grow.
+/// Memory beyond this makes the engine's sizes grow.
 const GROWTH_FROM: u64 = 4096 * MIB;
 /// The block cache gets the memory over [`GROWTH_FROM`] divided by this. The rest is left to the page cache, which
 /// holds the same blocks compressed, and to other nodes on the machine.
 const BLOCK_CACHE_DIVISOR: u64 = 8;
+/// With each step of this much memory over [`GROWTH_FROM`], the memtables and the write-ahead log grow by their default
+/// size. Table files grow with the memtables.
+const MEMTABLE_STEP: u64 = 8192 * MIB;
+/// Beyond this many steps, larger memtables would make writes slower, and a larger log a restart after a crash.
+const MEMTABLE_STEPS_MAX: u64 = 3;
+/// Each open table file keeps its properties in memory, outside of the block cache, so their number follows the memory.
+const OPEN_FILES_MIN: u64 = 512;
+const OPEN_FILES_MAX: u64 = 32_768;
 
 /// Below this many cores a node has one worker. Several cost a fifth more CPU per operation, and the log writer and
 /// compactions need cores too.
 const WORKER_POOL_CORES_MIN: usize = 4;
 /// The most workers by default. The apply task limits the write rate before that (docs/sizing.md).
 const DEFAULT_WORKERS_MAX: usize = 16;
-/// One core in this many is left to flushes and compactions.
-const CORES_PER_BACKGROUND_JOB: usize = 4;
-const DEFAULT_BACKGROUND_JOBS_MAX: usize = 8;
+/// One core in this many has no worker, and is left to flushes and compactions.
+const CORES_PER_SPARE_CORE: usize = 4;
+/// They get more threads than that, because they often wait for the disk, and must keep up when workers write most.
+const CORES_PER_BACKGROUND_JOB: usize = 2;
+const DEFAULT_BACKGROUND_JOBS_MAX: usize = 16;
 
 impl Config {
     /// The bytes that all configurable caches and budgets take if they are full at the same time.
@@ -55,6 +65,7 @@ pub(super) fn fit(
         ("engine", "raft-memtable", &mut engine.raft_memtable, 4 * MIB),
         ("engine", "data-memtable", &mut engine.data_memtable, 2 * MIB),
         ("engine", "memtables-max", &mut engine.memtables_max, 24 * MIB),
+        ("engine", "wal-max", &mut engine.wal_max, 32 * MIB),
         ("limits", "bytes-in-flight-max", &mut config.limits.bytes_in_flight_max, message_min),
         ("limits", "answer-bytes-max", &mut limits.answer_bytes_max, message_min),
         ("limits", "answer-memory-max", &mut limits.answer_memory_max, 2 * message_min),
@@ -65,9 +76,7 @@ pub(super) fn fit(
             *bytes = (*bytes / MIB * memory.min(FULL_SIZE_FROM) / FULL_SIZE_FROM * MIB).max(floor);
         }
     }
-    if !given("engine", "block-cache") {
-        engine.block_cache += memory.saturating_sub(GROWTH_FROM) / BLOCK_CACHE_DIVISOR / MIB * MIB;
-    }
+    grow(engine, memory, |key| given("engine", key));
     // The budget must hold two responses. If the file sets only one of the two limits, the other is adjusted.
     if !given("limits", "answer-memory-max") {
         let two_answers = limits.answer_bytes_max.saturating_mul(2);
@@ -83,11 +92,36 @@ pub(super) fn fit(
     }
 }
 
+/// Gives the engine its share of the memory over [`GROWTH_FROM`], and sizes the number of its open files.
+fn grow(engine: &mut EngineConfig, memory: u64, given: impl Fn(&str) -> bool) {
+    let extra = memory.saturating_sub(GROWTH_FROM);
+    if !given("block-cache") {
+        engine.block_cache += extra / BLOCK_CACHE_DIVISOR / MIB * MIB;
+    }
+    let buffers = [
+        ("raft-memtable", &mut engine.raft_memtable),
+        ("data-memtable", &mut engine.data_memtable),
+        ("memtables-max", &mut engine.memtables_max),
+        ("wal-max", &mut engine.wal_max),
+    ];
+    for (_, bytes) in buffers.into_iter().filter(|(key, _)| !given(key)) {
+        *bytes *= 1 + (extra / MEMTABLE_STEP).min(MEMTABLE_STEPS_MAX);
+    }
+    if !given("open-files-max") {
+        let default = u64::from(engine.open_files_max);
+        let files = match memory < FULL_SIZE_FROM {
+            true => default * memory / FULL_SIZE_FROM,
+            false => default * memory.div_ceil(GROWTH_FROM),
+        };
+        engine.open_files_max = files.clamp(OPEN_FILES_MIN, OPEN_FILES_MAX) as u32;
+    }
+}
+
 /// Sizes the thread counts that `file` omits.
 pub(super) fn fit_threads(config: &mut Config, cores: usize, file: &toml::Table) {
     let background = cores / CORES_PER_BACKGROUND_JOB;
     if !file.contains_key("workers") && cores >= WORKER_POOL_CORES_MIN {
-        config.workers = (cores - background).min(DEFAULT_WORKERS_MAX);
+        config.workers = (cores - cores / CORES_PER_SPARE_CORE).min(DEFAULT_WORKERS_MAX);
     }
     if file.get("engine").is_none_or(|engine| engine.get("background-jobs").is_none()) {
         let jobs = &mut config.engine.background_jobs;
@@ -127,11 +161,24 @@ mod tests {
     }
 
     #[test]
-    fn enough_memory_keeps_the_defaults_and_more_goes_to_the_block_cache() {
+    fn enough_memory_keeps_the_defaults() {
         assert_eq!(sized("", 3800 * MIB).unwrap(), Default::default());
-        let mut expected = Config::default();
-        expected.engine.block_cache = 128 * MIB + 4 * GIB;
-        assert_eq!(sized("", 36 * GIB).unwrap(), (expected, NetworkLimits::default()));
+        assert_eq!(sized("", 36 * GIB).unwrap().1, NetworkLimits::default());
+    }
+
+    #[test]
+    fn the_engine_fits_a_large_machine_and_a_small_one() {
+        let engine = |memory, cores| {
+            let mut config = sized("", memory).unwrap().0;
+            fit_threads(&mut config, cores, &toml::Table::new());
+            let it = config.engine;
+            let sizes =
+                [it.block_cache, it.raft_memtable, it.data_memtable, it.memtables_max, it.wal_max];
+            (sizes.map(|bytes| bytes / MIB), it.open_files_max, it.background_jobs)
+        };
+        assert_eq!(engine(64 * GIB, 16), ([7808, 128, 64, 768, 1024], 32_768, 8));
+        assert_eq!(engine(16 * GIB, 8), ([1664, 64, 32, 384, 512], 8192, 4));
+        assert_eq!(engine(256 * MIB, 1), ([9, 4, 2, 24, 32], 512, 2));
     }
 
     #[test]
@@ -142,7 +189,7 @@ mod tests {
             (config.workers, config.engine.background_jobs)
         };
         let by_cores = [1, 3, 4, 16, 192].map(|cores| threads("", cores));
-        assert_eq!(by_cores, [(1, 2), (1, 2), (3, 2), (12, 4), (16, 8)]);
+        assert_eq!(by_cores, [(1, 2), (1, 2), (3, 2), (12, 8), (16, 16)]);
         assert_eq!(threads("workers = 1\nengine.background-jobs = 2", 16), (1, 2));
     }
 
@@ -165,8 +212,11 @@ mod tests {
     #[test]
     fn a_given_value_stays_even_if_it_equals_the_default() {
         for memory in [GIB, 64 * GIB] {
-            let (config, _) = sized("engine.block-cache = '128MiB'", memory).unwrap();
-            assert_eq!(config.engine.block_cache, 128 * MIB);
+            let text =
+                "[engine]\nblock-cache = '128MiB'\nwal-max = '256MiB'\nopen-files-max = 2048";
+            let engine = sized(text, memory).unwrap().0.engine;
+            assert_eq!((engine.block_cache, engine.wal_max), (128 * MIB, 256 * MIB));
+            assert_eq!(engine.open_files_max, 2048);
         }
     }
 

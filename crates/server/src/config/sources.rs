@@ -24,6 +24,8 @@ const LIMIT_KEYS: &[&str] = &[
     "answer-memory-max",
     "batch-bytes-max",
     "connections-max",
+    "snapshots-sent-max",
+    "snapshots-received-max",
 ];
 const NETWORK_LIMIT_KEYS: &[&str] = LIMIT_KEYS.split_at(5).1;
 

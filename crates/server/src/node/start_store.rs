@@ -243,6 +243,7 @@ fn start_collector(node: &NodeState, parts: &Started, sizes: &Arc<RangeSizes>) -
     let compaction = Compaction {
         multi: parts.multi.clone(),
         engine: node.engine.clone(),
+        sizes: sizes.clone(),
         runtime: runtime.clone(),
         metrics: metrics.clone(),
     };
@@ -251,7 +252,7 @@ fn start_collector(node: &NodeState, parts: &Started, sizes: &Arc<RangeSizes>) -
         kv: Maintenance::new(&parts.kv),
         multi: parts.multi.clone(),
         client: InternalKvClient::new(parts.pd.clone()),
-        sizes: sizes.clone(),
+        engine: node.engine.clone(),
         queue: parts.queue.clone(),
         runtime: runtime.clone(),
         metrics,
@@ -293,6 +294,7 @@ fn start_heartbeat(
         multi.clone(),
         queue.clone(),
         node.runtime.clone(),
+        node.config.engine.data_memtable,
         &mut node.registry.lock(),
     );
     node.runtime.spawn(Box::pin(disk.clone().run(node.stop.clone())));
@@ -429,7 +431,9 @@ fn open_groups(
         observer: Arc::new(observers),
         metrics: MultiRaftMetrics::register(&mut node.registry.lock()),
     };
-    Ok((MultiRaft::open(node.config.raft.options(store), parts)?, writer))
+    let multi = MultiRaft::open(node.config.raft.options(store), parts)?;
+    multi.set_snapshot_limits(node.limits.snapshots_sent_max, node.limits.snapshots_received_max);
+    Ok((multi, writer))
 }
 
 /// The planned ranges with a replica on `store`, including the placement group, each with its initial leader.

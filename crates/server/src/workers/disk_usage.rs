@@ -20,12 +20,21 @@ use super::report_queue::ReportQueue;
 
 /// Interval between checks. Even a fast disk writes less than half of the reserve in this time.
 const PERIOD: Duration = Duration::from_millis(250);
-/// The default reserve: enough for the memtables, the write-ahead log and one compaction.
-pub(crate) const RESERVE_BYTES: u64 = 1 << 30;
+/// The default reserve, in multiples of `engine.data-memtable`: enough for the memtables, the write-ahead log, and one
+/// compaction of level 0 with the next level.
+const RESERVE_MEMTABLES: u64 = 128;
+/// The default reserve of a node with small memtables.
+const RESERVE_BYTES_MIN: u64 = 1 << 30;
 /// On a small file system, the default reserve is the capacity divided by this.
 const RESERVE_DIVISOR: u64 = 20;
 /// Stands for "no reserve configured".
 const UNSET: u64 = u64::MAX;
+
+/// The reserve unless one is configured.
+fn default_reserve(memtable_bytes: u64, space: DiskSpace) -> u64 {
+    let wanted = memtable_bytes.saturating_mul(RESERVE_MEMTABLES).max(RESERVE_BYTES_MIN);
+    wanted.min(space.capacity_bytes / RESERVE_DIVISOR)
+}
 
 /// Classifies disk usage, given the reserve and the previous level. For hysteresis, the level only improves once an
 /// extra eighth of the reserve is free.
@@ -49,6 +58,8 @@ pub(crate) struct DiskMonitor {
     multi: MultiRaft,
     queue: Arc<ReportQueue>,
     runtime: Arc<dyn Runtime>,
+    /// The setting `engine.data-memtable`.
+    memtable_bytes: u64,
     reserve_bytes: AtomicU64,
     seen: Mutex<(DiskSpace, DiskUsage)>,
     available_bytes: Gauge,
@@ -61,6 +72,7 @@ impl DiskMonitor {
         multi: MultiRaft,
         queue: Arc<ReportQueue>,
         runtime: Arc<dyn Runtime>,
+        memtable_bytes: u64,
         registry: &mut Registry,
     ) -> Arc<Self> {
         let (available_bytes, full) = (Gauge::default(), Gauge::default());
@@ -70,8 +82,17 @@ impl DiskMonitor {
             "1 while only the reserve is free, 2 while most of the reserve is used too, else 0";
         registry.register("cribwork_disk_full", help, full.clone());
         let (reserve_bytes, seen) = (AtomicU64::new(UNSET), Mutex::default());
-        let monitor =
-            Self { engine, multi, queue, runtime, reserve_bytes, seen, available_bytes, full };
+        let monitor = Self {
+            engine,
+            multi,
+            queue,
+            runtime,
+            memtable_bytes,
+            reserve_bytes,
+            seen,
+            available_bytes,
+            full,
+        };
         monitor.check();
         Arc::new(monitor)
     }
@@ -112,7 +133,7 @@ impl DiskMonitor {
 
     fn reserve_bytes(&self, space: DiskSpace) -> u64 {
         match self.reserve_bytes.load(Ordering::Relaxed) {
-            UNSET => RESERVE_BYTES.min(space.capacity_bytes / RESERVE_DIVISOR),
+            UNSET => default_reserve(self.memtable_bytes, space),
             bytes => bytes,
         }
     }
@@ -158,6 +179,15 @@ mod tests {
 
     fn space(available_bytes: u64) -> DiskSpace {
         DiskSpace { capacity_bytes: 10_000, available_bytes }
+    }
+
+    #[test]
+    fn the_default_reserve_follows_the_memtables_within_a_part_of_the_disk() {
+        let gib = |(memtable_mib, disk_gib): (u64, u64)| {
+            let space = DiskSpace { capacity_bytes: disk_gib << 30, available_bytes: 0 };
+            default_reserve(memtable_mib << 20, space) >> 30
+        };
+        assert_eq!([(2, 1000), (16, 1000), (64, 1000), (64, 60)].map(gib), [1, 2, 8, 3]);
     }
 
     #[test]

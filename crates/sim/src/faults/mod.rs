@@ -57,6 +57,9 @@ const TRIGGER_WAIT_MAX: Duration = Duration::from_secs(10);
 /// In a run with etcd clients, the chance that a fault of one node hits the leader of the head, percent.
 const HEAD_PERCENT: u64 = 60;
 
+/// In a run with a shared prefix and crashes, the chance that a crash interrupts a split or a merge, percent.
+const INTERRUPTED_PERCENT: u64 = 30;
+
 /// The fault injector.
 pub(crate) struct Faults {
     random: Random,
@@ -64,6 +67,8 @@ pub(crate) struct Faults {
     pause: Duration,
     next: Duration,
     has_etcd: bool,
+    /// Whether crashes are aimed at the steps of splits and merges.
+    interrupts: bool,
     scheduled: Vec<(Duration, Action)>,
     snapshot_trigger: Option<SnapshotTrigger>,
     /// The deadline of a pending disk loss, which happens as soon as a disk is dispensable.
@@ -82,6 +87,7 @@ impl Faults {
             pause: plan.pause,
             next: from + plan.pause,
             has_etcd: plan.has_etcd(),
+            interrupts: plan.layout().is_prefixed() && plan.has(FaultKind::Crash),
             scheduled: Vec::new(),
             snapshot_trigger: None,
             disk_loss_deadline: None,
@@ -123,8 +129,21 @@ impl Faults {
         let order = self.admin_op(kind);
         if order.is_none() {
             self.inject(kind, cluster, now);
+        } else if self.interrupts && matches!(kind, FaultKind::Split | FaultKind::Merge) {
+            self.interrupt(cluster, now);
         }
         order
+    }
+
+    /// Sometimes crashes a node while the split or merge that was just requested runs. A split at a raw key and a merge
+    /// both take several steps.
+    fn interrupt(&mut self, cluster: &Cluster<'_>, now: Duration) {
+        if self.random.chance(INTERRUPTED_PERCENT) {
+            let (host, at) = (self.host(cluster), now + self.random.millis(10..200));
+            self.count(FaultKind::Crash);
+            self.scheduled.push((at, Action::Stop(host)));
+            self.scheduled.push((at + self.random.millis(5..600), Action::Restart(host)));
+        }
     }
 
     fn count(&mut self, kind: FaultKind) {
@@ -296,7 +315,7 @@ impl Faults {
         let disk = &cluster.hosts[host].disk;
         let lasts = match kind {
             FaultKind::DiskFull if self.random.chance(70) => {
-                disk.set_available_bytes(*self.random.pick(&[500 << 20, 1 << 20]));
+                disk.set_available_bytes(*self.random.pick(&[800 << 20, 1 << 20]));
                 500..8000
             }
             _ => {
