@@ -152,6 +152,9 @@ impl RangeTable {
     fn pair_up(&mut self, right: &Row) {
         let id = right.range.descriptor.id;
         self.unpair(id);
+        if self.small.bytes == 0 {
+            return;
+        }
         let is_small = |left: &&Arc<Row>| {
             let rows = left.rows.zip(right.rows).map(|(left, right)| left.saturating_add(right));
             left.range.size_bytes.saturating_add(right.range.size_bytes) < self.small.bytes
@@ -165,7 +168,9 @@ impl RangeTable {
     }
 
     fn pair_up_after(&mut self, row: &Row) {
-        if let Some(next) = self.after(row).cloned() {
+        if self.small.bytes > 0
+            && let Some(next) = self.after(row).cloned()
+        {
             self.pair_up(&next);
         }
     }

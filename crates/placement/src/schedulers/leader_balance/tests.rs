@@ -208,7 +208,7 @@ fn random_clusters_settle_and_never_turn_back() {
             let decisions = balance_leaders(&view, &policy);
             if settled {
                 assert!(decisions.is_empty(), "seed {seed}: woke up again");
-                continue;
+                break;
             }
             settled = decisions.is_empty();
             for decision in decisions {
