@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cribwork_placement::{Decision, Operator, StoreState};
 use cribwork_proto::cribwork::admin::{MergeRequest, MoveReplicaRequest, Progress, Setting};
+use cribwork_router::can_merge;
 use cribwork_rpc::ServerError;
 use cribwork_types::namespace::Name;
 use cribwork_types::{Feature, RangeId, ReplicaRole, StoreId, key};
@@ -14,7 +15,7 @@ use super::meta_storage;
 use super::state::LeaderState;
 
 /// The scheduler name of operators that an administrator requested.
-const ORDERED: &str = "ordered";
+pub(super) const ORDERED: &str = "ordered";
 
 pub(super) fn done(text: String) -> Progress {
     Progress { done: true, text, other_range: 0 }
@@ -62,10 +63,7 @@ impl PlacementDriver {
             return Ok(done(format!("store {store} is in service")));
         }
         self.set_state(store, StoreState::Draining).await?;
-        let led = |state: &mut LeaderState| {
-            let entries = state.directory.map().iter();
-            entries.filter(|it| it.leader.is_some_and(|it| it.store == store)).count()
-        };
+        let led = |state: &mut LeaderState| state.directory.count(|it| it.leader() == Some(store));
         // This node is the placement leader, since it serves the request.
         let leads_placement = store == self.parts().store && self.members().len() > 1;
         Ok(match self.with_state(led)? {
@@ -98,11 +96,7 @@ impl PlacementDriver {
             }
             self.set_state(store, StoreState::Decommissioning).await?;
         }
-        let held = |state: &mut LeaderState| {
-            let entries = state.directory.map().iter();
-            entries.filter(|entry| entry.descriptor.replica_on(store).is_some()).count()
-        };
-        let held = self.with_state(held)?;
+        let held = self.with_state(|state| state.directory.count(|it| it.includes(store)))?;
         let group = if self.members().contains(&store) { " and is a placement member" } else { "" };
         Ok(in_progress(format!("store {store} holds {held} replicas{group}")))
     }
@@ -207,6 +201,13 @@ impl LeaderState {
         };
         if *end == key::top_bound() {
             let why = format!("range {range} is the last range with user keys");
+            return Err(ServerError::Invalid(why));
+        }
+        if map.get(end).is_some_and(|it| !can_merge(&left.descriptor.span, &it.descriptor.span)) {
+            let why = format!(
+                "range {range} holds only raw keys, and range {right} may hold transactional ones: \
+                 merge range {range} into its left neighbour first"
+            );
             return Err(ServerError::Invalid(why));
         }
         for (id, start) in [(range, &left.descriptor.span.start), (right, end)] {

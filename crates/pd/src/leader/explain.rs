@@ -3,10 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cribwork_placement::{
-    Candidate, Decision, LEADER_BALANCE, Operator, SCATTER, explain_range, explain_store,
-    placement_members, replace_inconsistent,
-};
+use cribwork_placement::{Candidate, Decision, LEADER_BALANCE, Operator, SCATTER};
 use cribwork_proto::cribwork::admin::{CandidateInfo, DecisionInfo, ExplainResponse};
 use cribwork_rpc::ServerError;
 use cribwork_types::{RangeId, StoreId, namespace};
@@ -18,23 +15,28 @@ use super::state::{LeaderState, RunningOperator};
 const LEADERSHIP: &str = "placement";
 
 impl PlacementDriver {
-    /// The recent decisions about a range, and each scheduler's current assessment of it.
+    /// The recent decisions about a range, and each scheduler's current assessment of it. Blocks while a
+    /// scheduling pass runs.
     pub fn explain_range(&self, range: RangeId) -> Result<ExplainResponse, ServerError> {
         let (now, wall_ms) = (self.parts().runtime.now(), self.parts().runtime.wall_ms());
+        let (view, policy) = self.current_view()?;
+        let (group, inconsistent) = self.with_state(|state| {
+            let found = state.inconsistent.get(&range).cloned();
+            (state.group.clone(), found.zip(Some(state.settings.replaces_inconsistent())))
+        })?;
+        let thoughts = match (&group, range) {
+            (Some(group), RangeId::PLACEMENT) => vec![view.placement_members(group, &policy)],
+            _ => view.explain_range(&policy, range),
+        };
+        let heal = inconsistent
+            .map(|(found, replaces)| view.replace_inconsistent(&policy, &found, replaces));
         let decisions = self.with_state(|state| {
-            let (view, policy) = state.scheduler_inputs(now);
             let record = state.history.iter().filter(|record| record.concerns(range));
             let mut decisions = vec![state.about_history(self.parts().store, now, wall_ms)];
             decisions.extend(record.map(|record| decision(record.at_ms, &record.decision)));
             decisions.extend(
                 state.in_flight(wall_ms, |it| it.operator.ranges().any(|other| other == range)),
             );
-            let thoughts = match (&state.group, range) {
-                (Some(group), RangeId::PLACEMENT) => {
-                    vec![placement_members(&view, group, &policy)]
-                }
-                _ => explain_range(&view, &policy, range),
-            };
             let known = !thoughts.is_empty();
             let restarting = self.restarting_stores(state);
             decisions.extend(
@@ -53,13 +55,7 @@ impl PlacementDriver {
                 decisions.push(state.about_size(range, wall_ms));
                 decisions.push(state.about_load(range, wall_ms));
             }
-            if let Some(found) = state.inconsistent.get(&range) {
-                let replaces = state.settings.replaces_inconsistent();
-                decisions.push(decision(
-                    wall_ms,
-                    &replace_inconsistent(&view, &policy, found, replaces),
-                ));
-            }
+            decisions.extend(heal.iter().map(|it| decision(wall_ms, it)));
             let has_replica = |store: &StoreId| {
                 view.range(range).is_some_and(|it| it.descriptor.replica_on(*store).is_some())
             };
@@ -79,13 +75,14 @@ impl PlacementDriver {
     /// The recent decisions that involve a store, and each scheduler's current assessment of it.
     pub(crate) fn explain_store(&self, store: StoreId) -> Result<ExplainResponse, ServerError> {
         let (now, wall_ms) = (self.parts().runtime.now(), self.parts().runtime.wall_ms());
+        let ((view, policy), group) =
+            (self.current_view()?, self.with_state(|it| it.group.clone())?);
+        let notes = view.explain_store(&policy, group.as_ref(), store);
         let decisions = self.with_state(|state| {
-            let (view, policy) = state.scheduler_inputs(now);
             let record = state.history.iter().filter(|record| record.stores.contains(&store));
             let mut decisions = vec![state.about_history(self.parts().store, now, wall_ms)];
             decisions.extend(record.map(|record| decision(record.at_ms, &record.decision)));
             decisions.extend(state.in_flight(wall_ms, |it| it.stores.contains(&store)));
-            let notes = explain_store(&view, &policy, state.group.as_ref(), store);
             let known = !notes.is_empty();
             decisions.extend(notes.into_iter().map(|note| DecisionInfo {
                 time_ms: wall_ms,
@@ -114,12 +111,17 @@ impl LeaderState {
 
     /// Explains whether a range will be split by size.
     fn about_size(&self, range: RangeId, wall_ms: u64) -> DecisionInfo {
-        let limit = self.settings.split_size_bytes();
-        let size = self.sizes.get(&range).copied().unwrap_or_default();
+        let Some(size) = self.size(range) else {
+            return about("split", "its size is not known yet".to_owned(), wall_ms);
+        };
+        let (bytes_max, rows_max) = (self.settings.split_size_bytes(), self.settings.split_rows());
+        let (bytes, rows) = (size.bytes, size.rows);
+        let size =
+            format!("{bytes} bytes, threshold {bytes_max}; {rows} rows, threshold {rows_max}");
         let summary = match self.unsplittable_by_size.get(&range) {
-            _ if size <= limit => format!("not split: {size} bytes, threshold {limit}"),
-            None => format!("its leader will split it: {size} bytes, threshold {limit}"),
-            Some(why) => format!("not split despite {size} bytes, threshold {limit}: {why}"),
+            _ if bytes <= bytes_max && rows <= rows_max => format!("not split: {size}"),
+            None => format!("its leader will split it: {size}"),
+            Some(why) => format!("not split despite {size}: {why}"),
         };
         about("split", summary, wall_ms)
     }

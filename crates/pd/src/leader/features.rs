@@ -1,7 +1,7 @@
 //! The cluster's feature level. Stores report the level that their builds support, and the cluster's level rises once
 //! all of them support a higher one, unless the setting `hold_features` is on.
 
-use cribwork_placement::{PlacementPolicy, StoreState, common_level};
+use cribwork_placement::{ExtraPolicy, PlacementPolicy, StoreState, common_level};
 use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::{Feature, FeatureLevel, StoreId};
 
@@ -52,6 +52,15 @@ impl LeaderState {
             policy.merge_below_bytes = 0;
         }
         policy
+    }
+
+    /// The further limits of the schedulers. An older placement leader ignores copysets, so no replica moves for their
+    /// sake until an upgrade is complete.
+    pub(super) fn extra_policy(&self) -> ExtraPolicy {
+        ExtraPolicy {
+            regroups: self.features >= FeatureLevel::GROWTH,
+            ..self.settings.extra_policy()
+        }
     }
 }
 

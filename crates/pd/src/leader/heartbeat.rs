@@ -4,14 +4,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cribwork_placement::{Operator, Reported};
-use cribwork_proto::cribwork::admin::{self, HeartbeatRequest, HeartbeatResponse};
+use cribwork_proto::cribwork::admin::{self, HeartbeatRequest, HeartbeatResponse, RangeReport};
 use cribwork_rpc::{ServerError, StoreInfo};
-use cribwork_types::{FeatureLevel, RangeDescriptor, RangeId, ReplicaId, StoreId, Timestamp};
+use cribwork_types::{
+    FeatureLevel, RangeDescriptor, RangeId, ReplicaId, RuntimeExt, StoreId, Timestamp,
+};
 
 use super::PlacementDriver;
 use super::forward::forwarded;
 use super::meta_storage;
+use super::sizes;
 use super::state::{LeaderState, RunningOperator, StoreStats};
+
+/// How many range reports are applied each time that the lock is held. A heartbeat with more runs on the blocking pool.
+const REPORTS_PER_LOCK: usize = 256;
 
 impl PlacementDriver {
     /// Processes a store heartbeat. The response has the store's operators, the cluster settings and the store list.
@@ -31,11 +37,15 @@ impl PlacementDriver {
         request: HeartbeatRequest,
         was_forwarded: bool,
     ) -> Result<HeartbeatResponse, ServerError> {
+        let request = Arc::new(request);
         let remote = |address: String| -> cribwork_types::BoxFuture<_> {
             let (driver, request) = (self.clone(), request.clone());
             Box::pin(async move {
                 let mut client = driver.parts().peers.node_client(&address).await?;
-                Ok(client.heartbeat(forwarded(request)).await?.into_inner())
+                Ok(client
+                    .heartbeat(forwarded(HeartbeatRequest::clone(&request)))
+                    .await?
+                    .into_inner())
             })
         };
         let local = || -> cribwork_types::BoxFuture<_> {
@@ -47,7 +57,7 @@ impl PlacementDriver {
 
     async fn heartbeat_here(
         &self,
-        request: &HeartbeatRequest,
+        request: &Arc<HeartbeatRequest>,
     ) -> Result<HeartbeatResponse, ServerError> {
         self.parts().metrics.heartbeats.inc();
         let store = StoreId(request.store);
@@ -67,12 +77,50 @@ impl PlacementDriver {
         if self.with_state(|state| !state.registered_by.contains_key(&store))? {
             self.mark_initialised(store).await?;
         }
-        let (now, wall_ms) = (self.parts().runtime.now(), self.parts().runtime.wall_ms());
-        let changed = self.with_state(|state| {
+        if request.ranges.len().max(request.served.len()) <= REPORTS_PER_LOCK {
+            self.store_descriptors(self.record_heartbeat(request)?).await?;
+        } else {
+            let (driver, request) = (self.clone(), request.clone());
+            self.detached(Box::pin(async move {
+                let (runtime, recorder) = (&driver.parts().runtime, driver.clone());
+                let changed = runtime.blocking(move || recorder.record_heartbeat(&request)).await?;
+                driver.store_descriptors(changed).await
+            }))
+            .await?;
+        }
+        self.raise_feature_level().await?;
+        if let Some(copy) = &request.policy {
+            self.adopt_policy(copy).await?;
+        }
+        self.heartbeat_response(request)
+    }
+
+    /// Records a store's statistics and range reports. Returns the ranges whose descriptors changed.
+    fn record_heartbeat(&self, request: &HeartbeatRequest) -> Result<Vec<RangeId>, ServerError> {
+        // A malformed report fails the heartbeat before the directory changes.
+        let decode =
+            |it: &RangeReport| RangeDescriptor::decode(it.descriptor.clone()).map(Arc::new);
+        let descriptors = request.ranges.iter().map(decode).collect::<Result<Vec<_>, _>>()?;
+        let (runtime, planner) = (&self.parts().runtime, self.planner()?);
+        let (store, wall_ms) = (StoreId(request.store), runtime.wall_ms());
+        self.with_state_of(&planner, |state| state.restore_inconsistent(&request.differing))?;
+        for served in request.served.chunks(REPORTS_PER_LOCK) {
+            self.with_state_of(&planner, |state| state.record_heat(served))?;
+        }
+        let mut changed = Vec::new();
+        for reports in
+            request.ranges.chunks(REPORTS_PER_LOCK).zip(descriptors.chunks(REPORTS_PER_LOCK))
+        {
+            let apply = |state: &mut LeaderState| {
+                apply_range_reports(state, reports, runtime.now(), wall_ms)
+            };
+            changed.extend(self.with_state_of(&planner, apply)?);
+        }
+        self.with_state_of(&planner, |state| {
             let full = request.full
                 || state.store_stats.get(&store).is_some_and(|stats| stats.fully_reported);
             let stats = StoreStats {
-                at: now,
+                at: runtime.now(),
                 leaders: request.leaders,
                 replicas: request.replicas,
                 used_bytes: request.used_bytes,
@@ -84,24 +132,17 @@ impl PlacementDriver {
                 fully_reported: full,
             };
             state.store_stats.insert(store, stats);
-            state.restore_inconsistent(&request.differing);
-            state.record_heat(&request.served, now, wall_ms);
-            apply_range_reports(state, request, now, wall_ms)
-        })??;
-        if !changed.is_empty() {
-            self.store_descriptors(changed).await?;
-        }
-        self.raise_feature_level().await?;
-        if let Some(copy) = &request.policy {
-            self.adopt_policy(copy).await?;
-        }
-        self.heartbeat_response(request)
+        })?;
+        Ok(changed)
     }
 
     /// Writes the directory's descriptors of `ranges` to the tables. This finishes even if the heartbeat is cancelled,
     /// because a repeated report finds the directory unchanged and writes nothing. The descriptors are read when the
     /// write is planned, so an older one never replaces a newer one.
     async fn store_descriptors(&self, ranges: Vec<RangeId>) -> Result<(), ServerError> {
+        if ranges.is_empty() {
+            return Ok(());
+        }
         let rows = move |state: &LeaderState| {
             let known = ranges.iter().filter_map(|range| state.directory.map().get_by_id(*range));
             Ok((known.map(|entry| meta_storage::range(&entry.descriptor)).collect(), ()))
@@ -137,8 +178,10 @@ impl PlacementDriver {
             slow_request_ms: Some(state.settings.slow_request_ms()),
             placement_members: self.members().into_iter().map(StoreId::get).collect(),
             gc_wanted_ts: state.safe_point,
-            gc_safe_point: state.resolve_progress.resolved_ts().get(),
+            gc_safe_point: state.resolved.ts().get(),
             differing: state.inconsistent_replicas(),
+            gc_swept_ts: state.swept.ts().get(),
+            split_rows: state.settings.split_rows(),
         })
     }
 }
@@ -180,15 +223,12 @@ fn merged_ranges(
 /// Applies a heartbeat's range reports to the directory, and returns the ranges whose descriptors changed.
 fn apply_range_reports(
     state: &mut LeaderState,
-    request: &HeartbeatRequest,
+    (reports, descriptors): (&[RangeReport], &[Arc<RangeDescriptor>]),
     now: std::time::Duration,
     wall_ms: u64,
-) -> Result<Vec<RangeId>, ServerError> {
-    // A malformed report fails the heartbeat before the directory changes.
-    let decoded = request.ranges.iter().map(|it| RangeDescriptor::decode(it.descriptor.clone()));
-    let descriptors = decoded.map(|it| it.map(Arc::new)).collect::<Result<Vec<_>, _>>()?;
+) -> Vec<RangeId> {
     let mut changed = Vec::new();
-    for (report, descriptor) in request.ranges.iter().zip(descriptors) {
+    for (report, descriptor) in reports.iter().zip(descriptors) {
         let id = descriptor.id;
         // Only a leader's report of the leadership counts, because a follower may be behind.
         let leader = match report.is_leader {
@@ -200,17 +240,20 @@ fn apply_range_reports(
         let reported = state.directory.report(descriptor.clone(), leader, term);
         // A stale replica may still report a range that was merged away.
         if report.is_leader && !matches!(reported, Reported::Stale | Reported::Refused) {
-            state.sizes.insert(id, report.size_bytes);
-            if let Some(load) = report.load {
-                state.loads.insert(id, load);
+            // A leader without an estimate leaves the last known size in place.
+            if let Some(size) = sizes::reported(report) {
+                state.set_size(id, Some(size));
+            }
+            if let Some(load) = report.load
+                && state.loads.insert(id, load) != Some(load)
+            {
+                state.directory.mark_changed(id);
             }
             set_reason(&mut state.unsplittable_by_size, id, &report.kept_whole);
             set_reason(&mut state.unsplittable_by_load, id, &report.busy_whole);
-            state.resolve_progress.report(
-                id,
-                descriptor.epoch.version,
-                Timestamp(report.unlocked_ts),
-            );
+            let version = descriptor.epoch.version;
+            state.resolved.report(id, version, Timestamp(report.unlocked_ts));
+            state.swept.report(id, version, Timestamp(report.swept_ts));
         }
         match reported {
             Reported::Changed { descriptor: true, .. } => {
@@ -230,7 +273,7 @@ fn apply_range_reports(
             _ => {}
         }
     }
-    Ok(changed)
+    changed
 }
 
 /// Stores a reason, or removes it if it is empty.
@@ -241,7 +284,7 @@ fn set_reason(reasons: &mut BTreeMap<RangeId, String>, range: RangeId, why: &str
     };
 }
 
-/// Ends the leadership transfers of `range` whose target is now the leader.
+/// Ends the leadership transfer of `range`, if its target is now the leader.
 fn finish_transfers(
     state: &mut LeaderState,
     range: RangeId,
@@ -252,10 +295,10 @@ fn finish_transfers(
         Operator::TransferLeader { range: moving, to, .. } => moving == range && leader == Some(to),
         Operator::ChangeReplicas { .. } | Operator::Merge { .. } => false,
     };
-    let running = std::mem::take(&mut state.operators).into_iter();
-    let (done, left): (Vec<RunningOperator>, Vec<RunningOperator>) = running.partition(is_done);
-    state.operators = left;
-    done.iter().for_each(|running| state.record_result(running, "done", wall_ms));
+    if let Some(index) = state.operators.iter().position(is_done) {
+        let running = state.operators.remove(index);
+        state.record_result(&running, "done", wall_ms);
+    }
 }
 
 fn operators_for(state: &LeaderState, store: StoreId) -> Vec<admin::Operator> {

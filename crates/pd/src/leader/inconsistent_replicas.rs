@@ -3,10 +3,7 @@
 //! The list is in memory only: on the placement leader, and on all stores, which report it to a new leader. Replicas of
 //! the placement group are not replaced, because the leader that would decide is itself one of them.
 
-use cribwork_placement::{
-    ClusterView, Decision, HEAL, InconsistentReplica, Operator, PlacementPolicy,
-    replace_inconsistent,
-};
+use cribwork_placement::InconsistentReplica;
 use cribwork_proto::cribwork::admin::{ReportDifferingRequest, ReportDifferingResponse};
 use cribwork_rpc::ServerError;
 use cribwork_types::{RangeId, ReplicaId};
@@ -17,8 +14,6 @@ use super::state::LeaderState;
 
 /// Maximum number of tracked replicas. A later consistency check finds the others again.
 const TRACKED_MAX: usize = 1024;
-/// Maximum number of replicas considered per scheduling pass. Each costs a scan of all ranges.
-const PER_PASS_MAX: usize = 64;
 
 /// The wire form of an inconsistent replica.
 fn to_wire(found: &InconsistentReplica) -> ReportDifferingRequest {
@@ -65,42 +60,13 @@ impl LeaderState {
         self.inconsistent.values().map(to_wire).collect()
     }
 
-    /// Returns the decisions for inconsistent replicas, and adds their operators to `view`. Only one replica is
-    /// replaced at a time.
-    pub(super) fn replace_inconsistent(
-        &mut self,
-        view: &mut ClusterView,
-        policy: &PlacementPolicy,
-    ) -> Vec<Decision> {
+    /// Drops the entries of replicas that are no longer part of their ranges.
+    pub(super) fn forget_replaced(&mut self) {
         let map = self.directory.map();
         self.inconsistent.retain(|range, found| {
             let entry = map.get_by_id(*range);
             entry.is_some_and(|entry| entry.descriptor.replica(found.replica.id).is_some())
         });
-        let is_replacing = self.operators.iter().any(|running| running.scheduler == HEAL);
-        let mut replaces = self.settings.replaces_inconsistent() && !is_replacing;
-        let mut decisions = Vec::new();
-        let leads = |found: &&InconsistentReplica| {
-            let leader = map.get_by_id(found.range).and_then(|entry| entry.leader);
-            leader.is_some_and(|leader| leader.id == found.replica.id)
-        };
-        let (leaders, others): (Vec<_>, Vec<_>) = self.inconsistent.values().partition(leads);
-        for found in leaders.into_iter().chain(others).take(PER_PASS_MAX) {
-            if !replaces && !leads(&found) {
-                break;
-            }
-            let decision = replace_inconsistent(view, policy, found, replaces);
-            let Some(operator) = decision.operator else {
-                continue;
-            };
-            if matches!(operator, Operator::ChangeReplicas { .. }) {
-                replaces = false;
-                self.replacements += 1;
-            }
-            view.operators.push(operator);
-            decisions.push(decision);
-        }
-        decisions
     }
 }
 

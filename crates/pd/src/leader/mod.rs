@@ -12,12 +12,13 @@
 //! | `state` | The leader's in-memory state: loading it and changing it |
 //! | `forward` | Forwarding of requests to the placement leader |
 //! | `wall_clock` | Detection of a wrong wall clock |
-//! | `tso`, `external_ts` | The timestamp oracle, and the external timestamp |
+//! | `oracle`, `tso`, `external_ts` | The timestamp oracle, and the external timestamp |
 //! | `ids` | Allocation of store, range and replica ids |
 //! | `register`, `heartbeat` | Store registration and store heartbeats |
 //! | `heat_map` | Load by key and time, for the console |
 //! | `features` | The cluster's feature level |
 //! | `queries` | Lookups of ranges and stores |
+//! | `view`, `plan` | The schedulers' copy of the cluster's state, and planning on it |
 //! | `schedule` | Runs the schedulers of `cribwork-placement`, which create operators |
 //! | `operator_controller` | Executes operators step by step |
 //! | `merge` | Coordinates range merges |
@@ -25,6 +26,8 @@
 //! | `inconsistent_replicas` | Replaces replicas that failed a consistency check |
 //! | `admin_ops`, `explain` | Operations that administrators request, and `cribwork explain` |
 //! | `gc_safe_point`, `retention` | The GC safe point, and how long old versions are kept |
+//! | `watermark` | A timestamp that every range has reached |
+//! | `sizes` | The sizes of ranges, which may be unknown |
 //! | `cursors`, `cursor_metrics` | The change feed's named cursors |
 //! | `risks` | Zones, holds and cursors about which the health check warns |
 //! | `restores` | When keys were restored from another cluster, for the change feed |
@@ -50,6 +53,8 @@ mod merge;
 mod meta_storage;
 mod metrics;
 mod operator_controller;
+mod oracle;
+mod plan;
 mod queries;
 mod recovery;
 mod register;
@@ -60,11 +65,14 @@ mod scatter;
 mod schedule;
 mod security;
 mod settings;
+mod sizes;
 mod state;
 #[cfg(test)]
 pub(crate) mod tests;
 mod tso;
+mod view;
 mod wall_clock;
+mod watermark;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -85,8 +93,11 @@ pub use queries::{PollFindings, StoreSummary};
 pub(crate) use queries::{RangeSummary, encoded};
 pub use recovery::{MetaRecovery, RecoveredCluster};
 pub use register::AWAITS_INIT;
+#[doc(hidden)]
+pub use settings::SPLIT_ROWS;
 pub use settings::{SPLIT_LOAD, SPLIT_SIZE_BYTES};
 
+use oracle::Oracle;
 use state::LeaderState;
 
 /// Tick interval while there is work in progress, such as operators or loading the tables.
@@ -121,6 +132,8 @@ struct Inner {
     parts: PlacementDriverParts,
     /// Present while this node is the placement leader.
     state: Mutex<Option<LeaderState>>,
+    /// The oracle of that state, which timestamp requests reach without the state's lock.
+    oracle: Mutex<Option<Oracle>>,
     /// When a wrong wall clock may next be logged, by the runtime clock.
     clock_error_at: Mutex<Duration>,
     /// Serialises changes to the tables.
@@ -154,6 +167,7 @@ impl PlacementDriver {
             inner: Arc::new(Inner {
                 parts,
                 state: Mutex::new(None),
+                oracle: Mutex::new(None),
                 clock_error_at: Mutex::default(),
                 writing: Arc::default(),
                 large_counts: tokio::sync::Mutex::new(()),
@@ -248,13 +262,12 @@ impl PlacementDriver {
         self.report_cursors();
         if !self.serves() {
             self.parts().metrics.slow_disks.set(0);
-            if self.inner.state.lock().take().is_some() {
-                self.parts().metrics.leading.set(0);
+            if self.drop_state() {
                 tracing::info!("this node is no longer the placement leader");
             }
             return;
         }
-        if self.inner.state.lock().is_none() {
+        if !self.leads() {
             if let Err(error) = self.take_over().await {
                 self.log_failure("cannot take over as placement leader yet", &error);
                 return;
@@ -266,6 +279,6 @@ impl PlacementDriver {
         }
         self.advance_gc().await;
         self.drive_merges();
-        self.schedule().await;
+        self.schedule();
     }
 }

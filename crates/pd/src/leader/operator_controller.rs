@@ -5,9 +5,7 @@
 
 use std::time::Duration;
 
-use cribwork_placement::{
-    ClusterView, Decision, IdKind, Operator, PlacementPolicy, Step, next_step,
-};
+use cribwork_placement::{Decision, IdKind, IndexedView, Operator, PlacementPolicy, Step};
 use cribwork_proto::cribwork::admin::{
     ChangeReplicasRequest, NewLearner, SnapshotOnItsWay, TransferRangeLeaderRequest,
 };
@@ -88,7 +86,7 @@ impl LeaderState {
     /// Computes the next step of each operator. With `only_new`, operators that have already had a step are skipped.
     pub(super) fn advance(
         &mut self,
-        view: &ClusterView,
+        view: &IndexedView,
         policy: &PlacementPolicy,
         now: Duration,
         wall_ms: u64,
@@ -117,7 +115,7 @@ impl LeaderState {
                 self.end(&running, how.to_owned(), now, wall_ms);
                 continue;
             };
-            match (next_step(&running.operator, range, view, policy), range.leader) {
+            match (view.next_step(&running.operator, range, policy), range.leader) {
                 (Step::Done, _) => self.end(&running, "done".to_owned(), now, wall_ms),
                 (Step::Abort { why }, _) => {
                     self.end(&running, format!("cancelled: {why}"), now, wall_ms);

@@ -3,9 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cribwork_placement::Layout;
 use cribwork_proto::cribwork::monitor::{BlockingHold, CriticalZone, LapsedCursor, NodeReport};
 use cribwork_types::feed::is_chain_cursor;
-use cribwork_types::{RangeDescriptor, ReplicaRole, StoreId, Timestamp};
+use cribwork_types::{RangeDescriptor, StoreId, Timestamp};
 
 use super::PlacementDriver;
 use super::state::LeaderState;
@@ -13,17 +14,13 @@ use super::state::LeaderState;
 /// Maximum number of lapsed cursors in a report. Those of backups come first.
 const LAPSED_MAX: usize = 64;
 
-/// The zones without which `range` has no quorum. A range with one voter has no redundancy to lose.
-fn critical_zones<'z>(
-    range: &RangeDescriptor,
-    zones: &BTreeMap<StoreId, &'z str>,
-) -> BTreeSet<&'z str> {
+/// The zones without which a range has no quorum. A range with one voter has no redundancy to lose.
+fn critical_zones<'z>(layout: &Layout, zones: &BTreeMap<StoreId, &'z str>) -> BTreeSet<&'z str> {
     let mut critical = BTreeSet::new();
     // During a conf change, the old and the new voters each need a quorum.
-    for absent in [ReplicaRole::Incoming, ReplicaRole::Outgoing] {
-        let voters = || range.voters().filter(move |voter| voter.role != absent);
-        let in_zones = || voters().filter_map(|voter| zones.get(&voter.store).copied());
-        let all = voters().count();
+    for voters in layout.configurations() {
+        let in_zones = || voters.iter().filter_map(|voter| zones.get(voter).copied());
+        let all = voters.len();
         let holds_half = |zone: &&str| in_zones().filter(|it| it == zone).count() * 2 >= all;
         critical.extend(in_zones().filter(|zone| all > 1 && holds_half(zone)));
     }
@@ -38,12 +35,14 @@ impl LeaderState {
             return Vec::new();
         }
         let mut found = BTreeMap::<&str, (u64, bool)>::new();
-        for entry in self.directory.map().iter() {
-            for zone in critical_zones(&entry.descriptor, &zones) {
-                found.entry(zone).or_default().0 += 1;
+        for (layout, ranges) in self.directory.layouts() {
+            for zone in critical_zones(layout, &zones) {
+                found.entry(zone).or_default().0 += ranges;
             }
         }
-        for zone in placement.into_iter().flat_map(|group| critical_zones(group, &zones)) {
+        for zone in
+            placement.into_iter().flat_map(|group| critical_zones(&Layout::of(group, None), &zones))
+        {
             found.entry(zone).or_default().1 = true;
         }
         let row = |(zone, (ranges, placement)): (&str, _)| CriticalZone {
@@ -97,7 +96,7 @@ impl PlacementDriver {
 #[cfg(test)]
 mod tests {
     use cribwork_types::ReplicaRole::{Incoming, Learner, Outgoing, Voter};
-    use cribwork_types::{ReplicaDescriptor, ReplicaId};
+    use cribwork_types::{ReplicaDescriptor, ReplicaId, ReplicaRole};
 
     use super::*;
 
@@ -109,7 +108,7 @@ mod tests {
             range.replicas.push(ReplicaDescriptor { id: ReplicaId(id), store, role: *role });
             zones.extend((!zone.is_empty()).then_some((store, *zone)));
         }
-        critical_zones(&range, &zones).into_iter().collect()
+        critical_zones(&Layout::of(&range, None), &zones).into_iter().collect()
     }
 
     #[test]

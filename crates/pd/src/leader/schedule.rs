@@ -1,135 +1,67 @@
-//! The scheduling pass: periodically builds a view of the cluster, runs the pure schedulers of `cribwork-placement` on
-//! it, and passes their operators to the [operator controller](super::operator_controller).
+//! The scheduling pass: runs the pure schedulers of `cribwork-placement`, and passes their operators to the
+//! [operator controller](super::operator_controller).
+//!
+//! A pass runs on the blocking pool, and holds the lock of the leader's state only at its beginning and its end:
+//!
+//! 1. It updates its [view](super::view), and advances the running operators.
+//! 2. It [plans](super::plan), without the lock.
+//! 3. It starts the operators whose ranges and stores have not changed meanwhile.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_multiraft::Replica;
-use cribwork_placement::{
-    ClusterView, Decision, Operator, PlacementPolicy, RangeView, StoreState, StoreView,
-    decommissioned_stores, placement_leader_transfer, placement_members, schedule_during_restarts,
-};
+use cribwork_placement::{Decision, HEAL, IndexedView, Operator, RangeView, StoreState};
 use cribwork_rpc::{ServerError, StoreInfo};
-use cribwork_types::{RangeId, StoreId, mutant};
+use cribwork_types::{RangeId, RuntimeExt, StoreId, mutant};
+use parking_lot::Mutex;
 
 use super::PlacementDriver;
 use super::meta_storage;
 use super::operator_controller::StepRequest;
+use super::plan::{Inputs, Plan, Planner, plan};
 use super::state::{HistoryRecord, LeaderState, RunningOperator};
 
 /// Interval between scheduling passes.
 pub(super) const PERIOD: Duration = Duration::from_millis(500);
 /// The interval after a pass that found nothing to do.
 const IDLE_PERIOD: Duration = Duration::from_secs(2);
-/// A store without a heartbeat for this long is down.
-pub(super) const DOWN_AFTER: Duration = Duration::from_secs(3);
+/// After a pass that took longer, the next one waits for as long. Passes then use at most half of a core.
+const SHORT_PASS: Duration = Duration::from_millis(10);
 
 impl LeaderState {
-    /// True if a store has sent a heartbeat recently, whatever its administrative state.
-    pub(super) fn store_is_live(&self, store: StoreId, now: Duration) -> bool {
-        let stats = self.store_stats.get(&store);
-        stats.is_some_and(|stats| now.saturating_sub(stats.at) < DOWN_AFTER)
+    /// True if `operator` would be planned on the same ranges and stores now, and no other one has started on them.
+    fn still_holds(&self, plan: &Plan, operator: Operator, now: Duration) -> bool {
+        let is_same_range = |id: RangeId| {
+            let current = match id {
+                RangeId::PLACEMENT => self.group.as_ref().map(|it| (it.descriptor.epoch, it.term)),
+                id => self.directory.map().get_by_id(id).map(|it| (it.descriptor.epoch, it.term)),
+            };
+            let mut busy = self.operators.iter().flat_map(|running| running.operator.ranges());
+            current.as_ref() == plan.ranges.get(&id) && !busy.any(|range| range == id)
+        };
+        let is_same_store =
+            |store| plan.stores.get(&store).is_none_or(|was| *was == self.store_state(store, now));
+        (operator.ranges().all(is_same_range) && operator.stores().all(is_same_store))
+            || mutant!("stale-plan-started")
     }
 
-    /// A store's effective state. Decommissioning continues while the store is silent, but a drained store is down once
-    /// it stops.
-    pub(super) fn store_state(&self, store: StoreId, now: Duration) -> StoreState {
-        let admin_state = self.stores.get(&store).map(|info| info.state).unwrap_or_default();
-        match admin_state {
-            StoreState::Decommissioning | StoreState::Decommissioned => admin_state,
-            _ if !self.store_is_live(store, now) => StoreState::Down,
-            admin_state => admin_state,
-        }
-    }
-
-    fn store_view(&self, info: &StoreInfo, now: Duration) -> StoreView {
-        let stats = self.store_stats.get(&info.id).copied().unwrap_or_default();
-        // This leader cannot know about silence before it took over.
-        let age = now.saturating_sub(stats.at.max(self.took_over_at));
-        // A store that has not sent this leader a heartbeat is not live, however recent the takeover.
-        let not_yet = DOWN_AFTER.as_millis() as u64 + 1;
-        let age_ms = age.as_millis() as u64;
-        StoreView {
-            id: info.id,
-            address: info.address.clone(),
-            http: info.http.clone(),
-            zone: info.zone.clone(),
-            state: self.store_state(info.id, now),
-            heartbeat_age_ms: match self.store_stats.contains_key(&info.id) {
-                true => age_ms,
-                false => age_ms.max(not_yet),
-            },
-            leaders: stats.leaders,
-            replicas: stats.replicas,
-            used_bytes: stats.used_bytes,
-            capacity_bytes: stats.capacity_bytes,
-            disk_full: stats.disk_full,
-            sync_ms: stats.sync_ms,
-            slow_for_ms: 0,
-            wrong_clock: stats.wrong_clock,
-        }
-    }
-
-    pub(super) fn view(&mut self, now: Duration) -> ClusterView {
-        let stores = self.stores.values().map(|info| self.store_view(info, now));
-        let (mut stores, policy) = (stores.collect::<Vec<_>>(), self.policy());
-        self.slow_disks.update(&mut stores, &policy, now);
-        let ranges = self.directory.map().iter().map(|entry| {
-            let id = entry.descriptor.id;
-            let changed = self.changed_at.get(&id).copied().unwrap_or(self.took_over_at);
-            let cut = self.split_at.get(&id).copied().unwrap_or(self.took_over_at);
-            RangeView {
-                descriptor: entry.descriptor.clone(),
-                leader: entry.leader,
-                term: entry.term,
-                size_bytes: self.sizes.get(&id).copied().unwrap_or_default(),
-                load: self.loads.get(&id).copied().unwrap_or_default(),
-                unchanged_ms: now.saturating_sub(changed).as_millis() as u64,
-                uncut_ms: now.saturating_sub(cut).as_millis() as u64,
+    /// Starts the operators of a plan. Drops those that are out of date, and plans again soon.
+    fn start(&mut self, mut plan: Plan, now: Duration, wall_ms: u64) {
+        let is_same_policy = plan.policy == self.policy();
+        for decision in std::mem::take(&mut plan.decisions) {
+            let operator = decision.operator.filter(|_| !self.scattering.forbids(&decision));
+            let Some(operator) = operator else { continue };
+            if !is_same_policy || !self.still_holds(&plan, operator, now) {
+                self.schedule_soon(now);
+                continue;
             }
-        });
-        let ranges = ranges.collect();
-        let operators = self.operators.iter().map(|running| running.operator).collect();
-        let recently_moved = self.recently_moved(now);
-        let differing = self.inconsistent.values().map(|it| (it.range, it.replica.store)).collect();
-        ClusterView { stores, ranges, operators, recently_moved, differing }
-    }
-
-    /// Runs one pass: advances the running operators and starts new ones. Returns the steps to send, and the stores
-    /// whose decommissioning is complete.
-    fn run_pass(
-        &mut self,
-        restarting: &BTreeSet<StoreId>,
-        now: Duration,
-        wall_ms: u64,
-    ) -> (Vec<StepRequest>, Vec<StoreId>) {
-        let policy = self.policy();
-        let mut view = self.view(now);
-        let mut requests = self.advance(&view, &policy, now, wall_ms, false);
-        view.operators = self.operators.iter().map(|running| running.operator).collect();
-        view.recently_moved = self.recently_moved(now);
-        let group = self.group.iter().flat_map(|group| {
-            let handover = placement_leader_transfer(&view, group);
-            [handover.unwrap_or_else(|| placement_members(&view, group, &policy))]
-        });
-        let mut decisions: Vec<Decision> = group.filter(|it| it.operator.is_some()).collect();
-        decisions.extend(self.replace_inconsistent(&mut view, &policy));
-        // Requested scatters come before routine scheduling, but leave half of the operator budget to repairs.
-        decisions.extend(self.scatter(&mut view, &policy, now));
-        let planned = schedule_during_restarts(&view, &policy, restarting).into_iter();
-        decisions.extend(planned.filter(|decision| !self.scattering.forbids(decision)));
-        for decision in decisions {
+            let is_change = matches!(operator, Operator::ChangeReplicas { .. });
+            self.replacements += u64::from(decision.scheduler == HEAL && is_change);
             self.begin(decision, now, wall_ms);
         }
-        requests.extend(self.advance(&view, &policy, now, wall_ms, true));
-        let quiet =
-            self.operators.is_empty() && self.cool_downs.is_empty() && restarting.is_empty();
-        self.schedule_at = now + if quiet { IDLE_PERIOD } else { PERIOD };
-        let mut decommissioned = decommissioned_stores(&view);
-        let holds =
-            |store| self.group.as_ref().is_some_and(|it| it.descriptor.replica_on(store).is_some());
-        decommissioned.retain(|store| !holds(*store));
-        (requests, decommissioned)
+        self.scattering.settle(&plan.settled);
     }
 
     /// Updates the schedulers' view of the placement group, which is not in the directory.
@@ -176,37 +108,115 @@ impl LeaderState {
         let stores: BTreeSet<StoreId> = members.map(|member| member.store).collect();
         stores.into_iter().collect()
     }
-
-    /// The inputs of the schedulers.
-    pub(super) fn scheduler_inputs(&mut self, now: Duration) -> (ClusterView, PlacementPolicy) {
-        (self.view(now), self.policy())
-    }
 }
 
 impl PlacementDriver {
-    /// Runs a scheduling pass if one is due, and sends the resulting steps.
-    pub(super) async fn schedule(&self) {
-        let (now, wall_ms) = (self.parts().runtime.now(), self.parts().runtime.wall_ms());
-        let (group_replica, metrics) = (self.group_replica(), &self.parts().metrics);
-        let outcome = self.with_state(|state| match now < state.schedule_at {
-            true => (Vec::new(), Vec::new()),
-            false => {
-                if let Some(group_replica) = &group_replica {
-                    state.update_group(group_replica, now);
-                }
-                let outcome = state.run_pass(&self.restarting_stores(state), now, wall_ms);
-                metrics.slow_disks.set(state.slow_disks.count(now) as i64);
-                metrics.differing_replaced.inc_by(std::mem::take(&mut state.replacements));
-                outcome
-            }
+    /// Starts a scheduling pass in its own task, if one is due and none is running.
+    pub(super) fn schedule(&self) {
+        let now = self.parts().runtime.now();
+        let due = self.with_state(|state| {
+            let is_due = !state.is_planning && now >= state.schedule_at;
+            state.is_planning |= is_due;
+            is_due.then(|| state.planner.clone())
         });
-        let (requests, decommissioned) = outcome.unwrap_or_default();
-        requests.into_iter().for_each(|request| self.dispatch(request));
-        for store in decommissioned {
+        if let Ok(Some(planner)) = due {
+            self.parts().runtime.spawn(Box::pin(self.clone().run_pass(planner)));
+        }
+    }
+
+    async fn run_pass(self, planner: Arc<Mutex<Planner>>) {
+        let (runtime, driver, shared) = (&self.parts().runtime, self.clone(), planner.clone());
+        let began = runtime.now();
+        // An error means that this node is no longer the placement leader.
+        let decommissioned = runtime.blocking(move || driver.pass(&shared)).await;
+        let took = runtime.now().saturating_sub(began);
+        for store in decommissioned.unwrap_or_default() {
             if let Err(error) = self.set_state(store, StoreState::Decommissioned).await {
                 self.log_failure(&format!("cannot mark store {store} as decommissioned"), &error);
             }
         }
+        if took > SHORT_PASS {
+            runtime.sleep(took.min(PERIOD)).await;
+        }
+        let has_work = self.with_state_of(&planner, |state| {
+            state.is_planning = false;
+            !state.operators.is_empty() || runtime.now() >= state.schedule_at
+        });
+        if has_work.unwrap_or(false) {
+            self.leader_changed();
+        }
+    }
+
+    /// Runs one pass, and sends its steps. Returns the stores whose decommissioning is complete.
+    fn pass(&self, shared: &Arc<Mutex<Planner>>) -> Result<Vec<StoreId>, ServerError> {
+        let mut planner = shared.lock();
+        let (requests, inputs) = self.begin_pass(shared, &mut planner.view)?;
+        requests.into_iter().for_each(|request| self.dispatch(request));
+        let planned = plan(&mut planner.view, inputs);
+        let (requests, decommissioned) = self.end_pass(shared, &mut planner.view, planned)?;
+        requests.into_iter().for_each(|request| self.dispatch(request));
+        self.advance_heat(shared, &mut planner)?;
+        Ok(decommissioned)
+    }
+
+    /// Advances the running operators. Returns their steps, and the inputs for planning.
+    pub(super) fn begin_pass(
+        &self,
+        planner: &Arc<Mutex<Planner>>,
+        view: &mut IndexedView,
+    ) -> Result<(Vec<StepRequest>, Inputs), ServerError> {
+        let (group_replica, wall_ms) = (self.group_replica(), self.parts().runtime.wall_ms());
+        self.with_current(planner, view, |state, view, now| {
+            // Events during the pass bring this forward.
+            state.schedule_at = now + IDLE_PERIOD;
+            if let Some(group_replica) = &group_replica {
+                state.update_group(group_replica, now);
+            }
+            let policy = state.policy();
+            let requests = state.advance(view, &policy, now, wall_ms, false);
+            state.forget_replaced();
+            state.update_view(view, now);
+            let is_replacing = state.operators.iter().any(|running| running.scheduler == HEAL);
+            let inputs = Inputs {
+                policy,
+                restarting: self.restarting_stores(state),
+                group: state.group.clone(),
+                inconsistent: state.inconsistent.values().cloned().collect(),
+                replaces: state.settings.replaces_inconsistent() && !is_replacing,
+                scatters: state.scattering.due(now),
+            };
+            (requests, inputs)
+        })
+    }
+
+    /// Starts the planned operators. Returns their first steps, and the stores whose decommissioning is complete.
+    pub(super) fn end_pass(
+        &self,
+        planner: &Arc<Mutex<Planner>>,
+        view: &mut IndexedView,
+        planned: Plan,
+    ) -> Result<(Vec<StepRequest>, Vec<StoreId>), ServerError> {
+        let (group_replica, wall_ms) = (self.group_replica(), self.parts().runtime.wall_ms());
+        self.with_current(planner, view, |state, view, now| {
+            if let Some(group_replica) = &group_replica {
+                state.update_group(group_replica, now);
+            }
+            state.start(planned, now, wall_ms);
+            state.update_view(view, now);
+            let requests = state.advance(view, &state.policy(), now, wall_ms, true);
+            let is_quiet = state.operators.is_empty() && state.cool_downs.is_empty();
+            if !is_quiet || !self.restarting_stores(state).is_empty() {
+                state.schedule_at = state.schedule_at.min(now + PERIOD);
+            }
+            let metrics = &self.parts().metrics;
+            metrics.slow_disks.set(state.slow_disks.count(now) as i64);
+            metrics.differing_replaced.inc_by(std::mem::take(&mut state.replacements));
+            let mut decommissioned = view.decommissioned_stores();
+            let group = state.group.as_ref();
+            decommissioned
+                .retain(|store| group.is_none_or(|it| it.descriptor.replica_on(*store).is_none()));
+            (requests, decommissioned)
+        })
     }
 
     /// The stores that get no leaders for now, because their clients may not have reconnected.

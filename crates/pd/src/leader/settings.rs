@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use cribwork_multiraft::QUIESCE_AFTER;
 use cribwork_placement::{
-    BalancePolicy, MERGE_AFTER_MS, MERGE_BELOW_BYTES, PlacementPolicy, REPAIR_AFTER_MS,
-    ReplicationFactor, SLOW_SYNC_MS,
+    BalancePolicy, ExtraPolicy, MERGE_AFTER_MS, MERGE_BELOW_BYTES, PlacementPolicy,
+    REPAIR_AFTER_MS, REPLICA_CHANGES_PER_STORE_MAX, ReplicationFactor, SLOW_SYNC_MS,
 };
 use cribwork_proto::cribwork::admin::{EtcdSettings, Setting};
 use cribwork_rpc::units::{parse_bool, portable_duration, portable_size};
@@ -20,6 +20,15 @@ const REPAIR_AFTER: &str = "repair_after";
 /// With less, a pause of a healthy node would re-replicate all its data.
 const REPAIR_AFTER_MIN: Duration = Duration::from_secs(5);
 
+const MOVES_PER_STORE: &str = "moves_per_store";
+const SENDS_PER_STORE: &str = "sends_per_store";
+/// With more, moves would only wait for the nodes' own limits on snapshots, and time out.
+const PER_STORE_MAX: usize = 64;
+
+const SHARED_RANGES: &str = "shared_ranges";
+/// With less, the differences that balance tolerates would move replicas.
+const SHARED_RANGES_MIN: u64 = 16;
+
 const SPLIT_SIZE: &str = "split_size";
 /// With less, the overhead of a range would outweigh its data.
 const SPLIT_SIZE_MIN: u64 = 1 << 20;
@@ -28,6 +37,10 @@ const SPLIT_SIZE_MAX: u64 = 256 << 20;
 
 /// The default of `split_size`: a larger range is split.
 pub const SPLIT_SIZE_BYTES: u64 = 256 << 20;
+/// The default of `split_rows`: a range with more rows is split. Scans, checksums and snapshots pay for each row, so
+/// this limits ranges whose rows are shorter than about 100 bytes.
+#[doc(hidden)]
+pub const SPLIT_ROWS: u64 = 2_500_000;
 /// The default of `split_load`: a range with more requests per second is split. Every 4 KiB of data count as one more
 /// request.
 ///
@@ -35,6 +48,10 @@ pub const SPLIT_SIZE_BYTES: u64 = 256 << 20;
 /// entries each batch many commands. Moving half of a range to another node only pays off once the range uses most of a
 /// node's capacity.
 pub const SPLIT_LOAD: u64 = 20_000;
+
+const SPLIT_ROWS_NAME: &str = "split_rows";
+/// With less, the overhead of a range would outweigh its data.
+const SPLIT_ROWS_MIN: u64 = 1_000;
 
 const SPLIT_LOAD_NAME: &str = "split_load";
 /// With less, short-lived clients would fragment the keyspace.
@@ -99,13 +116,29 @@ const OFF: &str = "off";
 const AUTO: &str = "auto";
 
 /// The name and description of each setting.
-const ALL: [(&str, &str); 16] = [
+const ALL: [(&str, &str); 20] = [
     (REPLICATION_FACTOR, "Replicas of each range: 1, 3 or 5."),
     (
         REPAIR_AFTER,
         "How long a node may be down before its ranges are re-replicated to other nodes; 5s or more.",
     ),
-    (SPLIT_SIZE, "Size above which a range is split automatically; 1MiB to 256MiB."),
+    (
+        MOVES_PER_STORE,
+        "Replicas that move to one node at a time in a repair; balancing moves half as many to or from a node; 1 to 64.",
+    ),
+    (
+        SENDS_PER_STORE,
+        "New replicas that one node sends at a time in a repair; balancing sends half as many; 1 to 64.",
+    ),
+    (
+        SHARED_RANGES,
+        "Ranges that two nodes share before replicas spread to further nodes. More makes writes cheaper, fewer makes repair faster; 16 or more, 0 to disregard it.",
+    ),
+    (SPLIT_SIZE, "Uncompressed size above which a range is split automatically; 1MiB to 256MiB."),
+    (
+        SPLIT_ROWS_NAME,
+        "Rows (raw values and versions) above which a range is split automatically; 1000 or more.",
+    ),
     (
         SPLIT_LOAD_NAME,
         "Requests per second (each 4KiB counts as one) above which a range is split automatically; 100 or more, 0 to disable.",
@@ -126,7 +159,7 @@ const ALL: [(&str, &str); 16] = [
     ),
     (
         DISK_RESERVE,
-        "Disk space that a node keeps free; with less, it rejects new data. auto is 1GiB, or 5 % of a smaller disk.",
+        "Disk space that a node keeps free; with less, it rejects new data. auto is 1GiB to 8GiB, by its memory, and at most 5 % of the disk.",
     ),
     (
         REPLACE_DIFFERING,
@@ -200,7 +233,19 @@ impl Settings {
                 _ => Err(format!("{value:?} is not 1, 3 or 5")),
             },
             REPAIR_AFTER => duration(&|after| after >= REPAIR_AFTER_MIN, "shorter than 5s"),
+            MOVES_PER_STORE | SENDS_PER_STORE => match value.trim().parse() {
+                Ok(count @ 1..=PER_STORE_MAX) => Ok(count.to_string()),
+                _ => Err(format!("{value:?} is not a number between 1 and {PER_STORE_MAX}")),
+            },
+            SHARED_RANGES => match value.trim().parse() {
+                Ok(count @ (0 | SHARED_RANGES_MIN..)) => Ok(count.to_string()),
+                _ => Err(format!("{value:?} is neither 0 nor {SHARED_RANGES_MIN} or more")),
+            },
             SPLIT_SIZE => size(SPLIT_SIZE_MIN..=SPLIT_SIZE_MAX, "not between 1MiB and 256MiB"),
+            SPLIT_ROWS_NAME => match value.trim().parse() {
+                Ok(SPLIT_ROWS_MIN..) => Ok(value.trim().to_owned()),
+                _ => Err(format!("{value:?} is not a number of 1000 or more")),
+            },
             SPLIT_LOAD_NAME => match value.trim().parse() {
                 Ok(0 | SPLIT_LOAD_MIN..) => Ok(value.trim().to_owned()),
                 _ => Err(format!("{value:?} is neither 0 nor 100 or more")),
@@ -281,7 +326,11 @@ impl Settings {
     fn value(&self, name: &str) -> String {
         let default = match name {
             REPLICATION_FACTOR => ReplicationFactor::default().get().to_string(),
+            MOVES_PER_STORE => REPLICA_CHANGES_PER_STORE_MAX.to_string(),
+            SENDS_PER_STORE => ExtraPolicy::default().sends_per_store_max.to_string(),
+            SHARED_RANGES => ExtraPolicy::default().shared_ranges_max.to_string(),
             SPLIT_SIZE => format!("{}MiB", SPLIT_SIZE_BYTES >> 20),
+            SPLIT_ROWS_NAME => SPLIT_ROWS.to_string(),
             SPLIT_LOAD_NAME => SPLIT_LOAD.to_string(),
             MERGE => ON.to_owned(),
             MERGE_BELOW => format!("{}MiB", MERGE_BELOW_BYTES >> 20),
@@ -302,6 +351,16 @@ impl Settings {
     /// The size above which a range is split.
     pub(super) fn split_size_bytes(&self) -> u64 {
         parse_size(&self.value(SPLIT_SIZE)).unwrap_or(SPLIT_SIZE_BYTES)
+    }
+
+    /// The number of rows above which a range is split.
+    pub(super) fn split_rows(&self) -> u64 {
+        self.value(SPLIT_ROWS_NAME).parse().unwrap_or(SPLIT_ROWS)
+    }
+
+    /// Adjacent ranges with more rows together are not merged, because they would soon be split again.
+    pub(super) fn merge_rows_max(&self) -> u64 {
+        self.split_rows() / MERGE_PART_MAX
     }
 
     /// The load above which a range is split; 0 disables load-based splits.
@@ -377,6 +436,10 @@ impl Settings {
         PlacementPolicy {
             replication_factor: self.replication_factor(),
             repair_after_ms: after.unwrap_or(REPAIR_AFTER_MS),
+            replica_changes_per_store_max: self
+                .value(MOVES_PER_STORE)
+                .parse()
+                .unwrap_or(REPLICA_CHANGES_PER_STORE_MAX),
             leaders: leaders(),
             slow_sync_ms: parse_duration(&self.value(SLOW_SYNC))
                 .map_or(SLOW_SYNC_MS, |took| took.as_millis() as u64),
@@ -385,6 +448,20 @@ impl Settings {
             merge_after_ms: parse_duration(&self.value(MERGE_AFTER))
                 .map_or(MERGE_AFTER_MS, |after| after.as_millis() as u64),
             ..PlacementPolicy::default()
+        }
+    }
+
+    /// The limits that [`PlacementPolicy`] has no fields for.
+    pub(super) fn extra_policy(&self) -> ExtraPolicy {
+        let usual = ExtraPolicy::default();
+        ExtraPolicy {
+            sends_per_store_max: self
+                .value(SENDS_PER_STORE)
+                .parse()
+                .unwrap_or(usual.sends_per_store_max),
+            shared_ranges_max: self.value(SHARED_RANGES).parse().unwrap_or(usual.shared_ranges_max),
+            merge_rows_max: self.merge_rows_max(),
+            ..usual
         }
     }
 
@@ -423,7 +500,7 @@ mod tests {
         let settings = Settings::default();
         assert_eq!(settings.policy(), PlacementPolicy::default());
         let values: Vec<_> = settings.list("").unwrap().into_iter().map(|it| it.value).collect();
-        let defaults = "3 300s 256MiB 20000 on 20MiB 60m 30s 10m auto off 100ms off 24h 4GiB 500ms";
+        let defaults = "3 300s 8 4 256 256MiB 2500000 20000 on 20MiB 60m 30s 10m auto off 100ms off 24h 4GiB 500ms";
         assert_eq!(values.join(" "), defaults);
         assert!(!settings.replaces_inconsistent());
         assert!(settings.with(REPLACE_DIFFERING, "on").unwrap().replaces_inconsistent());
@@ -466,6 +543,8 @@ mod tests {
             (REPLICATION_FACTOR, ""),
             (REPAIR_AFTER, "1s"),
             (SPLIT_SIZE, "4KiB"),
+            (SPLIT_ROWS_NAME, "999"),
+            (SPLIT_ROWS_NAME, "1M"),
             (SPLIT_LOAD_NAME, "99"),
             (SPLIT_LOAD_NAME, "many"),
             (MERGE, "never"),
@@ -482,6 +561,24 @@ mod tests {
             assert!(settings.with(key, value).is_err(), "{key}={value}");
         }
         assert!(settings.list("x").unwrap_err().to_string().contains(REPAIR_AFTER));
+    }
+
+    #[test]
+    fn the_limits_on_moves_are_checked_and_take_effect() {
+        let settings = Settings::default().with(MOVES_PER_STORE, "64").unwrap();
+        let settings =
+            settings.with(SENDS_PER_STORE, " 1").unwrap().with(SHARED_RANGES, "0").unwrap();
+        assert_eq!(settings.policy().replica_changes_per_store_max, 64);
+        let extra = settings.extra_policy();
+        assert_eq!((extra.sends_per_store_max, extra.shared_ranges_max), (1, 0));
+        for (key, value) in [
+            (MOVES_PER_STORE, "0"),
+            (SENDS_PER_STORE, "65"),
+            (SHARED_RANGES, "15"),
+            (SHARED_RANGES, "all"),
+        ] {
+            assert!(settings.with(key, value).is_err(), "{key}={value}");
+        }
     }
 
     #[test]

@@ -4,24 +4,28 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cribwork_multiraft::ReadHandle;
 use cribwork_placement::{
-    Decision, Directory, HeatMap, IdAllocator, InconsistentReplica, Operator, RangeView, SlowDisks,
-    Tso,
+    Decision, Directory, IdAllocator, InconsistentReplica, Operator, RangeView, SlowDisks, Tso,
 };
 use cribwork_proto::cribwork::security::Policy;
 use cribwork_rpc::{ServerError, StoreInfo, detached};
 use cribwork_types::mutant;
 use cribwork_types::{
-    BoxFuture, Cf, FeatureLevel, RangeId, ReplicaId, StoreId, Timestamp, WriteBatch,
+    BoxFuture, Cf, FeatureLevel, RangeId, ReplicaId, RuntimeExt, StoreId, Timestamp, WriteBatch,
 };
+use parking_lot::Mutex;
 
 use super::PlacementDriver;
-use super::gc_safe_point::ResolveProgress;
+use super::heat_map::HeatReports;
 use super::meta_storage::{self, CursorRow, MergeRow, Row, ServiceSafePoint, Stored};
+use super::oracle::Oracle;
+use super::plan::Planner;
 use super::queries::PollFindings;
 use super::restores::Restores;
 use super::scatter::Scattering;
 use super::settings::Settings;
+use super::watermark::Watermark;
 
 /// The statistics from a store's last heartbeat.
 #[derive(Clone, Copy, Debug, Default)]
@@ -43,10 +47,6 @@ pub(super) struct StoreStats {
     /// The store has reported all its ranges to this leader.
     pub(super) fully_reported: bool,
 }
-
-/// Minimum interval between two advances of an oracle that is ahead of the clock. A shorter step would be lost to
-/// rounding.
-const ADVANCE_PERIOD: Duration = Duration::from_millis(20);
 
 /// Maximum number of history records, which `explain` shows.
 const HISTORY_MAX: usize = 512;
@@ -98,9 +98,7 @@ pub(super) struct RunningOperator {
 pub(super) struct LeaderState {
     pub(super) term: u64,
     pub(super) ids: IdAllocator,
-    pub(super) tso: Tso,
-    /// Up to when elapsed time has been applied to `tso`, by the runtime clock.
-    tso_advanced: Duration,
+    pub(super) tso: Oracle,
     pub(super) safe_point: u64,
     pub(super) services: Vec<ServiceSafePoint>,
     pub(super) cursors: BTreeMap<String, CursorRow>,
@@ -112,8 +110,13 @@ pub(super) struct LeaderState {
     pub(super) restores: Restores,
     /// When client-go last polled the GC safe point, by the runtime clock.
     pub(super) gc_polled_at: Option<Duration>,
-    /// How far each range has resolved its locks.
-    pub(super) resolve_progress: ResolveProgress,
+    /// The timestamp up to which no range has a lock.
+    pub(super) resolved: Watermark,
+    /// The safe point at which no range holds garbage, and its value in the tables.
+    pub(super) swept: Watermark,
+    pub(super) stored_swept_ts: Timestamp,
+    /// The last timestamp that this leader has used up, so that the safe point can cover it.
+    pub(super) gc_last_ts: Timestamp,
     pub(super) stores: BTreeMap<StoreId, StoreInfo>,
     /// The process instance that registered each store.
     pub(super) registered_by: BTreeMap<StoreId, u64>,
@@ -125,12 +128,14 @@ pub(super) struct LeaderState {
     /// The stores whose leaders are evicted because their disks are slow.
     pub(super) slow_disks: SlowDisks,
     pub(super) directory: Directory,
+    /// The plain bytes and the rows of each range whose size is known.
     pub(super) sizes: BTreeMap<RangeId, u64>,
+    pub(super) rows: BTreeMap<RangeId, u64>,
     /// Why oversized ranges cannot be split.
     pub(super) unsplittable_by_size: BTreeMap<RangeId, String>,
     /// The load of each range, as [`RangeView::load`]. After a leader change, it is the previous leader's figure.
     pub(super) loads: BTreeMap<RangeId, u64>,
-    pub(super) heat: HeatMap,
+    pub(super) heat: HeatReports,
     /// Why overloaded ranges cannot be split.
     pub(super) unsplittable_by_load: BTreeMap<RangeId, String>,
     /// When this leader last saw each range's descriptor change, by the runtime clock.
@@ -162,19 +167,21 @@ pub(super) struct LeaderState {
     pub(super) scattering: Scattering,
     /// When the next scheduling pass is due, by the runtime clock.
     pub(super) schedule_at: Duration,
+    /// A pass is running.
+    pub(super) is_planning: bool,
+    pub(super) planner: Arc<Mutex<Planner>>,
 }
 
 impl LeaderState {
     fn new(term: u64, stored: Stored, now: Duration, now_wall_ms: u64) -> Self {
-        let mut directory = Directory::new();
+        let mut directory = Directory::with_change_queue();
         for descriptor in stored.ranges {
             directory.report(Arc::new(descriptor), None, 0);
         }
         Self {
             term,
             ids: stored.ids.unwrap_or_default(),
-            tso: Tso::recover(stored.window_ms, now_wall_ms),
-            tso_advanced: now,
+            tso: Oracle::new(term, Tso::recover(stored.window_ms, now_wall_ms), now),
             safe_point: stored.safe_point,
             services: stored.services,
             cursors: stored.cursors,
@@ -182,7 +189,11 @@ impl LeaderState {
             created_at: stored.created_at,
             restores: stored.restores,
             gc_polled_at: None,
-            resolve_progress: ResolveProgress::default(),
+            // No range is swept beyond the resolved timestamp.
+            resolved: Watermark::at(stored.swept_ts),
+            swept: Watermark::at(stored.swept_ts),
+            stored_swept_ts: stored.swept_ts,
+            gc_last_ts: Timestamp::ZERO,
             stores: stored.stores.into_iter().map(|store| (store.id, store)).collect(),
             registered_by: stored.registered_by,
             registered_at: BTreeMap::new(),
@@ -191,9 +202,10 @@ impl LeaderState {
             slow_disks: SlowDisks::default(),
             directory,
             sizes: BTreeMap::new(),
+            rows: BTreeMap::new(),
             unsplittable_by_size: BTreeMap::new(),
             loads: BTreeMap::new(),
-            heat: HeatMap::new(now),
+            heat: HeatReports::default(),
             unsplittable_by_load: BTreeMap::new(),
             changed_at: BTreeMap::new(),
             split_at: BTreeMap::new(),
@@ -211,17 +223,9 @@ impl LeaderState {
             replacements: 0,
             scattering: Scattering::default(),
             schedule_at: Duration::ZERO,
+            is_planning: false,
+            planner: Arc::new(Mutex::new(Planner::new(now))),
         }
-    }
-
-    /// The timestamp oracle, advanced by the elapsed time if it is ahead of the clock.
-    pub(super) fn advanced_tso(&mut self, now: Duration, now_wall_ms: u64) -> &mut Tso {
-        let elapsed = now.saturating_sub(self.tso_advanced);
-        if elapsed >= ADVANCE_PERIOD {
-            self.tso_advanced = now;
-            self.tso.advance(elapsed.as_millis() as u64, now_wall_ms);
-        }
-        &mut self.tso
     }
 
     /// The ranges that are still in their cool-down after a move.
@@ -267,7 +271,7 @@ impl PlacementDriver {
 
     /// True while this node is the placement leader and has loaded the tables.
     pub(super) fn leads(&self) -> bool {
-        self.inner.state.lock().is_some()
+        self.inner.oracle.lock().is_some()
     }
 
     /// Runs a function on the leader's state, under its lock. Fails if this node is not the leader.
@@ -281,6 +285,34 @@ impl PlacementDriver {
         }
     }
 
+    /// The planner of the current state.
+    pub(super) fn planner(&self) -> Result<Arc<Mutex<Planner>>, ServerError> {
+        self.with_state(|state| state.planner.clone())
+    }
+
+    /// As [`Self::with_state`], for work that takes the lock several times. Fails if the state to which `planner`
+    /// belongs has been dropped, even if this node has loaded another one since.
+    pub(super) fn with_state_of<T>(
+        &self,
+        planner: &Arc<Mutex<Planner>>,
+        f: impl FnOnce(&mut LeaderState) -> T,
+    ) -> Result<T, ServerError> {
+        let result =
+            self.with_state(|state| Arc::ptr_eq(&state.planner, planner).then(|| f(state)))?;
+        result.ok_or_else(|| self.not_leader())
+    }
+
+    /// Stops issuing timestamps, and drops the leader's state. Returns true if there was one.
+    pub(super) fn drop_state(&self) -> bool {
+        *self.inner.oracle.lock() = None;
+        let Some(state) = self.inner.state.lock().take() else { return false };
+        self.parts().metrics.leading.set(0);
+        // Freeing a large directory would hold up a worker.
+        let runtime = &self.parts().runtime;
+        runtime.spawn(runtime.run_blocking(Box::new(move || drop(state))));
+        true
+    }
+
     /// Loads the tables as the new leader. The read proves leadership: the previous leader's lease has expired, so no
     /// other node issues timestamps, and everything that it persisted is visible.
     pub(super) async fn take_over(&self) -> Result<(), ServerError> {
@@ -292,14 +324,18 @@ impl PlacementDriver {
         replica.propose(&token, WriteBatch::new()).await?;
         let handle = replica.read().await?;
         let term = handle.token.term();
-        let mut stored = Stored::load(handle.snapshot.as_ref())?;
+        let runtime = &self.parts().runtime;
+        let load =
+            |handle: ReadHandle| runtime.blocking(move || Stored::load(handle.snapshot.as_ref()));
+        let mut stored = load(handle).await?;
         if stored.cluster.is_none() || mutant!(TablesOfInit) {
             self.write(term, self.first_rows()).await?;
-            let handle = replica.read().await?;
-            stored = Stored::load(handle.snapshot.as_ref())?;
+            stored = load(replica.read().await?).await?;
         }
         let is_first = stored.window_ms.is_none();
-        let mut state = LeaderState::new(term, stored, self.parts().runtime.now(), self.time_ms());
+        let (now, time_ms) = (runtime.now(), self.time_ms());
+        let mut state =
+            runtime.blocking(move || LeaderState::new(term, stored, now, time_ms)).await;
         if is_first {
             state.created_at = Timestamp::new(state.tso.physical_ms(), 0);
         }
@@ -310,7 +346,9 @@ impl PlacementDriver {
             self.write(term, vec![meta_storage::window(upper_ms)]).await?;
             state.tso.window_persisted(upper_ms);
         }
+        let oracle = state.tso.clone();
         *self.inner.state.lock() = Some(state);
+        *self.inner.oracle.lock() = Some(oracle);
         self.parts().metrics.leading.set(1);
         Ok(())
     }
@@ -338,8 +376,7 @@ impl PlacementDriver {
     async fn write(&self, term: u64, rows: Vec<Row>) -> Result<(), ServerError> {
         let result = self.try_write(term, rows).await;
         if result.is_err() {
-            *self.inner.state.lock() = None;
-            self.parts().metrics.leading.set(0);
+            self.drop_state();
         }
         result
     }

@@ -13,6 +13,7 @@ use cribwork_types::Timestamp;
 use cribwork_types::mutant;
 
 use super::forward::forwarded;
+use super::oracle::Oracle;
 use super::state::LeaderState;
 use super::{PlacementDriver, meta_storage};
 
@@ -61,15 +62,21 @@ impl PlacementDriver {
         Ok(ts)
     }
 
+    /// Runs a function on the oracle. Fails if this node is not the leader.
+    fn with_oracle<T>(&self, f: impl FnOnce(&Oracle) -> T) -> Result<T, ServerError> {
+        let result = self.inner.oracle.lock().as_ref().map(f);
+        result.ok_or_else(|| self.not_leader())
+    }
+
     /// Persists the next timestamp window before the current one runs out.
     pub(super) async fn renew_window(&self) -> Result<(), ServerError> {
         let (now, wall) = (self.parts().runtime.now(), self.time_ms());
-        let needed = self.with_state(|state| state.advanced_tso(now, wall).window_needed(wall))?;
+        let needed = self.with_oracle(|oracle| oracle.advanced(now, wall).window_needed(wall))?;
         let Some(upper) = needed else {
             return Ok(());
         };
         if mutant!(WindowNotPersisted) {
-            return self.with_state(|state| state.tso.window_persisted(upper));
+            return self.with_oracle(|oracle| oracle.window_persisted(upper));
         }
         let needed = |state: &LeaderState| {
             let upper = state.tso.window_needed(wall);
@@ -91,12 +98,12 @@ impl PlacementDriver {
         }
         let (now, wall) = (self.parts().runtime.now(), self.time_ms());
         let (term, taken) =
-            self.with_state(|state| (state.term, state.advanced_tso(now, wall).take(count, wall)))?;
+            self.with_oracle(|oracle| (oracle.term, oracle.advanced(now, wall).take(count, wall)))?;
         let batch = match taken {
             Err(TsoError::WindowExhausted { .. }) => {
                 self.renew_window().await?;
                 let wall = self.time_ms();
-                self.with_state(|state| state.tso.take(count, wall))?
+                self.with_oracle(|oracle| oracle.take(count, wall))?
                     .map_err(PlacementError::from)?
             }
             taken => taken.map_err(PlacementError::from)?,
@@ -112,7 +119,7 @@ impl PlacementDriver {
     /// Admits large requests one at a time while the oracle is ahead of the clock. Each may consume a millisecond, so a
     /// fast caller could otherwise push cluster time ahead, and with it TTL expiry and garbage collection.
     async fn pace_large_count(&self) -> Result<(), ServerError> {
-        if self.with_state(|state| state.tso.physical_ms())? > self.time_ms() {
+        if self.with_oracle(Oracle::physical_ms)? > self.time_ms() {
             let _turn = self.inner.large_counts.lock().await;
             self.parts().runtime.sleep(LARGE_COUNT_PAUSE).await;
         }

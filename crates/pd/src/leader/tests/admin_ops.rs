@@ -234,7 +234,11 @@ fn settings_hold_over_restarts() {
     let kept = [
         ("replication_factor", "3"),
         ("repair_after", "10s"),
+        ("moves_per_store", "8"),
+        ("sends_per_store", "4"),
+        ("shared_ranges", "256"),
         ("split_size", "256MiB"),
+        ("split_rows", "2500000"),
         ("split_load", "20000"),
         ("merge", "on"),
         ("merge_below", "20MiB"),

@@ -169,8 +169,7 @@ fn a_split_resets_the_split_age_and_a_conf_change_does_not() {
     node.heartbeat(1, true, &[(parent.clone(), 1)]);
     let ages = |id: RangeId| {
         let now = node.driver.parts().runtime.now();
-        let view = node.driver.with_state(|state| state.view(now)).unwrap();
-        let range = view.range(id).unwrap();
+        let range = node.driver.with_state(|state| state.range_view(id, now)).unwrap().unwrap();
         (range.uncut_ms, range.unchanged_ms)
     };
     let id = parent.id;

@@ -9,6 +9,7 @@ mod heartbeats;
 mod labels;
 mod merges;
 mod namespaces;
+mod passes;
 mod restores;
 mod security;
 mod tables;
