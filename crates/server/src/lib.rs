@@ -9,6 +9,7 @@
 //! | module | role |
 //! | --- | --- |
 //! | `config`, `identity`, `process_metrics`, `mutants` | settings, persisted node metadata, process usage, mutant logic |
+//! | `scan` | visits of all replicas, off the workers |
 //! | `security` | certificates, the security policy, which calls they admit, and the audit log |
 //! | `net` | sockets and their limits |
 //! | [`health`] | cluster health checks, shared with the command line |
@@ -37,6 +38,7 @@ mod mutants;
 mod net;
 mod node;
 mod process_metrics;
+mod scan;
 mod security;
 mod state;
 #[cfg(test)]

@@ -11,7 +11,7 @@ use cribwork_rpc::ServerError;
 use cribwork_types::StoreId;
 use tonic::{Request, Response, Status};
 
-use crate::monitor::{backlog, report, settings};
+use crate::monitor::{backlog, scanned_report, settings};
 use crate::state::NodeState;
 
 /// Implements the `Monitor` service. It has no gate, so it responds before the node is a member.
@@ -30,7 +30,7 @@ impl Monitor for MonitorService {
         request: Request<ReportRequest>,
     ) -> Result<Response<NodeReport>, Status> {
         let node = self.node()?;
-        let mut report = report(&node);
+        let mut report = scanned_report(&node).await;
         if request.into_inner().with_settings {
             report.settings = settings(&node);
         }

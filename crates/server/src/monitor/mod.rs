@@ -31,7 +31,7 @@ use crate::inspect::{events, figures};
 use crate::state::{NodeState, PeerChange, RunningStore};
 pub(crate) use catch_up::{backlog, caught_up};
 pub(crate) use connection_metrics::ConnectionMetrics;
-pub(crate) use report::{report, settings};
+pub(crate) use report::{report, scanned_report, settings};
 
 /// Interval between checks of the peers: half of the default liveness timeout.
 const PEERS_PERIOD: Duration = Duration::from_millis(250);

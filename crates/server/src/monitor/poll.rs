@@ -4,7 +4,7 @@
 //! driver's view (`unreachable` stores, under-replicated ranges) and into the cluster's metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cribwork_multiraft::scan_interval;
@@ -13,7 +13,7 @@ use cribwork_placement::StoreState;
 use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::{RangeId, StoreId};
 
-use super::report::report;
+use super::report::scanned_report;
 use crate::health::{Contact, Prober, Survey, judge};
 use crate::state::{ClusterFigures, NodeState, RunningStore};
 
@@ -47,7 +47,7 @@ pub(super) async fn run(node: &Weak<NodeState>) {
 
 /// Polls all stores once. Fails if this node is not the placement leader.
 async fn poll(
-    node: &NodeState,
+    node: &Arc<NodeState>,
     running: &RunningStore,
     misses: &mut BTreeMap<StoreId, u32>,
 ) -> Result<ClusterFigures, ServerError> {
@@ -60,8 +60,11 @@ async fn poll(
     let prober = Prober::over(node.peers.clone(), node.runtime.clone());
     let mut contacts = prober.ask_all(addresses, false, RESPONSE_TIMEOUT).await;
     // Not over the network: behind a port mapping, a node may be unable to reach its own address.
-    let own =
-        Contact { address: node.address.clone(), is_endpoint: false, answer: Ok(report(node)) };
+    let own = Contact {
+        address: node.address.clone(),
+        is_endpoint: false,
+        answer: Ok(scanned_report(node).await),
+    };
     contacts.insert(0, own);
     let mut survey = Survey { contacts, placement: None };
 

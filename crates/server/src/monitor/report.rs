@@ -1,5 +1,6 @@
 //! A node's report about itself, for health checks and metrics.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use cribwork_placement::StoreState;
@@ -10,6 +11,7 @@ use cribwork_types::{FeatureLevel, RangeId, StoreId};
 
 use super::expected_peers;
 use crate::config::Config;
+use crate::scan::scan;
 use crate::security::policy::level_name;
 use crate::state::{NodeState, RunningStore, is_leaderless};
 
@@ -24,6 +26,13 @@ pub(crate) fn settings(node: &NodeState) -> Vec<NodeSetting> {
         [config.settings(&node.limits), node.guard.config.settings(), node.etcd_config.settings()];
     let site = node.monitor.site_settings.lock().clone();
     tables.into_iter().flatten().chain(site).map(setting).collect()
+}
+
+/// As [`report`], without holding up a worker of a node with many replicas.
+pub(crate) async fn scanned_report(node: &Arc<NodeState>) -> NodeReport {
+    let replicas = node.running().map_or(0, |running| running.multi.replicas().len());
+    let reporter = node.clone();
+    scan(&*node.runtime, replicas, move || report(&reporter)).await
 }
 
 /// The node's current report about itself.

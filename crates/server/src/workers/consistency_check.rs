@@ -3,7 +3,8 @@
 //!
 //! The background check covers ranges that have changed, and all others once per [`RECHECK_INTERVAL`], because data on
 //! disk can be corrupted without a write. It includes the placement group. The pace scales with the number of ranges
-//! that the store leads, so that a full round fits into that interval for up to 17,280 ranges.
+//! that the store leads, so that a full round fits into that interval for up to 17,280 ranges. A range that is
+//! unchanged since the node started waits for its [turn](super::turns), so a restart causes no checks.
 //!
 //! If a quorum of voters agrees and exactly one voter differs, and a second check confirms it, the store reports the
 //! inconsistent replica to the placement leader. That replica is *quarantined*: it serves no reads until it is replaced
@@ -31,6 +32,8 @@ use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
 use super::local_ranges::LocalRanges;
+use super::turns::has_turn;
+use crate::scan::scan;
 
 /// How long a replica may take to apply the entry and compute its checksums.
 const CHECKSUM_TIMEOUT: Duration = Duration::from_secs(5);
@@ -101,12 +104,14 @@ impl LastCheck {
 /// Checks the consistency of the ranges that this store leads.
 pub(crate) struct ConsistencyChecker {
     parts: ConsistencyParts,
+    /// When the node started, in Unix milliseconds.
+    started_ms: u64,
     last_checks: Mutex<BTreeMap<RangeId, LastCheck>>,
 }
 
 impl ConsistencyChecker {
     pub(crate) fn new(parts: ConsistencyParts) -> Arc<Self> {
-        Arc::new(Self { parts, last_checks: Mutex::default() })
+        Arc::new(Self { started_ms: parts.runtime.wall_ms(), parts, last_checks: Mutex::default() })
     }
 
     /// Compares the checksums of all replicas of `range` at one log index.
@@ -235,9 +240,12 @@ impl ConsistencyChecker {
     async fn check_forever(self: &Arc<Self>) {
         let (runtime, mut taken) = (&self.parts.runtime, Duration::ZERO);
         loop {
-            runtime.sleep(period(self.led().len()).saturating_sub(taken)).await;
+            let ([counter, chooser], replicas) =
+                ([self.clone(), self.clone()], self.parts.multi.replicas().len());
+            let led = scan(&**runtime, replicas, move || counter.led().len()).await;
+            runtime.sleep(period(led).saturating_sub(taken)).await;
             let began = runtime.now();
-            if let Some(replica) = self.next(began) {
+            if let Some(replica) = scan(&**runtime, replicas, move || chooser.next(began)).await {
                 self.check(&replica, began).await;
             }
             taken = runtime.now().saturating_sub(began);
@@ -269,8 +277,14 @@ impl ConsistencyChecker {
         let mut last_checks = self.last_checks.lock();
         last_checks.retain(|range, _| self.parts.multi.replica(*range).is_some());
         let last = |replica: &Replica| last_checks.get(&replica.range_id()).copied();
-        let is_due = |replica: &Arc<Replica>| {
-            last(replica).is_none_or(|check| check.is_due(replica.applied_index(), now))
+        let now_ms = self.parts.runtime.wall_ms();
+        let is_due = |replica: &Arc<Replica>| match last(replica) {
+            Some(check) => check.is_due(replica.applied_index(), now),
+            None => {
+                replica.written_bytes() > 0
+                    || has_turn(replica.range_id(), RECHECK_INTERVAL, self.started_ms, now_ms)
+                    || at_work(Quirk::EagerVerify)
+            }
         };
         let due = self.led().into_iter().filter(is_due);
         due.min_by_key(|replica| last(replica).map(|check| check.at))

@@ -33,11 +33,12 @@ use tokio_util::sync::CancellationToken;
 use super::disk_usage::DiskMonitor;
 use super::gc::Collector;
 use super::load_split::LoadSplitter;
-use super::range_sizes::RangeSizes;
+use super::range_sizes::{self, RangeSizes};
 use super::report_queue::ReportQueue;
 use super::split_check::SplitChecker;
 use super::stale_replicas::StaleReplicaCheck;
 use crate::identity::NodeRecords;
+use crate::scan::scan;
 use crate::security::Guard;
 
 /// Interval between heartbeats while nothing changes.
@@ -50,6 +51,8 @@ const RETRY: Duration = Duration::from_millis(100);
 const LEADER_HINT_TTL: Duration = Duration::from_secs(5);
 /// With up to this many replicas, every heartbeat scans all of them, however soon it follows the last.
 const FEW_REPLICAS: usize = 1000;
+/// Writing a row takes about this many bytes or more.
+const ROW_BYTES_MIN: u64 = 16;
 /// Maximum number of concurrent operators. The placement leader resends those that were skipped.
 const OPERATORS_MAX: usize = 32;
 /// The message for a decommissioned store; it follows the store's name.
@@ -169,7 +172,7 @@ impl HeartbeatSender {
     }
 
     /// The size estimates that heartbeats carry.
-    pub(crate) fn sizes(&self) -> &RangeSizes {
+    pub(crate) fn sizes(&self) -> &Arc<RangeSizes> {
         &self.parts.sizes
     }
 
@@ -232,7 +235,12 @@ impl HeartbeatSender {
     async fn send_heartbeat(self: &Arc<Self>, full: bool) -> Result<bool, ServerError> {
         self.queue_changed_ranges().await;
         let changed = self.parts.queue.take();
-        let (request, reported) = self.request(full, &changed);
+        let replicas = self.parts.multi.replicas().len();
+        let visits_all = full || self.scan.lock().is_due(self.parts.runtime.now(), replicas);
+        let visited = if visits_all { replicas } else { changed.len() };
+        let (sender, queued) = (self.clone(), changed.clone());
+        let build = move || sender.request(full, &queued);
+        let (request, reported) = scan(&*self.parts.runtime, visited, build).await;
         match self.parts.pd.heartbeat(request).await {
             Ok(mut response) => {
                 self.apply_policy(&mut response);
@@ -355,6 +363,7 @@ impl HeartbeatSender {
 
     /// Applies a heartbeat response. Returns true if the next heartbeat must report all ranges.
     fn apply_response(self: &Arc<Self>, response: HeartbeatResponse, was_full: bool) -> bool {
+        self.parts.collector.observe(&response);
         if let Some(settings) = etcd_settings(&response) {
             self.parts.etcd.configure(settings);
         }
@@ -395,10 +404,10 @@ impl HeartbeatSender {
             }
         }
         self.parts.split_checker.set_limit(response.split_size_bytes);
+        self.parts.split_checker.set_row_limit(response.split_rows);
         if let Some(load) = response.split_load {
             self.parts.load_splitter.set_limit(load);
         }
-        self.parts.collector.set(response.gc_wanted_ts, response.gc_safe_point);
         self.parts.multi.set_features(FeatureLevel(response.feature_level));
         self.parts.disk.set_reserve(response.disk_reserve_bytes);
         self.parts.etcd.set_disk_low(self.parts.disk.is_low() || !response.full_stores.is_empty());
@@ -478,7 +487,8 @@ impl HeartbeatSender {
 
     async fn queue_changed_ranges(&self) {
         let parts = &self.parts;
-        let notable_bytes = parts.split_checker.limit_bytes() / 8;
+        let limit = parts.split_checker.limit();
+        let notable_bytes = limit.bytes.min(limit.rows.saturating_mul(ROW_BYTES_MIN)) / 8;
         parts.sizes.refresh(&parts.multi, notable_bytes).await;
         let moved = parts.sizes.take_changed();
         let (by_size, by_load) =
@@ -489,16 +499,19 @@ impl HeartbeatSender {
     fn report(&self, replica: &Replica) -> RangeReport {
         let view = replica.leader();
         let (range, descriptor) = (replica.range_id(), replica.descriptor());
+        let size = self.parts.sizes.known(&descriptor).map(range_sizes::to_proto);
         RangeReport {
             descriptor: descriptor.encode(),
             leader_replica: view.leader.map_or(0, |leader| leader.id.get()),
             term: view.term,
             is_leader: view.is_self,
+            size,
             size_bytes: self.parts.sizes.of(range),
             kept_whole: self.parts.split_checker.unsplittable_reason(range).unwrap_or_default(),
             load: self.parts.load_splitter.load(range).filter(|_| view.is_self),
             busy_whole: self.parts.load_splitter.unsplittable_reason(range).unwrap_or_default(),
             unlocked_ts: self.parts.collector.lock_free_ts(range, descriptor.epoch.version).get(),
+            swept_ts: self.parts.collector.swept_ts(range, descriptor.epoch.version).get(),
         }
     }
 

@@ -29,6 +29,7 @@ use super::local_ranges::LocalRanges;
 use super::range_loads::{LoadSamples, RangeLoads};
 use super::split_check::{allows_raw_bounds, divides, separator};
 use crate::mutants;
+use crate::scan::scan;
 
 /// The limit under [`Quirk::BusyRanges`].
 const BUSY_LOAD: u64 = 6;
@@ -150,7 +151,8 @@ impl LoadSplitter {
         let check = async {
             loop {
                 self.runtime.sleep(PERIOD).await;
-                for replica in self.check() {
+                let (splitter, replicas) = (self.clone(), self.multi.replicas().len());
+                for replica in scan(&*self.runtime, replicas, move || splitter.check()).await {
                     self.split(&replica).await;
                 }
             }
