@@ -151,9 +151,8 @@ impl Upkeep<'_> {
         }
         let (engine, log) =
             (parts.engine.clone(), keys::log_span(self.name).intersection(&head.span));
-        if parts.runtime.blocking(move || engine.approximate_size_bytes(Cf::Meta, &log)).await
-            > limit
-        {
+        let size = parts.runtime.blocking(move || engine.snapshot().sizes(Cf::Meta, &log)).await?;
+        if size.total().bytes > limit {
             parts.splitter.split(head.id, newest).await.map_err(no_leader)?;
             parts.metrics.segments.inc();
         }

@@ -161,7 +161,10 @@ fn placement_requests() {
         if response.is_some() {
             // After any request, the leader still issues timestamps and its tables can be read.
             node.wait(node.driver.tso(1)).expect("a timestamp");
-            node.driver.all_ranges().and(node.driver.stores().map(drop)).expect("the tables");
+            node.driver
+                .ranges(&cribwork_types::KeyRange::all(), usize::MAX)
+                .and(node.driver.stores().map(drop))
+                .expect("the tables");
         }
         Shape::of(&(kind % 14, response))
     });

@@ -4,19 +4,24 @@
 //! rows, so a merge that has started either commits or rolls back, whichever node dies. All requests to ranges and
 //! stores are idempotent. The commit point is the row's change from *preparing* to *decided* or *abandoned*, which
 //! happens exactly once. See the merge documentation of `cribwork-multiraft` for what a prepared range guarantees.
+//!
+//! Reported sizes may be old, so each range's leader measures its range when it prepares. The merge is rolled back if
+//! the two are too large together.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cribwork_placement::IdKind;
-use cribwork_proto::cribwork::admin::{MergeStepKind, MergeStepRequest};
+use cribwork_placement::{IdKind, Operator};
+use cribwork_proto::cribwork::admin::{MergeStepKind, MergeStepRequest, RangeSize};
 use cribwork_rpc::ServerError;
-use cribwork_types::{CodedError, Feature, RangeDescriptor, RangeId, RuntimeExt, StoreId};
+use cribwork_types::{CodedError, Feature, RangeDescriptor, RangeId, RuntimeExt, StoreId, mutant};
 use futures::future::try_join_all;
 
 use super::PlacementDriver;
+use super::admin_ops::ORDERED;
 use super::forward::forwarded;
 use super::meta_storage::{self, MergeRow, MergeState};
+use super::sizes;
 use super::state::LeaderState;
 
 /// How long the target (left) range may take to prepare. It keeps serving meanwhile.
@@ -37,6 +42,13 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 enum Side {
     Target,
     Source,
+}
+
+/// A store's response to a step.
+struct Stepped {
+    descriptor: RangeDescriptor,
+    /// The size that a leader has measured to prepare. Older builds measure nothing.
+    size: Option<RangeSize>,
 }
 
 impl MergeRow {
@@ -89,14 +101,66 @@ impl LeaderState {
         {
             return Err(ServerError::Busy { what: "the operator queue of these ranges" });
         }
-        let size = |range| self.sizes.get(&range).copied().unwrap_or_default();
-        if size(target.id) + size(source.id) > MERGED_BYTES_MAX {
-            let why = "the merged range would be larger than 256 MiB".to_owned();
-            return Err(ServerError::Invalid(why));
-        }
+        let size = |range| self.size(range).unwrap_or_default();
+        self.check_merged_size(source.id, target.id, sizes::sum(size(target.id), size(source.id)))?;
         cribwork_router::merge(&target, &source)
             .map_err(|error| ServerError::Invalid(error.to_string()))?;
         Ok(MergeRow { id: 0, state: MergeState::Preparing, target, source })
+    }
+
+    /// True if an administrator has asked this leader for the merge.
+    fn is_ordered(&self, source: RangeId, target: RangeId) -> bool {
+        let merge = Operator::Merge { range: source, into: target };
+        self.operators.iter().any(|it| it.operator == merge && it.scheduler == ORDERED)
+    }
+
+    /// Refuses a merge into a range of `size`. The limits of automatic merges are far below those of splits, so that
+    /// the two do not undo each other.
+    fn check_merged_size(
+        &self,
+        source: RangeId,
+        target: RangeId,
+        size: RangeSize,
+    ) -> Result<(), ServerError> {
+        let RangeSize { bytes, rows } = size;
+        let (below, rows_max) = (self.policy().merge_below_bytes, self.settings.merge_rows_max());
+        let why = if bytes > MERGED_BYTES_MAX {
+            "the merged range would be larger than 256 MiB".to_owned()
+        } else if self.is_ordered(source, target) {
+            return Ok(());
+        } else if bytes >= below {
+            format!("together they hold {bytes} bytes, and the merge threshold is {below}")
+        } else if rows > rows_max {
+            format!("together they hold {rows} rows, more than {rows_max}")
+        } else {
+            return Ok(());
+        };
+        Err(ServerError::Invalid(why))
+    }
+
+    /// Records what the leader of one side has measured, and refuses the merge if that makes it too large.
+    fn check_measured(
+        &mut self,
+        row: &MergeRow,
+        side: Side,
+        measured: Option<RangeSize>,
+    ) -> Result<(), ServerError> {
+        let (range, other) = row.side(side);
+        if measured.is_some() && !mutant!("merge-unmeasured") {
+            self.set_size(range.id, measured);
+        }
+        let (source, target) = (row.source.id, row.target.id);
+        let size = match self.size(range.id) {
+            Some(size) => size,
+            // An older store reports an empty range like one of unknown size.
+            None if self.is_ordered(source, target) => RangeSize::default(),
+            None => {
+                let why = format!("the size of range {} is not known", range.id);
+                return Err(ServerError::Invalid(why));
+            }
+        };
+        let both = sizes::sum(size, self.size(other.id).unwrap_or_default());
+        self.check_merged_size(source, target, both)
     }
 
     fn end_merge(&mut self, id: u64) {
@@ -108,11 +172,18 @@ impl LeaderState {
     fn merged(&mut self, row: &MergeRow, now: &RangeDescriptor) {
         let (target, source) = (row.target.id, row.source.id);
         self.end_merge(row.id);
+        // If the merged range's leader has reported it already, the report has its size or will soon.
+        let known = self.directory.map().get_by_id(target);
+        if known.is_some_and(|known| known.descriptor.epoch.version < now.epoch.version) {
+            self.merge_sizes(source, target);
+        }
         self.directory.report(now.clone().into(), None, 0);
-        let size = self.sizes.remove(&source).unwrap_or_default();
-        *self.sizes.entry(target).or_default() += size;
+        self.set_size(source, None);
+        self.resolved.forget(source);
+        self.swept.forget(source);
         let load = self.loads.remove(&source).unwrap_or_default();
         *self.loads.entry(target).or_default() += load;
+        self.directory.mark_changed(target);
         self.unsplittable_by_size.remove(&source);
         self.unsplittable_by_load.remove(&source);
         self.changed_at.remove(&source);
@@ -195,16 +266,19 @@ impl PlacementDriver {
     async fn prepare_merge(&self, row: &MergeRow) -> Result<(), ServerError> {
         let runtime = &self.parts().runtime;
         let until = runtime.now() + PIN_TIMEOUT;
-        self.request_from_leader(row, MergeStepKind::Pin, Side::Target, Some(until)).await?;
+        let pinned =
+            self.request_from_leader(row, MergeStepKind::Pin, Side::Target, Some(until)).await?;
+        self.with_state(|state| state.check_measured(row, Side::Target, pinned.size))??;
         self.await_all_stores(row, Side::Target, until).await?;
         let until = runtime.now() + FREEZE_TIMEOUT;
         let frozen =
             self.request_from_leader(row, MergeStepKind::Freeze, Side::Source, Some(until)).await?;
-        if frozen != row.frozen() {
+        if frozen.descriptor != row.frozen() {
             return Err(ServerError::Invalid(
                 "the range changed after the merge was planned".into(),
             ));
         }
+        self.with_state(|state| state.check_measured(row, Side::Source, frozen.size))??;
         self.await_all_stores(row, Side::Source, until).await
     }
 
@@ -253,7 +327,8 @@ impl PlacementDriver {
 
     /// Commits the merge on the target, which nothing can prevent any more, and records the result.
     async fn commit_merge(&self, row: &MergeRow) -> Result<(), ServerError> {
-        let now = self.request_from_leader(row, MergeStepKind::Absorb, Side::Target, None).await?;
+        let absorbed = self.request_from_leader(row, MergeStepKind::Absorb, Side::Target, None);
+        let now = absorbed.await?.descriptor;
         let plan = |state: &LeaderState| {
             let mut rows =
                 vec![meta_storage::delete_merge(row.id), meta_storage::delete_range(row.source.id)];
@@ -297,7 +372,7 @@ impl PlacementDriver {
         kind: MergeStepKind,
         side: Side,
         until: Option<Duration>,
-    ) -> Result<RangeDescriptor, ServerError> {
+    ) -> Result<Stepped, ServerError> {
         let runtime = &self.parts().runtime;
         let range = row.side(side).0.id;
         let mut pause = PAUSE;
@@ -337,7 +412,7 @@ impl PlacementDriver {
         side: Side,
         store: StoreId,
         limit: Duration,
-    ) -> Result<RangeDescriptor, ServerError> {
+    ) -> Result<Stepped, ServerError> {
         let request = row.request(self.cluster().get(), kind, side);
         let call = async {
             let mut client = self.parts().peers.node_client(&self.address(store)?).await?;
@@ -350,6 +425,46 @@ impl PlacementDriver {
             .timeout(limit.min(REQUEST_TIMEOUT), call)
             .await
             .unwrap_or(Err(timed_out))?;
-        Ok(RangeDescriptor::decode(response.descriptor)?)
+        Ok(Stepped {
+            descriptor: RangeDescriptor::decode(response.descriptor)?,
+            size: response.size,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::leader::tests::harness::TestNode;
+
+    #[test]
+    fn an_automatic_merge_needs_known_sizes_that_are_small_when_measured() {
+        let node = TestNode::paused(2, 1);
+        for store in 1..=3 {
+            node.heartbeat(store, true, &[]);
+        }
+        let [target, source] = [0, 1].map(|at| node.plan.ranges[at].clone());
+        let row = MergeRow { id: 1, state: MergeState::Preparing, target, source };
+        let check = |side, size: Option<(u64, u64)>| {
+            let size = size.map(|(bytes, rows)| RangeSize { bytes, rows });
+            let checked = node.driver.with_state(|state| state.check_measured(&row, side, size));
+            checked.unwrap().err().map(|error| error.to_string()).unwrap_or_default()
+        };
+        assert!(check(Side::Target, None).contains("not known"));
+        let small = Some(RangeSize { bytes: 100, rows: 1 });
+        let report = |state: &mut LeaderState| {
+            state.set_size(row.target.id, small);
+            state.set_size(row.source.id, small);
+        };
+        node.driver.with_state(report).unwrap();
+        assert_eq!(
+            check(Side::Target, None),
+            "",
+            "an older store has reported, and cannot measure"
+        );
+        let grown = check(Side::Source, Some((20 << 20, 1)));
+        assert!(grown.contains("merge threshold"), "a range that had grown was merged");
+        assert!(check(Side::Source, Some((100, 1_250_000))).contains("1250001 rows"));
+        assert_eq!(check(Side::Source, Some((0, 0))), "");
     }
 }

@@ -9,11 +9,11 @@ use cribwork_proto::cribwork::admin::node_server::Node;
 use cribwork_proto::cribwork::admin::{
     self, AllocIdsRequest, AllocIdsResponse, BeginWaitRequest, BeginWaitResponse, BootstrapRequest,
     BootstrapResponse, ChangeReplicasRequest, ChangeReplicasResponse, CompareReplicasRequest,
-    HeartbeatRequest, HeartbeatResponse, IdentifyRequest, IdentifyResponse, MergeStepRequest,
-    MergeStepResponse, RangeInfo, ReadFingerprintRequest, RegisterRequest, RegisterResponse,
-    ReplicaSums, ReportDifferingRequest, ReportDifferingResponse, SnapshotOnItsWay,
-    SplitRangeRequest, SplitRangeResponse, TransferRangeLeaderRequest, TransferRangeLeaderResponse,
-    VerifyRangeResponse,
+    HeartbeatRequest, HeartbeatResponse, IdentifyRequest, IdentifyResponse, MergeStepKind,
+    MergeStepRequest, MergeStepResponse, RangeInfo, ReadFingerprintRequest, RegisterRequest,
+    RegisterResponse, ReplicaSums, ReportDifferingRequest, ReportDifferingResponse,
+    SnapshotOnItsWay, SplitRangeRequest, SplitRangeResponse, TransferRangeLeaderRequest,
+    TransferRangeLeaderResponse, VerifyRangeResponse,
 };
 use cribwork_rpc::{ServerError, detached};
 use cribwork_types::{ClusterId, RangeDescriptor, RangeEpoch, RangeId, ReplicaId, StoreId};
@@ -21,6 +21,7 @@ use tonic::{Request, Response, Status};
 
 use super::BootstrapHook;
 use crate::state::NodeState;
+use crate::workers::range_sizes;
 
 /// Implements the `Node` service. Holds the node weakly, because connections may outlive it.
 #[derive(Clone)]
@@ -176,10 +177,20 @@ impl Node for NodeService {
     ) -> Result<Response<MergeStepResponse>, Status> {
         let node = self.member_of(request.get_ref().cluster_id)?;
         let step = request.into_inner();
-        let ranges = node.running()?.ranges.clone();
+        let running = node.running()?;
+        let ranges = running.ranges.clone();
+        // Measured first, so that the range is frozen no longer for it.
+        let size = match step.kind() {
+            MergeStepKind::Pin | MergeStepKind::Freeze => {
+                let replica = ranges.replica(RangeId(step.range_id))?;
+                let size = running.heartbeat.sizes().refresh_one(&replica).await;
+                Some(range_sizes::to_proto(size.map_err(ServerError::from)?))
+            }
+            _ => None,
+        };
         let work = async move { ranges.merge_step(step).await };
         let descriptor = detached(&*node.runtime, Box::pin(work)).await?;
-        Ok(Response::new(MergeStepResponse { descriptor: descriptor.encode() }))
+        Ok(Response::new(MergeStepResponse { descriptor: descriptor.encode(), size }))
     }
 
     async fn compare_replicas(

@@ -34,12 +34,12 @@ fn a_late_estimate_blocks_no_task_and_is_still_reported() {
     }
     let sizes = RangeSizes::new(engine, runtime);
     tokio.block_on(sizes.refresh(&multi, u64::MAX));
-    assert_eq!(sizes.refresh_one(&replica).now_or_never(), None);
-    assert_eq!(sizes.of(replica.range_id()), 0, "the estimates wait for the pool");
+    assert!(sizes.refresh_one(&replica).now_or_never().is_none());
+    assert_eq!(sizes.known(&replica.descriptor()), None, "the estimates wait for the pool");
 
     drop(releases);
     wait_until_blocking("the report", || sizes.take_changed().contains(&replica.range_id()));
-    assert!(tokio.block_on(sizes.refresh_one(&replica)) >= 2 << 20);
+    assert!(tokio.block_on(sizes.refresh_one(&replica)).unwrap().bytes >= 2 << 20);
     drop((multi, replica));
     node.shutdown();
 }

@@ -31,7 +31,7 @@ fn a_split_by_size_leaves_rows_on_both_sides() {
     let node = TestNode::paused(dir.path(), 4);
     let ((left, keys), state) = (fill(&node), node.node().state());
     let sizes = RangeSizes::new(state.engine.clone(), state.runtime.clone());
-    let size_bytes = node.wait(sizes.refresh_one(&left));
+    let size_bytes = node.wait(sizes.refresh_one(&left)).unwrap().bytes;
     let store = state.running().unwrap();
     let checker = SplitChecker::new(
         store.multi.clone(),
