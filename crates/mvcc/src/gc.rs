@@ -12,9 +12,10 @@
 //! A delete record is removed last, or the versions that it hides would become visible.
 
 use bytes::Bytes;
-use cribwork_types::{Cf, Timestamp, WriteBatch, key, mutant};
+use cribwork_types::{Cf, KeyRange, Timestamp, WriteBatch, key, mutant};
 
 use crate::reader::versions::{is_version_of, versioned};
+use crate::spans::{Examined, Spans};
 use crate::{KeySpan, MvccError, ReadView, WriteKind, WriteRef};
 
 /// Parameters of [`collect`].
@@ -39,6 +40,8 @@ pub struct CollectPosition {
     record: Bytes,
     /// A newer version of the same key hides it from all reads.
     hidden: bool,
+    /// That version, if it is a delete. It is removed once the key is finished.
+    deletion: Option<Bytes>,
 }
 
 /// The result of [`collect`].
@@ -64,41 +67,60 @@ pub fn collect(
     view: &dyn ReadView,
     params: &CollectParams<'_>,
 ) -> Result<CollectOutcome, MvccError> {
+    collect_in(view, params, &[params.span.encoded().clone()]).map(|(outcome, _)| outcome)
+}
+
+/// Like [`collect`], for the keys that have a record in one of `spans`. These are sorted, disjoint spans of stored
+/// keys. Also returns what was read.
+///
+/// # Errors
+/// [`MvccError`] if the store failed.
+#[doc(hidden)]
+pub fn collect_in(
+    view: &dyn ReadView,
+    params: &CollectParams<'_>,
+    spans: &[KeyRange],
+) -> Result<(CollectOutcome, Examined), MvccError> {
     let mut scan = GcScan { safe_point: params.safe_point, ..GcScan::default() };
-    if params.span.is_empty() {
-        return Ok(scan.outcome);
-    }
+    let mut examined = Examined::default();
+    let Some(first) = spans.first().filter(|_| !params.span.is_empty()) else {
+        return Ok((scan.outcome, examined));
+    };
     let mut cursor = view.cursor(Cf::Write, params.span.encoded());
     let mut more = match &params.resume {
         Some(position) => {
             scan.begin(key::split_versioned(&position.record)?.0);
-            scan.hidden = position.hidden;
+            (scan.hidden, scan.deletion) = (position.hidden, position.deletion.clone());
             cursor.seek(&position.record)?
         }
-        None => cursor.seek_to_first()?,
+        None => cursor.seek(&first.start)?,
     };
-    let mut examined = 0;
+    let mut spans = Spans(spans);
     while more {
-        let (encoded, commit_ts) = key::split_versioned(cursor.key())?;
-        if !is_version_of(cursor.key(), &scan.key) {
+        // A key is finished even if its span ends first: only then may its delete record go.
+        let is_cut =
+            mutant!("sweep-cuts-a-key") && !spans.0.iter().any(|it| it.contains(cursor.key()));
+        if !is_version_of(cursor.key(), &scan.key) || is_cut {
             scan.end_of_key()?;
-            scan.begin(encoded);
+            if !spans.enter(&mut *cursor)? {
+                break;
+            }
+            scan.begin(key::split_versioned(cursor.key())?.0);
         }
-        if examined >= params.records_max.max(1)
+        if examined.rows >= params.records_max.max(1) as u64
             || scan.outcome.batch.size_bytes() >= params.batch_bytes
         {
-            let record = Bytes::copy_from_slice(cursor.key());
-            // The key is unfinished, so its delete record is left for a later pass.
-            scan.outcome.more_later |= scan.deletion.is_some();
-            scan.outcome.resume = Some(CollectPosition { record, hidden: scan.hidden });
-            return Ok(scan.outcome);
+            let (record, hidden) = (Bytes::copy_from_slice(cursor.key()), scan.hidden);
+            scan.outcome.resume = Some(CollectPosition { record, hidden, deletion: scan.deletion });
+            return Ok((scan.outcome, examined));
         }
-        examined += 1;
+        examined.count(&*cursor);
+        let commit_ts = key::split_versioned(cursor.key())?.1;
         scan.record(cursor.key(), commit_ts, &WriteRef::decode(cursor.value())?)?;
         more = cursor.next()?;
     }
     scan.end_of_key()?;
-    Ok(scan.outcome)
+    Ok((scan.outcome, examined))
 }
 
 /// State of the scan over one key's versions, newest first.

@@ -21,7 +21,7 @@
 //! Modules, lowest first:
 //! - `view`, [`memory_view`]: the storage interface, and an in-memory implementation;
 //! - `record/`: the formats of locks and write records;
-//! - `assertion`, `error`, `key_span`: shared types;
+//! - `assertion`, `error`, `key_span`, `spans`: shared types;
 //! - `reader/`: snapshot reads, and the changes in an interval of time;
 //! - `txn/`: the transactional commands;
 //! - `gc`: garbage collection;
@@ -40,19 +40,26 @@ pub mod memory_view;
 pub mod raw;
 mod reader;
 mod record;
+mod spans;
 mod txn;
 mod view;
 
 pub use assertion::{Assertion, AssertionLevel};
 pub use compat::*;
 pub use error::{Conflict, ConflictReason, KeyError, MvccError};
+#[doc(hidden)]
+pub use gc::collect_in;
 pub use gc::{CollectOutcome, CollectParams, CollectPosition, collect};
 pub use key_span::{KeySpan, destroy_range};
+#[doc(hidden)]
+pub use reader::changes::scan_changes_in;
 pub use reader::changes::{Change, ChangeScan, scan_changes};
 pub use reader::get::{ReadItem, Reader};
 pub use reader::scan::ScanOptions;
 pub use record::lock::{Lock, LockInfo, LockKind, LockVerdict, ReadOptions};
 pub use record::write::{WriteKind, WriteRecord, WriteRef};
+#[doc(hidden)]
+pub use spans::Examined;
 pub use txn::check_status::{
     CheckTxnStatusParams, HeartbeatOutcome, StatusAction, StatusOutcome, TxnStatus,
     check_final_primary, check_txn_status, heartbeat,

@@ -11,5 +11,7 @@ mod inspect;
 mod lineage;
 mod loopback;
 mod range_sizes;
+mod raw_bounds;
 mod single;
 mod splits;
+mod sweeps;

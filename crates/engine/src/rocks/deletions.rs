@@ -21,6 +21,8 @@ const LARGE_VALUES: [Cf; 4] = [Cf::Default, Cf::Raw, Cf::RawLock, Cf::RawWrite];
 pub(crate) struct Deletions {
     /// Indexed by column family.
     spans: Mutex<[Vec<KeyRange>; Cf::ALL.len()]>,
+    /// All range deletions of this process, in the same form.
+    cleared: Mutex<[Vec<KeyRange>; Cf::ALL.len()]>,
 }
 
 impl Deletions {
@@ -63,6 +65,7 @@ impl Deletions {
                         true => Bytes::copy_from_slice(&range.end),
                         false => bound_above(&range.end),
                     };
+                    push(&mut self.cleared.lock()[*cf as usize], &range.start, end.clone());
                     self.add(*cf, &range.start, end);
                 }
                 _ => {}
@@ -75,15 +78,23 @@ impl Deletions {
         std::mem::take(&mut self.spans.lock()[cf as usize])
     }
 
-    fn add(&self, cf: Cf, start: &[u8], end: Bytes) {
-        // A copy, because a key shares its allocation with the whole Raft entry.
-        let start = Bytes::copy_from_slice(&start[..start.len().min(BOUND_BYTES_MAX)]);
-        let spans = &mut self.spans.lock()[cf as usize];
-        if spans.len() >= SPANS_MAX {
-            *spans = join_closest(std::mem::take(spans), SPANS_MAX / 2);
-        }
-        spans.push(KeyRange { start, end });
+    /// True if this process may have deleted a range that overlaps `range`.
+    pub(crate) fn has_cleared(&self, cf: Cf, range: &KeyRange) -> bool {
+        self.cleared.lock()[cf as usize].iter().any(|span| span.overlaps(range))
     }
+
+    fn add(&self, cf: Cf, start: &[u8], end: Bytes) {
+        push(&mut self.spans.lock()[cf as usize], start, end);
+    }
+}
+
+fn push(spans: &mut Vec<KeyRange>, start: &[u8], end: Bytes) {
+    // A copy, because a key shares its allocation with the whole Raft entry.
+    let start = Bytes::copy_from_slice(&start[..start.len().min(BOUND_BYTES_MAX)]);
+    if spans.len() >= SPANS_MAX {
+        *spans = join_closest(std::mem::take(spans), SPANS_MAX / 2);
+    }
+    spans.push(KeyRange { start, end });
 }
 
 /// Covers `spans` with at most `count` spans. Keeps the gaps whose bounds have the shortest common prefix,

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use cribwork_types::{Cf, KeyRange};
 
 use super::RawValue;
+use crate::spans::{Examined, Spans};
 use crate::{MvccError, ReadView};
 
 /// An expired raw value.
@@ -28,6 +29,8 @@ pub struct ExpiredRows {
 
 /// A scan stops after it has found this many bytes of keys.
 const KEYS_BYTES: usize = 256 << 10;
+/// It also stops after it has read this many bytes.
+const READ_BYTES: u64 = 4 << 20;
 
 /// Scans up to `rows_max` pairs of `range` for values that have expired at `now_ms`.
 ///
@@ -40,15 +43,35 @@ pub fn expired_rows(
     now_ms: u64,
     rows_max: usize,
 ) -> Result<ExpiredRows, MvccError> {
-    let mut found = ExpiredRows::default();
-    if range.is_empty() {
-        return Ok(found);
-    }
-    let mut cursor = view.cursor(cf, range);
-    let mut more = cursor.seek_to_first()?;
-    let (mut examined, mut bytes) = (0, 0);
-    while more && examined < rows_max && bytes < KEYS_BYTES {
-        examined += 1;
+    expired_rows_in(view, cf, std::slice::from_ref(range), now_ms, rows_max).map(|(found, _)| found)
+}
+
+/// Like [`expired_rows`], for sorted, disjoint `spans`. Also returns what was read.
+///
+/// # Errors
+/// [`MvccError`] if the store failed.
+#[doc(hidden)]
+pub fn expired_rows_in(
+    view: &dyn ReadView,
+    cf: Cf,
+    spans: &[KeyRange],
+    now_ms: u64,
+    rows_max: usize,
+) -> Result<(ExpiredRows, Examined), MvccError> {
+    let (mut found, mut examined) = (ExpiredRows::default(), Examined::default());
+    let ends = spans.first().zip(spans.last());
+    let all = ends.map(|(first, last)| KeyRange::new(first.start.clone(), last.end.clone()));
+    let Some(all) = all.filter(|all| !all.is_empty()) else {
+        return Ok((found, examined));
+    };
+    let (mut cursor, mut spans, mut bytes) = (view.cursor(cf, &all), Spans(spans), 0);
+    let mut more = cursor.seek_to_first()? && spans.enter(&mut *cursor)?;
+    while more
+        && examined.rows < rows_max as u64
+        && bytes < KEYS_BYTES
+        && examined.bytes < READ_BYTES
+    {
+        examined.count(&*cursor);
         let stored = cursor.value();
         let value = RawValue::parse(stored)?;
         if value.is_expired(now_ms) {
@@ -58,10 +81,10 @@ pub fn expired_rows(
         } else if let Some(end_ms) = value.expires_at_ms {
             found.next_end_ms = Some(found.next_end_ms.map_or(end_ms, |first| first.min(end_ms)));
         }
-        more = cursor.next()?;
+        more = cursor.next()? && spans.enter(&mut *cursor)?;
     }
     found.resume = more.then(|| Bytes::copy_from_slice(cursor.key()));
-    Ok(found)
+    Ok((found, examined))
 }
 
 #[cfg(test)]

@@ -14,6 +14,8 @@ mod ops;
 mod value;
 
 pub use checksum::{RawChecksum, raw_checksum};
+#[doc(hidden)]
+pub use expired::expired_rows_in;
 pub use expired::{ExpiredRow, ExpiredRows, expired_rows};
 pub use ops::{
     CasOutcome, CasParams, RawScanOptions, raw_cas, raw_cf, raw_get, raw_scan, raw_scan_within,

@@ -116,7 +116,7 @@ proptest! {
             let mut deleted = 0;
             loop {
                 let found = collect(&view, &params).unwrap();
-                prop_assert!(found.records <= records_max);
+                prop_assert!(found.records <= records_max + 1, "and the delete record of an earlier call");
                 prop_assert!(found.keys.is_sorted() && found.keys.is_empty() == (found.records == 0));
                 deleted += found.records;
                 view.apply(&found.batch);
@@ -133,7 +133,7 @@ proptest! {
                 break;
             }
         }
-        prop_assert!(sweeps <= 3, "a deletion may need a second sweep, and the last finds nothing");
+        prop_assert!(sweeps <= 2, "one sweep leaves no garbage");
         let left: BTreeSet<Bytes> = view.entries(Cf::Write).map(|(key, _)| key.clone()).collect();
         let survivors = survivors(&history, safe_point);
         let stored = |&(number, ts): &(usize, u64)| {
@@ -172,6 +172,22 @@ fn a_batch_is_bounded_by_its_bytes() {
     let params = CollectParams { span: &span, safe_point, resume, records_max, batch_bytes };
     let found = collect(&view, &params).unwrap();
     assert!(found.resume.is_some() && found.batch.size_bytes() < 40 + 20, "{found:?}");
+}
+
+#[test]
+fn a_sweep_of_spans_reads_only_their_keys_and_all_of_their_versions() {
+    let versions = |number| [((number, 1), Kind::Put), ((number, 2), Kind::Delete)];
+    let mut view = store(&(0..3).flat_map(versions).collect());
+    let (before, span) = (reads(&view, 10), KeySpan::of(&KeyRange::all()));
+    let stored = |ts| key::encode_versioned(KEYS[1].as_bytes(), Timestamp(ts));
+    // The span holds the delete record, but not the version that it hides.
+    let spans = [KeyRange::new(stored(4), stored(3))];
+    let (safe_point, records_max, batch_bytes) = (Timestamp(10), usize::MAX, usize::MAX);
+    let params = CollectParams { span: &span, safe_point, resume: None, records_max, batch_bytes };
+    let (found, examined) = cribwork_mvcc::collect_in(&view, &params, &spans).unwrap();
+    view.apply(&found.batch);
+    assert_eq!(reads(&view, 10), before, "garbage collection brought a deleted value back");
+    assert_eq!((found.records, examined.rows), (2, 2));
 }
 
 #[test]

@@ -8,6 +8,9 @@
 //!     |
 //!     v
 //!  resolved_ts: the minimum of these reports  --heartbeat response-->  versions up to it are collected
+//!     |
+//!     v
+//!  swept_ts: the minimum up to which that is done, persisted  --heartbeat response-->  where a new leader's sweep starts
 //! ```
 //!
 //! A reader that finds a lock looks up the transaction's status at its primary key, which may be in any range. So no
@@ -17,15 +20,12 @@
 //! its locks before it took its commit timestamp, which was issued before the target was set. A delayed duplicate of a
 //! prewrite is rejected: it either finds the transaction's commit record, or is older than the range's safe point.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use cribwork_proto::cribwork::inspect::{GcHold, GcStatus};
 use cribwork_proto::pdpb;
-use cribwork_router::RangeMap;
 use cribwork_rpc::ServerError;
 use cribwork_types::quirk::{Quirk, at_work};
-use cribwork_types::{KeyRange, RangeId, Timestamp};
+use cribwork_types::{FeatureLevel, Timestamp, mutant};
 
 use super::PlacementDriver;
 use super::meta_storage::{self, ServiceSafePoint};
@@ -44,63 +44,6 @@ const BRIEF_LIFE_TIME_MS: u64 = 300;
 /// The safe point advances automatically this many times per GC life time.
 const STEPS_PER_LIFE_TIME: u64 = 10;
 
-/// The timestamp up to which each range has resolved its locks. Kept in memory only: a new placement leader collects
-/// the reports again.
-#[derive(Default)]
-pub(super) struct ResolveProgress {
-    /// The range's epoch version at the time of the report, and the timestamp. A report covers only the keys of that
-    /// version.
-    ranges: BTreeMap<RangeId, (u64, Timestamp)>,
-    resolved_ts: Timestamp,
-}
-
-impl ResolveProgress {
-    /// Records that a range has no locks up to `ts`. A higher report of an earlier leader remains valid.
-    pub(super) fn report(&mut self, range: RangeId, version: u64, ts: Timestamp) {
-        let known = self.ranges.entry(range).or_insert((version, ts));
-        match version.cmp(&known.0) {
-            std::cmp::Ordering::Less => {}
-            std::cmp::Ordering::Equal => known.1 = known.1.max(ts),
-            std::cmp::Ordering::Greater => *known = (version, ts),
-        }
-    }
-
-    /// The timestamp up to which no range has a lock.
-    pub(super) fn resolved_ts(&self) -> Timestamp {
-        self.resolved_ts
-    }
-
-    /// The ids of the first ranges that have not resolved their locks up to `target`.
-    fn behind(&self, map: &RangeMap, target: Timestamp) -> Vec<u64> {
-        if self.resolved_ts >= target {
-            return Vec::new();
-        }
-        let behind = map.iter().map(|entry| &entry.descriptor).filter(|range| {
-            self.ranges.get(&range.id).is_none_or(|it| it.0 != range.epoch.version || it.1 < target)
-        });
-        behind.map(|range| range.id.get()).take(LISTED_RANGES_MAX).collect()
-    }
-
-    /// Advances the cluster-wide minimum if current reports cover the whole keyspace.
-    fn advance(&mut self, map: &RangeMap) {
-        self.ranges.retain(|range, _| map.get_by_id(*range).is_some());
-        let (mut lowest, mut end) = (Timestamp::MAX, Some(Bytes::new()));
-        for entry in map.scan(&KeyRange::all(), usize::MAX) {
-            let range = &entry.descriptor;
-            let known = self.ranges.get(&range.id).filter(|it| it.0 == range.epoch.version);
-            let Some((_, ts)) = known.filter(|_| end.as_ref() == Some(&range.span.start)) else {
-                return;
-            };
-            lowest = lowest.min(*ts);
-            end = Some(range.span.end.clone()).filter(|end| !end.is_empty());
-        }
-        // A directory that ends before the keyspace does has a gap.
-        if end.is_none() {
-            self.resolved_ts = self.resolved_ts.max(lowest);
-        }
-    }
-}
-
 /// The lowest unexpired service safe point or cursor.
 fn min_service_safe_point(state: &LeaderState, now_ms: u64) -> Timestamp {
     let live = state.services.iter().filter(|point| point.expires_ms > now_ms);
@@ -114,32 +57,63 @@ fn raised(state: &LeaderState, to: Timestamp, now_ms: u64) -> Timestamp {
     to.max(Timestamp(state.safe_point))
 }
 
+/// The oldest time that a life time of `life_time_ms` keeps, in Unix milliseconds. The oracle's time stands still while
+/// nobody asks for timestamps, so the clock counts too.
+fn kept_from_ms(state: &LeaderState, life_time_ms: u64, now_ms: u64) -> u64 {
+    let now_ms = if mutant!("idle-safe-point-stalls") { 0 } else { now_ms };
+    state.tso.floor().physical_ms().max(now_ms).saturating_sub(life_time_ms)
+}
+
+/// The target that the passing of time calls for, if the safe point can move.
+///
+/// In an idle cluster the safe point stops once it covers every commit, so the ranges have nothing more to do.
+fn due_target(state: &mut LeaderState, life_time_ms: u64, now_ms: u64) -> Option<Timestamp> {
+    let end_ms = kept_from_ms(state, life_time_ms, now_ms);
+    let before_ms = Timestamp(state.safe_point).physical_ms();
+    if life_time_ms == 0 || end_ms < before_ms + life_time_ms / STEPS_PER_LIFE_TIME {
+        return None;
+    }
+    let (to, floor) = (Timestamp::new(end_ms, 0), state.tso.floor());
+    // An async commit may have the timestamp after the last one issued. The leader uses that one up, once.
+    if to >= floor && state.gc_last_ts != floor.prev() {
+        state.gc_last_ts = state.tso.take(1, 0).ok()?.last();
+    }
+    (raised(state, to, now_ms).get() > state.safe_point).then_some(to)
+}
+
 impl PlacementDriver {
-    /// Advances the safe point with time, and checks how far the ranges have resolved their locks.
+    /// Advances the safe point with time, and checks how far the ranges have resolved their locks and been swept.
     pub(super) async fn advance_gc(&self) {
         let (now, now_ms) = (self.parts().runtime.now(), self.time_ms());
         let due = self.with_state(|state| {
-            if state.resolve_progress.resolved_ts().get() < state.safe_point {
-                state.resolve_progress.advance(state.directory.map());
-            }
+            state.resolved.advance(state.directory.map());
+            state.swept.advance(state.directory.map());
             let life_time_ms = match at_work(Quirk::BriefVersions) {
                 true => BRIEF_LIFE_TIME_MS,
                 false => state.life_time(now, now_ms).as_millis() as u64,
             };
-            // Uses the oracle's time: if no timestamps are issued, there is nothing to collect.
-            let end_ms = state.tso.floor().physical_ms().saturating_sub(life_time_ms);
-            let before_ms = Timestamp(state.safe_point).physical_ms();
-            let to = Timestamp::new(end_ms, 0);
-            let moves = life_time_ms > 0
-                && end_ms >= before_ms + life_time_ms / STEPS_PER_LIFE_TIME
-                && raised(state, to, now_ms).get() > state.safe_point;
-            moves.then_some(to)
+            let is_unstored =
+                state.features >= FeatureLevel::GROWTH && state.swept.ts() > state.stored_swept_ts;
+            (due_target(state, life_time_ms, now_ms), is_unstored)
         });
-        if let Ok(Some(to)) = due
+        let Ok((target, is_unstored)) = due else { return };
+        if let Some(to) = target
             && let Err(error) = self.raise_safe_point(to.get()).await
         {
             tracing::debug!(%error, "cannot advance the GC safe point yet");
         }
+        if is_unstored && let Err(error) = self.store_swept_ts().await {
+            tracing::debug!(%error, "cannot store the progress of garbage collection yet");
+        }
+    }
+
+    /// Persists how far all ranges are swept, so that a restart of the whole cluster repeats none of that work.
+    async fn store_swept_ts(&self) -> Result<Timestamp, ServerError> {
+        let plan = |state: &LeaderState| {
+            let ts = state.swept.ts();
+            Ok((vec![meta_storage::swept_ts(ts)], ts))
+        };
+        self.change(plan, |state, ts| state.stored_swept_ts = *ts).await
     }
 
     /// Advances the GC safe point to `to`, or as far as the service safe points allow. Returns the new safe point.
@@ -176,13 +150,17 @@ impl PlacementDriver {
             }
             holds.sort_by_key(|hold| hold.ts);
             holds.truncate(LISTED_HOLDS_MAX);
-            let (progress, target) = (&state.resolve_progress, Timestamp(state.safe_point));
+            let (progress, target) = (&state.resolved, Timestamp(state.safe_point));
             GcStatus {
                 target_ts: target.get(),
-                safe_point: progress.resolved_ts().get(),
+                safe_point: progress.ts().get(),
                 life_time_ms,
                 holds,
-                unresolved_ranges: progress.behind(state.directory.map(), target),
+                unresolved_ranges: progress.behind(
+                    state.directory.map(),
+                    target,
+                    LISTED_RANGES_MAX,
+                ),
             }
         });
         status.ok()
@@ -200,7 +178,7 @@ impl PlacementDriver {
             let live = state.services.iter().filter(|point| point.expires_ms > now_ms);
             pdpb::GcState {
                 txn_safe_point: state.safe_point,
-                gc_safe_point: state.resolve_progress.resolved_ts().get(),
+                gc_safe_point: state.resolved.ts().get(),
                 gc_barriers: live.map(barrier).collect(),
                 ..pdpb::GcState::default()
             }
@@ -260,25 +238,10 @@ impl PlacementDriver {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use cribwork_types::{RangeDescriptor, RangeEpoch, key};
+    use std::time::Duration;
 
     use super::*;
     use crate::leader::tests::harness::TestNode;
-
-    fn range(id: u64, version: u64, start: &str, end: &str) -> RangeDescriptor {
-        let bound = |plain: &str| match plain {
-            "" => Bytes::new(),
-            plain => Bytes::from(key::encode(plain.as_bytes())),
-        };
-        RangeDescriptor {
-            id: RangeId(id),
-            span: KeyRange { start: bound(start), end: bound(end) },
-            epoch: RangeEpoch { conf_ver: 1, version },
-            ..RangeDescriptor::default()
-        }
-    }
 
     #[test]
     fn the_status_names_what_holds_collection_back() {
@@ -303,37 +266,43 @@ mod tests {
     }
 
     #[test]
-    fn versions_are_collected_only_after_every_range_has_reported() {
-        let (mut map, mut resolve_progress) = (RangeMap::new(), ResolveProgress::default());
-        let mut resolved_ts = |resolve_progress: &mut ResolveProgress,
-                               changed: Option<RangeDescriptor>| {
-            changed.into_iter().for_each(|range| drop(map.insert(Arc::new(range))));
-            resolve_progress.advance(&map);
-            resolve_progress.resolved_ts().get()
+    fn the_safe_point_of_an_idle_cluster_passes_the_last_commit_and_then_rests() {
+        let node = TestNode::paused(1, 1);
+        let last = node.wait(node.driver.tso(1)).unwrap();
+        let set = |state: &mut LeaderState| {
+            state.settings = state.settings.with("gc_life_time", "10s").unwrap();
         };
-        resolve_progress.report(RangeId(1), 1, Timestamp(50));
-        assert_eq!(
-            resolved_ts(&mut resolve_progress, Some(range(1, 1, "", "m"))),
-            0,
-            "a gap at the end"
-        );
-        assert_eq!(
-            resolved_ts(&mut resolve_progress, Some(range(2, 1, "m", ""))),
-            0,
-            "2 has not reported"
-        );
-        resolve_progress.report(RangeId(2), 1, Timestamp(40));
-        assert_eq!(resolved_ts(&mut resolve_progress, None), 40);
-        // A new leader that has not scanned for locks yet does not undo the earlier report.
-        resolve_progress.report(RangeId(2), 1, Timestamp::ZERO);
-        resolve_progress.report(RangeId(1), 1, Timestamp(60));
-        resolve_progress.report(RangeId(2), 1, Timestamp(60));
-        // But range 1's report does not cover the keys that it gains.
-        assert_eq!(resolved_ts(&mut resolve_progress, Some(range(1, 2, "", "t"))), 40);
-        resolve_progress.report(RangeId(1), 2, Timestamp(70));
-        assert_eq!(resolved_ts(&mut resolve_progress, None), 40, "range 2 has changed too");
-        assert_eq!(resolved_ts(&mut resolve_progress, Some(range(3, 3, "t", ""))), 40);
-        resolve_progress.report(RangeId(3), 3, Timestamp(65));
-        assert_eq!(resolved_ts(&mut resolve_progress, None), 65);
+        node.driver.with_state(set).unwrap();
+        let target_after = |seconds| {
+            node.run_for(Duration::from_secs(seconds));
+            node.driver.gc_status().unwrap().target_ts
+        };
+        assert!(target_after(9) < last.get(), "the life time has not passed");
+        let async_commit = last.get() + 1;
+        assert_eq!(target_after(4), async_commit, "the safe point of an idle cluster stood still");
+        assert_eq!(target_after(15), async_commit, "the ranges were given work for nothing");
+        assert!(node.wait(node.driver.tso(1)).unwrap().get() > async_commit);
+    }
+
+    #[test]
+    fn how_far_all_ranges_are_swept_survives_a_crash() {
+        let node = TestNode::paused(2, 1);
+        node.wait(node.driver.tso(1)).unwrap();
+        let led: Vec<_> = node.plan.ranges.iter().map(|range| (range.clone(), 1)).collect();
+        let mut request = node.heartbeat_request(1, &led);
+        for (report, swept_ts) in request.ranges.iter_mut().zip(5..) {
+            (report.unlocked_ts, report.swept_ts) = (20, swept_ts);
+        }
+        node.wait(node.driver.heartbeat(request)).unwrap();
+        for store in [2, 3] {
+            node.heartbeat(store, true, &[]);
+        }
+        node.run_for(Duration::from_secs(2));
+        let progress = |node: &TestNode| {
+            let response = node.heartbeat(2, true, &[]);
+            (response.gc_safe_point, response.gc_swept_ts)
+        };
+        assert_eq!(progress(&node), (20, 5));
+        assert_eq!(progress(&node.crash()), (5, 5));
     }
 }

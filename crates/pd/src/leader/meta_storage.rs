@@ -46,6 +46,8 @@ const SECURITY: u8 = b'a';
 const CREATED: u8 = b'b';
 /// Needs [`FeatureLevel::RESTORE`].
 const RESTORES: u8 = b'e';
+/// Needs [`FeatureLevel::GROWTH`].
+const SWEPT: u8 = b'w';
 
 /// A row to write: its key and value. `None` deletes the row.
 pub(super) type Row = (Vec<u8>, Option<Bytes>);
@@ -94,6 +96,11 @@ pub(super) fn features(level: FeatureLevel) -> Row {
 /// The GC safe point.
 pub(super) fn safe_point(ts: u64) -> Row {
     (key(SAFE_POINT, 0), Some(number(ts)))
+}
+
+/// The GC safe point at which no range holds garbage.
+pub(super) fn swept_ts(ts: Timestamp) -> Row {
+    (key(SWEPT, 0), Some(number(ts.get())))
 }
 
 /// A timestamp between those from before the last loss-of-quorum recovery and those after it.
@@ -354,6 +361,7 @@ pub(super) struct Stored {
     pub(super) ids: Option<IdAllocator>,
     pub(super) window_ms: Option<u64>,
     pub(super) safe_point: u64,
+    pub(super) swept_ts: Timestamp,
     pub(super) services: Vec<ServiceSafePoint>,
     pub(super) cursors: BTreeMap<String, CursorRow>,
     pub(super) recovered_at: u64,
@@ -414,6 +422,7 @@ impl Stored {
                 self.features = FeatureLevel(level);
             }
             SAFE_POINT => self.safe_point = read_number(value)?,
+            SWEPT => self.swept_ts = Timestamp(read_number(value)?),
             NEWCOMER => drop(self.registered_by.insert(StoreId(id), read_number(value)?)),
             STORE => self.stores.push(read_store(id, value)?),
             SETTINGS => self.settings = read_settings(value)?,

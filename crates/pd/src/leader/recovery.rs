@@ -107,6 +107,7 @@ impl MetaRecovery {
         ids.reserve(IdKind::Replica, recreated as u64)?;
         let window_ms =
             stored.window_ms.unwrap_or_default().max(recovered.now_ms) + CLOCK_SKEW_MAX_MS;
+        // The swept timestamp is dropped: a surviving replica may have missed deletions.
         let mut all = vec![
             meta_storage::cluster(recovered.cluster.get()),
             meta_storage::ids(&ids),

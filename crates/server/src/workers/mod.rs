@@ -7,6 +7,7 @@
 //! - `disk_usage`: stops new data while the disk is almost full.
 //! - `consistency_check`: compares the checksums of a range's replicas.
 //! - `gc`: garbage collection.
+//! - `turns`: spreads the periodic work of these two over its period.
 //! - `local_ranges`: splits, merge steps, leadership transfers and conf changes on local ranges.
 //! - `async_commit_recovery`, `destroy_range`: requests of the key-value service that span ranges.
 
@@ -23,3 +24,4 @@ pub(crate) mod range_sizes;
 pub(crate) mod report_queue;
 pub(crate) mod split_check;
 mod stale_replicas;
+mod turns;

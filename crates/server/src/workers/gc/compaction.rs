@@ -3,6 +3,9 @@
 //!
 //! Two things trigger a compaction: many deleted rows in a range, which slow down scans, and deleted values that take a
 //! large share of its space ([`space`](super::space)).
+//!
+//! The same thread rewrites the table files of older releases, once. They have no properties, so every sweep, increment
+//! and feed would have to scan them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::metrics::GcMetrics;
 use super::space::{Group, Unchecked, part_starts};
+use crate::workers::range_sizes::RangeSizes;
 
 /// Interval between checks.
 const PERIOD: Duration = Duration::from_secs(5);
@@ -35,6 +39,8 @@ const CHECK_PAUSE_FACTOR: u32 = 19;
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// A round starts no further check after this time, so that the next round can note new deletions.
 const ROUND_MAX: Duration = Duration::from_secs(10);
+/// Old files are rewritten only while this much of the disk is free, or a tenth of it.
+const REWRITE_SPACE_MIN: u64 = 4 << 30;
 /// Minimum interval between compactions of the logs.
 const LOGS_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
@@ -66,6 +72,7 @@ impl Deletions {
 pub(crate) struct Compaction {
     pub(crate) multi: MultiRaft,
     pub(crate) engine: Arc<dyn Engine>,
+    pub(crate) sizes: Arc<RangeSizes>,
     pub(crate) runtime: Arc<dyn Runtime>,
     pub(crate) metrics: GcMetrics,
 }
@@ -103,6 +110,10 @@ impl Compaction {
                 };
                 logs_due |= self.paced(reclaim).await;
             }
+            let (begun, mut any_left) = (self.runtime.now(), true);
+            while any_left && self.runtime.now() < begun + ROUND_MAX {
+                any_left = self.paced(|| self.rewrite_old_file()).await;
+            }
             if logs_due && self.runtime.now() >= logs_at {
                 (logs_due, logs_at) = (false, self.runtime.now() + LOGS_INTERVAL_MIN);
                 self.paced(|| self.shrink_logs()).await;
@@ -135,6 +146,26 @@ impl Compaction {
             }
         }
         Ok(compacted)
+    }
+
+    /// Rewrites a file of an older release, unless that would add to a shortage of space or a backlog of compactions.
+    fn rewrite_old_file(&self) -> Result<bool, EngineError> {
+        let space = self.engine.disk_space();
+        if space.available_bytes < REWRITE_SPACE_MIN.min(space.capacity_bytes / 10)
+            || self.engine.write_pressure() > 0.0
+        {
+            return Ok(false);
+        }
+        let Some(span) = self.engine.rewrite_old_file()? else { return Ok(false) };
+        self.note_compacted(&span);
+        self.metrics.rewritten.inc();
+        Ok(true)
+    }
+
+    fn note_compacted(&self, span: &KeyRange) {
+        let replicas = self.multi.replicas();
+        let inside = replicas.iter().filter(|it| it.descriptor().span.overlaps(span));
+        self.sizes.note_compacted(&inside.map(|it| it.range_id()).collect::<Vec<_>>());
     }
 
     fn note_deletions(&self, unchecked: &mut Unchecked) {
@@ -184,7 +215,10 @@ impl Compaction {
         &self,
         spans: impl IntoIterator<Item = (Cf, KeyRange)>,
     ) -> Result<bool, EngineError> {
-        spans.into_iter().try_for_each(|(cf, span)| self.engine.compact(cf, &span))?;
+        for (cf, span) in spans {
+            self.engine.compact(cf, &span)?;
+            self.note_compacted(&span);
+        }
         self.metrics.compactions.inc();
         Ok(true)
     }

@@ -11,6 +11,8 @@ pub(crate) struct GcMetrics {
     pub(crate) expired: Counter,
     pub(crate) locks: Counter,
     pub(crate) sweeps: Counter,
+    pub(crate) read_bytes: Counter,
+    pub(crate) rewritten: Counter,
     pub(crate) failures: Counter,
     pub(crate) compactions: Counter,
     pub(crate) held_back: Gauge,
@@ -24,6 +26,8 @@ impl GcMetrics {
             ("expired", "Expired raw values that this store deleted as leader", &m.expired),
             ("locks", "Old locks that this store resolved for garbage collection", &m.locks),
             ("sweeps", "Completed garbage collection scans of a range", &m.sweeps),
+            ("read_bytes", "Bytes of the rows that garbage collection has scanned", &m.read_bytes),
+            ("rewritten", "Compactions run to rewrite table files of older releases", &m.rewritten),
             ("failures", "Failed garbage collection steps, which are retried", &m.failures),
             ("compactions", "Compactions run to reclaim deleted rows", &m.compactions),
         ];

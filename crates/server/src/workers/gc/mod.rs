@@ -10,7 +10,7 @@
 //!
 //! - `collector`: the loops that visit each range that this store leads.
 //! - `locks`: the resolve-locks phase.
-//! - `sweep`: the paced scans that delete, and when they are due.
+//! - `sweep`: the paced scans that delete; `schedule` says when they are due.
 //! - `compaction`: manual compactions; `space` chooses the spans to check for them.
 //! - `metrics`: the counters.
 //!
@@ -21,6 +21,7 @@ mod collector;
 mod compaction;
 mod locks;
 mod metrics;
+mod schedule;
 mod space;
 mod sweep;
 
