@@ -36,8 +36,8 @@ def try_merge(cluster: Cluster, prefix: bytes) -> bool:
 
 
 @contextmanager
-def reshaped(cluster: Cluster) -> Iterator[Cluster]:
-    """With KEY_PREFIX, divide its keys by their next byte, and keep splitting and merging those ranges."""
+def reshaped(cluster: Cluster, churns: bool = True) -> Iterator[Cluster]:
+    """With KEY_PREFIX, divide its keys by their next byte, and, if it `churns`, keep splitting and merging there."""
     if not KEY_PREFIX:
         yield cluster
         return
@@ -47,6 +47,8 @@ def reshaped(cluster: Cluster) -> Iterator[Cluster]:
     assert len(raw_ranges(cluster, KEY_PREFIX)) >= len(keys), "KEY_PREFIX needs at least eight bytes of text"
     stop = threading.Event()
     with ThreadPoolExecutor() as pool:
+        if not churns:
+            stop.set()
         churn = pool.submit(_churn, cluster, keys, stop)
         try:
             yield cluster
