@@ -62,6 +62,7 @@ impl CheckerProof {
         proof(&["ranges-tile"], Bug::SplitNotWritten, "quiet", 1),
         proof(&["orphans"], Bug::RemovalLeavesData, "conf-changes", 4),
         proof(&["linearizable"], Bug::IntervalCutShort, "quiet", 4),
+        proof(&["raw-rows"], Bug::IntervalCutShort, "prefix-splits", 15),
         proof(&["expiry"], Bug::ExpiredShown, "quiet", 6),
         proof(
             &["append", "bank", "acknowledged", "replay"],

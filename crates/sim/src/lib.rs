@@ -36,6 +36,7 @@ mod cluster;
 pub mod entropy;
 mod env;
 mod faults;
+mod keys;
 mod minimize;
 mod mutants;
 mod plan;

@@ -64,6 +64,7 @@ fn simulate(plan: &Plan, fail_fast: bool, wanted: &[&str]) -> anyhow::Result<Rep
     let begun = Instant::now();
     entropy::seed(plan.seed);
     seeded::put_in(plan.bug);
+    plan.layout().enter();
     let recorder = Recorder::default();
     let limit = SETUP_MAX + plan.duration + RECOVERY_MAX + FINAL_MAX + SETTLE_MAX;
     let mut run = Run {
@@ -276,6 +277,7 @@ impl Run<'_> {
         violations.extend(self.shared.expiry.lock().violations());
         violations.extend(self.shared.backups.lock().report(&mut checked));
         violations.extend(self.shared.tenants.lock().report(&mut checked));
+        violations.extend(self.shared.rows.lock().report(&mut checked));
         violations.extend(self.shared.feed.lock().report(history, &mut checked));
         if plan.has_etcd() {
             violations.extend(self.shared.etcd.lock().report(&mut checked));

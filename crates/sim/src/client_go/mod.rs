@@ -1,21 +1,23 @@
 //! A model of client-go, TiKV's Go client: the requests that it sends and its reactions to errors.
 //!
 //! Most applications use client-go, and it differs from `cribwork-client` in ways that a server can get wrong
-//! without our own client noticing. The model talks to the stores over its own `BatchCommands` streams. For routes and
-//! timestamps it uses our client's channel to the placement service.
+//! without our own client noticing. The model talks to the stores over its own `BatchCommands` streams, and looks regions
+//! up itself. For timestamps and addresses it uses our client's channel to the placement service.
 //!
 //! ```text
 //!  Transaction --> snapshot, pessimistic, commit (prewrite) --> resolver
 //!                              |                                   |
-//!                              +--> sender (routes, call) --> stream
+//!  raw ------------------------+--> sender (routes, call) --> stream
 //! ```
 
 mod call;
 mod commit;
 mod error;
 mod findings;
+mod lookup;
 mod pessimistic;
 mod prewrite;
+mod raw;
 mod resolver;
 mod routes;
 mod rpc;
@@ -36,6 +38,7 @@ use tokio::time::Instant;
 
 use crate::random::Random;
 use call::{Backoff, Call};
+use lookup::Lookups;
 use resolver::Status;
 use routes::Routes;
 
@@ -63,6 +66,7 @@ pub(crate) type Observer = Box<dyn Fn(&str) + Send + Sync>;
 pub(crate) struct GoClient {
     generation: Generation,
     pd: Arc<dyn PdChannel>,
+    lookups: Lookups,
     routes: Mutex<Routes>,
     /// Transactions whose outcome the resolver knows, by start timestamp.
     resolved: Mutex<BTreeMap<u64, Status>>,
@@ -77,6 +81,7 @@ impl GoClient {
     pub(crate) fn new(
         generation: Generation,
         pd: Arc<dyn PdChannel>,
+        endpoints: Vec<String>,
         random: Random,
         findings: Arc<Findings>,
         observer: Option<Observer>,
@@ -84,6 +89,7 @@ impl GoClient {
         Arc::new(Self {
             generation,
             pd,
+            lookups: Lookups::new(endpoints),
             routes: Mutex::default(),
             resolved: Mutex::default(),
             newest: Mutex::default(),

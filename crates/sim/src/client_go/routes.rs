@@ -30,6 +30,10 @@ impl Routes {
         self.ranges.retain(|known| known.range.id != range);
     }
 
+    pub(super) fn forget_all(&mut self) {
+        self.ranges.clear();
+    }
+
     /// Notes which store serves a range, if the range is still cached.
     pub(super) fn set_leader(&mut self, range: RangeId, store: StoreId) {
         if let Some(known) = self.ranges.iter_mut().find(|known| known.range.id == range) {
@@ -49,12 +53,20 @@ impl GoClient {
         call: &mut Call,
         plain: &[u8],
     ) -> Result<RangeLocation, GoError> {
-        let encoded = Bytes::from(key::encode(plain));
+        self.locate_bound(call, key::encode(plain).into()).await
+    }
+
+    /// The range that holds `bound`: an encoding or a raw key.
+    pub(super) async fn locate_bound(
+        &self,
+        call: &mut Call,
+        bound: Bytes,
+    ) -> Result<RangeLocation, GoError> {
         loop {
-            if let Some(location) = self.routes.lock().find(|range| range.span.contains(&encoded)) {
+            if let Some(location) = self.routes.lock().find(|range| range.span.contains(&bound)) {
                 return Ok(location);
             }
-            match self.pd.get_region(encoded.clone()).await {
+            match self.lookups.region(bound.clone()).await {
                 Ok(Some(location)) => self.routes.lock().learn(location),
                 Ok(None) => call.back_off(Backoff::Region, "no range holds the key").await?,
                 Err(error) => call.back_off(Backoff::Rpc, &error.to_string()).await?,
@@ -68,17 +80,25 @@ impl GoClient {
         call: &mut Call,
         plain: &[u8],
     ) -> Result<RangeLocation, GoError> {
-        let encoded = Bytes::from(key::encode(plain));
+        self.locate_below(call, key::encode(plain).into()).await
+    }
+
+    /// The range that holds the keys just below `bound`: an encoding or a raw key.
+    pub(super) async fn locate_below(
+        &self,
+        call: &mut Call,
+        bound: Bytes,
+    ) -> Result<RangeLocation, GoError> {
         loop {
-            let holder = self.locate(call, plain).await?;
-            if holder.range.span.start != encoded {
+            let holder = self.locate_bound(call, bound.clone()).await?;
+            if holder.range.span.start != bound {
                 return Ok(holder);
             }
-            if let Some(location) = self.routes.lock().find(|range| range.span.end == encoded) {
+            if let Some(location) = self.routes.lock().find(|range| range.span.end == bound) {
                 return Ok(location);
             }
-            match self.pd.get_prev_region(encoded.clone()).await {
-                Ok(Some(location)) if location.range.span.end == encoded => {
+            match self.lookups.previous(bound.clone()).await {
+                Ok(Some(location)) if location.range.span.end == bound => {
                     self.routes.lock().learn(location);
                 }
                 _ => {

@@ -53,4 +53,11 @@ rpcs! {
     ResolveLock: ResolveLockRequest -> ResolveLockResponse,
     Cleanup: CleanupRequest -> CleanupResponse,
     ScanLock: ScanLockRequest -> ScanLockResponse,
+    RawGet: RawGetRequest -> RawGetResponse,
+    RawBatchGet: RawBatchGetRequest -> RawBatchGetResponse,
+    RawPut: RawPutRequest -> RawPutResponse,
+    RawBatchPut: RawBatchPutRequest -> RawBatchPutResponse,
+    RawBatchDelete: RawBatchDeleteRequest -> RawBatchDeleteResponse,
+    RawDeleteRange: RawDeleteRangeRequest -> RawDeleteRangeResponse,
+    RawScan: RawScanRequest -> RawScanResponse,
 }

@@ -11,7 +11,7 @@ use cribwork_proto::tikvpb::tikv_client::TikvClient;
 use futures::StreamExt;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel, Endpoint};
 
 use crate::env::network::SimNetwork;
 
@@ -72,13 +72,18 @@ impl Stream {
     }
 }
 
-/// Connects, then passes responses to their callers until the stream ends.
-async fn serve(address: &str, mut commands: mpsc::Receiver<Queued>) -> anyhow::Result<()> {
+/// Connects to a node as client-go.
+pub(super) async fn dial(address: &str) -> anyhow::Result<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))?
         .user_agent(USER_AGENT)?
         .http2_keep_alive_interval(KEEP_ALIVE)
         .keep_alive_timeout(KEEP_ALIVE);
-    let channel = tokio::time::timeout(CONNECT_TIMEOUT, SimNetwork.dial(endpoint)).await??;
+    Ok(tokio::time::timeout(CONNECT_TIMEOUT, SimNetwork.dial(endpoint)).await??)
+}
+
+/// Connects, then passes responses to their callers until the stream ends.
+async fn serve(address: &str, mut commands: mpsc::Receiver<Queued>) -> anyhow::Result<()> {
+    let channel = dial(address).await?;
     let pending = Pending::default();
     let (sent, mut last_id) = (pending.clone(), 0);
     let queued = futures::stream::poll_fn(move |context| commands.poll_recv(context));

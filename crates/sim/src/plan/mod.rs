@@ -18,6 +18,7 @@ pub use self::scenario::Scenario;
 use self::workload::Workload;
 pub use self::workload::{scenario_seed, workload_seed};
 use crate::env::store::StoreKind;
+use crate::keys::Layout;
 use crate::random::Random;
 
 /// Seeds from this one on have themes again, and add backups and restores to the workloads.
@@ -409,6 +410,10 @@ pub struct Workers {
     /// The workload of the scenario, which overrides that of the seed.
     #[serde(skip)]
     workload: Option<Workload>,
+    /// Raw batches, scans and range deletions, through both clients.
+    pub(crate) rows: u64,
+    #[serde(skip)]
+    layout: Layout,
 }
 
 /// The mix of transaction modes.
@@ -496,6 +501,8 @@ impl Plan {
                 backup: u64::from(workload == Workload::Backups),
                 feed: u64::from(workload == Workload::Feeds),
                 workload: scenario.map(|it| it.workload),
+                rows: 0,
+                layout: Layout::SHORT,
             },
             modes: Modes::of(seed),
             faults,
@@ -541,6 +548,10 @@ impl Plan {
             let small = [Quirk::SmallJournal, Quirk::SmallFeedWindow];
             self.quirks.extend(small.into_iter().filter(|_| random.chance(40)));
         }
+        self.workers.layout = Layout::draw(self.seed);
+        if self.layout().is_prefixed() {
+            self.workers.rows = 2;
+        }
         if self.has_tenants() {
             self.shape_for_tenants();
         }
@@ -581,6 +592,11 @@ impl Plan {
 
     fn workload(&self) -> Workload {
         self.workers.workload.unwrap_or(Workload::of(self.seed))
+    }
+
+    /// How the workloads' keys are spelled.
+    pub(crate) fn layout(&self) -> Layout {
+        self.workers.layout
     }
 
     /// Whether the run has two tenants, and its nodes know their callers.

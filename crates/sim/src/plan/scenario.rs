@@ -10,6 +10,7 @@ use std::time::Duration;
 use cribwork_types::quirk::Quirk;
 
 use super::{FIRST_BACKUP_SEED, FaultKind, Plan, Theme, Workload};
+use crate::keys::Layout;
 
 /// Seeds from this one up to [`FIRST_BACKUP_SEED`] run the scenarios in turn.
 pub const FIRST_SCENARIO_SEED: u64 = 10_000;
@@ -193,6 +194,16 @@ static NAMED_ONLY: &[Scenario] = {
         scenario("merges", &[Merge], &[HeldApply], 200, light),
         // Merges, while restarted nodes run consistency checks continuously.
         scenario("verified-merges", &[Merge, Merge, Crash], &[EagerVerify], 500, light),
+        // Under a long prefix: requested splits and merges, which crashes interrupt.
+        scenario("prefix-splits", &[Split, Split, Merge, Merge, Merge, Crash], &[], 600, long_keys),
+        // Under a long prefix: splits by size and by load.
+        scenario(
+            "prefix-growth",
+            &[Merge, TransferLeader, PowerLoss],
+            &[SmallRanges, BusyRanges],
+            2500,
+            long_keys,
+        ),
         // Conf changes, of which many stay joint for a while.
         scenario("conf-changes", &[ChangeMembers], &[LeaveJoint], 200, raw_extras),
         // Messages reach replicas after their removal.
@@ -270,6 +281,14 @@ fn many_ranges(plan: &mut Plan) {
 fn raw_extras(plan: &mut Plan) {
     light(plan);
     (plan.workers.sweep, plan.workers.mortal) = (4, 4);
+}
+
+/// Raw rows and a few transactions under one prefix of 40 bytes.
+fn long_keys(plan: &mut Plan) {
+    light(plan);
+    let workers = &mut plan.workers;
+    (workers.rows, workers.sweep, workers.bank, workers.client_go) = (4, 1, 1, 1);
+    workers.layout = Layout::long(plan.seed);
 }
 
 fn with_ttls(plan: &mut Plan) {

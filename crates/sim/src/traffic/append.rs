@@ -9,11 +9,12 @@ use cribwork_types::Timestamp;
 
 use super::Worker;
 use super::txn_mode::{TxnMode, commit, read};
+use crate::keys::numbered;
 
 pub(super) const KEYS: Range<u64> = 0..10;
 
 pub(super) fn key(number: u64) -> Bytes {
-    format!("list{number:02}").into()
+    numbered("list", number)
 }
 
 /// A planned step: the list's key, whether the read locks it, and the element to append.

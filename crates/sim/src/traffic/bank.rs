@@ -10,6 +10,7 @@ use cribwork_types::Timestamp;
 
 use super::txn_mode::{TxnMode, commit, read};
 use super::{Worker, retry};
+use crate::keys::numbered;
 use crate::random::Random;
 
 const ACCOUNTS: Range<u64> = 0..8;
@@ -19,7 +20,7 @@ pub(super) const OPENING: i64 = 100;
 pub(crate) const TOTAL: i64 = ACCOUNTS.end as i64 * OPENING;
 
 pub(super) fn key(number: u64) -> Bytes {
-    format!("acct{number:02}").into()
+    numbered("acct", number)
 }
 
 pub(super) fn keys() -> impl Iterator<Item = Bytes> {

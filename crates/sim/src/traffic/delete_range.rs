@@ -7,6 +7,7 @@ use cribwork_checker::{Op, Outcome};
 use cribwork_types::KeyRange;
 
 use super::{Worker, raw};
+use crate::keys::numbered;
 use crate::recorder::Invocation;
 
 pub(super) const KEYS: Range<u64> = 0..8;
@@ -15,7 +16,7 @@ pub(super) const KEYS: Range<u64> = 0..8;
 const PROCESS: u64 = 100_000;
 
 pub(super) fn key(number: u64) -> Bytes {
-    format!("swept{number:02}").into()
+    numbered("swept", number)
 }
 
 /// One operation on one key, or on a few neighbours.

@@ -49,7 +49,7 @@ pub(super) async fn connect(
     };
     let generation = [Generation::Old, Generation::Current][number % 2];
     let random = Random::new(shared.seed, 1300 + number as u64);
-    GoClient::new(generation, pd, random, shared.go_findings.clone(), observer)
+    GoClient::new(generation, pd, endpoints, random, shared.go_findings.clone(), observer)
 }
 
 /// One transaction, or one read of all accounts.

@@ -1,6 +1,6 @@
 //! The workloads: the real client library and a model of client-go, over the simulated network.
 //!
-//! - `raw`, `delete_range`, `ttl`: raw keys.
+//! - `raw`, `delete_range`, `ttl`, `rows`: raw keys.
 //! - `append`, `register`, `scan`, `bank`, `slow_txn`: transactions, in the modes that `txn_mode` draws.
 //! - `go`: the same transactions through the client-go model.
 //! - `backup`: backups of the bank, and restores.
@@ -22,6 +22,7 @@ mod go;
 mod raw;
 mod register;
 mod results;
+mod rows;
 mod scan;
 mod slow_txn;
 mod stores;
@@ -45,7 +46,7 @@ use parking_lot::Mutex;
 use crate::client_go::{Findings, GoClient};
 use crate::env::clock::{HostClock, SimRuntime, SimTime};
 use crate::env::network::{CLIENTS, SimNetwork, address};
-use crate::plan::{Modes, Plan};
+use crate::plan::{FaultKind, Modes, Plan};
 use crate::random::Random;
 use crate::recorder::{Invocation, Recorder};
 use crate::report::Found;
@@ -113,6 +114,8 @@ pub(crate) struct Shared {
     pub(crate) backups: Mutex<Results>,
     /// The results of the tenants.
     pub(crate) tenants: Mutex<Results>,
+    /// The results of the raw batches and scans.
+    pub(crate) rows: Mutex<Results>,
     /// What the feeds have delivered.
     pub(crate) feed: Mutex<feed::Delivered>,
     /// The history of the etcd clients.
@@ -127,6 +130,9 @@ pub(crate) struct Shared {
     has_tenants: bool,
     /// [`Plan::has_etcd`].
     has_etcd: bool,
+    /// Whether the keys share a prefix.
+    has_prefix: bool,
+    has_splits: bool,
     seed: u64,
     nodes: usize,
     ranges: u32,
@@ -145,6 +151,7 @@ impl Shared {
             expiry: Mutex::default(),
             backups: Mutex::default(),
             tenants: Mutex::default(),
+            rows: Mutex::default(),
             feed: Mutex::default(),
             etcd: Mutex::default(),
             go_findings: Arc::default(),
@@ -152,6 +159,8 @@ impl Shared {
             wall_off_max_ms: plan.wall_off_max_ms(),
             has_tenants: plan.has_tenants(),
             has_etcd: plan.has_etcd(),
+            has_prefix: plan.layout().is_prefixed(),
+            has_splits: plan.has(FaultKind::Split),
             seed: plan.seed,
             nodes: plan.nodes,
             ranges: plan.ranges,
@@ -168,11 +177,17 @@ impl Shared {
         self.phase.store(phase as u8, Ordering::Relaxed);
     }
 
+    /// Whether a worker may split its own keys.
+    fn splits_now(&self) -> bool {
+        self.has_splits && self.phase() == Phase::Load
+    }
+
     /// The violations that the workers themselves have found so far.
     pub(crate) fn violations(&self) -> Vec<Found> {
         let mut found = self.expiry.lock().violations();
         found.extend_from_slice(self.backups.lock().violations());
         found.extend_from_slice(self.tenants.lock().violations());
+        found.extend_from_slice(self.rows.lock().violations());
         found.extend(self.feed.lock().violations());
         found.extend_from_slice(self.etcd.lock().results.violations());
         found
@@ -315,7 +330,8 @@ async fn retry<T, Fut: Future<Output = Result<T, ClientError>>>(
 pub(crate) fn start(sim: &mut turmoil::Sim<'_>, plan: &Plan, shared: &Arc<Shared>) {
     let workers = plan.workers;
     let always = workers.raw + workers.append + workers.register + workers.bank + 3;
-    let rare = workers.sweep + workers.mortal + workers.straggler + workers.client_go;
+    let rare =
+        workers.sweep + workers.mortal + workers.straggler + workers.client_go + workers.rows;
     shared
         .unrecovered
         .store(always + rare + 2 * workers.backup + 3 * workers.feed, Ordering::Relaxed);
@@ -402,6 +418,7 @@ async fn run_client(shared: Arc<Shared>, number: usize, workers: crate::plan::Wo
     tasks.extend(here(0, 2 * workers.feed).into_iter().map(|it| tokio::spawn(feed::probe(it))));
     let totals = here(1, u64::from(shared.has_tenants)).into_iter();
     tasks.extend(totals.map(|it| tokio::spawn(it.run(tenants::check_total))));
+    tasks.extend(here(0, workers.rows).into_iter().map(|it| tokio::spawn(rows::run(it))));
     tasks.push(tokio::spawn(run_admin_ops(shared.clone(), client.clone(), number)));
     for task in tasks {
         // A worker that panics ends the simulation by itself.
@@ -443,10 +460,15 @@ async fn set_up(shared: &Arc<Shared>, workers: crate::plan::Workers) {
     })
     .await;
     let client = shared.connect(101).await;
-    let keys = raw::KEYS.step_by(5).map(raw::key).chain(append::KEYS.step_by(4).map(append::key));
+    let lists = append::KEYS.step_by(4).map(append::key);
     // Makes range deletions span several ranges.
     let swept = delete_range::KEYS.step_by(3).filter(|_| workers.sweep > 0).map(delete_range::key);
-    let keys: Vec<_> = keys.chain(swept).collect();
+    let mut keys: Vec<_> = raw::KEYS.step_by(5).map(raw::key).chain(swept).collect();
+    if shared.has_prefix {
+        let raw_keys = std::mem::take(&mut keys);
+        retry(shared, async || client.split_raw(raw_keys.clone()).await).await;
+    }
+    keys.extend(lists);
     retry(shared, || client.split(keys.clone())).await;
     let accounts: Vec<Bytes> = bank::keys().collect();
     bank::open(&mut Worker::new(shared, &client, 1_001), &accounts).await;
@@ -490,7 +512,11 @@ async fn execute(shared: &Shared, client: &Client, op: AdminOp) -> Result<(), Cl
         }
         AdminOp::Split(number) => {
             let keys = (0..number % 3 + 1).map(|at| split_key(number / 3 + at));
-            client.split(keys).await.map(drop)
+            // Raw splits at the keys of transactions are valid too, and so is the reverse.
+            match shared.has_prefix && (number >> 32) % 5 < 3 {
+                true => client.split_raw(keys).await.map(drop),
+                false => client.split(keys).await.map(drop),
+            }
         }
         AdminOp::Merge(number) if number.is_multiple_of(7) => {
             // Makes automatic merges happen soon, or not within the run.

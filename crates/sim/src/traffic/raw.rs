@@ -3,9 +3,11 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use cribwork_checker::{Blob, Op};
+use cribwork_checker::{Blob, Op, Outcome};
 
 use super::Worker;
+use crate::client_go::GoClient;
+use crate::keys::numbered;
 
 pub(super) const KEYS: Range<u64> = 0..20;
 
@@ -13,11 +15,11 @@ pub(super) const KEYS: Range<u64> = 0..20;
 pub(super) const PLAIN: Range<u64> = 0..4;
 
 pub(super) fn plain(number: u64) -> Bytes {
-    format!("plain{number:02}").into()
+    numbered("plain", number)
 }
 
 pub(super) fn key(number: u64) -> Bytes {
-    format!("raw{number:02}").into()
+    numbered("raw", number)
 }
 
 /// One operation on one key.
@@ -47,6 +49,16 @@ pub(super) async fn get(worker: &mut Worker, key: Bytes) -> bool {
     }
     let value = result.clone().ok().flatten().map(Blob::from);
     worker.record(begun, &result, Op::Get { key: key.into(), value })
+}
+
+/// Reads one of the keys through the model of client-go.
+pub(super) async fn get_by_go(worker: &mut Worker, client: &GoClient) -> bool {
+    let (key, begun) = (key(worker.random.below(KEYS.end)), worker.begin());
+    let result = client.raw_get(key.clone()).await.inspect_err(|error| worker.shared.failed(error));
+    let outcome = if result.is_ok() { Outcome::Ok } else { Outcome::Failed };
+    let value = result.ok().flatten().map(Blob::from);
+    worker.shared.recorder.ended(begun, outcome, Op::Get { key: key.into(), value });
+    outcome == Outcome::Ok
 }
 
 pub(super) async fn put(worker: &mut Worker, key: Bytes, unique: u64, atomic: bool) -> bool {

@@ -12,11 +12,12 @@ use cribwork_types::Timestamp;
 use super::Worker;
 use super::scan::Scan;
 use super::txn_mode::{TxnMode, commit, read};
+use crate::keys::numbered;
 
 pub(super) const KEYS: Range<u64> = 0..12;
 
 pub(super) fn key(number: u64) -> Bytes {
-    format!("reg{number:02}").into()
+    numbered("reg", number)
 }
 
 /// A planned step.

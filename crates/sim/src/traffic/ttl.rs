@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use super::{Worker, retry};
 use crate::env::clock::true_wall_ms;
+use crate::keys::prefixed;
 use crate::recorder::now;
 use crate::report::Found;
 
@@ -80,7 +81,7 @@ async fn write(worker: &mut Worker) -> bool {
     // If the write fails, the key is not used again, because the write may still take effect much later.
     let key = match at < worker.ttl_entries.len() {
         true => worker.ttl_entries.swap_remove(at).key,
-        false => Bytes::from(format!("mortal{unique}")),
+        false => prefixed(&format!("mortal{unique}")),
     };
     let value = Bytes::from(unique.to_string());
     let is_short = worker.random.chance(60);

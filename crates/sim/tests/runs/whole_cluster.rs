@@ -90,6 +90,22 @@ fn clean_seeds_pass_and_exercise_every_checker() {
 }
 
 #[test]
+fn ranges_split_and_merge_inside_a_long_prefix() {
+    let (asked, grown) = (clean("prefix-splits", "15s", &[]), clean("prefix-growth", "20s", &[]));
+    for event in ["raw-rows", "raw-reads", "raw-reads-by-client-go", "raw-splits"] {
+        assert!(asked["checked"][event].as_u64() > Some(0), "no {event}: {}", asked["checked"]);
+    }
+    for (report, path) in [
+        (&asked, "placement_merges_done"),
+        (&grown, "autosplit_splits"),
+        (&grown, "loadsplit_splits"),
+    ] {
+        let count = report["coverage"][format!("cribwork_{path}")].as_u64();
+        assert!(count > Some(0), "no {path}: {}", report["coverage"]);
+    }
+}
+
+#[test]
 fn stores_join_and_leave_and_lose_their_disks() {
     let reports = [clean("store-changes", "40s", &[]), clean("lost-disks", "10s", &[])];
     for kind in ["join-store", "leave-store", "lose-disk"] {

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use super::restore::is_caused_by_faults;
 use super::storage::Views;
+use crate::keys::prefixed;
 use crate::recorder::now;
 use crate::traffic::{Phase, Worker, bank};
 
@@ -45,7 +46,7 @@ async fn round(worker: &mut Worker, views: &Views) -> bool {
         _ => &[0],
     };
     let options = CreateOptions {
-        spans: vec![KeyRange::new("acct", "accu")],
+        spans: vec![KeyRange::new(prefixed("acct"), prefixed("accu"))],
         bytes_per_second: NonZeroU64::new(*worker.random.pick(rates)),
         file_bytes: worker.random.within(1..60) as usize,
         full: worker.random.chance(25),

@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use super::history;
 use super::storage::Views;
+use crate::keys::prefixed;
 use crate::traffic::{Phase, Worker, retry};
 
 /// How long a paused restore runs on after its successor has finished.
@@ -37,7 +38,8 @@ pub(in crate::traffic) async fn restore_own_keys(mut worker: Worker) {
     // Reading resolves the locks that interrupted writes have left.
     let read = async || {
         let snapshot = worker.client.snapshot(worker.client.timestamp().await?);
-        snapshot.scan(KeyRange::new("kept", "kepu"), 10_000).await
+        snapshot.scan(KeyRange::new("kept", "kepu"), 10_000).await?;
+        snapshot.scan(KeyRange::new(prefixed("kept"), prefixed("kepu")), 10_000).await
     };
     retry(&worker.shared, read).await;
     worker.finish();
@@ -55,10 +57,14 @@ impl Data {
         let prefix = format!("kept{}", worker.unique());
         let mut pairs = |count: u64| -> Vec<KvPair> {
             let pair = |number| (format!("{prefix}/{number}"), worker.random.next().to_string());
-            (0..count).map(pair).map(|(key, value)| (key.into(), value.into())).collect()
+            (0..count).map(pair).map(|(key, value)| (prefixed(&key), value.into())).collect()
         };
         let (txn, raw) = (pairs(8), pairs(3));
-        Self { span: KeyRange::new(format!("{prefix}/"), format!("{prefix}0")), txn, raw }
+        Self {
+            span: KeyRange::new(prefixed(&format!("{prefix}/")), prefixed(&format!("{prefix}0"))),
+            txn,
+            raw,
+        }
     }
 
     /// Writes the transactional keys, or deletes them.
@@ -88,6 +94,9 @@ async fn round(worker: &mut Worker, paused_client: &Client) -> Result<(), Backup
     let (mut data, views, client) = (Data::draw(worker), Views::new(worker), worker.client.clone());
     data.write_txn(&client, false).await?;
     client.raw().batch_put(data.raw.clone()).await?;
+    if worker.shared.has_prefix && worker.shared.splits_now() && worker.random.chance(30) {
+        client.split_raw([data.raw[1].0.clone()]).await?;
+    }
     let file_bytes = worker.random.within(50..300) as usize;
     let spans = vec![data.span.clone()];
     let options = CreateOptions { spans, file_bytes, no_cursor: true, ..CreateOptions::default() };
