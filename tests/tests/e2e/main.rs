@@ -27,6 +27,7 @@ mod large_txn;
 mod merges;
 mod moves;
 mod placement_group;
+mod prefix;
 mod quorum_loss;
 mod rebuild;
 mod refusal;
