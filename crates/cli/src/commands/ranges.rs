@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_proto::cribwork::admin::{RangeInfo, SplitResponse};
-use cribwork_types::{RangeId, StoreId, key};
+use cribwork_proto::cribwork::admin::SplitResponse;
+use cribwork_types::{FeatureLevel, RangeId, StoreId, key};
 
 use crate::args::Format;
 use crate::context::Context;
@@ -61,6 +61,11 @@ pub(crate) async fn split(context: &Context, key: Bytes) -> Result<(), Failure> 
 
 pub(crate) async fn split_raw(context: &Context, key: Bytes) -> Result<(), Failure> {
     let (admin, bound) = (context.admin(), key::raw_split_bound(&key));
+    if key::is_raw_bound(&bound) && admin.status().await?.feature_level < FeatureLevel::GROWTH.0 {
+        let message = "some nodes run a build that cannot split between raw keys";
+        let hint = "upgrade all nodes, and turn `hold_features` off";
+        return Err(Failure::new("CW-SERVER-NOT-AGREED", message, hint));
+    }
     if let Some(range) = admin.range_of(bound.clone()).await?.filter(|it| it.start == bound) {
         let message = format!("range {} already starts at this key", range.id);
         return Err(Failure::new("CW-SERVER-INVALID", message, "choose another key"));
@@ -73,7 +78,7 @@ pub(crate) async fn split_raw(context: &Context, key: Bytes) -> Result<(), Failu
             _ => context.runtime.sleep(LOOKUP_PAUSE).await,
         }
     };
-    let left: Option<RangeInfo> = match left {
+    let left = match left {
         Some(id) => admin.range(id).await?,
         None => None,
     };

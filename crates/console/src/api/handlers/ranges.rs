@@ -24,6 +24,8 @@ const PAGE_DEFAULT: usize = 100;
 const FULL_PAGE_MAX: usize = 1_000;
 const COMPACT_PAGE_MAX: usize = 40_000;
 const COMPACT_START_CHARS_MAX: usize = 48;
+/// With more ranges, the nodes are asked only if there is no placement leader at all.
+const FALLBACK_RANGES_MAX: u64 = 10_000;
 
 #[derive(Clone, Copy, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -217,6 +219,7 @@ async fn newest_list(
         meta.placement_failed(&ServerError::NotPlacementLeader { leader: None });
         return Listed::All(Source::Nodes, cluster.directory(Source::Nodes).await);
     }
+    let totals = cluster.placement();
     let page = cluster.page(query, limit).await;
     let (error, has_last, listed) = if page.last.as_deref().is_some_and(Option::is_none) {
         let all = cluster.directory(Source::Placement).await;
@@ -226,6 +229,10 @@ async fn newest_list(
     };
     let Some(error) = error else { return listed };
     meta.placement_failed(&error);
+    // The leader of a large cluster may only be slow, and the nodes' list would be costly and incomplete.
+    if totals.await.last.is_some_and(|it| it.status.ranges > FALLBACK_RANGES_MAX) {
+        return listed;
+    }
     let local = cluster.directory(Source::Nodes).await;
     if has_last && local.current().is_none() { listed } else { Listed::All(Source::Nodes, local) }
 }

@@ -57,19 +57,25 @@ pub(super) async fn select(
     limit: usize,
 ) -> Result<Option<Selected>, ServerError> {
     let mut admin = AdminClient::new(node.channel()).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let (mut ranges, mut bytes) = (Vec::new(), 0);
+    // A plain listing continues by key, which spares the leader another count.
+    let is_plain = query == RangeQuery { offset: query.offset, ..RangeQuery::default() };
+    let (mut ranges, mut bytes, mut counted) = (Vec::<RangeInfo>::new(), 0, None);
     loop {
-        let wanted = (limit - ranges.len()) as u32;
-        let request =
-            RangesRequest { start_key: Bytes::new(), limit: wanted, query: Some(query.clone()) };
+        let end = ranges.last().filter(|_| is_plain).map(|last| last.end.clone());
+        let request = RangesRequest {
+            query: end.is_none().then(|| query.clone()),
+            start_key: end.unwrap_or_default(),
+            limit: (limit - ranges.len()) as u32,
+        };
         let response = admin.ranges(request).await?.into_inner();
-        let Some(counts) = response.counts else { return Ok(None) };
-        let is_empty = response.ranges.is_empty();
+        counted = response.counts.or(counted);
+        let Some(counts) = counted else { return Ok(None) };
+        let is_last = response.ranges.last().is_none_or(|last| is_plain && last.end.is_empty());
         query.offset = query.offset.saturating_add(response.ranges.len() as u64);
         bytes += response.ranges.iter().map(memory_of).sum::<usize>();
         ranges.extend(response.ranges);
         let is_full = ranges.len() >= limit || bytes >= LIST_BYTES_MAX;
-        if is_empty || is_full || query.offset >= counts.matching {
+        if is_last || is_full || query.offset >= counts.matching {
             return Ok(Some(Selected { ranges, counts }));
         }
     }
