@@ -73,6 +73,8 @@ async fn a_watcher_costs_the_same_however_many_others_its_stream_has() {
     const WATCHERS: i64 = 500;
     let cluster = Cluster::start().await;
     let client = &cluster.clients[0];
+    // The first write starts the ring, which concerns every watcher.
+    client.call(put("a")).await.unwrap();
     let (sender, requests) = futures::channel::mpsc::unbounded();
     let send = |it| sender.unbounded_send(Ok(WatchRequest { request_union: Some(it) })).unwrap();
     let mut responses = open(client.clone(), requests.boxed(), false);
@@ -85,7 +87,7 @@ async fn a_watcher_costs_the_same_however_many_others_its_stream_has() {
     let work = COUNTED.take();
     assert!(work <= 4 * WATCHERS as usize, "creating the watchers took {work} steps");
 
-    for (revision, key, id) in [(2, "7/a", 7), (3, "499/a", 499), (4, "7/b", 7)] {
+    for (revision, key, id) in [(3, "7/a", 7), (4, "499/a", 499), (5, "7/b", 7)] {
         client.call(put(key)).await.unwrap();
         let response = next(&mut responses).await;
         assert_eq!((response.watch_id, revisions(&response)), (id, vec![revision]));
@@ -94,7 +96,7 @@ async fn a_watcher_costs_the_same_however_many_others_its_stream_has() {
     assert!((3..=15).contains(&work), "three events took {work} steps");
 
     send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
-    assert_eq!(next(&mut responses).await.header.unwrap().revision, 4, "idle watchers keep up");
+    assert_eq!(next(&mut responses).await.header.unwrap().revision, 5, "idle watchers keep up");
     for watch_id in 0..WATCHERS {
         send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
         assert!(next(&mut responses).await.canceled);
