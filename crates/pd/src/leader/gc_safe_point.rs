@@ -132,7 +132,8 @@ impl PlacementDriver {
         let (now, now_ms) = (self.parts().runtime.now(), self.time_ms());
         let status = self.with_state(|state| {
             let life_time_ms = state.life_time(now, now_ms).as_millis() as u64;
-            let end_ms = state.tso.floor().physical_ms().saturating_sub(life_time_ms);
+            let end_ms =
+                kept_from_ms(state, life_time_ms, now_ms).min(state.tso.floor().physical_ms());
             let hold = |kind: &str, name: &str, ts: Timestamp, expires_in_ms: u64| GcHold {
                 kind: kind.to_owned(),
                 name: name.to_owned(),

@@ -122,7 +122,7 @@ fn ranges_split_by_rows_and_stay_apart() {
     let epochs = || multi.replicas().iter().map(|it| it.descriptor().epoch).collect::<Vec<_>>();
     let split = epochs();
     for _ in 0..8 {
-        node.wait(node.node().state().runtime.sleep(Duration::from_secs(8)));
+        node.wait(async { node.node().state().runtime.sleep(Duration::from_secs(8)).await });
     }
     assert_eq!(epochs(), split, "the halves were merged");
     drop((client, multi));

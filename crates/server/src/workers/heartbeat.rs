@@ -506,7 +506,12 @@ impl HeartbeatSender {
             term: view.term,
             is_leader: view.is_self,
             size,
-            size_bytes: self.parts.sizes.of(range),
+            size_bytes: match size {
+                Some(size) => size.bytes,
+                None if self.parts.multi.features() >= Some(FeatureLevel::GROWTH) => 0,
+                // An older placement leader takes 0 for an empty range, so the size for earlier bounds is better.
+                None => self.parts.sizes.of(range),
+            },
             kept_whole: self.parts.split_checker.unsplittable_reason(range).unwrap_or_default(),
             load: self.parts.load_splitter.load(range).filter(|_| view.is_self),
             busy_whole: self.parts.load_splitter.unsplittable_reason(range).unwrap_or_default(),

@@ -12,7 +12,7 @@ fn joined((key, value): Row) -> Vec<u8> {
 }
 
 /// One valid row of each kind.
-fn sample_rows() -> [Row; 15] {
+fn sample_rows() -> [Row; 16] {
     let info = StoreInfo { id: StoreId(7), address: "a:1".into(), ..StoreInfo::default() };
     let point = ServiceSafePoint { service: "backup".into(), expires_ms: 5, safe_point: 6 };
     let descriptor = RangeDescriptor { id: RangeId(3), ..RangeDescriptor::default() };
@@ -44,6 +44,7 @@ fn sample_rows() -> [Row; 15] {
         ids(&IdAllocator::new()),
         window(9),
         safe_point(4),
+        swept_ts(Timestamp(3)),
         service(&point),
         store(&info),
         registration(StoreId(7), 99),
