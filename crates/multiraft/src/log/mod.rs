@@ -10,6 +10,7 @@
 
 mod entry_cache;
 pub(crate) mod tail;
+mod terms;
 
 use std::collections::VecDeque;
 use std::io;
@@ -405,6 +406,15 @@ impl RangeLog {
         read.is_ok_and(|entries| entries.first().is_some_and(|(at, _)| *at == position))
     }
 
+    /// The last entry of each term from `first` to `last`.
+    pub(crate) fn term_ends(&self, first: LogId, last: LogId) -> io::Result<Vec<LogId>> {
+        let cached = self.inner.lock().tail.front().map(|(position, _)| position.index);
+        terms::term_ends(first, last, cached.unwrap_or(u64::MAX), |index| {
+            let position = self.read(index, index + 1)?.first().map(|(position, _)| *position);
+            position.ok_or_else(|| broken(format!("range {}: no entry {index}", self.range)))
+        })
+    }
+
     fn read_engine(&self, start: u64, end: u64) -> io::Result<Vec<(LogId, Bytes)>> {
         let snapshot = self.engine.snapshot();
         let mut cursor = snapshot.cursor(Cf::Raft, &keys::entries(self.range, start, end));
@@ -417,7 +427,8 @@ impl RangeLog {
             let index = index_of(cursor.key())?;
             let (term, _) = records::decode_entry(value.clone()).map_err(io::Error::other)?;
             entries.push((LogId { term, index }, value));
-            found = cursor.next().map_err(io::Error::other)?;
+            // A step past the last entry would read the next block, which may hold a large entry.
+            found = index + 1 < end && cursor.next().map_err(io::Error::other)?;
         }
         Ok(entries)
     }

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::io;
 use std::marker::PhantomData;
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::Arc;
 
 use openraft::storage::{IOFlushed, RaftLogStorage};
@@ -74,6 +74,14 @@ impl<A: AsyncRuntime> RaftLogReader<Types<A>> for LogStore<A> {
             return Err(io::Error::other(format!("no entry at {start} in a log read up to {end}")));
         }
         Ok(entries)
+    }
+
+    async fn get_key_log_ids(
+        &mut self,
+        range: RangeInclusive<RaftLogId>,
+    ) -> io::Result<Vec<RaftLogId>> {
+        let (first, last) = (types::position(range.start()), types::position(range.end()));
+        Ok(self.log.term_ends(first, last)?.into_iter().map(types::log_id).collect())
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
