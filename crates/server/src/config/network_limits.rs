@@ -9,8 +9,8 @@ use serde::Deserialize;
 /// With fewer connections, clients would evict the node's peers.
 const CONNECTIONS_MIN: usize = 64;
 
-/// Allowed limits on concurrent snapshots.
-const SNAPSHOTS: std::ops::RangeInclusive<usize> = 1..=64;
+/// Allowed limits on concurrent snapshots. With more, a transfer at the lowest `snapshot-rate` would time out.
+const SNAPSHOTS: std::ops::RangeInclusive<usize> = 1..=32;
 
 /// Allowed values of the message size limits: at least what every node accepts, at most what protobuf allows.
 pub(super) const LARGE_MESSAGE_BYTES: std::ops::RangeInclusive<u64> = 16 << 20..=2 << 30;
@@ -84,7 +84,7 @@ impl NetworkLimits {
             ("snapshots-received-max", self.snapshots_received_max),
         ];
         if let Some((name, _)) = counts.iter().find(|(_, count)| !SNAPSHOTS.contains(count)) {
-            return Err(ServerError::Config(format!("limits.{name} must be from 1 to 64")));
+            return Err(ServerError::Config(format!("limits.{name} must be from 1 to 32")));
         }
         if self.answer_memory_max / 2 < self.answer_bytes_max {
             let why = "limits.answer-memory-max must be at least twice limits.answer-bytes-max";
@@ -112,8 +112,8 @@ mod tests {
         for (line, hints) in [
             ("batch-bytes-max = '1MiB'", &["limits.batch-bytes-max"][..]),
             ("answer-bytes-max = '1GiB'", &["limits.answer-memory-max"]),
-            ("snapshots-sent-max = 0", &["limits.snapshots-sent-max", "1 to 64"]),
-            ("snapshots-received-max = 65", &["limits.snapshots-received-max"]),
+            ("snapshots-sent-max = 0", &["limits.snapshots-sent-max", "1 to 32"]),
+            ("snapshots-received-max = 33", &["limits.snapshots-received-max"]),
             ("connections-max = 'many'", &["line 2"]),
             ("connection-max = 99", &["line 2", "`connections-max`", "`busy-backoff`"]),
         ] {

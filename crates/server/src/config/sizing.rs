@@ -71,8 +71,11 @@ pub(super) fn fit(
         ("limits", "answer-memory-max", &mut limits.answer_memory_max, 2 * message_min),
         ("limits", "batch-bytes-max", &mut limits.batch_bytes_max, message_min),
     ];
+    // A smaller log would flush the memtables that the file sets before they are full.
+    let has_memtables = ["raft-memtable", "data-memtable"].iter().any(|key| given("engine", key));
     for (table, key, bytes, floor) in scaled {
-        if !given(table, key) {
+        let stays = given(table, key) || (key == "wal-max" && has_memtables);
+        if !stays {
             *bytes = (*bytes / MIB * memory.min(FULL_SIZE_FROM) / FULL_SIZE_FROM * MIB).max(floor);
         }
     }
@@ -104,8 +107,10 @@ fn grow(engine: &mut EngineConfig, memory: u64, given: impl Fn(&str) -> bool) {
         ("memtables-max", &mut engine.memtables_max),
         ("wal-max", &mut engine.wal_max),
     ];
-    for (_, bytes) in buffers.into_iter().filter(|(key, _)| !given(key)) {
-        *bytes *= 1 + (extra / MEMTABLE_STEP).min(MEMTABLE_STEPS_MAX);
+    // These limit each other, so they grow together or not at all.
+    if !buffers.iter().any(|(key, _)| given(key)) {
+        let factor = 1 + (extra / MEMTABLE_STEP).min(MEMTABLE_STEPS_MAX);
+        buffers.into_iter().for_each(|(_, bytes)| *bytes *= factor);
     }
     if !given("open-files-max") {
         let default = u64::from(engine.open_files_max);
@@ -218,6 +223,14 @@ mod tests {
             assert_eq!((engine.block_cache, engine.wal_max), (128 * MIB, 256 * MIB));
             assert_eq!(engine.open_files_max, 2048);
         }
+    }
+
+    #[test]
+    fn memtables_and_the_log_stay_in_proportion_to_one_that_is_given() {
+        let capped = sized("engine.memtables-max = '192MiB'", 64 * GIB).unwrap().0.engine;
+        assert_eq!((capped.data_memtable, capped.wal_max), (16 * MIB, 256 * MIB));
+        let large = sized("engine.data-memtable = '64MiB'", GIB).unwrap().0.engine;
+        assert_eq!(large.wal_max, 256 * MIB);
     }
 
     #[test]

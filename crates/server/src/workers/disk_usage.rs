@@ -23,8 +23,9 @@ const PERIOD: Duration = Duration::from_millis(250);
 /// The default reserve, in multiples of `engine.data-memtable`: enough for the memtables, the write-ahead log, and one
 /// compaction of level 0 with the next level.
 const RESERVE_MEMTABLES: u64 = 128;
-/// The default reserve of a node with small memtables.
+/// The bounds of the default reserve. The memtables that the node chooses itself stay within them.
 const RESERVE_BYTES_MIN: u64 = 1 << 30;
+const RESERVE_BYTES_MAX: u64 = 8 << 30;
 /// On a small file system, the default reserve is the capacity divided by this.
 const RESERVE_DIVISOR: u64 = 20;
 /// Stands for "no reserve configured".
@@ -32,8 +33,8 @@ const UNSET: u64 = u64::MAX;
 
 /// The reserve unless one is configured.
 fn default_reserve(memtable_bytes: u64, space: DiskSpace) -> u64 {
-    let wanted = memtable_bytes.saturating_mul(RESERVE_MEMTABLES).max(RESERVE_BYTES_MIN);
-    wanted.min(space.capacity_bytes / RESERVE_DIVISOR)
+    let wanted = memtable_bytes.saturating_mul(RESERVE_MEMTABLES);
+    wanted.clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX).min(space.capacity_bytes / RESERVE_DIVISOR)
 }
 
 /// Classifies disk usage, given the reserve and the previous level. For hysteresis, the level only improves once an
@@ -187,7 +188,7 @@ mod tests {
             let space = DiskSpace { capacity_bytes: disk_gib << 30, available_bytes: 0 };
             default_reserve(memtable_mib << 20, space) >> 30
         };
-        assert_eq!([(2, 1000), (16, 1000), (64, 1000), (64, 60)].map(gib), [1, 2, 8, 3]);
+        assert_eq!([(2, 1000), (16, 1000), (256, 1000), (64, 60)].map(gib), [1, 2, 8, 3]);
     }
 
     #[test]
