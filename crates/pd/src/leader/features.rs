@@ -54,8 +54,8 @@ impl LeaderState {
         policy
     }
 
-    /// The further limits of the schedulers. An older placement leader ignores copysets, so no replica moves for their
-    /// sake until an upgrade is complete.
+    /// The further limits of the schedulers. An older placement leader ignores copysets and the sizes of disks, so no
+    /// replica moves for their sake until an upgrade is complete.
     pub(super) fn extra_policy(&self) -> ExtraPolicy {
         ExtraPolicy {
             regroups: self.features >= FeatureLevel::GROWTH,

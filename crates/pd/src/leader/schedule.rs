@@ -232,7 +232,7 @@ impl PlacementDriver {
         running.map(|it| (it.scheduler, it.operator)).collect()
     }
 
-    /// Persists a store's administrative state.
+    /// Persists a store's administrative state. Only a decommissioning store becomes decommissioned.
     pub(super) async fn set_state(
         &self,
         store: StoreId,
@@ -241,7 +241,11 @@ impl PlacementDriver {
         let plan = |state: &LeaderState| {
             let missing = || ServerError::NotFound(format!("store {store}"));
             let known = state.stores.get(&store).ok_or_else(missing)?;
-            let info = StoreInfo { state: new_state, ..known.clone() };
+            // An administrator may have returned the store to service since a pass found it empty.
+            let is_undone = new_state == StoreState::Decommissioned
+                && known.state != StoreState::Decommissioning;
+            let kept = if is_undone { known.state } else { new_state };
+            let info = StoreInfo { state: kept, ..known.clone() };
             let row = (*known != info).then(|| meta_storage::store(&info));
             Ok((row.into_iter().collect(), info))
         };

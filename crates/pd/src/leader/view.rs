@@ -4,7 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_placement::{IndexedView, PlacementPolicy, RangeView, StoreState, StoreView};
+use cribwork_placement::{
+    IndexedView, PlacementPolicy, RangeView, STRAY_LEARNER_MS, StoreState, StoreView,
+};
 use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::{RangeId, StoreId};
 use parking_lot::Mutex;
@@ -81,13 +83,21 @@ impl LeaderState {
         let entry = self.directory.map().get_by_id(id)?;
         let changed = self.changed_at.get(&id).copied().unwrap_or(self.took_over_at);
         let cut = self.split_at.get(&id).copied().unwrap_or(self.took_over_at);
+        let mut unchanged_ms = now.saturating_sub(changed).as_millis() as u64;
+        // A split copies the learner of a running move into ranges that have no operator to promote it. They cannot be
+        // balanced until it is gone, so it counts as stray at once.
+        if self.split_at.get(&id) == Some(&changed)
+            && entry.descriptor.replicas.iter().any(|replica| !replica.role.votes())
+        {
+            unchanged_ms = unchanged_ms.max(STRAY_LEARNER_MS);
+        }
         Some(RangeView {
             descriptor: entry.descriptor.clone(),
             leader: entry.leader,
             term: entry.term,
             size_bytes: self.sizes.get(&id).copied().unwrap_or_default(),
             load: self.loads.get(&id).copied().unwrap_or_default(),
-            unchanged_ms: now.saturating_sub(changed).as_millis() as u64,
+            unchanged_ms,
             uncut_ms: now.saturating_sub(cut).as_millis() as u64,
         })
     }

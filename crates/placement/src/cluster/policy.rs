@@ -181,7 +181,7 @@ pub struct ExtraPolicy {
     pub sends_per_store_max: usize,
     /// How many ranges two stores share before they take further peers; 0 places replicas without regard to peers.
     pub shared_ranges_max: u64,
-    /// Whether replicas may move for the sake of copysets alone.
+    /// Whether replicas may move for the sake of copysets or of unequal disks.
     pub regroups: bool,
     /// Adjacent ranges with more rows together are not merged.
     pub merge_rows_max: u64,

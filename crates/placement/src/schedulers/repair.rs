@@ -218,6 +218,10 @@ fn remove(
     if !is_safe(ledger, range, after.filter(|store| *store != worst.store)) {
         return Decision::nothing(id, scheduler, Vec::new(), unsafe_because(&why));
     }
+    if !ledger.store_has_room(worst.store, Urgency::Repair) {
+        let why = format!("{why}, but that store has reached its limit of replica changes");
+        return Decision::nothing(id, scheduler, Vec::new(), why);
+    }
     let others = range.descriptor.replicas.iter().filter(|replica| replica.id != worst.id);
     let stays = |replica: &ReplicaDescriptor| Candidate {
         store: replica.store,

@@ -79,7 +79,7 @@ impl<'a> ReplicaLedger<'a> {
             policy,
             loads: view.stores.iter().map(|store| (store.id, 0)).collect(),
             held: BTreeMap::new(),
-            shares: shares(&view.stores),
+            shares: if view.extra.regroups { shares(&view.stores) } else { BTreeMap::new() },
             sends: BTreeMap::new(),
             changes: BTreeMap::new(),
             changes_total: 0,

@@ -58,6 +58,13 @@ fn no_store_sends_or_receives_more_than_its_limit() {
 }
 
 #[test]
+fn a_lower_replication_factor_removes_few_replicas_from_each_store_at_once() {
+    let ranges = (1..=200).map(|id| range(id, &[1, 2, 3, 4, 5], 1 + id % 5)).collect();
+    let removals = repairs(&mut Model::new(stores(5), ranges));
+    assert!((8..=5 * 8).contains(&removals), "{removals}");
+}
+
+#[test]
 fn a_large_repair_does_not_hold_up_a_drain() {
     let mut model = after_a_loss(30);
     model.store_mut(2).state = StoreState::Draining;
@@ -99,6 +106,17 @@ fn disks_that_are_nearly_equal_or_unknown_count_as_equal() {
     let equal = held_on_disks(&[100; 5]);
     assert_eq!(held_on_disks(&[100, 95, 100, 92, 99]), equal);
     assert_eq!(held_on_disks(&[100, 0, 100, 0, 100]), equal);
+}
+
+#[test]
+fn unequal_disks_move_nothing_during_an_upgrade() {
+    let mut model = Model::new(stores(4), at_random(4, 40));
+    model.settle();
+    model.view.stores.iter_mut().for_each(|store| store.capacity_bytes = store.id.get() << 40);
+    model.extra.regroups = false;
+    assert_eq!(model.settle(), []);
+    model.extra.regroups = true;
+    assert_ne!(model.settle(), []);
 }
 
 #[test]

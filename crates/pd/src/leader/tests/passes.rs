@@ -1,8 +1,10 @@
 //! Scheduling passes run beside requests, on a copy of the state.
 
-use cribwork_placement::{Operator, StoreState};
+use bytes::Bytes;
+use cribwork_placement::{Operator, STRAY_LEARNER_MS, StoreState};
+use cribwork_router::split;
 use cribwork_testkit::wait_until_blocking;
-use cribwork_types::{RangeDescriptor, StoreId, key};
+use cribwork_types::{RangeDescriptor, RangeId, ReplicaId, ReplicaRole, StoreId, key};
 
 use super::harness::TestNode;
 use crate::admin::placement_view;
@@ -88,6 +90,26 @@ fn an_operator_starts_only_if_what_it_was_planned_on_still_holds() {
         node.wait(node.driver.tso(1)).unwrap();
     });
     assert_eq!(reloaded, (8, 0));
+}
+
+#[test]
+fn a_learner_that_a_split_has_copied_is_stray_at_once() {
+    let node = TestNode::first(1);
+    let mut parent = node.plan.ranges[0].clone();
+    parent.replicas[2].role = ReplicaRole::Learner;
+    parent.epoch.conf_ver += 1;
+    let is_stray = |id| {
+        let now = node.driver.parts().runtime.now();
+        let range = node.driver.with_state(|state| state.range_view(id, now)).unwrap();
+        range.unwrap().unchanged_ms >= STRAY_LEARNER_MS
+    };
+    node.heartbeat(1, true, &[(parent.clone(), 1)]);
+    assert!(!is_stray(parent.id));
+    let ids: Vec<_> =
+        parent.replicas.iter().zip(50..).map(|(it, id)| (it.store, ReplicaId(id))).collect();
+    let (left, right) = split(&parent, &Bytes::from(key::encode(b"m")), RangeId(9), &ids).unwrap();
+    node.heartbeat(1, false, &[(left, 1), (right, 1)]);
+    assert!(is_stray(RangeId(9)));
 }
 
 #[test]
