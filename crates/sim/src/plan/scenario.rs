@@ -196,14 +196,16 @@ static NAMED_ONLY: &[Scenario] = {
         scenario("verified-merges", &[Merge, Merge, Crash], &[EagerVerify], 500, light),
         // Under a long prefix: requested splits and merges, which crashes interrupt.
         scenario("prefix-splits", &[Split, Split, Merge, Merge, Merge, Crash], &[], 600, long_keys),
-        // Under a long prefix: splits by size and by load.
+        // Under a long prefix: splits by size.
         scenario(
             "prefix-growth",
             &[Merge, TransferLeader, PowerLoss],
-            &[SmallRanges, BusyRanges],
+            &[SmallRanges],
             2500,
             long_keys,
         ),
+        // Under a long prefix: splits by load. A range must stay busy for seconds, so faults are rare.
+        scenario("prefix-load", &[Merge, PowerLoss], &[BusyRanges], 8000, long_keys),
         // Conf changes, of which many stay joint for a while.
         scenario("conf-changes", &[ChangeMembers], &[LeaveJoint], 200, raw_extras),
         // Messages reach replicas after their removal.
