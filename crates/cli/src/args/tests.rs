@@ -64,6 +64,7 @@ fn invalid_values_are_rejected() {
         "workload ycsb --workload g",
         "workload kv --key-size 1.5B",
         "workload kv --read-percent 101",
+        "workload kv --key-shape ulid",
     ] {
         assert!(parse_args(line).is_err(), "{line}");
     }
@@ -124,6 +125,22 @@ fn workload_flags_reach_the_options() {
         (options.common.workers, options.common.seed, options.common.ranges),
         (3, Some(9), 1)
     );
+}
+
+#[test]
+fn every_workload_takes_a_key_layout() {
+    use cribwork_types::key_shape::KeyShape;
+    use cribwork_workload::KeyLayout;
+
+    for name in ["bank", "register", "append", "skew", "kv", "ycsb --workload a"] {
+        let layout = |flags| match parse_args(&format!("workload {name}{flags}")).unwrap().command {
+            Command::Workload(workload) => workload.layout(),
+            _ => panic!("{name}"),
+        };
+        assert_eq!(layout(""), Ok(KeyLayout::default()));
+        let expected = KeyLayout::new("session:".into(), KeyShape::Uuid);
+        assert_eq!(layout(" --key-prefix session: --key-shape uuid"), expected);
+    }
 }
 
 #[test]
