@@ -124,7 +124,7 @@ pub trait StoreChannel: Send + Sync + 'static {
 /// A range and its leader, as reported by the placement driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangeLocation {
-    /// The range; bounds are encoded.
+    /// The range, with its bounds as stored.
     pub range: RangeDescriptor,
     /// Its leader, if known.
     pub leader: Option<ReplicaDescriptor>,

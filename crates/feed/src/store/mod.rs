@@ -131,9 +131,7 @@ fn check_history(
             let followed =
                 spans.spans().iter().map(|it| it.intersection(&span)).find(|it| !it.is_empty());
             let span = followed.unwrap_or(span);
-            // An empty bound does not decode, and stays empty.
-            let [start, end] =
-                [span.start, span.end].map(|it| key::decode(&it).unwrap_or_default());
+            let [start, end] = [span.start, span.end].map(|it| key::user_bound(&it));
             Err(FeedError::Destroyed { keys: KeyRange::new(start, end), ts, position: from }.into())
         }
         _ => Ok(()),
