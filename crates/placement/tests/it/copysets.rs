@@ -37,8 +37,8 @@ fn peers_max(model: &Model) -> usize {
     shared(model).values().map(BTreeMap::len).max().unwrap()
 }
 
-/// Checks that no store has more than `peers` peers, apart from those of a few ranges that balance keeps where they are.
-fn assert_grouped(model: &Model, peers: usize) {
+/// Checks that no store has more than `peers` peers, apart from those of `strays_max` ranges that balance keeps.
+fn assert_grouped(model: &Model, peers: usize, strays_max: u64) {
     const FEW: u64 = 4;
     let (shared, sets) = (shared(model), copysets(model));
     let close = |of: &BTreeMap<u64, u64>| of.values().filter(|count| **count > FEW).count();
@@ -47,7 +47,7 @@ fn assert_grouped(model: &Model, peers: usize) {
         |set: &BTreeSet<u64>| set.iter().any(|a| set.iter().any(|b| a != b && shared[a][b] <= FEW));
     let strays: u64 = sets.iter().filter(|(set, _)| is_stray(set)).map(|(_, count)| count).sum();
     println!("{strays} of {} ranges are outside the copysets", model.view.ranges.len());
-    assert!(strays <= shared.len() as u64, "{sets:?}");
+    assert!(strays <= strays_max, "{sets:?}");
 }
 
 fn is_move(decision: &&Decision) -> bool {
@@ -108,7 +108,7 @@ fn three_stores_that_grow_to_nine_form_three_copysets() {
         model.view.ranges.iter_mut().for_each(|it| it.size_bytes = numbers.below(size_max));
         let (moves, regrouped) = settle(&mut model);
         println!("{moves} moves, {regrouped} for copysets, in {} ms", model.now_ms);
-        assert_grouped(&model, 2);
+        assert_grouped(&model, 2, 0);
         assert_even(&model);
         assert!(moves <= 288 * 3 / 2, "{moves} moves, where 288 are needed");
     }
@@ -121,7 +121,7 @@ fn copysets_span_the_zones_at_any_replication_factor() {
         all.iter_mut().zip(zones.chars()).for_each(|(store, zone)| store.zone = zone.into());
         let mut model = split(all, factor, 60);
         settle(&mut model);
-        assert_grouped(&model, factor as usize - 1);
+        assert_grouped(&model, factor as usize - 1, 8);
         assert_even(&model);
         for set in copysets(&model).keys() {
             let used: BTreeSet<u8> =
@@ -180,7 +180,7 @@ fn a_store_that_joins_or_leaves_changes_few_copysets() {
         let after = copysets(&model);
         println!("joins: {joins}; {moves} moves");
         assert!(before.keys().filter(|set| after.contains_key(set)).count() >= 3, "{after:?}");
-        assert_grouped(&model, 4);
+        assert_grouped(&model, 4, if joins { 8 } else { 30 });
         assert_even(&model);
         assert!(moves <= 4 * 48, "{moves} moves for 48 replicas");
     }
