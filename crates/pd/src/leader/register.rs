@@ -9,8 +9,8 @@ use cribwork_types::{FeatureLevel, StoreId};
 use super::PlacementDriver;
 use super::forward::forwarded;
 use super::meta_storage;
-use super::schedule::DOWN_AFTER;
 use super::state::LeaderState;
+use super::view::DOWN_AFTER;
 
 /// Stands in for the registering process of a store from the bootstrap plan, once that store has sent a heartbeat.
 const PLANNED: u64 = 0;

@@ -11,7 +11,7 @@ use futures::FutureExt;
 use tonic::Code;
 
 use super::harness::TestNode;
-use crate::leader::schedule::DOWN_AFTER;
+use crate::leader::view::DOWN_AFTER;
 
 fn register_request(address: &str, instance: u64) -> RegisterRequest {
     let (address, feature_level) = (address.to_owned(), FeatureLevel::OWN.0);
