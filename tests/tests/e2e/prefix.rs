@@ -3,14 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cribwork_tests::{Cluster, Load, Pulse, wait_until};
+use cribwork_tests::{Cluster, Load, Pulse, wait_until, wait_until_async};
 use cribwork_types::SplitMix64;
 use cribwork_types::key_shape::LONG_PREFIX;
 use tikv_client::{CheckLevel, KvPair, RawClient, TransactionClient, TransactionOptions};
 
 const LIMIT: Duration = Duration::from_secs(120);
-/// Attempts of a call of TiKV's client, which gives up within seconds.
-const ATTEMPTS: u32 = 60;
 const KEYS: u64 = 60;
 
 type Rows = BTreeMap<String, String>;
@@ -96,13 +94,8 @@ async fn retried<T, F>(call: impl Fn() -> F) -> T
 where
     F: Future<Output = tikv_client::Result<T>>,
 {
-    for _ in 1..ATTEMPTS {
-        if let Ok(result) = call().await {
-            return result;
-        }
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
-    call().await.unwrap()
+    let attempt = || async { call().await.map_err(|error| error.to_string()) };
+    wait_until_async("a call succeeds", LIMIT, attempt).await
 }
 
 fn listed(pairs: impl IntoIterator<Item = KvPair>) -> Vec<(String, String)> {

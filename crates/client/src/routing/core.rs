@@ -151,6 +151,13 @@ impl Core {
     pub(crate) fn cache_route(&self, location: RangeLocation) -> Route {
         let descriptor = Arc::new(location.range);
         let mut cache = self.cache.write();
+        // A covering region has the epoch of its first range, and other bounds.
+        let is_other_view = |known: Route| {
+            known.descriptor.epoch == descriptor.epoch && known.descriptor.span != descriptor.span
+        };
+        if cache.route_by_id(descriptor.id).is_some_and(is_other_view) {
+            cache.on_gone(descriptor.id);
+        }
         cache.insert(descriptor.clone(), location.leader);
         let known = cache.route_by_id(descriptor.id);
         known.unwrap_or(Route { descriptor, leader: location.leader })

@@ -151,6 +151,12 @@ pub(crate) fn txn_keys_between(range: &RangeDescriptor, keys: &KeyRange) -> Resu
     Err(failure::key_not_in_region(outside, range))
 }
 
+/// True if a request that names keys beyond its range's raw bound was routed by a covering region. `cribwork-client`
+/// names only keys inside its route, and an application may have replaced the channel that asks for true bounds.
+pub(crate) fn may_be_covering(context: Option<&Context>) -> bool {
+    BoundsView::of_context(context) != BoundsView::Raw
+}
+
 /// The part of an interval of raw keys that lies in the range.
 ///
 /// # Errors
@@ -161,7 +167,7 @@ pub(crate) fn raw_span(
     range: &RangeDescriptor,
     keys: &KeyRange,
 ) -> Result<KeyRange, Failure> {
-    let is_covering = BoundsView::of_context(context) == BoundsView::Covering;
+    let is_covering = may_be_covering(context);
     match covered_beyond(&range.span).filter(|beyond| is_covering && beyond.overlaps(keys)) {
         Some(beyond) if !mutant!("covering-region-clipped") => {
             Err(failure::key_not_in_region(&beyond.start, range))
@@ -209,13 +215,16 @@ mod tests {
         let span = KeyRange::new(key::encode(b"m"), "session:4");
         let range = RangeDescriptor { span: span.clone(), ..RangeDescriptor::default() };
         let clip = |view: BoundsView, keys: KeyRange| {
-            let mut context = Context::default();
+            let region_id = view.show((&range).into()).unwrap().id;
+            let mut context = Context { region_id, ..Context::default() };
             view.mark(&mut context);
             raw_span(Some(&context), &range, &keys).ok()
         };
-        assert_eq!(clip(BoundsView::Exact, KeyRange::all()), Some(span));
+        assert_eq!(clip(BoundsView::Raw, KeyRange::all()), Some(span));
         let inside = KeyRange::new("n", "session:2");
-        assert_eq!(clip(BoundsView::Covering, inside.clone()), Some(inside));
-        assert_eq!(clip(BoundsView::Covering, KeyRange::all()), None, "a scan loses rows");
+        for view in [BoundsView::Covering, BoundsView::Exact] {
+            assert_eq!(clip(view, inside.clone()), Some(inside.clone()));
+            assert_eq!(clip(view, KeyRange::all()), None, "a scan loses rows");
+        }
     }
 }

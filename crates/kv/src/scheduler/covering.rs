@@ -24,6 +24,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::Request;
 
 use crate::request::call::{Call, Relay as SendPart};
+use crate::request::context::may_be_covering;
 use crate::request::failure::{self, Failure, UNDETERMINED};
 use crate::request::kind::Kind;
 use crate::request::origin::Origin;
@@ -114,7 +115,7 @@ impl Scheduler {
         command: &C,
         reaches: fn(&C, &KeyRange) -> bool,
     ) -> Option<Arc<RangeDescriptor>> {
-        if BoundsView::of_context(command.context()) != BoundsView::Covering {
+        if !may_be_covering(command.context()) {
             return None;
         }
         let target = self.target(command.context()).ok()?;

@@ -380,9 +380,7 @@ async fn run_client(shared: Arc<Shared>, number: usize, workers: crate::plan::Wo
             })
             .collect::<Vec<_>>()
     };
-    for worker in here(0, workers.raw) {
-        tasks.push(tokio::spawn(worker.run(raw::once)));
-    }
+    tasks.extend(here(0, workers.raw).into_iter().map(|it| tokio::spawn(it.run(raw::once))));
     for worker in here(1, workers.append) {
         tasks.push(tokio::spawn(worker.run(append::once)));
     }

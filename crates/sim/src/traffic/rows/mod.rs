@@ -1,6 +1,6 @@
 //! Raw rows under the run's prefix, in batches, scans and range deletions. Each worker has keys of its own, and compares
 //! every read with its `model`. It sends each call through our client, which routes by the true bounds, or through the
-//! model of client-go, which sees covering regions.
+//! model of client-go, which is shown other bounds.
 
 mod model;
 
