@@ -109,7 +109,7 @@ fn part(rows: &Rows, start: &str, end: &str) -> Vec<(String, String)> {
 
 async fn follow_the_model(endpoints: Vec<String>, pulse: Pulse) {
     let connect = || RawClient::new(endpoints.clone());
-    let warm = retried(connect).await.with_atomic_for_cas();
+    let warm = retried(connect).await;
     let transactions = retried(|| TransactionClient::new(endpoints.clone())).await;
     let (mut raw, mut committed, mut random) = (Rows::new(), Rows::new(), SplitMix64::new(1));
     while pulse.goes_on() {
@@ -154,7 +154,9 @@ async fn write_raw(client: &RawClient, model: &mut Rows, written: &Rows, cut: &[
     assert!(left.is_some_and(|left| (800..=1000).contains(&left)), "{left:?}");
 
     let old = model.insert(cut[3].clone(), "swapped".to_owned()).map(String::into_bytes);
-    let swap = || client.compare_and_swap(cut[3].clone(), old.clone(), "swapped");
+    // This client deletes no range in atomic mode.
+    let atomic = client.with_atomic_for_cas();
+    let swap = || atomic.compare_and_swap(cut[3].clone(), old.clone(), "swapped");
     let (previous, _) = retried(swap).await;
     let now = retried(|| client.get(cut[3].clone())).await;
     assert_eq!(now.as_deref(), Some(&b"swapped"[..]));

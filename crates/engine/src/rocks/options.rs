@@ -34,6 +34,8 @@ const MEMTABLE_FILTER_PART: f64 = 1.0 / 64.0;
 /// Memtables per column family, including the active one, before writes stall.
 const MEMTABLES_MAX: i32 = 4;
 const BLOCK_BYTES: usize = 16 << 10;
+/// A file of `lock` is compacted at once if it has this many tombstones among twice as many rows.
+const LOCK_TOMBSTONES: usize = 1024;
 /// The rate limiter's refill period, in microseconds. It retunes the rate every 100 periods.
 const RATE_LIMITER_REFILL_US: i64 = 2_500;
 /// One compaction request in this many goes ahead of flushes, so that compactions do not starve.
@@ -166,6 +168,10 @@ fn family(cf: Cf, mut family: Options, options: &EngineOptions, cache: &Cache) -
         family.set_memtable_whole_key_filtering(true);
         family.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_PART);
     }
+    if cf == Cf::Lock {
+        // Nearly every lock leaves a tombstone, and a feed or GC that looks for locks would read them all.
+        family.add_compact_on_deletion_collector_factory(2 * LOCK_TOMBSTONES, LOCK_TOMBSTONES, 0.0);
+    }
     if cf == Cf::Write {
         // Gets and prewrites seek a key's newest version, so the filters also hold each key without its timestamp.
         family.set_prefix_extractor(SliceTransform::create(
@@ -259,6 +265,26 @@ mod tests {
         // The whole filter has 250 kB.
         let bytes = counts.metric(PerfMetric::BlockReadByte) / 100;
         assert!(bytes < 32 << 10, "{bytes} bytes for each read");
+    }
+
+    #[test]
+    fn a_search_for_locks_does_not_keep_reading_their_tombstones() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = RocksEngine::open(dir.path(), EngineOptions::default()).unwrap();
+        let mut batch = WriteBatch::new();
+        (0..5000).for_each(|number| batch.delete(Cf::Lock, format!("{number:08}")));
+        engine.write(&batch).unwrap();
+        engine.flush().unwrap();
+        cribwork_testkit::wait_until_blocking("the tombstones are gone", || {
+            // RocksDB looks at files of the last level when a snapshot newer than their rows is released.
+            let mut later = WriteBatch::new();
+            later.put(Cf::Raw, "key", "value");
+            engine.write(&later).unwrap();
+            let (mut counts, snapshot) = (PerfContext::default(), engine.snapshot());
+            counts.reset();
+            assert!(!snapshot.cursor(Cf::Lock, &KeyRange::all()).seek_to_first().unwrap());
+            counts.metric(PerfMetric::InternalDeleteSkippedCount) == 0
+        });
     }
 
     #[test]
