@@ -44,9 +44,9 @@ pub mod summary;
 pub mod testing;
 mod watched;
 
-pub use api::{Cursor, DiskSpace, Engine, EngineSnapshot, KEY_STORED_BYTES_MAX, check_keys};
 #[doc(hidden)]
 pub use api::scan_sizes;
+pub use api::{Cursor, DiskSpace, Engine, EngineSnapshot, KEY_STORED_BYTES_MAX, check_keys};
 pub use cache_only::{cache_only, check_disk_read, has_missed_cache};
 pub use data_dir::damage::{finish_set_aside, has_database, note_damage, noted_damage, set_aside};
 pub use data_dir::format::FORMAT_VERSION;

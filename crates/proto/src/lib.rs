@@ -10,9 +10,9 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may unwrap"))]
 
-mod boxed;
 #[doc(hidden)]
 pub mod bounds;
+mod boxed;
 mod codec;
 mod convert;
 mod convert_feed;

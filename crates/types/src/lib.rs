@@ -18,9 +18,9 @@ mod ids;
 #[doc(hidden)]
 pub mod json;
 pub mod key;
+mod key_range;
 #[doc(hidden)]
 pub mod key_shape;
-mod key_range;
 pub mod limits;
 mod mutation;
 pub mod namespace;
