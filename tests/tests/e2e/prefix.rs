@@ -1,6 +1,7 @@
 //! Keys under one prefix of 40 bytes, while ranges split inside it and merge, and a node is killed.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use cribwork_tests::{Cluster, Load, Pulse, wait_until, wait_until_async};
@@ -95,7 +96,7 @@ where
     F: Future<Output = tikv_client::Result<T>>,
 {
     let attempt = || async { call().await.map_err(|error| error.to_string()) };
-    wait_until_async("a call succeeds", LIMIT, attempt).await
+    wait_until_async("a call succeeds", LIMIT / 2, attempt).await
 }
 
 fn listed(pairs: impl IntoIterator<Item = KvPair>) -> Vec<(String, String)> {
@@ -127,7 +128,7 @@ async fn follow_the_model(endpoints: Vec<String>, pulse: Pulse) {
         let spans = spans.map(|(start, end)| start.to_owned()..end.to_owned());
         for span in spans.into_iter().filter(|span| !span.is_empty()) {
             for client in [&new, &warm] {
-                let rows = retried(|| client.scan(span.clone(), 1000)).await;
+                let rows = retried(|| raw_scan(client, span.clone())).await;
                 assert_eq!(listed(rows), part(&raw, &span.start, &span.end), "{span:?}");
             }
             let rows = retried(|| scan(&transactions, span.clone())).await;
@@ -163,6 +164,15 @@ async fn write_raw(client: &RawClient, model: &mut Rows, written: &Rows, cut: &[
     assert!(previous == old || previous == now, "{previous:?}");
 }
 
+/// The client's scan keeps its route to a dead leader for ever. A batch scan replaces such routes.
+async fn raw_scan(client: &RawClient, span: Range<String>) -> tikv_client::Result<Vec<KvPair>> {
+    let rows = client.scan(span.clone(), 1000).await;
+    if rows.is_err() {
+        client.batch_scan([span], 1).await?;
+    }
+    rows
+}
+
 fn options() -> TransactionOptions {
     TransactionOptions::new_optimistic().drop_check(CheckLevel::None)
 }
@@ -175,10 +185,7 @@ async fn commit(client: &TransactionClient, rows: &Rows) -> tikv_client::Result<
     transaction.commit().await.map(drop)
 }
 
-async fn scan(
-    client: &TransactionClient,
-    span: std::ops::Range<String>,
-) -> tikv_client::Result<Vec<KvPair>> {
+async fn scan(client: &TransactionClient, span: Range<String>) -> tikv_client::Result<Vec<KvPair>> {
     let mut snapshot = client.snapshot(client.current_timestamp().await?, options());
     Ok(snapshot.scan(span, 1000).await?.collect())
 }
