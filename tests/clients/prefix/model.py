@@ -11,6 +11,9 @@ from prefix.driver import ABSENT, CallFailed, Driver
 KEYS = 96
 # Rows of this size make the keys of one client exceed the least split size, 1 MiB.
 LARGE_BYTES = 14 << 10
+# Bytes count as load, so two gets of such rows each second exceed the least `split_load`, even on a busy machine.
+HOT_BYTES = 256 << 10
+HOT_KEYS = slice(1, 5)
 TTL_SECONDS = 3600
 
 _POLYNOMIAL, _ALL_BITS = 0xC96C5795D7870F42, 2**64 - 1
@@ -63,8 +66,13 @@ class Model:
             self._call("batch_put", *_flat(rows.items()))
             self._raw |= rows
 
-    def get(self) -> None:
-        key = self._random.choice(self.keys)
+    def write_hot_rows(self) -> None:
+        rows = {key: self._random.randbytes(HOT_BYTES // 2).hex() for key in self.keys[HOT_KEYS]}
+        self._call("batch_put", *_flat(rows.items()))
+        self._raw |= rows
+
+    def get(self, among: slice = slice(None)) -> None:
+        key = self._random.choice(self.keys[among])
         self._expect([self._raw.get(key, ABSENT)], "get", key)
 
     def step(self) -> None:

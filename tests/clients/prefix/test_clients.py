@@ -15,7 +15,7 @@ from harness.cluster import Cluster, running_cluster
 from harness.prefix import raw_ranges, try_merge, try_split
 from harness.wait import wait_for
 from prefix.driver import Driver, clients
-from prefix.model import Model
+from prefix.model import HOT_KEYS, Model
 
 Wait = Callable[[str, Callable[[], object]], None]
 
@@ -96,13 +96,13 @@ def test_a_prefix_splits_by_size(cluster: Cluster, models: list[Model]) -> None:
 
 
 def test_a_prefix_splits_by_load(cluster: Cluster, models: list[Model]) -> None:
-    each(models, Model.write_large_rows)
+    each(models, Model.write_hot_rows)
     before = range_counts(cluster, models)
-    with repeating(models, Model.get) as wait:
+    with repeating(models, lambda model: model.get(HOT_KEYS)) as wait:
         cluster.ask("config", "set", "split_load", "100")
-        # A slow machine may not reach that load with every client.
-        wait("splits inside the prefixes", lambda: sum(range_counts(cluster, models)) >= sum(before) + 2)
+        wait("a split inside each prefix", lambda: have_split(cluster, models, before))
     cluster.ask("config", "set", "split_load", "0")
+    each(models, Model.write_large_rows)
 
 
 def test_splits_merges_and_a_crash(cluster: Cluster, models: list[Model]) -> None:
