@@ -5,6 +5,8 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"os"
+	"strings"
 	"sync/atomic"
 
 	"github.com/tikv/client-go/v2/rawkv"
@@ -12,6 +14,9 @@ import (
 	"cribwork/tests/clients/go/internal/client"
 	"cribwork/tests/clients/go/internal/cluster"
 )
+
+// repeatsMax is how often a write with an unknown outcome is repeated. The reported gap includes that time.
+const repeatsMax = 3
 
 func connectRaw(o options) (*rawkv.Client, error) {
 	raw, err := client.ConnectRaw(o.endpoints, nil)
@@ -80,7 +85,12 @@ func fillWith(o options, write func(ctx context.Context, keys, values [][]byte) 
 		if len(keys) == 0 {
 			return 0, nil
 		}
-		return len(keys), write(ctx, keys, values)
+		err := write(ctx, keys, values)
+		for left := repeatsMax; left > 0 && err != nil && strings.Contains(err.Error(), "undetermined"); left-- {
+			fmt.Fprintln(os.Stderr, "load: repeating a write:", err)
+			err = write(ctx, keys, values)
+		}
+		return len(keys), err
 	})
 }
 
