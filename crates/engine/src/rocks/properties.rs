@@ -191,7 +191,7 @@ impl<'a> Files<'a> {
     }
 
     /// The properties of the files whose bounds now include one of `keys`. Reads them from those that are not open,
-    /// without opening them for good. Some files are missing after an error.
+    /// without keeping them open. Some files are missing after an error.
     pub(super) fn describe(self, keys: &[&[u8]]) -> Vec<Properties> {
         unsafe extern "C" fn visit(all: Handle, file: &Described) {
             let key_bytes = file.key_bytes.saturating_sub(KEY_SUFFIX_BYTES * file.entries);

@@ -232,7 +232,7 @@ impl Collector {
         self.parts.metrics.held_back.set(held_back);
     }
 
-    /// Keeps up to [`SWEEPS_MAX`] sweeps running. Each pass orders the waiting ones anew.
+    /// Keeps up to [`SWEEPS_MAX`] sweeps running. Each pass sorts the waiting ones again.
     async fn sweep_forever(self: &Arc<Self>) {
         let (mut running, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
         let (mut due, mut pass) = (Vec::<DueSweep>::new(), pin!(self.wait_for_next_pass()));
