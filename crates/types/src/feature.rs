@@ -56,8 +56,11 @@ impl FeatureLevel {
     /// The level of large clusters: range bounds that are not encodings, and the settings that limit moves.
     #[doc(hidden)]
     pub const GROWTH: FeatureLevel = FeatureLevel(Self::RESTORE.0 + 1);
+    /// The level of one-shot transactions.
+    #[doc(hidden)]
+    pub const ONE_SHOT: FeatureLevel = FeatureLevel(Self::GROWTH.0 + 1);
     /// The level of this build.
-    pub const OWN: FeatureLevel = Self::GROWTH;
+    pub const OWN: FeatureLevel = Self::ONE_SHOT;
 
     /// True if this level includes `feature`.
     pub const fn has(self, feature: Feature) -> bool {

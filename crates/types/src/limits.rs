@@ -18,6 +18,16 @@ pub const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Maximum length of a value that is inlined in lock and write records instead of stored in the `default` column
 /// family, in bytes.
 pub const SHORT_VALUE_BYTES_MAX: usize = 255;
+/// Maximum number of distinct keys in a one-shot transaction.
+#[doc(hidden)]
+pub const ONE_SHOT_KEYS_MAX: usize = 256;
+/// Maximum number of conditions and changes in a one-shot transaction.
+#[doc(hidden)]
+pub const ONE_SHOT_OPERATIONS_MAX: usize = 1024;
+/// Maximum size of a one-shot transaction, in bytes: its distinct keys, and the values that it puts or compares. The
+/// values that one range returns have the same limit.
+#[doc(hidden)]
+pub const ONE_SHOT_BYTES_MAX: usize = 1024 * 1024;
 /// The default of the cluster setting `slow_request`, in milliseconds. A slower request is logged, not refused.
 pub const SLOW_REQUEST_MS: u64 = 500;
 
