@@ -4,7 +4,8 @@
 //! bounds the total. New connections are never rejected, because early clients could then lock out all others. Instead,
 //! an existing connection is evicted:
 //!
-//! - Above [`ConnectionLimits::connections_max`], the idlest connection is closed.
+//! - Above [`ConnectionLimits::connections_max`], the idlest connection is closed. If many connections have made no
+//!   request yet, it is one of those, so that they cannot evict a client that waits for its response.
 //! - Above [`ConnectionLimits::open_requests_max`], the connection with the most open requests is closed. A request is
 //!   open until its body has been received.
 //!
@@ -29,6 +30,9 @@ const FIRST_DATA_GRACE: Duration = Duration::from_secs(1);
 const CLIENT_RESERVE_DIVISOR: usize = 4;
 /// Unconfirmed connections may add the connection limit divided by this.
 const UNCONFIRMED_DIVISOR: usize = 4;
+/// Connections that have made no request are evicted first while more than one in this many is of that kind. Below
+/// that, a new client has time for its first request.
+const UNUSED_DIVISOR: usize = 4;
 
 /// The limits of one port.
 #[derive(Clone, Copy, Debug)]
@@ -78,6 +82,7 @@ struct Group {
 struct Slot {
     state: Arc<ConnectionState>,
     open_requests: usize,
+    has_made_request: bool,
 }
 
 /// The permit of one admitted connection. Dropping it frees the connection's slot.
@@ -127,14 +132,17 @@ impl Connections {
 }
 
 impl Group {
-    /// Removes a connection that has never sent data, or else the one that has been idle longest.
+    /// Removes a connection that has never sent data, or else one of too many that have made no request, or else the
+    /// one that has been idle longest.
     fn evict_idlest(&mut self, now_ms: u64) -> Option<Arc<ConnectionState>> {
         let grace_start_ms = now_ms.saturating_sub(FIRST_DATA_GRACE.as_millis() as u64);
+        let unused = self.admitted.values().filter(|slot| !slot.has_made_request).count();
+        let too_many_unused = unused > self.admitted.len() / UNUSED_DIVISOR;
         self.evict(|slot| {
             let last_active = slot.state.last_active_ms.load(Ordering::Relaxed);
             let never_sent =
                 !slot.state.has_sent.load(Ordering::Relaxed) && last_active <= grace_start_ms;
-            (!never_sent, last_active)
+            (!never_sent, too_many_unused && slot.has_made_request, last_active)
         })
     }
 
@@ -207,7 +215,8 @@ impl ConnectionLimiter {
                 (is_full.then(|| group.evict_idlest(now_ms)).flatten(), group)
             }
         };
-        group.admitted.insert(id, Slot { state: state.clone(), open_requests: 0 });
+        let slot = Slot { state: state.clone(), open_requests: 0, has_made_request: false };
+        group.admitted.insert(id, slot);
         drop(connections);
         if let Some(victim) = victim {
             victim.close("too many connections");
@@ -276,6 +285,7 @@ impl ConnectionPermit {
         let group = connections.group_of(self.id);
         let slot = group.admitted.get_mut(&self.id)?;
         slot.open_requests += 1;
+        slot.has_made_request = true;
         group.open_requests += 1;
         let mut victim = None;
         if group.open_requests > self.limiter.limits.open_requests_max {
@@ -349,6 +359,28 @@ mod tests {
         assert_eq!(closed([&a, &c, &d, &e]), [false, false, true, false]);
         stop.cancel();
         assert!(e.closing().is_cancelled(), "shutdown closes all connections");
+    }
+
+    #[tokio::test]
+    async fn connections_without_requests_do_not_evict_a_waiting_client() {
+        let (limiter, stop) = (limiter(8, 9), CancellationToken::new());
+        let connect = |ms| {
+            let permit = limiter.admit(&stop);
+            active_at(&permit, ms);
+            permit
+        };
+        let waiting = connect(1);
+        drop(waiting.open_request());
+        let crowd: Vec<_> = (2..50).map(connect).collect();
+        assert!(!waiting.is_evicted());
+        assert_eq!(crowd.iter().filter(|permit| !permit.is_evicted()).count(), 7);
+
+        // Among clients that make requests, the idlest is evicted, and not the one that has just connected.
+        for permit in &crowd[..47] {
+            drop(permit.open_request());
+        }
+        let _next = connect(50);
+        assert!(waiting.is_evicted() && !crowd[47].is_evicted());
     }
 
     #[tokio::test]

@@ -63,6 +63,10 @@ pub trait Network: Send + Sync + 'static {
     }
 }
 
+/// Connections that may wait to be accepted. The kernel lowers it to `net.core.somaxconn`, and ignores further attempts
+/// to connect, which clients repeat only after a second.
+const LISTEN_BACKLOG: u32 = 4096;
+
 /// The operating system's TCP stack.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TcpNetwork;
@@ -71,7 +75,11 @@ impl Network for TcpNetwork {
     fn listen(&self, address: &str) -> BoxFuture<io::Result<Box<dyn Listener>>> {
         let address = address.to_owned();
         Box::pin(async move {
-            let listener = tokio::net::TcpListener::bind(address).await?;
+            let mut bound = Err(io::Error::other("the name has no address"));
+            for address in tokio::net::lookup_host(address).await? {
+                bound = bound.or_else(|_| bind(address));
+            }
+            let listener = bound?;
             let address = listener.local_addr()?;
             Ok(Box::new(TcpPort { listener, address }) as Box<dyn Listener>)
         })
@@ -80,6 +88,17 @@ impl Network for TcpNetwork {
     fn connector(&self) -> Arc<dyn Connector> {
         Arc::new(TcpConnector)
     }
+}
+
+/// As `TcpListener::bind`, whose backlog of 128 a burst of clients overflows.
+fn bind(address: SocketAddr) -> io::Result<tokio::net::TcpListener> {
+    let socket = match address {
+        SocketAddr::V4(_) => tokio::net::TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => tokio::net::TcpSocket::new_v6()?,
+    };
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(LISTEN_BACKLOG)
 }
 
 struct TcpPort {

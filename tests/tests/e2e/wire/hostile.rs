@@ -58,7 +58,7 @@ impl Scene {
             growth >> 10
         );
         assert!(growth <= GROWTH_MAX, "{attack}: memory grew by {growth} bytes");
-        assert!(!self.good.has_failed(), "{attack}: the good client failed");
+        assert_eq!(self.good.failure(), None, "{attack}: the good client failed");
     }
 
     /// After the last attack.

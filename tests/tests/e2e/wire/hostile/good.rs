@@ -16,6 +16,7 @@ use tonic::transport::Endpoint;
 const OPERATION_LIMIT: Duration = Duration::from_secs(4);
 /// The client reconnects after this many operations, as a new client would.
 const OPERATIONS_PER_CONNECTION: u64 = 50;
+const FIRST_REQUEST_ATTEMPTS: usize = 3;
 
 #[derive(Default)]
 struct Shared {
@@ -48,14 +49,14 @@ impl GoodClient {
         wait_until(what, Duration::from_secs(60), || {
             let done = self.shared.operations.load(Ordering::Relaxed);
             let ended = self.thread.as_ref().is_none_or(JoinHandle::is_finished);
-            // `finish` reports why it ended.
+            // `failure` reports why it ended.
             if done >= enough || ended { Ok(()) } else { Err(format!("{done} of {enough}")) }
         });
     }
 
-    /// Whether an operation has failed.
-    pub(super) fn has_failed(&self) -> bool {
-        self.thread.as_ref().is_none_or(JoinHandle::is_finished)
+    /// Why an operation has failed, if one has.
+    pub(super) fn failure(&mut self) -> Option<String> {
+        self.thread.take_if(|thread| thread.is_finished())?.join().expect("no panic").err()
     }
 
     /// Ends it: how many operations, and the slowest.
@@ -73,7 +74,15 @@ async fn work(shared: &Shared, address: String, context: Context) -> Result<(), 
     let connect = || async {
         let endpoint = Endpoint::from_shared(address.clone()).unwrap();
         let channel = endpoint.connect_timeout(OPERATION_LIMIT).connect().await;
-        channel.map(TikvClient::new).map_err(|error| format!("connect: {error:?}"))
+        let mut client = TikvClient::new(channel.map_err(|error| format!("connect: {error:?}"))?);
+        // Until its first request, a connection is one of the crowd and may be evicted. The channel then reconnects.
+        let first = || RawGetRequest { context: Some(context.clone()), ..Default::default() };
+        for _ in 0..FIRST_REQUEST_ATTEMPTS {
+            if client.raw_get(first()).await.is_ok() {
+                break;
+            }
+        }
+        Ok::<_, String>(client)
     };
     let mut client = connect().await?;
     while !shared.stop.load(Ordering::Relaxed) {
