@@ -35,7 +35,8 @@ class Client(NamedTuple):
     name: str
     command: Sequence[str | Path]
     calls: frozenset[str]
-    # Its raw scan takes a region error for an empty region (see docs/applications.md).
+    # Its raw scan never refreshes a route: it takes a region error for an empty region, and keeps calling a node that
+    # is down (see docs/applications.md).
     skips_stale_regions: bool = False
 
 

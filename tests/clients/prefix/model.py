@@ -115,6 +115,8 @@ class Model:
                 if time.monotonic() > deadline:
                     raise
                 time.sleep(0.1)
+                if words[0] == "scan" and self._driver.client.skips_stale_regions:
+                    self.connect()
 
     def _expect(self, wanted: list[str], *words: str) -> None:
         found = self._call(*words)

@@ -74,7 +74,11 @@ def repeating(models: Sequence[Model], action: Callable[[Model], None]) -> Itera
 
 def wait_for_calls(wait: Wait, models: Sequence[Model], calls: int) -> None:
     targets = {model: model.checked.total() + calls for model in models}
-    wait("every client to make progress", lambda: all(it.checked.total() >= targets[it] for it in models))
+    try:
+        wait("every client to make progress", lambda: all(it.checked.total() >= targets[it] for it in models))
+    except TimeoutError as error:
+        error.add_note(str({it.name: it.errors[-1:] for it in models if it.checked.total() < targets[it]}))
+        raise
 
 
 def range_counts(cluster: Cluster, models: Sequence[Model]) -> list[int]:
