@@ -183,9 +183,10 @@ ab-baseline: ab-build ## save this tree's build as the baseline of `make ab`
 ab: ab-build ## compare this tree's speed and work with the baseline (CASE="get put,ranges=1000"; benches/README.md)
 	$(AB) compare $(AB_BASELINE) $(CASE)
 
-# `run` and `bank` are scripts that take their cases from CASES.
-peers: build ## compare with etcd, PostgreSQL and Dragonboat, half an hour (ARGS="latency"; benches/README.md)
-	cargo build --release -p cribwork-peers
+# `run` and `bank` are scripts that take their cases from CASES. BIN=path measures that binary, and compiles no Rust.
+peers: export CRIBWORK := $(or $(abspath $(BIN)),$(CRIBWORK),$(CARGO_TARGET_DIR)/release/cribwork)
+peers: $(if $(BIN),,build) ## compare with etcd, PostgreSQL and Dragonboat, up to an hour (ARGS="goals" BIN=path; benches/README.md)
+	$(if $(BIN),,cargo build --release -p cribwork-peers)
 	set -e; for script in $(filter run bank,$(ARGS)); do benches/peers/$$script.sh; done
 	$(if $(ARGS),$(if $(filter-out run bank,$(ARGS)),benches/peers/compare.sh $(filter-out run bank,$(ARGS))),benches/peers/compare.sh)
 

@@ -71,7 +71,7 @@ def measure(case: Case, starts: dict[str, Start], runs: int, seconds: float) -> 
         for system in (table.CRIBWORK, *case.peers):
             (directory := Path(parent, system).resolve()).mkdir()
             loads[system] = stack.enter_context(starts[system](case, directory))
-            if case.work not in (*cases.ONE_SHOT, "api-failover") and system != "dragonboat":
+            if case.work not in (*cases.ON_NEW_CLUSTER, "api-failover", cases.WAKE) and system != "dragonboat":
                 warm_up(loads[system])
         samples: dict[str, list[Sample]] = {system: [] for system in loads}
         for run in range(1, runs + 1):
@@ -93,7 +93,9 @@ def positive(text: str) -> int:
 
 def main() -> int:
     parser = argparse.ArgumentParser("compare.sh", description="Measures Cribwork and its peers (benches/README.md).")
-    parser.add_argument("cases", nargs="*", help=f"a group ({', '.join(cases.GROUPS)}), or WORKLOAD[,NAME=VALUE...]")
+    parser.add_argument(
+        "cases", nargs="*", help=f"a group ({', '.join(cases.GROUPS)}), or a workload; then [,NAME=VALUE...]"
+    )
     parser.add_argument("--runs", type=positive, default=os.environ.get("RUNS", "5"), help="runs of each case")
     parser.add_argument("--duration", type=positive, default=os.environ.get("DURATION", "5"), help="seconds per run")
     options = parser.parse_args()

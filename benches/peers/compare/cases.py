@@ -4,8 +4,14 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 YCSB = ("ycsb-a", "ycsb-b", "ycsb-c", "ycsb-e")
+# The workloads of `workload bank`, and the `--mode` of each.
+BANK = {"transfer": "optimistic", "pessimistic": "pessimistic", "one-shot": "one-shot"}
+# Optimistic transfers through client-go.
+GO_TRANSFER = "go-transfer"
+# Puts after the ranges have quiesced.
+WAKE = "wake"
 # Workloads that change the cluster, so that each run needs a new one. Their size ends a run, not the duration.
-ONE_SHOT = ("sustained", "presplit")
+ON_NEW_CLUSTER = ("sustained", "presplit")
 # Workloads that reach every system through the etcd v3 API.
 API = ("api-put", "api-swap", "api-get", "api-watch", "api-failover")
 FILL = "api-fill"
@@ -15,8 +21,12 @@ PEERS = {
     "put": ("etcd", "etcd-debian", "dragonboat"),
     "get": ("etcd", "etcd-debian"),
     "transfer": ("postgres", "etcd", "etcd-debian"),
+    "pessimistic": ("postgres",),
+    "one-shot": ("postgres",),
+    GO_TRANSFER: (),
+    WAKE: (),
     **dict.fromkeys(YCSB, ("etcd", "etcd-debian")),
-    **dict.fromkeys(ONE_SHOT, ()),
+    **dict.fromkeys(ON_NEW_CLUSTER, ()),
     **dict.fromkeys(API, ("etcd", "etcd-debian")),
     FILL: (),
 }
@@ -27,7 +37,20 @@ RELAYED = ("etcd", "etcd-debian", BASELINE)
 
 ETCDS = "peers=etcd+etcd-debian"
 API_LOADS = ("api-put", "api-swap", "api-get", "api-watch,workers=1", "api-watch,workers=1000")
+# Each of these groups is one row of the performance goals.
+GOALS = {
+    "bank-serializable": [f"transfer,workers={workers},peers=postgres" for workers in (16, 64)],
+    "bank-cpu": [f"{work},workers=16,peers=baseline" for work in ("transfer", GO_TRANSFER)],
+    "bank-one-shot": ["one-shot,peers=postgres"],
+    "hot-one-shot": ["one-shot,accounts=10,ranges=1,peers=postgres"],
+    "hot-locks": ["pessimistic,accounts=10,ranges=8,peers=postgres"],
+    "many-ranges": ["put,ranges=1000,peers=etcd+etcd-debian"],
+    "quiesced": [f"{WAKE},ranges=1000"],
+    "ycsb-large": ["ycsb-a,peers=etcd"],
+}
 GROUPS = {
+    "goals": [text for row in GOALS.values() for text in row],
+    **GOALS,
     "kv": [f"put,{ETCDS}", f"put,workers=256,{ETCDS}", f"get,{ETCDS}"],
     "ranges": [f"put,ranges=1,{ETCDS}", f"put,ranges=1000,{ETCDS}+dragonboat"],
     "transfers": [f"transfer,ranges={r},workers={w},peers=postgres" for r in (1, 16) for w in (16, 64)],
@@ -39,11 +62,12 @@ GROUPS = {
     "api-spread": [f"{case},spread=1,peers=etcd" for case in API_LOADS],
     "api-large": [f"{FILL},mib=20480"],
 }
-DEFAULT_GROUPS = ("kv", "ranges", "transfers", "latency", "ycsb")
+DEFAULT_GROUPS = ("kv", "ranges", "transfers", "latency", "ycsb", "goals")
 
 # The numeric settings of a case, with their lowest and highest values.
 BOUNDS = {"workers": (1, 4096), "ranges": (1, 4096), "rtt": (0, 1000), "keys": (1000, 10**8), "mib": (1, 2**20)}
 BOUNDS |= {"spread": (0, 1), "nodes": (1, 3), "kib": (1, 1024), "memory": (0, 2**20)}
+BOUNDS |= {"accounts": (2, 10**6), "pause": (0, 3600)}
 
 
 @dataclass(frozen=True)
@@ -65,6 +89,9 @@ class Case:
     kib: int = 16
     # `--memory` of the nodes that serve the etcd API, in MiB. 0 leaves the default.
     memory: int = 0
+    accounts: int = 1000
+    # Seconds without load before each run of `wake`. With 0, the replicas are made to quiesce at once.
+    pause: int = 40
 
     def __str__(self) -> str:
         written = f"{self.mib:,} MiB, {self.nodes} node{'s' * (self.nodes != 1)}"
@@ -79,6 +106,10 @@ class Case:
         if self.work == "presplit":
             return f"presplit, {ranges}"
         size = written if self.work == "sustained" else ranges
+        if self.accounts != Case.accounts:
+            size = f"{self.accounts:,} accounts in {ranges}"
+        if self.work == WAKE:
+            size += f", after {self.pause} s" if self.pause else ", forced to quiesce"
         workers = f"{self.workers} worker{'s' * (self.workers != 1)}"
         return f"{self.work}, {workers}, {size}" + (f", {self.rtt} ms" if self.rtt else "")
 
@@ -93,6 +124,8 @@ def parse(text: str) -> Case:
         raise ValueError(f"{work} cannot run with rtt")
     if case.nodes != Case.nodes and work not in (FILL, "sustained"):
         raise ValueError(f"only {FILL} and sustained take nodes")
+    if case.accounts != Case.accounts and work not in (*BANK, GO_TRANSFER):
+        raise ValueError(f"only {', '.join(BANK)} and {GO_TRANSFER} take accounts")
     if case.peers and work == FILL:
         raise ValueError(f"{FILL} takes no peers: it compares with the namespace before it is filled")
     for peer in case.peers:
@@ -116,5 +149,13 @@ def _setting(text: str) -> tuple[str, Any]:
 
 
 def expand(names: list[str]) -> list[Case]:
-    """Parse groups and cases. A name that is both means the group."""
-    return [parse(text) for name in names or DEFAULT_GROUPS for text in GROUPS.get(name, [name])]
+    """Parse groups and cases. Settings after a group's name apply to each of its cases."""
+    return list(dict.fromkeys(parse(text) for name in names or DEFAULT_GROUPS for text in _cases_of(name)))
+
+
+def _cases_of(name: str) -> list[str]:
+    """A name that is both a group and a workload means the group, unless settings follow it."""
+    head, comma, settings = name.partition(",")
+    if head not in GROUPS or (settings and head in PEERS):
+        return [name]
+    return [f"{text}{comma}{settings}" for text in GROUPS[head]]

@@ -1,4 +1,4 @@
-"""Cribwork nodes under `cribwork workload` or go-ycsb."""
+"""Cribwork nodes under `cribwork workload`, client-go or go-ycsb."""
 
 import os
 import shutil
@@ -11,10 +11,11 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from compare import namespace, ycsb
-from compare.cases import API, ONE_SHOT, YCSB, Case
+from compare import namespace, programs, waking, ycsb
+from compare.cases import API, BANK, BASELINE, GO_TRANSFER, ON_NEW_CLUSTER, WAKE, YCSB, Case
 from compare.relay import delayed
 from compare.sample import (
+    RETRIES,
     Load,
     Sample,
     cpu_seconds,
@@ -73,7 +74,7 @@ def start(binary: str, case: Case, directory: Path) -> Iterator[Load]:
     if case.work in API:
         with namespace.start(binary, case, directory) as load:
             yield load
-    elif case.work in ONE_SHOT:
+    elif case.work in ON_NEW_CLUSTER:
 
         def on_new_cluster(_: float) -> Sample:
             with _running(binary, case, directory) as nodes:
@@ -83,20 +84,39 @@ def start(binary: str, case: Case, directory: Path) -> Iterator[Load]:
     else:
         with _running(binary, case, directory) as nodes:
             load = with_cpu(nodes.pids(), _load(nodes, case))
-            # `workload kv` writes all keys before it reads.
-            yield without_setup_cpu(load) if case.work == "get" else load
+            # `workload kv` writes all keys before it reads. A bank's setup and audit would pull a CPU ratio towards 1.
+            if case.work == "get" or (case.work in (*BANK, GO_TRANSFER) and BASELINE in case.peers):
+                load = without_setup_cpu(load)
+            yield waking.after_quiescence(nodes, case, load) if case.work == WAKE else load
 
 
 def _load(nodes: Nodes, case: Case) -> Load:
     if case.work in YCSB:
         nodes.split(*ycsb.split_keys(case.ranges))
         return ycsb.prepare(case, ["db=tikv", "tikv.type=raw", f"tikv.pd={nodes.endpoints}"])
+    if case.work == GO_TRANSFER:
+        return _go_transfers(nodes, case)
     flags: list[object]
-    if case.work == "transfer":
-        name, flags = "bank", ["--isolation", "serializable", "--receipts", "off"]
+    if case.work in BANK:
+        name, flags = "bank", ["--mode", BANK[case.work], "--accounts", case.accounts]
+        flags += ["--isolation", "serializable", "--receipts", "off"]
     else:
         name, flags = "kv", ["--keys", case.keys, "--read-percent", 100 if case.work == "get" else 0]
     return lambda seconds: from_report(nodes.workload(name, case, seconds, *flags))
+
+
+def _go_transfers(nodes: Nodes, case: Case) -> Load:
+    """The Go program uses the keys of `workload bank`, so that workload splits the ranges and balances the leaders."""
+    nodes.workload("bank", case, 0.1)
+    command: list[object] = [programs.go_load(), "transfer", "-endpoints", nodes.endpoints, "-keys", case.accounts]
+    command += ["-workers", case.workers, "-log", nodes.directory / "client-go.log"]
+
+    def load(seconds: float) -> Sample:
+        report = report_of([*command, "-duration", milliseconds(seconds)])
+        retries = report.get("conflicts", 0) / report["operations"]
+        return Sample(report["operations"], report["per_s"], more={RETRIES: retries})
+
+    return load
 
 
 def _sustain(nodes: Nodes, case: Case) -> Sample:

@@ -85,8 +85,7 @@ def _load(case: Case, endpoints: str) -> Load:
         return ycsb.prepare(case, ["db=etcd", f"etcd.endpoints={endpoints}"])
     command: list[object] = [programs.rust("etcd-bank" if case.work == "transfer" else "etcd-load")]
     command += ["--endpoints", endpoints, "--workers", case.workers]
-    if case.work != "transfer":
-        command += ["--keys", case.keys]
+    command += ["--accounts", case.accounts] if case.work == "transfer" else ["--keys", case.keys]
     if case.work == "get":
         # Like `cribwork workload kv`, gets find their keys.
         report_of([*command, "--fill", "--duration", "0s"])

@@ -8,7 +8,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from compare import programs
-from compare.cases import Case
+from compare.cases import BANK, Case
 from compare.sample import Load, from_report, milliseconds, output_of, report_of, with_cpu
 from harness.ports import HOST, free_address
 from harness.process import Process
@@ -63,8 +63,9 @@ def start(case: Case, directory: Path) -> Iterator[Load]:
         wait_for("the standbys to stream", lambda: int(output_of(query)) == len(STANDBYS))
 
         def load(seconds: float) -> list[object]:
-            connect = ["--connect", f"host={HOST} port={port} user=postgres"]
-            return [programs.rust("pg-bank"), *connect, "--workers", case.workers, "--duration", milliseconds(seconds)]
+            command: list[object] = [programs.rust("pg-bank"), "--connect", f"host={HOST} port={port} user=postgres"]
+            command += ["--mode", BANK[case.work], "--accounts", case.accounts]
+            return [*command, "--workers", case.workers, "--duration", milliseconds(seconds)]
 
         yield with_cpu([server.pid for server in servers], lambda seconds: from_report(report_of(load(seconds))))
         for server in servers:

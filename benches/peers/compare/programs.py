@@ -10,6 +10,7 @@ from harness.process import installed
 
 PEERS = Path(__file__).parent.parent
 ROOT = PEERS.parent.parent
+LAST_RELEASE = "140a897"
 
 
 class Missing(RuntimeError):
@@ -28,10 +29,17 @@ def rust(name: str) -> str:
     return _require(os.environ.get(name.upper().replace("-", "_"), built), "`make peers` builds it")
 
 
+def _is_prebuilt(binary: Path) -> bool:
+    """With PREBUILT=1, a Go program from an earlier run is used even if its source has changed."""
+    return bool(os.environ.get("PREBUILT")) and binary.exists()
+
+
 @cache
 def go(name: str, package: str = ".", output: str | None = None) -> str:
     """Build a package in the directory `name`."""
     binary = installed(f"bin/{output or f'peers-{name}'}")
+    if _is_prebuilt(binary):
+        return str(binary)
     if subprocess.run(["go", "-C", PEERS / name, "build", "-o", binary, package], check=False).returncode != 0:
         raise Missing(f"{name} could not be built; its go.mod names the Go version that it needs")
     return str(binary)
@@ -46,14 +54,22 @@ def etcd_client() -> str:
     return go("etcd", "./client", "peers-etcd-client")
 
 
+def go_load() -> str:
+    """The load through the unmodified client-go."""
+    return go("../../tests/clients/go", "./load", "peers-go-load")
+
+
 @cache
 def ycsb() -> Path:
-    subprocess.run([ROOT / "tests/clients/install.sh", "ycsb"], check=True)
-    return installed("bin/ycsb")
+    if not _is_prebuilt(binary := installed("bin/ycsb")):
+        subprocess.run([ROOT / "tests/clients/install.sh", "ycsb"], check=True)
+    return binary
 
 
 def debian_etcd() -> str:
-    return _require(os.environ.get("ETCD", "etcd"), "run `apt-get install etcd-server`, or set ETCD")
+    """ETCD, or else the installed package, or else the one that the client tests have unpacked."""
+    default = shutil.which("etcd") or installed("debian/usr/bin/etcd")
+    return _require(os.environ.get("ETCD", default), "run `apt-get install etcd-server`, or set ETCD")
 
 
 def postgres() -> Path:
@@ -65,8 +81,8 @@ def postgres() -> Path:
 
 @cache
 def baseline() -> str:
-    """The Cribwork binary to compare with: BASELINE, or else the first release."""
+    """The Cribwork binary to compare with: BASELINE, or else the last release."""
     if named := os.environ.get("BASELINE"):
         return _require(named, "BASELINE must name a cribwork binary")
-    command = [str(ROOT / "tests/upgrade/run.sh"), "binary", "7855a27"]
+    command = [str(ROOT / "tests/upgrade/run.sh"), "binary", LAST_RELEASE]
     return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout.splitlines()[-1]

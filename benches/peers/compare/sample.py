@@ -12,6 +12,7 @@ from harness.process import environment
 
 # Seconds after which a load generator counts as hung, including its setup.
 LOAD_TIMEOUT = 1800
+RETRIES = "{:.3f} retries/op"
 
 
 @dataclass(frozen=True)
@@ -53,9 +54,12 @@ def report_of(command: Sequence[object]) -> Any:
 
 
 def from_report(report: Any) -> Sample:
-    more = {"{:.3f} retries/op": report["conflicts"] / report["ops"]} if "conflicts" in report else {}
+    """Only committed transfers count: a declined one writes nothing."""
+    ops = report.get("committed", report["ops"])
+    more = {RETRIES: report["conflicts"] / ops} if "conflicts" in report else {}
     errors = report["errors"] + report.get("unknown", 0)
-    return Sample(report["ops"], report["ops_per_s"], errors, report["p50_ms"], report["p99_ms"], more=more)
+    rate = report["ops_per_s"] * ops / max(report["ops"], 1)
+    return Sample(ops, rate, errors, report["p50_ms"], report["p99_ms"], more=more)
 
 
 def with_cpu(pids: Sequence[int], load: Load) -> Load:

@@ -7,7 +7,10 @@ from compare.cases import Case
 from compare.sample import Sample
 
 CRIBWORK = "cribwork"
-HEADER = ("Case", "System", "Ops/s", "Lowest to highest", "Cribwork's ratio", "p50 ms", "p99 ms", "CPU µs/op", "Notes")
+HEADER = (
+    *("Case", "System", "Ops/s", "Lowest to highest", "Cribwork's ratio"),
+    *("p50 ms", "p99 ms", "CPU µs/op", "CPU ratio", "Notes"),
+)
 
 # The runs of one case, by system.
 Runs = Mapping[str, Sequence[Sample]]
@@ -22,12 +25,13 @@ def render(results: Iterable[tuple[Case, Runs]]) -> str:
 
 def _rows(case: Case, runs: Runs) -> list[tuple[str, ...]]:
     ours = median(sample.ops_per_s for sample in runs[CRIBWORK])
+    our_cpu_us = _cpu_us(runs[CRIBWORK])
     rows: list[tuple[str, ...]] = []
     for system, samples in runs.items():
         rates = [sample.ops_per_s for sample in samples]
         notes = [form.format(median(sample.more[form] for sample in samples)) for form in samples[0].more]
         notes += [form.format(max(sample.peaks[form] for sample in samples)) for form in samples[0].peaks]
-        cpu_us = median(sample.cpu_s / sample.ops for sample in samples) * 1e6
+        cpu_us = _cpu_us(samples)
         if errors := sum(sample.errors for sample in samples):
             notes.append(f"{errors:,} errors")
         rows.append(
@@ -40,10 +44,15 @@ def _rows(case: Case, runs: Runs) -> list[tuple[str, ...]]:
                 _latency(sample.p50_ms for sample in samples),
                 _latency(sample.p99_ms for sample in samples),
                 f"{cpu_us:,.1f}" if cpu_us else "",
+                f"{our_cpu_us / cpu_us:.2f}" if cpu_us and system != CRIBWORK else "",
                 ", ".join(notes),
             )
         )
     return rows
+
+
+def _cpu_us(samples: Sequence[Sample]) -> float:
+    return median(sample.cpu_s / sample.ops for sample in samples) * 1e6
 
 
 def _rate(rate: float) -> str:

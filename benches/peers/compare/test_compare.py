@@ -8,11 +8,28 @@ import pytest
 
 from compare import cases, table, ycsb
 from compare.cases import Case
-from compare.sample import Sample, cpu_seconds
+from compare.sample import RETRIES, Sample, cpu_seconds, from_report
 
 
 def test_every_group_parses():
-    assert len(cases.expand(list(cases.GROUPS))) == sum(map(len, cases.GROUPS.values()))
+    for group, texts in cases.GROUPS.items():
+        assert len(cases.expand([group])) == len(texts)
+
+
+def test_a_case_in_two_groups_runs_once():
+    assert cases.expand(["transfers", "bank-serializable"]) == cases.expand(["transfers"])
+
+
+def test_settings_after_a_group_override_those_of_its_cases():
+    assert cases.expand(["hot-locks,workers=8,peers=baseline", "sustained,mib=1"]) == [
+        Case("pessimistic", workers=8, ranges=8, accounts=10, peers=("baseline",)),
+        Case("sustained", mib=1),
+    ]
+
+
+def test_declined_transfers_do_not_count():
+    report = {"ops": 100, "committed": 80, "ops_per_s": 50, "conflicts": 8, "errors": 0, "p50_ms": 1, "p99_ms": 2}
+    assert from_report(report) == Sample(80, 40, p50_ms=1, p99_ms=2, more={RETRIES: 0.1})
 
 
 def test_a_case_has_settings_and_peers():
@@ -32,6 +49,8 @@ def test_a_case_has_settings_and_peers():
         ("transfer,peers=postgres,rtt=2", "postgres cannot run with rtt"),
         ("api-put,rtt=2", "api-put cannot run with rtt"),
         ("api-put,nodes=1", "only api-fill and sustained take nodes"),
+        ("put,accounts=10", "only transfer, pessimistic, one-shot and go-transfer take accounts"),
+        ("one-shot,peers=etcd", "not a peer for one-shot: use postgres"),
         ("api-fill,peers=baseline", "api-fill takes no peers"),
     ],
 )
@@ -44,9 +63,11 @@ def test_the_table_has_medians_and_ratios():
     ours = [Sample(1000, rate, p50_ms=1, p99_ms=2, cpu_s=0.05, more={"{:.0f} s": rate}) for rate in (900, 3000, 1000)]
     theirs = [Sample(500, 400, errors=2, cpu_s=0.1)] * 3
     lines = table.render([(Case("put", rtt=2), {"cribwork": ours, "etcd": theirs})]).splitlines()
-    assert [[cell.strip() for cell in line.split("|")[1:-1]] for line in lines[2:]] == [
-        ["put, 64 workers, 16 ranges, 2 ms", "cribwork", "1,000", "900 to 3,000", "", "1.0", "2.0", "50.0", "1000 s"],
-        ["", "etcd", "400", "400 to 400", "2.50", "", "", "200.0", "6 errors"],
+    rows = [[cell.strip() for cell in line.split("|")[1:-1]] for line in lines[2:]]
+    assert [row[0] for row in rows] == ["put, 64 workers, 16 ranges, 2 ms", ""]
+    assert [row[1:] for row in rows] == [
+        ["cribwork", "1,000", "900 to 3,000", "", "1.0", "2.0", "50.0", "", "1000 s"],
+        ["etcd", "400", "400 to 400", "2.50", "", "", "200.0", "0.25", "6 errors"],
     ]
 
 
@@ -54,7 +75,7 @@ def test_the_table_has_peaks_and_small_figures():
     runs = [Sample(1, rate, p50_ms=-0.25, peaks={"longest {:.0f} ms": 1000 / rate}) for rate in (0.5, 2, 4)]
     line = table.render([(Case("api-failover"), {"cribwork": runs})]).splitlines()[2]
     cells = [cell.strip() for cell in line.split("|")[3:-1]]
-    assert cells == ["2.00", "0.50 to 4.00", "", "-0.25", "", "", "longest 2000 ms"]
+    assert cells == ["2.00", "0.50 to 4.00", "", "-0.25", "", "", "", "longest 2000 ms"]
 
 
 def test_ycsb_counts_real_errors_only():

@@ -23,7 +23,10 @@ def _workloads() -> Path:
 
 
 def split_keys(ranges: int) -> list[bytes]:
-    """Keys that divide the rows about evenly: a key ends with a 63-bit hash in decimal, usually 19 digits."""
+    """Keys that divide the key space evenly: a key ends with a 63-bit hash in decimal, usually 19 digits.
+
+    The hashes of small numbers are close to each other, so few of the ranges get rows.
+    """
     lowest, highest = 10**18, 2**63
     return [f"u:{lowest + (highest - lowest) * part // ranges}".encode() for part in range(1, ranges)]
 

@@ -1,4 +1,4 @@
-//! The load of `cribwork workload bank --isolation serializable --receipts off`, for other systems.
+//! The load of `cribwork workload bank --receipts off`, for other systems.
 //!
 //! Each worker keeps one transfer in flight, and retries conflicts with the backoff of `Client::transact`. The total is
 //! checked during the load and at its end.
@@ -44,7 +44,8 @@ pub struct Transfer {
     pub from: i32,
     /// The account that receives.
     pub to: i32,
-    amount: i64,
+    /// The amount to move.
+    pub amount: i64,
 }
 
 impl Transfer {
@@ -69,11 +70,13 @@ pub enum Attempt {
     Committed,
     /// The transaction lost a conflict and changed nothing.
     Conflict,
+    /// The payer lacks the amount, so a transfer without a read changed nothing. It is complete, and not retried.
+    Declined,
 }
 
 /// A connection to a system whose accounts exist.
 pub trait Session: Send + 'static {
-    /// Runs the transfer as one serializable transaction.
+    /// Runs the transfer as one transaction, isolated from the other transfers.
     fn attempt(&mut self, wanted: Transfer)
     -> impl Future<Output = anyhow::Result<Attempt>> + Send;
 
@@ -89,6 +92,7 @@ pub struct Report {
     workers: usize,
     #[serde(flatten)]
     summary: Summary,
+    committed: u64,
     conflicts: u64,
     total_expected: i64,
     total_observed: i64,
@@ -113,12 +117,14 @@ pub async fn run<S: Session>(
         Err(error) = watch_total(&mut checker, total_expected) => return Err(error),
     };
     let summary = tally.summary(start.elapsed());
-    ensure!(summary.ops > 0, "no transfer was committed");
+    let committed = summary.ops - tally.declined;
+    ensure!(committed > 0, "no transfer was committed");
     Ok(Report {
         workload: "bank",
         isolation: "serializable",
         workers,
         summary,
+        committed,
         conflicts: tally.conflicts,
         total_expected,
         total_observed: check_total(&mut checker, total_expected).await?,
@@ -144,7 +150,12 @@ async fn work(mut session: impl Session, accounts: i32, until: Instant) -> anyho
     'transfers: while Instant::now() < until {
         let (wanted, begun) = (Transfer::random(&mut rng, accounts), Instant::now());
         let mut retries = 0;
-        while session.attempt(wanted).await? == Attempt::Conflict {
+        loop {
+            let attempt = session.attempt(wanted).await?;
+            if attempt != Attempt::Conflict {
+                tally.declined += u64::from(attempt == Attempt::Declined);
+                break;
+            }
             tally.conflicts += 1;
             if begun.elapsed() >= TRANSFER_TIMEOUT {
                 tally.errors += 1;
@@ -169,7 +180,7 @@ fn longest_pause_us(retries: u32) -> u64 {
 mod tests {
     use super::*;
 
-    /// Loses a conflict before each commit, and reports a fixed total.
+    /// Commits and declines transfers in turn, each after a conflict, and reports a fixed total.
     struct Fake {
         total: i64,
         attempts: u64,
@@ -178,7 +189,11 @@ mod tests {
     impl Session for Fake {
         async fn attempt(&mut self, _: Transfer) -> anyhow::Result<Attempt> {
             self.attempts += 1;
-            Ok(if self.attempts.is_multiple_of(2) { Attempt::Committed } else { Attempt::Conflict })
+            Ok(match self.attempts % 4 {
+                2 => Attempt::Committed,
+                0 => Attempt::Declined,
+                _ => Attempt::Conflict,
+            })
         }
 
         async fn total(&mut self) -> anyhow::Result<i64> {
@@ -195,6 +210,8 @@ mod tests {
     async fn conflicts_are_retried_and_counted() {
         let report = run_fake(3000, Duration::from_secs(1)).await.unwrap();
         assert_eq!(report.conflicts, report.summary.ops);
+        // Each of the two workers may end between a commit and a decline.
+        assert!(report.committed * 2 - report.summary.ops <= 2, "{report:?}");
     }
 
     #[tokio::test]

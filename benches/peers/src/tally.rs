@@ -17,6 +17,8 @@ pub struct Tally {
     pub errors: u64,
     /// Attempts that lost a conflict.
     pub conflicts: u64,
+    /// Transfers that were complete without a commit.
+    pub declined: u64,
     /// Gets that found a value.
     pub found: u64,
 }
@@ -38,7 +40,7 @@ impl Default for Tally {
     fn default() -> Self {
         let latency_us =
             Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("the bounds are valid");
-        Self { latency_us, errors: 0, conflicts: 0, found: 0 }
+        Self { latency_us, errors: 0, conflicts: 0, declined: 0, found: 0 }
     }
 }
 
@@ -59,6 +61,7 @@ impl Tally {
             total.latency_us.add(&tally.latency_us)?;
             total.errors += tally.errors;
             total.conflicts += tally.conflicts;
+            total.declined += tally.declined;
             total.found += tally.found;
         }
         Ok(total)

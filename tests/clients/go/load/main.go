@@ -1,4 +1,4 @@
-// Load puts load on a cluster with the unmodified client-go, for the scripts in tests/figures.
+// Load puts load on a cluster with the unmodified client-go, for tests/figures and benches/peers.
 //
 //	load ACTION -endpoints HOST:PORT,... [FLAG...]
 //
@@ -7,6 +7,7 @@
 //	fill        writes every key once
 //	get, put    read or write random keys for the duration
 //	count       scans the raw keys of the prefix, and checks that they ascend
+//	transfer    moves money between -keys accounts for the duration, and checks the total
 //	timestamps  takes one timestamp after the other, and watches the threads of the process -pid
 package main
 
@@ -31,7 +32,7 @@ type options struct {
 }
 
 var actions = map[string]func(options) (*report, error){
-	"fill": fill, "get": get, "put": put, "count": count, "timestamps": timestamps,
+	"fill": fill, "get": get, "put": put, "count": count, "transfer": transfer, "timestamps": timestamps,
 }
 
 func main() {
@@ -43,7 +44,7 @@ func main() {
 
 func run(arguments []string) error {
 	if len(arguments) == 0 || actions[arguments[0]] == nil {
-		return fmt.Errorf("name an action: fill, get, put, count or timestamps")
+		return fmt.Errorf("name an action: fill, get, put, count, transfer or timestamps")
 	}
 	var o options
 	flags := flag.NewFlagSet("load", flag.ExitOnError)
