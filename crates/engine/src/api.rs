@@ -53,6 +53,17 @@ pub trait Engine: Send + Sync + 'static {
     /// accepts no more writes.
     fn write(&self, batch: &WriteBatch) -> Result<(), EngineError>;
 
+    /// Like [`Engine::write`], for data that the Raft log can restore. The engine may keep `batch` in memory for a
+    /// while, out of reach of [`Engine::sync`]. It still precedes every later write, except one that only puts rows
+    /// into [`Cf::Raft`].
+    ///
+    /// # Errors
+    /// As [`Engine::write`].
+    #[doc(hidden)]
+    fn write_buffered(&self, batch: &WriteBatch) -> Result<(), EngineError> {
+        self.write(batch)
+    }
+
     /// Makes every write that returned before this call durable (`fdatasync` of the log).
     ///
     /// # Errors
@@ -174,7 +185,8 @@ pub trait EngineSnapshot: Send + Sync + 'static {
     }
 
     /// A cursor over [`Cf::Write`] for point lookups, which skips the table files that hold no version of the key. Only
-    /// `seek`, to a key with its timestamp, and `next` may be used. After that key's last version the cursor may end.
+    /// `seek`, to a key with its timestamp, and `next` may be used. After that key's last version the cursor may end,
+    /// or skip rows.
     #[doc(hidden)]
     fn versions_cursor(&self, range: &KeyRange) -> Box<dyn Cursor + Send + '_> {
         self.cursor(Cf::Write, range)

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!  appends of all groups --> LogWriter --one write, one sync--+
-//!  apply task ------------------one unsynced write------------+--> Engine (one log) --> disk
+//!  apply task --> write buffer ---one unsynced write----------+--> Engine (one log) --> disk
 //!  reads <------------------------snapshots, cursors----------+
 //! ```
 //!
@@ -15,15 +15,17 @@
 //!
 //! Modules, lowest first:
 //! - `summary/`: sizes and searches from the summaries of table files;
-//! - `error`, `options`, `metrics`, `statistics`, `scratch`, `incoming`, `api`, `cache_only`, `identity`, `mutants`: the traits and shared types;
+//! - `error`, `options`, `metrics`, `statistics`, `scratch`, `incoming`, `api`, `bounds`, `cache_only`, `identity`,
+//!   `mutants`: the traits and shared types;
 //! - `data_dir/`: the directory's lock, format version and corruption marker;
 //! - `memory/` and `rocks/`: the two engines;
-//! - `watched`, `log_writer` and [`testing`]: layers over any engine.
+//! - `watched`, `write_back/`, `log_writer` and [`testing`]: layers over any engine.
 
 #![deny(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests unwrap and run on real time"))]
 
 mod api;
+mod bounds;
 mod cache_only;
 mod data_dir;
 mod error;
@@ -43,6 +45,7 @@ mod statistics;
 pub mod summary;
 pub mod testing;
 mod watched;
+mod write_back;
 
 #[doc(hidden)]
 pub use api::scan_sizes;
@@ -64,3 +67,5 @@ pub use rocks::stopped::{StoppedStore, TableFile};
 pub use scratch::Scratch;
 pub use statistics::{EngineStatistics, FamilyStatistics};
 pub use watched::Watched;
+#[doc(hidden)]
+pub use write_back::WriteBack;

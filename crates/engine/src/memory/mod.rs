@@ -15,8 +15,9 @@ use cribwork_types::{Cf, KeyRange, WriteBatch};
 use parking_lot::RwLock;
 
 use self::incoming::MemoryIncoming;
-use self::state::{State, bounds};
+use self::state::State;
 use crate::api::{check_keys, unversioned};
+use crate::bounds::{Bounds, bounds, ending_at, starting_at};
 use crate::incoming::Incoming;
 use crate::{Cursor, DiskSpace, Engine, EngineError, EngineSnapshot};
 
@@ -140,7 +141,7 @@ impl<'a> MemoryCursor<'a> {
         Self { snapshot, cf, range: range.clone(), row: None, only_versions_of: None }
     }
 
-    fn find(&self, bounds: (Bound<&[u8]>, Bound<&[u8]>), backward: bool) -> Option<(Bytes, Bytes)> {
+    fn find(&self, bounds: Bounds<'_>, backward: bool) -> Option<(Bytes, Bytes)> {
         self.snapshot.state.read().find(self.cf, bounds, self.snapshot.sequence, backward)
     }
 
@@ -170,18 +171,12 @@ impl Cursor for MemoryCursor<'_> {
         if let Some(sought) = &mut self.only_versions_of {
             unversioned(key).clone_into(sought);
         }
-        let start = Bound::Included(key.max(&self.range.start[..]));
-        let row = self.find((start, bounds(&self.range).1), false);
+        let row = self.find(starting_at(&self.range, key), false);
         self.land(row)
     }
 
     fn seek_for_prev(&mut self, key: &[u8]) -> Result<bool, EngineError> {
-        let (start, end) = bounds(&self.range);
-        let end = match end {
-            Bound::Excluded(bound) if bound <= key => end,
-            _ => Bound::Included(key),
-        };
-        let row = self.find((start, end), true);
+        let row = self.find(ending_at(&self.range, key), true);
         self.land(row)
     }
 

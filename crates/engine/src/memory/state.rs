@@ -1,10 +1,11 @@
 //! The data of a [`crate::MemoryEngine`]: versions by sequence number, and what a crash would leave.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Bound;
 
 use bytes::Bytes;
 use cribwork_types::{Cf, KeyRange, Mutation, WriteBatch};
+
+use crate::bounds::{Bounds, bounds, within};
 
 /// Maximum unsynced batches. Beyond that the oldest become durable, like dirty pages that the kernel writes back.
 const UNSYNCED_BATCHES_MAX: usize = 64 * 1024;
@@ -58,7 +59,7 @@ impl State {
                 Mutation::Put { cf, key, value } => self.set(*cf, key, Some(value.clone())),
                 Mutation::Delete { cf, key } => self.set(*cf, key, None),
                 Mutation::DeleteRange { cf, range } => {
-                    let rows = rows(&self.families[*cf as usize], bounds(range));
+                    let rows = within(&self.families[*cf as usize], bounds(range));
                     let keys: Vec<Bytes> = rows.map(|(key, _)| key.clone()).collect();
                     keys.iter().for_each(|key| self.set(*cf, key, None));
                 }
@@ -171,11 +172,11 @@ impl State {
     pub(crate) fn find(
         &self,
         cf: Cf,
-        bounds: (Bound<&[u8]>, Bound<&[u8]>),
+        bounds: Bounds<'_>,
         sequence: u64,
         backward: bool,
     ) -> Option<(Bytes, Bytes)> {
-        let rows = rows(&self.families[cf as usize], bounds).filter_map(|(key, versions)| {
+        let rows = within(&self.families[cf as usize], bounds).filter_map(|(key, versions)| {
             visible(versions, sequence).map(|value| (key.clone(), value.clone()))
         });
         let mut rows = rows;
@@ -184,7 +185,7 @@ impl State {
 
     /// Bytes of the newest keys and values in `range`.
     pub(crate) fn size_bytes(&self, cf: Cf, range: &KeyRange) -> u64 {
-        rows(&self.families[cf as usize], bounds(range))
+        within(&self.families[cf as usize], bounds(range))
             .filter_map(|(key, versions)| Some(key.len() + visible(versions, u64::MAX)?.len()))
             .map(|bytes| bytes as u64)
             .sum()
@@ -193,26 +194,6 @@ impl State {
 
 fn visible(versions: &[Version], sequence: u64) -> Option<&Bytes> {
     versions.iter().rev().find(|version| version.sequence <= sequence)?.value.as_ref()
-}
-
-/// `range` as the bounds of a map.
-pub(crate) fn bounds(range: &KeyRange) -> (Bound<&[u8]>, Bound<&[u8]>) {
-    let end = if range.end.is_empty() { Bound::Unbounded } else { Bound::Excluded(&range.end[..]) };
-    (Bound::Included(&range.start[..]), end)
-}
-
-/// The rows within `bounds`, none if they are inverted (where the map itself would panic).
-fn rows<'a, T>(
-    map: &'a BTreeMap<Bytes, T>,
-    bounds: (Bound<&[u8]>, Bound<&[u8]>),
-) -> impl DoubleEndedIterator<Item = (&'a Bytes, &'a T)> {
-    let is_empty = match bounds {
-        (Bound::Included(start), Bound::Included(end)) => start > end,
-        (Bound::Included(start) | Bound::Excluded(start), Bound::Excluded(end))
-        | (Bound::Excluded(start), Bound::Included(end)) => start >= end,
-        (Bound::Unbounded, _) | (_, Bound::Unbounded) => false,
-    };
-    (!is_empty).then(|| map.range::<[u8], _>(bounds)).into_iter().flatten()
 }
 
 fn apply_plain(families: &mut Families<BTreeMap<Bytes, Bytes>>, batch: &WriteBatch) {

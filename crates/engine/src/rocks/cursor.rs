@@ -70,6 +70,9 @@ impl RocksSnapshot {
         range: &KeyRange,
         mut options: ReadOptions,
     ) -> Box<dyn Cursor + Send + '_> {
+        if let Some(cursor) = self.cursor_without_files(cf, range) {
+            return Box::new(cursor);
+        }
         options.set_read_tier(read_tier());
         if cf == Cf::Meta && cache_only::is_active() {
             options.set_max_skippable_internal_keys(SKIPPED_ROWS_MAX);
@@ -81,6 +84,18 @@ impl RocksSnapshot {
         }
         let family = self.database.family(cf);
         Box::new(RocksCursor { rows: self.snapshot.raw_iterator_cf_opt(&family, options) })
+    }
+
+    /// A cursor over raw rows, if no file overlaps `range`. RocksDB's own would still open each file of level 0, of
+    /// which the raw families have many, and read a block of it.
+    fn cursor_without_files(&self, cf: Cf, range: &KeyRange) -> Option<RocksCursor<'_>> {
+        let is_raw = matches!(cf, Cf::Raw | Cf::RawLock | Cf::RawWrite);
+        let has_files = || summaries::has_files(&self.database, cf, range);
+        if !is_raw || cache_only::is_active() || range.is_empty() || has_files() {
+            return None;
+        }
+        // A flush may have ended since the first check.
+        Some(self.memtables(cf, range)).filter(|_| !has_files())
     }
 
     /// A cursor over the rows of `range` that are in memtables. It keeps those memtables, also after a flush.

@@ -27,6 +27,11 @@ fn files_of(database: &Database, cf: Cf) -> Files<'_> {
     Files { db: &database.db, family: database.family(cf) }
 }
 
+/// True if a file overlaps `range` now. Opens none.
+pub(super) fn has_files(database: &Database, cf: Cf, range: &KeyRange) -> bool {
+    !files_of(database, cf).list(range).is_empty()
+}
+
 /// The files that overlap `range` now, upper levels first, and their summaries. Reads no data block.
 pub(super) fn in_range(
     database: &Database,

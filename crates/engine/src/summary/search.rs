@@ -57,6 +57,34 @@ pub struct Found {
     pub next: Option<u64>,
 }
 
+impl Found {
+    /// Takes in `rows` of `range` that the search has not seen. It is unknown which other versions their keys have.
+    pub(crate) fn add_rows(
+        &mut self,
+        cf: Cf,
+        range: &KeyRange,
+        search: Search,
+        rows: &[(Bytes, Bytes)],
+    ) {
+        let Search { sought, after, up_to } = search;
+        let mut finder = Finder::new(cf, range, search, &[]);
+        (finder.spans, finder.next) = (std::mem::take(&mut self.spans), self.next);
+        for (key, value) in rows {
+            let mut times = Times::of_row(cf, key, value);
+            if sought == Sought::Garbage {
+                // Another version may turn it into garbage at any later time.
+                times.last = u64::MAX;
+            }
+            finder.note_next(times.next_after(up_to));
+            if times.meets(after, up_to) {
+                finder.add_key(key);
+            }
+        }
+        self.spans = SpanSet::from_iter(finder.spans).clip(range).collect();
+        self.next = finder.next;
+    }
+}
+
 /// Receives the key and the value of a row, and returns whether it wants the next one.
 pub(crate) type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
 

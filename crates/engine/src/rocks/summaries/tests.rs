@@ -338,3 +338,35 @@ fn a_cut_never_parts_the_versions_of_a_key() {
         [(Cf::Write, Bytes::from(key::encode(&name(1))))]
     );
 }
+
+#[test]
+fn a_raw_scan_reads_no_file_if_none_overlaps_it() {
+    let store = Store::new();
+    let put = |key: &'static str| {
+        let mut batch = WriteBatch::new();
+        batch.put(Cf::Raw, key, "value");
+        store.engine.write(&batch).unwrap();
+    };
+    for key in ["p", "q", "r"] {
+        put(key);
+        store.engine.flush().unwrap();
+    }
+    put("b");
+    let snapshot = store.engine.snapshot();
+    put("c");
+    let scan = |end: &'static str| {
+        let (mut counts, mut keys) = (PerfContext::default(), Vec::new());
+        counts.reset();
+        let mut cursor = snapshot.uncached_cursor(Cf::Raw, &KeyRange::new("a", end));
+        let mut more = cursor.seek_to_first().unwrap();
+        while more {
+            keys.extend_from_slice(cursor.key());
+            more = cursor.next().unwrap();
+        }
+        (String::from_utf8(keys).unwrap(), counts.metric(PerfMetric::BlockReadByte) > 0)
+    };
+    assert_eq!(scan("d"), ("b".to_owned(), false));
+    assert_eq!(scan("q"), ("bp".to_owned(), true));
+    store.engine.flush().unwrap();
+    assert_eq!(scan("d"), ("b".to_owned(), true));
+}
