@@ -3,6 +3,7 @@
 //! Invariants:
 //! * An entry's data, its applied index and the range's new state are in one write, so after a crash a replica is
 //!   exactly at some applied index.
+//! * Only a batch of plain writes may wait in the engine's buffer. Any other is durable after the next sync.
 //! * Entries are applied in log order, each once, and write only inside their range.
 //! * Applying reads no clock, randomness or configuration: the same log gives the same bytes.
 //! * A command takes effect only under the epoch and the leader that it was evaluated under.
@@ -20,7 +21,7 @@ use crate::apply::mutants;
 use crate::apply::{Applier, Committed, Done, Job, destroy, install, merge};
 use crate::context::events::RangeChange;
 use crate::error::RaftError;
-use crate::format::command::{Command, decode_payload};
+use crate::format::command::{Body, Command, decode_payload};
 use crate::format::initial_state::{InitialRole, InitialState, put_record};
 use crate::format::keys::data_spans;
 use crate::format::log_id::LogId;
@@ -49,6 +50,8 @@ struct Prepared {
     checksum: Option<u64>,
     /// The merge source, if the last entry commits a merge.
     absorbed: Option<Arc<Replica>>,
+    /// True if the entries have only written rows of the range.
+    only_writes: bool,
     /// None if more entries of the same job follow.
     done: Option<Done>,
 }
@@ -213,7 +216,8 @@ fn write(
         return Ok(());
     }
     applier.context.metrics.apply_rounds.inc();
-    if let Err(error) = applier.context.journal.write(&batch) {
+    let may_buffer = prepared.iter().all(|it| it.only_writes) || mutant!("range-state-buffered");
+    if let Err(error) = applier.context.journal.write(&batch, may_buffer) {
         tracing::error!(%error, "cannot write applied entries: this node stops serving");
         let failed = RaftError::Engine(error.to_string());
         for ready in prepared {
@@ -294,6 +298,7 @@ struct Working<'a> {
     replica: &'a Arc<Replica>,
     state: RangeState,
     changed: bool,
+    only_writes: bool,
     children: Vec<Child>,
     outcomes: Vec<(u64, Vec<ProposalOutcome>)>,
     checksum: Option<u64>,
@@ -312,6 +317,7 @@ fn prepare(
         replica: &replica,
         state: RangeState { descriptor: replica.descriptor(), applied: replica.applied_record() },
         changed: false,
+        only_writes: true,
         children: Vec::new(),
         outcomes: Vec::new(),
         checksum: None,
@@ -337,7 +343,8 @@ fn prepare(
     if !mutants::write_applied_apart(&*applier.context.engine, range, &working.state.applied) {
         batch.put(Cf::State, keys::applied(range), working.state.applied.encode());
     }
-    let Working { state, changed, children, outcomes, checksum, absorbed, .. } = working;
+    let Working { state, changed, only_writes, children, outcomes, checksum, absorbed, .. } =
+        working;
     let RangeState { descriptor, applied } = state;
     let descriptor = changed.then_some(descriptor);
     if let Some(descriptor) = &descriptor
@@ -358,6 +365,7 @@ fn prepare(
         entries: count,
         checksum,
         absorbed,
+        only_writes,
         done: None,
     })
 }
@@ -370,7 +378,7 @@ impl Working<'_> {
             Payload::Blank => {}
             Payload::Members(members) => {
                 self.state.members(entry.position, members);
-                self.changed = true;
+                (self.changed, self.only_writes) = (true, false);
             }
             Payload::Commands(bytes) => {
                 let (id, commands) = decode_payload(bytes)?;
@@ -400,6 +408,7 @@ impl Working<'_> {
         if let Some(outcome) = mutants::skip_unknown(self.applier.context.options.store, &command) {
             return Ok(outcome);
         }
+        self.only_writes &= matches!(command.body, Body::Write(_));
         match self.state.command(position, command) {
             Err(outcome) => return Ok(outcome),
             Ok(Effect::Write(_)) if mutants::skips_write(self.replica.replica_id(), position) => {}

@@ -124,10 +124,10 @@ impl Journal {
         Self { engine, runtime, state: Mutex::default() }
     }
 
-    /// Writes an apply batch to the engine, and records it.
-    pub(crate) fn write(&self, batch: &WriteBatch) -> Result<(), EngineError> {
+    /// Writes an apply batch to the engine, and records it. If `may_buffer`, the next sync need not make it durable.
+    pub(crate) fn write(&self, batch: &WriteBatch, may_buffer: bool) -> Result<(), EngineError> {
         let mut state = self.state.lock();
-        self.engine.write(batch)?;
+        if may_buffer { self.engine.write_buffered(batch) } else { self.engine.write(batch) }?;
         state.newest = state.newest.max(newest_commit(batch).unwrap_or_default());
         let Some(recording) = &mut state.recording else { return Ok(()) };
         if self.runtime.now().saturating_sub(recording.used_at) > IDLE_MAX {

@@ -2,13 +2,13 @@
 
 #![allow(clippy::unwrap_used, reason = "tests unwrap")]
 
-use cribwork_engine::MemoryEngine;
+use cribwork_engine::{MemoryEngine, WriteBack};
 use cribwork_testkit::{TestRuntime, wait_for, wait_until};
 use cribwork_types::{KeyRange, StoreId};
 use tokio::sync::oneshot;
 
 use super::*;
-use crate::format::command::{Body, Evaluated, ProposalId, encode_payload};
+use crate::format::command::{Evaluated, ProposalId, encode_payload};
 use crate::store::MultiRaft;
 use crate::store::tests::{RANGE, follower};
 use crate::testing::{MemoryNetwork, descriptor, open_store};
@@ -47,6 +47,31 @@ async fn a_barrier_fails_if_the_write_before_it_fails() {
     assert_eq!(apply_then_barrier(vec![rejected()]), [false, false]);
     // A checksum command forces a write before the apply batch ends.
     assert_eq!(apply_then_barrier(vec![rejected(), Body::Checksum]), [false, false]);
+}
+
+#[tokio::test]
+async fn a_sync_may_leave_out_applied_writes_but_not_the_state_of_a_range() {
+    let (engine, range) = (MemoryEngine::new(), descriptor(RANGE, KeyRange::all(), 3));
+    let multi = open_store(StoreId(2), WriteBack::new(engine.clone(), 0), TestRuntime::new());
+    multi.create_range(range.clone(), range.replicas[0]).await.unwrap();
+    let first = multi.replica(RANGE).unwrap().applied_index() + 1;
+    let recovered_after = |index, body| {
+        assert_eq!(apply_at(&multi, LogId { term: 5, index }, vec![body]), [true, true]);
+        multi.node.context.engine.sync().unwrap();
+        let crashed = engine.crash();
+        let applied = crashed.get(Cf::State, &keys::applied(RANGE)).unwrap().unwrap();
+        let index = AppliedRecord::decode(applied).unwrap().position.unwrap().index;
+        (index, crashed.get(Cf::Lock, b"key").unwrap().is_some())
+    };
+    let mut lock = WriteBatch::new();
+    lock.put(Cf::Lock, "key", "lock");
+    assert_eq!(recovered_after(first, Body::Write(lock)), (first - 1, false));
+    let freeze = Body::PrepareSource { merge: 1, with: RangeId(99), with_version: 1 };
+    assert_eq!(
+        recovered_after(first + 1, freeze),
+        (first + 1, true),
+        "a crash lost a synced freeze"
+    );
 }
 
 fn violations(multi: &MultiRaft) -> u64 {
