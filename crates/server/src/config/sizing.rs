@@ -1,5 +1,6 @@
 //! Sizes caches and budgets for the memory that a node may use, and its threads for its cores.
 
+use cribwork_engine::WriteBack;
 use cribwork_rpc::ServerError;
 use cribwork_rpc::units::format_size;
 
@@ -41,6 +42,7 @@ impl Config {
         let engine = &self.engine;
         let budgets = [
             engine.block_cache,
+            WriteBack::memory_bytes(engine.block_cache as usize) as u64,
             engine.memtables_max,
             self.limits.bytes_in_flight_max,
             limits.answer_memory_max,
@@ -202,7 +204,8 @@ mod tests {
     fn little_memory_shrinks_every_budget() {
         let (half, limits) = sized("", 1792 * MIB).unwrap();
         let full = Config::default().memory_budget(&NetworkLimits::default());
-        assert_eq!(half.memory_budget(&limits), full / 2);
+        let fixed = WriteBack::memory_bytes(0) as u64;
+        assert_eq!(half.memory_budget(&limits) - fixed, (full - fixed) / 2);
         assert_eq!((half.engine.data_memtable, limits.answer_bytes_max), (8 * MIB, 160 * MIB));
         for memory in (256..8192).step_by(37).map(|mib| mib * MIB + 1) {
             let (config, limits) = sized("", memory).unwrap();

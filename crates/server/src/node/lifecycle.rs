@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use cribwork_engine::{Engine, Watched};
+use cribwork_engine::Engine;
 use cribwork_kv::KvService;
 use cribwork_multiraft::MultiRaft;
 use cribwork_pd::{InitHook, PlacementDriver};
@@ -98,8 +98,8 @@ impl Node {
         };
         let on_fatal =
             options.on_fatal.unwrap_or_else(|| open_store::exit_on_failure(&config, &runtime));
-        let engine: Arc<dyn Engine> = Watched::new(engine, on_fatal.clone());
         let stop = CancellationToken::new();
+        let engine = open_store::wrap(engine, &config, &on_fatal, &runtime, &stop);
         let bind = |address, limits| {
             Incoming::bind(&*network, address, limits, stop.clone(), runtime.clone())
         };

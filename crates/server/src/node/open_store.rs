@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_engine::{
-    Engine, EngineError, EngineOptions, RocksEngine, finish_set_aside, has_database, note_damage,
-    noted_damage, set_aside,
+    Engine, EngineError, EngineOptions, RocksEngine, Watched, WriteBack, finish_set_aside,
+    has_database, note_damage, noted_damage, set_aside,
 };
 use cribwork_rpc::{PeerClients, STALE_CODE, STALE_HINT, ServerError};
 use cribwork_types::{CodedError, Runtime};
+use tokio_util::sync::CancellationToken;
 
 use super::rebuild_check;
 use crate::config::Config;
@@ -28,6 +29,23 @@ fn engine_options(config: &Config, files: Option<usize>) -> EngineOptions {
     let options = config.engine.options();
     let half = files.map_or(i32::MAX, |files| i32::try_from(files / 2).unwrap_or(i32::MAX));
     EngineOptions { open_files_max: options.open_files_max.min(half), ..options }
+}
+
+/// Makes `engine` report its failures, and adds the write-back cache, whose task runs until `stop`.
+pub(crate) fn wrap(
+    engine: Arc<dyn Engine>,
+    config: &Config,
+    on_fatal: &FatalHook,
+    runtime: &Arc<dyn Runtime>,
+    stop: &CancellationToken,
+) -> Arc<dyn Engine> {
+    let watched = Watched::new(engine, on_fatal.clone());
+    let engine = WriteBack::new(watched, config.engine.block_cache as usize);
+    let maintain = stop.clone().run_until_cancelled_owned(engine.maintain(runtime.clone()));
+    runtime.spawn(Box::pin(async move {
+        maintain.await;
+    }));
+    engine
 }
 
 /// Returns `engine` unless a reachable peer proves that it is an older copy or a duplicate.
