@@ -24,6 +24,7 @@
 //! - `assertion`, `error`, `key_span`, `spans`: shared types;
 //! - `reader/`: snapshot reads, and the changes in an interval of time;
 //! - `txn/`: the transactional commands;
+//! - `one_shot/`: conditions and changes that the leader evaluates;
 //! - `gc`: garbage collection;
 //! - [`raw`]: the raw API.
 
@@ -37,6 +38,8 @@ mod fuzz;
 mod gc;
 mod key_span;
 pub mod memory_view;
+#[doc(hidden)]
+pub mod one_shot;
 pub mod raw;
 mod reader;
 mod record;
@@ -64,6 +67,8 @@ pub use txn::check_status::{
     CheckTxnStatusParams, HeartbeatOutcome, StatusAction, StatusOutcome, TxnStatus,
     check_final_primary, check_txn_status, heartbeat,
 };
+#[doc(hidden)]
+pub use txn::commit::commit_observed;
 pub use txn::commit::{CommitOutcome, commit};
 pub use txn::pessimistic::{
     Find, LockedKey, PessimisticLockOutcome, PessimisticLockParams, pessimistic_lock,

@@ -54,6 +54,11 @@ pub mod cribwork {
         tonic::include_proto!("cribwork.console");
     }
 
+    /// One-shot transactions that a node coordinates.
+    pub mod coordinator {
+        tonic::include_proto!("cribwork.coordinator");
+    }
+
     /// The change feed and its cursors.
     pub mod feed {
         tonic::include_proto!("cribwork.feed");
@@ -87,6 +92,12 @@ pub mod cribwork {
     /// The security policy.
     pub mod security {
         tonic::include_proto!("cribwork.security");
+    }
+
+    /// What one range evaluates of a one-shot transaction.
+    #[doc(hidden)]
+    pub mod steps {
+        tonic::include_proto!("cribwork.steps");
     }
 
     /// Requests that support serializable transactions.

@@ -21,6 +21,8 @@ mod descriptors;
 mod fuzz;
 mod generated;
 #[doc(hidden)]
+pub mod one_shot;
+#[doc(hidden)]
 pub mod response;
 #[cfg(test)]
 mod tests;

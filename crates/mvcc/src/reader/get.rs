@@ -144,7 +144,7 @@ impl<'v> Reader<'v> {
                     return Ok(Found::Value(Some((value, commit_ts))));
                 }
                 WriteKind::Delete => break,
-                WriteKind::Lock | WriteKind::Rollback => more = versions.older()?,
+                WriteKind::Lock | WriteKind::Rollback => more = versions.towards_change()?,
             }
         }
         Ok(Found::Value(None))

@@ -226,14 +226,17 @@ impl<'v> Scanner<'v> {
     fn visible(&mut self) -> Result<Option<Bytes>, MvccError> {
         self.skip_newer()?;
         while self.on_current() {
-            let (_, record) = self.record()?;
+            let (ts, record) = self.record()?;
             match record.kind {
                 WriteKind::Put => {
                     let (start_ts, short) = (record.start_ts, self.copy_short(&record));
                     return self.value(start_ts, short).map(Some);
                 }
                 WriteKind::Delete => return Ok(None),
-                WriteKind::Lock | WriteKind::Rollback => self.older()?,
+                WriteKind::Lock | WriteKind::Rollback => match record.last_change() {
+                    Some(last) if last < ts => self.seek_version(last)?,
+                    _ => self.older()?,
+                },
             }
         }
         Ok(None)
@@ -262,7 +265,11 @@ impl<'v> Scanner<'v> {
     }
 
     fn seek_snapshot(&mut self) -> Result<(), MvccError> {
-        self.writes.valid = self.writes.cursor.seek(&versioned(&self.current, self.scan.ts))?;
+        self.seek_version(self.scan.ts)
+    }
+
+    fn seek_version(&mut self, ts: Timestamp) -> Result<(), MvccError> {
+        self.writes.valid = self.writes.cursor.seek(&versioned(&self.current, ts))?;
         Ok(())
     }
 

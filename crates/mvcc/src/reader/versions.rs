@@ -72,6 +72,19 @@ impl<'v> Versions<'v> {
         Ok(cursor.next()? && is_version_of(cursor.key(), encoded))
     }
 
+    /// From a lock or rollback record towards the next older put or delete: straight to it if the record names it.
+    /// True if there is a record.
+    pub(crate) fn towards_change(&mut self) -> Result<bool, MvccError> {
+        let (ts, record) = self.record()?;
+        match record.last_change().filter(|last| *last < ts) {
+            Some(last) => {
+                let encoded = self.sought[..self.sought.len() - 8].to_vec();
+                self.seek(&encoded, last)
+            }
+            None => self.older(),
+        }
+    }
+
     /// The record under the cursor and its commit timestamp.
     pub(crate) fn record(&self) -> Result<(Timestamp, WriteRef<'_>), MvccError> {
         let cursor = self.cursor.as_ref().ok_or(CodecError::Truncated { what: "version" })?;
@@ -123,7 +136,8 @@ impl<'v> Versions<'v> {
                 let start_ts = record.start_ts;
                 history.latest = Some(Latest { exists, start_ts, commit_ts, short_value });
             }
-            more = self.older()?;
+            more =
+                if data || commit_ts > start_ts { self.older()? } else { self.towards_change()? };
         }
         Ok(history)
     }

@@ -4,6 +4,9 @@
 //! bit 1 is set. Flag bit 0 marks an overlapped rollback: a transaction whose *start* timestamp equals this commit
 //! timestamp was rolled back, and its record would need the same key. That happens only when commit timestamps do not
 //! come from the timestamp oracle.
+//!
+//! A one-shot transaction gives its lock and rollback records a value of 8 bytes: the commit timestamp of the version
+//! that it read. Older releases ignore it.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_types::{CodecError, Timestamp};
@@ -58,6 +61,17 @@ impl WriteRecord {
         Self { kind, start_ts, short_value: None, overlapped_rollback: false }
     }
 
+    /// The value of a lock or rollback record that names the key's last change: the commit timestamp of the newest put
+    /// or delete at the time of the record, or zero. Its writer ensures that no later commit lies below the record.
+    pub(crate) fn last_change_note(commit_ts: Timestamp) -> Bytes {
+        Bytes::copy_from_slice(&commit_ts.get().to_be_bytes())
+    }
+
+    /// The timestamp in a [`Self::last_change_note`].
+    pub(crate) fn last_change(&self) -> Option<Timestamp> {
+        last_change(self.kind, self.short_value.as_deref())
+    }
+
     /// The bytes on disk.
     pub fn encode(&self) -> Bytes {
         let value = self.short_value.as_deref();
@@ -71,6 +85,11 @@ impl WriteRecord {
         out.put_slice(value.unwrap_or_default());
         out.freeze()
     }
+}
+
+fn last_change(kind: WriteKind, value: Option<&[u8]>) -> Option<Timestamp> {
+    let note = value.filter(|_| matches!(kind, WriteKind::Lock | WriteKind::Rollback))?;
+    Some(Timestamp(u64::from_be_bytes(note.try_into().ok()?)))
 }
 
 /// A write record that borrows its value from the stored bytes.
@@ -120,6 +139,11 @@ impl<'b> WriteRef<'b> {
             short_value,
             overlapped_rollback: flags & OVERLAPPED_ROLLBACK != 0,
         })
+    }
+
+    /// See [`WriteRecord::last_change`].
+    pub(crate) fn last_change(&self) -> Option<Timestamp> {
+        last_change(self.kind, self.short_value)
     }
 
     /// A copy that owns its value.

@@ -4,11 +4,14 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 use cribwork_mvcc::memory_view::MemoryView;
+use cribwork_mvcc::one_shot::{Change, Condition, evaluate};
 use cribwork_mvcc::{
     KeySpan, ReadItem, ReadOptions, ReadSpan, ReadView, Reader, RefreshOutcome, RefreshParams,
     ScanOptions, ViewCursor, ViewError, WriteKind, WriteRecord, refresh,
 };
 use cribwork_types::{Cf, KeyRange, Timestamp, WriteBatch, key};
+
+use crate::one_shot::{one_phase, run_group, step};
 
 const VERSIONS: u64 = 1000;
 const KEYS: [&str; 3] = ["a", "b", "c"];
@@ -133,5 +136,34 @@ fn a_refresh_of_a_key_is_one_seek_and_one_of_a_span_skips_versions() {
         assert_eq!(refresh(&view, &params).unwrap(), RefreshOutcome::default());
         let moves = view.moves.get();
         assert!(moves <= most, "{moves} moves to {end:?} at {ts}");
+    }
+}
+
+#[test]
+fn a_group_of_one_shot_transactions_seeks_each_key_once() {
+    let view = many_versions();
+    let steps = KEYS.map(|key| step(key, &[Condition::AtLeast(1)], &[Change::Add(1)]));
+    let group: Vec<_> = (2000..2064).map(|start| one_phase(start, &steps)).collect();
+    let evaluation = evaluate(&view, &group.iter().collect::<Vec<_>>(), Timestamp(1)).unwrap();
+    assert_eq!((evaluation.batch.mutations.len(), view.moves.get()), (3 * 64, 3));
+}
+
+/// A counter that has run out gets a rollback record from every request, and a flag gets a lock record.
+#[test]
+fn reads_skip_the_records_of_one_shot_transactions_that_changed_nothing() {
+    for condition in [Condition::AtMost(0), Condition::AtLeast(0)] {
+        let (mut view, steps) = (many_versions(), [step("b", &[condition], &[])]);
+        let group: Vec<_> = (2000..2500).map(|start| one_phase(start, &steps)).collect();
+        run_group(&mut view.view, &group);
+        let (reader, ts, options) = (Reader::new(&view), Timestamp(3000), ReadOptions::default());
+        assert_eq!(reader.get(b"b", ts, &options).unwrap().unwrap(), "1000");
+        evaluate(&view, &[&one_phase(3000, &steps)], ts).unwrap();
+        assert_eq!(view.moves.take(), 4);
+        for reverse in [false, true] {
+            let scan = ScanOptions { ts, limit: 10, key_only: false, reverse };
+            let items = reader.scan(&KeySpan::of(&KeyRange::all()), &scan, &options).unwrap();
+            assert_eq!(items[1], ReadItem::Pair("b".into(), "1000".into()));
+            assert!(view.moves.take() < 80);
+        }
     }
 }

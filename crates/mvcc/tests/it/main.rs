@@ -6,6 +6,7 @@
 mod collect;
 mod cost;
 mod model;
+mod one_shot;
 mod rules;
 mod script;
 mod script_text;

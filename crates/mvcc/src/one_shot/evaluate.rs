@@ -1,0 +1,385 @@
+//! Evaluates a group of one-shot transactions, oldest first and each on the results of those before it.
+//!
+//! ```text
+//!  own commit or rollback record? --> the earlier answer
+//!  another transaction's lock?    --> nothing is written
+//!  a condition or change fails?   --> a rollback record on that key
+//!  otherwise                      --> commit records (1PC) or locks (async commit) on all keys
+//! ```
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use cribwork_types::limits::ONE_SHOT_BYTES_MAX;
+use cribwork_types::{Timestamp, WriteBatch, mutant};
+
+use super::key_state::{KeyState, version_at};
+use super::step::{Reason, State, Step, Value, Version};
+use crate::reader::versions::Versions;
+use crate::{Lock, LockInfo, LockKind, MvccError, ReadView};
+
+/// Once a group has returned this many bytes of values, its other transactions are postponed.
+const GROUP_RETURNED_BYTES_MAX: usize = 4 * ONE_SHOT_BYTES_MAX;
+/// Maximum bytes that a repeat returns. After a merge, one request may repeat several parts.
+const REPEAT_RETURNED_BYTES_MAX: usize = 8 * ONE_SHOT_BYTES_MAX;
+
+/// How a one-shot transaction commits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    /// These are all its keys, and they are committed at once.
+    OnePhase,
+    /// These keys get the locks of an async commit.
+    Async {
+        /// See [`Lock::primary`].
+        primary: Bytes,
+        /// See [`Lock::secondaries`]; ignored unless the primary is among the keys.
+        secondaries: Vec<Bytes>,
+        /// See [`Lock::ttl_ms`].
+        ttl_ms: u64,
+    },
+}
+
+/// The keys that a one-shot transaction has in one range.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OneShot {
+    /// Each key at most once.
+    pub steps: Vec<Step>,
+    /// Identifies the transaction. It does not read at this timestamp.
+    pub start_ts: Timestamp,
+    /// The commit protocol.
+    pub protocol: Protocol,
+}
+
+/// The result for one transaction, once the batch of its group is applied.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// This group or an earlier command has committed it.
+    Committed {
+        /// The commit timestamp.
+        commit_ts: Timestamp,
+        /// One for each step that returns its state.
+        states: Vec<State>,
+    },
+    /// All these keys are locked.
+    Prewritten {
+        /// The largest minimum commit timestamp of their locks.
+        min_commit_ts: Timestamp,
+        /// One for each step that returns its state.
+        states: Vec<State>,
+    },
+    /// It is rolled back, because of the step at this index.
+    Failed(usize, Reason),
+    /// It was rolled back earlier on the key of the step at this index, and the record gives no reason.
+    RolledBack(usize),
+    /// Other transactions hold these locks, of which there is at least one. Nothing is written.
+    Locked(Vec<LockInfo>),
+    /// It was not evaluated, and belongs in a later group.
+    Postponed,
+    /// An earlier request may have taken effect, but this one cannot be answered. The text says why.
+    Unknown(&'static str),
+}
+
+/// The result of [`evaluate`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Evaluation {
+    /// The rows of the whole group.
+    pub batch: WriteBatch,
+    /// In the order of the group.
+    pub outcomes: Vec<Outcome>,
+    /// How many transactions the batch commits or prewrites.
+    pub written: u32,
+    /// The highest commit timestamp that was chosen. It is at most `written` above the highest of `floor`, the start
+    /// timestamps and the stored commits. The batch may be applied only once the oracle has reached the one before it.
+    pub highest_ts: Timestamp,
+    /// The highest start timestamp of the transactions that the batch rolls back. Each counts as a read at its start.
+    pub read_ts: Timestamp,
+}
+
+/// Evaluates `group`, whose keys the caller has latched. Commit timestamps are at least `floor`, which has to be above
+/// every read of these keys.
+///
+/// # Errors
+/// [`MvccError`] if the store failed.
+pub fn evaluate(
+    view: &dyn ReadView,
+    group: &[&OneShot],
+    floor: Timestamp,
+) -> Result<Evaluation, MvccError> {
+    let keys = group.iter().flat_map(|txn| &txn.steps).map(|step| &step.key[..]);
+    let mut evaluator = Evaluator {
+        view,
+        versions: Versions::of(view, keys),
+        starts: group.iter().map(|txn| txn.start_ts).collect(),
+        floor,
+        places: BTreeMap::new(),
+        keys: Vec::new(),
+        result: Evaluation {
+            outcomes: vec![Outcome::Postponed; group.len()],
+            ..Default::default()
+        },
+    };
+    // In this order, most transactions can commit right above their start, which the oracle has already reached.
+    let mut order: Vec<usize> = (0..group.len()).collect();
+    order.sort_by_key(|&index| group[index].start_ts);
+    // A duplicate is postponed, so that it finds its own records in the snapshot.
+    if !mutant!("one-shot-duplicate-in-group") {
+        order.dedup_by_key(|index| group[*index].start_ts);
+    }
+    let mut returned = 0;
+    for index in order {
+        if returned >= GROUP_RETURNED_BYTES_MAX {
+            break;
+        }
+        let outcome = evaluator.run(group[index])?;
+        returned += match &outcome {
+            Outcome::Committed { states, .. } | Outcome::Prewritten { states, .. } => {
+                states.iter().map(value_bytes).sum()
+            }
+            Outcome::Failed(_, Reason::Unmet { found, .. }) => value_bytes(found),
+            _ => 0,
+        };
+        evaluator.result.outcomes[index] = outcome;
+    }
+    let Evaluator { keys, mut result, .. } = evaluator;
+    keys.into_iter().for_each(|key| key.finish(&mut result.batch));
+    Ok(result)
+}
+
+fn value_bytes(state: &State) -> usize {
+    state.value.as_ref().map_or(0, Bytes::len)
+}
+
+/// The outcome of a failure. A value over the limit on returned bytes is cut.
+fn failed(step: usize, mut reason: Reason) -> Outcome {
+    if let Reason::Unmet { found: State { value: Some(value), .. }, .. } = &mut reason
+        && value.len() > ONE_SHOT_BYTES_MAX
+    {
+        *value = Bytes::copy_from_slice(&value[..ONE_SHOT_BYTES_MAX]);
+    }
+    Outcome::Failed(step, reason)
+}
+
+/// What a transaction is about to do with a key that it has not prewritten.
+struct Planned {
+    /// The index of the step.
+    step: usize,
+    /// `None` if the key is only checked.
+    value: Option<Value>,
+    /// The state to return, without the version of a new value.
+    state: Option<State>,
+}
+
+/// The plan of a transaction, or the step at which it fails.
+type Plan = Result<Vec<Planned>, (usize, Reason)>;
+
+struct Evaluator<'v> {
+    view: &'v dyn ReadView,
+    versions: Versions<'v>,
+    starts: BTreeSet<Timestamp>,
+    floor: Timestamp,
+    /// The index in `keys` of each plain key that has been read. A slice `at` holds these indices by step.
+    places: BTreeMap<&'v [u8], usize>,
+    keys: Vec<KeyState>,
+    result: Evaluation,
+}
+
+impl<'v> Evaluator<'v> {
+    fn place(&mut self, plain: &'v [u8]) -> Result<usize, MvccError> {
+        match self.places.entry(plain) {
+            Entry::Occupied(known) => Ok(*known.get()),
+            Entry::Vacant(new) => {
+                let (view, versions) = (self.view, &mut self.versions);
+                self.keys.push(KeyState::load(view, versions, plain, &self.starts, self.floor)?);
+                Ok(*new.insert(self.keys.len() - 1))
+            }
+        }
+    }
+
+    fn run(&mut self, txn: &'v OneShot) -> Result<Outcome, MvccError> {
+        let at: Result<Vec<usize>, _> = txn.steps.iter().map(|it| self.place(&it.key)).collect();
+        let (at, start_ts) = (at?, txn.start_ts);
+        let keys = || at.iter().map(|&place| &self.keys[place]);
+        // One committed key proves that the whole transaction has committed.
+        if let Some(commit_ts) = keys().find_map(|key| key.commit_of(start_ts))
+            && !mutant!("one-shot-applied-twice")
+        {
+            let states = self.states(txn, &at, Vec::new(), commit_ts)?;
+            return Ok(
+                states.map_or(UNANSWERABLE, |states| Outcome::Committed { commit_ts, states })
+            );
+        }
+        if keys().any(|key| key.rollback_of(start_ts).is_some()) {
+            return self.repeat_failure(txn, &at);
+        }
+        let others = keys().zip(&txn.steps).filter_map(|(key, step)| {
+            let lock = key.lock.as_ref().filter(|lock| lock.start_ts != start_ts)?;
+            Some(lock.info(step.key.clone()))
+        });
+        let others: Vec<LockInfo> = others.collect();
+        if !others.is_empty() && !mutant!("one-shot-through-locks") {
+            return Ok(Outcome::Locked(others));
+        }
+        let own = keys().filter_map(|key| key.prewritten_by(start_ts));
+        let prewritten_ts = own.map(|lock| lock.min_commit_ts).max();
+        if prewritten_ts.is_some() && txn.protocol == Protocol::OnePhase {
+            return Ok(Outcome::Unknown("the transaction has begun to commit in several parts"));
+        }
+        let mut plan = match self.plan(txn, &at)? {
+            Ok(plan) => plan,
+            Err((step, reason)) => return Ok(self.fail(start_ts, at[step], step, reason)),
+        };
+        let earliest = plan.iter().map(|it| self.keys[at[it.step]].earliest_commit()).max();
+        let ts = earliest.map_or(Timestamp::ZERO, |ts| ts.max(self.floor).max(start_ts.next()));
+        let commit_ts = if txn.protocol == Protocol::OnePhase { ts } else { Timestamp::ZERO };
+        let known = plan.iter_mut().filter_map(|it| Some((it.step, it.state.take()?))).collect();
+        let Some(states) = self.states(txn, &at, known, commit_ts)? else {
+            return Ok(UNANSWERABLE);
+        };
+        self.write(txn, &at, plan, ts);
+        Ok(match txn.protocol {
+            Protocol::OnePhase => Outcome::Committed { commit_ts, states },
+            Protocol::Async { .. } => {
+                let min_commit_ts = ts.max(prewritten_ts.unwrap_or_default());
+                Outcome::Prewritten { min_commit_ts, states }
+            }
+        })
+    }
+
+    /// Checks all conditions, and then computes all changes. A key that is prewritten has passed already.
+    fn plan(&self, txn: &OneShot, at: &[usize]) -> Result<Plan, MvccError> {
+        let all = txn.steps.iter().zip(at).map(|(step, &place)| (step, &self.keys[place]));
+        let open =
+            all.enumerate().filter(|(_, (_, key))| key.prewritten_by(txn.start_ts).is_none());
+        for (index, (step, key)) in open.clone() {
+            if let Some(reason) = step.check(self.view, &key.encoded, &key.version)? {
+                return Ok(Err((index, reason)));
+            }
+        }
+        let (mut plan, mut returned) = (Vec::with_capacity(at.len()), 0);
+        for (index, (step, key)) in open {
+            let after = match step.change(&key.version.value) {
+                Ok(value) => Version { commit_ts: key.version.commit_ts, value },
+                Err(reason) => return Ok(Err((index, reason))),
+            };
+            let state = step.returns.then(|| after.state(self.view, &key.encoded)).transpose()?;
+            returned += state.as_ref().map_or(0, value_bytes);
+            if returned > ONE_SHOT_BYTES_MAX {
+                return Ok(Err((index, Reason::TooLarge)));
+            }
+            let value = (!step.changes.is_empty()).then_some(after.value);
+            plan.push(Planned { step: index, value, state });
+        }
+        Ok(Ok(plan))
+    }
+
+    /// Commits or prewrites the keys of `plan` at `ts`.
+    fn write(&mut self, txn: &OneShot, at: &[usize], plan: Vec<Planned>, ts: Timestamp) {
+        let Evaluation { batch, written, highest_ts, .. } = &mut self.result;
+        *written += u32::from(!plan.is_empty());
+        *highest_ts = ts.max(*highest_ts);
+        for Planned { step, value, .. } in plan {
+            if value.is_none() && mutant!("one-shot-checked-key-unlocked") {
+                continue;
+            }
+            let key = &mut self.keys[at[step]];
+            let Protocol::Async { primary, secondaries, ttl_ms } = &txn.protocol else {
+                key.commit(batch, txn.start_ts, ts, value);
+                continue;
+            };
+            let is_primary = txn.steps[step].key == *primary;
+            let lock = Lock {
+                kind: LockKind::Lock,
+                primary: primary.clone(),
+                start_ts: txn.start_ts,
+                ttl_ms: *ttl_ms,
+                short_value: None,
+                txn_size: txn.steps.len() as u64,
+                for_update_ts: Timestamp::ZERO,
+                min_commit_ts: ts,
+                use_async_commit: true,
+                secondaries: if is_primary { secondaries.clone() } else { Vec::new() },
+            };
+            key.prewrite(batch, lock, value);
+        }
+    }
+
+    /// Rolls the transaction back on the key at `place`. Otherwise a delayed duplicate could succeed after the client
+    /// was told of the failure.
+    fn fail(&mut self, start_ts: Timestamp, place: usize, step: usize, reason: Reason) -> Outcome {
+        if !mutant!("one-shot-failure-unrecorded") {
+            self.keys[place].roll_back(&mut self.result.batch, start_ts);
+        }
+        self.result.read_ts = self.result.read_ts.max(start_ts);
+        failed(step, reason)
+    }
+
+    /// The outcome of a transaction that has a rollback record. If the record names the version at which a step has
+    /// failed, the step is evaluated on that version again.
+    fn repeat_failure(&mut self, txn: &OneShot, at: &[usize]) -> Result<Outcome, MvccError> {
+        let mut rolled_back = 0;
+        for (index, (step, &place)) in txn.steps.iter().zip(at).enumerate() {
+            let key = &self.keys[place];
+            let Some(record) = key.rollback_of(txn.start_ts) else { continue };
+            rolled_back = index;
+            let Some(ts) = record.last_change().filter(|_| !record.overlapped_rollback) else {
+                continue;
+            };
+            let version = version_at(&mut self.versions, &key.encoded, ts)?;
+            let unmet = step.check(self.view, &key.encoded, &version)?;
+            let reason = unmet.or_else(|| step.change(&version.value).err());
+            return Ok(failed(index, reason.unwrap_or(Reason::TooLarge)));
+        }
+        Ok(Outcome::RolledBack(rolled_back))
+    }
+
+    /// The states to return: those that are `known`, by step, and the others from the transaction's locks and records.
+    /// New values get the version `commit_ts`. `None` if a state cannot be returned.
+    fn states(
+        &mut self,
+        txn: &OneShot,
+        at: &[usize],
+        known: Vec<(usize, State)>,
+        commit_ts: Timestamp,
+    ) -> Result<Option<Vec<State>>, MvccError> {
+        let (mut known, mut states, mut bytes) = (known.into_iter().peekable(), Vec::new(), 0);
+        for (index, step) in txn.steps.iter().enumerate().filter(|(_, step)| step.returns) {
+            let state = match known.next_if(|(of, _)| *of == index) {
+                Some((_, state)) => Some(state),
+                None => self.earlier_state(at[index], txn.start_ts)?,
+            };
+            bytes += state.as_ref().map_or(0, value_bytes);
+            let Some(mut state) = state.filter(|_| bytes <= REPEAT_RETURNED_BYTES_MAX) else {
+                return Ok(None);
+            };
+            if state.value.is_some() && !step.changes.is_empty() {
+                state.version = commit_ts;
+            }
+            states.push(state);
+        }
+        Ok(Some(states))
+    }
+
+    /// The state in which an earlier request of `start_ts` has left the key at `place`.
+    fn earlier_state(
+        &mut self,
+        place: usize,
+        start_ts: Timestamp,
+    ) -> Result<Option<State>, MvccError> {
+        let key = &self.keys[place];
+        let version = match (key.prewritten_by(start_ts), key.commit_of(start_ts)) {
+            (Some(Lock { kind: LockKind::Put, short_value, .. }), _) => {
+                let value = short_value.clone().map_or(Value::Stored(start_ts), Value::Known);
+                Version { commit_ts: Timestamp::ZERO, value }
+            }
+            (Some(Lock { kind: LockKind::Delete, .. }), _) => Version::default(),
+            (Some(_), _) => key.version.clone(),
+            (None, Some(commit_ts)) => version_at(&mut self.versions, &key.encoded, commit_ts)?,
+            (None, None) => return Ok(None),
+        };
+        version.state(self.view, &key.encoded).map(Some)
+    }
+}
+
+const UNANSWERABLE: Outcome =
+    Outcome::Unknown("the values of the repeated request are gone, or too large for one response");

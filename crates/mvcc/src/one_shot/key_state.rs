@@ -1,0 +1,189 @@
+//! One key during the evaluation of a group: what the snapshot holds, and what the group has written so far. The
+//! key's records are read once, however many transactions of the group name it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use cribwork_types::limits::SHORT_VALUE_BYTES_MAX;
+use cribwork_types::{Cf, Timestamp, WriteBatch, key, mutant};
+
+use super::step::{Value, Version};
+use crate::reader::versions::{Versions, load_lock, versioned};
+use crate::{Lock, LockKind, MvccError, ReadView, WriteKind, WriteRecord};
+
+/// A write record, and whether the group has to write it.
+struct Row {
+    record: WriteRecord,
+    is_new: bool,
+}
+
+pub(super) struct KeyState {
+    pub(super) encoded: Vec<u8>,
+    pub(super) lock: Option<Lock>,
+    /// The newest put or delete.
+    pub(super) version: Version,
+    /// The next commit has to be above this: above every commit, and above every failure that has read `version`.
+    used_ts: Timestamp,
+    /// The commit timestamps of the group's transactions that committed in an earlier command, by start timestamp.
+    commits: BTreeMap<Timestamp, Timestamp>,
+    /// The records that the group writes, and those that have a timestamp at which it may write.
+    rows: BTreeMap<Timestamp, Row>,
+}
+
+impl KeyState {
+    /// Reads a key (plain) for the transactions `starts`, which commit at or above `floor`.
+    pub(super) fn load(
+        view: &dyn ReadView,
+        versions: &mut Versions<'_>,
+        plain: &[u8],
+        starts: &BTreeSet<Timestamp>,
+        floor: Timestamp,
+    ) -> Result<Self, MvccError> {
+        let encoded = key::encode(plain);
+        let lock = load_lock(view, &encoded)?;
+        let oldest = starts.first().copied().unwrap_or_default();
+        let (mut commits, mut rows) = (BTreeMap::new(), BTreeMap::new());
+        let (mut version, mut used_ts) = (None, Timestamp::ZERO);
+        let mut more = versions.seek(&encoded, Timestamp::MAX)?;
+        while more {
+            let (ts, record) = versions.record()?;
+            let is_rollback = record.kind == WriteKind::Rollback;
+            if !is_rollback {
+                used_ts = used_ts.max(ts);
+                if starts.contains(&record.start_ts) {
+                    commits.insert(record.start_ts, ts);
+                }
+            }
+            if starts.contains(&ts) || (is_rollback && ts >= floor) {
+                rows.insert(ts, Row { record: record.to_record(), is_new: false });
+            }
+            version = version.or_else(|| Version::of(ts, &record));
+            // A transaction's own records are at or above its start.
+            more = match (ts > oldest, &version) {
+                (true, _) => versions.older()?,
+                (false, None) => versions.towards_change()?,
+                (false, Some(_)) => false,
+            };
+        }
+        Ok(Self { encoded, lock, version: version.unwrap_or_default(), used_ts, commits, rows })
+    }
+
+    /// The commit timestamp of `start_ts`, if an earlier command has committed it on this key.
+    pub(super) fn commit_of(&self, start_ts: Timestamp) -> Option<Timestamp> {
+        self.commits.get(&start_ts).copied()
+    }
+
+    /// The record that rolls `start_ts` back, if there is one.
+    pub(super) fn rollback_of(&self, start_ts: Timestamp) -> Option<&WriteRecord> {
+        let record = &self.rows.get(&start_ts)?.record;
+        (record.kind == WriteKind::Rollback || record.overlapped_rollback).then_some(record)
+    }
+
+    /// The lock that an earlier request of `start_ts` has prewritten.
+    pub(super) fn prewritten_by(&self, start_ts: Timestamp) -> Option<&Lock> {
+        self.lock.as_ref().filter(|it| it.start_ts == start_ts && it.kind != LockKind::Pessimistic)
+    }
+
+    /// The lowest timestamp at which the key may be committed next. A lock on it is the transaction's own.
+    pub(super) fn earliest_commit(&self) -> Timestamp {
+        let by_lock = self.lock.as_ref().map(|it| it.min_commit_ts.max(it.for_update_ts.next()));
+        let used_ts =
+            if mutant!("one-shot-below-version") { Timestamp::ZERO } else { self.used_ts };
+        used_ts.next().max(by_lock.unwrap_or_default())
+    }
+
+    /// Commits `value`, or with `None` only records that the transaction has read the key.
+    pub(super) fn commit(
+        &mut self,
+        batch: &mut WriteBatch,
+        start_ts: Timestamp,
+        commit_ts: Timestamp,
+        value: Option<Value>,
+    ) {
+        let (kind, short_value) = match &value {
+            None => (WriteKind::Lock, Some(WriteRecord::last_change_note(self.version.commit_ts))),
+            Some(Value::Known(value)) => (WriteKind::Put, self.store(batch, start_ts, value)),
+            Some(_) => (WriteKind::Delete, None),
+        };
+        // Only a rollback record can be there. Its transaction has to stay rolled back.
+        let overlapped_rollback = self.rows.contains_key(&commit_ts);
+        let record = WriteRecord { kind, start_ts, short_value, overlapped_rollback };
+        self.rows.insert(commit_ts, Row { record, is_new: true });
+        self.used_ts = commit_ts;
+        if let Some(value) = value {
+            self.version = Version { commit_ts, value };
+        }
+        self.unlock(batch);
+    }
+
+    /// Writes `lock` with `value`, or with `None` as a lock that changes nothing.
+    pub(super) fn prewrite(
+        &mut self,
+        batch: &mut WriteBatch,
+        mut lock: Lock,
+        value: Option<Value>,
+    ) {
+        (lock.kind, lock.short_value) = match &value {
+            None => (LockKind::Lock, None),
+            Some(Value::Known(value)) => (LockKind::Put, self.store(batch, lock.start_ts, value)),
+            Some(_) => (LockKind::Delete, None),
+        };
+        batch.put(Cf::Lock, self.encoded.clone(), lock.encode());
+        self.lock = Some(lock);
+    }
+
+    /// Rolls `start_ts` back, which has not prewritten the key. The record names the version that it has read, unless a
+    /// commit record has its timestamp.
+    pub(super) fn roll_back(&mut self, batch: &mut WriteBatch, start_ts: Timestamp) {
+        let record = match self.rows.remove(&start_ts) {
+            Some(taken) => WriteRecord { overlapped_rollback: true, ..taken.record },
+            None => {
+                let short_value = Some(WriteRecord::last_change_note(self.version.commit_ts));
+                WriteRecord { short_value, ..WriteRecord::rollback(start_ts) }
+            }
+        };
+        self.rows.insert(start_ts, Row { record, is_new: true });
+        self.used_ts = self.used_ts.max(start_ts);
+        self.unlock(batch);
+    }
+
+    /// Adds the group's records to `batch`, oldest first.
+    pub(super) fn finish(self, batch: &mut WriteBatch) {
+        for (ts, row) in self.rows.into_iter().filter(|(_, row)| row.is_new) {
+            batch.put(Cf::Write, versioned(&self.encoded, ts), row.record.encode());
+        }
+    }
+
+    /// Returns a short value, which its lock or record holds, and writes a long one.
+    fn store(&self, batch: &mut WriteBatch, start_ts: Timestamp, value: &Bytes) -> Option<Bytes> {
+        if value.len() <= SHORT_VALUE_BYTES_MAX {
+            return Some(value.clone());
+        }
+        batch.put(Cf::Default, versioned(&self.encoded, start_ts), value.clone());
+        None
+    }
+
+    /// Removes the transaction's own pessimistic lock, if it has one.
+    fn unlock(&mut self, batch: &mut WriteBatch) {
+        if self.lock.take().is_some() {
+            batch.delete(Cf::Lock, self.encoded.clone());
+        }
+    }
+}
+
+/// The newest put or delete of the encoded key at or below `ts`, in the snapshot.
+pub(super) fn version_at(
+    versions: &mut Versions<'_>,
+    encoded: &[u8],
+    ts: Timestamp,
+) -> Result<Version, MvccError> {
+    let mut more = versions.seek(encoded, ts)?;
+    while more {
+        let (commit_ts, record) = versions.record()?;
+        if let Some(version) = Version::of(commit_ts, &record) {
+            return Ok(version);
+        }
+        more = versions.towards_change()?;
+    }
+    Ok(Version::default())
+}

@@ -1,0 +1,13 @@
+//! One-shot transactions: conditions and changes that a leader evaluates on the newest versions of their keys. They
+//! leave ordinary locks and records. See `docs/design/one-shot.md`.
+//!
+//! - `step`: the conditions and changes of one key.
+//! - `key_state`: one key during the evaluation of a group.
+//! - `evaluate`: turns a group of transactions into one batch.
+
+mod evaluate;
+mod key_state;
+mod step;
+
+pub use evaluate::{Evaluation, OneShot, Outcome, Protocol, evaluate};
+pub use step::{Change, Condition, Reason, State, Step};

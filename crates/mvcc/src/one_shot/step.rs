@@ -1,0 +1,191 @@
+//! What a one-shot transaction does with one key: its conditions, its changes, and the integer format.
+
+use bytes::Bytes;
+use cribwork_types::Timestamp;
+
+use crate::reader::versions::load_value;
+use crate::{MvccError, ReadView, WriteKind, WriteRef};
+
+/// The length of `i64::MIN` in decimal. A longer value is not an integer, whatever it holds.
+const INTEGER_BYTES_MAX: usize = 20;
+
+/// A condition on the state of a key before the transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Condition {
+    /// The key has this value.
+    Equals(Bytes),
+    /// The key exists, or is absent.
+    Exists(bool),
+    /// The key has this [`State::version`].
+    Version(Timestamp),
+    /// The value is an integer of at least this. An absent key counts as 0.
+    AtLeast(i64),
+    /// The value is an integer of at most this. An absent key counts as 0.
+    AtMost(i64),
+}
+
+/// A change of a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// Sets the value.
+    Put(Bytes),
+    /// Removes the key.
+    Delete,
+    /// Adds to the integer. An absent key counts as 0.
+    Add(i64),
+    /// Lowers the integer to this, or sets an absent key to it.
+    Min(i64),
+    /// Raises the integer to this, or sets an absent key to it.
+    Max(i64),
+}
+
+/// Everything that a transaction does with one key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Step {
+    /// Plain user key.
+    pub key: Bytes,
+    /// Checked in order.
+    pub conditions: Vec<Condition>,
+    /// Applied in order. A key without changes is locked all the same.
+    pub changes: Vec<Change>,
+    /// Whether to return the key's state after the transaction.
+    pub returns: bool,
+}
+
+/// The state of a key, as clients see it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct State {
+    /// `None` if the key is absent.
+    pub value: Option<Bytes>,
+    /// The commit timestamp of the value. It is zero for an absent key, because GC removes the records of deletes, and
+    /// for a value that is not committed yet.
+    pub version: Timestamp,
+}
+
+/// Why a transaction failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reason {
+    /// A condition does not hold.
+    Unmet {
+        /// The index in [`Step::conditions`].
+        index: usize,
+        /// The state of the key.
+        found: State,
+    },
+    /// A bound or an arithmetic change met a value that is not an integer.
+    NotInteger,
+    /// A sum does not fit in 64 bits.
+    Overflow,
+    /// The returned values exceed their limit.
+    TooLarge,
+}
+
+/// The value of a version.
+#[derive(Clone, Debug, Default)]
+pub(super) enum Value {
+    #[default]
+    Absent,
+    Known(Bytes),
+    /// A long value of the transaction with this start timestamp. It is read only if it is needed.
+    Stored(Timestamp),
+}
+
+impl Value {
+    /// The integer, or `None` if the key is absent.
+    fn integer(&self) -> Result<Option<i64>, Reason> {
+        match self {
+            Value::Absent => Ok(None),
+            Value::Known(text) if text.len() <= INTEGER_BYTES_MAX => {
+                let parsed = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
+                parsed.map(Some).ok_or(Reason::NotInteger)
+            }
+            Value::Known(_) | Value::Stored(_) => Err(Reason::NotInteger),
+        }
+    }
+}
+
+/// A put or delete of a key. The default stands for a key without any.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Version {
+    pub(super) commit_ts: Timestamp,
+    pub(super) value: Value,
+}
+
+impl Version {
+    /// The version in a record, if that is a put or delete.
+    pub(super) fn of(commit_ts: Timestamp, record: &WriteRef<'_>) -> Option<Self> {
+        let value = match (record.kind, record.short_value) {
+            (WriteKind::Put, Some(short)) => Value::Known(Bytes::copy_from_slice(short)),
+            (WriteKind::Put, None) => Value::Stored(record.start_ts),
+            (WriteKind::Delete, _) => Value::Absent,
+            (WriteKind::Lock | WriteKind::Rollback, _) => return None,
+        };
+        Some(Self { commit_ts, value })
+    }
+
+    fn exists(&self) -> bool {
+        !matches!(self.value, Value::Absent)
+    }
+
+    /// See [`State::version`].
+    fn number(&self) -> Timestamp {
+        if self.exists() { self.commit_ts } else { Timestamp::ZERO }
+    }
+
+    /// Reads the state that this version of the encoded key stands for.
+    pub(super) fn state(&self, view: &dyn ReadView, encoded: &[u8]) -> Result<State, MvccError> {
+        let value = match &self.value {
+            Value::Absent => None,
+            Value::Known(value) => Some(value.clone()),
+            Value::Stored(start_ts) => Some(load_value(view, encoded, *start_ts, None)?),
+        };
+        Ok(State { value, version: self.number() })
+    }
+}
+
+impl Step {
+    /// Checks the conditions against a version of the encoded key. Returns why the first one fails, if any does.
+    pub(super) fn check(
+        &self,
+        view: &dyn ReadView,
+        encoded: &[u8],
+        version: &Version,
+    ) -> Result<Option<Reason>, MvccError> {
+        let integer = || version.value.integer().map(Option::unwrap_or_default);
+        for (index, condition) in self.conditions.iter().enumerate() {
+            let holds = match condition {
+                Condition::Equals(value) => {
+                    Ok(version.state(view, encoded)?.value.as_ref() == Some(value))
+                }
+                Condition::Exists(exists) => Ok(version.exists() == *exists),
+                Condition::Version(number) => Ok(version.number() == *number),
+                Condition::AtLeast(bound) => integer().map(|found| found >= *bound),
+                Condition::AtMost(bound) => integer().map(|found| found <= *bound),
+            };
+            match holds {
+                Ok(true) => {}
+                Ok(false) => {
+                    return Ok(Some(Reason::Unmet { index, found: version.state(view, encoded)? }));
+                }
+                Err(reason) => return Ok(Some(reason)),
+            }
+        }
+        Ok(None)
+    }
+
+    /// The value that the changes make of `value`.
+    pub(super) fn change(&self, value: &Value) -> Result<Value, Reason> {
+        self.changes.iter().try_fold(value.clone(), |value, change| {
+            let integer = match change {
+                Change::Put(new) => return Ok(Value::Known(new.clone())),
+                Change::Delete => return Ok(Value::Absent),
+                Change::Add(delta) => {
+                    value.integer()?.unwrap_or(0).checked_add(*delta).ok_or(Reason::Overflow)?
+                }
+                Change::Min(bound) => value.integer()?.map_or(*bound, |found| found.min(*bound)),
+                Change::Max(bound) => value.integer()?.map_or(*bound, |found| found.max(*bound)),
+            };
+            Ok(Value::Known(integer.to_string().into()))
+        })
+    }
+}
