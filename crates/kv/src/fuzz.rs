@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use cribwork_fuzz::{Shape, target};
+use cribwork_proto::cribwork::steps;
 use cribwork_proto::cribwork::txn::{ReadSpan, RefreshRequest, TracesRequest};
 use cribwork_proto::kvrpcpb::*;
 use cribwork_proto::tikvpb::batch_commands_request::{Request, request::Cmd};
@@ -38,6 +39,13 @@ fn set_context(cmd: &mut Cmd, node: &Node) {
         RawBatchDelete RawDeleteRange);
 }
 
+fn one_shot(key: &bytes::Bytes) -> steps::Part {
+    let conditions = vec![steps::Condition { kind: Some(steps::condition::Kind::AtMost(9)) }];
+    let changes = vec![steps::Change { kind: Some(steps::change::Kind::Add(1)) }];
+    let step = steps::Step { key: key.clone(), conditions, changes, returns: true };
+    steps::Part { steps: vec![step], ..Default::default() }
+}
+
 fn seeds() -> Vec<Vec<u8>> {
     let bytes = |text: &'static str| bytes::Bytes::from_static(text.as_bytes());
     let (a, b) = (bytes("a"), bytes("b"));
@@ -61,6 +69,7 @@ fn seeds() -> Vec<Vec<u8>> {
         Prewrite(PrewriteRequest {
             mutations: vec![put], primary_lock: key.clone(), start_version, lock_ttl: 3000
         });
+        Prewrite(PrewriteRequest { one_shot: Some(one_shot(&key)), start_version, try_one_pc: true });
         Commit(CommitRequest { start_version, commit_version: 15 << 18, keys: vec![key.clone()] });
         Cleanup(CleanupRequest { key: key.clone(), start_version });
         BatchRollback(BatchRollbackRequest { start_version, keys: many.clone() });

@@ -39,8 +39,13 @@ pub struct KvMetrics {
     pub(crate) undetermined: Counter,
     pub(crate) proposals: Counter,
     pub(crate) commits: Counter,
+    pub(crate) one_shot_groups: Counter,
+    pub(crate) one_shot_failures: Counter,
+    pub(crate) one_shot_allocations: Counter,
     pub(crate) latch_waits: Counter,
     pub(crate) lock_waits: Counter,
+    pub(crate) reported_lock_waits: Counter,
+    pub(crate) parked_writes: Counter,
     deadlocks: Counter,
     write_conflicts: Counter,
     refresh_conflicts: Counter,
@@ -80,8 +85,13 @@ impl KvMetrics {
             undetermined: Counter::default(),
             proposals: Counter::default(),
             commits: Counter::default(),
+            one_shot_groups: Counter::default(),
+            one_shot_failures: Counter::default(),
+            one_shot_allocations: Counter::default(),
             latch_waits: Counter::default(),
             lock_waits: Counter::default(),
+            reported_lock_waits: Counter::default(),
+            parked_writes: Counter::default(),
             deadlocks: Counter::default(),
             write_conflicts: Counter::default(),
             refresh_conflicts: Counter::default(),
@@ -112,8 +122,19 @@ impl KvMetrics {
             metrics.failures.clone(),
         );
         metrics.register_totals(registry);
+        metrics.register_one_shots(registry);
         registry.register_collector(Box::new(metrics.contention.clone()));
         metrics
+    }
+
+    fn register_one_shots(&self, registry: &mut Registry) {
+        let mut counter = |name: &str, help: &str, counter: &Counter| {
+            registry.register(format!("cribwork_kv_one_shot_{name}"), help, counter.clone());
+        };
+        counter("groups", "Groups of one-shot requests run as one command", &self.one_shot_groups);
+        counter("failures", "One-shot requests whose steps failed", &self.one_shot_failures);
+        let help = "Groups of one-shot requests that waited for timestamps";
+        counter("allocations", help, &self.one_shot_allocations);
     }
 
     /// Registers the metrics that have no label.
@@ -135,6 +156,10 @@ impl KvMetrics {
         counter("commits", "Commits and prewrites that wrote commit records", &self.commits);
         counter("latch_waits", "Commands that waited for a latch", &self.latch_waits);
         counter("lock_waits", "Waits for a pessimistic lock", &self.lock_waits);
+        let help = "Lock waits reported to the deadlock detector";
+        counter("reported_lock_waits", help, &self.reported_lock_waits);
+        let help = "Locks and commits that waited in memory for the next write of their key";
+        counter("parked_writes", help, &self.parked_writes);
         counter("deadlocks", "Lock waits aborted to break a deadlock", &self.deadlocks);
         counter(
             "write_conflicts",
@@ -199,7 +224,7 @@ impl KvMetrics {
         let mut all = Latencies { committed: self.commits.get(), ..Latencies::default() };
         for (kind, metrics) in Kind::ALL.iter().zip(&self.kinds) {
             metrics.seconds.add_to(match kind {
-                Kind::Prewrite | Kind::Commit => &mut all.commits,
+                Kind::Prewrite | Kind::OneShot | Kind::Commit => &mut all.commits,
                 _ if kind.is_read() => &mut all.reads,
                 _ => &mut all.writes,
             });

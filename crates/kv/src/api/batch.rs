@@ -27,6 +27,7 @@ use crate::concurrency::max_ts::ReadSet;
 use crate::request::call::Call;
 use crate::request::checks::unsupported;
 use crate::request::failure::Failure;
+use crate::request::one_shot::OneShotRequest;
 use crate::request::origin::Origin;
 use crate::request::response::{KvResponse, failed_in_batch, memory};
 use crate::scheduler::Scheduler;
@@ -283,6 +284,9 @@ impl<'c> Dispatcher<'c> {
             Cmd::RawDelete(request) => self.run(request, Reply::RawDelete, done),
             Cmd::RawBatchDelete(request) => self.run(request, Reply::RawBatchDelete, done),
             Cmd::RawDeleteRange(request) => self.run(request, Reply::RawDeleteRange, done),
+            Cmd::Prewrite(request) if request.one_shot.is_some() => {
+                self.run(OneShotRequest(request), Reply::Prewrite, done)
+            }
             Cmd::Prewrite(request) => self.run(request, Reply::Prewrite, done),
             Cmd::PessimisticLock(request) => self.run(request, Reply::PessimisticLock, done),
             Cmd::PessimisticRollback(request) => {

@@ -3,17 +3,20 @@
 //!
 //! * `read`: runs every read that returns data under the response budget.
 //! * `raw_read`, `raw_write`: the raw API. `raw_relay`: its requests to a covering region.
-//! * `txn_read`: snapshot reads. `txn_write`: prewrite, commit, rollback and TTL heartbeat.
+//! * `txn_read`: snapshot reads. `txn_write`: prewrite, rollback and TTL heartbeat. `commit`: commit.
 //! * `txn_status`: status checks.
 //! * `async_commit`: async commit and 1PC. `pessimistic`: pessimistic locks. `resolve`: lock resolution.
+//! * `one_shot`: the part of a one-shot transaction that lies in one range.
 //! * `foreign_locks`: the locks that a user may not decide. `decided_locks`: those that a node resolves itself.
 //! * `refresh`: read refresh for serializable transactions. `txn_records`: the MVCC records of one transaction.
 //! * `split`: `SplitRegion`. `destroy`: `UnsafeDestroyRange`.
 
 mod async_commit;
+mod commit;
 pub(crate) mod decided_locks;
 mod destroy;
 mod foreign_locks;
+mod one_shot;
 mod pessimistic;
 mod raw_read;
 mod raw_relay;

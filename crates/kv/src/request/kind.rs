@@ -26,6 +26,7 @@ kinds! {
     BatchGet = "kv_batch_get",
     Scan = "kv_scan",
     Prewrite = "kv_prewrite",
+    OneShot = "one_shot",
     PessimisticLock = "kv_pessimistic_lock",
     PessimisticRollback = "kv_pessimistic_rollback",
     Commit = "kv_commit",

@@ -7,7 +7,8 @@
 //! * `failure`: why a request failed; `key_error`: key errors and locks on the wire.
 //! * `origin`: the client. `needs`: the rights that a request needs. `masking`: what its response must not show.
 //! * `subject`: the key and transaction that identify a request. `trace_parent`: the client's span.
-//! * `view`: an engine snapshot as an MVCC read view.
+//! * `view`: an engine snapshot as an MVCC read view. `overlay`: one with rows that are not written yet.
+//! * `one_shot`: the steps and results of one-shot transactions.
 //! * `load`: samples a request's keys for load-based splitting.
 
 pub(crate) mod call;
@@ -19,7 +20,9 @@ pub(crate) mod kind;
 pub(crate) mod load;
 pub(crate) mod masking;
 pub(crate) mod needs;
+pub(crate) mod one_shot;
 pub(crate) mod origin;
+pub(crate) mod overlay;
 pub(crate) mod response;
 pub(crate) mod subject;
 pub(crate) mod trace_parent;

@@ -216,7 +216,7 @@ responses! {
         BufferBatchGetResponse,
         GcResponse;
     Keys(errors):
-        PrewriteResponse,
+        PrewriteResponse = |response| response.one_shot.as_ref().map_or(0, prost::Message::encoded_len),
         // The whole message: which list holds the values depends on the wake-up mode.
         PessimisticLockResponse = prost::Message::encoded_len,
         PessimisticRollbackResponse,

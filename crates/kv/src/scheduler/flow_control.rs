@@ -80,7 +80,11 @@ impl Scheduler {
     ) -> Result<Option<Duration>, Failure> {
         if !matches!(
             kind,
-            Kind::Prewrite | Kind::RawPut | Kind::RawBatchPut | Kind::RawCompareAndSwap
+            Kind::Prewrite
+                | Kind::OneShot
+                | Kind::RawPut
+                | Kind::RawBatchPut
+                | Kind::RawCompareAndSwap
         ) {
             return Ok(None);
         }

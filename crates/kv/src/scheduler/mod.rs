@@ -15,7 +15,9 @@
 //! * `snapshot`: snapshots for reads. `paged_scan`: long scans in steps. `disk_reads`: steps that wait for the disk.
 //! * `read_index`: follower reads. `closed_ts`: stale reads at a closed timestamp.
 //! * `commit_wait`: lets a read wait for the in-flight commit that removes a lock.
-//! * `latching`: acquires what a write holds. `write`: evaluates and proposes it.
+//! * `latching`: acquires what a write holds. `write`: evaluates and proposes it. `parking`: parks it instead.
+//! * `lock_wait`: waits for another transaction's lock, with deadlock detection.
+//! * `one_shot`: runs the one-shot transactions that want the same keys as one write.
 
 pub(crate) mod admission;
 pub(crate) mod authorization;
@@ -27,7 +29,10 @@ pub(crate) mod covering;
 pub(crate) mod disk_reads;
 pub(crate) mod flow_control;
 pub(crate) mod latching;
+pub(crate) mod lock_wait;
+pub(crate) mod one_shot;
 pub(crate) mod paged_scan;
+pub(crate) mod parking;
 mod read_index;
 pub(crate) mod relay;
 mod safe_point;
@@ -53,11 +58,13 @@ use self::budget::ResponseBudget;
 use self::covering::RelayState;
 use self::disk_reads::DiskReads;
 use self::flow_control::FlowControl;
+use self::one_shot::OneShotGroups;
 use self::read_index::ReadIndexBatcher;
 use self::timestamps::SharedOracle;
 use crate::concurrency::latches::Latches;
 use crate::concurrency::lock_waits::LockWaits;
 use crate::concurrency::max_ts::MaxTs;
+use crate::concurrency::parked::ParkedRows;
 use crate::concurrency::span_locks::SpanLocks;
 use crate::metrics::KvMetrics;
 use crate::parts::{KvLimits, KvParts, MessageLimits, RangeOps};
@@ -80,7 +87,9 @@ pub(crate) struct Scheduler {
     pub(crate) tracer: Arc<Tracer>,
     pub(crate) lock_waits: Arc<LockWaits>,
     pub(crate) latches: Arc<Latches>,
+    parked: Arc<ParkedRows>,
     spans: SpanLocks,
+    one_shots: Arc<OneShotGroups>,
     pub(crate) in_flight: InFlight,
     flow_control: FlowControl,
     relays: RelayState,
@@ -123,7 +132,9 @@ impl Scheduler {
             limits: parts.limits,
             batch_bytes_max: messages.batch_bytes_max,
             metrics: parts.metrics,
+            parked: Arc::default(),
             spans: SpanLocks::default(),
+            one_shots: Arc::default(),
             in_flight: InFlight::default(),
             flow_control: FlowControl::default(),
             relays: RelayState::default(),

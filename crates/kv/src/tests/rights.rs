@@ -6,6 +6,7 @@ use cribwork_auth::audit::{AuditFailed, Auditor, Event, Identity};
 use cribwork_auth::{AuthMode, Authority, Right, Space, change};
 use cribwork_proto::cribwork::security::change_request::Change;
 use cribwork_proto::cribwork::security::{Grant, Policy, RoleGrant, UserRole};
+use cribwork_proto::cribwork::steps::Step;
 use cribwork_proto::kvrpcpb::*;
 use cribwork_proto::tikvpb::batch_commands_request::request::Cmd;
 use cribwork_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
@@ -13,8 +14,10 @@ use cribwork_rpc::dialect::Dialect;
 use cribwork_types::Timestamp;
 
 use crate::api::batch::Dispatcher;
+use crate::request::one_shot::OneShotRequest;
 use crate::request::origin::Origin;
 use crate::testing::{LOW, Node};
+use crate::tests::one_shot::{add, one_phase};
 
 struct NoAudit;
 
@@ -110,4 +113,23 @@ async fn a_user_cannot_decide_a_foreign_lock() {
     let outcome = node.service.scheduler.serve(resolve, alice()).await;
     let lock = node.call(get(&node, "a")).await.error.and_then(|error| error.locked);
     assert!(lock.is_some(), "a user committed a foreign lock without its primary: {outcome:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_one_shot_transaction_needs_its_right_on_every_key() {
+    let node = Node::single_in_virtual_time().await;
+    let serve = |request| node.service.scheduler.serve(OneShotRequest(request), alice());
+    let foreign = prewrite(&node, "a2", "c");
+    let with = |step| one_phase(&node, foreign.start_version, vec![add("a", 1), step]);
+    let read = with(Step { changes: Vec::new(), ..add("c", 0) });
+    assert!(serve(read).await.is_err(), "a one-shot transaction read a key without the right");
+    assert!(serve(with(add("c", 1))).await.is_err());
+    let (own, primary_lock) = (with(add("a1", 1)), "c".into());
+    let part =
+        PrewriteRequest { try_one_pc: false, use_async_commit: true, primary_lock, ..own.clone() };
+    assert!(serve(part).await.is_err());
+    assert_eq!(node.call(foreign.clone()).await, PrewriteResponse::default());
+    let denied = serve(with(add("a2", 1))).await.unwrap_err().into_text();
+    assert!(denied.contains("CW-AUTH-DENIED"), "{denied}");
+    assert!(serve(own).await.unwrap().one_pc_commit_ts > 0);
 }

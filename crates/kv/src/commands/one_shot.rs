@@ -1,0 +1,182 @@
+//! The part of a one-shot transaction that lies in one range, and its waits for other transactions' locks.
+//!
+//! A request takes all its keys or none, so it holds no lock in this range while it waits. A 1PC holds none elsewhere
+//! either, and may wait for anybody. An async commit may do so only if it takes its ranges in key order. Otherwise it
+//! waits briefly, and only for older transactions.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cribwork_mvcc::one_shot::{OneShot, Outcome, Protocol};
+use cribwork_mvcc::{Conflict, ConflictReason, KeyError, LockInfo, MvccError};
+use cribwork_proto::kvrpcpb::PrewriteResponse;
+use cribwork_types::{FeatureLevel, mutant};
+
+use crate::commands::foreign_locks::refuse_foreign;
+use crate::request::call::Call;
+use crate::request::failure::Failure;
+use crate::request::key_error::key_error;
+use crate::request::kind::Kind;
+use crate::request::one_shot::{OneShotRequest, failed, passed};
+use crate::request::origin::Origin;
+use crate::scheduler::Scheduler;
+use crate::scheduler::command::Command;
+use crate::scheduler::lock_wait::LockWait;
+use crate::scheduler::one_shot::{Answer, Part};
+use crate::scheduler::snapshot::RangeSnapshot;
+
+/// Maximum wait for locks. By default, clients time out after two seconds and retry.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// Maximum wait of a request that is not in key order. It ends a cycle with requests that are.
+const UNORDERED_WAIT_MAX: Duration = Duration::from_millis(20);
+/// A woken 1PC lets the next waiter retry at once, so that all waiters can form one group. After waiting this long, it
+/// keeps its turn until it has checked its keys, so that younger transactions cannot starve it.
+const KEEPS_TURN_AFTER: Duration = Duration::from_millis(50);
+
+/// How a request may wait.
+struct Patience {
+    /// When it arrived, and when its waits end, by the runtime's clock.
+    since: Duration,
+    until: Duration,
+    only_for_older: bool,
+}
+
+impl Patience {
+    fn of(request: &OneShotRequest, since: Duration) -> Self {
+        let part = request.0.one_shot.as_ref();
+        let wanted = Duration::from_millis(part.map_or(0, |part| part.wait_ms.into()));
+        let only_for_older = !request.0.try_one_pc && !part.is_some_and(|part| part.in_key_order);
+        let limit = if only_for_older { UNORDERED_WAIT_MAX } else { WAIT_MAX };
+        Self { since, until: since + wanted.min(limit), only_for_older }
+    }
+
+    /// True if `txn` may wait for `lock`. An expired lock goes to the client, which can resolve it.
+    fn allows(&self, txn: &OneShot, lock: &LockInfo, now_ms: u64) -> bool {
+        let is_expired = lock.lock_version.physical_ms().saturating_add(lock.ttl_ms) < now_ms;
+        let is_younger = lock.lock_version > txn.start_ts && !mutant!("one-shot-waits-in-a-cycle");
+        !(is_expired || (self.only_for_older && is_younger))
+    }
+}
+
+/// Refuses the request until every node can serve it. A retry could otherwise be refused after a change of leader.
+fn check_level(level: FeatureLevel) -> Result<(), Failure> {
+    let needed = FeatureLevel::ONE_SHOT;
+    match level >= needed {
+        true => Ok(()),
+        false => Err(Failure::Refused(format!(
+            "one-shot transactions need feature level {needed}, and the cluster has {level}: \
+             upgrade all nodes, and turn hold_features off"
+        ))),
+    }
+}
+
+fn lock_rule(snapshot: &RangeSnapshot<'_>, part: &Part) -> Result<(), Failure> {
+    refuse_foreign(snapshot, &part.origin, Kind::OneShot, part.keys(), part.txn.start_ts)
+}
+
+/// The error for a transaction that was rolled back on the key of `step`.
+fn rolled_back(txn: &OneShot, step: usize) -> Failure {
+    let (start_ts, key) = (txn.start_ts, txn.steps[step].key.clone());
+    let conflict = Conflict {
+        start_ts,
+        conflict_ts: start_ts,
+        conflict_commit_ts: start_ts,
+        primary: match &txn.protocol {
+            Protocol::OnePhase => key.clone(),
+            Protocol::Async { primary, .. } => primary.clone(),
+        },
+        key,
+        reason: ConflictReason::SelfRolledBack,
+    };
+    MvccError::from(KeyError::Conflict(conflict)).into()
+}
+
+fn locked(locks: Vec<LockInfo>) -> PrewriteResponse {
+    let errors = locks.into_iter().map(|lock| key_error(KeyError::Locked(Box::new(lock))));
+    PrewriteResponse { errors: errors.collect(), ..Default::default() }
+}
+
+/// Evaluates `part` until it has a result, or may wait no longer.
+async fn decide(
+    scheduler: &Arc<Scheduler>,
+    part: &Arc<Part>,
+    patience: Patience,
+) -> Result<PrewriteResponse, Failure> {
+    let (txn, mut wake_up) = (&part.txn, None);
+    let holds_locks = txn.protocol != Protocol::OnePhase;
+    loop {
+        let Answer { outcome, waiter } = scheduler.one_shot(part, wake_up.take()).await?;
+        let locks = match outcome {
+            Outcome::Committed { commit_ts, states } => {
+                return Ok(PrewriteResponse {
+                    one_pc_commit_ts: commit_ts.get(),
+                    ..passed(states)
+                });
+            }
+            Outcome::Prewritten { min_commit_ts, states } => {
+                return Ok(PrewriteResponse {
+                    min_commit_ts: min_commit_ts.get(),
+                    ..passed(states)
+                });
+            }
+            Outcome::Failed(step, reason) => {
+                scheduler.metrics.one_shot_failures.inc();
+                return Ok(failed(step, reason));
+            }
+            Outcome::RolledBack(step) => return Err(rolled_back(txn, step)),
+            Outcome::Unknown(why) => return Err(Failure::Undetermined(why.to_owned())),
+            Outcome::Postponed => continue,
+            Outcome::Locked(locks) => locks,
+        };
+        let now_ms = scheduler.clock.now_ms();
+        let may_wait = locks.iter().all(|lock| patience.allows(txn, lock, now_ms));
+        let Some(first) = locks.first().filter(|_| may_wait) else { return Ok(locked(locks)) };
+        let Patience { since, until, .. } = patience;
+        let wait =
+            LockWait { start_ts: txn.start_ts, key: first.key.clone(), holds_locks, since, until };
+        let Some(woken) = scheduler.wait_for_lock(waiter, wait).await? else {
+            return Ok(locked(locks));
+        };
+        let keeps_turn = holds_locks || scheduler.runtime.now() >= since + KEEPS_TURN_AFTER;
+        wake_up = keeps_turn.then_some(woken);
+    }
+}
+
+impl Command for OneShotRequest {
+    fn must_finish(&self) -> bool {
+        true
+    }
+
+    async fn run(
+        mut self,
+        scheduler: &Arc<Scheduler>,
+        origin: &Origin,
+    ) -> Result<PrewriteResponse, Failure> {
+        let (patience, bytes) = (Patience::of(&self, scheduler.runtime.now()), self.weight());
+        let mut txn = self.take_transaction()?;
+        let unknown =
+            || scheduler.busy("the store has not learned the cluster's feature level yet");
+        check_level(scheduler.multi.features().ok_or_else(unknown)?)?;
+        // The transaction commits above its start, so the oracle must have issued that.
+        scheduler.check_commit_ts(txn.start_ts).await?;
+        if let Protocol::Async { ttl_ms, .. } = &mut txn.protocol {
+            *ttl_ms = scheduler.capped_ttl_ms(txn.start_ts, *ttl_ms);
+        }
+        let context = self.0.context.take();
+        scheduler.sync_max_ts(context.as_ref()).await?;
+        let part = Arc::new(Part { txn, context, origin: origin.clone(), lock_rule, bytes });
+        decide(scheduler, &part, patience).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cluster_with_older_nodes_is_told_to_upgrade() {
+        let refusal = check_level(FeatureLevel::GROWTH).unwrap_err().into_text();
+        assert!(refusal.contains("need feature level 9, and the cluster has 8"), "{refusal}");
+        assert!(check_level(FeatureLevel::OWN).is_ok());
+    }
+}

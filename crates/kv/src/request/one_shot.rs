@@ -1,0 +1,178 @@
+//! The wire format of one-shot transactions: validates a request, and builds its response.
+
+use std::collections::HashSet;
+
+use bytes::Bytes;
+use cribwork_auth::{Access, Need, Rights, Space};
+use cribwork_mvcc::one_shot::{Change, Condition, OneShot, Protocol, Reason, State, Step};
+use cribwork_proto::cribwork::steps::{self, change, condition, failure};
+use cribwork_proto::kvrpcpb::{Context, PrewriteRequest, PrewriteResponse};
+use cribwork_types::limits::{ONE_SHOT_BYTES_MAX, ONE_SHOT_KEYS_MAX, ONE_SHOT_OPERATIONS_MAX};
+use cribwork_types::redact::Shown;
+use cribwork_types::{Timestamp, mutant};
+
+use crate::request::call::{Call, list};
+use crate::request::checks;
+use crate::request::failure::Failure;
+use crate::request::kind::Kind;
+use crate::request::needs::Needs;
+use crate::request::subject::Subject;
+
+/// A prewrite whose field `one_shot` is set.
+pub(crate) struct OneShotRequest(pub(crate) PrewriteRequest);
+
+impl OneShotRequest {
+    fn steps(&self) -> &[steps::Step] {
+        self.0.one_shot.as_ref().map_or(&[], |part| &part.steps)
+    }
+
+    /// Validates the request, and takes its transaction out.
+    pub(crate) fn take_transaction(&mut self) -> Result<OneShot, Failure> {
+        self.check()?;
+        let request = &mut self.0;
+        let protocol = match (request.try_one_pc, request.use_async_commit) {
+            (true, _) => Protocol::OnePhase,
+            (false, true) => Protocol::Async {
+                primary: std::mem::take(&mut request.primary_lock),
+                secondaries: std::mem::take(&mut request.secondaries),
+                ttl_ms: request.lock_ttl,
+            },
+            (false, false) => return checks::unsupported("a one-shot transaction in two phases"),
+        };
+        let steps = request.one_shot.take().unwrap_or_default().steps;
+        let steps = steps.into_iter().map(step).collect::<Result<_, _>>()?;
+        Ok(OneShot { steps, start_ts: Timestamp(request.start_version), protocol })
+    }
+
+    fn check(&self) -> Result<(), Failure> {
+        let (request, steps) = (&self.0, self.steps());
+        checks::without("a one-shot transaction with mutations", !request.mutations.is_empty())?;
+        checks::without("a one-shot transaction without keys", steps.is_empty())?;
+        checks::without("a one-shot transaction without a timestamp", request.start_version == 0)?;
+        let operations = steps.iter().map(|it| it.conditions.len() + it.changes.len()).sum();
+        let others = &request.secondaries;
+        for (what, count, most) in [
+            ("keys", steps.len().max(others.len() + 1), ONE_SHOT_KEYS_MAX),
+            ("conditions and changes", operations, ONE_SHOT_OPERATIONS_MAX),
+            ("bytes", steps.iter().map(step_bytes).sum(), ONE_SHOT_BYTES_MAX),
+            ("bytes of keys", others.iter().map(Bytes::len).sum(), ONE_SHOT_BYTES_MAX),
+        ] {
+            if count > most {
+                let why =
+                    format!("{count} {what} in a one-shot transaction, at most {most} are allowed");
+                return Err(Failure::Refused(why));
+            }
+        }
+        checks::key(&request.primary_lock)?;
+        checks::keys(others)?;
+        let mut seen = HashSet::with_capacity(steps.len());
+        for step in steps {
+            checks::key(&step.key)?;
+            if !seen.insert(&step.key) {
+                let key = Shown(&step.key);
+                return Err(Failure::Refused(format!("key {key} appears in two steps")));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Call for OneShotRequest {
+    type Response = PrewriteResponse;
+    const KIND: Kind = Kind::OneShot;
+
+    fn context(&self) -> Option<&Context> {
+        self.0.context.as_ref()
+    }
+
+    fn read_ts(&self) -> Timestamp {
+        Timestamp(self.0.start_version)
+    }
+
+    fn weight(&self) -> usize {
+        list(self.steps(), step_bytes) + list(&self.0.secondaries, Bytes::len)
+    }
+}
+
+impl Subject for OneShotRequest {
+    fn first_key(&self) -> Option<&Bytes> {
+        self.steps().first().map(|step| &step.key)
+    }
+
+    fn txn_ts(&self) -> Option<Timestamp> {
+        self.0.txn_ts()
+    }
+}
+
+impl Needs for OneShotRequest {
+    /// A key that is only checked or returned gets a lock or a record too. The right to write includes that to read.
+    fn needs(&self, rights: &Rights, now_ms: u64) -> Result<(), Need> {
+        let unchecked = mutant!("one-shot-reads-unauthorized");
+        let steps = self.steps().iter().filter(|step| !(unchecked && step.changes.is_empty()));
+        rights.check_keys(Access::Write, Space::Txn, steps.map(|step| &step.key))?;
+        // A 1PC leaves no lock, so it names no primary and cannot hold back GC.
+        if self.0.try_one_pc { Ok(()) } else { self.0.needs(rights, now_ms) }
+    }
+}
+
+/// Bytes of the key, and of the values that the step compares or puts.
+fn step_bytes(step: &steps::Step) -> usize {
+    let compared = step.conditions.iter().map(|it| match &it.kind {
+        Some(condition::Kind::Equals(value)) => value.len(),
+        _ => 0,
+    });
+    let put = step.changes.iter().map(|it| match &it.kind {
+        Some(change::Kind::Put(value)) => value.len(),
+        _ => 0,
+    });
+    step.key.len() + compared.chain(put).sum::<usize>()
+}
+
+fn step(wire: steps::Step) -> Result<Step, Failure> {
+    let conditions = wire.conditions.into_iter().map(|it| match it.kind {
+        Some(condition::Kind::Equals(value)) => Ok(Condition::Equals(value)),
+        Some(condition::Kind::Exists(exists)) => Ok(Condition::Exists(exists)),
+        Some(condition::Kind::Version(ts)) => Ok(Condition::Version(Timestamp(ts))),
+        Some(condition::Kind::AtLeast(bound)) => Ok(Condition::AtLeast(bound)),
+        Some(condition::Kind::AtMost(bound)) => Ok(Condition::AtMost(bound)),
+        None => checks::unsupported("this kind of condition"),
+    });
+    let changes = wire.changes.into_iter().map(|it| match it.kind {
+        Some(change::Kind::Put(value)) => Ok(Change::Put(value)),
+        Some(change::Kind::Delete(_)) => Ok(Change::Delete),
+        Some(change::Kind::Add(delta)) => Ok(Change::Add(delta)),
+        Some(change::Kind::Min(bound)) => Ok(Change::Min(bound)),
+        Some(change::Kind::Max(bound)) => Ok(Change::Max(bound)),
+        None => checks::unsupported("this kind of change"),
+    });
+    Ok(Step {
+        key: wire.key,
+        conditions: conditions.collect::<Result<_, _>>()?,
+        changes: changes.collect::<Result<_, _>>()?,
+        returns: wire.returns,
+    })
+}
+
+fn state(state: State) -> steps::State {
+    steps::State { value: state.value, version: state.version.get() }
+}
+
+/// The response to a part that has committed or locked its keys. The caller adds the timestamp.
+pub(crate) fn passed(states: Vec<State>) -> PrewriteResponse {
+    let outcome = steps::Outcome { states: states.into_iter().map(state).collect(), failure: None };
+    PrewriteResponse { one_shot: Some(outcome), ..Default::default() }
+}
+
+/// The response to a transaction that has failed at `step`.
+pub(crate) fn failed(step: usize, reason: Reason) -> PrewriteResponse {
+    let (reason, index, found) = match reason {
+        Reason::Unmet { index, found } => (failure::Reason::Unmet, index, Some(state(found))),
+        Reason::NotInteger => (failure::Reason::NotInteger, 0, None),
+        Reason::Overflow => (failure::Reason::Overflow, 0, None),
+        Reason::TooLarge => (failure::Reason::TooLarge, 0, None),
+    };
+    let (reason, step, index) = (reason.into(), step as u32, index as u32);
+    let failure = Some(steps::Failure { reason, step, index, found });
+    let outcome = steps::Outcome { states: Vec::new(), failure };
+    PrewriteResponse { one_shot: Some(outcome), ..Default::default() }
+}

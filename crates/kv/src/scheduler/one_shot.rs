@@ -1,0 +1,280 @@
+//! Runs one-shot transactions: those that want the same keys of one range as a group, in one command.
+//!
+//! ```text
+//!  join or lead a group --> latches, in-memory locks --> evaluate all --> has the oracle reached their timestamps?
+//!      --> raise max_ts --> propose --> applied: answer all
+//! ```
+//!
+//! Each version of a key needs its own timestamp. A new transaction has to see every acknowledged commit, so none may
+//! lie above the oracle's next timestamp. If the group's timestamps go beyond those that the oracle is known to have
+//! issued, the leader allocates one for each transaction before it proposes.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cribwork_mvcc::one_shot::{Change, Evaluation, OneShot, Outcome, Protocol, evaluate};
+use cribwork_mvcc::{CommitMode, LockInfo, LockKind};
+use cribwork_proto::kvrpcpb::Context;
+use cribwork_types::{Cf, RuntimeExt, Timestamp, WriteBatch, mutant};
+
+use crate::concurrency::groups::{Groups, Turn};
+use crate::concurrency::latches::slot;
+use crate::concurrency::lock_waits::{Waiter, WakeUp};
+use crate::request::context::txn_key;
+use crate::request::failure::Failure;
+use crate::request::origin::Origin;
+use crate::scheduler::Scheduler;
+use crate::scheduler::latching::Locking;
+use crate::scheduler::snapshot::RangeSnapshot;
+use crate::scheduler::write::Urgency;
+use crate::trace::Stage;
+
+/// How long a group waits for the oracle, while it holds its latches.
+const ORACLE_WAIT: Duration = Duration::from_secs(1);
+/// The TTL that other transactions are told while a woken one-shot transaction has not retried yet, from now.
+const WANTED_TTL_MS: u64 = 3000;
+
+/// Refuses a transaction that has a lock which its caller may not decide.
+pub(crate) type LockRule = fn(&RangeSnapshot<'_>, &Part) -> Result<(), Failure>;
+
+/// A validated request.
+pub(crate) struct Part {
+    pub(crate) txn: OneShot,
+    pub(crate) context: Option<Context>,
+    pub(crate) origin: Origin,
+    pub(crate) lock_rule: LockRule,
+    /// Bytes of the request.
+    pub(crate) bytes: usize,
+}
+
+/// One evaluation of a request.
+pub(crate) struct Attempt {
+    part: Arc<Part>,
+    /// Passed on once the keys are checked.
+    wake_up: Option<WakeUp>,
+}
+
+/// The result of an [`Attempt`].
+pub(crate) struct Answer {
+    pub(crate) outcome: Outcome,
+    /// For [`Outcome::Locked`], a place in the queue of the first lock, unless too many requests wait.
+    pub(crate) waiter: Option<Waiter>,
+}
+
+/// The groups of a store.
+pub(super) type OneShotGroups = Groups<Attempt, Result<Answer, Failure>>;
+
+/// What the oracle and `max_ts` have to reach before a group is proposed.
+#[derive(Clone, Copy)]
+struct Timestamps {
+    /// The number of timestamps to allocate.
+    missing: u32,
+    max_ts: Timestamp,
+}
+
+/// An evaluated group.
+struct GroupResult {
+    answers: Vec<Result<Answer, Failure>>,
+    timestamps: Timestamps,
+    /// How many transactions it commits.
+    commits: u64,
+}
+
+impl Part {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.txn.steps.iter().map(|step| &step.key)
+    }
+
+    /// The slots by which it finds its group. A group is checked by the context of its leader, so requests share slots
+    /// only if they expect the same range, bounds and term.
+    fn slots(&self) -> Vec<u64> {
+        let mut hasher = DefaultHasher::new();
+        let expected = |it: &Context| (it.region_id, it.region_epoch.map(|it| it.version), it.term);
+        self.context.as_ref().map(expected).hash(&mut hasher);
+        let expected = hasher.finish();
+        self.keys().map(|key| slot(Cf::Lock, key) ^ expected).collect()
+    }
+
+    /// Stands for the request in the queue of `key`.
+    fn wanted(&self, key: &Bytes, now_ms: u64) -> LockInfo {
+        let start_ts = self.txn.start_ts;
+        LockInfo {
+            primary: match &self.txn.protocol {
+                Protocol::OnePhase => key.clone(),
+                Protocol::Async { primary, .. } => primary.clone(),
+            },
+            lock_version: start_ts,
+            key: key.clone(),
+            ttl_ms: now_ms.saturating_sub(start_ts.physical_ms()) + WANTED_TTL_MS,
+            kind: LockKind::Pessimistic,
+            txn_size: 0,
+            for_update_ts: start_ts,
+            use_async_commit: false,
+            min_commit_ts: Timestamp::ZERO,
+            secondaries: Vec::new(),
+        }
+    }
+}
+
+impl Scheduler {
+    /// Evaluates `part` once, and returns when the command of its group is applied. So no answer rests on a write that
+    /// may still be lost.
+    pub(crate) async fn one_shot(
+        self: &Arc<Self>,
+        part: &Arc<Part>,
+        wake_up: Option<WakeUp>,
+    ) -> Result<Answer, Failure> {
+        let attempt = Attempt { part: part.clone(), wake_up };
+        // An async commit keeps its locks, so the others of its group would only find them.
+        let mut is_grouped = part.txn.protocol == Protocol::OnePhase;
+        is_grouped &= !mutant!("off-one-shot-groups");
+        let answer = if is_grouped {
+            let turn = self.one_shots.enter(attempt, part.slots(), part.bytes);
+            let turn = Stage::Latches.wait(pin!(turn)).await;
+            match turn {
+                Some(Turn::Lead(mut group)) => {
+                    let answers = self.run_group(part, &mut group.requests).await;
+                    group.finish(answers)
+                }
+                Some(Turn::Done(answer)) => Some(answer),
+                None => None,
+            }
+        } else {
+            self.run_group(part, &mut [attempt]).await.pop()
+        };
+        answer.unwrap_or_else(|| Err(Failure::Undetermined("its group was abandoned".into())))
+    }
+
+    /// Runs `group` as one command, and returns one answer for each attempt.
+    async fn run_group(
+        self: &Arc<Self>,
+        leader: &Part,
+        group: &mut [Attempt],
+    ) -> Vec<Result<Answer, Failure>> {
+        let mut keys: Vec<Bytes> = group.iter().flat_map(|it| it.part.keys()).cloned().collect();
+        keys.sort_unstable();
+        keys.dedup();
+        let oldest = group.iter().map(|it| it.part.txn.start_ts).min().unwrap_or_default();
+        let (locking, count) = (Locking::MemoryLocks(keys, oldest.next()), group.len());
+        let written = self.write_group(leader.context.as_ref(), locking, group).await;
+        written.unwrap_or_else(|failure| (0..count).map(|_| Err(failure.clone())).collect())
+    }
+
+    async fn write_group(
+        self: &Arc<Self>,
+        context: Option<&Context>,
+        locking: Locking,
+        group: &mut [Attempt],
+    ) -> Result<Vec<Result<Answer, Failure>>, Failure> {
+        let evaluated = self
+            .evaluate(context, locking, |snapshot| self.evaluate_group(snapshot, group))
+            .await?;
+        let timestamps = evaluated.outcome.as_ref().ok().map(|(_, result)| result.timestamps);
+        if let Some(timestamps) = timestamps {
+            self.reach(timestamps).await?;
+        }
+        let result = self.complete(evaluated, Urgency::Immediate).await?;
+        self.metrics.one_shot_groups.inc();
+        self.metrics.commits.inc_by(result.commits);
+        Ok(result.answers)
+    }
+
+    /// The checks that refuse one request and leave the rest of its group alone.
+    fn check_part(&self, snapshot: &RangeSnapshot<'_>, part: &Part) -> Result<(), Failure> {
+        part.keys().try_for_each(|key| txn_key(snapshot.range, key))?;
+        // GC may have removed the record by which a repeat is recognised.
+        if !mutant!("one-shot-below-safe-point") {
+            snapshot.check_prewrite(part.txn.start_ts, &CommitMode::OnePhase)?;
+        }
+        (part.lock_rule)(snapshot, part)?;
+        let mut changes = part.txn.steps.iter().flat_map(|step| &step.changes);
+        match changes.any(|change| *change != Change::Delete) {
+            true => self.check_room(snapshot.range, part.context.as_ref()),
+            false => Ok(()),
+        }
+    }
+
+    fn evaluate_group(
+        &self,
+        snapshot: &RangeSnapshot<'_>,
+        group: &mut [Attempt],
+    ) -> Result<(WriteBatch, GroupResult), Failure> {
+        let (mut checked, mut txns) = (Vec::with_capacity(group.len()), Vec::new());
+        for Attempt { part, .. } in group.iter() {
+            let check = self.check_part(snapshot, part);
+            match check {
+                Ok(()) => txns.push(&part.txn),
+                Err(Failure::Internal(why)) => return Err(Failure::Internal(why)),
+                Err(_) => {}
+            }
+            checked.push(check);
+        }
+        let Evaluation { mut batch, outcomes, written, highest_ts, read_ts } =
+            evaluate(&snapshot.view, &txns, snapshot.commit_ts)?;
+        let issued = txns.iter().map(|txn| txn.start_ts).fold(snapshot.commit_ts.prev(), Ord::max);
+        let timestamps = Timestamps {
+            missing: if highest_ts > issued.next() { written } else { 0 },
+            max_ts: highest_ts.prev().max(read_ts),
+        };
+        // Nothing is read from here on, so what follows is not repeated after a cache miss.
+        let (mut outcomes, mut answers) = (outcomes.into_iter(), Vec::with_capacity(group.len()));
+        let mut commits = u64::from(written);
+        for (attempt, check) in group.iter_mut().zip(checked) {
+            answers.push(check.map(|()| {
+                let outcome = outcomes.next().unwrap_or(Outcome::Postponed);
+                if matches!(outcome, Outcome::Prewritten { .. }) {
+                    commits = 0;
+                }
+                self.answer(snapshot, &attempt.part, outcome, &mut batch)
+            }));
+            attempt.wake_up = None;
+        }
+        Ok((batch, GroupResult { answers, timestamps, commits }))
+    }
+
+    /// Queues a request that has to wait. That happens under the latches, so that it cannot miss the release.
+    fn answer(
+        &self,
+        snapshot: &RangeSnapshot<'_>,
+        part: &Part,
+        outcome: Outcome,
+        batch: &mut WriteBatch,
+    ) -> Answer {
+        let (range, wanted) = (snapshot.range.id, |key| part.wanted(key, self.clock.now_ms()));
+        // An async commit runs alone, so the batch is its own. Its locks must not overtake an older waiter.
+        if matches!(outcome, Outcome::Prewritten { .. })
+            && !batch.is_empty()
+            && let Some((lock, waiter)) =
+                self.lock_waits.yield_to_older(range, part.keys().map(wanted))
+        {
+            *batch = WriteBatch::new();
+            return Answer { outcome: Outcome::Locked(vec![lock]), waiter };
+        }
+        let waiter = match &outcome {
+            Outcome::Locked(locks) => locks.first().and_then(|lock| {
+                let wanted = part.wanted(&lock.key, self.clock.now_ms());
+                self.lock_waits.enqueue(range, wanted, lock.lock_version)
+            }),
+            _ => None,
+        };
+        Answer { outcome, waiter }
+    }
+
+    /// Advances the oracle, and then `max_ts`, so that later commits of this store lie above the group's records.
+    async fn reach(&self, timestamps: Timestamps) -> Result<(), Failure> {
+        if timestamps.missing > 0 && !mutant!("one-shot-ahead-of-oracle") {
+            self.metrics.one_shot_allocations.inc();
+            let allocated = self.runtime.timeout(ORACLE_WAIT, self.ranges.tso(timestamps.missing));
+            if !matches!(Stage::Admission.wait(Box::pin(allocated)).await, Ok(Ok(_))) {
+                return Err(self.busy("the placement driver does not respond"));
+            }
+        }
+        if !mutant!("one-shot-failure-unnoted") {
+            self.max_ts.raise(timestamps.max_ts);
+        }
+        Ok(())
+    }
+}
