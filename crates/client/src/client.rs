@@ -18,8 +18,8 @@ use crate::routing::request::Effect;
 use crate::routing::send::{SplitKey, txn_route_key};
 use crate::validate::checked_key;
 use crate::{
-    AdminClient, ClientError, ClientOptions, GrpcConnector, RawClient, ServiceSafePoint, Snapshot,
-    Transaction, TransactionOptions, TxnRecordScan,
+    AdminClient, Applied, ClientError, ClientOptions, GrpcConnector, OneShot, RawClient,
+    ServiceSafePoint, Snapshot, Transaction, TransactionOptions, TxnRecordScan, Unmet,
 };
 
 /// Ranges in one response of the placement driver.
@@ -159,6 +159,30 @@ impl Client {
             None => None,
         };
         Ok(Transaction::new(self.core.clone(), start_ts, options, kept))
+    }
+
+    /// Applies a one-shot transaction: makes all its changes if all its conditions hold, and otherwise none. It is
+    /// strictly serializable, and applied at most once. The client waits for locks and retries until its timeout.
+    ///
+    /// ```no_run
+    /// # async fn example(client: cribwork_client::Client) -> Result<(), cribwork_client::ClientError> {
+    /// use cribwork_client::OneShot;
+    ///
+    /// let transfer = OneShot::new().expect_at_least("alice", 30).add("alice", -30).add("bob", 30);
+    /// match client.apply(&transfer).await? {
+    ///     Ok(applied) => println!("alice has {:?} left", applied.integer("alice")),
+    ///     Err(unmet) => println!("alice has only {:?}", unmet.found.value),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`ClientError::Unknown`] if it may have been applied; see [`OneShot::receipt`]. After any other error it was not:
+    /// [`ClientError::Invalid`] past a limit, and [`ClientError::Refused`] with a `CW-ONESHOT-` code for a value that is
+    /// no integer, an overflow, or a cluster with older nodes.
+    pub async fn apply(&self, one_shot: &OneShot) -> Result<Result<Applied, Unmet>, ClientError> {
+        crate::txn::apply(&self.core, one_shot).await
     }
 
     /// Waits until this client's finished transactions have released their locks. Commits and rollbacks return before

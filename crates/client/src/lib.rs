@@ -61,6 +61,9 @@
 //! or serializable isolation. [`Client::begin`] returns a transaction that you commit yourself, and
 //! [`Client::snapshot`] reads at a fixed timestamp.
 //!
+//! [`Client::apply`] runs a [`OneShot`] transaction: conditions and changes that the servers evaluate, with no read
+//! beforehand. It suits counters, transfers and other hot keys.
+//!
 //! # Errors
 //!
 //! The client retries through leader changes, splits and node failures until [`ClientOptions::timeout`]. It never
@@ -136,8 +139,8 @@ pub use raw::{CasOutcome, Checksum, RawClient, RawPagedScan, RawRow};
 pub use routing::pages::KvPair;
 pub use transact::{TransactOptions, Transacted};
 pub use txn::{
-    Isolation, Mode, PagedScan, Progress, ReadFrom, ServiceSafePoint, Snapshot, Transaction,
-    TransactionOptions, TxnRecordScan, TxnRecords,
+    Applied, Isolation, KeyState, Mode, OneShot, PagedScan, Progress, ReadFrom, ServiceSafePoint,
+    Snapshot, Transaction, TransactionOptions, TxnRecordScan, TxnRecords, Unmet,
 };
 
 /// The protobuf messages that appear in this crate's API, such as the responses of [`AdminClient`].

@@ -7,6 +7,7 @@ mod grpc;
 mod large;
 mod limits;
 mod long;
+mod one_shot;
 mod pages;
 mod pessimistic;
 mod raw;

@@ -1,5 +1,7 @@
 //! The data of the in-memory cluster: raw keys, and a minimal Percolator.
 
+mod one_shot;
+
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -28,6 +30,8 @@ pub(crate) struct Data {
     pub(crate) deadlock: Option<kv::KeyError>,
     /// The wait timeout of the last pessimistic lock request.
     pub(crate) wait_timeout: i64,
+    /// The keys of each pessimistic lock request, and whether it was marked as its transaction's first.
+    pub(crate) lock_requests: Vec<(Vec<Bytes>, bool)>,
     /// Responses with more bytes of rows are rejected.
     pub(crate) response_bytes_max: Option<usize>,
     /// This many commits find that a reader has pushed them.
@@ -343,6 +347,9 @@ impl Data {
             let errors = vec![kv::KeyError { abort, ..Default::default() }];
             return kv::PrewriteResponse { errors, ..Default::default() };
         }
+        if let Some(part) = &request.one_shot {
+            return self.one_shot(request, part);
+        }
         let start = request.start_version;
         let mut keys = request.mutations.iter().map(|mutation| &mutation.key);
         let declines = |span: &KeyRange| keys.any(|key| span.contains(key));
@@ -412,6 +419,10 @@ impl Data {
             return kv::PessimisticLockResponse { errors: vec![error], ..Default::default() };
         }
         self.wait_timeout = request.wait_timeout;
+        let keys: Vec<_> = request.mutations.iter().map(|it| it.key.clone()).collect();
+        let rows = keys.iter().filter_map(|key| Some(pair(key, &self.read(key, u64::MAX)?)));
+        let too_large = self.too_large(&rows.collect::<Vec<_>>()).filter(|_| request.return_values);
+        self.lock_requests.push((keys, request.is_first_lock));
         let start = request.start_version;
         let forced = request.wake_up_mode() == kv::PessimisticLockWakeUpMode::WakeUpModeForceLock;
         let refusal = |key: &Bytes| {
@@ -429,7 +440,7 @@ impl Data {
             Some(kv::KeyError { conflict, ..Default::default() })
         };
         let refused = request.mutations.iter().find_map(|mutation| refusal(&mutation.key));
-        if let Some(error) = self.deadlock.take().or(refused) {
+        if let Some(error) = self.deadlock.take().or(refused).or(too_large) {
             return kv::PessimisticLockResponse { errors: vec![error], ..Default::default() };
         }
         let mut response = kv::PessimisticLockResponse::default();

@@ -8,26 +8,26 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use cribwork_types::{BoxFuture, Timestamp};
+use cribwork_types::BoxFuture;
 
 use crate::ClientError;
 use crate::routing::core::Core;
 
 /// Runs in the caller's task, and moves to a background task only if it is dropped before completion.
-pub(super) struct DetachedCommit {
+pub(super) struct DetachedCommit<T: Send + 'static> {
     core: Arc<Core>,
     /// `None` after completion.
-    work: Option<BoxFuture<Result<Timestamp, ClientError>>>,
+    work: Option<BoxFuture<Result<T, ClientError>>>,
 }
 
-impl DetachedCommit {
-    pub(super) fn new(core: Arc<Core>, work: BoxFuture<Result<Timestamp, ClientError>>) -> Self {
+impl<T: Send + 'static> DetachedCommit<T> {
+    pub(super) fn new(core: Arc<Core>, work: BoxFuture<Result<T, ClientError>>) -> Self {
         Self { core, work: Some(work) }
     }
 }
 
-impl Future for DetachedCommit {
-    type Output = Result<Timestamp, ClientError>;
+impl<T: Send + 'static> Future for DetachedCommit<T> {
+    type Output = Result<T, ClientError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         // Take the future out while polling it, so that `drop` does not resume it after a panic.
@@ -40,12 +40,12 @@ impl Future for DetachedCommit {
     }
 }
 
-impl Drop for DetachedCommit {
+impl<T: Send + 'static> Drop for DetachedCommit<T> {
     fn drop(&mut self) {
         if let Some(work) = self.work.take() {
             self.core.spawn_background(async move {
-                let outcome = work.await;
-                tracing::debug!(?outcome, "a detached commit finished");
+                let error = work.await.err();
+                tracing::debug!(?error, "a detached commit finished");
             });
         }
     }

@@ -9,7 +9,7 @@ use crate::routing::request::Effect;
 
 /// Time reserved for the response to a request that waits for a lock on the server. If the request timed out instead,
 /// the client would treat the store as failed.
-const RESPONSE_MARGIN: Duration = Duration::from_millis(200);
+pub(super) const RESPONSE_MARGIN: Duration = Duration::from_millis(200);
 
 /// The limits of one API call. Instants are on the runtime's clock.
 #[derive(Clone, Copy, Debug)]

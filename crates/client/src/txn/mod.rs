@@ -8,6 +8,7 @@
 //! * `snapshot`, `paged_scan`: reads at one timestamp, including follower reads.
 //! * `pessimistic`: pessimistic locks.
 //! * `commit`, `prewrite`: two-phase commit, 1PC and async commit.
+//! * `one_shot`: transactions that the ranges' leaders evaluate.
 //! * `read_set`, `refresh`: validation of the reads of serializable transactions.
 //! * `outcome`: the outcome of a commit whose response was lost.
 //! * `finish`: background commit of secondaries, and rollback.
@@ -23,6 +24,7 @@ mod commit;
 mod detached_commit;
 mod finish;
 mod limits;
+mod one_shot;
 mod options;
 mod outcome;
 mod paged_scan;
@@ -38,6 +40,8 @@ mod snapshot;
 mod transaction;
 mod ttl_heartbeat;
 
+pub(crate) use one_shot::apply;
+pub use one_shot::{Applied, KeyState, OneShot, Unmet};
 pub use options::{Isolation, Mode, TransactionOptions};
 pub use paged_scan::PagedScan;
 pub use progress::Progress;

@@ -8,6 +8,7 @@ use cribwork_types::Timestamp;
 use super::commit::{Committed, Committer, Failed};
 use crate::ClientError;
 use crate::routing::call::Call;
+use crate::routing::core::Core;
 use crate::routing::request::Effect;
 use crate::routing::send::{TxnKey, txn_route_key};
 
@@ -84,7 +85,7 @@ impl Committer {
                 return Ok(Committed { commit_ts, rest: locked });
             }
             Some(Outcome::RolledBack) => true,
-            Some(Outcome::NoTrace) => self.records_survive_gc(call).await,
+            Some(Outcome::NoTrace) => self.core.records_survive_gc(call, self.start_ts).await,
             None => false,
         };
         if !rolled_back {
@@ -99,10 +100,12 @@ impl Committer {
         };
         Err(Failed { error, to_roll_back: locked })
     }
+}
 
-    /// True if garbage collection cannot have removed this transaction's records.
-    async fn records_survive_gc(&self, call: &mut Call) -> bool {
-        let asked = self.core.call_pd(call, |pd| async move { pd.gc_safe_point().await }).await;
-        asked.is_ok_and(|safe_point| safe_point < self.start_ts)
+impl Core {
+    /// True if garbage collection cannot have removed the records of the transaction that began at `start_ts`.
+    pub(super) async fn records_survive_gc(&self, call: &mut Call, start_ts: Timestamp) -> bool {
+        let asked = self.call_pd(call, |pd| async move { pd.gc_safe_point().await }).await;
+        asked.is_ok_and(|safe_point| safe_point < start_ts)
     }
 }

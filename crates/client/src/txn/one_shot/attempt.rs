@@ -1,0 +1,356 @@
+//! A one-shot transaction under one start timestamp. Each range gets its *part* of the steps in a prewrite.
+//!
+//! ```text
+//!  one range:       part ===> committed                                               (1PC)
+//!  several ranges:  parts ===> committed once all are locked; commit records later    (async commit)
+//! ```
+//!
+//! A repeated part finds its own lock or record, so a lost response only means that the part is sent again. The parts
+//! are first sent together. Once one has met a lock they are sent one at a time in key order, so that one-shot
+//! transactions never wait for each other in a cycle.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cribwork_proto::cribwork::steps::failure::Reason;
+use cribwork_proto::cribwork::steps::{Failure, Part, State, Step};
+use cribwork_proto::kvrpcpb::{
+    CheckTxnStatusRequest, KeyError, LockInfo, PrewriteRequest, PrewriteResponse,
+};
+use cribwork_proto::one_shot::{is_unknown_to_node, prewrite};
+use cribwork_router::Route;
+use cribwork_types::quirk::fires;
+use cribwork_types::{Timestamp, mutant};
+use futures_util::future::join_all;
+
+use super::outcome::{Applied, KeyState, unsupported};
+use crate::ClientError;
+use crate::routing::call::{Call, RetryReason};
+use crate::routing::core::Core;
+use crate::routing::request::Effect;
+use crate::routing::send::{TxnKey, txn_route_key};
+use crate::txn::commit::is_undetermined;
+use crate::txn::finish;
+use crate::txn::limits::RESPONSE_MARGIN;
+use crate::txn::prewrite::DEADLOCK_WAIT;
+use crate::txn::resolve::{Waiter, key_failure};
+
+/// The longest wait of one request in a leader's lock queue.
+const PATIENCE_MAX: Duration = Duration::from_secs(1);
+
+/// A step whose evaluation failed. The transaction can never commit.
+pub(super) struct Failed {
+    pub(super) reason: Reason,
+    /// For an unmet condition, its index in the step.
+    pub(super) index: usize,
+    pub(super) found: KeyState,
+}
+
+/// The final outcome of an attempt.
+pub(super) type Verdict = Result<Applied, Failed>;
+
+/// How a transaction waits for locks. It outlasts an attempt.
+pub(super) struct Waits {
+    /// The start of the first attempt. The lock TTL counts from here, so it grows with each restart.
+    begun: Duration,
+    in_key_order: bool,
+    /// How long the next request waits at the leader, before the client checks whether the holder is alive.
+    patience: Duration,
+}
+
+impl Waits {
+    pub(super) fn new(begun: Duration) -> Self {
+        Self { begun, in_key_order: fires("one-shot-in-key-order", 8), patience: DEADLOCK_WAIT }
+    }
+}
+
+/// What the responses of one round leave to do.
+#[derive(Default)]
+struct Round {
+    failed: Option<Failed>,
+    error: Option<ClientError>,
+    retries: Vec<RetryReason>,
+    locks: Vec<LockInfo>,
+}
+
+pub(super) struct Attempt<'a> {
+    core: &'a Arc<Core>,
+    /// In key order. The first key is the primary.
+    steps: &'a [Step],
+    waits: &'a mut Waits,
+    start_ts: Timestamp,
+    /// For each step that a leader has accepted, the state that it returned, or an empty one.
+    accepted: Vec<Option<State>>,
+    /// True once a part may have written locks. A later 1PC would ignore them.
+    is_async: bool,
+    min_commit_ts: u64,
+    /// Set once a store has reported the transaction as committed.
+    commit_ts: Option<Timestamp>,
+}
+
+impl<'a> Attempt<'a> {
+    pub(super) fn new(
+        core: &'a Arc<Core>,
+        steps: &'a [Step],
+        waits: &'a mut Waits,
+        start_ts: Timestamp,
+    ) -> Self {
+        let accepted = vec![None; steps.len()];
+        Self {
+            core,
+            steps,
+            waits,
+            start_ts,
+            accepted,
+            is_async: false,
+            min_commit_ts: 0,
+            commit_ts: None,
+        }
+    }
+
+    pub(super) fn holds_locks(&self) -> bool {
+        self.is_async && self.accepted.iter().any(Option::is_some)
+    }
+
+    /// Runs the attempt and starts its cleanup. After an error other than [`ClientError::Unknown`] it can never commit.
+    pub(super) async fn run(&mut self, call: &mut Call) -> Result<Verdict, ClientError> {
+        match self.send_parts(call).await {
+            Ok(None) => Ok(Ok(self.committed().await)),
+            Ok(Some(failed)) => {
+                self.roll_back(call.lost).await;
+                Ok(Err(failed))
+            }
+            Err(error) if call.lost && !mutant!("one-shot-restarts-unchecked") => {
+                Box::pin(self.force_outcome(error)).await.map(Ok)
+            }
+            Err(error) => {
+                self.roll_back(false).await;
+                Err(error.known_not_committed())
+            }
+        }
+    }
+
+    /// Sends parts until every step is accepted, or one has failed.
+    async fn send_parts(&mut self, call: &mut Call) -> Result<Option<Failed>, ClientError> {
+        while self.accepted.contains(&None) {
+            let parts = self.next_parts(call).await?;
+            self.is_async |= parts.iter().any(|(_, part)| part.len() < self.steps.len());
+            let sent_at = self.core.runtime.now();
+            let sent = parts.iter().map(|(route, part)| {
+                self.core.attempt(call, route, self.request(call, part.clone()))
+            });
+            let responses = join_all(sent).await;
+            let mut round = Round::default();
+            for ((_, part), response) in parts.into_iter().zip(responses) {
+                let noted = response.and_then(|response| self.note(part, response, &mut round));
+                if let Err(error) = noted {
+                    call.lost |= is_undetermined(&error);
+                    round.error.get_or_insert(error);
+                }
+            }
+            call.lost |= round.retries.iter().any(|reason| reason.lost);
+            if round.failed.is_some() {
+                return Ok(round.failed);
+            }
+            if let Some(error) = round.error {
+                return Err(error);
+            }
+            if !round.locks.is_empty() {
+                Box::pin(self.wait(call, round.locks, sent_at)).await?;
+            }
+            if !round.retries.is_empty() {
+                call.pause(&*self.core.runtime, round.retries).await?;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Groups the steps that are left by range, and returns the groups to send now.
+    async fn next_parts(&self, call: &mut Call) -> Result<Vec<(Route, Range<usize>)>, ClientError> {
+        let mut parts: Vec<(Route, Range<usize>)> = Vec::new();
+        for (at, step) in self.steps.iter().enumerate() {
+            if self.accepted[at].is_some() {
+                continue;
+            }
+            let key = txn_route_key(&step.key);
+            match parts.last_mut() {
+                Some((route, part)) if part.end == at && route.descriptor.span.contains(&key) => {
+                    part.end += 1;
+                }
+                Some(_) if self.waits.in_key_order => break,
+                _ => parts.push((self.core.route(call, &key).await?, at..at + 1)),
+            }
+        }
+        Ok(parts)
+    }
+
+    fn request(&self, call: &Call, part: Range<usize>) -> PrewriteRequest {
+        let wait = self.core.attempt_limit(call).saturating_sub(RESPONSE_MARGIN);
+        let has_primary = part.start == 0;
+        let mut request = prewrite(Part {
+            steps: self.steps[part].to_vec(),
+            wait_ms: wait.min(self.waits.patience).as_millis() as u32,
+            in_key_order: self.waits.in_key_order,
+        });
+        request.start_version = self.start_ts.get();
+        request.try_one_pc = !self.is_async;
+        if self.is_async {
+            request.use_async_commit = true;
+            request.primary_lock = self.steps[0].key.clone();
+            request.lock_ttl = self.core.lock_ttl_ms(self.waits.begun);
+            if has_primary {
+                request.secondaries = self.keys().skip(1).collect();
+            }
+        }
+        request
+    }
+
+    fn keys(&self) -> impl Iterator<Item = Bytes> {
+        self.steps.iter().map(|step| step.key.clone())
+    }
+
+    /// Records the response to `part`.
+    fn note(
+        &mut self,
+        part: Range<usize>,
+        response: Result<PrewriteResponse, RetryReason>,
+        round: &mut Round,
+    ) -> Result<(), ClientError> {
+        let response = match response {
+            Ok(response) => response,
+            Err(reason) => {
+                round.retries.push(reason);
+                return Ok(());
+            }
+        };
+        if !response.errors.is_empty() {
+            for error in response.errors {
+                round.locks.push(lock_of(error)?);
+            }
+            return Ok(());
+        }
+        let outcome = response.one_shot.ok_or_else(|| malformed("it has no outcome"))?;
+        if let Some(failure) = outcome.failure {
+            let failed = failed_step(&self.steps[part], failure)?;
+            // A condition may be meant to guard another range's change, so it is reported first.
+            if round.failed.as_ref().is_none_or(|known| known.reason != Reason::Unmet) {
+                round.failed = Some(failed);
+            }
+            return Ok(());
+        }
+        match (response.one_pc_commit_ts, response.min_commit_ts) {
+            (0, least @ 1..) if self.is_async => self.min_commit_ts = self.min_commit_ts.max(least),
+            (0, _) => return Err(malformed("it has no commit timestamp")),
+            (commit_ts, _) => self.commit_ts = Some(Timestamp(commit_ts)),
+        }
+        let mut states = outcome.states.into_iter();
+        for at in part {
+            let state = if self.steps[at].returns { states.next() } else { Some(State::default()) };
+            self.accepted[at] = Some(state.ok_or_else(|| malformed("it lacks a key's state"))?);
+        }
+        Ok(())
+    }
+
+    /// Prepares to resend the parts that met `locks`, or fails if the attempt must release its own locks first.
+    async fn wait(
+        &mut self,
+        call: &mut Call,
+        locks: Vec<LockInfo>,
+        sent_at: Duration,
+    ) -> Result<(), ClientError> {
+        let was_in_order = std::mem::replace(&mut self.waits.in_key_order, true);
+        if self.is_async && !was_in_order {
+            let mut later = self.accepted.iter().skip_while(|state| state.is_some());
+            return match call.lost || later.any(Option::is_some) {
+                true => Err(ClientError::Aborted { why: "its locks are out of key order".into() }),
+                false => Ok(()),
+            };
+        }
+        // A holder of another kind may be waiting to read a key that this attempt has locked, and no deadlock detector
+        // sees that. So an attempt that holds locks waits only once.
+        let until = self.holds_locks().then_some(sent_at + self.waits.patience);
+        self.waits.patience = (self.waits.patience * 2).min(PATIENCE_MAX);
+        let waiter = Waiter::Writer { start_ts: self.start_ts, gives_way_at: None, until };
+        self.core.wait_for_locks(call, locks, waiter).await
+    }
+
+    /// Starts to write the commit records, and returns the result.
+    async fn committed(&mut self) -> Applied {
+        let commit_ts = self.commit_ts.unwrap_or(Timestamp(self.min_commit_ts));
+        self.core.note_commit(commit_ts);
+        if self.is_async {
+            self.core.statuses.insert(self.start_ts.get(), commit_ts.get());
+            let (keys, urgent) = (self.keys().map(TxnKey).collect(), self.waits.in_key_order);
+            finish::commit(self.core, self.start_ts, commit_ts, keys, urgent).await;
+        }
+        let states = self.steps.iter().zip(std::mem::take(&mut self.accepted));
+        let returned = states.filter(|(step, _)| step.returns).map(|(step, state)| {
+            let mut state = KeyState::new(step.key.clone(), state.unwrap_or_default());
+            if !step.changes.is_empty() && state.value.is_some() {
+                state.version = commit_ts;
+            }
+            state
+        });
+        Applied { commit_ts, keys: returned.collect(), repeated: false }
+    }
+
+    /// Starts to remove the locks of an attempt that can never commit. After a `lost` request, any key may have one.
+    async fn roll_back(&self, lost: bool) {
+        if self.is_async {
+            let locked = self.keys().zip(&self.accepted).filter(|(_, it)| lost || it.is_some());
+            let keys = locked.map(|(key, _)| TxnKey(key)).collect();
+            finish::roll_back(self.core, self.start_ts, keys).await;
+        }
+    }
+
+    /// Decides an attempt that `error` has stopped after a lost request, which may have committed it or may still
+    /// arrive. Returns the error if the attempt can never commit.
+    async fn force_outcome(&mut self, error: ClientError) -> Result<Applied, ClientError> {
+        let unknown = |why| ClientError::Unknown { what: "apply", why };
+        let mut call = self.core.call("apply", Effect::Idempotent);
+        let status_check = CheckTxnStatusRequest {
+            primary_key: self.steps[0].key.clone(),
+            lock_ts: self.start_ts.get(),
+            current_ts: u64::MAX,
+            rollback_if_not_exist: true,
+            verify_is_primary: true,
+            ..Default::default()
+        };
+        let keys = self.keys().collect();
+        let commit_ts = match self.core.force_outcome(&mut call, status_check, keys).await {
+            Ok(Some(commit_ts)) => commit_ts,
+            Ok(None) if self.core.records_survive_gc(&mut call, self.start_ts).await => {
+                return Err(error.known_not_committed());
+            }
+            Ok(None) | Err(_) => return Err(unknown(error.to_string())),
+        };
+        self.commit_ts = Some(commit_ts);
+        let lacks = |(step, state): (&Step, &Option<State>)| step.returns && state.is_none();
+        let lacks_values = self.steps.iter().zip(&self.accepted).any(lacks);
+        if lacks_values && !matches!(self.send_parts(&mut call).await, Ok(None)) {
+            return Err(unknown(format!("it committed at {commit_ts}, but its values were lost")));
+        }
+        Ok(self.committed().await)
+    }
+}
+
+/// As [`key_failure`], with one error for all the ways in which an older cluster refuses a part.
+fn lock_of(error: KeyError) -> Result<LockInfo, ClientError> {
+    match is_unknown_to_node(&error.abort) || error.abort.contains("feature level") {
+        true => Err(unsupported()),
+        false => key_failure(error),
+    }
+}
+
+fn failed_step(part: &[Step], failure: Failure) -> Result<Failed, ClientError> {
+    let step = part.get(failure.step as usize).ok_or_else(|| malformed("it names no step"))?;
+    let (reason, index) = (failure.reason(), failure.index as usize);
+    let found = KeyState::new(step.key.clone(), failure.found.unwrap_or_default());
+    Ok(Failed { reason, index, found })
+}
+
+fn malformed(why: &str) -> ClientError {
+    ClientError::Protocol { what: "apply", why: why.to_owned() }
+}

@@ -1,0 +1,143 @@
+//! Runs attempts until one has an outcome, and keeps that outcome in the transaction's receipt.
+//!
+//! A receipt is an ordinary key that the transaction requires to be absent, and writes. A transaction that fails writes
+//! it too, in a second transaction: an earlier call may still be running, and must not commit once this one has reported
+//! a failure.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cribwork_proto::cribwork::steps::Step;
+use cribwork_proto::cribwork::steps::failure::Reason;
+use cribwork_types::mutant;
+
+use super::attempt::{Attempt, Failed, Verdict, Waits};
+use super::outcome::{Applied, KeyState, Unmet, not_evaluated};
+use super::request::OneShot;
+use crate::routing::call::{Call, RetryDelay, RetryReason};
+use crate::routing::core::Core;
+use crate::txn::detached_commit::DetachedCommit;
+use crate::txn::limits::Limits;
+use crate::{ClientError, TransactionOptions};
+
+/// The value of the receipt of a committed transaction. That of a failed one is the reason and a number, such as
+/// `REASON_UNMET 2`: the index of the condition, or else of the step.
+const APPLIED: &str = "applied";
+
+/// The keys that a transaction's outcome refers to.
+struct Plan {
+    steps: Vec<Step>,
+    condition_keys: Vec<Bytes>,
+    receipt: Option<Bytes>,
+}
+
+/// Applies `one_shot`. If the caller drops the future, the transaction runs to its end in the background.
+pub(crate) async fn apply(
+    core: &Arc<Core>,
+    one_shot: &OneShot,
+) -> Result<Result<Applied, Unmet>, ClientError> {
+    let (plan, shared) = (Plan::of(one_shot)?, core.clone());
+    DetachedCommit::new(core.clone(), Box::pin(async move { plan.run(&shared).await })).await
+}
+
+/// Runs attempts until one commits or fails for good.
+async fn decide(core: &Arc<Core>, call: &mut Call, steps: &[Step]) -> Result<Verdict, ClientError> {
+    let mut waits = Waits::new(core.runtime.now());
+    loop {
+        // Requests under an earlier start timestamp can have no effect.
+        call.lost = false;
+        let start_ts = core.timestamp(call).await?;
+        let mut attempt = Attempt::new(core, steps, &mut waits, start_ts);
+        let error = match attempt.run(call).await {
+            Ok(verdict) => return Ok(verdict),
+            // It has waited until the deadline.
+            Err(error @ ClientError::Locked { .. }) if !attempt.holds_locks() => return Err(error),
+            Err(error) if error.is_transaction_retryable() => error,
+            Err(error) => return Err(error),
+        };
+        let reason = RetryReason::new(RetryDelay::None, error.to_string());
+        call.pause(&*core.runtime, vec![reason]).await.map_err(ClientError::known_not_committed)?;
+    }
+}
+
+fn with_receipt(one_shot: OneShot, key: &Bytes, text: String) -> OneShot {
+    one_shot.expect_absent(key.clone()).put(key.clone(), text)
+}
+
+fn bad_receipt(key: &[u8], why: &str) -> ClientError {
+    ClientError::Invalid { what: "receipt", why: format!("key {} {why}", key.escape_ascii()) }
+}
+
+impl Plan {
+    fn of(one_shot: &OneShot) -> Result<Self, ClientError> {
+        let receipt = one_shot.receipt_key().cloned();
+        let steps = match &receipt {
+            None => one_shot.steps()?,
+            Some(key) if one_shot.names(key) => {
+                return Err(bad_receipt(key, "is also used by the transaction"));
+            }
+            Some(key) => with_receipt(one_shot.clone(), key, APPLIED.to_owned()).steps()?,
+        };
+        Ok(Self { steps, condition_keys: one_shot.condition_keys().cloned().collect(), receipt })
+    }
+
+    async fn run(&self, core: &Arc<Core>) -> Result<Result<Applied, Unmet>, ClientError> {
+        let mut call = Limits::of_commit(&TransactionOptions::default(), core).call(core, "apply");
+        let failed = match decide(core, &mut call, &self.steps).await? {
+            Ok(applied) => return Ok(Ok(applied)),
+            Err(failed) if self.receipt.as_ref() == Some(&failed.found.key) => {
+                return self.repeat(&failed.found);
+            }
+            Err(failed) => failed,
+        };
+        let number = self.number_of(&failed)?;
+        if let Some(key) = self.receipt.as_ref().filter(|_| !mutant!("receipt-forgets-failure")) {
+            let text = format!("{} {number}", failed.reason.as_str_name());
+            let steps = with_receipt(OneShot::new(), key, text).steps()?;
+            if let Err(earlier) = Box::pin(decide(core, &mut call, &steps)).await? {
+                return self.repeat(&earlier.found);
+            }
+        }
+        match failed.reason {
+            Reason::Unmet => {
+                Ok(Err(Unmet { condition: number, found: failed.found, repeated: false }))
+            }
+            reason => Err(not_evaluated(reason, &failed.found.key)),
+        }
+    }
+
+    /// Returns the index of the condition that `failed`, or else of the step.
+    fn number_of(&self, failed: &Failed) -> Result<usize, ClientError> {
+        let key = &failed.found.key;
+        let mut of_key = self.condition_keys.iter().enumerate().filter(|(_, it)| *it == key);
+        let number = match failed.reason {
+            Reason::Unmet => of_key.nth(failed.index).map(|(number, _)| number),
+            _ => self.steps.iter().position(|step| step.key == key),
+        };
+        let why = || "it names no condition".to_owned();
+        number.ok_or_else(|| ClientError::Protocol { what: "apply", why: why() })
+    }
+
+    /// Returns the outcome that an earlier call has recorded in `receipt`.
+    fn repeat(&self, receipt: &KeyState) -> Result<Result<Applied, Unmet>, ClientError> {
+        let text = String::from_utf8_lossy(receipt.value.as_deref().unwrap_or_default());
+        if text == APPLIED {
+            return Ok(Ok(Applied {
+                commit_ts: receipt.version,
+                keys: Vec::new(),
+                repeated: true,
+            }));
+        }
+        let foreign = || bad_receipt(&receipt.key, "exists, and is no receipt of this transaction");
+        let (reason, number) = text.split_once(' ').ok_or_else(foreign)?;
+        let number: usize = number.parse().map_err(|_| foreign())?;
+        match Reason::from_str_name(reason).ok_or_else(foreign)? {
+            Reason::Unmet => {
+                let key = self.condition_keys.get(number).ok_or_else(foreign)?;
+                let found = KeyState::new(key.clone(), Default::default());
+                Ok(Err(Unmet { condition: number, found, repeated: true }))
+            }
+            reason => Err(not_evaluated(reason, &self.steps.get(number).ok_or_else(foreign)?.key)),
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! How a one-shot transaction ends: [`Applied`], [`Unmet`], or a refusal with a code of its own.
+
+use bytes::Bytes;
+use cribwork_proto::cribwork::steps::State;
+use cribwork_proto::cribwork::steps::failure::Reason;
+use cribwork_types::Timestamp;
+use cribwork_types::limits::ONE_SHOT_BYTES_MAX;
+
+use crate::ClientError;
+
+/// A committed one-shot transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Applied {
+    /// Snapshots at or above this timestamp see the changes.
+    pub commit_ts: Timestamp,
+    /// The state after the transaction of each key of an `add`, `min`, `max` or `get`, in key order. Empty if `repeated`.
+    pub keys: Vec<KeyState>,
+    /// True if an earlier call with the same receipt committed the transaction.
+    pub repeated: bool,
+}
+
+impl Applied {
+    /// Returns the entry of `key` in [`Self::keys`].
+    pub fn state(&self, key: impl AsRef<[u8]>) -> Option<&KeyState> {
+        self.keys.iter().find(|state| state.key == key.as_ref())
+    }
+
+    /// Returns the value of `key`; `None` if it is absent or was not returned.
+    pub fn value(&self, key: impl AsRef<[u8]>) -> Option<&Bytes> {
+        self.state(key)?.value.as_ref()
+    }
+
+    /// As [`Self::value`], if that is an integer.
+    pub fn integer(&self, key: impl AsRef<[u8]>) -> Option<i64> {
+        std::str::from_utf8(self.value(key)?).ok()?.parse().ok()
+    }
+}
+
+/// A condition that did not hold. The transaction has made no change, and never will.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("condition {condition} does not hold for key {}", .found.key.escape_ascii())]
+#[non_exhaustive]
+pub struct Unmet {
+    /// Its index among the conditions, in the order in which they were added. Others may not hold either.
+    pub condition: usize,
+    /// The state of its key. If `repeated`, only the key is set.
+    pub found: KeyState,
+    /// True if the condition failed in an earlier call with the same receipt.
+    pub repeated: bool,
+}
+
+/// A key with its value and version.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KeyState {
+    /// The key.
+    pub key: Bytes,
+    /// `None` if the key is absent.
+    pub value: Option<Bytes>,
+    /// The commit timestamp of the value; zero if the key is absent.
+    pub version: Timestamp,
+}
+
+impl KeyState {
+    pub(super) fn new(key: Bytes, state: State) -> Self {
+        Self { key, value: state.value, version: Timestamp(state.version) }
+    }
+}
+
+fn refusal(code: &str, message: String, advice: &str) -> ClientError {
+    let (server_code, advice) = (code.to_owned(), advice.to_owned());
+    ClientError::Refused { server_code, message, advice, retryable: false }
+}
+
+/// The error for a step on `key` that could not be evaluated.
+pub(super) fn not_evaluated(reason: Reason, key: &[u8]) -> ClientError {
+    let key = key.escape_ascii();
+    match reason {
+        Reason::NotInteger => refusal(
+            "CW-ONESHOT-NOT-INTEGER",
+            format!("key {key} does not hold an integer"),
+            "nothing was changed; add, min, max and bounds need decimal text, such as -12",
+        ),
+        Reason::Overflow => refusal(
+            "CW-ONESHOT-OVERFLOW",
+            format!("key {key} would overflow a signed 64-bit integer"),
+            "nothing was changed; a bound on the key turns this into a failed condition",
+        ),
+        Reason::TooLarge => refusal(
+            "CW-ONESHOT-TOO-LARGE",
+            format!("key {key} takes the returned values over {ONE_SHOT_BYTES_MAX} bytes"),
+            "nothing was changed; read large values from a snapshot instead",
+        ),
+        Reason::Unmet | Reason::Unspecified => ClientError::server(format!(
+            "key {key} was refused for a reason unknown to this client"
+        )),
+    }
+}
+
+/// The error for a cluster that has older nodes.
+pub(super) fn unsupported() -> ClientError {
+    refusal(
+        "CW-ONESHOT-UNSUPPORTED",
+        "one-shot transactions cannot be used until all nodes support them".to_owned(),
+        "nothing was changed; upgrade all nodes, and turn the setting hold_features off",
+    )
+}
