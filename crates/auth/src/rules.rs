@@ -102,6 +102,7 @@ pub fn of_method(path: &str) -> Option<Rule> {
         ("cribwork.namespaces.Namespaces", "List" | "Export" | "History" | "Leases" | "Import")
         | ("cribwork.feed.Cursors", "Check" | "RecordRestore")
         | ("cribwork.console.Console", "Link")
+        | ("cribwork.coordinator.Coordinator", "Apply")
         | ("cribwork.feed.Feed", "Follow" | "Status")
         | ("etcdserverpb.KV", "Range")
         | ("etcdserverpb.Cluster", "MemberList")

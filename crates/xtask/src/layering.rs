@@ -59,16 +59,13 @@ pub const LAYERS: &[(&str, Uses)] = &[
     ("cribwork-namespace", Uses::Crates(&["cribwork-engine", "cribwork-proto"])),
     ("cribwork-etcd", Uses::Crates(&["cribwork-kv", "cribwork-pd", "cribwork-namespace"])),
     (
-        "cribwork-server",
-        Uses::Crates(&["cribwork-feed", "cribwork-etcd", "cribwork-runtime", "cribwork-tls"]),
-    ),
-    (
         "cribwork-client",
         Uses::Crates(&["cribwork-proto", "cribwork-router", "cribwork-runtime", "cribwork-tls"]),
     ),
+    ("cribwork-server", Uses::Crates(&["cribwork-feed", "cribwork-etcd", "cribwork-client"])),
     ("cribwork-workload", Uses::Crates(&["cribwork-client", "cribwork-checker"])),
     ("cribwork-backup", Uses::Crates(&["cribwork-client"])),
-    ("cribwork-embedded", Uses::Crates(&["cribwork-server", "cribwork-client"])),
+    ("cribwork-embedded", Uses::Crates(&["cribwork-server"])),
     ("cribwork-console", Uses::Crates(&["cribwork-embedded"])),
     ("cribwork-telemetry", Uses::Crates(&["cribwork-kv"])),
     (

@@ -3,6 +3,7 @@
 //! - `grpc`: the gRPC port. It also mounts the services of `cribwork-kv`, `cribwork-pd` and the transport.
 //! - `init_service`: the admin service before the node is a member.
 //! - `node_service`: calls between nodes.
+//! - `coordinator_service`: one-shot transactions for callers without an SDK.
 //! - `monitor_service`: the node's health report.
 //! - `inspect_service`: what the console shows of the node.
 //! - `security_service`, `policy_change`: the security policy, and how it is changed.
@@ -11,6 +12,7 @@
 //! - `etcd`: the ports of the etcd namespaces.
 
 mod admission;
+mod coordinator_service;
 pub(crate) mod etcd;
 pub(crate) mod grpc;
 pub(crate) mod http;

@@ -6,12 +6,14 @@
 //! - `handshake`: detects TLS on a new connection, and runs its handshake.
 //! - `incoming`: a listener whose connections close on shutdown or eviction.
 
+mod dial;
 mod handshake;
 mod inbound_quota;
 mod incoming;
 mod intercept;
 mod network;
 
+pub(crate) use dial::NodeDial;
 pub(crate) use inbound_quota::{ConnectionInfo, InboundQuota, QuotaShare, message_too_large};
 pub(crate) use incoming::{Connection, Incoming};
 pub(crate) use intercept::Outbound;

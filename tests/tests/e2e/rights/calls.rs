@@ -6,7 +6,7 @@ use std::fmt::Debug;
 use std::sync::LazyLock;
 
 use bytes::{Buf, BufMut, Bytes};
-use cribwork_proto::cribwork::{feed, namespaces, security, txn};
+use cribwork_proto::cribwork::{coordinator, feed, namespaces, security, txn};
 use cribwork_proto::etcd::{etcdserverpb as etcd, v3electionpb, v3lockpb};
 use cribwork_proto::kvrpcpb::*;
 use cribwork_proto::tikvpb::BatchCommandsResponse;
@@ -87,6 +87,9 @@ methods! {
     "cribwork.txn.Txn" {
         Refresh(txn::RefreshRequest) -> txn::RefreshResponse;
         Traces(txn::TracesRequest) -> txn::TracesResponse;
+    }
+    "cribwork.coordinator.Coordinator" {
+        Apply(coordinator::ApplyRequest) -> coordinator::ApplyResponse;
     }
     "cribwork.feed.Feed" {
         Follow(feed::FollowRequest) -> feed::FollowResponse;

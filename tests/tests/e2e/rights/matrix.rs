@@ -258,7 +258,9 @@ impl Matrix {
             });
             assert!(moved.len() == 1 || is_batch, "field {field} belongs to one sample");
             for sample in moved {
-                self.check(("writer", channel), headers, &sample, Some(Verdict::Denied));
+                let refusal =
+                    if sample.is_data { Verdict::Denied } else { Verdict::permission_denied() };
+                self.check(("writer", channel), headers, &sample, Some(refusal));
             }
         }
     }

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
+use cribwork_proto::cribwork::coordinator::{self, change::Action, condition::Test};
 use cribwork_proto::cribwork::txn::{ReadSpan, RefreshRequest, TracesRequest};
 use cribwork_proto::cribwork::{admin, feed, security};
 use cribwork_proto::kvrpcpb::*;
@@ -262,9 +263,24 @@ pub(super) fn data(c: &Context, f: &Fields, times: Times) -> Vec<Sample> {
         ),
         // It has no key to split at, so it fails.
         Sample { shows: None, ..split },
+        coordinated(f),
     ];
     [raw_reads(c, f), raw_writes(c, f), txn_reads(c, f, times), txn_writes(c, f, times), others]
         .concat()
+}
+
+/// A one-shot transaction that the node coordinates. It is refused with a status.
+fn coordinated(f: &Fields) -> Sample {
+    let request = coordinator::ApplyRequest {
+        conditions: vec![coordinator::Condition {
+            key: f.key("a/n1"),
+            test: Some(Test::AtMost(0)),
+        }],
+        changes: vec![coordinator::Change { key: f.key("a/n2"), action: Some(Action::Add(1)) }],
+        gets: vec![f.key("a/n3")],
+        receipt: f.key("a/n4"),
+    };
+    Sample { is_data: false, ..Sample::data(Need::TxnWrite, "Applied", request) }
 }
 
 fn raw_reads(c: &Context, f: &Fields) -> Vec<Sample> {

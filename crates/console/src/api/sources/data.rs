@@ -5,16 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_auth::{Access, Need, Space, Tenant, Work};
-use cribwork_client::{Client, ClientError, ClientOptions, Dial, GrpcConnector};
+use cribwork_client::{Client, ClientError, ClientOptions, GrpcConnector};
 use cribwork_rpc::ServerError;
-use cribwork_server::NodeHandle;
-use cribwork_types::{BoxFuture, CodedError, KeyRange, RuntimeExt};
-use http::{StatusCode, Uri};
-use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
+use cribwork_types::{CodedError, KeyRange, RuntimeExt};
+use http::StatusCode;
 use tokio::sync::OwnedSemaphorePermit;
-use tonic::transport::{Channel, Endpoint, Error};
-use tower::service_fn;
 
 use super::cluster::Cluster;
 use crate::error::ApiError;
@@ -75,7 +70,7 @@ impl DataReader {
         let options =
             ClientOptions { timeout: CALL_TIMEOUT, ..ClientOptions::new([node.address()]) };
         let connector = GrpcConnector::new(runtime.clone(), CONNECT_TIMEOUT, CALL_TIMEOUT / 2)
-            .with_dial(Arc::new(NodeDial(node.clone())));
+            .with_dial(node.dial()?);
         let client = Client::connect_with(options, Arc::new(connector), runtime.clone()).await;
         Ok(Self { client: client.map_err(read_failure)?, tenant, _permit: permit })
     }
@@ -85,30 +80,5 @@ impl DataReader {
         if let Some(tenant) = &self.tenant {
             tenant.charge(Work::Ordinary, self.client.now(), 1.0 + bytes as f64 / REQUEST_BYTES);
         }
-    }
-}
-
-/// Connects through the node's network, with its certificate.
-struct NodeDial(NodeHandle);
-
-async fn connect(node: NodeHandle, address: String) -> Result<Channel, ServerError> {
-    let connecting = node.connector()?.connect(&address);
-    Ok(connecting.await?)
-}
-
-impl Dial for NodeDial {
-    fn dial(&self, endpoint: Endpoint) -> BoxFuture<Result<Channel, Error>> {
-        let address = endpoint.uri().authority().map(ToString::to_string).unwrap_or_default();
-        let connecting = connect(self.0.clone(), address);
-        Box::pin(async move {
-            let error = match connecting.await {
-                Ok(channel) => return Ok(channel),
-                Err(error) => error,
-            };
-            // tonic's error has no public constructor, so a connector that fails produces it.
-            let fail =
-                move |_: Uri| std::future::ready(Err::<TokioIo<TcpStream>, _>(error.clone()));
-            endpoint.connect_with_connector(service_fn(fail)).await
-        })
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use cribwork_auth::{AuthMode, Caller, Table};
+use cribwork_client::Dial;
 use cribwork_proto::cribwork::monitor::NodeReport;
 use cribwork_proto::cribwork::security::{Policy, TlsLevel};
 use cribwork_rpc::{AddressBook, PeerClients, ServerError};
@@ -12,6 +13,7 @@ use cribwork_types::{ClusterId, Runtime, StoreId};
 use super::{LocalChannel, Site};
 use crate::health::Prober;
 use crate::monitor;
+use crate::net::NodeDial;
 use crate::security::policy::without_secrets;
 use crate::security::{Guard, Login, Proof};
 use crate::state::NodeState;
@@ -101,6 +103,12 @@ impl NodeHandle {
     /// Opens further connections as the node.
     pub fn connector(&self) -> Result<Arc<dyn Connector>, ServerError> {
         Ok(self.state()?.connector.clone())
+    }
+
+    /// Lets the SDK connect as the node. Its calls then have all rights.
+    #[doc(hidden)]
+    pub fn dial(&self) -> Result<Arc<dyn Dial>, ServerError> {
+        Ok(Arc::new(NodeDial(self.connector()?)))
     }
 
     /// A prober that uses [`Self::peers`].
