@@ -134,6 +134,35 @@ fn operations_are_applied_together_or_not_at_all() {
 }
 
 #[test]
+fn integers_versions_and_receipts_make_a_one_shot_transaction() {
+    let cluster = Cluster::with_ranges(1, 4);
+    let apply = |line: &str| ask(&cluster, &format!("txn apply {line}"));
+    let made = apply("add a 10 max 0xf0 -4 put t text --output json").json();
+    assert_eq!(made["reads"][1]["value"], "-4");
+    let version = made["reads"][0]["version_str"].as_str().unwrap();
+    assert_eq!(made["commit_ts_str"], version);
+    assert!(apply("--one-shot get t").ok().contains(version));
+
+    apply("at-least a 11 add a -11 add 0xf0 11").fails(1, &["at least 11", "CW-CLI-MISMATCH"]);
+    apply("expect-version a 7 delete a").fails(1, &[version, "CW-CLI-MISMATCH"]);
+    apply("add 0xf0 1 add t 1").fails(1, &["key t", "CW-ONESHOT-NOT-INTEGER"]);
+    apply(&format!("add a {}", i64::MAX)).fails(1, &["key a", "CW-ONESHOT-OVERFLOW"]);
+    apply("add a 1 at-most a 99").fails(64, &["condition after a change"]);
+    let many: String = (0..257).map(|key| format!("add {key} 1\n")).collect();
+    cluster.pipe(&["txn", "apply"], many.as_bytes()).fails(64, &["257 keys; the maximum is 256"]);
+
+    let transfer =
+        format!("expect-version a {version} add a -3 add 0xf0 3 --receipt r --output json");
+    let [first, again] = [(); 2].map(|()| apply(&transfer).json());
+    assert_eq!([&first["repeated"], &again["repeated"]], [false, true]);
+    assert_eq!(first["commit_ts_str"], again["commit_ts_str"]);
+    assert_eq!(
+        ["a", "0xf0"].map(|key| ask(&cluster, &format!("txn get {key}")).ok().to_owned()),
+        ["7\n", "-1\n"]
+    );
+}
+
+#[test]
 fn shells_get_completion() {
     for shell in ["bash", "zsh", "fish"] {
         assert!(run(&["completion", shell], LIMIT).ok().contains("keys-only"), "{shell}");

@@ -51,8 +51,17 @@ Operations:
 The operations run in order, in one serializable transaction that is retried after a conflict. Without arguments, they
 are read from stdin or --file: one per line, with shell-style quoting and # for comments.
 
+These make it a one-shot transaction, which the servers evaluate without conflicts. It has at most 256 keys. Integers
+are stored as decimal text, and the new values are printed with their versions.
+  add KEY N                    add N; an absent key counts as 0
+  min KEY N, max KEY N         keep the smaller or the larger of the key's integer and N
+  at-least KEY N               write nothing and exit 1 if the key's integer is below N
+  at-most KEY N                write nothing and exit 1 if it is above N
+  expect-version KEY VERSION   write nothing and exit 1 unless the key has this version
+
 Examples:
   cribwork txn apply expect a 10 put a 7 put b 3
+  cribwork txn apply at-least a 3 add a -3 add b 3 --receipt done/17
   cribwork txn apply --file transfer.txt";
 
 const EXPORT_HELP: &str = "\
@@ -288,6 +297,12 @@ pub(crate) struct Apply {
     /// Interpret and print values as hexadecimal
     #[arg(long)]
     pub(crate) hex: bool,
+    /// Use a one-shot transaction even if no operation needs one; get then prints versions
+    #[arg(long)]
+    pub(crate) one_shot: bool,
+    /// Record the outcome in this new key, so that running the command again changes nothing; implies --one-shot
+    #[arg(long, value_name = "KEY", value_parser = parse::key)]
+    pub(crate) receipt: Option<Bytes>,
 }
 
 #[derive(Clone, Debug, Args)]

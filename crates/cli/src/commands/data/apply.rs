@@ -1,66 +1,60 @@
-//! `txn apply`: several operations in one transaction.
+//! `txn apply`: several operations in one transaction, which is one-shot if an operation or a flag needs that.
 
-use std::io::{IsTerminal, Read};
+use std::io::IsTerminal;
 use std::path::Path;
 
 use bytes::Bytes;
-use cribwork_client::{ClientError, Isolation, Transaction};
+use cribwork_client::{ClientError, Isolation, KeyState, Timestamp, Transaction};
 use serde::Serialize;
 
-use super::input::{self, BAD_INPUT, LINE_BYTES_MAX, Lines};
+use super::input::{self, BAD_INPUT};
+use super::one_shot;
 use super::read::text;
+use super::script::{Basic, Operation, SYNTAX, parse_script, parse_words};
 use super::write::{mismatch, transact};
-use crate::args::parse;
 use crate::args::{Apply, Format};
 use crate::context::Context;
 use crate::context::deadline::{Kind, within};
 use crate::output::failure::Failure;
-use crate::output::{print, table};
+use crate::output::{note, print, table};
 
-/// Limits on the number of operations in one transaction, and on the total size of their lines.
-const OPERATIONS_MAX: usize = 100_000;
-const SCRIPT_BYTES_MAX: usize = 64 << 20;
 /// Limit on the bytes of keys and values that the `get`s return. They are buffered until the commit.
 const READ_BYTES_MAX: usize = 64 << 20;
-const SYNTAX: &str = "nothing was written; the operations are: put KEY VALUE, delete KEY, \
-                      get KEY, expect KEY VALUE, absent KEY";
 
-#[derive(Debug, PartialEq, Eq)]
-enum Operation {
-    Put(Bytes, Bytes),
-    Delete(Bytes),
-    Get(Bytes),
-    /// The key must have this value, or be absent.
-    Expect(Bytes, Option<Bytes>),
+/// A key to print. Only a one-shot transaction knows its version.
+struct Read {
+    key: Bytes,
+    value: Option<Bytes>,
+    version: Option<Timestamp>,
 }
-
-/// A key and its value, if it has one.
-type KeyValue = (Bytes, Option<Bytes>);
 
 #[derive(Serialize)]
 struct Applied {
     acknowledged: bool,
     commit_ts: u64,
+    repeated: bool,
     reads: Vec<ReadResult>,
 }
 
-/// The result of a `get`. The text fields are null if they are not UTF-8; `value_hex` is null if the key is absent.
+/// The JSON of a [`Read`]. The text fields are null if they are not UTF-8; `value_hex` is null if the key is absent.
 #[derive(Serialize)]
 struct ReadResult {
     key: Option<String>,
     value: Option<String>,
     key_hex: String,
     value_hex: Option<String>,
+    version: Option<u64>,
 }
 
 impl ReadResult {
-    fn new((key, value): &KeyValue) -> Self {
+    fn new(Read { key, value, version }: &Read) -> Self {
         let utf8 = |bytes: &Bytes| std::str::from_utf8(bytes).ok().map(str::to_owned);
         Self {
             key: utf8(key),
             value: value.as_ref().and_then(utf8),
             key_hex: hex::encode(key),
             value_hex: value.as_ref().map(hex::encode),
+            version: version.map(Timestamp::get),
         }
     }
 }
@@ -76,45 +70,79 @@ pub(super) async fn apply(context: &Context, apply: Apply) -> Result<(), Failure
     if operations.is_empty() {
         return Err(Failure::usage("no operations were given", SYNTAX));
     }
+    let basic: Option<Vec<_>> = operations.iter().map(Operation::basic).collect();
+    if let Some(basic) = basic.filter(|_| !apply.one_shot && apply.receipt.is_none()) {
+        return within(context, Kind::Write, interactive(context, &basic, apply.hex)).await;
+    }
+    let one_shot = one_shot::build(&operations, apply.receipt)?;
     within(context, Kind::Write, async {
-        let client = context.connect().await?;
-        let failed = std::cell::Cell::new(None);
-        let body = |transaction| run(transaction, &operations, &failed);
-        let done = transact(context, &client, Isolation::Serializable, body).await;
-        if let Some(failure) = failed.take() {
-            return Err(failure);
-        }
-        let done = done?;
-        if done.value.is_empty() && context.global.output == Format::Table {
-            return Ok(());
-        }
-        let reads = done.value.iter().map(ReadResult::new).collect();
-        let applied = Applied { acknowledged: true, commit_ts: done.commit_ts.get(), reads };
-        let show = |value: &Bytes| if apply.hex { hex::encode(value) } else { text(value) };
-        print(context.global.output, &applied, |_| {
-            let mut rows = table(["KEY", "VALUE"]);
-            for (key, value) in &done.value {
-                rows.add_row([text(key), value.as_ref().map_or("(absent)".to_owned(), show)]);
-            }
-            rows
-        })
+        let applied = one_shot::run(context, &one_shot, &operations).await?;
+        let read = |it: KeyState| Read { key: it.key, value: it.value, version: Some(it.version) };
+        let reads: Vec<_> = applied.keys.into_iter().map(read).collect();
+        report(context, applied.commit_ts, applied.repeated, &reads, apply.hex)
     })
     .await
+}
+
+async fn interactive(context: &Context, operations: &[&Basic], hex: bool) -> Result<(), Failure> {
+    let client = context.connect().await?;
+    let failed = std::cell::Cell::new(None);
+    let body = |transaction| run(transaction, operations, &failed);
+    let done = transact(context, &client, Isolation::Serializable, body).await;
+    if let Some(failure) = failed.take() {
+        return Err(failure);
+    }
+    let done = done?;
+    report(context, done.commit_ts, false, &done.value, hex)
+}
+
+fn report(
+    context: &Context,
+    commit_ts: Timestamp,
+    repeated: bool,
+    reads: &[Read],
+    hex: bool,
+) -> Result<(), Failure> {
+    if reads.is_empty() && context.global.output == Format::Table {
+        if repeated {
+            note(&context.global, &format!("an earlier run applied it, at {commit_ts}"));
+        }
+        return Ok(());
+    }
+    let applied = Applied {
+        acknowledged: true,
+        commit_ts: commit_ts.get(),
+        repeated,
+        reads: reads.iter().map(ReadResult::new).collect(),
+    };
+    let show = |value: &Bytes| if hex { hex::encode(value) } else { text(value) };
+    print(context.global.output, &applied, |_| {
+        let mut rows = match reads.iter().any(|read| read.version.is_some()) {
+            true => table(["KEY", "VALUE", "VERSION"]),
+            false => table(["KEY", "VALUE"]),
+        };
+        for Read { key, value, version } in reads {
+            let mut row = vec![text(key), value.as_ref().map_or("(absent)".to_owned(), show)];
+            row.extend(version.map(|version| version.to_string()));
+            rows.add_row(row);
+        }
+        rows
+    })
 }
 
 /// Runs the operations and returns the results of the `get`s. If a condition fails or the read limit is exceeded,
 /// stores the failure in `failed` and aborts the transaction with an error that is not retried.
 async fn run(
     transaction: Transaction,
-    operations: &[Operation],
+    operations: &[&Basic],
     failed: &std::cell::Cell<Option<Failure>>,
-) -> Result<Vec<KeyValue>, ClientError> {
+) -> Result<Vec<Read>, ClientError> {
     let (mut reads, mut bytes) = (Vec::new(), 0);
     for operation in operations {
         match operation {
-            Operation::Put(key, value) => transaction.put(key.clone(), value.clone())?,
-            Operation::Delete(key) => transaction.delete(key.clone())?,
-            Operation::Get(key) => {
+            Basic::Put(key, value) => transaction.put(key.clone(), value.clone())?,
+            Basic::Delete(key) => transaction.delete(key.clone())?,
+            Basic::Get(key) => {
                 let found = transaction.get(key.clone()).await?;
                 bytes += key.len() + found.as_ref().map_or(0, Bytes::len);
                 if bytes > READ_BYTES_MAX {
@@ -124,9 +152,9 @@ async fn run(
                     failed.set(Some(Failure::new(BAD_INPUT, message, hint)));
                     return Err(ClientError::Finished);
                 }
-                reads.push((key.clone(), found));
+                reads.push(Read { key: key.clone(), value: found, version: None });
             }
-            Operation::Expect(key, expected) => {
+            Basic::Expect(key, expected) => {
                 let found = transaction.get(key.clone()).await?;
                 if found != *expected {
                     failed.set(Some(mismatch(key, found.as_ref())));
@@ -136,88 +164,4 @@ async fn run(
         }
     }
     Ok(reads)
-}
-
-fn parse_script(source: impl Read, hex: bool) -> Result<Vec<Operation>, Failure> {
-    let (mut lines, mut operations, mut bytes) =
-        (Lines::new(source, LINE_BYTES_MAX), Vec::new(), 0);
-    let why = loop {
-        let line = match lines.next() {
-            Ok(Some(line)) => line,
-            Ok(None) => return Ok(operations),
-            Err(why) => break why,
-        };
-        bytes += line.len();
-        let Some(words) = shlex::split(line) else {
-            break "unclosed quote".to_owned();
-        };
-        match parse_words(&words, hex) {
-            // `put k a delete b` is more likely an unquoted value than two operations.
-            Ok(parsed) if parsed.len() > 1 => break "more than one operation".to_owned(),
-            Ok(parsed) => operations.extend(parsed),
-            Err(why) => break why,
-        }
-        if operations.len() > OPERATIONS_MAX || bytes > SCRIPT_BYTES_MAX {
-            break format!("the limit is {OPERATIONS_MAX} operations and {SCRIPT_BYTES_MAX} bytes");
-        }
-    };
-    Err(Failure::new(BAD_INPUT, format!("line {}: {why}", lines.number()), SYNTAX))
-}
-
-fn parse_words(mut words: &[String], hex: bool) -> Result<Vec<Operation>, String> {
-    let key = |word: &String| parse::key(word).map_err(|why| format!("invalid key: {why}"));
-    let value = |word: &String| match hex {
-        true => input::from_hex(word.as_bytes()).map_err(|why| format!("the value {why}")),
-        false => Ok(Bytes::from(word.clone())),
-    };
-    let mut operations = Vec::new();
-    while let [name, arguments @ ..] = words {
-        let (operation, rest) = match (name.as_str(), arguments) {
-            ("put", [k, v, rest @ ..]) => (Operation::Put(key(k)?, value(v)?), rest),
-            ("expect", [k, v, rest @ ..]) => (Operation::Expect(key(k)?, Some(value(v)?)), rest),
-            ("delete" | "del", [k, rest @ ..]) => (Operation::Delete(key(k)?), rest),
-            ("get", [k, rest @ ..]) => (Operation::Get(key(k)?), rest),
-            ("absent", [k, rest @ ..]) => (Operation::Expect(key(k)?, None), rest),
-            ("put" | "expect", _) => return Err(format!("{name} takes a key and a value")),
-            ("delete" | "del" | "get" | "absent", _) => return Err(format!("{name} takes a key")),
-            _ => {
-                return Err(format!(
-                    "\"{name:.40}\" is not an operation; quote values with spaces"
-                ));
-            }
-        };
-        operations.push(operation);
-        words = rest;
-    }
-    Ok(operations)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_script_is_quoted_as_in_a_shell() {
-        let script = "# moves a\r\nexpect a ''\r\n\r\nput 0x00 'two words' # note\ndel a\nabsent b";
-        let expected = [
-            Operation::Expect("a".into(), Some("".into())),
-            Operation::Put("\0".into(), "two words".into()),
-            Operation::Delete("a".into()),
-            Operation::Expect("b".into(), None),
-        ];
-        assert_eq!(parse_script(script.as_bytes(), false).unwrap(), expected);
-    }
-
-    #[test]
-    fn a_bad_line_is_named() {
-        for (script, message) in [
-            ("get a\nput b", "line 2: put takes a key and a value"),
-            ("\n\nput b 'c", "line 3: unclosed quote"),
-            ("put b two words", "line 1: \"words\" is not an operation"),
-            ("put b please delete c", "line 1: more than one operation"),
-        ] {
-            let failure = parse_script(script.as_bytes(), false).unwrap_err();
-            assert!(failure.message.starts_with(message), "{failure:?}");
-        }
-    }
 }
