@@ -18,7 +18,7 @@
 //! | [`fingerprints`] | replicas have equal checksums |
 //!
 //! The root modules define the formats. The folder `checkers` has one module per checker. The module [`etcd`] has
-//! the history format and the checkers for the etcd API.
+//! the history format and the checkers for the etcd API, and `one_shot` has those for one-shot transactions.
 //!
 //! The crate is pure: it uses no clock, threads or randomness, so the same history always gives the same report.
 
@@ -34,6 +34,8 @@ pub mod etcd;
 mod fuzz;
 mod history;
 mod list_value;
+#[doc(hidden)]
+pub mod one_shot;
 mod options;
 mod run;
 mod verdict;

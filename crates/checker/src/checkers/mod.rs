@@ -13,7 +13,7 @@ mod fingerprints;
 mod graph;
 mod linearizable;
 mod long_fork;
-mod realtime;
+pub(crate) mod realtime;
 mod replay;
 mod timestamps;
 mod watermark;
