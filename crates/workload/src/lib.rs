@@ -50,6 +50,6 @@ pub use workloads::skew::{SkewOptions, run_skew};
 pub use workloads::ycsb::{CoreWorkload, YcsbOptions, YcsbReport, run_ycsb};
 #[doc(hidden)]
 pub use workloads::{
-    append::run_append_on, bank::run_bank_on, kv::run_kv_on, register::run_register_on,
-    skew::run_skew_on, ycsb::run_ycsb_on,
+    append::run_append_on, bank::BankMethod, bank::run_bank_on, kv::run_kv_on,
+    register::run_register_on, skew::run_skew_on, ycsb::run_ycsb_on,
 };

@@ -6,7 +6,7 @@ use serde::Serialize;
 /// Mode and isolation, as a report prints them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct TransactionSettings {
-    /// `optimistic` or `pessimistic`.
+    /// `optimistic`, `pessimistic` or `one-shot`.
     pub mode: &'static str,
     /// `snapshot` or `serializable`.
     pub isolation: &'static str,

@@ -84,6 +84,48 @@ fn check_report(report: &Value) {
 }
 
 #[test]
+fn one_shot_transfers_on_hot_accounts_survive_a_crash() {
+    let mut cluster = Cluster::with_ranges(3, 1);
+    // Transfers between these accounts take both paths: within one range, and across two.
+    let args = "workload bank --mode one-shot --accounts 6 --ranges 3 --duration 3s --output json";
+    let mut bank = cluster.spawn(&args.split(' ').collect::<Vec<_>>());
+    bank.wait_for_load();
+    let busiest = (0..3).max_by_key(|number| cluster.led_by(*number as u64 + 1)).unwrap();
+    cluster.node(busiest).kill9();
+    let report = bank.wait(Duration::from_secs(90)).json();
+    // `ok` covers every check. On a slow machine a transfer may time out, which counts as an error.
+    assert_eq!(report["ok"], true, "{report}");
+    assert_eq!([&report["mode"], &report["isolation"]], ["one-shot", "serializable"]);
+}
+
+#[test]
+fn only_unordered_locking_deadlocks_and_the_deadlocks_are_detected() {
+    let mut cluster = Cluster::with_ranges(3, 1);
+    let http: Vec<String> = cluster.nodes().iter().map(|node| node.flags().http.clone()).collect();
+    let deadlocks_after = |locking: &str| -> u64 {
+        let args =
+            "workload bank --mode pessimistic --accounts 3 --ranges 3 --workers 6 --duration 500ms";
+        let report =
+            cluster.json(&args.split(' ').chain(["--locking", locking]).collect::<Vec<_>>());
+        assert_eq!(report["ok"], true, "{report}");
+        let count = |http: &String| {
+            let (_, text) = cribwork_tests::http_get(http, "/metrics").unwrap();
+            let mut lines = text.lines();
+            let count = lines.find_map(|line| line.strip_prefix("cribwork_kv_deadlocks_total "));
+            count.unwrap().parse::<u64>().unwrap()
+        };
+        http.iter().map(count).sum()
+    };
+    assert_eq!(deadlocks_after("ordered"), 0);
+    wait_until("a deadlock is detected", Duration::from_secs(60), || {
+        match deadlocks_after("unordered") {
+            0 => Err("none".to_owned()),
+            _ => Ok(()),
+        }
+    });
+}
+
+#[test]
 fn every_kind_of_load_runs_without_an_error() {
     let cluster = Cluster::with_ranges(3, 1);
     let run = |kind: &[&str]| {
@@ -97,6 +139,7 @@ fn every_kind_of_load_runs_without_an_error() {
             cribwork_tests::assert_sound(&run(&["bank", "--mode", mode, "--isolation", isolation]));
         }
     }
+    cribwork_tests::assert_sound(&run(&["bank", "--mode", "one-shot"]));
     for api in ["raw", "txn"] {
         for mix in ["a", "b", "c", "d", "e", "f"] {
             run(&["ycsb", "--workload", mix, "--api", api, "--keys", "200"]);

@@ -59,6 +59,7 @@ fn invalid_values_are_rejected() {
         "demo --nodes 0",
         "workload bank --receipts maybe",
         "workload bank --mode shy",
+        "workload append --mode one-shot",
         "workload append --isolation none",
         "workload ycsb",
         "workload ycsb --workload g",
@@ -164,6 +165,25 @@ fn mode_and_isolation_reach_the_options() {
     };
     let options = AppendOptions::from(&append);
     assert_eq!((options.transaction, options.keys), (expected, 3));
+}
+
+#[test]
+fn mode_and_locking_select_the_method_of_the_bank() {
+    use cribwork_workload::BankMethod::{Interactive, OneShot, UnorderedLocks};
+
+    for (flags, expected) in [
+        ("", Some(Interactive)),
+        (" --mode pessimistic", Some(Interactive)),
+        (" --mode pessimistic --locking ordered", Some(Interactive)),
+        (" --mode pessimistic --locking unordered", Some(UnorderedLocks)),
+        (" --mode one-shot", Some(OneShot)),
+        (" --mode one-shot --locking ordered", None),
+        (" --locking unordered", None),
+    ] {
+        let command = parse_args(&format!("workload bank{flags}")).unwrap().command;
+        let Command::Workload(workload) = command else { panic!("{flags}") };
+        assert_eq!(workload.bank_method().ok(), expected, "{flags}");
+    }
 }
 
 #[test]

@@ -9,8 +9,8 @@ use cribwork_checker::Options as CheckOptions;
 use cribwork_client::{Isolation, Mode, TransactionOptions};
 use cribwork_types::key_shape::KeyShape;
 use cribwork_workload::{
-    Api, AppendOptions, BankOptions, CommonOptions, CoreWorkload, Distribution, KeyLayout,
-    KvOptions, RegisterOptions, SkewOptions, WorkloadError, YcsbOptions,
+    Api, AppendOptions, BankMethod, BankOptions, CommonOptions, CoreWorkload, Distribution,
+    KeyLayout, KvOptions, RegisterOptions, SkewOptions, WorkloadError, YcsbOptions,
 };
 
 use crate::args::parse;
@@ -26,7 +26,9 @@ The exit status is 0 only if the report says `ok`. If a check fails, it is 2 and
 
 Examples:
   cribwork workload bank --duration 30s
-  cribwork workload bank --mode pessimistic --isolation serializable")]
+  cribwork workload bank --mode pessimistic --isolation serializable
+  cribwork workload bank --mode one-shot --accounts 10 --workers 64
+  cribwork workload bank --mode pessimistic --locking unordered --accounts 10")]
     Bank(Bank),
     /// Read, write, delete and compare-and-swap a few keys, and check linearizability
     #[command(after_help = "\
@@ -125,12 +127,28 @@ impl Workload {
         }
     }
 
+    /// How the bank sends its transfers.
+    pub(crate) fn bank_method(&self) -> Result<BankMethod, WorkloadError> {
+        let Workload::Bank(bank) = self else { return Ok(BankMethod::default()) };
+        match (bank.mode, bank.locking) {
+            (BankMode::Pessimistic, Some(Locking::Unordered)) => Ok(BankMethod::UnorderedLocks),
+            (BankMode::Pessimistic, _) | (BankMode::Optimistic, None) => {
+                Ok(BankMethod::Interactive)
+            }
+            (BankMode::OneShot, None) => Ok(BankMethod::OneShot),
+            (BankMode::Optimistic | BankMode::OneShot, Some(_)) => Err(WorkloadError::Invalid {
+                what: "--locking",
+                why: "needs --mode pessimistic".to_owned(),
+            }),
+        }
+    }
+
     /// Whether the client should skip the read refresh that makes transactions serializable.
     pub(crate) fn without_refresh(&self) -> bool {
         match self {
-            Workload::Bank(Bank { transaction, .. })
-            | Workload::Append(Append { transaction, .. })
-            | Workload::Skew(Skew { transaction, .. }) => transaction.without_refresh,
+            Workload::Bank(bank) => bank.isolation.without_refresh,
+            Workload::Append(Append { transaction, .. })
+            | Workload::Skew(Skew { transaction, .. }) => transaction.isolation.without_refresh,
             Workload::Register(_)
             | Workload::Kv(_)
             | Workload::Ycsb(_)
@@ -186,6 +204,21 @@ pub(crate) struct TransactionFlags {
     /// Concurrency control mode
     #[arg(long, value_enum, default_value_t = ModeName::Optimistic)]
     mode: ModeName,
+    #[command(flatten)]
+    isolation: IsolationFlags,
+}
+
+impl From<TransactionFlags> for TransactionOptions {
+    fn from(transaction: TransactionFlags) -> Self {
+        transaction.isolation.with_mode(match transaction.mode {
+            ModeName::Optimistic => Mode::Optimistic,
+            ModeName::Pessimistic => Mode::Pessimistic,
+        })
+    }
+}
+
+#[derive(Clone, Copy, Debug, Args)]
+struct IsolationFlags {
     /// Isolation level
     #[arg(long, value_enum, default_value_t = IsolationName::Snapshot)]
     isolation: IsolationName,
@@ -194,19 +227,13 @@ pub(crate) struct TransactionFlags {
     without_refresh: bool,
 }
 
-impl From<TransactionFlags> for TransactionOptions {
-    fn from(transaction: TransactionFlags) -> Self {
-        Self {
-            mode: match transaction.mode {
-                ModeName::Optimistic => Mode::Optimistic,
-                ModeName::Pessimistic => Mode::Pessimistic,
-            },
-            isolation: match transaction.isolation {
-                IsolationName::Snapshot => Isolation::Snapshot,
-                IsolationName::Serializable => Isolation::Serializable,
-            },
-            ..Self::default()
-        }
+impl IsolationFlags {
+    fn with_mode(self, mode: Mode) -> TransactionOptions {
+        let isolation = match self.isolation {
+            IsolationName::Snapshot => Isolation::Snapshot,
+            IsolationName::Serializable => Isolation::Serializable,
+        };
+        TransactionOptions { mode, isolation, ..TransactionOptions::default() }
     }
 }
 
@@ -228,8 +255,14 @@ enum IsolationName {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Bank {
+    /// Concurrency control mode
+    #[arg(long, value_enum, default_value_t = BankMode::Optimistic)]
+    mode: BankMode,
+    /// The order in which a pessimistic transfer locks its accounts [default: ordered]
+    #[arg(long, value_enum)]
+    locking: Option<Locking>,
     #[command(flatten)]
-    transaction: TransactionFlags,
+    isolation: IsolationFlags,
     /// Whether transfers write receipts; without them only the total is checked
     #[arg(long, value_enum, default_value_t = Switch::On)]
     receipts: Switch,
@@ -246,9 +279,30 @@ impl From<Bank> for BankOptions {
             common: (&bank.load).into(),
             accounts: bank.accounts,
             receipts: bank.receipts == Switch::On,
-            transaction: bank.transaction.into(),
+            transaction: bank.isolation.with_mode(match bank.mode {
+                BankMode::Optimistic | BankMode::OneShot => Mode::Optimistic,
+                BankMode::Pessimistic => Mode::Pessimistic,
+            }),
         }
     }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum BankMode {
+    /// Detect conflicts at commit, and retry the losing transaction
+    Optimistic,
+    /// Lock keys when they are read for update; other transactions wait
+    Pessimistic,
+    /// Send a condition and the changes in one call, without a read; always serializable
+    OneShot,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Locking {
+    /// Both accounts in one call, in key order
+    Ordered,
+    /// The payer, then the payee; this causes deadlocks, to test their detection
+    Unordered,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -22,7 +22,7 @@ use std::time::Duration;
 use cribwork_client::Client;
 use cribwork_server::{SecurityConfig, TokioRuntime, tokio_runtime};
 use cribwork_types::{Runtime, RuntimeExt};
-use cribwork_workload::{BankOptions, CommonOptions, KeyLayout, LiveBank};
+use cribwork_workload::{BankMethod, BankOptions, CommonOptions, KeyLayout, LiveBank};
 use tempfile::TempDir;
 
 use self::cluster::Cluster;
@@ -75,8 +75,8 @@ async fn run(
         accounts: flags.accounts,
         ..BankOptions::default()
     };
-    let layout = KeyLayout::default();
-    let timed_run = workload::bank(&client, runtime, &bank, &layout, global.output);
+    let (layout, method) = (KeyLayout::default(), BankMethod::default());
+    let timed_run = workload::bank(&client, runtime, &bank, &layout, method, global.output);
     if !flags.stay {
         return interruptible(&mut signals, timed_run).await?;
     }

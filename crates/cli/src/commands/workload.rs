@@ -12,9 +12,9 @@ use cribwork_checker::{History, Options as CheckOptions};
 use cribwork_client::{Client, ClientOptions};
 use cribwork_types::Runtime;
 use cribwork_workload::{
-    AppendOptions, BankOptions, HistoryReport, KeyLayout, KvOptions, KvReport, RegisterOptions,
-    SkewOptions, Summary, Verdict, WorkloadError, YcsbOptions, run_append_on, run_bank_on,
-    run_kv_on, run_register_on, run_skew_on, run_ycsb_on,
+    AppendOptions, BankMethod, BankOptions, HistoryReport, KeyLayout, KvOptions, KvReport,
+    RegisterOptions, SkewOptions, Summary, Verdict, WorkloadError, YcsbOptions, run_append_on,
+    run_bank_on, run_kv_on, run_register_on, run_skew_on, run_ycsb_on,
 };
 
 use self::check::check;
@@ -28,13 +28,14 @@ pub(crate) async fn workload(context: &Context, workload: Workload) -> Result<()
     if let Workload::Check(flags) = &workload {
         return check(&flags.file, &CheckOptions::from(flags), format);
     }
-    let layout = workload.layout()?;
+    let (layout, method) = (workload.layout()?, workload.bank_method()?);
     let without_refresh = workload.without_refresh();
     let options = ClientOptions { without_refresh, ..context.options() };
     let client = context.connect_with(options).await?;
     match workload {
         Workload::Bank(options) => {
-            bank(&client, &context.runtime, &BankOptions::from(options), &layout, format).await
+            let options = BankOptions::from(options);
+            bank(&client, &context.runtime, &options, &layout, method, format).await
         }
         Workload::Register(flags) => {
             let options = RegisterOptions::from(&flags);
@@ -74,9 +75,10 @@ pub(crate) async fn bank(
     runtime: &Arc<dyn Runtime>,
     options: &BankOptions,
     layout: &KeyLayout,
+    method: BankMethod,
     format: Format,
 ) -> Result<(), Failure> {
-    let report = run_bank_on(client, runtime, options, layout).await?;
+    let report = run_bank_on(client, runtime, options, layout, method).await?;
     print_fields(format, &report)?;
     check_verdict(report.verdict, &report.evidence)
 }

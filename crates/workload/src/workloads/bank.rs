@@ -8,11 +8,14 @@
 //! * No attempt that definitely failed has one (a rejected transaction has no effect).
 //! * Replaying the receipts from the opening balances gives the final balances (transactions are atomic and isolated).
 //! * The total is unchanged, at the end and in every snapshot that was read during the load.
+//!
+//! [`BankMethod`] selects how a transfer is sent. The checks are the same for all methods.
 
 mod audit;
 mod checker;
 mod ledger;
 mod live;
+mod one_shot;
 mod report;
 mod worker;
 
@@ -34,7 +37,7 @@ use crate::keyspace::{KeyLayout, KeySpace};
 use crate::options::{OPERATION_TIMEOUT, check_bounds};
 use crate::retry::retry;
 use crate::setup::{prepare, run_number};
-use crate::{CommonOptions, WorkloadError};
+use crate::{CommonOptions, TransactionSettings, WorkloadError};
 
 const NAME: &str = "bank";
 const TAG: [u8; 4] = *b"bank";
@@ -65,6 +68,19 @@ impl Default for BankOptions {
     }
 }
 
+/// How a transfer is sent.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum BankMethod {
+    /// Reads both accounts in one call, then writes them. A pessimistic transaction locks them in key order.
+    #[default]
+    Interactive,
+    /// Reads the payer for update, then the payee. Pessimistic transfers then deadlock, which tests the detection.
+    UnorderedLocks,
+    /// One one-shot transaction, without a read. [`BankOptions::transaction`] does not apply.
+    OneShot,
+}
+
 /// Creates the accounts, runs transfers for the configured duration, and checks the result.
 ///
 /// # Errors
@@ -75,10 +91,10 @@ pub async fn run_bank(
     runtime: &Arc<dyn Runtime>,
     options: &BankOptions,
 ) -> Result<BankReport, WorkloadError> {
-    run_bank_on(client, runtime, options, &KeyLayout::default()).await
+    run_bank_on(client, runtime, options, &KeyLayout::default(), BankMethod::default()).await
 }
 
-/// [`run_bank`] on keys of another layout.
+/// [`run_bank`] on keys of another layout, or with another method.
 ///
 /// # Errors
 /// [`WorkloadError`] if the workload could not run.
@@ -88,6 +104,7 @@ pub async fn run_bank_on(
     runtime: &Arc<dyn Runtime>,
     options: &BankOptions,
     layout: &KeyLayout,
+    method: BankMethod,
 ) -> Result<BankReport, WorkloadError> {
     options.common.check()?;
     check_bounds("accounts", options.accounts, 2, ACCOUNTS_MAX)?;
@@ -96,11 +113,19 @@ pub async fn run_bank_on(
     let run = run_number(client, runtime).await?;
     let ledger = Arc::new(Ledger::new(space.clone(), run, options.accounts));
     open_accounts(client, runtime, &ledger).await?;
+    let terms = match method {
+        BankMethod::Interactive | BankMethod::UnorderedLocks => options.transaction.into(),
+        BankMethod::OneShot => {
+            one_shot::check_support(client, runtime, &ledger).await?;
+            TransactionSettings { mode: "one-shot", isolation: "serializable" }
+        }
+    };
 
     let seed = options.common.seed.unwrap_or_else(|| runtime.random_u64());
     tracing::info!(seed, %run, "starting the bank workload");
-    let workers = (0..options.common.workers)
-        .map(|worker| TransferWorker::new(client, runtime, &ledger, options, (seed, worker)));
+    let workers = (0..options.common.workers).map(|worker| {
+        TransferWorker::new(client, runtime, &ledger, options, method, (seed, worker))
+    });
     let mut totals = SnapshotTotals::default();
     let (workers, summary) = {
         let load = pin!(drive(NAME, runtime, &options.common, space.slots(), workers.collect()));
@@ -113,7 +138,6 @@ pub async fn run_bank_on(
     tracing::info!(snapshots = totals.read, "load finished; checking the ledger");
     let records: Vec<_> = workers.into_iter().map(TransferWorker::into_record).collect();
     let findings = audit(client, runtime, &ledger, &records, options.receipts).await;
-    let terms = options.transaction.into();
     Ok(BankReport::new(summary, terms, &ledger, &records, totals, findings))
 }
 

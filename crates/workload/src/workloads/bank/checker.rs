@@ -115,6 +115,14 @@ impl<'a> Checker<'a> {
         if self.replays {
             self.find_lost();
         }
+        for (worker, record) in self.records.iter().enumerate() {
+            if let Some((number, transfer, response)) = record.unjustified {
+                self.findings.others += 1;
+                self.findings.add_evidence(format!(
+                    "attempt {worker}/{number} got a wrong response: {response:?} for {transfer:?}"
+                ));
+            }
+        }
         for (number, account) in self.accounts.iter().enumerate() {
             let Some(observed) = account.observed else {
                 self.findings.others += 1;
@@ -158,13 +166,14 @@ mod tests {
 
     use super::*;
     use crate::keyspace::KeySpace;
+    use crate::workloads::bank::one_shot::Response;
 
     fn ledger() -> Ledger {
         Ledger::new(KeySpace::new(*b"bank", 4), Timestamp(1), 3)
     }
 
     fn records(attempts: &[AttemptOutcome]) -> Vec<Record> {
-        vec![Record::default(), Record { attempts: attempts.to_vec(), conflicts: 0 }]
+        vec![Record::default(), Record { attempts: attempts.to_vec(), ..Record::default() }]
     }
 
     /// Worker 1's attempt `number` moved `amount` from account 0 to account 1.
@@ -262,6 +271,17 @@ mod tests {
         let findings = checker.finish();
         assert_eq!((findings.others, findings.total_observed), (1, 2000));
         assert_eq!(check(&[], &[], [-1, 2001, 1000]).others, 1);
+    }
+
+    #[test]
+    fn an_overdraft_that_only_a_response_shows() {
+        let transfer = Transfer { from: 0, to: 1, amount: 5 };
+        let unjustified = Some((0, transfer, Response::Paid(Some(-1))));
+        let records = [Record { unjustified, ..Record::default() }];
+        let mut checker = Checker::new(&ledger(), &records, false);
+        (0..3).for_each(|account| checker.row(account, Some(Row::Balance(1000))));
+        let findings = checker.finish();
+        assert_eq!((findings.others, findings.evidence.len()), (1, 1));
     }
 
     #[test]

@@ -103,17 +103,16 @@ impl Ledger {
 
     /// Parses a row from [`Self::account_span`]. Returns `None` if the workload never writes such a row.
     pub(super) fn parse(&self, key: &[u8], value: &[u8]) -> Option<Row> {
-        let text = std::str::from_utf8(value).ok()?;
         let rest = key.get(self.space.prefix_bytes() + RUN_BYTES..)?;
         if rest.is_empty() {
-            return text.parse().ok().map(Row::Balance);
+            return parse_balance(value).map(Row::Balance);
         }
         let (worker, number) = rest.split_at_checked(4)?;
         let id = AttemptId {
             worker: u32::from_be_bytes(worker.try_into().ok()?),
             number: u64::from_be_bytes(number.try_into().ok()?),
         };
-        let mut words = text.split(' ');
+        let mut words = std::str::from_utf8(value).ok()?.split(' ');
         let transfer = Transfer {
             from: words.next()?.parse().ok()?,
             to: words.next()?.parse().ok()?,
@@ -125,6 +124,10 @@ impl Ledger {
 
 pub(super) fn balance_value(balance: i64) -> Bytes {
     balance.to_string().into()
+}
+
+pub(super) fn parse_balance(value: &[u8]) -> Option<i64> {
+    std::str::from_utf8(value).ok()?.parse().ok()
 }
 
 pub(super) fn receipt_value(transfer: &Transfer) -> Bytes {

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 
 use super::ledger::{Ledger, Transfer};
 use super::worker::TransferWorker;
-use super::{ACCOUNTS_MAX, BankOptions, TAG, audit, open_accounts};
+use super::{ACCOUNTS_MAX, BankMethod, BankOptions, TAG, audit, open_accounts};
 use crate::WorkloadError;
 use crate::drive::{Outcome, Worker};
 use crate::keyspace::KeySpace;
@@ -162,8 +162,8 @@ impl LiveBank {
     async fn transfer(&self, is_wide: bool) {
         let Self { client, runtime, ledger, options, .. } = self;
         // A worker records every attempt, so each transfer gets a new one.
-        let mut worker =
-            TransferWorker::new(client, runtime, ledger, options, (runtime.random_u64(), 0));
+        let (method, seed) = (BankMethod::Interactive, runtime.random_u64());
+        let mut worker = TransferWorker::new(client, runtime, ledger, options, method, (seed, 0));
         let (mut transfer, _) = Worker::next(&mut worker);
         if !is_wide {
             transfer = in_first_range(transfer, options.accounts, options.common.ranges);

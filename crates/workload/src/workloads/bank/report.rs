@@ -123,7 +123,7 @@ mod tests {
         let ledger = Ledger::new(KeySpace::new(*b"bank", 4), Timestamp(1), 3);
         let attempts =
             vec![AttemptOutcome::Acknowledged, AttemptOutcome::Aborted, AttemptOutcome::Unknown];
-        let records = [Record { attempts, conflicts: 1 }];
+        let records = [Record { attempts, conflicts: 1, unjustified: None }];
         let totals = SnapshotTotals { read: 1, wrong: wrong.to_vec() };
         let summary = Summary { workload: "bank", ..Default::default() };
         let terms = cribwork_client::TransactionOptions::default().into();

@@ -11,8 +11,9 @@ use cribwork_types::Runtime;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::BankOptions;
-use super::ledger::{AttemptId, Ledger, Transfer, balance_value, receipt_value};
+use super::ledger::{AttemptId, Ledger, Transfer, balance_value, parse_balance, receipt_value};
+use super::one_shot::{self, Response};
+use super::{BankMethod, BankOptions};
 use crate::drive::gaps::Touched;
 use crate::drive::{Outcome, Worker};
 use crate::keyspace::scramble;
@@ -27,7 +28,7 @@ const AMOUNT_MAX: i64 = 100;
 pub(super) enum AttemptOutcome {
     /// The commit was acknowledged.
     Acknowledged,
-    /// The cluster rejected the attempt, or the worker never committed it.
+    /// The cluster rejected or declined the attempt, or the worker never committed it.
     Aborted,
     /// No response arrived, so the attempt may or may not have committed.
     Unknown,
@@ -39,6 +40,8 @@ pub(super) struct Record {
     pub(super) attempts: Vec<AttemptOutcome>,
     /// Attempts that lost a conflict with another transaction.
     pub(super) conflicts: u64,
+    /// The first one-shot attempt whose outcome contradicts the balance in its response.
+    pub(super) unjustified: Option<(u64, Transfer, Response)>,
 }
 
 impl Record {
@@ -56,6 +59,17 @@ impl Record {
         let lost = error.is_some_and(ClientError::is_transaction_retryable);
         self.conflicts += earlier + u64::from(lost);
     }
+
+    /// Records a one-shot attempt that got a response.
+    fn add_response(&mut self, transfer: &Transfer, response: Response) {
+        if !response.is_justified(transfer.amount) {
+            self.unjustified.get_or_insert((self.attempts.len() as u64, *transfer, response));
+        }
+        self.attempts.push(match response {
+            Response::Paid(_) => AttemptOutcome::Acknowledged,
+            Response::Declined(_) => AttemptOutcome::Aborted,
+        });
+    }
 }
 
 /// Runs one transfer at a time.
@@ -66,6 +80,7 @@ pub(super) struct TransferWorker {
     worker: u32,
     receipts: bool,
     txn_options: TransactionOptions,
+    method: BankMethod,
     random: StdRng,
     record: Record,
 }
@@ -76,6 +91,7 @@ impl TransferWorker {
         runtime: &Arc<dyn Runtime>,
         ledger: &Arc<Ledger>,
         options: &BankOptions,
+        method: BankMethod,
         (seed, worker): (u64, u32),
     ) -> Self {
         Self {
@@ -85,6 +101,7 @@ impl TransferWorker {
             worker,
             receipts: options.receipts,
             txn_options: options.transaction,
+            method,
             random: StdRng::seed_from_u64(scramble(seed) ^ u64::from(worker)),
             record: Record::default(),
         }
@@ -94,8 +111,20 @@ impl TransferWorker {
         self.record
     }
 
-    /// Runs a transfer in one transaction, retrying for up to `limit`.
-    async fn transfer(&mut self, wanted: &Transfer, limit: Duration) -> Result<(), ClientError> {
+    /// Sends a transfer once. A declined transfer is complete, like an interactive one from an empty account.
+    async fn apply(&mut self, wanted: &Transfer) -> Result<(), ClientError> {
+        let id = AttemptId { worker: self.worker, number: self.record.attempts.len() as u64 };
+        let receipt = self.receipts.then_some(id);
+        let sent = one_shot::send(&self.client, &self.ledger, wanted, receipt).await;
+        match &sent {
+            Ok(response) => self.record.add_response(wanted, *response),
+            Err(error) => self.record.add_transfer(1, Some(error)),
+        }
+        sent.map(drop)
+    }
+
+    /// Runs a transfer in an interactive transaction, retrying for up to `limit`.
+    async fn transact(&mut self, wanted: &Transfer, limit: Duration) -> Result<(), ClientError> {
         let options = TransactOptions {
             attempts_max: u32::MAX,
             timeout: limit,
@@ -136,7 +165,7 @@ impl TransferWorker {
         Ok(())
     }
 
-    /// Reads both balances. A pessimistic transaction locks them one at a time.
+    /// Reads both balances. A pessimistic transaction also locks them.
     async fn balances(
         &self,
         transaction: &Transaction,
@@ -145,6 +174,9 @@ impl TransferWorker {
         let mut rows = Vec::new();
         match self.txn_options.mode {
             Mode::Optimistic => rows = transaction.batch_get(keys.map(Bytes::clone)).await?,
+            Mode::Pessimistic if self.method == BankMethod::Interactive => {
+                rows = transaction.batch_get_for_update(keys.map(Bytes::clone)).await?;
+            }
             Mode::Pessimistic => {
                 for key in keys {
                     let value = transaction.get_for_update(key.clone()).await?;
@@ -154,8 +186,7 @@ impl TransferWorker {
         }
         let balance = |key: &Bytes| {
             let found = rows.iter().find(|(found, _)| found == key);
-            let value = found.and_then(|(_, value)| std::str::from_utf8(value).ok());
-            value.and_then(|value| value.parse::<i64>().ok()).ok_or_else(|| ClientError::Protocol {
+            found.and_then(|(_, value)| parse_balance(value)).ok_or_else(|| ClientError::Protocol {
                 what: "account",
                 why: format!("{} has no balance", key.escape_ascii()),
             })
@@ -182,7 +213,13 @@ impl Worker for TransferWorker {
         let mut backoff = Backoff::default();
         loop {
             let left = deadline.saturating_sub(self.runtime.now());
-            let Err(error) = self.transfer(&wanted, left).await else { return Outcome::Done };
+            let ended = match self.method {
+                BankMethod::OneShot => self.apply(&wanted).await,
+                BankMethod::Interactive | BankMethod::UnorderedLocks => {
+                    self.transact(&wanted, left).await
+                }
+            };
+            let Err(error) = ended else { return Outcome::Done };
             if matches!(error, ClientError::Unknown { .. }) {
                 tracing::info!(worker = self.worker, %error, "the outcome of a transfer is unknown");
                 return Outcome::Unknown;
@@ -215,5 +252,17 @@ mod tests {
         let ended = [Aborted, Aborted, Acknowledged, Unknown, Aborted, Aborted, Acknowledged];
         assert_eq!(record.attempts, ended);
         assert_eq!(record.conflicts, 2 + 2);
+    }
+
+    #[test]
+    fn a_declined_transfer_is_recorded_as_aborted() {
+        let (mut record, transfer) = (Record::default(), Transfer { from: 0, to: 1, amount: 50 });
+        record.add_response(&transfer, Response::Paid(Some(10)));
+        record.add_response(&transfer, Response::Declined(Some(10)));
+        assert_eq!(record.attempts, [AttemptOutcome::Acknowledged, AttemptOutcome::Aborted]);
+        assert_eq!((record.conflicts, record.unjustified), (0, None));
+        record.add_response(&transfer, Response::Paid(Some(-40)));
+        record.add_response(&transfer, Response::Declined(Some(60)));
+        assert_eq!(record.unjustified, Some((2, transfer, Response::Paid(Some(-40)))));
     }
 }
