@@ -7,6 +7,7 @@ use std::hint::black_box;
 
 use bytes::Bytes;
 use cribwork_mvcc::memory_view::MemoryView;
+use cribwork_mvcc::one_shot::{self, Change, Condition, OneShot, Protocol, Step};
 use cribwork_mvcc::{
     Assertion, AssertionLevel, CommitMode, KeyCheck, PrewriteMutation, PrewriteOp, PrewriteOutcome,
     PrewriteParams, ReadOptions, Reader, commit, prewrite,
@@ -31,6 +32,7 @@ fn main() {
     locked.apply(&prewritten(&view, &params(&keys, MEASURED.0)));
     cribwork_benches::pure("mvcc", |group| {
         get(group, &view, &keys);
+        one_shot_additions(group, &view);
         for count in [1, 16] {
             group.throughput(Throughput::Elements(count as u64));
             let transactions = transactions(&keys, count);
@@ -64,6 +66,34 @@ fn get(group: &mut BenchmarkGroup<'_, WallTime>, view: &MemoryView, keys: &[Byte
             value.expect("nothing is locked").expect("every key has a value")
         });
     });
+}
+
+/// A group of one-shot transactions that add to the same key.
+fn one_shot_additions(group: &mut BenchmarkGroup<'_, WallTime>, view: &MemoryView) {
+    let step = Step {
+        key: Bytes::from_static(b"counter"),
+        conditions: vec![Condition::AtLeast(0)],
+        changes: vec![Change::Add(1)],
+        returns: true,
+    };
+    let addition = |number: u64| OneShot {
+        steps: vec![step.clone()],
+        start_ts: Timestamp(MEASURED.0.get() + number),
+        protocol: Protocol::OnePhase,
+    };
+    for count in [1, 64] {
+        let additions: Vec<OneShot> = (0..count).map(addition).collect();
+        let additions: Vec<&OneShot> = additions.iter().collect();
+        let floor = Timestamp(MEASURED.0.get() + count);
+        let evaluate = || {
+            one_shot::evaluate(view, black_box(&additions), floor).expect("memory does not fail")
+        };
+        group.throughput(Throughput::Elements(count));
+        group.bench_function(BenchmarkId::new("one_shot", count), |bencher| {
+            assert_eq!(u64::from(evaluate().written), count);
+            bencher.iter(evaluate);
+        });
+    }
 }
 
 fn name(number: usize) -> Bytes {

@@ -34,6 +34,9 @@ fn main() {
         group.bench_function(BenchmarkId::new("round_among", GROUPS), |bencher| {
             bencher.iter_custom(|commands| one_round_per_command(&cluster, commands));
         });
+        group.bench_function(BenchmarkId::new("wake", GROUPS), |bencher| {
+            bencher.iter_custom(|commands| wake_groups(&cluster, commands));
+        });
     });
 }
 
@@ -47,4 +50,19 @@ fn one_round_per_command(cluster: &Cluster, commands: u64) -> Duration {
         let leader = led[number as usize % led.len()].clone();
         async move { leader.put(number, VALUE).await }
     })
+}
+
+/// Sends one command to each quiesced group, and returns the mean time for `commands` of them. Criterion asks for very
+/// few, because it also sees the wait for quiescence.
+fn wake_groups(cluster: &Cluster, commands: u64) -> Duration {
+    cluster.quiesce();
+    let leaders = cluster.leaders().to_vec();
+    let workers: Vec<_> = leaders[..PROPOSERS].iter().map(|leader| leader.handle.clone()).collect();
+    let elapsed = spread(&workers, GROUPS.into(), move |_, number| {
+        let leader = leaders[number as usize].clone();
+        // The command runs on the leader's own host, whichever proposer takes it.
+        let put = leader.handle.clone().spawn(async move { leader.put(number, VALUE).await });
+        async { put.await.expect("the command is applied") }
+    });
+    elapsed.mul_f64(commands as f64 / f64::from(GROUPS))
 }

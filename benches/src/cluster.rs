@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cribwork_client::Client;
 use cribwork_engine::testing::{HookedEngine, Operation};
-use cribwork_engine::{Engine, EngineOptions, RocksEngine};
+use cribwork_engine::{Engine, EngineOptions, RocksEngine, WriteBack};
 use cribwork_kv::gateway::{Forwarder, Gateway};
 use cribwork_kv::{KvLimits, KvMetrics, KvParts, KvService, LockWaits};
 use cribwork_multiraft::testing::{descriptor, metric, open_store_with};
-use cribwork_multiraft::{MultiRaft, MultiRaftOptions, Replica};
+use cribwork_multiraft::{MultiRaft, MultiRaftOptions, QUIESCE_AFTER, Replica};
 use cribwork_router::evenly_split_bounds;
 use cribwork_rpc::HybridClock;
 use cribwork_transport::TcpConnector;
@@ -48,6 +48,8 @@ const STORES: [StoreId; 3] = [StoreId(1), StoreId(2), StoreId(3)];
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Long enough that a proposal does not time out on a slow disk.
 const FATE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time limit for all replicas to quiesce.
+const QUIESCE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A group's leader and where it runs.
 #[derive(Clone)]
@@ -138,6 +140,19 @@ impl Cluster {
         counted.chain([("timestamps", self.placement.timestamps())]).collect()
     }
 
+    /// Quiesces every replica, so that the next write to a group has to wake it. This takes over a second.
+    pub fn quiesce(&self) {
+        let set = |after| self.nodes.iter().for_each(|node| node.multi.set_quiesce_after(after));
+        let active = |node: &Node| metric(&node.registry, "cribwork_raft_live_replicas");
+        set(Duration::from_millis(1));
+        let deadline = Instant::now() + QUIESCE_TIMEOUT;
+        while self.nodes.iter().any(|node| active(node) > 0) {
+            assert!(Instant::now() < deadline, "some replicas do not quiesce");
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        set(QUIESCE_AFTER);
+    }
+
     /// The leaders of all groups.
     pub fn leaders(&self) -> &[Leader] {
         &self.leaders
@@ -161,7 +176,10 @@ impl Node {
             fate_timeout: FATE_TIMEOUT,
             ..MultiRaftOptions::new(store)
         };
-        let (engine, lock_waits) = (counted(rocks, &mut registry), Arc::new(LockWaits::default()));
+        let block_cache_bytes = EngineOptions::default().block_cache_bytes;
+        let engine = WriteBack::new(counted(rocks, &mut registry), block_cache_bytes);
+        runtime.spawn(engine.maintain(runtime.clone()));
+        let lock_waits = Arc::new(LockWaits::default());
         let multi =
             open_store_with(options, engine, runtime.clone(), lock_waits.clone(), &mut registry);
         multi.set_features(FeatureLevel::OWN);

@@ -6,6 +6,7 @@
 //! * [`Host`]: a thread with a tokio runtime, as a node has one; [`spread`] puts load on hosts.
 //! * [`Store`]: RocksDB and the log writer in a temporary directory.
 //! * [`Loopback`]: transports that reach each other over TCP; [`Cluster`]: three nodes on top of it.
+//! * [`bank`]: transfers through a cluster's client.
 //!
 //! Benchmarks panic on whatever goes wrong: no caller can handle an error, and a number that
 //! was measured around an error means nothing.
@@ -17,6 +18,7 @@
     reason = "benchmarks measure real time, and stop at the first error"
 )]
 
+pub mod bank;
 mod cluster;
 mod host;
 mod load;

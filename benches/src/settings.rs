@@ -1,4 +1,4 @@
-//! How long and how often to measure. With these numbers all benchmarks together take some two
+//! How long and how often to measure. With these numbers all benchmarks together take a few
 //! minutes, and each gives a median that can be told from its neighbours.
 
 use std::time::Duration;

@@ -45,7 +45,7 @@ GOALS = {
     "hot-one-shot": ["one-shot,accounts=10,ranges=1,peers=postgres"],
     "hot-locks": ["pessimistic,accounts=10,ranges=8,peers=postgres"],
     "many-ranges": ["put,ranges=1000,peers=etcd+etcd-debian"],
-    "quiesced": [f"{WAKE},ranges=1000"],
+    "quiesced": [f"{WAKE},ranges=1000,pause={pause}" for pause in (0, 40)],
     "ycsb-large": ["ycsb-a,peers=etcd"],
 }
 GROUPS = {
@@ -109,7 +109,7 @@ class Case:
         if self.accounts != Case.accounts:
             size = f"{self.accounts:,} accounts in {ranges}"
         if self.work == WAKE:
-            size += f", after {self.pause} s" if self.pause else ", forced to quiesce"
+            size += f", idle for {self.pause} s" if self.pause else ", forced to quiesce"
         workers = f"{self.workers} worker{'s' * (self.workers != 1)}"
         return f"{self.work}, {workers}, {size}" + (f", {self.rtt} ms" if self.rtt else "")
 

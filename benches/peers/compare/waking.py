@@ -48,10 +48,11 @@ def after_quiescence(nodes: Cluster, case: Case, puts: Load) -> Load:
 
 def _quiesce(nodes: Cluster, case: Case) -> None:
     """The setting returns to its default, because ranges would otherwise quiesce between two puts."""
+    default = nodes.ask("config", "get", "cold_after")[0]["value"]
     nodes.ask("config", "set", "cold_after", "1s")
     most = len(nodes.nodes) * (1 + case.ranges * ACTIVE_SHARE)
     wait_for("the replicas to quiesce", lambda: _active_replicas(nodes) <= most, interval=0.25)
-    nodes.ask("config", "set", "cold_after", "30s")
+    nodes.ask("config", "set", "cold_after", default)
     time.sleep(SETTING_DELAY_S)
 
 

@@ -2,14 +2,17 @@
 
 use std::str::FromStr;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
+use cribwork_benches::bank::Method;
 use cribwork_types::key_shape::KeyShape;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Workload {
     Put,
+    /// A put to a quiesced range.
+    Wake,
     Get,
-    Transfer,
+    Transfer(Method),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,10 +37,18 @@ impl FromStr for Case {
         let (workload, workers, keys) = match parts.next().unwrap_or_default() {
             "put" => (Workload::Put, 64, 100_000),
             "get" => (Workload::Get, 64, 20_000),
-            "transfer" => (Workload::Transfer, 16, 1000),
-            other => bail!("no workload {other:?}: use put, get or transfer"),
+            "wake" => (Workload::Wake, 64, 100_000),
+            "transfer" => (Workload::Transfer(Method::Optimistic), 16, 1000),
+            "pessimistic" => (Workload::Transfer(Method::Pessimistic), 16, 1000),
+            "one-shot" => (Workload::Transfer(Method::OneShot), 16, 1000),
+            other => {
+                bail!(
+                    "no workload {other:?}: use put, wake, get, pessimistic, one-shot or transfer"
+                )
+            }
         };
-        let mut case = Self { workload, ranges: 16, workers, keys, pairs: 7, shape: None };
+        let ranges = if workload == Workload::Wake { 1000 } else { 16 };
+        let mut case = Self { workload, ranges, workers, keys, pairs: 7, shape: None };
         for part in parts {
             let (name, value) = part.split_once('=').unwrap_or((part, ""));
             let (setting, least, most) = match name {
@@ -54,6 +65,7 @@ impl FromStr for Case {
             let value = value.parse().ok().filter(|value| (least..=most).contains(value));
             *setting = value.with_context(|| format!("{name} must be from {least} to {most}"))?;
         }
+        ensure!(workload != Workload::Wake || case.shape.is_none(), "wake takes no shape");
         Ok(case)
     }
 }
@@ -67,9 +79,12 @@ mod tests {
         let case: Case = "put,ranges=1000,workers=3".parse().unwrap();
         assert_eq!((case.workload, case.ranges, case.workers), (Workload::Put, 1000, 3));
         assert_eq!("get,shape=uuid".parse::<Case>().unwrap().shape, Some(KeyShape::Uuid));
-        for (text, hint) in
-            [("bank", "or transfer"), ("get,rtt=2", "use ranges"), ("transfer,keys=1", "from 2")]
-        {
+        for (text, hint) in [
+            ("bank", "or transfer"),
+            ("get,rtt=2", "use ranges"),
+            ("transfer,keys=1", "from 2"),
+            ("wake,shape=uuid", "no shape"),
+        ] {
             let error = text.parse::<Case>().unwrap_err().to_string();
             assert!(error.contains(hint), "{error}");
         }

@@ -6,7 +6,7 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use anyhow::{Context, ensure};
 
-use crate::case::Case;
+use crate::case::{Case, Workload};
 use crate::{SECONDS, Totals, report};
 
 /// How long the baseline runs before anything is measured.
@@ -15,6 +15,8 @@ const WARM_UP_SECONDS: f64 = 0.5;
 const TURN_SECONDS: f64 = 0.125;
 /// The turns of each process.
 const TURNS: u32 = 24;
+/// The turns of `wake`. Each ends with a wait of over a second, until the ranges have quiesced.
+const WAKE_TURNS: u32 = 4;
 /// The fewest operations of each worker in a turn, at whose ends fewer are in flight.
 const TURN_OPERATIONS_MIN: u32 = 8;
 
@@ -48,12 +50,13 @@ fn measure(mut sides: [Side; 2], case: Case) -> anyhow::Result<[Totals; 2]> {
     }
     let count = least.max((f64::from(warm_up) / sides[0].totals[SECONDS] * TURN_SECONDS) as u32);
     let mut costs = sides.each_ref().map(|side| side.totals.clone());
-    for _ in 0..TURNS {
+    let turns = if case.workload == Workload::Wake { WAKE_TURNS } else { TURNS };
+    for _ in 0..turns {
         sides.iter_mut().try_for_each(|side| side.run(count))?;
     }
     for (side, cost) in sides.into_iter().zip(&mut costs) {
         for (name, value) in cost {
-            *value = (side.totals[name] - *value) / f64::from(count * TURNS);
+            *value = (side.totals[name] - *value) / f64::from(count * turns);
         }
         side.finish()?;
     }

@@ -19,14 +19,20 @@ impl Case {
         [prefixed(shape, position), format!("/{number}").into()].concat().into()
     }
 
+    /// Like a key without a shape, but consecutive numbers visit the ranges in turn.
+    pub(crate) fn key_in_next_range(self, number: u64) -> Bytes {
+        let position = share(number % u64::from(self.ranges), self.ranges);
+        [&position.to_be_bytes()[..2], format!("{number:014}").as_bytes()].concat().into()
+    }
+
     /// The bounds between the ranges, if the keys share a prefix.
     pub(crate) fn bounds(self) -> Option<Vec<Bytes>> {
         let shape = self.shape?;
         let keys = (1..self.ranges).map(|range| prefixed(shape, share(range.into(), self.ranges)));
         Some(match self.workload {
-            Workload::Transfer => keys.map(|plain| key::encode(&plain).into()).collect(),
+            Workload::Transfer(_) => keys.map(|plain| key::encode(&plain).into()).collect(),
             // As in a real cluster, raw-only ranges end at the least encoding above their keys.
-            Workload::Put | Workload::Get => {
+            Workload::Put | Workload::Wake | Workload::Get => {
                 keys.chain([key::encode(&LONG_PREFIX.as_bytes()[..8])]).map(Bytes::from).collect()
             }
         })

@@ -4,16 +4,16 @@ use std::io::BufRead;
 use std::time::Duration;
 
 use anyhow::ensure;
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
+use cribwork_benches::bank::{self, OPENING_BALANCE};
 use cribwork_benches::{Cluster, Host, spread};
-use cribwork_client::{Client, ClientError, TransactOptions, Transaction};
-use cribwork_types::{KeyRange, SplitMix64};
+use cribwork_client::{Client, ClientError};
+use cribwork_types::SplitMix64;
 
 use crate::case::{Case, Workload};
 use crate::{CPU, SECONDS, Totals};
 
 const VALUE: &[u8] = &[b'v'; 128];
-const OPENING_BALANCE: i64 = 1000;
 
 /// Serves until stdin ends.
 pub(crate) fn run(case: Case) -> anyhow::Result<()> {
@@ -43,13 +43,14 @@ impl Load {
         let load = Self { case, client, host, cluster, operations: 0, elapsed: Duration::ZERO };
         match case.workload {
             Workload::Put => {}
+            Workload::Wake => load.cluster.quiesce(),
             Workload::Get => {
                 _ = load
                     .spread(case.keys.into(), move |client, number| put(client, case.key(number)))
             }
-            Workload::Transfer => {
+            Workload::Transfer(_) => {
                 _ = load.spread(case.keys.into(), move |client, number| {
-                    open_account(client, case.key(number))
+                    bank::open_account(client, case.key(number))
                 })
             }
         }
@@ -73,20 +74,36 @@ impl Load {
     }
 
     /// Runs the next `count` operations, which are the same in every build.
-    fn run(&mut self, count: u64) -> anyhow::Result<Totals> {
+    fn operate(&mut self, count: u64) {
         let (case, keys, first) = (self.case, u64::from(self.case.keys), self.operations);
         self.elapsed += self.spread(count, move |client, number| async move {
             let mut random = SplitMix64::new(first + number);
             let one = random.next_u64() % keys;
             let other = (one + 1 + random.next_u64() % (keys - 1)) % keys;
-            let one = case.key(one);
             match case.workload {
-                Workload::Put => put(client, one).await,
-                Workload::Get => get(client, one).await,
-                Workload::Transfer => Box::pin(transfer(client, one, case.key(other))).await,
+                Workload::Put => put(client, case.key(one)).await,
+                Workload::Wake => put(client, case.key_in_next_range(first + number)).await,
+                Workload::Get => get(client, case.key(one)).await,
+                Workload::Transfer(method) => {
+                    let accounts = [one, other].map(|account| case.key(account));
+                    Box::pin(bank::transfer(client, method, accounts)).await
+                }
             }
         });
         self.operations += count;
+    }
+
+    /// Runs the next `count` operations, and returns the totals since the start.
+    fn run(&mut self, count: u64) -> anyhow::Result<Totals> {
+        if self.case.workload == Workload::Wake {
+            let ranges = self.case.ranges;
+            for done in (0..count).step_by(ranges as usize) {
+                self.operate((count - done).min(ranges.into()));
+                self.cluster.quiesce();
+            }
+        } else {
+            self.operate(count);
+        }
         let stat = procfs::process::Process::myself()?.stat()?;
         let cpu_us = (stat.utime + stat.stime) * 1_000_000 / procfs::ticks_per_second();
         let counts = self.cluster.work().into_iter().chain([(CPU, cpu_us)]);
@@ -96,14 +113,11 @@ impl Load {
 
     /// Checks that the transfers have neither made nor lost money.
     fn check(&self) -> anyhow::Result<()> {
-        if self.case.workload != Workload::Transfer {
+        if !matches!(self.case.workload, Workload::Transfer(_)) {
             return Ok(());
         }
-        let (client, accounts) = (self.client.clone(), self.case.keys);
-        let scan = async move {
-            client.snapshot(client.timestamp().await?).scan(KeyRange::all(), accounts).await
-        };
-        let total: i64 = self.host.run(scan)?.iter_mut().map(|(_, value)| value.get_i64()).sum();
+        let accounts = self.case.keys;
+        let total = self.host.run(bank::total(self.client.clone(), accounts))?;
         ensure!(
             total == i64::from(accounts) * OPENING_BALANCE,
             "the accounts hold {total} in total"
@@ -119,24 +133,4 @@ async fn put(client: Client, key: Bytes) -> Result<(), ClientError> {
 async fn get(client: Client, key: Bytes) -> Result<(), ClientError> {
     assert_eq!(client.raw().get(key).await?.as_deref(), Some(VALUE));
     Ok(())
-}
-
-async fn open_account(client: Client, key: Bytes) -> Result<(), ClientError> {
-    let transaction = client.begin().await?;
-    transaction.put(key, OPENING_BALANCE.to_be_bytes().to_vec())?;
-    transaction.commit().await.map(drop)
-}
-
-/// The requests of `workload bank` without receipts.
-async fn transfer(client: Client, payer: Bytes, payee: Bytes) -> Result<(), ClientError> {
-    let (payer, payee) = (&payer, &payee);
-    let body = |transaction: Transaction| async move {
-        for (account, mut value) in transaction.batch_get([payer.clone(), payee.clone()]).await? {
-            let balance = value.get_i64() + if account == *payer { -1 } else { 1 };
-            transaction.put(account, balance.to_be_bytes().to_vec())?;
-        }
-        Ok(())
-    };
-    let options = TransactOptions { attempts_max: u32::MAX, ..TransactOptions::default() };
-    client.transact(options, body).await.map(drop)
 }
