@@ -1,13 +1,11 @@
 //! Pessimistic locks: acquiring them, waiting for them, and releasing them.
 //!
 //! The locks are replicated like any other write, so they survive a leader change. A request in force-lock mode is
-//! pipelined: it gets its response before the lock is replicated. Its prewrite identifies the lock by `for_update_ts`,
+//! pipelined: its lock is parked, and it gets its response at once. Its prewrite identifies the lock by `for_update_ts`,
 //! so a lost lock only makes the transaction retry. Other requests wait for replication. Their clients may lock a key
 //! once to read it and again to write it, as TiKV's Rust client does, and the second lock would hide the loss of the
 //! first.
 
-use std::future::pending;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,20 +13,18 @@ use cribwork_mvcc::{
     Find, KeyError, LockInfo, LockedKey, MvccError, PessimisticLockOutcome, PessimisticLockParams,
     ReadView, pessimistic_lock, pessimistic_rollback,
 };
-use cribwork_placement::Wait;
-use cribwork_proto::deadlock::WaitForEntry;
 use cribwork_proto::kvrpcpb::{
-    self, Assertion, Context, Deadlock, Op, PessimisticLockKeyResult, PessimisticLockKeyResultType,
+    self, Assertion, Context, Op, PessimisticLockKeyResult, PessimisticLockKeyResultType,
     PessimisticLockRequest, PessimisticLockResponse, PessimisticLockWakeUpMode,
     PessimisticRollbackRequest, PessimisticRollbackResponse,
 };
-use cribwork_types::{RuntimeExt, Timestamp, WriteBatch};
+use cribwork_types::{Timestamp, WriteBatch, mutant};
 
 use crate::commands::foreign_locks::{partition, refuse_foreign, resolve_finished};
 use crate::commands::resolve::release_in_range;
 use crate::concurrency::contention::{ConflictKind, is_conflict};
-use crate::concurrency::key_hash::key_hash;
 use crate::concurrency::lock_waits::{Waiter, WakeUp};
+use crate::concurrency::parked::Parked;
 use crate::request::checks;
 use crate::request::context::{all_inside, txn_key};
 use crate::request::failure::Failure;
@@ -37,9 +33,11 @@ use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
 use crate::scheduler::command::Command;
 use crate::scheduler::latching::txn_keys;
+use crate::scheduler::lock_wait::LockWait;
 use crate::scheduler::paged_scan::value_bytes_max;
+use crate::scheduler::parking::{PARK_LONG, PARK_SHORT, Plan};
 use crate::scheduler::snapshot::RangeSnapshot;
-use crate::trace::Stage;
+use crate::scheduler::write::Urgency;
 
 /// Maximum wait for a lock. By default, clients time out after two seconds and retry.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -165,11 +163,9 @@ fn force_as_tikv(
 /// The result of one attempt to lock the keys.
 enum Attempt {
     Taken(Vec<LockedKey>),
-    /// Another transaction holds this lock. There is no waiter if too many requests wait.
+    /// Another transaction holds this lock, or is older, has waited for it and is about to take it. There is no waiter
+    /// if too many requests wait.
     Locked(Box<LockInfo>, Option<Waiter>),
-    /// All keys are free, but an older transaction has waited for one of them and is about to take this lock. There is
-    /// no waiter if too many requests wait.
-    Yielded(Box<LockInfo>, Option<Waiter>),
 }
 
 /// Takes the locks if they are free and no older waiter is about to retry one of them. Passes `wake_up` on once it has
@@ -180,12 +176,16 @@ async fn try_lock(
     params: &PessimisticLockParams,
     origin: &Origin,
     mut wake_up: Option<WakeUp>,
-) -> Result<Attempt, Failure> {
+) -> Result<(Attempt, Option<Parked>), Failure> {
     let locking = txn_keys(params.keys.iter().map(|(key, _)| key));
+    let is_pipelined = params.with_conflict && !mutant!("off-parked-locks");
+    let plan = if is_pipelined { Plan::Park } else { Plan::Propose(Urgency::Immediate) };
+    // A request that has to wait leaves the holder's rows parked.
+    let blocked = |lock, waiter| (WriteBatch::new(), (Attempt::Locked(lock, waiter), Plan::Park));
     let evaluate = move |snapshot: &RangeSnapshot<'_>| {
         params.keys.iter().try_for_each(|(key, _)| txn_key(snapshot.range, key))?;
         snapshot.check_lock(params.start_ts)?;
-        let keys = params.keys.iter().map(|(key, _)| key);
+        let (range, keys) = (snapshot.range.id, params.keys.iter().map(|(key, _)| key));
         refuse_foreign(snapshot, origin, Kind::PessimisticLock, keys, params.start_ts)?;
         let outcome = match params.with_conflict && origin.dialect.is_tikv() {
             true => force_as_tikv(&snapshot.view, params),
@@ -198,25 +198,23 @@ async fn try_lock(
         // A request that writes no new lock overtakes no waiter.
         if outcome.as_ref().is_ok_and(|outcome| !outcome.batch.is_empty()) {
             let locks = params.keys.iter().map(|(key, _)| params.wanted(key));
-            if let Some((lock, waiter)) =
-                scheduler.lock_waits.yield_to_older(snapshot.range.id, locks)
-            {
-                return Ok((WriteBatch::new(), Attempt::Yielded(Box::new(lock), waiter)));
+            if let Some((lock, waiter)) = scheduler.lock_waits.yield_to_older(range, locks) {
+                return Ok(blocked(Box::new(lock), waiter));
             }
         }
-        drop(wake_up.take());
+        let _passed_on = wake_up.take();
         match outcome {
-            Ok(outcome) => Ok((outcome.batch, Attempt::Taken(outcome.keys))),
+            Ok(outcome) => Ok((outcome.batch, (Attempt::Taken(outcome.keys), plan))),
             Err(MvccError::Key(error)) => match *error {
                 // Enqueued under the latch, so that the release of the lock cannot be missed.
                 KeyError::Locked(lock) => {
-                    let waiter =
-                        scheduler.lock_waits.enqueue(snapshot.range.id, params.wanted(&lock.key));
-                    Ok((WriteBatch::new(), Attempt::Locked(lock, waiter)))
+                    let wanted = params.wanted(&lock.key);
+                    let waiter = scheduler.lock_waits.enqueue(range, wanted, lock.lock_version);
+                    Ok(blocked(lock, waiter))
                 }
                 error => {
                     if is_conflict(&error) {
-                        scheduler.metrics.conflict(snapshot.range.id, ConflictKind::Write);
+                        scheduler.metrics.conflict(range, ConflictKind::Write);
                     }
                     Err(MvccError::from(error).into())
                 }
@@ -224,108 +222,56 @@ async fn try_lock(
             Err(error) => Err(error.into()),
         }
     };
-    match params.with_conflict {
-        true => scheduler.write_pipelined(context, locking, evaluate).await,
-        false => scheduler.write(context, locking, evaluate).await,
-    }
+    scheduler.write_or_park(context, locking, evaluate).await
 }
 
-/// Lets older waiters retry first, until `until` at the latest. A retry waits for no transaction, so this cannot
-/// deadlock. Returns `None` if the request may not wait any longer.
-async fn wait_for_older(
-    scheduler: &Scheduler,
-    waiter: Option<Waiter>,
-    until: Duration,
-) -> Option<WakeUp> {
-    let limit = until.saturating_sub(scheduler.runtime.now());
-    let waiter = waiter.filter(|_| !limit.is_zero())?;
-    Stage::LockWait.wait(pin!(scheduler.runtime.timeout(limit, waiter.wake_up()))).await.ok()
-}
-
-/// Waits for `lock` to be released, until `until` at the latest, and fails if the deadlock detector picks this wait.
-/// Returns `None` if the request may not wait any longer.
-async fn wait(
-    scheduler: &Scheduler,
-    start_ts: Timestamp,
-    lock: &LockInfo,
-    waiter: Option<Waiter>,
-    until: Duration,
-) -> Result<Option<WakeUp>, Failure> {
-    let limit = until.saturating_sub(scheduler.runtime.now());
-    let Some(waiter) = waiter.filter(|_| !limit.is_zero()) else { return Ok(None) };
-    let range = waiter.range();
-    waiter.note_holder(lock.lock_version, scheduler.runtime.now());
-    scheduler.metrics.conflict(range, ConflictKind::Wait);
-    let wait = Wait { waiter: start_ts, holder: lock.lock_version, key: lock.key.clone() };
-    let detected = async {
-        match scheduler.ranges.begin_wait(wait.clone(), limit).await {
-            Ok(cycle) if !cycle.is_empty() => cycle,
-            // Without the deadlock detector, the timeout ends the wait.
-            _ => pending().await,
+/// Replicates parked locks after `delay`, unless their prewrite comes first.
+fn replicate_later(
+    scheduler: &Arc<Scheduler>,
+    context: Option<&Context>,
+    parked: Parked,
+    delay: Duration,
+) {
+    let (owned, context) = (scheduler.clone(), context.cloned());
+    scheduler.runtime.spawn(Box::pin(async move {
+        if let Err(failure) = owned.write_parked(context.as_ref(), parked, delay).await {
+            tracing::debug!(error = failure.into_text(), "a pipelined lock may be lost");
         }
-    };
-    let wake_up_or_cycle = async {
-        tokio::select! {
-            biased;
-            wake_up = waiter.wake_up() => Ok(Some(wake_up)),
-            cycle = detected => Err(deadlock(wait.clone(), cycle)),
-        }
-    };
-    let waited =
-        Stage::LockWait.wait(pin!(scheduler.runtime.timeout(limit, wake_up_or_cycle))).await;
-    if let Ok(Err(_)) = &waited {
-        scheduler.metrics.conflict(range, ConflictKind::Deadlock);
-    }
-    waited.unwrap_or(Ok(None))
+    }));
 }
 
-/// The deadlock error for `wait`. Its wait chain lists `wait`, then the rest of the cycle.
-fn deadlock(wait: Wait, cycle: Vec<Wait>) -> Failure {
-    let entry = |wait: &Wait| WaitForEntry {
-        txn: wait.waiter.get(),
-        wait_for_txn: wait.holder.get(),
-        key_hash: key_hash(&wait.key),
-        key: wait.key.clone(),
-        ..Default::default()
-    };
-    // The key that the victim holds. If the same statement locked it, TiDB releases it and retries the statement.
-    // Otherwise the transaction fails.
-    let held = cycle.last().map(|last| last.key.clone()).unwrap_or_default();
-    let deadlock = Deadlock {
-        lock_ts: wait.holder.get(),
-        lock_key: wait.key.clone(),
-        deadlock_key_hash: key_hash(&held),
-        wait_chain: [&wait].into_iter().chain(&cycle).map(entry).collect(),
-        deadlock_key: held,
-    };
-    let error = kvrpcpb::KeyError { deadlock: Some(deadlock), ..Default::default() };
-    Failure::Key(Box::new(error))
-}
-
-/// Takes the locks, and waits for those of other transactions until `until`.
+/// Takes the locks, and waits for those of other transactions until `until`. `holds_locks` is false if these are the
+/// transaction's first.
 async fn acquire(
     scheduler: &Arc<Scheduler>,
     context: Option<&Context>,
     params: &PessimisticLockParams,
     origin: &Origin,
+    holds_locks: bool,
     until: Duration,
 ) -> Result<Vec<LockedKey>, Failure> {
-    let mut wake_up = None;
+    let (mut wake_up, mut waits_since) = (None, None);
     loop {
-        let lock = match try_lock(scheduler, context, params, origin, wake_up).await? {
-            Attempt::Taken(keys) => return Ok(keys),
-            // Otherwise a client that retries without waiting would overtake the queue.
-            Attempt::Yielded(lock, waiter) => {
-                wake_up = wait_for_older(scheduler, waiter, until).await;
-                lock
+        match try_lock(scheduler, context, params, origin, wake_up).await? {
+            (Attempt::Taken(keys), parked) => {
+                if let Some(parked) = parked {
+                    let is_contended =
+                        waits_since.is_some() || keys.iter().any(|key| key.conflict_ts.is_some());
+                    let delay = if is_contended { PARK_LONG } else { PARK_SHORT };
+                    replicate_later(scheduler, context, parked, delay);
+                }
+                return Ok(keys);
             }
-            Attempt::Locked(lock, waiter) => {
-                wake_up = wait(scheduler, params.start_ts, &lock, waiter, until).await?;
-                lock
+            // A wait that times out is followed by a last attempt, because the lock may have changed hands.
+            (Attempt::Locked(lock, Some(waiter)), _) if scheduler.runtime.now() < until => {
+                let since = *waits_since.get_or_insert(scheduler.runtime.now());
+                let (start_ts, key) = (params.start_ts, lock.key.clone());
+                let wait = LockWait { start_ts, key, holds_locks, since, until };
+                wake_up = scheduler.wait_for_lock(waiter, wait).await?;
             }
-        };
-        if wake_up.is_none() {
-            return Err(MvccError::from(KeyError::Locked(lock)).into());
+            (Attempt::Locked(lock, _), _) => {
+                return Err(MvccError::from(KeyError::Locked(lock)).into());
+            }
         }
     }
 }
@@ -341,7 +287,7 @@ impl Command for PessimisticLockRequest {
         origin: &Origin,
     ) -> Result<PessimisticLockResponse, Failure> {
         let until = scheduler.runtime.now() + wait_limit(self.wait_timeout);
-        let context = self.context.take();
+        let (context, holds_locks) = (self.context.take(), !self.is_first_lock);
         let mut params = lock_params(self)?;
         for ts in [params.start_ts, params.for_update_ts, params.min_commit_ts] {
             scheduler.check_written_ts(ts).await?;
@@ -350,7 +296,7 @@ impl Command for PessimisticLockRequest {
         scheduler.raise_max_ts(params.for_update_ts).await?;
         // After the checks, which may have advanced the clock.
         params.lock_ttl_ms = scheduler.capped_ttl_ms(params.start_ts, params.lock_ttl_ms);
-        match acquire(scheduler, context.as_ref(), &params, origin, until).await {
+        match acquire(scheduler, context.as_ref(), &params, origin, holds_locks, until).await {
             Ok(keys) => Ok(lock_response(&params, keys)),
             Err(Failure::Key(error)) if params.with_conflict && origin.dialect.is_tikv() => {
                 Ok(forced_failure(&params, *error))

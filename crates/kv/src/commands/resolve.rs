@@ -122,10 +122,11 @@ impl<'r> LockedKeys<'r> {
     /// The next keys (plain): at least one, and at most as many as one proposal may hold.
     async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Failure> {
         while !self.done {
-            if self.resume.is_some() {
-                yield_now().await;
-            }
             let target = self.scheduler.target(self.context)?;
+            match self.resume {
+                Some(_) => yield_now().await,
+                None => self.scheduler.wait_for_parked(target.replica.range_id()).await,
+            }
             let handle = self.scheduler.read(&target).await?;
             let snapshot = self.scheduler.open(&target, &handle)?;
             let span = txn_span(snapshot.range, &KeyRange::all());

@@ -1,18 +1,17 @@
-//! Transactional writes: prewrite, commit, rollback, TTL heartbeat and `DeleteRange`.
+//! Transactional writes: prewrite, rollback, TTL heartbeat and `DeleteRange`.
 
 use std::collections::HashSet;
 use std::sync::Arc;
 
 use cribwork_mvcc::{
     Assertion, AssertionLevel, CommitMode, KeyCheck, KeySpan, PrewriteMutation, PrewriteOp,
-    PrewriteOutcome, PrewriteParams, commit, destroy_range, heartbeat, prewrite_bounded, rollback,
+    PrewriteOutcome, PrewriteParams, destroy_range, heartbeat, prewrite_bounded, rollback,
 };
 use cribwork_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use cribwork_proto::kvrpcpb::write_conflict::Reason;
 use cribwork_proto::kvrpcpb::{
-    self, BatchRollbackRequest, BatchRollbackResponse, CommitRequest, CommitResponse,
-    DeleteRangeRequest, DeleteRangeResponse, Mutation, Op, PrewriteRequest, PrewriteResponse,
-    TxnHeartBeatRequest, TxnHeartBeatResponse,
+    self, BatchRollbackRequest, BatchRollbackResponse, DeleteRangeRequest, DeleteRangeResponse,
+    Mutation, Op, PrewriteRequest, PrewriteResponse, TxnHeartBeatRequest, TxnHeartBeatResponse,
 };
 use cribwork_types::mutant;
 use cribwork_types::redact::Shown;
@@ -30,7 +29,6 @@ use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
 use crate::scheduler::command::Command;
 use crate::scheduler::latching::{Locking, txn_keys};
-use crate::scheduler::write::Urgency;
 
 fn check_prewrite(request: &PrewriteRequest) -> Result<(), Failure> {
     checks::without("a transaction file", !request.txn_file_chunks.is_empty())?;
@@ -217,44 +215,6 @@ impl Command for PrewriteRequest {
             response.errors.iter_mut().for_each(pessimistic_error);
         }
         if commits {
-            scheduler.metrics.commits.inc();
-        }
-        Ok(response)
-    }
-}
-
-impl Command for CommitRequest {
-    fn must_finish(&self) -> bool {
-        true
-    }
-
-    async fn run(
-        self,
-        scheduler: &Arc<Scheduler>,
-        origin: &Origin,
-    ) -> Result<CommitResponse, Failure> {
-        checks::keys(&self.keys)?;
-        let (start_ts, commit_ts) = (Timestamp(self.start_version), Timestamp(self.commit_version));
-        scheduler.check_commit_ts(commit_ts).await?;
-        let mut wrote = false;
-        let write = scheduler.write_with_urgency(
-            self.context.as_ref(),
-            txn_keys(self.keys.iter()),
-            |snapshot| {
-                all_inside(snapshot.range, &self.keys)?;
-                refuse_foreign(snapshot, origin, Kind::Commit, &self.keys, start_ts)?;
-                let outcome = commit(&snapshot.view, &self.keys, start_ts, commit_ts)
-                    .map_err(|error| snapshot.commit_failed(start_ts, error))?;
-                wrote = !outcome.batch.is_empty();
-                let commit_version = outcome.commit_ts.get();
-                let response = CommitResponse { commit_version, ..Default::default() };
-                // Clients report success once the commit is decided, and commit the remaining keys in the background.
-                let urgency = if outcome.decides { Urgency::Immediate } else { Urgency::Deferred };
-                Ok((outcome.batch, (response, urgency)))
-            },
-        );
-        let response = write.await?;
-        if wrote {
             scheduler.metrics.commits.inc();
         }
         Ok(response)

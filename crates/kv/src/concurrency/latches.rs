@@ -169,6 +169,11 @@ impl Latches {
 }
 
 impl HeldLatches {
+    /// The slots, in ascending order.
+    pub(crate) fn slots(&self) -> &[u64] {
+        &self.slots
+    }
+
     /// True if the command had to wait for a slot.
     pub(crate) fn waited(&self) -> bool {
         self.waited

@@ -1,15 +1,16 @@
 //! Lock wait queues: pessimistic lock requests that wait for other transactions' locks.
 //!
 //! ```text
-//!  key locked --> enqueue (under its latch) --> waiting --> ready --> the oldest retries --> the next oldest ...
+//!  key locked --> enqueue (under its latch) --> waiting --> ready --> the oldest retries --> the next finds its lock
 //!                                                        ^         ^
-//!            a commit or rollback of the lock is proposed         its outcome is known
+//!            a commit or rollback of the lock is proposed         it is parked, or its outcome is known
 //! ```
 //!
 //! A request enqueues while it holds the latch of the key that it found locked. The command that removes the lock needs
 //! the same latch, so it finds the request here and marks it *ready*. Ready requests are woken one at a time, in the
 //! order of their transactions' start timestamps. Each passes the [`WakeUp`] on once it has checked the key. It holds
-//! the latch at that moment, so the next request sees its effect.
+//! the latch at that moment, so the next request sees its effect. If that one finds the key locked again, all ready
+//! requests go back to waiting, without a retry. So a release costs two retries, however long the queue is.
 //!
 //! Latches are granted in FIFO order, so a new request may reach the key before the ready ones and find it free. If a
 //! ready request is older, the new one yields and becomes ready itself. If it may not wait, its response reports the
@@ -25,17 +26,17 @@
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_multiraft::Observer;
 use cribwork_mvcc::LockInfo;
 use cribwork_types::{
-    Cf, Mutation, RangeDescriptor, RangeId, ReplicaDescriptor, Timestamp, WriteBatch, key,
+    Cf, Mutation, RangeDescriptor, RangeId, ReplicaDescriptor, Timestamp, WriteBatch, key, mutant,
 };
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 /// Maximum number of waiting requests. Further requests get the lock error at once.
 const WAITERS_MAX: usize = 4096;
@@ -48,8 +49,10 @@ struct QueuedRequest {
     /// The lock that the request takes if it finds the key free.
     lock: LockInfo,
     wake_up: oneshot::Sender<WakeUp>,
-    /// The transaction that it waits for, and since when by the runtime clock.
-    holder: Option<(Timestamp, Duration)>,
+    /// The transaction that it waits for; `None` while it is ready.
+    holder: watch::Sender<Option<Timestamp>>,
+    /// When it began to wait, by the runtime clock.
+    since: Option<Duration>,
 }
 
 /// A request that waits for another transaction's lock.
@@ -90,6 +93,8 @@ pub struct LockWaits {
     /// Number of live waiters and wake-ups. Zero enables the fast paths.
     count: AtomicUsize,
     next: AtomicUsize,
+    /// Until when waits are reported without delay, in milliseconds of the runtime clock.
+    alert_until_ms: AtomicU64,
 }
 
 /// Identifies a request in a queue.
@@ -104,6 +109,7 @@ struct WaiterId {
 pub(crate) struct Waiter {
     id: WaiterId,
     wake_up: oneshot::Receiver<WakeUp>,
+    holder: watch::Receiver<Option<Timestamp>>,
 }
 
 /// The right to retry a key whose lock was released. Dropping it wakes the next oldest request. It is empty if all
@@ -126,6 +132,26 @@ impl KeyQueue {
         retrying.chain(next).find(|lock| lock.lock_version < start_ts)
     }
 
+    /// Makes the ready requests wait for `holder`, which has locked the key. Those of `holder` itself stay ready.
+    fn wait_for(&mut self, holder: Timestamp) {
+        for (position, request) in std::mem::take(&mut self.ready) {
+            if position.0 == holder || mutant!("off-requeue") {
+                self.ready.insert(position, request);
+            } else {
+                request.holder.send_replace(Some(holder));
+                self.waiting.insert(position, request);
+            }
+        }
+    }
+
+    /// Makes all requests ready, because the lock is being removed.
+    fn make_ready(&mut self) {
+        for request in self.waiting.values() {
+            request.holder.send_replace(None);
+        }
+        self.ready.append(&mut self.waiting);
+    }
+
     fn is_empty(&self) -> bool {
         self.waiting.is_empty() && self.ready.is_empty() && self.wake_up.is_none()
     }
@@ -143,17 +169,42 @@ fn remove_if_empty(queues: &mut KeyQueues, range: RangeId, key: &Bytes) {
 }
 
 impl LockWaits {
-    /// Enqueues a request for `lock`, whose key was found locked. The caller holds the key's latch. Returns `None` if
-    /// too many requests wait.
-    pub(crate) fn enqueue(self: &Arc<Self>, range: RangeId, lock: LockInfo) -> Option<Waiter> {
+    /// Enqueues a request for `lock`, whose key the transaction `holder` has locked. The caller holds the key's latch,
+    /// and drops its [`WakeUp`] afterwards. Returns `None` if too many requests wait.
+    pub(crate) fn enqueue(
+        self: &Arc<Self>,
+        range: RangeId,
+        lock: LockInfo,
+        holder: Timestamp,
+    ) -> Option<Waiter> {
         if !self.admit() {
             return None;
         }
         let (waiter, request) = self.waiter(range, Bytes::from(key::encode(&lock.key)), lock);
+        request.holder.send_replace(Some(holder));
         let mut queues = self.queues.lock();
         let queue = queues.entry(range).or_default().entry(waiter.id.key.clone()).or_default();
+        queue.wait_for(holder);
         queue.waiting.insert(waiter.id.position, request);
         Some(waiter)
+    }
+
+    /// True if a request waits for any of `keys` (plain) of `range`.
+    pub(crate) fn has_waiters(&self, range: RangeId, keys: &[Bytes]) -> bool {
+        self.count.load(Ordering::SeqCst) > 0
+            && self.queues.lock().get(&range).is_some_and(|queues| {
+                keys.iter().any(|plain| queues.contains_key(&key::encode(plain)[..]))
+            })
+    }
+
+    /// Has waits reported without delay until `until`, by the runtime clock.
+    pub(crate) fn stay_alert(&self, until: Duration) {
+        self.alert_until_ms.store(until.as_millis() as u64, Ordering::Relaxed);
+    }
+
+    /// True if waits are reported without delay at `now`.
+    pub(crate) fn is_alert(&self, now: Duration) -> bool {
+        (now.as_millis() as u64) < self.alert_until_ms.load(Ordering::Relaxed)
     }
 
     /// Checks whether a request for `locks` must yield, although it found the keys free under their latches. It must if
@@ -188,7 +239,7 @@ impl LockWaits {
         let mut all = Vec::new();
         for (&range, keys) in &*self.queues.lock() {
             for (&(waiter, _), request) in keys.values().flat_map(|queue| &queue.waiting) {
-                if let Some((holder, since)) = request.holder {
+                if let Some((holder, since)) = request.holder.borrow().zip(request.since) {
                     all.push(BlockedRequest { range, waiter, holder, since });
                 }
             }
@@ -216,11 +267,13 @@ impl LockWaits {
         let position = (lock.lock_version, self.next.fetch_add(1, Ordering::Relaxed));
         let (sender, wake_up) = oneshot::channel();
         let id = WaiterId { waits: self.clone(), range, key, position };
-        (Waiter { id, wake_up }, QueuedRequest { lock, wake_up: sender, holder: None })
+        let (holder, watched) = watch::channel(None);
+        let request = QueuedRequest { lock, wake_up: sender, holder, since: None };
+        (Waiter { id, wake_up, holder: watched }, request)
     }
 
     /// Marks the waiters ready whose locks `batch`, a write to `range`, removes. Call this under the write's latches,
-    /// and drop the result when the proposal's outcome is known. Returns `None` if no request waits.
+    /// and drop the result when the batch is parked or its outcome is known. Returns `None` if no request waits.
     pub(crate) fn released(
         self: &Arc<Self>,
         range: RangeId,
@@ -243,7 +296,7 @@ impl LockWaits {
         }
         for key in &keys {
             if let Some(queue) = of_range.get_mut(key) {
-                queue.ready.append(&mut queue.waiting);
+                queue.make_ready();
             }
         }
         (!keys.is_empty()).then(|| Release { waits: self.clone(), range, keys })
@@ -300,13 +353,18 @@ impl Waiter {
         self.id.range
     }
 
-    /// Records that the request waits for the transaction `holder` from `now` on.
-    pub(crate) fn note_holder(&self, holder: Timestamp, now: Duration) {
+    /// The transaction that the request waits for; `None` while it waits only for its turn to retry.
+    pub(crate) fn holder(&self) -> watch::Receiver<Option<Timestamp>> {
+        self.holder.clone()
+    }
+
+    /// Records when the request began to wait.
+    pub(crate) fn note_start(&self, since: Duration) {
         let WaiterId { waits, range, key, position } = &self.id;
         let mut queues = waits.queues.lock();
-        let queue = queues.get_mut(range).and_then(|keys| keys.get_mut(key));
-        if let Some(request) = queue.and_then(|queue| queue.waiting.get_mut(position)) {
-            request.holder = Some((holder, now));
+        let Some(queue) = queues.get_mut(range).and_then(|keys| keys.get_mut(key)) else { return };
+        if let Some(request) = queue.waiting.get_mut(position).or(queue.ready.get_mut(position)) {
+            request.since = Some(since);
         }
     }
 

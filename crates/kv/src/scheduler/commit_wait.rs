@@ -1,8 +1,8 @@
 //! Lets a read that finds a lock wait for the in-flight commit or rollback that removes it.
 //!
 //! Otherwise the client would check the transaction's primary and then resolve the lock: two round trips and possibly a
-//! write, for an outcome that is already being replicated. So the read waits until the key's latch is released, and
-//! then reads once more. The second result is final.
+//! write, for an outcome that is already being replicated. So the read waits until the key's latch is released, or its
+//! parked rows are written, and then reads once more. The second result is final.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -11,7 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_multiraft::Replica;
 use cribwork_proto::kvrpcpb::{KeyError, KvPair};
-use cribwork_types::{Cf, RuntimeExt};
+use cribwork_types::{Cf, RangeId, RuntimeExt};
+use tokio::sync::oneshot;
 
 use crate::concurrency::latches::slot;
 use crate::scheduler::Scheduler;
@@ -33,22 +34,36 @@ pub(crate) fn locked_pairs(pairs: &[KvPair]) -> Vec<Bytes> {
 impl Scheduler {
     /// True if a write is in flight on any of `keys` (plain), so that a read that found them locked should wait.
     pub(crate) fn is_being_written(&self, keys: &[Bytes]) -> bool {
-        keys.iter().any(|key| self.latches.is_held(slot(Cf::Lock, key)))
+        let mut slots = keys.iter().map(|key| slot(Cf::Lock, key));
+        slots.any(|slot| self.parked.has(slot) || self.latches.is_held(slot))
     }
 
     /// Waits for the writes in flight on `keys` (plain), which were found locked. Returns false if there are none or
     /// the wait times out, because a second read would then find the same locks.
     pub(crate) async fn wait_for_commits(&self, replica: &Arc<Replica>, keys: &[Bytes]) -> bool {
-        let watch = |key: &Bytes| self.latches.watch(slot(Cf::Lock, key));
-        let writes: Vec<_> = keys.iter().filter_map(watch).collect();
+        let watch = |slot| self.parked.hasten(slot).or_else(|| self.latches.watch(slot));
+        let writes: Vec<_> = keys.iter().map(|key| slot(Cf::Lock, key)).filter_map(watch).collect();
         if writes.is_empty() {
             return false;
         }
         // The writes may be deferred proposals.
         replica.flush_proposals();
+        self.wait_for_writes(writes).await
+    }
+
+    /// Waits until the parked rows of `range` are written, for a command that scans the engine for locks.
+    pub(crate) async fn wait_for_parked(&self, range: RangeId) {
+        let writes = self.parked.hasten_range(range);
+        if !writes.is_empty() {
+            self.wait_for_writes(writes).await;
+        }
+    }
+
+    /// Returns false if the wait times out.
+    async fn wait_for_writes(&self, writes: Vec<oneshot::Receiver<()>>) -> bool {
         let all_over = async {
             for write in writes {
-                // The channel closes when the latch is released.
+                // The channel closes when the write is over.
                 let _ = write.await;
             }
         };

@@ -16,6 +16,7 @@ use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 use crate::concurrency::latches::{HeldLatches, slot};
 use crate::concurrency::lock_waits::Release;
 use crate::concurrency::max_ts::{MemoryLock, term_version};
+use crate::concurrency::parked::Taken;
 use crate::request::failure::Failure;
 use crate::scheduler::Scheduler;
 
@@ -51,6 +52,8 @@ pub(super) struct LatchGuard {
     /// Dropped before the latches. Once they are free, another thread may take an in-memory lock on the same keys,
     /// which dropping this one would remove.
     memory_lock: Option<MemoryLock>,
+    /// Put back before the latches are released, so that the next command finds them.
+    pub(super) parked: Taken,
     keys: Option<HeldLatches>,
     shared: Option<OwnedRwLockReadGuard<()>>,
     exclusive: Option<OwnedRwLockWriteGuard<()>>,
@@ -109,6 +112,7 @@ impl Scheduler {
                 let fresh = fresh.ok().and_then(Result::ok);
                 let fresh =
                     fresh.ok_or_else(|| self.busy("the placement driver does not respond"))?;
+                self.parked.discard(range, destroyed.encoded());
                 guard.memory_lock = Some(self.max_ts.lock_span(range, destroyed, fresh));
                 return Ok(guard);
             }
@@ -130,6 +134,7 @@ impl Scheduler {
         if held.waited() {
             self.metrics.latch_waits.inc();
         }
+        guard.parked = self.parked.take(held.slots());
         guard.keys = Some(held);
         guard.memory_lock =
             to_lock.map(|(keys, at_least)| self.max_ts.lock_keys(range, &keys, at_least));

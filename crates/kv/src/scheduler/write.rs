@@ -3,7 +3,6 @@
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::Poll;
 use std::time::Duration;
 
 use cribwork_multiraft::{RaftError, Replica, WriteToken};
@@ -36,12 +35,12 @@ pub(crate) enum Urgency {
 }
 
 /// A command that is evaluated and not yet proposed.
-struct Evaluated<A> {
-    target: Target,
-    token: WriteToken,
-    guard: LatchGuard,
+pub(super) struct Evaluated<A> {
+    pub(super) target: Target,
+    pub(super) token: WriteToken,
+    pub(super) guard: LatchGuard,
     /// The batch to write, which may be empty, and the response once it is applied.
-    outcome: Result<(WriteBatch, A), Failure>,
+    pub(super) outcome: Result<(WriteBatch, A), Failure>,
 }
 
 impl Scheduler {
@@ -57,56 +56,6 @@ impl Scheduler {
     ) -> Result<A, Failure> {
         let evaluated = self.evaluate(context, locking, evaluate).await?;
         self.complete(evaluated, Urgency::Immediate).await
-    }
-
-    /// As [`Scheduler::write`], where `evaluate` also decides whether the proposal may be deferred.
-    pub(crate) async fn write_with_urgency<A: Send>(
-        self: &Arc<Self>,
-        context: Option<&Context>,
-        locking: Locking,
-        evaluate: impl FnMut(&RangeSnapshot<'_>) -> Result<(WriteBatch, (A, Urgency)), Failure> + Send,
-    ) -> Result<A, Failure> {
-        let evaluated = self.evaluate(context, locking, evaluate).await?;
-        let urgency =
-            evaluated.outcome.as_ref().map_or(Urgency::Immediate, |(_, (_, urgency))| *urgency);
-        self.complete(evaluated, urgency).await.map(|(response, _)| response)
-    }
-
-    /// As [`Scheduler::write`], but returns before the write is replicated, so the write may still be lost. Only for
-    /// writes that their transaction checks before it depends on them: pipelined pessimistic locks.
-    pub(crate) async fn write_pipelined<A: Send>(
-        self: &Arc<Self>,
-        context: Option<&Context>,
-        locking: Locking,
-        evaluate: impl FnMut(&RangeSnapshot<'_>) -> Result<(WriteBatch, A), Failure> + Send,
-    ) -> Result<A, Failure> {
-        let Evaluated { target, token, guard, outcome } =
-            self.evaluate(context, locking, evaluate).await?;
-        if matches!(outcome, Err(Failure::Region(_))) {
-            return outcome.map(|(_, response)| response);
-        }
-        self.confirm_leadership(&target, token).await?;
-        let (batch, response) = outcome?;
-        if !batch.is_empty() {
-            let scheduler = self.clone();
-            let mut write = Box::pin(async move {
-                let _permit = AdmissionPermit::take(&scheduler.in_flight, batch.size_bytes());
-                scheduler.propose(&target, token, batch, guard, Urgency::Immediate).await
-            });
-            // The first poll queues the proposal or refuses it. A refusal must reach the client.
-            match futures::poll!(write.as_mut()) {
-                Poll::Ready(outcome) => outcome?,
-                Poll::Pending => self.runtime.spawn(Box::pin(async move {
-                    if let Err(failure) = write.await {
-                        tracing::debug!(
-                            error = failure.into_text(),
-                            "a pipelined write failed after its response was sent"
-                        );
-                    }
-                })),
-            }
-        }
-        Ok(response)
     }
 
     /// Proposes a write that depends only on the bounds of the range, without taking a snapshot.
@@ -131,17 +80,18 @@ impl Scheduler {
         }
     }
 
-    /// Acquires the latches, takes a snapshot and runs `evaluate` on it.
-    async fn evaluate<A: Send>(
+    /// Acquires the latches, takes a snapshot, adds the keys' parked rows, and runs `evaluate` on it.
+    pub(super) async fn evaluate<A: Send>(
         &self,
         context: Option<&Context>,
         locking: Locking,
         mut evaluate: impl FnMut(&RangeSnapshot<'_>) -> Result<(WriteBatch, A), Failure> + Send,
     ) -> Result<Evaluated<A>, Failure> {
         let target = self.target(context)?;
-        let guard =
+        let mut guard =
             Stage::Latches.wait(pin!(self.acquire(target.replica.range_id(), locking))).await?;
-        let handle = Stage::Replication.wait(pin!(target.replica.evaluate())).await?;
+        let mut handle = Stage::Replication.wait(pin!(target.replica.evaluate())).await?;
+        guard.parked.show(target.replica.range_id(), &mut handle);
         let token = handle.token;
         let snapshot =
             self.open(&target, &handle).and_then(|snapshot| match guard.commit_ts(token) {
@@ -158,14 +108,15 @@ impl Scheduler {
     }
 
     /// Proposes an evaluated write, or confirms leadership if there is nothing to write.
-    async fn complete<A>(
+    pub(super) async fn complete<A>(
         self: &Arc<Self>,
         evaluated: Evaluated<A>,
         urgency: Urgency,
     ) -> Result<A, Failure> {
         let Evaluated { target, token, guard, outcome } = evaluated;
         match outcome {
-            Ok((batch, response)) if !batch.is_empty() => {
+            // The response may say that parked rows are written, as that of a repeated commit does.
+            Ok((batch, response)) if !batch.is_empty() || guard.parked.has_rows() => {
                 self.propose(&target, token, batch, guard, urgency).await?;
                 Ok(response)
             }
@@ -186,6 +137,9 @@ impl Scheduler {
         mut guard: LatchGuard,
         urgency: Urgency,
     ) -> Result<(), Failure> {
+        // The commit that parked rows has waited long enough.
+        let urgency = if guard.parked.has_rows() { Urgency::Immediate } else { urgency };
+        let batch = guard.parked.prepend_to(batch);
         self.metrics.proposals.inc();
         self.rows_written.fetch_add(batch.mutations.len() as u64, Ordering::Relaxed);
         target.replica.load().count(batch.size_bytes(), || load::written(&batch));
@@ -210,6 +164,7 @@ impl Scheduler {
             }
             Ok(applied) => {
                 note_applied(applied.index);
+                guard.parked.applied();
                 Ok(())
             }
             Err(RaftError::EpochChanged { .. }) => Err(target.epoch_not_match(&self.multi)),
@@ -228,7 +183,11 @@ impl Scheduler {
 
     /// Confirms that what was read under `token` was the current state of the range: this replica still leads in the
     /// same term, with the same bounds.
-    async fn confirm_leadership(&self, target: &Target, token: WriteToken) -> Result<(), Failure> {
+    pub(super) async fn confirm_leadership(
+        &self,
+        target: &Target,
+        token: WriteToken,
+    ) -> Result<(), Failure> {
         if mutant!(RefusalUnproven) {
             return Ok(());
         }

@@ -264,7 +264,7 @@ async fn a_no_wait_request_gets_the_lock_of_the_next_waiter_as_its_error() {
         min_commit_ts: Timestamp::ZERO,
         secondaries: Vec::new(),
     };
-    let waiter = queues.enqueue(LOW, older);
+    let waiter = queues.enqueue(LOW, older, Timestamp(ts(10)));
     // The lock that the older request waited for is gone, and it has yet to retry.
     let mut removal = WriteBatch::new();
     removal.delete(Cf::Lock, key::encode(b"a"));

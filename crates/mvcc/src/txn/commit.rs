@@ -30,6 +30,21 @@ pub fn commit(
     start_ts: Timestamp,
     commit_ts: Timestamp,
 ) -> Result<CommitOutcome, MvccError> {
+    commit_observed(view, keys, start_ts, commit_ts, &mut |_, _| {})
+}
+
+/// As [`commit`], and shows `observe` each key (plain) and lock that it commits.
+///
+/// # Errors
+/// As [`commit`].
+#[doc(hidden)]
+pub fn commit_observed(
+    view: &dyn ReadView,
+    keys: &[Bytes],
+    start_ts: Timestamp,
+    commit_ts: Timestamp,
+    observe: &mut dyn FnMut(&Bytes, &Lock),
+) -> Result<CommitOutcome, MvccError> {
     let mut versions = Versions::of(view, keys.iter().map(|key| &key[..]));
     let mut outcome = CommitOutcome { batch: WriteBatch::new(), commit_ts, decides: false };
     for key in keys {
@@ -38,6 +53,7 @@ pub fn commit(
         let ready = |lock: &Lock| lock.start_ts == start_ts && lock.kind != LockKind::Pessimistic;
         match load_lock(view, &encoded)?.filter(ready) {
             Some(lock) => {
+                observe(key, &lock);
                 // An async commit was decided by its locks.
                 outcome.decides |= lock.primary == *key && !lock.use_async_commit;
                 commit_lock(view, &mut outcome.batch, key, encoded, lock, commit_ts)?;

@@ -5,6 +5,7 @@ use cribwork_mvcc::LockKind;
 use super::*;
 
 const RANGE: RangeId = RangeId(1);
+const HOLDER: Timestamp = Timestamp(1 << 20);
 
 fn removal(key: &[u8]) -> WriteBatch {
     let mut batch = WriteBatch::new();
@@ -29,7 +30,7 @@ fn lock(key: &'static str, start_ts: u64) -> LockInfo {
 }
 
 fn enqueue(waits: &Arc<LockWaits>, key: &'static str, start_ts: u64) -> Waiter {
-    waits.enqueue(RANGE, lock(key, start_ts)).unwrap()
+    waits.enqueue(RANGE, lock(key, start_ts), HOLDER).unwrap()
 }
 
 fn take_wake_up(waiter: &mut Waiter) -> Option<WakeUp> {
@@ -123,6 +124,24 @@ fn a_second_release_still_wakes_the_oldest_first() {
 }
 
 #[test]
+fn a_retry_that_finds_a_new_holder_spares_the_others_theirs() {
+    let waits = Arc::new(LockWaits::default());
+    let [mut first, mut repeat, mut last] = [1, 2, 3].map(|ts| enqueue(&waits, "a", ts));
+    assert_eq!(*last.holder().borrow(), Some(HOLDER));
+    drop(waits.released(RANGE, &removal(b"a")));
+    assert_eq!(*last.holder().borrow(), None);
+    // Another request of transaction 2 has taken the lock.
+    let wake_up = take_wake_up(&mut first).unwrap();
+    let mut first = waits.enqueue(RANGE, lock("a", 1), Timestamp(2)).unwrap();
+    drop(wake_up);
+    assert!(take_wake_up(&mut repeat).is_some(), "a transaction does not wait for itself");
+    assert!(take_wake_up(&mut first).is_none() && take_wake_up(&mut last).is_none());
+    assert_eq!(*last.holder().borrow(), Some(Timestamp(2)));
+    drop(waits.released(RANGE, &removal(b"a")));
+    assert!(take_wake_up(&mut first).is_some() && take_wake_up(&mut last).is_some());
+}
+
+#[test]
 fn a_range_change_wakes_all_waiters() {
     let waits = Arc::new(LockWaits::default());
     let (mut one, mut two) = (enqueue(&waits, "a", 1), enqueue(&waits, "b", 2));
@@ -141,26 +160,26 @@ fn a_range_change_wakes_all_waiters() {
 fn waiting_is_bounded() {
     let waits = Arc::new(LockWaits::default());
     let waiters: Vec<_> = (0..WAITERS_MAX as u64).map(|ts| enqueue(&waits, "a", ts)).collect();
-    assert!(waits.enqueue(RANGE, lock("b", 1)).is_none());
+    assert!(waits.enqueue(RANGE, lock("b", 1), HOLDER).is_none());
     let release = waits.released(RANGE, &removal(b"a"));
     let (older, position) = waits.yield_to_older(RANGE, std::iter::once(lock("a", 9))).unwrap();
     assert_eq!((older.lock_version, position.is_none()), (Timestamp(0), true));
     drop((release, waiters));
-    assert!(waits.enqueue(RANGE, lock("b", 1)).is_some());
+    assert!(waits.enqueue(RANGE, lock("b", 1), HOLDER).is_some());
 }
 
 #[test]
 fn blocked_requests_are_listed_longest_first_until_their_wait_ends() {
     let waits = Arc::new(LockWaits::default());
     let (late, early) = (enqueue(&waits, "a", 10), enqueue(&waits, "b", 20));
-    late.note_holder(Timestamp(1), Duration::from_secs(9));
-    early.note_holder(Timestamp(2), Duration::from_secs(8));
+    late.note_start(Duration::from_secs(9));
+    early.note_start(Duration::from_secs(8));
     let listed = || -> Vec<_> {
         waits.blocked().iter().map(|it| (it.waiter.get(), it.holder.get())).collect()
     };
-    assert_eq!(listed(), [(20, 2), (10, 1)]);
+    assert_eq!(listed(), [(20, HOLDER.get()), (10, HOLDER.get())]);
     drop(waits.released(RANGE, &removal(b"b")));
-    assert_eq!(listed(), [(10, 1)]);
+    assert_eq!(listed(), [(10, HOLDER.get())]);
     drop(late);
     assert!(listed().is_empty());
 }
