@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cribwork_router::{ClientCache, Route};
-use cribwork_types::{BoxFuture, Runtime, RuntimeExt, StoreId, Timestamp};
+use cribwork_types::{BoxFuture, Runtime, RuntimeExt, StoreId, Timestamp, mutant};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
@@ -35,6 +35,8 @@ pub(crate) struct Core {
     pub(crate) statuses: StatusCache,
     /// The largest commit timestamp of this client's transactions.
     newest_commit: AtomicU64,
+    /// The largest timestamp that the placement driver has given to this client.
+    newest_timestamp: AtomicU64,
     /// The deadline of all calls, in microseconds on the runtime's clock.
     deadline_us: AtomicU64,
     tso: TsoBatcher,
@@ -63,6 +65,7 @@ impl Core {
             stores: Stores::default(),
             statuses: StatusCache::default(),
             newest_commit: AtomicU64::new(0),
+            newest_timestamp: AtomicU64::new(0),
             deadline_us: AtomicU64::new(u64::MAX),
             tso,
             background: watch::Sender::default(),
@@ -120,12 +123,30 @@ impl Core {
     pub(crate) async fn timestamp(&self, call: &Call) -> Result<Timestamp, ClientError> {
         let left = call.remaining(&*self.runtime);
         match self.runtime.timeout(left, self.tso.timestamp()).await {
-            Ok(Ok(ts)) => Ok(ts),
+            Ok(Ok(ts)) => {
+                self.newest_timestamp.fetch_max(ts.get(), Ordering::Relaxed);
+                Ok(ts)
+            }
             Ok(Err(error @ ChannelError::Refused { retryable: false, .. })) => {
                 Err(ClientError::from_channel(call.what, error))
             }
             Ok(Err(error)) => Err(call.timeout_error(format!("no timestamp: {error}"))),
             Err(timed_out) => Err(call.timeout_error(format!("no timestamp: {timed_out}"))),
+        }
+    }
+
+    /// Returns an allocated timestamp that is not below `commit_ts`, the timestamp of a finished commit. Fetches one only
+    /// if this client has seen none.
+    pub(crate) async fn timestamp_from(
+        &self,
+        call: &Call,
+        commit_ts: Timestamp,
+    ) -> Result<Timestamp, ClientError> {
+        match Timestamp(self.newest_timestamp.load(Ordering::Relaxed)) {
+            _ if mutant!("commit-ahead-of-oracle") => Ok(commit_ts),
+            _ if mutant!("off-known-timestamp") => self.timestamp(call).await,
+            known if known >= commit_ts => Ok(known),
+            _ => self.timestamp(call).await,
         }
     }
 

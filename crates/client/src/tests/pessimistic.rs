@@ -247,3 +247,90 @@ async fn a_serializable_transaction_refreshes_keys_read_before_locking() {
         unlocked(&cluster).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_lock_takes_its_keys_in_order_and_returns_their_latest_values() {
+    let (cluster, client) = setup().await;
+    let transaction = begin(&client).await;
+    put(&client, &[("a", "1"), ("c", "3"), ("z", "26")]).await;
+    unlocked(&cluster).await;
+    let rows = transaction.batch_get_for_update(["z", "c", "a", "b", "z"]).await.unwrap();
+    assert_eq!(rows, [("a", "1"), ("c", "3"), ("z", "26")].map(|(k, v)| (bytes(k), bytes(v))));
+    let request =
+        |keys: &[&'static str], is_first| (keys.iter().copied().map(bytes).collect(), is_first);
+    let requests = [request(&["a"], true), request(&["b", "c"], false), request(&["z"], false)];
+    assert_eq!(cluster.data.lock().lock_requests, requests);
+    transaction.put("b", "2").unwrap();
+    cluster.log.lock().clear();
+    let again = transaction.batch_get_for_update(["b", "a"]).await.unwrap();
+    assert_eq!(again, [(bytes("a"), bytes("1")), (bytes("b"), bytes("2"))]);
+    assert_eq!(*cluster.log.lock(), []);
+    transaction.commit().await.unwrap();
+    unlocked(&cluster).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_lock_whose_values_exceed_one_response_takes_fewer_keys_at_a_time() {
+    let (cluster, client) = setup().await;
+    let large = "a value of which two do not fit into one response";
+    put(&client, &[("a", large), ("b", large), ("c", large)]).await;
+    unlocked(&cluster).await;
+    cluster.data.lock().response_bytes_max = Some(large.len() * 3 / 2);
+    let transaction = begin(&client).await;
+    assert_eq!(transaction.batch_get_for_update(["a", "b", "c"]).await.unwrap().len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cancelled_batch_lock_leaves_no_key_locked_but_unread() {
+    let (cluster, client) = setup().await;
+    let (holder, transaction) = (begin(&client).await, begin(&client).await);
+    put(&client, &[("a", "new")]).await;
+    holder.get_for_update("z").await.unwrap();
+    let request = transaction.batch_get_for_update(["a", "z"]);
+    assert!(tokio::time::timeout(Duration::from_millis(10), request).await.is_err());
+    assert_eq!(transaction.get_for_update("a").await, Ok(Some(bytes("new"))));
+    drop((holder, transaction));
+    unlocked(&cluster).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_optimistic_batch_lock_conflicts_with_a_later_write() {
+    let (_cluster, client) = setup().await;
+    let transaction = client.begin().await.unwrap();
+    assert_eq!(transaction.batch_get_for_update(["z", "a"]).await, Ok(Vec::new()));
+    put(&client, &[("z", "1")]).await;
+    assert!(matches!(transaction.commit().await, Err(ClientError::Conflict(_))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_that_is_forced_at_the_commit_still_conflicts_with_a_newer_version() {
+    let (cluster, client) = setup().await;
+    let transaction = begin(&client).await;
+    transaction.get_for_update("a").await.unwrap();
+    assert_eq!(transaction.get("z").await, Ok(None));
+    put(&client, &[("z", "1")]).await;
+    transaction.put("z", "0 + 1").unwrap();
+    let outcome = transaction.commit().await;
+    assert!(matches!(outcome, Err(ClientError::Conflict(_))), "an update was lost: {outcome:?}");
+    unlocked(&cluster).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_after_a_contended_lock_fetches_a_timestamp_only_if_it_knows_none_as_new() {
+    let (cluster, client) = setup().await;
+    for is_known in [false, true] {
+        let transaction = begin(&client).await;
+        // The store commits this one above the last timestamp that was allocated.
+        put(&client, &[("a", "first")]).await;
+        if is_known {
+            client.timestamp().await.unwrap();
+        }
+        let asked = cluster.tso_requests.load(Ordering::Relaxed);
+        transaction.get_for_update("a").await.unwrap();
+        transaction.put("a", "second").unwrap();
+        transaction.commit().await.unwrap();
+        let fetched = cluster.tso_requests.load(Ordering::Relaxed) - asked;
+        assert_eq!(get(&client, "a").await, Some(bytes("second")), "a later read missed a commit");
+        assert_eq!(fetched, u64::from(!is_known));
+    }
+}

@@ -1,7 +1,8 @@
 //! Pessimistic locks: acquired before a transaction writes, kept alive while it is open, and released when its last
 //! handle is dropped.
 //!
-//! The server queues lock waiters and detects deadlocks. The first key that is locked becomes the primary.
+//! The server queues lock waiters and detects deadlocks. The first key that is locked becomes the primary. The keys
+//! of one call are locked in ascending order, so such calls cannot deadlock with each other.
 //!
 //! A retry that knows its write set from an earlier attempt locks those keys before its first read
 //! ([`Locks::acquire_up_front`]), and reads at a timestamp fetched after that.
@@ -11,11 +12,12 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cribwork_proto::kvrpcpb::write_conflict::Reason;
 use cribwork_proto::kvrpcpb::{
     Assertion, Mutation, Op, PessimisticLockKeyResult, PessimisticLockRequest,
     PessimisticLockResponse, PessimisticLockWakeUpMode,
 };
-use cribwork_types::{RuntimeExt, Timestamp};
+use cribwork_types::{RuntimeExt, Timestamp, mutant};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -25,13 +27,17 @@ use super::options::TransactionOptions;
 use super::prewrite::{DEADLOCK_WAIT, primary_first};
 use super::progress::Counts;
 use super::resolve::{Waiter, key_failure};
-use crate::ClientError;
+use crate::routing::call::Call;
 use crate::routing::core::Core;
 use crate::routing::send::{REQUEST_BYTES_MAX, REQUEST_KEYS_MAX, TxnKey, txn_route_key};
+use crate::{ClientError, Conflict};
 
 /// How long an open transaction sends heartbeats unless it sets `lives_for`. Equals the default `gc_life_time`: after
 /// it the transaction could no longer read, and its locks would block garbage collection.
 const OPEN_MAX: Duration = Duration::from_secs(600);
+
+/// Most keys that a commit locks in force-lock mode. Its prewrite has to name each of those locks.
+const FORCED_AT_COMMIT_MAX: usize = 16;
 
 /// The locks of one transaction.
 pub(super) struct Locks {
@@ -54,7 +60,7 @@ pub(super) struct Held {
     /// The `for_update_ts` of the prewrite. No other transaction wrote any of the keys between its last conflict check
     /// and this timestamp.
     pub(super) as_of: Timestamp,
-    /// The `for_update_ts` of each key that was locked before the commit. Those requests lock a key even if it has a
+    /// The `for_update_ts` of each key that was locked in force-lock mode. Those requests lock a key even if it has a
     /// newer version. If such a lock is lost, a late duplicate request acquires it again, but at a different
     /// `for_update_ts`, which the prewrite must detect.
     pub(super) before: BTreeMap<Bytes, Timestamp>,
@@ -66,8 +72,6 @@ struct Taken {
     primary: Option<Bytes>,
     /// The `for_update_ts` of each key; `None` while the result of its request is unknown.
     keys: BTreeMap<Bytes, Option<Timestamp>>,
-    /// A timestamp fetched after every lock whose `for_update_ts` is above the read timestamp.
-    latest: Timestamp,
     /// True once no further locks may be acquired.
     ended: bool,
 }
@@ -102,8 +106,6 @@ impl Locks {
     /// Locks the sorted `keys`, even if they were written after the transaction started. Must be the first operation.
     /// Returns a timestamp fetched after all locks are held: the transaction reads at it, and so sees the latest values
     /// of these keys.
-    ///
-    /// All callers lock in key order, so they cannot deadlock with each other.
     pub(super) async fn acquire_up_front(
         self: &Arc<Self>,
         keys: &[Bytes],
@@ -120,29 +122,57 @@ impl Locks {
         self: &Arc<Self>,
         keys: &[Bytes],
     ) -> Result<Timestamp, ClientError> {
-        let primary = self.record_requested(keys)?;
-        let (mut left, mut most) = (keys, 1);
-        while !left.is_empty() {
-            let taken = self.acquire_batch(&primary, left, most).await?;
-            left = &left[taken..];
-            // Lock contended keys one at a time, and uncontended keys in batches of doubling size.
-            most = if taken == 0 { 1 } else { REQUEST_KEYS_MAX.min(2 * most) };
-        }
+        self.acquire_in_order(keys, false).await?;
         let call = Limits::of_lock(&self.options).call(&self.core, "lock");
         let reads_at = self.core.timestamp(&call).await?;
         Ok(*self.ahead.get_or_init(|| reads_at))
     }
 
-    /// Locks up to `most` of `keys` within the range of the first key, and returns how many. Only a request for a
+    /// Locks the sorted `keys`, even those with a newer version: a conflict error would send the longest waiter to the
+    /// back of the queue. Returns a result for each key.
+    async fn acquire_in_order(
+        self: &Arc<Self>,
+        keys: &[Bytes],
+        return_values: bool,
+    ) -> Result<Vec<PessimisticLockKeyResult>, ClientError> {
+        let holds_none = self.taken.lock().keys.is_empty();
+        let primary = self.record_requested(keys)?;
+        let (mut rows, mut most) = (Vec::with_capacity(keys.len()), 1);
+        while rows.len() < keys.len() {
+            let template = PessimisticLockRequest {
+                return_values,
+                // The deadlock detector need not learn of such a wait.
+                is_first_lock: holds_none && rows.is_empty(),
+                wake_up_mode: PessimisticLockWakeUpMode::WakeUpModeForceLock.into(),
+                ..self.request(&primary)
+            };
+            let locked = self.acquire_batch(template, &keys[rows.len()..], most).await?;
+            // Lock contended keys one at a time, and uncontended keys in batches of doubling size.
+            most = if locked.is_empty() { 1 } else { REQUEST_KEYS_MAX.min(2 * most) };
+            rows.extend(locked);
+        }
+        // Not earlier: a cancelled call returns no values, so none of its keys may count as locked and read.
+        let mut taken = self.taken.lock();
+        for (key, row) in keys.iter().zip(&rows) {
+            let as_of = self.locked_as_of(row);
+            // Another handle may have read the key under an earlier lock that has since been lost.
+            if *taken.keys.entry(key.clone()).or_default().get_or_insert(as_of) != as_of {
+                return Err(ClientError::Aborted { why: "one of its locks was lost".to_owned() });
+            }
+        }
+        Ok(rows)
+    }
+
+    /// Locks up to `most` of `keys` within the range of the first key, and returns their results. Only a request for a
     /// single key waits. A request for several locks none if any is locked: waiting for all of them to be free at once
-    /// could starve.
+    /// could starve. Nor does it if their values exceed one response.
     async fn acquire_batch(
         &self,
-        primary: &Bytes,
+        template: PessimisticLockRequest,
         keys: &[Bytes],
         most: usize,
-    ) -> Result<usize, ClientError> {
-        let Some(first) = keys.first() else { return Ok(0) };
+    ) -> Result<Vec<PessimisticLockKeyResult>, ClientError> {
+        let Some(first) = keys.first() else { return Ok(Vec::new()) };
         let (core, limits) = (&self.core, Limits::of_lock(&self.options));
         let mut call = limits.call(core, "lock");
         let met_at = core.runtime.now();
@@ -151,7 +181,7 @@ impl Locks {
             let route = core.route(&mut call, &txn_route_key(first)).await?;
             let mut bytes = 0;
             let fits = |key: &&Bytes| {
-                bytes += key.len() + primary.len();
+                bytes += key.len() + template.primary_lock.len();
                 bytes <= REQUEST_BYTES_MAX && route.descriptor.span.contains(&txn_route_key(key))
             };
             let count = keys.iter().take(most).take_while(fits).count().max(1);
@@ -159,11 +189,11 @@ impl Locks {
                 1 => limits.wait_timeout(met_at, core.runtime.now(), core.attempt_limit(&call)),
                 _ => -1,
             };
-            let locks = keys[..count].iter().map(|key| lock_on(key, Assertion::None)).collect();
             let request = PessimisticLockRequest {
-                wake_up_mode: PessimisticLockWakeUpMode::WakeUpModeForceLock.into(),
+                mutations: keys[..count].iter().map(|key| lock_on(key, Assertion::None)).collect(),
+                lock_ttl: core.lock_ttl_ms(self.begun),
                 wait_timeout,
-                ..self.request(primary, locks)
+                ..template.clone()
             };
             let response = match core.attempt(&call, &route, request).await? {
                 Ok(response) => response,
@@ -173,16 +203,13 @@ impl Locks {
                 }
             };
             let Some(error) = response.errors.into_iter().next() else {
-                let mut taken = self.taken.lock();
-                for (key, row) in keys.iter().zip(&response.results) {
-                    taken.keys.insert(key.clone(), Some(self.locked_as_of(row)));
-                }
-                return Ok(count);
+                return one_for_each_key(response.results, count);
             };
-            let lock = key_failure(error)?;
-            if count > 1 {
-                return Ok(0);
-            }
+            let lock = match key_failure(error) {
+                Ok(_) if count > 1 => return Ok(Vec::new()),
+                Err(error) if count > 1 && error.is_response_too_large() => return Ok(Vec::new()),
+                lock => lock?,
+            };
             // The lock may have changed hands many times during this wait. Only a holder that persists can be part of a
             // deadlock.
             let holder = (lock.lock_version, lock.lock_type());
@@ -201,64 +228,15 @@ impl Locks {
         self.taken.lock().keys.get(key).is_some_and(Option::is_some)
     }
 
-    /// Locks a key and returns its latest value.
+    /// Locks the sorted `keys` and returns their latest values.
     pub(super) async fn acquire(
         self: &Arc<Self>,
-        key: &Bytes,
-    ) -> Result<Option<Bytes>, ClientError> {
+        keys: &[Bytes],
+    ) -> Result<Vec<Option<Bytes>>, ClientError> {
         let _turn = self.turn.lock().await;
-        self.try_acquire(key).await.map_err(ClientError::known_not_committed)
-    }
-
-    async fn try_acquire(self: &Arc<Self>, key: &Bytes) -> Result<Option<Bytes>, ClientError> {
-        let limits = Limits::of_lock(&self.options);
-        let mut call = limits.call(&self.core, "lock");
-        let met_at = self.core.runtime.now();
-        let primary = self.record_requested([key])?;
-        let request = PessimisticLockRequest {
-            return_values: true,
-            // Force the lock even if the key has a newer version. A conflict error would send the longest waiter to the
-            // back of the queue.
-            wake_up_mode: PessimisticLockWakeUpMode::WakeUpModeForceLock.into(),
-            ..self.request(&primary, vec![lock_on(key, Assertion::None)])
-        };
-        loop {
-            let request = PessimisticLockRequest {
-                lock_ttl: self.core.lock_ttl_ms(self.begun),
-                wait_timeout: limits.wait_timeout(
-                    met_at,
-                    self.core.runtime.now(),
-                    self.core.attempt_limit(&call),
-                ),
-                ..request.clone()
-            };
-            let response = self.core.send_key(&mut call, &txn_route_key(key), &request).await?;
-            if let Some(error) = response.errors.into_iter().next() {
-                let lock = key_failure(error)?;
-                let until = limits.waits_until(met_at);
-                let waiter = self.waiter(lock.lock_type(), met_at, until);
-                self.core.wait_for_locks(&mut call, vec![lock], waiter).await?;
-                continue;
-            }
-            let Some(row) = response.results.into_iter().next() else {
-                let why = "it has neither a lock nor an error".to_owned();
-                return Err(ClientError::Protocol { what: "lock", why });
-            };
-            let as_of = self.locked_as_of(&row);
-            let latest = match as_of > self.reads_at() {
-                // The transaction must commit above `as_of`, at a timestamp that transactions starting after the commit
-                // can see.
-                true => self.core.timestamp(&call).await?,
-                false => Timestamp::ZERO,
-            };
-            let mut taken = self.taken.lock();
-            taken.latest = taken.latest.max(latest);
-            // Another handle may have read the key under an earlier lock that has since been lost.
-            if *taken.keys.entry(key.clone()).or_default().get_or_insert(as_of) != as_of {
-                return Err(ClientError::Aborted { why: "one of its locks was lost".to_owned() });
-            }
-            return Ok(row.existence.then_some(row.value));
-        }
+        let rows =
+            self.acquire_in_order(keys, true).await.map_err(ClientError::known_not_committed)?;
+        Ok(rows.into_iter().map(|row| row.existence.then_some(row.value)).collect())
     }
 
     /// Locks the keys of `mutations` that are not locked yet. Fails if one was written after the transaction's
@@ -294,36 +272,74 @@ impl Locks {
     ) -> Result<Held, ClientError> {
         let mut call = limits.call(&self.core, "lock");
         let known = self.taken.lock().keys.clone();
-        if known.values().any(Option::is_none) {
+        let before = known.into_iter().map(|(key, as_of)| Some((key, as_of?)));
+        let Some(mut before) = before.collect::<Option<BTreeMap<_, _>>>() else {
             // The key may or may not be locked, at an unknown `for_update_ts`.
             let why = "one of its lock requests was cancelled".to_owned();
             return Err(ClientError::Aborted { why });
-        }
-        let unlocked = mutations.iter().filter(|mutation| !known.contains_key(&mutation.key));
+        };
+        let unlocked = mutations.iter().filter(|mutation| !before.contains_key(&mutation.key));
         let unlocked: Vec<Mutation> = unlocked.map(lock_for).collect();
         let primary = self.record_requested(unlocked.iter().map(|mutation| &mutation.key))?;
-        let (mut pending, mut later) = primary_first(unlocked, &primary);
-        progress.locked_before(known.len());
+        progress.locked_before(before.len());
+        // Forced locks need no round of replication, during which others would wait for the locks that are held. But an
+        // insert must report a newer version as a conflict, not as an existing key.
+        let is_forced = !before.is_empty()
+            && unlocked.len() <= FORCED_AT_COMMIT_MAX
+            && unlocked.iter().all(|lock| lock.assertion() == Assertion::None);
+        let mut template = self.request(&primary);
+        if is_forced {
+            template.set_wake_up_mode(PessimisticLockWakeUpMode::WakeUpModeForceLock);
+            before.extend(unlocked.iter().map(|lock| (lock.key.clone(), self.reads_at())));
+        }
+        self.acquire_unchanged(&mut call, template, unlocked, limits, progress).await?;
+        let as_of = match before.values().max().filter(|newest| **newest > self.reads_at()) {
+            // The transaction must commit above `newest`, at a timestamp that transactions starting after the commit
+            // can see. A store may have chosen `newest` before the placement driver reached it.
+            Some(newest) => self.core.timestamp_from(&call, *newest).await?,
+            None => self.reads_at(),
+        };
+        Ok(Held { primary, as_of, before })
+    }
+
+    /// Acquires the `wanted` locks in all ranges at once. Fails if a key was written after the transaction's snapshot.
+    async fn acquire_unchanged(
+        &self,
+        call: &mut Call,
+        template: PessimisticLockRequest,
+        wanted: Vec<Mutation>,
+        limits: Limits,
+        progress: &Counts,
+    ) -> Result<(), ClientError> {
+        let primary = &template.primary_lock;
+        let (mut pending, mut later) = primary_first(wanted, primary);
         let count = |group: &[Mutation], response: &PessimisticLockResponse| {
             progress.locked(group, &response.errors);
         };
         let (met_at, mut met_locks_at) = (self.core.runtime.now(), None);
         while !pending.is_empty() {
             let sent = std::mem::take(&mut pending);
-            let attempt = self.core.attempt_limit(&call);
+            let attempt = self.core.attempt_limit(call);
             let request = |group: &[Mutation]| {
                 let now = self.core.runtime.now();
                 let since = met_locks_at.unwrap_or(now);
                 PessimisticLockRequest {
                     wait_timeout: limits.wait_timeout(since, now, attempt),
-                    ..self.request(&primary, group.to_vec())
+                    mutations: group.to_vec(),
+                    lock_ttl: self.core.lock_ttl_ms(self.begun),
+                    ..template.clone()
                 }
             };
-            let responses =
-                self.core.send_locking(&mut call, sent, &primary, request, count).await?;
+            let responses = self.core.send_locking(call, sent, primary, request, count).await?;
             let (mut locks, mut in_commit) = (Vec::new(), false);
             for (group, response) in responses {
                 if response.errors.is_empty() {
+                    let mut rows = group.iter().zip(&response.results);
+                    if let Some((lock, row)) = rows.find(|(_, it)| it.locked_with_conflict_ts > 0)
+                        && !mutant!("forced-conflict-ignored")
+                    {
+                        return Err(self.conflict(&lock.key, self.locked_as_of(row)));
+                    }
                     continue;
                 }
                 pending.extend(group);
@@ -338,15 +354,25 @@ impl Locks {
                 // Time spent locking many keys does not count as a lock wait.
                 let since = *met_locks_at.get_or_insert(self.core.runtime.now());
                 let waiter = self.waiter(kind, met_at, limits.waits_until(since));
-                self.core.wait_for_locks(&mut call, locks, waiter).await?;
+                self.core.wait_for_locks(call, locks, waiter).await?;
             }
             if pending.is_empty() {
                 pending = std::mem::take(&mut later);
             }
         }
-        let as_of = self.taken.lock().latest.max(self.reads_at());
-        let before = known.into_iter().filter_map(|(key, as_of)| Some((key, as_of?))).collect();
-        Ok(Held { primary, as_of, before })
+        Ok(())
+    }
+
+    /// The error for a key that was written at `winner_commit_ts`, after the transaction may have read it.
+    pub(super) fn conflict(&self, key: &Bytes, winner_commit_ts: Timestamp) -> ClientError {
+        ClientError::Conflict(Box::new(Conflict {
+            key: key.clone(),
+            start_ts: self.start_ts,
+            winner_start_ts: Timestamp::ZERO,
+            winner_commit_ts,
+            read_only: false,
+            reason: Reason::PessimisticRetry,
+        }))
     }
 
     /// Returns the `for_update_ts` at which the server locked a key in response to [`Self::request`].
@@ -363,13 +389,11 @@ impl Locks {
         Waiter::Writer { start_ts: self.start_ts, gives_way_at, until }
     }
 
-    /// Builds a lock request whose `for_update_ts` is the read timestamp.
-    fn request(&self, primary: &Bytes, mutations: Vec<Mutation>) -> PessimisticLockRequest {
+    /// Builds a lock request whose `for_update_ts` is the read timestamp. Each attempt adds its keys and time limits.
+    fn request(&self, primary: &Bytes) -> PessimisticLockRequest {
         PessimisticLockRequest {
-            mutations,
             primary_lock: primary.clone(),
             start_version: self.start_ts.get(),
-            lock_ttl: self.core.lock_ttl_ms(self.begun),
             for_update_ts: self.reads_at().get(),
             min_commit_ts: self.reads_at().next().get(),
             ..Default::default()
@@ -456,6 +480,18 @@ async fn keep_alive(locks: Weak<Locks>, core: Arc<Core>) {
             _ => return,
         }
     }
+}
+
+/// Checks that a response without an error has a result for each of its `count` keys.
+fn one_for_each_key(
+    results: Vec<PessimisticLockKeyResult>,
+    count: usize,
+) -> Result<Vec<PessimisticLockKeyResult>, ClientError> {
+    if results.len() != count {
+        let why = "it has neither a lock for each key nor an error".to_owned();
+        return Err(ClientError::Protocol { what: "lock", why });
+    }
+    Ok(results)
 }
 
 /// Returns the pessimistic lock mutation for a write.

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_proto::cribwork::txn::ReadSpan;
-use cribwork_proto::kvrpcpb::write_conflict::Reason;
 use cribwork_proto::kvrpcpb::{Mutation, Op};
 use cribwork_types::limits::SCAN_LIMIT_MAX;
 use cribwork_types::{KeyRange, Timestamp};
@@ -23,10 +22,10 @@ use super::progress::{Counts, Progress};
 use super::read_set::{ReadSet, point};
 use super::service_safe_point::ServiceSafePoint;
 use super::snapshot::Snapshot;
+use crate::ClientError;
 use crate::routing::core::Core;
 use crate::routing::pages::{KvPair, successor};
 use crate::validate::{checked_key, checked_limit, checked_value};
-use crate::{ClientError, Conflict};
 
 /// Most keys that a transaction may write.
 const TRANSACTION_KEYS_MAX: usize = 1 << 20;
@@ -151,22 +150,58 @@ impl Transaction {
         key: impl Into<Bytes>,
     ) -> Result<Option<Bytes>, ClientError> {
         let key = checked_key(key)?;
-        self.lock(key.clone())?;
-        // An optimistic transaction may hold locks too, but never reads anything newer than its snapshot.
-        let locks = self.locks.as_ref().filter(|_| self.options.mode == Mode::Pessimistic);
-        if let Some(locks) = locks.filter(|locks| !locks.holds(&key)) {
-            let taken = match Box::pin(locks.acquire(&key)).await {
-                Ok(value) => self.hold(locks, &key, value),
-                Err(error) => Err(error),
-            };
-            if let Err(error) = taken {
-                if self.finish().is_ok() {
-                    Box::pin(locks.abort(&error)).await;
-                }
-                return Err(error);
-            }
-        }
+        self.lock_for_update(std::slice::from_ref(&key)).await?;
         self.get(key).await
+    }
+
+    /// As [`Self::get_for_update`], for several keys. Returns those that exist, with their values, in key order.
+    ///
+    /// A pessimistic transaction locks them in key order, whatever their order in `keys`. So transactions that take all
+    /// their locks in one such call never deadlock with each other. Each range costs at least one round trip.
+    ///
+    /// ```no_run
+    /// # async fn example(transaction: cribwork_client::Transaction) -> Result<(), cribwork_client::ClientError> {
+    /// for (key, value) in transaction.batch_get_for_update(["to", "from"]).await? {
+    ///     transaction.put(key, [&value[..], b"!"].concat())?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Self::get_for_update`]. [`TransactionOptions::lock_wait`] applies to each key.
+    pub async fn batch_get_for_update(
+        &self,
+        keys: impl IntoIterator<Item = impl Into<Bytes>>,
+    ) -> Result<Vec<KvPair>, ClientError> {
+        let mut keys = keys.into_iter().map(checked_key).collect::<Result<Vec<_>, _>>()?;
+        keys.sort_unstable();
+        keys.dedup();
+        self.lock_for_update(&keys).await?;
+        self.batch_get(keys).await
+    }
+
+    /// Buffers a lock on each of the sorted `keys`. A pessimistic transaction also acquires them, and buffers the values.
+    async fn lock_for_update(&self, keys: &[Bytes]) -> Result<(), ClientError> {
+        keys.iter().try_for_each(|key| self.lock(key.clone()))?;
+        // An optimistic transaction may hold locks too, but never reads anything newer than its snapshot.
+        let Some(locks) = self.locks.as_ref().filter(|_| self.options.mode == Mode::Pessimistic)
+        else {
+            return Ok(());
+        };
+        let wanted: Vec<Bytes> = keys.iter().filter(|key| !locks.holds(key)).cloned().collect();
+        if wanted.is_empty() {
+            return Ok(());
+        }
+        let taken = Box::pin(locks.acquire(&wanted)).await.and_then(|values| {
+            wanted.iter().zip(values).try_for_each(|(key, value)| self.hold(locks, key, value))
+        });
+        if let Err(error) = &taken
+            && self.finish().is_ok()
+        {
+            Box::pin(locks.abort(error)).await;
+        }
+        taken
     }
 
     /// Buffers the value of a newly locked key. If the transaction has already written the key, that write may depend
@@ -175,14 +210,7 @@ impl Transaction {
         let untouched = self.change(|buffer| buffer.hold(key.clone(), value))?;
         match locks.newer_commit_ts(key).filter(|_| !untouched) {
             None => Ok(()),
-            Some(winner_commit_ts) => Err(ClientError::Conflict(Box::new(Conflict {
-                key: key.clone(),
-                start_ts: self.start_ts(),
-                winner_start_ts: Timestamp::ZERO,
-                winner_commit_ts,
-                read_only: false,
-                reason: Reason::PessimisticRetry,
-            }))),
+            Some(winner_commit_ts) => Err(locks.conflict(key, winner_commit_ts)),
         }
     }
 

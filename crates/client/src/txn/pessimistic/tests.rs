@@ -10,9 +10,9 @@ async fn a_second_request_does_not_hide_that_a_lock_was_lost() {
     let start_ts = client.begin().await.unwrap().start_ts();
     let options = TransactionOptions::default();
     let locks = Locks::new(client.core().clone(), start_ts, Duration::ZERO, options);
-    let key = bytes("a");
-    assert_eq!(locks.acquire(&key).await, Ok(None));
-    assert_eq!(locks.acquire(&key).await, Ok(None), "it is still there");
+    let key = [bytes("a")];
+    assert_eq!(locks.acquire(&key).await, Ok(vec![None]));
+    assert_eq!(locks.acquire(&key).await, Ok(vec![None]), "it is still there");
     cluster.data.lock().locks.clear();
     let other = client.begin().await.unwrap();
     other.put("a", "1").unwrap();
