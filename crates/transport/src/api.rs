@@ -71,6 +71,11 @@ pub trait MessageHandler: Send + Sync + 'static {
     /// Messages sent to `peer` since the last [`Self::on_connected`] may be lost. Also called after each failed
     /// connection attempt, which drops the queued messages.
     fn on_disconnected(&self, _peer: StoreId) {}
+
+    /// `peer` acknowledged a frame `took` after it was sent. An ack may be delayed, but waits for no disk, so the
+    /// shortest of these times is the network's round trip.
+    #[doc(hidden)]
+    fn on_round_trip(&self, _peer: StoreId, _took: std::time::Duration) {}
 }
 
 /// Resolves store ids to addresses.

@@ -118,12 +118,17 @@ impl Link {
     /// Processes an ack of the open session.
     pub(crate) fn acked(&self, sequence: u64, shared: &Shared) -> Result<(), TransportError> {
         let mut state = self.state.lock();
-        let frames = state.window.acked(sequence, shared.runtime.now())?;
+        let (sent_at, now) = (state.window.sent_at(sequence), shared.runtime.now());
+        let frames = state.window.acked(sequence, now)?;
         shared.metrics.frames_in_flight.dec_by(frames as i64);
         if let Some(session) = &state.session
             && state.lanes.has_work(state.window.allows(&shared.options))
         {
             session.work.notify_one();
+        }
+        drop(state);
+        if let Some(sent_at) = sent_at {
+            shared.handler.on_round_trip(self.peer, now.saturating_sub(sent_at));
         }
         Ok(())
     }

@@ -45,6 +45,16 @@ fn calls(log: &support::Log) -> Vec<u64> {
     log.messages.iter().map(|(_, message)| message.call).collect()
 }
 
+#[tokio::test]
+async fn the_sender_learns_the_round_trip_from_an_ack() {
+    let book = Arc::new(AddressBook::default());
+    let (a, _b) = (Node::new(1, &book), Node::listening(2, &book).await);
+    // A message of this size is acknowledged at once.
+    a.transport.send(TWO, Class::Data, message(1, 0, BULK_BYTES_MAX)).unwrap();
+    let log = a.until("a round trip is measured", |log| !log.round_trips.is_empty()).await;
+    assert_eq!(log.round_trips, [TWO]);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keeps_order_per_range_and_class_under_load() {
     const RANGES: u64 = 8;

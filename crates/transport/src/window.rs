@@ -8,6 +8,7 @@ use crate::{Class, TransportError, TransportOptions};
 struct InFlight {
     bytes: usize,
     bulk_bytes: usize,
+    sent_at: Duration,
 }
 
 /// The frames in flight. Sequence numbers start at 1 on every stream.
@@ -38,10 +39,16 @@ impl Window {
         if self.frames.is_empty() {
             self.progress_at = now;
         }
-        self.frames.push_back(InFlight { bytes, bulk_bytes });
+        self.frames.push_back(InFlight { bytes, bulk_bytes, sent_at: now });
         self.bytes += bytes;
         self.bulk_bytes += bulk_bytes;
         self.acked + self.frames.len() as u64
+    }
+
+    /// When frame `sequence` was sent, if it is in flight.
+    pub(crate) fn sent_at(&self, sequence: u64) -> Option<Duration> {
+        let place = usize::try_from(sequence.checked_sub(self.acked + 1)?).ok()?;
+        self.frames.get(place).map(|frame| frame.sent_at)
     }
 
     /// Processes a cumulative ack, and returns how many frames it covers.
@@ -113,6 +120,17 @@ mod tests {
         assert_eq!(window.acked(2, NOW), Ok(2));
         assert_eq!(window.acked(2, NOW), Ok(0));
         assert!(window.acked(1, NOW).is_err());
+    }
+
+    #[test]
+    fn each_frame_in_flight_has_its_own_send_time() {
+        let mut window = Window::default();
+        for second in 1..=3 {
+            window.sent(1, 0, NOW * second);
+        }
+        window.acked(1, NOW * 9).unwrap();
+        let times = [1, 2, 3, 4].map(|sequence| window.sent_at(sequence));
+        assert_eq!(times, [None, Some(NOW * 2), Some(NOW * 3), None]);
     }
 
     #[test]

@@ -316,4 +316,8 @@ impl MessageHandler for Intercept {
     fn on_disconnected(&self, peer: StoreId) {
         self.groups.on_disconnected(peer);
     }
+
+    fn on_round_trip(&self, peer: StoreId, took: Duration) {
+        self.groups.on_round_trip(peer, took);
+    }
 }

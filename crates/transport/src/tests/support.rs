@@ -31,6 +31,8 @@ pub(crate) struct Log {
     pub(crate) connects: usize,
     pub(crate) accepts: usize,
     pub(crate) disconnects: usize,
+    /// The peer of each measured round trip.
+    pub(crate) round_trips: Vec<StoreId>,
 }
 
 pub(crate) struct Recorder(pub(crate) watch::Sender<Log>);
@@ -50,6 +52,10 @@ impl MessageHandler for Recorder {
 
     fn on_disconnected(&self, _peer: StoreId) {
         self.0.send_modify(|log| log.disconnects += 1);
+    }
+
+    fn on_round_trip(&self, peer: StoreId, _took: Duration) {
+        self.0.send_modify(|log| log.round_trips.push(peer));
     }
 }
 
