@@ -57,7 +57,8 @@ pub struct MultiRaftOptions {
     /// How long an entry may be uncommitted before the deferred followers get it too. Committed entries reach them in
     /// batches, within about twelve times as long.
     pub lazy_append: Duration,
-    /// How long a deferred write waits to share an entry with another write.
+    /// How long a deferred write waits to share an entry with another write. While near followers respond slowly, it may
+    /// wait for up to 100 ms.
     pub lazy_write: Duration,
 }
 

@@ -374,7 +374,7 @@ where
                     if has_entries && answer.result.is_ok() {
                         let context = self.network.replica.context();
                         let took = context.runtime.now().saturating_sub(asked.sent);
-                        context.group_commit.note_acknowledgement(took);
+                        context.group_commit.note_acknowledgement(self.network.store, took);
                     }
                     self.network.answered(asked, &answer);
                 }

@@ -40,6 +40,10 @@ const NOOP_SLOT_MAX: Duration = Duration::from_millis(500);
 /// The shortest interval between two checks of an uncommitted entry: one timer tick.
 const PATIENCE_MIN: Duration = Duration::from_millis(1);
 
+/// The next group does not wait until an entry of this size has committed. A larger entry would be no cheaper for each
+/// byte, and the network should not be idle while the disks write.
+const AWAITED_BYTES_MAX: usize = 256 << 10;
+
 /// Most entries that [`Quirk::EmptyEntries`] appends at once.
 const EMPTY_ENTRIES_MAX: u64 = 20;
 
@@ -57,7 +61,7 @@ impl Replica {
     }
 
     /// Like [`Replica::propose`], for a write that no client waits for. It joins the next batch, or is flushed after
-    /// [`crate::MultiRaftOptions::lazy_write`].
+    /// [`crate::MultiRaftOptions::lazy_write`], or somewhat later while the store's groups are slow.
     ///
     /// A task that starts waiting for the write calls [`Replica::flush_proposals`]. Such a call has no effect before
     /// the write is queued, so `is_wanted` is checked after queueing.
@@ -258,10 +262,8 @@ impl Replica {
     fn flush_overdue(self: &Arc<Self>) -> Option<Duration> {
         let context = self.context();
         loop {
-            let left = self
-                .proposals
-                .batcher()
-                .time_left(context.runtime.now(), context.options.lazy_write)?;
+            let limit = context.group_commit.deferral(context.options.lazy_write);
+            let left = self.proposals.batcher().time_left(context.runtime.now(), limit)?;
             if !left.is_zero() {
                 return Some(left);
             }
@@ -274,8 +276,9 @@ impl Replica {
         let mut ticket = self.context.group_commit.join().await;
         let Some(batch) = self.proposals.batcher().next_batch() else { return self.pass_turn() };
         let Batch { term, commands, bytes, overlaps } = batch;
-        if overlaps && let Some(ticket) = &mut ticket {
-            // A group has already stopped waiting for this range.
+        // If it overlaps, a group has already stopped waiting for this range.
+        let is_excused = overlaps || bytes >= AWAITED_BYTES_MAX;
+        if is_excused && let Some(ticket) = &mut ticket {
             ticket.excuse();
         }
         let (commands, callers): (Vec<Bytes>, Vec<OutcomeSender>) =

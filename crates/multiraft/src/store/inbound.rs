@@ -59,6 +59,10 @@ impl MessageHandler for Inbound {
         self.node.snapshots.drop_from(peer);
     }
 
+    fn on_round_trip(&self, peer: StoreId, took: Duration) {
+        self.node.context.group_commit.note_round_trip(peer, took);
+    }
+
     fn on_disconnected(&self, peer: StoreId) {
         self.node.context.rpcs.fail_all(peer);
         let active = self.node.registry.active_replicas();

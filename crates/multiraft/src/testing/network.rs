@@ -67,6 +67,16 @@ impl MemoryNetwork {
         self.state.lock().delay = round_trip / 2;
     }
 
+    /// Tells every store that its peers are `round_trip` away. Any further delay then looks like that of busy machines.
+    #[doc(hidden)]
+    pub fn report_round_trip(&self, round_trip: Duration) {
+        let stores = self.state.lock().stores.clone();
+        for (store, (_, handler)) in &stores {
+            let peers = stores.keys().filter(|peer| *peer != store);
+            peers.for_each(|peer| handler.on_round_trip(*peer, round_trip));
+        }
+    }
+
     /// Drops all messages from and to `store`.
     pub fn isolate(&self, store: StoreId) {
         self.state.lock().isolated.insert(store);

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use cribwork_multiraft::RaftError;
 use cribwork_testkit::wait_until;
-use cribwork_types::StoreId;
+use cribwork_types::{Cf, StoreId, WriteBatch};
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use crate::harness::{Cluster, RANGE, pass, put, stores};
+use crate::harness::{Cluster, RANGE, one_put, pass, put, stores};
 
 const ROUND_TRIP: Duration = Duration::from_millis(30);
 
@@ -48,6 +48,48 @@ async fn writes_to_one_range_do_not_wait_for_each_other() {
     let first = leader.applied_index() + 1;
     let expected: Vec<_> = (first..first + 10).map(|index| (index, ROUND_TRIP)).collect();
     assert_eq!(join_all((0..10).map(|number| write(2 * number))).await, expected);
+}
+
+/// A cluster whose followers are near, and have long taken [`ROUND_TRIP`] to respond.
+async fn busy_cluster() -> Cluster {
+    let cluster = idle_cluster(ROUND_TRIP).await;
+    cluster.wire.report_round_trip(Duration::ZERO);
+    for _ in 0..40 {
+        cluster.put(RANGE, "first", "1").await;
+    }
+    cluster
+}
+
+#[tokio::test(start_paused = true)]
+async fn on_busy_machines_small_writes_wait_to_share_an_entry() {
+    let cluster = busy_cluster().await;
+    let leader = cluster.leader(RANGE).await;
+    let token = leader.token().await.unwrap();
+    for (value_bytes, entries) in [(1, 2), (300 << 10, 4)] {
+        let write = async |due_ms| {
+            pass(Duration::from_millis(due_ms)).await;
+            let mut batch = WriteBatch::new();
+            batch.put(Cf::Raw, "k", vec![7; value_bytes]);
+            leader.propose(&token, batch).await.unwrap()
+        };
+        let before = leader.applied_index();
+        join_all([1, 9, 19, 27].map(write)).await;
+        assert_eq!(leader.applied_index() - before, entries, "values of {value_bytes} bytes");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn on_busy_machines_a_deferred_write_waits_for_several_groups() {
+    let cluster = busy_cluster().await;
+    let leader = cluster.leader(RANGE).await;
+    let token = leader.token().await.unwrap();
+    let later = async {
+        pass(ROUND_TRIP * 2).await;
+        put(&leader, "next", "1").await
+    };
+    let deferred = leader.propose_deferred(&token, one_put("lazy", "1"), || false);
+    let (deferred, later) = tokio::join!(deferred, later);
+    assert_eq!(deferred.unwrap(), later.unwrap(), "one entry");
 }
 
 #[tokio::test(start_paused = true)]
