@@ -39,6 +39,8 @@ struct Patience {
     since: Duration,
     until: Duration,
     only_for_older: bool,
+    /// False if the transaction has no lock in any range, and so cannot be part of a deadlock.
+    holds_locks: bool,
 }
 
 impl Patience {
@@ -47,7 +49,11 @@ impl Patience {
         let wanted = Duration::from_millis(part.map_or(0, |part| part.wait_ms.into()));
         let only_for_older = !request.0.try_one_pc && !part.is_some_and(|part| part.in_key_order);
         let limit = if only_for_older { UNORDERED_WAIT_MAX } else { WAIT_MAX };
-        Self { since, until: since + wanted.min(limit), only_for_older }
+        // The primary is the lowest key, so in key order its part comes first.
+        let mut steps = part.into_iter().flat_map(|part| &part.steps);
+        let is_first = request.0.try_one_pc || steps.any(|step| step.key == request.0.primary_lock);
+        let holds_locks = only_for_older || !is_first;
+        Self { since, until: since + wanted.min(limit), only_for_older, holds_locks }
     }
 
     /// True if `txn` may wait for `lock`. An expired lock goes to the client, which can resolve it.
@@ -103,7 +109,6 @@ async fn decide(
     patience: Patience,
 ) -> Result<PrewriteResponse, Failure> {
     let (txn, mut wake_up) = (&part.txn, None);
-    let holds_locks = txn.protocol != Protocol::OnePhase;
     loop {
         let Answer { outcome, waiter } = scheduler.one_shot(part, wake_up.take()).await?;
         let locks = match outcome {
@@ -131,13 +136,14 @@ async fn decide(
         let now_ms = scheduler.clock.now_ms();
         let may_wait = locks.iter().all(|lock| patience.allows(txn, lock, now_ms));
         let Some(first) = locks.first().filter(|_| may_wait) else { return Ok(locked(locks)) };
-        let Patience { since, until, .. } = patience;
+        let Patience { since, until, holds_locks, .. } = patience;
         let wait =
             LockWait { start_ts: txn.start_ts, key: first.key.clone(), holds_locks, since, until };
         let Some(woken) = scheduler.wait_for_lock(waiter, wait).await? else {
             return Ok(locked(locks));
         };
-        let keeps_turn = holds_locks || scheduler.runtime.now() >= since + KEEPS_TURN_AFTER;
+        let keeps_turn = txn.protocol != Protocol::OnePhase
+            || scheduler.runtime.now() >= since + KEEPS_TURN_AFTER;
         wake_up = keeps_turn.then_some(woken);
     }
 }
