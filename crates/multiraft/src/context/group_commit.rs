@@ -7,8 +7,8 @@
 //!
 //! The next group starts once the local disk has synced the last one, so groups overlap on the network. If the
 //! followers are so near that a round consists of CPU and disk time, overlapping would only make groups smaller. Then
-//! the next group also waits until the last one has committed. The limits on that wait grow with the followers'
-//! response time ([`FollowerTimes`]): fixed ones would make groups smaller, and so add work, just when the machines
+//! the next group also waits until the last one has committed. The limit on that wait grows with the followers'
+//! response time ([`FollowerTimes`]): a fixed one would make groups smaller, and so add work, just when the machines
 //! are busiest (docs/decisions/0079).
 //!
 //! Neither safety nor progress depends on this: a range that is slow or has no quorum delays one group, by at most
@@ -33,8 +33,7 @@ const WAIT_MAX: Duration = Duration::from_millis(100);
 /// timer tick (one millisecond).
 const LINGER_DIVISOR: u32 = 3;
 const LINGER_MIN: Duration = Duration::from_micros(1);
-/// The linger is at most the limit on the wait, divided by this.
-const LINGER_MAX_DIVISOR: u32 = 8;
+const LINGER_MAX: Duration = Duration::from_millis(2);
 /// A deferred write may wait for this many response times of near followers, up to [`WAIT_MAX`]. That is several
 /// groups, of which one probably has an entry of its range.
 const DEFERRAL_RESPONSES: u32 = 12;
@@ -125,8 +124,7 @@ impl GroupCommit {
             };
             if self.runtime.timeout(limit, over).await.is_ok() && is_shared {
                 let linger = self.runtime.now().saturating_sub(begun) / LINGER_DIVISOR;
-                let limit = if mutant!("off-long-linger") { WAIT_MIN } else { limit };
-                self.runtime.sleep(linger.clamp(LINGER_MIN, limit / LINGER_MAX_DIVISOR)).await;
+                self.runtime.sleep(linger.clamp(LINGER_MIN, LINGER_MAX)).await;
             }
         }
     }
@@ -217,7 +215,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn slow_groups_do_not_overlap_if_the_followers_are_near() {
         let batches = [(1, 30), (1, 30), (2, 1), (20, 1)];
-        assert_eq!(run(&busy(NEAR, 12), false, &batches).await, [1, 1, 37, 37]);
+        assert_eq!(run(&busy(NEAR, 12), false, &batches).await, [1, 1, 33, 33]);
         assert_eq!(run(&busy(FAR, 12), false, &batches).await, [1, 1, 4, 20]);
     }
 
