@@ -70,6 +70,7 @@ impl CheckerProof {
             "client-go",
             3,
         ),
+        proof(&["one-shot"], Bug::NoLatches, "one-shots", 6),
         proof(&["long-fork"], Bug::SafePointUnchecked, "old-snapshots", 16),
         proof(&["timestamps"], Bug::WindowIgnored, "placement-crashes", 10),
         proof(&["backup"], Bug::BackupPutAssumed, "backups", 60),
@@ -142,7 +143,8 @@ mod tests {
 
     #[test]
     fn the_table_lists_every_checker_once() {
-        let folders = ["src", "../checker/src/checkers", "../checker/src/etcd"];
+        let folders =
+            ["src", "../checker/src/checkers", "../checker/src/etcd", "../checker/src/one_shot"];
         let code = folders.map(|folder| code(Path::new(folder))).concat();
         let mut reported = BTreeSet::new();
         for (before, after) in [

@@ -261,7 +261,13 @@ impl Run<'_> {
     }
 
     /// Checks the histories of all workloads. Returns how much each checker has checked, and the violations.
-    fn check(&mut self, plan: &Plan, history: &History) -> (BTreeMap<String, u64>, Vec<Found>) {
+    fn check(&mut self, plan: &Plan, history: &mut History) -> (BTreeMap<String, u64>, Vec<Found>) {
+        if !self.shared.one_shots.lock().is_empty() {
+            match final_state::archive(&self.cluster) {
+                Ok(archive) => self.shared.one_shots.lock().check(history, &archive),
+                Err(error) => self.invariants.found("dump", error.to_string()),
+            }
+        }
         let dump = match final_state::dump(&self.cluster) {
             Ok(dump) => Some(dump),
             Err(error) => {
@@ -275,6 +281,7 @@ impl Run<'_> {
             final_state::check_history(history, dump.as_ref().filter(|_| settled), safe_point);
         checked.insert("expiry".to_owned(), self.shared.expiry.lock().reads);
         violations.extend(self.shared.expiry.lock().violations());
+        violations.extend(self.shared.one_shots.lock().report(&mut checked));
         violations.extend(self.shared.backups.lock().report(&mut checked));
         violations.extend(self.shared.tenants.lock().report(&mut checked));
         violations.extend(self.shared.rows.lock().report(&mut checked));
@@ -287,13 +294,13 @@ impl Run<'_> {
 
     fn report(mut self, plan: &Plan, begun: Instant) -> Report {
         let ops = self.recorder.len() as u64;
-        let (history, mut trace, errors) = self.recorder.take();
+        let (mut history, mut trace, errors) = self.recorder.take();
         for host in &self.cluster.hosts {
             trace.note(&host.disk.syncs().to_be_bytes());
         }
         let (checked, found) = match self.stopped {
             true => (BTreeMap::new(), self.shared.violations()),
-            false => self.check(plan, &history),
+            false => self.check(plan, &mut history),
         };
         let mut violations = std::mem::take(&mut self.invariants.found);
         violations.extend(found);

@@ -1,3 +1,5 @@
+//! Histories that the checker must accept or reject.
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 

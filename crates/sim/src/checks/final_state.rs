@@ -7,7 +7,7 @@ use anyhow::Context;
 use bytes::Bytes;
 use cribwork_checker::{Blob, Dump, History, Op, Options, Version, check_all};
 use cribwork_engine::EngineSnapshot;
-use cribwork_multiraft::checksums;
+use cribwork_multiraft::{checksums, stored_logs};
 use cribwork_mvcc::{Lock, WriteKind, WriteRef};
 use cribwork_types::{Cf, KeyRange, RangeDescriptor, RangeEpoch, RangeId, key, namespace};
 
@@ -42,7 +42,18 @@ pub(crate) fn unsettled(cluster: &Cluster<'_>) -> anyhow::Result<Option<String>>
             applied.entry(replica.range_id()).or_default().push(replica.applied_index());
             members.insert(replica.range_id(), replica.descriptor().replicas.len());
         }
-        let locks = entries(&*host.disk.engine().snapshot(), Cf::Lock)?;
+        // The final checks read the disk, which lacks what is still in the node's write buffer.
+        let snapshot = host.disk.engine().snapshot();
+        for log in stored_logs(&*snapshot)?.iter().filter(|log| log.range != RangeId::PLACEMENT) {
+            let stored = log.applied.map_or(0, |(_, index)| index);
+            if multi.replica(log.range).is_some_and(|replica| replica.applied_index() > stored) {
+                return Ok(Some(format!(
+                    "range {} has buffered writes on {}",
+                    log.range, host.name
+                )));
+            }
+        }
+        let locks = entries(&*snapshot, Cf::Lock)?;
         if let Some((key, lock)) = locks.first() {
             let (count, name, lock) = (locks.len(), &host.name, Lock::decode(lock.clone())?);
             let range = ranges_with(cluster, key);
@@ -207,22 +218,44 @@ pub(crate) fn check_history(
 
 /// All committed versions of all transactional keys on all nodes. If replicas differ, this is their union.
 pub(crate) fn dump(cluster: &Cluster<'_>) -> anyhow::Result<Dump> {
-    let mut keys: BTreeMap<Blob, BTreeSet<Version>> = BTreeMap::new();
+    let mut keys = Versions::new();
     for host in &cluster.hosts {
-        versions(&*host.disk.engine().snapshot(), &mut keys)?;
+        let snapshot = host.disk.engine().snapshot();
+        let value_at = |at: Bytes| Ok(snapshot.get(Cf::Default, &at)?);
+        add_versions(entries(&*snapshot, Cf::Write)?, value_at, &mut keys)?;
     }
+    Ok(into_dump(keys))
+}
+
+/// All versions that were ever committed, including those that garbage collection has removed.
+pub(crate) fn archive(cluster: &Cluster<'_>) -> anyhow::Result<Dump> {
+    // A replica that began with a snapshot may have applied a commit record, but not the write of its value.
+    let rows: BTreeMap<_, _> =
+        cluster.hosts.iter().flat_map(|host| host.disk.archive.lock().clone()).collect();
+    let records = rows.iter().filter(|((cf, _), _)| *cf == Cf::Write);
+    let records = records.map(|((_, key), record)| (key.clone(), record.clone())).collect();
+    let mut keys = Versions::new();
+    add_versions(records, |at| Ok(rows.get(&(Cf::Default, at)).cloned()), &mut keys)?;
+    Ok(into_dump(keys))
+}
+
+type Versions = BTreeMap<Blob, BTreeSet<Version>>;
+
+fn into_dump(keys: Versions) -> Dump {
     let mut dump = Dump::default();
     for (key, versions) in keys {
         dump.insert(key, versions.into_iter().collect());
     }
-    Ok(dump)
+    dump
 }
 
-fn versions(
-    snapshot: &dyn EngineSnapshot,
-    keys: &mut BTreeMap<Blob, BTreeSet<Version>>,
+/// Adds the versions among the commit `records`. `value_at` reads the values that are stored apart.
+fn add_versions(
+    records: Vec<(Bytes, Bytes)>,
+    value_at: impl Fn(Bytes) -> anyhow::Result<Option<Bytes>>,
+    keys: &mut Versions,
 ) -> anyhow::Result<()> {
-    for (stored, record) in entries(snapshot, Cf::Write)? {
+    for (stored, record) in records {
         let (encoded, commit_ts) = key::split_versioned(&stored)?;
         let plain = key::decode(encoded)?;
         let record = WriteRef::decode(&record)?;
@@ -232,8 +265,7 @@ fn versions(
             WriteKind::Put => match record.short_value {
                 Some(value) => Some(Blob::from(value)),
                 None => {
-                    let at = key::encode_versioned(&plain, record.start_ts);
-                    let value = snapshot.get(Cf::Default, &at)?;
+                    let value = value_at(key::encode_versioned(&plain, record.start_ts).into())?;
                     Some(Blob::from(value.context("a commit record has no value")?))
                 }
             },

@@ -2,6 +2,7 @@
 //!
 //! Writes consume no space: only faults change the free space that it reports.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
@@ -10,7 +11,7 @@ use cribwork_engine::summary::{Found, Search, SizeProfile};
 use cribwork_engine::{Cursor, DiskSpace, Engine, EngineError, EngineSnapshot};
 use cribwork_engine::{Incoming, IncomingStep, Intercepted};
 use cribwork_types::quirk::{Quirk, strikes};
-use cribwork_types::{Cf, KeyRange, SplitMix64, WriteBatch};
+use cribwork_types::{Cf, KeyRange, Mutation, SplitMix64, WriteBatch};
 use parking_lot::Mutex;
 
 use crate::env::store::{Store, StoreKind};
@@ -48,6 +49,9 @@ pub(crate) struct SimDisk {
     /// The corrupt block, or [`BLOCKS`] if there is none. A key's hash determines its block. Every read of the block
     /// fails its checksum.
     damaged: AtomicU64,
+    /// Every commit record and transactional value that was ever written. Only committed entries are applied, so the
+    /// rows stay true after a crash, garbage collection or the loss of the disk.
+    pub(crate) archive: Mutex<BTreeMap<(Cf, Bytes), Bytes>>,
 }
 
 /// Number of blocks on a disk.
@@ -69,6 +73,7 @@ impl SimDisk {
             lost: AtomicBool::new(false),
             available_bytes: AtomicU64::new(CAPACITY_BYTES / 2),
             damaged: AtomicU64::new(BLOCKS),
+            archive: Mutex::default(),
         }))
     }
 
@@ -200,6 +205,11 @@ impl DiskEngine {
 impl Engine for DiskEngine {
     fn write(&self, batch: &WriteBatch) -> Result<(), EngineError> {
         self.disk.check("write", DiskFault::WriteFails)?;
+        for mutation in &batch.mutations {
+            if let Mutation::Put { cf: cf @ (Cf::Write | Cf::Default), key, value } = mutation {
+                self.disk.archive.lock().insert((*cf, key.clone()), value.clone());
+            }
+        }
         self.engine.write(batch)
     }
 

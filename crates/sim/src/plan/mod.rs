@@ -412,6 +412,8 @@ pub struct Workers {
     workload: Option<Workload>,
     /// Raw batches, scans and range deletions, through both clients.
     pub(crate) rows: u64,
+    /// One-shot transactions on the accounts and registers.
+    pub(crate) one_shot: u64,
     #[serde(skip)]
     layout: Layout,
 }
@@ -502,6 +504,7 @@ impl Plan {
                 feed: u64::from(workload == Workload::Feeds),
                 workload: scenario.map(|it| it.workload),
                 rows: 0,
+                one_shot: 0,
                 layout: Layout::SHORT,
             },
             modes: Modes::of(seed),
@@ -548,6 +551,7 @@ impl Plan {
             let small = [Quirk::SmallJournal, Quirk::SmallFeedWindow];
             self.quirks.extend(small.into_iter().filter(|_| random.chance(40)));
         }
+        self.workers.one_shot = *Random::new(self.seed, 8).pick(&[0, 1, 2, 3]);
         self.workers.layout = Layout::draw(self.seed);
         if self.layout().is_prefixed() {
             self.workers.rows = 2;
@@ -564,6 +568,7 @@ impl Plan {
     fn shape_for_tenants(&mut self) {
         let workers = &mut self.workers;
         (workers.raw, workers.append, workers.register, workers.bank) = (1, 1, 1, 1);
+        workers.one_shot = workers.one_shot.min(1);
         // When all clocks gain hours, open transactions become so old that their tenants need the right `hold`.
         self.faults.retain(|(kind, _)| *kind != FaultKind::BootWrongClock);
         self.ensure(&[FaultKind::Crash, FaultKind::Isolate, FaultKind::Split, FaultKind::Merge]);
@@ -574,6 +579,7 @@ impl Plan {
     fn shape_for_etcd(&mut self, random: &mut Random) {
         let workers = &mut self.workers;
         (workers.raw, workers.append, workers.register, workers.bank) = (1, 1, 1, 1);
+        workers.one_shot = workers.one_shot.min(1);
         self.ensure(&[FaultKind::Crash, FaultKind::IsolatePlacement, FaultKind::Deaf]);
         self.quirks.retain(|quirk| !ETCD_QUIRKS.contains(quirk));
         self.quirks.extend(ETCD_QUIRKS.into_iter().filter(|_| random.chance(65)));
@@ -672,6 +678,7 @@ mod tests {
             runs(&|plan| plan.workers.sweep > 0),
             runs(&|plan| plan.workers.mortal > 0),
             runs(&|plan| plan.workers.client_go > 0),
+            runs(&|plan| plan.workers.one_shot > 1),
         ] {
             assert!((12..52).contains(&some), "{some} of 64");
         }

@@ -158,6 +158,18 @@ static NAMED_ONLY: &[Scenario] = {
         scenario("quiet", &[], &[], 1000, raw_extras),
         // No faults; client-go's transactions contend.
         scenario("client-go", &[], &[], 1000, client_go),
+        // No faults of nodes; one-shot transactions contend with each other and with all other kinds.
+        scenario("one-shots", &[], &[], 1000, one_shots),
+        // The same, while leaders and bounds change and versions are collected at once.
+        scenario(
+            "one-shot-faults",
+            &[TransferLeader, TransferLeader, Split, Merge, Crash, Deaf],
+            &[BriefVersions, HeldWrite],
+            900,
+            one_shots,
+        ),
+        // Pessimistic transactions queue for the same locks, while leaders and bounds change.
+        scenario("lock-queues", &[TransferLeader, Split, Merge, Crash], &[], 900, lock_queues),
         // Many transactions read after their snapshots have been collected.
         scenario("old-snapshots", &[], &[BriefVersions], 1000, stragglers),
         // Single machines lose power under many writes.
@@ -308,6 +320,20 @@ fn client_go(plan: &mut Plan) {
     plan.workers.client_go = 12;
 }
 
+fn one_shots(plan: &mut Plan) {
+    light(plan);
+    let workers = &mut plan.workers;
+    (workers.one_shot, workers.bank, workers.register, workers.client_go) = (8, 1, 1, 2);
+    (plan.modes.pessimistic, plan.modes.serializable) = (50, 50);
+}
+
+fn lock_queues(plan: &mut Plan) {
+    light(plan);
+    let workers = &mut plan.workers;
+    (workers.one_shot, workers.bank, workers.append, workers.client_go) = (1, 14, 4, 1);
+    (plan.modes.pessimistic, plan.modes.serializable) = (100, 30);
+}
+
 fn stragglers(plan: &mut Plan) {
     light(plan);
     plan.workers.straggler = 24;
@@ -329,7 +355,7 @@ fn few_writers(plan: &mut Plan) {
 
 /// Many transactions on the same keys.
 fn contended(plan: &mut Plan) {
-    (plan.workers.bank, plan.workers.append) = (5, 5);
+    (plan.workers.bank, plan.workers.append, plan.workers.one_shot) = (5, 5, 2);
 }
 
 /// Many raw operations, whose failed swaps are responses without a write.

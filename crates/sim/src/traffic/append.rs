@@ -51,6 +51,14 @@ async fn attempt(
         Err(error) => return (Timestamp::ZERO, Err(error)),
     };
     let start_ts = transaction.start_ts();
+    let reads: Vec<_> = steps.iter().map(|(key, locks, _)| (key.clone(), *locks)).collect();
+    match mode.lock_batch(&transaction, reads.into_iter()).await {
+        Ok(rows) => done.extend(
+            rows.into_iter()
+                .map(|(key, value)| Step::List { key: key.into(), elements: elements(value) }),
+        ),
+        Err(error) => return (start_ts, Err(error)),
+    }
     for planned in steps {
         if let Err(error) = step(&transaction, planned, done).await {
             return (start_ts, Err(error));
@@ -73,6 +81,11 @@ async fn step(
     Ok(())
 }
 
+/// A value that is not a list shows up as an element that no transaction appended.
+fn elements(value: Option<Bytes>) -> Vec<u64> {
+    decode_list(&value.unwrap_or_default()).unwrap_or_else(|| vec![u64::MAX])
+}
+
 /// Reads one list.
 pub(super) async fn list(
     transaction: &Transaction,
@@ -80,9 +93,7 @@ pub(super) async fn list(
     locks: bool,
     done: &mut Vec<Step>,
 ) -> Result<Vec<u64>, ClientError> {
-    let value = read(transaction, key, locks).await?.unwrap_or_default();
-    // A value that is not a list shows up as an element that no transaction appended.
-    let elements = decode_list(&value).unwrap_or_else(|| vec![u64::MAX]);
+    let elements = elements(read(transaction, key, locks).await?);
     done.push(Step::List { key: key.clone().into(), elements: elements.clone() });
     Ok(elements)
 }

@@ -81,6 +81,10 @@ async fn attempt(
         Err(error) => return (Timestamp::ZERO, Err(error)),
     };
     let moved = async {
+        let parties = [from.clone(), to.clone()].into_iter();
+        for (key, value) in mode.lock_batch(&transaction, parties).await? {
+            done.push(Step::Get { key: key.into(), value: value.map(Blob::from) });
+        }
         let has = balance(&transaction, from, done).await?;
         let amount = amount.min(has);
         let other = balance(&transaction, to, done).await?;

@@ -3,7 +3,7 @@
 use cribwork_client::ClientError;
 use cribwork_types::Timestamp;
 
-use super::txn_mode::TxnMode;
+use super::txn_mode::{TxnMode, read_steps};
 use super::{Worker, append, bank, delete_range, raw, register, retry, slow_txn, tenants, ttl};
 use cribwork_checker::Step;
 
@@ -36,7 +36,8 @@ async fn lock_everything(worker: &Worker) -> Result<Timestamp, ClientError> {
     let transaction = worker.client.begin().await?;
     let registers = register::KEYS.map(register::key).chain(slow_txn::keys());
     let accounts = bank::keys().chain(tenants::accounts(&worker.shared));
-    for key in append::KEYS.map(append::key).chain(registers).chain(accounts) {
+    let receipts = worker.shared.one_shots.lock().receipts();
+    for key in append::KEYS.map(append::key).chain(registers).chain(accounts).chain(receipts) {
         transaction.lock(key)?;
     }
     transaction.commit().await
@@ -53,6 +54,11 @@ async fn read_transactional(
     let accounts = bank::keys().chain(tenants::accounts(&worker.shared));
     for key in register::KEYS.map(register::key).chain(slow_txn::keys()).chain(accounts) {
         register::get(&transaction, &key, false, steps).await?;
+    }
+    let receipts = worker.shared.one_shots.lock().receipts();
+    if !receipts.is_empty() {
+        let rows = transaction.batch_get(receipts.clone()).await?;
+        steps.extend(read_steps(receipts, &rows));
     }
     transaction.commit().await
 }

@@ -3,6 +3,7 @@
 //! - `raw`, `delete_range`, `ttl`, `rows`: raw keys.
 //! - `append`, `register`, `scan`, `bank`, `slow_txn`: transactions, in the modes that `txn_mode` draws.
 //! - `go`: the same transactions through the client-go model.
+//! - `one_shot`: one-shot transactions on the same keys.
 //! - `backup`: backups of the bank, and restores.
 //! - `feed`: change feeds and cursors.
 //! - `tenants`: two users whose rights overlap.
@@ -19,6 +20,7 @@ pub(crate) mod etcd;
 mod feed;
 mod final_reads;
 mod go;
+mod one_shot;
 mod raw;
 mod register;
 mod results;
@@ -39,9 +41,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_checker::{Op, Outcome};
-use cribwork_client::{Client, ClientError, ClientOptions, GrpcConnector};
+use cribwork_client::{Client, ClientError, ClientOptions, Connector, GrpcConnector};
 use cribwork_types::StoreId;
 use parking_lot::Mutex;
+use tokio::task::spawn_local;
 
 use crate::client_go::{Findings, GoClient};
 use crate::env::clock::{HostClock, SimRuntime, SimTime};
@@ -116,6 +119,8 @@ pub(crate) struct Shared {
     pub(crate) tenants: Mutex<Results>,
     /// The results of the raw batches and scans.
     pub(crate) rows: Mutex<Results>,
+    /// The one-shot transactions.
+    pub(crate) one_shots: Mutex<one_shot::Record>,
     /// What the feeds have delivered.
     pub(crate) feed: Mutex<feed::Delivered>,
     /// The history of the etcd clients.
@@ -152,6 +157,7 @@ impl Shared {
             backups: Mutex::default(),
             tenants: Mutex::default(),
             rows: Mutex::default(),
+            one_shots: Mutex::default(),
             feed: Mutex::default(),
             etcd: Mutex::default(),
             go_findings: Arc::default(),
@@ -201,6 +207,15 @@ impl Shared {
 
     /// Connects a client, retrying until it succeeds.
     async fn connect(&self, client: usize) -> Client {
+        self.connect_through(client, |connector| Arc::new(connector)).await
+    }
+
+    /// Like [`Self::connect`], through the connector that `wrap` returns.
+    async fn connect_through(
+        &self,
+        client: usize,
+        wrap: impl Fn(GrpcConnector) -> Arc<dyn Connector>,
+    ) -> Client {
         let runtime = self.runtime(client);
         let mut options = ClientOptions::new((1..=self.nodes).map(address));
         options.timeout = Duration::from_secs(5);
@@ -208,10 +223,8 @@ impl Shared {
         options.connect_timeout = CONNECT_TIMEOUT;
         options.lock_ttl = Duration::from_secs(1);
         loop {
-            let connector = connector(runtime.clone());
-            let connected =
-                Client::connect_with(options.clone(), Arc::new(connector), runtime.clone()).await;
-            match connected {
+            let connector = wrap(connector(runtime.clone()));
+            match Client::connect_with(options.clone(), connector, runtime.clone()).await {
                 Ok(client) => return client,
                 Err(error) => self.failed(&error),
             }
@@ -329,7 +342,8 @@ async fn retry<T, Fut: Future<Output = Result<T, ClientError>>>(
 /// Starts all clients on their hosts.
 pub(crate) fn start(sim: &mut turmoil::Sim<'_>, plan: &Plan, shared: &Arc<Shared>) {
     let workers = plan.workers;
-    let always = workers.raw + workers.append + workers.register + workers.bank + 3;
+    let always =
+        workers.raw + workers.append + workers.register + workers.bank + workers.one_shot + 3;
     let rare =
         workers.sweep + workers.mortal + workers.straggler + workers.client_go + workers.rows;
     shared
@@ -417,6 +431,7 @@ async fn run_client(shared: Arc<Shared>, number: usize, workers: crate::plan::Wo
     let totals = here(1, u64::from(shared.has_tenants)).into_iter();
     tasks.extend(totals.map(|it| tokio::spawn(it.run(tenants::check_total))));
     tasks.extend(here(0, workers.rows).into_iter().map(|it| tokio::spawn(rows::run(it))));
+    tasks.extend(here(1, workers.one_shot).into_iter().map(|it| spawn_local(one_shot::run(it))));
     tasks.push(tokio::spawn(run_admin_ops(shared.clone(), client.clone(), number)));
     for task in tasks {
         // A worker that panics ends the simulation by itself.

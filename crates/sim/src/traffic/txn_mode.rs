@@ -1,8 +1,8 @@
 //! Transaction modes, and how transactions are recorded in the history.
 
 use bytes::Bytes;
-use cribwork_checker::{self as checker, Op, Step, Txn};
-use cribwork_client::{ClientError, Isolation, Mode, Transaction, TransactionOptions};
+use cribwork_checker::{self as checker, Blob, Op, Step, Txn};
+use cribwork_client::{ClientError, Isolation, KvPair, Mode, Transaction, TransactionOptions};
 use cribwork_types::Timestamp;
 
 use crate::plan::Modes;
@@ -14,6 +14,8 @@ pub(super) struct TxnMode {
     pub(super) options: TransactionOptions,
     /// Percentage of reads that lock their key.
     locked: u64,
+    /// Whether those keys are first locked in one batch.
+    batches: bool,
 }
 
 impl TxnMode {
@@ -32,12 +34,29 @@ impl TxnMode {
             (Mode::Pessimistic, Isolation::Snapshot) => *random.pick(&[0, 100]),
             _ => *random.pick(&[0, 50]),
         };
-        Self { options: TransactionOptions { mode, isolation, ..Default::default() }, locked }
+        let batches = mode == Mode::Pessimistic && random.chance(60);
+        let options = TransactionOptions { mode, isolation, ..Default::default() };
+        Self { options, locked, batches }
     }
 
     /// Whether the next read locks its key.
     pub(super) fn locks(self, random: &mut Random) -> bool {
         random.chance(self.locked)
+    }
+
+    /// If the mode has a batch lock, takes it on the keys of `reads` that are marked as locked. Returns each of those
+    /// keys with its value.
+    pub(super) async fn lock_batch(
+        self,
+        transaction: &Transaction,
+        reads: impl Iterator<Item = (Bytes, bool)>,
+    ) -> Result<Vec<(Bytes, Option<Bytes>)>, ClientError> {
+        let keys: Vec<Bytes> = reads.filter_map(|(key, locks)| locks.then_some(key)).collect();
+        if !self.batches || keys.is_empty() {
+            return Ok(Vec::new());
+        }
+        let rows = transaction.batch_get_for_update(keys.clone()).await?;
+        Ok(keys.into_iter().map(|key| (key.clone(), value_of(&key, &rows))).collect())
     }
 
     /// The record of a transaction.
@@ -58,6 +77,16 @@ impl TxnMode {
             pessimistic: self.options.mode == Mode::Pessimistic,
         })
     }
+}
+
+fn value_of(key: &Bytes, rows: &[KvPair]) -> Option<Bytes> {
+    rows.iter().find(|(found, _)| found == key).map(|(_, value)| value.clone())
+}
+
+/// The steps of a read of `keys` that found `rows`.
+pub(super) fn read_steps(keys: Vec<Bytes>, rows: &[KvPair]) -> Vec<Step> {
+    let step = |key| Step::Get { value: value_of(&key, rows).map(Blob::from), key: key.into() };
+    keys.into_iter().map(step).collect()
 }
 
 /// Reads a key, with a lock or without.

@@ -66,6 +66,7 @@ fn clean_seeds_pass_and_exercise_every_checker() {
         "watermark",
         "fingerprints",
         "expiry",
+        "one-shot",
     ] {
         let checked = |report: &Value| report["checked"][checker].as_u64().unwrap_or(0);
         assert!(reports.iter().map(checked).sum::<u64>() > 50, "{checker} checked almost nothing");
@@ -73,7 +74,7 @@ fn clean_seeds_pass_and_exercise_every_checker() {
     let sum = |name: &str| -> u64 {
         reports.iter().map(|report| report["coverage"][name].as_u64().unwrap_or(0)).sum()
     };
-    for path in ["snapshots_installed", "read_index", "log_cuts", "campaigns"] {
+    for path in ["snapshots_installed", "read_index", "log_cuts", "campaigns", "gone_cold"] {
         assert!(sum(&format!("cribwork_raft_{path}")) > 0, "no run covered {path}");
     }
     for path in [
@@ -98,6 +99,36 @@ fn ranges_split_and_merge_inside_a_long_prefix() {
     for (report, path) in [(&asked, "placement_merges_done"), (&grown, "autosplit_splits")] {
         let count = report["coverage"][format!("cribwork_{path}")].as_u64();
         assert!(count > Some(0), "no {path}: {}", report["coverage"]);
+    }
+}
+
+#[test]
+fn one_shot_transactions_and_lock_queues_survive_faults() {
+    let reports = [clean("one-shot-faults", "10s", &[]), clean("lock-queues", "5s", &[])];
+    let sum = |group: &str, name: String| -> u64 {
+        reports.iter().map(|report| report[group][&name].as_u64().unwrap_or(0)).sum()
+    };
+    for event in ["applied", "applied-by-nodes", "unmet", "unknown", "deaths", "late-requests"] {
+        assert!(sum("checked", format!("one-shot-{event}")) > 0, "no {event} in any run");
+    }
+    for path in ["one_shot_groups", "lock_waits", "parked_writes"] {
+        assert!(sum("coverage", format!("cribwork_kv_{path}")) > 0, "no run covered {path}");
+    }
+}
+
+#[test]
+fn the_one_shot_checker_finds_the_mutants_of_the_leader() {
+    for mutant in
+        ["one-shot-applied-twice", "one-shot-failure-unrecorded", "one-shot-through-locks"]
+    {
+        let is_found = (1..=5).any(|seed| {
+            let mut run = Command::new(binary());
+            run.args(["run", "--scenario", "one-shots", "--duration", "4s", "--output", "json"]);
+            run.args(["--seed", &seed.to_string()]).env("CRIBWORK_MUTANT", mutant);
+            let report: Value = serde_json::from_slice(&run.output().unwrap().stdout).unwrap();
+            report["violations"].as_array().unwrap().iter().any(|it| it["checker"] == "one-shot")
+        });
+        assert!(is_found, "no seed found {mutant}");
     }
 }
 

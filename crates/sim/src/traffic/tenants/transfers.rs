@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cribwork_checker::{Blob, Isolation, Op, Step, Txn};
+use cribwork_checker::{Isolation, Op, Step, Txn};
 use cribwork_client::ClientError;
 use cribwork_types::Timestamp;
 
@@ -14,11 +14,13 @@ use super::layout::Tenant;
 use super::{check_markers, check_not_refused};
 use crate::client_go::{GoClient, GoError, Transaction};
 use crate::random::Random;
-use crate::traffic::txn_mode::{TxnMode, commit};
-use crate::traffic::{Phase, Worker, bank, go};
+use crate::traffic::txn_mode::{TxnMode, commit, read_steps};
+use crate::traffic::{Phase, Worker, bank, go, one_shot};
 
 /// Percentage of transactions that only read.
 const READ_PERCENT: u64 = 25;
+/// Percentage of our client's transfers that are one-shot transactions.
+const ONE_SHOT_PERCENT: u64 = 30;
 /// Percentage of client-go's transfers under load whose client crashes before it commits.
 const EARLY_CRASH_PERCENT: u64 = 5;
 /// Percentage of client-go's transfers whose client is likely to crash once it has reported the outcome.
@@ -67,15 +69,6 @@ fn check_error(worker: &Worker, tenant: Tenant, error: &ClientError) {
     }
 }
 
-/// The steps of a read of `keys` that found `rows`.
-fn read_steps(keys: Vec<Bytes>, rows: &[(Bytes, Bytes)]) -> Vec<Step> {
-    let step = |key: Bytes| {
-        let row = rows.iter().find(|(found, _)| *found == key);
-        Step::Get { key: key.into(), value: row.map(|(_, value)| Blob::from(value.clone())) }
-    };
-    keys.into_iter().map(step).collect()
-}
-
 async fn read(worker: &mut Worker, tenant: Tenant) -> bool {
     let begun = worker.begin();
     let read = async {
@@ -96,6 +89,9 @@ async fn read(worker: &mut Worker, tenant: Tenant) -> bool {
 
 async fn transfer(worker: &mut Worker, tenant: Tenant) -> bool {
     let entries = draw_entries(&mut worker.random, tenant);
+    if worker.random.chance(ONE_SHOT_PERCENT) {
+        return one_shot::add(worker, entries).await;
+    }
     let mode = worker.mode();
     // Either all reads lock or none: otherwise a shared account could get the first lock.
     let locks = mode.locks(&mut worker.random);

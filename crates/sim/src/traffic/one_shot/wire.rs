@@ -1,0 +1,147 @@
+//! Sends a request through the Rust client, or to a node that coordinates it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use cribwork_checker::Blob;
+use cribwork_checker::one_shot::{Change, Reply, Request, State, Test};
+use cribwork_client::{Client, ClientError, CodedError, Dial, KeyState, OneShot, Timestamp};
+use cribwork_proto::cribwork::coordinator::coordinator_client::CoordinatorClient;
+use cribwork_proto::cribwork::coordinator::{self as pb, apply_response, change, condition};
+use tokio::time::timeout;
+use tonic::transport::Endpoint;
+
+use crate::env::network::{SimNetwork, address};
+use crate::traffic::{CONNECT_TIMEOUT, Shared};
+
+/// How long a client waits for a node that coordinates.
+const NODE_TIMEOUT: Duration = Duration::from_secs(4);
+/// The codes of a value that is not an integer, and of an overflow.
+const INAPPLICABLE: [&str; 2] = ["CW-ONESHOT-NOT-INTEGER", "CW-ONESHOT-OVERFLOW"];
+
+pub(super) fn bytes(blob: &Blob) -> Bytes {
+    Bytes::copy_from_slice(blob)
+}
+
+/// The reply that an error with `code` stands for. An error without a code comes from the connection.
+fn failure(code: Option<&str>) -> Reply {
+    match code {
+        None | Some("CW-CLIENT-UNKNOWN") => Reply::Unknown,
+        Some(code) if INAPPLICABLE.contains(&code) => Reply::Inapplicable,
+        Some(_) => Reply::Failed,
+    }
+}
+
+pub(super) async fn through_client(shared: &Shared, client: &Client, request: &Request) -> Reply {
+    let state = |it: KeyState| State { value: it.value.map(Blob::from), version: it.version.get() };
+    match client.apply(&for_client(request)).await {
+        Ok(Ok(applied)) => {
+            let states = applied.keys.into_iter().map(|it| (it.key.clone().into(), state(it)));
+            let states = (!applied.repeated).then(|| states.collect());
+            Reply::Applied { commit_ts: applied.commit_ts.get(), states }
+        }
+        Ok(Err(unmet)) => {
+            let found = (!unmet.repeated).then(|| state(unmet.found));
+            Reply::Unmet { condition: unmet.condition, found }
+        }
+        Err(error) => {
+            shared.failed(&error);
+            match &error {
+                ClientError::Refused { server_code, .. } => failure(Some(server_code)),
+                other => failure(Some(other.code())),
+            }
+        }
+    }
+}
+
+fn for_client(request: &Request) -> OneShot {
+    let mut built = OneShot::new();
+    for (key, test) in &request.conditions {
+        built = match *test {
+            Test::Equals(ref value) => built.expect(bytes(key), bytes(value)),
+            Test::Absent => built.expect_absent(bytes(key)),
+            Test::Version(version) => built.expect_version(bytes(key), Timestamp(version)),
+            Test::AtLeast(bound) => built.expect_at_least(bytes(key), bound),
+            Test::AtMost(bound) => built.expect_at_most(bytes(key), bound),
+        };
+    }
+    for (key, change) in &request.changes {
+        built = match *change {
+            Change::Put(ref value) => built.put(bytes(key), bytes(value)),
+            Change::Delete => built.delete(bytes(key)),
+            Change::Add(number) => built.add(bytes(key), number),
+            Change::Min(number) => built.min(bytes(key), number),
+            Change::Max(number) => built.max(bytes(key), number),
+        };
+    }
+    let built = request.gets.iter().map(bytes).fold(built, |built, key| built.get(key));
+    request.receipt.iter().map(bytes).fold(built, |built, key| built.receipt(key))
+}
+
+/// Calls `node` on a new connection.
+pub(super) async fn through_node(shared: &Shared, node: usize, request: &Request) -> Reply {
+    let Ok(endpoint) = Endpoint::from_shared(format!("http://{}", address(node))) else {
+        return Reply::Failed;
+    };
+    let Ok(Ok(channel)) = timeout(CONNECT_TIMEOUT, SimNetwork.dial(endpoint)).await else {
+        shared.failed(&format!("cannot connect to node {node}"));
+        return Reply::Failed;
+    };
+    let mut coordinator = CoordinatorClient::new(channel);
+    match timeout(NODE_TIMEOUT, coordinator.apply(for_node(request))).await {
+        Ok(Ok(response)) => from_node(response.into_inner()),
+        Ok(Err(status)) => {
+            shared.failed(&status);
+            failure(status.metadata().get("cribwork-code").and_then(|code| code.to_str().ok()))
+        }
+        Err(_) => {
+            shared.failed(&format!("node {node} did not answer a one-shot transaction"));
+            Reply::Unknown
+        }
+    }
+}
+
+fn for_node(request: &Request) -> pb::ApplyRequest {
+    let conditions = request.conditions.iter().map(|(key, test)| {
+        let test = match *test {
+            Test::Equals(ref value) => condition::Test::Equals(bytes(value)),
+            Test::Absent => condition::Test::Absent(true),
+            Test::Version(version) => condition::Test::Version(version),
+            Test::AtLeast(bound) => condition::Test::AtLeast(bound),
+            Test::AtMost(bound) => condition::Test::AtMost(bound),
+        };
+        pb::Condition { key: bytes(key), test: Some(test) }
+    });
+    let changes = request.changes.iter().map(|(key, change)| {
+        let action = match *change {
+            Change::Put(ref value) => change::Action::Put(bytes(value)),
+            Change::Delete => change::Action::Delete(true),
+            Change::Add(number) => change::Action::Add(number),
+            Change::Min(number) => change::Action::Min(number),
+            Change::Max(number) => change::Action::Max(number),
+        };
+        pb::Change { key: bytes(key), action: Some(action) }
+    });
+    pb::ApplyRequest {
+        conditions: conditions.collect(),
+        changes: changes.collect(),
+        gets: request.gets.iter().map(bytes).collect(),
+        receipt: request.receipt.as_ref().map(bytes).unwrap_or_default(),
+    }
+}
+
+fn from_node(response: pb::ApplyResponse) -> Reply {
+    let state = |it: pb::KeyState| State { value: it.value.map(Blob::from), version: it.version };
+    let is_new = !response.repeated;
+    match response.outcome {
+        Some(apply_response::Outcome::Applied(pb::Applied { commit_ts, keys })) => {
+            let states = keys.into_iter().map(|it| (it.key.clone().into(), state(it)));
+            Reply::Applied { commit_ts, states: is_new.then(|| states.collect()) }
+        }
+        Some(apply_response::Outcome::Unmet(pb::Unmet { condition, found })) => {
+            let found = is_new.then(|| state(found.unwrap_or_default()));
+            Reply::Unmet { condition: condition as usize, found }
+        }
+        None => panic!("a node answered a one-shot transaction without an outcome"),
+    }
+}
