@@ -21,6 +21,7 @@ use openraft::{
 use super::inbound::{self, InboundAppends};
 use super::log_store::LogStore;
 use super::network::NetworkFactory;
+use super::resumption::Resumption;
 use super::state_machine::{RaftSnapshot, StateMachine, stored_membership};
 use super::types::{Commands, CommittedLeaderId, OnStore, Types};
 use super::vote_lease::{self, OPENRAFT_LEASE};
@@ -86,16 +87,19 @@ async fn open<A: AsyncRuntime>(
     replica: &Arc<Replica>,
     log: &Arc<RangeLog>,
     restore: bool,
+    resumption: Option<Resumption>,
 ) -> Result<RaftOf<A>, RaftError> {
     let fatal = |why: String| RaftError::Fatal { range: replica.range_id(), why };
     let config = config(&replica.context().options, restore).map_err(fatal)?;
     let applied = replica.applied_record().position;
     log.catch_up_with(applied).await.map_err(|error| fatal(error.to_string()))?;
+    let hidden = resumption.map_or(Ok(None), |it| it.hidden_prefix(log));
+    let hidden = hidden.map_err(|error| fatal(error.to_string()))?;
     RaftOf::<A>::new(
         replica.replica_id().get(),
         Arc::new(config),
-        NetworkFactory::<A>::new(services.snapshots.clone(), replica.clone()),
-        LogStore::<A>::new(replica.clone(), log.clone()),
+        NetworkFactory::<A>::new(services.snapshots.clone(), replica.clone()).resuming(resumption),
+        LogStore::<A>::new(replica.clone(), log.clone()).hiding(hidden),
         StateMachine::<A>::new(services.applier.clone(), replica.clone(), log.clone()),
     )
     .await
@@ -115,13 +119,18 @@ where
     ) -> BoxFuture<Result<Arc<dyn Instance>, RaftError>> {
         let services = self.services.clone();
         Box::pin(async move {
-            let raft = open::<A>(&services, &replica, &log, restore).await?;
+            let resumption = Resumption::of(&replica, &log);
+            let raft = open::<A>(&services, &replica, &log, restore, resumption).await?;
+            if let Some(resumption) = resumption {
+                resumption.finish(&replica, &raft).await;
+            }
             let instance = Arc::new(OpenraftInstance {
                 snapshots: services.snapshots,
                 raft,
                 replica,
                 log,
                 appends: InboundAppends::default(),
+                resumption,
             });
             instance.watch_votes(restore);
             Ok(instance as Arc<dyn Instance>)
@@ -135,6 +144,7 @@ struct OpenraftInstance<A: AsyncRuntime> {
     replica: Arc<Replica>,
     log: Arc<RangeLog>,
     appends: InboundAppends,
+    resumption: Option<Resumption>,
 }
 
 impl<A> OpenraftInstance<A>
@@ -524,6 +534,8 @@ where
     }
 
     fn compact_log(&self, upto: u64) -> BoxFuture<()> {
+        // openraft would ignore an index in the prefix that it does not see. All members have that prefix.
+        let upto = upto.max(self.resumption.map_or(0, Resumption::last_index));
         let applied = self.replica.applied_index();
         Box::pin(purge(self.raft.clone(), applied, Some(upto)))
     }

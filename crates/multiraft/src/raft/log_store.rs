@@ -12,6 +12,7 @@ use openraft::{AsyncRuntime, LogState, OptionalSend, RaftLogReader};
 use super::types;
 use super::types::{Entry, RaftLogId, Types, Vote};
 use crate::context::events::RangeChange;
+use crate::format::log_id::LogId;
 use crate::format::records;
 use crate::log::RangeLog;
 use crate::replica::Replica;
@@ -19,12 +20,18 @@ use crate::replica::Replica;
 pub(super) struct LogStore<A> {
     replica: Arc<Replica>,
     log: Arc<RangeLog>,
+    /// openraft is told that the log is purged up to this entry.
+    hidden: Option<LogId>,
     runtime: PhantomData<fn() -> A>,
 }
 
 impl<A> LogStore<A> {
     pub(super) fn new(replica: Arc<Replica>, log: Arc<RangeLog>) -> Self {
-        Self { replica, log, runtime: PhantomData }
+        Self { replica, log, hidden: None, runtime: PhantomData }
+    }
+
+    pub(super) fn hiding(self, hidden: Option<LogId>) -> Self {
+        Self { hidden, ..self }
     }
 
     fn read(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
@@ -95,7 +102,7 @@ impl<A: AsyncRuntime> RaftLogStorage<Types<A>> for LogStore<A> {
     async fn get_log_state(&mut self) -> io::Result<LogState<Types<A>>> {
         let (purged, last) = self.log.bounds();
         Ok(LogState {
-            last_purged_log_id: purged.map(types::log_id),
+            last_purged_log_id: purged.max(self.hidden).map(types::log_id),
             last_log_id: last.map(types::log_id),
         })
     }

@@ -8,6 +8,7 @@
 //! * [`outbound`], [`inbound`]: the sending and receiving ends of pipelined appends.
 //! * [`vote_lease`]: replaces openraft's lease with our own.
 //! * [`match_probe`]: speeds up a new leader's search for a follower's match index.
+//! * [`resumption`]: spares a waking leader that search.
 
 mod codec;
 mod inbound;
@@ -16,6 +17,7 @@ mod log_store;
 mod match_probe;
 mod network;
 mod outbound;
+mod resumption;
 mod runtime;
 mod state_machine;
 mod types;

@@ -27,6 +27,7 @@ use parking_lot::Mutex;
 
 use super::codec::Appended;
 use super::match_probe::MatchProbe;
+use super::resumption::Resumption;
 use super::state_machine::{RaftSnapshot, applied_record};
 use super::types::{OnStore, Types, Vote};
 use super::{codec, outbound};
@@ -45,12 +46,17 @@ pub(super) fn unreachable<A: AsyncRuntime>(why: &str) -> RPCError<Types<A>> {
 pub(super) struct NetworkFactory<A> {
     snapshots: Arc<SnapshotManager>,
     replica: Arc<Replica>,
+    resumption: Option<Resumption>,
     runtime: PhantomData<fn() -> A>,
 }
 
 impl<A> NetworkFactory<A> {
     pub(super) fn new(snapshots: Arc<SnapshotManager>, replica: Arc<Replica>) -> Self {
-        Self { snapshots, replica, runtime: PhantomData }
+        Self { snapshots, replica, resumption: None, runtime: PhantomData }
+    }
+
+    pub(super) fn resuming(self, resumption: Option<Resumption>) -> Self {
+        Self { resumption, ..self }
     }
 
     fn client(&self, target: u64, node: &OnStore, heartbeat: bool) -> Network<A> {
@@ -60,6 +66,9 @@ impl<A> NetworkFactory<A> {
             target: ReplicaId(target),
             store: node.0,
             match_probe: Mutex::new(MatchProbe::Untried),
+            resumption: self
+                .resumption
+                .and_then(|it| it.for_member(&self.replica, ReplicaId(target))),
             heartbeat,
             runtime: PhantomData,
         }
@@ -85,6 +94,8 @@ pub(super) struct Network<A> {
     pub(super) target: ReplicaId,
     pub(super) store: StoreId,
     pub(super) match_probe: Mutex<MatchProbe>,
+    /// What the member had acknowledged when this leader quiesced.
+    pub(super) resumption: Option<Resumption>,
     /// Serves openraft's heartbeat worker: single appends that must not wait behind data.
     heartbeat: bool,
     runtime: PhantomData<fn() -> A>,
@@ -246,6 +257,9 @@ impl<A: AsyncRuntime> RaftNetworkV2<Types<A>> for Network<A> {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types<A>>, StreamingError<Types<A>>> {
+        if self.resumption.is_some_and(|it| it.ends_at(&vote, snapshot.meta.last_log_id)) {
+            return Ok(SnapshotResponse::new(vote));
+        }
         let mut cancel = std::pin::pin!(cancel);
         let applied = applied_record(&snapshot.meta);
         let header = codec::encode_vote(&vote);

@@ -162,7 +162,8 @@ where
         flushes: 0,
         announced: AnnouncedCommit::default(),
     };
-    Box::pin(futures::stream::unfold(pipeline, |mut pipeline| async move {
+    // The stream moves its state for each item.
+    Box::pin(futures::stream::unfold(Box::new(pipeline), |mut pipeline| async move {
         let answer = pipeline.next_answer().await?;
         Some((answer, pipeline))
     }))
@@ -191,6 +192,9 @@ where
                     }
                 }
                 Step::Request(Some(request)) => {
+                    if let Some(matched) = self.repeat_acknowledgement(&request) {
+                        return Some(Ok(Ok(Some(matched))));
+                    }
                     if !self.sent_any && Box::pin(self.network.skips(&request)).await {
                         self.input_ended = true;
                         return Some(Ok(Ok(request.prev_log_id)));
@@ -244,6 +248,19 @@ where
             }
             () = backlog.flushed_after(self.flushes), if has_held || has_parked => Step::Flush,
         }
+    }
+
+    /// The acknowledgement of `request`, if the member sent it before this leader quiesced.
+    fn repeat_acknowledgement(
+        &mut self,
+        request: &AppendEntriesRequest<Types<A>>,
+    ) -> Option<RaftLogId> {
+        let resumption = self.network.resumption.filter(|_| !self.sent_any)?;
+        let acknowledged = resumption.acknowledges(request);
+        // The first new entry is no probe: it continues the stream of the last instance, and may be deferred.
+        self.sent_any =
+            acknowledged.is_none() && resumption.ends_at(&request.vote, request.prev_log_id);
+        acknowledged
     }
 
     /// openraft begins its next stream when this one has ended.

@@ -144,7 +144,7 @@ impl Replica {
         let (vote, (_, last)) = (active.log.vote(), active.log.bounds());
         let unchanged = vote == Some(settled.vote) && last == Some(settled.last);
         match unchanged || mutant!(ColdMidWork) {
-            true => self.lifecycle.note_quiesced(lock, settled.leads),
+            true => self.lifecycle.note_quiesced(lock, settled.leads, settled.last),
             false => {
                 // The instance accepted a vote or entries from another replica just before it stopped.
                 vote.into_iter().for_each(|vote| self.vote_changed(vote));

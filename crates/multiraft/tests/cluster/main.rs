@@ -22,4 +22,5 @@ mod recovery;
 mod rounds;
 mod safe_points;
 mod splits;
+mod waking;
 mod writes;

@@ -19,7 +19,7 @@ async fn a_snapshot_that_ends_within_the_log_only_tells_what_is_committed() {
     let services =
         Services { applier: multi.node.applier.clone(), snapshots: multi.node.snapshots.clone() };
     let log = replica.open_log().unwrap();
-    let raft = open::<TokioRuntime>(&services, &replica, &log, false).await.unwrap();
+    let raft = open::<TokioRuntime>(&services, &replica, &log, false, None).await.unwrap();
     let (vote, at) = (types::vote(log.vote().unwrap()), |index| LogId { term: 1, index });
     let entries = (1..=3).map(|index| types::entry(at(index), Payload::Blank)).collect();
     let prev_log_id = Some(types::log_id(at(0)));
@@ -65,7 +65,7 @@ async fn a_purge_interrupted_after_an_installation_is_redone() {
         };
         let replica = multi.replica(RANGE).unwrap();
         let log = replica.open_log().unwrap();
-        let raft = open::<TokioRuntime>(&services, &replica, &log, false).await.unwrap();
+        let raft = open::<TokioRuntime>(&services, &replica, &log, false, None).await.unwrap();
 
         let append = AppendEntriesRequest {
             vote: types::vote(log.vote().unwrap()),

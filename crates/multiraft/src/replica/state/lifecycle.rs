@@ -16,7 +16,7 @@ use cribwork_types::StoreId;
 use parking_lot::Mutex;
 
 use crate::context::StoreContext;
-use crate::format::log_id::HardState;
+use crate::format::log_id::{HardState, LogId};
 use crate::options::WAKING_MESSAGES_MAX;
 use crate::replica::instance::ActiveInstance;
 use crate::replica::state::activity::{Activity, Event};
@@ -45,6 +45,8 @@ pub(crate) struct Lifecycle {
     waiting: Mutex<Option<VecDeque<(StoreId, Message)>>>,
     /// True for a quiesced leader, whose next instance resumes its term.
     resumes_term: AtomicBool,
+    /// The end of a quiesced leader's log, if all members have acknowledged it.
+    replicated: Mutex<Option<LogId>>,
     /// The last vote that this replica cast without an instance.
     quiesced_vote: Mutex<Option<HardState>>,
     /// Stores whose members may not know that this replica won a quiesced election.
@@ -80,6 +82,7 @@ impl Lifecycle {
     /// Drops the quiesced state, and then publishes a new instance.
     pub(crate) fn activate(&self, _: &BuildLock<'_>, instance: Arc<ActiveInstance>, now_ms: u64) {
         self.set_resumes_term(false);
+        *self.replicated.lock() = None;
         *self.quiesced_vote.lock() = None;
         *self.uninformed.lock() = Vec::new();
         self.active_since_ms.store(now_ms, Ordering::Relaxed);
@@ -169,9 +172,15 @@ impl Lifecycle {
         self.resumes_term.store(resumes, Ordering::Release);
     }
 
-    /// Records that the instance closed with its vote and log unchanged. If it `leads`, the next one resumes its term.
-    pub(crate) fn note_quiesced(&self, _: &BuildLock<'_>, leads: bool) {
+    /// Records that the instance closed with its vote unchanged, and its log still ending at `last`. If it `leads`, all
+    /// members have that log, and the next instance resumes its term.
+    pub(crate) fn note_quiesced(&self, _: &BuildLock<'_>, leads: bool, last: LogId) {
+        *self.replicated.lock() = leads.then_some(last);
         self.set_resumes_term(leads);
+    }
+
+    pub(crate) fn replicated(&self) -> Option<LogId> {
+        *self.replicated.lock()
     }
 
     pub(crate) fn quiesced_vote(&self) -> Option<HardState> {
