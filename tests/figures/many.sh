@@ -44,6 +44,8 @@ wait_cold "$RANGES"
 many_kib=$(memory_kib) idle=$(idle_cpu_percent)
 
 say "$LOADED more ranges are made and written to"
+# By default, the instances that fit their memory budget stay open for minutes.
+configure cold_after 30s
 run_load 1 kv --ranges "$LOADED"
 wait_calm 900
 run_load 5 kv --ranges "$LOADED" --workers 64

@@ -79,7 +79,7 @@ pub(crate) struct StoreContext {
     last_read_ms: AtomicU64,
     /// The [`FeatureLevel`] that all stores are known to support, plus one; 0 until it is known.
     features: AtomicU32,
-    /// The ranges whose replicas have a Raft instance.
+    /// The ranges whose replicas have a Raft instance that is not resting.
     active: Mutex<BTreeSet<RangeId>>,
     /// Stores that hold members of local ranges, or have sent a liveness heartbeat.
     peers: Mutex<BTreeSet<StoreId>>,
@@ -178,7 +178,15 @@ impl StoreContext {
         self.metrics.live_replicas.dec();
     }
 
-    /// Maps the ranges that have a Raft instance, in id order, while the set is locked.
+    /// Takes the instance of `range` out of the periodic scans while it rests, or puts it back.
+    pub(crate) fn set_scanned(&self, range: RangeId, is_scanned: bool) {
+        match is_scanned {
+            true => self.active.lock().insert(range),
+            false => self.active.lock().remove(&range),
+        };
+    }
+
+    /// Maps the ranges that have a Raft instance that is not resting, in id order, while the set is locked.
     pub(crate) fn map_active<T>(&self, find: impl FnMut(RangeId) -> Option<T>) -> Vec<T> {
         self.active.lock().iter().copied().filter_map(find).collect()
     }

@@ -1,14 +1,21 @@
-//! How long a replica must be idle before it quiesces.
+//! How long a replica must be idle before it rests or quiesces, and what else depends on the number of instances.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use cribwork_types::quirk::{Quirk, at_work};
+use cribwork_types::mutant;
+use cribwork_types::quirk::{Quirk, at_work, fires};
 
 use crate::context::StoreContext;
 
-/// The default time that a replica must be idle before it quiesces.
-pub const QUIESCE_AFTER: Duration = Duration::from_secs(30);
+/// The default time that a replica must be idle before it quiesces, while the store's instances fit their budget.
+pub const QUIESCE_AFTER: Duration = Duration::from_secs(5 * 60);
+
+/// After this long, an idle instance rests if it fits the budget, and is closed by default if it does not.
+const REST_AFTER: Duration = Duration::from_secs(30);
+
+/// The memory of one instance, for the budget.
+const INSTANCE_BYTES: u64 = 128 << 10;
 
 /// A replica quiesces at least this many leases after its last message, so that its vote lease has expired.
 const LEASES_MIN: u32 = 2;
@@ -17,17 +24,25 @@ const LEASES_MIN: u32 = 2;
 pub(crate) struct QuiescePolicy {
     /// Milliseconds; 0 for never.
     after_ms: AtomicU64,
+    /// How many instances fit the budget.
+    instances_max: AtomicUsize,
 }
 
 impl Default for QuiescePolicy {
     fn default() -> Self {
-        Self { after_ms: AtomicU64::new(QUIESCE_AFTER.as_millis() as u64) }
+        let after_ms = AtomicU64::new(QUIESCE_AFTER.as_millis() as u64);
+        Self { after_ms, instances_max: AtomicUsize::new(usize::MAX) }
     }
 }
 
 impl QuiescePolicy {
     pub(crate) fn set(&self, after: Duration) {
         self.after_ms.store(after.as_millis() as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_budget(&self, bytes: u64) {
+        let instances = usize::try_from(bytes / INSTANCE_BYTES).unwrap_or(usize::MAX);
+        self.instances_max.store(instances, Ordering::Relaxed);
     }
 
     /// How long a replica must be idle, or `None` if it stays active. `is_unwritten` replicas get the minimum.
@@ -37,8 +52,12 @@ impl QuiescePolicy {
             return Some(least);
         }
         let after = Duration::from_millis(self.after_ms.load(Ordering::Relaxed));
+        let active = instances(context);
+        let fits =
+            active <= self.instances_max.load(Ordering::Relaxed) && !mutant!("off-long-idle");
+        // Any other value is the operator's choice.
+        let after = if after == QUIESCE_AFTER && !fits { REST_AFTER } else { after };
         let after = if is_unwritten { after.min(least) } else { after };
-        let active = usize::try_from(context.metrics.live_replicas.get()).unwrap_or(0);
         idle_for(
             after,
             least,
@@ -50,11 +69,20 @@ impl QuiescePolicy {
     }
 }
 
-/// Whatever the setting, the default delay is halved for each time that the store exceeds its number of instances.
+fn instances(context: &StoreContext) -> usize {
+    usize::try_from(context.metrics.live_replicas.get()).unwrap_or(0)
+}
+
+/// How long a replica must be idle before its instance rests.
+pub(crate) fn rest_after(context: &StoreContext) -> Duration {
+    if fires("eager-rest", 1) { context.options.lease * LEASES_MIN } else { REST_AFTER }
+}
+
+/// Whatever the setting, [`REST_AFTER`] is halved for each time that the store exceeds its number of instances.
 /// Closing all idle ones at once would rebuild most instances for each write, when writes spread over many ranges.
 fn idle_for(after: Duration, least: Duration, crowding: usize) -> Option<Duration> {
     let setting = (!after.is_zero()).then_some(after);
-    let limit = (crowding > 0).then(|| QUIESCE_AFTER / (1 << crowding.min(16)));
+    let limit = (crowding > 0).then(|| REST_AFTER / (1 << crowding.min(16)));
     setting.into_iter().chain(limit).min().map(|after| after.max(least))
 }
 

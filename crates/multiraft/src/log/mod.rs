@@ -198,6 +198,13 @@ impl RangeLog {
         }
     }
 
+    /// Frees the cached entries that are durable.
+    pub(crate) fn drop_cache(&self) {
+        let mut inner = self.inner.lock();
+        inner.drop_cache();
+        self.caches.forget(self.range);
+    }
+
     /// The last purged log id and the last log id.
     pub(crate) fn bounds(&self) -> (Option<LogId>, Option<LogId>) {
         let inner = self.inner.lock();

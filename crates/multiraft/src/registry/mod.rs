@@ -99,7 +99,7 @@ impl Registry {
         list.clone()
     }
 
-    /// The replicas that have a Raft instance, sorted by range id. Quiesced replicas are not visited.
+    /// The replicas that have a Raft instance, sorted by range id. Quiesced and resting replicas are not visited.
     pub(crate) fn active_replicas(&self) -> Vec<Arc<Replica>> {
         self.context.map_active(|range| self.replica(range))
     }

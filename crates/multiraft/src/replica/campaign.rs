@@ -145,6 +145,8 @@ fn rank(replica: &Arc<Replica>) -> Rank {
     let is_written = replica
         .active()
         .is_some_and(|active| !replica.activity.is_unwritten() || replica.has_unapplied(&active));
+    // After a long rest the logs are equal. The campaign itself ends the rest, so a retry ranks by log.
+    let is_written = is_written && !replica.lifecycle.is_resting();
     match led_from.filter(|store| is_written && !context.liveness.is_live(*store)) {
         Some(dead) => {
             Rank::ByLog(deferred_follower::rank_after(dead, context.options.store, live_stores))

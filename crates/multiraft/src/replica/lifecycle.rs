@@ -17,6 +17,7 @@ impl Replica {
     /// Returns the Raft instance, and builds it from disk if the replica is quiesced.
     pub(crate) async fn instance(self: &Arc<Self>) -> Result<Arc<ActiveInstance>, RaftError> {
         if let Some(active) = self.active() {
+            self.end_rest();
             return Ok(active);
         }
         Box::pin(self.build(mutant!(SameTermRestore))).await
@@ -70,7 +71,10 @@ impl Replica {
     /// Delivers a message to the Raft instance, in arrival order. Wakes the replica if it is quiesced.
     pub(crate) fn deliver(self: &Arc<Self>, from: StoreId, message: Message) {
         match self.lifecycle.route(from, message, &self.activity, &self.context) {
-            Routed::Deliver(active, message) => active.raft.deliver(from, message),
+            Routed::Deliver(active, message) => {
+                self.end_rest();
+                active.raft.deliver(from, message);
+            }
             Routed::Build => self.build_and_deliver(),
             Routed::Handled => {}
         }
@@ -136,6 +140,7 @@ impl Replica {
         }
         active.log.close();
         let drained = self.drain().await;
+        self.lifecycle.end_rest();
         self.context.note_inactive(self.range);
         drained
     }

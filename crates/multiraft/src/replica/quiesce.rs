@@ -8,6 +8,9 @@
 //!
 //! Quiescing must lose nothing. Messages are queued from the moment of the decision, and an instance that another task
 //! still holds is not closed.
+//!
+//! Waking costs several writes, so an idle instance stays open for minutes if memory allows. Meanwhile it *rests*: the
+//! periodic scans leave it out, as if it were closed, until its next use (docs/decisions/0080).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +18,7 @@ use std::time::Duration;
 use cribwork_types::mutant;
 use cribwork_types::{RangeId, ReplicaRole};
 
+use crate::context::quiesce_policy::rest_after;
 use crate::error::RaftError;
 use crate::format::log_id::{HardState, LogId};
 use crate::replica::Replica;
@@ -48,6 +52,39 @@ impl Replica {
                 error.log(replica.range_id(), "cannot quiesce the replica");
             }
         }));
+    }
+
+    /// Lets the instance rest if the replica has been idle for long, and is settled.
+    pub(crate) fn rest_if_idle(&self, active: &ActiveInstance) {
+        let rest_after = rest_after(&self.context);
+        let closes_after = self.context.quiesce.after(&self.context, self.activity.is_unwritten());
+        let stays = closes_after.is_none_or(|after| after > rest_after);
+        if !stays || !self.is_idle(rest_after) || self.settled_state(active).is_none() {
+            return;
+        }
+        let Some(lock) = self.lifecycle.try_lock() else { return };
+        // In this order, a concurrent use cannot end the rest before it has left the scans.
+        self.context.set_scanned(self.range, false);
+        self.lifecycle.begin_rest(&lock);
+        active.log.drop_cache();
+    }
+
+    /// Returns a resting instance to the periodic scans, because it is in use.
+    pub(super) fn end_rest(&self) {
+        if self.lifecycle.end_rest() {
+            self.context.set_scanned(self.range, true);
+        }
+    }
+
+    /// Quiesces a resting replica when its time has come, or ends the rest after a use that did not.
+    pub(crate) fn check_rest(self: &Arc<Self>) {
+        if !self.lifecycle.is_resting() {
+            return;
+        }
+        match self.active().filter(|_| self.is_idle(rest_after(&self.context))) {
+            Some(active) => self.quiesce_if_idle(&active),
+            None => self.end_rest(),
+        }
     }
 
     /// True if no client or member has used the replica for `after`. Reads under a fortified lease do not count: they

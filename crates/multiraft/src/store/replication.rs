@@ -20,7 +20,8 @@ pub struct Replication {
 impl MultiRaft {
     /// The progress of every range with an active leader on this store, sorted by range id.
     ///
-    /// Quiesced replicas are neither visited nor woken. A leader quiesces only when all members have its whole log.
+    /// Replicas that are quiesced or have long been idle are neither visited nor woken. All their members have the
+    /// whole log.
     pub fn replication(&self) -> Vec<Replication> {
         let leaders =
             self.node.registry.active_replicas().into_iter().filter(|replica| replica.leads());

@@ -27,6 +27,13 @@ impl MultiRaft {
         self.node.context.quiesce.set(after);
     }
 
+    /// Sets the memory for Raft instances. While they take more, idle replicas quiesce after 30 s instead of
+    /// [`crate::QUIESCE_AFTER`].
+    #[doc(hidden)]
+    pub fn set_instance_budget(&self, bytes: u64) {
+        self.node.context.quiesce.set_budget(bytes);
+    }
+
     /// Sets how many snapshots this store sends and receives at once. Call it before [`MultiRaft::start`].
     #[doc(hidden)]
     pub fn set_snapshot_limits(&self, sent_max: usize, received_max: usize) {

@@ -139,6 +139,7 @@ fn tick(node: &Arc<Node>, number: u64) {
     let mut woken = 0;
     for replica in node.registry.replicas().iter().skip(turn as usize).step_by(IDLE_TURNS as usize)
     {
+        replica.check_rest();
         woken += usize::from(woken < WOKEN_MAX && replica.wake_for_uninformed());
     }
 }
@@ -164,7 +165,7 @@ impl Renewals {
     }
 }
 
-/// Restarts a failed instance. For a healthy one: leaves a joint membership, quiesces, and compacts the log.
+/// Restarts a failed instance. For a healthy one: leaves a joint membership, quiesces or rests, and compacts the log.
 fn maintain(node: &Node, replica: &Arc<Replica>, periodic: bool) {
     let Some(active) = replica.active() else { return };
     if let Some(why) = active.raft.fatal() {
@@ -185,6 +186,7 @@ fn maintain(node: &Node, replica: &Arc<Replica>, periodic: bool) {
     replica.finish_joint();
     replica.ask_if_behind(&active);
     replica.quiesce_if_idle(&active);
+    replica.rest_if_idle(&active);
     replica.compact_log(active, periodic);
 }
 

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use cribwork_engine::MemoryEngine;
 use cribwork_multiraft::{QUIESCE_AFTER, ReplicaChange, ReplicaState};
-use cribwork_testkit::wait_until;
+use cribwork_testkit::{wait_until, wait_until_within};
 use cribwork_types::{ReplicaId, StoreId};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::harness::{Cluster, RANGE, pass, put, stores};
-use crate::quiesce::all_are;
+use crate::quiesce::{all_are, replicas};
 
 const ROUND_TRIP: Duration = Duration::from_millis(30);
 
@@ -139,4 +139,46 @@ async fn the_log_of_a_woken_leader_stays_within_its_limit() {
         cluster.put(RANGE, "k", "after").await;
     }
     cluster.wait_for_cut_log(stores()[0], RANGE).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_instance_rests_until_it_is_used_or_quiesces() {
+    let cluster = Cluster::start().await;
+    let scanned = || cluster.nodes[&stores()[0]].multi.replication().len();
+    set_quiesce_after(&cluster, Duration::from_secs(50));
+    for _ in 0..2 {
+        cluster.put(RANGE, "k", "v").await;
+        assert_eq!(scanned(), 1);
+        pass(Duration::from_secs(40)).await;
+        assert!(all_are(&cluster, ReplicaState::Live));
+        assert_eq!(scanned(), 0);
+    }
+    pass(Duration::from_secs(17)).await;
+    assert!(all_are(&cluster, ReplicaState::Cold));
+    assert_eq!(cluster.counted("cribwork_raft_gone_cold_total"), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn resting_followers_replace_a_dead_leader() {
+    let mut cluster = Cluster::start().await;
+    cluster.put(RANGE, "k", "v").await;
+    pass(Duration::from_secs(40)).await;
+    cluster.kill(stores()[0]);
+    let is_led = || replicas(&cluster).iter().any(|it| it.leads());
+    wait_until_within(Duration::from_secs(1), "a leader", is_led).await;
+    assert_eq!(cluster.get(RANGE, "k").await.unwrap(), "v");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_default_delay_depends_on_the_memory_budget() {
+    let cluster = Cluster::start().await;
+    let [fitting, small, set] = stores().map(|store| &cluster.nodes[&store].multi);
+    fitting.set_instance_budget(128 << 10);
+    small.set_instance_budget(100 << 10);
+    set.set_instance_budget(100 << 10);
+    set.set_quiesce_after(Duration::from_secs(60));
+    cluster.put(RANGE, "k", "v").await;
+    pass(Duration::from_secs(45)).await;
+    let is_live = replicas(&cluster).into_iter().map(|it| it.state() == ReplicaState::Live);
+    assert_eq!(is_live.collect::<Vec<_>>(), [true, false, true]);
 }

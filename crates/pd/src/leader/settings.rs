@@ -335,7 +335,7 @@ impl Settings {
             MERGE => ON.to_owned(),
             MERGE_BELOW => format!("{}MiB", MERGE_BELOW_BYTES >> 20),
             MERGE_AFTER => format!("{}m", MERGE_AFTER_MS / 60_000),
-            COLD_AFTER_NAME => format!("{}s", QUIESCE_AFTER.as_secs()),
+            COLD_AFTER_NAME => format!("{}m", QUIESCE_AFTER.as_secs() / 60),
             GC_LIFE_TIME => format!("{}m", GC_LIFE_TIME_DEFAULT.as_secs() / 60),
             DISK_RESERVE => AUTO.to_owned(),
             REPLACE_DIFFERING | HOLD_FEATURES => OFF.to_owned(),
@@ -511,7 +511,7 @@ mod tests {
         assert_eq!(settings.list(REPAIR_AFTER).unwrap()[0].value, "1m 30s");
         let settings = settings.with(SPLIT_SIZE, "16MiB").unwrap();
         assert_eq!(settings.split_size_bytes(), 16 << 20);
-        assert_eq!(settings.quiesce_after(), Duration::from_secs(30));
+        assert_eq!(settings.quiesce_after(), Duration::from_secs(300));
         let settings = settings.with(MERGE_BELOW, "8MiB").unwrap();
         assert_eq!(settings.policy().merge_below_bytes, 8 << 20);
         let off = settings.with(MERGE, "off").unwrap();

@@ -433,6 +433,8 @@ fn open_groups(
     };
     let multi = MultiRaft::open(node.config.raft.options(store), parts)?;
     multi.set_snapshot_limits(node.limits.snapshots_sent_max, node.limits.snapshots_received_max);
+    // The block cache's size follows the node's memory.
+    multi.set_instance_budget(node.config.engine.block_cache);
     Ok((multi, writer))
 }
 

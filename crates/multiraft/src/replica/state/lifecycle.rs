@@ -47,6 +47,8 @@ pub(crate) struct Lifecycle {
     resumes_term: AtomicBool,
     /// The end of a quiesced leader's log, if all members have acknowledged it.
     replicated: Mutex<Option<LogId>>,
+    /// True while the instance is idle and the ticker's scans leave it out.
+    resting: AtomicBool,
     /// The last vote that this replica cast without an instance.
     quiesced_vote: Mutex<Option<HardState>>,
     /// Stores whose members may not know that this replica won a quiesced election.
@@ -181,6 +183,19 @@ impl Lifecycle {
 
     pub(crate) fn replicated(&self) -> Option<LogId> {
         *self.replicated.lock()
+    }
+
+    pub(crate) fn is_resting(&self) -> bool {
+        self.resting.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn begin_rest(&self, _: &BuildLock<'_>) {
+        self.resting.store(true, Ordering::Release);
+    }
+
+    /// Returns true if the instance was resting.
+    pub(crate) fn end_rest(&self) -> bool {
+        self.is_resting() && self.resting.swap(false, Ordering::AcqRel)
     }
 
     pub(crate) fn quiesced_vote(&self) -> Option<HardState> {

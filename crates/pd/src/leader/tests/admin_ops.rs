@@ -243,7 +243,7 @@ fn settings_hold_over_restarts() {
         ("merge", "on"),
         ("merge_below", "20MiB"),
         ("merge_after", "60m"),
-        ("cold_after", "30s"),
+        ("cold_after", "5m"),
         ("gc_life_time", "10m"),
         ("disk_reserve", "auto"),
         ("replace_differing", "off"),
