@@ -52,7 +52,8 @@ pub struct MultiRaftOptions {
     /// How long a message that only carries a commit index is deferred, in case a newer one replaces it.
     pub lazy_commit: Duration,
     /// How long the commit index is withheld from followers while entries flow and no caller waits for them, so that
-    /// they apply in fewer, larger steps. Twice as long if no entries come to carry it.
+    /// they apply in fewer, larger steps. Twice as long if no entries come to carry it. Both times are
+    /// four times as long on a store with hundreds of Raft instances.
     pub lazy_apply: Duration,
     /// How long an entry may be uncommitted before the deferred followers get it too. Committed entries reach them in
     /// batches, within about twelve times as long.

@@ -17,6 +17,11 @@ const REST_AFTER: Duration = Duration::from_secs(30);
 /// The memory of one instance, for the budget.
 const INSTANCE_BYTES: u64 = 128 << 10;
 
+/// With more instances than this, most ranges are written too rarely for a commit index to meet the next entry.
+const MANY_INSTANCES: usize = 256;
+/// Commit indexes then wait this many times as long.
+const COMMIT_DELAY_FACTOR: u32 = 4;
+
 /// A replica quiesces at least this many leases after its last message, so that its vote lease has expired.
 const LEASES_MIN: u32 = 2;
 
@@ -76,6 +81,12 @@ fn instances(context: &StoreContext) -> usize {
 /// How long a replica must be idle before its instance rests.
 pub(crate) fn rest_after(context: &StoreContext) -> Duration {
     if fires("eager-rest", 1) { context.options.lease * LEASES_MIN } else { REST_AFTER }
+}
+
+/// The factor by which this store's leaders defer commit indexes for longer, and its followers wait longer for them.
+pub(crate) fn commit_delay_factor(context: &StoreContext) -> u32 {
+    let is_many = instances(context) > MANY_INSTANCES || fires("many-instances", 1);
+    if is_many && !mutant!("off-late-commits") { COMMIT_DELAY_FACTOR } else { 1 }
 }
 
 /// Whatever the setting, [`REST_AFTER`] is halved for each time that the store exceeds its number of instances.

@@ -316,10 +316,7 @@ where
     fn forward(&mut self, mut request: AppendEntriesRequest<Types<A>>) -> bool {
         let replica = &self.network.replica;
         let (options, now) = (&replica.context().options, replica.context().runtime.now());
-        let lazy = match replica.flushes_followers() {
-            true => Duration::ZERO,
-            false => options.lazy_apply,
-        };
+        let lazy = replica.commit_delay();
         let (commit, until) = (request.leader_commit, now + options.lazy_commit.max(lazy * 2));
         if request.entries.is_empty() && self.sent_any {
             self.hold(request, until);
@@ -345,6 +342,7 @@ where
     /// Holds a request without entries, replacing any older one.
     fn hold(&mut self, request: AppendEntriesRequest<Types<A>>, until: Duration) {
         let runtime = &self.network.replica.context().runtime;
+        self.network.replica.backlog().note_held_commit(until.as_millis() as u64);
         let pause = match self.held.take() {
             Some(held) if held.until <= until => held.pause,
             _ => runtime.sleep(until.saturating_sub(runtime.now())),

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use cribwork_types::{RangeId, ReplicaId, StoreId};
 
+use crate::context::quiesce_policy::commit_delay_factor;
 use crate::replica::Replica;
 
 /// How much slower than another follower a follower may be and still replace it.
@@ -79,6 +80,19 @@ fn is_deferred(member: ReplicaId, followers: &[Follower], voters: usize) -> bool
 }
 
 impl Replica {
+    /// How long this leader withholds a new commit index from its followers while entries flow.
+    pub(crate) fn commit_delay(&self) -> Duration {
+        let delay = self.context.options.lazy_apply;
+        if self.flushes_followers() {
+            Duration::ZERO
+        } else if self.activity.is_unwritten() {
+            // The followers quiesce within a second, and a later message would wake them again.
+            delay
+        } else {
+            delay * commit_delay_factor(&self.context)
+        }
+    }
+
     /// True if `member` may get new entries of this leader later than others.
     pub(crate) fn defers(&self, member: ReplicaId) -> bool {
         let descriptor = self.descriptor();

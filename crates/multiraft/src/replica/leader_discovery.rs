@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use cribwork_types::StoreId;
 
+use crate::context::quiesce_policy::commit_delay_factor;
 use crate::format::kind;
 use crate::format::leader_hint::{LeaderHint, LeaderQuery, encode_hints, encode_query};
 use crate::replica::Replica;
@@ -52,7 +53,8 @@ impl Replica {
     /// Asks the leader to repeat its commit index, if this follower has unapplied entries and no recent message. The
     /// commit index is the last thing that a leader sends before it is idle, and that message may be lost.
     pub(crate) fn ask_if_behind(&self, active: &ActiveInstance) {
-        if self.has_unapplied(active) && !self.within(Event::Message, BEHIND_TIMEOUT) {
+        let timeout = BEHIND_TIMEOUT * commit_delay_factor(&self.context);
+        if self.has_unapplied(active) && !self.within(Event::Message, timeout) {
             self.ask_leader();
         }
     }

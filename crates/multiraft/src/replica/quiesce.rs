@@ -96,7 +96,8 @@ impl Replica {
             [Event::Write, Event::LeaderWait, Event::Message].map(|it| self.activity.last_ms(it));
         let last = times.into_iter().fold(self.lifecycle.active_since_ms(), u64::max);
         // Closing the instance would drop a commit index that is still deferred.
-        let announces = self.within(Event::Write, self.context.options.announcement_max());
+        let announces = self.within(Event::Write, self.context.options.announcement_max())
+            || self.backlog.holds_commit(self.now_ms());
         !is_read && !announces && self.now_ms().saturating_sub(last) > after.as_millis() as u64
             || mutant!(ColdMidWork)
     }

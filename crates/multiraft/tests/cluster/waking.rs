@@ -5,11 +5,11 @@ use std::time::Duration;
 use cribwork_engine::MemoryEngine;
 use cribwork_multiraft::{QUIESCE_AFTER, ReplicaChange, ReplicaState};
 use cribwork_testkit::{wait_until, wait_until_within};
-use cribwork_types::{ReplicaId, StoreId};
+use cribwork_types::{RangeDescriptor, RangeId, ReplicaId, StoreId};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::harness::{Cluster, RANGE, pass, put, stores};
+use crate::harness::{Cluster, RANGE, bound, descriptor, pass, put, stores};
 use crate::quiesce::{all_are, replicas};
 
 const ROUND_TRIP: Duration = Duration::from_millis(30);
@@ -181,4 +181,41 @@ async fn only_the_default_delay_depends_on_the_memory_budget() {
     pass(Duration::from_secs(45)).await;
     let is_live = replicas(&cluster).into_iter().map(|it| it.state() == ReplicaState::Live);
     assert_eq!(is_live.collect::<Vec<_>>(), [true, false, true]);
+}
+
+/// `count` adjacent ranges on the three stores.
+fn ranges(count: u64) -> Vec<RangeDescriptor> {
+    let range = |number: u64| {
+        let mut range = RangeDescriptor { id: RangeId(number + 1), ..descriptor() };
+        let key = |number: u64| bound(&format!("k{number:03}"));
+        (range.span.start, range.span.end) = (key(number), key(number + 1));
+        range
+    };
+    (0..count).map(range).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn among_many_instances_a_commit_index_waits_for_the_next_entry() {
+    for (count, requests) in [(1, 4), (260, 2)] {
+        let cluster = Cluster::start_with(|_| {}, ranges(count)).await;
+        for number in 0..count {
+            cluster.put(RangeId(number + 1), &format!("k{number:03}x"), "v").await;
+        }
+        let write = async || {
+            cluster.put(RANGE, "k000x", "v").await;
+            pass(Duration::from_millis(900)).await;
+        };
+        write().await;
+        write().await;
+        let mut sent = record_messages(&cluster);
+        write().await;
+        write().await;
+        let links = std::iter::from_fn(|| sent.try_recv().ok());
+        assert_eq!(links.filter(|(_, to)| *to == stores()[1]).count(), requests, "{count} ranges");
+        // Quiescing must not drop the last commit index.
+        cluster.nodes[&stores()[0]].multi.set_quiesce_after(Duration::from_millis(1));
+        pass(Duration::from_millis(1700)).await;
+        let applied: Vec<_> = replicas(&cluster).iter().map(|it| it.applied_index()).collect();
+        assert_eq!(applied, [5; 3], "{count} ranges");
+    }
 }

@@ -16,6 +16,8 @@ pub(crate) struct Backlog {
     bytes: AtomicUsize,
     flushes: AtomicU64,
     flushed: Notify,
+    /// Until when a stream may hold back a commit index, in milliseconds of the runtime clock.
+    commit_held_ms: AtomicU64,
 }
 
 impl Backlog {
@@ -39,6 +41,16 @@ impl Backlog {
         self.clear();
         self.flushes.fetch_add(1, Ordering::SeqCst);
         self.flushed.notify_waiters();
+    }
+
+    /// Records that a stream holds back a commit index, at most until `until_ms`.
+    pub(crate) fn note_held_commit(&self, until_ms: u64) {
+        self.commit_held_ms.fetch_max(until_ms, Ordering::Relaxed);
+    }
+
+    /// True if a stream may still hold back a commit index.
+    pub(crate) fn holds_commit(&self, now_ms: u64) -> bool {
+        now_ms <= self.commit_held_ms.load(Ordering::Relaxed)
     }
 
     /// The number of flushes so far.
