@@ -4,6 +4,7 @@ mod command;
 mod cursors;
 mod delivery;
 mod locks;
+mod one_shot;
 mod refusals;
 mod restores;
 

@@ -26,6 +26,7 @@ mod json;
 mod large_txn;
 mod merges;
 mod moves;
+mod one_shot_locks;
 mod placement_group;
 mod prefix;
 mod quorum_loss;
