@@ -12,6 +12,26 @@ use crate::report::Report;
 /// The names under which a report lists a failure of the run itself.
 const RUN_FAILURES: [&str; 6] = ["panic", "process", "simulator", "recorder", "dump", "set-up"];
 
+/// A mutant of either kind.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub enum ProofMutant {
+    /// One that `--bug` selects.
+    Bug(Bug),
+    /// One that only `CRIBWORK_MUTANT` selects.
+    Named(&'static str),
+}
+
+impl ProofMutant {
+    /// Its name.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Bug(bug) => bug.name(),
+            Self::Named(name) => name,
+        }
+    }
+}
+
 /// A run with a mutant, and the checkers that must report it.
 #[doc(hidden)]
 #[derive(Debug)]
@@ -20,7 +40,7 @@ pub struct CheckerProof {
     /// Each must report a violation.
     pub checkers: &'static [&'static str],
     /// The mutant.
-    pub bug: Bug,
+    pub mutant: ProofMutant,
     /// The name of the scenario.
     pub scenario: &'static str,
     /// Simulated duration of the load, unless the checkers report sooner.
@@ -33,7 +53,8 @@ const fn proof(
     scenario: &'static str,
     seconds: u64,
 ) -> CheckerProof {
-    CheckerProof { checkers, bug, scenario, duration: Duration::from_secs(seconds) }
+    let (mutant, duration) = (ProofMutant::Bug(bug), Duration::from_secs(seconds));
+    CheckerProof { checkers, mutant, scenario, duration }
 }
 
 impl CheckerProof {
@@ -70,7 +91,12 @@ impl CheckerProof {
             "client-go",
             3,
         ),
-        proof(&["one-shot"], Bug::NoLatches, "one-shots", 6),
+        CheckerProof {
+            checkers: &["one-shot"],
+            mutant: ProofMutant::Named("one-shot-applied-twice"),
+            scenario: "one-shots",
+            duration: Duration::from_secs(3),
+        },
         proof(&["long-fork"], Bug::SafePointUnchecked, "old-snapshots", 16),
         proof(&["timestamps"], Bug::WindowIgnored, "placement-crashes", 10),
         proof(&["backup"], Bug::BackupPutAssumed, "backups", 60),
@@ -167,9 +193,10 @@ mod tests {
     #[test]
     fn the_reference_has_every_row_and_scenario() {
         let page = std::fs::read_to_string("../../docs/reference/simulator.md").unwrap();
-        for CheckerProof { checkers, bug, scenario, .. } in CheckerProof::ALL {
+        for CheckerProof { checkers, mutant, scenario, .. } in CheckerProof::ALL {
             assert!(Scenario::named(scenario).is_some(), "no scenario is named {scenario}");
-            let row = format!("| `{}` | `{}` | `{scenario}` |", checkers.join("`, `"), bug.name());
+            let row =
+                format!("| `{}` | `{}` | `{scenario}` |", checkers.join("`, `"), mutant.name());
             assert!(page.contains(&row), "the reference lacks {row}");
         }
         let unproved = CheckerProof::UNPROVED.iter().map(|(checker, _)| *checker);

@@ -61,7 +61,7 @@ pub use score_table::ScoreTable;
 // For the binary.
 #[doc(hidden)]
 pub use {
-    checkers::CheckerProof,
+    checkers::{CheckerProof, ProofMutant},
     plan::{Scenario, scenario_seed, workload_seed},
     run::run_until_reported,
 };

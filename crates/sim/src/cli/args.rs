@@ -21,6 +21,9 @@ pub(crate) struct Common {
     /// Enable this mutant (see `bugs`).
     #[arg(long, value_parser = bug)]
     pub(super) bug: Option<Bug>,
+    /// The value of `CRIBWORK_MUTANT` in child processes.
+    #[arg(skip)]
+    pub(super) named_mutant: Option<&'static str>,
     /// Do not inject these kinds of faults.
     #[arg(long, value_delimiter = ',', value_parser = fault)]
     pub(super) without: Vec<FaultKind>,
@@ -45,6 +48,7 @@ impl Common {
             duration,
             scenario: None,
             bug: None,
+            named_mutant: None,
             without: Vec::new(),
             fail_fast: false,
             until: Vec::new(),

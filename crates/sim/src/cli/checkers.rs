@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
-use cribwork_sim::{CheckerProof, Scenario};
+use cribwork_sim::{CheckerProof, ProofMutant, Scenario};
 use parking_lot::Mutex;
 
 use super::args::{CheckersArgs, Common};
@@ -58,7 +58,11 @@ fn measure(
     seeds: (u64, u64),
     jobs: usize,
 ) -> anyhow::Result<usize> {
-    let common = Common { bug: Some(proof.bug), until, ..options(proof.scenario, proof.duration)? };
+    let mut common = Common { until, ..options(proof.scenario, proof.duration)? };
+    match proof.mutant {
+        ProofMutant::Bug(bug) => common.bug = Some(bug),
+        ProofMutant::Named(name) => common.named_mutant = Some(name),
+    }
     let reports = Mutex::new(Vec::new());
     for_each_seed(seeds, jobs, &common, |report| {
         reports.lock().push(report.clone());
@@ -68,7 +72,7 @@ fn measure(
     for checker in &common.until {
         let (hits, misses): (Vec<_>, Vec<_>) =
             reports.iter().partition(|report| CheckerProof::is_detected(checker, report));
-        let (hits, bug, scenario) = (hits.len() as u64, proof.bug.name(), proof.scenario);
+        let (hits, bug, scenario) = (hits.len() as u64, proof.mutant.name(), proof.scenario);
         let passes = hits * 100 >= count * DETECTED_PERCENT_MIN;
         let verdict = if passes { "ok" } else { "FAILED" };
         println!("{checker:<20} {hits:>3} of {count}  {verdict:<6}  {bug} in {scenario}");

@@ -81,7 +81,12 @@ fn run_args(seed: u64, common: &Common) -> anyhow::Result<Vec<String>> {
 
 /// The command that reproduces the run of `seed`.
 pub(super) fn replay(seed: u64, common: &Common) -> anyhow::Result<String> {
-    Ok(format!("replay: cribwork-sim run {}", run_args(seed, common)?.join(" ")))
+    let mutant = common.named_mutant.map(|name| format!("CRIBWORK_MUTANT={name} "));
+    Ok(format!(
+        "replay: {}cribwork-sim run {}",
+        mutant.unwrap_or_default(),
+        run_args(seed, common)?.join(" ")
+    ))
 }
 
 /// Prints the nodes' logs, as filtered by `RUST_LOG`.
@@ -95,6 +100,7 @@ fn log_to_stderr() {
 pub(super) fn child(seed: u64, common: &Common) -> anyhow::Result<Report> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["run", "--output", "json"]).args(run_args(seed, common)?);
+    command.envs(common.named_mutant.map(|name| ("CRIBWORK_MUTANT", name)));
     let output = command.output().context("cannot run a seed")?;
     Ok(serde_json::from_slice(&output.stdout).unwrap_or_else(|_| {
         let errors = String::from_utf8_lossy(&output.stderr);

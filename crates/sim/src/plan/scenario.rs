@@ -168,6 +168,8 @@ static NAMED_ONLY: &[Scenario] = {
             900,
             one_shots,
         ),
+        // The oracle is ahead of its clock after each crash, so only requests advance it between its ticks.
+        scenario("one-shot-timestamps", &[CrashPlacement], &[], 6000, few_one_shots),
         // Pessimistic transactions queue for the same locks, while leaders and bounds change.
         scenario("lock-queues", &[TransferLeader, Split, Merge, Crash], &[], 900, lock_queues),
         // Many transactions read after their snapshots have been collected.
@@ -325,6 +327,12 @@ fn one_shots(plan: &mut Plan) {
     let workers = &mut plan.workers;
     (workers.one_shot, workers.bank, workers.register, workers.client_go) = (8, 1, 1, 2);
     (plan.modes.pessimistic, plan.modes.serializable) = (50, 50);
+}
+
+/// So few timestamps are taken that a commit ahead of the oracle is still ahead when it is acknowledged.
+fn few_one_shots(plan: &mut Plan) {
+    light_and_skewed(plan);
+    plan.workers.one_shot = 3;
 }
 
 fn lock_queues(plan: &mut Plan) {

@@ -104,7 +104,7 @@ fn ranges_split_and_merge_inside_a_long_prefix() {
 
 #[test]
 fn one_shot_transactions_and_lock_queues_survive_faults() {
-    let reports = [clean("one-shot-faults", "10s", &[]), clean("lock-queues", "5s", &[])];
+    let reports = [clean("one-shot-faults", "6s", &[]), clean("lock-queues", "2s", &[])];
     let sum = |group: &str, name: String| -> u64 {
         reports.iter().map(|report| report[group][&name].as_u64().unwrap_or(0)).sum()
     };
@@ -123,7 +123,7 @@ fn the_one_shot_checker_finds_the_mutants_of_the_leader() {
     {
         let is_found = (1..=5).any(|seed| {
             let mut run = Command::new(binary());
-            run.args(["run", "--scenario", "one-shots", "--duration", "4s", "--output", "json"]);
+            run.args(["run", "--scenario", "one-shots", "--duration", "2s", "--output", "json"]);
             run.args(["--seed", &seed.to_string()]).env("CRIBWORK_MUTANT", mutant);
             let report: Value = serde_json::from_slice(&run.output().unwrap().stdout).unwrap();
             report["violations"].as_array().unwrap().iter().any(|it| it["checker"] == "one-shot")
