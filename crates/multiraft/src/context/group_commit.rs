@@ -7,36 +7,28 @@
 //!
 //! The next group starts once the local disk has synced the last one, so groups overlap on the network. If the
 //! followers are so near that a round consists of CPU and disk time, overlapping would only make groups smaller. Then
-//! the next group also waits until the last one has committed. The limit on that wait grows with the followers'
-//! response time ([`FollowerTimes`]): a fixed one would make groups smaller, and so add work, just when the machines
-//! are busiest (docs/decisions/0079).
+//! the next group also waits until the last one has committed.
 //!
 //! Neither safety nor progress depends on this: a range that is slow or has no quorum delays one group, by at most
-//! [`WAIT_MAX`], and by [`WAIT_MIN`] while the followers of other ranges respond quickly.
+//! [`WAIT_MAX`].
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_types::{BoxFuture, Runtime, RuntimeExt, StoreId, mutant};
+use cribwork_types::{BoxFuture, Runtime, RuntimeExt, StoreId};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::context::follower_times::FollowerTimes;
+use crate::context::near_peers::NearPeers;
 
-/// The next group waits for the previous one for at most this many response times of near followers, but within the
-/// two limits below.
-const WAIT_RESPONSES: u32 = 4;
-const WAIT_MIN: Duration = Duration::from_millis(16);
-const WAIT_MAX: Duration = Duration::from_millis(100);
+/// How long the next group waits for the previous one. Within a data centre batches take less, even on a busy machine.
+const WAIT_MAX: Duration = Duration::from_millis(16);
 /// After a group of several ranges, the next one lingers so that their callers can submit again. Otherwise they would
 /// just miss it, and groups would be half as large. The linger is the group's duration divided by this, rounded up to a
 /// timer tick (one millisecond).
 const LINGER_DIVISOR: u32 = 3;
 const LINGER_MIN: Duration = Duration::from_micros(1);
 const LINGER_MAX: Duration = Duration::from_millis(2);
-/// A deferred write may wait for this many response times of near followers, up to [`WAIT_MAX`]. That is several
-/// groups, of which one probably has an entry of its range.
-const DEFERRAL_RESPONSES: u32 = 12;
 
 /// Returns a future that completes after the next local fsync.
 pub(crate) type NextSync = Box<dyn Fn() -> BoxFuture<()> + Send + Sync>;
@@ -59,7 +51,7 @@ impl Ticket {
 pub(crate) struct GroupCommit {
     runtime: Arc<dyn Runtime>,
     next_sync: NextSync,
-    followers: Mutex<FollowerTimes>,
+    followers: Mutex<NearPeers>,
     /// The waiters for the next group, at most one per range. `None` while the group task is not running.
     waiting: Mutex<Option<Vec<oneshot::Sender<Ticket>>>>,
 }
@@ -78,13 +70,6 @@ impl GroupCommit {
     /// Records that a follower on `peer` has just acknowledged entries, `took` after they were sent.
     pub(crate) fn note_acknowledgement(&self, peer: StoreId, took: Duration) {
         self.followers.lock().note_response(peer, took, self.runtime.now());
-    }
-
-    /// How long a deferred write should wait for another write of its range: `least`, or longer while groups are slow.
-    pub(crate) fn deferral(&self, least: Duration) -> Duration {
-        let response = self.followers.lock().near_response(self.runtime.now());
-        let response = response.filter(|_| !mutant!("off-long-deferral"));
-        (response.unwrap_or_default() * DEFERRAL_RESPONSES).min(WAIT_MAX).max(least)
     }
 
     /// Waits until the next group starts.
@@ -107,12 +92,10 @@ impl GroupCommit {
     async fn run(self: Arc<Self>) {
         while let Some(waiters) = self.take_waiters() {
             let (is_shared, begun) = (waiters.len() > 1, self.runtime.now());
-            let response = self.followers.lock().near_response(begun);
-            let limit = (response.unwrap_or_default() * WAIT_RESPONSES).clamp(WAIT_MIN, WAIT_MAX);
-            let limit = if mutant!("off-long-wait") { WAIT_MIN } else { limit };
+            let is_near = self.followers.lock().are_followers_near(begun);
             let ((unfinished, finished), (awaited, committed)) =
                 (oneshot::channel(), oneshot::channel());
-            let awaited = response.and(Some(Arc::new(awaited)));
+            let awaited = is_near.then_some(Arc::new(awaited));
             let ticket = Ticket { _unfinished: Arc::new(unfinished), awaited };
             let synced = (self.next_sync)();
             // A cancelled waiter drops its ticket at once.
@@ -122,7 +105,7 @@ impl GroupCommit {
                 futures::future::select(finished, synced).await;
                 let _ = committed.await;
             };
-            if self.runtime.timeout(limit, over).await.is_ok() && is_shared {
+            if self.runtime.timeout(WAIT_MAX, over).await.is_ok() && is_shared {
                 let linger = self.runtime.now().saturating_sub(begun) / LINGER_DIVISOR;
                 self.runtime.sleep(linger.clamp(LINGER_MIN, LINGER_MAX)).await;
             }
@@ -142,7 +125,7 @@ mod tests {
     use futures::future::join_all;
 
     use super::*;
-    use crate::context::follower_times::NEAR;
+    use crate::context::near_peers::NEAR;
 
     const SYNC_MS: u64 = 2;
     const FAR: Duration = Duration::from_millis(2);
@@ -203,40 +186,20 @@ mod tests {
         assert_eq!(starts(NEAR, false, &[(1, 4), (2, 1), (4, 3), (6, 1)]).await, [1, 5, 5, 9]);
     }
 
-    /// A store whose follower is `round_trip` away, and keeps responding after `response_ms`.
+    /// A store whose follower is `round_trip` away, and has responded after `response_ms`.
     fn busy(round_trip: Duration, response_ms: u64) -> Arc<GroupCommit> {
         let group_commit = group_commit();
         group_commit.note_round_trip(PEER, round_trip);
         let response = Duration::from_millis(response_ms);
-        (0..500).for_each(|_| group_commit.note_acknowledgement(PEER, response));
+        group_commit.note_acknowledgement(PEER, response);
         group_commit
     }
 
     #[tokio::test(start_paused = true)]
     async fn slow_groups_do_not_overlap_if_the_followers_are_near() {
-        let batches = [(1, 30), (1, 30), (2, 1), (20, 1)];
-        assert_eq!(run(&busy(NEAR, 12), false, &batches).await, [1, 1, 33, 33]);
-        assert_eq!(run(&busy(FAR, 12), false, &batches).await, [1, 1, 4, 20]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn the_wait_for_a_range_without_a_quorum_follows_the_responses_up_to_a_limit() {
-        for (response_ms, next) in [(2, 17), (10, 41), (90, 101)] {
-            let starts = run(&busy(NEAR, response_ms), false, &[(1, 3000), (2, 1)]).await;
-            assert_eq!(starts, [1, next]);
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn deferred_writes_wait_longer_only_for_busy_near_followers() {
-        let least = Duration::from_millis(20);
-        for (round_trip, response_ms, ms) in
-            [(NEAR, 1, 20), (NEAR, 4, 48), (NEAR, 90, 100), (FAR, 90, 20)]
-        {
-            let deferral = busy(round_trip, response_ms).deferral(least);
-            assert_eq!((deferral.as_micros() + 500) / 1000, ms);
-        }
-        assert_eq!(busy(NEAR, 90).deferral(WAIT_MAX * 2), WAIT_MAX * 2);
+        let batches = [(1, 12), (1, 12), (2, 1), (9, 1)];
+        assert_eq!(run(&busy(NEAR, 12), false, &batches).await, [1, 1, 15, 15]);
+        assert_eq!(run(&busy(FAR, 12), false, &batches).await, [1, 1, 4, 9]);
     }
 
     #[tokio::test(start_paused = true)]

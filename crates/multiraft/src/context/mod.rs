@@ -2,7 +2,7 @@
 //!
 //! * [`parts`]: what the server provides.
 //! * [`pending_rpcs`]: requests that await a response.
-//! * [`group_commit`]: starts the proposal batches of all ranges together, as often as [`follower_times`] allows.
+//! * [`group_commit`]: starts the proposal batches of all ranges together, as often as [`near_peers`] allows.
 //! * [`election_limiter`], [`rate_limiter`]: limits on concurrent elections and on snapshot bandwidth.
 //! * [`disk_usage`]: which stores have full disks.
 //! * [`journal`]: recent commits and current locks, for change feeds.
@@ -13,9 +13,9 @@
 pub(crate) mod disk_usage;
 pub(crate) mod election_limiter;
 pub(crate) mod events;
-mod follower_times;
 pub(crate) mod group_commit;
 pub(crate) mod journal;
+mod near_peers;
 pub(crate) mod parts;
 pub(crate) mod pending_rpcs;
 pub(crate) mod quiesce_policy;

@@ -61,7 +61,7 @@ impl Replica {
     }
 
     /// Like [`Replica::propose`], for a write that no client waits for. It joins the next batch, or is flushed after
-    /// [`crate::MultiRaftOptions::lazy_write`], or somewhat later while the store's groups are slow.
+    /// [`crate::MultiRaftOptions::lazy_write`].
     ///
     /// A task that starts waiting for the write calls [`Replica::flush_proposals`]. Such a call has no effect before
     /// the write is queued, so `is_wanted` is checked after queueing.
@@ -262,7 +262,7 @@ impl Replica {
     fn flush_overdue(self: &Arc<Self>) -> Option<Duration> {
         let context = self.context();
         loop {
-            let limit = context.group_commit.deferral(context.options.lazy_write);
+            let limit = context.options.lazy_write;
             let left = self.proposals.batcher().time_left(context.runtime.now(), limit)?;
             if !left.is_zero() {
                 return Some(left);

@@ -8,7 +8,7 @@ use cribwork_types::{Cf, StoreId, WriteBatch};
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use crate::harness::{Cluster, RANGE, one_put, pass, put, stores};
+use crate::harness::{Cluster, RANGE, pass, put, stores};
 
 const ROUND_TRIP: Duration = Duration::from_millis(30);
 
@@ -50,13 +50,11 @@ async fn writes_to_one_range_do_not_wait_for_each_other() {
     assert_eq!(join_all((0..10).map(|number| write(2 * number))).await, expected);
 }
 
-/// A cluster whose followers are near, and have long taken [`ROUND_TRIP`] to respond.
+/// A cluster whose followers are near, but take [`ROUND_TRIP`] to respond.
 async fn busy_cluster() -> Cluster {
     let cluster = idle_cluster(ROUND_TRIP).await;
     cluster.wire.report_round_trip(Duration::ZERO);
-    for _ in 0..40 {
-        cluster.put(RANGE, "first", "1").await;
-    }
+    cluster.put(RANGE, "first", "1").await;
     cluster
 }
 
@@ -73,23 +71,9 @@ async fn on_busy_machines_small_writes_wait_to_share_an_entry() {
             leader.propose(&token, batch).await.unwrap()
         };
         let before = leader.applied_index();
-        join_all([1, 9, 19, 27].map(write)).await;
+        join_all([1, 4, 7, 10].map(write)).await;
         assert_eq!(leader.applied_index() - before, entries, "values of {value_bytes} bytes");
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn on_busy_machines_a_deferred_write_waits_for_several_groups() {
-    let cluster = busy_cluster().await;
-    let leader = cluster.leader(RANGE).await;
-    let token = leader.token().await.unwrap();
-    let later = async {
-        pass(ROUND_TRIP * 2).await;
-        put(&leader, "next", "1").await
-    };
-    let deferred = leader.propose_deferred(&token, one_put("lazy", "1"), || false);
-    let (deferred, later) = tokio::join!(deferred, later);
-    assert_eq!(deferred.unwrap(), later.unwrap(), "one entry");
 }
 
 #[tokio::test(start_paused = true)]
