@@ -144,7 +144,6 @@ impl Core {
     ) -> Result<Timestamp, ClientError> {
         match Timestamp(self.newest_timestamp.load(Ordering::Relaxed)) {
             _ if mutant!("commit-ahead-of-oracle") => Ok(commit_ts),
-            _ if mutant!("off-known-timestamp") => self.timestamp(call).await,
             known if known >= commit_ts => Ok(known),
             _ => self.timestamp(call).await,
         }

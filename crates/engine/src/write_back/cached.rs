@@ -73,9 +73,6 @@ impl Cached {
 
     /// See [`LockIndex::scan`].
     pub(super) fn scan_locks(&self) {
-        if mutant!("off-lock-index") {
-            return;
-        }
         self.locks.scan(&*self.engine, &self.generations);
     }
 
@@ -116,9 +113,6 @@ impl CachedSnapshot {
 
     /// As [`EngineSnapshot::versions_cursor`].
     pub(super) fn versions_cursor(&self, range: &KeyRange) -> Box<dyn Cursor + Send + '_> {
-        if mutant!("off-version-cache") {
-            return self.engine.versions_cursor(range);
-        }
         let (range, at) = (range.clone(), Position::Nowhere);
         Box::new(VersionsCursor { snapshot: self, range, stored: None, at })
     }

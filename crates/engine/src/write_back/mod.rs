@@ -130,9 +130,6 @@ fn may_overtake(mutation: &Mutation) -> bool {
 
 /// True if `batch` should join `buffer`. Only transactions gain by it, but other rows must not keep draining it.
 fn is_worth_buffering(batch: &WriteBatch, buffer: &Buffer) -> bool {
-    if mutant!("off-write-buffer") {
-        return false;
-    }
     let fits = |mutation: &Mutation| match mutation {
         Mutation::Put { cf, .. } => *cf != Cf::Raft,
         // Garbage collection has nothing to cancel, and its batches are large.

@@ -88,7 +88,7 @@ impl Command for CommitRequest {
     ) -> Result<CommitResponse, Failure> {
         checks::keys(&self.keys)?;
         scheduler.check_commit_ts(Timestamp(self.commit_version)).await?;
-        let mut may_park = self.keys.len() <= PARKED_KEYS_MAX && !mutant!("off-parked-commits");
+        let mut may_park = self.keys.len() <= PARKED_KEYS_MAX;
         loop {
             let (committed, parked) = try_commit(scheduler, &self, origin, may_park).await?;
             if let Some(parked) = parked

@@ -18,7 +18,7 @@ use cribwork_proto::kvrpcpb::{
     PessimisticLockRequest, PessimisticLockResponse, PessimisticLockWakeUpMode,
     PessimisticRollbackRequest, PessimisticRollbackResponse,
 };
-use cribwork_types::{Timestamp, WriteBatch, mutant};
+use cribwork_types::{Timestamp, WriteBatch};
 
 use crate::commands::foreign_locks::{partition, refuse_foreign, resolve_finished};
 use crate::commands::resolve::release_in_range;
@@ -178,7 +178,7 @@ async fn try_lock(
     mut wake_up: Option<WakeUp>,
 ) -> Result<(Attempt, Option<Parked>), Failure> {
     let locking = txn_keys(params.keys.iter().map(|(key, _)| key));
-    let is_pipelined = params.with_conflict && !mutant!("off-parked-locks");
+    let is_pipelined = params.with_conflict;
     let plan = if is_pipelined { Plan::Park } else { Plan::Propose(Urgency::Immediate) };
     // A request that has to wait leaves the holder's rows parked.
     let blocked = |lock, waiter| (WriteBatch::new(), (Attempt::Locked(lock, waiter), Plan::Park));

@@ -33,7 +33,7 @@ use bytes::Bytes;
 use cribwork_multiraft::Observer;
 use cribwork_mvcc::LockInfo;
 use cribwork_types::{
-    Cf, Mutation, RangeDescriptor, RangeId, ReplicaDescriptor, Timestamp, WriteBatch, key, mutant,
+    Cf, Mutation, RangeDescriptor, RangeId, ReplicaDescriptor, Timestamp, WriteBatch, key,
 };
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
@@ -135,7 +135,7 @@ impl KeyQueue {
     /// Makes the ready requests wait for `holder`, which has locked the key. Those of `holder` itself stay ready.
     fn wait_for(&mut self, holder: Timestamp) {
         for (position, request) in std::mem::take(&mut self.ready) {
-            if position.0 == holder || mutant!("off-requeue") {
+            if position.0 == holder {
                 self.ready.insert(position, request);
             } else {
                 request.holder.send_replace(Some(holder));

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use cribwork_placement::Wait;
 use cribwork_proto::deadlock::WaitForEntry;
 use cribwork_proto::kvrpcpb::{self, Deadlock};
-use cribwork_types::{RuntimeExt, Timestamp, mutant};
+use cribwork_types::{RuntimeExt, Timestamp};
 use tokio::sync::watch;
 
 use crate::concurrency::contention::ConflictKind;
@@ -76,8 +76,8 @@ impl Scheduler {
         mut holder: watch::Receiver<Option<Timestamp>>,
         wait: &LockWait,
     ) -> Failure {
-        let may_deadlock = wait.holds_locks || mutant!("off-quiet-waits");
-        let mut is_queued = may_deadlock;
+        // A request that holds no lock is in no cycle.
+        let mut is_queued = wait.holds_locks;
         while is_queued {
             let current = *holder.borrow_and_update();
             tokio::select! {
@@ -92,7 +92,7 @@ impl Scheduler {
     /// Reports a wait for `holder` until the future is dropped. Completes only with a deadlock.
     async fn report(&self, holder: Option<Timestamp>, wait: &LockWait) -> Failure {
         let Some(holder) = holder else { return pending().await };
-        if !self.lock_waits.is_alert(self.runtime.now()) && !mutant!("off-quiet-waits") {
+        if !self.lock_waits.is_alert(self.runtime.now()) {
             self.runtime.sleep(REPORT_AFTER).await;
         }
         self.metrics.reported_lock_waits.inc();

@@ -129,9 +129,7 @@ impl Scheduler {
     ) -> Result<Answer, Failure> {
         let attempt = Attempt { part: part.clone(), wake_up };
         // An async commit keeps its locks, so the others of its group would only find them.
-        let mut is_grouped = part.txn.protocol == Protocol::OnePhase;
-        is_grouped &= !mutant!("off-one-shot-groups");
-        let answer = if is_grouped {
+        let answer = if part.txn.protocol == Protocol::OnePhase {
             let turn = self.one_shots.enter(attempt, part.slots(), part.bytes);
             let turn = Stage::Latches.wait(pin!(turn)).await;
             match turn {

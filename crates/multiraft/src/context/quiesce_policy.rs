@@ -3,7 +3,6 @@
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, at_work, fires};
 
 use crate::context::StoreContext;
@@ -58,8 +57,7 @@ impl QuiescePolicy {
         }
         let after = Duration::from_millis(self.after_ms.load(Ordering::Relaxed));
         let active = instances(context);
-        let fits =
-            active <= self.instances_max.load(Ordering::Relaxed) && !mutant!("off-long-idle");
+        let fits = active <= self.instances_max.load(Ordering::Relaxed);
         // Any other value is the operator's choice.
         let after = if after == QUIESCE_AFTER && !fits { REST_AFTER } else { after };
         let after = if is_unwritten { after.min(least) } else { after };
@@ -86,7 +84,7 @@ pub(crate) fn rest_after(context: &StoreContext) -> Duration {
 /// The factor by which this store's leaders defer commit indexes for longer, and its followers wait longer for them.
 pub(crate) fn commit_delay_factor(context: &StoreContext) -> u32 {
     let is_many = instances(context) > MANY_INSTANCES || fires("many-instances", 1);
-    if is_many && !mutant!("off-late-commits") { COMMIT_DELAY_FACTOR } else { 1 }
+    if is_many { COMMIT_DELAY_FACTOR } else { 1 }
 }
 
 /// Whatever the setting, [`REST_AFTER`] is halved for each time that the store exceeds its number of instances.

@@ -33,7 +33,7 @@ pub(super) struct Resumption {
 impl Resumption {
     /// Returns `None` unless `replica` has quiesced as leader with this `log`.
     pub(super) fn of(replica: &Replica, log: &RangeLog) -> Option<Self> {
-        let last = replica.lifecycle().replicated().filter(|_| !mutant!("off-resumption"))?;
+        let last = replica.lifecycle().replicated()?;
         let is_unchanged = log.bounds().1 == Some(last) && log.vote()?.term == last.term;
         is_unchanged.then_some(Self { last })
     }

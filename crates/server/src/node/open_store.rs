@@ -40,9 +40,6 @@ pub(crate) fn wrap(
     stop: &CancellationToken,
 ) -> Arc<dyn Engine> {
     let watched = Watched::new(engine, on_fatal.clone());
-    if cribwork_types::mutant!("off-write-back") {
-        return watched;
-    }
     let engine = WriteBack::new(watched, config.engine.block_cache as usize);
     let maintain = stop.clone().run_until_cancelled_owned(engine.maintain(runtime.clone()));
     runtime.spawn(Box::pin(async move {
