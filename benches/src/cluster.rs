@@ -11,7 +11,7 @@ use cribwork_engine::{Engine, EngineOptions, RocksEngine, WriteBack};
 use cribwork_kv::gateway::{Forwarder, Gateway};
 use cribwork_kv::{KvLimits, KvMetrics, KvParts, KvService, LockWaits};
 use cribwork_multiraft::testing::{descriptor, metric, open_store_with};
-use cribwork_multiraft::{MultiRaft, MultiRaftOptions, QUIESCE_AFTER, Replica};
+use cribwork_multiraft::{MultiRaft, MultiRaftOptions, QUIESCE_AFTER, RaftError, Replica};
 use cribwork_router::evenly_split_bounds;
 use cribwork_rpc::HybridClock;
 use cribwork_transport::TcpConnector;
@@ -28,6 +28,8 @@ use crate::loopback::CLUSTER;
 use crate::placement::FixedPlacement;
 use crate::{Host, Loopback};
 
+/// How long a group may take to get its intended leader.
+const START_LIMIT: Duration = Duration::from_secs(60);
 /// The work that [`Cluster::work`] counts, and the metric of each kind.
 const WORK: [(&str, &str); 10] = [
     ("client requests", "cribwork_kv_requests_total"),
@@ -65,14 +67,15 @@ pub struct Leader {
 impl Leader {
     /// Replicates one raw put; returns when it is applied at the leader.
     pub async fn put(&self, number: u64, value: &'static [u8]) {
-        self.put_key([&self.prefix[..], format!("{number:014}").as_bytes()].concat(), value).await;
+        let name = [&self.prefix[..], format!("{number:014}").as_bytes()].concat();
+        self.put_key(name, value).await.unwrap();
     }
 
-    async fn put_key(&self, name: Vec<u8>, value: &'static [u8]) {
-        let token = self.replica.token().await.unwrap();
+    async fn put_key(&self, name: Vec<u8>, value: &'static [u8]) -> Result<(), RaftError> {
+        let token = self.replica.token().await?;
         let mut batch = WriteBatch::new();
         batch.put(Cf::Raw, name, value);
-        self.replica.propose(&token, batch).await.unwrap();
+        self.replica.propose(&token, batch).await.map(drop)
     }
 }
 
@@ -115,15 +118,34 @@ impl Cluster {
             node.host.run(async move { multi.create_ranges(ranges).await.unwrap() });
         }
         for (index, (range, leader)) in ranges.iter().enumerate() {
-            let node = &cluster.nodes[leader.store.get() as usize - 1];
+            let store = leader.store;
+            let node = &cluster.nodes[store.get() as usize - 1];
             let replica = node.multi.replica(range.id).expect("just created");
             let prefix = prefix(index as u32, groups);
             let leader = Leader { handle: node.host.handle().clone(), replica, prefix };
             cluster.leaders.push(leader.clone());
-            let first = [&range.span.start[..], &[0]].concat();
-            node.host.run(async move { leader.put_key(first, b"first").await });
+            cluster.write_first(&leader, store, [&range.span.start[..], &[0]].concat());
         }
         cluster
+    }
+
+    /// Puts `key` through `leader`, which is on `store`. On a busy machine, another replica may have been elected while
+    /// the nodes started, and has to transfer the leadership back.
+    fn write_first(&self, leader: &Leader, store: StoreId, key: Vec<u8>) {
+        let deadline = Instant::now() + START_LIMIT;
+        loop {
+            let (writer, key) = (leader.clone(), key.clone());
+            let host = &self.nodes[store.get() as usize - 1].host;
+            let Err(error) = host.run(async move { writer.put_key(key, b"first").await }) else {
+                return;
+            };
+            assert!(Instant::now() < deadline, "store {store} does not lead: {error}");
+            for node in &self.nodes {
+                let replica = node.multi.replica(leader.replica.range_id()).expect("a member");
+                // Only the leader can. The next put shows whether it has worked.
+                let _ = node.host.run(async move { replica.transfer_leader(store).await });
+            }
+        }
     }
 
     /// An SDK client on `host`, which reaches the nodes through gRPC.
