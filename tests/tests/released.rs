@@ -19,7 +19,7 @@ use std::time::{Duration, SystemTime};
 
 use cribwork_client::{Client, ClientOptions, KvPair};
 use cribwork_server::TokioRuntime;
-use cribwork_tests::{Finished, Node, NodeFlags, free_address, run, wait_until};
+use cribwork_tests::{Finished, Node, NodeFlags, free_address, run, wait_until, wait_until_async};
 use cribwork_types::{KeyRange, Timestamp};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -152,12 +152,30 @@ async fn check_transactions(client: &Client, expected: &Value) {
     }
 }
 
-/// Checks the raw and transactional keys, writes one more, and stops the node.
+/// The feature level rises by itself. From then on raw keys with a long common prefix can be parted.
+async fn check_prefix_splits(client: &Client) {
+    let raw = client.raw();
+    for key in ["session:1", "session:2", "session:3"] {
+        raw.put(key, "value").await.unwrap();
+    }
+    let before = raw.scan(KeyRange::all(), ROWS_MAX).await.unwrap();
+    wait_until_async("a split inside the prefix", LIMIT, || async {
+        match client.split_raw(["session:2"]).await {
+            Ok(ranges) if ranges.iter().any(|it| it.span.start == "session:2") => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await;
+    assert_eq!(raw.scan(KeyRange::all(), ROWS_MAX).await.unwrap(), before);
+}
+
+/// Checks the raw and transactional keys, writes more, and stops the node.
 fn check_rows(mut node: Node, expected: &Value) {
     block_on(async {
         let client = connect(&node).await;
         check_raw(&client, expected).await;
         check_transactions(&client, expected).await;
+        check_prefix_splits(&client).await;
         let transaction = client.begin().await.unwrap();
         transaction.put("new", "value").unwrap();
         transaction.commit().await.unwrap();
