@@ -40,6 +40,8 @@ pub(crate) struct Data {
     pub(crate) undetermined: Option<&'static str>,
     /// Simulates transactions so old that the store cannot tell whether an earlier prewrite committed them.
     pub(crate) forgets: bool,
+    /// Prewrites are refused with this text.
+    pub(crate) refusal: Option<&'static str>,
     writes: BTreeMap<Bytes, Vec<Record>>,
     /// The newest snapshot that was read.
     max_ts: u64,
@@ -338,14 +340,16 @@ impl Data {
             .then(|| kv::KeyError { already_exist: Some(exists), ..Default::default() })
     }
 
+    fn scripted_prewrite_error(&mut self) -> Option<kv::KeyError> {
+        let forgotten = self.forgets.then(|| format!("undetermined: {RECORD_GONE}"));
+        let abort = forgotten.or_else(|| self.refusal.map(|why| format!("{REFUSED}{why}")));
+        let error = abort.map(|abort| kv::KeyError { abort, ..Default::default() });
+        self.take_undetermined("Prewrite").or(error)
+    }
+
     pub(crate) fn prewrite(&mut self, request: &kv::PrewriteRequest) -> kv::PrewriteResponse {
-        if let Some(error) = self.take_undetermined("Prewrite") {
+        if let Some(error) = self.scripted_prewrite_error() {
             return kv::PrewriteResponse { errors: vec![error], ..Default::default() };
-        }
-        if self.forgets {
-            let abort = format!("undetermined: {RECORD_GONE}");
-            let errors = vec![kv::KeyError { abort, ..Default::default() }];
-            return kv::PrewriteResponse { errors, ..Default::default() };
         }
         if let Some(part) = &request.one_shot {
             return self.one_shot(request, part);

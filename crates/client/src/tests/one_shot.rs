@@ -229,6 +229,26 @@ async fn a_waiting_transaction_holds_up_no_reader_and_times_out_cleanly() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_new_cluster_is_waited_for_and_an_old_one_is_named() {
+    const LEVEL: &str = "one-shot transactions need feature level 9, and the cluster has 0";
+    let (cluster, client) = setup().await;
+    let one_shot = add_to(["a", "z"]);
+    for refusal in ["assertion level 1000 is not supported", LEVEL] {
+        assert_eq!(cluster.runtime.now(), Duration::ZERO, "an older node is reported at once");
+        cluster.data.lock().refusal = Some(refusal);
+        let error = client.apply(&one_shot).await.unwrap_err();
+        assert_eq!(server_code(error), "CW-ONESHOT-UNSUPPORTED");
+    }
+    cluster.log.lock().clear();
+    let raise = async {
+        cluster.until_sent("Prewrite").await;
+        cluster.data.lock().refusal = None;
+    };
+    tokio::join!(applied(&client, &one_shot), raise);
+    assert_added_once(&cluster, &client, ["a", "z"]).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_dropped_call_runs_to_its_end() {
     let (cluster, client) = setup().await;
     assert!(client.apply(&add_to(["a", "z"])).now_or_never().is_none());

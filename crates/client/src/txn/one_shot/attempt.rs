@@ -25,7 +25,7 @@ use cribwork_types::quirk::fires;
 use cribwork_types::{Timestamp, mutant};
 use futures_util::future::join_all;
 
-use super::outcome::{Applied, KeyState, unsupported};
+use super::outcome::{Applied, KeyState, level_too_low, unsupported};
 use crate::ClientError;
 use crate::routing::call::{Call, RetryReason};
 use crate::routing::core::Core;
@@ -54,7 +54,7 @@ pub(super) type Verdict = Result<Applied, Failed>;
 /// How a transaction waits for locks. It outlasts an attempt.
 pub(super) struct Waits {
     /// The start of the first attempt. The lock TTL counts from here, so it grows with each restart.
-    begun: Duration,
+    pub(super) begun: Duration,
     in_key_order: bool,
     /// How long the next request waits at the leader, before the client checks whether the holder is alive.
     patience: Duration,
@@ -88,6 +88,8 @@ pub(super) struct Attempt<'a> {
     min_commit_ts: u64,
     /// Set once a store has reported the transaction as committed.
     commit_ts: Option<Timestamp>,
+    /// When it stops waiting for other transactions, once it has met a lock while holding its own.
+    releases_at: Option<Duration>,
 }
 
 impl<'a> Attempt<'a> {
@@ -107,6 +109,7 @@ impl<'a> Attempt<'a> {
             is_async: false,
             min_commit_ts: 0,
             commit_ts: None,
+            releases_at: None,
         }
     }
 
@@ -270,9 +273,12 @@ impl<'a> Attempt<'a> {
         }
         // A holder of another kind may be waiting to read a key that this attempt has locked, and no deadlock detector
         // sees that. So an attempt that holds locks waits only once.
-        let until = self.holds_locks().then_some(sent_at + self.waits.patience);
+        if self.holds_locks() {
+            self.releases_at.get_or_insert(sent_at + self.waits.patience);
+        }
         self.waits.patience = (self.waits.patience * 2).min(PATIENCE_MAX);
-        let waiter = Waiter::Writer { start_ts: self.start_ts, gives_way_at: None, until };
+        let (start_ts, until) = (self.start_ts, self.releases_at);
+        let waiter = Waiter::Writer { start_ts, gives_way_at: None, until };
         self.core.wait_for_locks(call, locks, waiter).await
     }
 
@@ -336,12 +342,15 @@ impl<'a> Attempt<'a> {
     }
 }
 
-/// As [`key_failure`], with one error for all the ways in which an older cluster refuses a part.
+/// As [`key_failure`], with clear errors for a cluster that has older nodes.
 fn lock_of(error: KeyError) -> Result<LockInfo, ClientError> {
-    match is_unknown_to_node(&error.abort) || error.abort.contains("feature level") {
-        true => Err(unsupported()),
-        false => key_failure(error),
+    if is_unknown_to_node(&error.abort) {
+        return Err(unsupported());
     }
+    if error.abort.contains("feature level") {
+        return Err(level_too_low());
+    }
+    key_failure(error)
 }
 
 fn failed_step(part: &[Step], failure: Failure) -> Result<Failed, ClientError> {

@@ -5,6 +5,7 @@
 //! a failure.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_proto::cribwork::steps::Step;
@@ -12,7 +13,7 @@ use cribwork_proto::cribwork::steps::failure::Reason;
 use cribwork_types::mutant;
 
 use super::attempt::{Attempt, Failed, Verdict, Waits};
-use super::outcome::{Applied, KeyState, Unmet, not_evaluated};
+use super::outcome::{Applied, KeyState, Unmet, level_too_low, not_evaluated};
 use super::request::OneShot;
 use crate::routing::call::{Call, RetryDelay, RetryReason};
 use crate::routing::core::Core;
@@ -23,6 +24,9 @@ use crate::{ClientError, TransactionOptions};
 /// The value of the receipt of a committed transaction. That of a failed one is the reason and a number, such as
 /// `REASON_UNMET 2`: the index of the condition, or else of the step.
 const APPLIED: &str = "applied";
+
+/// How long to wait for the feature level. In a new or just upgraded cluster, stores learn it within a few heartbeats.
+const LEVEL_WAIT: Duration = Duration::from_secs(8);
 
 /// The keys that a transaction's outcome refers to.
 struct Plan {
@@ -53,6 +57,14 @@ async fn decide(core: &Arc<Core>, call: &mut Call, steps: &[Step]) -> Result<Ver
             // It has waited until the deadline.
             Err(error @ ClientError::Locked { .. }) if !attempt.holds_locks() => return Err(error),
             Err(error) if error.is_transaction_retryable() => error,
+            Err(error) if error == level_too_low() => {
+                let reason = RetryReason::new(RetryDelay::Grow, error.to_string());
+                let is_over = core.runtime.now() >= waits.begun + LEVEL_WAIT;
+                match is_over || call.pause(&*core.runtime, vec![reason]).await.is_err() {
+                    true => return Err(error),
+                    false => continue,
+                }
+            }
             Err(error) => return Err(error),
         };
         let reason = RetryReason::new(RetryDelay::None, error.to_string());

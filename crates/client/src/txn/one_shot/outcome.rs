@@ -106,3 +106,12 @@ pub(super) fn unsupported() -> ClientError {
         "nothing was changed; upgrade all nodes, and turn the setting hold_features off",
     )
 }
+
+/// The error for a store that has not learnt that all nodes support one-shot transactions.
+pub(super) fn level_too_low() -> ClientError {
+    let mut error = unsupported();
+    if let ClientError::Refused { message, .. } = &mut error {
+        message.push_str(", and the feature level is raised");
+    }
+    error
+}
