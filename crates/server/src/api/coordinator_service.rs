@@ -14,9 +14,10 @@ use cribwork_client::{
 use cribwork_proto::cribwork::coordinator::apply_response::Outcome;
 use cribwork_proto::cribwork::coordinator::change::Action;
 use cribwork_proto::cribwork::coordinator::condition::Test;
-use cribwork_proto::cribwork::coordinator::coordinator_server::Coordinator;
+use cribwork_proto::cribwork::coordinator::coordinator_server::{Coordinator, CoordinatorServer};
 use cribwork_proto::cribwork::coordinator::{self as wire, ApplyRequest, ApplyResponse};
 use cribwork_rpc::{ServerError, detached};
+use cribwork_types::limits::MESSAGE_BYTES_MAX;
 use cribwork_types::{CodedError, RuntimeExt, Timestamp, mutant};
 use parking_lot::Mutex;
 use prost::Message;
@@ -42,9 +43,10 @@ pub(super) struct CoordinatorService {
 }
 
 impl CoordinatorService {
-    pub(super) fn new(node: NodeHandle) -> Self {
+    pub(super) fn server(node: NodeHandle) -> CoordinatorServer<Self> {
         let in_flight_bytes = Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX));
-        Self { node, client: Mutex::default(), in_flight_bytes }
+        CoordinatorServer::new(Self { node, client: Mutex::default(), in_flight_bytes })
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
     /// Returns the client. A renewed certificate gets a new one.

@@ -8,7 +8,6 @@ use cribwork_proto::FILE_DESCRIPTOR_SET;
 use cribwork_proto::cribwork::admin::admin_server::AdminServer;
 use cribwork_proto::cribwork::admin::node_server::NodeServer;
 use cribwork_proto::cribwork::console::console_server::ConsoleServer;
-use cribwork_proto::cribwork::coordinator::coordinator_server::CoordinatorServer;
 use cribwork_proto::cribwork::inspect::inspect_server::InspectServer;
 use cribwork_proto::cribwork::monitor::monitor_server::MonitorServer;
 use cribwork_proto::cribwork::security::policies_server::PoliciesServer;
@@ -84,8 +83,6 @@ pub(crate) async fn serve<H: Health>(
     let member = NodeServer::new(NodeService::new(node.clone(), bootstrap))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let coordinator = CoordinatorServer::new(CoordinatorService::new(handle.clone()))
-        .max_decoding_message_size(MESSAGE_BYTES_MAX);
     let quota = Arc::new(quota);
     let mut router = tune_server(Server::builder())
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
@@ -98,7 +95,7 @@ pub(crate) async fn serve<H: Health>(
         }))
         .add_service(gates.tikv)
         .add_service(gates.txn)
-        .add_service(coordinator)
+        .add_service(CoordinatorService::server(handle.clone()))
         .add_service(gates.feed)
         .add_service(gates.changes)
         .add_service(gates.cursors)
