@@ -18,7 +18,7 @@ use cribwork_proto::kvrpcpb::{
     PessimisticLockRequest, PessimisticLockResponse, PessimisticLockWakeUpMode,
     PessimisticRollbackRequest, PessimisticRollbackResponse,
 };
-use cribwork_types::{Timestamp, WriteBatch};
+use cribwork_types::{RangeId, Timestamp, WriteBatch};
 
 use crate::commands::foreign_locks::{partition, refuse_foreign, resolve_finished};
 use crate::commands::resolve::release_in_range;
@@ -234,8 +234,16 @@ fn replicate_later(
 ) {
     let (owned, context) = (scheduler.clone(), context.cloned());
     scheduler.runtime.spawn(Box::pin(async move {
-        if let Err(failure) = owned.write_parked(context.as_ref(), parked, delay).await {
-            tracing::debug!(error = failure.into_text(), "a pipelined lock may be lost");
+        match owned.write_parked(context.as_ref(), parked, delay).await {
+            Ok(true) => return,
+            Ok(false) => {}
+            Err(failure) => {
+                tracing::debug!(error = failure.into_text(), "a pipelined lock may be lost");
+            }
+        }
+        // No write will delete a lost lock, so nothing else would wake its waiters.
+        if let Some(context) = context {
+            owned.lock_waits.wake_all(RangeId(context.region_id));
         }
     }));
 }

@@ -322,8 +322,8 @@ impl LockWaits {
         drop(next.wake_up.send(wake_up));
     }
 
-    /// Wakes all waiters of a range whose leader or bounds have changed.
-    fn wake_all(&self, range: RangeId) {
+    /// Wakes all waiters of a range whose leader or bounds have changed, or that has lost a lock.
+    pub(crate) fn wake_all(&self, range: RangeId) {
         if self.count.load(Ordering::SeqCst) == 0 {
             return;
         }

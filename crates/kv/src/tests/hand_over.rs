@@ -10,7 +10,7 @@ use cribwork_mvcc::{Find, PessimisticLockParams, pessimistic_lock};
 use cribwork_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use cribwork_proto::kvrpcpb::*;
 use cribwork_testkit::wait_for;
-use cribwork_types::{RuntimeExt, Timestamp};
+use cribwork_types::{KeyRange, RuntimeExt, Timestamp};
 use futures::future::{Either, select};
 
 use crate::concurrency::parked::Parked;
@@ -274,6 +274,18 @@ async fn a_parked_commit_does_not_bring_back_a_deleted_key() {
     assert_eq!(node.call(delete).await, DeleteRangeResponse::default());
     committed.await;
     assert!(get(&node, 5000).await.not_found, "a deleted key came back");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_waiters_of_a_lost_lock_do_not_wait_for_their_timeout() {
+    let node = Node::single_in_virtual_time().await;
+    assert_eq!(node.call(lock(&node, 10, "a")).await.errors, []);
+    let mut next = pin!(node.call(lock(&node, 11, "a")));
+    start(&node, &mut next).await;
+    let scheduler = &node.service.scheduler;
+    scheduler.parked.discard(LOW, &KeyRange::all());
+    let granted = scheduler.runtime.timeout(PARK_LONG * 2, next).await;
+    assert_eq!(granted.expect("it still waits").errors, []);
 }
 
 #[tokio::test(start_paused = true)]
