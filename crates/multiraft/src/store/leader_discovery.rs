@@ -62,6 +62,8 @@ impl Node {
             // Wake them one at a time: they may be all replicas of this node.
             self.context.runtime.spawn(Box::pin(async move {
                 for replica in behind {
+                    // The heartbeat may be lost, but openraft repeats a probe until the peer responds.
+                    replica.lifecycle().forget_replicated();
                     if let Ok(active) = replica.instance().await {
                         active.raft.heartbeat().await;
                     }

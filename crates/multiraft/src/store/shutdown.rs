@@ -58,11 +58,12 @@ impl MultiRaft {
         leading.iter().for_each(|replica| replica.flush_followers());
         // Active ranges go first. Thousands of quiesced ones are not worth the wait: no request needs them now, and a
         // later one finds this store gone and causes an election.
-        leading.sort_by_key(|replica| replica.active().is_none());
+        let is_idle = |it: &Replica| it.active().is_none() || it.lifecycle().is_resting();
+        leading.sort_by_cached_key(|replica| is_idle(replica));
         let runtime = &self.node.context.runtime;
         let deadline = runtime.now() + QUIESCED_TRANSFERS_MAX;
         for chunk in leading.chunks(TRANSFERS_AT_ONCE) {
-            if chunk.iter().all(|replica| replica.active().is_none()) && runtime.now() > deadline {
+            if chunk.iter().all(|replica| is_idle(replica)) && runtime.now() > deadline {
                 break;
             }
             futures::future::join_all(chunk.iter().map(transfer_away)).await;

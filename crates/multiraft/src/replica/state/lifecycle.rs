@@ -185,6 +185,11 @@ impl Lifecycle {
         *self.replicated.lock()
     }
 
+    /// Makes the next instance ask each member for the end of its log.
+    pub(crate) fn forget_replicated(&self) {
+        *self.replicated.lock() = None;
+    }
+
     pub(crate) fn is_resting(&self) -> bool {
         self.resting.load(Ordering::Acquire)
     }
