@@ -17,7 +17,7 @@ use cribwork_proto::cribwork::coordinator::condition::Test;
 use cribwork_proto::cribwork::coordinator::coordinator_server::{Coordinator, CoordinatorServer};
 use cribwork_proto::cribwork::coordinator::{self as wire, ApplyRequest, ApplyResponse};
 use cribwork_rpc::{ServerError, detached};
-use cribwork_types::limits::MESSAGE_BYTES_MAX;
+use cribwork_types::limits::{MESSAGE_BYTES_MAX, ONE_SHOT_KEYS_MAX, ONE_SHOT_OPERATIONS_MAX};
 use cribwork_types::{CodedError, RuntimeExt, Timestamp, mutant};
 use parking_lot::Mutex;
 use prost::Message;
@@ -32,6 +32,8 @@ const CALL: &str = "/cribwork.coordinator.Coordinator/Apply";
 const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
 /// A smaller request counts with this size, so at most 4,096 are in progress.
 const REQUEST_BYTES_MIN: usize = 16 << 10;
+/// A key that a request reads counts with this size, because its value is held until the response is sent.
+const GET_BYTES: usize = 128 << 10;
 /// This many bytes count as one more request against a quota, as in the key-value service.
 const QUOTA_BYTES: f64 = 4096.0;
 
@@ -94,8 +96,7 @@ impl Coordinator for CoordinatorService {
         if let Some(tenant) = &tenant {
             self.authorize(tenant, &request)?;
         }
-        let bytes = request.encoded_len().max(REQUEST_BYTES_MIN) as u32;
-        let permit = self.in_flight_bytes.clone().try_acquire_many_owned(bytes);
+        let permit = self.in_flight_bytes.clone().try_acquire_many_owned(counted_bytes(&request));
         let permit = permit.map_err(|_| ServerError::Busy { what: "the coordinator's queue" })?;
         let one_shot = one_shot_of(request)?;
         let (client, runtime) = (self.client().await?, self.node.runtime());
@@ -119,6 +120,12 @@ impl Coordinator for CoordinatorService {
     }
 }
 
+/// The share of [`IN_FLIGHT_BYTES_MAX`] that a request takes.
+fn counted_bytes(request: &ApplyRequest) -> u32 {
+    let read = request.gets.len().min(ONE_SHOT_KEYS_MAX) * GET_BYTES;
+    (request.encoded_len() + read).clamp(REQUEST_BYTES_MIN, IN_FLIGHT_BYTES_MAX) as u32
+}
+
 /// Checks that the caller may write every key, because even a key that is only read gets a lock.
 fn check_rights(rights: &Rights, request: &ApplyRequest) -> Result<(), Need> {
     let tested = request.conditions.iter().map(|condition| &condition.key);
@@ -129,6 +136,11 @@ fn check_rights(rights: &Rights, request: &ApplyRequest) -> Result<(), Need> {
 }
 
 fn one_shot_of(request: ApplyRequest) -> Result<OneShot, ServerError> {
+    // The client counts distinct keys, which takes memory for each.
+    if request.gets.len() > ONE_SHOT_OPERATIONS_MAX {
+        let why = format!("{} gets; the maximum is {ONE_SHOT_KEYS_MAX} keys", request.gets.len());
+        return Err(ServerError::Invalid(why));
+    }
     let mut one_shot = OneShot::new();
     for (index, wire::Condition { key, test }) in request.conditions.into_iter().enumerate() {
         one_shot = match test {
@@ -195,7 +207,7 @@ fn failure(error: ClientError, is_restricted: bool) -> ServerError {
             (Code::Unknown, Some("the outcome is unknown"))
         }
         ClientError::Locked { .. } => (Code::Aborted, Some("another transaction holds a key")),
-        _ => (Code::Unavailable, Some("the transaction was not applied")),
+        _ => (Code::Unavailable, Some("this call has changed nothing")),
     };
     let message = summary.filter(|_| is_restricted).map_or_else(|| error.to_string(), Into::into);
     ServerError::Remote { grpc, code, message, hint }
@@ -206,6 +218,15 @@ mod tests {
     use cribwork_proto::cribwork::security::{Grant, Right};
 
     use super::*;
+
+    #[test]
+    fn gets_count_against_the_memory_limit_and_are_limited() {
+        let reading = |count| ApplyRequest { gets: vec!["k".into(); count], ..Default::default() };
+        let at_once = |count| IN_FLIGHT_BYTES_MAX / counted_bytes(&reading(count)) as usize;
+        assert_eq!([0, 1, 256, 100_000].map(at_once), [4096, 511, 1, 1]);
+        let refusal = one_shot_of(reading(100_000)).err().map(|error| error.to_string());
+        assert!(refusal.is_some_and(|text| text.contains("100000 gets")));
+    }
 
     #[test]
     fn every_key_needs_the_right_to_write() {
