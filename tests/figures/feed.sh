@@ -95,6 +95,7 @@ is_cold() { (($(live) <= 12 + 3 * RANGES / 100)); }
 measure_idle() {
   local without with first
   start_cluster 3 "$RANGES"
+  configure cold_after 30s
   wait_calm 300
   pause=1 wait_swept "$RANGES"
   # Garbage collection would visit every range once a minute, which is longer than a measurement.

@@ -35,6 +35,8 @@ few_kib=$(memory_kib)
 
 say "three nodes with $RANGES ranges"
 start_cluster 3 "$RANGES"
+# By default, the instances that fit their memory budget stay open for minutes.
+configure cold_after 30s
 say "they served after $init_ms ms; all are killed and started again"
 restart_all
 say "they served after $restart_ms ms"
@@ -44,8 +46,6 @@ wait_cold "$RANGES"
 many_kib=$(memory_kib) idle=$(idle_cpu_percent)
 
 say "$LOADED more ranges are made and written to"
-# By default, the instances that fit their memory budget stay open for minutes.
-configure cold_after 30s
 run_load 1 kv --ranges "$LOADED"
 wait_calm 900
 run_load 5 kv --ranges "$LOADED" --workers 64

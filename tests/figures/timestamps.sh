@@ -16,6 +16,7 @@ node_flags=(--workers 4)
 measure() {
   local run waits="" latencies=""
   start_cluster 1 "$1"
+  configure cold_after 30s
   wait_calm "$start_seconds"
   say "$1 ranges: $SETTLE_SECONDS s for their replicas to quiesce"
   sleep "$SETTLE_SECONDS"
