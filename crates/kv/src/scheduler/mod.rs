@@ -87,7 +87,7 @@ pub(crate) struct Scheduler {
     pub(crate) tracer: Arc<Tracer>,
     pub(crate) lock_waits: Arc<LockWaits>,
     pub(crate) latches: Arc<Latches>,
-    parked: Arc<ParkedRows>,
+    pub(crate) parked: Arc<ParkedRows>,
     spans: SpanLocks,
     one_shots: Arc<OneShotGroups>,
     pub(crate) in_flight: InFlight,
