@@ -35,7 +35,8 @@ fn record_messages(cluster: &Cluster) -> mpsc::Receiver<(StoreId, StoreId)> {
     let (sender, sent) = mpsc::channel(1000);
     cluster.wire.drop_if(move |link, _, message| {
         if message.range == RANGE {
-            sender.try_send(link).unwrap();
+            // The filter outlives the receiver.
+            let _ = sender.try_send(link);
         }
         false
     });
