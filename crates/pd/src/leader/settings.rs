@@ -500,7 +500,7 @@ mod tests {
         let settings = Settings::default();
         assert_eq!(settings.policy(), PlacementPolicy::default());
         let values: Vec<_> = settings.list("").unwrap().into_iter().map(|it| it.value).collect();
-        let defaults = "3 300s 8 4 256 256MiB 2500000 20000 on 20MiB 60m 30s 10m auto off 100ms off 24h 4GiB 500ms";
+        let defaults = "3 300s 8 4 256 256MiB 2500000 20000 on 20MiB 60m 5m 10m auto off 100ms off 24h 4GiB 500ms";
         assert_eq!(values.join(" "), defaults);
         assert!(!settings.replaces_inconsistent());
         assert!(settings.with(REPLACE_DIFFERING, "on").unwrap().replaces_inconsistent());
