@@ -65,7 +65,7 @@ pub struct ReplicaDescriptor {
 pub struct RangeDescriptor {
     /// Never changes.
     pub id: RangeId,
-    /// Bounds; each is empty or a valid memcomparable encoding ([`crate::key`]).
+    /// Bounds; each is empty, a memcomparable encoding ([`crate::key`]), or a raw key that lies between two encodings.
     pub span: KeyRange,
     /// Increases with every split, merge and conf change.
     pub epoch: RangeEpoch,
