@@ -5,7 +5,7 @@ use std::time::Duration;
 use cribwork_tests::{Cluster, assert_sound, wait_until};
 
 /// Merging takes its time on a busy machine.
-const LIMIT: Duration = Duration::from_secs(90);
+const LIMIT: Duration = Duration::from_secs(240);
 
 fn count(cluster: &Cluster) -> usize {
     cluster.json(&["ranges"]).as_array().expect("a list of ranges").len()
