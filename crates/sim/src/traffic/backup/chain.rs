@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::restore::is_caused_by_faults;
 use super::storage::Views;
-use crate::keys::prefixed;
+use crate::keys::{numbered, prefixed};
 use crate::recorder::now;
 use crate::traffic::{Phase, Worker, bank};
 
@@ -39,15 +39,16 @@ async fn round(worker: &mut Worker, views: &Views) -> bool {
     // Without a cursor, only the backup's own service safe point protects its snapshot.
     let no_cursor = worker.random.chance(35);
     let rates: &[u64] = match (worker.shared.phase(), no_cursor) {
-        // The accounts take about 70 bytes. Garbage collection needs seconds to pass a snapshot.
+        // The accounts take about 70 bytes for each `scale`. Garbage collection needs seconds to pass a snapshot.
         (Phase::Load, true) => &[0, 12, 50, 150],
         // An increment has all transfers, which take minutes at those rates.
         (Phase::Load, false) => &[0, 1000],
         _ => &[0],
     };
+    let scale = (numbered("acct", 0).len() as u64).div_ceil(8);
     let options = CreateOptions {
         spans: vec![KeyRange::new(prefixed("acct"), prefixed("accu"))],
-        bytes_per_second: NonZeroU64::new(*worker.random.pick(rates)),
+        bytes_per_second: NonZeroU64::new(*worker.random.pick(rates) * scale),
         file_bytes: worker.random.within(1..60) as usize,
         full: worker.random.chance(25),
         no_cursor,
