@@ -44,7 +44,7 @@ pub(crate) async fn apply(
     DetachedCommit::new(core.clone(), Box::pin(async move { plan.run(&shared).await })).await
 }
 
-/// Runs attempts until one commits or fails for good.
+/// The coordinator retries the transaction until it commits, or ends with a failure that a retry cannot change.
 async fn decide(core: &Arc<Core>, call: &mut Call, steps: &[Step]) -> Result<Verdict, ClientError> {
     let mut waits = Waits::new(core.runtime.now());
     loop {
