@@ -44,7 +44,7 @@ fn is_test_code(place: &str, sources: &Sources) -> bool {
     let (file, line) =
         (parts.next().unwrap_or_default(), parts.next().and_then(|it| it.parse().ok()));
     sources.get(file).zip(line).is_some_and(|(text, line)| {
-        file.split('/').any(|name| name.starts_with("test"))
+        file.split('/').any(|name| name.starts_with("test") || name.ends_with("_tests.rs"))
             || text.lines().take(line).any(|it| it.ends_with("mod tests {"))
     })
 }
@@ -71,6 +71,19 @@ mod tests {
         ] {
             let error = check_failed(&FAILED.replace(old, new), &proof, &files).unwrap_err();
             assert!(error.to_string().contains(why), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_file_of_tests_is_known_by_its_name() {
+        for (file, expected) in [
+            ("src/vote/tests.rs", true),
+            ("src/vote/older_tests.rs", true),
+            ("tests/votes.rs", true),
+            ("src/contests.rs", false),
+        ] {
+            let files = sources(&[(file, "fn vote() {}")]);
+            assert_eq!(is_test_code(&format!("{file}:1:1:"), &files), expected, "{file}");
         }
     }
 
