@@ -59,8 +59,11 @@ impl FeatureLevel {
     /// The level of one-shot transactions.
     #[doc(hidden)]
     pub const ONE_SHOT: FeatureLevel = FeatureLevel(Self::GROWTH.0 + 1);
+    /// The level of clusters whose nodes are far apart.
+    #[doc(hidden)]
+    pub const DISTANCE: FeatureLevel = FeatureLevel(Self::ONE_SHOT.0 + 1);
     /// The level of this build.
-    pub const OWN: FeatureLevel = Self::ONE_SHOT;
+    pub const OWN: FeatureLevel = Self::DISTANCE;
 
     /// True if this level includes `feature`.
     pub const fn has(self, feature: Feature) -> bool {
