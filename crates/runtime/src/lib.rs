@@ -1,5 +1,5 @@
 //! The production [`Runtime`](cribwork_types::Runtime): tokio tasks, OS threads for workers, the system's clocks
-//! and random numbers.
+//! and random numbers. Also name lookups and outbound TCP connections.
 
 #![forbid(unsafe_code)]
 #![allow(
@@ -7,6 +7,13 @@
     reason = "this is the only crate that may use clocks, threads, tasks and randomness directly"
 )]
 
+mod resolver;
+mod tcp;
 mod tokio_runtime;
 
 pub use tokio_runtime::{TokioRuntime, tokio_runtime};
+#[doc(hidden)]
+pub use {
+    resolver::Resolver,
+    tcp::{connect_tcp, tcp_connector},
+};

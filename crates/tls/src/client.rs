@@ -4,6 +4,7 @@ use std::error::Error;
 use std::io;
 use std::sync::Arc;
 
+use cribwork_runtime::connect_tcp;
 use hyper_util::rt::TokioIo;
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
@@ -75,8 +76,7 @@ impl ClientTls {
     pub async fn dial(&self, uri: &Uri) -> Result<Dialed, BoxError> {
         let host = uri.host().unwrap_or_default();
         let name = server_name(host)?;
-        let tcp = TcpStream::connect(format!("{host}:{}", uri.port_u16().unwrap_or(80))).await?;
-        tcp.set_nodelay(true)?;
+        let tcp = connect_tcp(&format!("{host}:{}", uri.port_u16().unwrap_or(80))).await?;
         let explain = |error: io::Error| -> BoxError {
             TlsError::of_handshake(THEIRS, &error).map_or_else(|| error.into(), Into::into)
         };
