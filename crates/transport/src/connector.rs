@@ -16,6 +16,12 @@ pub trait Connector: Send + Sync + 'static {
     fn generation(&self) -> u64 {
         0
     }
+
+    /// As [`Self::generation`], but also changes when the route to `address` does.
+    #[doc(hidden)]
+    fn generation_of(&self, _address: &str) -> u64 {
+        self.generation()
+    }
 }
 
 /// Plain HTTP/2 over TCP.
@@ -27,7 +33,7 @@ impl Connector for TcpConnector {
         let address = address.to_owned();
         Box::pin(async move {
             tuned_endpoint(&address)?
-                .connect()
+                .connect_with_connector(cribwork_runtime::tcp_connector())
                 .await
                 .map_err(|error| TransportError::Unreachable { address, why: chain(&error) })
         })

@@ -8,9 +8,10 @@ use bytes::Bytes;
 use cribwork_proto::cribwork::peer::Ack;
 use cribwork_proto::cribwork::peer::peer_client::PeerClient;
 use cribwork_types::{CodedError, RuntimeExt};
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::backoff::Backoff;
+use crate::fragment::ACCEPTS_FRAGMENTS;
 use crate::handshake::{Hello, write_greeting};
 use crate::link::{Link, Links};
 use crate::shared::Shared;
@@ -63,7 +64,7 @@ impl Dialer {
     async fn stay_connected(&mut self) {
         loop {
             let started = self.shared.runtime.now();
-            self.generation = self.shared.connector.generation();
+            self.generation = self.current_generation();
             let Err(error) = self.attempt().await;
             self.log(&error);
             self.shared.metrics.stream_failed(&error);
@@ -80,12 +81,17 @@ impl Dialer {
     }
 
     fn is_outdated(&self) -> bool {
-        self.generation != self.shared.connector.generation()
+        self.generation != self.current_generation()
+    }
+
+    fn current_generation(&self) -> u64 {
+        let address = self.shared.resolver.address(self.link.peer).unwrap_or_default();
+        self.shared.connector.generation_of(&address)
     }
 
     /// Runs one connection until it fails.
     async fn attempt(&mut self) -> Result<Infallible, TransportError> {
-        let mut acks = self.open_stream().await?;
+        let (headers, mut acks, _) = self.open_stream().await?.into_parts();
         self.opened = true;
         self.logged = None;
         self.shared.metrics.streams_opened.inc();
@@ -94,7 +100,7 @@ impl Dialer {
         }
         tracing::info!(peer = %self.link.peer, "connected");
         self.shared.handler.on_connected(self.link.peer);
-        self.link.open();
+        self.link.open(headers.contains_key(ACCEPTS_FRAGMENTS));
 
         let interval = self.shared.options.stall_limit / STALL_CHECKS_PER_LIMIT;
         let mut check = self.shared.runtime.sleep(interval);
@@ -120,10 +126,10 @@ impl Dialer {
                 }
             }
         }
-        Err(TransportError::Broken { why: "the TLS settings have changed".to_owned() })
+        Err(TransportError::Broken { why: "its route or the TLS settings have changed".to_owned() })
     }
 
-    async fn open_stream(&self) -> Result<Streaming<Ack>, TransportError> {
+    async fn open_stream(&self) -> Result<Response<Streaming<Ack>>, TransportError> {
         let Shared { options, runtime, .. } = &*self.shared;
         let store = self.link.peer;
         let address =
@@ -157,7 +163,7 @@ impl Dialer {
         {
             admission.denied(store, Bytes::copy_from_slice(status.details()));
         }
-        Ok(response.map_err(refused_or_broken)?.into_inner())
+        response.map_err(refused_or_broken)
     }
 
     /// Backs off before the next attempt. [`Link::retry_now`] shortens the wait.

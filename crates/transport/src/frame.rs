@@ -2,6 +2,7 @@
 
 use cribwork_types::{RangeId, ReplicaId};
 
+use crate::fragment::Reassembly;
 use crate::options::FRAME_MESSAGES_MAX;
 use crate::{Class, Message, TransportError, TransportOptions};
 use cribwork_proto::cribwork::peer::{Frame, PeerMessage};
@@ -19,11 +20,15 @@ pub(crate) fn encode(sequence: u64, messages: Vec<Message>) -> Frame {
     Frame { sequence, messages: messages.collect() }
 }
 
-/// Validates a frame that should have sequence number `expected`, and returns its messages.
+/// Validates a frame that should have sequence number `expected`, and returns the messages that it completes.
 ///
 /// # Errors
 /// [`TransportError::Protocol`] if the frame is invalid.
-pub(crate) fn decode(frame: Frame, expected: u64) -> Result<Vec<Message>, TransportError> {
+pub(crate) fn decode(
+    frame: Frame,
+    expected: u64,
+    reassembly: &mut Reassembly,
+) -> Result<Vec<Message>, TransportError> {
     let violation = |why| Err(TransportError::Protocol { why });
     if frame.sequence != expected {
         return violation("a frame out of sequence");
@@ -34,7 +39,8 @@ pub(crate) fn decode(frame: Frame, expected: u64) -> Result<Vec<Message>, Transp
     if frame.messages.len() > FRAME_MESSAGES_MAX {
         return violation("a frame with too many messages");
     }
-    frame.messages.into_iter().map(decode_message).collect()
+    let whole = frame.messages.into_iter().filter_map(|part| reassembly.push(part).transpose());
+    whole.map(|message| decode_message(message?)).collect()
 }
 
 fn decode_message(message: PeerMessage) -> Result<Message, TransportError> {
@@ -60,6 +66,10 @@ mod tests {
 
     use super::*;
     use crate::lanes::cost;
+
+    fn decode(frame: Frame, expected: u64) -> Result<Vec<Message>, TransportError> {
+        super::decode(frame, expected, &mut Reassembly::default())
+    }
 
     fn any_message() -> impl Strategy<Value = Message> {
         let ids = (any::<u64>(), any::<u64>(), any::<u64>());

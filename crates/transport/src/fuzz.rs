@@ -7,7 +7,7 @@ use prost::Message as _;
 use tonic::metadata::{AsciiMetadataKey, MetadataMap};
 
 use crate::handshake::Hello;
-use crate::{Message, PROTOCOL_VERSION, PeerIdentity, frame};
+use crate::{Class, Message, PROTOCOL_VERSION, PeerIdentity, fragment, frame};
 
 fn message(kind: u8, payload: &'static [u8]) -> Message {
     let (range, from, to) = (7.into(), 8.into(), 9.into());
@@ -21,15 +21,21 @@ const MEMORY_PER_BYTE: usize = 160;
 fn frames() {
     let one = frame::encode(1, vec![message(1, b"payload")]);
     let many = frame::encode(1, vec![message(0, b""), message(255, &[7; 300]), message(3, b"x")]);
-    let seeds = [one.encode_to_vec(), many.encode_to_vec()];
+    let mut halves = many.clone();
+    halves.messages[1].kind |= fragment::flags(Class::Data, false);
+    halves.messages[2].kind |= fragment::flags(Class::Data, true);
+    let seeds = [one, many, halves].map(|frame| frame.encode_to_vec());
+    let decode = |frame| frame::decode(frame, 1, &mut fragment::Reassembly::default());
     target("frames").seeds(seeds).memory_per_byte(MEMORY_PER_BYTE).run(|bytes| {
         let decoded = match Frame::decode(bytes) {
-            Ok(frame) => frame::decode(frame, 1).map_err(|error| error.to_string()),
+            Ok(frame) => decode(frame).map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),
         };
-        if let Ok(messages) = &decoded {
+        if let Ok(messages) = &decoded
+            && !messages.is_empty()
+        {
             let again = Frame::decode(&*frame::encode(1, messages.clone()).encode_to_vec());
-            assert_eq!(frame::decode(again.unwrap(), 1).as_ref(), Ok(messages));
+            assert_eq!(decode(again.unwrap()).as_ref(), Ok(messages));
         }
         Shape::decoded(&decoded, Vec::len)
     });

@@ -3,12 +3,16 @@
 use std::collections::VecDeque;
 
 use crate::options::{FRAME_BULK_MESSAGES, FRAME_MESSAGES_MAX};
-use crate::{Class, LaneLimit, MESSAGE_OVERHEAD_BYTES, Message, TransportOptions};
+use crate::{Class, LaneLimit, MESSAGE_OVERHEAD_BYTES, Message, TransportOptions, fragment};
 
 #[derive(Default)]
 struct Lane {
     messages: VecDeque<Message>,
     bytes: usize,
+    /// The first message has lost fragments to earlier frames.
+    is_partly_sent: bool,
+    /// The number of messages ever queued.
+    queued: u64,
 }
 
 /// Bytes that a message may take in a frame.
@@ -17,13 +21,46 @@ pub(crate) fn cost(message: &Message) -> usize {
 }
 
 impl Lane {
-    fn pop_if(&mut self, fits: impl FnOnce(usize) -> bool) -> Option<(Message, usize)> {
-        let cost = cost(self.messages.front()?);
-        if !fits(cost) {
+    /// Takes the first message, or its next `fragment_bytes`, if that `fits`. Also returns the flags of a fragment.
+    fn pop_if(
+        &mut self,
+        class: Class,
+        fragment_bytes: usize,
+        fits: impl FnOnce(usize) -> bool,
+    ) -> Option<(Message, Option<u32>)> {
+        let first = self.messages.front_mut()?;
+        let is_last = class == Class::Control || first.payload.len() <= fragment_bytes;
+        let bytes = if is_last { cost(first) } else { fragment_bytes };
+        if !fits(bytes) {
             return None;
         }
-        self.bytes -= cost;
-        self.messages.pop_front().map(|message| (message, cost))
+        self.bytes -= bytes;
+        let is_fragment = std::mem::replace(&mut self.is_partly_sent, !is_last) || !is_last;
+        let message = match is_last {
+            true => self.messages.pop_front()?,
+            false => Message { payload: first.payload.split_to(bytes), ..*first },
+        };
+        Some((message, is_fragment.then(|| fragment::flags(class, is_last))))
+    }
+}
+
+/// How many messages have entered and left the queues of a link.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SendProgress {
+    queued: [u64; 3],
+    left: [u64; 3],
+}
+
+impl SendProgress {
+    /// The progress of a link that has only one queue.
+    pub fn of_one_queue(queued: u64, left: u64) -> Self {
+        Self { queued: [queued; 3], left: [left; 3] }
+    }
+
+    /// True if all messages that were queued at the time of `earlier` have been sent or dropped.
+    pub fn has_sent(&self, earlier: &Self) -> bool {
+        self.left.iter().zip(earlier.queued).all(|(left, queued)| *left >= queued)
     }
 }
 
@@ -32,7 +69,9 @@ impl Lane {
 pub(crate) struct Batch {
     /// In the order of [`Class::ALL`], and of sending within a class.
     pub(crate) messages: Vec<Message>,
-    /// Messages of each class.
+    /// The index and the flags of each fragment among them.
+    pub(crate) fragments: Vec<(usize, u32)>,
+    /// Completed messages of each class.
     pub(crate) counts: [usize; 3],
     /// Upper bound of the encoded size.
     pub(crate) bytes: usize,
@@ -61,6 +100,7 @@ impl Lanes {
             return None;
         }
         lane.bytes += cost;
+        lane.queued += 1;
         lane.messages.push_back(message);
         Some(was_empty)
     }
@@ -71,8 +111,14 @@ impl Lanes {
     }
 
     /// Takes the messages for the next frame: control first, then data. Bulk has its own allowance in each frame, so it
-    /// does not starve, and delays the other classes by at most that allowance.
-    pub(crate) fn take(&mut self, allowed: [bool; 3], options: &TransportOptions) -> Batch {
+    /// does not starve, and delays the other classes by at most that allowance. No allowance exceeds `fragment_bytes`,
+    /// and a larger message of data or bulk is divided.
+    pub(crate) fn take(
+        &mut self,
+        allowed: [bool; 3],
+        fragment_bytes: usize,
+        options: &TransportOptions,
+    ) -> Batch {
         let mut batch = Batch::default();
         for class in Class::ALL {
             let lane = &mut self.0[class as usize];
@@ -87,15 +133,22 @@ impl Lanes {
             }
             // Control and data share their allowance; the first message of an allowance always fits.
             let mut used = if class == Class::Bulk { 0 } else { batch.bytes };
+            let before = batch.messages.len();
             while batch.messages.len() < messages_max {
-                let Some((message, cost)) =
-                    lane.pop_if(|cost| used == 0 || used + cost <= bytes_max)
-                else {
+                // Steady control messages must not keep a full-sized fragment out of every frame.
+                let is_first = batch.messages.len() == before && fragment_bytes != usize::MAX;
+                let fits = |cost| {
+                    used == 0
+                        || (is_first && used <= bytes_max)
+                        || used + cost <= bytes_max.min(fragment_bytes)
+                };
+                let Some((message, flags)) = lane.pop_if(class, fragment_bytes, fits) else {
                     break;
                 };
-                used += cost;
-                batch.bytes += cost;
-                batch.counts[class as usize] += 1;
+                used += cost(&message);
+                batch.bytes += cost(&message);
+                batch.counts[class as usize] += usize::from(!lane.is_partly_sent);
+                batch.fragments.extend(flags.map(|flags| (batch.messages.len(), flags)));
                 batch.messages.push(message);
             }
             if class == Class::Bulk {
@@ -107,7 +160,17 @@ impl Lanes {
 
     /// Drops all queued messages, and returns their count per class.
     pub(crate) fn clear(&mut self) -> [usize; 3] {
-        std::mem::take(&mut self.0).map(|lane| lane.messages.len())
+        self.0.each_mut().map(|lane| {
+            let empty = Lane { queued: lane.queued, ..Lane::default() };
+            std::mem::replace(lane, empty).messages.len()
+        })
+    }
+
+    pub(crate) fn progress(&self) -> SendProgress {
+        SendProgress {
+            queued: self.0.each_ref().map(|lane| lane.queued),
+            left: self.0.each_ref().map(|lane| lane.queued - lane.messages.len() as u64),
+        }
     }
 }
 
@@ -148,11 +211,11 @@ mod tests {
         }
         lanes.push(Class::Data, message(10, 36), LIMIT).unwrap();
         lanes.push(Class::Control, message(1, 36), LIMIT).unwrap();
-        let batch = lanes.take([true; 3], &options());
+        let batch = lanes.take([true; 3], usize::MAX, &options());
         assert_eq!(calls(&batch), [1, 10, 20, 21]);
         assert_eq!((batch.bytes, batch.bulk_bytes, batch.counts), (400, 200, [1, 1, 2]));
-        assert_eq!(calls(&lanes.take([true, true, false], &options())), [0; 0]);
-        assert_eq!(calls(&lanes.take([true; 3], &options())), [22, 23]);
+        assert_eq!(calls(&lanes.take([true, true, false], usize::MAX, &options())), [0; 0]);
+        assert_eq!(calls(&lanes.take([true; 3], usize::MAX, &options())), [22, 23]);
     }
 
     #[test]
@@ -162,7 +225,7 @@ mod tests {
             lanes.push(Class::Data, message(call, bytes), LIMIT).unwrap();
         }
         for expected in [1, 2, 3] {
-            assert_eq!(calls(&lanes.take([true; 3], &options())), [expected]);
+            assert_eq!(calls(&lanes.take([true; 3], usize::MAX, &options())), [expected]);
         }
         assert!(!lanes.has_work([true; 3]));
     }
@@ -178,5 +241,21 @@ mod tests {
         assert_eq!(lanes.push(Class::Control, message(5, 0), few), None);
         assert_eq!(lanes.clear(), [2, 1, 0]);
         assert_eq!(lanes.push(Class::Data, message(6, 0), few), Some(true));
+    }
+
+    #[test]
+    fn control_passes_between_the_fragments_of_a_message() {
+        let mut lanes = Lanes::default();
+        lanes.push(Class::Data, message(10, 1200), LIMIT).unwrap();
+        let queued = lanes.progress();
+        for (call, bytes, is_last) in [(1, 500, false), (2, 500, false), (3, 200, true)] {
+            assert!(!lanes.progress().has_sent(&queued));
+            lanes.push(Class::Control, message(call, 9), LIMIT).unwrap();
+            let batch = lanes.take([true; 3], 500, &options());
+            assert_eq!((calls(&batch), batch.messages[1].payload.len()), (vec![call, 10], bytes));
+            assert_eq!(batch.fragments, [(1, fragment::flags(Class::Data, is_last))]);
+        }
+        assert!(lanes.progress().has_sent(&queued));
+        assert_eq!(lanes.0[Class::Data as usize].bytes, 0);
     }
 }

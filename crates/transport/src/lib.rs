@@ -23,17 +23,20 @@
 //!
 //! The transport does not retry messages and does not judge store liveness.
 //!
-//! Modules, lowest first: `api`, `error`, `options`, `metrics`, `backoff`, `connector`, `frame`, `lanes`, `window`,
-//! `handshake`, `inbound`, `shared`, `link`, `dialer` (sending), `service` (receiving), `transport`.
+//! Modules, lowest first: `api`, `error`, `options`, `metrics`, `backoff`, `connector`, `fragment`, `frame`, `lanes`,
+//! `congestion`, `window`, `handshake`, `inbound`, `shared`, `link`, `dialer` (sending), `service` (receiving),
+//! `transport`.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may unwrap"))]
 
 mod api;
 mod backoff;
+mod congestion;
 mod connector;
 mod dialer;
 mod error;
+mod fragment;
 mod frame;
 #[cfg(test)]
 mod fuzz;
@@ -61,3 +64,5 @@ pub use options::{
 };
 pub use service::{PeerAddress, PeerService};
 pub use transport::Transport;
+#[doc(hidden)]
+pub use {congestion::RecentMinimum, lanes::SendProgress};

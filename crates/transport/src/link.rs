@@ -13,7 +13,7 @@ use futures::Stream;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
-use crate::lanes::Lanes;
+use crate::lanes::{Lanes, SendProgress};
 use crate::shared::Shared;
 use crate::window::Window;
 use crate::{Class, Message, SendError, TransportError, frame};
@@ -108,11 +108,19 @@ impl Link {
     }
 
     /// The peer accepted the session.
-    pub(crate) fn open(&self) {
-        if let Some(session) = &mut self.state.lock().session {
+    pub(crate) fn open(&self, accepts_fragments: bool) {
+        let mut state = self.state.lock();
+        if accepts_fragments {
+            state.window = Window::adaptive();
+        }
+        if let Some(session) = &mut state.session {
             session.open = true;
             session.work.notify_one();
         }
+    }
+
+    pub(crate) fn progress(&self) -> SendProgress {
+        self.state.lock().lanes.progress()
     }
 
     /// Processes an ack of the open session.
@@ -171,7 +179,8 @@ impl Link {
         let mut state = self.state.lock();
         state.session(work)?;
         let allowed = state.window.allows(&shared.options);
-        let batch = state.lanes.take(allowed, &shared.options);
+        let fragment_bytes = state.window.fragment_bytes();
+        let batch = state.lanes.take(allowed, fragment_bytes, &shared.options);
         if batch.messages.is_empty() {
             return None;
         }
@@ -185,7 +194,9 @@ impl Link {
             metrics.messages_sent[class].inc_by(count as u64);
             metrics.queue_depth[class].dec_by(count as i64);
         }
-        Some(frame::encode(sequence, batch.messages))
+        let mut frame = frame::encode(sequence, batch.messages);
+        batch.fragments.into_iter().for_each(|(index, flags)| frame.messages[index].kind |= flags);
+        Some(frame)
     }
 }
 

@@ -27,6 +27,8 @@ pub(crate) const FRAME_BULK_MESSAGES: usize = 16;
 
 /// The receiver acknowledges at least every this many frames. The window of release 7855a27 is twice as large.
 pub(crate) const ACK_FRAMES_MAX: usize = 8;
+/// It also acknowledges after this many bytes: a quarter of the smallest window.
+pub(crate) const ACK_BYTES_MAX: usize = 16 * 1024;
 /// Maximum inbound streams, one per peer.
 pub(crate) const INBOUND_STREAMS_MAX: usize = 1024;
 
@@ -46,7 +48,7 @@ pub struct LaneLimit {
     pub bytes_max: usize,
 }
 
-/// Limits and timeouts. The defaults suit a cluster in one data centre.
+/// Limits and timeouts. The defaults suit round trips of up to 300 ms.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TransportOptions {
     /// The limits of each lane of a link, in the order of [`Class::ALL`].
@@ -57,9 +59,9 @@ pub struct TransportOptions {
     pub frame_bulk_bytes_max: usize,
     /// Maximum unacknowledged frames.
     pub window_frames_max: usize,
-    /// No further frame is sent while this many bytes are unacknowledged.
+    /// No further frame is sent while this many bytes are unacknowledged. On a slow link the window is smaller.
     pub window_bytes_max: usize,
-    /// No further bulk is sent while this many bytes of bulk are unacknowledged.
+    /// No further bulk is sent while this many bytes of bulk are unacknowledged, if the peer is near.
     pub window_bulk_bytes_max: usize,
     /// Frames of control messages that may be sent over a full window.
     pub control_reserve_frames: usize,
@@ -95,12 +97,12 @@ impl Default for TransportOptions {
             ],
             frame_bytes_max: MIB / 2,
             frame_bulk_bytes_max: MIB / 8,
-            window_frames_max: 128,
+            window_frames_max: 1024,
             window_bytes_max: 4 * MIB,
             window_bulk_bytes_max: MIB,
             control_reserve_frames: 4,
             ack_delay_max: Duration::from_secs(1),
-            connect_timeout: Duration::from_millis(500),
+            connect_timeout: Duration::from_secs(2),
             handshake_timeout: Duration::from_secs(1),
             stall_limit: Duration::from_secs(3),
             stall_bytes_per_second: MIB as u64,

@@ -12,15 +12,15 @@ use cribwork_proto::cribwork::peer::{Ack, Frame};
 use cribwork_types::BoxFuture;
 use cribwork_types::quirk::{Quirk, strikes};
 use futures::Stream;
-use tonic::metadata::MetadataMap;
+use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::fragment::{ACCEPTS_FRAGMENTS, Reassembly};
 use crate::frame;
 use crate::handshake::{Hello, Refusal, read_greeting};
 use crate::inbound::Slot;
-use crate::lanes::cost;
 use crate::link::Links;
-use crate::options::ACK_FRAMES_MAX;
+use crate::options::{ACK_BYTES_MAX, ACK_FRAMES_MAX, MESSAGE_OVERHEAD_BYTES};
 use crate::shared::Shared;
 
 /// A connection's remote address. A server that does not use plain TCP connections provides it as connect info.
@@ -79,18 +79,23 @@ impl Peer for PeerService {
             shared: Arc::clone(&self.shared),
             slot,
             frames,
+            reassembly: Reassembly::default(),
             received: 0,
             unacked_frames: 0,
             unacked_bytes: 0,
             ack_due: None,
         };
-        Ok(Response::new(Box::pin(futures::stream::unfold(Some(receiver), |receiver| async {
-            let mut receiver = receiver?;
-            match receiver.next_ack().await {
-                Ok(ack) => ack.map(|ack| (Ok(ack), Some(receiver))),
-                Err(status) => Some((Err(status), None)),
-            }
-        }))))
+        let acks: Self::DeliverStream =
+            Box::pin(futures::stream::unfold(Some(receiver), |receiver| async {
+                let mut receiver = receiver?;
+                match receiver.next_ack().await {
+                    Ok(ack) => ack.map(|ack| (Ok(ack), Some(receiver))),
+                    Err(status) => Some((Err(status), None)),
+                }
+            }));
+        let mut response = Response::new(acks);
+        response.metadata_mut().insert(ACCEPTS_FRAGMENTS, MetadataValue::from_static("1"));
+        Ok(response)
     }
 }
 
@@ -99,6 +104,7 @@ struct Receiver {
     shared: Arc<Shared>,
     slot: Arc<Slot>,
     frames: Streaming<Frame>,
+    reassembly: Reassembly,
     /// Sequence number of the last delivered frame.
     received: u64,
     unacked_frames: usize,
@@ -125,8 +131,10 @@ impl Receiver {
             self.take(frame)?;
             let options = &self.shared.options;
             let bytes_max = options.window_bytes_max.min(options.window_bulk_bytes_max);
-            if self.unacked_frames >= ACK_FRAMES_MAX.min(options.window_frames_max.div_ceil(2))
-                || self.unacked_bytes * 2 >= bytes_max
+            // The first ack tells the sender the round trip.
+            if self.received == 1
+                || self.unacked_frames >= ACK_FRAMES_MAX.min(options.window_frames_max.div_ceil(2))
+                || self.unacked_bytes >= ACK_BYTES_MAX.min(bytes_max / 2)
             {
                 return Ok(Some(self.ack()));
             }
@@ -148,12 +156,14 @@ impl Receiver {
         if strikes(Quirk::BreakStream) {
             return Err(Status::unavailable("the simulator broke the stream"));
         }
-        let mut messages = frame::decode(frame, self.received + 1).map_err(|error| {
+        let bytes: usize =
+            frame.messages.iter().map(|it| it.payload.len() + MESSAGE_OVERHEAD_BYTES).sum();
+        let decoded = frame::decode(frame, self.received + 1, &mut self.reassembly);
+        let mut messages = decoded.map_err(|error| {
             tracing::error!(peer = %from, %error, "closing the peer's stream");
             Status::invalid_argument(error.to_string())
         })?;
         messages.retain(|_| !strikes(Quirk::LoseMessage));
-        let bytes: usize = messages.iter().map(cost).sum();
         let metrics = &self.shared.metrics;
         metrics.frames_received.inc();
         metrics.messages_received.inc_by(messages.len() as u64);

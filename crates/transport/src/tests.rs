@@ -49,8 +49,7 @@ fn calls(log: &support::Log) -> Vec<u64> {
 async fn the_sender_learns_the_round_trip_from_an_ack() {
     let book = Arc::new(AddressBook::default());
     let (a, _b) = (Node::new(1, &book), Node::listening(2, &book).await);
-    // A message of this size is acknowledged at once.
-    a.transport.send(TWO, Class::Data, message(1, 0, BULK_BYTES_MAX)).unwrap();
+    a.transport.send(TWO, Class::Data, message(1, 0, 1)).unwrap();
     let log = a.until("a round trip is measured", |log| !log.round_trips.is_empty()).await;
     assert_eq!(log.round_trips, [TWO]);
 }
@@ -96,7 +95,7 @@ async fn a_burst_shares_frames() {
     let sent: u64 = a.metrics.messages_sent.iter().map(|counter| counter.get()).sum();
     let frames = a.metrics.frames_sent.get();
     assert_eq!((sent, b.metrics.messages_received.get()), (1000, 1000));
-    assert!(frames * 100 <= sent, "{sent} messages in {frames} frames");
+    assert!(frames * 50 <= sent, "{sent} messages in {frames} frames");
     let mut text = String::new();
     prometheus_client::encoding::text::encode(&mut text, &a.registry).unwrap();
     assert!(text.contains("cribwork_transport_messages_sent_total{class=\"data\"} 1000"), "{text}");
@@ -150,11 +149,21 @@ async fn refuses_what_it_cannot_send() {
         send(2, Class::Bulk, BULK_BYTES_MAX + 1),
         Err(too_large(Class::Bulk, BULK_BYTES_MAX))
     );
-    // The largest possible frame, which exceeds the default limits of the decoder and of every window.
     send(2, Class::Data, MESSAGE_BYTES_MAX).unwrap();
     send(2, Class::Bulk, BULK_BYTES_MAX).unwrap();
-    b.until("the largest arrived", |log| log.messages.len() == 2).await;
-    assert_eq!(b.metrics.frames_received.get(), 1);
+    let log = b.until("the largest arrived", |log| log.messages.len() == 2).await;
+    let largest = [BULK_BYTES_MAX, MESSAGE_BYTES_MAX].map(|bytes| (ONE, message(1, 1, bytes)));
+    assert!(log.messages == largest);
+}
+
+#[tokio::test]
+async fn accepts_the_largest_frame_of_a_sender_without_fragments() {
+    let book = Arc::new(AddressBook::default());
+    let _b = Node::listening(2, &book).await;
+    let address = crate::AddressResolver::address(&*book, TWO).unwrap();
+    let largest = [MESSAGE_BYTES_MAX, BULK_BYTES_MAX].map(|bytes| message(1, 1, bytes));
+    let frame = crate::frame::encode(1, largest.to_vec());
+    assert_eq!(send_by_hand(&address, 1, vec![frame]).await.unwrap(), [1]);
 }
 
 #[tokio::test]

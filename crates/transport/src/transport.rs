@@ -13,7 +13,7 @@ use crate::link::{Link, Links};
 use crate::shared::Shared;
 use crate::{
     AddressResolver, Admission, Class, Connector, FRAME_BYTES_MAX, Message, MessageHandler,
-    PeerIdentity, PeerService, SendError, TransportMetrics, TransportOptions, dialer,
+    PeerIdentity, PeerService, SendError, SendProgress, TransportMetrics, TransportOptions, dialer,
 };
 
 /// Sends messages to other stores and receives theirs. Clones share all state.
@@ -76,6 +76,12 @@ impl Transport {
             self.link(to).and_then(|link| link.send(class, message, &self.shared))
         };
         result.inspect_err(|error| self.shared.metrics.send_failed(error))
+    }
+
+    /// How far the queues to `peer` have advanced; `None` if there is no link.
+    #[doc(hidden)]
+    pub fn progress(&self, peer: StoreId) -> Option<SendProgress> {
+        self.links.by_store.read().get(&peer).map(|link| link.progress())
     }
 
     /// Opens the link to `peer` before its first message, or cuts its backoff short.

@@ -3,11 +3,19 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use crate::congestion::CongestionWindow;
 use crate::{Class, TransportError, TransportOptions};
+
+/// A window holds this many fragments.
+const FRAGMENTS_PER_WINDOW: usize = 4;
+/// A little more than the usual append of a follower that catches up, so that a fast link need not copy it again.
+const FRAGMENT_BYTES_MAX: usize = 2 << 20;
 
 struct InFlight {
     bytes: usize,
     bulk_bytes: usize,
+    /// The bytes in flight when it was sent.
+    ahead: usize,
     sent_at: Duration,
 }
 
@@ -20,17 +28,33 @@ pub(crate) struct Window {
     acked: u64,
     /// The time of the last ack, or of the last send into an empty window.
     progress_at: Duration,
+    /// `None` for a peer that accepts no fragments, and acknowledges too late for a small window.
+    congestion: Option<CongestionWindow>,
 }
 
 impl Window {
+    /// A window whose size follows the link.
+    pub(crate) fn adaptive() -> Self {
+        Self { congestion: Some(CongestionWindow::new()), ..Self::default() }
+    }
+
+    /// The size above which a message is divided.
+    pub(crate) fn fragment_bytes(&self) -> usize {
+        let share = |it: &CongestionWindow| it.bytes() / FRAGMENTS_PER_WINDOW;
+        self.congestion.as_ref().map_or(usize::MAX, |it| share(it).min(FRAGMENT_BYTES_MAX))
+    }
+
     /// Which classes may enter the next frame.
     pub(crate) fn allows(&self, options: &TransportOptions) -> [bool; 3] {
         let frames = self.frames.len();
-        let data = frames < options.window_frames_max && self.bytes < options.window_bytes_max;
+        let data = frames < options.window_frames_max
+            && self.bytes < options.window_bytes_max
+            && self.congestion.as_ref().is_none_or(|it| self.bytes < it.bytes());
         let mut allowed = [data; 3];
         allowed[Class::Control as usize] |=
             frames < options.window_frames_max + options.control_reserve_frames;
-        allowed[Class::Bulk as usize] &= self.bulk_bytes < options.window_bulk_bytes_max;
+        allowed[Class::Bulk as usize] &= self.bulk_bytes < options.window_bulk_bytes_max
+            || self.congestion.as_ref().is_some_and(CongestionWindow::is_distant);
         allowed
     }
 
@@ -39,7 +63,7 @@ impl Window {
         if self.frames.is_empty() {
             self.progress_at = now;
         }
-        self.frames.push_back(InFlight { bytes, bulk_bytes, sent_at: now });
+        self.frames.push_back(InFlight { bytes, bulk_bytes, ahead: self.bytes, sent_at: now });
         self.bytes += bytes;
         self.bulk_bytes += bulk_bytes;
         self.acked + self.frames.len() as u64
@@ -57,6 +81,10 @@ impl Window {
         let covered = covered
             .filter(|covered| *covered <= self.frames.len())
             .ok_or(TransportError::Protocol { why: "an ack for a frame that is not in flight" })?;
+        if let (Some(congestion), Some(last)) = (&mut self.congestion, covered.checked_sub(1)) {
+            let InFlight { bytes, ahead, sent_at, .. } = self.frames[last];
+            congestion.acked(bytes, ahead, now.saturating_sub(sent_at), now);
+        }
         for frame in self.frames.drain(..covered) {
             self.bytes -= frame.bytes;
             self.bulk_bytes -= frame.bulk_bytes;
