@@ -113,12 +113,12 @@ impl MultiRaftOptions {
         self.backlog_age_max() + self.lazy_append + self.lazy_apply * 2
     }
 
-    /// The timeout of a vote round. openraft requires `heartbeat_timeout < vote_timeout`.
+    /// The timeout of a vote round among near nodes. openraft requires `heartbeat_timeout < vote_timeout`.
     pub(crate) fn vote_timeout(&self) -> Duration {
         self.lease * 4 / 5
     }
 
-    /// Time limit of one heartbeat.
+    /// The timeout of one heartbeat among near nodes.
     pub(crate) fn heartbeat_timeout(&self) -> Duration {
         self.lease * 2 / 5
     }
@@ -129,10 +129,17 @@ impl MultiRaftOptions {
         if mutant!(LeaseTooLong) {
             return self.lease * 3 / 2;
         }
-        (self.lease * 95 / 100).saturating_sub(Duration::from_millis(25))
+        less_drift(self.lease).saturating_sub(Duration::from_millis(25))
     }
 }
 
+/// What is certain to remain of a time that another node's clock measures.
+pub(crate) fn less_drift(promised: Duration) -> Duration {
+    promised * 95 / 100
+}
+
+/// How long one ReadIndex round may take among near nodes before it is repeated.
+pub(crate) const READ_INDEX_ATTEMPT: Duration = Duration::from_millis(500);
 /// The age of a backlog at which it is flushed, in periods of `lazy_append`.
 const BACKLOG_PERIODS: u32 = 12;
 /// Commands that may wait in one range's batcher; over it proposals fail with `Busy`.

@@ -1,7 +1,8 @@
 //! [`StoreContext`]: the services that all replicas of a store share. Nothing here refers to a replica.
 //!
 //! * [`parts`]: what the server provides.
-//! * [`pending_rpcs`]: requests that await a response.
+//! * [`pending_rpcs`]: requests that await a response. [`append_budget`]: their bytes, for each peer.
+//! * [`round_trips`], [`lease_extension`]: the distance to each peer, and the timeouts and leases that follow it.
 //! * [`group_commit`]: starts the proposal batches of all ranges together, as often as [`near_peers`] allows.
 //! * [`election_limiter`], [`rate_limiter`]: limits on concurrent elections and on snapshot bandwidth.
 //! * [`disk_usage`]: which stores have full disks.
@@ -10,17 +11,20 @@
 //! * [`range_sets`]: snapshot installations in flight, and inconsistent replicas.
 //! * [`quiesce_policy`], [`scan`]: when replicas quiesce, and how often all of them are scanned.
 
+pub(crate) mod append_budget;
 pub(crate) mod disk_usage;
 pub(crate) mod election_limiter;
 pub(crate) mod events;
 pub(crate) mod group_commit;
 pub(crate) mod journal;
+mod lease_extension;
 mod near_peers;
 pub(crate) mod parts;
 pub(crate) mod pending_rpcs;
 pub(crate) mod quiesce_policy;
 pub(crate) mod range_sets;
 pub(crate) mod rate_limiter;
+pub(crate) mod round_trips;
 pub(crate) mod scan;
 
 use std::collections::BTreeSet;
@@ -33,17 +37,21 @@ use cribwork_engine::{Engine, LogWriter};
 use cribwork_transport::{Class, Message};
 use cribwork_types::mutant;
 use cribwork_types::{Feature, FeatureLevel, RangeId, ReplicaId, Runtime, StoreId};
+use dashmap::DashMap;
 use parking_lot::Mutex;
 
+use crate::context::append_budget::AppendBudget;
 use crate::context::disk_usage::DiskUsages;
 use crate::context::election_limiter::ElectionLimiter;
 use crate::context::events::Events;
 use crate::context::group_commit::GroupCommit;
 use crate::context::journal::Journal;
+use crate::context::lease_extension::LeaseExtension;
 use crate::context::parts::{NodeParts, Sender};
 use crate::context::pending_rpcs::PendingRpcs;
 use crate::context::quiesce_policy::QuiescePolicy;
 use crate::context::range_sets::{InconsistentReplicas, Installations};
+use crate::context::round_trips::RoundTrips;
 use crate::lease::liveness::Liveness;
 use crate::lease::support::Support;
 use crate::log::EntryCaches;
@@ -64,6 +72,9 @@ pub(crate) struct StoreContext {
     pub(crate) support: Support,
     pub(crate) quiesce: QuiescePolicy,
     pub(crate) rpcs: PendingRpcs,
+    pub(crate) append_budgets: DashMap<StoreId, AppendBudget>,
+    pub(crate) round_trips: RoundTrips,
+    pub(crate) lease_extension: LeaseExtension,
     pub(crate) group_commit: Arc<GroupCommit>,
     pub(crate) elections: ElectionLimiter,
     pub(crate) disks: DiskUsages,
@@ -113,6 +124,9 @@ impl StoreContext {
             metrics: parts.metrics,
             quiesce: QuiescePolicy::default(),
             rpcs: PendingRpcs::new(incarnation),
+            append_budgets: DashMap::new(),
+            round_trips: RoundTrips::default(),
+            lease_extension: LeaseExtension::default(),
             disks: DiskUsages::default(),
             installations: Installations::default(),
             inconsistent: InconsistentReplicas::default(),
@@ -213,7 +227,7 @@ impl StoreContext {
     /// neither votes nor campaigns in that time.
     pub(crate) fn within_first_lease(&self) -> bool {
         let age = self.runtime.now().saturating_sub(self.started_at);
-        age < self.options.lease && !mutant!(PromiseForgotten)
+        age < self.options.lease + self.lease_extension.before_start() && !mutant!(PromiseForgotten)
     }
 
     /// True if every store of the cluster can read what `feature` writes.

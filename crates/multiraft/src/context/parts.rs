@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cribwork_engine::{Engine, LogWriter};
-use cribwork_transport::{Class, Message, SendError, Transport};
+use cribwork_transport::{Class, Message, SendError, SendProgress, Transport};
 use cribwork_types::{Runtime, StoreId};
 
 use crate::metrics::MultiRaftMetrics;
@@ -16,11 +16,21 @@ pub trait Sender: Send + Sync + 'static {
     /// # Errors
     /// [`SendError`] if the queue is full or the store is unknown.
     fn send(&self, to: StoreId, class: Class, message: Message) -> Result<(), SendError>;
+
+    /// How far the queues to `to` have advanced; `None` if messages do not queue.
+    #[doc(hidden)]
+    fn progress(&self, _to: StoreId) -> Option<SendProgress> {
+        None
+    }
 }
 
 impl Sender for Transport {
     fn send(&self, to: StoreId, class: Class, message: Message) -> Result<(), SendError> {
         Transport::send(self, to, class, message)
+    }
+
+    fn progress(&self, to: StoreId) -> Option<SendProgress> {
+        Transport::progress(self, to)
     }
 }
 

@@ -1,23 +1,26 @@
 //! Pending RPCs: requests that wait for a response from another node.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_transport::{Class, Message};
-use cribwork_types::{RuntimeExt, StoreId};
+use cribwork_transport::{Class, Message, SendProgress};
+use cribwork_types::{RuntimeExt, StoreId, mutant};
 use dashmap::DashMap;
 use tokio::sync::oneshot;
 
 use crate::context::StoreContext;
 
-/// How long an RPC may be pending before the ticker fails it. The shared timeout saves a timer per RPC.
-const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long after an RPC has left the queue the ticker fails it. The shared timeout saves a timer per RPC.
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 struct Call {
     to: StoreId,
     /// The start time for [`CALL_TIMEOUT`]; `None` for an RPC whose caller has its own deadline.
     since: Option<Duration>,
+    /// The queues to the peer when the ticker first saw the RPC.
+    queues: Option<SendProgress>,
     answer: oneshot::Sender<Bytes>,
 }
 
@@ -37,7 +40,7 @@ impl PendingRpcs {
     fn insert(&self, to: StoreId, since: Option<Duration>) -> (u64, oneshot::Receiver<Bytes>) {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let (answer, receiver) = oneshot::channel();
-        self.open.insert(number, Call { to, since, answer });
+        self.open.insert(number, Call { to, since, queues: None, answer });
         (number, receiver)
     }
 
@@ -69,16 +72,31 @@ impl PendingRpcs {
         self.open.retain(|_, call| call.to != peer);
     }
 
-    /// Fails the RPCs that have timed out.
-    pub(crate) fn expire(&self, now: Duration) {
+    /// Fails the RPCs that have been pending for `limit`. Time in the queue of one of the `links` does not count: a
+    /// repeated request would only wait behind the first.
+    fn expire(&self, now: Duration, limit: Duration, links: &BTreeMap<StoreId, SendProgress>) {
         self.open.retain(|_, call| {
-            call.since.is_none_or(|since| now.saturating_sub(since) < CALL_TIMEOUT)
+            let Some(since) = &mut call.since else { return true };
+            if let Some(progress) = links.get(&call.to)
+                && !progress.has_sent(call.queues.get_or_insert(*progress))
+                && !mutant!("timeout-while-queued")
+            {
+                *since = now;
+            }
+            now.saturating_sub(*since) < limit
         });
     }
 }
 
 impl StoreContext {
-    /// Sends `request` and waits at most `limit` for the response. The error says why none arrived.
+    /// Fails the RPCs that have timed out.
+    pub(crate) fn expire_rpcs(&self) {
+        let progress = |peer| Some((peer, self.sender.get()?.progress(peer)?));
+        let links = self.peers().into_iter().filter_map(progress).collect();
+        self.rpcs.expire(self.runtime.now(), self.timeout_for(CALL_TIMEOUT, 1), &links);
+    }
+
+    /// Sends `request`, and waits for `limit` plus the network's delay. The error says why no response arrived.
     pub(crate) async fn call(
         &self,
         to: StoreId,
@@ -91,7 +109,7 @@ impl StoreContext {
             self.rpcs.drop_call(call);
             return Err("the peer's queue is full or the peer is unknown");
         }
-        match self.runtime.timeout(limit, answer).await {
+        match self.runtime.timeout(self.timeout_for(limit, 1), answer).await {
             Ok(answer) => answer.map_err(|_| "the connection to the peer broke"),
             Err(_) => {
                 self.rpcs.drop_call(call);
@@ -129,9 +147,9 @@ mod tests {
         assert_eq!(&first.try_recv().unwrap()[..], b"yes");
         rpcs.fail_all(StoreId(2));
         assert_eq!(second.try_recv(), Err(oneshot::error::TryRecvError::Closed));
-        rpcs.expire(Duration::from_secs(10));
+        rpcs.expire(Duration::from_secs(10), CALL_TIMEOUT, &BTreeMap::new());
         assert_eq!(third.try_recv(), Err(oneshot::error::TryRecvError::Empty));
-        rpcs.expire(Duration::from_secs(12));
+        rpcs.expire(Duration::from_secs(12), CALL_TIMEOUT, &BTreeMap::new());
         assert_eq!(third.try_recv(), Err(oneshot::error::TryRecvError::Closed));
     }
 }

@@ -340,10 +340,10 @@ fn liveness_messages() {
     let lease = Duration::from_millis(300);
     let support = Support::new(77, lease, lease, clock);
     let first = liveness.heartbeat(support.heartbeat(StoreId(2)));
-    liveness.receive(&support, StoreId(2), first.clone()).unwrap();
+    liveness.receive(&support, StoreId(2), first.clone(), lease).unwrap();
     let seeds = [first, liveness.heartbeat(support.heartbeat(StoreId(2)))];
     target("liveness_messages").seeds(seeds).run(|bytes| {
-        let received = liveness.receive(&support, StoreId(2), Bytes::copy_from_slice(bytes));
+        let received = liveness.receive(&support, StoreId(2), Bytes::copy_from_slice(bytes), lease);
         assert!(received.is_err() || liveness.is_live(StoreId(2)));
         Shape::decoded(&received, |news| usize::from(*news))
     });

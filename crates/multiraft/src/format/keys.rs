@@ -16,6 +16,9 @@ const APPLIED: u8 = b'a';
 const TOMBSTONE: u8 = b't';
 const INSTALLATION: u8 = b'i';
 
+/// `state`: present once this store may have extended its support for a distant peer.
+pub(crate) const LEASES_EXTENDED: &[u8] = b"\xFFleases-extended";
+
 fn raft_key(range: RangeId, kind: u8) -> Vec<u8> {
     let mut key = Vec::with_capacity(17);
     key.extend_from_slice(&range.get().to_be_bytes());

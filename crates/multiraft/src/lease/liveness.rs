@@ -36,6 +36,8 @@ pub(crate) struct Liveness {
     restarted_at: OnceLock<Duration>,
     timeout: Duration,
     peers: DashMap<StoreId, Peer>,
+    /// The incarnation of each store that last announced its stop.
+    stopping: DashMap<StoreId, u64>,
     clock: std::sync::Arc<dyn cribwork_types::Runtime>,
 }
 
@@ -52,6 +54,7 @@ impl Liveness {
             restarted_at: OnceLock::new(),
             timeout,
             peers: DashMap::new(),
+            stopping: DashMap::new(),
             clock,
         }
     }
@@ -65,19 +68,21 @@ impl Liveness {
         out.freeze()
     }
 
-    /// Handles a peer's heartbeat. Returns true if the peer was not live, or has restarted.
+    /// Handles a peer's heartbeat, which earns support for one lease plus `extension`. Returns true if the peer was not
+    /// live, or has restarted.
     pub(crate) fn receive(
         &self,
         support: &Support,
         from: StoreId,
         payload: Bytes,
+        extension: Duration,
     ) -> Result<bool, CodecError> {
         let mut reader = Reader::new("liveness", payload);
         reader.version(VERSION)?;
         let incarnation = reader.u64()?;
         let heartbeat = SupportHeartbeat::decode(&mut reader)?;
         reader.finish()?;
-        support.receive(from, incarnation, heartbeat);
+        support.receive(from, incarnation, heartbeat, extension);
         let was = self.incarnation(from);
         let received_at = self.clock.now();
         let restarted_at =
@@ -110,13 +115,26 @@ impl Liveness {
         self.restarted_at.get_or_init(|| self.clock.now());
     }
 
-    /// True if `store` has stopped or restarted within the last [`RECONNECT_PERIOD`].
+    /// Records that the current incarnation of `store` is about to stop.
+    pub(crate) fn note_stopping(&self, store: StoreId) {
+        if let Some(incarnation) = self.incarnation(store) {
+            self.stopping.insert(store, incarnation);
+        }
+    }
+
+    /// True if `store` is live, but about to stop.
+    pub(crate) fn is_stopping(&self, store: StoreId) -> bool {
+        self.stopping.get(&store).is_some_and(|it| Some(*it) == self.incarnation(store))
+    }
+
+    /// True if `store` is stopping, or has stopped or restarted within the last [`RECONNECT_PERIOD`].
     pub(crate) fn is_restarting(&self, store: StoreId) -> bool {
         let since = match store == self.store {
             true => self.restarted_at.get().copied(),
             false => self.peers.get(&store).and_then(|it| it.last_message.max(it.restarted_at)),
         };
         since.is_some_and(|since| self.clock.now() < since + RECONNECT_PERIOD)
+            || self.is_stopping(store)
     }
 
     /// Discounts a `gap` between two ticks in which this process was stopped or starved. Missing heartbeats in that

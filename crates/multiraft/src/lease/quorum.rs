@@ -222,7 +222,7 @@ mod tests {
         let ask = |term| Asked::now(&*leader_clock, &leader, term, StoreId(2));
         let send_heartbeat = || {
             support::send_heartbeat(&other, &leader, 11);
-            leader.receive(StoreId(2), 22, other.heartbeat(StoreId(1)));
+            leader.receive(StoreId(2), 22, other.heartbeat(StoreId(1)), Duration::ZERO);
         };
         acks.record(member, ask(5), at(1));
         send_heartbeat();

@@ -11,6 +11,9 @@
 //! acknowledgement requested under epoch 7 is as good as a fresh one. This relies on clock rates only, and never
 //! compares the clocks of two stores.
 //!
+//! A distant sender is supported for longer. The grant reports that *extension*, so a leader relies only on what was
+//! promised, and a promise is never shortened.
+//!
 //! Invariants: a leader counts from a time that it read before passing the heartbeat to the transport. Support is
 //! granted and checked under one lock, with the clock read under that lock.
 
@@ -24,6 +27,8 @@ use cribwork_types::mutant;
 use cribwork_types::{CodecError, Runtime, StoreId};
 use dashmap::DashMap;
 use parking_lot::Mutex;
+
+use crate::options::less_drift;
 
 /// Identifies one uninterrupted period of support by one store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +54,8 @@ struct Given {
     until: Duration,
     /// The peer's clock in the newest heartbeat of this incarnation.
     peer_sent: Duration,
+    /// What the last heartbeat earned beyond one lease.
+    extension: Duration,
 }
 
 /// The support that a peer gives this store.
@@ -74,10 +81,13 @@ struct SupportGrant {
     epoch: u64,
     /// The clock value last received from that store.
     peer_sent: Duration,
+    /// The support lasts at least one lease plus this from the arrival of that value.
+    extension: Duration,
 }
 
 impl SupportHeartbeat {
-    /// `sent u64, grant u8 [incarnation u64, epoch u64, peer_sent u64]`; times in nanoseconds of a runtime clock.
+    /// `sent u64, grant u8 [incarnation u64, epoch u64, peer_sent u64 [extension u32]]`; times in nanoseconds of a
+    /// runtime clock. An extension of zero is left out.
     pub(crate) fn encode_into(&self, out: &mut BytesMut) {
         out.put_u64(self.sent.as_nanos() as u64);
         out.put_u8(u8::from(self.grant.is_some()));
@@ -85,6 +95,9 @@ impl SupportHeartbeat {
             out.put_u64(grant.incarnation);
             out.put_u64(grant.epoch);
             out.put_u64(grant.peer_sent.as_nanos() as u64);
+            if !grant.extension.is_zero() {
+                out.put_u32(grant.extension.as_nanos() as u32);
+            }
         }
     }
 
@@ -96,6 +109,10 @@ impl SupportHeartbeat {
                 incarnation: reader.u64()?,
                 epoch: reader.u64()?,
                 peer_sent: Duration::from_nanos(reader.u64()?),
+                extension: match reader.remaining() {
+                    0 => Duration::ZERO,
+                    _ => Duration::from_nanos(reader.u32()?.into()),
+                },
             }),
         };
         Ok(Self { sent, grant })
@@ -140,40 +157,55 @@ impl Support {
             incarnation: it.incarnation,
             epoch: it.epoch,
             peer_sent: it.peer_sent,
+            extension: it.extension,
         });
         SupportHeartbeat { sent: now, grant }
     }
 
-    /// Handles a heartbeat from this incarnation of `peer`.
-    pub(crate) fn receive(&self, peer: StoreId, incarnation: u64, heartbeat: SupportHeartbeat) {
-        self.give(peer, incarnation, heartbeat.sent);
+    /// Handles a heartbeat from this incarnation of `peer`, and supports it for one lease plus `extension`.
+    pub(crate) fn receive(
+        &self,
+        peer: StoreId,
+        incarnation: u64,
+        heartbeat: SupportHeartbeat,
+        extension: Duration,
+    ) {
+        self.give(peer, incarnation, heartbeat.sent, extension);
         if let Some(grant) = heartbeat.grant.filter(|it| it.incarnation == self.incarnation) {
-            self.take(peer, SupportEpoch { incarnation, epoch: grant.epoch }, grant.peer_sent);
+            let epoch_id = SupportEpoch { incarnation, epoch: grant.epoch };
+            self.take(peer, epoch_id, grant.peer_sent, grant.extension);
         }
     }
 
-    fn give(&self, peer: StoreId, incarnation: u64, sent: Duration) {
+    fn give(&self, peer: StoreId, incarnation: u64, sent: Duration, extension: Duration) {
         let mut given = self.given.lock();
         let now = self.clock.now();
-        let until = now + self.lease;
+        let until = now + self.lease + extension;
         let before = given.get(&peer).copied();
         let lapsed = |it: &Given| now >= it.until && !mutant!(SupportGoesOn);
         let next = match before {
             Some(it) if it.incarnation == incarnation && !lapsed(&it) => {
-                Given { until, peer_sent: it.peer_sent.max(sent), ..it }
+                let until = if mutant!("support-shortened") { until } else { until.max(it.until) };
+                Given { until, peer_sent: it.peer_sent.max(sent), extension, ..it }
             }
             other => {
                 let epoch = other.map_or(0, |it| it.epoch) + 1;
-                Given { incarnation, epoch, until, peer_sent: sent }
+                Given { incarnation, epoch, until, peer_sent: sent, extension }
             }
         };
         given.insert(peer, next);
     }
 
-    fn take(&self, peer: StoreId, epoch_id: SupportEpoch, peer_sent: Duration) {
+    fn take(
+        &self,
+        peer: StoreId,
+        epoch_id: SupportEpoch,
+        peer_sent: Duration,
+        extension: Duration,
+    ) {
         let now = self.clock.now();
         let counted_from = if mutant!(SupportFromReceipt) { now } else { peer_sent.min(now) };
-        let until = counted_from + self.safe_lease;
+        let until = counted_from + self.safe_lease + less_drift(extension);
         let mut taken = self.taken.entry(peer).or_insert(Taken { epoch_id, until });
         if taken.epoch_id == epoch_id {
             taken.until = taken.until.max(until);

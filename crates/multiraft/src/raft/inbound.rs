@@ -53,14 +53,13 @@ impl InboundAppends {
             return context.refuse(store, &message);
         }
         let Message { range, from, to, kind, call, .. } = message;
-        let class = if kind == kind::APPEND { Class::Data } else { Class::Control };
         let (replica, raft, in_flight) = (replica.clone(), raft.clone(), self.in_flight.clone());
         let mut serve = Box::pin(async move {
             let payload = append(&replica, &raft, store, request).await.unwrap_or_default();
             hold_up(Quirk::HeldAck, &*replica.context().runtime).await;
             in_flight.fetch_sub(1, Ordering::Relaxed);
             let response = Message { range, from: to, to: from, kind: kind + 1, call, payload };
-            replica.context().send(store, class, response);
+            replica.context().send(store, Class::Control, response);
         });
         // The first poll queues the request in openraft. Spawned tasks may start in any order.
         if serve.as_mut().now_or_never().is_none() {

@@ -26,6 +26,7 @@ use super::state_machine::{RaftSnapshot, StateMachine, stored_membership};
 use super::types::{Commands, CommittedLeaderId, OnStore, Types};
 use super::vote_lease::{self, OPENRAFT_LEASE};
 use super::{codec, types};
+use crate::context::round_trips::ROUND_TRIP_MAX;
 use crate::error::RaftError;
 use crate::format::kind;
 use crate::format::log_id::{HardState, LogId};
@@ -55,11 +56,13 @@ impl<A> OpenraftFactory<A> {
 }
 
 fn config(options: &MultiRaftOptions, restore: bool) -> Result<Config, String> {
+    // openraft's timeouts are fixed, so they are upper bounds. The network applies those of the measured round trip.
+    let longest_ms = |local: Duration| (local + ROUND_TRIP_MAX * 2).as_millis() as u64;
     let config = Config {
         cluster_name: "cribwork".into(),
-        election_timeout_min: options.vote_timeout().as_millis() as u64,
+        election_timeout_min: longest_ms(options.vote_timeout()),
         election_timeout_max: OPENRAFT_LEASE.max(options.lease).as_millis() as u64,
-        heartbeat_interval: options.heartbeat_timeout().as_millis() as u64,
+        heartbeat_interval: longest_ms(options.heartbeat_timeout()),
         max_payload_entries: APPEND_ENTRIES_MAX as u64,
         // The ticker decides on snapshots and compaction: it counts bytes, while openraft counts only entries.
         snapshot_policy: SnapshotPolicy::Never,

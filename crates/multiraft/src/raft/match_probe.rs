@@ -10,11 +10,13 @@
 //! answer names the entry *before* the probe, which openraft does not count as a heartbeat.
 
 use openraft::AsyncRuntime;
-use openraft::raft::AppendEntriesRequest;
+use openraft::errors::RPCError;
+use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 
 use super::network::Network;
 use super::types;
 use super::types::Types;
+use crate::context::pending_rpcs::CALL_TIMEOUT;
 
 /// The distance from the checkpoint to the applied index. A deferred follower may lack the entries of one flush.
 const CHECKPOINT_DISTANCE: u64 = 32;
@@ -63,6 +65,27 @@ impl<A: AsyncRuntime> Network<A> {
         };
         *self.match_probe.lock() = now;
         matches!(now, MatchProbe::Open { .. })
+    }
+
+    /// Asks the follower, with empty appends, whether it can use the entries of `probe`. Returns its response if it
+    /// would reject them, or has them all.
+    pub(super) async fn answer_without_entries(
+        &self,
+        probe: &AppendEntriesRequest<Types<A>>,
+    ) -> Result<Option<StreamAppendResult<Types<A>>>, RPCError<Types<A>>> {
+        let ask = |prev_log_id| {
+            let (vote, leader_commit) = (probe.vote, probe.leader_commit);
+            let question =
+                AppendEntriesRequest { vote, prev_log_id, entries: vec![], leader_commit };
+            self.single_append(question, CALL_TIMEOUT)
+        };
+        let last = probe.entries.last().map(|entry| entry.log_id);
+        let (start, end) = futures::join!(ask(probe.prev_log_id), ask(last));
+        Ok(match (start?, end?) {
+            (Err(rejected), _) => Some(Err(rejected)),
+            (_, Ok(matched)) if matched == last => Some(Ok(matched)),
+            _ => None,
+        })
     }
 
     /// The checkpoint's index, if it is after `beyond` and the follower confirms that it has the entry.

@@ -165,9 +165,9 @@ impl<A: AsyncRuntime> Network<A> {
         &self,
         kind: u8,
         request: VoteRequest<Types<A>>,
-        limit: Duration,
     ) -> Result<VoteResponse<Types<A>>, RPCError<Types<A>>> {
         let payload = codec::encode_vote_request(&request);
+        let limit = self.replica.context().options.vote_timeout();
         let bytes = self.call(Class::Control, kind, payload, limit).await?;
         codec::decode_vote_response(bytes).map_err(|error| unreachable(&error.to_string()))
     }
@@ -179,15 +179,16 @@ impl<A: AsyncRuntime> RaftNetworkV2<Types<A>> for Network<A> {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types<A>>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types<A>>, RPCError<Types<A>>> {
-        Ok(self.single_append(request, option.hard_ttl()).await?.into())
+        let limit = self.replica.context().options.heartbeat_timeout();
+        Ok(self.single_append(request, limit).await?.into())
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> BoxFuture<
         's,
         Result<
@@ -202,7 +203,7 @@ impl<A: AsyncRuntime> RaftNetworkV2<Types<A>> for Network<A> {
         Box::pin(async move {
             let stream: BoxStream<'s, _> = match this.heartbeat {
                 true => {
-                    let limit = option.hard_ttl();
+                    let limit = this.replica.context().options.heartbeat_timeout();
                     Box::pin(futures::StreamExt::then(input, move |request| {
                         this.single_append(request, limit)
                     }))
@@ -217,7 +218,7 @@ impl<A: AsyncRuntime> RaftNetworkV2<Types<A>> for Network<A> {
     async fn vote(
         &mut self,
         request: VoteRequest<Types<A>>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<Types<A>>, RPCError<Types<A>>> {
         let (replica, term) = (&self.replica, request.vote.leader_id.term);
         let (context, asked) = (replica.context(), request.leadership_transfer);
@@ -239,15 +240,15 @@ impl<A: AsyncRuntime> RaftNetworkV2<Types<A>> for Network<A> {
             }
             return Err(unreachable("this member is bound to a leader"));
         }
-        self.ask_vote(kind::VOTE, request, option.hard_ttl()).await
+        self.ask_vote(kind::VOTE, request).await
     }
 
     async fn pre_vote(
         &mut self,
         request: VoteRequest<Types<A>>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<Types<A>>, RPCError<Types<A>>> {
-        self.ask_vote(kind::PRE_VOTE, request, option.hard_ttl()).await
+        self.ask_vote(kind::PRE_VOTE, request).await
     }
 
     async fn full_snapshot(
@@ -286,14 +287,15 @@ impl<A: AsyncRuntime> RaftNetworkV2<Types<A>> for Network<A> {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<Types<A>>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<openraft::raft::TransferLeaderResponse<Types<A>>, RPCError<Types<A>>> {
         let payload = codec::encode_transfer(&request);
         if strikes(Quirk::HoldTransfer) {
             self.send_late(self.message(kind::TRANSFER, 0, payload));
             return Err(unreachable("the request is late"));
         }
-        let bytes = self.call(Class::Control, kind::TRANSFER, payload, option.hard_ttl()).await?;
+        let limit = self.replica.context().options.vote_timeout();
+        let bytes = self.call(Class::Control, kind::TRANSFER, payload, limit).await?;
         match codec::decode_flag(bytes) {
             Ok(true) => Ok(Ok(())),
             _ => Err(unreachable("the target refused the transfer")),

@@ -28,6 +28,7 @@ use tokio::sync::oneshot;
 use super::codec::{self, StreamId};
 use super::network::{Network, unreachable};
 use super::types::{RaftLogId, RaftPayload, Types};
+use crate::context::append_budget::{AppendBudget, Charge};
 use crate::format::kind;
 use crate::lease::quorum::Asked;
 use crate::options::{APPEND_ENTRIES_MAX, LOG_READ_BYTES_MAX, PIPELINE_MAX};
@@ -43,6 +44,7 @@ struct Pipeline<'s, A: AsyncRuntime, S> {
     sent_any: bool,
     failed: bool,
     in_flight: VecDeque<InFlight>,
+    budget: AppendBudget,
     held: Option<Held<A>>,
     /// Deferred entries that wait for the next flush. No further input is read meanwhile.
     parked: Option<Held<A>>,
@@ -56,6 +58,8 @@ const FULL: &str = "the peer's queue is full or the peer is unknown";
 /// The same error where the retention floor may also be the cause.
 const UNSENT: &str = "the peer is unreachable, or too far behind the log";
 
+/// The first request of a stream may be a guess. Above this many bytes, the follower is asked before it is sent.
+const UNASKED_BYTES_MAX: usize = 64 << 10;
 /// Requests above this many bytes are not deferred: they gain nothing from batching.
 const PARKED_BYTES_MAX: usize = LOG_READ_BYTES_MAX / 4;
 /// The same limit in entries: more entries are waiting behind a full request.
@@ -109,6 +113,7 @@ struct InFlight {
     answer: oneshot::Receiver<Bytes>,
     asked: Asked,
     has_entries: bool,
+    _charge: Charge,
 }
 
 enum Step<A: AsyncRuntime> {
@@ -142,6 +147,20 @@ fn join<A: AsyncRuntime>(
     None
 }
 
+/// The response to the first request of a stream, if it can be had without sending the entries.
+async fn answer_unsent<A: AsyncRuntime>(
+    network: &Network<A>,
+    request: &AppendEntriesRequest<Types<A>>,
+) -> Option<Answer<A>> {
+    if network.skips(request).await {
+        return Some(Ok(Ok(request.prev_log_id)));
+    }
+    match entry_bytes(request) > UNASKED_BYTES_MAX {
+        true => network.answer_without_entries(request).await.transpose(),
+        false => None,
+    }
+}
+
 /// Sends the requests of `input` as one numbered stream, and yields the responses.
 pub(super) fn pipeline<'s, A, S>(network: &'s Network<A>, input: S) -> BoxStream<'s, Answer<A>>
 where
@@ -157,6 +176,7 @@ where
         sent_any: false,
         failed: false,
         in_flight: VecDeque::new(),
+        budget: context.append_budgets.entry(network.store).or_default().clone(),
         held: None,
         parked: None,
         flushes: 0,
@@ -195,9 +215,11 @@ where
                     if let Some(matched) = self.repeat_acknowledgement(&request) {
                         return Some(Ok(Ok(Some(matched))));
                     }
-                    if !self.sent_any && Box::pin(self.network.skips(&request)).await {
+                    if !self.sent_any
+                        && let Some(answer) = Box::pin(answer_unsent(self.network, &request)).await
+                    {
                         self.input_ended = true;
-                        return Some(Ok(Ok(request.prev_log_id)));
+                        return Some(answer);
                     }
                     if !self.take(request) {
                         return Some(self.fail(UNSENT));
@@ -225,7 +247,8 @@ where
 
     async fn step(&mut self) -> Step<A> {
         let has_parked = self.parked.is_some();
-        let may_read = !self.input_ended && !has_parked && self.in_flight.len() < PIPELINE_MAX;
+        let in_flight_max = if self.budget.is_spent() { 1 } else { PIPELINE_MAX };
+        let may_read = !self.input_ended && !has_parked && self.in_flight.len() < in_flight_max;
         let has_answer = !self.in_flight.is_empty();
         let has_held = self.held.is_some();
         let head = self.in_flight.front_mut();
@@ -368,6 +391,7 @@ where
     fn send(&mut self, request: &AppendEntriesRequest<Types<A>>) -> bool {
         let context = self.network.replica.context();
         let payload = self.id.prefix(&codec::encode_append(request));
+        let _charge = self.budget.charge(payload.len());
         let asked = self.network.asking(request.vote.leader_id.term);
         let (call, answer) = context.rpcs.open(self.network.store, asked.sent);
         let message = self.network.message(kind::APPEND, call, payload);
@@ -378,7 +402,7 @@ where
         self.sent_any = true;
         self.announced.note(request.leader_commit, entry_bytes(request), asked.sent);
         let has_entries = !request.entries.is_empty();
-        self.in_flight.push_back(InFlight { answer, asked, has_entries });
+        self.in_flight.push_back(InFlight { answer, asked, has_entries, _charge });
         true
     }
 

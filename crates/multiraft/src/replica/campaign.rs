@@ -159,10 +159,16 @@ fn rank(replica: &Arc<Replica>) -> Rank {
     }
 }
 
+/// The network's part of an election: one round trip for the pre-vote, and one for the vote.
+fn election_ms(replica: &Replica) -> u64 {
+    2 * replica.context().round_trip().as_millis() as u64
+}
+
 /// The delay that keeps the candidates of a range apart.
 fn delay_ms(replica: &Arc<Replica>) -> u64 {
     let (Rank::ByLog(place) | Rank::ByTurn(place)) = rank(replica);
-    place * RANK_STEP_MS + replica.context().runtime.random_u64() % JITTER_MS
+    place * (RANK_STEP_MS + election_ms(replica))
+        + replica.context().runtime.random_u64() % JITTER_MS
 }
 
 /// The delay of the first attempt. The first successor of a dead store campaigns for all its busy ranges at once. Those
@@ -185,7 +191,7 @@ pub(crate) fn campaign(replica: &Arc<Replica>) {
     let context = replica.context().clone();
     // Retry less often if the quorum seems to be lost.
     let retry = if has_live_quorum(replica) { RETRY_MS } else { NO_QUORUM_RETRY_MS };
-    let again = replica.now_ms() + retry + delay_ms(replica);
+    let again = replica.now_ms() + retry + election_ms(replica) + delay_ms(replica);
     let again = if mutant!(CampaignOnce) { u64::MAX } else { again };
     replica.leadership.campaign_timer().start(again);
     context.metrics.campaigns.inc();
@@ -219,6 +225,6 @@ async fn campaign_active(replica: &Arc<Replica>) {
 /// Postpones the next campaign after this replica has voted, for itself or another candidate. On a slow machine,
 /// collecting the votes outlasts the retry interval, and a new campaign would undo the election.
 pub(crate) fn postpone_campaign(replica: &Arc<Replica>) {
-    let again = replica.now_ms() + RETRY_MS + delay_ms(replica);
+    let again = replica.now_ms() + RETRY_MS + election_ms(replica) + delay_ms(replica);
     replica.leadership.campaign_timer().postpone(again);
 }

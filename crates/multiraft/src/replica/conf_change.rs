@@ -26,6 +26,7 @@ use cribwork_types::{
 use crate::error::RaftError;
 use crate::format::kind;
 
+use crate::options::READ_INDEX_ATTEMPT;
 use crate::replica::Replica;
 use crate::replica::instance::{ActiveInstance, ChangeBasis, ChangeError, ConfChange, WriteError};
 
@@ -295,7 +296,7 @@ impl Replica {
         active: &ActiveInstance,
         left: Duration,
     ) -> Result<(), RaftError> {
-        match self.read_index(active, left.min(Duration::from_millis(500))).await {
+        match self.read_index(active, left.min(READ_INDEX_ATTEMPT)).await {
             Ok(_) => Ok(()),
             Err(WriteError::LeaseExpired) if !left.is_zero() && self.leader().is_self => Ok(()),
             Err(_) => Err(self.not_leader()),

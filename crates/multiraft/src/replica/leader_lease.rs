@@ -44,8 +44,11 @@ impl Replica {
     /// True if this replica leads in `term`, but its lease has expired. It must confirm its leadership before it
     /// proposes, because an entry that reaches no quorum has an undetermined outcome.
     pub(crate) fn has_lost_quorum(&self, term: u64) -> bool {
+        let context = &self.context;
         !self.is_supported(term)
-            && self.quorum_age(term).is_some_and(|age| age > self.context.options.lease)
+            && self
+                .quorum_age(term)
+                .is_some_and(|age| age > context.timeout_for(context.options.lease, 1))
             && self.leadership.is_elected_in(term)
     }
 

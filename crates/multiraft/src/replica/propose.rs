@@ -26,6 +26,7 @@ use crate::format::command::{Body, Command, Evaluated, ProposalId, encode_payloa
 use crate::format::conditional_delete::ConditionalDelete;
 use crate::machine::invariants::check_bounds;
 use crate::machine::outcome::{Applied, ProposalOutcome};
+use crate::options::READ_INDEX_ATTEMPT;
 use crate::replica::Replica;
 use crate::replica::instance::{ActiveInstance, WriteError};
 use crate::replica::pending::OutcomeSender;
@@ -391,7 +392,7 @@ impl Replica {
         deadline: Duration,
     ) -> bool {
         let left = deadline.saturating_sub(self.context.runtime.now());
-        match self.read_index(active, left.min(Duration::from_millis(500))).await {
+        match self.read_index(active, left.min(READ_INDEX_ATTEMPT)).await {
             Ok(now) => now == term,
             Err(WriteError::LeaseExpired) => self.still_leads(term, left),
             // A stopped instance fails at once, so retrying would never yield.

@@ -15,6 +15,7 @@ use crate::error::RaftError;
 use crate::format::command::Evaluated;
 use crate::format::keys;
 use crate::format::records::{AppliedRecord, ReplicaRecord};
+use crate::options::READ_INDEX_ATTEMPT;
 use crate::replica::Replica;
 use crate::replica::instance::{ActiveInstance, WriteError};
 use crate::replica::mutants;
@@ -140,7 +141,7 @@ impl Replica {
             }
             let confirmed = match mutant!(SkipReadIndex) {
                 true => Ok(term),
-                false => self.read_index(&active, left.min(Duration::from_millis(500))).await,
+                false => self.read_index(&active, left.min(READ_INDEX_ATTEMPT)).await,
             };
             match confirmed {
                 Ok(confirmed) if confirmed == term && self.may_serve(term) => {
@@ -187,14 +188,15 @@ impl Replica {
     }
 
     /// ReadIndex: confirms that this replica led at some moment after the call began, and has applied everything
-    /// committed by then. Returns the term. Takes at most `limit`.
+    /// committed by then. Returns the term. Takes at most `limit`, plus the network's delay.
     pub(crate) async fn read_index(
         self: &Arc<Self>,
         active: &ActiveInstance,
         limit: Duration,
     ) -> Result<u64, WriteError> {
         let runtime = &self.context.runtime;
-        let started = runtime.now();
+        // Its heartbeats may wait for the responses to earlier ones.
+        let (started, limit) = (runtime.now(), self.context.timeout_for(limit, 1));
         let asked = runtime.timeout(limit, active.raft.read_index(limit)).await;
         let term = asked.unwrap_or(Err(WriteError::LeaseExpired))?;
         match self.acknowledged(term, started, started + limit).await {

@@ -35,6 +35,9 @@ impl Replica {
         if !self.context.liveness.is_live(store) {
             return Err(failed("it is not reachable"));
         }
+        if self.context.liveness.is_stopping(store) {
+            return Err(failed("it is stopping"));
+        }
         let active = self.instance().await?;
         // Flush deferred writes first: the next leader would refuse them.
         self.flush_proposals();
@@ -75,7 +78,8 @@ impl Replica {
         term: u64,
     ) -> bool {
         active.raft.transfer(target).await;
-        if self.leader_moved(term, self.context.options.transfer_timeout).await {
+        let limit = self.context.timeout_for(self.context.options.transfer_timeout, 2);
+        if self.leader_moved(term, limit).await {
             return true;
         }
         if mutant!(TransferResumed) {
@@ -94,7 +98,7 @@ impl Replica {
         store: StoreId,
     ) -> Result<(), RaftError> {
         let limit = self.context.options.transfer_timeout;
-        let deadline = self.context.runtime.now() + limit;
+        let deadline = self.context.runtime.now() + self.context.timeout_for(limit, 2);
         self.flush_followers();
         let _ = self.read_index(active, limit).await;
         let raft = &active.raft;

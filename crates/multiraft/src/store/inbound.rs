@@ -60,7 +60,9 @@ impl MessageHandler for Inbound {
     }
 
     fn on_round_trip(&self, peer: StoreId, took: Duration) {
-        self.node.context.group_commit.note_round_trip(peer, took);
+        let context = &self.node.context;
+        context.group_commit.note_round_trip(peer, took);
+        context.round_trips.record(peer, took, context.runtime.now());
     }
 
     fn on_disconnected(&self, peer: StoreId) {
@@ -90,10 +92,11 @@ fn brings_data(message: &Message) -> bool {
 
 impl Inbound {
     fn liveness(&self, from: StoreId, message: Message) {
-        match self.node.context.liveness.receive(&self.node.context.support, from, message.payload)
-        {
-            Ok(_) => self.node.context.note_peer(from),
-            Err(_) => drop(self.node.context.metrics.malformed_messages.inc()),
+        let context = &self.node.context;
+        let extension = context.lease_extension_for(from);
+        match context.liveness.receive(&context.support, from, message.payload, extension) {
+            Ok(_) => context.note_peer(from),
+            Err(_) => drop(context.metrics.malformed_messages.inc()),
         }
     }
 
@@ -154,17 +157,7 @@ impl Inbound {
             _ => Some(message.payload.clone()),
         };
         match append.and_then(crate::raft::without_log) {
-            Some(payload) => {
-                let answer = Message {
-                    range: message.range,
-                    from: message.to,
-                    to: message.from,
-                    kind: message.kind + 1,
-                    call: message.call,
-                    payload,
-                };
-                self.node.context.send(from, Class::Data, answer);
-            }
+            Some(payload) => self.node.context.answer(from, message, payload),
             None => {
                 self.ask_for_snapshot(from, message);
                 self.node.context.refuse(from, message);

@@ -23,6 +23,7 @@ pub(crate) mod tests;
 pub(crate) mod ticker;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use cribwork_transport::MessageHandler;
 use cribwork_types::{BoxFuture, RangeDescriptor, RangeId, StoreId};
@@ -113,6 +114,31 @@ impl MultiRaft {
     /// should not move there yet: after a failed send, client-go reports even a write conflict as undetermined.
     pub fn store_is_restarting(&self, store: StoreId) -> bool {
         self.node.context.liveness.is_restarting(store)
+    }
+
+    /// The measured round trip to `store`, if it has acknowledged a message in the last two seconds.
+    #[doc(hidden)]
+    pub fn round_trip_to(&self, store: StoreId) -> Option<Duration> {
+        let context = &self.node.context;
+        context.round_trips.to(store, context.runtime.now()).map(|estimate| estimate.get())
+    }
+
+    /// The longest round trip to a peer that responds, up to half a second.
+    #[doc(hidden)]
+    pub fn round_trip(&self) -> Duration {
+        self.node.context.round_trip()
+    }
+
+    /// The timeout of a step that takes at most `local` among near nodes, and needs `round_trips` in sequence.
+    #[doc(hidden)]
+    pub fn timeout_for(&self, local: Duration, round_trips: u32) -> Duration {
+        self.node.context.timeout_for(local, round_trips)
+    }
+
+    /// Exchanges liveness heartbeats with `store` from now on, even if it shares no range with this one.
+    #[doc(hidden)]
+    pub fn add_peer(&self, store: StoreId) {
+        self.node.context.note_peer(store);
     }
 
     /// The stores that exchange liveness heartbeats with this one, sorted by id. Each comes with its incarnation, or

@@ -11,6 +11,8 @@ use crate::store::MultiRaft;
 
 /// The number of leaderships that a stopping node transfers concurrently.
 const TRANSFERS_AT_ONCE: usize = 16;
+/// For each multiple of this in the round trip it transfers as many more, because they mostly wait for the network.
+const ROUND_TRIP_STEP: Duration = Duration::from_millis(10);
 
 /// How long a stopping node waits for all its leadership transfers.
 const TRANSFERS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,11 +45,24 @@ async fn transfer_away(replica: &Arc<Replica>) {
 impl MultiRaft {
     /// Transfers leaderships to live members for up to 10 s, closes all Raft instances and drops the replicas.
     pub async fn shutdown(&self) {
+        self.resign().await;
+        self.halt().await;
+    }
+
+    /// Records that `store` is about to stop, so that no leadership is transferred to it.
+    #[doc(hidden)]
+    pub fn note_stopping(&self, store: StoreId) {
+        self.node.context.liveness.note_stopping(store);
+    }
+
+    /// Transfers leaderships to live members for up to 10 s. The replicas continue as followers.
+    #[doc(hidden)]
+    pub async fn resign(&self) {
+        self.note_stopping(self.node.context.options.store);
         let runtime = &self.node.context.runtime;
         if runtime.timeout(TRANSFERS_TIMEOUT, self.transfer_leaderships()).await.is_err() {
             tracing::warn!("stopping although some leadership transfers have not finished");
         }
-        self.halt().await;
     }
 
     async fn transfer_leaderships(&self) {
@@ -62,7 +77,8 @@ impl MultiRaft {
         leading.sort_by_cached_key(|replica| is_idle(replica));
         let runtime = &self.node.context.runtime;
         let deadline = runtime.now() + QUIESCED_TRANSFERS_MAX;
-        for chunk in leading.chunks(TRANSFERS_AT_ONCE) {
+        let steps = self.round_trip().div_duration_f64(ROUND_TRIP_STEP) as usize;
+        for chunk in leading.chunks(TRANSFERS_AT_ONCE * (1 + steps)) {
             if chunk.iter().all(|replica| is_idle(replica)) && runtime.now() > deadline {
                 break;
             }

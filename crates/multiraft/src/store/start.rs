@@ -21,6 +21,7 @@ use crate::store::{MultiRaft, Node, ticker};
 /// Fills the registry. Returns the replicas that are no longer members of their ranges.
 fn load(node: &Arc<Node>) -> Result<Vec<Arc<Replica>>, RaftError> {
     let (context, host) = (&node.context, node.as_host());
+    context.lease_extension.load(context.engine.as_ref())?;
     let unfinished = installation::resume(context.engine.as_ref())?;
     let mut forgotten = Vec::new();
     let snapshot = context.engine.snapshot();

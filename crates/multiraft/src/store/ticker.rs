@@ -123,7 +123,7 @@ fn tick(node: &Arc<Node>, number: u64) {
     if !number.is_multiple_of(MAINTENANCE_TICKS) {
         return;
     }
-    node.context.rpcs.expire(node.context.runtime.now());
+    node.context.expire_rpcs();
     node.snapshots.expire(&node.context);
     let turn = number / MAINTENANCE_TICKS % IDLE_TURNS;
     for replica in node.registry.active_replicas() {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_transport::{Class, Message, MessageHandler, SendError};
+use cribwork_transport::{Class, Message, MessageHandler, SendError, SendProgress};
 use cribwork_types::{Runtime, StoreId};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -28,7 +28,8 @@ pub struct MemoryNetwork {
 #[derive(Default)]
 struct State {
     /// The messages in flight, each with the time at which it arrives.
-    queues: BTreeMap<Link, mpsc::Sender<(Duration, Message)>>,
+    /// Those that wait for bandwidth have their own queue.
+    queues: BTreeMap<(Link, bool), mpsc::Sender<(Duration, Message)>>,
     /// The attached stores, each with the number of its [`Port`].
     stores: BTreeMap<StoreId, (u64, Arc<dyn MessageHandler>)>,
     ports: u64,
@@ -37,6 +38,10 @@ struct State {
     is_down: bool,
     drops: Option<Filter>,
     delay: Duration,
+    /// Bytes of data and bulk that a link carries in a second, if that is limited.
+    bandwidth: Option<u32>,
+    /// When each such message of a link leaves its queue.
+    departures: BTreeMap<Link, Vec<Duration>>,
     delivered: BTreeMap<Link, u64>,
     delivered_bytes: usize,
 }
@@ -65,6 +70,12 @@ impl MemoryNetwork {
     /// Delays every later message by half of `round_trip`.
     pub fn set_round_trip(&self, round_trip: Duration) {
         self.state.lock().delay = round_trip / 2;
+    }
+
+    /// Limits the data and bulk of each link. Control messages then overtake them.
+    #[doc(hidden)]
+    pub fn set_bandwidth(&self, bytes_per_second: u32) {
+        self.state.lock().bandwidth = Some(bytes_per_second);
     }
 
     /// Tells every store that its peers are `round_trip` away. Any further delay then looks like that of busy machines.
@@ -163,10 +174,25 @@ impl Sender for Port {
         let (mut state, link) = (self.network.state.lock(), (self.store, to));
         let is_attached = state.stores.get(&self.store).is_some_and(|it| it.0 == self.number);
         if is_attached && !state.drops.as_mut().is_some_and(|drops| drops(link, class, &message)) {
-            let due = self.network.runtime.now() + state.delay;
-            let queue = state.queues.entry(link).or_insert_with(|| self.network.start_link(link));
-            let _ = queue.try_send((due, message));
+            let mut leaves = self.network.runtime.now();
+            let bandwidth = state.bandwidth.filter(|_| class != Class::Control);
+            if let Some(bandwidth) = bandwidth {
+                let departures = state.departures.entry(link).or_default();
+                leaves = leaves.max(departures.last().copied().unwrap_or_default())
+                    + Duration::from_secs(message.payload.len() as u64) / bandwidth;
+                departures.push(leaves);
+            }
+            let due = leaves + state.delay;
+            let queue = state.queues.entry((link, bandwidth.is_some()));
+            let _ = queue.or_insert_with(|| self.network.start_link(link)).try_send((due, message));
         }
         Ok(())
+    }
+
+    fn progress(&self, to: StoreId) -> Option<SendProgress> {
+        let (state, now) = (self.network.state.lock(), self.network.runtime.now());
+        let departures = state.departures.get(&(self.store, to))?;
+        let left = departures.partition_point(|at| *at <= now);
+        Some(SendProgress::of_one_queue(departures.len() as u64, left as u64))
     }
 }

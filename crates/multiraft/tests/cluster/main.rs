@@ -13,6 +13,7 @@ mod harness;
 mod inspection;
 mod installs;
 mod leadership;
+mod links;
 mod merges;
 mod namespaces;
 mod quiesce;

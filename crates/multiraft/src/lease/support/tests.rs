@@ -17,12 +17,12 @@ pub(crate) fn store(incarnation: u64) -> (Support, Arc<ManualRuntime>) {
 
 /// Delivers a heartbeat from `from`, on store 1, to `to`, on store 2.
 pub(crate) fn send_heartbeat(to: &Support, from: &Support, incarnation: u64) {
-    to.receive(StoreId(1), incarnation, from.heartbeat(StoreId(2)));
+    to.receive(StoreId(1), incarnation, from.heartbeat(StoreId(2)), Duration::ZERO);
 }
 
 /// Delivers a heartbeat from `from`, on store 2, to `to`, on store 1.
 fn answer(to: &Support, from: &Support, incarnation: u64) {
-    to.receive(StoreId(2), incarnation, from.heartbeat(StoreId(1)));
+    to.receive(StoreId(2), incarnation, from.heartbeat(StoreId(1)), Duration::ZERO);
 }
 
 const MEMBER: StoreId = StoreId(2);
@@ -72,9 +72,9 @@ fn uninterrupted_support_keeps_its_epoch() {
         assert!(leader.holds(MEMBER, first, at(ms + 259)));
     }
     // A late grant shortens nothing, and one with a future time extends nothing.
-    leader.take(MEMBER, first, at(100));
+    leader.take(MEMBER, first, at(100), at(0));
     assert!(leader.holds(MEMBER, first, at(869)));
-    leader.take(MEMBER, first, at(5_000));
+    leader.take(MEMBER, first, at(5_000), at(0));
     assert!(!leader.holds(MEMBER, first, at(870)));
 }
 
@@ -116,8 +116,9 @@ fn restarted_support_has_a_new_epoch() {
 
 #[test]
 fn support_heartbeats_round_trip() {
-    let grant = SupportGrant { incarnation: u64::MAX, epoch: 3, peer_sent: at(17) };
-    for grant in [None, Some(grant)] {
+    let grant =
+        SupportGrant { incarnation: u64::MAX, epoch: 3, peer_sent: at(17), extension: at(0) };
+    for grant in [None, Some(grant), Some(SupportGrant { extension: at(500), ..grant })] {
         let heartbeat = SupportHeartbeat { sent: at(5), grant };
         let mut out = BytesMut::new();
         heartbeat.encode_into(&mut out);
@@ -125,4 +126,16 @@ fn support_heartbeats_round_trip() {
         assert_eq!(SupportHeartbeat::decode(&mut reader), Ok(heartbeat));
         reader.finish().unwrap();
     }
+}
+
+#[test]
+fn an_extension_is_relied_on_as_granted_and_never_taken_back() {
+    let ((leader, _), (member, member_clock)) = (store(11), store(22));
+    member.receive(LEADER, 11, leader.heartbeat(MEMBER), at(400));
+    answer(&leader, &member, 22);
+    let epoch_id = leader.epoch_of(MEMBER).unwrap();
+    assert!(leader.holds(MEMBER, epoch_id, at(639)) && !leader.holds(MEMBER, epoch_id, at(640)));
+    member_clock.set_ms(100);
+    send_heartbeat(&member, &leader, 11);
+    assert_eq!(member.given_to(LEADER), Some((11, at(700))), "promised support was shortened");
 }
