@@ -30,7 +30,7 @@ impl ClientOptions {
             endpoints: endpoints.into_iter().map(Into::into).collect(),
             timeout: Duration::from_secs(10),
             attempt_timeout: Duration::from_secs(3),
-            connect_timeout: Duration::from_secs(1),
+            connect_timeout: Duration::from_millis(1500),
             lock_ttl: Duration::from_secs(3),
             without_refresh: false,
         }

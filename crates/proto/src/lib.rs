@@ -22,6 +22,7 @@ mod fuzz;
 mod generated;
 #[doc(hidden)]
 pub mod one_shot;
+mod planned_stop;
 #[doc(hidden)]
 pub mod response;
 #[cfg(test)]
@@ -36,4 +37,6 @@ pub use descriptors::FILE_DESCRIPTOR_SET;
 pub use generated::{
     cribwork, deadlock, errorpb, etcd, etcdserverpb, kvrpcpb, metapb, mvccpb, pdpb, tikvpb,
 };
+#[doc(hidden)]
+pub use planned_stop::is_planned_stop;
 pub use weight::DECODED_BYTES_MAX;

@@ -1,26 +1,12 @@
-//! The addresses of the other nodes, and a cache of connections to them.
+//! The addresses of the other nodes.
 
-use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
-use std::time::Duration;
+use std::collections::BTreeMap;
 
 use cribwork_placement::{BootstrapPlan, StoreState};
 use cribwork_proto::cribwork::admin;
-use cribwork_proto::cribwork::admin::node_client::NodeClient;
-use cribwork_proto::cribwork::inspect::inspect_client::InspectClient;
-use cribwork_proto::pdpb::pd_client::PdClient;
-use cribwork_transport::{AddressResolver, Connector, TransportError};
-use cribwork_types::limits::MESSAGE_BYTES_MAX;
-use cribwork_types::{Runtime, RuntimeExt, StoreId, mutant};
+use cribwork_transport::AddressResolver;
+use cribwork_types::{StoreId, mutant};
 use parking_lot::{Mutex, RwLock};
-use tonic::transport::Channel;
-
-use crate::ServerError;
-
-/// Maximum number of cached RPC connections. Raft messages use separate connections.
-const CHANNELS_MAX: usize = 256;
-/// Timeout for establishing a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A request extension that marks a call as received over TLS. URLs in its response then start with `https`.
 #[derive(Clone, Copy, Debug)]
@@ -168,81 +154,6 @@ impl AddressBook {
 impl AddressResolver for AddressBook {
     fn address(&self, store: StoreId) -> Option<String> {
         self.stores.read().get(&store).map(|store| store.address.clone())
-    }
-}
-
-/// RPC connections to other nodes, by address. A connection is opened on first use and cached until
-/// [`PeerClients::forget`] is called or the connector's generation changes.
-pub struct PeerClients {
-    connector: Arc<dyn Connector>,
-    runtime: Arc<dyn Runtime>,
-    /// Each with the connector's generation when it was opened.
-    channels: Mutex<HashMap<String, (u64, Channel)>>,
-}
-
-impl PeerClients {
-    /// Creates an empty cache.
-    pub fn new(connector: Arc<dyn Connector>, runtime: Arc<dyn Runtime>) -> Self {
-        Self { connector, runtime, channels: Mutex::default() }
-    }
-
-    /// A client for the `Node` service at `address`.
-    ///
-    /// # Errors
-    /// [`ServerError::Transport`] if no connection is established within a second.
-    pub async fn node_client(&self, address: &str) -> Result<NodeClient<Channel>, ServerError> {
-        Ok(NodeClient::new(self.channel(address).await?)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX))
-    }
-
-    /// A client for the `PD` service at `address`.
-    ///
-    /// # Errors
-    /// As [`PeerClients::node_client`].
-    pub async fn pd_client(&self, address: &str) -> Result<PdClient<Channel>, ServerError> {
-        Ok(PdClient::new(self.channel(address).await?)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX))
-    }
-
-    /// A client for the `Inspect` service at `address`.
-    ///
-    /// # Errors
-    /// As [`PeerClients::node_client`].
-    pub async fn inspect_client(
-        &self,
-        address: &str,
-    ) -> Result<InspectClient<Channel>, ServerError> {
-        Ok(InspectClient::new(self.channel(address).await?)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX))
-    }
-
-    /// Drops the cached connection after a connection error, so that the next call reconnects.
-    pub fn forget(&self, address: &str) {
-        self.channels.lock().remove(address);
-    }
-
-    /// The connection to `address`, for other services.
-    ///
-    /// # Errors
-    /// As [`PeerClients::node_client`].
-    pub async fn channel(&self, address: &str) -> Result<Channel, ServerError> {
-        let generation = self.connector.generation();
-        if let Some((_, channel)) =
-            self.channels.lock().get(address).filter(|it| it.0 == generation)
-        {
-            return Ok(channel.clone());
-        }
-        let opened = self.runtime.timeout(CONNECT_TIMEOUT, self.connector.connect(address)).await;
-        let channel = opened.unwrap_or(Err(TransportError::Stalled { what: "connecting" }))?;
-        let mut channels = self.channels.lock();
-        if channels.len() >= CHANNELS_MAX {
-            // No cluster has this many addresses, so most are stale. Calls in flight keep their connections alive.
-            channels.clear();
-        }
-        channels.insert(address.to_owned(), (generation, channel.clone()));
-        Ok(channel)
     }
 }
 

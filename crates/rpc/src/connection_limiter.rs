@@ -175,6 +175,12 @@ impl ConnectionLimiter {
         ConnectionUsage { open, max: self.limits.connections_max, accepted: all.last_id }
     }
 
+    /// True if a connection other than a peer's is open.
+    #[doc(hidden)]
+    pub fn has_clients(&self) -> bool {
+        !self.connections.lock().clients.admitted.is_empty()
+    }
+
     fn now_ms(&self) -> u64 {
         self.runtime.now().as_millis() as u64
     }

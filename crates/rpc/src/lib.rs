@@ -10,7 +10,8 @@
 //! - [`dialect`]: which kind of client sent a request.
 //! - `clock`: [`HybridClock`], the node's wall clock, checked against its peers.
 //! - [`connection_limiter`]: limits on the connections and open requests of a port.
-//! - `addresses`: the [`AddressBook`] of all stores, and [`PeerClients`], the connections to them.
+//! - `addresses`: the [`AddressBook`] of all stores.
+//! - `peer_clients`: [`PeerClients`], the connections to them.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests unwrap and run on real time"))]
@@ -22,11 +23,13 @@ pub mod connection_limiter;
 pub mod dialect;
 mod error;
 pub mod feed_error;
+mod peer_clients;
 mod task;
 pub mod units;
 
-pub use addresses::{AddressBook, OverTls, PeerClients, StoreInfo};
+pub use addresses::{AddressBook, OverTls, StoreInfo};
 pub use clock::HybridClock;
 pub use error::{CODE_METADATA, HINT_METADATA, STALE_CODE, STALE_HINT, ServerError};
+pub use peer_clients::PeerClients;
 pub use task::detached;
 pub use units::{parse_duration, parse_size};

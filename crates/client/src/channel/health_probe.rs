@@ -15,7 +15,7 @@ use crate::channel::ChannelError;
 /// server, and no longer than a leader election takes.
 pub(crate) const PROBE_DELAY: Duration = Duration::from_millis(300);
 
-/// Waits up to `limit` for `response`, as long as the server responds to `probe`.
+/// Waits up to `limit` for `response`, as long as the server responds to `probe`. The server is `round_trip` away.
 ///
 /// # Errors
 /// The response's error, or [`ChannelError::Unknown`] on a timeout or a failed probe.
@@ -23,6 +23,7 @@ pub(crate) async fn await_with_probe<T, P>(
     runtime: &dyn Runtime,
     server: impl Fn() -> String + Send,
     limit: Duration,
+    round_trip: Duration,
     response: impl Future<Output = Result<T, ChannelError>> + Send,
     probe: impl Fn() -> P + Send,
 ) -> Result<T, ChannelError>
@@ -31,6 +32,7 @@ where
     P: Future<Output = Result<(), ChannelError>> + Send,
 {
     let deadline = runtime.now().saturating_add(limit);
+    let patience = PROBE_DELAY + round_trip * 2;
     let mut response = pin!(response);
     loop {
         let left = deadline.saturating_sub(runtime.now());
@@ -38,13 +40,13 @@ where
             let why = format!("{} did not respond within {} ms", server(), limit.as_millis());
             return Err(ChannelError::Unknown(why));
         }
-        if let Ok(response) = runtime.timeout(left.min(PROBE_DELAY), &mut response).await {
+        if let Ok(response) = runtime.timeout(left.min(patience), &mut response).await {
             return response;
         }
         let probed = tokio::select! {
             biased;
             response = &mut response => return response,
-            probed = runtime.timeout(PROBE_DELAY, Box::pin(probe())) => probed,
+            probed = runtime.timeout(patience, Box::pin(probe())) => probed,
         };
         // A rejection proves that the server is alive.
         if !matches!(probed, Ok(Ok(()) | Err(ChannelError::Refused { .. } | ChannelError::Full(_))))
@@ -57,6 +59,8 @@ where
 #[cfg(test)]
 mod tests {
     use std::future::{pending, ready};
+
+    use futures_util::FutureExt;
 
     use super::*;
     use crate::testing::TestRuntime;
@@ -75,7 +79,8 @@ mod tests {
             runtime.sleep(after).await;
             Ok(7)
         };
-        await_with_probe(runtime, || "store 1".to_owned(), LIMIT, response, probe).await
+        await_with_probe(runtime, || "store 1".to_owned(), LIMIT, Duration::ZERO, response, probe)
+            .await
     }
 
     #[tokio::test(start_paused = true)]
@@ -96,5 +101,14 @@ mod tests {
         assert_eq!(runtime.now(), PROBE_DELAY * 2);
         // The response is still accepted while the probe is in flight.
         assert_eq!(run(&runtime, PROBE_DELAY * 3 / 2, pending).await, Ok(7));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_distant_server_has_time_for_its_round_trip() {
+        let (runtime, round_trip) = (TestRuntime::new(), PROBE_DELAY * 3 / 2);
+        let after = |delay| runtime.sleep(delay).map(Ok);
+        let (response, probe) = (after(round_trip * 5), || after(round_trip));
+        let waited = await_with_probe(&*runtime, String::new, LIMIT, round_trip, response, probe);
+        assert_eq!(waited.await, Ok(()));
     }
 }

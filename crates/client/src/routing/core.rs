@@ -195,7 +195,10 @@ impl Core {
             // A paused process still accepts connections, and a write sent to it would have an unknown outcome. Probe
             // first.
             let probe = channel.call(Command::Empty(Default::default()));
-            match self.runtime.timeout(2 * PROBE_DELAY, probe).await {
+            let begun = self.runtime.now();
+            let probed = self.runtime.timeout(2 * PROBE_DELAY, probe).await;
+            slot.round_trip.get_or_init(|| self.runtime.now().saturating_sub(begun));
+            match probed {
                 Ok(Ok(_) | Err(ChannelError::Refused { .. })) => Ok(channel),
                 Ok(Err(error)) => Err(error),
                 Err(_) => Err(ChannelError::Unsent(format!("store {store} is unresponsive"))),

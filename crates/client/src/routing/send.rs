@@ -276,7 +276,7 @@ impl Core {
             }
             Ok(channel) => {
                 let sent = request.into_wire().send(&**channel);
-                self.await_response(&**channel, replica.store, R::EFFECT, limit, sent).await
+                self.await_response(&**channel, &slot, replica.store, R::EFFECT, limit, sent).await
             }
         };
         match outcome {
@@ -334,6 +334,7 @@ impl Core {
     async fn await_response(
         &self,
         channel: &dyn StoreChannel,
+        slot: &Slot,
         store: StoreId,
         effect: Effect,
         limit: Duration,
@@ -345,7 +346,9 @@ impl Core {
                 _ => channel.call(Command::Empty(Default::default())).await.map(drop),
             }
         };
-        await_with_probe(&*self.runtime, || format!("store {store}"), limit, sent, probe).await
+        let round_trip = slot.round_trip.get().copied().unwrap_or_default();
+        let server = || format!("store {store}");
+        await_with_probe(&*self.runtime, server, limit, round_trip, sent, probe).await
     }
 
     /// Picks the leader, or the voters in turn if the leader is unknown or has just failed. The first attempt of a

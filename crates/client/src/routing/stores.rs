@@ -1,6 +1,6 @@
 //! The channels to stores: opened once, shared by all callers, dropped when they fail.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cribwork_types::StoreId;
@@ -22,6 +22,8 @@ const TRUST_HINT_AFTER: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub(crate) struct Slot {
     pub(crate) channel: OnceCell<Result<Arc<dyn StoreChannel>, ChannelError>>,
+    /// How long the first probe took.
+    pub(crate) round_trip: OnceLock<Duration>,
 }
 
 /// Channels by store; at most one entry per store of the cluster.

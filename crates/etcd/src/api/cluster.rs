@@ -49,7 +49,8 @@ impl EtcdApi {
             let mut relay = self.client.log().router.client(store).await.ok()?;
             relay.describe(DescribeRequest { namespace: name.to_string() }).await.ok()
         };
-        if let Ok(Some(described)) = parts.runtime.timeout(MEMBER_TIMEOUT, ask).await {
+        let limit = parts.multi.timeout_for(MEMBER_TIMEOUT, 2);
+        if let Ok(Some(described)) = parts.runtime.timeout(limit, ask).await {
             self.ports.lock().insert(store, described.into_inner().address);
         }
         self.ports.lock().get(&store).cloned().unwrap_or_default()
@@ -78,7 +79,8 @@ impl Cluster for EtcdApi {
             }
         }));
         // Patroni leaves a node whose header has an older term than another node's, so the term is refreshed.
-        let term = parts.runtime.timeout(MEMBER_TIMEOUT, self.client.status());
+        let limit = parts.multi.timeout_for(MEMBER_TIMEOUT, 2);
+        let term = parts.runtime.timeout(limit, self.client.status());
         let (members, _) = futures::join!(members, term);
         Ok(Response::new(MemberListResponse { header: self.client.header(0), members }))
     }

@@ -1,6 +1,6 @@
 //! The `Relay` service, through which other nodes reach the ranges that this store leads.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cribwork_namespace::{Answer, Change, Failure, from_wire};
@@ -96,14 +96,19 @@ impl Relay for RelayApi {
         request: Request<Streaming<CallBatch>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
         let relay = self.clone();
+        let failure = Arc::new(OnceLock::new());
+        let first_failure = failure.clone();
         let answers = (request.into_inner())
+            .map(move |batch| batch.map_err(|status| drop(first_failure.set(status))))
             .take_while(|batch| future::ready(batch.is_ok()))
             .flat_map(|batch| stream::iter(batch.unwrap_or_default().calls))
             .map(move |call| relay.clone().answer(call))
             .buffer_unordered(CALLS_MAX)
             .ready_chunks(ANSWERS_MAX)
             .map(|answers| Ok(AnswersResponse { answers }));
-        Ok(Response::new(answers.boxed()))
+        // It follows the last answer, so the caller knows that its other calls were never read.
+        let failure = stream::once(async move { stream::iter(failure.get().cloned().map(Err)) });
+        Ok(Response::new(answers.chain(failure.flatten()).boxed()))
     }
 
     async fn ask(&self, request: Request<Call>) -> Result<Response<AnswerResponse>, Status> {

@@ -80,6 +80,7 @@ impl Leaders {
     }
 
     async fn ask_directory(&self, key: &Bytes, limit: Duration) -> Result<StoreId, Failure> {
+        let limit = self.parts.multi.timeout_for(limit, 1);
         let located = self.parts.runtime.timeout(limit, self.parts.directory.locate(key)).await;
         let located = located.map_err(no_leader)?.map_err(no_leader)?;
         let store = located.leader.ok_or_else(|| no_leader("the directory knows no leader"))?;

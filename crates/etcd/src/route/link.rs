@@ -9,6 +9,7 @@ use cribwork_proto::etcd::cribwork::relay::relay_client::RelayClient;
 use cribwork_proto::etcd::cribwork::relay::{
     AnswerResponse, Call, CallBatch, Intervals, answer_response,
 };
+use cribwork_proto::is_planned_stop;
 use cribwork_types::{RuntimeExt, StoreId};
 use futures::Stream;
 use parking_lot::Mutex;
@@ -130,19 +131,28 @@ async fn exchange(
     // No call leaves before the store has accepted the stream, so none to a dead store has an unknown outcome.
     let (start, started) = oneshot::channel();
     let opening = client.exchange(batches(started, pending.clone()));
-    let Ok(Ok(answers)) = parts.runtime.timeout(OPEN_TIMEOUT, opening).await else {
+    let limit = parts.multi.timeout_for(OPEN_TIMEOUT, 1);
+    let Ok(Ok(answers)) = parts.runtime.timeout(limit, opening).await else {
         parts.peers.forget(&parts.addresses.get(store)?.address);
         return None;
     };
     start.send(queued).ok()?;
     let mut answers = answers.into_inner();
-    while let Some(batch) = answers.message().await.ok()? {
+    loop {
+        let batch = match answers.message().await {
+            Err(status) if is_planned_stop(&status) => break,
+            next => next.ok()??,
+        };
         let mut pending = pending.lock();
         for answer in batch.answers {
             if let Some(done) = pending.as_mut()?.remove(&answer.id) {
                 drop(done.send(decode(answer)));
             }
         }
+    }
+    // The store has answered every call that it has read.
+    for done in pending.lock().take()?.into_values() {
+        drop(done.send(Err(no_leader("its node is stopping"))));
     }
     None
 }

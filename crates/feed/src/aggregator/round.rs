@@ -92,7 +92,7 @@ impl Rounds {
             };
             let idle = targets.iter().filter(|store| asked.insert(**store));
             calls.extend(idle.map(|store| self.stores.resolve(*store, request.clone())));
-            let until = runtime.now() + ATTEMPT;
+            let until = runtime.now() + parts.multi.timeout_for(ATTEMPT, 1);
             while !round.missing.is_empty()
                 && let Ok(Some((store, result))) =
                     runtime.timeout(until.saturating_sub(runtime.now()), calls.next()).await

@@ -152,7 +152,8 @@ impl ChangeSource {
                 Some((replica, range))
             };
             let reads = futures::stream::iter(others).map(read).buffer_unordered(CONFIRMS_MAX);
-            let mut reads = reads.take_until(self.parts.runtime.sleep(CONFIRM_TIMEOUT));
+            let limit = self.parts.multi.timeout_for(CONFIRM_TIMEOUT, 2);
+            let mut reads = reads.take_until(self.parts.runtime.sleep(limit));
             while let Some(leader) = reads.next().await {
                 leaders.extend(leader);
             }

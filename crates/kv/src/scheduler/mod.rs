@@ -119,6 +119,7 @@ impl Scheduler {
             read_indexes: ReadIndexBatcher::new(
                 ranges,
                 runtime,
+                parts.multi.clone(),
                 parts.metrics.index_questions.clone(),
             ),
             latches: Latches::new(parts.limits.latch_waiters_max),

@@ -265,7 +265,8 @@ impl Scheduler {
     async fn reach(&self, timestamps: Timestamps) -> Result<(), Failure> {
         if timestamps.missing > 0 && !mutant!("one-shot-ahead-of-oracle") {
             self.metrics.one_shot_allocations.inc();
-            let allocated = self.runtime.timeout(ORACLE_WAIT, self.ranges.tso(timestamps.missing));
+            let limit = self.multi.timeout_for(ORACLE_WAIT, 1);
+            let allocated = self.runtime.timeout(limit, self.ranges.tso(timestamps.missing));
             if !matches!(Stage::Admission.wait(Box::pin(allocated)).await, Ok(Ok(_))) {
                 return Err(self.busy("the placement driver does not respond"));
             }

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_multiraft::{RaftError, ReadHandle};
+use cribwork_multiraft::{MultiRaft, RaftError, ReadHandle};
 use cribwork_mvcc::KeySpan;
 use cribwork_proto::kvrpcpb::{Context, KeyRange as WireRange, ReadIndexRequest};
 use cribwork_proto::response::CheckErrors;
@@ -59,7 +59,7 @@ impl Scheduler {
         if let Some(handle) = self.stale_snapshot(target, ts).await {
             return Ok(handle);
         }
-        let deadline = self.runtime.now() + READ_TIMEOUT;
+        let deadline = self.runtime.now() + self.multi.timeout_for(READ_TIMEOUT, 2);
         loop {
             let leader = match target.replica.read().await {
                 Err(RaftError::NotLeader { leader: Some(leader), .. }) if target.follower_read => {
@@ -123,6 +123,7 @@ pub(crate) struct ReadIndexBatch {
 pub(crate) struct ReadIndexBatcher {
     pub(crate) ranges: Arc<dyn RangeOps>,
     pub(crate) runtime: Arc<dyn Runtime>,
+    multi: MultiRaft,
     requests_sent: Counter,
     /// The ranges with a request in flight, and the next batch of each.
     in_flight: Mutex<HashMap<RangeId, Option<ReadIndexBatch>>>,
@@ -134,10 +135,11 @@ impl ReadIndexBatcher {
     pub(crate) fn new(
         ranges: Arc<dyn RangeOps>,
         runtime: Arc<dyn Runtime>,
+        multi: MultiRaft,
         requests_sent: Counter,
     ) -> Arc<Self> {
         let (in_flight, closed) = Default::default();
-        Arc::new(Self { ranges, runtime, requests_sent, in_flight, closed })
+        Arc::new(Self { ranges, runtime, multi, requests_sent, in_flight, closed })
     }
 
     /// Returns the index that a replica of `range` must apply to serve a read that begins now.
@@ -203,7 +205,8 @@ impl ReadIndexBatcher {
         };
         #[allow(clippy::disallowed_methods, reason = "the response is checked below")]
         let call = self.ranges.read_index(leader.store, request);
-        let why = match self.runtime.timeout(READ_INDEX_TIMEOUT, call).await {
+        let limit = self.multi.timeout_for(READ_INDEX_TIMEOUT, 1);
+        let why = match self.runtime.timeout(limit, call).await {
             Ok(Ok(response)) => match response.check_errors() {
                 Ok(response) => return Ok(response.read_index),
                 Err(error) => error.to_string(),

@@ -141,12 +141,13 @@ impl InternalKvClient {
         Ok(self.client(store).await?.read_index(request).await?.into_inner())
     }
 
-    /// Runs `call` with a timeout of two seconds.
+    /// Runs `call` with a timeout of two seconds, plus the network's delay.
     pub async fn with_timeout<T: Send>(
         &self,
         call: impl Future<Output = Result<T, ServerError>> + Send,
     ) -> Result<T, ServerError> {
-        let response = self.runtime().timeout(CALL_LIMIT, call).await;
+        let limit = self.driver.parts().multi.timeout_for(CALL_LIMIT, 3);
+        let response = self.runtime().timeout(limit, call).await;
         response.unwrap_or(Err(ServerError::Timeout { what: "a request to a range's leader" }))
     }
 }

@@ -99,6 +99,8 @@ impl PlacementDriver {
         let store = self.candidate(attempt).ok_or(unknown.clone())?;
         let address = self.parts().addresses.get(store).ok_or(unknown)?.address;
         self.parts().metrics.forwarded.inc();
+        // One round trip reaches the leader, and one its quorum.
+        let limit = self.parts().multi.timeout_for(limit, 2);
         let call = self.parts().runtime.timeout(limit, remote(address.clone())).await;
         let result = call.unwrap_or(Err(ServerError::Timeout { what: "the placement leader" }));
         if let Err(ServerError::Transport(_) | ServerError::Timeout { .. }) = &result {

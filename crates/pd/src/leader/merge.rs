@@ -265,12 +265,12 @@ impl PlacementDriver {
     /// keeps the source frozen as briefly as possible.
     async fn prepare_merge(&self, row: &MergeRow) -> Result<(), ServerError> {
         let runtime = &self.parts().runtime;
-        let until = runtime.now() + PIN_TIMEOUT;
+        let until = runtime.now() + self.parts().multi.timeout_for(PIN_TIMEOUT, 4);
         let pinned =
             self.request_from_leader(row, MergeStepKind::Pin, Side::Target, Some(until)).await?;
         self.with_state(|state| state.check_measured(row, Side::Target, pinned.size))??;
         self.await_all_stores(row, Side::Target, until).await?;
-        let until = runtime.now() + FREEZE_TIMEOUT;
+        let until = runtime.now() + self.parts().multi.timeout_for(FREEZE_TIMEOUT, 4);
         let frozen =
             self.request_from_leader(row, MergeStepKind::Freeze, Side::Source, Some(until)).await?;
         if frozen.descriptor != row.frozen() {
@@ -377,7 +377,7 @@ impl PlacementDriver {
         let range = row.side(side).0.id;
         let mut pause = PAUSE;
         loop {
-            let left = until.map_or(REQUEST_TIMEOUT, |until| until.saturating_sub(runtime.now()));
+            let left = until.map_or(Duration::MAX, |until| until.saturating_sub(runtime.now()));
             let leader = self.with_state(|state| {
                 if !state.merges.contains_key(&row.id) {
                     // Another task has finished the merge.
@@ -422,7 +422,7 @@ impl PlacementDriver {
         let response = self
             .parts()
             .runtime
-            .timeout(limit.min(REQUEST_TIMEOUT), call)
+            .timeout(limit.min(self.parts().multi.timeout_for(REQUEST_TIMEOUT, 2)), call)
             .await
             .unwrap_or(Err(timed_out))?;
         Ok(Stepped {

@@ -142,6 +142,15 @@ impl Receiver {
 
     /// Closes the stream and fails every pending request. Unsent requests are known to have had no effect.
     pub(super) fn close(&self, why: &str) {
+        self.fail_pending(why, ChannelError::Unknown);
+    }
+
+    /// As [`Self::close`], when the store has read none of the pending requests.
+    pub(super) fn close_unread(&self, why: &str) {
+        self.fail_pending(why, ChannelError::Unsent);
+    }
+
+    fn fail_pending(&self, why: &str, of_sent: fn(String) -> ChannelError) {
         let waiters = {
             let mut pending = self.pending.lock();
             pending.closed.get_or_insert_with(|| why.to_owned());
@@ -149,7 +158,7 @@ impl Receiver {
         };
         for waiter in waiters.into_values() {
             let error = match waiter.sent {
-                true => ChannelError::Unknown(why.to_owned()),
+                true => of_sent(why.to_owned()),
                 false => ChannelError::Unsent(why.to_owned()),
             };
             let _ = waiter.response.send(Err(error));

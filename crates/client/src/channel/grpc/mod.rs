@@ -15,10 +15,12 @@ mod pd;
 mod probe;
 mod store;
 
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use cribwork_runtime::tcp_connector;
 use cribwork_types::{BoxFuture, Runtime, RuntimeExt};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
@@ -55,7 +57,7 @@ struct TcpDial;
 
 impl Dial for TcpDial {
     fn dial(&self, endpoint: Endpoint) -> BoxFuture<Result<Channel, tonic::transport::Error>> {
-        Box::pin(async move { endpoint.connect().await })
+        Box::pin(async move { endpoint.connect_with_connector(tcp_connector()).await })
     }
 }
 
@@ -175,7 +177,7 @@ fn tls_refusal(_: &str, _: &tonic::transport::Error) -> Option<ChannelError> {
 }
 
 /// Formats an error with its sources: tonic hides "connection refused" in a source.
-fn chain(error: &dyn std::error::Error) -> String {
+fn chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {
@@ -186,7 +188,7 @@ fn chain(error: &dyn std::error::Error) -> String {
 }
 
 /// Classifies a failed call. It is a rejection if the node put an error code in the metadata, or if the gRPC code
-/// implies one. Otherwise the outcome is unknown.
+/// implies one. Otherwise the outcome is unknown, unless there was no connection.
 fn channel_error(status: Status) -> ChannelError {
     let metadata = |name: &str| {
         let value = status.metadata().get(name).and_then(|value| value.to_str().ok());
@@ -206,7 +208,12 @@ fn channel_error(status: Status) -> ChannelError {
             | Code::Unauthenticated
     );
     if code.is_empty() && !refuses {
-        return ChannelError::Unknown(chain(&status));
+        // A channel reconnects for the first call after its node has closed the connection.
+        let mut causes = std::iter::successors(status.source(), |cause| (*cause).source());
+        return match causes.any(|cause| cause.is::<tonic::ConnectError>()) {
+            true => ChannelError::Unsent(chain(&status)),
+            false => ChannelError::Unknown(chain(&status)),
+        };
     }
     ChannelError::Refused {
         code,

@@ -22,13 +22,15 @@ use tonic::{Response, Status, Streaming};
 
 use super::{GrpcConnector, RESPONSE_BYTES_MAX, channel_error};
 use crate::channel::endpoints::Survey;
-use crate::channel::health_probe::await_with_probe;
+use crate::channel::health_probe::{PROBE_DELAY, await_with_probe};
 use crate::channel::{ChannelError, Members, PdChannel, RangeLocation, StoreAddress};
 
 /// Most timestamp requests in flight on one stream. The client sends one at a time.
 const TSO_QUEUE_MAX: usize = 4;
 /// How long the client tries to reach the leader after it has reached another node.
 const LEADER_HOP: Duration = Duration::from_millis(600);
+/// Round trips that it may take in addition: for TCP, TLS and the first call.
+const HOP_ROUND_TRIPS: u32 = 4;
 
 type Client = PdClient<Channel>;
 
@@ -36,6 +38,8 @@ type Client = PdClient<Channel>;
 struct Link {
     address: String,
     client: Client,
+    /// How long the first call took.
+    round_trip: Duration,
     /// The idle timestamp streams, at most as many as the client has had requests in flight. A request takes one out,
     /// so that a cancelled request does not leave a stream with an unread response.
     tso: parking_lot::Mutex<Vec<TsoStream>>,
@@ -102,6 +106,7 @@ impl GrpcPd {
         let client = Client::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let mut caller = client.clone();
         let limit = self.connector.attempt_timeout;
+        let begun = self.connector.runtime.now();
         let request = caller.get_members(pdpb::GetMembersRequest::default());
         let response = self.connector.runtime.timeout(limit, request).await;
         let response = response
@@ -114,8 +119,9 @@ impl GrpcPd {
             let why = format!("{address} belongs to cluster {theirs}, not {ours}");
             return Err(ChannelError::refused(why));
         }
-        let address = address.to_owned();
-        Ok((Arc::new(Link { address, client, tso: parking_lot::Mutex::default() }), members))
+        let round_trip = self.connector.runtime.now().saturating_sub(begun).min(PROBE_DELAY * 2);
+        let (address, tso) = (address.to_owned(), parking_lot::Mutex::default());
+        Ok((Arc::new(Link { address, client, round_trip, tso }), members))
     }
 
     /// Finds a responsive node, preferably the leader. Starts with the members that `survey` found.
@@ -142,7 +148,8 @@ impl GrpcPd {
                     };
                     // A leader that has just failed is still reported for a while. Fall back to this node, which
                     // forwards.
-                    let hop = self.connector.runtime.timeout(LEADER_HOP, self.try_node(&leader));
+                    let limit = LEADER_HOP + found.0.round_trip * HOP_ROUND_TRIPS;
+                    let hop = self.connector.runtime.timeout(limit, self.try_node(&leader));
                     return Ok(hop.await.ok().and_then(Result::ok).unwrap_or(found));
                 }
                 // The other nodes would refuse too, and one that is down would hide the reason.
@@ -195,7 +202,8 @@ impl GrpcPd {
         };
         let who = || format!("the placement driver at {}", link.address);
         let runtime = &*self.connector.runtime;
-        let outcome = await_with_probe(runtime, who, limit, run(link.clone()), probe).await;
+        let outcome =
+            await_with_probe(runtime, who, limit, link.round_trip, run(link.clone()), probe).await;
         if matches!(outcome, Err(ChannelError::Unsent(_) | ChannelError::Unknown(_))) {
             self.drop_link(&link);
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use cribwork_proto::cribwork::txn::txn_client::TxnClient;
+use cribwork_proto::is_planned_stop;
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
 use cribwork_types::Runtime;
 use parking_lot::RwLock;
@@ -57,6 +58,9 @@ async fn run(mut client: TikvClient<Channel>, batcher: Batcher, receiver: Receiv
         match responses.message().await {
             Ok(Some(batch)) => receiver.deliver(batch),
             Ok(None) => break "the store ended the stream".to_owned(),
+            Err(status) if is_planned_stop(&status) => {
+                return receiver.close_unread(status.message());
+            }
             Err(status) => break chain(&status),
         }
     };
