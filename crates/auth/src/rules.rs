@@ -112,6 +112,7 @@ pub fn of_method(path: &str) -> Option<Rule> {
         ) => Rule::User,
         ("cribwork.monitor.Monitor", "AnnounceStop" | "Backlog")
         | ("cribwork.peer.Peer", "Deliver")
+        | ("cribwork.peer.Tunnels", "Open")
         | ("cribwork.lineage.Lineage", "Recall")
         | ("cribwork.relay.Relay", "Exchange" | "Ask" | "Tail" | "Describe")
         | ("cribwork.feed.Changes", "Resolve" | "Scan" | "Wait")

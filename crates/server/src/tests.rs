@@ -9,6 +9,7 @@ mod garbage;
 mod harness;
 mod inspect;
 mod lineage;
+mod links;
 mod loopback;
 mod range_sizes;
 mod raw_bounds;

@@ -10,12 +10,14 @@ use cribwork_proto::cribwork::admin::node_server::NodeServer;
 use cribwork_proto::cribwork::console::console_server::ConsoleServer;
 use cribwork_proto::cribwork::inspect::inspect_server::InspectServer;
 use cribwork_proto::cribwork::monitor::monitor_server::MonitorServer;
+use cribwork_proto::cribwork::peer::tunnels_server::TunnelsServer;
 use cribwork_proto::cribwork::security::policies_server::PoliciesServer;
 use cribwork_proto::cribwork::security::security_server::SecurityServer;
 use cribwork_rpc::connection_limiter::ConnectionLimits;
 use cribwork_transport::tune_server;
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
 use cribwork_types::{Runtime, RuntimeExt};
+use futures::FutureExt;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
 use tonic_health::pb::health_server::{Health, HealthServer};
@@ -30,7 +32,8 @@ use super::inspect_service::InspectService;
 use super::monitor_service::MonitorService;
 use super::node_service::NodeService;
 use super::security_service::SecurityService;
-use crate::net::{InboundQuota, Incoming};
+use super::tunnel_service::TunnelService;
+use crate::net::{Drain, Draining, InboundQuota, Incoming};
 use crate::process_metrics;
 use crate::security::Guard;
 use crate::state::{Gates, NodeState};
@@ -65,6 +68,7 @@ pub(crate) struct NodeServices {
     pub(crate) bootstrap: Arc<dyn BootstrapHook>,
     pub(crate) guard: Arc<Guard>,
     pub(crate) handle: NodeHandle,
+    pub(crate) drain: Drain,
 }
 
 /// Serves until `stop` is cancelled, then waits up to [`GRACE`] for requests in flight.
@@ -77,7 +81,8 @@ pub(crate) async fn serve<H: Health>(
     runtime: Arc<dyn Runtime>,
     stop: CancellationToken,
 ) {
-    let NodeServices { node, bootstrap, guard, handle } = services;
+    let NodeServices { node, bootstrap, guard, handle, drain } = services;
+    let (address, connections) = (incoming.address(), incoming.into_stream(drain.begun.clone()));
     let security = SecurityService(node.clone());
     let init = AdminServer::new(InitService::new(node.clone(), bootstrap.clone()));
     let member = NodeServer::new(NodeService::new(node.clone(), bootstrap))
@@ -88,6 +93,7 @@ pub(crate) async fn serve<H: Health>(
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .http2_max_pending_accept_reset_streams(Some(CANCELLED_STREAMS_MAX))
         .http2_max_header_list_size(HEADER_BYTES_MAX)
+        .layer(layer_fn(move |inner| Draining { inner, drain: drain.clone() }))
         .layer(layer_fn(move |inner| Admission {
             inner,
             guard: guard.clone(),
@@ -102,6 +108,7 @@ pub(crate) async fn serve<H: Health>(
         .add_service(gates.relay)
         .add_service(gates.namespaces)
         .add_service(gates.peer)
+        .add_service(TunnelsServer::new(TunnelService(node.clone())))
         .add_service(gates.lineage)
         .add_service(gates.pd)
         .add_service(gates.etcd_kv)
@@ -124,13 +131,9 @@ pub(crate) async fn serve<H: Health>(
             tracing::error!(%error, "cannot set up gRPC reflection")
         }
     }
-    let address = incoming.address();
-    let serving =
-        router.serve_with_incoming_shutdown(incoming.into_stream(), stop.clone().cancelled_owned());
-    let limit = async {
-        stop.cancelled().await;
-        runtime.sleep(GRACE).await;
-    };
+    // When `connections` ends, tonic sends GOAWAY on all of them.
+    let serving = router.serve_with_incoming_shutdown(connections, std::future::pending());
+    let limit = stop.cancelled().then(|()| runtime.sleep(GRACE));
     tokio::select! {
         served = serving => if let Err(error) = served {
             tracing::error!(%address, %error, "the gRPC server failed");

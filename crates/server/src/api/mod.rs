@@ -2,7 +2,7 @@
 //!
 //! - `grpc`: the gRPC port. It also mounts the services of `cribwork-kv`, `cribwork-pd` and the transport.
 //! - `init_service`: the admin service before the node is a member.
-//! - `node_service`: calls between nodes.
+//! - `node_service`: calls between nodes. `tunnel_service`: connections that two other nodes make through this one.
 //! - `coordinator_service`: one-shot transactions for callers without an SDK.
 //! - `monitor_service`: the node's health report.
 //! - `inspect_service`: what the console shows of the node.
@@ -23,6 +23,7 @@ mod node_service;
 mod policy_change;
 pub(crate) mod privileged;
 pub(crate) mod security_service;
+mod tunnel_service;
 
 use cribwork_pd::InitHook;
 use cribwork_placement::BootstrapPlan;

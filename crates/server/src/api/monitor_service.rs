@@ -11,7 +11,7 @@ use cribwork_rpc::ServerError;
 use cribwork_types::StoreId;
 use tonic::{Request, Response, Status};
 
-use crate::monitor::{backlog, scanned_report, settings};
+use crate::monitor::{backlog, scanned_report, settings, stop_check};
 use crate::state::NodeState;
 
 /// Implements the `Monitor` service. It has no gate, so it responds before the node is a member.
@@ -29,9 +29,11 @@ impl Monitor for MonitorService {
         &self,
         request: Request<ReportRequest>,
     ) -> Result<Response<NodeReport>, Status> {
-        let node = self.node()?;
-        let mut report = scanned_report(&node).await;
-        if request.into_inner().with_settings {
+        let (node, request) = (self.node()?, request.into_inner());
+        // First, because it can take a second, and the rest should be current.
+        let stop_check = if request.with_stop_check { stop_check(&node).await } else { None };
+        let mut report = NodeReport { stop_check, ..scanned_report(&node).await };
+        if request.with_settings {
             report.settings = settings(&node);
         }
         Ok(Response::new(report))
@@ -54,8 +56,13 @@ impl Monitor for MonitorService {
         let (node, request) = (self.node()?, request.into_inner());
         node.check_cluster(request.cluster_id)?;
         let store = StoreId(request.store);
+        if store == node.running()?.store() {
+            *node.monitor.stop_wanted_at.lock() = Some(node.runtime.now());
+            return Ok(Response::new(AnnounceStopResponse {}));
+        }
         node.addresses.get(store).ok_or_else(|| ServerError::NotFound(format!("store {store}")))?;
         node.monitor.peers.lock().announce_stop(node.runtime.now(), store);
+        node.running()?.multi.note_stopping(store);
         Ok(Response::new(AnnounceStopResponse {}))
     }
 }

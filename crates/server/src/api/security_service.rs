@@ -25,7 +25,7 @@ use crate::security::{Session, connect_tls};
 use crate::state::NodeState;
 
 /// Timeout of the handshakes that an `Install` call requests.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 const TLS_MEANING: &str = "Which traffic must use TLS: off, accept, peers (between nodes) or required (all). A node's --tls flag holds if it is stricter.";
 const AUTH_MEANING: &str = "Whether users need rights: off, trial (calls that lack one are logged, and run) or on. It needs tls at peers or above.";
 

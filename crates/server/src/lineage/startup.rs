@@ -23,8 +23,9 @@ use super::{records, refusal};
 use crate::config::Config;
 use crate::identity::PersistedNode;
 
-/// How long a start waits for peers that neither respond nor refuse the connection.
-const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a start waits for peers that neither respond nor refuse the connection. With TLS, a response takes four
+/// round trips, and none has been measured yet.
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The refusal of the store in `engine`, if it must not run.
 ///

@@ -3,6 +3,7 @@
 //!
 //! - `report`: builds the node's report, which the `Monitor` service returns.
 //! - `poll`: the placement leader's poll of all stores.
+//! - `routes`: finds cut links, and the tunnels around them.
 //! - `metrics`: the report and the poll as gauges.
 //! - `engine_metrics`, `connection_metrics`: the metrics of RocksDB and of the ports.
 //! - `catch_up`: whether the local replicas have caught up with their leaders.
@@ -15,6 +16,7 @@ mod engine_metrics;
 mod metrics;
 mod poll;
 mod report;
+mod routes;
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -31,7 +33,7 @@ use crate::inspect::{events, figures};
 use crate::state::{NodeState, PeerChange, RunningStore};
 pub(crate) use catch_up::{backlog, caught_up};
 pub(crate) use connection_metrics::ConnectionMetrics;
-pub(crate) use report::{report, scanned_report, settings};
+pub(crate) use report::{report, scanned_report, settings, stop_check};
 
 /// Interval between checks of the peers: half of the default liveness timeout.
 const PEERS_PERIOD: Duration = Duration::from_millis(250);
@@ -56,7 +58,7 @@ pub(crate) fn start(node: &Arc<NodeState>) {
     node.registry.lock().register_collector(Box::new(metrics::HealthMetrics(weak.clone())));
     node.registry.lock().register_collector(Box::new(engine_metrics::EngineMetrics(weak.clone())));
     node.runtime.spawn(Box::pin(async move {
-        let work = futures::future::join(watch(&weak), poll::run(&weak));
+        let work = futures::future::join3(watch(&weak), poll::run(&weak), routes::run(&weak));
         stop.run_until_cancelled(work).await;
     }));
 }
@@ -110,6 +112,6 @@ pub(crate) async fn announce_stop(node: &NodeState, running: &RunningStore) {
     };
     let live = running.multi.peers().into_iter().filter(|(_, process)| process.is_some());
     let all = join_all(live.map(|(store, _)| announce(store)));
-    // A peer that misses it, or runs an older build, only logs a warning.
-    let _ = node.runtime.timeout(ANNOUNCE_TIMEOUT, all).await;
+    // A peer that misses it, or runs an older build, logs a warning and may still transfer leaderships here.
+    let _ = node.runtime.timeout(running.multi.timeout_for(ANNOUNCE_TIMEOUT, 2), all).await;
 }

@@ -58,7 +58,8 @@ async fn poll(
     let addresses: BTreeSet<String> = others.iter().map(|it| it.address.clone()).collect();
     let addresses = addresses.into_iter().filter(|address| *address != node.address).collect();
     let prober = Prober::over(node.peers.clone(), node.runtime.clone());
-    let mut contacts = prober.ask_all(addresses, false, RESPONSE_TIMEOUT).await;
+    let limit = running.multi.timeout_for(RESPONSE_TIMEOUT, 2);
+    let mut contacts = prober.ask_all(addresses, false, limit).await;
     // Not over the network: behind a port mapping, a node may be unable to reach its own address.
     let own = Contact {
         address: node.address.clone(),

@@ -53,9 +53,15 @@ pub(crate) fn message_too_large(bytes: usize, max: usize) -> Status {
 }
 
 /// True for the path of a call that nodes make to each other.
-fn is_peer_call(path: &str) -> bool {
+pub(super) fn is_peer_call(path: &str) -> bool {
     let service = path.strip_prefix("/cribwork.").and_then(|rest| rest.split_once('/'));
-    matches!(service, Some(("peer.Peer" | "admin.Node" | "lineage.Lineage" | "monitor.Monitor", _)))
+    matches!(
+        service,
+        Some((
+            "peer.Peer" | "peer.Tunnels" | "admin.Node" | "lineage.Lineage" | "monitor.Monitor",
+            _
+        ))
+    )
 }
 
 /// Describes the connection that a request arrived on. tonic attaches it to every request.

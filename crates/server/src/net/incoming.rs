@@ -1,6 +1,6 @@
 //! Inbound connections that close when the node stops, whatever the remote side does.
 //!
-//! A graceful shutdown waits for every stream, but `BatchCommands` streams and peer streams never end by themselves. So
+//! A graceful shutdown waits for every stream, but watches, feeds and peer streams never end by themselves. So
 //! each connection watches the node's stop signal. Once it fires, reads fail, and everything built on the connection is
 //! dropped. The connection limiter evicts a connection in the same way.
 
@@ -107,11 +107,14 @@ impl Incoming {
         }
     }
 
-    /// Converts the listener to the stream that the gRPC server accepts from.
-    pub(crate) fn into_stream(self) -> impl Stream<Item = io::Result<Connection>> + Send {
-        futures::stream::unfold(self, |mut incoming| async move {
-            let (connection, _) = incoming.next().await;
-            Some((Ok(connection), incoming))
+    /// Converts the listener to the stream that the gRPC server accepts from. The listener closes at `end`.
+    pub(crate) fn into_stream(
+        self,
+        end: CancellationToken,
+    ) -> impl Stream<Item = io::Result<Connection>> + Send {
+        futures::stream::unfold((self, end), |(mut incoming, end)| async move {
+            let (connection, _) = end.run_until_cancelled(incoming.next()).await?;
+            Some((Ok(connection), (incoming, end)))
         })
     }
 }

@@ -6,20 +6,22 @@ use std::task::{Context, Poll};
 
 use cribwork_proto::cribwork::security::TlsLevel;
 use cribwork_rpc::PeerClients;
+use cribwork_runtime::connect_tcp;
 use cribwork_tls::TlsError;
 use cribwork_transport::{Connector, TransportError, tuned_endpoint};
 use cribwork_types::{BoxFuture, Runtime};
 use futures::TryFutureExt;
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
 use tonic::transport::{Channel, Uri};
 
 use super::network::{Dialing, Interceptor, Io, Network};
+use super::tunnel::Tunnels;
 use crate::security::{Guard, NodeConnector, dial_tls};
 
 /// How a node reaches its peers.
 pub(crate) struct Outbound {
     pub(crate) connector: Arc<dyn Connector>,
+    pub(crate) tunnels: Arc<Tunnels>,
     pub(crate) peers: Arc<PeerClients>,
     /// Never intercepted.
     pub(crate) direct_peers: Arc<PeerClients>,
@@ -27,20 +29,21 @@ pub(crate) struct Outbound {
 
 impl Outbound {
     pub(crate) fn new(
-        network: &dyn Network,
+        network: &Arc<dyn Network>,
         guard: &Arc<Guard>,
         runtime: &Arc<dyn Runtime>,
     ) -> Self {
-        let connector: Arc<dyn Connector> =
-            Arc::new(NodeConnector { plaintext: network.connector(), guard: guard.clone() });
+        let direct = NodeConnector { plaintext: network.connector(), guard: guard.clone() };
+        let tunnels = Arc::new(Tunnels::new(direct, network.clone()));
+        let connector: Arc<dyn Connector> = tunnels.clone();
         let direct_peers = Arc::new(PeerClients::new(connector.clone(), runtime.clone()));
         let Some(interceptor) = network.interceptor() else {
-            return Self { connector, peers: direct_peers.clone(), direct_peers };
+            return Self { connector, tunnels, peers: direct_peers.clone(), direct_peers };
         };
         let connector: Arc<dyn Connector> =
             Arc::new(Intercepted { guard: guard.clone(), interceptor });
         let peers = Arc::new(PeerClients::new(connector.clone(), runtime.clone()));
-        Self { connector, peers, direct_peers }
+        Self { connector, tunnels, peers, direct_peers }
     }
 }
 
@@ -96,8 +99,6 @@ fn dial(guard: Arc<Guard>, address: String, uri: Uri) -> Dialing {
             let (stream, _) = dial_tls(guard, uri).await?;
             return Ok(Box::new(stream) as Box<dyn Io>);
         }
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
-        Ok(Box::new(stream) as Box<dyn Io>)
+        Ok(Box::new(connect_tcp(&address).await?) as Box<dyn Io>)
     })
 }

@@ -5,16 +5,22 @@
 //! - `inbound_quota`: the memory quota for partly received gRPC messages.
 //! - `handshake`: detects TLS on a new connection, and runs its handshake.
 //! - `incoming`: a listener whose connections close on shutdown or eviction.
+//! - `drain`: how a port finishes its requests before the node stops.
+//! - `tunnel`: connections to a peer through a third node.
 
 mod dial;
+mod drain;
 mod handshake;
 mod inbound_quota;
 mod incoming;
 mod intercept;
 mod network;
+pub(crate) mod tunnel;
 
 pub(crate) use dial::NodeDial;
+pub(crate) use drain::{Drain, Draining};
 pub(crate) use inbound_quota::{ConnectionInfo, InboundQuota, QuotaShare, message_too_large};
 pub(crate) use incoming::{Connection, Incoming};
 pub(crate) use intercept::Outbound;
 pub use network::{Accepted, Accepting, Dialing, Interceptor, Io, Listener, Network, TcpNetwork};
+pub(crate) use tunnel::Tunnels;

@@ -5,9 +5,12 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
+use cribwork_runtime::connect_tcp;
 use cribwork_transport::{Connector, TcpConnector};
 use cribwork_types::BoxFuture;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::security::Authenticator;
@@ -51,6 +54,12 @@ pub trait Network: Send + Sync + 'static {
     /// Returns the connector for outbound connections to other nodes.
     fn connector(&self) -> Arc<dyn Connector>;
 
+    /// Opens a plain byte stream to `address`. Without it, the node carries no tunnels for its peers.
+    #[doc(hidden)]
+    fn connect_stream(&self, _address: &str) -> Option<Dialing> {
+        None
+    }
+
     /// For a network that itself knows who is at each address, as the simulator's does. Rights then need no TLS.
     fn authenticator(&self) -> Option<Authenticator> {
         None
@@ -66,6 +75,8 @@ pub trait Network: Send + Sync + 'static {
 /// Connections that may wait to be accepted. The kernel lowers it to `net.core.somaxconn`, and ignores further attempts
 /// to connect, which clients repeat only after a second.
 const LISTEN_BACKLOG: u32 = 4096;
+/// The kernel probes a silent connection at this interval. That finds a dead machine, but spares a paused process.
+const KEEPALIVE: Duration = Duration::from_secs(15);
 
 /// The operating system's TCP stack.
 #[derive(Clone, Copy, Debug, Default)]
@@ -87,6 +98,11 @@ impl Network for TcpNetwork {
 
     fn connector(&self) -> Arc<dyn Connector> {
         Arc::new(TcpConnector)
+    }
+
+    fn connect_stream(&self, address: &str) -> Option<Dialing> {
+        let address = address.to_owned();
+        Some(Box::pin(async move { Ok(Box::new(connect_tcp(&address).await?) as Box<dyn Io>) }))
     }
 }
 
@@ -116,6 +132,10 @@ impl Listener for TcpPort {
             let (io, peer) = self.listener.accept().await?;
             if let Err(error) = io.set_nodelay(true) {
                 tracing::debug!(%peer, %error, "cannot set TCP_NODELAY");
+            }
+            let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE);
+            if let Err(error) = SockRef::from(&io).set_tcp_keepalive(&keepalive) {
+                tracing::debug!(%peer, %error, "cannot set SO_KEEPALIVE");
             }
             Ok(Accepted { io: Box::new(io), peer })
         })

@@ -30,13 +30,15 @@ use crate::config::{Config, ExtraConfig};
 use crate::identity::NodeRecords;
 use crate::monitor;
 use crate::monitor::ConnectionMetrics;
-use crate::net::{InboundQuota, Incoming, Network, Outbound, TcpNetwork};
+use crate::net::{Drain, InboundQuota, Incoming, Network, Outbound, TcpNetwork};
 use crate::process_metrics::ProcessMetrics;
 use crate::security::Guard;
 use crate::state::{FatalHook, Gates, InspectState, NodeState};
 
 /// Interval at which [`RunningNode::wait_ready`] checks readiness.
 const READY_POLL: Duration = Duration::from_millis(20);
+/// How long a stopping node tells clients the new leaders before it ends their streams.
+const REDIRECT_PERIOD: Duration = Duration::from_millis(200);
 
 /// Arguments of [`Node::start`].
 pub struct NodeOptions {
@@ -90,8 +92,8 @@ impl Node {
         let data_dir = options.engine.is_none().then_some(&*config.data_dir);
         let guard =
             Guard::new(security, data_dir, network.authenticator().is_some(), runtime.clone())?;
-        let Outbound { connector, peers, direct_peers } =
-            Outbound::new(&*network, &guard, &runtime);
+        let Outbound { connector, tunnels, peers, direct_peers } =
+            Outbound::new(&network, &guard, &runtime);
         let engine: Arc<dyn Engine> = match options.engine {
             Some(engine) => open_store::checked(engine, &config, &guard, &peers, &*runtime).await?,
             None => open_store::open(&config, &guard, &peers, &*runtime).await?,
@@ -120,6 +122,7 @@ impl Node {
             peers,
             direct_peers,
             connector,
+            tunnels,
             guard,
             gates: Gates::default(),
             health,
@@ -185,7 +188,10 @@ fn start_servers(
     state.registry.lock().register_collector(Box::new(ConnectionMetrics(ports)));
     let (node, runtime, stop) = (Arc::downgrade(state), &state.runtime, &state.stop);
     let handle = NodeHandle::new(state);
+    let grpc_drain = Drain::new(stop, [grpc.limiter()]);
+    let etcd_drain = Drain::new(stop, etcd.iter().map(|port| port.incoming.limiter()));
     let services = NodeServices {
+        drain: grpc_drain.clone(),
         handle: handle.clone(),
         node: node.clone(),
         bootstrap: Arc::new(Bootstrapper(node.clone())),
@@ -200,13 +206,18 @@ fn start_servers(
         spawn_server(&**runtime, serving),
         spawn_server(&**runtime, http::serve(http, handle.clone(), stop.clone())),
     ];
-    servers.extend(etcd.into_iter().map(|port| spawn_server(&**runtime, port.serve(state))));
+    servers.extend(
+        etcd.into_iter()
+            .map(|port| spawn_server(&**runtime, port.serve(state, etcd_drain.clone()))),
+    );
     RunningNode {
         state: state.clone(),
         handle,
         grpc_address,
         http_address,
         etcd_addresses,
+        grpc_drain,
+        etcd_drain,
         servers,
     }
 }
@@ -240,6 +251,8 @@ pub struct RunningNode {
     grpc_address: SocketAddr,
     http_address: SocketAddr,
     etcd_addresses: Vec<(Name, SocketAddr)>,
+    grpc_drain: Drain,
+    etcd_drain: Drain,
     /// Each channel closes when its server has exited.
     servers: Vec<oneshot::Receiver<()>>,
 }
@@ -354,7 +367,8 @@ impl RunningNode {
         }
     }
 
-    /// Transfers all leaderships to other nodes, closes all connections and flushes the store.
+    /// Transfers all leaderships to other nodes, finishes the requests in flight, closes all connections and flushes
+    /// the store.
     ///
     /// # Errors
     /// [`ServerError::Engine`] if the final flush fails.
@@ -363,6 +377,12 @@ impl RunningNode {
         state.set_stopping().await;
         if let Some(running) = state.running.get() {
             monitor::announce_stop(state, running).await;
+            // etcd's requests go first, because they may need the gRPC port.
+            futures::join!(running.multi.resign(), self.etcd_drain.run(&*state.runtime));
+            if self.grpc_drain.has_clients() {
+                state.runtime.sleep(running.multi.timeout_for(REDIRECT_PERIOD, 1)).await;
+            }
+            self.grpc_drain.run(&*state.runtime).await;
             running.multi.shutdown().await;
         }
         let engine: Arc<dyn Engine> = state.engine.clone();

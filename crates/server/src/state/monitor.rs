@@ -39,6 +39,8 @@ pub(crate) struct MonitorState {
     pub(crate) join_refusal: Mutex<String>,
     /// The last poll of all stores, while this node is the placement leader.
     pub(crate) cluster: Mutex<Option<ClusterFigures>>,
+    /// When `cribwork can-stop --announce` last said that this node is waiting to stop.
+    pub(crate) stop_wanted_at: Mutex<Option<Duration>>,
     /// When the last check for `/ready?caught-up` ended, and its result. Locked during a check.
     pub(crate) catch_up: tokio::sync::Mutex<Option<(Duration, Result<(), String>)>>,
 }

@@ -23,6 +23,7 @@ use super::{Gates, InspectState, MonitorState, RunningStore};
 use crate::config::{Config, EtcdConfig, NetworkLimits};
 use crate::identity::NodeRecords;
 use crate::lineage::Witness;
+use crate::net::Tunnels;
 use crate::security::Guard;
 use crate::workers::heartbeat::DECOMMISSIONED;
 
@@ -50,6 +51,7 @@ pub(crate) struct NodeState {
     /// As `peers`, but exempt from the network's interceptor. The console uses them.
     pub(crate) direct_peers: Arc<PeerClients>,
     pub(crate) connector: Arc<dyn Connector>,
+    pub(crate) tunnels: Arc<Tunnels>,
     pub(crate) guard: Arc<Guard>,
     pub(crate) gates: Gates,
     pub(crate) health: HealthReporter,

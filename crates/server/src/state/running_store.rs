@@ -8,7 +8,7 @@ use cribwork_etcd::EtcdService;
 use cribwork_kv::KvService;
 use cribwork_multiraft::{MultiRaft, Sender};
 use cribwork_pd::PlacementDriver;
-use cribwork_transport::{Class, Message, SendError, Transport};
+use cribwork_transport::{Class, Message, SendError, SendProgress, Transport};
 use cribwork_types::{ClusterId, StoreId};
 
 use crate::lineage::Ledger;
@@ -64,5 +64,9 @@ impl Sender for DetachableSender {
             Some(transport) => transport.send(to, class, message),
             None => Err(SendError::Shutdown),
         }
+    }
+
+    fn progress(&self, to: StoreId) -> Option<SendProgress> {
+        self.0.load().as_ref()?.progress(to)
     }
 }

@@ -7,21 +7,45 @@ use std::sync::Arc;
 
 use cribwork_transport::{Connector, TransportError, tuned_endpoint};
 use cribwork_types::BoxFuture;
+use futures::TryFutureExt;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::io::{DuplexStream, duplex};
 use tokio::sync::mpsc;
 use tonic::transport::Channel;
 
-use crate::net::{Accepted, Accepting, Listener, Network};
+use crate::net::{Accepted, Accepting, Dialing, Io, Listener, Network};
 
-/// The listeners by address. It chooses their ports itself.
+/// One node's view of the network. It chooses the ports itself, counting from 1.
 #[derive(Clone, Default)]
-pub(super) struct Loopback(Arc<Mutex<BTreeMap<String, mpsc::Sender<DuplexStream>>>>);
+pub(super) struct Loopback {
+    listeners: Arc<Mutex<BTreeMap<String, mpsc::Sender<DuplexStream>>>>,
+    /// Attempts of this node to connect to this address get no response.
+    pub(super) blocked: Arc<Mutex<String>>,
+}
+
+impl Loopback {
+    /// The view of another node.
+    pub(super) fn neighbour(&self) -> Self {
+        Self { blocked: Arc::default(), ..self.clone() }
+    }
+
+    fn open(&self, address: &str) -> Dialing {
+        if *self.blocked.lock() == address {
+            return Box::pin(std::future::pending());
+        }
+        let (port, (ours, theirs)) =
+            (self.listeners.lock().get(address).cloned(), duplex(64 << 10));
+        Box::pin(async move {
+            port.ok_or(io::Error::from(io::ErrorKind::ConnectionRefused))?.send(theirs).await?;
+            Ok(Box::new(ours) as Box<dyn Io>)
+        })
+    }
+}
 
 impl Network for Loopback {
     fn listen(&self, _: &str) -> BoxFuture<io::Result<Box<dyn Listener>>> {
-        let (mut ports, (sender, incoming)) = (self.0.lock(), mpsc::channel(1));
+        let (mut ports, (sender, incoming)) = (self.listeners.lock(), mpsc::channel(1));
         let address = SocketAddr::from(([127, 0, 0, 1], ports.len() as u16 + 1));
         ports.insert(address.to_string(), sender);
         Box::pin(async move { Ok(Box::new(Port { address, incoming }) as Box<dyn Listener>) })
@@ -30,21 +54,23 @@ impl Network for Loopback {
     fn connector(&self) -> Arc<dyn Connector> {
         Arc::new(self.clone())
     }
+
+    fn connect_stream(&self, address: &str) -> Option<Dialing> {
+        Some(self.open(address))
+    }
 }
 
 impl Connector for Loopback {
     fn connect(&self, address: &str) -> BoxFuture<Result<Channel, TransportError>> {
-        let (port, address) = (self.0.lock().get(address).cloned(), address.to_owned());
-        let open = tower::service_fn(move |_| {
-            let (port, (ours, theirs)) = (port.clone(), duplex(64 << 10));
-            async move {
-                let port = port.ok_or(io::ErrorKind::ConnectionRefused)?;
-                port.send(theirs).await.map(|()| TokioIo::new(ours)).map_err(io::Error::other)
-            }
-        });
+        let (network, to, address) = (self.clone(), address.to_owned(), address.to_owned());
+        let open = tower::service_fn(move |_| network.open(&to).map_ok(TokioIo::new));
+        let endpoint = tuned_endpoint(&address).unwrap();
         Box::pin(async move {
-            let opened = tuned_endpoint(&address)?.connect_with_connector(open).await;
-            opened.map_err(|error| TransportError::Unreachable { address, why: error.to_string() })
+            let opened: futures::future::BoxFuture<'_, _> =
+                Box::pin(endpoint.connect_with_connector(open));
+            opened
+                .await
+                .map_err(|error| TransportError::Unreachable { address, why: error.to_string() })
         })
     }
 }

@@ -371,6 +371,11 @@ impl HeartbeatSender {
         if let Some(own) = response.stores.iter().find(|it| it.id == self.parts.store.id.get()) {
             self.note_state(StoreInfo::state_named(&own.state));
         }
+        // Also before the leader, so that a node that has lost its data knows of its old store when it becomes ready.
+        // This store's own entry is authoritative, so the response does not overwrite it.
+        let others = response.stores.into_iter().filter(|it| it.id != self.parts.store.id.get());
+        let updated =
+            others.filter(|it| self.parts.addresses.set_from_placement(it.clone().into())).count();
         let leader = response.placement_leader_store;
         let before = self.placement_leader.swap(leader, Ordering::AcqRel);
         self.responded_ms.store(self.now_ms().max(1), Ordering::Release);
@@ -378,10 +383,6 @@ impl HeartbeatSender {
         self.parts.pd.observe_leader(StoreId(leader), members);
         self.parts.clock.observe(Timestamp::new(response.tso_physical_ms, 0));
         self.parts.pd.observe_leader_time(StoreId(leader), response.time_ms);
-        // This store's own entry is authoritative, so the response does not overwrite it.
-        let others = response.stores.into_iter().filter(|it| it.id != self.parts.store.id.get());
-        let updated =
-            others.filter(|it| self.parts.addresses.set_from_placement(it.clone().into())).count();
         if updated > 0
             && let Err(error) = self.parts.records.save_stores(&self.parts.addresses.all())
         {

@@ -36,7 +36,7 @@ pub(super) enum Need {
 }
 
 /// The methods for which an empty request is harmless: it names no cluster, store, range, cursor or namespace.
-const EMPTY: [(Need, &str, &str); 28] = [
+const EMPTY: [(Need, &str, &str); 29] = [
     (Need::Nothing, "grpc.health.v1.Health", "Check Watch"),
     (Need::Certificate, "cribwork.security.Security", "WhoAmI"),
     (
@@ -79,6 +79,7 @@ const EMPTY: [(Need, &str, &str); 28] = [
          CompareReplicas ReadFingerprint ReportDiffering BeginWait",
     ),
     (Need::Node, "cribwork.peer.Peer", "Deliver"),
+    (Need::Node, "cribwork.peer.Tunnels", "Open"),
     (Need::Node, "cribwork.security.Policies", "Commit Install"),
     (Need::Node, "cribwork.relay.Relay", "Exchange Ask Tail Describe"),
     (Need::Node, "cribwork.lineage.Lineage", "Recall"),

@@ -18,7 +18,7 @@ const NODE_ONLY: [&str; 9] = [
     "/cribwork.lineage.Lineage/",
     "/cribwork.monitor.Monitor/AnnounceStop",
     "/cribwork.monitor.Monitor/Backlog",
-    "/cribwork.peer.Peer/",
+    "/cribwork.peer.",
     RELAY,
     "/cribwork.security.Policies/",
     "/tikvpb.Tikv/ReadIndex",

@@ -23,13 +23,14 @@ use hyper_util::server::conn::auto::Builder;
 use tokio::io::AsyncWriteExt;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TrackedFuture;
 use tonic::body::Body;
 
 use super::gateway;
 use super::services::{Call, Services};
 use crate::api::grpc::{self, CANCELLED_STREAMS_MAX, GRACE, HEADER_BYTES_MAX};
 use crate::config::EtcdConfig;
-use crate::net::{Connection, Incoming, Network};
+use crate::net::{Connection, Drain, Incoming, Network};
 use crate::process_metrics;
 use crate::security::Session;
 use crate::state::NodeState;
@@ -41,9 +42,10 @@ const OPEN_FILES_DIVISOR: usize = 8;
 /// A message of maximum size needs no window update.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 2 * STREAM_WINDOW_BYTES;
-/// The node pings a silent HTTP/2 client at this interval, so that the watchers of a dead one end.
-const PING_INTERVAL: Duration = Duration::from_secs(5);
-const PING_TIMEOUT: Duration = Duration::from_secs(10);
+/// The node pings a silent HTTP/2 client as rarely as etcd does, so that a paused one keeps its watchers. TCP keepalive
+/// finds a dead machine sooner.
+const PING_INTERVAL: Duration = Duration::from_secs(2 * 3600);
+const PING_TIMEOUT: Duration = Duration::from_secs(20);
 /// Size limit of an HTTP/1.1 connection's buffers, and so of a request's headers.
 const HTTP1_BUFFER_BYTES_MAX: usize = 32 * 1024;
 
@@ -88,15 +90,15 @@ impl Port {
         self.incoming.address()
     }
 
-    /// Serves until the node stops, then waits up to [`GRACE`] for requests in flight.
-    pub(crate) fn serve(self, node: &Arc<NodeState>) -> BoxFuture<()> {
+    /// Takes requests until the `drain` begins. Connections end at most [`GRACE`] after the node stops.
+    pub(crate) fn serve(self, node: &Arc<NodeState>, drain: Drain) -> BoxFuture<()> {
         let mut incoming = self.incoming.with_tls(&node.guard, Protocol::Any);
         let services = Arc::new(Services::new(node, self.name));
-        let stop = node.stop.clone();
+        let end = drain.begun.clone();
         Box::pin(async move {
             let connections = TaskTracker::new();
-            while let Some((connection, _)) = stop.run_until_cancelled(incoming.next()).await {
-                let serving = serve_connection(services.clone(), connection);
+            while let Some((connection, _)) = end.run_until_cancelled(incoming.next()).await {
+                let serving = serve_connection(services.clone(), connection, drain.clone());
                 services.runtime.spawn(Box::pin(connections.track_future(serving)));
             }
             drop(incoming);
@@ -131,7 +133,7 @@ fn server() -> Builder<TokioExecutor> {
     server
 }
 
-async fn serve_connection(services: Arc<Services>, mut connection: Connection) {
+async fn serve_connection(services: Arc<Services>, mut connection: Connection, drain: Drain) {
     let (session, runtime) = (connection.session().clone(), services.runtime.clone());
     let closing = session.permit.closing().clone();
     // The flush completes the TLS handshake, if there is one.
@@ -140,7 +142,7 @@ async fn serve_connection(services: Arc<Services>, mut connection: Connection) {
     }
     // Some clients send nothing before they have the server's HTTP/2 settings, so detecting the version would block.
     let server = if session.has_agreed_on_http2() { server().http2_only() } else { server() };
-    let dispatcher = Dispatcher { services, session };
+    let dispatcher = Dispatcher { services, session, requests: drain.requests };
     let mut serving = pin!(server.serve_connection(TokioIo::new(connection), dispatcher));
     tokio::select! {
         biased;
@@ -151,12 +153,13 @@ async fn serve_connection(services: Arc<Services>, mut connection: Connection) {
             return;
         }
         () = closing.cancelled() => {}
+        () = drain.begun.child_token().cancelled_owned() => {}
     }
     serving.as_mut().graceful_shutdown();
     tokio::select! {
         biased;
         _ = serving => {}
-        () = runtime.sleep(GRACE) => {}
+        () = closing.cancelled().then(|()| runtime.sleep(GRACE)) => {}
     }
 }
 
@@ -164,16 +167,24 @@ async fn serve_connection(services: Arc<Services>, mut connection: Connection) {
 struct Dispatcher {
     services: Arc<Services>,
     session: Arc<Session>,
+    requests: TaskTracker,
 }
+
+type Responding = Either<Call, BoxFuture<Result<Response<Body>, Infallible>>>;
 
 impl hyper::service::Service<Request<hyper::body::Incoming>> for Dispatcher {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Either<Call, BoxFuture<Result<Response<Body>, Infallible>>>;
+    type Future = TrackedFuture<Responding>;
 
     fn call(&self, request: Request<hyper::body::Incoming>) -> Self::Future {
-        let Self { services, session } = self;
-        let request = request.map(Body::new);
+        self.requests.track_future(self.dispatch(request.map(Body::new)))
+    }
+}
+
+impl Dispatcher {
+    fn dispatch(&self, request: Request<Body>) -> Responding {
+        let Self { services, session, .. } = self;
         if !is_grpc(&request) {
             let response = gateway::respond(services.clone(), session.clone(), request);
             return Either::Right(Box::pin(response.map(Ok)));
