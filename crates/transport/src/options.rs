@@ -29,6 +29,8 @@ pub(crate) const FRAME_BULK_MESSAGES: usize = 16;
 pub(crate) const ACK_FRAMES_MAX: usize = 8;
 /// It also acknowledges after this many bytes: a quarter of the smallest window.
 pub(crate) const ACK_BYTES_MAX: usize = 16 * 1024;
+/// A frame that arrives this long after the last ack is acknowledged at once, so that the sender can measure the link.
+pub(crate) const MEASURE_PERIOD: Duration = Duration::from_millis(750);
 /// Maximum inbound streams, one per peer.
 pub(crate) const INBOUND_STREAMS_MAX: usize = 1024;
 
@@ -70,7 +72,7 @@ pub struct TransportOptions {
     pub ack_delay_max: Duration,
     /// Timeout for establishing a connection.
     pub connect_timeout: Duration,
-    /// Timeout for the handshake response.
+    /// Timeout for the handshake response. Through a tunnel, it includes connecting the second hop.
     pub handshake_timeout: Duration,
     /// A stream is closed if it has frames in flight and gets no ack for this long, plus their transfer time at
     /// [`Self::stall_bytes_per_second`].
@@ -103,7 +105,7 @@ impl Default for TransportOptions {
             control_reserve_frames: 4,
             ack_delay_max: Duration::from_secs(1),
             connect_timeout: Duration::from_secs(2),
-            handshake_timeout: Duration::from_secs(1),
+            handshake_timeout: Duration::from_secs(2),
             stall_limit: Duration::from_secs(3),
             stall_bytes_per_second: MIB as u64,
             backoff_min: Duration::from_millis(50),

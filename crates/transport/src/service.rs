@@ -6,6 +6,7 @@
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cribwork_proto::cribwork::peer::peer_server::Peer;
 use cribwork_proto::cribwork::peer::{Ack, Frame};
@@ -20,7 +21,7 @@ use crate::frame;
 use crate::handshake::{Hello, Refusal, read_greeting};
 use crate::inbound::Slot;
 use crate::link::Links;
-use crate::options::{ACK_BYTES_MAX, ACK_FRAMES_MAX, MESSAGE_OVERHEAD_BYTES};
+use crate::options::{ACK_BYTES_MAX, ACK_FRAMES_MAX, MEASURE_PERIOD, MESSAGE_OVERHEAD_BYTES};
 use crate::shared::Shared;
 
 /// A connection's remote address. A server that does not use plain TCP connections provides it as connect info.
@@ -84,6 +85,7 @@ impl Peer for PeerService {
             unacked_frames: 0,
             unacked_bytes: 0,
             ack_due: None,
+            measure_at: Duration::ZERO,
         };
         let acks: Self::DeliverStream =
             Box::pin(futures::stream::unfold(Some(receiver), |receiver| async {
@@ -111,6 +113,8 @@ struct Receiver {
     unacked_bytes: usize,
     /// The delayed-ack timer, set while a frame is unacknowledged.
     ack_due: Option<BoxFuture<()>>,
+    /// From then on, the next frame is acknowledged at once.
+    measure_at: Duration,
 }
 
 impl Receiver {
@@ -131,8 +135,7 @@ impl Receiver {
             self.take(frame)?;
             let options = &self.shared.options;
             let bytes_max = options.window_bytes_max.min(options.window_bulk_bytes_max);
-            // The first ack tells the sender the round trip.
-            if self.received == 1
+            if self.shared.runtime.now() >= self.measure_at
                 || self.unacked_frames >= ACK_FRAMES_MAX.min(options.window_frames_max.div_ceil(2))
                 || self.unacked_bytes >= ACK_BYTES_MAX.min(bytes_max / 2)
             {
@@ -148,6 +151,7 @@ impl Receiver {
         self.unacked_frames = 0;
         self.unacked_bytes = 0;
         self.ack_due = None;
+        self.measure_at = self.shared.runtime.now() + MEASURE_PERIOD;
         Ack { sequence: self.received }
     }
 

@@ -33,7 +33,8 @@ use crate::api::service::KvService;
 /// The HTTP path of the `BatchCommands` stream.
 pub const BATCH_PATH: &str = "/tikvpb.Tikv/BatchCommands";
 /// Names the store that a request is meant for, by its advertised address.
-const FORWARDED_HOST: &str = "tikv-forwarded-host";
+#[doc(hidden)]
+pub const FORWARDED_HOST: &str = "tikv-forwarded-host";
 
 /// Forwards requests to other stores of the cluster, and to no other address.
 pub struct Forwarder {

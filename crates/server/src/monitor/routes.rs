@@ -19,6 +19,8 @@ use crate::state::{NodeState, RunningStore};
 const PERIOD: Duration = Duration::from_millis(500);
 /// How long a near peer has to accept a connection and identify itself. It allows for one lost SYN.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1200);
+/// The same through a tunnel. The distance of its second hop is not known here.
+const TUNNEL_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The third nodes that one check asks for a tunnel to one peer.
 const CANDIDATES_MAX: usize = 4;
 
@@ -68,7 +70,8 @@ impl Check<'_> {
         if found.is_none() && !tunnels.has_route(peer) {
             return None;
         }
-        if self.reaches(peer, async { tunnels.direct.connect(&address).await.ok() }).await {
+        let direct = async { tunnels.direct.connect(&address).await.ok() };
+        if self.reaches(peer, PROBE_TIMEOUT, direct).await {
             if tunnels.set_route(peer, None) {
                 tracing::info!(address, "the link to store {peer} works again");
             }
@@ -91,20 +94,21 @@ impl Check<'_> {
             let first_hop = self.node.peers.channel(&route.via_address).await.ok()?;
             tunnel::connect(first_hop, route.clone()).await.ok()
         };
-        self.reaches(peer, connecting).await.then_some(route)
+        self.reaches(peer, TUNNEL_PROBE_TIMEOUT, connecting).await.then_some(route)
     }
 
     /// True if `peer` itself responds on the new connection.
     async fn reaches(
         &self,
         peer: StoreId,
+        limit: Duration,
         connecting: impl Future<Output = Option<Channel>> + Send,
     ) -> bool {
         let cluster_id = self.running.cluster().get();
         let identify = async {
             NodeClient::new(connecting.await?).identify(IdentifyRequest { cluster_id }).await.ok()
         };
-        let limit = self.running.multi.timeout_for(PROBE_TIMEOUT, 2);
+        let limit = self.running.multi.timeout_for(limit, 2);
         let Ok(Some(found)) = self.node.runtime.timeout(limit, identify).await else {
             return false;
         };

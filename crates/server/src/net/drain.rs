@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_kv::gateway::BATCH_PATH;
+use cribwork_kv::gateway::{BATCH_PATH, FORWARDED_HOST};
 use cribwork_rpc::ServerError;
 use cribwork_rpc::connection_limiter::ConnectionLimiter;
 use cribwork_types::{BoxFuture, Runtime};
@@ -109,7 +109,9 @@ where
         // A token of its own, because each poll locks it.
         let begun = Box::pin(self.drain.begun.child_token().cancelled_owned());
         let _token = self.drain.requests.token();
-        let response = self.inner.call(request.map(|body| Body::new(Requests { body, begun })));
+        let is_forwarded = request.headers().get(FORWARDED_HOST).is_some_and(|it| !it.is_empty());
+        let request = request.map(|body| Body::new(Requests { body, begun, is_forwarded }));
+        let response = self.inner.call(request);
         let counted = |it: Response<Body>| it.map(|body| Body::new(Responses { body, _token }));
         Either::Right(Box::pin(response.map_ok(counted)))
     }
@@ -121,6 +123,8 @@ type NextFrame = Poll<Option<Result<Frame<Bytes>, Status>>>;
 struct Requests {
     body: Body,
     begun: Pin<Box<WaitForCancellationFutureOwned>>,
+    /// It becomes a request to another store. A failure would reset that, and lose the responses in flight.
+    is_forwarded: bool,
 }
 
 impl http_body::Body for Requests {
@@ -129,6 +133,7 @@ impl http_body::Body for Requests {
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> NextFrame {
         match self.begun.as_mut().poll(context) {
+            Poll::Ready(()) if self.is_forwarded => Poll::Ready(None),
             Poll::Ready(()) => Poll::Ready(Some(Err(ServerError::Shutdown.status()))),
             Poll::Pending => Pin::new(&mut self.body).poll_frame(context),
         }

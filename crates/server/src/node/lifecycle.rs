@@ -202,10 +202,8 @@ fn start_servers(
     let quota = InboundQuota::new(state.limits.batch_bytes_max as usize);
     let gates = state.gates.clone();
     let serving = grpc::serve(grpc, gates, quota, services, health, runtime.clone(), stop.clone());
-    let mut servers = vec![
-        spawn_server(&**runtime, serving),
-        spawn_server(&**runtime, http::serve(http, handle.clone(), stop.clone())),
-    ];
+    let http = http::serve(http, handle.clone(), grpc_drain.requests.clone(), stop.clone());
+    let mut servers = vec![spawn_server(&**runtime, serving), spawn_server(&**runtime, http)];
     servers.extend(
         etcd.into_iter()
             .map(|port| spawn_server(&**runtime, port.serve(state, etcd_drain.clone()))),

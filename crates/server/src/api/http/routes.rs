@@ -11,6 +11,7 @@ use cribwork_auth::rules;
 use cribwork_rpc::ServerError;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 use tonic::Code;
 use tower::ServiceExt;
 
@@ -24,8 +25,13 @@ const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset
 
 type Answer = Result<Response, StatusCode>;
 
-/// Serves until `stop` is cancelled.
-pub(crate) async fn serve(incoming: Incoming, node: NodeHandle, stop: CancellationToken) {
+/// Serves until `stop` is cancelled, because probes must see the node stop. A planned stop waits for `requests`.
+pub(crate) async fn serve(
+    incoming: Incoming,
+    node: NodeHandle,
+    requests: TaskTracker,
+    stop: CancellationToken,
+) {
     let router = Router::new()
         .route("/", get(index))
         .route("/health", get(health))
@@ -33,7 +39,8 @@ pub(crate) async fn serve(incoming: Incoming, node: NodeHandle, stop: Cancellati
         .route("/metrics", get(metrics));
     let runtime = node.runtime().clone();
     let respond: Respond = Arc::new(move |session, request| {
-        Box::pin(route(router.clone(), Visitor::new(node.clone(), session), request))
+        let visitor = Visitor::new(node.clone(), session);
+        Box::pin(requests.track_future(route(router.clone(), visitor, request)))
     });
     port::serve(incoming, respond, runtime, stop).await;
 }
