@@ -57,6 +57,16 @@ const fn proof(
     CheckerProof { checkers, mutant, scenario, duration }
 }
 
+const fn named(
+    checkers: &'static [&'static str],
+    mutant: &'static str,
+    scenario: &'static str,
+    seconds: u64,
+) -> CheckerProof {
+    let (mutant, duration) = (ProofMutant::Named(mutant), Duration::from_secs(seconds));
+    CheckerProof { checkers, mutant, scenario, duration }
+}
+
 impl CheckerProof {
     /// The table.
     pub const ALL: &[Self] = &[
@@ -78,6 +88,9 @@ impl CheckerProof {
         proof(&["restarts"], Bug::LeadersReturnEarly, "crashes", 25),
         proof(&["inspection"], Bug::InspectionIsActivity, "quiet", 1),
         proof(&["liveness"], Bug::ColdSleepsOn, "outages", 3),
+        named(&["progress"], "timeout-while-queued", "slow-links", 30),
+        named(&["progress"], "round-trip-ignored", "long-links", 30),
+        named(&["progress"], "no-tunnels", "cut-links", 40),
         proof(&["settle"], Bug::RemovedStays, "conf-changes", 2),
         proof(&["descriptors", "fingerprints"], Bug::UnknownSkipped, "merges", 3),
         proof(&["ranges-tile"], Bug::SplitNotWritten, "quiet", 1),
@@ -91,12 +104,7 @@ impl CheckerProof {
             "client-go",
             3,
         ),
-        CheckerProof {
-            checkers: &["one-shot"],
-            mutant: ProofMutant::Named("one-shot-applied-twice"),
-            scenario: "one-shots",
-            duration: Duration::from_secs(3),
-        },
+        named(&["one-shot"], "one-shot-applied-twice", "one-shots", 3),
         proof(&["long-fork"], Bug::SafePointUnchecked, "old-snapshots", 16),
         proof(&["timestamps"], Bug::WindowIgnored, "placement-crashes", 10),
         proof(&["backup"], Bug::BackupPutAssumed, "backups", 60),
@@ -133,8 +141,11 @@ impl CheckerProof {
 
     /// The names of all checkers.
     pub fn checker_names() -> impl Iterator<Item = &'static str> {
-        let proved = Self::ALL.iter().flat_map(|proof| proof.checkers).copied();
-        proved.chain(Self::UNPROVED.iter().map(|(checker, _)| *checker))
+        let mut proved: Vec<_> =
+            Self::ALL.iter().flat_map(|proof| proof.checkers).copied().collect();
+        // The rows of a checker with several mutants are adjacent.
+        proved.dedup();
+        proved.into_iter().chain(Self::UNPROVED.iter().map(|(checker, _)| *checker))
     }
 
     /// Whether `report` shows that `checker` has found a violation.

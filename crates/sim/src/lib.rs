@@ -40,6 +40,7 @@ mod keys;
 mod minimize;
 mod mutants;
 mod plan;
+mod progress;
 mod random;
 mod recorder;
 mod report;

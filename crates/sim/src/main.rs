@@ -8,9 +8,10 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-use crate::cli::args::{CheckersArgs, MutantsArgs, NightlyArgs, OneArgs, RunArgs};
+use crate::cli::args::{CheckersArgs, MutantsArgs, NetworkArgs, NightlyArgs, OneArgs, RunArgs};
 use crate::cli::checkers::checkers_command;
 use crate::cli::mutants::{bugs_command, mutants_command};
+use crate::cli::network::network_command;
 use crate::cli::nightly::nightly_command;
 use crate::cli::runs::{minimize_command, run_command};
 
@@ -41,6 +42,8 @@ enum Subcommands {
     Mutants(MutantsArgs),
     /// Check that each checker finds its mutant on at least 8 of 10 fresh seeds.
     Checkers(CheckersArgs),
+    /// Run fresh seeds with slow, long and cut links, slow name lookups and planned restarts.
+    Network(NetworkArgs),
     /// Run many seeds and `checkers`, then report how many seeds each mutant takes.
     Nightly(NightlyArgs),
     /// List the mutants (deliberate bugs) that --bug can enable.
@@ -53,6 +56,7 @@ fn main() -> ExitCode {
         Subcommands::Minimize(args) => minimize_command(&args),
         Subcommands::Mutants(args) => mutants_command(&args),
         Subcommands::Checkers(args) => checkers_command(&args),
+        Subcommands::Network(args) => network_command(&args),
         Subcommands::Nightly(args) => nightly_command(&args),
         Subcommands::Bugs => bugs_command(),
     };

@@ -13,7 +13,8 @@ use crate::checks::invariants::InvariantChecker;
 use crate::cluster::Cluster;
 use crate::entropy;
 use crate::faults::Faults;
-use crate::plan::Plan;
+use crate::faults::network::NetworkFaults;
+use crate::plan::{NetworkFault, Plan};
 use crate::recorder::Recorder;
 use crate::report::{Found, Report};
 use crate::traffic::{self, Phase, Shared};
@@ -67,11 +68,12 @@ fn simulate(plan: &Plan, fail_fast: bool, wanted: &[&str]) -> anyhow::Result<Rep
     plan.layout().enter();
     let recorder = Recorder::default();
     let limit = SETUP_MAX + plan.duration + RECOVERY_MAX + FINAL_MAX + SETTLE_MAX;
+    let cluster = Cluster::new(plan, limit * 2)?;
     let mut run = Run {
-        shared: Shared::new(plan, recorder.clone()),
+        shared: Shared::new(plan, recorder.clone(), cluster.links.clone()),
         invariants: InvariantChecker::default(),
         faults: Faults::new(plan, &recorder, Duration::ZERO),
-        cluster: Cluster::new(plan, limit * 2)?,
+        cluster,
         recorder,
         ranges: 0,
         panicked: false,
@@ -131,10 +133,11 @@ struct Run<'s> {
 impl Run<'_> {
     fn phases(&mut self, plan: &Plan) {
         let shared = self.shared.clone();
+        let network = NetworkFaults::new(plan, &self.cluster, &shared);
         if !self.until("set-up", SETUP_MAX, || shared.phase() >= Phase::Load) {
             return;
         }
-        self.load(plan);
+        self.load(plan, network);
         shared.enter(Phase::Recovery);
         let calm = || shared.unrecovered.load(std::sync::atomic::Ordering::Relaxed) == 0;
         if !self.until("liveness", RECOVERY_MAX, calm) {
@@ -196,7 +199,7 @@ impl Run<'_> {
         true
     }
 
-    fn load(&mut self, plan: &Plan) {
+    fn load(&mut self, plan: &Plan, mut network: Option<NetworkFaults>) {
         let end = self.cluster.now() + plan.duration;
         self.faults = Faults::new(plan, &self.recorder, self.cluster.now());
         quirk::put_to_work(&plan.quirks, plan.seed);
@@ -204,9 +207,27 @@ impl Run<'_> {
             if let Some(order) = self.faults.step(&mut self.cluster) {
                 self.shared.admin_ops.lock().push(order);
             }
+            if let Some(network) = &mut network {
+                network.step(&mut self.cluster);
+                self.check_progress(plan);
+            }
         }
         quirk::put_to_work(&[], 0);
+        if let Some(network) = network {
+            network.heal(&mut self.cluster);
+        }
         self.faults.heal_all(&mut self.cluster);
+    }
+
+    fn check_progress(&mut self, plan: &Plan) {
+        // Other faults overlap, and can leave no quorum.
+        if !plan.faults.is_empty() {
+            return;
+        }
+        let may_fail = plan.network_fault() != Some(NetworkFault::PlannedRestarts);
+        if let Some(what) = self.shared.progress.lock().check(self.cluster.now(), may_fail) {
+            self.invariants.found("progress", what);
+        }
     }
 
     /// Waits until all replicas are equal, no lock is left and the placement driver has stopped moving replicas. Then
@@ -286,6 +307,7 @@ impl Run<'_> {
         violations.extend(self.shared.tenants.lock().report(&mut checked));
         violations.extend(self.shared.rows.lock().report(&mut checked));
         violations.extend(self.shared.feed.lock().report(history, &mut checked));
+        self.shared.progress.lock().report(&mut checked);
         if plan.has_etcd() {
             violations.extend(self.shared.etcd.lock().report(&mut checked));
         }
@@ -315,9 +337,10 @@ impl Run<'_> {
         let (elections, faults) = (self.invariants.elections(), self.faults.counts.clone());
         let (ranges, coverage) = (self.ranges, self.coverage());
         violations.extend(found_by_nodes(&coverage));
-        // Dropping a simulation that has panicked would panic again. So would a tenant's unfinished commit, which is
-        // dropped outside its runtime and spawns a task.
-        if self.panicked || (plan.has_tenants() && self.shared.phase() != Phase::Done) {
+        // Dropping a simulation that has panicked would panic again. So would an unfinished commit of a tenant or a
+        // probe, which is dropped outside its runtime and spawns a task.
+        let has_local_tasks = plan.has_tenants() || plan.network_fault().is_some();
+        if self.panicked || (has_local_tasks && self.shared.phase() != Phase::Done) {
             std::mem::forget(self.cluster);
         }
         Report {

@@ -139,6 +139,22 @@ pub(crate) struct CheckersArgs {
 }
 
 #[derive(Args)]
+pub(crate) struct NetworkArgs {
+    /// Number of seeds, which are divided among the scenarios.
+    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..))]
+    pub(super) seeds: u64,
+    /// The first seed. By default it comes from the clock.
+    #[arg(long)]
+    pub(super) first_seed: Option<u64>,
+    /// Number of parallel processes.
+    #[arg(long, default_value_t = 1)]
+    pub(super) jobs: usize,
+    /// Simulated duration of the load with faults.
+    #[arg(long, value_parser = duration, default_value = "30s")]
+    pub(super) duration: Duration,
+}
+
+#[derive(Args)]
 pub(crate) struct NightlyArgs {
     /// Run the seeds from A (inclusive) to B (exclusive) without a mutant.
     #[arg(long, value_name = "A..B", value_parser = span, default_value = "1..3001")]
@@ -158,6 +174,9 @@ pub(crate) struct NightlyArgs {
     /// Also run this many seeds with etcd clients, and as many of their scenarios, without a mutant.
     #[arg(long, default_value_t = 320)]
     pub(super) etcd: u64,
+    /// Also run this many seeds of the network scenarios, without a mutant.
+    #[arg(long, default_value_t = 320)]
+    pub(super) network: u64,
     /// Seeds to try before a mutant counts as not caught.
     #[arg(long, default_value_t = 200)]
     pub(super) max_seeds: u64,

@@ -1,14 +1,14 @@
 //! `checkers`: measures how often each checker finds its mutant.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use anyhow::Context;
 use cribwork_sim::{CheckerProof, ProofMutant, Scenario};
 use parking_lot::Mutex;
 
 use super::args::{CheckersArgs, Common};
-use super::runs::{for_each_seed, replay};
+use super::runs::{for_each_seed, fresh_seed, replay};
 
 /// The share of the seeds on which a checker must find its mutant, percent.
 const DETECTED_PERCENT_MIN: u64 = 80;
@@ -39,11 +39,6 @@ pub(crate) fn checkers_command(args: &CheckersArgs) -> anyhow::Result<bool> {
     println!("{passed} of {total} checkers find their mutants");
     println!("{clean} of {} scenarios are clean without a mutant", scenarios.len());
     Ok(passed == total && clean == scenarios.len())
-}
-
-/// A seed from the clock, because `getrandom` returns the same numbers in every process of this program.
-fn fresh_seed() -> anyhow::Result<u64> {
-    Ok(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64)
 }
 
 fn options(scenario: &str, duration: Duration) -> anyhow::Result<Common> {

@@ -3,5 +3,6 @@
 pub(crate) mod args;
 pub(crate) mod checkers;
 pub(crate) mod mutants;
+pub(crate) mod network;
 pub(crate) mod nightly;
 pub(crate) mod runs;

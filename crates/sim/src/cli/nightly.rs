@@ -8,9 +8,10 @@ use cribwork_sim::{
 };
 use cribwork_types::seeded::Bug;
 
-use super::args::{CHECKER_SEEDS, CheckersArgs, Common, MutantsArgs, NightlyArgs};
+use super::args::{CHECKER_SEEDS, CheckersArgs, Common, MutantsArgs, NetworkArgs, NightlyArgs};
 use super::checkers::checkers_command;
 use super::mutants::score;
+use super::network::network_command;
 use super::runs::{for_each_seed, replay};
 
 pub(crate) fn nightly_command(args: &NightlyArgs) -> anyhow::Result<bool> {
@@ -38,7 +39,9 @@ pub(crate) fn nightly_command(args: &NightlyArgs) -> anyhow::Result<bool> {
     let clean = blocks
         .map(|(first, count)| for_each_seed((first, first + count), args.jobs, &common, done));
     let (first_seed, bugs, table) = (args.seeds.0, Vec::new(), args.table.clone());
-    let NightlyArgs { max_seeds, jobs, .. } = *args;
+    let NightlyArgs { max_seeds, jobs, duration, .. } = *args;
+    let network = NetworkArgs { seeds: args.network, first_seed: Some(first_seed), jobs, duration };
+    let is_network_clean = network_command(&network)?;
     let checkers = CheckersArgs { seeds: CHECKER_SEEDS, first_seed: None, only: Vec::new(), jobs };
     let proved = checkers_command(&checkers)?;
     // Some mutants take hundreds of seeds, so a miss is no failure.
@@ -57,5 +60,5 @@ pub(crate) fn nightly_command(args: &NightlyArgs) -> anyhow::Result<bool> {
     })?;
     let caught = all.iter().filter(|mutant| mutant.caught).count();
     println!("{} of {} mutants caught", caught, all.len());
-    Ok(!clean.contains(&false) && proved)
+    Ok(!clean.contains(&false) && is_network_clean && proved)
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail};
 use cribwork_sim::{
@@ -47,6 +48,11 @@ fn run_one(seed: u64, common: &Common) -> anyhow::Result<bool> {
         eprintln!("{}  # {worst}", replay(seed, common)?);
     }
     Ok(report.ok)
+}
+
+/// A seed from the clock, because `getrandom` returns the same numbers in every process of this program.
+pub(super) fn fresh_seed() -> anyhow::Result<u64> {
+    Ok(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64)
 }
 
 /// The arguments that reproduce the run of `seed`.

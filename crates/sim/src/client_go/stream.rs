@@ -78,7 +78,7 @@ pub(super) async fn dial(address: &str) -> anyhow::Result<Channel> {
         .user_agent(USER_AGENT)?
         .http2_keep_alive_interval(KEEP_ALIVE)
         .keep_alive_timeout(KEEP_ALIVE);
-    Ok(tokio::time::timeout(CONNECT_TIMEOUT, SimNetwork.dial(endpoint)).await??)
+    Ok(tokio::time::timeout(CONNECT_TIMEOUT, SimNetwork::default().dial(endpoint)).await??)
 }
 
 /// Connects, then passes responses to their callers until the stream ends.

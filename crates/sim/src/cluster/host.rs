@@ -14,11 +14,12 @@ use parking_lot::Mutex;
 use crate::cluster::conf_change::{self, Leaving};
 use crate::env::clock::{HostClock, SimRuntime, SimTime};
 use crate::env::disk::{DiskEngine, SimDisk};
-use crate::env::network::{ETCD_PORT, NodeNetwork, PORT, address, etcd_address, name};
+use crate::env::links::Links;
+use crate::env::network::{ETCD_PORT, NodeNetwork, PORT, SimNetwork, address, etcd_address, name};
 use crate::plan::Plan;
 use crate::random::Random;
 
-/// Interval at which a host polls for requested conf changes.
+/// Interval at which a host polls for requested conf changes and shutdowns.
 const CHANGES_PERIOD: std::time::Duration = std::time::Duration::from_millis(50);
 /// Interval between the progress notifications of an idle etcd watcher.
 const PROGRESS_INTERVAL: std::time::Duration = std::time::Duration::from_millis(300);
@@ -35,6 +36,7 @@ pub(crate) struct Host {
     has_tenants: bool,
     has_etcd: bool,
     seed: u64,
+    links: Option<Arc<Links>>,
     incarnation: Mutex<Incarnation>,
     /// Conf changes for this node to propose while it is up. Each number seeds one change.
     pub(crate) changes: Mutex<Vec<u64>>,
@@ -51,6 +53,15 @@ struct Incarnation {
     node: Option<RunningNode>,
     /// The fatal error that ends this incarnation, such as a storage failure.
     fatal: Option<String>,
+    shutdown: Option<Shutdown>,
+}
+
+/// The stage of a planned stop.
+enum Shutdown {
+    Requested,
+    /// The invariants of these Raft groups are still checked.
+    Running(Option<MultiRaft>),
+    Done,
 }
 
 impl Host {
@@ -61,6 +72,7 @@ impl Host {
         plan: &Plan,
         stepped: SimTime,
         leaving: Leaving,
+        links: Option<Arc<Links>>,
     ) -> anyhow::Result<Arc<Self>> {
         // A host that joins later has exact clocks.
         let of = |all: &[i64]| all.get(number - 1).copied().unwrap_or_default();
@@ -72,7 +84,8 @@ impl Host {
             nodes: plan.nodes,
             log_entries_max: plan.log_entries_max,
             has_tenants: plan.has_tenants(),
-            has_etcd: plan.has_etcd(),
+            has_etcd: plan.has_etcd() || plan.network_fault().is_some(),
+            links,
             seed: plan.seed,
             incarnation: Mutex::default(),
             changes: Mutex::default(),
@@ -105,7 +118,10 @@ impl Host {
         let options = NodeOptions {
             config,
             runtime: SimRuntime::new(self.clock.clone(), seed),
-            network: Arc::new(NodeNetwork { authenticates: self.has_tenants }),
+            network: Arc::new(NodeNetwork {
+                authenticates: self.has_tenants,
+                network: SimNetwork::new(&self.name, self.links.clone()),
+            }),
             engine: Some(DiskEngine::new(self.disk.clone())),
             on_fatal: Some(Arc::new(move |error| {
                 host.incarnation.lock().fatal.get_or_insert_with(|| error.to_string());
@@ -120,6 +136,7 @@ impl Host {
         }
         loop {
             tokio::time::sleep(CHANGES_PERIOD).await;
+            self.shut_down_if_requested().await;
             let changes = std::mem::take(&mut *self.changes.lock());
             let parts =
                 self.incarnation.lock().node.as_ref().and_then(|it| it.multi().zip(it.place()));
@@ -129,6 +146,27 @@ impl Host {
                 let (multi, place, leaving) = (multi.clone(), place.clone(), self.leaving.clone());
                 tokio::spawn(conf_change::change_one(multi, place, number, self.nodes, leaving));
             }
+        }
+    }
+
+    /// Makes the node stop as it does on SIGTERM.
+    pub(crate) fn request_shutdown(&self) {
+        self.incarnation.lock().shutdown = Some(Shutdown::Requested);
+    }
+
+    pub(crate) fn has_shut_down(&self) -> bool {
+        matches!(self.incarnation.lock().shutdown, Some(Shutdown::Done))
+    }
+
+    async fn shut_down_if_requested(&self) {
+        if !matches!(self.incarnation.lock().shutdown, Some(Shutdown::Requested)) {
+            return;
+        }
+        let Some(node) = self.take_node() else { return };
+        self.incarnation.lock().shutdown = Some(Shutdown::Running(node.multi()));
+        match node.shutdown().await {
+            Ok(()) => self.incarnation.lock().shutdown = Some(Shutdown::Done),
+            Err(error) => self.incarnation.lock().fatal = Some(error.to_string()),
         }
     }
 
@@ -144,10 +182,14 @@ impl Host {
 
     /// Drops the node after its machine has stopped, and keeps its counters.
     pub(crate) fn drop_node(&self) {
-        let node = self.incarnation.lock().node.take();
-        if let Some(node) = node {
-            add_counters(&node, &mut self.counters.lock());
-        }
+        self.incarnation.lock().shutdown = None;
+        self.take_node();
+    }
+
+    fn take_node(&self) -> Option<RunningNode> {
+        let node = self.incarnation.lock().node.take()?;
+        add_counters(&node, &mut self.counters.lock());
+        Some(node)
     }
 
     /// The node's counters by name, summed over all labels and incarnations.
@@ -171,7 +213,11 @@ impl Host {
 
     /// The node's Raft groups, once it has joined the cluster.
     pub(crate) fn multi(&self) -> Option<MultiRaft> {
-        self.incarnation.lock().node.as_ref()?.multi()
+        let incarnation = self.incarnation.lock();
+        match &incarnation.shutdown {
+            Some(Shutdown::Running(multi)) => multi.clone(),
+            _ => incarnation.node.as_ref()?.multi(),
+        }
     }
 
     /// The operators in flight and their schedulers, if the node is the placement leader.

@@ -15,6 +15,7 @@ use std::time::Duration;
 use crate::cluster::conf_change::Leaving;
 use crate::cluster::host::Host;
 use crate::env::clock::SimTime;
+use crate::env::links::Links;
 use crate::env::network::clients;
 use crate::env::store::Store;
 use crate::plan::{FaultKind, Plan};
@@ -34,6 +35,8 @@ pub(crate) struct Cluster<'s> {
     joining: Option<Arc<Host>>,
     /// The host that runs duplicates of stores, if the plan has that fault.
     pub(crate) duplicate: Option<Arc<Host>>,
+    /// The links, in a network scenario.
+    pub(crate) links: Option<Arc<Links>>,
     stepped: SimTime,
 }
 
@@ -53,14 +56,17 @@ impl Cluster<'_> {
             .build();
         let stepped = SimTime::default();
         let leaving = Leaving::default();
-        let host = |number| Host::new(number, plan, stepped.clone(), leaving.clone());
+        let links = plan.network_fault().map(|_| Arc::default());
+        let host =
+            |number| Host::new(number, plan, stepped.clone(), leaving.clone(), links.clone());
         let hosts = (1..=plan.nodes).map(host).collect::<anyhow::Result<Vec<_>>>()?;
         let joins = plan.has(FaultKind::JoinStore);
         let joining = joins.then(|| host(plan.nodes + 1)).transpose()?;
         let duplicate =
             plan.has(FaultKind::DuplicateStore).then(|| host(plan.nodes + 2)).transpose()?;
         let clients = clients(plan.has_tenants());
-        let mut cluster = Self { sim, hosts: Vec::new(), clients, joining, duplicate, stepped };
+        let mut cluster =
+            Self { sim, hosts: Vec::new(), clients, joining, duplicate, links, stepped };
         if let Some(duplicate) = cluster.duplicate.clone() {
             let name = duplicate.name.clone();
             cluster.sim.host(name, move || duplicate.clone().run());

@@ -49,7 +49,7 @@ where
 async fn bootstrap(time: SimTime) -> Client {
     let runtime = SimRuntime::new(HostClock::new(time, 0, 0), Random::new(1, 1000));
     let connector = GrpcConnector::new(runtime.clone(), CALL_TIMEOUT, CALL_TIMEOUT);
-    let connector = Arc::new(connector.with_dial(Arc::new(SimNetwork)));
+    let connector = Arc::new(connector.with_dial(Arc::new(SimNetwork::default())));
     let first_node = ClientOptions::new([address(1)]);
     let admin = AdminClient::with_connector(first_node, connector.clone(), runtime.clone());
     retry(async || match admin.init(1).await {

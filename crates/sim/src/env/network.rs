@@ -1,16 +1,21 @@
 //! The simulated network, for nodes and for clients.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use cribwork_client::Dial;
-use cribwork_server::{Accepted, Accepting, Authenticator, Listener, Network};
+use cribwork_runtime::Resolver;
+use cribwork_server::{Accepted, Accepting, Authenticator, Dialing, Io, Listener, Network};
 use cribwork_transport::{Connector, TransportError, tune_endpoint};
 use cribwork_types::BoxFuture;
+use futures::{FutureExt, TryFutureExt};
 use hyper_util::rt::TokioIo;
 use tonic::transport::{Channel, Endpoint, Uri};
 use turmoil::net::{TcpListener, TcpStream};
+
+use super::links::Links;
+use super::shaped::ShapedStream;
 
 /// Port of the gRPC services on every host.
 pub(crate) const PORT: u16 = 20160;
@@ -43,34 +48,68 @@ pub(crate) fn etcd_address(number: usize) -> String {
     format!("{}:{ETCD_PORT}", name(number))
 }
 
-/// HTTP/2 over simulated TCP.
-#[derive(Clone, Copy)]
-pub(crate) struct SimNetwork;
+/// HTTP/2 over simulated TCP. The default has only turmoil's latency and partitions.
+#[derive(Clone, Default)]
+pub(crate) struct SimNetwork(Option<Arc<Process>>);
 
-/// A connection to `endpoint`.
-async fn dial(endpoint: Endpoint) -> Result<Channel, tonic::transport::Error> {
-    let dial = |uri: Uri| async move {
-        let host = uri.host().unwrap_or_default().to_owned();
-        let port = uri.port_u16().unwrap_or_default();
-        Ok::<_, io::Error>(TokioIo::new(TcpStream::connect((host, port)).await?))
-    };
-    endpoint.connect_with_connector(tower::service_fn(dial)).await
+/// A process in a network scenario.
+struct Process {
+    host: String,
+    links: Arc<Links>,
+    resolver: Resolver,
+}
+
+impl SimNetwork {
+    /// The network of a new process on `host`, which has resolved no name yet.
+    pub(crate) fn new(host: &str, links: Option<Arc<Links>>) -> Self {
+        Self(links.map(|links| {
+            Arc::new(Process { host: host.to_owned(), resolver: resolver(links.clone()), links })
+        }))
+    }
+
+    async fn stream(self, uri: Uri) -> io::Result<Box<dyn Io>> {
+        let (host, port) = (uri.host().unwrap_or_default(), uri.port_u16().unwrap_or_default());
+        let Some(process) = self.0 else {
+            return Ok(Box::new(TcpStream::connect((host, port)).await?));
+        };
+        let ip = process.resolver.resolve(host).await?.pop().ok_or(io::ErrorKind::NotFound)?;
+        Ok(Box::new(ShapedStream::connect(&process.links, &process.host, (ip, port).into()).await?))
+    }
+}
+
+fn resolver(links: Arc<Links>) -> Resolver {
+    Resolver::new(move |host: String| -> BoxFuture<io::Result<Vec<IpAddr>>> {
+        let answered = tokio::time::sleep(*links.lookup_delay.lock());
+        Box::pin(answered.map(move |()| Ok(vec![turmoil::lookup(host)])))
+    })
 }
 
 impl Dial for SimNetwork {
     fn dial(&self, endpoint: Endpoint) -> BoxFuture<Result<Channel, tonic::transport::Error>> {
-        Box::pin(dial(endpoint))
+        let network = self.clone();
+        let open = move |uri: Uri| -> BoxFuture<io::Result<TokioIo<Box<dyn Io>>>> {
+            Box::pin(network.clone().stream(uri).map_ok(TokioIo::new))
+        };
+        connect(endpoint, open)
     }
+}
+
+fn connect<T: Io>(
+    endpoint: Endpoint,
+    open: impl Fn(Uri) -> BoxFuture<io::Result<TokioIo<T>>> + Send + 'static,
+) -> BoxFuture<Result<Channel, tonic::transport::Error>> {
+    Box::pin(async move { endpoint.connect_with_connector(tower::service_fn(open)).await })
 }
 
 impl Connector for SimNetwork {
     fn connect(&self, address: &str) -> BoxFuture<Result<Channel, TransportError>> {
-        let address = address.to_owned();
+        let (network, address) = (self.clone(), address.to_owned());
         Box::pin(async move {
             let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| {
                 TransportError::InvalidAddress { address: address.clone(), why: error.to_string() }
             })?;
-            dial(tune_endpoint(endpoint))
+            network
+                .dial(tune_endpoint(endpoint))
                 .await
                 .map_err(|error| TransportError::Unreachable { address, why: format!("{error:?}") })
         })
@@ -81,6 +120,7 @@ impl Connector for SimNetwork {
 pub(crate) struct NodeNetwork {
     /// Whether the source address of a connection determines its user, in place of a certificate.
     pub(crate) authenticates: bool,
+    pub(crate) network: SimNetwork,
 }
 
 /// The user of the host at `peer`.
@@ -97,16 +137,22 @@ fn user_at(peer: SocketAddr) -> String {
 impl Network for NodeNetwork {
     fn listen(&self, address: &str) -> BoxFuture<io::Result<Box<dyn Listener>>> {
         let address: Result<SocketAddr, _> = address.parse();
+        let process = self.network.0.clone();
         Box::pin(async move {
             let address = address.map_err(io::Error::other)?;
             let listener = TcpListener::bind(address).await?;
             let address = listener.local_addr()?;
-            Ok(Box::new(Port { listener, address }) as Box<dyn Listener>)
+            Ok(Box::new(Port { listener, address, process }) as Box<dyn Listener>)
         })
     }
 
     fn connector(&self) -> Arc<dyn Connector> {
-        Arc::new(SimNetwork)
+        Arc::new(self.network.clone())
+    }
+
+    fn connect_stream(&self, address: &str) -> Option<Dialing> {
+        let (network, uri) = (self.network.clone(), address.parse::<Uri>());
+        Some(Box::pin(async move { Ok(network.stream(uri?).await?) }))
     }
 
     fn authenticator(&self) -> Option<Authenticator> {
@@ -117,6 +163,7 @@ impl Network for NodeNetwork {
 struct Port {
     listener: TcpListener,
     address: SocketAddr,
+    process: Option<Arc<Process>>,
 }
 
 impl Listener for Port {
@@ -127,7 +174,11 @@ impl Listener for Port {
     fn accept(&mut self) -> Accepting<'_> {
         Box::pin(async move {
             let (io, peer) = self.listener.accept().await?;
-            Ok(Accepted { io: Box::new(io), peer })
+            let io: Box<dyn Io> = match &self.process {
+                Some(it) => Box::new(ShapedStream::accepted(&it.links, &it.host, peer, io)),
+                None => Box::new(io),
+            };
+            Ok(Accepted { io, peer })
         })
     }
 }

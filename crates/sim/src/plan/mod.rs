@@ -3,6 +3,7 @@
 //! Each run enables only a subset of the faults, because some bugs stay hidden while other faults keep the system busy.
 //! This is swarm testing (Groce and others, ISSTA 2012).
 
+mod network;
 mod scenario;
 mod workload;
 
@@ -12,6 +13,7 @@ use cribwork_types::quirk::Quirk;
 use cribwork_types::seeded::Bug;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::network::NetworkFault;
 pub use self::scenario::FIRST_ETCD_SCENARIO_SEED;
 pub use self::scenario::FIRST_SCENARIO_SEED;
 pub use self::scenario::Scenario;
@@ -416,6 +418,9 @@ pub struct Workers {
     pub(crate) one_shot: u64,
     #[serde(skip)]
     layout: Layout,
+    /// The fault of a network scenario, whose own workers replace all others.
+    #[serde(skip)]
+    network: Option<NetworkFault>,
 }
 
 /// The mix of transaction modes.
@@ -506,6 +511,7 @@ impl Plan {
                 rows: 0,
                 one_shot: 0,
                 layout: Layout::SHORT,
+                network: scenario.and_then(|it| it.network),
             },
             modes: Modes::of(seed),
             faults,
@@ -603,6 +609,11 @@ impl Plan {
     /// How the workloads' keys are spelled.
     pub(crate) fn layout(&self) -> Layout {
         self.workers.layout
+    }
+
+    /// The lasting fault, if this is a network scenario.
+    pub(crate) fn network_fault(&self) -> Option<NetworkFault> {
+        self.workers.network
     }
 
     /// Whether the run has two tenants, and its nodes know their callers.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use cribwork_types::quirk::Quirk;
 
-use super::{FIRST_BACKUP_SEED, FaultKind, Plan, Theme, Workload};
+use super::{FIRST_BACKUP_SEED, FaultKind, NetworkFault, Plan, Theme, Workload};
 use crate::keys::Layout;
 
 /// Seeds from this one up to [`FIRST_BACKUP_SEED`] run the scenarios in turn.
@@ -23,6 +23,7 @@ pub const FIRST_ETCD_SCENARIO_SEED: u64 = 60_000;
 pub struct Scenario {
     name: &'static str,
     pub(super) workload: Workload,
+    pub(super) network: Option<NetworkFault>,
     /// Each is equally likely.
     faults: &'static [FaultKind],
     quirks: &'static [Quirk],
@@ -39,7 +40,7 @@ const fn scenario(
     pause_ms: u64,
     shape: fn(&mut Plan),
 ) -> Scenario {
-    Scenario { name, workload: Workload::Basic, faults, quirks, pause_ms, shape }
+    Scenario { name, workload: Workload::Basic, network: None, faults, quirks, pause_ms, shape }
 }
 
 /// There are sixteen, so seeds that are sixteen apart are alike, as with themes.
@@ -265,6 +266,42 @@ static NAMED_ONLY: &[Scenario] = {
     ]
 };
 
+/// The network scenarios, which no seed selects either.
+static NETWORK: &[Scenario] = {
+    use FaultKind::*;
+    use NetworkFault::*;
+    &[
+        scenario("slow-links", &[], &[], 1000, probes).under(Bandwidth),
+        scenario("slow-snapshots", &[], &[], 1000, probes_with_short_logs).under(Bandwidth),
+        scenario("long-links", &[], &[], 1000, probes).under(LongDelays),
+        scenario("changing-links", &[], &[], 1000, probes).under(ChangingDelays),
+        // Leaders are replaced while their leases grow and shrink. A quorum is often missing.
+        scenario(
+            "distant-failures",
+            &[Crash, Amnesia, Amnesia, Isolate, OneWay, Pause, TransferLeader],
+            &[],
+            3500,
+            probes,
+        )
+        .under(ChangingDelays),
+        scenario("cut-links", &[], &[], 1000, probes).under(Cuts),
+        scenario("slow-lookups", &[], &[], 1000, probes).under(SlowLookups),
+        scenario("planned-restarts", &[], &[], 1000, probes).under(PlannedRestarts),
+    ]
+};
+
+/// As [`light`], with the seed's transaction modes.
+fn probes(plan: &mut Plan) {
+    let modes = plan.modes;
+    light(plan);
+    plan.modes = modes;
+}
+
+fn probes_with_short_logs(plan: &mut Plan) {
+    probes(plan);
+    short_logs(plan);
+}
+
 /// Few ranges, exact wall clocks, no log compaction, and one writer of raw keys.
 fn light(plan: &mut Plan) {
     (plan.ranges, plan.log_entries_max) = (1, 10_000);
@@ -387,9 +424,18 @@ impl Scenario {
         Self { workload, ..self }
     }
 
+    const fn under(self, fault: NetworkFault) -> Self {
+        Self { network: Some(fault), ..self }
+    }
+
+    /// The network scenarios.
+    pub fn network() -> &'static [Self] {
+        NETWORK
+    }
+
     /// All scenarios.
     pub fn all() -> impl Iterator<Item = &'static Self> {
-        SCENARIOS.iter().chain(&ETCD_SCENARIOS).chain(NAMED_ONLY)
+        SCENARIOS.iter().chain(&ETCD_SCENARIOS).chain(NAMED_ONLY).chain(NETWORK)
     }
 
     /// The scenario of this name.

@@ -38,7 +38,7 @@ pub(super) async fn connect(
     number: usize,
     observer: Option<Observer>,
 ) -> Arc<GoClient> {
-    let connector = super::connector(shared.runtime(200 + number));
+    let connector = shared.connector(number, shared.runtime(200 + number));
     let endpoints: Vec<String> = (1..=shared.nodes).map(address).collect();
     let pd = loop {
         match connector.connect_pd(&endpoints).await {

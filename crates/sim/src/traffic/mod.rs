@@ -8,6 +8,7 @@
 //! - `feed`: change feeds and cursors.
 //! - `tenants`: two users whose rights overlap.
 //! - `etcd`: clients of the etcd API.
+//! - `probes`: every kind of call, for the network scenarios.
 //! - `results`: the findings of workloads that have checks of their own.
 //! - `stores`: drain, scatter and decommission.
 //! - `final_reads`: reads of every key after the faults are healed.
@@ -21,6 +22,7 @@ mod feed;
 mod final_reads;
 mod go;
 mod one_shot;
+mod probes;
 mod raw;
 mod register;
 mod results;
@@ -48,8 +50,10 @@ use tokio::task::spawn_local;
 
 use crate::client_go::{Findings, GoClient};
 use crate::env::clock::{HostClock, SimRuntime, SimTime};
+use crate::env::links::Links;
 use crate::env::network::{CLIENTS, SimNetwork, address};
 use crate::plan::{FaultKind, Modes, Plan};
+use crate::progress::Progress;
 use crate::random::Random;
 use crate::recorder::{Invocation, Recorder};
 use crate::report::Found;
@@ -127,6 +131,12 @@ pub(crate) struct Shared {
     pub(crate) etcd: Mutex<etcd::Record>,
     /// The counters and violations of the client-go model.
     pub(crate) go_findings: Arc<Findings>,
+    /// The calls that the `progress` checker times.
+    pub(crate) progress: Mutex<Progress>,
+    /// Orders for the workers of a network scenario.
+    pub(crate) probes: Mutex<probes::Orders>,
+    /// The links, in a network scenario.
+    links: Option<Arc<Links>>,
     /// The store that is, or may be, drained.
     drained: Mutex<Option<StoreId>>,
     /// [`Plan::wall_off_max_ms`].
@@ -146,7 +156,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(crate) fn new(plan: &Plan, recorder: Recorder) -> Arc<Self> {
+    pub(crate) fn new(plan: &Plan, recorder: Recorder, links: Option<Arc<Links>>) -> Arc<Self> {
         Arc::new(Self {
             phase: AtomicU8::new(Phase::Setup as u8),
             unrecovered: AtomicU64::new(0),
@@ -161,6 +171,9 @@ impl Shared {
             feed: Mutex::default(),
             etcd: Mutex::default(),
             go_findings: Arc::default(),
+            progress: Mutex::default(),
+            probes: Mutex::default(),
+            links,
             drained: Mutex::default(),
             wall_off_max_ms: plan.wall_off_max_ms(),
             has_tenants: plan.has_tenants(),
@@ -205,6 +218,33 @@ impl Shared {
         SimRuntime::new(clock, Random::new(self.seed, 1000 + client as u64))
     }
 
+    /// The network of a new client process. In a network scenario, those without a host's number run on the first.
+    fn network(&self, client: usize) -> SimNetwork {
+        SimNetwork::new(CLIENTS.get(client).unwrap_or(&CLIENTS[0]), self.links.clone())
+    }
+
+    /// Short timeouts, so that calls fail and locks expire within a fault. The network scenarios keep the defaults, and
+    /// vary the first endpoint, which serves the feeds.
+    fn options(&self, client: usize) -> ClientOptions {
+        let mut options = ClientOptions::new((1..=self.nodes).map(address));
+        if self.links.is_some() {
+            options.endpoints.rotate_left((self.seed as usize).wrapping_add(client) % self.nodes);
+            return options;
+        }
+        options.timeout = Duration::from_secs(5);
+        options.attempt_timeout = ATTEMPT_TIMEOUT;
+        options.connect_timeout = CONNECT_TIMEOUT;
+        options.lock_ttl = Duration::from_secs(1);
+        options
+    }
+
+    /// Opens channels over the simulated network.
+    fn connector(&self, client: usize, runtime: Arc<SimRuntime>) -> GrpcConnector {
+        let options = self.options(client);
+        GrpcConnector::new(runtime, options.connect_timeout, options.attempt_timeout)
+            .with_dial(Arc::new(self.network(client)))
+    }
+
     /// Connects a client, retrying until it succeeds.
     async fn connect(&self, client: usize) -> Client {
         self.connect_through(client, |connector| Arc::new(connector)).await
@@ -217,13 +257,9 @@ impl Shared {
         wrap: impl Fn(GrpcConnector) -> Arc<dyn Connector>,
     ) -> Client {
         let runtime = self.runtime(client);
-        let mut options = ClientOptions::new((1..=self.nodes).map(address));
-        options.timeout = Duration::from_secs(5);
-        options.attempt_timeout = ATTEMPT_TIMEOUT;
-        options.connect_timeout = CONNECT_TIMEOUT;
-        options.lock_ttl = Duration::from_secs(1);
+        let (options, connector) = (self.options(client), self.connector(client, runtime.clone()));
         loop {
-            let connector = wrap(connector(runtime.clone()));
+            let connector = wrap(connector.clone());
             match Client::connect_with(options.clone(), connector, runtime.clone()).await {
                 Ok(client) => return client,
                 Err(error) => self.failed(&error),
@@ -235,11 +271,6 @@ impl Shared {
     fn failed(&self, error: &impl Display) {
         *self.last_error.lock() = error.to_string();
     }
-}
-
-/// Opens channels over the simulated network.
-fn connector(runtime: Arc<SimRuntime>) -> GrpcConnector {
-    GrpcConnector::new(runtime, CONNECT_TIMEOUT, ATTEMPT_TIMEOUT).with_dial(Arc::new(SimNetwork))
 }
 
 /// One sequential client process.
@@ -346,9 +377,11 @@ pub(crate) fn start(sim: &mut turmoil::Sim<'_>, plan: &Plan, shared: &Arc<Shared
         workers.raw + workers.append + workers.register + workers.bank + workers.one_shot + 3;
     let rare =
         workers.sweep + workers.mortal + workers.straggler + workers.client_go + workers.rows;
-    shared
-        .unrecovered
-        .store(always + rare + 2 * workers.backup + 3 * workers.feed, Ordering::Relaxed);
+    let unrecovered = match plan.network_fault() {
+        Some(_) => CLIENTS.len() as u64,
+        None => always + rare + 2 * workers.backup + 3 * workers.feed,
+    };
+    shared.unrecovered.store(unrecovered, Ordering::Relaxed);
     for (number, name) in CLIENTS.into_iter().enumerate() {
         let shared = shared.clone();
         sim.client(name, async move {
@@ -377,6 +410,17 @@ async fn run_client(shared: Arc<Shared>, number: usize, workers: crate::plan::Wo
         shared.enter(Phase::Load);
     }
     wait_for(&shared, Phase::Load).await;
+    let client = match shared.links {
+        Some(_) => probes::run(&shared, number).await,
+        None => run_workers(shared.clone(), number, workers).await,
+    };
+    if number == 0 {
+        conclude(&shared, &client, workers).await;
+    }
+}
+
+/// Runs the workers of the client host `number`, and returns their client.
+async fn run_workers(shared: Arc<Shared>, number: usize, workers: crate::plan::Workers) -> Client {
     let mut tasks = if shared.has_etcd { etcd::start(&shared, number) } else { Vec::new() };
     let client = shared.connect(number).await;
     let go = match workers.client_go {
@@ -437,9 +481,7 @@ async fn run_client(shared: Arc<Shared>, number: usize, workers: crate::plan::Wo
         // A worker that panics ends the simulation by itself.
         let _ = task.await;
     }
-    if number == 0 {
-        conclude(&shared, &client, workers).await;
-    }
+    client
 }
 
 /// Runs the final phase.
@@ -461,7 +503,7 @@ async fn conclude(shared: &Arc<Shared>, client: &Client, workers: crate::plan::W
 
 async fn set_up(shared: &Arc<Shared>, workers: crate::plan::Workers) {
     let runtime = shared.runtime(100);
-    let connector = connector(runtime.clone());
+    let connector = shared.connector(100, runtime.clone());
     let admin = cribwork_client::AdminClient::with_connector(
         ClientOptions::new([address(1)]),
         Arc::new(connector),
@@ -482,6 +524,10 @@ async fn set_up(shared: &Arc<Shared>, workers: crate::plan::Workers) {
         retry(shared, async || client.split_raw(raw_keys.clone()).await).await;
     }
     keys.extend(lists);
+    if shared.links.is_some() {
+        // Fewer ranges take less CPU time. Transactions and raw keys still span two each.
+        keys = vec![bank::key(4), append::key(5), raw::key(10)];
+    }
     retry(shared, || client.split(keys.clone())).await;
     let accounts: Vec<Bytes> = bank::keys().collect();
     bank::open(&mut Worker::new(shared, &client, 1_001), &accounts).await;

@@ -85,7 +85,10 @@ async fn swap(worker: &mut Worker, key: Bytes, unique: u64) -> bool {
         Some(known) => known,
         None => match raw.get(key.clone()).await {
             Ok(value) => value,
-            Err(_) => return false,
+            Err(error) => {
+                worker.shared.failed(&error);
+                return false;
+            }
         },
     };
     let value = Bytes::from(unique.to_string());

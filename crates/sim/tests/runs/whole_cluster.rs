@@ -201,6 +201,22 @@ fn etcd_clients_keep_their_guarantees_under_faults() {
 }
 
 #[test]
+fn every_kind_of_call_goes_on_while_a_link_is_cut() {
+    let checked = &clean("cut-links", "18s", &[])["checked"];
+    for kind in ["raw", "transaction", "snapshot", "timestamp", "feed", "backup", "etcd", "connect"]
+    {
+        assert!(checked[format!("progress-{kind}")].as_u64() > Some(1), "no {kind}: {checked}");
+    }
+    let is_found = (1..=5).any(|seed| {
+        let mut run = Command::new(binary());
+        run.args(["run", "--scenario", "cut-links", "--until", "progress"]);
+        run.args(["--seed", &seed.to_string()]).env("CRIBWORK_MUTANT", "no-tunnels");
+        String::from_utf8_lossy(&run.output().unwrap().stderr).contains("# progress: ")
+    });
+    assert!(is_found, "no seed stalled without tunnels");
+}
+
+#[test]
 fn a_bug_is_found_and_the_exit_code_says_so() {
     let args = [
         "run",

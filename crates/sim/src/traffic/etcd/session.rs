@@ -51,7 +51,7 @@ impl Session {
         let any = 1 + self.random.below(self.shared.nodes as u64) as usize;
         let address = etcd_address(self.pinned.unwrap_or(any));
         let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?;
-        let channel = timeout(CONNECT_TIMEOUT, SimNetwork.dial(endpoint)).await.ok();
+        let channel = timeout(CONNECT_TIMEOUT, SimNetwork::default().dial(endpoint)).await.ok();
         let channel = channel.and_then(Result::ok);
         if channel.is_none() {
             self.shared.failed(&format!("cannot connect to {address}"));

@@ -83,7 +83,8 @@ pub(super) async fn through_node(shared: &Shared, node: usize, request: &Request
     let Ok(endpoint) = Endpoint::from_shared(format!("http://{}", address(node))) else {
         return Reply::Failed;
     };
-    let Ok(Ok(channel)) = timeout(CONNECT_TIMEOUT, SimNetwork.dial(endpoint)).await else {
+    let Ok(Ok(channel)) = timeout(CONNECT_TIMEOUT, SimNetwork::default().dial(endpoint)).await
+    else {
         shared.failed(&format!("cannot connect to node {node}"));
         return Reply::Failed;
     };

@@ -1,0 +1,18 @@
+//! The lasting faults of the network scenarios.
+
+/// None of them leaves the cluster without a connected quorum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NetworkFault {
+    /// One node at a time must receive megabytes over slow links.
+    Bandwidth,
+    /// All round trips are long, and one node at a time crashes.
+    LongDelays,
+    /// All delays change every few seconds.
+    ChangingDelays,
+    /// One link at a time is cut.
+    Cuts,
+    /// Name lookups take seconds, and one node at a time crashes.
+    SlowLookups,
+    /// One node at a time shuts down and starts again.
+    PlannedRestarts,
+}
