@@ -8,9 +8,8 @@ name: cribwork
 
 x-node: &node
   image: cribwork
-  build:
-    context: ..
-    dockerfile: deploy/Dockerfile
+  # node1 builds the image. Several services that build one tag at the same time collide.
+  pull_policy: never
   restart: always
   # A node transfers its leaderships on SIGINT.
   stop_signal: SIGINT
@@ -26,6 +25,9 @@ x-node: &node
 services:
   node1:
     <<: *node
+    build:
+      context: ..
+      dockerfile: deploy/Dockerfile
     command:
       - start
       - --data-dir=/var/lib/cribwork
@@ -64,6 +66,7 @@ services:
   # Initializes the cluster on the first start. Restarts cover nodes that are still coming up.
   init:
     image: cribwork
+    pull_policy: never
     restart: on-failure
     depends_on:
       node1: {condition: service_healthy}

@@ -70,9 +70,11 @@ clusterDomain: cluster.local
 # "[::]" for IPv6.
 listenHost: 0.0.0.0
 
-# How long a rollout waits after a node has caught up. Keep it above the time for which DNS answers are cached, so that
-# clients have found that node's new address before the next one stops.
+# How long a rollout waits at least after a node has started. Keep it above the time for which DNS answers are cached, so
+# that clients have found that node's new address before the next one stops.
 minReadySeconds: 35
+# How long a deleted pod keeps serving while a quorum needs it. After that it stops anyway. 0 turns the check off.
+stopWaitSeconds: 3600
 
 # Whether two nodes may share a machine if there is no other: preferred allows it, and required does not.
 antiAffinity: preferred

@@ -46,6 +46,13 @@ def test_the_node_serves_a_valid_document(plain: Cluster) -> None:
     assert api_of(plain).until("session")["auth"] == "off"
 
 
+def test_each_node_has_a_round_trip_to_each_peer(plain: Cluster) -> None:
+    def measured(answer: Any) -> list[list[str]]:
+        return [[it["store"] for it in node["links"] if it["round_trip_ms"] is not None] for node in answer["nodes"]]
+
+    api_of(plain).until("nodes", lambda it: measured(it) == [["2", "3"], ["1", "3"], ["1", "2"]])
+
+
 def test_status_nodes_and_settings_agree_with_the_command_line(plain: Cluster) -> None:
     api, expected = api_of(plain), plain.ask("status")
     status = api.until("status", lambda it: it["verdict"] == "healthy" and it["ranges"] == expected["ranges"])

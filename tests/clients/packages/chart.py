@@ -93,6 +93,12 @@ class Pod:
             self.env[variable["name"]] = value
         self.command = [binary(), *map(self._expand, self.container["args"])]
 
+    def stop_hook(self) -> list[str]:
+        """Return the command of the preStop hook, in which Kubernetes expands no variables."""
+        program, *arguments = self.container["lifecycle"]["preStop"]["exec"]["command"]
+        assert program == "cribwork"
+        return [binary(), *arguments]
+
     def _mount(self, volume: Any, release: Release, secrets: Path) -> None:
         target = Path(self._expand(self._mounts[volume["name"]]))
         target.mkdir(parents=True, exist_ok=True)

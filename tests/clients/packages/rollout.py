@@ -1,10 +1,11 @@
-"""Installs the chart's pods as processes, and restarts each at a new address, as a rollout does.
+"""Installs the chart's pods as processes, restarts each at a new address as a rollout does, and uninstalls them.
 
 test_chart.py runs this in private namespaces, where the only network is the loopback and ./hosts is /etc/hosts.
 """
 
 import http.client
 import json
+import shutil
 import signal
 import sys
 from contextlib import closing
@@ -31,6 +32,13 @@ class StatefulSet:
         self.processes[name] = Process(pod.command, Path(f"{name}.log"), pod.env)
         wait_for(f"{name} to start", lambda: self.passes(name, "startupProbe"))
 
+    def run_hook(self, name: str) -> Process:
+        return Process(self.pods[name].stop_hook(), Path(f"{name}-hook.log"), self.pods[name].env)
+
+    def stop(self, name: str) -> None:
+        self.processes[name].send(signal.SIGINT)
+        self.processes[name].finish()
+
     def passes(self, name: str, probe: str) -> bool:
         self.processes[name].check_running()
         pod = self.pods[name]
@@ -53,17 +61,41 @@ class StatefulSet:
         return json.loads(answer or "null")
 
 
+def check_hooks(nodes: StatefulSet) -> None:
+    first, second, last = NAMES
+    # An upgrade begins while pod 0 is down, and that pod returns on an empty volume.
+    nodes.processes[first].stop(signal.SIGKILL)
+    shutil.rmtree(first)
+    hook = nodes.run_hook(last)
+    wait_for("the hook to wait", lambda: "store 1 does not answer" in hook.output())
+    nodes.ask(last, "kv", "put", "key", "while the hook waits")
+    hook.check_running()
+    nodes.start(first, "127.0.3.1")
+    hook.finish()
+    nodes.stop(last)
+    nodes.ask(first, "kv", "put", "key", "after the stop")
+
+    # An uninstall deletes the other two, which can never stop safely.
+    hook = nodes.run_hook(first)
+    wait_for("the hook to wait", lambda: "store 3 does not answer" in hook.output())
+    for name, ending in (second, nodes.run_hook(second)), (first, hook):
+        assert "all running nodes are about to stop" in ending.finish(status=3)
+        nodes.stop(name)
+
+
 def main(secret: str) -> None:
     assert Path("hosts").samefile("/etc/hosts"), "this must run in the namespaces of test_chart.py"
     create_secrets(Path.cwd(), f"*.{DOMAIN}")
     # The pods share one network here, so each listens only on its own address.
     own_ip = {"name": "POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}
-    release = Release({"listenHost": "$(POD_IP)", "extraEnv": [own_ip], "tls": {"secretName": secret}})
+    values = {"listenHost": "$(POD_IP)", "extraEnv": [own_ip], "tls": {"secretName": secret}, "minReadySeconds": 2}
+    release = Release(values)
     nodes, job = StatefulSet(release), Pod(release, "Job", "init", Path.cwd())
     for number, name in enumerate(NAMES, 1):
         nodes.start(name, f"127.0.1.{number}")
         assert nodes.passes(name, "livenessProbe")
         assert not nodes.passes(name, "readinessProbe")
+        nodes.run_hook(name).finish()
     output(*job.command, env=job.env)
     nodes.wait_until_ready()
 
@@ -82,8 +114,8 @@ def main(secret: str) -> None:
 
         check_feed(NAMES[0], "moved/none")
         for number, name in enumerate(reversed(NAMES), 1):
-            nodes.processes[name].send(signal.SIGINT)
-            nodes.processes[name].finish()
+            nodes.run_hook(name).finish()
+            nodes.stop(name)
             # From the second round on, this write needs a node that has moved for its quorum.
             nodes.ask(next(other for other in NAMES if other != name), "kv", "put", name, "missed")
             nodes.start(name, f"127.0.2.{number}")
@@ -95,6 +127,7 @@ def main(secret: str) -> None:
     nodes.ask(NAMES[0], "health", "--wait")
     stores = {node["store"]: node["address"] for node in nodes.ask(NAMES[0], "nodes")}
     assert stores == {store: f"{name}.{DOMAIN}:20160" for store, name in enumerate(NAMES, 1)}, stores
+    check_hooks(nodes)
 
 
 if __name__ == "__main__":

@@ -106,6 +106,20 @@ def test_the_binary_accepts_the_commands(variant: str, tmp_path: Path) -> None:
         assert config["etcd"]["advertise"] == f"db-cribwork-1.{DOMAIN}:2379"
     # An unknown flag before --help is an error.
     output(*Pod(release, "Job", "init", tmp_path).command, "--help")
+    output(*node.stop_hook(), "--help")
+
+
+@pytest.mark.parametrize(
+    ("values", "wait"), [({}, 3600), ({"stopWaitSeconds": 90}, 90), ({"stopWaitSeconds": 0}, 0), ({"replicas": 1}, 0)]
+)
+def test_a_node_has_time_to_stop_after_its_hook(values: Values, wait: int) -> None:
+    pod = Release(values).template("StatefulSet")["spec"]
+    (container,) = pod["containers"]
+    assert pod["terminationGracePeriodSeconds"] == wait + 60
+    if wait:
+        assert {f"--timeout={wait}s", "--min-uptime=35s"} <= set(container["lifecycle"]["preStop"]["exec"]["command"])
+    else:
+        assert "lifecycle" not in container
 
 
 @pytest.mark.parametrize("is_safe", [False, True])

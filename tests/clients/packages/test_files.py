@@ -35,5 +35,11 @@ def test_the_binary_accepts_the_commands_of_compose() -> None:
         assert config["join"] == [f"{node}:20160" for node in services]
 
 
+def test_compose_builds_its_image_once_and_never_pulls_it() -> None:
+    services = yaml.safe_load((ROOT / "deploy/compose.yaml").read_text())["services"].values()
+    assert sum("build" in service for service in services) == 1
+    assert {(service["image"], service["pull_policy"]) for service in services} == {("cribwork", "never")}
+
+
 def test_actionlint() -> None:
     output("actionlint", ROOT / ".github/workflows/release.yml")

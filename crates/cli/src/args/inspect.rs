@@ -1,6 +1,10 @@
 //! The commands that report the state of the cluster and its nodes.
 
-use clap::Subcommand;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use super::parse;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Inspect {
@@ -13,6 +17,9 @@ pub(crate) enum Inspect {
         #[arg(long)]
         wait: bool,
     },
+    /// Exit 0 if every range keeps its quorum without a node; otherwise say why not and exit 3
+    #[command(after_help = CAN_STOP_HELP)]
+    CanStop(CanStop),
     /// List the nodes
     Nodes,
     /// Show the effective configuration of a running node
@@ -23,6 +30,28 @@ pub(crate) enum Inspect {
     /// Show the version of this program and of each node
     Version,
 }
+
+#[derive(Debug, Args)]
+pub(crate) struct CanStop {
+    /// The node's store ID, as listed by `cribwork nodes` [default: the only endpoint]
+    pub(crate) node: Option<u64>,
+    /// Keep checking until the stop is safe, waiting is useless, or --timeout expires
+    #[arg(long)]
+    pub(crate) wait: bool,
+    /// Count another node only once it has run for this long
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = parse::duration)]
+    pub(crate) min_uptime: Duration,
+    /// For stop hooks: tell other checks that this node is about to stop. With TLS, needs a node's certificate
+    #[arg(long, requires = "wait")]
+    pub(crate) announce: bool,
+}
+
+const CAN_STOP_HELP: &str = "\
+The exit status is 0 if the stop is safe, 3 if it is not, and 1 if that could not be determined.
+
+Examples:
+  cribwork can-stop 2
+  cribwork can-stop 2 --wait --timeout 30m    before each step of a rolling restart";
 
 const HEALTH_HELP: &str = "\
 Examples:

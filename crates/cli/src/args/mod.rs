@@ -38,7 +38,7 @@ pub(crate) use self::debug::DebugCommand;
 pub(crate) use self::etcd::{Etcd, EtcdImport};
 pub(crate) use self::feed::{Feed, Follow};
 pub(crate) use self::global::{Format, Global, LogStyle};
-pub(crate) use self::inspect::Inspect;
+pub(crate) use self::inspect::{CanStop, Inspect};
 pub(crate) use self::rights::{RightName, RoleCommand, RoleRight, SpaceName, UserCommand};
 pub(crate) use self::start::{Serve, Start};
 pub(crate) use self::workload::{FeedLatency, Workload};

@@ -200,3 +200,10 @@ fn refresh_is_skipped_only_on_request() {
         assert_eq!(workload.without_refresh(), without, "{line}");
     }
 }
+
+#[test]
+fn only_a_waiting_stop_check_is_announced() {
+    assert!(parse_args("can-stop").is_ok());
+    assert!(parse_args("can-stop 2 --wait --announce --min-uptime 35s").is_ok());
+    assert!(parse_args("can-stop 2 --announce").is_err());
+}

@@ -1,6 +1,7 @@
-//! `status`, `health`, `nodes`, `node-config` and `version`. They query the nodes directly, so they also work without a
-//! quorum.
+//! `status`, `health`, `can-stop`, `nodes`, `node-config` and `version`. They query the nodes directly, so they also
+//! work without a quorum.
 
+mod can_stop;
 mod check;
 mod node_config;
 mod report;
@@ -31,6 +32,7 @@ pub(crate) async fn inspect(context: &Context, command: Inspect) -> Result<(), F
     match command {
         Inspect::Status => status(context).await,
         Inspect::Health { wait } => health(context, wait).await,
+        Inspect::CanStop(args) => can_stop::can_stop(context, args).await,
         Inspect::Nodes => nodes(context).await,
         Inspect::NodeConfig { node } => node_config::node_config(context, node).await,
         Inspect::Version => version::version(context).await,

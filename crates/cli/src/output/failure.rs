@@ -17,6 +17,8 @@ use crate::output::hex;
 pub(crate) mod exit {
     pub(crate) const FAILED: u8 = 1;
     pub(crate) const VIOLATED: u8 = 2;
+    /// `can-stop`: the stop would take a quorum.
+    pub(crate) const UNSAFE: u8 = 3;
     /// `EX_USAGE` of sysexits.h.
     pub(crate) const USAGE: u8 = 64;
 }

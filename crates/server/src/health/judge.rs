@@ -3,6 +3,7 @@
 //! Each fault is reported once, by its cause. For example, all peers of a dead store lose contact with it, but that is
 //! not a second problem.
 
+mod links;
 mod outlook;
 
 use std::collections::BTreeSet;
@@ -49,6 +50,7 @@ pub fn judge(survey: &Survey) -> Health {
         judge.machine(report, &reports);
         judge.replicas(report);
     }
+    judge.links(&reports);
     judge.placement();
     judge.ranges();
     reports.iter().for_each(|report| judge.readiness(report));
@@ -417,4 +419,4 @@ fn ids(noun: &str, ids: &[u64]) -> String {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

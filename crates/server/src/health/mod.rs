@@ -11,9 +11,11 @@
 //! - `probe`: collects them.
 //! - `verdict`: the result of a check.
 //! - `judge`: derives the result from a survey.
+//! - `stop`: derives from a survey whether a store can be stopped.
 
 mod judge;
 mod probe;
+mod stop;
 mod survey;
 mod verdict;
 
@@ -21,5 +23,7 @@ pub use cribwork_pd::{PlacementView, UNREACHABLE};
 pub(crate) use judge::count;
 pub use judge::judge;
 pub use probe::Prober;
+#[doc(hidden)]
+pub use stop::{StopRisk, stop_risk};
 pub use survey::{Contact, NoAnswer, Survey};
 pub use verdict::{Health, Problem, ProblemKind, Verdict};

@@ -28,6 +28,8 @@ const PLACEMENT_LIMITS: u32 = 2;
 pub struct Prober {
     peers: Arc<PeerClients>,
     runtime: Arc<dyn Runtime>,
+    /// What a survey asks each node.
+    request: ReportRequest,
 }
 
 impl Prober {
@@ -45,12 +47,19 @@ impl Prober {
     }
 
     pub(crate) fn over(peers: Arc<PeerClients>, runtime: Arc<dyn Runtime>) -> Self {
-        Self { peers, runtime }
+        Self { peers, runtime, request: ReportRequest::default() }
+    }
+
+    /// Makes surveys collect what [`super::stop_risk`] needs.
+    #[doc(hidden)]
+    pub fn with_stop_checks(mut self) -> Self {
+        self.request.with_stop_check = true;
+        self
     }
 
     /// Asks the endpoints, then placement and every store at its advertised address.
     ///
-    /// Each node has `limit` to answer, and the whole survey takes less than `total`.
+    /// Each node has `limit` to accept a connection and `limit` to answer. The whole survey takes at most `total`.
     pub async fn survey(&self, endpoints: &[String], limit: Duration, total: Duration) -> Survey {
         let deadline = self.runtime.now().saturating_add(total);
         // Half of what is left, so that later steps have time too.
@@ -80,9 +89,9 @@ impl Prober {
     /// The report of the node at `address`, with its effective configuration.
     ///
     /// # Errors
-    /// [`NoAnswer`] if none comes within `limit`.
+    /// [`NoAnswer`] if the connection, or then the answer, takes longer than `limit`.
     pub async fn settings(&self, address: &str, limit: Duration) -> Result<NodeReport, NoAnswer> {
-        self.ask(address, ReportRequest { with_settings: true }, limit).await
+        self.ask(address, ReportRequest { with_settings: true, ..Default::default() }, limit).await
     }
 
     pub(crate) async fn ask_all(
@@ -92,7 +101,7 @@ impl Prober {
         limit: Duration,
     ) -> Vec<Contact> {
         let ask = |address: String| async move {
-            let answer = self.ask(&address, ReportRequest::default(), limit).await;
+            let answer = self.ask(&address, self.request, limit).await;
             Contact { address, is_endpoint, answer }
         };
         join_all(addresses.into_iter().map(ask)).await
@@ -104,6 +113,9 @@ impl Prober {
         request: ReportRequest,
         limit: Duration,
     ) -> Result<NodeReport, NoAnswer> {
+        // With TLS, connecting takes more round trips than the request, so it has its own limit.
+        let connected = self.runtime.timeout(limit, self.peers.channel(address)).await;
+        connected.map_err(|_| NoAnswer::TimedOut)?.map_err(no_answer)?;
         let once = || async move { self.report(address, request).await.map_err(no_answer) };
         let call = async {
             match once().await {

@@ -22,7 +22,7 @@ impl Verdict {
     }
 }
 
-/// The kinds of problems, the most serious first, and then those of warnings.
+/// The kinds of problems, the most serious first, and of warnings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum ProblemKind {
@@ -86,11 +86,15 @@ pub enum ProblemKind {
     GcBlocked,
     /// A warning: a consumer's cursor no longer holds its history.
     CursorLapsed,
+    /// A store cannot reach a running peer, and tunnels through a third store.
+    LinkCut,
+    /// A warning: two stores are further apart than the default settings support.
+    LongRoundTrip,
 }
 
 impl ProblemKind {
     /// The kinds that are warnings.
-    pub(crate) const WARNINGS: [Self; 7] = [
+    pub(crate) const WARNINGS: [Self; 8] = [
         Self::SharedAuthority,
         Self::NamespaceNearQuota,
         Self::CertificateExpiring,
@@ -98,6 +102,7 @@ impl ProblemKind {
         Self::ZoneHoldsQuorum,
         Self::GcBlocked,
         Self::CursorLapsed,
+        Self::LongRoundTrip,
     ];
 
     /// The name in JSON and in metric labels.
@@ -133,6 +138,8 @@ impl ProblemKind {
             ProblemKind::ZoneHoldsQuorum => "zone_holds_quorum",
             ProblemKind::GcBlocked => "gc_blocked",
             ProblemKind::CursorLapsed => "cursor_lapsed",
+            ProblemKind::LinkCut => "link_cut",
+            ProblemKind::LongRoundTrip => "long_round_trip",
         }
     }
 

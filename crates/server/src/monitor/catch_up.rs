@@ -3,14 +3,18 @@
 //! A follower cannot tell what it has missed, so the node asks its peers. Each lists the ranges that it leads and in
 //! which this store has not acknowledged everything applied. Under load that is true of most ranges at any moment, so
 //! the node then has a short time to reach the listed indexes.
+//!
+//! A node that has lost its data returns as a new store without voters, so no peer lists anything for it. It is behind
+//! until the store that it replaces has no replica left.
 
 use std::time::Duration;
 
 use cribwork_multiraft::Replication;
+use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::monitor::monitor_client::MonitorClient;
 use cribwork_proto::cribwork::monitor::{BacklogRequest, RangeBacklog};
-use cribwork_rpc::ServerError;
-use cribwork_types::{RangeId, RuntimeExt, StoreId};
+use cribwork_rpc::{ServerError, StoreInfo};
+use cribwork_types::{RangeId, RuntimeExt, StoreId, mutant};
 use futures::future::join_all;
 use tonic::Code;
 
@@ -21,6 +25,9 @@ use crate::state::{NodeState, RunningStore};
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long the replicas have to apply the listed entries. A healthy follower learns of a commit within 100 ms.
 const APPLY_TIMEOUT: Duration = Duration::from_millis(400);
+/// Round trips that are added to the two timeouts. A request may first need a name lookup, TCP and TLS.
+const RESPONSE_ROUND_TRIPS: u32 = 4;
+const APPLY_ROUND_TRIPS: u32 = 2;
 const APPLY_POLL: Duration = Duration::from_millis(20);
 /// How long a result is reused. The route needs no credentials, so it must not multiply requests to the peers.
 const RESULT_LIFETIME: Duration = Duration::from_millis(250);
@@ -51,7 +58,17 @@ pub(crate) fn backlog(led: &[Replication], store: StoreId) -> Vec<RangeBacklog> 
         .collect()
 }
 
+/// An earlier store at the address of store `own` that still has replicas.
+fn predecessor(stores: &[StoreInfo], own: StoreId, address: &str) -> Option<StoreId> {
+    let mut leaving = stores.iter().filter(|it| it.state == StoreState::Decommissioning);
+    let found = leaving.find(|it| it.id < own && it.address == address);
+    found.map(|it| it.id).filter(|_| !mutant!("ready-before-rebuilt"))
+}
+
 async fn check(node: &NodeState, running: &RunningStore) -> Result<(), String> {
+    if let Some(old) = predecessor(&node.addresses.all(), running.store(), &node.address) {
+        return Err(format!("the replicas of store {old}, whose data was lost, are being rebuilt"));
+    }
     let mut requests = Vec::new();
     for (store, process) in running.multi.peers() {
         if process.is_some() {
@@ -62,7 +79,8 @@ async fn check(node: &NodeState, running: &RunningStore) -> Result<(), String> {
     for response in join_all(requests).await {
         behind.extend(response?);
     }
-    let deadline = node.runtime.now() + APPLY_TIMEOUT;
+    let deadline =
+        node.runtime.now() + APPLY_TIMEOUT + APPLY_ROUND_TRIPS * running.multi.round_trip();
     loop {
         behind.retain(|it| {
             let replica = running.multi.replica(RangeId(it.range));
@@ -86,7 +104,8 @@ async fn backlog_at(
     let address = node.addresses.get(peer).map(|it| it.address).unwrap_or_default();
     let request =
         BacklogRequest { cluster_id: running.cluster().get(), store: running.store().get() };
-    let error = match node.runtime.timeout(RESPONSE_TIMEOUT, ask(node, &address, request)).await {
+    let limit = RESPONSE_TIMEOUT + RESPONSE_ROUND_TRIPS * running.multi.round_trip();
+    let error = match node.runtime.timeout(limit, ask(node, &address, request)).await {
         Ok(Ok(ranges)) => return Ok(ranges),
         Ok(Err(error)) => error,
         Err(_) => ServerError::Timeout { what: "the response" },
@@ -114,6 +133,27 @@ async fn ask(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_that_lost_its_data_waits_for_its_old_store() {
+        let found = |id, address: &str, state| {
+            let (id, address) = (StoreId(id), address.to_owned());
+            predecessor(
+                &[StoreInfo { id, address, state, ..Default::default() }],
+                StoreId(4),
+                "a:1",
+            )
+        };
+        let leaving = StoreState::Decommissioning;
+        assert_eq!(
+            found(3, "a:1", leaving),
+            Some(StoreId(3)),
+            "an empty node counted as caught up"
+        );
+        assert_eq!(found(3, "a:1", StoreState::Decommissioned), None);
+        assert_eq!(found(3, "b:1", leaving), None);
+        assert_eq!(found(4, "a:1", leaving), None);
+    }
 
     #[test]
     fn a_backlog_lists_only_the_ranges_in_which_that_store_is_behind() {

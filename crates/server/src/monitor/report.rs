@@ -1,11 +1,16 @@
 //! A node's report about itself, for health checks and metrics.
 
+mod stop_check;
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::admin::NodeInfo;
-use cribwork_proto::cribwork::monitor::{LaggingReplica, NamespaceUsage, NodeReport, NodeSetting};
+use cribwork_proto::cribwork::monitor::{
+    LaggingReplica, Link, NamespaceUsage, NodeReport, NodeSetting,
+};
 use cribwork_proto::cribwork::namespaces::Summary;
 use cribwork_types::{FeatureLevel, RangeId, StoreId};
 
@@ -14,6 +19,7 @@ use crate::config::Config;
 use crate::scan::scan;
 use crate::security::policy::level_name;
 use crate::state::{NodeState, RunningStore, is_leaderless};
+pub(crate) use stop_check::stop_check;
 
 /// Maximum number of lagging replicas in one report.
 const LAGGING_MAX: usize = 16 * 1024;
@@ -78,6 +84,7 @@ fn add_cluster(report: &mut NodeReport, node: &NodeState, running: &RunningStore
     report.placement_stores = pd.members().into_iter().map(StoreId::get).collect();
     let silent = expected_peers(node, running).into_iter().filter(|(_, process)| process.is_none());
     report.silent_peers = silent.map(|(store, _)| store.get()).collect();
+    report.links = links(node, running);
     let leader = pd.leader_store().map(StoreId::get);
     report.placement_leader = leader.filter(|it| !report.silent_peers.contains(it)).unwrap_or(0);
     let now = node.runtime.now();
@@ -89,6 +96,18 @@ fn add_cluster(report: &mut NodeReport, node: &NodeState, running: &RunningStore
     report.lagging = monitor.lag.lock().lagging().iter().take(LAGGING_MAX).map(replica).collect();
     report.placement = pd.figures().ok();
     pd.report_risks(report);
+}
+
+/// The links to the peers, and to any other store that this node reaches through a tunnel.
+fn links(node: &NodeState, running: &RunningStore) -> Vec<Link> {
+    let direct = expected_peers(node, running).into_iter().map(|(store, _)| (store, 0));
+    let mut routes: BTreeMap<StoreId, u64> = direct.collect();
+    routes.extend(node.tunnels.routes().into_iter().map(|(store, via)| (store, via.get())));
+    let link = |(store, via): (StoreId, u64)| {
+        let round_trip_us = running.multi.round_trip_to(store).map(|it| it.as_micros() as u64);
+        Link { store: store.get(), round_trip_us, via }
+    };
+    routes.into_iter().map(link).collect()
 }
 
 /// Adds the state of this store's replicas, disk and clock.

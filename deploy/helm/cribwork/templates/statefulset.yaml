@@ -3,6 +3,9 @@
 {{- $tls := include "cribwork.tls" . }}
 {{- $selector := dict "matchLabels" (include "cribwork.selector" . | fromYaml) }}
 {{- $machines := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector }}
+{{- /* `helm upgrade --reuse-values` from an older chart has no stopWaitSeconds. */}}
+{{- $stopWait := hasKey .Values "stopWaitSeconds" | ternary .Values.stopWaitSeconds 3600 | int }}
+{{- if lt (int .Values.replicas) 3 }}{{ $stopWait = 0 }}{{ end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -11,9 +14,11 @@ metadata:
 spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ $name }}-nodes
-  # No node is ready without a quorum, so they must start together. Updates still go one at a time.
+  # No node is ready without a quorum, so they must start together. Updates still go one at a time, but
+  # Kubernetes does not check the pods that come later. The preStop hook does.
   podManagementPolicy: Parallel
-  updateStrategy: {type: RollingUpdate}
+  # Without a partition, a broken pod that is deleted before its turn would return with the old settings.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: 0}}
   minReadySeconds: {{ .Values.minReadySeconds }}
   selector: {{ toJson $selector }}
   template:
@@ -22,8 +27,8 @@ spec:
       annotations: {{ merge (dict "checksum/config" (sha256sum .Values.config)) .Values.podAnnotations | toJson }}
     spec:
       {{- include "cribwork.pod" . | nindent 6 }}
-      # A node transfers its leaderships before it stops.
-      terminationGracePeriodSeconds: 60
+      # After the preStop hook, a node has a minute to transfer its leaderships.
+      terminationGracePeriodSeconds: {{ add $stopWait 60 }}
       affinity:
         podAntiAffinity:
           {{- if eq .Values.antiAffinity "required" }}
@@ -70,7 +75,7 @@ spec:
             # Empty, and so unset, if the pod has no such label.
             - name: CRIBWORK_ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
-            # For `kubectl exec`.
+            # For `kubectl exec` and the preStop hook.
             - name: CRIBWORK_ENDPOINTS
               value: {{ $host }}:20160
             {{- if $tls }}
@@ -85,17 +90,31 @@ spec:
             {{- if .Values.etcd.enabled }}
             - {name: etcd, containerPort: 2379}
             {{- end }}
+          {{- if $stopWait }}
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - cribwork
+                  - can-stop
+                  - --wait
+                  - --announce
+                  - --min-uptime={{ int .Values.minReadySeconds }}s
+                  - --timeout={{ $stopWait }}s
+          {{- end }}
           # These routes answer in plaintext at every level of TLS. A store has half an hour to open.
           startupProbe:
             httpGet: {path: /health, port: http}
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 360
+            terminationGracePeriodSeconds: 60
           livenessProbe:
             httpGet: {path: /health, port: http}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+            terminationGracePeriodSeconds: 60
           readinessProbe:
             httpGet: {path: "/ready?caught-up", port: http}
             periodSeconds: 5

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cribwork_server::health::{Health, NoAnswer, ProblemKind, Survey, judge};
+use cribwork_server::health::{Contact, Health, NoAnswer, ProblemKind, Survey, judge};
 use cribwork_types::RuntimeExt;
 
 use crate::args::Global;
@@ -120,7 +120,27 @@ impl Check {
         }
     }
 
-    fn new(survey: Survey) -> Self {
+    /// The response of `store`, or without one that of the first endpoint that responded.
+    pub(super) fn contact_of(&self, store: Option<u64>) -> Result<&Contact, Failure> {
+        let survey = &self.survey;
+        let is_member = |address: &str| survey.members().any(|(at, _)| at == address);
+        let found = survey.contacts.iter().find(|contact| match store {
+            Some(_) => contact.store() == store && is_member(&contact.address),
+            None => contact.answer.is_ok(),
+        });
+        found.ok_or_else(|| match store.filter(|_| survey.cluster().is_some()) {
+            Some(store) if survey.nodes().iter().any(|node| node.store == store) => {
+                not_responding(format!("store {store} is not responding"))
+            }
+            Some(store) => {
+                let hint = "list the stores with `cribwork nodes`";
+                Failure::new("CW-CLI-NOT-FOUND", format!("store {store} does not exist"), hint)
+            }
+            None => self.failure(),
+        })
+    }
+
+    pub(super) fn new(survey: Survey) -> Self {
         Self { health: judge(&survey), survey }
     }
 
@@ -159,4 +179,9 @@ impl Check {
         let hint = problems.first().map_or("", |problem| &problem.hint);
         Failure { retryable: true, ..Failure::new("CW-CLI-UNHEALTHY", message, hint) }
     }
+}
+
+pub(super) fn not_responding(message: String) -> Failure {
+    let hint = "start the node, or pass its listen address in --endpoints";
+    Failure { retryable: true, ..Failure::new("CW-CLI-UNHEALTHY", message, hint) }
 }

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use cribwork_proto::cribwork::admin::NodeInfo;
 use cribwork_proto::cribwork::inspect::SummaryResponse;
+use cribwork_proto::cribwork::monitor::{Link, NodeReport};
 use cribwork_server::health::{Contact, NoAnswer, Survey, judge};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::answer::{Answer, Extended, Meta, is_old_build};
 use crate::api::sources::{Cluster, Reading};
@@ -84,6 +85,19 @@ fn node_row(
         "certificate_expires_ms": summary.and_then(|it| it.certificate_expires_ms),
         "connections": summary.map(|it| it.connections),
         "figures": figures,
+        "links": report.map(links).unwrap_or_default(),
     });
     Extended { shared: Node::new(node, survey), more }
+}
+
+fn links(report: &NodeReport) -> Vec<Value> {
+    let row = |link: &Link| {
+        json!({
+            "store": Id::nonzero(link.store),
+            "round_trip_ms": link.round_trip_us.map(|us| us as f64 / 1e3),
+            "via": Id::nonzero(link.via),
+            "silent": report.silent_peers.contains(&link.store),
+        })
+    };
+    report.links.iter().map(row).collect()
 }

@@ -27,12 +27,14 @@ use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
 use super::directory::{self, Directory, Selected, Source};
-use super::poll::{Poll, Reading};
+use super::poll::{Poll, Reading, Wait};
 use crate::error::ApiError;
 use crate::viewer::Viewer;
 
 /// How long one request waits for all of its polls together.
 const WAIT_MAX: Duration = Duration::from_millis(450);
+/// The same between distant nodes, in round trips.
+const WAIT_ROUND_TRIPS: u32 = 5;
 /// A little less than the pages' polling intervals, so that a single viewer always gets new data.
 const PAGE_LIFETIME: Duration = Duration::from_millis(900);
 const LOG_LIFETIME: Duration = Duration::from_millis(150);
@@ -153,7 +155,7 @@ impl Sources {
 pub(crate) struct Cluster {
     node: NodeHandle,
     polls: Arc<Polls>,
-    deadline: Duration,
+    wait: Wait,
 }
 
 impl FromRequestParts<Arc<Sources>> for Cluster {
@@ -164,14 +166,18 @@ impl FromRequestParts<Arc<Sources>> for Cluster {
         sources: &Arc<Sources>,
     ) -> Result<Self, ApiError> {
         let node = Viewer::from_request_parts(parts, sources).await?.node().clone();
-        Ok(Self { polls: sources.of(&node), deadline: node.runtime().now() + WAIT_MAX, node })
+        let round_trip = node.round_trip();
+        let deadline = node.runtime().now() + WAIT_MAX.max(WAIT_ROUND_TRIPS * round_trip);
+        Ok(Self { polls: sources.of(&node), wait: Wait { deadline, round_trip }, node })
     }
 }
 
 impl Cluster {
-    /// The same cluster, whose reads wait at most `limit` from now.
+    /// The same cluster, whose reads wait at most `limit` from now, beyond a round trip.
     pub(crate) fn within(&self, limit: Duration) -> Self {
-        Self { deadline: self.deadline.min(self.polls.runtime.now() + limit), ..self.clone() }
+        let deadline =
+            self.wait.deadline.min(self.polls.runtime.now() + limit + self.wait.round_trip);
+        Self { wait: Wait { deadline, ..self.wait }, ..self.clone() }
     }
 
     pub(crate) fn wall_ms(&self) -> u64 {
@@ -233,7 +239,7 @@ impl Cluster {
         key: K,
         fetch: impl Future<Output = Result<V, ServerError>> + Send + 'static,
     ) -> Pending<V> {
-        poll.read(self.polls.runtime.clone(), self.deadline, key, Box::pin(fetch))
+        poll.read(self.polls.runtime.clone(), self.wait, key, Box::pin(fetch))
     }
 
     /// Prepares a call to a node's `Inspect` service.
@@ -266,7 +272,7 @@ impl Cluster {
             if address == node.address() {
                 let mut monitor = MonitorClient::new(node.channel());
                 return Ok(Ok(monitor
-                    .report(ReportRequest { with_settings: true })
+                    .report(ReportRequest { with_settings: true, ..Default::default() })
                     .await?
                     .into_inner()));
             }

@@ -18,6 +18,8 @@ use crate::viewer::Viewer;
 /// The limit of one call with its retries, and of the wait for other viewers' reads.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Added to that timeout, for the TCP and TLS handshakes.
+const CONNECT_ROUND_TRIPS: u32 = 2;
 /// This many bytes count as one more request against a quota, as in the key-value service.
 const REQUEST_BYTES: f64 = 4096.0;
 
@@ -69,7 +71,8 @@ impl DataReader {
         };
         let options =
             ClientOptions { timeout: CALL_TIMEOUT, ..ClientOptions::new([node.address()]) };
-        let connector = GrpcConnector::new(runtime.clone(), CONNECT_TIMEOUT, CALL_TIMEOUT / 2)
+        let connect_timeout = CONNECT_TIMEOUT + CONNECT_ROUND_TRIPS * node.round_trip();
+        let connector = GrpcConnector::new(runtime.clone(), connect_timeout, CALL_TIMEOUT / 2)
             .with_dial(node.dial()?);
         let client = Client::connect_with(options, Arc::new(connector), runtime.clone()).await;
         Ok(Self { client: client.map_err(read_failure)?, tenant, _permit: permit })

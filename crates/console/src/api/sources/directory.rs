@@ -22,7 +22,7 @@ const LIST_BYTES_MAX: usize = 12 << 20;
 const RANGE_BYTES: usize = 384;
 /// This many ranges fit into a message even with the longest bounds.
 const PAGE_RANGES: u32 = 768;
-/// How long a node may take for one page of its replicas.
+/// How long a node may take for one page of its replicas, beyond the round trip.
 const PAGE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Who describes a range.
@@ -125,7 +125,8 @@ async fn add_replicas(
 ) -> Result<(), ServerError> {
     let mut from_range = 0;
     loop {
-        let page = node.runtime().timeout(PAGE_TIMEOUT, replicas(node, address, from_range)).await;
+        let limit = PAGE_TIMEOUT + node.round_trip();
+        let page = node.runtime().timeout(limit, replicas(node, address, from_range)).await;
         let page = page.map_err(|_| ServerError::Timeout { what: "the request" })??;
         views.lock().add(page.replicas);
         if page.next_range <= from_range {

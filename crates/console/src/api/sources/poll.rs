@@ -14,6 +14,8 @@ use tokio::sync::watch;
 
 /// How long readers wait for a fetch, from its start.
 const PATIENCE: Duration = Duration::from_millis(350);
+/// The same between distant nodes, in round trips. A fetch may first need a TCP and a TLS handshake.
+const PATIENCE_ROUND_TRIPS: u32 = 4;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a failure is reused.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
@@ -22,6 +24,14 @@ const HUNG_FOR: Duration = Duration::from_secs(5);
 /// How long an expired value still counts as current while its replacement is being fetched.
 const GRACE: Duration = Duration::from_secs(1);
 const TIMED_OUT: ServerError = ServerError::Timeout { what: "the request" };
+
+/// What limits a reader's wait.
+#[derive(Clone, Copy)]
+pub(super) struct Wait {
+    pub(super) deadline: Duration,
+    /// To the furthest peer.
+    pub(super) round_trip: Duration,
+}
 
 /// What a read returns. It has a value, an error or both.
 pub(crate) struct Reading<V> {
@@ -69,10 +79,10 @@ impl<V> Slot<V> {
     }
 
     /// Returns true if the caller must fetch.
-    fn begin(&mut self, now: Duration) -> bool {
+    fn begin(&mut self, now: Duration, patience: Duration) -> bool {
         let is_due = self.awaited_until.is_none() && now >= self.expires;
         if is_due {
-            self.awaited_until = Some(if now < self.hung_until { now } else { now + PATIENCE });
+            self.awaited_until = Some(if now < self.hung_until { now } else { now + patience });
         }
         is_due
     }
@@ -120,7 +130,7 @@ impl<K: Ord + Clone, V: Send + Sync + 'static> Poll<K, V> {
     pub(super) fn read(
         &self,
         runtime: Arc<dyn Runtime>,
-        deadline: Duration,
+        Wait { deadline, round_trip }: Wait,
         key: K,
         fetch: BoxFuture<Result<V, ServerError>>,
     ) -> BoxFuture<Reading<V>> {
@@ -129,7 +139,8 @@ impl<K: Ord + Clone, V: Send + Sync + 'static> Poll<K, V> {
             return Box::pin(std::future::ready(Reading::failed(busy)));
         };
         let (mut updates, started) = (slot.subscribe(), runtime.now());
-        if slot.send_if_modified(|it| it.begin(started)) {
+        let patience = PATIENCE.max(PATIENCE_ROUND_TRIPS * round_trip);
+        if slot.send_if_modified(|it| it.begin(started, patience)) {
             let (clock, lifetime) = (runtime.clone(), self.lifetime);
             runtime.spawn(Box::pin(async move {
                 let result = clock.timeout(FETCH_TIMEOUT, fetch).await.unwrap_or(Err(TIMED_OUT));
@@ -173,6 +184,7 @@ mod tests {
     use super::*;
 
     const LIFETIME: Duration = Duration::from_secs(1);
+    const NEARBY: Wait = Wait { deadline: Duration::MAX, round_trip: Duration::ZERO };
 
     struct Fixture(Poll<u8, u8>, Arc<dyn Runtime>);
 
@@ -182,11 +194,11 @@ mod tests {
         }
 
         fn read(&self, key: u8, value: u8) -> BoxFuture<Reading<u8>> {
-            self.0.read(self.1.clone(), Duration::MAX, key, Box::pin(ready(Ok(value))))
+            self.0.read(self.1.clone(), NEARBY, key, Box::pin(ready(Ok(value))))
         }
 
         fn hang(&self, key: u8) -> BoxFuture<Reading<u8>> {
-            self.0.read(self.1.clone(), Duration::MAX, key, Box::pin(pending()))
+            self.0.read(self.1.clone(), NEARBY, key, Box::pin(pending()))
         }
     }
 

@@ -13,6 +13,7 @@ import { useSession } from "../hooks/session";
 import { Charts, RESOURCES, TRAFFIC } from "../panels/Charts";
 import { Explain } from "../panels/Explain";
 import { RecentEvents } from "../panels/RecentEvents";
+import { RoundTrips } from "../panels/RoundTrips";
 
 const ALL_CHARTS = [...TRAFFIC, ...RESOURCES];
 
@@ -20,10 +21,11 @@ const held = (node: Node, what: "leaders" | "replicas") => (hasFigures(node) ? c
 const syncTime = (node: Node) => duration(node.figures.sync_ms ?? node.sync_ms);
 
 export function Nodes(): JSX.Element {
+  const source = usePoll(api.nodes());
   return (
     <>
       <PageHead title="Nodes" about="Compare the nodes. Open one to see its placement decisions, or to drain it." />
-      <Panel title="All nodes" source={usePoll(api.nodes())}>
+      <Panel title="All nodes" source={source}>
         {({ nodes, meta }) => (
           <Table
             name="Nodes"
@@ -53,6 +55,9 @@ export function Nodes(): JSX.Element {
             ]}
           />
         )}
+      </Panel>
+      <Panel title="Round trips" source={source}>
+        {({ nodes }) => <RoundTrips nodes={nodes} />}
       </Panel>
       <Charts title="History" charts={RESOURCES} />
     </>

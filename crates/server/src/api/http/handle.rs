@@ -1,6 +1,7 @@
 //! [`NodeHandle`]: what a site may use of a node.
 
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use cribwork_auth::{AuthMode, Caller, Table};
 use cribwork_client::Dial;
@@ -109,6 +110,12 @@ impl NodeHandle {
     #[doc(hidden)]
     pub fn dial(&self) -> Result<Arc<dyn Dial>, ServerError> {
         Ok(Arc::new(NodeDial(self.connector()?)))
+    }
+
+    /// The longest round trip to a live peer; zero if there is none.
+    #[doc(hidden)]
+    pub fn round_trip(&self) -> Duration {
+        self.state().and_then(|node| Ok(node.running()?.multi.round_trip())).unwrap_or_default()
     }
 
     /// A prober that uses [`Self::peers`].

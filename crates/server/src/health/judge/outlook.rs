@@ -34,7 +34,7 @@ impl Judge<'_> {
     }
 
     /// Adds a problem or a warning, depending on `kind`, about `subject`.
-    fn found(
+    pub(super) fn found(
         &mut self,
         kind: Kind,
         store: Option<u64>,

@@ -3,7 +3,7 @@
 use cribwork_proto::cribwork::admin::{StatusResponse, StoreInfo};
 use cribwork_proto::cribwork::monitor::{
     BlockingHold, BlockingTransaction, CertificateExpiry, CriticalZone, LaggingReplica,
-    LapsedCursor, NamespaceUsage, PlacementFigures,
+    LapsedCursor, Link, NamespaceUsage, PlacementFigures,
 };
 
 use super::*;
@@ -14,7 +14,7 @@ fn row(store: u64) -> NodeInfo {
 }
 
 /// Stores 1 to `stores`, all of them endpoints. Store 1 leads placement.
-fn healthy(stores: u64) -> Survey {
+pub(in crate::health) fn healthy(stores: u64) -> Survey {
     let placement_stores: Vec<u64> = (1..=stores.min(3)).collect();
     let remembered = |it: NodeInfo| StoreInfo {
         id: it.store,
@@ -51,7 +51,7 @@ fn healthy(stores: u64) -> Survey {
     Survey { contacts, placement: Some(PlacementView { status, nodes }) }
 }
 
-fn report(survey: &mut Survey, store: usize) -> &mut NodeReport {
+pub(in crate::health) fn report(survey: &mut Survey, store: usize) -> &mut NodeReport {
     survey.contacts[store - 1].answer.as_mut().unwrap()
 }
 
@@ -59,7 +59,7 @@ fn view(survey: &mut Survey) -> &mut PlacementView {
     survey.placement.as_mut().unwrap()
 }
 
-fn kill(survey: &mut Survey, store: usize) {
+pub(in crate::health) fn kill(survey: &mut Survey, store: usize) {
     survey.contacts[store - 1].answer = Err(NoAnswer::NoConnection("refused".into()));
     for report in survey.contacts.iter_mut().filter_map(|it| it.answer.as_mut().ok()) {
         report.silent_peers.push(store as u64);
@@ -182,6 +182,37 @@ fn a_partition_is_blamed_on_the_store_that_is_alone() {
         report(survey, 3).silent_peers = vec![2];
     });
     assert_eq!(found, degraded(Kind::Disconnected, 2));
+}
+
+#[test]
+fn a_tunnelled_link_is_named_once_with_its_direction() {
+    let mut survey = healthy(3);
+    report(&mut survey, 3).links.push(Link { store: 2, via: 1, round_trip_us: Some(600_000) });
+    assert_eq!(found(&survey), degraded(Kind::LinkCut, 3));
+    let expected = "the link from store 3 to store 2 is cut, so its traffic goes through store 1";
+    assert_eq!(judge(&survey).summary, expected);
+    report(&mut survey, 2).links.push(Link { store: 3, via: 1, round_trip_us: Some(600_000) });
+    assert_eq!(found(&survey), degraded(Kind::LinkCut, 2));
+    assert!(judge(&survey).summary.starts_with("the link between stores 2 and 3 is cut"));
+    assert_eq!(judge(&survey).warnings, []);
+    kill(&mut survey, 3);
+    assert_eq!(found(&survey), degraded(Kind::Down, 3));
+}
+
+#[test]
+fn a_long_round_trip_is_a_warning_if_both_ends_measure_it() {
+    let warnings = |there: u64, back: u64| {
+        let mut survey = healthy(3);
+        for (from, store, ms) in [(1, 3, there), (3, 1, back)] {
+            let link = Link { store, via: 0, round_trip_us: Some(ms * 1000) };
+            report(&mut survey, from).links.push(link);
+        }
+        assert_eq!(found(&survey).0, Verdict::Healthy);
+        judge(&survey).warnings.into_iter().map(|it| it.message).collect::<Vec<_>>()
+    };
+    assert!(warnings(305, 305).is_empty() && warnings(900, 1).is_empty());
+    let expected = "the round trip between stores 1 and 3 is 400 ms, above the supported 300 ms";
+    assert_eq!(warnings(400, 410), [expected]);
 }
 
 #[test]
