@@ -2,8 +2,10 @@
 # Sourced by the scripts that use what install.sh installs: sets the paths and puts the installed tools on PATH.
 
 clients=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+default_suites=(go juicefs ycsb java python prefix docs backup feed tls etcd console monitoring packages)
+# `network` measures times, so it needs an idle machine and runs only if it is named.
 # shellcheck disable=SC2034 # run.sh and install.sh use it.
-all_suites=(go juicefs ycsb java python prefix docs backup feed tls etcd console monitoring packages)
+all_suites=("${default_suites[@]}" network)
 export CLIENTS_CACHE=${CLIENTS_CACHE:-$HOME/.cache/cribwork/client-tests}
 export PATH=$CLIENTS_CACHE/venv/bin:$CLIENTS_CACHE/go/bin:$CLIENTS_CACHE/java/bin:$CLIENTS_CACHE/shellcheck/bin:$PATH
 PATH=$CLIENTS_CACHE/openssl/bin:$CLIENTS_CACHE/kubernetes/bin:$CLIENTS_CACHE/helm/bin:$CLIENTS_CACHE/actionlint/bin:$PATH

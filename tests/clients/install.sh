@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs what the client tests need into CLIENTS_CACHE (see env.sh). A second run takes a few seconds.
 #   install.sh all|PART...
-# A part is a suite (see env.sh) or `lint`. `all` stands for all suites.
+# A part is a suite (see env.sh) or `lint`. `all` stands for all suites but `network`.
 # With NIGHTLY=1, `etcd` includes Patroni, PostgreSQL and Kubernetes' storage tests, which take minutes to compile,
 # and `backup` includes the emulators of Azure and GCS.
 #
@@ -29,6 +29,7 @@ has_kubernetes() {
 has_minio() { "$CLIENTS_CACHE/minio/bin/minio" --version; }
 has_jq() { jq --version; }
 has_ip() { ip -Version; }
+has_shaping() (PATH=$PATH:/usr/sbin:/sbin && tc -Version && nft --version)
 has_age() { age --version && age-keygen --version; }
 has_node() { node --version && npm --version; }
 has_postgres() { [[ -x ${PG_BIN:-}/initdb ]] || compgen -G '/usr/lib/postgresql/*/bin/initdb'; }
@@ -262,6 +263,15 @@ install_packages() {
   [[ -z ${NIGHTLY:-} ]] || provide lintian "lintian and ip" "" "lintian iproute2"
 }
 
+install_network() {
+  install_etcd_programs
+  install_kubernetes
+  provide shaping "tc and nft" "" "iproute2 nftables"
+  go -C "$clients/etcd/check" build -o "$CLIENTS_CACHE/bin/etcd-check" .
+  go -C "$clients/go" build -o "$CLIENTS_CACHE/bin/load" ./load
+  go -C "$clients/../../benches/peers/relay" build -o "$CLIENTS_CACHE/bin/relay" .
+}
+
 install_lint() {
   install_go
   provide shellcheck ShellCheck "shellcheck=0.11.0" "shellcheck"
@@ -271,7 +281,7 @@ install_lint() {
 
 mkdir -p "$CLIENTS_CACHE"
 install_python
-[[ $* != all ]] || set -- "${all_suites[@]}"
+[[ $* != all ]] || set -- "${default_suites[@]}"
 for part in "$@"; do
   if [[ " ${all_suites[*]} lint " != *" $part "* ]]; then
     echo "usage: $0 all|PART..., where the parts are: ${all_suites[*]} lint" >&2

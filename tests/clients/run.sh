@@ -2,7 +2,7 @@
 # Installs TiKV's clients and applications and runs them against clusters of the given binary (see README.md).
 #   run.sh BINARY [SUITE...]
 # A suite is a directory beside this script. A file or a test in it works too: juicefs/test_large.py.
-# The default is all suites but those that EXCEPT names.
+# The default is all suites but `network` and those that EXCEPT names.
 set -euo pipefail
 # shellcheck source=tests/clients/env.sh
 . "$(dirname "$0")/env.sh"
@@ -18,7 +18,7 @@ CRIBWORK=$(realpath "$1")
 export CRIBWORK
 shift
 if (($# == 0)); then
-  for suite in "${all_suites[@]}"; do
+  for suite in "${default_suites[@]}"; do
     [[ " ${EXCEPT:-} " == *" $suite "* ]] || set -- "$@" "$suite"
   done
 fi
@@ -42,6 +42,7 @@ run_suite() {
   case ${1%%/*} in
     go) go/run.sh "$CRIBWORK" ;;
     backup | feed) isolated python -m pytest "$1" ;;
+    network) PRIVATE_NETWORK=1 isolated python -m pytest --capture=no "$1" ;;
     *) python -m pytest "$1" ;;
   esac
 }

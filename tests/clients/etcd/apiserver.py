@@ -77,16 +77,35 @@ class ApiServer:
             raise CommandFailed(result)
         return result.stdout
 
+    def write_kubeconfig(self) -> Path:
+        """Write the file with which another component connects."""
+        cluster = {"server": f"https://{self._address}", "certificate-authority": str(self._certificate)}
+        parts = {"cluster": cluster, "user": {"token": self._token}, "context": {"cluster": "test", "user": "test"}}
+        config = {f"{kind}s": [{"name": "test", kind: part}] for kind, part in parts.items()}
+        path = self._directory / "component.kubeconfig"
+        path.write_text(json.dumps({"apiVersion": "v1", "kind": "Config", "current-context": "test", **config}))
+        return path
+
     @contextmanager
-    def open(self, path: str) -> Iterator[http.client.HTTPResponse]:
+    def open(self, path: str, patch: object = None) -> Iterator[http.client.HTTPResponse]:
         context = ssl.create_default_context(cafile=self._certificate)
         with closing(http.client.HTTPSConnection(self._address, timeout=PATIENCE, context=context)) as connection:
-            connection.request("GET", path, headers={"Authorization": f"Bearer {self._token}"})
+            headers = {"Authorization": f"Bearer {self._token}"}
+            if patch is None:
+                connection.request("GET", path, headers=headers)
+            else:
+                headers["Content-Type"] = "application/merge-patch+json"
+                connection.request("PATCH", path, json.dumps(patch), headers)
             yield connection.getresponse()
 
     def get(self, path: str) -> Any:
         with self.open(path) as response:
             return json.load(response)
+
+    def patch(self, path: str, fields: object) -> int:
+        """Merge `fields` into an object, and return the HTTP status."""
+        with self.open(path, fields) as response:
+            return response.status
 
     def is_ready(self) -> bool:
         try:

@@ -99,11 +99,14 @@ class Cluster:
 
         wait_for("all replicas to be compared", compared, interval=0.5)
 
-    def _is_ready(self, store: int) -> bool:
+    def has_caught_up(self, store: int) -> bool:
+        return self._is_ready(store, "/ready?caught-up")
+
+    def _is_ready(self, store: int, probe: str = "/ready") -> bool:
         self.nodes[store].check_running()
         with closing(http.client.HTTPConnection(self._http[store], timeout=PATIENCE)) as connection:
             try:
-                connection.request("GET", "/ready")
+                connection.request("GET", probe)
                 return connection.getresponse().status == 200
             except OSError:
                 return False

@@ -53,8 +53,11 @@ class Process:
     def output(self) -> str:
         return self.log.read_bytes()[self._start :].decode(errors="replace")
 
+    def is_running(self) -> bool:
+        return self._child.poll() is None
+
     def check_running(self) -> None:
-        if self._child.poll() is not None:
+        if not self.is_running():
             raise RuntimeError(f"{self.log.stem} exited with status {self._child.returncode}:\n{tail(self.log)}")
 
     def wait_until_listening(self, address: str) -> None:

@@ -2,8 +2,9 @@
 //
 //	check differential -reference HOST:PORT -subject HOST:PORT,... [-operations N] [-seed N] [-value-bytes N]
 //	check histories -endpoints HOST:PORT,... [-seed N]
+//	check writes -endpoints HOST:PORT,... [-timeout DURATION]
 //
-// Both need servers without data, and exit with status 1 if the check fails and 64 on wrong usage.
+// The first two need servers without data. All exit with status 1 if the check fails and 64 on wrong usage.
 package main
 
 import (
@@ -20,9 +21,9 @@ const patience = 60 * time.Second
 var errUsage = errors.New("wrong usage")
 
 func main() {
-	commands := map[string]func([]string) error{"differential": differential, "histories": histories}
+	commands := map[string]func([]string) error{"differential": differential, "histories": histories, "writes": writes}
 	if len(os.Args) < 2 || commands[os.Args[1]] == nil {
-		fmt.Fprintln(os.Stderr, "usage: check differential|histories [FLAG...]; -help lists the flags")
+		fmt.Fprintln(os.Stderr, "usage: check differential|histories|writes [FLAG...]; -help lists the flags")
 		os.Exit(64)
 	}
 	if err := commands[os.Args[1]](os.Args[2:]); errors.Is(err, errUsage) {

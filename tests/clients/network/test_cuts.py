@@ -1,0 +1,99 @@
+"""One link of three nodes is cut, while clients reach all nodes."""
+
+import json
+import os
+import re
+import subprocess
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from itertools import combinations, pairwise, permutations
+from pathlib import Path
+
+import pytest
+
+from harness.cluster import STORES, Cluster, started
+from harness.process import Process, environment, run
+from harness.wait import wait_for
+from network.links import CuttableCluster
+from network.loads import clientv3, command, report, wait_for_second, workload
+
+PAUSE_MAX = 10
+# A cut lasts long enough to show a longer pause.
+CUT_SECONDS = 15
+CUTS = {f"{a}-to-{b}": [(a, b)] for a, b in permutations(STORES, 2)}
+CUTS |= {f"{a}-and-{b}": [(a, b), (b, a)] for a, b in combinations(STORES, 2)}
+# A timestamp is Unix milliseconds followed by this many bits.
+LOGICAL_BITS = 18
+
+pytestmark = pytest.mark.skipif(
+    Path("/proc/self/setgroups").read_text().strip() == "deny", reason="needs root, to give each node its own group"
+)
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[CuttableCluster]:
+    nodes = CuttableCluster(tmp_path)
+    with started(nodes):
+        nodes.wait_until_serving()
+        yield nodes
+
+
+def follow(cluster: Cluster, store: int) -> Process:
+    flags = [f"--endpoints={cluster.addresses[store]}", "--prefix=bank", "--output=json"]
+    return Process([os.environ["CRIBWORK"], "feed", "follow", *flags], cluster.directory / f"feed{store}.log")
+
+
+def checkpoint(feed: Process) -> float:
+    """Return the feed's last checkpoint in Unix seconds, or 0."""
+    feed.check_running()
+    found = re.findall(r'"checkpoint":"?(\d+)\D', feed.output())
+    return (int(found[-1]) >> LOGICAL_BITS) / 1000 if found else 0
+
+
+def longest_lag(feeds: list[Process], until: float) -> float:
+    longest = 0.0
+    while time.monotonic() < until:
+        longest = max(longest, time.time() - min(map(checkpoint, feeds)))
+        time.sleep(0.25)
+    return longest
+
+
+def longest_backup(cluster: Cluster, until: float) -> float:
+    """Take a full backup and then increments, none of which may fail."""
+    ends = [time.monotonic()]
+    while ends[-1] < until:
+        run(command(cluster, "backup", "create", str(cluster.directory / "backup")), cluster.directory / "backup.log")
+        ends.append(time.monotonic())
+    return max(end - start for start, end in pairwise(ends))
+
+
+def named_links(cluster: Cluster) -> list[str]:
+    health = subprocess.run(command(cluster, "health"), capture_output=True, env=environment(), check=False)
+    return [it["subject"] for it in json.loads(health.stdout)["problems"] if it["kind"] == "link_cut"]
+
+
+@pytest.mark.parametrize("name", CUTS)
+def test_every_kind_of_call_goes_on(name: str, cluster: CuttableCluster) -> None:
+    with ExitStack() as stack, ThreadPoolExecutor(1) as thread:
+        bank = stack.enter_context(workload(cluster, "bank", CUT_SECONDS + 3, "--workers=2", "--ranges=6"))
+        wait_for_second(bank, 1)
+        writers = [stack.enter_context(clientv3(cluster, store, timeout=2)) for store in STORES]
+        feeds = [stack.enter_context(follow(cluster, store)) for store in STORES]
+        wait_for("the feeds to begin", lambda: all(map(checkpoint, feeds)))
+        wait_for_second(bank, 3)
+        with cluster.cut(CUTS[name]):
+            until = time.monotonic() + CUT_SECONDS
+            backups = thread.submit(longest_backup, cluster, until)
+            pauses = {"feed": longest_lag(feeds, until), "backup": backups.result()}
+            pauses["etcd"] = max(report(writer)["gap_ms"] for writer in writers) / 1000
+            result = report(bank)
+            pauses["bank"] = max(result["max_gap_ms"], result["max_range_gap_ms"]) / 1000
+            print(f"cut {name}, longest pause:", ", ".join(f"{kind} {pause:.1f} s" for kind, pause in pauses.items()))
+            assert result["ok"], result
+            assert max(pauses.values()) <= PAUSE_MAX
+            assert named_links(cluster) == ["link {}-{}".format(*CUTS[name][0])]
+            (third,) = set(STORES) - set(CUTS[name][0])
+            run(command(cluster, "can-stop", str(third)), cluster.directory / "can-stop.log", status=3)
+    cluster.ask("health", "--wait")
