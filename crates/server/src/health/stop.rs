@@ -119,8 +119,14 @@ impl Stop<'_> {
             Some(check) if !check.behind.is_empty() && !mutant!("stop-counts-lagging-voter") => {
                 format!("has not caught up ({})", check.behind)
             }
-            // Of two stores that wait, the one with the lower id stops first.
-            Some(check) if check.waits_to_stop && voter < self.store => "stops first".to_owned(),
+            // Of two stores that wait, the one with the lower id stops first, unless it is waiting for the other's repair.
+            Some(check)
+                if check.waits_to_stop
+                    && voter < self.store
+                    && self.fault(self.store).is_none() =>
+            {
+                "stops first".to_owned()
+            }
             Some(check) if Duration::from_millis(check.uptime_ms) < self.min_uptime => {
                 format!("has run for less than {:?}", self.min_uptime)
             }
@@ -233,6 +239,8 @@ mod tests {
         (1..=2).for_each(|store| check(&mut survey, store).waits_to_stop = true);
         assert_eq!(risk(&survey, 1), None);
         assert!(risk(&survey, 2).unwrap().may_pass);
+        check(&mut survey, 2).behind = "stuck".into();
+        assert_eq!([1, 2].map(|it| risk(&survey, it).is_none()), [false, true]);
         kill(&mut survey, 3);
         assert!(!risk(&survey, 2).unwrap().may_pass);
         // Store 3 runs, and only the command cannot reach it.

@@ -67,7 +67,10 @@ fn predecessor(stores: &[StoreInfo], own: StoreId, address: &str) -> Option<Stor
 
 async fn check(node: &NodeState, running: &RunningStore) -> Result<(), String> {
     if let Some(old) = predecessor(&node.addresses.all(), running.store(), &node.address) {
-        return Err(format!("the replicas of store {old}, whose data was lost, are being rebuilt"));
+        return Err(format!(
+            "the replicas of store {old}, whose data was lost, are not rebuilt yet; \
+             `cribwork health` says if a range has no quorum for that"
+        ));
     }
     let mut requests = Vec::new();
     for (store, process) in running.multi.peers() {

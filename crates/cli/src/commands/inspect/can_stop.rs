@@ -21,6 +21,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 const INTERVAL: Duration = Duration::from_millis(500);
 /// How long `--wait` waits for the node itself to respond. A node that hangs is of no use to a quorum.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// Time for a node whose own check has just passed to finish its survey, and to receive its signal.
+const RIVAL_WAIT: Duration = Duration::from_secs(6);
 
 /// The result of one check.
 struct Finding {
@@ -104,6 +106,7 @@ impl Checker<'_> {
         let context = self.context;
         let endpoints = context.options().endpoints;
         let left = || deadline.saturating_sub(context.runtime.now());
+        let mut has_waited = false;
         loop {
             let check = Check::new(self.prober.survey(&endpoints, RESPONSE_TIMEOUT, left()).await);
             check.require_admission(context).await?;
@@ -125,6 +128,15 @@ impl Checker<'_> {
                 }
             }
             let risk = stop_risk(&check.survey, store, self.args.min_uptime);
+            let has_rival = check.survey.members().any(|(_, other)| {
+                other.instance != report.instance
+                    && other.stop_check.as_ref().is_some_and(|it| it.waits_to_stop)
+            });
+            if self.args.announce && risk.is_none() && has_rival && !has_waited {
+                context.runtime.sleep(RIVAL_WAIT.min(left() / 2)).await;
+                has_waited = true;
+                continue;
+            }
             return Ok(Finding { store: Some(store), risk });
         }
     }
