@@ -8,6 +8,7 @@ use cribwork_router::{Inserted, LeaderUpdate, RangeEntry, RangeMap};
 use cribwork_types::{RangeDescriptor, RangeId, ReplicaDescriptor};
 
 use crate::layout::Layout;
+use crate::rules::Rules;
 
 /// The result of [`Directory::report`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,6 +33,7 @@ pub enum Reported {
 #[derive(Clone, Debug, Default)]
 pub struct Directory {
     map: RangeMap,
+    rules: Arc<Rules>,
     /// The number of ranges with each layout.
     layouts: BTreeMap<Layout, u64>,
     /// The ranges that have changed or gone since they were last taken, if the directory keeps track of them.
@@ -64,6 +66,23 @@ impl Directory {
         std::iter::from_fn(|| self.changed.as_mut()?.pop_first()).take(limit).collect()
     }
 
+    /// The placement rules, to which the layouts refer.
+    #[doc(hidden)]
+    pub fn rules(&self) -> &Arc<Rules> {
+        &self.rules
+    }
+
+    /// Replaces the placement rules. This visits all ranges.
+    #[doc(hidden)]
+    pub fn set_rules(&mut self, rules: Rules) {
+        self.layouts.clear();
+        for entry in self.map.iter() {
+            let layout = Layout::under(&rules, &entry.descriptor, entry.leader);
+            *self.layouts.entry(layout).or_default() += 1;
+        }
+        self.rules = Arc::new(rules);
+    }
+
     /// Each layout, with its number of ranges.
     #[doc(hidden)]
     pub fn layouts(&self) -> impl Iterator<Item = (&Layout, u64)> {
@@ -80,7 +99,7 @@ impl Directory {
     fn note_change<'a>(&mut self, id: RangeId, gone: impl Iterator<Item = &'a RangeEntry>) {
         for entry in gone {
             self.mark_changed(entry.descriptor.id);
-            let layout = Layout::of(&entry.descriptor, entry.leader);
+            let layout = Layout::under(&self.rules, &entry.descriptor, entry.leader);
             match self.layouts.get_mut(&layout) {
                 Some(count) if *count > 1 => *count -= 1,
                 _ => _ = self.layouts.remove(&layout),
@@ -88,7 +107,8 @@ impl Directory {
         }
         self.mark_changed(id);
         if let Some(entry) = self.map.get_by_id(id) {
-            *self.layouts.entry(Layout::of(&entry.descriptor, entry.leader)).or_default() += 1;
+            let layout = Layout::under(&self.rules, &entry.descriptor, entry.leader);
+            *self.layouts.entry(layout).or_default() += 1;
         }
     }
 

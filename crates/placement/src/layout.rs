@@ -3,7 +3,9 @@
 
 use cribwork_types::{RangeDescriptor, ReplicaDescriptor, ReplicaRole, StoreId};
 
-/// Which stores hold a range's replicas, in which roles, and which of them leads.
+use crate::rules::Rules;
+
+/// Which stores hold a range's replicas, in which roles, which of them leads, and which rule applies.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Layout {
@@ -13,10 +15,11 @@ pub struct Layout {
     outgoing: Vec<StoreId>,
     learners: Vec<StoreId>,
     leader: Option<StoreId>,
+    rule: Option<usize>,
 }
 
 impl Layout {
-    /// The layout of a range with this leader.
+    /// The layout of a range with this leader, under no rule.
     pub fn of(range: &RangeDescriptor, leader: Option<ReplicaDescriptor>) -> Self {
         let stores = |wanted: fn(ReplicaRole) -> bool| {
             let members = range.replicas.iter().filter(|member| wanted(member.role));
@@ -30,7 +33,27 @@ impl Layout {
             outgoing: stores(|role| role == ReplicaRole::Outgoing),
             learners: stores(|role| role == ReplicaRole::Learner),
             leader: leader.map(|leader| leader.store),
+            rule: None,
         }
+    }
+
+    /// As [`Self::of`], under `rules`.
+    pub fn under(
+        rules: &Rules,
+        range: &RangeDescriptor,
+        leader: Option<ReplicaDescriptor>,
+    ) -> Self {
+        Self { rule: rules.index_of(range), ..Self::of(range, leader) }
+    }
+
+    /// The index of its rule.
+    pub fn rule(&self) -> Option<usize> {
+        self.rule
+    }
+
+    /// The stores with a learner, ordered by id.
+    pub fn learners(&self) -> &[StoreId] {
+        &self.learners
     }
 
     /// The stores with a voter, ordered by id.

@@ -6,6 +6,7 @@
 //! - `time`: the timestamp oracle's arithmetic ([`Tso`]) and checked wall clocks ([`ClusterClock`]).
 //! - `id_kind`, `error`, `id_allocator`: [`PlacementError`] and the id counters ([`IdAllocator`]).
 //! - `features`: the feature level of a cluster with mixed builds ([`common_level`]).
+//! - `locality`, `rules`: where stores are, and where placement rules want replicas.
 //! - `layout`: what ranges on the same stores have in common.
 //! - `directory`: the range [`Directory`], built from store heartbeats.
 //! - `heat_map`: load by key and time ([`HeatMap`]).
@@ -31,6 +32,8 @@ mod heat_map;
 mod id_allocator;
 mod id_kind;
 mod layout;
+mod locality;
+mod rules;
 mod schedulers;
 mod time;
 mod wait_graph;
@@ -58,8 +61,9 @@ pub use heat_map::{HeatBucket, HeatColumn, HeatMap};
 pub use id_allocator::IdAllocator;
 pub use id_kind::IdKind;
 pub use layout::Layout;
+pub use rules::{Rule, Rules};
 pub use schedulers::{
-    COPYSETS, DRAIN, HEAL, HOT_RANGES, InconsistentReplica, LEADER_BALANCE, MERGE,
+    COPYSETS, DRAIN, HEAL, HOT_RANGES, InconsistentReplica, LEADER_BALANCE, MERGE, NON_VOTERS,
     PLACEMENT_MEMBERS, PLACEMENT_MEMBERS_MAX, PLACEMENT_MEMBERS_MIN, REPAIR, REPLICA_BALANCE,
     SCATTER, Step, StoreNote, ZONE_SPREAD, balance_leaders, decommissioned_stores, explain_leader,
     explain_range, explain_store, next_step, placement_leader_transfer, placement_members,

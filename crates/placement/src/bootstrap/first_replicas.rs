@@ -29,7 +29,7 @@ pub(super) fn place(stores: &[(StoreId, &str)], ranges: usize, factor: usize) ->
                 let skips = |store: &StoreId| peers.iter().take(factor - 1).all(|it| it != store);
                 let rank = |store: &StoreId| {
                     let turns = skips(store).then(|| held.get(store).copied().unwrap_or_default());
-                    (partition.zone_peers(*store, &members), turns)
+                    (partition.closeness(*store, &members), turns)
                 };
                 let others = peers.iter().copied().filter(|it| !members.contains(it));
                 let Some(next) = others.min_by_key(rank) else { break };

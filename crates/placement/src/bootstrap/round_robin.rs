@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use cribwork_types::StoreId;
 
+use crate::locality::region;
+
 /// The stores of each of `ranges` ranges: `replicas` stores, or all if there are fewer, with the intended leader first.
 /// Range `i` starts at store `i mod n` and continues with the following stores. So between any two stores, leader
 /// counts differ by at most one and replica counts by at most `replicas`, and adjacent ranges have different leaders.
@@ -22,8 +24,12 @@ pub fn replica_round_robin(
 
 /// Orders `stores` so that neighbours are in different zones for as long as possible: the first store of each zone,
 /// then the second of each, and so on. `zone_of` gives a store's zone. A store with an empty zone name counts as its
-/// own zone.
+/// own zone. Zones named `REGION/ZONE` take turns by region first.
 pub fn zones_in_turn<T>(stores: Vec<T>, zone_of: impl Fn(&T) -> &str) -> Vec<T> {
+    in_turn(in_turn(stores, &zone_of), |store| region(zone_of(store)))
+}
+
+fn in_turn<T>(stores: Vec<T>, zone_of: impl Fn(&T) -> &str) -> Vec<T> {
     let mut seen: BTreeMap<String, usize> = BTreeMap::new();
     let mut turns: Vec<(usize, T)> = Vec::with_capacity(stores.len());
     for store in stores {

@@ -9,10 +9,14 @@ use cribwork_types::{RangeDescriptor, RangeId, StoreId};
 use super::copysets::Copysets;
 use super::policy::ExtraPolicy;
 use super::range_table::{RangeTable, SmallPair};
+use crate::rules::{Rule, Rules};
 use crate::{BalancePolicy, ClusterView, Operator, PlacementPolicy, RangeView, StoreView};
 
 /// The reason why a replica must not lead, even on a healthy store.
 const INCONSISTENT: &str = "holds an inconsistent replica";
+
+/// The reason why a voter is passed over as leader.
+pub(crate) const NOT_PREFERRED: &str = "the range's rule prefers a leader elsewhere";
 
 /// What leader balance depends on while no operator runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,8 +91,41 @@ impl IndexedView {
     pub fn prepare(&mut self, policy: &PlacementPolicy) {
         let small = SmallPair { bytes: policy.merge_below_bytes, rows: self.extra.merge_rows_max };
         Arc::make_mut(&mut self.ranges).set_small(small);
-        let shared_max = self.extra.shared_ranges_max;
+        // Copysets assume that every range could be on any stores.
+        let has_rules = !self.rules().all().is_empty();
+        let shared_max = if has_rules { 0 } else { self.extra.shared_ranges_max };
         self.copysets = Arc::new(Copysets::of(&self.stores, &self.ranges, policy, shared_max));
+    }
+
+    /// The placement rules.
+    pub fn rules(&self) -> &Arc<Rules> {
+        self.ranges.rules()
+    }
+
+    /// Replaces the placement rules. A change visits all ranges.
+    pub fn set_rules(&mut self, rules: &Arc<Rules>) {
+        if self.rules() != rules {
+            Arc::make_mut(&mut self.ranges).set_rules(rules.clone());
+        }
+    }
+
+    pub(crate) fn rule(&self, range: &RangeView) -> Option<&Rule> {
+        self.rules().of(&range.descriptor)
+    }
+
+    /// How many voters a range should have.
+    pub(crate) fn voters_wanted(&self, range: &RangeView, policy: &PlacementPolicy) -> usize {
+        self.rules().voters_wanted(&range.descriptor, policy.replication_factor.get())
+    }
+
+    /// How the range's rule ranks a leader on `store`. Lower is better, and 0 without a preference.
+    pub(crate) fn leader_rank(&self, range: &RangeView, store: StoreId) -> usize {
+        self.rule(range).map_or(0, |rule| rule.leader_rank(self.zone(store)))
+    }
+
+    /// A store's zone; empty if it has none.
+    pub(crate) fn zone(&self, store: StoreId) -> &str {
+        self.store(store).map_or("", |store| &store.zone)
     }
 
     /// The store with this id.

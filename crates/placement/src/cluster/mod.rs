@@ -22,7 +22,7 @@ mod view;
 
 pub use decision::{Candidate, Decision};
 pub use indexed_view::IndexedView;
-pub(crate) use indexed_view::LeaderInputs;
+pub(crate) use indexed_view::{LeaderInputs, NOT_PREFERRED};
 pub use operator::Operator;
 pub use policy::ExtraPolicy;
 pub use slow_disks::SlowDisks;

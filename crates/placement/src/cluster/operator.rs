@@ -18,6 +18,8 @@ pub enum Operator {
     ///
     /// An even number of voters is skipped where possible. A range with an odd number that only gains a voter gains a
     /// second one in the same conf change, and three voters shrink to one in a single conf change.
+    ///
+    /// A range that has all its voters gains a non-voting replica instead, if its placement rule asks for one there.
     ChangeReplicas {
         /// The range.
         range: RangeId,

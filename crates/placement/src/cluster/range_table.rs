@@ -12,6 +12,7 @@ use cribwork_types::{RangeId, StoreId};
 
 use super::view::RangeView;
 use crate::layout::Layout;
+use crate::rules::Rules;
 
 #[derive(Debug)]
 struct Row {
@@ -27,8 +28,8 @@ impl Row {
         (self.range.descriptor.span.start.clone(), self.range.descriptor.id)
     }
 
-    fn layout(&self) -> Layout {
-        Layout::of(&self.range.descriptor, self.range.leader)
+    fn layout(&self, rules: &Rules) -> Layout {
+        Layout::under(rules, &self.range.descriptor, self.range.leader)
     }
 
     fn split_at_ms(&self) -> i128 {
@@ -60,6 +61,7 @@ pub(super) struct SmallPair {
 /// All ranges of the keyspace.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RangeTable {
+    rules: Arc<Rules>,
     by_id: Rows,
     by_start: BTreeMap<Key, Arc<Row>>,
     by_layout: BTreeMap<Layout, Rows>,
@@ -70,7 +72,7 @@ pub(crate) struct RangeTable {
     small_pairs: BTreeSet<(i128, RangeId)>,
     /// The key of each range in `small_pairs`.
     paired_at: BTreeMap<RangeId, i128>,
-    /// Counts the changes of descriptors and leaders.
+    /// Counts the changes of descriptors, leaders and rules.
     version: u64,
     now_ms: u64,
     /// Counts the ranges that were read.
@@ -83,6 +85,20 @@ impl RangeTable {
         self.now_ms = now_ms;
     }
 
+    pub(super) fn rules(&self) -> &Arc<Rules> {
+        &self.rules
+    }
+
+    /// Replaces the rules, and groups all ranges again.
+    pub(super) fn set_rules(&mut self, rules: Arc<Rules>) {
+        self.by_layout.clear();
+        for (id, row) in &self.by_id {
+            self.by_layout.entry(row.layout(&rules)).or_default().insert(*id, row.clone());
+        }
+        self.rules = rules;
+        self.version += 1;
+    }
+
     /// Adds or replaces a range whose ages refer to `seen_ms`.
     pub(super) fn put(&mut self, range: RangeView, rows: Option<u64>, seen_ms: u64) {
         let (id, row) = (range.descriptor.id, Arc::new(Row { range, rows, seen_ms }));
@@ -92,7 +108,7 @@ impl RangeTable {
         self.version += u64::from(!self.take(id).is_some_and(is_same));
         self.count(&row.range, u64::wrapping_add);
         self.by_size.insert((row.range.size_bytes, id));
-        self.by_layout.entry(row.layout()).or_default().insert(id, row.clone());
+        self.by_layout.entry(row.layout(&self.rules)).or_default().insert(id, row.clone());
         self.by_start.insert(row.key(), row.clone());
         self.pair_up(&row);
         self.pair_up_after(&row);
@@ -107,7 +123,7 @@ impl RangeTable {
         let row = self.by_id.remove(&id)?;
         self.count(&row.range, u64::wrapping_sub);
         self.by_size.remove(&(row.range.size_bytes, id));
-        let layout = row.layout();
+        let layout = row.layout(&self.rules);
         if let Some(rows) = self.by_layout.get_mut(&layout) {
             rows.remove(&id);
             if rows.is_empty() {
@@ -193,7 +209,7 @@ impl RangeTable {
         self.visits.load(Ordering::Relaxed)
     }
 
-    /// Changes whenever a descriptor or a leader does.
+    /// Changes whenever a descriptor, a leader or a rule does.
     pub(crate) fn version(&self) -> u64 {
         self.version
     }

@@ -107,7 +107,7 @@ fn gain(
     let range = alike.sample()?;
     let may_move = ledger.can_change(layout)
         && ledger.ineligible(ledger.view.store(to)?).is_none()
-        && ledger.zone_peers(range, to, Some(from)) <= ledger.zone_peers(range, from, None)
+        && ledger.misfit(range, to, Some(from)) <= ledger.misfit(range, from, None)
         && repair::unmovable(ledger, range).is_none();
     may_move.then_some(u8::from(relieves || (was_outside && !is_outside)))
 }

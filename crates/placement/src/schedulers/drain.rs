@@ -1,17 +1,23 @@
 //! The drain scheduler: moves leaders off stores that are draining or decommissioning, or have full or slow disks. Each
 //! goes to the voter whose store has the fewest leaders.
+//!
+//! It also moves a leader whose placement rule prefers the place of another healthy voter. Leader balance uses only the
+//! best such place, so it does not undo this.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use cribwork_types::mutant;
 use cribwork_types::{RangeId, StoreId};
 
+use crate::cluster::NOT_PREFERRED;
 use crate::{
     Candidate, Decision, IndexedView, Operator, PlacementPolicy, RangeView, StoreState, StoreView,
 };
 
 /// The name of the drain scheduler.
 pub const DRAIN: &str = "drain";
+/// Its name for the transfers that a rule asks for.
+const LEADER_PREFERENCE: &str = "leader-preference";
 
 /// Leader counts per store, with transfers in flight or planned counted as done.
 struct LeaderCounts<'a> {
@@ -25,13 +31,18 @@ struct LeaderCounts<'a> {
 
 /// Plans transfers away from the stores that must not have leaders.
 pub(crate) fn schedule(view: &IndexedView, policy: &PlacementPolicy) -> Vec<Decision> {
-    if !view.stores.iter().any(|store| eviction_reason(store).is_some()) {
+    let evicts = view.stores.iter().any(|store| eviction_reason(store).is_some());
+    if !evicts && view.rules().all().is_empty() {
         return Vec::new();
     }
     let mut leaders = LeaderCounts::new(view, policy);
     let mut queue = view.ranges.queue(|alike| {
         let store = view.store(alike.layout.leader()?)?;
-        eviction_reason(store).filter(|_| !alike.layout.is_joint()).map(drop)
+        let rule = alike.layout.rule().map(|at| &view.rules().all()[at]);
+        let may_stay = eviction_reason(store).is_none();
+        let stays = may_stay && rule.is_none_or(|rule| rule.leader_rank(&store.zone) == 0);
+        // Evictions come first.
+        (!stays && !alike.layout.is_joint()).then_some(may_stay)
     });
     let mut decisions = Vec::new();
     while leaders.operators_total < policy.leaders.operators_max
@@ -111,6 +122,34 @@ impl<'a> LeaderCounts<'a> {
         operators >= self.policy.leaders.operators_per_store_max
     }
 
+    /// The best rank that the range's rule gives to a voter that could lead.
+    fn best_rank(&self, range: &RangeView) -> Option<usize> {
+        let stores = range.descriptor.voters().filter_map(|voter| self.view.store(voter.store));
+        let healthy = stores.filter(|store| {
+            store.keeps_leaders(self.policy)
+                && self.view.inconsistency(range.descriptor.id, store.id).is_none()
+        });
+        healthy.map(|store| self.view.leader_rank(range, store.id)).min()
+    }
+
+    fn is_outranked(&self, range: &RangeView, store: StoreId) -> bool {
+        let rank = self.view.leader_rank(range, store);
+        rank > 0 && self.best_rank(range).is_some_and(|best| best < rank)
+    }
+
+    /// Why the leader on `store` should move, if it should, after the scheduler's name for that.
+    fn reason(&self, range: &RangeView, store: StoreId) -> Option<(&'static str, String)> {
+        let seen = self.view.store(store)?;
+        if let Some(why) = eviction_reason(seen) {
+            return Some((DRAIN, why));
+        }
+        let rule = self
+            .view
+            .rule(range)
+            .filter(|_| seen.is_live(self.policy) && self.is_outranked(range, store))?;
+        Some((LEADER_PREFERENCE, format!("is not where rule {} prefers leaders", rule.name)))
+    }
+
     fn decide(&self, range: &RangeView) -> Decision {
         let id = range.descriptor.id;
         let nothing = |candidates, why: String| Decision::nothing(id, DRAIN, candidates, why);
@@ -118,7 +157,7 @@ impl<'a> LeaderCounts<'a> {
             return nothing(Vec::new(), "it has no leader".to_owned());
         };
         let from = leader.store;
-        let Some(leaves) = self.view.store(from).and_then(eviction_reason) else {
+        let Some((scheduler, leaves)) = self.reason(range, from) else {
             return nothing(Vec::new(), format!("its leader, store {from}, is not being drained"));
         };
         if self.busy.contains(&id) {
@@ -149,7 +188,7 @@ impl<'a> LeaderCounts<'a> {
         }
         Decision {
             subject: id,
-            scheduler: DRAIN,
+            scheduler,
             operator: Some(Operator::TransferLeader { range: id, from, to }),
             chosen: Some(to),
             candidates,
@@ -174,7 +213,8 @@ impl<'a> LeaderCounts<'a> {
                 Some(_) if self.is_full(store) => Some("has reached its operator limit".to_owned()),
                 Some(seen) => {
                     let inconsistency = self.view.inconsistency(range.descriptor.id, store);
-                    inconsistency.or(seen.disk_problem()).map(str::to_owned)
+                    let outranked = self.is_outranked(range, store).then_some(NOT_PREFERRED);
+                    inconsistency.or(seen.disk_problem()).or(outranked).map(str::to_owned)
                 }
             };
             Candidate { store, score: self.led(store), rejected_because }

@@ -3,10 +3,12 @@
 //! One more voter on top of an odd number raises the quorum and tolerates no additional failure. So such a
 //! range gains two voters in one joint change. If only one store is available, the range gains a voter there
 //! only if it would survive the failure of that store, and of every zone whose failure it survives now.
-//! Nor do two new voters give a zone the majority in a range of three or more.
+//! Nor do two new voters give a zone the majority in a range of three or more, unless its rule asks for that.
+//! All this holds for regions as it does for zones.
 
 use cribwork_types::{RangeId, StoreId};
 
+use crate::locality::{same_region, same_zone};
 use crate::schedulers::replica_ledger::{ReplicaLedger, Urgency};
 use crate::{RangeView, StoreView};
 
@@ -32,10 +34,11 @@ pub(crate) fn plan(ledger: &ReplicaLedger<'_>, range: &RangeView, first: StoreId
     }
     let tolerated = (voters - 1) / 2;
     let silent = range.descriptor.voters().filter(|voter| !ledger.is_live(voter.store)).count();
+    let domains = ledger.misfit(range, first, None).peers();
     let failure = if silent >= tolerated {
         format!("store {first}")
-    } else if ledger.zone_peers(range, first, None) == tolerated {
-        format!("the zone of store {first}")
+    } else if let Some((domain, _)) = domains.iter().find(|(_, peers)| *peers == tolerated) {
+        format!("the {domain} of store {first}")
     } else {
         return Growth::Single;
     };
@@ -56,25 +59,28 @@ pub(crate) fn spare_stores<'a>(
     })
 }
 
-/// The best store to gain a voter together with `first`: by zone, then one that has a learner, then one that
+/// The best store to gain a voter together with `first`: by misfit, then one that has a learner, then one that
 /// is not busy, then by copyset and load. A learner comes before being busy so that a running operator keeps its
 /// choice.
 fn second_store(ledger: &ReplicaLedger<'_>, range: &RangeView, first: StoreId) -> Option<StoreId> {
-    let first_zone = ledger.view.store(first).map_or("", |store| store.zone.as_str());
-    let in_first_zone = |store: &StoreView| !first_zone.is_empty() && store.zone == first_zone;
+    let (first_zone, voters) = (ledger.view.zone(first), range.descriptor.voters().count());
     // Two more voters turn the largest possible minority into a majority.
-    let voters = range.descriptor.voters().count();
-    let zone_is_full = voters >= 3 && ledger.zone_peers(range, first, None) == voters / 2;
-    let is_allowed =
-        |store: &&StoreView| store.id != first && !(zone_is_full && in_first_zone(store));
+    let [zone_is_full, region_is_full] = ledger
+        .misfit(range, first, None)
+        .peers()
+        .map(|(_, peers)| voters >= 3 && peers == voters / 2);
+    let is_allowed = |store: &&StoreView| {
+        let makes_majority = (zone_is_full && same_zone(first_zone, &store.zone))
+            || (region_is_full && same_region(first_zone, &store.zone));
+        store.id != first && (!makes_majority || ledger.rule_needs(range, store.id, Some(first)))
+    };
     let rank = |store: &&StoreView| {
-        let zone_peers =
-            ledger.zone_peers(range, store.id, None) + usize::from(in_first_zone(store));
+        let misfit = ledger.misfit_with(range, store.id, first);
         let lacks_learner = range.descriptor.replica_on(store.id).is_none();
         let is_busy = !ledger.store_has_room(store.id, Urgency::Repair);
         let is_stranger = range.descriptor.id != RangeId::PLACEMENT
             && ledger.view.copysets.separate(first, store.id);
-        (zone_peers, lacks_learner, is_busy, is_stranger, ledger.level(store.id), store.id)
+        (misfit, lacks_learner, is_busy, is_stranger, ledger.level(store.id), store.id)
     };
     spare_stores(ledger, range).filter(is_allowed).min_by_key(rank).map(|store| store.id)
 }

@@ -9,10 +9,10 @@
 //! preparatory moves are part of the merge operator. Other schedulers skip both ranges until it ends, and count loads
 //! as if it were done.
 
-use cribwork_types::{RangeDescriptor, RangeId, ReplicaRole, key};
+use cribwork_types::{RangeDescriptor, RangeId, key};
 
 use crate::schedulers::replica_ledger::{ReplicaLedger, mib, seconds};
-use crate::schedulers::{heads, repair, zones};
+use crate::schedulers::{heads, non_voters, repair, zones};
 use crate::{Decision, IndexedView, Operator, PlacementPolicy, RangeView, StoreView};
 
 /// The name of the merge scheduler.
@@ -144,6 +144,9 @@ fn merge_blocker(ledger: &ReplicaLedger<'_>, pair: Pair<'_>) -> Option<String> {
     if let Some(why) = heads::merge_blocker(pair.ranges().map(|range| &*range.descriptor)) {
         return Some(why);
     }
+    if let Some(why) = ledger.view.rules().merge_blocker(&pair.right.descriptor.span.start) {
+        return Some(why.to_owned());
+    }
     let mut rows = 0_u64;
     for id in pair.ranges().map(|range| range.descriptor.id) {
         let Some(more) = ledger.view.ranges.rows(id) else {
@@ -172,8 +175,7 @@ fn merge_blocker(ledger: &ReplicaLedger<'_>, pair: Pair<'_>) -> Option<String> {
     let [left, right] = pair.ranges().map(|range| range.descriptor.id);
     // A learner of the right range is allowed: it may be left from an earlier attempt, and this one promotes or removes
     // it.
-    let members = &pair.left.descriptor.replicas;
-    if let Some(learner) = members.iter().find(|it| it.role == ReplicaRole::Learner) {
+    if let Some(learner) = non_voters::stray(ledger, pair.left) {
         return Some(format!("range {left}: its replica on store {} is a learner", learner.store));
     }
     // A merge must not worsen a range's zone spread.

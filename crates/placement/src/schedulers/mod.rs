@@ -8,8 +8,9 @@
 //! | `steps` | The next step of an operator |
 //! | `repair` | Keeps ranges at the replication factor |
 //! | `inconsistent` | Replaces replicas that failed a consistency check |
-//! | `drain` | Evicts leaders from stores that are draining or have disk problems |
-//! | `zones` | Spreads a range's replicas over zones |
+//! | `drain` | Evicts leaders from stores that are draining or have disk problems, and moves them to where rules prefer them |
+//! | `zones` | Spreads a range's voters over zones, and moves them to where its rule wants them |
+//! | `non_voters` | Adds the non-voting replicas that rules ask for |
 //! | `replica_balance` | Balances replica counts and sizes |
 //! | `merge` | Merges small adjacent ranges |
 //! | `leader_balance` | Balances leader counts, and the request load of hot ranges |
@@ -26,6 +27,7 @@ mod heads;
 mod inconsistent;
 mod leader_balance;
 mod merge;
+mod non_voters;
 mod placement_group;
 mod plain_view;
 mod repair;
@@ -41,6 +43,7 @@ pub use drain::DRAIN;
 pub use inconsistent::{HEAL, InconsistentReplica};
 pub use leader_balance::{HOT_RANGES, LEADER_BALANCE};
 pub use merge::MERGE;
+pub use non_voters::NON_VOTERS;
 pub use placement_group::{PLACEMENT_MEMBERS, PLACEMENT_MEMBERS_MAX, PLACEMENT_MEMBERS_MIN};
 pub use plain_view::{
     balance_leaders, decommissioned_stores, explain_leader, explain_range, explain_store,

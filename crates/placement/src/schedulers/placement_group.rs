@@ -1,6 +1,8 @@
 //! The membership of the placement group. It is scheduled like a range: it has as many members as the replication
 //! factor, but at least three. They are spread over zones, and replaced when their store is down for too long or is
-//! decommissioned.
+//! decommissioned. It follows the default placement rule, but has no non-voters.
+
+use std::collections::BTreeSet;
 
 use cribwork_types::StoreId;
 
@@ -27,8 +29,10 @@ const WRONG_CLOCK: &str = "has a wrong clock";
 impl IndexedView {
     /// See [`placement_members`](crate::placement_members).
     pub fn placement_members(&self, group: &RangeView, policy: &PlacementPolicy) -> Decision {
-        let (wanted, voters) =
-            (members_wanted(&self.stores, policy), group.descriptor.voters().count());
+        let (wanted, voters) = (
+            members_wanted(&self.stores, self.voters_wanted(group, policy)),
+            group.descriptor.voters().count(),
+        );
         let stays = |store: StoreId| self.store(store).is_some_and(|it| !is_leaving(it.state));
         if wanted == 1 && voters > 1 && group.descriptor.voters().all(|it| stays(it.store)) {
             let why = format!("{voters} members, and too few stores for {PLACEMENT_MEMBERS_MIN}");
@@ -37,7 +41,9 @@ impl IndexedView {
         let factor = ReplicationFactor::new(wanted as u64).unwrap_or_default();
         let policy = PlacementPolicy { replication_factor: factor, ..policy.clone() };
         let ledger = ReplicaLedger::new(self, &policy);
-        match repair::unmovable(&ledger, group).is_none() && zones::crowding(&ledger, group) > 0 {
+        match repair::unmovable(&ledger, group).is_none()
+            && !zones::crowding(&ledger, group).is_ideal()
+        {
             true => zones::decide(&ledger, group, PLACEMENT_MEMBERS),
             false => repair::decide(&ledger, group, PLACEMENT_MEMBERS),
         }
@@ -45,9 +51,8 @@ impl IndexedView {
 }
 
 /// The target size of the group: 1, 3 or 5, and at most the number of stores that are not being removed.
-fn members_wanted(stores: &[StoreView], policy: &PlacementPolicy) -> usize {
+fn members_wanted(stores: &[StoreView], replicas: usize) -> usize {
     let stay = stores.iter().filter(|store| !is_leaving(store.state)).count();
-    let replicas = policy.replication_factor.get();
     let most = replicas.clamp(PLACEMENT_MEMBERS_MIN, PLACEMENT_MEMBERS_MAX);
     [most, PLACEMENT_MEMBERS_MIN].into_iter().find(|members| *members <= stay).unwrap_or(1)
 }
@@ -92,11 +97,40 @@ impl IndexedView {
         let others = others.filter(|it| it.id != leader.id && it.state == StoreState::Up);
         // A leader that is leaving service takes the first member if none is healthy.
         let ranked = others.map(|it| (problem(it).is_some(), it.id));
-        let (_, to) = ranked
-            .filter(|(problem_found, _)| is_leaving_service || !problem_found)
-            .min_by_key(|(problem_found, _)| *problem_found)?;
+        let (_, to) =
+            ranked.filter(|(problem_found, _)| is_leaving_service || !problem_found).min_by_key(
+                |(problem_found, store)| (*problem_found, self.leader_rank(group, *store)),
+            )?;
+        self.hand_over(group, leader.id, to, why)
+    }
+
+    /// Transfers the placement group's leadership to a healthy member that the default rule prefers, unless that member
+    /// is `restarting`.
+    pub fn preferred_placement_leader(
+        &self,
+        group: &RangeView,
+        policy: &PlacementPolicy,
+        restarting: &BTreeSet<StoreId>,
+    ) -> Option<Decision> {
+        let (from, rank) = (group.leader?.store, |store: &StoreId| self.leader_rank(group, *store));
+        let members = group.descriptor.voters().filter_map(|voter| self.store(voter.store));
+        let healthy = members.filter(|it| it.keeps_leaders(policy) && problem(it).is_none());
+        let to = healthy.map(|it| it.id).filter(|it| !restarting.contains(it)).min_by_key(rank)?;
+        if rank(&to) >= rank(&from) || self.recently_moved.contains(&group.descriptor.id) {
+            return None;
+        }
+        self.hand_over(group, from, to, "is not where the default rule prefers leaders")
+    }
+
+    fn hand_over(
+        &self,
+        group: &RangeView,
+        from: StoreId,
+        to: StoreId,
+        why: &str,
+    ) -> Option<Decision> {
+        let id = group.descriptor.id;
         let in_flight = self.operators.iter().flat_map(Operator::ranges).any(|it| it == id);
-        let from = leader.id;
         (!in_flight).then(|| Decision {
             subject: id,
             scheduler: PLACEMENT_MEMBERS,
@@ -172,7 +206,7 @@ mod tests {
         let members = |stores: usize, factor| {
             let replication_factor = ReplicationFactor::new(factor).unwrap();
             let policy = PlacementPolicy { replication_factor, ..PlacementPolicy::default() };
-            members_wanted(&view(&vec![Up; stores]).stores, &policy)
+            members_wanted(&view(&vec![Up; stores]).stores, policy.replication_factor.get())
         };
         assert_eq!([1, 2, 3, 4, 5, 9].map(|stores| members(stores, 5)), [1, 1, 3, 3, 5, 5]);
         assert_eq!([1, 2, 3, 9].map(|stores| members(stores, 1)), [1, 1, 3, 3]);

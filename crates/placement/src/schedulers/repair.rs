@@ -7,7 +7,8 @@
 //! 1. Too many voters: remove the worst one.
 //! 2. A lost voter: replace it with one on another store, in a single conf change.
 //! 3. Too few voters: add one or two, unless that would lower availability (see `growth`).
-//! 4. A learner without an operator: remove it, at once if its store is lost, and otherwise after a delay.
+//! 4. A learner without an operator: remove it, at once if its store is lost, and otherwise after a delay, unless a
+//!    placement rule keeps it as a non-voter.
 //!
 //! No change is made unless both the old and the new voters have a live quorum. Ranges with the fewest live voters are
 //! repaired first.
@@ -16,6 +17,7 @@ use cribwork_types::{RangeId, ReplicaDescriptor, ReplicaRole, StoreId};
 
 use crate::cluster::range_table::LayoutRanges;
 use crate::schedulers::growth::{self, Growth};
+use crate::schedulers::non_voters;
 use crate::schedulers::replica_ledger::{ReplicaLedger, Requirements, Urgency, seconds};
 use crate::schedulers::steps::quorum_is_live;
 use crate::{Candidate, Decision, Operator, RangeView, StoreState};
@@ -60,7 +62,8 @@ pub(crate) fn schedule(ledger: &mut ReplicaLedger<'_>) -> Vec<Decision> {
 
 /// False if all these ranges are healthy. Only the removal of a learner depends on more than the layout.
 fn may_need_repair(ledger: &ReplicaLedger<'_>, alike: LayoutRanges<'_>) -> bool {
-    alike.layout.has_learner() || alike.sample().is_some_and(|range| !is_healthy(ledger, range))
+    non_voters::have_stray(ledger, alike)
+        || alike.sample().is_some_and(|range| !is_healthy(ledger, range))
 }
 
 /// True if every range is healthy.
@@ -73,6 +76,7 @@ pub(crate) fn all_are_healthy(ledger: &ReplicaLedger<'_>) -> bool {
 /// and the network.
 pub(crate) fn is_under_way(ledger: &ReplicaLedger<'_>) -> bool {
     ledger.view.operators.iter().any(|operator| match *operator {
+        _ if ledger.view.adds_non_voter(operator, ledger.policy) => false,
         Operator::ChangeReplicas { range, add: Some(_), remove } => {
             range != RangeId::PLACEMENT && remove.is_none_or(|store| lost(ledger, store).is_some())
         }
@@ -112,8 +116,7 @@ pub(crate) fn decide(
     if !ledger.has_room(Urgency::Repair) {
         return nothing(Vec::new(), "the limit on replica changes is reached".to_owned());
     }
-    let (wanted, have) =
-        (ledger.policy.replication_factor.get(), range.descriptor.voters().count());
+    let (wanted, have) = (ledger.voters_wanted(range), range.descriptor.voters().count());
     match need {
         Need::TooMany => {
             let worst = lost_voter(ledger, range).map(|(voter, _)| voter);
@@ -257,8 +260,7 @@ fn is_safe(
 }
 
 fn need(ledger: &ReplicaLedger<'_>, range: &RangeView) -> Option<Need> {
-    let (wanted, have) =
-        (ledger.policy.replication_factor.get(), range.descriptor.voters().count());
+    let (wanted, have) = (ledger.voters_wanted(range), range.descriptor.voters().count());
     if have > wanted {
         return Some(Need::TooMany);
     }
@@ -271,13 +273,13 @@ fn need(ledger: &ReplicaLedger<'_>, range: &RangeView) -> Option<Need> {
     if let Some((learner, why)) = lost_learner(ledger, range) {
         return Some(Need::DropLearner(learner, why));
     }
-    let stray = learners(range).next();
+    let stray = non_voters::stray(ledger, range);
     let age_ms = || ledger.view.ranges.unchanged_ms(range);
     let stray = stray.filter(|_| age_ms() >= ledger.policy.stray_learner_ms)?;
     Some(Need::DropLearner(stray, "it was never promoted".to_owned()))
 }
 
-fn learners(range: &RangeView) -> impl Iterator<Item = ReplicaDescriptor> {
+pub(crate) fn learners(range: &RangeView) -> impl Iterator<Item = ReplicaDescriptor> {
     range.descriptor.replicas.iter().copied().filter(|it| it.role == ReplicaRole::Learner)
 }
 
@@ -328,11 +330,11 @@ fn healthy(ledger: &ReplicaLedger<'_>, range: &RangeView) -> String {
         )
     });
     let mut notes: Vec<String> = silent.collect();
-    if range.descriptor.replicas.iter().any(|replica| replica.role == ReplicaRole::Learner) {
+    if non_voters::stray(ledger, range).is_some() {
         notes.push("a learner is waiting for promotion".to_owned());
     }
     if notes.is_empty() {
-        return format!("it has its {} replicas", ledger.policy.replication_factor.get());
+        return format!("it has its {} replicas", ledger.voters_wanted(range));
     }
     notes.join("; ")
 }

@@ -1,7 +1,7 @@
 //! The bookkeeping that all replica schedulers share: each store's load, replica count and changes in flight. Also
 //! chooses the store for a new replica.
 //!
-//! **Zones come before load.** Among the eligible stores, only those whose zone holds the fewest other replicas of the
+//! **Rules and zones come before load.** Among the eligible stores, only those with the lowest [`Misfit`] for the
 //! range are compared by load. If all of them are busy, the range waits, because a worse zone now would cost another
 //! move later. A store without a zone counts as its own zone. Copysets come next, but never make a range wait.
 //!
@@ -9,17 +9,20 @@
 //! from it, and the snapshots that it sends as a leader.
 
 mod choice;
+mod misfit;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use cribwork_types::{RangeId, ReplicaDescriptor, StoreId};
 
 use crate::cluster::DISK_FULL;
+use crate::cluster::range_table::RangeQueue;
 use crate::layout::Layout;
 use crate::schedulers::growth::{self, Growth};
-use crate::{IndexedView, Operator, PlacementPolicy, RangeView, StoreState, StoreView};
+use crate::{Decision, IndexedView, Operator, PlacementPolicy, RangeView, StoreState, StoreView};
 
 pub(crate) use choice::Requirements;
+pub(crate) use misfit::Misfit;
 
 /// The [share](ReplicaLedger::share) of the store with the largest disk.
 pub(crate) const FULL_SHARE: u64 = 1000;
@@ -106,6 +109,7 @@ impl<'a> ReplicaLedger<'a> {
         };
         self.changes_total += 1;
         let second = match (add, remove, range) {
+            _ if self.view.adds_non_voter(operator, self.policy) => None,
             (Some(first), None, Some(range)) => match growth::plan(self, range, first) {
                 Growth::Pair(second) => Some(second),
                 Growth::Single | Growth::Unsafe(_) => None,
@@ -262,21 +266,37 @@ impl<'a> ReplicaLedger<'a> {
         }
     }
 
-    /// How many other voters of `range` share the zone of `store`, not counting the one on `leaving`.
-    pub(crate) fn zone_peers(
-        &self,
-        range: &RangeView,
-        store: StoreId,
-        leaving: Option<StoreId>,
-    ) -> usize {
-        let zone = self.view.store(store).map_or("", |store| store.zone.as_str());
-        if zone.is_empty() {
-            return 0;
+    /// How many voters `range` should have. For the placement group, the caller has put that into the policy.
+    pub(crate) fn voters_wanted(&self, range: &RangeView) -> usize {
+        match range.descriptor.id {
+            RangeId::PLACEMENT => self.policy.replication_factor.get(),
+            _ => self.view.voters_wanted(range, self.policy),
         }
-        let others = range.descriptor.voters().map(|voter| voter.store);
-        let others = others.filter(|other| *other != store && Some(*other) != leaving);
-        let shares = |other: &StoreId| self.view.store(*other).is_some_and(|it| it.zone == zone);
-        others.filter(shares).count()
+    }
+
+    /// Plans for the ranges of `queue`, within the limits on balancing. A decision to do nothing holds for the range's
+    /// whole layout.
+    pub(crate) fn plan_each(
+        &mut self,
+        mut queue: RangeQueue<'a, ()>,
+        decide: impl Fn(&Self, &RangeView) -> Decision,
+    ) -> Vec<Decision> {
+        let mut decisions = Vec::new();
+        while self.has_room(Urgency::Balance)
+            && let Some(range) = queue.pop()
+        {
+            if self.must_wait(range) {
+                continue;
+            }
+            let decision = decide(self, range);
+            let Some(operator) = &decision.operator else {
+                queue.skip_layout();
+                continue;
+            };
+            self.record(operator, Some(range));
+            decisions.push(decision);
+        }
+        decisions
     }
 
     /// Why `store` cannot take any new replica, if so.
@@ -296,13 +316,14 @@ impl<'a> ReplicaLedger<'a> {
             .then(|| format!("uses {percent} % of its file system"))
     }
 
-    /// The voter to remove first. In order of preference, it is down, shares its zone, is a follower, is outside
-    /// the leader's copyset, and is on a heavily loaded store.
+    /// The voter to remove first. In order of preference, it is down, is not needed by the rule, shares its zone, is a
+    /// follower, is outside the leader's copyset, and is on a heavily loaded store.
     pub(crate) fn worst_voter(&self, range: &RangeView) -> Option<ReplicaDescriptor> {
         range.descriptor.voters().max_by_key(|voter| {
             (
                 !self.is_live(voter.store),
-                self.zone_peers(range, voter.store, None),
+                !self.rule_needs(range, voter.store, None),
+                self.misfit(range, voter.store, None),
                 range.leader.map(|leader| leader.id) != Some(voter.id),
                 range.leader.is_some_and(|it| self.view.copysets.separate(it.store, voter.store)),
                 self.level(voter.store),

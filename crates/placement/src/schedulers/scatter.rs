@@ -134,16 +134,25 @@ fn move_replica(
     let voters = range.descriptor.voters().filter(|voter| !heads::is_led_by(range, voter.store));
     let leaving = voters.filter(|voter| is_outside(voter.store) == is_away);
     let free = leaving.filter(|voter| ledger.store_has_room(voter.store, Urgency::Balance));
+    // Under a rule, the voter on the fullest store may have nowhere to go.
+    let has_target = |from: StoreId| {
+        ledger.view.stores.iter().any(|to| {
+            range.descriptor.replica_on(to.id).is_none()
+                && count(held, to.id) + GAIN_MIN <= count(held, from)
+                && ledger.misfit(range, to.id, Some(from)) <= ledger.misfit(range, from, None)
+        })
+    };
     let from = free
+        .filter(|voter| ledger.view.rule(range).is_none() || has_target(voter.store))
         .max_by_key(|voter| {
             let is_follower = leader != Some(voter.id);
             (is_away && is_follower, count(held, voter.store), is_follower)
         })?
         .store;
     let refuse = |store: &StoreView| {
-        let zone_peers = ledger.zone_peers(range, store.id, Some(from));
-        if zone_peers > ledger.zone_peers(range, from, None) {
-            Some("its zone holds more of the range's replicas".to_owned())
+        let misfit = ledger.misfit(range, store.id, Some(from));
+        if misfit > ledger.misfit(range, from, None) {
+            Some(misfit.describe("more"))
         } else if is_outside(store.id) {
             Some("is outside the copyset that the range is assigned to".to_owned())
         } else if !is_away && count(held, store.id) + GAIN_MIN > count(held, from) {
@@ -178,6 +187,7 @@ fn move_leader(ledger: &ReplicaLedger<'_>, range: &RangeView, led: &Counts) -> O
     let others = range.descriptor.voters().map(|voter| voter.store).filter(|store| *store != from);
     let ready = |store: &StoreId| {
         ledger.view.inconsistency(id, *store).is_none()
+            && ledger.view.leader_rank(range, *store) <= ledger.view.leader_rank(range, from)
             && ledger.view.store(*store).is_some_and(|store| store.keeps_leaders(ledger.policy))
     };
     let to = others.filter(ready).min_by_key(|store| (count(led, *store), *store))?;

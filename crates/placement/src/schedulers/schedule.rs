@@ -9,7 +9,9 @@ use crate::cluster::{DISK_FULL, DISK_SLOW};
 use crate::schedulers::leader_balance::{self, hot};
 use crate::schedulers::replica_balance::Spread;
 use crate::schedulers::replica_ledger::{FULL_SHARE, ReplicaLedger, mib, seconds};
-use crate::schedulers::{copysets, drain, merge, placement_group, repair, replica_balance, zones};
+use crate::schedulers::{
+    copysets, drain, merge, non_voters, placement_group, repair, replica_balance, zones,
+};
 use crate::{
     COPYSETS, DRAIN, Decision, HOT_RANGES, IndexedView, LEADER_BALANCE, MERGE, Operator,
     PLACEMENT_MEMBERS, PlacementPolicy, REPAIR, REPLICA_BALANCE, RangeView, StoreState, StoreView,
@@ -38,6 +40,8 @@ impl IndexedView {
         let spreads = zones::schedule(&mut ReplicaLedger::new(&view, policy));
         accept(&mut view, &mut decisions, spreads);
         if no_repairs {
+            let added = non_voters::schedule(&mut ReplicaLedger::new(&view, policy));
+            accept(&mut view, &mut decisions, added);
             let moves = replica_balance::schedule(&mut ReplicaLedger::new(&view, policy));
             accept(&mut view, &mut decisions, moves);
             let merges = merge::schedule(&view, policy);
@@ -72,6 +76,9 @@ impl IndexedView {
             replica_balance::decide(&ledger, seen),
             merge::decide(&ledger, seen),
         ];
+        if !self.non_voters(seen).is_empty() {
+            decisions.push(non_voters::decide(&ledger, seen));
+        }
         decisions.extend(leader_balance::decide(self, &policy.leaders, range));
         decisions.extend(hot::decide(self, policy, seen));
         decisions.extend(copysets::decide(&ledger, seen));

@@ -11,6 +11,7 @@ use cribwork_types::{
 use crate::schedulers::growth::{self, Growth};
 use crate::schedulers::heads;
 use crate::schedulers::merge::{are_neighbours, is_top};
+use crate::schedulers::repair::learners;
 use crate::schedulers::replica_ledger::ReplicaLedger;
 use crate::{IndexedView, Operator, PlacementPolicy, RangeView, StoreView};
 
@@ -63,6 +64,13 @@ fn abort(why: impl Into<String>) -> Step {
 }
 
 impl IndexedView {
+    /// The range to whose leader the next step of `operator` goes, if it is not the operator's own: a merge first
+    /// removes the non-voters of its target. The merged range gets new ones.
+    pub fn step_target(&self, operator: &Operator) -> Option<&RangeView> {
+        let Operator::Merge { into, .. } = *operator else { return None };
+        self.range(into).filter(|it| !self.non_voters(it).is_empty() && learners(it).count() > 0)
+    }
+
     /// See [`next_step`](crate::next_step).
     pub fn next_step(
         &self,
@@ -82,6 +90,14 @@ impl IndexedView {
                     store if store != from => abort(format!("store {store} is now the leader")),
                     _ if voter.is_none() => abort(format!("store {to} no longer holds a voter")),
                     _ => Step::TransferLeader { to },
+                }
+            }
+            (Operator::ChangeReplicas { add: Some(store), .. }, _)
+                if self.adds_non_voter(operator, policy) =>
+            {
+                match descriptor.replica_on(store) {
+                    Some(_) => Step::Done,
+                    None => Step::AddLearner { store },
                 }
             }
             (Operator::ChangeReplicas { add, remove, .. }, Ok(leader)) => {
@@ -117,6 +133,9 @@ fn merge(range: &RangeView, into: RangeId, view: &IndexedView, policy: &Placemen
     if let Some(why) = heads::merge_blocker([&**target, &**source]) {
         return abort(why);
     }
+    if let Some(why) = view.rules().merge_blocker(&source.span.start) {
+        return abort(why);
+    }
     if !are_neighbours(target, source) {
         return abort(format!("range {into} is no longer its left neighbour"));
     }
@@ -133,6 +152,10 @@ fn merge(range: &RangeView, into: RangeId, view: &IndexedView, policy: &Placemen
     };
     if let Err(why) = free_leader(target_view) {
         return wait(format!("range {into}: {why}"));
+    }
+    if view.step_target(&Operator::Merge { range: source.id, into }).is_some() {
+        let remove = learners(target_view).map(|learner| learner.id).collect();
+        return Step::ChangeMembers { promote: Vec::new(), remove };
     }
     if target.replicas.iter().any(|member| !member.role.votes()) {
         return wait(format!("range {into}: a learner is waiting for promotion"));
@@ -185,7 +208,7 @@ impl Change<'_> {
         let voters = self.range.descriptor.voters().count();
         self.is_live(store)
             && !voters.is_multiple_of(2)
-            && voters <= self.policy.replication_factor.get()
+            && voters <= self.view.voters_wanted(self.range, self.policy)
     }
 
     /// True if the range shrinks to one voter, and its leader is fit to be that one.
@@ -193,7 +216,7 @@ impl Change<'_> {
         let descriptor = &self.range.descriptor;
         // The placement group does not follow a replication factor of one.
         descriptor.id != RangeId::PLACEMENT
-            && self.policy.replication_factor.get() == 1
+            && self.view.voters_wanted(self.range, self.policy) == 1
             && descriptor.voters().count() == 3
             && leaving != self.leader
             && self.view.store(self.leader).is_some_and(|store| store.keeps_leaders(self.policy))
@@ -296,7 +319,8 @@ impl Change<'_> {
         self.view.store(store).is_some_and(|store| store.is_live(self.policy))
     }
 
-    /// The voter to transfer the leadership to. Prefers stores that would keep the leader, and then the fewest leaders.
+    /// The voter to transfer the leadership to. Prefers stores that would keep the leader, then those that the
+    /// rule prefers, and then the fewest leaders.
     fn successor(&self) -> Option<StoreId> {
         let range = self.range.descriptor.id;
         let stays = |store: &StoreView| {
@@ -306,7 +330,14 @@ impl Change<'_> {
         let stores = voters.filter_map(|voter| self.view.store(voter.store));
         stores
             .filter(|store| store.may_lead(self.policy))
-            .min_by_key(|store| (!stays(store), store.leaders, store.id))
+            .min_by_key(|store| {
+                (
+                    !stays(store),
+                    self.view.leader_rank(self.range, store.id),
+                    store.leaders,
+                    store.id,
+                )
+            })
             .map(|store| store.id)
     }
 }

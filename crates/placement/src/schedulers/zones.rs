@@ -1,45 +1,39 @@
-//! The zone spread scheduler: no zone holds more replicas of a range than necessary.
+//! The zone spread scheduler: a range's voters are where its rule wants them, and no region or zone holds more of them
+//! than necessary.
 //!
-//! A move takes a voter to a zone with fewer other voters of its range. The sum over zones of the squared number of
-//! voters therefore falls with every move, so the scheduler converges.
+//! Every move takes a voter to a store with a lower [`Misfit`], so the scheduler converges.
+
+use cribwork_types::StoreId;
 
 use crate::cluster::range_table::LayoutRanges;
-use crate::schedulers::repair;
-use crate::schedulers::replica_ledger::{ReplicaLedger, Requirements, Urgency};
+use crate::schedulers::replica_ledger::{Misfit, ReplicaLedger, Requirements, Urgency};
+use crate::schedulers::{growth, repair};
 use crate::{Decision, Operator, RangeView, StoreView};
 
 /// The name of the zone spread scheduler.
 pub const ZONE_SPREAD: &str = "zone-spread";
 
-/// Plans moves for ranges whose replicas share a zone unnecessarily.
+/// Plans moves for ranges whose voters are misplaced.
 pub(crate) fn schedule(ledger: &mut ReplicaLedger<'_>) -> Vec<Decision> {
     let view = ledger.view;
-    let mut queue = view.ranges.queue(|alike| {
-        let may_move = ledger.can_change(alike.layout) && !alike.layout.has_learner();
-        (may_move && crowding(ledger, alike.sample()?) > 0).then_some(())
+    let queue = view.ranges.queue(|alike| {
+        let waits_for_learner = alike.layout.has_learner() && alike.layout.rule().is_none();
+        let may_move = ledger.can_change(alike.layout) && !waits_for_learner;
+        (may_move && !crowding(ledger, alike.sample()?).is_ideal()).then_some(())
     });
-    let mut decisions = Vec::new();
-    while ledger.has_room(Urgency::Balance)
-        && let Some(range) = queue.pop()
-    {
-        if ledger.must_wait(range) {
-            continue;
-        }
-        let decision = decide(ledger, range, ZONE_SPREAD);
-        let Some(operator) = &decision.operator else {
-            queue.skip_layout();
-            continue;
-        };
-        ledger.record(operator, Some(range));
-        decisions.push(decision);
-    }
-    decisions
+    ledger.plan_each(queue, |ledger, range| decide(ledger, range, ZONE_SPREAD))
 }
 
-/// The largest number of other voters that any voter shares its zone with.
-pub(crate) fn crowding(ledger: &ReplicaLedger<'_>, range: &RangeView) -> usize {
+/// True if an eligible store would suit the voter on `from` better.
+fn can_improve(ledger: &ReplicaLedger<'_>, range: &RangeView, from: StoreId) -> bool {
+    let now = ledger.misfit(range, from, None);
+    growth::spare_stores(ledger, range).any(|to| ledger.misfit(range, to.id, Some(from)) < now)
+}
+
+/// The largest misfit of any voter.
+pub(crate) fn crowding(ledger: &ReplicaLedger<'_>, range: &RangeView) -> Misfit {
     let voters = range.descriptor.voters();
-    voters.map(|voter| ledger.zone_peers(range, voter.store, None)).max().unwrap_or_default()
+    voters.map(|voter| ledger.misfit(range, voter.store, None)).max().unwrap_or_default()
 }
 
 /// The zone spread scheduler's assessment of a store.
@@ -49,7 +43,7 @@ pub(crate) fn describe_store(ledger: &ReplicaLedger<'_>, store: &StoreView) -> S
         return format!("store {id}: has no zone");
     }
     let held = ledger.view.ranges.layouts().filter(|alike| alike.layout.voters().contains(&id));
-    let shares_zone = |range: &RangeView| ledger.zone_peers(range, id, None) > 0;
+    let shares_zone = |range: &RangeView| ledger.misfit(range, id, None).shares_zone();
     let crowded = held.filter(|alike| alike.sample().is_some_and(shares_zone));
     let crowded: u64 = crowded.map(LayoutRanges::len).sum();
     format!(
@@ -65,8 +59,7 @@ pub(crate) fn decide(
 ) -> Decision {
     let id = range.descriptor.id;
     let nothing = |candidates, why: String| Decision::nothing(id, scheduler, candidates, why);
-    let crowding = crowding(ledger, range);
-    if crowding == 0 {
+    if crowding(ledger, range).is_ideal() {
         return nothing(Vec::new(), "no two of its replicas share a zone".to_owned());
     }
     if let Some(why) = ledger.blocked(range) {
@@ -78,9 +71,12 @@ pub(crate) fn decide(
     if !ledger.has_room(Urgency::Balance) {
         return nothing(Vec::new(), "the limit on replica changes is reached".to_owned());
     }
+    // The worst voter may have no better store, while another one has.
+    let need = |store| (can_improve(ledger, range, store), ledger.misfit(range, store, None));
+    let worst = range.descriptor.voters().map(|voter| need(voter.store)).max().unwrap_or_default();
+    let (_, crowding) = worst;
     let crowded = range.descriptor.voters().filter(|voter| {
-        ledger.zone_peers(range, voter.store, None) == crowding
-            && ledger.store_has_room(voter.store, Urgency::Balance)
+        need(voter.store) == worst && ledger.store_has_room(voter.store, Urgency::Balance)
     });
     let leader = range.leader.map(|leader| leader.id);
     let leaving = crowded
@@ -89,16 +85,16 @@ pub(crate) fn decide(
         return nothing(Vec::new(), "the stores that share a zone are busy".to_owned());
     };
     let refuse = |store: &StoreView| {
-        let peers = ledger.zone_peers(range, store.id, Some(leaving.store));
-        (peers >= crowding)
-            .then(|| "its zone holds at least as many of the range's replicas".to_owned())
+        let misfit = ledger.misfit(range, store.id, Some(leaving.store));
+        (misfit >= crowding).then(|| misfit.describe("at least as many"))
     };
     let leaves = Some(leaving.store);
     let wanted =
         Requirements { range, leaving: leaves, urgency: Urgency::Balance, refuse: &refuse };
     let choice = ledger.choose(&wanted);
+    let (problem, reason) = describe(ledger, range, crowding);
     let Some(store) = choice.chosen else {
-        let why = format!("replicas share a zone, but {}", choice.why_none);
+        let why = format!("{problem}, but {}", choice.why_none);
         return nothing(choice.candidates, why);
     };
     Decision {
@@ -107,9 +103,21 @@ pub(crate) fn decide(
         operator: Some(Operator::ChangeReplicas { range: id, add: Some(store), remove: leaves }),
         chosen: Some(store),
         candidates: choice.candidates,
-        summary: format!(
-            "range {id}: store {} shares its zone ({crowding} other replicas there): move to store {store}",
-            leaving.store
+        summary: format!("range {id}: store {} {reason}: move to store {store}", leaving.store),
+    }
+}
+
+/// What is wrong with a range that has a voter with this misfit, and with that voter's store.
+fn describe(ledger: &ReplicaLedger<'_>, range: &RangeView, misfit: Misfit) -> (String, String) {
+    let (domain, peers) = misfit.shared();
+    match ledger.view.rule(range).filter(|_| misfit.breaks_rule()) {
+        Some(rule) => (
+            format!("rule {} needs a voter elsewhere", rule.name),
+            format!("is not where rule {} needs a voter", rule.name),
+        ),
+        None => (
+            format!("replicas share a {domain}"),
+            format!("shares its {domain} ({peers} other replicas there)"),
         ),
     }
 }

@@ -13,6 +13,7 @@ mod large;
 mod merges;
 mod model;
 mod restarts;
+mod rules;
 mod scatters;
 mod settle;
 mod steps;

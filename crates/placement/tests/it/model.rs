@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_placement::{
     ClusterView, Decision, ExtraPolicy, HEAL, IndexedView, Operator, PlacementPolicy, REPAIR,
-    RangeView, SlowDisks, Step, StoreState, StoreView, next_step,
+    RangeView, Rules, SlowDisks, Step, StoreState, StoreView, next_step,
 };
 use cribwork_types::{
     KeyRange, RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor, ReplicaId, ReplicaRole,
@@ -41,6 +41,7 @@ pub(crate) struct Model {
     pub(crate) view: ClusterView,
     pub(crate) policy: PlacementPolicy,
     pub(crate) extra: ExtraPolicy,
+    pub(crate) rules: Arc<Rules>,
     /// How long the schedulers skip a range after its operator is done.
     pub(crate) cool_down_ms: u64,
     cool_downs: BTreeMap<RangeId, u64>,
@@ -96,6 +97,7 @@ impl Model {
             view,
             policy,
             extra: ExtraPolicy::default(),
+            rules: Arc::default(),
             cool_down_ms: 0,
             cool_downs: BTreeMap::new(),
             running: Vec::new(),
@@ -188,12 +190,35 @@ impl Model {
         }
     }
 
+    pub(crate) fn indexed(&self) -> IndexedView {
+        let mut view = IndexedView::new(&self.view, &self.policy, self.extra);
+        if !self.rules.all().is_empty() {
+            view.set_rules(&self.rules);
+            view.prepare(&self.policy);
+        }
+        view
+    }
+
+    /// The next step of an operator on `range`, after the range that takes it.
+    fn next_step(&self, operator: &Operator, range: &RangeView) -> (RangeId, Step) {
+        if self.rules.all().is_empty() {
+            return (operator.range(), next_step(operator, range, &self.view, &self.policy));
+        }
+        let view = self.indexed();
+        let target = view.step_target(operator).unwrap_or(range).descriptor.id;
+        (target, view.next_step(operator, range, &self.policy))
+    }
+
+    fn voters_wanted(&self, id: RangeId) -> usize {
+        let range = &self.view.range(id).unwrap().descriptor;
+        self.rules.voters_wanted(range, self.policy.replication_factor.get())
+    }
+
     /// One round: time advances, leaders are elected, every operator takes a step, and the schedulers run once.
     pub(crate) fn round(&mut self, outcome: &mut dyn FnMut() -> Outcome) -> Round {
         let steps = self.steps(outcome);
         self.update_slow_disks();
-        let mut view = IndexedView::new(&self.view, &self.policy, self.extra);
-        let decisions = view.schedule(&self.policy, &BTreeSet::new());
+        let decisions = self.indexed().schedule(&self.policy, &BTreeSet::new());
         self.start(&decisions);
         Round { steps, decisions }
     }
@@ -237,7 +262,7 @@ impl Model {
                 );
                 continue;
             };
-            let step = next_step(&running.operator, range, &self.view, &self.policy);
+            let (target, step) = self.next_step(&running.operator, range);
             let text = describe(&step);
             running.rounds += 1;
             match (&step, outcome()) {
@@ -253,7 +278,7 @@ impl Model {
                 (Step::Wait { .. }, _) | (_, Outcome::Slow) => self.running.push(running),
                 (_, outcome) => {
                     self.stepping = Some(running.operator);
-                    self.execute(id, &step, outcome == Outcome::Joint);
+                    self.execute(target, &step, outcome == Outcome::Joint);
                     self.stepping = None;
                     steps.push((id, text));
                     self.running.push(running);
@@ -284,7 +309,7 @@ impl Model {
         let voters: Vec<_> = self.view.range(range).unwrap().descriptor.voters().collect();
         let all_answer = voters.iter().all(|voter| self.is_live(voter.store));
         assert!(all_answer || [REPAIR, HEAL].contains(&decision.scheduler), "{decision:?}");
-        match voters.len() > self.policy.replication_factor.get() || decision.scheduler == HEAL {
+        match voters.len() > self.voters_wanted(range) || decision.scheduler == HEAL {
             true => self.shrinking.insert(range),
             false => self.shrinking.remove(&range),
         };
@@ -366,7 +391,7 @@ impl Model {
         };
         let after = &self.view.range(before.id).unwrap().descriptor;
         let (old, new) = (stores(before), stores(after));
-        let factor = self.policy.replication_factor.get();
+        let factor = self.voters_wanted(before.id);
         let operator = self.stepping.filter(|operator| operator.range() == before.id);
         let asked_for = match operator {
             Some(Operator::ChangeReplicas { add: None, .. }) => self.shrinking.contains(&before.id),

@@ -17,8 +17,8 @@ pub const BANNED_MACROS: &[(&str, &str)] = &[
     ("dbg", "remove it, or log through tracing"),
 ];
 
-/// Where Rust code may say "region", the wire format's word for a range. Everywhere else only the name
-/// of a wire message (`metapb.Region…`) may be written.
+/// Where Rust code may say "region", as the wire format's word for a range or as a group of zones. Everywhere
+/// else only the name of a wire message (`metapb.Region…`) may be written.
 pub const REGION_ALLOWED: &[(&str, &str)] = &[
     ("crates/proto/", "generated from and converting the wire format"),
     ("crates/rpc/src/", "converts errors to and from the wire format"),
@@ -34,6 +34,11 @@ pub const REGION_ALLOWED: &[(&str, &str)] = &[
     ("tests/", "drives nodes through foreign clients that use the wire format's words"),
     ("crates/backup/src/storage/", "names S3's own regions"),
     ("crates/cli/src/args/backup.rs", "names S3's own regions"),
+    ("crates/placement/", "means a group of zones"),
+    ("crates/cli/src/args/rule.rs", "means a group of zones"),
+    ("crates/cli/src/args/start.rs", "means a group of zones"),
+    ("crates/sim/src/cluster/tests", "means a group of zones"),
+    ("examples/sdk/src/bin/latency.rs", "means a group of zones"),
     ("crates/xtask/", "states this rule"),
 ];
 
@@ -43,7 +48,7 @@ pub const SLEEP_ALLOWED: &[(&str, &str)] = &[
     ("crates/workload/src/drive/tests.rs", "the test clock"),
     ("crates/client/src/tests/", "the test clock"),
     ("crates/kv/src/tests/stages.rs", "the sleep is the delay that a request must report"),
-    ("crates/sim/src/cluster/tests.rs", "the loop that retries, in simulated time"),
+    ("crates/sim/src/cluster/tests", "the loops that retry, in simulated time"),
     ("benches/", "the benchmarks' clock"),
 ];
 

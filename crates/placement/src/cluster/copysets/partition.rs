@@ -1,9 +1,14 @@
-//! Divides stores into disjoint copysets that span as many zones as possible.
+//! Divides stores into disjoint copysets that span as many regions and zones as possible.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use cribwork_types::StoreId;
+
+use crate::locality::{same_region, same_zone};
+
+/// A pair of stores in one region weighs more than all ten pairs of five stores in one zone.
+const REGION_WEIGHT: usize = 16;
 
 /// The number of ranges that each pair of stores shares.
 #[derive(Debug, Default)]
@@ -30,6 +35,8 @@ pub(crate) struct Partition<'a> {
     factor: usize,
     /// The least [`Self::crowding`] that a range can have.
     crowding_min: usize,
+    /// The closeness of the two closest stores of such a range.
+    closeness_max: usize,
     /// The stores that are in no copyset yet.
     free: BTreeSet<StoreId>,
     sets: Vec<Vec<StoreId>>,
@@ -40,27 +47,37 @@ impl<'a> Partition<'a> {
     pub(crate) fn new(stores: impl Iterator<Item = (StoreId, &'a str)>, factor: usize) -> Self {
         let zones: BTreeMap<StoreId, &str> = stores.collect();
         let free = zones.keys().copied().collect();
-        let mut partition = Self { zones, factor, crowding_min: 0, free, sets: Vec::new() };
+        let mut partition =
+            Self { zones, factor, crowding_min: 0, closeness_max: 0, free, sets: Vec::new() };
         let best = partition.grow(Vec::new(), &|_, _| 0);
         partition.crowding_min = partition.crowding(&best);
+        let pairs =
+            best.iter().enumerate().flat_map(|(at, a)| best[..at].iter().map(move |b| (*a, *b)));
+        partition.closeness_max =
+            pairs.map(|(a, b)| partition.closeness(a, &[b])).max().unwrap_or_default();
         partition
     }
 
-    /// How many of `others` are in the zone of `store`.
-    pub(crate) fn zone_peers(&self, store: StoreId, others: &[StoreId]) -> usize {
-        let zone = self.zones.get(&store).filter(|zone| !zone.is_empty());
-        others.iter().filter(|other| zone.is_some() && self.zones.get(other) == zone).count()
+    /// A weighted count of the `others` that share the region of `store`, and its zone.
+    pub(crate) fn closeness(&self, store: StoreId, others: &[StoreId]) -> usize {
+        let zone_of = |store: &StoreId| self.zones.get(store).copied().unwrap_or_default();
+        let zone = zone_of(&store);
+        let weight = |other| {
+            REGION_WEIGHT * usize::from(same_region(zone, other))
+                + usize::from(same_zone(zone, other))
+        };
+        others.iter().map(zone_of).map(weight).sum()
     }
 
-    /// The number of pairs among `stores` that share a zone.
+    /// The closeness of all pairs among `stores`.
     fn crowding(&self, stores: &[StoreId]) -> usize {
-        stores.iter().enumerate().map(|(at, store)| self.zone_peers(*store, &stores[..at])).sum()
+        stores.iter().enumerate().map(|(at, store)| self.closeness(*store, &stores[..at])).sum()
     }
 
     /// With how many stores this one can share ranges without a worse zone spread; at least 1.
     pub(crate) fn possible_peers(&self, store: StoreId) -> u64 {
         let is_possible = |other: &&StoreId| {
-            **other != store && (self.crowding_min > 0 || self.zone_peers(store, &[**other]) == 0)
+            **other != store && self.closeness(store, &[**other]) <= self.closeness_max
         };
         self.zones.keys().filter(is_possible).count().max(1) as u64
     }
@@ -80,7 +97,7 @@ impl<'a> Partition<'a> {
     fn grow(&self, mut set: Vec<StoreId>, affinity: Affinity<'_>) -> Vec<StoreId> {
         while set.len() < self.factor {
             let rank = |store: &StoreId| {
-                (self.zone_peers(*store, &set), Reverse(affinity_to(affinity, *store, &set)))
+                (self.closeness(*store, &set), Reverse(affinity_to(affinity, *store, &set)))
             };
             let others = self.free.iter().copied().filter(|store| !set.contains(store));
             let Some(next) = others.min_by_key(rank) else { break };
@@ -106,11 +123,7 @@ impl<'a> Partition<'a> {
         sets.sort_unstable();
         for store in std::mem::take(&mut self.free) {
             let rank = |set: &&mut Vec<StoreId>| {
-                (
-                    Reverse(affinity_to(&affinity, store, set)),
-                    self.zone_peers(store, set),
-                    set.len(),
-                )
+                (Reverse(affinity_to(&affinity, store, set)), self.closeness(store, set), set.len())
             };
             match sets.iter_mut().min_by_key(rank) {
                 Some(set) => set.insert(set.partition_point(|other| *other < store), store),

@@ -5,6 +5,7 @@ use cribwork_types::{RangeId, key};
 use super::ledger::{Hop, Item, LeaderLedger, Scope, ineligible};
 use super::path::GAIN_MIN;
 use super::{LEADER_BALANCE, schedule};
+use crate::cluster::NOT_PREFERRED;
 use crate::schedulers::heads;
 use crate::{BalancePolicy, Candidate, Decision, IndexedView, Operator, StoreView};
 
@@ -142,7 +143,8 @@ fn rejection(
         return why.to_owned();
     }
     let Some(to) = ledger.index(store.id).filter(|to| item.voters.contains(to)) else {
-        return "holds no voter of the range".to_owned();
+        let votes = item.descriptor.voters().any(|voter| voter.store == store.id);
+        return if votes { NOT_PREFERRED } else { "holds no voter of the range" }.to_owned();
     };
     if !ledger.has_room(to, 1) {
         return format!("has reached its limit of {} operators", ledger.operators[to]);

@@ -100,12 +100,15 @@ fn follower(
         && range.descriptor.replica_on(to).is_none()
         && held.view.store(to).is_some_and(fits)
         && held.blocked(range).is_none()
+        && item.leader_store.is_none_or(|from| {
+            held.view.leader_rank(range, to) <= held.view.leader_rank(range, from)
+        })
         && repair::unmovable(held, range).is_none();
     let followers = range.descriptor.voters().map(|voter| voter.store);
     let followers = followers.filter(|store| ready && Some(*store) != item.leader_store);
     let may_leave = |from: &StoreId| {
         held.store_has_room(*from, Urgency::Balance)
-            && held.zone_peers(range, to, Some(*from)) <= held.zone_peers(range, *from, None)
+            && held.misfit(range, to, Some(*from)) <= held.misfit(range, *from, None)
             && spread.stays(held, held.weight(range), *from, to)
     };
     followers.filter(may_leave).max_by_key(|store| (held.level(*store), *store))

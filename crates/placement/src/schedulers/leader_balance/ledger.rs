@@ -28,7 +28,7 @@ pub(super) struct Item<'a> {
     pub(super) leader: Option<StoreIndex>,
     /// The leader's store, or the target of the transfer in flight.
     pub(super) leader_store: Option<StoreId>,
-    /// The eligible stores that hold a voter which may lead.
+    /// The eligible stores that hold a voter which may lead. Under a rule, only those in the best place that has one.
     pub(super) voters: Vec<StoreIndex>,
     /// Index into [`LeaderLedger::groups`].
     pub(super) group: Option<usize>,
@@ -132,7 +132,12 @@ impl<'a> LeaderLedger<'a> {
             let voters = descriptor.voters().map(|voter| voter.store);
             let sound =
                 voters.filter(|store| self.view.inconsistency(descriptor.id, *store).is_none());
-            let voters = sound.filter_map(|store| self.index(store)).collect();
+            let mut voters: Vec<_> = sound.filter_map(|store| self.index(store)).collect();
+            if let Some(rule) = self.view.rule(range) {
+                let rank = |at: &StoreIndex| rule.leader_rank(self.view.zone(self.stores[*at]));
+                let best = voters.iter().map(rank).min();
+                voters.retain(|at| Some(rank(at)) == best);
+            }
             self.items.push(Item {
                 range,
                 descriptor,

@@ -44,10 +44,10 @@ fn candidates(
 ) -> Vec<Candidate> {
     let (held, spread) = (ledger.held(from), Spread::of(ledger));
     let refuse = |store: &StoreView| {
-        let peers = ledger.zone_peers(range, store.id, Some(from));
+        let misfit = ledger.misfit(range, store.id, Some(from));
         let holds = ledger.held(store.id);
-        if peers > ledger.zone_peers(range, from, None) {
-            Some("its zone holds more of the range's replicas".to_owned())
+        if misfit > ledger.misfit(range, from, None) {
+            Some(misfit.describe("more"))
         } else if spread.counts_differ(ledger, from, store.id) {
             None
         } else if !spread.loads_differ(ledger, from, store.id) {

@@ -6,7 +6,7 @@ use crate::RangeView;
 use crate::cluster::copysets::Distance;
 use crate::layout::Layout;
 use crate::schedulers::replica_ledger::{ReplicaLedger, Urgency};
-use crate::schedulers::{heads, repair};
+use crate::schedulers::{heads, non_voters, repair};
 
 /// How many ranges may be on their way to another copyset, for each store. A range moves one replica at a time, and
 /// cools down in between. Without a limit, every range would get a first move before any got a second.
@@ -62,14 +62,17 @@ pub(super) fn movable<'b, 'a>(
     let view = ledger.view;
     let layouts = view.ranges.layouts().filter_map(move |alike| {
         let layout = alike.layout;
-        if !layout.voters().contains(&from) || layout.includes(to) || layout.has_learner() {
+        if !layout.voters().contains(&from)
+            || layout.includes(to)
+            || non_voters::have_stray(ledger, alike)
+        {
             return None;
         }
         let (harm, range) = (harm(ledger, layout, from, to), alike.sample()?);
         let may_move = harm.0 <= worst
             && ledger.can_change(layout)
             && ledger.can_send(range, Urgency::Balance)
-            && ledger.zone_peers(range, to, Some(from)) <= ledger.zone_peers(range, from, None)
+            && ledger.misfit(range, to, Some(from)) <= ledger.misfit(range, from, None)
             && repair::unmovable(ledger, range).is_none();
         may_move.then_some((harm, alike))
     });

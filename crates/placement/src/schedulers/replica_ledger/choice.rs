@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use cribwork_types::{RangeId, ReplicaRole, StoreId};
 
-use super::{ReplicaLedger, Urgency};
+use super::{Misfit, ReplicaLedger, Urgency};
 use crate::cluster::copysets::Distance;
 use crate::{Candidate, RangeView, StoreView};
 
@@ -33,7 +33,7 @@ pub(crate) struct Choice {
 /// The sort key of an eligible store. The smallest is the best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Fit {
-    zone_peers: usize,
+    misfit: Misfit,
     /// A store that already has a learner of the range is preferred, because it needs no new snapshot.
     has_learner: Reverse<bool>,
     /// Balance would soon move the replica on.
@@ -60,17 +60,19 @@ impl ReplicaLedger<'_> {
             });
         }
         candidates.sort_by_key(|candidate| candidate.store);
-        let fewest_peers = fits.iter().map(|fit| fit.zone_peers).min();
-        self.mark_overloaded(wanted.range, &mut fits, fewest_peers);
-        let best = fits.iter().filter(|fit| Some(fit.zone_peers) == fewest_peers);
+        let least = fits.iter().map(|fit| fit.misfit).min();
+        self.mark_overloaded(wanted.range, &mut fits, least);
+        let best = fits.iter().filter(|fit| Some(fit.misfit) == least);
         let can_send = self.can_send(wanted.range, wanted.urgency);
         let has_room = |fit: &&Fit| self.store_has_room(fit.store, wanted.urgency);
         let chosen = best.clone().filter(has_room).min().filter(|_| can_send);
         for fit in fits.iter().filter(|fit| Some(*fit) != chosen) {
             let why = match chosen {
-                _ if Some(fit.zone_peers) != fewest_peers => {
-                    "its zone holds more of the range's replicas than another store's zone"
-                        .to_owned()
+                _ if Some(fit.misfit) != least => {
+                    match (fit.misfit.describe("more"), fit.misfit.shared()) {
+                        (why, _) if fit.misfit.breaks_rule() => why,
+                        (why, (domain, _)) => format!("{why} than another store's {domain}"),
+                    }
                 }
                 _ if !has_room(&fit) => {
                     format!("has reached its limit of {} replica changes", self.changes(fit.store))
@@ -97,8 +99,8 @@ impl ReplicaLedger<'_> {
         Choice { chosen: chosen.map(|fit| fit.store), candidates, why_none }
     }
 
-    fn mark_overloaded(&self, range: &RangeView, fits: &mut [Fit], zone_peers: Option<usize>) {
-        let rivals = fits.iter().filter(|fit| Some(fit.zone_peers) == zone_peers);
+    fn mark_overloaded(&self, range: &RangeView, fits: &mut [Fit], misfit: Option<Misfit>) {
+        let rivals = fits.iter().filter(|fit| Some(fit.misfit) == misfit);
         let lowest = rivals.map(|fit| fit.level).min().unwrap_or_default();
         let most = lowest + lowest / 100 * COPYSET_EXCESS_PERCENT + 2 * self.weight(range);
         for fit in fits.iter_mut().filter(|fit| fit.level > most) {
@@ -112,7 +114,7 @@ impl ReplicaLedger<'_> {
         let voters = range.voters().filter(|_| range.id != RangeId::PLACEMENT);
         let others = voters.map(|voter| voter.store).filter(|it| Some(*it) != wanted.leaving);
         Fit {
-            zone_peers: self.zone_peers(wanted.range, store, wanted.leaving),
+            misfit: self.misfit(wanted.range, store, wanted.leaving),
             has_learner: Reverse(range.replica_on(store).is_some()),
             is_overloaded: false,
             distance: self.view.copysets.distance(store, others),
