@@ -25,6 +25,9 @@ const NOT_SETTINGS: [&str; 3] = [AUTH_ON.0, TLS_REQUIRED.0, "hold_features"];
 /// Settings whose right value depends on the target's nodes and disks.
 const OF_HARDWARE: [&str; 2] = ["replication_factor", "disk_reserve"];
 
+/// What the setting of a placement rule starts with. A cluster lists only the rules that it has.
+const RULE_PREFIX: &str = "rule.";
+
 /// What a restore does with one kind of the target's records.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -407,9 +410,11 @@ impl Target<'_> {
             return omit(None, self.user.lacks("admin"));
         }
         let mut settings = Vec::new();
+        let no_rule =
+            Setting { value: "none".to_owned(), is_default: Some(true), ..Setting::default() };
         for (name, value) in wanted {
             let own = self.settings.iter().find(|it| it.key == *name);
-            let why = match own {
+            let why = match own.or(name.starts_with(RULE_PREFIX).then_some(&no_rule)) {
                 None => "this cluster does not know it".to_owned(),
                 Some(own) if own.value == *value => continue,
                 Some(_) if !self.user.is_admin() => self.user.lacks("admin"),

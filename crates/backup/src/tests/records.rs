@@ -161,6 +161,19 @@ async fn only_default_settings_are_overwritten_unasked() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_restore_reports_a_rule_that_the_target_cannot_meet() {
+    let (repository, client, _node) = setup().await;
+    create(&repository, &client).await.unwrap();
+    write(&client, &["a", "b"], None).await;
+    let add =
+        |it: &mut Manifest| drop(it.settings.insert("rule.default".into(), "voters=eu:3".into()));
+    let copy = from_elsewhere(&repository, add).await;
+    let records = restore_with(&copy, &client, RestorePoint::Latest, Default::default()).await;
+    let omitted = records.unwrap().omitted;
+    assert!(omitted[0].reason.contains("no node is in eu"), "{omitted:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_backup_records_a_namespace_that_it_leaves_out() {
     let (repository, client, _node) = setup().await;
     assert_eq!(create(&repository, &client).await.unwrap().format, 1, "older builds can read it");

@@ -51,6 +51,7 @@ pub enum ReplicaChange {
         store: StoreId,
     },
     /// Promotes learners and removes members atomically. Members already in the requested state are ignored.
+    /// If both lists are empty, it only waits for the learners on live stores to catch up.
     Members {
         /// Learners to promote to voters.
         promote: Vec<ReplicaId>,
@@ -91,6 +92,17 @@ impl Replica {
         }
         match change {
             ReplicaChange::AddLearner { id, store } => self.add_learner(basis, id, store).await?,
+            ReplicaChange::Members { promote, remove }
+                if promote.is_empty() && remove.is_empty() =>
+            {
+                let descriptor = self.descriptor();
+                for member in &descriptor.replicas {
+                    if !member.role.votes() && self.context.liveness.is_live(member.store) {
+                        self.wait_for_learner(term, member.id).await?;
+                    }
+                }
+                return Ok(descriptor);
+            }
             ReplicaChange::Members { promote, remove } => {
                 self.change_voters(basis, promote, remove).await?;
             }

@@ -9,9 +9,9 @@ use cribwork_proto::cribwork::admin::{
     CompareReplicasRequest, ConfigRequest, ConfigResponse, DecommissionRequest, DrainRequest,
     ExplainRequest, ExplainResponse, GetRangeRequest, GetRangeResponse, InitRequest, InitResponse,
     MergeRequest, MoveReplicaRequest, NodesRequest, NodesResponse, Progress, RangesRequest,
-    RangesResponse, ScatterRequest, Setting, SplitRangeRequest, SplitRequest, SplitResponse,
-    StatusRequest, StatusResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VerifyRangeRequest, VerifyRangeResponse, explain_request,
+    RangesResponse, ScatterRequest, Setting, SplitRequest, SplitResponse, StatusRequest,
+    StatusResponse, TransferLeaderRequest, TransferLeaderResponse, VerifyRangeRequest,
+    VerifyRangeResponse, explain_request,
 };
 use cribwork_rpc::ServerError;
 use cribwork_types::{BoxFuture, RangeId, RuntimeExt, StoreId, limits};
@@ -20,7 +20,7 @@ use tonic::{Request, Response, Status};
 
 use super::ranges::{self, range_info};
 use super::status::{node_info, placement_view};
-use crate::leader::{PlacementDriver, RangeSummary, encoded, forwarded, is_forwarded};
+use crate::leader::{PlacementDriver, encoded, forwarded, is_forwarded};
 
 /// How long a split is retried while its range is changing.
 const SPLIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -132,36 +132,13 @@ impl AdminService {
                 let why = format!("range {id} already starts at this key");
                 return Err(ServerError::Invalid(why));
             }
-            match self.request_split(&row, bound.clone()).await {
+            match self.driver.request_split(&row, bound.clone()).await {
                 Err(error) if error.is_transient() && runtime.now() < deadline => {
                     runtime.sleep(SPLIT_PAUSE).await;
                 }
                 result => return result,
             }
         }
-    }
-
-    async fn request_split(
-        &self,
-        row: &RangeSummary,
-        bound: bytes::Bytes,
-    ) -> Result<SplitResponse, ServerError> {
-        let range = row.descriptor.id;
-        let leaderless = cribwork_multiraft::RaftError::NotLeader { range, leader: None };
-        let leader = row.leader.ok_or(leaderless)?;
-        let parts = self.driver.parts();
-        let unknown = || ServerError::NotFound(format!("store {}", leader.store));
-        let address = parts.addresses.get(leader.store).ok_or_else(unknown)?.address;
-        let mut client = parts.peers.node_client(&address).await?;
-        let request = SplitRangeRequest {
-            cluster_id: self.driver.cluster().get(),
-            range_id: range.get(),
-            conf_ver: row.descriptor.epoch.conf_ver,
-            version: row.descriptor.epoch.version,
-            bound,
-        };
-        let response = client.split_range(forwarded(request)).await?.into_inner();
-        Ok(SplitResponse { left: response.left, right: response.right })
     }
 
     /// Asks a range's leader to run a consistency check.

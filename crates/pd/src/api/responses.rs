@@ -87,7 +87,12 @@ fn store(info: &StoreInfo) -> metapb::Store {
         // A store that is down is reported as up: clients detect the failure themselves.
         _ => (metapb::StoreState::Up, metapb::NodeState::Serving),
     };
-    let zone = metapb::StoreLabel { key: "zone".to_owned(), value: info.zone.clone() };
+    let region = info.zone.split_once('/').map_or("", |(region, _)| region);
+    let labels = [("zone", info.zone.as_str()), ("region", region)].into_iter();
+    let label = |(key, value): (&str, &str)| {
+        (!value.is_empty())
+            .then(|| metapb::StoreLabel { key: key.to_owned(), value: value.to_owned() })
+    };
     metapb::Store {
         id: info.id.get(),
         address: info.address.clone(),
@@ -95,7 +100,7 @@ fn store(info: &StoreInfo) -> metapb::Store {
         status_address: info.http.clone(),
         state: state.into(),
         node_state: node_state.into(),
-        labels: (!info.zone.is_empty()).then_some(zone).into_iter().collect(),
+        labels: labels.filter_map(label).collect(),
         version: VERSION.to_owned(),
         ..Default::default()
     }

@@ -3,15 +3,21 @@
 
 use std::time::Duration;
 
-use cribwork_placement::{Decision, Operator, StoreState};
-use cribwork_proto::cribwork::admin::{MergeRequest, MoveReplicaRequest, Progress, Setting};
+use bytes::Bytes;
+use cribwork_placement::{Decision, Operator, Rule, StoreState};
+use cribwork_proto::cribwork::admin::{
+    MergeRequest, MoveReplicaRequest, Progress, Setting, SplitRangeRequest, SplitResponse,
+};
 use cribwork_router::can_merge;
 use cribwork_rpc::ServerError;
 use cribwork_types::namespace::Name;
 use cribwork_types::{Feature, RangeId, ReplicaRole, StoreId, key};
 
 use super::PlacementDriver;
+use super::forward::forwarded;
 use super::meta_storage;
+use super::queries::RangeSummary;
+use super::settings::rule_name;
 use super::state::LeaderState;
 
 /// The scheduler name of operators that an administrator requested.
@@ -49,6 +55,27 @@ impl PlacementDriver {
         progress
     }
 
+    /// Asks a range's leader to split it at `bound`.
+    pub(crate) async fn request_split(
+        &self,
+        row: &RangeSummary,
+        bound: Bytes,
+    ) -> Result<SplitResponse, ServerError> {
+        let range = row.descriptor.id;
+        let leaderless = cribwork_multiraft::RaftError::NotLeader { range, leader: None };
+        let address = self.address(row.leader.ok_or(leaderless)?.store)?;
+        let mut client = self.parts().peers.node_client(&address).await?;
+        let request = SplitRangeRequest {
+            cluster_id: self.cluster().get(),
+            range_id: range.get(),
+            conf_ver: row.descriptor.epoch.conf_ver,
+            version: row.descriptor.epoch.version,
+            bound,
+        };
+        let response = client.split_range(forwarded(request)).await?.into_inner();
+        Ok(SplitResponse { left: response.left, right: response.right })
+    }
+
     /// Drains a store, or returns it to service. Reports how many leaders it still has.
     pub(crate) async fn drain(&self, store: StoreId, undo: bool) -> Result<Progress, ServerError> {
         let admin_state = self.admin_state(store)?;
@@ -84,7 +111,8 @@ impl PlacementDriver {
                 let remains = |info: &&cribwork_rpc::StoreInfo| {
                     info.id != store && matches!(info.state, StoreState::Up | StoreState::Draining)
                 };
-                let wanted = state.settings.replication_factor().get();
+                let of_rules = state.directory.rules().all().iter().map(Rule::voter_count);
+                let wanted = of_rules.fold(state.settings.replication_factor().get(), usize::max);
                 (state.stores.values().filter(remains).count(), wanted)
             };
             let (left, wanted) = self.with_state(left)?;
@@ -112,6 +140,9 @@ impl PlacementDriver {
         key: &str,
         value: Option<&str>,
     ) -> Result<Vec<Setting>, ServerError> {
+        if let Some(name) = rule_name(key) {
+            return Ok(vec![self.rule(&name, value).await?]);
+        }
         if let Some(value) = value {
             let plan = |state: &LeaderState| {
                 let settings = state.settings.with(key, value)?;
@@ -125,7 +156,13 @@ impl PlacementDriver {
             .await?;
             self.leader_changed();
         }
-        self.with_state(|state| state.settings.list(key))?
+        self.with_state(|state| {
+            let mut settings = state.settings.list(key)?;
+            if key.is_empty() {
+                settings.extend(state.rule_settings());
+            }
+            Ok(settings)
+        })?
     }
 }
 
@@ -164,6 +201,11 @@ impl LeaderState {
                 true => format!("store {to} already holds a replica of range {id}"),
                 false => format!("store {from} holds no replica of range {id}"),
             };
+            return Err(ServerError::Invalid(why));
+        }
+        let is_learner = entry.descriptor.voters().all(|it| it.store != from);
+        if is_learner && self.directory.rules().of(&entry.descriptor).is_some() {
+            let why = format!("the replica on store {from} does not vote: change its rule instead");
             return Err(ServerError::Invalid(why));
         }
         if self.store_state(to, now) != StoreState::Up {
@@ -216,6 +258,9 @@ impl LeaderState {
                     format!("range {id} is the head of etcd namespace {name}, and is never merged");
                 return Err(ServerError::Invalid(why));
             }
+        }
+        if let Some(why) = self.directory.rules().merge_blocker(end) {
+            return Err(ServerError::Invalid(format!("ranges {range} and {right}: {why}")));
         }
         self.check_feature(Feature::Merge)?;
         let concerned = |it: &Operator| it.ranges().any(|it| it == range || it == right);

@@ -37,6 +37,7 @@ impl PlacementDriver {
             decisions.extend(
                 state.in_flight(wall_ms, |it| it.operator.ranges().any(|other| other == range)),
             );
+            decisions.extend(state.describe_rule(range).map(|it| about("rule", it, wall_ms)));
             let known = !thoughts.is_empty();
             let restarting = self.restarting_stores(state);
             decisions.extend(

@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `meta_storage` | Encoding of the rows in the `meta` column family |
 //! | `settings` | Cluster settings |
+//! | `rules` | Placement rules, and the splits at their bounds |
 //! | `state` | The leader's in-memory state: loading it and changing it |
 //! | `forward` | Forwarding of requests to the placement leader |
 //! | `wall_clock` | Detection of a wrong wall clock |
@@ -61,6 +62,7 @@ mod register;
 mod restores;
 mod retention;
 mod risks;
+mod rules;
 mod scatter;
 mod schedule;
 mod security;
@@ -279,6 +281,7 @@ impl PlacementDriver {
         }
         self.advance_gc().await;
         self.drive_merges();
+        self.split_at_rule_bounds();
         self.schedule();
     }
 }

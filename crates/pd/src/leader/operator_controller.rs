@@ -5,7 +5,9 @@
 
 use std::time::Duration;
 
-use cribwork_placement::{Decision, IdKind, IndexedView, Operator, PlacementPolicy, Step};
+use cribwork_placement::{
+    Decision, IdKind, IndexedView, NON_VOTERS, Operator, PlacementPolicy, RangeView, Step,
+};
 use cribwork_proto::cribwork::admin::{
     ChangeReplicasRequest, NewLearner, SnapshotOnItsWay, TransferRangeLeaderRequest,
 };
@@ -34,10 +36,15 @@ const MERGE_COOL_DOWN: Duration = Duration::from_secs(30);
 /// Delay from a step to the next scheduling pass: enough for the leader's report to arrive.
 const SOON: Duration = Duration::from_millis(50);
 
+/// A conf change without content, which the leader answers once its learners have caught up.
+const AWAIT_LEARNERS: Step = Step::ChangeMembers { promote: Vec::new(), remove: Vec::new() };
+
 /// A step to be sent to a node.
 pub(super) struct StepRequest {
     operator: Operator,
     step: Step,
+    /// The range that takes the step.
+    range: RangeId,
     /// The store of the range's leader.
     leader: StoreId,
     replica: Option<(StoreId, ReplicaId)>,
@@ -65,6 +72,18 @@ impl RunningOperator {
             failures: 0,
             last_step: String::new(),
             snapshot_progress: String::new(),
+        }
+    }
+
+    fn next_step(&self, view: &IndexedView, range: &RangeView, policy: &PlacementPolicy) -> Step {
+        match view.next_step(&self.operator, range, policy) {
+            step if self.scheduler != NON_VOTERS => step,
+            _ if !view.adds_non_voter(&self.operator, policy) => {
+                Step::Abort { why: "its rule or its voters have changed".to_owned() }
+            }
+            // The operator counts against the limits until its snapshot has arrived.
+            Step::Done => AWAIT_LEARNERS,
+            step => step,
         }
     }
 
@@ -115,7 +134,8 @@ impl LeaderState {
                 self.end(&running, how.to_owned(), now, wall_ms);
                 continue;
             };
-            match (view.next_step(&running.operator, range, policy), range.leader) {
+            let target = view.step_target(&running.operator).unwrap_or(range);
+            match (running.next_step(view, range, policy), target.leader) {
                 (Step::Done, _) => self.end(&running, "done".to_owned(), now, wall_ms),
                 (Step::Abort { why }, _) => {
                     self.end(&running, format!("cancelled: {why}"), now, wall_ms);
@@ -133,6 +153,7 @@ impl LeaderState {
                         requests.push(StepRequest {
                             operator,
                             step,
+                            range: target.descriptor.id,
                             leader: leader.store,
                             replica,
                         });
@@ -192,8 +213,9 @@ impl LeaderState {
         let is_transfer = matches!(running.operator, Operator::TransferLeader { .. });
         let is_merge = matches!(step_request.step, Step::Merge { .. });
         let failures_allowed = if is_transfer || is_merge { 0 } else { FAILURES_MAX };
+        let has_caught_up = step_request.step == AWAIT_LEARNERS && matches!(result, Ok(None));
         let how = match failed {
-            None if is_transfer || is_merge => Some("done".to_owned()),
+            None if is_transfer || is_merge || has_caught_up => Some("done".to_owned()),
             Some(why) if running.failures > failures_allowed => Some(format!("cancelled: {why}")),
             _ => None,
         };
@@ -220,6 +242,7 @@ fn describe(step: &Step) -> String {
     let ids =
         |ids: &[ReplicaId]| ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     match step {
+        _ if *step == AWAIT_LEARNERS => "wait for the non-voter to catch up".to_owned(),
         Step::TransferLeader { to } => format!("transfer leadership to store {to}"),
         Step::AddLearner { store } => format!("add a learner on store {store}"),
         Step::ChangeMembers { promote, remove } if remove.is_empty() => {
@@ -272,7 +295,7 @@ impl PlacementDriver {
         &self,
         step_request: &StepRequest,
     ) -> Result<Option<SnapshotOnItsWay>, ServerError> {
-        let range = step_request.operator.range();
+        let range = step_request.range;
         let (cluster_id, range_id) = (self.cluster().get(), range.get());
         let mut request = ChangeReplicasRequest { cluster_id, range_id, ..Default::default() };
         match &step_request.step {

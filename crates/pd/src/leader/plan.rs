@@ -1,11 +1,12 @@
 //! The schedulers' part of a pass. It reads only copies of the leader's state, and so runs without that state's lock.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_placement::{
     Decision, HeatMap, InconsistentReplica, IndexedView, Operator, PlacementPolicy, RangeView,
-    StoreState,
+    Rules, StoreState,
 };
 use cribwork_types::{RangeEpoch, RangeId, StoreId};
 
@@ -48,6 +49,7 @@ pub(super) struct Plan {
     /// The scattered ranges that have nowhere further to go.
     pub(super) settled: Vec<RangeId>,
     pub(super) policy: PlacementPolicy,
+    pub(super) rules: Arc<Rules>,
     /// The epoch and term of each range that a decision involves.
     pub(super) ranges: BTreeMap<RangeId, (RangeEpoch, u64)>,
     pub(super) stores: BTreeMap<StoreId, StoreState>,
@@ -57,11 +59,14 @@ pub(super) struct Plan {
 pub(super) fn plan(view: &mut IndexedView, inputs: Inputs) -> Plan {
     let policy = &inputs.policy;
     view.prepare(policy);
-    let group = inputs.group.iter().map(|group| {
-        let handover = view.placement_leader_transfer(group);
-        handover.unwrap_or_else(|| view.placement_members(group, policy))
+    let group = inputs.group.iter().filter_map(|group| {
+        view.placement_leader_transfer(group)
+            .or_else(|| {
+                Some(view.placement_members(group, policy)).filter(|it| it.operator.is_some())
+            })
+            .or_else(|| view.preferred_placement_leader(group, policy, &inputs.restarting))
     });
-    let mut decisions: Vec<Decision> = group.filter(|it| it.operator.is_some()).collect();
+    let mut decisions: Vec<Decision> = group.collect();
     decisions.extend(replace_inconsistent(view, &inputs));
     // Requested scatters come before routine scheduling, but leave half of the limits to repairs.
     let mut settled = Vec::new();
@@ -80,7 +85,7 @@ pub(super) fn plan(view: &mut IndexedView, inputs: Inputs) -> Plan {
     let ranges = involved.filter_map(|id| view.range(id)).chain(&inputs.group);
     let ranges = ranges.map(|it| (it.descriptor.id, (it.descriptor.epoch, it.term))).collect();
     let stores = view.stores.iter().map(|store| (store.id, store.state)).collect();
-    Plan { decisions, settled, policy: inputs.policy, ranges, stores }
+    Plan { decisions, settled, policy: inputs.policy, rules: view.rules().clone(), ranges, stores }
 }
 
 /// True if nothing temporarily blocks these ranges from moving. Only then does the lack of a move mean that they have

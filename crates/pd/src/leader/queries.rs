@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_placement::{Layout, StoreState};
+use cribwork_placement::{Layout, Rule, StoreState};
 use cribwork_proto::cribwork::monitor::PlacementFigures;
 use cribwork_router::RangeEntry;
 use cribwork_rpc::{ServerError, StoreInfo};
@@ -82,7 +82,8 @@ fn row(state: &LeaderState, entry: &RangeEntry, now: Duration) -> RangeSummary {
     let descriptor = entry.descriptor.clone();
     let broken =
         descriptor.voters().filter(|it| !state.works(descriptor.id, it.store, now)).count();
-    let missing = broken + state.lacking(descriptor.voters().count());
+    let rule = state.directory.rules().of(&descriptor);
+    let missing = broken + state.lacking(descriptor.voters().count(), rule);
     let size_bytes = state.sizes.get(&descriptor.id).copied().unwrap_or_default();
     let leader = entry.leader.filter(|leader| up(leader.store));
     let fallback = match leader {
@@ -113,11 +114,12 @@ impl LeaderState {
             && !differs
     }
 
-    /// How many more voters a range with `voters` voters needs.
-    fn lacking(&self, voters: usize) -> usize {
+    /// How many more voters a range with `voters` voters needs under `rule`.
+    fn lacking(&self, voters: usize, rule: Option<&Rule>) -> usize {
         let remains = |info: &&StoreInfo| info.state != StoreState::Decommissioned;
         let stores = self.stores.values().filter(remains).count();
-        wanted_voters(self.settings.replication_factor().get(), stores).saturating_sub(voters)
+        let factor = self.settings.replication_factor().get();
+        wanted_voters(factor.max(rule.map_or(0, Rule::voter_count)), stores).saturating_sub(voters)
     }
 }
 
@@ -220,7 +222,8 @@ impl PlacementDriver {
             let is_short = |layout: &Layout| {
                 let fails =
                     |store: &StoreId| !is_live(*store) || findings.unreachable.contains(store);
-                layout.voters().iter().any(fails) || state.lacking(layout.voters().len()) > 0
+                let rule = layout.rule().map(|at| &directory.rules().all()[at]);
+                layout.voters().iter().any(fails) || state.lacking(layout.voters().len(), rule) > 0
             };
             // Only these ranges can be worse off than their layouts.
             let lagging = findings.lagging.iter().map(|(range, _)| range);
@@ -228,7 +231,7 @@ impl PlacementDriver {
             let suspects = suspects.into_iter().filter_map(|id| directory.map().get_by_id(*id));
             let worse = suspects.filter(|entry| {
                 row(state, entry, now).missing > 0
-                    && !is_short(&Layout::of(&entry.descriptor, None))
+                    && !is_short(&Layout::under(directory.rules(), &entry.descriptor, None))
             });
             let under_replicated = directory.count(is_short) + worse.count() as u64;
             let leaderless = directory.count(|layout| !layout.leader().is_some_and(is_live));

@@ -1,10 +1,12 @@
 //! Store registration: nodes that join, change their address, or return without their data.
 
-use cribwork_placement::{IdAllocator, IdKind, StoreState};
-use cribwork_proto::cribwork::admin::{RegisterRequest, RegisterResponse};
+use std::time::Duration;
+
+use cribwork_placement::{IdAllocator, IdKind, PlannedStore, StoreState};
+use cribwork_proto::cribwork::admin::{IdentifyRequest, RegisterRequest, RegisterResponse};
 use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::mutant;
-use cribwork_types::{FeatureLevel, StoreId};
+use cribwork_types::{FeatureLevel, RuntimeExt, StoreId};
 
 use super::PlacementDriver;
 use super::forward::forwarded;
@@ -18,6 +20,8 @@ const PLANNED: u64 = 0;
 /// Part of the error for a store of the bootstrap plan that tries to register as a new store. Joining nodes match on
 /// it, including those of released builds, so it must not change.
 pub const AWAITS_INIT: &str = "waits for its part of `init`";
+/// How long the first placement leader waits for the zone of a store.
+const FIRST_ZONE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum length of a zone or HTTP address, in bytes. Every heartbeat response repeats those of all stores.
 const LABEL_BYTES_MAX: usize = 300;
 
@@ -215,6 +219,23 @@ impl PlacementDriver {
             placement_members: members,
             policy: self.with_state(|state| state.policy_after(0))?,
         })
+    }
+
+    /// Asks a store of the bootstrap plan for its zone, which the plan lacks, if this store has one. Without an answer,
+    /// the store's first heartbeat brings it.
+    pub(super) async fn first_zone(&self, store: &PlannedStore) -> Option<String> {
+        let parts = self.parts();
+        let own = parts.addresses.get(parts.store).filter(|own| !own.zone.is_empty())?;
+        let ask = async {
+            if store.id == own.id {
+                return Some(own.zone);
+            }
+            let mut client = parts.peers.node_client(&store.address).await.ok()?;
+            let request = IdentifyRequest { cluster_id: self.cluster().get() };
+            Some(client.identify(request).await.ok()?.into_inner().zone)
+        };
+        let zone = parts.runtime.timeout(FIRST_ZONE_TIMEOUT, ask).await.ok()?;
+        zone.filter(|zone| zone.len() <= LABEL_BYTES_MAX)
     }
 
     /// Updates a store's addresses and zone. A store cannot change its own administrative state.

@@ -49,7 +49,7 @@ impl LeaderState {
 
     /// Starts the operators of a plan. Drops those that are out of date, and plans again soon.
     fn start(&mut self, mut plan: Plan, now: Duration, wall_ms: u64) {
-        let is_same_policy = plan.policy == self.policy();
+        let is_same_policy = plan.policy == self.policy() && plan.rules == *self.directory.rules();
         for decision in std::mem::take(&mut plan.decisions) {
             let operator = decision.operator.filter(|_| !self.scattering.forbids(&decision));
             let Some(operator) = operator else { continue };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use cribwork_multiraft::QUIESCE_AFTER;
 use cribwork_placement::{
     BalancePolicy, ExtraPolicy, MERGE_AFTER_MS, MERGE_BELOW_BYTES, PlacementPolicy,
-    REPAIR_AFTER_MS, REPLICA_CHANGES_PER_STORE_MAX, ReplicationFactor, SLOW_SYNC_MS,
+    REPAIR_AFTER_MS, REPLICA_CHANGES_PER_STORE_MAX, ReplicationFactor, Rule, Rules, SLOW_SYNC_MS,
 };
 use cribwork_proto::cribwork::admin::{EtcdSettings, Setting};
 use cribwork_rpc::units::{parse_bool, portable_duration, portable_size};
@@ -108,6 +108,9 @@ const ETCD_INDEX_MAX_MIN: u64 = 1 << 10;
 const SLOW_REQUEST: &str = "slow_request";
 /// Heartbeats carry the value in milliseconds.
 const SLOW_REQUEST_MIN: Duration = Duration::from_millis(1);
+
+/// What the setting of each placement rule starts with.
+pub(super) const RULE_PREFIX: &str = "rule.";
 
 const ON: &str = "on";
 const OFF: &str = "off";
@@ -271,6 +274,24 @@ impl Settings {
         let mut set = self.set.clone();
         set.insert(name, checked);
         Ok(Self { set })
+    }
+
+    /// Returns a copy in which the rule `name` is replaced or removed.
+    pub(super) fn with_rule(&self, name: &str, rule: Option<&Rule>) -> Self {
+        let (mut set, key) = (self.set.clone(), format!("{RULE_PREFIX}{name}"));
+        match rule {
+            Some(rule) => set.insert(key, rule.to_string()),
+            None => set.remove(&key),
+        };
+        Self { set }
+    }
+
+    /// The placement rules, ordered by name. One that this build cannot parse counts as unset.
+    pub(super) fn rules(&self) -> Rules {
+        let parse = |(key, text): (&String, &String)| {
+            Rule::parse(key.strip_prefix(RULE_PREFIX)?, text).ok()
+        };
+        Rules::new(self.set.iter().filter_map(parse).collect())
     }
 
     /// Returns a copy with another external timestamp.
@@ -484,6 +505,11 @@ fn leaders() -> BalancePolicy {
 /// Accepts `split-size` for `split_size`, because the keys of the configuration file have hyphens.
 fn stored_name(key: &str) -> String {
     key.trim().to_ascii_lowercase().replace('-', "_")
+}
+
+/// The name of the rule that the setting `key` holds, if it holds one.
+pub(super) fn rule_name(key: &str) -> Option<String> {
+    stored_name(key).strip_prefix(RULE_PREFIX).map(str::to_owned)
 }
 
 fn unknown(key: &str) -> ServerError {

@@ -14,6 +14,7 @@ use cribwork_types::mutant;
 use cribwork_types::{
     BoxFuture, Cf, FeatureLevel, RangeId, ReplicaId, RuntimeExt, StoreId, Timestamp, WriteBatch,
 };
+use futures::future::join_all;
 use parking_lot::Mutex;
 
 use super::PlacementDriver;
@@ -167,6 +168,8 @@ pub(super) struct LeaderState {
     pub(super) scattering: Scattering,
     /// When the next scheduling pass is due, by the runtime clock.
     pub(super) schedule_at: Duration,
+    /// Locked while ranges are being split at the bounds of rules.
+    pub(super) rule_splits: Arc<tokio::sync::Mutex<()>>,
     /// A pass is running.
     pub(super) is_planning: bool,
     pub(super) planner: Arc<Mutex<Planner>>,
@@ -175,6 +178,9 @@ pub(super) struct LeaderState {
 impl LeaderState {
     fn new(term: u64, stored: Stored, now: Duration, now_wall_ms: u64) -> Self {
         let mut directory = Directory::with_change_queue();
+        let (settings, mut planner) = (Settings::new(stored.settings), Planner::new(now));
+        directory.set_rules(settings.rules());
+        planner.view.set_rules(directory.rules());
         for descriptor in stored.ranges {
             directory.report(Arc::new(descriptor), None, 0);
         }
@@ -209,7 +215,7 @@ impl LeaderState {
             unsplittable_by_load: BTreeMap::new(),
             changed_at: BTreeMap::new(),
             split_at: BTreeMap::new(),
-            settings: Settings::new(stored.settings),
+            settings,
             security: stored.security,
             features: stored.features,
             group: None,
@@ -223,8 +229,9 @@ impl LeaderState {
             replacements: 0,
             scattering: Scattering::default(),
             schedule_at: Duration::ZERO,
+            rule_splits: Arc::default(),
             is_planning: false,
-            planner: Arc::new(Mutex::new(Planner::new(now))),
+            planner: Arc::new(Mutex::new(planner)),
         }
     }
 
@@ -329,7 +336,7 @@ impl PlacementDriver {
             |handle: ReadHandle| runtime.blocking(move || Stored::load(handle.snapshot.as_ref()));
         let mut stored = load(handle).await?;
         if stored.cluster.is_none() || mutant!(TablesOfInit) {
-            self.write(term, self.first_rows()).await?;
+            self.write(term, self.first_rows().await).await?;
             stored = load(replica.read().await?).await?;
         }
         let is_first = stored.window_ms.is_none();
@@ -354,13 +361,15 @@ impl PlacementDriver {
     }
 
     /// The initial rows, from the bootstrap plan.
-    fn first_rows(&self) -> Vec<Row> {
+    async fn first_rows(&self) -> Vec<Row> {
         let plan = &self.parts().plan;
-        let stores = plan.stores.iter().map(|store| {
+        let zones = join_all(plan.stores.iter().map(|store| self.first_zone(store))).await;
+        let stores = plan.stores.iter().zip(zones).map(|(store, zone)| {
             meta_storage::store(&StoreInfo {
                 id: store.id,
                 address: store.address.clone(),
                 http: store.http.clone(),
+                zone: zone.unwrap_or_default(),
                 ..StoreInfo::default()
             })
         });

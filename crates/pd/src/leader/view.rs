@@ -118,6 +118,7 @@ impl LeaderState {
         view.differing =
             self.inconsistent.values().map(|it| (it.range, it.replica.store)).collect();
         view.extra = self.extra_policy();
+        view.set_rules(self.directory.rules());
     }
 }
 

@@ -139,7 +139,12 @@ pub(crate) fn target(path: &str, body: &Bytes) -> Option<String> {
         "Config" => {
             let request: admin::ConfigRequest = decode(body)?;
             // The service ignores padding, which would push the setting out of the audit log's line.
-            Some(format!("{} = {}", request.key.trim(), request.value?.trim()))
+            let value = request.value?;
+            let words = value.split_whitespace().map(|word| match word.strip_prefix("prefix=") {
+                Some(key) => format!("prefix={}", Shown(key.as_bytes())),
+                None => word.to_owned(),
+            });
+            Some(format!("{} = {}", request.key.trim(), words.collect::<Vec<_>>().join(" ")))
         }
         "Split" => Some(Shown(&decode::<admin::SplitRequest>(body)?.key).to_string()),
         "Scatter" => fields::<admin::ScatterRequest>(body),

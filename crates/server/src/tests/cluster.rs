@@ -273,6 +273,18 @@ fn placement_begins_in_as_many_zones_as_it_has_members() {
     assert_eq!(plan.placement_members, [1, 3, 4].map(StoreId));
     let addresses: Vec<&str> = plan.stores.iter().map(|store| store.address.as_str()).collect();
     assert_eq!(addresses, [0, 2, 3, 1].map(|at: usize| configs[at].listen.as_str()));
+    // The last store gets no plan, so it sends no heartbeat.
+    let state = nodes[0].node().state();
+    for store in &plan.stores[..3] {
+        nodes[0].wait(state.send_plan(&plan, store, Duration::MAX)).unwrap();
+    }
+    let mut stores = None;
+    nodes[0].wait_until("placement has a leader", || {
+        stores = nodes.iter().find_map(|it| it.node().place()?.store_infos().ok());
+        stores.is_some()
+    });
+    let zones: Vec<String> = stores.unwrap().into_iter().map(|store| store.zone).collect();
+    assert_eq!(zones, ["a", "a", "b", "c"]);
     nodes.into_iter().for_each(TestNode::shutdown);
 }
 

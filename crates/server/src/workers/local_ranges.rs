@@ -36,10 +36,13 @@ const SPLIT_ATTEMPTS: u32 = 5;
 const SPLIT_PAUSE: Duration = Duration::from_millis(20);
 
 /// Whether `change` may have to wait for `member` to catch up. It waits for the new voters, or, if there are none, for
-/// a quorum of the remaining voters.
+/// a quorum of the remaining voters. An empty change waits for the learners.
 fn waits_for(change: &ReplicaChange, member: &ReplicaDescriptor) -> bool {
     match change {
         ReplicaChange::AddLearner { .. } => false,
+        ReplicaChange::Members { promote, remove } if promote.is_empty() && remove.is_empty() => {
+            !member.role.votes()
+        }
         ReplicaChange::Members { promote, remove } if promote.is_empty() => {
             member.role.votes() && !remove.contains(&member.id)
         }
@@ -293,6 +296,7 @@ mod tests {
         };
         assert_eq!(awaited(members(&[4], &[3])), [4]);
         assert_eq!(awaited(members(&[], &[3])), [1, 2]);
+        assert_eq!(awaited(members(&[], &[])), [4, 5]);
         let add = ReplicaChange::AddLearner { id: ReplicaId(6), store: StoreId(6) };
         assert!(awaited(add).is_empty());
     }

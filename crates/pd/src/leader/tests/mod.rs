@@ -11,5 +11,6 @@ mod merges;
 mod namespaces;
 mod passes;
 mod restores;
+mod rules;
 mod security;
 mod tables;
