@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs all examples: `raw` and `bank` against a temporary node, then `embedded`.
+# Runs the examples that need no zones: `raw` and `bank` against a temporary node, then `embedded`.
 #
 #   examples/run.sh BIN DIR
 #

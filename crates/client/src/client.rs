@@ -18,7 +18,7 @@ use crate::routing::request::Effect;
 use crate::routing::send::{SplitKey, txn_route_key};
 use crate::validate::checked_key;
 use crate::{
-    AdminClient, Applied, ClientError, ClientOptions, GrpcConnector, OneShot, RawClient,
+    AdminClient, Applied, ClientError, ClientOptions, GrpcConnector, OneShot, RawClient, ReadFrom,
     ServiceSafePoint, Snapshot, Transaction, TransactionOptions, TxnRecordScan, Unmet,
 };
 
@@ -199,6 +199,24 @@ impl Client {
     /// miss transactions that later commit below it.
     pub fn snapshot(&self, ts: Timestamp) -> Snapshot {
         Snapshot::new(self.core.clone(), ts)
+    }
+
+    /// Returns a snapshot from about `age` ago, which any replica serves ([`ReadFrom::Settled`]). While calls follow each
+    /// other within half of `age`, only the first one waits for the placement driver.
+    ///
+    /// # Errors
+    /// [`ClientError`] if no timestamp could be fetched.
+    pub async fn stale_snapshot(&self, age: Duration) -> Result<Snapshot, ClientError> {
+        Ok(self.snapshot(self.core.stale_timestamp(age).await?).read_from(ReadFrom::Settled))
+    }
+
+    /// Tells this client and its clones where they run, as `REGION/ZONE` or `REGION`. Follower reads then go to a
+    /// replica in that zone, or else in that region, or else to the leader.
+    ///
+    /// # Errors
+    /// [`ClientError`]; [`ClientError::Invalid`] if no node is in that region.
+    pub async fn set_zone(&self, zone: &str) -> Result<(), ClientError> {
+        self.core.set_zone(zone).await
     }
 
     /// Protects the snapshot at `ts` from garbage collection until the handle is dropped, for up to `at_most`. Use it

@@ -6,6 +6,7 @@ mod denied;
 mod grpc;
 mod large;
 mod limits;
+mod locality;
 mod long;
 mod one_shot;
 mod pages;

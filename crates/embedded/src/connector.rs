@@ -183,6 +183,10 @@ impl PdChannel for LocalPd {
         self.remote.get_all_stores().await
     }
 
+    async fn store_zones(&self) -> Result<Vec<(StoreId, String)>, ChannelError> {
+        self.remote.store_zones().await
+    }
+
     async fn members(&self) -> Result<Members, ChannelError> {
         self.remote.members().await
     }

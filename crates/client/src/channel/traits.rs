@@ -200,6 +200,12 @@ pub trait PdChannel: Send + Sync + 'static {
     /// [`ChannelError`].
     async fn get_all_stores(&self) -> Result<Vec<StoreAddress>, ChannelError>;
 
+    /// Returns the zone of every store that has one.
+    #[doc(hidden)]
+    async fn store_zones(&self) -> Result<Vec<(StoreId, String)>, ChannelError> {
+        Ok(Vec::new())
+    }
+
     /// Returns the members of the placement group and the cluster id.
     ///
     /// # Errors

@@ -14,6 +14,7 @@ use crate::channel::health_probe::PROBE_DELAY;
 use crate::channel::{ChannelError, Command, Connector, PdChannel, RangeLocation, StoreChannel};
 use crate::routing::backoff::Backoff;
 use crate::routing::call::{Call, RetryDelay, RetryReason};
+use crate::routing::locality::Locality;
 use crate::routing::request::Effect;
 use crate::routing::status_cache::StatusCache;
 use crate::routing::stores::{Slot, Stores};
@@ -33,6 +34,7 @@ pub(crate) struct Core {
     pub(crate) cache: RwLock<ClientCache>,
     pub(crate) stores: Stores,
     pub(crate) statuses: StatusCache,
+    pub(crate) locality: Locality,
     /// The largest commit timestamp of this client's transactions.
     newest_commit: AtomicU64,
     /// The largest timestamp that the placement driver has given to this client.
@@ -64,6 +66,7 @@ impl Core {
             cache: RwLock::default(),
             stores: Stores::default(),
             statuses: StatusCache::default(),
+            locality: Locality::default(),
             newest_commit: AtomicU64::new(0),
             newest_timestamp: AtomicU64::new(0),
             deadline_us: AtomicU64::new(u64::MAX),

@@ -7,6 +7,7 @@
 //! * `tso`: timestamp batching.
 //! * `status_cache`: the statuses of finished transactions.
 //! * `core`: the state that all handles of one client share.
+//! * `locality`: the nearest replica, and timestamps for stale reads.
 //! * `nodes`: failover for requests that any node serves.
 //! * `send`: route lookup, grouping by range, and region errors.
 //! * `pages`: paged scans and split batch gets.
@@ -14,6 +15,7 @@
 pub(crate) mod backoff;
 pub(crate) mod call;
 pub(crate) mod core;
+mod locality;
 pub(crate) mod nodes;
 pub(crate) mod pages;
 pub(crate) mod request;

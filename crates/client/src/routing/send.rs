@@ -349,11 +349,18 @@ impl Core {
     }
 
     /// Picks the leader, or the voters in turn if the leader is unknown or has just failed. The first attempt of a
-    /// follower read (`anywhere`) goes to a random voter.
+    /// follower read (`anywhere`) goes to a random voter. If the client has a zone, it goes to a nearest replica in that
+    /// region, or else to the leader.
     fn pick(&self, call: &Call, route: &Route, anywhere: bool) -> Option<ReplicaDescriptor> {
-        let spread = anywhere && call.turn == 0;
+        let mut spread = anywhere && call.turn == 0;
         let now = self.runtime.now();
         let healthy = |replica: &ReplicaDescriptor| !self.stores.is_suspect(replica.store, now);
+        if spread && let Some(near) = self.locality.nearest(&route.descriptor, healthy) {
+            match (self.runtime.random_u64() as usize).checked_rem(near.len()) {
+                Some(at) => return Some(near[at]),
+                None => spread = false,
+            }
+        }
         if let Some(leader) = route.leader.filter(healthy).filter(|_| !spread) {
             return Some(leader);
         }

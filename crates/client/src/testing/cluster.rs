@@ -211,7 +211,7 @@ impl Cluster {
             error.not_leader = Some(errorpb::NotLeader { region_id: id.get(), leader });
             return Err(Box::new(error));
         }
-        if RangeEpoch::from(context.region_epoch.unwrap()) != location.range.epoch {
+        if context.region_epoch.unwrap().version != location.range.epoch.version {
             let current_regions = ranges.iter().map(|location| (&location.range).into()).collect();
             error.epoch_not_match = Some(errorpb::EpochNotMatch { current_regions });
             return Err(Box::new(error));
@@ -491,6 +491,10 @@ impl PdChannel for Link {
     async fn get_all_stores(&self) -> Result<Vec<StoreAddress>, ChannelError> {
         let store = |id: u64| StoreAddress { id: StoreId(id), address: id.to_string() };
         Ok((1..=3).map(store).collect())
+    }
+
+    async fn store_zones(&self) -> Result<Vec<(StoreId, String)>, ChannelError> {
+        Ok((1..).map(StoreId).zip(["eu/a", "us/a", "us/b", "ap/a"].map(str::to_owned)).collect())
     }
 
     async fn members(&self) -> Result<Members, ChannelError> {

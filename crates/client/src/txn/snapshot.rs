@@ -79,6 +79,9 @@ impl Snapshot {
     }
 
     fn context(&self) -> Option<kvrpcpb::Context> {
+        if self.from != ReadFrom::Leader {
+            self.core.refresh_locality();
+        }
         let resolved_locks = self.bypassed.lock().clone();
         Some(kvrpcpb::Context {
             resolved_locks,

@@ -377,6 +377,17 @@ impl PdChannel for GrpcPd {
             .collect())
     }
 
+    async fn store_zones(&self) -> Result<Vec<(StoreId, String)>, ChannelError> {
+        let request =
+            pdpb::GetAllStoresRequest { header: self.header(), exclude_tombstone_stores: true };
+        let response = self.call(|mut pd| async move { pd.get_all_stores(request).await }).await?;
+        checked(response.header)?;
+        let zone = |store: metapb::Store| {
+            Some((StoreId(store.id), store.labels.into_iter().find(|it| it.key == "zone")?.value))
+        };
+        Ok(response.stores.into_iter().filter_map(zone).collect())
+    }
+
     async fn members(&self) -> Result<Members, ChannelError> {
         let request = pdpb::GetMembersRequest { header: self.header() };
         members_of(self.call(|mut pd| async move { pd.get_members(request).await }).await?)
