@@ -8,11 +8,12 @@ use clap::FromArgMatches;
 use cribwork_server::{TokioRuntime, tokio_runtime};
 
 use crate::args::{
-    Backup, Cert, Cli, Command, ConfigCommand, Format, Global, Inspect, LogStyle, Workload, help,
+    Backup, Cert, Cli, Command, ConfigCommand, Format, Global, Inspect, LogStyle, RuleCommand,
+    Workload, help,
 };
 use crate::commands::{
     backup, cert, completion, config, console, data, debug, demo, etcd, explain, feed, init,
-    inspect, man, operators, ranges, rights, start, store, verify, workload,
+    inspect, man, operators, ranges, rights, rule, start, store, verify, workload,
 };
 use crate::context::deadline::{Kind, within};
 use crate::context::{Context, preflight, tls};
@@ -155,6 +156,7 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), Failure> {
         Command::Verify { .. } | Command::Ranges { .. } => Kind::BulkRead,
         Command::Split { .. }
         | Command::TransferLeader { .. }
+        | Command::Rule(RuleCommand::Set(_) | RuleCommand::Delete { .. })
         | Command::Config(ConfigCommand::Set { .. }) => Kind::Write,
         Command::MoveReplica { .. }
         | Command::Merge { .. }
@@ -181,6 +183,7 @@ async fn run_on_cluster(context: &Context, command: Command) -> Result<(), Failu
         Command::Decommission { node } => operators::decommission(context, node).await,
         Command::Explain(subject) => explain::explain(context, subject).await,
         Command::Config(command) => config::config(context, command).await,
+        Command::Rule(command) => rule::rule(context, command).await,
         Command::Verify { range } => verify::verify(context, range).await,
         Command::Workload(workload) => workload::workload(context, workload).await,
         Command::Whoami => rights::whoami(context).await,

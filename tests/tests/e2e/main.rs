@@ -32,6 +32,7 @@ mod prefix;
 mod quorum_loss;
 mod rebuild;
 mod refusal;
+mod regions;
 mod rights;
 mod setup;
 mod shutdown;

@@ -2,8 +2,8 @@
 //!
 //! - This file: the top-level commands, and the arguments of the small ones.
 //! - `global`: options that every command takes.
-//! - `backup`, `cert`, `data`, `debug`, `etcd`, `feed`, `inspect`, `rights`, `start`, `workload`: the arguments of
-//!   those commands.
+//! - `backup`, `cert`, `data`, `debug`, `etcd`, `feed`, `inspect`, `rights`, `rule`, `start`, `workload`: the
+//!   arguments of those commands.
 //! - `parse`: parsers for keys, durations and sizes.
 //! - `help`: the clap command with its help text reflowed.
 
@@ -18,6 +18,7 @@ pub(crate) mod help;
 mod inspect;
 pub(crate) mod parse;
 mod rights;
+mod rule;
 mod start;
 mod workload;
 
@@ -40,6 +41,7 @@ pub(crate) use self::feed::{Feed, Follow};
 pub(crate) use self::global::{Format, Global, LogStyle};
 pub(crate) use self::inspect::Inspect;
 pub(crate) use self::rights::{RightName, RoleCommand, RoleRight, SpaceName, UserCommand};
+pub(crate) use self::rule::{RuleCommand, RuleSet};
 pub(crate) use self::start::{Serve, Start};
 pub(crate) use self::workload::{FeedLatency, Workload};
 
@@ -171,6 +173,9 @@ pub(crate) enum Command {
     /// Show or change cluster-wide settings
     #[command(subcommand, after_help = CONFIG_HELP)]
     Config(ConfigCommand),
+    /// Show or change where the replicas and leaders of keys are placed
+    #[command(subcommand, after_help = rule::RULE_HELP)]
+    Rule(RuleCommand),
     /// Run a consistency check on the replicas of every range, while the cluster is serving
     #[command(after_help = VERIFY_HELP)]
     Verify {

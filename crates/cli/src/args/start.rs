@@ -107,7 +107,7 @@ pub(crate) struct Start {
     /// are assigned in this order
     #[arg(long, env = variable("CRIBWORK_JOIN"), value_name = "HOST:PORT,...")]
     pub(crate) join: Option<Vec<String>>,
-    /// Failure domain; the replicas of a range are spread over as many zones as possible
+    /// Failure domain, as ZONE or REGION/ZONE; the replicas of a range are spread over as many as possible
     #[arg(long, env = variable("CRIBWORK_ZONE"))]
     pub(crate) zone: Option<String>,
     /// If the store is corrupt, move it to damaged/ (nothing is deleted) and rejoin as a new, empty store that is

@@ -39,6 +39,8 @@ fn invalid_values_are_rejected() {
         "explain table 1",
         "move-replica 1 2",
         "merge",
+        "rule set default",
+        "rule set a --prefix a --namespace b --voters 3",
         "scatter",
         "scatter 1 --all",
         "drain",

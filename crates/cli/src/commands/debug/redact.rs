@@ -54,6 +54,11 @@ impl Redactor {
         match value {
             Value::Bytes(key) => self.hash(key).into(),
             Value::String(text) if SENTENCES.contains(&field) => self.sentence(text).into(),
+            // The setting of a placement rule.
+            Value::String(text) if text.starts_with("prefix=") => {
+                let (key, rest) = text.split_at(text.find(' ').unwrap_or(text.len()));
+                format!("prefix={}{rest}", self.hash(&key.as_bytes()["prefix=".len()..])).into()
+            }
             Value::String(text) => text.as_str().into(),
             Value::Message(message) => self.object(message),
             Value::List(values) => values.iter().map(|value| self.value(field, value)).collect(),
@@ -123,9 +128,16 @@ fn quoted_len(text: &str) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use cribwork_proto::cribwork::admin::{DecisionInfo, RangeInfo, SplitResponse};
+    use cribwork_proto::cribwork::admin::{DecisionInfo, RangeInfo, Setting, SplitResponse};
 
     use super::*;
+
+    #[test]
+    fn the_prefix_of_a_rule_is_hashed() {
+        let rule = Setting { value: "prefix=secret voters=3".into(), ..Default::default() };
+        let json = Redactor::new().json(&rule).to_string();
+        assert!(json.contains(":6> voters=3") && !json.contains("secret"), "{json}");
+    }
 
     #[test]
     fn equal_bounds_match_only_within_a_bundle() {
