@@ -137,6 +137,7 @@ chaos: setup ## faults on real processes under load, as root (ARGS="--duration 3
 
 figures: build ## measure the figures of docs/performance.md, some hours (ARGS="kill drain"; tests/figures)
 	cargo build --release -p cribwork-checker --example second_opinion
+	cargo build --release -p cribwork-examples --bin latency
 	tests/figures/all.sh $(ARGS)
 
 # Runs the tests in the `fuzz` modules for longer.

@@ -12,7 +12,7 @@ cd "$clients/../.."
 # python/check.sh and the other figure scripts are older than this check.
 mapfile -t scripts < <(find tests/clients tests/upgrade benches/peers -name '*.sh' -not -path tests/clients/python/check.sh)
 shellcheck --external-sources "${scripts[@]}" tests/figures/{backup,console,feed,security,stall,scans}.sh .ci/run \
-  tests/figures/{increment,memory,nine,prefix,snapshot,spread,sustained,timestamps}.sh \
+  tests/figures/{increment,memory,nine,prefix,regions,snapshot,spread,sustained,timestamps}.sh \
   deploy/{conda-rocksdb,deny-test,deny,dist,rustc-wrapper,unity-rocksdb}.sh \
   deploy/debian/{postinst,prerm,postrm} examples/run.sh
 

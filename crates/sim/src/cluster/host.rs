@@ -29,6 +29,8 @@ pub(crate) struct Host {
     pub(crate) name: String,
     pub(crate) clock: Arc<HostClock>,
     pub(crate) disk: Arc<SimDisk>,
+    /// The node's zone, from its next start on.
+    pub(crate) zone: Mutex<&'static str>,
     /// Initial size of the cluster.
     nodes: usize,
     log_entries_max: u64,
@@ -67,6 +69,7 @@ impl Host {
         Ok(Arc::new(Self {
             number,
             name: name(number),
+            zone: Mutex::default(),
             clock: HostClock::new(stepped, of(&plan.drift), of(&plan.wall_off_ms)),
             disk: SimDisk::new(plan.store)?,
             nodes: plan.nodes,
@@ -93,6 +96,7 @@ impl Host {
             http: "0.0.0.0:20180".to_owned(),
             advertise: Some(address(self.number)),
             join: (1..=self.nodes).map(address).collect(),
+            zone: self.zone.lock().to_owned(),
             raft: RaftConfig {
                 log_entries_max: self.log_entries_max,
                 log_entries_kept: self.log_entries_max / 3,

@@ -1,5 +1,7 @@
 //! Scripted scenarios on the simulated cluster, without random faults.
 
+mod regions;
+
 use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
