@@ -69,17 +69,13 @@ struct Registered {
 
 impl LeaderState {
     /// True if a store has been silent long enough to count as down. False on a leader that only just took over.
-    fn is_silent(&self, store: StoreId, now: std::time::Duration) -> bool {
+    fn is_silent(&self, store: StoreId, now: Duration) -> bool {
         let heartbeat = self.store_stats.get(&store).map(|stats| stats.at).unwrap_or_default();
         let registered = self.registered_at.get(&store).copied().unwrap_or_default();
         now.saturating_sub(heartbeat.max(registered).max(self.took_over_at)) >= DOWN_AFTER
     }
 
-    fn caller(
-        &self,
-        request: &RegisterRequest,
-        now: std::time::Duration,
-    ) -> Result<Caller, ServerError> {
+    fn caller(&self, request: &RegisterRequest, now: Duration) -> Result<Caller, ServerError> {
         if request.store_id != 0 {
             let known = self.stores.get(&StoreId(request.store_id)).cloned();
             let missing = || ServerError::NotFound(format!("store {}", request.store_id));
@@ -115,7 +111,7 @@ impl LeaderState {
     fn registered(
         &self,
         request: &RegisterRequest,
-        now: std::time::Duration,
+        now: Duration,
     ) -> Result<Registered, ServerError> {
         self.check_build(FeatureLevel(request.feature_level))?;
         let mut ids = self.ids.clone();

@@ -18,7 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Waits until `lacking` finds nothing.
 async fn until(lacking: impl AsyncFn() -> Result<Option<String>, ClientError>) {
     let began = Instant::now();
-    while let Some(why) = retry(&lacking).await {
+    while let Some(why) = retry(|| lacking()).await {
         assert!(began.elapsed() < PATIENCE, "{why}");
         tokio::time::sleep(CALL_TIMEOUT).await;
     }
