@@ -6,21 +6,22 @@
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cribwork_proto::cribwork::peer::peer_server::Peer;
 use cribwork_proto::cribwork::peer::{Ack, Frame};
 use cribwork_types::BoxFuture;
 use cribwork_types::quirk::{Quirk, strikes};
 use futures::Stream;
-use tonic::metadata::MetadataMap;
+use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::fragment::{ACCEPTS_FRAGMENTS, Reassembly};
 use crate::frame;
 use crate::handshake::{Hello, Refusal, read_greeting};
 use crate::inbound::Slot;
-use crate::lanes::cost;
 use crate::link::Links;
-use crate::options::ACK_FRAMES_MAX;
+use crate::options::{ACK_BYTES_MAX, ACK_FRAMES_MAX, MEASURE_PERIOD, MESSAGE_OVERHEAD_BYTES};
 use crate::shared::Shared;
 
 /// A connection's remote address. A server that does not use plain TCP connections provides it as connect info.
@@ -79,18 +80,24 @@ impl Peer for PeerService {
             shared: Arc::clone(&self.shared),
             slot,
             frames,
+            reassembly: Reassembly::default(),
             received: 0,
             unacked_frames: 0,
             unacked_bytes: 0,
             ack_due: None,
+            measure_at: Duration::ZERO,
         };
-        Ok(Response::new(Box::pin(futures::stream::unfold(Some(receiver), |receiver| async {
-            let mut receiver = receiver?;
-            match receiver.next_ack().await {
-                Ok(ack) => ack.map(|ack| (Ok(ack), Some(receiver))),
-                Err(status) => Some((Err(status), None)),
-            }
-        }))))
+        let acks: Self::DeliverStream =
+            Box::pin(futures::stream::unfold(Some(receiver), |receiver| async {
+                let mut receiver = receiver?;
+                match receiver.next_ack().await {
+                    Ok(ack) => ack.map(|ack| (Ok(ack), Some(receiver))),
+                    Err(status) => Some((Err(status), None)),
+                }
+            }));
+        let mut response = Response::new(acks);
+        response.metadata_mut().insert(ACCEPTS_FRAGMENTS, MetadataValue::from_static("1"));
+        Ok(response)
     }
 }
 
@@ -99,12 +106,15 @@ struct Receiver {
     shared: Arc<Shared>,
     slot: Arc<Slot>,
     frames: Streaming<Frame>,
+    reassembly: Reassembly,
     /// Sequence number of the last delivered frame.
     received: u64,
     unacked_frames: usize,
     unacked_bytes: usize,
     /// The delayed-ack timer, set while a frame is unacknowledged.
     ack_due: Option<BoxFuture<()>>,
+    /// From then on, the next frame is acknowledged at once.
+    measure_at: Duration,
 }
 
 impl Receiver {
@@ -125,8 +135,9 @@ impl Receiver {
             self.take(frame)?;
             let options = &self.shared.options;
             let bytes_max = options.window_bytes_max.min(options.window_bulk_bytes_max);
-            if self.unacked_frames >= ACK_FRAMES_MAX.min(options.window_frames_max.div_ceil(2))
-                || self.unacked_bytes * 2 >= bytes_max
+            if self.shared.runtime.now() >= self.measure_at
+                || self.unacked_frames >= ACK_FRAMES_MAX.min(options.window_frames_max.div_ceil(2))
+                || self.unacked_bytes >= ACK_BYTES_MAX.min(bytes_max / 2)
             {
                 return Ok(Some(self.ack()));
             }
@@ -140,6 +151,7 @@ impl Receiver {
         self.unacked_frames = 0;
         self.unacked_bytes = 0;
         self.ack_due = None;
+        self.measure_at = self.shared.runtime.now() + MEASURE_PERIOD;
         Ack { sequence: self.received }
     }
 
@@ -148,12 +160,14 @@ impl Receiver {
         if strikes(Quirk::BreakStream) {
             return Err(Status::unavailable("the simulator broke the stream"));
         }
-        let mut messages = frame::decode(frame, self.received + 1).map_err(|error| {
+        let bytes: usize =
+            frame.messages.iter().map(|it| it.payload.len() + MESSAGE_OVERHEAD_BYTES).sum();
+        let decoded = frame::decode(frame, self.received + 1, &mut self.reassembly);
+        let mut messages = decoded.map_err(|error| {
             tracing::error!(peer = %from, %error, "closing the peer's stream");
             Status::invalid_argument(error.to_string())
         })?;
         messages.retain(|_| !strikes(Quirk::LoseMessage));
-        let bytes: usize = messages.iter().map(cost).sum();
         let metrics = &self.shared.metrics;
         metrics.frames_received.inc();
         metrics.messages_received.inc_by(messages.len() as u64);
