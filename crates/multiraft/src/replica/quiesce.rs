@@ -124,14 +124,20 @@ impl Replica {
             false => vote.term <= known.term && known.contacted && self.has_live_leader(),
         };
         let at_rest = is_led
-            && self.is_quiet()
+            && self.has_nothing_in_flight()
             && last.index == self.applied_index()
             && active.raft.fatal().is_none();
         at_rest.then_some(settled)
     }
 
-    /// True if nothing that needs a Raft instance is in flight.
+    /// True if an election needs no Raft instance. A quiesced election would not tell a learner who won.
     pub(crate) fn is_quiet(&self) -> bool {
+        self.has_nothing_in_flight()
+            && self.descriptor().replicas.iter().all(|it| it.role == ReplicaRole::Voter)
+    }
+
+    /// True if nothing that needs a Raft instance is in flight.
+    fn has_nothing_in_flight(&self) -> bool {
         self.is_initialised()
             && self.range_id() != RangeId::PLACEMENT
             && !self.lifecycle.is_retired()
@@ -141,7 +147,7 @@ impl Replica {
             && self.retention.is_idle()
             && !self.context.installations.contains(self.range_id())
             && self.proposals.is_idle()
-            && self.descriptor().replicas.iter().all(|it| it.role == ReplicaRole::Voter)
+            && !self.descriptor().is_joint()
     }
 
     /// Closes the instance, unless new work arrives first.

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_multiraft::{QUIESCE_AFTER, Replica, ReplicaState};
+use cribwork_engine::MemoryEngine;
+use cribwork_multiraft::{QUIESCE_AFTER, Replica, ReplicaChange, ReplicaState};
 use cribwork_testkit::wait_until;
-use cribwork_types::StoreId;
+use cribwork_types::{ReplicaId, StoreId};
 
+use crate::conf_change::change_range;
 use crate::harness::{Cluster, RANGE, eventually, pass, put, stores};
 
 pub fn replicas(cluster: &Cluster) -> Vec<Arc<Replica>> {
@@ -116,6 +118,28 @@ async fn quiesced_followers_notice_the_death_of_a_quiesced_leader() {
     assert!(eventually(is_led).await, "quiesced followers did not replace their dead leader");
     cluster.put(RANGE, "k", "w").await;
     assert_eq!(cluster.get(RANGE, "k").await.unwrap(), "w");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_learner_quiesces_follows_a_new_leader_and_can_be_promoted() {
+    let (mut cluster, id, store) = (cold_range().await, ReplicaId(104), StoreId(4));
+    cluster.boot(store, MemoryEngine::new());
+    cluster.nodes[&store].multi.set_quiesce_after(Duration::from_millis(1));
+    change_range(&cluster, RANGE, ReplicaChange::AddLearner { id, store }).await;
+    let is_cold = |cluster: &Cluster| cluster.counted("cribwork_raft_live_replicas") == 0;
+    assert!(eventually(|| is_cold(&cluster)).await, "a learner kept its range awake");
+
+    let dead = home(cluster.leader(RANGE).await.as_ref());
+    cluster.kill(dead);
+    let learner = cluster.replica(store, RANGE).unwrap();
+    let follows = || learner.leader().leader.is_some_and(|it| ![dead, store].contains(&it.store));
+    wait_until("the learner to follow the new leader", follows).await;
+    let remove = vec![learner.descriptor().replica_on(dead).unwrap().id];
+    change_range(&cluster, RANGE, ReplicaChange::Members { promote: Vec::new(), remove }).await;
+    wait_until("all to quiesce again", || is_cold(&cluster)).await;
+
+    let promotion = ReplicaChange::Members { promote: vec![id], remove: Vec::new() };
+    assert_eq!(change_range(&cluster, RANGE, promotion).await.voters().count(), 3);
 }
 
 #[tokio::test(start_paused = true)]
