@@ -139,7 +139,7 @@ impl NodeState {
         }
     }
 
-    /// `Ok` if every local range has a leader and the placement leader responds; otherwise the reason.
+    /// `Ok` if every local voter has a leader and the placement leader responds; otherwise the reason.
     pub(crate) fn readiness(&self) -> Result<(), String> {
         if self.stopping.load(Ordering::Acquire) {
             return Err("stopping".to_owned());
@@ -149,7 +149,8 @@ impl NodeState {
             return Err(format!("store {} {DECOMMISSIONED}", running.store()));
         }
         let replicas = running.multi.replicas();
-        let mut leaderless = replicas.iter().filter(|replica| is_leaderless(replica));
+        // A non-voter's range may have all its voters in a lost region, while this node serves all other keys.
+        let mut leaderless = replicas.iter().filter(|it| is_leaderless(it) && !is_learner(it));
         match leaderless.next().map(|replica| replica.range_id()) {
             None => {}
             Some(RangeId::PLACEMENT) => {
@@ -181,6 +182,10 @@ impl Witness for NodeState {
             address: self.addresses.get(store).map(|info| info.address).unwrap_or_default(),
         })
     }
+}
+
+fn is_learner(replica: &Replica) -> bool {
+    replica.descriptor().replica(replica.replica_id()).is_some_and(|own| !own.role.votes())
 }
 
 /// True if the replica's range has no leader that can serve, as far as this store knows.

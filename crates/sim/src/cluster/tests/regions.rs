@@ -78,6 +78,29 @@ async fn drive(client: Client, is_lost: &AtomicBool) {
 }
 
 #[test]
+fn a_non_voter_without_a_leader_leaves_its_node_ready() -> turmoil::Result {
+    let mut cluster = Cluster::new(&Plan { nodes: ZONES.len(), ..plan() }, 2 * LIMIT)?;
+    cluster.hosts.iter().zip(ZONES).for_each(|(host, zone)| *host.zone.lock() = zone);
+    let time = cluster.stepped.clone();
+    cluster.sim.client(CLIENTS[0], async move {
+        let admin = bootstrap(time).await.admin();
+        let rule = "prefix=catalogue/ voters=eu:2,us/a:1 non_voters=ap/b:1 leaders=eu";
+        retry(|| admin.config("rule.catalogue", Some(rule))).await;
+        until_met(&admin).await;
+        Ok(())
+    });
+    while !cluster.step()? {}
+    LOST.into_iter().for_each(|host| cluster.crash(host, None));
+    let elected_by = cluster.sim.elapsed() + Duration::from_secs(10);
+    while cluster.sim.elapsed() < elected_by {
+        cluster.step()?;
+    }
+    assert!(!cluster.hosts[1].is_ready(), "the last voter has a leader");
+    assert!(cluster.hosts[5].is_ready());
+    Ok(())
+}
+
+#[test]
 fn rules_are_met_again_after_the_loss_of_a_region() -> turmoil::Result {
     let mut cluster = Cluster::new(&Plan { nodes: ZONES.len(), ..plan() }, 2 * LIMIT)?;
     cluster.hosts.iter().zip(ZONES).for_each(|(host, zone)| *host.zone.lock() = zone);
