@@ -4,13 +4,13 @@
 //! range gains two voters in one joint change. If only one store is available, the range gains a voter there
 //! only if it would survive the failure of that store, and of every zone whose failure it survives now.
 //! Nor do two new voters give a zone the majority in a range of three or more, unless its rule asks for that.
-//! All this holds for regions as it does for zones.
+//! All this holds for regions as it does for zones, but a region may get the majority if the others have too few stores.
 
 use cribwork_types::{RangeId, StoreId};
 
 use crate::locality::{same_region, same_zone};
 use crate::schedulers::replica_ledger::{ReplicaLedger, Urgency};
-use crate::{RangeView, StoreView};
+use crate::{RangeView, StoreState, StoreView};
 
 /// How a range gains a voter on a chosen store.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,9 +69,15 @@ fn second_store(ledger: &ReplicaLedger<'_>, range: &RangeView, first: StoreId) -
         .misfit(range, first, None)
         .peers()
         .map(|(_, peers)| voters >= 3 && peers == voters / 2);
+    // A store that is down may return, so it is worth waiting for.
+    let has_store_elsewhere = ledger.view.stores.iter().any(|store| {
+        !same_region(first_zone, &store.zone)
+            && !matches!(store.state, StoreState::Decommissioning | StoreState::Decommissioned)
+            && range.descriptor.voters().all(|voter| voter.store != store.id)
+    });
     let is_allowed = |store: &&StoreView| {
         let makes_majority = (zone_is_full && same_zone(first_zone, &store.zone))
-            || (region_is_full && same_region(first_zone, &store.zone));
+            || (region_is_full && has_store_elsewhere && same_region(first_zone, &store.zone));
         store.id != first && (!makes_majority || ledger.rule_needs(range, store.id, Some(first)))
     };
     let rank = |store: &&StoreView| {

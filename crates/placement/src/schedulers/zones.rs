@@ -3,6 +3,8 @@
 //!
 //! Every move takes a voter to a store with a lower [`Misfit`], so the scheduler converges.
 
+use std::cmp::Reverse;
+
 use cribwork_types::StoreId;
 
 use crate::cluster::range_table::LayoutRanges;
@@ -24,10 +26,11 @@ pub(crate) fn schedule(ledger: &mut ReplicaLedger<'_>) -> Vec<Decision> {
     ledger.plan_each(queue, |ledger, range| decide(ledger, range, ZONE_SPREAD))
 }
 
-/// True if an eligible store would suit the voter on `from` better.
-fn can_improve(ledger: &ReplicaLedger<'_>, range: &RangeView, from: StoreId) -> bool {
+/// The lowest misfit of an eligible store that would suit the voter on `from` better.
+fn improvement(ledger: &ReplicaLedger<'_>, range: &RangeView, from: StoreId) -> Option<Misfit> {
     let now = ledger.misfit(range, from, None);
-    growth::spare_stores(ledger, range).any(|to| ledger.misfit(range, to.id, Some(from)) < now)
+    let spare = growth::spare_stores(ledger, range);
+    spare.map(|to| ledger.misfit(range, to.id, Some(from))).min().filter(|best| *best < now)
 }
 
 /// The largest misfit of any voter.
@@ -71,10 +74,13 @@ pub(crate) fn decide(
     if !ledger.has_room(Urgency::Balance) {
         return nothing(Vec::new(), "the limit on replica changes is reached".to_owned());
     }
-    // The worst voter may have no better store, while another one has.
-    let need = |store| (can_improve(ledger, range, store), ledger.misfit(range, store, None));
+    // The worst voter may have no better store, while another one has. Of equals, the one with the best store leaves.
+    let need = |store| {
+        let best = improvement(ledger, range, store);
+        (best.is_some(), ledger.misfit(range, store, None), Reverse(best))
+    };
     let worst = range.descriptor.voters().map(|voter| need(voter.store)).max().unwrap_or_default();
-    let (_, crowding) = worst;
+    let (_, crowding, _) = worst;
     let crowded = range.descriptor.voters().filter(|voter| {
         need(voter.store) == worst && ledger.store_has_room(voter.store, Urgency::Balance)
     });

@@ -132,6 +132,27 @@ fn growth_gives_no_region_a_majority_that_the_rule_does_not_ask_for() {
 }
 
 #[test]
+fn a_region_gets_the_majority_if_the_others_have_too_few_stores() {
+    for last in ["us/b", "ap/a"] {
+        let mut model = cluster(5, 1, &[1, 4, 5]);
+        model.store_mut(5).zone = last.to_owned();
+        set(&mut model, &[("default", "voters=5")]);
+        model.settle();
+        assert_eq!(model.held(), [1; 5], "with a store in {last}");
+    }
+}
+
+#[test]
+fn a_voter_for_the_leaders_zone_comes_from_the_same_region() {
+    let mut model = cluster(9, 1, &[2, 4, 7]);
+    set(&mut model, &[("default", "voters=3 leaders=eu/a")]);
+    let (range, add, remove) = (RangeId(1), Some(StoreId(1)), Some(StoreId(2)));
+    let explained = model.indexed().explain_range(&model.policy, range);
+    let first = explained.into_iter().find_map(|decision| decision.operator);
+    assert_eq!(first, Some(Operator::ChangeReplicas { range, add, remove }));
+}
+
+#[test]
 fn the_replication_factor_is_a_minimum() {
     let mut model = cluster(9, 1, &[1, 2, 3, 4, 7]);
     model.policy.replication_factor = ReplicationFactor::new(5).unwrap();
