@@ -29,7 +29,7 @@ has_kubernetes() {
 has_minio() { "$CLIENTS_CACHE/minio/bin/minio" --version; }
 has_jq() { jq --version; }
 has_ip() { ip -Version; }
-has_shaping() (PATH=$PATH:/usr/sbin:/sbin && tc -Version && nft --version)
+has_shaping() { PATH=$PATH:/usr/sbin:/sbin sh -c 'tc -Version && nft --version'; }
 has_age() { age --version && age-keygen --version; }
 has_node() { node --version && npm --version; }
 has_postgres() { [[ -x ${PG_BIN:-}/initdb ]] || compgen -G '/usr/lib/postgresql/*/bin/initdb'; }

@@ -1,5 +1,6 @@
 """kube-controller-manager rolls a Deployment out while the nodes under its API server restart."""
 
+import re
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -17,7 +18,7 @@ from network.loads import restart_as_planned
 from tls.secure import issue
 
 ROLLING_RESTARTS = 5
-REPLICAS = 30
+REPLICAS = 100
 PODS = "/api/v1/namespaces/default/pods"
 DEPLOYMENT = "/apis/apps/v1/namespaces/default/deployments/web"
 READY = {"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}}
@@ -35,6 +36,8 @@ def controller_manager(server: ApiServer, directory: Path) -> Process:
     """It exits if it cannot renew its leader's lease."""
     flags = [f"--kubeconfig={server.write_kubeconfig()}", "--secure-port=0"]
     flags += ["--controllers=deployment,replicaset,serviceaccount,garbagecollector"]
+    # At the default of 20 requests a second, few stops would meet a write.
+    flags += ["--kube-api-qps=500", "--kube-api-burst=500"]
     return Process(["kube-controller-manager", *flags], directory / "kube-controller-manager.log")
 
 
@@ -56,6 +59,14 @@ def await_rollout(server: ApiServer, manager: Process, image: str) -> float:
     return time.monotonic() - begun
 
 
+def server_errors(server: ApiServer) -> int:
+    """Return how many requests the API server has answered with a status of 500 or more."""
+    with server.open("/metrics") as response:
+        counts = re.findall(r'^apiserver_request_total\{code="(\d+)".* (\d+)$', response.read().decode(), re.MULTILINE)
+    assert counts
+    return sum(int(requests) for status, requests in counts if int(status) >= 500)
+
+
 def test_rollouts_complete_during_rolling_restarts(cluster: EtcdCluster, tmp_path: Path) -> None:
     images = (f"web:{version}" for version in count(1))
     with (
@@ -65,6 +76,7 @@ def test_rollouts_complete_during_rolling_restarts(cluster: EtcdCluster, tmp_pat
     ):
         server.kubectl("create", "deployment", "web", "--image=web:0", f"--replicas={REPLICAS}")
         await_rollout(server, manager, "web:0")
+        errors_before = server_errors(server)
         for number in range(1, ROLLING_RESTARTS + 1):
             seconds: list[float] = []
             # One rollout follows another, so that every stop meets one.
@@ -78,3 +90,5 @@ def test_rollouts_complete_during_rolling_restarts(cluster: EtcdCluster, tmp_pat
             for restart in restarts:
                 restart.result()
             print(f"rolling restart {number}: {len(seconds)} rollouts of {REPLICAS} pods, longest {max(seconds):.1f} s")
+        # The controllers recover from most failed writes, so a complete rollout alone proves little.
+        assert server_errors(server) == errors_before
