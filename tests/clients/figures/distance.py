@@ -2,29 +2,37 @@
 
 import asyncio
 import os
+import socket
+import struct
 import threading
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from pathlib import Path
 
 # The chunks that one direction of a connection holds back.
 CHUNKS_MAX = 1024
+# From Linux's headers.
+NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST = 4, 20, 1
 
 
-def _socket(source_port: int, target_port: int) -> str | None:
-    """Return what the file descriptor of a connection's dialling end links to."""
-    for line in Path("/proc/net/tcp").read_text().splitlines():
-        fields = line.split()
-        if fields[1].endswith(f":{source_port:04X}") and fields[2].endswith(f":{target_port:04X}"):
-            return f"socket:[{fields[9]}]"
-    return None
+def _link(source: tuple[str, int], target: tuple[str, int]) -> str | None:
+    """Return what the file descriptor of a connection's dialling end links to, or None if that end is closed.
+
+    It uses sock_diag(7). Reading /proc/net/tcp instead would stall all relays when many nodes connect at once.
+    """
+    ends = struct.pack("!HH16s16s", source[1], target[1], socket.inet_aton(source[0]), socket.inet_aton(target[0]))
+    # Any state, interface and cookie.
+    query = struct.pack("=BBxxi36sIq", socket.AF_INET, socket.IPPROTO_TCP, -1, ends, 0, -1)
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, NETLINK_SOCK_DIAG) as kernel:
+        kernel.send(struct.pack("=IHH8x", 16 + len(query), SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST) + query)
+        kind, inode = struct.unpack_from("=4xH78xI", kernel.recv(4096))
+    return f"socket:[{inode}]" if kind == SOCK_DIAG_BY_FAMILY and inode else None
 
 
-def _owns(pid: int, socket: str | None) -> bool:
+def _owns(pid: int, link: str) -> bool:
     with suppress(OSError):
-        for descriptor in os.listdir(f"/proc/{pid}/fd"):
+        for descriptor in reversed(os.listdir(f"/proc/{pid}/fd")):
             with suppress(OSError):
-                if os.readlink(f"/proc/{pid}/fd/{descriptor}") == socket:
+                if os.readlink(f"/proc/{pid}/fd/{descriptor}") == link:
                     return True
     return False
 
@@ -69,8 +77,8 @@ class Relays:
             except OSError:
                 writer.close()
                 return
-            socket = _socket(writer.get_extra_info("peername")[1], int(port))
-            delay = next((ms for pid, ms in round_trips_ms().items() if ms and _owns(pid, socket)), 0) / 2000
+            link = _link(writer.get_extra_info("peername"), (host, int(port)))
+            delay = next((ms for pid, ms in round_trips_ms().items() if ms and link and _owns(pid, link)), 0) / 2000
             await asyncio.gather(_copy(reader, requests, delay), _copy(answers, writer, delay))
 
         asyncio.run_coroutine_threadsafe(asyncio.start_server(serve, host, port), self._loop).result()
