@@ -31,6 +31,7 @@ fn a_rule_places_its_prefix_and_is_restored() {
         ranges[1]["leader_store"] == 2
             && ranges[1]["replicas"].as_array().unwrap().iter().any(is_learner)
     });
+    assert!(cluster.run(&["ranges"]).ok().contains("4(learner)"));
     cluster.run(&["merge", &ranges[1]["id"].to_string()]).fails(1, &["a placement rule"]);
     let http = cluster.node(0).flags().http.clone();
     wait_until("the console to show the rule", LIMIT, || {

@@ -153,15 +153,17 @@ pub(crate) fn ranges_table<'a>(ranges: impl IntoIterator<Item = &'a Range>) -> T
             0 => "-".to_owned(),
             store => store.to_string(),
         };
-        let stores: Vec<_> =
-            range.replicas.iter().map(|replica| replica.store.to_string()).collect();
+        let stores = range.replicas.iter().map(|replica| match replica.role == "learner" {
+            true => format!("{}(learner)", replica.store),
+            false => replica.store.to_string(),
+        });
         rows.add_row(vec![
             range.id.to_string(),
             range.plain.0.clone(),
             range.plain.1.clone(),
             format!("{}:{}", range.conf_ver, range.version),
             leader,
-            stores.join(","),
+            stores.collect::<Vec<_>>().join(","),
             size(range.size_bytes),
             range.state.clone(),
         ]);
