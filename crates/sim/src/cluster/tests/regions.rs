@@ -5,9 +5,9 @@ use cribwork_types::{KeyRange, key};
 
 use super::*;
 
-const ZONES: [&str; 6] = ["eu/a", "us/a", "ap/a", "eu/b", "us/b", "ap/b"];
-/// The indexes of the hosts in `eu`.
-const LOST: [usize; 2] = [0, 3];
+const ZONES: [&str; 6] = ["us/a", "ap/a", "us/b", "eu/a", "eu/b", "ap/b"];
+/// The indexes of the hosts in `eu`. None is an endpoint of the client, whose timeout allows for only one connection.
+const LOST: [usize; 2] = [3, 4];
 const KEY: &str = "catalogue/1";
 const RULES: [(&str, &str); 2] = [
     ("rule.default", "voters=eu:2,us:2,ap:1 leaders=eu,us"),
@@ -18,7 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Waits until `lacking` finds nothing.
 async fn until(lacking: impl AsyncFn() -> Result<Option<String>, ClientError>) {
     let began = Instant::now();
-    while let Some(why) = retry(|| lacking()).await {
+    while let Some(why) = lacking().await.unwrap_or_else(|error| Some(error.to_string())) {
         assert!(began.elapsed() < PATIENCE, "{why}");
         tokio::time::sleep(CALL_TIMEOUT).await;
     }
@@ -64,7 +64,7 @@ async fn drive(client: Client, is_lost: &AtomicBool) {
     until(async || {
         let mut leaders = vec![admin.status().await?.placement_leader];
         leaders.extend(admin.ranges().await?.iter().map(|range| range.leader_store));
-        Ok(leaders.iter().any(|it| ![2, 5].contains(it)).then(|| format!("leaders: {leaders:?}")))
+        Ok(leaders.iter().any(|it| ![1, 3].contains(it)).then(|| format!("leaders: {leaders:?}")))
     })
     .await;
     retry(|| client.set_zone("ap/b")).await;
@@ -95,7 +95,7 @@ fn a_non_voter_without_a_leader_leaves_its_node_ready() -> turmoil::Result {
     while cluster.sim.elapsed() < elected_by {
         cluster.step()?;
     }
-    assert!(!cluster.hosts[1].is_ready(), "the last voter has a leader");
+    assert!(!cluster.hosts[0].is_ready(), "the last voter has a leader");
     assert!(cluster.hosts[5].is_ready());
     Ok(())
 }
