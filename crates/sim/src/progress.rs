@@ -3,8 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Longest time from the first attempt of a call to its success.
+/// Longest time from the first attempt of a call to its success, among near nodes.
 pub(crate) const PROGRESS_MAX: Duration = Duration::from_secs(10);
+
+/// The round trips that a call may take in addition: for a failover, new connections, and the call's own steps.
+pub(crate) const CALL_ROUND_TRIPS: u32 = 30;
+/// The same for a backup, which makes dozens of calls in sequence.
+pub(crate) const BACKUP_ROUND_TRIPS: u32 = 120;
 
 /// The kind of a call, and the number of the client or node that waits for it.
 pub(crate) type Call = (&'static str, usize);
@@ -57,6 +62,11 @@ impl Progress {
         })
     }
 
+    /// Whether a call that began before `time` has neither succeeded nor been reported.
+    pub(crate) fn is_undecided(&self, time: Duration) -> bool {
+        self.pending.values().any(|call| call.since < time && !call.is_reported)
+    }
+
     /// Adds the statistics to `checked`.
     pub(crate) fn report(&self, checked: &mut BTreeMap<String, u64>) {
         for (kind, (count, longest)) in &self.succeeded {
@@ -80,7 +90,9 @@ mod tests {
         progress.fail(("raw", 1), "no leader".to_owned());
         assert_eq!(progress.check(PROGRESS_MAX, true), None);
         assert!(progress.check(PROGRESS_MAX, false).unwrap().ends_with("raw 1 failed: no leader"));
+        assert!(progress.is_undecided(late));
         assert!(progress.check(late, true).unwrap().contains("feed 1 has not ended"));
         assert_eq!(progress.check(late, false), None);
+        assert!(!progress.is_undecided(late));
     }
 }

@@ -203,7 +203,10 @@ impl Run<'_> {
         let end = self.cluster.now() + plan.duration;
         self.faults = Faults::new(plan, &self.recorder, self.cluster.now());
         quirk::put_to_work(&plan.quirks, plan.seed);
-        while self.cluster.now() < end && self.step() {
+        // A call that hangs must not be saved by the end of the fault.
+        let shared = self.shared.clone();
+        let is_undecided = || plan.checks_progress() && shared.progress.lock().is_undecided(end);
+        while (self.cluster.now() < end || is_undecided()) && self.step() {
             if let Some(order) = self.faults.step(&mut self.cluster) {
                 self.shared.admin_ops.lock().push(order);
             }
@@ -220,8 +223,7 @@ impl Run<'_> {
     }
 
     fn check_progress(&mut self, plan: &Plan) {
-        // Other faults overlap, and can leave no quorum.
-        if !plan.faults.is_empty() {
+        if !plan.checks_progress() {
             return;
         }
         let may_fail = plan.network_fault() != Some(NetworkFault::PlannedRestarts);

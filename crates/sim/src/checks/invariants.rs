@@ -22,7 +22,7 @@ const NOTE_PERIOD: Duration = Duration::from_secs(1);
 const LOG_PERIOD: Duration = Duration::from_millis(250);
 /// Interval between checks for lease reads during an unapplied split, and of new operators.
 const SPLIT_PERIOD: Duration = Duration::from_millis(20);
-/// How long a leader may stay in a leadership transfer: twice `raft.transfer-timeout`.
+/// How long a leader may stay in a leadership transfer among near nodes: twice `raft.transfer-timeout`.
 const TRANSFER_MAX: Duration = Duration::from_secs(2);
 /// Most violations that are kept, apart from the first of each checker.
 const FOUND_MAX: usize = 20;
@@ -62,6 +62,8 @@ pub(crate) struct InvariantChecker {
     next_note: Duration,
     next_logs: Duration,
     next_splits: Duration,
+    /// [`TRANSFER_MAX`], lengthened like the timeout by the longest round trip that a node has measured.
+    transfer_max: Duration,
     /// For each host, the last incarnation whose disk was checked after it stopped.
     checked_stops: BTreeMap<usize, u64>,
     /// The store on which each entry (range, term, index) was first seen, and its checksum.
@@ -274,6 +276,7 @@ impl InvariantChecker {
     ) {
         let Some(multi) = host.multi() else { return };
         let store = StoreId(number as u64 + 1);
+        self.transfer_max = self.transfer_max.max(multi.timeout_for(TRANSFER_MAX, 2));
         for replica in multi.replicas().iter() {
             let (range, view) = (replica.range_id(), replica.leader());
             if view.is_self {
@@ -295,7 +298,7 @@ impl InvariantChecker {
                 self.compare(replica_name, before, next);
             }
             self.compare_votes(replica_name, before, next);
-            if next.transferring_since.is_some_and(|since| now > since + TRANSFER_MAX) {
+            if next.transferring_since.is_some_and(|since| now > since + self.transfer_max) {
                 self.found("transfer", format!("{replica_name}: a leadership transfer never ends"));
             }
             if let Some(recorder) = note {

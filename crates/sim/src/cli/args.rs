@@ -150,7 +150,7 @@ pub(crate) struct NetworkArgs {
     #[arg(long, default_value_t = 1)]
     pub(super) jobs: usize,
     /// Simulated duration of the load with faults.
-    #[arg(long, value_parser = duration, default_value = "30s")]
+    #[arg(long, value_parser = duration, default_value = "25s")]
     pub(super) duration: Duration,
 }
 

@@ -9,6 +9,7 @@ use anyhow::{Context, bail};
 use cribwork_sim::{
     FaultKind, Found, Plan, Report, StoreKind, minimize, run_until_reported, run_until_violation,
 };
+use tracing_subscriber::fmt::format::Writer;
 
 use super::args::{Common, OneArgs, Output, RunArgs, StoreArg};
 
@@ -95,11 +96,13 @@ pub(super) fn replay(seed: u64, common: &Common) -> anyhow::Result<String> {
     ))
 }
 
-/// Prints the nodes' logs, as filtered by `RUST_LOG`.
+/// Prints the nodes' logs with the simulated time, as filtered by `RUST_LOG`.
 fn log_to_stderr() {
     let filter = tracing_subscriber::EnvFilter::from_default_env();
     let logs = tracing_subscriber::fmt().with_writer(std::io::stderr).with_env_filter(filter);
-    logs.without_time().init();
+    let time: fn(&mut Writer<'_>) -> std::fmt::Result =
+        |out| turmoil::sim_elapsed().map_or(Ok(()), |now| write!(out, "{now:.3?}"));
+    logs.with_timer(time).init();
 }
 
 /// Runs one seed in a child process. A child that exits without a report counts as a violation.

@@ -8,14 +8,14 @@ use super::outage::{Outage, Stop};
 use crate::cluster::Cluster;
 use crate::env::links::{Links, transfer_time};
 use crate::env::network::{CLIENTS, name};
-use crate::plan::{NetworkFault, Plan};
+use crate::plan::{NetworkFault, Plan, ROUND_TRIP_MAX_MS};
 use crate::progress::PROGRESS_MAX;
 use crate::random::Random;
 use crate::traffic::Shared;
 
 /// Round trips between nodes, milliseconds.
 const SHORT: Range<u64> = 0..10;
-const LONG: Range<u64> = 220..301;
+const LONG: Range<u64> = 220..ROUND_TRIP_MAX_MS + 1;
 const ANY: Range<u64> = SHORT.start..LONG.end;
 /// The bandwidth of a slow link: 2 to 4 Mbit/s. A faster one would need more data, and so more CPU time.
 const BYTES_PER_SECOND: Range<u64> = 250_000..500_000;
@@ -38,7 +38,7 @@ pub(crate) struct NetworkFaults {
 }
 
 impl NetworkFaults {
-    /// `None` unless `plan` is a network scenario. Long delays begin now, so the cluster is created under them.
+    /// `None` unless `plan` is a network scenario. Changing delays begin now, so the cluster is created under them.
     pub(crate) fn new(plan: &Plan, cluster: &Cluster<'_>, shared: &Arc<Shared>) -> Option<Self> {
         let mut faults = Self {
             fault: plan.network_fault()?,
@@ -50,7 +50,7 @@ impl NetworkFaults {
             outage: None,
             changes: 0,
         };
-        if faults.fault == NetworkFault::LongDelays {
+        if faults.fault == NetworkFault::ChangingDelays {
             faults.set_delays(LONG);
         }
         Some(faults)
@@ -86,6 +86,7 @@ impl NetworkFaults {
                 let round_trips = self.random.pick(&[SHORT, ANY, ANY, LONG]).clone();
                 return self.set_delays(round_trips);
             }
+            NetworkFault::LongDelays if self.changes == 0 => return self.set_delays(LONG),
             NetworkFault::Cuts if self.changes % 2 == 1 => return self.links.reset(),
             NetworkFault::Cuts => {
                 self.next = Some(cluster.now() + PROGRESS_MAX + self.random.millis(2000..6000));

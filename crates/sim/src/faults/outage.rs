@@ -26,8 +26,10 @@ enum Stage {
     FallingBehind {
         until: Duration,
     },
-    /// The node must become ready, and reach these applied indexes.
+    /// The node must reach these applied indexes.
     CatchingUp(BTreeMap<RangeId, u64>),
+    /// It must become ready, and apply what was written meanwhile, which waits behind any data that was sent twice.
+    Following(BTreeMap<RangeId, u64>),
 }
 
 pub(super) struct Outage {
@@ -78,7 +80,10 @@ impl Outage {
                 shared.progress.lock().begin(("catch-up", host.number), now, self.catch_up_max);
                 self.stage = Stage::CatchingUp(applied_indexes(cluster));
             }
-            Stage::CatchingUp(indexes) if has_applied(&host, indexes) && host.is_ready() => {
+            Stage::CatchingUp(indexes) if has_applied(&host, indexes) => {
+                self.stage = Stage::Following(applied_indexes(cluster));
+            }
+            Stage::Following(indexes) if has_applied(&host, indexes) && host.is_ready() => {
                 shared.progress.lock().succeed(("catch-up", host.number), now);
                 shared.probes.lock().absent_node = None;
                 return None;

@@ -13,7 +13,7 @@ use cribwork_types::quirk::Quirk;
 use cribwork_types::seeded::Bug;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::network::NetworkFault;
+pub(crate) use self::network::{NetworkFault, ROUND_TRIP_MAX_MS};
 pub use self::scenario::FIRST_ETCD_SCENARIO_SEED;
 pub use self::scenario::FIRST_SCENARIO_SEED;
 pub use self::scenario::Scenario;
@@ -614,6 +614,11 @@ impl Plan {
     /// The lasting fault, if this is a network scenario.
     pub(crate) fn network_fault(&self) -> Option<NetworkFault> {
         self.workers.network
+    }
+
+    /// Whether the `progress` checker applies. Faults of other kinds overlap, and can leave no quorum.
+    pub(crate) fn checks_progress(&self) -> bool {
+        self.network_fault().is_some() && self.faults.is_empty()
     }
 
     /// Whether the run has two tenants, and its nodes know their callers.

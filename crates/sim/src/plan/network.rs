@@ -1,5 +1,10 @@
 //! The lasting faults of the network scenarios.
 
+use std::time::Duration;
+
+/// The longest round trip between two nodes, milliseconds.
+pub(crate) const ROUND_TRIP_MAX_MS: u64 = 300;
+
 /// None of them leaves the cluster without a connected quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NetworkFault {
@@ -15,4 +20,14 @@ pub(crate) enum NetworkFault {
     SlowLookups,
     /// One node at a time shuts down and starts again.
     PlannedRestarts,
+}
+
+impl NetworkFault {
+    /// The longest round trip that it causes.
+    pub(crate) fn round_trip_max(self) -> Duration {
+        match self {
+            Self::LongDelays | Self::ChangingDelays => Duration::from_millis(ROUND_TRIP_MAX_MS),
+            _ => Duration::ZERO,
+        }
+    }
 }

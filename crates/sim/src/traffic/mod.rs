@@ -137,6 +137,8 @@ pub(crate) struct Shared {
     pub(crate) probes: Mutex<probes::Orders>,
     /// The links, in a network scenario.
     links: Option<Arc<Links>>,
+    /// The longest round trip of those links.
+    round_trip_max: Duration,
     /// The store that is, or may be, drained.
     drained: Mutex<Option<StoreId>>,
     /// [`Plan::wall_off_max_ms`].
@@ -174,6 +176,7 @@ impl Shared {
             progress: Mutex::default(),
             probes: Mutex::default(),
             links,
+            round_trip_max: plan.network_fault().map_or(Duration::ZERO, |it| it.round_trip_max()),
             drained: Mutex::default(),
             wall_off_max_ms: plan.wall_off_max_ms(),
             has_tenants: plan.has_tenants(),

@@ -19,7 +19,7 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use super::{Phase, Shared, Worker, append, bank, raw, register, run_admin_ops};
-use crate::progress::{Call, PROGRESS_MAX};
+use crate::progress::{BACKUP_ROUND_TRIPS, CALL_ROUND_TRIPS, Call, PROGRESS_MAX};
 use crate::recorder::now;
 
 /// The pauses between two calls, milliseconds.
@@ -43,7 +43,12 @@ pub(super) async fn run(shared: &Arc<Shared>, number: usize) -> Client {
     let mut process = 100 * (number as u64 + 1);
     let mut probe = |kind, pause| {
         process += 1;
-        Probe { worker: Worker::new(shared, &client, process), call: (kind, number + 1), pause }
+        Probe {
+            worker: Worker::new(shared, &client, process),
+            call: (kind, number + 1),
+            pause,
+            round_trips: CALL_ROUND_TRIPS,
+        }
     };
     let mut probes = vec![
         probe("raw", OFTEN).start(raw::once),
@@ -54,7 +59,8 @@ pub(super) async fn run(shared: &Arc<Shared>, number: usize) -> Client {
     probes.extend(match number {
         0 => [
             probe("transaction", OFTEN).start(bank::transfer),
-            probe("backup", SELDOM).start(reporting(calls::backup(shared))),
+            Probe { round_trips: BACKUP_ROUND_TRIPS, ..probe("backup", SELDOM) }
+                .start(reporting(calls::backup(shared))),
             write_bulk(probe("bulk", OFTEN)).boxed_local(),
         ],
         _ => [
@@ -86,6 +92,7 @@ struct Probe {
     worker: Worker,
     call: Call,
     pause: Range<u64>,
+    round_trips: u32,
 }
 
 impl Probe {
@@ -108,10 +115,11 @@ impl Probe {
     /// works cannot hide one that does not.
     async fn complete(&mut self, attempt: &mut impl AsyncFnMut(&mut Worker) -> bool) {
         let (shared, choices) = (self.worker.shared.clone(), self.worker.random.clone());
-        shared.progress.lock().begin(self.call, now(), PROGRESS_MAX);
+        let limit = PROGRESS_MAX + shared.round_trip_max * self.round_trips;
+        shared.progress.lock().begin(self.call, now(), limit);
         while !attempt(&mut self.worker).await {
             let error = shared.last_error.lock().clone();
-            tracing::info!(now = ?now(), call = ?self.call, error, "an attempt failed");
+            tracing::info!(call = ?self.call, error, "an attempt failed");
             shared.progress.lock().fail(self.call, error);
             self.worker.random = choices.clone();
             sleep(RETRY_PAUSE).await;
