@@ -96,9 +96,7 @@ pub mod cribwork {
 
     /// What one range evaluates of a one-shot transaction.
     #[doc(hidden)]
-    pub mod steps {
-        tonic::include_proto!("cribwork.steps");
-    }
+    pub use super::kvrpcpb::one_shot as steps;
 
     /// Requests that support serializable transactions.
     pub mod txn {

@@ -250,3 +250,11 @@ fn timestamps_round_trip() {
     let overflow = pdpb::Timestamp { logical: 1 << 18, ..Default::default() };
     assert!(Timestamp::try_from(overflow).is_err());
 }
+
+#[test]
+fn the_files_of_tikvs_protocol_compile_without_our_own() {
+    let all = prost_types::FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).unwrap().file;
+    let theirs = all.iter().filter(|file| !file.name().starts_with("cribwork/"));
+    let imports: Vec<&String> = theirs.flat_map(|file| &file.dependency).collect();
+    assert!(!imports.is_empty() && !imports.iter().any(|it| it.contains('/')), "{imports:?}");
+}
