@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use cribwork_router::{ClientCache, Route};
@@ -35,6 +35,8 @@ pub(crate) struct Core {
     pub(crate) stores: Stores,
     pub(crate) statuses: StatusCache,
     pub(crate) locality: Locality,
+    /// The index of the endpoint that last served a call that any node can serve.
+    pub(crate) last_endpoint: AtomicUsize,
     /// The largest commit timestamp of this client's transactions.
     newest_commit: AtomicU64,
     /// The largest timestamp that the placement driver has given to this client.
@@ -67,6 +69,7 @@ impl Core {
             stores: Stores::default(),
             statuses: StatusCache::default(),
             locality: Locality::default(),
+            last_endpoint: AtomicUsize::new(0),
             newest_commit: AtomicU64::new(0),
             newest_timestamp: AtomicU64::new(0),
             deadline_us: AtomicU64::new(u64::MAX),

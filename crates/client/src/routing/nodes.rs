@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cribwork_types::{BoxFuture, RuntimeExt};
@@ -30,7 +31,8 @@ pub(crate) struct Failover<C> {
 impl<C: Clone + Send + Sync> Failover<C> {
     pub(crate) fn with(core: Arc<Core>, attempt_timeout: Duration, open: Connect<C>) -> Self {
         let addresses = core.options.endpoints.clone();
-        Self { core, attempt_timeout, open, addresses, current: 0, channel: None }
+        let current = core.last_endpoint.load(Ordering::Relaxed);
+        Self { core, attempt_timeout, open, addresses, current, channel: None }
     }
 
     /// Makes the next request go to another node.
@@ -79,7 +81,12 @@ impl<C: Clone + Send + Sync> Failover<C> {
             let limit = call.remaining(&*runtime).min(self.attempt_timeout);
             let attempt = async { send(self.connect().await?, request.clone()).await };
             let why = match runtime.timeout(limit, attempt).await {
-                Ok(Ok(response)) => return Ok(response),
+                Ok(Ok(response)) => {
+                    if self.current < self.core.options.endpoints.len() {
+                        self.core.last_endpoint.store(self.current, Ordering::Relaxed);
+                    }
+                    return Ok(response);
+                }
                 Ok(Err(error @ ChannelError::Refused { retryable: false, .. })) => {
                     return Err(ClientError::from_channel(what, error));
                 }

@@ -8,7 +8,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
-use super::{RESPONSE_BYTES_MAX, channel_error};
+use super::{RESPONSE_BYTES_MAX, repeatable_error};
 use crate::channel::feed::unsupported;
 use crate::channel::{ChannelError, FeedChannel, FollowStream};
 
@@ -29,7 +29,7 @@ impl GrpcFeed {
 fn into_result<T>(response: Result<Response<T>, Status>) -> Result<T, ChannelError> {
     response.map(Response::into_inner).map_err(|status| match status.code() {
         Code::Unimplemented => unsupported("the node runs a build without the change feed"),
-        _ => channel_error(status),
+        _ => repeatable_error(status),
     })
 }
 
@@ -37,7 +37,7 @@ fn into_result<T>(response: Result<Response<T>, Status>) -> Result<T, ChannelErr
 impl FeedChannel for GrpcFeed {
     async fn follow(&self, request: feed::FollowRequest) -> Result<FollowStream, ChannelError> {
         let stream = into_result(self.feed.clone().follow(request).await)?;
-        Ok(stream.map_err(channel_error).boxed())
+        Ok(stream.map_err(repeatable_error).boxed())
     }
 
     async fn status(

@@ -222,3 +222,25 @@ fn channel_error(status: Status) -> ChannelError {
         retryable: busy,
     }
 }
+
+/// As [`channel_error`], for a call that any node serves and that may be repeated. A node that timed out waiting for
+/// another may be cut off from it, so the call goes to the next node.
+fn repeatable_error(status: Status) -> ChannelError {
+    match status.code() {
+        Code::DeadlineExceeded => ChannelError::Unknown(status.message().to_owned()),
+        _ => channel_error(status),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_nodes_own_timeout_is_final_unless_the_call_is_repeatable() {
+        let mut status = Status::deadline_exceeded("the placement leader timed out");
+        status.metadata_mut().insert("cribwork-code", "CW-SERVER-TIMEOUT".parse().unwrap());
+        assert!(matches!(repeatable_error(status.clone()), ChannelError::Unknown(_)));
+        assert!(matches!(channel_error(status), ChannelError::Refused { retryable: false, .. }));
+    }
+}

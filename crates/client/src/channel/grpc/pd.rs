@@ -20,7 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Response, Status, Streaming};
 
-use super::{GrpcConnector, RESPONSE_BYTES_MAX, channel_error};
+use super::{GrpcConnector, RESPONSE_BYTES_MAX, repeatable_error};
 use crate::channel::endpoints::Survey;
 use crate::channel::health_probe::{PROBE_DELAY, await_with_probe};
 use crate::channel::{ChannelError, Members, PdChannel, RangeLocation, StoreAddress};
@@ -111,7 +111,7 @@ impl GrpcPd {
         let response = self.connector.runtime.timeout(limit, request).await;
         let response = response
             .map_err(|timed_out| ChannelError::Unknown(format!("{address}: {timed_out}")))?
-            .map_err(channel_error)?
+            .map_err(repeatable_error)?
             .into_inner();
         let members = members_of(response)?;
         let (ours, theirs) = (self.cluster, members.cluster);
@@ -197,7 +197,7 @@ impl GrpcPd {
             let mut client = link.client.clone();
             async move {
                 let members = client.get_members(pdpb::GetMembersRequest::default()).await;
-                members.map(drop).map_err(channel_error)
+                members.map(drop).map_err(repeatable_error)
             }
         };
         let who = || format!("the placement driver at {}", link.address);
@@ -217,7 +217,7 @@ impl GrpcPd {
     {
         self.on_link(|link| {
             let response = call(link.client.clone());
-            async move { response.await.map(Response::into_inner).map_err(channel_error) }
+            async move { response.await.map(Response::into_inner).map_err(repeatable_error) }
         })
         .await
     }
@@ -230,7 +230,7 @@ impl Link {
         let full = |_| ChannelError::Unsent("the timestamp stream is full".to_owned());
         requests.try_send(request).map_err(full)?;
         let responses = self.client.clone().tso(ReceiverStream::new(queue)).await;
-        let responses = responses.map_err(channel_error)?.into_inner();
+        let responses = responses.map_err(repeatable_error)?.into_inner();
         Ok(TsoStream { requests, responses })
     }
 
@@ -246,7 +246,7 @@ impl Link {
             None => self.open_tso(request).await?,
         };
         let response =
-            stream.responses.message().await.map_err(channel_error)?.ok_or_else(ended)?;
+            stream.responses.message().await.map_err(repeatable_error)?.ok_or_else(ended)?;
         checked(response.header)?;
         let last = response.timestamp.ok_or_else(|| missing("timestamp"))?;
         let last = Timestamp::try_from(last).map_err(unconvertible)?;
