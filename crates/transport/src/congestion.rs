@@ -47,7 +47,7 @@ impl RecentMinimum {
 /// The byte limit of one stream.
 pub(crate) struct CongestionWindow {
     bytes: usize,
-    /// The round trip of frames that had little data ahead of them.
+    /// The round trip of small frames that had little data ahead of them.
     base: RecentMinimum,
 }
 
@@ -66,7 +66,7 @@ impl CongestionWindow {
 
     /// Handles the ack of a frame of `bytes`, which was sent `took` ago with `ahead` bytes in flight.
     pub(crate) fn acked(&mut self, bytes: usize, ahead: usize, took: Duration, now: Duration) {
-        if ahead < WINDOW_BYTES_MIN {
+        if ahead.max(bytes) < WINDOW_BYTES_MIN {
             self.base.record(took, now, BASE_PERIOD);
         }
         let (delivered, target) = (ahead + bytes, self.base.get() * 3 / 2 + QUEUE_DELAY);

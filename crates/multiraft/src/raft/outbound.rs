@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_transport::Class;
-use cribwork_types::BoxFuture;
+use cribwork_types::{BoxFuture, mutant};
 use futures::stream::BoxStream;
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::AsyncRuntime;
@@ -155,7 +155,7 @@ async fn answer_unsent<A: AsyncRuntime>(
     if network.skips(request).await {
         return Some(Ok(Ok(request.prev_log_id)));
     }
-    match entry_bytes(request) > UNASKED_BYTES_MAX {
+    match entry_bytes(request) > UNASKED_BYTES_MAX && !mutant!("timeout-while-queued") {
         true => network.answer_without_entries(request).await.transpose(),
         false => None,
     }

@@ -110,13 +110,11 @@ impl Node {
         let ports =
             Port::bind_all(limits.connections_max, &etcd, &*network, &runtime, &stop).await?;
         let (health, health_service) = tonic_health::server::health_reporter();
-        let mut registry = Registry::default();
-        registry.register_collector(Box::new(ProcessMetrics));
         let address = config.advertise.clone().unwrap_or_else(|| grpc.address().to_string());
         let state = Arc::new(NodeState {
             records: Arc::new(NodeRecords::new(engine.clone())),
             engine: engine.clone(),
-            registry: Arc::new(Mutex::new(registry)),
+            registry: new_registry(),
             clock: Arc::new(HybridClock::new(runtime.clone())),
             addresses: Arc::new(AddressBook::new()),
             peers,
@@ -153,6 +151,12 @@ impl Node {
         }
         Ok(node)
     }
+}
+
+fn new_registry() -> Arc<Mutex<Registry>> {
+    let mut registry = Registry::default();
+    registry.register_collector(Box::new(ProcessMetrics));
+    Arc::new(Mutex::new(registry))
 }
 
 /// Checks the certificates against the advertised host, and starts reloading them.

@@ -149,7 +149,7 @@ impl NodeState {
             return Err(format!("store {} {DECOMMISSIONED}", running.store()));
         }
         let replicas = running.multi.replicas();
-        // A non-voter's range may have all its voters in a lost region, while this node serves all other keys.
+        // A non-voter's range may have lost all its voters, while this node serves all other keys.
         let mut leaderless = replicas.iter().filter(|it| is_leaderless(it) && !is_learner(it));
         match leaderless.next().map(|replica| replica.range_id()) {
             None => {}
