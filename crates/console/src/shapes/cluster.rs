@@ -138,7 +138,9 @@ pub struct Replica<I> {
     id: I,
     /// The store that holds it.
     pub store: I,
-    role: String,
+    /// Its role, such as `voter` or `learner`.
+    #[doc(hidden)]
+    pub role: String,
 }
 
 /// A row of `ranges`. The bounds are encoded or raw keys, in hexadecimal; an empty end means unbounded.
