@@ -8,8 +8,8 @@ pub(crate) const PROGRESS_MAX: Duration = Duration::from_secs(10);
 
 /// The round trips that a call may take in addition: for a failover, new connections, and the call's own steps.
 pub(crate) const CALL_ROUND_TRIPS: u32 = 30;
-/// The same for a backup, which makes dozens of calls in sequence.
-pub(crate) const BACKUP_ROUND_TRIPS: u32 = 120;
+/// The same for a backup, which makes dozens of calls in sequence, and so meets several failovers.
+pub(crate) const BACKUP_ROUND_TRIPS: u32 = 200;
 
 /// The kind of a call, and the number of the client or node that waits for it.
 pub(crate) type Call = (&'static str, usize);
