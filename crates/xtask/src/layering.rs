@@ -36,12 +36,12 @@ pub const LAYERS: &[(&str, Uses)] = &[
     ("cribwork-checker", Uses::Crates(&["cribwork-types"])),
     ("cribwork-placement", Uses::Crates(&["cribwork-types", "cribwork-router"])),
     ("cribwork-engine", Uses::Crates(&["cribwork-types"])),
+    ("cribwork-runtime", Uses::Crates(&["cribwork-types"])),
     ("cribwork-transport", Uses::Crates(&["cribwork-runtime", "cribwork-proto"])),
     (
         "cribwork-multiraft",
         Uses::Crates(&["cribwork-engine", "cribwork-transport", "cribwork-router"]),
     ),
-    ("cribwork-runtime", Uses::Crates(&["cribwork-types"])),
     ("cribwork-tls", Uses::Crates(&["cribwork-runtime"])),
     ("cribwork-auth", Uses::Crates(&["cribwork-proto"])),
     (
