@@ -42,9 +42,6 @@ async fn distant_stores_elect_a_leader_that_keeps_its_lease() {
 #[tokio::test(start_paused = true)]
 async fn restarted_followers_outwait_an_extended_lease() {
     let mut cluster = distant().await;
-    // The stores still believe in the long round trip, so the leader's lease reaches as far ahead as it can.
-    cluster.wire.set_round_trip(Duration::ZERO);
-    pass(ROUND_TRIP).await;
     cluster.put(RANGE, "a", "2").await;
     let old = cluster.leader(RANGE).await;
     cluster.wire.isolate(StoreId(1));
@@ -52,8 +49,13 @@ async fn restarted_followers_outwait_an_extended_lease() {
         let engine = cluster.kill(store);
         cluster.boot(store, engine);
     }
+    // At this distance, each had promised to support store 1 for 690 ms.
+    let campaigns = || cluster.counted("cribwork_raft_campaigns_total");
+    let before = campaigns();
+    pass(Duration::from_millis(690)).await;
+    assert_eq!(campaigns(), before, "a restarted store broke its promise");
     let leads = |store| cluster.replica(StoreId(store), RANGE).unwrap().leads();
-    assert!(eventually(|| leads(2) || leads(3)).await);
+    assert!(eventually(|| leads(2) || leads(3)).await && campaigns() > before);
     assert_eq!(old.lease_term(), None, "two leaders served at once");
 }
 
