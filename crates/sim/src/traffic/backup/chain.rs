@@ -21,6 +21,9 @@ use crate::traffic::{Phase, Worker, bank};
 
 /// A backup's service safe point lasts this long without a renewal, even if clocks are off by as much again.
 const HOLD_CERTAIN: Duration = Duration::from_secs(25);
+/// A backup with a rate limit is killed after this long. One that resumes another adds an increment, which can take
+/// longer than the workers have to recover.
+const SLOW_LIFETIME_MAX: Duration = Duration::from_secs(40);
 /// Short, so that the cursors of killed backups do not stop garbage collection for the rest of the run.
 pub(super) const MAX_LAG: Duration = Duration::from_secs(4);
 
@@ -54,7 +57,9 @@ async fn round(worker: &mut Worker, views: &Views) -> bool {
         no_cursor,
         max_lag: Some(MAX_LAG),
     };
+    tracing::debug!(?options, "a backup begins");
     let (begun, started, lifetime) = (worker.begin(), now(), draw_lifetime(worker, 1500));
+    let lifetime = options.bytes_per_second.map_or(lifetime, |_| lifetime.min(SLOW_LIFETIME_MAX));
     let created = timeout(lifetime, views.faulty.create_in_detail(&worker.client, &options)).await;
     let is_hold_certain = now() - started < HOLD_CERTAIN
         && u128::from(worker.shared.wall_off_max_ms) < HOLD_CERTAIN.as_millis();
