@@ -1,7 +1,7 @@
 //! The delay, bandwidth and cuts of each direction between two hosts, and the duration of name lookups.
 //!
 //! turmoil's links have no bandwidth, and one latency for both directions. Its partitions refuse new connections at
-//! once and break the others for good, whereas a real cut makes both wait.
+//! once and break the others permanently, whereas a real cut makes both wait.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
