@@ -62,8 +62,11 @@ impl FeatureLevel {
     /// The level of clusters whose nodes are far apart.
     #[doc(hidden)]
     pub const DISTANCE: FeatureLevel = FeatureLevel(Self::ONE_SHOT.0 + 1);
+    /// The level of what users of etcd and TiKV bring along: keyspaces, and the users and alarms of a namespace.
+    #[doc(hidden)]
+    pub const MIGRATION: FeatureLevel = FeatureLevel(Self::DISTANCE.0 + 1);
     /// The level of this build.
-    pub const OWN: FeatureLevel = Self::DISTANCE;
+    pub const OWN: FeatureLevel = Self::MIGRATION;
 
     /// True if this level includes `feature`.
     pub const fn has(self, feature: Feature) -> bool {
