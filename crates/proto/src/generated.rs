@@ -49,6 +49,11 @@ pub mod cribwork {
         tonic::include_proto!("cribwork.admin");
     }
 
+    /// What backup commands have reported.
+    pub mod backups {
+        tonic::include_proto!("cribwork.backups");
+    }
+
     /// Links to the web console.
     pub mod console {
         tonic::include_proto!("cribwork.console");

@@ -152,8 +152,8 @@ fn check_not_foreign(dir: &Path) -> Result<(), EngineError> {
         match entry.map_err(fail)?.file_name().to_str() {
             Some(FORMAT | FORMAT_NEW) => return Ok(()),
             Some(LOCK | LOST_AND_FOUND) => {}
-            // The audit log outlives a store that was deleted.
-            Some(name) if name.starts_with("audit.log") => {}
+            // The audit log and the console's history outlive a store that was deleted.
+            Some(name) if name.starts_with("audit.log") || name.starts_with("console.history") => {}
             _ => foreign = true,
         }
     }

@@ -47,6 +47,7 @@ pub(crate) fn summary(node: &NodeState) -> SummaryResponse {
         certificate_expires_ms: expires_s.map(|at| u64::try_from(at).unwrap_or(0) * 1000),
         connections: node.inspect.connections.upgrade().map_or(0, |it| it.usage().open as u64),
         figures: node.inspect.history.lock().newest(),
+        ..SummaryResponse::default()
     }
 }
 
@@ -63,5 +64,6 @@ pub(crate) fn transactions(node: &NodeState, running: &RunningStore) -> Transact
         waits: waits.collect(),
         contended: running.kv.contended_ranges(CONTENDED_MAX),
         gc: running.pd.gc_status(),
+        open: None,
     }
 }

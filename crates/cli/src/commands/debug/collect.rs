@@ -155,7 +155,8 @@ impl<'c> Collector<'c> {
         self.add_diagnostics(&mut client, section).await;
         self.add(section, "events.json", client.events(EventsRequest::default())).await?;
         for (name, day) in [("history-hour.json", false), ("history-day.json", true)] {
-            self.add(section, name, client.series(SeriesRequest { day, since_ms: 0 })).await?;
+            self.add(section, name, client.series(SeriesRequest { day, ..Default::default() }))
+                .await?;
         }
         self.add(section, "transactions.json", client.transactions(TransactionsRequest::default()))
             .await?;

@@ -106,7 +106,8 @@ mod tests {
     fn node(times: &[u64], values: &[f32]) -> SeriesResponse {
         let series = ["reads", "sync_ms"]
             .map(|name| TimeSeries { name: name.to_owned(), values: values.to_vec() });
-        SeriesResponse { store: 1, step_ms: 2, times_ms: times.to_vec(), series: series.into() }
+        let (times_ms, series) = (times.to_vec(), series.into());
+        SeriesResponse { store: 1, step_ms: 2, times_ms, series, ..Default::default() }
     }
 
     #[test]

@@ -297,7 +297,7 @@ impl Cluster {
     }
 
     pub(crate) fn series(&self, target: &Target, day: bool) -> Pending<inspect::SeriesResponse> {
-        let request = inspect::SeriesRequest { day, since_ms: 0 };
+        let request = inspect::SeriesRequest { day, ..Default::default() };
         let call = self.inspect(target, move |mut it| async move { it.series(request).await });
         self.read(&self.polls.series, (target.store, day), call)
     }
@@ -315,7 +315,7 @@ impl Cluster {
     }
 
     pub(crate) fn transactions(&self, target: &Target) -> Pending<inspect::TransactionsResponse> {
-        let request = inspect::TransactionsRequest {};
+        let request = inspect::TransactionsRequest::default();
         let call =
             self.inspect(target, move |mut it| async move { it.transactions(request).await });
         self.read(&self.polls.transactions, target.store, call)
