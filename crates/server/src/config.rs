@@ -5,6 +5,7 @@
 
 mod console;
 mod etcd;
+mod etcd_port;
 mod listing;
 #[cfg(target_os = "linux")]
 mod machine;
@@ -28,6 +29,7 @@ use serde::Deserialize;
 
 pub use self::console::{ConsoleConfig, ConsoleMode};
 pub use self::etcd::{EtcdConfig, EtcdNamespace};
+pub use self::etcd_port::EtcdPortConfig;
 pub use self::network_limits::NetworkLimits;
 pub use self::security::{SecurityConfig, TlsMode};
 pub use self::trace::TraceConfig;

@@ -50,9 +50,9 @@ pub use api::etcd::etcd_routes;
 pub use api::http::{LocalChannel, NodeHandle, PasswordCheck, Site, SitePort, Visitor};
 pub use compat::{admin, kv, pd, place};
 pub use config::{
-    Config, ConsoleConfig, ConsoleMode, EngineConfig, EtcdConfig, EtcdNamespace, ExtraConfig,
-    LimitsConfig, LogConfig, LogFormat, NetworkLimits, RaftConfig, SecurityConfig, TlsMode,
-    TraceConfig,
+    Config, ConsoleConfig, ConsoleMode, EngineConfig, EtcdConfig, EtcdNamespace, EtcdPortConfig,
+    ExtraConfig, LimitsConfig, LogConfig, LogFormat, NetworkLimits, RaftConfig, SecurityConfig,
+    TlsMode, TraceConfig,
 };
 pub use cribwork_rpc::{
     AddressBook, CODE_METADATA, HINT_METADATA, HybridClock, PeerClients, ServerError, StoreInfo,

@@ -1,5 +1,6 @@
 //! The etcd ports of a node: the `[etcd]` table of its file.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use cribwork_types::namespace::{InvalidName, Name};
 use serde::Deserialize;
 
 use super::listing::{duration, text};
-use super::{Config, check_address, is_wildcard};
+use super::{Config, EtcdPortConfig, check_address, is_wildcard};
 
 /// Maximum number of namespaces that one node serves.
 const NAMESPACES_MAX: usize = 64;
@@ -39,6 +40,8 @@ pub struct EtcdConfig {
     /// Interval between the notifications of an idle watcher that asked for `progress_notify`.
     #[serde(deserialize_with = "field::duration")]
     pub progress_interval: Duration,
+    /// The settings of single ports, by the names of their namespaces.
+    pub port: BTreeMap<String, EtcdPortConfig>,
 }
 
 impl Default for EtcdConfig {
@@ -49,6 +52,7 @@ impl Default for EtcdConfig {
             falls_back_to_free_port: false,
             namespaces: Vec::new(),
             progress_interval: PROGRESS_INTERVAL,
+            port: BTreeMap::new(),
         }
     }
 }
@@ -130,6 +134,11 @@ impl EtcdConfig {
         self.namespaces.iter().cloned().chain(default).collect()
     }
 
+    /// The settings of the port of `name`.
+    pub(crate) fn port_of(&self, name: &Name) -> EtcdPortConfig {
+        self.port.get(name.as_str()).cloned().unwrap_or_default()
+    }
+
     /// Validates the settings, also against the ports of `config`. A node calls this when it starts.
     ///
     /// # Errors
@@ -163,6 +172,19 @@ impl EtcdConfig {
             }
             port.advertise.iter().try_for_each(|it| claim(&mut advertised, it, &owner))?;
         }
+        for (name, port) in &self.port {
+            if !ports.iter().any(|it| it.name.as_str() == name) {
+                return fail(format!(
+                    "etcd namespace {name:?} has settings, but no port: set --etcd-listen or --etcd-namespace"
+                ));
+            }
+            port.check().or_else(|why| fail(format!("the port of etcd namespace {name} {why}")))?;
+            if let Some(address) = &port.metrics_listen {
+                let owner = format!("metrics-listen of etcd namespace {name}");
+                check_address(&owner, address)?;
+                claim(&mut bound, address, &owner)?;
+            }
+        }
         Ok(())
     }
 
@@ -171,15 +193,27 @@ impl EtcdConfig {
         if *self == Self::default() {
             return Vec::new();
         }
-        let Self { listen, advertise, falls_back_to_free_port: _, namespaces, progress_interval } =
-            self;
+        let Self {
+            listen,
+            advertise,
+            falls_back_to_free_port: _,
+            namespaces,
+            progress_interval,
+            port,
+        } = self;
         let namespaces: Vec<_> = namespaces.iter().map(|it| text(&it.to_string())).collect();
-        vec![
+        let ports: Vec<_> =
+            port.iter().map(|(name, it)| format!("{} = {}", text(name), it.listed())).collect();
+        let mut settings = vec![
             ("etcd.listen", text(listen.as_deref().unwrap_or_default())),
             ("etcd.advertise", text(advertise.as_deref().unwrap_or_default())),
             ("etcd.namespaces", format!("[{}]", namespaces.join(", "))),
             ("etcd.progress-interval", duration(*progress_interval)),
-        ]
+        ];
+        settings.extend(
+            (!ports.is_empty()).then(|| ("etcd.port", format!("{{ {} }}", ports.join(", ")))),
+        );
+        settings
     }
 }
 
@@ -215,7 +249,9 @@ mod tests {
     fn the_listing_reads_back_as_the_same_settings() {
         let etcd = load(
             "[etcd]\nlisten = 'http://0.0.0.0:1'\nadvertise = 'a:1'\nprogress-interval = '5s'\n\
-             namespaces = ['events=[::]:2, a:2', 'b=a:0', 'c=a:0']",
+             namespaces = ['events=[::]:2, a:2', 'b=a:0', 'c=a:0']\n\
+             [etcd.port.b]\ncert-file = 'c'\nkey-file = 'k'\ntrusted-ca-file = 'a'\n\
+             client-cert-auth = true\nmetrics-listen = 'a:3'\ncors = ['*', 'https://a']",
         )
         .unwrap();
         let ports: Vec<_> = etcd.ports().iter().map(ToString::to_string).collect();
@@ -241,6 +277,12 @@ mod tests {
             ("namespaces = ['a:1']", "NAME=LISTEN"),
             ("namespaces = ['E=a:1']", "lower-case"),
             ("progress-interval = '0s'", "at least 10ms"),
+            ("port.e.cors = ['*']", "has settings, but no port"),
+            ("listen = 'a:1'\nport.default.cert-file = 'c'", "needs key-file"),
+            ("listen = 'a:1'\nport.default.trusted-ca-file = 'c'", "needs cert-file"),
+            ("listen = 'a:1'\nport.default.client-cert-auth = true", "needs trusted-ca-file"),
+            ("listen = 'a:1'\nport.default.metrics-listen = 'a:1'", "both use a:1"),
+            ("listen = 'a:1'\nport.default.cors = ['https://a/']", "SCHEME://HOST"),
             ("falls-back-to-free-port = true", "line 2"),
         ] {
             let refusal = load(&format!("[etcd]\n{lines}")).unwrap_err();

@@ -80,7 +80,7 @@ async fn negotiate(
         guard.handshake_failed(peer, &explained);
     })?;
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
-    session.complete(Handshake { certificate, is_http2 });
+    session.complete(Handshake { certificate, is_http2, port_client: None });
     // A revocation during the handshake has found no certificate in the session.
     if session.certificate().is_some_and(|certificate| guard.is_revoked(&certificate.info)) {
         return Err(io::ErrorKind::ConnectionAborted.into());

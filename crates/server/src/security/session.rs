@@ -29,6 +29,16 @@ pub(crate) struct Handshake {
     pub(crate) certificate: Option<PeerCertificate>,
     /// Both sides have agreed on HTTP/2.
     pub(crate) is_http2: bool,
+    /// Set on an etcd port that has its own certificate. `certificate` is then `None`.
+    pub(crate) port_client: Option<PortClient>,
+}
+
+/// A client of an etcd port that has its own certificate. To the cluster it is anonymous, whatever its certificate says.
+pub(crate) struct PortClient {
+    /// The port's own authority has issued its certificate.
+    pub(crate) is_certified: bool,
+    /// The user of the port's namespace that its certificate names, if the port has `client-cert-auth`.
+    pub(crate) user: Option<String>,
 }
 
 /// A user whose token a connection has carried.
@@ -95,6 +105,10 @@ impl Session {
 
     pub(crate) fn certificate(&self) -> Option<&PeerCertificate> {
         self.handshake.get()?.certificate.as_ref()
+    }
+
+    pub(crate) fn port_client(&self) -> Option<&PortClient> {
+        self.handshake.get()?.port_client.as_ref()
     }
 
     pub(crate) fn has_agreed_on_http2(&self) -> bool {
