@@ -49,7 +49,16 @@ fn compile(
 ) -> Result<(), Box<dyn Error>> {
     let descriptors = protox::compile(files, [root])?;
     fs::create_dir_all(out)?;
-    fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
+    // The generated code keeps the released signature of `Snapshot`. The descriptors have the one that is served.
+    let mut served = descriptors.clone();
+    let services = served.file.iter_mut().flat_map(|file| &mut file.service);
+    let methods = services.filter(|it| it.name() == "Maintenance").flat_map(|it| &mut it.method);
+    for method in methods.filter(|it| it.name() == "Snapshot") {
+        method.input_type = Some(".etcdserverpb.SnapshotRequest".to_owned());
+        method.output_type = Some(".etcdserverpb.SnapshotResponse".to_owned());
+        method.server_streaming = Some(true);
+    }
+    fs::write(out.join("descriptors.bin"), served.encode_to_vec())?;
     // Type names let the codec find a message's descriptor.
     config.enable_type_names();
     for file in &descriptors.file {
