@@ -27,6 +27,23 @@ impl KeyRange {
         Self::default()
     }
 
+    /// Every key that begins with `prefix`.
+    pub fn prefix(prefix: impl AsRef<[u8]>) -> Self {
+        let prefix = prefix.as_ref();
+        let kept = prefix.iter().rposition(|byte| *byte < 0xFF).map_or(0, |last| last + 1);
+        let mut end = prefix[..kept].to_vec();
+        if let Some(last) = end.last_mut() {
+            *last += 1;
+        }
+        Self::new(prefix.to_vec(), end)
+    }
+
+    /// Only `key`.
+    pub fn single(key: impl AsRef<[u8]>) -> Self {
+        let end = Bytes::from([key.as_ref(), &[0]].concat());
+        Self { start: end.slice(..end.len() - 1), end }
+    }
+
     /// True if no key is inside: the bounds are equal or inverted.
     pub fn is_empty(&self) -> bool {
         !self.end.is_empty() && self.start >= self.end
@@ -93,6 +110,15 @@ mod tests {
         assert!(KeyRange::all().contains(b"") && KeyRange::all().contains(&[0xFF; 20]));
         assert!(!KeyRange::all().is_empty());
         assert!(range("b", "b").is_empty() && range("c", "b").is_empty());
+    }
+
+    #[test]
+    fn prefixes_and_single_keys() {
+        assert_eq!(KeyRange::prefix("user/"), range("user/", "user0"));
+        assert_eq!(KeyRange::prefix(b"a\xFF\xFF").end, "b");
+        assert_eq!(KeyRange::prefix(b"\xFF").end, "");
+        assert_eq!(KeyRange::prefix(""), KeyRange::all());
+        assert_eq!(KeyRange::single("a"), range("a", "a\0"));
     }
 
     #[test]

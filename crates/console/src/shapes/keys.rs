@@ -25,17 +25,12 @@ pub fn parse_bound(text: &str) -> Result<Bytes, String> {
 
 /// The span that holds only `key`.
 pub fn only_key(key: &Bytes) -> KeyRange {
-    KeyRange::new(key.clone(), [&key[..], &[0]].concat())
+    KeyRange::single(key)
 }
 
 /// All keys that begin with `prefix`.
 pub fn with_prefix(prefix: Bytes) -> KeyRange {
-    let kept = prefix.iter().rposition(|byte| *byte < 0xFF).map_or(0, |last| last + 1);
-    let mut end = prefix[..kept].to_vec();
-    if let Some(last) = end.last_mut() {
-        *last += 1;
-    }
-    KeyRange::new(prefix, end)
+    KeyRange::prefix(prefix)
 }
 
 /// The bytes as text if they are UTF-8, and otherwise with escapes. It may hold control characters.
