@@ -91,7 +91,7 @@ pub fn of_method(path: &str) -> Option<Rule> {
         ("cribwork.security.Security", "WhoAmI") => Rule::Connected,
         (
             "cribwork.security.Security",
-            "GetPolicy" | "Change" | "ExportPolicy" | "ImportPolicy",
+            "GetPolicy" | "Change" | "ExportPolicy" | "ImportPolicy" | "SetPassword",
         ) => Rule::Cluster(Right::Admin),
         ("cribwork.monitor.Monitor", "Report") => Rule::Cluster(Right::Monitor),
         ("cribwork.feed.Cursors", "Open" | "Commit" | "List" | "Delete") => {

@@ -399,6 +399,22 @@ impl AdminClient {
         call.await
     }
 
+    /// Sets or removes a user's password.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    #[doc(hidden)]
+    pub async fn set_password(
+        &self,
+        request: security::SetPasswordRequest,
+    ) -> Result<(), ClientError> {
+        let call = self.call("set a password", Effect::Idempotent, move |node| {
+            let request = request.clone();
+            async move { node.set_user_password(request).await }
+        });
+        call.await
+    }
+
     /// Tries the endpoints in turn, with backoff between rounds, until one responds or the call times out.
     async fn call<T, F>(
         &self,

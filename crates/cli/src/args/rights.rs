@@ -13,6 +13,7 @@ anonymous stands for clients without a certificate, and needs no `create`. Right
 Examples:
   cribwork user create alice
   cribwork user grant alice app
+  cribwork user passwd alice
   cribwork user quota alice --rate 5000 --connections 16";
 
 pub(super) const ROLE_HELP: &str = "\
@@ -36,6 +37,14 @@ pub(crate) enum UserCommand {
     Delete {
         /// The user's name
         name: String,
+    },
+    /// Set the password with which a user logs in to the console or an etcd port; asks for it, or reads it from stdin
+    Passwd {
+        /// The user's name
+        name: String,
+        /// Remove the password
+        #[arg(long)]
+        delete: bool,
     },
     /// Give a role to a user
     Grant {

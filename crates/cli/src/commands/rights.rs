@@ -2,9 +2,11 @@
 //!
 //! - `changes`: converts arguments to changes of the security policy.
 //! - `listing`: the JSON documents and tables of users, roles and rights.
+//! - `password`: `user passwd`.
 
 mod changes;
 mod listing;
+mod password;
 
 use cribwork_client::proto::security::change_request::Change;
 use cribwork_client::proto::security::{AuthMode, Policy};
@@ -17,6 +19,9 @@ use crate::output::failure::Failure;
 use crate::output::{note, print, print_fields};
 
 pub(crate) async fn user(context: &Context, command: UserCommand) -> Result<(), Failure> {
+    if let UserCommand::Passwd { name, delete } = command {
+        return password::passwd(context, changes::checked(name)?, delete).await;
+    }
     apply(context, changes::of_user(command)?, |policy| {
         let users: Vec<_> = policy.users.into_iter().map(UserRow::from).collect();
         print(context.global.output, &users, |users| users_table(users))

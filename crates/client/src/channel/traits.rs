@@ -382,6 +382,12 @@ pub trait AdminChannel: Send + Sync + 'static {
     async fn import_policy(&self, _: security::ImportPolicyRequest) -> Result<(), ChannelError> {
         Err(ChannelError::refused("this channel has no security service".to_owned()))
     }
+
+    /// Sets or removes a user's password.
+    #[doc(hidden)]
+    async fn set_user_password(&self, _: security::SetPasswordRequest) -> Result<(), ChannelError> {
+        Err(ChannelError::refused("this channel has no security service".to_owned()))
+    }
 }
 
 /// Opens channels.

@@ -12,7 +12,9 @@ use cribwork_auth::rules::Rule;
 use cribwork_auth::{AuditedCall, Caller, Right};
 use cribwork_proto::cribwork::admin;
 use cribwork_proto::cribwork::security::change_request::Change;
-use cribwork_proto::cribwork::security::{ChangeRequest, ImportPolicyRequest, RoleGrant};
+use cribwork_proto::cribwork::security::{
+    ChangeRequest, ImportPolicyRequest, RoleGrant, SetPasswordRequest,
+};
 use cribwork_proto::{decode_bounded, pdpb};
 use cribwork_rpc::ServerError;
 use cribwork_types::KeyRange;
@@ -169,6 +171,7 @@ pub(crate) fn target(path: &str, body: &Bytes) -> Option<String> {
             let (users, roles) = policy.map(|it| (it.users.len(), it.roles.len()))?;
             Some(format!("{users} users, {roles} roles, replace: {replace}, dry_run: {dry_run}"))
         }
+        "SetPassword" => Some(format!("user {:?}", decode::<SetPasswordRequest>(body)?.user)),
         "Change" => match decode::<ChangeRequest>(body)?.change? {
             Change::GrantRight(change) => role_grant("grant", &change),
             Change::RevokeRight(change) => role_grant("revoke", &change),

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use cribwork_auth::change::set_password;
 use cribwork_pd::{ExternalSetting, is_forwarded};
 use cribwork_proto::cribwork::admin::Setting;
 use cribwork_proto::cribwork::security::change_request::Change;
@@ -10,14 +11,15 @@ use cribwork_proto::cribwork::security::policies_server::Policies;
 use cribwork_proto::cribwork::security::security_server::Security;
 use cribwork_proto::cribwork::security::{
     ChangeRequest, CommitRequest, GetPolicyRequest, ImportPolicyRequest, ImportPolicyResponse,
-    InstallRequest, NodeSecurity, Policy, WhoAmIRequest, WhoAmIResponse,
+    InstallRequest, NodeSecurity, Policy, SetPasswordRequest, SetPasswordResponse, WhoAmIRequest,
+    WhoAmIResponse,
 };
 use cribwork_rpc::ServerError;
 use cribwork_types::RuntimeExt;
 use futures::future::join_all;
 use tonic::{Extensions, Request, Response, Status};
 
-use super::policy_change::PolicyChange;
+use super::policy_change::{Edit, PolicyChange};
 use crate::security::policy::{
     id_of, level_name, mode_name, parse_level, parse_mode, without_secrets,
 };
@@ -97,6 +99,33 @@ impl Security for SecurityService {
         let (_, caller, request) = request.into_parts();
         self.request_of(&caller)?.run_import(request).await?;
         Ok(Response::new(ImportPolicyResponse {}))
+    }
+
+    async fn set_password(
+        &self,
+        request: Request<SetPasswordRequest>,
+    ) -> Result<Response<SetPasswordResponse>, Status> {
+        let (_, caller, SetPasswordRequest { user, password }) = request.into_parts();
+        let call = self.request_of(&caller)?;
+        if !call.session.has_tls() {
+            let why = "a password needs a connection with TLS";
+            return Err(ServerError::Invalid(why.to_owned()).into());
+        }
+        let hash = match password.is_empty() {
+            true => None,
+            false => Some(call.node.guard.passwords.hash(call.session.host(), password).await?),
+        };
+        let edit = Edit {
+            needs_peers: hash.is_some(),
+            is_removal: false,
+            apply: Box::new(move |policy: &Policy| {
+                let mut next = policy.clone();
+                set_password(&mut next, &user, hash.clone())?;
+                Ok(next)
+            }),
+        };
+        call.run_edit(edit).await?;
+        Ok(Response::new(SetPasswordResponse {}))
     }
 }
 

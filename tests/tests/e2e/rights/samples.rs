@@ -71,7 +71,7 @@ const EMPTY: [(Need, &str, &str); 29] = [
         "AllocID ScatterRegion SplitRegions SplitAndScatterRegions UpdateGCSafePoint AdvanceTxnSafePoint
          AdvanceGCSafePoint SetExternalTimestamp",
     ),
-    (Need::Admin, "cribwork.security.Security", "GetPolicy ExportPolicy ImportPolicy"),
+    (Need::Admin, "cribwork.security.Security", "GetPolicy ExportPolicy ImportPolicy SetPassword"),
     (
         Need::Node,
         "cribwork.admin.Node",

@@ -10,10 +10,10 @@ use crate::output::failure::Failure;
 
 const NAME_CHARS_MAX: usize = 64;
 
-/// `None` for `user list`.
+/// `None` for the commands that are no [`Change`].
 pub(super) fn of_user(command: UserCommand) -> Result<Option<Change>, Failure> {
     Ok(Some(match command {
-        UserCommand::List => return Ok(None),
+        UserCommand::List | UserCommand::Passwd { .. } => return Ok(None),
         UserCommand::Create { name } => Change::CreateUser(checked(name)?),
         UserCommand::Delete { name } => Change::DeleteUser(checked(name)?),
         UserCommand::Grant { name, role } => {
@@ -46,7 +46,7 @@ pub(super) fn of_role(command: RoleCommand) -> Result<Option<Change>, Failure> {
 }
 
 /// Checks the name of a user or role.
-fn checked(name: String) -> Result<String, Failure> {
+pub(super) fn checked(name: String) -> Result<String, Failure> {
     let is_valid = (1..=NAME_CHARS_MAX).contains(&name.chars().count())
         && name.trim() == name
         && !name.contains(|c: char| c.is_control() || c == '/');

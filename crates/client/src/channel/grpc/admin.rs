@@ -139,4 +139,11 @@ impl AdminChannel for GrpcAdmin {
     ) -> Result<(), ChannelError> {
         into_result(self.security.clone().import_policy(request).await).map(drop)
     }
+
+    async fn set_user_password(
+        &self,
+        request: security::SetPasswordRequest,
+    ) -> Result<(), ChannelError> {
+        into_result(self.security.clone().set_password(request).await).map(drop)
+    }
 }
