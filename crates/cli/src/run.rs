@@ -157,7 +157,7 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), Failure> {
         Command::Split { .. }
         | Command::TransferLeader { .. }
         | Command::Rule(RuleCommand::Set(_) | RuleCommand::Delete { .. })
-        | Command::Config(ConfigCommand::Set { .. }) => Kind::Write,
+        | Command::Config(ConfigCommand::Set { .. } | ConfigCommand::Reset { .. }) => Kind::Write,
         Command::MoveReplica { .. }
         | Command::Merge { .. }
         | Command::Scatter { .. }

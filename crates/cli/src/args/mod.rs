@@ -299,6 +299,7 @@ These settings are stored in the cluster and apply to all nodes.
 Examples:
   cribwork config get
   cribwork config set repair_after 10m
+  cribwork config reset repair_after
   cribwork config set replication_factor 5";
 
 /// Subcommands of `explain`.
@@ -330,6 +331,11 @@ pub(crate) enum ConfigCommand {
         key: String,
         /// The new value
         value: String,
+    },
+    /// Return a setting to its default
+    Reset {
+        /// Name of the setting, as listed by `cribwork config get`
+        key: String,
     },
 }
 

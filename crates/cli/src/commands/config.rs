@@ -10,6 +10,14 @@ pub(crate) async fn config(context: &Context, command: ConfigCommand) -> Result<
     let (key, value) = match &command {
         ConfigCommand::Get { key } => (key.as_deref().unwrap_or_default(), None),
         ConfigCommand::Set { key, value } => (key.as_str(), Some(value.as_str())),
+        ConfigCommand::Reset { key } if ["tls", "auth"].contains(&key.trim()) => {
+            let hint = format!("to turn it off, run `cribwork config set {key} off`");
+            return Err(Failure::usage(
+                format!("{key} protects the cluster, and is not reset"),
+                &hint,
+            ));
+        }
+        ConfigCommand::Reset { key } => (key.as_str(), Some("default")),
     };
     let settings = context.admin().config(key, value).await?;
     let settings: Vec<_> = settings.into_iter().map(Setting::from).collect();

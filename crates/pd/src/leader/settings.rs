@@ -112,6 +112,11 @@ const SLOW_REQUEST_MIN: Duration = Duration::from_millis(1);
 /// What the setting of each placement rule starts with.
 pub(super) const RULE_PREFIX: &str = "rule.";
 
+/// The value that unsets a setting.
+const DEFAULT: &str = "default";
+/// Length limit of a name or a value. An error quotes them, and must fit into a gRPC status.
+const TEXT_BYTES_MAX: usize = 256;
+
 const ON: &str = "on";
 const OFF: &str = "off";
 
@@ -215,6 +220,27 @@ impl Settings {
     /// Returns a copy with one setting changed. The value is stored in a form that released builds can parse, because
     /// one of them may become the placement leader, and would otherwise fall back to the default.
     pub(super) fn with(&self, key: &str, value: &str) -> Result<Self, ServerError> {
+        if value.trim().eq_ignore_ascii_case(DEFAULT) {
+            return self.without(key);
+        }
+        if value.trim().len() > TEXT_BYTES_MAX {
+            return Err(ServerError::Invalid(format!(
+                "a value has at most {TEXT_BYTES_MAX} bytes"
+            )));
+        }
+        self.with_value(key, value)
+    }
+
+    fn without(&self, key: &str) -> Result<Self, ServerError> {
+        let (name, mut set) = (stored_name(key), self.set.clone());
+        if !ALL.iter().any(|(known, _)| *known == name) {
+            return Err(unknown(key));
+        }
+        set.remove(&name);
+        Ok(Self { set })
+    }
+
+    fn with_value(&self, key: &str, value: &str) -> Result<Self, ServerError> {
         let duration = |allowed: &dyn Fn(Duration) -> bool, rule: &str| match allowed(
             parse_duration(value)?,
         ) {
@@ -513,6 +539,7 @@ pub(super) fn rule_name(key: &str) -> Option<String> {
 }
 
 fn unknown(key: &str) -> ServerError {
+    let key = &key[..key.floor_char_boundary(TEXT_BYTES_MAX)];
     let names: Vec<&str> = ALL.iter().map(|(name, _)| *name).collect();
     ServerError::Invalid(format!("unknown setting {key:?}; the settings are {}", names.join(", ")))
 }
