@@ -55,6 +55,16 @@ impl Repository {
     /// [`BackupError`]. Nothing is deleted if a backup that would stay has a damaged manifest, lacks a file, or
     /// does not continue the backup before it.
     pub async fn prune(&self, options: PruneOptions) -> Result<Pruned, BackupError> {
+        Ok(self.prune_in_detail(options).await?.0)
+    }
+
+    /// Like [`Self::prune`]. Also returns how many of the oldest remaining backups stay only because later ones build
+    /// on them.
+    #[doc(hidden)]
+    pub async fn prune_in_detail(
+        &self,
+        options: PruneOptions,
+    ) -> Result<(Pruned, usize), BackupError> {
         // Files are listed first. A run that finishes in between then has its manifest in the chain.
         let mut runs: BTreeMap<String, Vec<FileInfo>> = BTreeMap::new();
         for file in self.list(names::DATA).await? {
@@ -106,12 +116,13 @@ impl Repository {
             self.delete_all(&files).await?;
         }
         let bytes = files.iter().map(|file| file.size).sum();
-        Ok(Pruned {
+        let pruned = Pruned {
             deleted: deleted.to_vec(),
             kept: kept.to_vec(),
             files: files.len() as u64,
             bytes,
-        })
+        };
+        Ok((pruned, allowed.saturating_sub(deleted.len())))
     }
 }
 

@@ -26,6 +26,8 @@ mod publish;
 mod records;
 pub(crate) mod run;
 
+use std::time::Duration;
+
 use cribwork_client::Client;
 
 pub use self::follow::{FollowEvent, FollowOptions};
@@ -51,6 +53,23 @@ impl Repository {
         options: &CreateOptions,
     ) -> Result<Created, BackupError> {
         Ok(self.create_in_detail(client, options).await?.1.created)
+    }
+
+    /// True if the newest full backup is at least `every` old, by the cluster's clock.
+    ///
+    /// A hundredth of that may be missing. Otherwise a daily job that starts a second earlier than a week ago would
+    /// put its weekly full backup off by a day.
+    #[doc(hidden)]
+    pub async fn is_full_due(
+        &self,
+        client: &Client,
+        options: &CreateOptions,
+        every: Duration,
+    ) -> Result<bool, BackupError> {
+        let job = Job::new(self, client, options).await?;
+        let full_ms = job.tip(&Tip::default()).await?.full_ts.physical_ms();
+        let age_ms = job.cluster.timestamp().await?.physical_ms().saturating_sub(full_ms);
+        Ok(Duration::from_millis(age_ms) >= every - every / 100)
     }
 
     /// Like [`Self::create`]. Returns the full backup that it has resumed, if any, and the newest backup.

@@ -86,6 +86,9 @@ pub(crate) enum Backup {
         /// Take a full backup, after an increment that keeps the chain free of gaps
         #[arg(long)]
         full: bool,
+        /// Take a full backup if the newest one is this old, such as 7d, so that `prune` can delete older ones
+        #[arg(long, value_name = "AGE", value_parser = positive, conflicts_with_all = ["full", "no_cursor"])]
+        full_every: Option<Duration>,
         /// Take a full backup and leave no cursor, so that nothing holds back garbage collection afterwards
         #[arg(long, conflicts_with = "max_lag")]
         no_cursor: bool,

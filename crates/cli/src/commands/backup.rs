@@ -30,10 +30,10 @@ use crate::output::failure::Failure;
 pub(crate) async fn backup(context: &Context, command: Backup) -> Result<(), Failure> {
     let existing = |url: &str, s3| open(context, url, s3, Access::Existing);
     match command {
-        Backup::Create { url, full, no_cursor, source, s3 } => {
+        Backup::Create { url, full, full_every, no_cursor, source, s3 } => {
             let keys = keys::recipients(&source)?;
             let options = CreateOptions { full, no_cursor, ..create::options(source)? };
-            create::create(context, &url, s3, keys, options).await
+            create::create(context, &url, s3, keys, options, full_every).await
         }
         Backup::Follow { url, interval, full_every, source, s3 } => {
             let keys = keys::recipients(&source)?;

@@ -1,6 +1,7 @@
 //! `backup create` and `backup follow`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use cribwork_backup::{
     Access, Backup, BackupError, CreateOptions, Created, FollowOptions, FullReason, Keys, Omission,
@@ -62,11 +63,15 @@ pub(super) async fn create(
     url: &str,
     s3: S3,
     keys: Keys,
-    options: CreateOptions,
+    mut options: CreateOptions,
+    full_every: Option<Duration>,
 ) -> Result<(), Failure> {
     let (repository, bar) = open_private(context, url, s3, keys)?;
     within(context, Kind::Stream, async {
         let client = context.connect().await?;
+        if let Some(every) = full_every {
+            options.full = repository.is_full_due(&client, &options, every).await?;
+        }
         let (resumed, newest) = repository.create_in_detail(&client, &options).await?;
         bar.clear();
         let backups: Vec<&Backup> = resumed.iter().chain([&newest]).collect();

@@ -7,7 +7,7 @@ use crate::args::Format;
 use crate::context::Context;
 use crate::output::failure::Failure;
 use crate::output::shapes::size;
-use crate::output::{line, print_fields};
+use crate::output::{line, note, print_fields};
 
 /// The output of `backup prune`. Backups are given by their numbers.
 #[derive(Serialize)]
@@ -17,6 +17,8 @@ struct Report {
     kept: Vec<u64>,
     files: u64,
     bytes: u64,
+    /// Why no further backup is deleted.
+    reason: String,
 }
 
 pub(super) async fn prune(
@@ -24,14 +26,45 @@ pub(super) async fn prune(
     repository: &Repository,
     options: PruneOptions,
 ) -> Result<(), Failure> {
-    let Pruned { deleted, kept, files, bytes } = repository.prune(options).await?;
+    let (Pruned { deleted, kept, files, bytes }, needed) =
+        repository.prune_in_detail(options).await?;
+    let reason = reason(options, &kept, needed);
     let dry_run = options.dry_run;
     if context.global.output == Format::Json {
-        return print_fields(Format::Json, &Report { dry_run, deleted, kept, files, bytes });
+        return print_fields(
+            Format::Json,
+            &Report { dry_run, deleted, kept, files, bytes, reason },
+        );
+    }
+    if deleted.is_empty() || needed > 0 {
+        note(&context.global, &reason);
     }
     let action = if dry_run { "would delete" } else { "deleted" };
     let (deleted, kept, size) = (describe(&deleted), describe(&kept), size(bytes));
     line(format!("{action}: {deleted}, {files} data files, {size}\nkept: {kept}").as_bytes())
+}
+
+/// Why the oldest of `kept` stays. The first `needed` of them stay only as the base of the next.
+fn reason(options: PruneOptions, kept: &[u64], needed: usize) -> String {
+    if let (Some(increment), 1..) = (kept.get(needed), needed) {
+        return format!(
+            "backup {increment} is an increment that needs {}; take full backups with `backup create --full-every 7d`, so that older ones can be deleted",
+            describe(&kept[..needed])
+        );
+    }
+    match (options.keep, options.older_than) {
+        (None, None) => {
+            "without --keep or --older-than, only the files of interrupted backups are deleted"
+                .to_owned()
+        }
+        (Some(keep), _) if kept.len() <= keep.get() => {
+            format!("--keep {keep} covers all remaining backups")
+        }
+        (_, Some(age)) if kept.len() > 1 => {
+            format!("no remaining backup is older than {}", humantime::format_duration(age))
+        }
+        _ => "the newest backup always stays".to_owned(),
+    }
 }
 
 fn describe(numbers: &[u64]) -> String {
