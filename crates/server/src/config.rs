@@ -9,6 +9,7 @@ mod etcd_port;
 mod listing;
 #[cfg(target_os = "linux")]
 mod machine;
+mod memory;
 mod network_limits;
 mod security;
 mod sizing;
@@ -63,6 +64,9 @@ pub struct ExtraConfig {
     pub console: ConsoleConfig,
     /// The `[trace]` table, for the program that exports the node's traces.
     pub trace: TraceConfig,
+    /// The setting `memory` in bytes, if it is given. [`Config::load`] has already sized the other settings for it.
+    #[doc(hidden)]
+    pub memory: Option<u64>,
     /// The commit that the node reports. The program sets it, so that a new commit rebuilds no library.
     #[doc(hidden)]
     pub commit: &'static str,

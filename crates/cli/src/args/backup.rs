@@ -9,7 +9,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use cribwork_backup::RestorePoint;
 use cribwork_types::namespace::Name;
 
-use crate::args::parse;
+use crate::args::{parse, path};
 
 pub(super) const BACKUP_HELP: &str = "\
 A URL holds a chain of backups of one cluster. It is a directory on this machine, or one of these, with its variables:
@@ -81,7 +81,7 @@ pub(crate) enum Backup {
     /// Take a backup while the cluster is serving: a full one, or an increment if the location has one
     #[command(after_help = CREATE_HELP)]
     Create {
-        #[arg(help = URL)]
+        #[arg(value_parser = path::location, help = URL)]
         url: String,
         /// Take a full backup, after an increment that keeps the chain free of gaps
         #[arg(long)]
@@ -100,7 +100,7 @@ pub(crate) enum Backup {
     /// Write increments until stopped
     #[command(after_help = FOLLOW_HELP)]
     Follow {
-        #[arg(help = URL)]
+        #[arg(value_parser = path::location, help = URL)]
         url: String,
         /// Write an increment this often while keys change
         #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = positive)]
@@ -115,7 +115,7 @@ pub(crate) enum Backup {
     },
     /// List the backups, oldest first, and the times that can be restored
     List {
-        #[arg(help = URL)]
+        #[arg(value_parser = path::location, help = URL)]
         url: String,
         #[command(flatten)]
         identity: Identity,
@@ -125,7 +125,7 @@ pub(crate) enum Backup {
     /// Check that the backups are complete and undamaged
     #[command(after_help = VERIFY_HELP)]
     Verify {
-        #[arg(help = URL)]
+        #[arg(value_parser = path::location, help = URL)]
         url: String,
         /// Check only the backups that a restore to this timestamp or RFC 3339 time needs
         #[arg(long, value_name = "TIME", value_parser = parse::restore_point)]
@@ -144,7 +144,7 @@ pub(crate) enum Backup {
     /// Delete old backups
     #[command(after_help = PRUNE_HELP)]
     Prune {
-        #[arg(help = URL)]
+        #[arg(value_parser = path::location, help = URL)]
         url: String,
         /// Keep this many of the newest backups, full or incremental
         #[arg(long, value_name = "COUNT")]
@@ -181,7 +181,7 @@ pub(crate) enum RecordChoice {
 
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
-    #[arg(help = URL, required_unless_present = "cancel")]
+    #[arg(value_parser = path::location, help = URL, required_unless_present = "cancel")]
     pub(crate) url: Option<String>,
     /// Restore the state at this timestamp or RFC 3339 time, which the chain must cover [default: the newest]
     #[arg(long, value_name = "TIME", value_parser = parse::restore_point)]

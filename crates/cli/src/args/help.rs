@@ -2,11 +2,11 @@
 
 use clap::{Command, CommandFactory};
 
-use crate::args::Cli;
+use crate::args::{Cli, path};
 
 /// The clap command, with each paragraph of help text on one line.
 pub(crate) fn command() -> Command {
-    reflow(Cli::command())
+    reflow(path::resolve_all(Cli::command()))
 }
 
 fn reflow(command: Command) -> Command {

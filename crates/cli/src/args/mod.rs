@@ -5,6 +5,7 @@
 //! - `backup`, `cert`, `data`, `debug`, `etcd`, `feed`, `inspect`, `rights`, `rule`, `start`, `workload`: the
 //!   arguments of those commands.
 //! - `parse`: parsers for keys, durations and sizes.
+//! - `path`: paths that no shell has expanded.
 //! - `help`: the clap command with its help text reflowed.
 
 mod backup;
@@ -17,6 +18,7 @@ mod global;
 pub(crate) mod help;
 mod inspect;
 pub(crate) mod parse;
+pub(crate) mod path;
 mod rights;
 mod rule;
 mod start;
@@ -42,7 +44,7 @@ pub(crate) use self::global::{Format, Global, LogStyle};
 pub(crate) use self::inspect::{CanStop, Inspect};
 pub(crate) use self::rights::{RightName, RoleCommand, RoleRight, SpaceName, UserCommand};
 pub(crate) use self::rule::{RuleCommand, RuleSet};
-pub(crate) use self::start::{Serve, Start};
+pub(crate) use self::start::{NodeFlags, Serve, Start};
 pub(crate) use self::workload::{FeedLatency, Workload};
 
 const NODES_MAX: i64 = 16;

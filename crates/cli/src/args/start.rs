@@ -82,8 +82,8 @@ pub(crate) struct NodeFlags {
     /// Number of threads that serve requests [default: 1 below 4 cores, else three quarters of the cores, up to 16]
     #[arg(long, env = variable("CRIBWORK_WORKERS"))]
     pub(crate) workers: Option<String>,
-    /// Amount of memory to size caches and budgets for, such as 2GiB [default: the machine's memory or the cgroup
-    /// limit]
+    /// Amount of memory to size caches and budgets for, such as 2GiB or 50% [default: the machine's memory or the
+    /// cgroup limit]
     #[arg(long, env = variable("CRIBWORK_MEMORY"), value_name = "SIZE")]
     pub(crate) memory: Option<String>,
     /// Which connections must use TLS: accept (none), peers (those of nodes) or required (all). The cluster setting

@@ -9,6 +9,7 @@ use serde::Deserialize;
 use serde::de::{Error as _, IgnoredAny};
 use toml::de::{DeTable, DeValue, Deserializer, ValueDeserializer};
 
+use super::memory::Memory;
 use super::{Config, ExtraConfig, LogFormat, NetworkLimits, sizing};
 
 /// Size limit of a configuration file.
@@ -49,7 +50,7 @@ impl Config {
 
     /// Reads all settings from a file, if there is one, and sizes the caches and budgets that it omits for `memory`
     /// bytes, usually [`Config::available_memory`]. It also sizes the threads for the available cores. Without
-    /// `memory`, all of these keep their defaults.
+    /// `memory`, all of these keep their defaults. The file's own setting `memory` takes precedence.
     ///
     /// # Errors
     /// As [`Config::from_file`], and [`ServerError::Config`] if the file's caches cannot fit into `memory`, or its
@@ -58,13 +59,27 @@ impl Config {
         path: Option<&Path>,
         memory: Option<u64>,
     ) -> Result<(Self, ExtraConfig), ServerError> {
+        Self::load_with_override(path, memory, None)
+    }
+
+    /// As [`Config::load`]. `chosen` overrides the file's setting `memory`.
+    ///
+    /// # Errors
+    /// As [`Config::load`].
+    #[doc(hidden)]
+    pub fn load_with_override(
+        path: Option<&Path>,
+        available: Option<u64>,
+        chosen: Option<u64>,
+    ) -> Result<(Self, ExtraConfig), ServerError> {
         let text = path.map(read).transpose()?.unwrap_or_default();
         let locate = |mut error: toml::de::Error| {
             error.set_input(Some(&text));
             in_file(path.unwrap_or(Path::new("")), &error)
         };
         let (mut config, mut extra) = Self::parse(&text).map_err(locate)?;
-        if let Some(memory) = memory {
+        extra.memory = chosen.or(extra.memory);
+        if let Some(memory) = extra.memory.or(available) {
             let file = toml::from_str(&text).map_err(locate)?;
             sizing::fit(&mut config, &mut extra.limits, memory, &file)?;
             // This respects the process's CPU affinity and the quota of its cgroup.
@@ -85,6 +100,7 @@ impl Config {
             etcd: take_table(file, "etcd")?,
             console: take_table(file, "console")?,
             trace: take_table(file, "trace")?,
+            memory: take_table::<Memory>(file, "memory")?.0,
             ..ExtraConfig::default()
         };
         Ok((Self::deserialize(Deserializer::from(document))?, extra))
@@ -141,7 +157,7 @@ impl LogFormat {
     }
 }
 
-/// Removes the table `name` from `file`, and parses it.
+/// Removes the table or value `name` from `file`, and parses it.
 fn take_table<'t, T: Deserialize<'t> + Default>(
     file: &mut DeTable<'t>,
     name: &str,

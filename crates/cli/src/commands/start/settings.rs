@@ -2,15 +2,12 @@
 
 use cribwork_server::{
     Config, ConsoleConfig, EtcdNamespace, ExtraConfig, LogFormat, ServerError, TraceConfig,
-    parse_duration, parse_size,
+    parse_duration,
 };
 
 use super::traces;
-use crate::args::{Global, LogStyle, Start};
+use crate::args::{Global, LogStyle, NodeFlags, Start, path};
 use crate::output::failure::Failure;
-
-/// The minimum for `--memory`. A smaller number probably lacks its unit.
-const MEMORY_MIN: u64 = 128 << 20;
 
 /// A node's resolved settings.
 pub(super) struct Settings {
@@ -42,8 +39,7 @@ pub(super) fn settings(global: &Global, flags: &Start) -> Result<Settings, Failu
         }
     }
     let node = &flags.node;
-    let memory = value("memory", &node.memory, parse_memory)?.or_else(Config::available_memory);
-    let (mut config, mut extra) = Config::load(node.config.as_deref(), memory)?;
+    let Settings { mut config, mut extra, memory } = from_file(node)?;
     extra.commit = crate::args::COMMIT;
     let ExtraConfig { security, etcd, console, trace, .. } = &mut extra;
     let join = flags.join.as_ref().map(|lists| lists.join(","));
@@ -115,12 +111,25 @@ fn parse_count(text: &str) -> Result<usize, String> {
     text.trim().parse().map_err(|_| format!("{text:?} is not a whole number"))
 }
 
-fn parse_memory(text: &str) -> Result<u64, String> {
-    match (parse_size(text)?, Config::available_memory()) {
-        (..MEMORY_MIN, _) => Err(format!("{text:?} is less than 128MiB")),
-        // The kernel reserves part of a nominal "4GiB" machine, so clamp the value instead of rejecting it.
-        (bytes, available) => Ok(bytes.min(available.unwrap_or(bytes))),
+/// Reads the file, and sizes what it omits for the node's memory.
+fn from_file(node: &NodeFlags) -> Result<Settings, ServerError> {
+    let chosen = value("memory", &node.memory, Config::parse_memory)?;
+    let available = Config::available_memory();
+    let (mut config, mut extra) =
+        Config::load_with_override(node.config.as_deref(), available, chosen)?;
+    let files = &mut extra.security;
+    let paths = [
+        &mut files.certs_dir,
+        &mut files.ca,
+        &mut files.users_ca,
+        &mut files.cert,
+        &mut files.key,
+        &mut files.audit_log,
+    ];
+    for path in paths.into_iter().flatten().chain([&mut config.data_dir]) {
+        *path = path::resolve(path.clone()).map_err(ServerError::Config)?;
     }
+    Ok(Settings { memory: extra.memory.or(available), config, extra })
 }
 
 #[cfg(test)]
