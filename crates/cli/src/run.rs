@@ -9,7 +9,7 @@ use cribwork_server::{TokioRuntime, tokio_runtime};
 
 use crate::args::{
     Backup, Cert, Cli, Command, ConfigCommand, Format, Global, Inspect, LogStyle, RuleCommand,
-    Workload, help,
+    Workload, help, surprises,
 };
 use crate::commands::{
     backup, cert, completion, config, console, data, debug, demo, etcd, explain, feed, init,
@@ -18,7 +18,7 @@ use crate::commands::{
 use crate::context::deadline::{Kind, within};
 use crate::context::{Context, preflight, tls};
 use crate::output::failure::{Failure, exit};
-use crate::output::logging;
+use crate::output::{logging, shorten, warn};
 
 /// Runs the command line of this process and returns its exit status.
 pub fn main() -> ExitCode {
@@ -51,6 +51,12 @@ impl EarlyExit {
 
     fn report(&self) {
         match self {
+            EarlyExit::Arguments(error)
+                if error.use_stderr()
+                    && shorten::message(&error.to_string()) != error.to_string() =>
+            {
+                eprint!("{}", shorten::message(&error.to_string()));
+            }
             // Printing fails if the reader has closed the pipe, which is not worth reporting.
             EarlyExit::Arguments(error) => drop(error.print()),
             EarlyExit::Failed(failure, format) => failure.report(*format),
@@ -62,6 +68,7 @@ impl EarlyExit {
 fn execute(words: impl IntoIterator<Item = OsString>) -> Result<(), EarlyExit> {
     let matches = help::command().try_get_matches_from(words).map_err(EarlyExit::Arguments)?;
     let cli = Cli::from_arg_matches(&matches).map_err(EarlyExit::Arguments)?;
+    surprises::of_arguments(&matches).iter().for_each(|it| warn(&cli.global, it));
     let format = cli.global.output;
     run(cli).map_err(|failure| EarlyExit::Failed(failure, format))
 }

@@ -6,6 +6,7 @@
 //!   arguments of those commands.
 //! - `parse`: parsers for keys, durations and sizes.
 //! - `path`: paths that no shell has expanded.
+//! - `surprises`: warnings about values that are often meant otherwise.
 //! - `help`: the clap command with its help text reflowed.
 
 mod backup;
@@ -22,6 +23,7 @@ pub(crate) mod path;
 mod rights;
 mod rule;
 mod start;
+pub(crate) mod surprises;
 mod workload;
 
 use std::path::PathBuf;

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use clap::{Args, Subcommand, ValueEnum};
+use cribwork_types::namespace::Name;
 
 use crate::args::parse;
 
@@ -23,6 +24,7 @@ Examples:
   cribwork role create app
   cribwork role grant app write --space txn --prefix app/
   cribwork role grant app read --space raw --start a --end m
+  cribwork role grant app write --space etcd --namespace default --prefix app/
   cribwork role grant app monitor";
 
 /// Subcommands of `user`.
@@ -106,6 +108,9 @@ pub(crate) struct RoleRight {
     /// The key space
     #[arg(long, value_enum)]
     pub(crate) space: Option<SpaceName>,
+    /// With --space etcd: the namespace of the keys. Without it, keys are written as NAMESPACE/KEY
+    #[arg(long, value_name = "NAME", requires = "space")]
+    pub(crate) namespace: Option<Name>,
     /// The keys that start with this; "" means all keys
     #[arg(long, value_parser = parse::bound, conflicts_with_all = ["start", "end"])]
     pub(crate) prefix: Option<Bytes>,
@@ -140,6 +145,6 @@ pub(crate) enum SpaceName {
     Raw,
     /// The keys of `cribwork txn` and of transactional clients
     Txn,
-    /// The keys of etcd's clients, written as NAMESPACE/KEY
+    /// The keys of etcd's clients; see --namespace
     Etcd,
 }

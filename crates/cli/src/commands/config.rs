@@ -1,10 +1,10 @@
 //! `config`: shows and changes cluster-wide settings.
 
-use crate::args::ConfigCommand;
+use crate::args::{ConfigCommand, surprises};
 use crate::context::Context;
 use crate::output::failure::Failure;
-use crate::output::print;
 use crate::output::shapes::{Setting, settings_table};
+use crate::output::{print, warn};
 
 pub(crate) async fn config(context: &Context, command: ConfigCommand) -> Result<(), Failure> {
     let (key, value) = match &command {
@@ -20,6 +20,9 @@ pub(crate) async fn config(context: &Context, command: ConfigCommand) -> Result<
         ConfigCommand::Reset { key } => (key.as_str(), Some("default")),
     };
     let settings = context.admin().config(key, value).await?;
+    for warning in settings.iter().filter_map(|it| surprises::of_setting(&it.key, &it.value)) {
+        warn(&context.global, &warning);
+    }
     let settings: Vec<_> = settings.into_iter().map(Setting::from).collect();
     print(context.global.output, &settings, settings_table)
 }

@@ -1,10 +1,12 @@
 //! `user`, `role` and `whoami`.
 //!
 //! - `changes`: converts arguments to changes of the security policy.
+//! - `etcd_scope`: the warning about a prefix that names a namespace.
 //! - `listing`: the JSON documents and tables of users, roles and rights.
 //! - `password`: `user passwd`.
 
 mod changes;
+mod etcd_scope;
 mod listing;
 mod password;
 
@@ -16,7 +18,7 @@ use crate::args::{Format, RoleCommand, UserCommand};
 use crate::context::Context;
 use crate::context::deadline::{Kind, within};
 use crate::output::failure::Failure;
-use crate::output::{note, print, print_fields};
+use crate::output::{note, print, print_fields, warn};
 
 pub(crate) async fn user(context: &Context, command: UserCommand) -> Result<(), Failure> {
     if let UserCommand::Passwd { name, delete } = command {
@@ -30,7 +32,12 @@ pub(crate) async fn user(context: &Context, command: UserCommand) -> Result<(), 
 }
 
 pub(crate) async fn role(context: &Context, command: RoleCommand) -> Result<(), Failure> {
+    let warning = match &command {
+        RoleCommand::Grant(flags) => etcd_scope::warning(flags),
+        _ => None,
+    };
     apply(context, changes::of_role(command)?, |policy| {
+        warning.iter().for_each(|it| warn(&context.global, it));
         let roles: Vec<_> = policy.roles.into_iter().map(RoleRow::from).collect();
         print(context.global.output, &roles, |roles| roles_table(roles))
     })

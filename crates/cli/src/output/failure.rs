@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use crate::args::Format;
 use crate::output::escaped_lines;
-use crate::output::hex;
+use crate::output::{hex, shorten};
 
 /// Exit statuses other than 0.
 pub(crate) mod exit {
@@ -93,7 +93,7 @@ impl Failure {
         Self {
             exit: exit::FAILED,
             code: code.to_owned(),
-            message: message.into(),
+            message: shorten::message(&message.into()),
             retryable: false,
             hint: hint.to_owned(),
             conflict: None,

@@ -9,6 +9,7 @@ pub(crate) mod failure;
 pub(crate) mod logging;
 mod print;
 pub(crate) mod shapes;
+pub(crate) mod shorten;
 
 pub(crate) use cribwork_console::shapes::{as_argument, escaped, escaped_lines, hex, is_control};
 

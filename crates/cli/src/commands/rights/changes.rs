@@ -109,7 +109,17 @@ fn keys(flags: &RoleRight) -> Result<KeyRange, Failure> {
         let hint = "put the lower bound in --start";
         return Err(Failure::usage("--end must be greater than --start", hint));
     }
-    Ok(keys)
+    let Some(name) = &flags.namespace else { return Ok(keys) };
+    if flags.space != Some(SpaceName::Etcd) {
+        return Err(Failure::usage(
+            "only etcd keys have a namespace",
+            "pass --space etcd, or omit --namespace",
+        ));
+    }
+    let all = with_prefix(format!("{name}/").into());
+    let inside = |key: &[u8]| [&all.start[..], key].concat().into();
+    let end = if keys.end.is_empty() { all.end.clone() } else { inside(&keys.end) };
+    Ok(KeyRange { start: inside(&keys.start), end })
 }
 
 #[cfg(test)]
@@ -139,6 +149,14 @@ mod tests {
             ("read --space raw --prefix ''", Right::Read, Space::Raw, "", ""),
             ("read --space raw --start 0x61 --end ''", Right::Read, Space::Raw, "a", ""),
             ("read --space etcd --prefix a//b/", Right::Read, Space::Etcd, "a//b/", "a//b0"),
+            (
+                "read --space etcd --namespace a --prefix b/",
+                Right::Read,
+                Space::Etcd,
+                "a/b/",
+                "a/b0",
+            ),
+            ("read --space etcd --namespace a --prefix ''", Right::Read, Space::Etcd, "a/", "a0"),
             ("hold", Right::Hold, Space::Unspecified, "", ""),
         ] {
             let (start, end) = (start.into(), end.into());
