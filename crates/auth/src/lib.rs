@@ -6,6 +6,7 @@
 //! - [`rules`]: what each gRPC method and HTTP route needs.
 //! - [`change`]: changes of users and roles, and their limits.
 //! - [`token`]: the tokens that users get for their passwords.
+//! - `accounts`: the users that an etcd namespace has of its own.
 //! - `quota`: a user's request rate and connections on one node.
 //! - `table`: the users of one version of the policy.
 //! - [`audit`]: the events of the audit log.
@@ -14,6 +15,8 @@
 
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod accounts;
 pub mod audit;
 mod audited_call;
 mod caller;

@@ -50,10 +50,10 @@ impl fmt::Display for Need {
 
 /// Intervals in key order, no two of which overlap or touch.
 #[derive(Debug)]
-struct Intervals(Vec<KeyRange>);
+pub(crate) struct Intervals(pub(crate) Vec<KeyRange>);
 
 impl Intervals {
-    fn union(mut parts: Vec<KeyRange>) -> Self {
+    pub(crate) fn union(mut parts: Vec<KeyRange>) -> Self {
         parts.retain(|part| !part.is_empty());
         parts.sort_by(|one, other| one.start.cmp(&other.start));
         let mut merged: Vec<KeyRange> = Vec::new();
@@ -72,7 +72,7 @@ impl Intervals {
     }
 
     /// The last interval that starts at or before `key`.
-    fn at(&self, key: &[u8]) -> Option<&KeyRange> {
+    pub(crate) fn at(&self, key: &[u8]) -> Option<&KeyRange> {
         self.0[..self.0.partition_point(|interval| interval.start <= key)].last()
     }
 }

@@ -100,6 +100,7 @@ pub fn of_method(path: &str) -> Option<Rule> {
         ("cribwork.inspect.Inspect", _) => return of_inspect(method),
         ("cribwork.namespaces.Namespaces", "Hold") => Rule::Cluster(Right::Hold),
         ("cribwork.namespaces.Namespaces", "List" | "Export" | "History" | "Leases" | "Import")
+        | ("cribwork.namespaces.Namespaces", "Users")
         | ("cribwork.feed.Cursors", "Check" | "RecordRestore")
         | ("cribwork.console.Console", "Link")
         | ("cribwork.coordinator.Coordinator", "Apply")
@@ -168,7 +169,6 @@ pub fn of_etcd_method(path: &str) -> Option<Rule> {
 fn of_etcd_auth(method: &str) -> Option<Rule> {
     let admin = Rule::Cluster(Right::Admin);
     Some(match method {
-        // The service takes a password only over TLS.
         "Authenticate" => Rule::Open,
         // Without `admin`, the service shows a user only itself and its own roles.
         "AuthStatus" | "UserGet" | "RoleGet" => Rule::User,

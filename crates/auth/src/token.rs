@@ -4,6 +4,7 @@
 //! fields. Its key is stored with the password in the policy. So every node can check a token, no node stores one, and
 //! it ends with the password.
 
+use std::borrow::Borrow;
 use std::time::Duration;
 
 use cribwork_proto::cribwork::security::{Password, Policy};
@@ -34,12 +35,21 @@ pub fn issue(password: &Password, now_ms: u64) -> Option<String> {
 
 /// The password for which `token` was issued, if the token is still valid.
 pub fn verify<'p>(policy: &'p Policy, token: &[u8], now_ms: u64) -> Option<&'p Password> {
+    let (password, expiry_ms) = open(token, |user| password_of(policy, user))?;
+    (now_ms < expiry_ms).then_some(password)
+}
+
+/// The password and the expiry of a genuine token. `find` looks up a user's password.
+pub(crate) fn open<P: Borrow<Password>>(
+    token: &[u8],
+    find: impl FnOnce(&str) -> Option<P>,
+) -> Option<(P, u64)> {
     if token.len() > TOKEN_BYTES_MAX {
         return None;
     }
     let (claims, tag) = str::from_utf8(token).ok()?.rsplit_once('.')?;
     let (user, expiry_ms) = claims.split_once('.')?;
-    let password = password_of(policy, &String::from_utf8(hex::decode(user).ok()?).ok()?)?;
-    mac(password, claims)?.verify_slice(&hex::decode(tag).ok()?).ok()?;
-    (now_ms < expiry_ms.parse::<u64>().ok()?).then_some(password)
+    let password = find(&String::from_utf8(hex::decode(user).ok()?).ok()?)?;
+    mac(password.borrow(), claims)?.verify_slice(&hex::decode(tag).ok()?).ok()?;
+    Some((password, expiry_ms.parse().ok()?))
 }

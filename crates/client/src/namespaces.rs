@@ -128,6 +128,19 @@ impl NamespaceClient {
         self.call("import", request, |node, it| async move { node.import(it).await }).await
     }
 
+    /// Reads or resets a namespace's own users.
+    ///
+    /// # Errors
+    /// [`ClientError`], including [`NamespaceError::Unsupported`].
+    #[doc(hidden)]
+    pub async fn users(
+        &self,
+        request: wire::UsersRequest,
+    ) -> Result<wire::UsersResponse, ClientError> {
+        self.call("manage etcd users", request, |node, it| async move { node.users(it).await })
+            .await
+    }
+
     async fn call<Q, T, F>(
         &self,
         what: &'static str,

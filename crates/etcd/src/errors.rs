@@ -19,6 +19,8 @@ pub(crate) fn status(failure: Failure) -> Status {
         | Kind::TooManyOperations
         | Kind::DuplicateKey
         | Kind::InvalidSort
+        | Kind::UserEmpty
+        | Kind::StaleAccounts
         | Kind::RequestTooLarge
         | Kind::Invalid => Code::InvalidArgument,
         Kind::Compacted | Kind::FutureRevision | Kind::TtlTooLarge => Code::OutOfRange,
@@ -26,6 +28,7 @@ pub(crate) fn status(failure: Failure) -> Status {
         Kind::LeaseNotFound => Code::NotFound,
         Kind::LeaseExists | Kind::BadTransferee | Kind::Precondition => Code::FailedPrecondition,
         Kind::PermissionDenied => Code::PermissionDenied,
+        Kind::InvalidToken => Code::Unauthenticated,
         Kind::Storage => Code::Internal,
     };
     let mut status = Status::new(code, failure.text());

@@ -15,6 +15,7 @@ use cribwork_types::{KeyRange, mutant};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+use crate::account_cache::AccountCache;
 use crate::intervals::{Interval, IntervalMap, bounds};
 
 /// The size of a ring, in pages.
@@ -60,6 +61,7 @@ pub(crate) struct Page {
 #[derive(Default)]
 pub(crate) struct Hub {
     inner: Mutex<Inner>,
+    pub(crate) accounts: AccountCache,
     /// The ring's last revision.
     last: watch::Sender<i64>,
     /// Set while the node has subscribers, and has not heard from the leader for some time.

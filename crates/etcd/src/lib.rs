@@ -9,6 +9,7 @@
 //! Modules, lowest first:
 //! * `metrics`, `parts`, `errors`: the metrics, the dependencies, and conversions of errors.
 //! * `intervals`: a map of intervals that finds those that contain a key.
+//! * `account_cache`: this node's copy of a namespace's users.
 //! * `hub`: the recent changes of a namespace on this node.
 //! * `route/`: sending a call to the leader of a range.
 //! * `log/`: reading and deleting log rows, wherever they are.
@@ -19,6 +20,7 @@
 
 #![forbid(unsafe_code)]
 
+mod account_cache;
 mod api;
 mod client;
 mod errors;
@@ -35,6 +37,8 @@ mod tests;
 mod watch;
 
 pub use api::{CLUSTER_VERSION, EtcdApi, MESSAGE_BYTES_MAX, NamespacesApi, RelayApi, VERSION};
+#[doc(hidden)]
+pub use client::{Credentials, Freshness, NamespaceUser, Users};
 pub use metrics::EtcdMetrics;
 pub use parts::{Elections, EtcdParts, Settings, Splitter};
 pub use service::EtcdService;

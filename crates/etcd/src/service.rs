@@ -10,7 +10,7 @@ use cribwork_types::limits::MESSAGE_BYTES_MAX;
 use cribwork_types::namespace::Name;
 
 use crate::api::{EtcdApi, NamespacesApi, RelayApi};
-use crate::client::Client;
+use crate::client::{Client, Users};
 use crate::head::{Context, Heads};
 use crate::log::Log;
 use crate::parts::{EtcdParts, Settings};
@@ -53,6 +53,12 @@ impl EtcdService {
     /// The services for the port of one namespace.
     pub fn api(&self, name: &Name) -> EtcdApi {
         EtcdApi::new(Client::new(&self.0, name))
+    }
+
+    /// The users of one namespace, as the sender of a request with these extensions sees them.
+    #[doc(hidden)]
+    pub fn users(&self, name: &Name, extensions: &tonic::Extensions) -> Users {
+        Users(Client::new(&self.0, name).with_sender(extensions))
     }
 
     /// The service for other nodes.

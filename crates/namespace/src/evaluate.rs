@@ -14,6 +14,7 @@ pub fn writes(request: &Request) -> bool {
         Request::Txn(txn) => any_operation(txn, |op| !matches!(op, Op::RequestRange(_))),
         Request::Put(_) | Request::Delete(_) | Request::Compact(_) => true,
         Request::Grant(_) | Request::Revoke(_) | Request::KeepAlive(_) => true,
+        Request::WriteAccounts(_) => true,
         Request::Hold(_) | Request::Import(_) => true,
         _ => false,
     }
@@ -46,7 +47,8 @@ impl Draft {
 
     fn admit(&self, request: &Request) -> Result<(), Failure> {
         self.check_recovered(request)?;
-        let is_client = !matches!(request, Request::Status(_) | Request::Import(_));
+        let is_client =
+            !matches!(request, Request::Status(_) | Request::ReadAccounts(_) | Request::Import(_));
         if is_client && !self.state.importing.is_empty() {
             let why = format!("namespace {} is being restored or imported", self.name);
             return Err(Failure::new(FailureKind::Unavailable, why));
@@ -80,10 +82,15 @@ impl Draft {
             Request::Delete(delete) => Reply::Delete(self.delete(delete)?),
             Request::Txn(txn) => Reply::Txn(self.txn(txn, inputs)?),
             Request::Grant(grant) => Reply::Ttl(self.grant(grant.id, grant.ttl)?),
-            Request::KeepAlive(id) => Reply::Ttl(self.keep_alive(*id)?),
+            Request::KeepAlive(id) => {
+                self.check_lease_keys(*id, inputs)?;
+                Reply::Ttl(self.keep_alive(*id)?)
+            }
             Request::TimeToLive(lease) => Reply::TimeToLive(self.time_to_live(lease, inputs)?),
             Request::Leases(first) => Reply::Leases(self.list_leases(*first)?),
             Request::Export(export) => Reply::Export(self.export(export)?),
+            Request::ReadAccounts(_) => Reply::Accounts(self.accounts()?),
+            Request::WriteAccounts(next) => return self.write_accounts(next).map(|()| None),
             Request::Compact(revision) => return self.compact(*revision).map(|()| None),
             Request::Revoke(revoke) => return self.revoke(revoke.id, inputs).map(|()| None),
             Request::Hold(hold) => return self.hold(hold).map(|()| None),

@@ -40,6 +40,9 @@ impl Failure {
             FailureKind::RequestTooLarge => "request is too large",
             FailureKind::TooManyRequests => "too many requests",
             FailureKind::PermissionDenied => "permission denied",
+            FailureKind::UserEmpty => "user name is empty",
+            FailureKind::InvalidToken => "invalid auth token",
+            FailureKind::StaleAccounts => "revision of auth store is old",
             FailureKind::BadTransferee => "bad leader transferee",
             FailureKind::OverLimit
             | FailureKind::Invalid

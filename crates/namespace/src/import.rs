@@ -7,6 +7,7 @@ use bytes::Bytes;
 use cribwork_proto::cribwork::namespaces::import_request::Step;
 use cribwork_proto::cribwork::namespaces::{ImportRequest, Load, Pair};
 use cribwork_types::mutant;
+use cribwork_types::namespace::DELETION_PREFIX;
 use prost::Message;
 
 use crate::draft::{Draft, Stop, encoded};
@@ -54,6 +55,7 @@ impl Draft {
                 Err(not_now(format!("namespace {name} has not been emptied yet")))
             }
             Some(Step::Load(load)) => self.load(load),
+            Some(Step::Accounts(accounts)) => self.import_accounts(accounts.clone()),
             Some(Step::Finish(revision)) => {
                 let lowest = state.imported_revision.max(1) + 1;
                 if !(lowest..=IMPORTED_REVISION_MAX).contains(revision) {
@@ -64,6 +66,9 @@ impl Draft {
                 state.opened = (own + 1).max(*revision);
                 state.imported = std::mem::take(&mut state.importing);
                 self.skip_to(self.state.opened);
+                if id.starts_with(DELETION_PREFIX) {
+                    self.delete_accounts()?;
+                }
                 Ok(())
             }
         }

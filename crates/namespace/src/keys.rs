@@ -3,6 +3,7 @@
 //! | kind | rest | value (`proto/etcd/rows.proto`) |
 //! | --- | --- | --- |
 //! | 1, state | | `State` |
+//! | 1, state | `accounts` | `Accounts` of `proto/cribwork/namespaces.proto` |
 //! | 2, hold | name | `Hold` |
 //! | 3, mark | time | `Mark` |
 //! | 4, lease | id | `Lease` |

@@ -8,12 +8,13 @@
 //! * `failure`, `limits`, `interval`, [`keys`]: errors, limits, intervals of user keys, and the keys of rows.
 //! * `validate`: checks that need no data.
 //! * `rows`, `draft`: reading and writing rows.
-//! * `range`, `write`, `txn`, `leases`, `history`, `clear`, `import`: the requests.
+//! * `range`, `write`, `txn`, `leases`, `history`, `accounts`, `clear`, `import`: the requests.
 //! * `recovery`: after a loss of quorum.
 //! * `evaluate`: dispatch. `staging`: revisions that take several Raft entries. `log`, `values`: reading the log.
 
 #![forbid(unsafe_code)]
 
+mod accounts;
 mod clear;
 mod draft;
 mod evaluate;
@@ -36,6 +37,8 @@ mod validate;
 mod values;
 mod write;
 
+#[doc(hidden)]
+pub use accounts::stored_accounts;
 pub use cribwork_proto::etcd::cribwork::relay::answer::Reply;
 pub use cribwork_proto::etcd::cribwork::relay::call::Request;
 pub use cribwork_proto::etcd::cribwork::relay::{Answer, FailureKind};

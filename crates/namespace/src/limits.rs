@@ -24,6 +24,8 @@ pub const LEASES_MAX: u64 = 1_000_000;
 pub const TTL_MIN: i64 = 2;
 /// Maximum time to live, in seconds, as in etcd.
 pub const TTL_MAX: i64 = 9_000_000_000;
+/// Maximum size of a namespace's users and roles. They are one row.
+pub(crate) const ACCOUNTS_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of holds.
 pub const HOLDS_MAX: usize = 64;
 /// A hold with at most this time left is *brief*. A running backup renews such a hold, and a chain's lasts longer.

@@ -12,6 +12,10 @@ use bytes::Bytes;
 
 use crate::{Cf, KeyRange, key};
 
+/// What the id of the import that deletes a namespace starts with.
+#[doc(hidden)]
+pub const DELETION_PREFIX: &str = "delete/";
+
 /// Maximum length of a namespace's name, in bytes.
 pub const NAME_BYTES_MAX: usize = 32;
 /// What the plain form of every bound in the area starts with.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_client::proto::namespaces::import_request::Step;
-use cribwork_client::proto::namespaces::{Lease, Load, Pair, Summary};
+use cribwork_client::proto::namespaces::{Accounts, Lease, Load, Pair, Summary};
 use cribwork_client::{Client, ClientError};
 use cribwork_types::Runtime;
 
@@ -45,6 +45,7 @@ pub struct NamespaceImport {
     /// Of all pairs that were added.
     digest: Digest,
     leases: u64,
+    accounts: Option<Accounts>,
 }
 
 /// A namespace that an import has filled and opened.
@@ -111,6 +112,7 @@ impl NamespaceImport {
             pending_bytes: 0,
             digest: Digest::default(),
             leases: 0,
+            accounts: None,
         })
     }
 
@@ -159,6 +161,43 @@ impl NamespaceImport {
         Ok(())
     }
 
+    /// Sets the source's users and roles, which the namespace gets just before it opens. If the source has none, the
+    /// namespace keeps its own.
+    #[doc(hidden)]
+    pub fn set_accounts(&mut self, accounts: Accounts) {
+        let is_used = accounts.enabled || accounts.users.len() + accounts.roles.len() > 0;
+        self.accounts = is_used.then_some(accounts);
+    }
+
+    async fn send_accounts(&mut self) -> Result<(), ClientError> {
+        let Some(accounts) = self.accounts.take() else { return Ok(()) };
+        let (name, version) = (self.summary.name.clone(), self.summary.accounts_version);
+        let (enabled, mut has_users) = (accounts.enabled, !accounts.users.is_empty());
+        match self.send(Step::Accounts(accounts)).await {
+            Err(error) if error.is_denied() => {
+                tracing::warn!(
+                    "etcd namespace {name} does not get the source's users: that needs the right admin"
+                );
+                if !enabled {
+                    return Ok(());
+                }
+                has_users = false;
+                self.send(Step::Accounts(Accounts { enabled, ..Accounts::default() })).await?;
+            }
+            sent => sent?,
+        }
+        if self.summary.accounts_version == version {
+            tracing::warn!(
+                "etcd namespace {name} keeps its users, and authentication stays enabled"
+            );
+        } else if enabled && !has_users {
+            tracing::warn!(
+                "etcd namespace {name} requires authentication, but has no users: run `cribwork etcd users {name} --disable-auth`, and add them"
+            );
+        }
+        Ok(())
+    }
+
     /// Makes room in the pending request for one more row with `bytes` of key and value.
     async fn reserve(&mut self, bytes: usize) -> Result<(), ClientError> {
         let rows = self.pending.pairs.len() + self.pending.leases.len();
@@ -201,6 +240,7 @@ impl NamespaceImport {
                     self.summary.keys, self.summary.leases, expected.rows
                 )));
             }
+            self.send_accounts().await?;
             self.send(Step::Finish(revision)).await?;
             if self.summary.opened > 0 { self.summary.opened } else { revision }
         };

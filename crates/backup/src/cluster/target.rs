@@ -5,13 +5,12 @@ use std::sync::Arc;
 use cribwork_client::proto::namespaces::import_request::Step;
 use cribwork_client::proto::namespaces::{Clear, ImportRequest, Summary};
 use cribwork_client::{Client, ClientError};
+use cribwork_types::namespace::DELETION_PREFIX;
 use cribwork_types::{Runtime, mutant};
 
 use super::namespaces::{Namespaces, namespaces};
 use crate::error::BackupError;
 
-/// A deletion is an import of nothing, whose id starts like this.
-pub(crate) const DELETION_PREFIX: &str = "delete/";
 /// How often the purge of an emptied namespace may show no progress. The node delays each response, so this is minutes.
 const IDLE_POLLS_MAX: u32 = 1000;
 

@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use cribwork_client::proto::namespaces::Pair;
 use cribwork_client::{Client, ClientError};
-use cribwork_types::namespace::revision_by_clock;
+use cribwork_types::namespace::{DELETION_PREFIX, revision_by_clock};
 use cribwork_types::{Runtime, mutant};
 
 use super::records::{Records, Scope};
 use crate::chain::{Selection, Until};
 use crate::cluster::import::cancel;
 use crate::cluster::namespaces::{Namespaces, namespaces, readable};
-use crate::cluster::target::{DELETION_PREFIX, Target, opened};
+use crate::cluster::target::{Target, opened};
 use crate::cluster::{Imported, NamespaceImport};
 use crate::error::{BackupError, Refusal};
 use crate::merge::{NamespaceState, PairSink};

@@ -40,6 +40,7 @@ pub(super) struct State {
 #[derive(Default)]
 pub(super) struct Space {
     pub(super) log: Vec<Change>,
+    pub(super) accounts: wire::Accounts,
     pub(super) leases: BTreeMap<i64, i64>,
     pub(super) holds: BTreeMap<String, i64>,
     pub(super) importing: String,
@@ -100,6 +101,9 @@ impl Space {
             keys: self.pairs_at(i64::MAX).len() as u64,
             leases: self.leases.len() as u64,
             opened: self.opened,
+            accounts_version: self.accounts.version,
+            own_users: self.accounts.own,
+            auth_enabled: self.accounts.enabled,
             clearing: self.clearing,
             ..Summary::default()
         }
@@ -247,6 +251,7 @@ impl Namespaces for Fake {
             _ if space.importing != it.id => return Err(refused("another import")),
             Step::Begin(_) => space.clearing = false,
             _ if space.clearing => return Err(refused("not emptied")),
+            Step::Accounts(accounts) => space.accounts = accounts,
             Step::Load(load) => state.load(&it.namespace, load)?,
             Step::Finish(revision) => {
                 let revision = revision.max(space.revision() + 1);

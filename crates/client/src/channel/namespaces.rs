@@ -38,6 +38,17 @@ pub trait NamespaceChannel: Send + Sync + 'static {
         request: wire::LeasesRequest,
     ) -> Result<wire::LeasesResponse, ChannelError>;
 
+    /// Reads or resets a namespace's own users.
+    #[doc(hidden)]
+    async fn users(&self, _: wire::UsersRequest) -> Result<wire::UsersResponse, ChannelError> {
+        Err(ChannelError::Refused {
+            code: UNSUPPORTED.to_owned(),
+            message: "this channel does not support the users of a namespace".to_owned(),
+            hint: "connect over gRPC".to_owned(),
+            retryable: false,
+        })
+    }
+
     /// Runs one step of an import.
     async fn import(&self, request: wire::ImportRequest) -> Result<wire::Summary, ChannelError>;
 }

@@ -44,6 +44,7 @@ fn failed(failure: Failure) -> Status {
             status(failure)
         }
         FailureKind::PermissionDenied | FailureKind::TooManyRequests => status(failure),
+        FailureKind::UserEmpty | FailureKind::InvalidToken => status(failure),
         _ => Status::unknown(failure.text()),
     }
 }
@@ -100,7 +101,7 @@ impl Drop for Waiting {
     fn drop(&mut self) {
         if let Some((mut client, place)) = self.0.take() {
             // The call may have failed for its user's rate or rights, which must not keep the key in the queue.
-            client.caller = None;
+            (client.caller, client.credentials) = (None, None);
             // If this fails, the key goes with its lease.
             client.parts().clone().spawn(async move { drop(client.leave(&place).await) });
         }

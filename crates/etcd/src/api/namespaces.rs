@@ -10,9 +10,11 @@ use cribwork_namespace::{
 };
 use cribwork_proto::cribwork::namespaces::import_request::Step;
 use cribwork_proto::cribwork::namespaces::namespaces_server::Namespaces;
+use cribwork_proto::cribwork::namespaces::users_request::Action;
 use cribwork_proto::cribwork::namespaces::{
     self as wire, ExportRequest, ExportResponse, HistoryRequest, HistoryResponse, HoldRequest,
     ImportRequest, LeasesRequest, LeasesResponse, ListRequest, ListResponse, Pair, Summary,
+    UsersRequest, UsersResponse,
 };
 use cribwork_proto::etcd::cribwork::relay::HeadStatus;
 use cribwork_types::namespace::{Name, area};
@@ -22,8 +24,8 @@ use prost::Message;
 use tonic::{Request, Response, Status};
 
 use super::HEALTH_TIMEOUT;
-use crate::client::{Client, split_status};
-use crate::errors::{invalid, no_leader, unexpected};
+use crate::client::{Client, Users, split_status};
+use crate::errors::{invalid, no_leader, status, unexpected};
 use crate::head::Heads;
 
 /// The delay of a response to an import that waits for the purge. It paces the caller, which asks again at once.
@@ -45,12 +47,12 @@ fn respond<T>(result: Result<T, Failure>) -> Result<Response<T>, Status> {
 
 /// False for a namespace that has never been written to.
 fn is_used(it: &Summary) -> bool {
-    it.revision > 1 || it.leases > 0 || !it.importing.is_empty()
+    it.revision > 1 || it.leases > 0 || it.own_users || !it.importing.is_empty()
 }
 
 /// True for a namespace that has been emptied, and not written to since.
 fn is_emptied(it: &Summary) -> bool {
-    it.revision == it.opened && it.keys == 0 && it.leases == 0
+    it.revision == it.opened && it.keys == 0 && it.leases == 0 && !it.own_users
 }
 
 fn change(Change { key, value, version, time_ms, .. }: Change) -> wire::Change {
@@ -86,6 +88,9 @@ impl NamespacesApi {
             full: quota.is_some_and(|quota| counted_bytes > quota),
             held_bytes: state.held_bytes,
             opened: state.opened,
+            accounts_version: state.accounts_version,
+            own_users: state.own_users,
+            auth_enabled: state.auth_enabled,
             clearing: state.clearing.is_some(),
             importing: state.importing,
             imported: state.imported,
@@ -191,6 +196,9 @@ impl NamespacesApi {
             }
             _ => self.client(request, &import.namespace)?,
         };
+        if matches!(import.step, Some(Step::Accounts(_))) {
+            client.check_accounts_supported()?;
+        }
         let status = split_status(client.call(Call::Import(import.clone())).await?)?;
         if status.0.clearing.as_ref().is_some_and(|it| it.next.is_empty()) {
             parts.runtime.sleep(PURGE_PAUSE).await;
@@ -274,6 +282,24 @@ impl Namespaces for NamespacesApi {
             }
         };
         respond(page.await)
+    }
+
+    async fn users(
+        &self,
+        request: Request<UsersRequest>,
+    ) -> Result<Response<UsersResponse>, Status> {
+        let UsersRequest { namespace, action } = request.get_ref();
+        let action = Action::try_from(*action).map_err(|it| status(invalid(it)))?;
+        let client = match action {
+            Action::Own => self.client(&request, namespace),
+            _ => self.existing(&request, namespace).await,
+        };
+        let client = client.map_err(status)?;
+        if action != Action::Read {
+            Users(client.clone()).reset(action).await?;
+        }
+        let accounts = Some(client.export_accounts().await.map_err(status)?);
+        Ok(Response::new(UsersResponse { accounts, redacted: client.lacks_admin() }))
     }
 
     async fn import(&self, request: Request<ImportRequest>) -> Result<Response<Summary>, Status> {

@@ -45,7 +45,9 @@ impl RelayApi {
             call.request.ok_or_else(|| invalid("the leader does not know this request"))?;
         cribwork_namespace::validate(&request)?;
         let lease_keys = call.lease_keys.map(|it| it.intervals.iter().map(from_wire).collect());
-        self.0.serve(&Operation { name, request, lease_keys }).await
+        self.0
+            .serve(&Operation { name, request, lease_keys, accounts: call.accounts_version })
+            .await
     }
 
     async fn answer(self, call: Call) -> AnswerResponse {
@@ -82,7 +84,13 @@ impl Tail {
         let page = self.hub.page(if self.after == 0 { i64::MAX } else { self.after });
         self.after = self.after.max(page.until);
         let changes = page.changes.iter().map(|change| Change::clone(change)).collect();
-        Ok(TailResponse { after: page.after, until: page.until, term: self.hub.term(), changes })
+        Ok(TailResponse {
+            after: page.after,
+            until: page.until,
+            term: self.hub.term(),
+            changes,
+            accounts_version: self.hub.accounts.newest(),
+        })
     }
 }
 

@@ -1,8 +1,11 @@
 //! [`Client`]: a namespace as one caller on this node uses it.
 //!
 //! * `rights`: what a request needs.
+//! * `accounts`, `permissions`: the namespace's own users, and what a request needs of them.
 //! * `tail`: following the leader's changes while the node has watchers.
 
+mod accounts;
+mod permissions;
 mod rights;
 mod tail;
 
@@ -18,6 +21,8 @@ use cribwork_proto::etcd::etcdserverpb::ResponseHeader;
 use cribwork_types::KeyRange;
 use cribwork_types::namespace::Name;
 
+pub use self::accounts::{Freshness, Users};
+pub use self::permissions::{Credentials, NamespaceUser};
 use crate::errors::{invalid, undetermined, unexpected};
 use crate::head::Heads;
 use crate::hub::{Hub, Subscription, WatcherSlot};
@@ -38,23 +43,42 @@ pub(crate) struct Client {
     pub(crate) hub: Arc<Hub>,
     /// `None` if nothing is checked.
     pub(crate) caller: Option<Caller>,
+    /// `None` if the namespace's own users do not apply, as on the gRPC port.
+    pub(crate) credentials: Option<Credentials>,
 }
 
 impl Client {
-    /// A client with all rights.
+    /// A client of the namespace's port, with all of the cluster's rights and no credentials.
     pub(crate) fn new(heads: &Arc<Heads>, name: &Name) -> Self {
         let hub = heads.context.hubs.of(name);
-        Self { heads: heads.clone(), name: name.clone(), hub, caller: None }
+        Self {
+            heads: heads.clone(),
+            name: name.clone(),
+            hub,
+            caller: None,
+            credentials: Some(Credentials::default()),
+        }
     }
 
     /// A client that opens no watch. It has a hub of its own, so the node keeps nothing about the namespace.
     pub(crate) fn detached(heads: &Arc<Heads>, name: &Name) -> Self {
-        Self { heads: heads.clone(), name: name.clone(), hub: Arc::default(), caller: None }
+        Self {
+            heads: heads.clone(),
+            name: name.clone(),
+            hub: Arc::default(),
+            caller: None,
+            credentials: None,
+        }
     }
 
     /// The same namespace, for the caller of a gRPC request.
     pub(crate) fn on_behalf<T>(&self, request: &tonic::Request<T>) -> Self {
-        Self { caller: request.extensions().get().cloned(), ..self.clone() }
+        self.clone().with_sender(request.extensions())
+    }
+
+    pub(crate) fn with_sender(self, extensions: &tonic::Extensions) -> Self {
+        let given = |_| extensions.get::<Credentials>().cloned().unwrap_or_default();
+        Self { caller: extensions.get().cloned(), credentials: self.credentials.map(given), ..self }
     }
 
     pub(crate) fn parts(&self) -> &Arc<EtcdParts> {
@@ -86,7 +110,7 @@ impl Client {
         let is_write = writes(&operation.request);
         if is_write { &metrics.writes } else { &metrics.reads }.inc();
         for _ in 0..READ_ATTEMPTS {
-            let mut answer = self.ask(&operation).await?;
+            let mut answer = self.ask_as_user(&mut operation).await?;
             if !answer.missing.is_empty() {
                 match Box::pin(self.fetch_values(&mut answer)).await {
                     Ok(true) => {}
@@ -165,8 +189,10 @@ impl Client {
     /// Counts a watcher against the caller's share of the node. An unrestricted caller needs no slot.
     pub(crate) fn take_slot(&self) -> Result<Option<WatcherSlot>, Failure> {
         let tenant = self.caller.as_ref().and_then(Caller::tenant);
-        let Some(tenant) = tenant.filter(|it| it.restriction().is_some()) else { return Ok(None) };
-        let (user, max) = (&tenant.caller().identity().user, USER_WATCHERS_MAX);
+        let restricted =
+            self.caller.as_ref().filter(|_| tenant.is_some_and(|it| it.restriction().is_some()));
+        let Some(caller) = restricted.or_else(|| self.outsider()) else { return Ok(None) };
+        let (user, max) = (&caller.identity().user, USER_WATCHERS_MAX);
         let over = || invalid(format!("too many watchers: a user has at most {max} on a node"));
         self.heads.context.hubs.take_slot(user, max).map(Some).ok_or_else(over)
     }

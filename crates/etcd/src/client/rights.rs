@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_auth::audit::Outcome;
-use cribwork_auth::{Access, Denied, Need, Right, Rights, Space, Tenant, Work};
+use cribwork_auth::{Access, Caller, Denied, Need, Right, Rights, Space, Tenant, Work};
 use cribwork_namespace::limits::LABEL_BYTES_MAX;
 use cribwork_namespace::{Answer, Failure, FailureKind, Request, interval, visit_keys};
 use cribwork_proto::cribwork::namespaces::ImportRequest;
@@ -18,6 +18,9 @@ use crate::route::Operation;
 
 /// This many bytes of a request or an answer count as one more request against the user's rate.
 const BYTES_PER_REQUEST: f64 = cribwork_multiraft::REQUEST_BYTES as f64;
+
+/// The name in the audit log of the call that reads and resets a namespace's users.
+pub(super) const USERS_CALL: &str = "/cribwork.namespaces.Namespaces/Users";
 
 pub(super) fn denied(denied: Denied) -> Failure {
     Failure::new(FailureKind::PermissionDenied, format!("{denied}: {}", denied.hint()))
@@ -72,6 +75,13 @@ fn needs(rights: &Rights, name: &Name, request: &Request) -> Result<(), Need> {
         Request::Grant(_) | Request::Revoke(_) | Request::KeepAlive(_) => on_some(Access::Write),
         Request::TimeToLive(_) | Request::Leases(_) => on_some(Access::Read),
         Request::Export(_) | Request::Hold(_) => on_all(Access::Read),
+        // Users would let others in.
+        Request::Import(ImportRequest { step: Some(Step::Accounts(it)), .. })
+            if it.users.len() + it.roles.len() > 0 =>
+        {
+            on_all(Access::Write).and_then(|()| rights.check_cluster(Right::Admin))
+        }
+        Request::ReadAccounts(_) | Request::WriteAccounts(_) => Err(Need::Node),
         Request::Import(_) => on_all(Access::Write),
         Request::MoveLeader(_) => rights.check_cluster(Right::Operate),
         Request::Status(_) => Ok(()),
@@ -80,7 +90,7 @@ fn needs(rights: &Rights, name: &Name, request: &Request) -> Result<(), Need> {
 }
 
 /// The request's name in the audit log.
-fn call_name(request: &Request) -> &'static str {
+pub(super) fn call_name(request: &Request) -> &'static str {
     match request {
         Request::Range(_) => "/etcdserverpb.KV/Range",
         Request::Put(_) => "/etcdserverpb.KV/Put",
@@ -94,6 +104,7 @@ fn call_name(request: &Request) -> &'static str {
         Request::Leases(_) => "/etcdserverpb.Lease/LeaseLeases",
         Request::MoveLeader(_) => "/etcdserverpb.Maintenance/MoveLeader",
         Request::Export(_) => "/cribwork.namespaces.Namespaces/Export",
+        Request::ReadAccounts(_) | Request::WriteAccounts(_) => USERS_CALL,
         Request::Hold(_) => "/cribwork.namespaces.Namespaces/Hold",
         Request::Import(_) => "/cribwork.namespaces.Namespaces/Import",
         Request::Status(_) | Request::Fetch(_) | Request::Erase(_) | Request::ReadLog(_) => {
@@ -104,9 +115,9 @@ fn call_name(request: &Request) -> &'static str {
 
 /// Records range deletes, compactions and the clearing of a namespace. They run even if that fails, because they may be
 /// what frees a full disk.
-fn audit(tenant: &Tenant, name: &Name, request: &Request) {
+pub(super) fn audit(caller: &Caller, name: &Name, request: &Request) {
     let record = |target: String| {
-        _ = tenant.caller().audit(call_name(request), &target, Outcome::Deleting);
+        _ = caller.audit(call_name(request), &target, Outcome::Deleting);
     };
     let mut named = |key: &Bytes, range_end: &Bytes, is_written: bool| {
         if is_written && !range_end.is_empty() {
@@ -117,6 +128,9 @@ fn audit(tenant: &Tenant, name: &Name, request: &Request) {
     match request {
         Request::Delete(delete) => _ = named(&delete.key, &delete.range_end, true),
         Request::Txn(txn) => _ = visit_keys(txn, &mut named),
+        Request::Import(ImportRequest { id, step: Some(Step::Accounts(_)), .. }) => {
+            record(format!("namespace {name}, all users, for {id:.LABEL_BYTES_MAX$}"));
+        }
         Request::Compact(revision) => record(format!("namespace {name}, revision {revision}")),
         Request::Import(ImportRequest { id, step: Some(Step::Clear(clear)), .. })
             if !clear.check_only =>
@@ -133,14 +147,14 @@ pub(super) fn admit(
     operation: &mut Operation,
     now: Duration,
 ) -> Result<(), Failure> {
-    let Operation { name, request, lease_keys } = operation;
+    let Operation { name, request, lease_keys, .. } = operation;
     tenant.check(call_name(request), |rights| needs(rights, name, request)).map_err(denied)?;
     // A user's writes must not make its own leases expire.
     let work = if matches!(request, Request::KeepAlive(_)) { Work::Ending } else { Work::Ordinary };
     let within_rate = tenant.check_rate(work, now);
     within_rate.map_err(|over| Failure::new(FailureKind::TooManyRequests, over.to_string()))?;
     tenant.charge(work, now, 1.0 + request.encoded_len() as f64 / BYTES_PER_REQUEST);
-    audit(tenant, name, request);
+    audit(tenant.caller(), name, request);
     let access = match request {
         Request::Put(put) if put.lease != 0 => Access::Write,
         Request::Txn(_) | Request::Revoke(_) => Access::Write,

@@ -100,6 +100,7 @@ impl Tail {
         {
             self.heard();
             self.hub.observe(page.until, page.term);
+            self.hub.accounts.observe(page.accounts_version);
             self.hub.append(page.after, page.until, page.changes);
         }
         Ok(())

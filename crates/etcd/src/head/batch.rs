@@ -27,7 +27,10 @@ pub(super) struct Batch {
 
 fn evaluate(draft: &mut Draft, work: &Work) -> Result<Answer, Stop> {
     match work {
-        Work::Request(request, inputs) => return draft.evaluate(request, inputs),
+        Work::Request(request, inputs, accounts) => {
+            draft.check_accounts(*accounts)?;
+            return draft.evaluate(request, inputs);
+        }
         Work::Lease(Due::Expiry(id)) => {
             return draft.evaluate(&Request::Revoke(Revoke { id: *id }), &Inputs::default());
         }
@@ -76,7 +79,7 @@ impl Batch {
     fn run(&mut self, attempt: impl Fn(&mut Draft, &Work) -> Option<Result<Answer, Stop>>) -> bool {
         while let Some(job) = self.left.pop_front() {
             // A step of an import is alone in its batch. It is large, and its rows are not written in order with changes.
-            let is_alone = matches!(job.work, Work::Request(Request::Import(_), _));
+            let is_alone = matches!(job.work, Work::Request(Request::Import(_), ..));
             let must_be_first = is_alone || self.draft.read_cost() >= READ_COST;
             if self.draft.written_bytes() >= WRITTEN_BYTES
                 || (must_be_first && !self.results.is_empty())

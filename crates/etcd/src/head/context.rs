@@ -44,7 +44,7 @@ impl Context {
     }
 
     /// This store's replica of the head.
-    pub(super) fn head(&self, name: &Name) -> Option<Arc<Replica>> {
+    pub(crate) fn head(&self, name: &Name) -> Option<Arc<Replica>> {
         let replica = self.parts.multi.replica_for_key(name.start())?;
         (replica.descriptor().span.start == name.start()).then_some(replica)
     }

@@ -140,7 +140,7 @@ impl Heads {
         inputs: Inputs,
     ) -> Result<Answer, Stop> {
         replica.token().await.map_err(of_raft)?;
-        let work = Work::Request(operation.request.clone(), inputs);
+        let work = Work::Request(operation.request.clone(), inputs, operation.accounts);
         let mut answer = self.sequencers.of(&operation.name).queue.run(work).await?;
         if strikes(Quirk::LoseAnswer) {
             return Err(undetermined("the answer was lost").into());
@@ -166,6 +166,10 @@ impl Heads {
         };
         let term = view.map_err(of_raft)?.token.term();
         let sequencer = self.sequencers.of(&operation.name);
+        let is_stale = operation.accounts.is_some_and(|it| it < sequencer.hub.accounts.newest());
+        if is_stale || operation.lease_keys.is_some() {
+            return self.evaluate(replica, operation).await;
+        }
         match sequencer.leases.renew(id, term, self.context.now()) {
             Some(ttl) => {
                 let (revision, reply) = (sequencer.hub.last(), Some(Reply::Ttl(ttl)));

@@ -18,7 +18,8 @@ const BATCH_JOBS_MAX: usize = 1024;
 const BATCH_BYTES: usize = 1 << 20;
 
 pub(super) enum Work {
-    Request(Request, Inputs),
+    /// With the version of the accounts that has allowed it.
+    Request(Request, Inputs, Option<u64>),
     Lease(Due),
     /// See `Draft::expire_history`.
     ExpireHistory(u64),
@@ -66,7 +67,7 @@ pub(super) struct Queue {
 impl Queue {
     /// Queues `work`, and waits for its result.
     pub(super) async fn run(&self, work: Work) -> Result<Answer, Stop> {
-        let bytes = if let Work::Request(request, _) = &work { request.encoded_len() } else { 0 };
+        let bytes = if let Work::Request(request, ..) = &work { request.encoded_len() } else { 0 };
         let (done, result) = oneshot::channel();
         {
             let mut jobs = self.jobs.lock();

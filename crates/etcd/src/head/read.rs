@@ -16,7 +16,7 @@ pub(super) async fn serve(
     context: &Context,
     counts: &Counts,
     replica: &Arc<Replica>,
-    Operation { name, request, .. }: &Operation,
+    Operation { name, request, accounts, .. }: &Operation,
     inputs: &Inputs,
 ) -> Result<Answer, Stop> {
     let before = replica.descriptor();
@@ -31,13 +31,17 @@ pub(super) async fn serve(
     }
     let inline = cache_only(|| {
         let mut draft = Draft::open(name, view.snapshot.clone(), context.conditions(name, &view))?;
+        draft.check_accounts(*accounts)?;
         draft.limit_rows(INLINE_ROWS_MAX);
         draft.evaluate(request, &inputs)
     });
     let mut answer = match inline {
         None | Some(Err(Stop::TooLong)) => {
-            let request = request.clone();
-            let evaluate = move |mut draft: Draft| draft.evaluate(&request, &inputs);
+            let (request, accounts) = (request.clone(), *accounts);
+            let evaluate = move |mut draft: Draft| {
+                draft.check_accounts(accounts)?;
+                draft.evaluate(&request, &inputs)
+            };
             Box::pin(context.on_pool(name, &view, evaluate)).await?
         }
         Some(result) => result?,

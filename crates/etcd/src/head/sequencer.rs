@@ -167,6 +167,7 @@ impl Sequencer {
             let (mut commit, leases) =
                 self.context.on_pool(&self.name, &view, step).await.map_err(of_stop)?;
             if commit.entries.is_empty() {
+                self.hub.accounts.observe(commit.state.accounts_version);
                 self.leases.load(run.term, leases, self.context.now());
                 self.hub.observe(commit.after, run.term);
                 self.hub.append(commit.after, commit.after, Vec::new());
@@ -234,6 +235,7 @@ impl Sequencer {
             return Ok(0);
         }
         let Commit { after, state, changes, lease_events, .. } = commit;
+        self.hub.accounts.observe(state.accounts_version);
         // The revisions that an import skips must reach the hub as a gap, which makes watchers check for a compaction.
         if !is_importing && (state.importing.is_empty() || mutant!("etcd-clear-unnoticed")) {
             self.leases.applied(&lease_events, context.now());

@@ -39,6 +39,7 @@ pub(super) fn encode(parts: &EtcdParts, operation: &Operation) -> Call {
         cluster_id: parts.cluster.get(),
         namespace: operation.name.as_str().to_owned(),
         request: Some(operation.request.clone()),
+        accounts_version: operation.accounts,
         lease_keys: lease_keys.map(|it| Intervals { intervals: it.iter().map(to_wire).collect() }),
     }
 }

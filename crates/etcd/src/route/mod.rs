@@ -40,11 +40,13 @@ pub(crate) struct Operation {
     pub(crate) request: Request,
     /// As in [`cribwork_namespace::Inputs`].
     pub(crate) lease_keys: Option<Vec<KeyRange>>,
+    /// The version of the namespace's accounts that has allowed it; `None` if it needs none of their users.
+    pub(crate) accounts: Option<u64>,
 }
 
 impl Operation {
     pub(crate) fn new(name: &Name, request: Request) -> Self {
-        Self { name: name.clone(), request, lease_keys: None }
+        Self { name: name.clone(), request, lease_keys: None, accounts: None }
     }
 
     /// True if it does no harm to run it twice.
@@ -58,6 +60,7 @@ impl Operation {
     fn is_bulky(&self) -> bool {
         match &self.request {
             Request::Range(range) => !range.range_end.is_empty() && range.limit != 1,
+            Request::ReadAccounts(_) => true,
             Request::Export(_) | Request::Import(_) | Request::Leases(_) => true,
             request => {
                 matches!(request, Request::Fetch(_) | Request::Erase(_) | Request::ReadLog(_))

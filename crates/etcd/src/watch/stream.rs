@@ -34,8 +34,6 @@ const RATE_PAUSE: Duration = Duration::from_millis(100);
 const NO_ID: i64 = -1;
 /// The call's name in the audit log.
 const CALL: &str = "/etcdserverpb.Watch/Watch";
-/// How etcd words the reason for this cancellation.
-const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
 
 pub(crate) type Requests = BoxStream<'static, Result<WatchRequest, Status>>;
 pub(crate) type Responses = BoxStream<'static, Result<WatchResponse, Status>>;
@@ -231,14 +229,22 @@ impl WatchStream {
         WatchResponse { header: self.client.header(revision), watch_id, ..WatchResponse::default() }
     }
 
+    /// Why the caller may not read the watcher's keys, in etcd's words. Clients log in again after some of them.
+    fn denial(&self, Watcher { keys, .. }: &Watcher) -> Option<String> {
+        let by_cluster = self.client.check(CALL, Access::Read, keys);
+        let denied =
+            status(by_cluster.and_then(|()| self.client.check_user_reads(CALL, keys)).err()?);
+        Some(format!("rpc error: code = {:?} desc = {}", denied.code(), denied.message()))
+    }
+
     /// Why the watcher is refused, if it is.
     fn refusal(&self, request: &WatchCreateRequest, watcher: &Watcher) -> Option<String> {
         let is_full = self.watchers.len() >= STREAM_WATCHERS_MAX
             || self.client.parts().metrics.watchers.get() >= NODE_WATCHERS_MAX;
         Some(if watcher.start < 0 {
             Failure::from(FailureKind::Compacted).text()
-        } else if self.client.check(CALL, Access::Read, &watcher.keys).is_err() {
-            DENIED.to_owned()
+        } else if let Some(reason) = self.denial(watcher) {
+            reason
         } else if watcher.keys.is_empty() {
             "mvcc: watcher range is empty".to_owned()
         } else if request.watch_id != 0 && self.watchers.get(request.watch_id).is_some() {
@@ -255,6 +261,8 @@ impl WatchStream {
     }
 
     async fn create(&mut self, request: &WatchCreateRequest) -> Result<(), Failure> {
+        let state = self.client.state().await?;
+        self.client.reach_accounts(state.accounts_version).await?;
         let (refusal, slot) =
             (self.refusal(request, &Watcher::new(request, 0)), self.client.take_slot());
         if let Some(cancel_reason) = refusal.or_else(|| slot.as_ref().err().map(Failure::text)) {
@@ -267,7 +275,6 @@ impl WatchStream {
             });
             return Ok(());
         }
-        let state = self.client.state().await?;
         let mut id = request.watch_id;
         if id == 0 {
             id = (self.next_id..).find(|id| self.watchers.get(*id).is_none()).unwrap_or_default();
@@ -317,12 +324,10 @@ impl WatchStream {
 
     /// Cancels the watcher if its right has ended.
     fn is_allowed(&mut self, id: i64) -> bool {
-        let check = |it: &Watcher| self.client.check(CALL, Access::Read, &it.keys).is_ok();
-        let is_allowed = self.watchers.get(id).is_some_and(check);
-        if !is_allowed {
-            self.cancel(id, DENIED);
-        }
-        is_allowed
+        let Some(watcher) = self.watchers.get(id) else { return false };
+        let Some(reason) = self.denial(watcher) else { return true };
+        self.cancel(id, &reason);
+        false
     }
 
     /// Finds the watchers that have fallen behind since the last poll.
@@ -411,6 +416,10 @@ impl WatchStream {
         revisions: RangeInclusive<i64>,
         page: Page,
     ) -> Result<(), Failure> {
+        // The page may have been written after a right was taken away.
+        if !mutant!("etcd-watch-keeps-rights") {
+            self.client.reach_accounts(self.client.hub.accounts.newest()).await?;
+        }
         let mut ids = self.ids_behind(revisions);
         let watchers = self.with_ids(&ids);
         let previous = match pages::previous_values(&self.client, &watchers, &page).await {

@@ -59,7 +59,7 @@ const EMPTY: [(Need, &str, &str); 29] = [
         "UpdateServiceGCSafePoint SetGCBarrier DeleteGCBarrier SetGlobalGCBarrier DeleteGlobalGCBarrier",
     ),
     (Need::Hold, "cribwork.feed.Cursors", "Commit Delete List"),
-    (Need::User, "cribwork.namespaces.Namespaces", "List Export History Leases Import"),
+    (Need::User, "cribwork.namespaces.Namespaces", "List Export History Leases Import Users"),
     (Need::Hold, "cribwork.namespaces.Namespaces", "Hold"),
     (Need::Monitor, "cribwork.admin.Admin", "Status Nodes Ranges GetRange Explain Config"),
     (Need::Monitor, "cribwork.monitor.Monitor", "Report"),

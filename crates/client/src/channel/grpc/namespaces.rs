@@ -68,6 +68,13 @@ impl NamespaceChannel for GrpcNamespaces {
         into_result(self.0.clone().leases(request).await)
     }
 
+    async fn users(
+        &self,
+        request: wire::UsersRequest,
+    ) -> Result<wire::UsersResponse, ChannelError> {
+        into_result(self.0.clone().users(request).await)
+    }
+
     async fn import(&self, request: wire::ImportRequest) -> Result<wire::Summary, ChannelError> {
         into_result(self.0.clone().import(request).await)
     }
