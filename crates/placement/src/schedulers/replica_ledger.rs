@@ -168,6 +168,12 @@ impl<'a> ReplicaLedger<'a> {
         range.size_bytes + self.policy.replica_weight_bytes
     }
 
+    /// The load of `store` without the fixed weight of its replicas.
+    pub(crate) fn data_bytes(&self, store: StoreId) -> u64 {
+        let fixed = self.held(store).saturating_mul(self.policy.replica_weight_bytes);
+        self.load(store).saturating_sub(fixed)
+    }
+
     /// How much `store` should hold, by the size of its disk: at most [`FULL_SHARE`], and at least 1.
     pub(crate) fn share(&self, store: StoreId) -> u64 {
         self.shares.get(&store).copied().unwrap_or(FULL_SHARE)

@@ -197,7 +197,7 @@ fn describe_drain(store: &StoreView, held: u64, led: u64) -> String {
 }
 
 fn describe_balance(ledger: &ReplicaLedger<'_>, store: &StoreView, held: u64) -> String {
-    let (id, load, spread) = (store.id, mib(ledger.load(store.id)), Spread::of(ledger));
+    let (id, data, spread) = (store.id, mib(ledger.data_bytes(store.id)), Spread::of(ledger));
     if let Some(why) = ledger.ineligible(store) {
         return format!("store {id}: gets no replicas: {why}");
     }
@@ -207,5 +207,5 @@ fn describe_balance(ledger: &ReplicaLedger<'_>, store: &StoreView, held: u64) ->
             format!(", on a disk with {} % of the largest one's size", share * 100 / FULL_SHARE)
         }
     };
-    format!("store {id}: holds {load} in {held} replicas{disk}; {}", spread.describe())
+    format!("store {id}: holds {data} in {held} replicas{disk}; {}", spread.describe())
 }

@@ -17,10 +17,10 @@ pub(super) fn decision(
     let id = range.descriptor.id;
     let mut summary = format!(
         "range {id}: {} from store {from} ({} in {} replicas) to store {to} ({} in {})",
-        mib(ledger.weight(range)),
-        mib(ledger.load(from)),
+        mib(range.size_bytes),
+        mib(ledger.data_bytes(from)),
         ledger.held(from),
-        mib(ledger.load(to)),
+        mib(ledger.data_bytes(to)),
         ledger.held(to),
     );
     if let Some(other) = other {

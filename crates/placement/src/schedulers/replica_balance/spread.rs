@@ -18,6 +18,8 @@ pub(crate) struct Spread {
     held: u64,
     shares: u64,
     percent: u64,
+    /// As `mean`, without the fixed weight of replicas. Explanations show it.
+    mean_data: u64,
 }
 
 /// The stores that take part in balancing.
@@ -41,6 +43,7 @@ impl Spread {
             held: sum(&|store| ledger.held(store)),
             shares,
             percent,
+            mean_data: scale(sum(&|store| ledger.data_bytes(store)), FULL_SHARE, shares),
         }
     }
 
@@ -135,7 +138,7 @@ impl Spread {
         format!(
             "the mean of {} stores is {}, differences of {} and counts of {} to {} replicas are tolerated{disks}",
             self.stores,
-            mib(self.mean),
+            mib(self.mean_data),
             mib(self.allowed),
             fair.start(),
             fair.end()
