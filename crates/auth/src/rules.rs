@@ -35,6 +35,7 @@ pub const CONSOLE_ROUTES: &[(&str, &str, Rule)] = &[
     ("POST", "/api/v1/login", Rule::Open),
     ("POST", "/api/v1/logout", Rule::Open),
     ("GET", "/api/v1/keys", Rule::User),
+    ("GET", "/api/v1/keys/value", Rule::User),
     ("GET", "/api/v1/txns/{ts}", Rule::User),
     ("GET", "/api/v1/status", Rule::Cluster(Right::Monitor)),
     ("GET", "/api/v1/nodes", Rule::Cluster(Right::Monitor)),
@@ -48,6 +49,8 @@ pub const CONSOLE_ROUTES: &[(&str, &str, Rule)] = &[
     ("GET", "/api/v1/txns", Rule::Cluster(Right::Monitor)),
     ("GET", "/api/v1/config", Rule::Cluster(Right::Monitor)),
     ("GET", "/api/v1/demo", Rule::Cluster(Right::Monitor)),
+    ("GET", "/api/v1/namespaces", Rule::Cluster(Right::Monitor)),
+    ("GET", "/api/v1/backups", Rule::Cluster(Right::Hold)),
     ("GET", "/api/v1/feeds", Rule::Cluster(Right::Hold)),
     ("POST", "/api/v1/nodes/{id}/drain", Rule::Cluster(Right::Operate)),
     ("POST", "/api/v1/ranges/{id}/transfer-leader", Rule::Cluster(Right::Operate)),
@@ -94,9 +97,8 @@ pub fn of_method(path: &str) -> Option<Rule> {
             "GetPolicy" | "Change" | "ExportPolicy" | "ImportPolicy" | "SetPassword",
         ) => Rule::Cluster(Right::Admin),
         ("cribwork.monitor.Monitor", "Report") => Rule::Cluster(Right::Monitor),
-        ("cribwork.feed.Cursors", "Open" | "Commit" | "List" | "Delete") => {
-            Rule::Cluster(Right::Hold)
-        }
+        ("cribwork.feed.Cursors", "Open" | "Commit" | "List" | "Delete")
+        | ("cribwork.backups.Backups", "Record" | "List") => Rule::Cluster(Right::Hold),
         ("cribwork.inspect.Inspect", _) => return of_inspect(method),
         ("cribwork.namespaces.Namespaces", "Hold") => Rule::Cluster(Right::Hold),
         ("cribwork.namespaces.Namespaces", "List" | "Export" | "History" | "Leases" | "Import")

@@ -13,6 +13,7 @@
 //! * `chain/`: how backups continue each other, and which times they cover.
 //! * `merge/`: the state at one time, from a full backup and its increments.
 //! * `create/`, `verify`, `prune`, `restore/`: the operations.
+//! * `report`: tells the cluster their results.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may unwrap"))]
@@ -27,6 +28,7 @@ mod namespace_files;
 mod progress;
 mod prune;
 mod rate_limit;
+mod report;
 mod repository;
 mod restore;
 mod storage;
@@ -53,6 +55,8 @@ pub use format::{
 pub use format::{Details, Keys, NewKey, Omission, OmissionKind};
 pub use progress::{Progress, Stage};
 pub use prune::{PruneOptions, Pruned};
+#[doc(hidden)]
+pub use report::Reporter;
 pub use repository::{Repository, Scratch};
 #[doc(hidden)]
 pub use restore::namespaces::PlannedNamespace;
@@ -61,6 +65,9 @@ pub use restore::{Choice, Contents, Records, RestoredSecurity, RestoredSetting, 
 pub use restore::{
     NamespaceOptions, REVISION_JUMP, RestoreOptions, Restored, cancel_namespace_restores,
 };
+#[cfg(feature = "object-store")]
+#[doc(hidden)]
+pub use storage::canonical_location;
 #[cfg(feature = "object-store")]
 pub use storage::{Access, LocationError, S3Options, open, open_with_retry_time};
 pub use storage::{FileInfo, MemoryStorage, Storage, StorageError};

@@ -145,6 +145,8 @@ pub use txn::{
 
 /// The protobuf messages that appear in this crate's API, such as the responses of [`AdminClient`].
 pub mod proto {
+    #[doc(hidden)]
+    pub use cribwork_proto::cribwork::backups;
     pub use cribwork_proto::cribwork::{admin, feed, namespaces, security, txn};
     pub use cribwork_proto::kvrpcpb;
 }

@@ -59,6 +59,24 @@ pub fn open_with_retry_time(
     open_on(network, location, access, options, retry_time.unwrap_or(RETRY_TIME))
 }
 
+/// One spelling for all that name the same location: an absolute path, or a URL without a final slash.
+#[doc(hidden)]
+pub fn canonical_location(location: &str) -> String {
+    let url = reqwest::Url::parse(location).ok().filter(|url| url.scheme() == "file");
+    let path = match (url.and_then(|url| url.to_file_path().ok()), location.split_once("://")) {
+        (Some(path), _) => path,
+        (None, Some((scheme, rest))) => {
+            return format!("{}://{}", scheme.to_lowercase(), rest.trim_end_matches('/'));
+        }
+        (None, None) => std::path::absolute(location).unwrap_or_else(|_| location.into()),
+    };
+    // The directory itself is missing if a backup could not create it.
+    let resolved = path.ancestors().find_map(|ancestor| {
+        Some(ancestor.canonicalize().ok()?.join(path.strip_prefix(ancestor).ok()?))
+    });
+    resolved.unwrap_or(path).components().as_path().display().to_string()
+}
+
 pub(super) fn open_on(
     network: Network,
     location: &str,

@@ -37,7 +37,7 @@ use bytes::Bytes;
 #[cfg(feature = "object-store")]
 pub use self::directory::Access;
 #[cfg(feature = "object-store")]
-pub use self::location::{S3Options, open, open_with_retry_time};
+pub use self::location::{S3Options, canonical_location, open, open_with_retry_time};
 pub use self::memory::MemoryStorage;
 
 /// A flat set of immutable files. Names are relative, with `/` as the separator.

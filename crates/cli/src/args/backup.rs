@@ -158,6 +158,11 @@ pub(crate) enum Backup {
         #[command(flatten)]
         s3: S3,
     },
+    /// Remove a location from the console's list of backups; this deletes no file and no cursor
+    Forget {
+        #[arg(value_parser = path::location, help = URL)]
+        url: String,
+    },
     /// Write a new private key for encrypted backups to a file, and print its public key
     Keygen {
         /// The file to create; keep it away from the cluster and the backups

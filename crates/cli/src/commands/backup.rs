@@ -3,6 +3,7 @@
 //! - `create` (with `follow`), `inspect` (`list` and `verify`), `prune`, `restore`: the commands.
 //! - `keys`: `keygen`, and the options that name keys.
 //! - `progress`: the progress bar.
+//! - `report`: tells the cluster the results, and `forget`.
 //! - `summary`: how a backup is printed.
 
 mod create;
@@ -10,6 +11,7 @@ mod inspect;
 mod keys;
 mod progress;
 mod prune;
+mod report;
 mod restore;
 mod summary;
 
@@ -21,6 +23,7 @@ use cribwork_backup::{
 use cribwork_types::KeyRange;
 
 pub(super) use self::progress::Bar;
+use self::report::Chain;
 pub(crate) use self::restore::{Unfinished, restore, unfinished};
 use super::data::span::with_prefix;
 use crate::args::{Backup, Keys, S3, TempDir};
@@ -33,12 +36,14 @@ pub(crate) async fn backup(context: &Context, command: Backup) -> Result<(), Fai
         Backup::Create { url, full, full_every, no_cursor, source, s3 } => {
             let keys = keys::recipients(&source)?;
             let options = CreateOptions { full, no_cursor, ..create::options(source)? };
-            create::create(context, &url, s3, keys, options, full_every).await
+            let chain = Chain { context, url: &url, keys: &options.spans.clone() };
+            chain.watching(create::create(chain, s3, keys, options, full_every)).await
         }
         Backup::Follow { url, interval, full_every, source, s3 } => {
             let keys = keys::recipients(&source)?;
             let options = FollowOptions { create: create::options(source)?, interval, full_every };
-            create::follow(context, &url, s3, keys, options).await
+            let chain = Chain { context, url: &url, keys: &options.create.spans.clone() };
+            chain.watching(create::follow(chain, s3, keys, options)).await
         }
         Backup::List { url, identity, s3 } => {
             let keys = keys::identities(&identity)?;
@@ -52,8 +57,9 @@ pub(crate) async fn backup(context: &Context, command: Backup) -> Result<(), Fai
         }
         Backup::Prune { url, keep, older_than, dry_run, s3 } => {
             let options = PruneOptions { keep, older_than, dry_run };
-            prune::prune(context, &existing(&url, s3)?.0, options).await
+            prune::prune(context, &url, &existing(&url, s3)?.0, options).await
         }
+        Backup::Forget { url } => report::forget(context, &url).await,
         Backup::Keygen { file, post_quantum } => keys::keygen(context, &file, post_quantum),
     }
 }

@@ -1,7 +1,7 @@
 //! The channel to one node's change feed and cursors.
 
 use async_trait::async_trait;
-use cribwork_proto::cribwork::feed;
+use cribwork_proto::cribwork::{backups, feed};
 use cribwork_types::feed::UNSUPPORTED_CODE;
 use futures_util::stream::BoxStream;
 
@@ -48,6 +48,18 @@ pub trait FeedChannel: Send + Sync + 'static {
         _request: feed::RecordRestoreRequest,
     ) -> Result<feed::RecordRestoreResponse, ChannelError> {
         Err(unsupported("this channel cannot record a restore"))
+    }
+
+    /// Updates the record of a chain of backups.
+    #[doc(hidden)]
+    async fn record_backup(&self, _request: backups::RecordRequest) -> Result<(), ChannelError> {
+        Err(unsupported("this channel cannot record a backup"))
+    }
+
+    /// Lists the records of backups.
+    #[doc(hidden)]
+    async fn backup_chains(&self) -> Result<Vec<backups::Chain>, ChannelError> {
+        Err(unsupported("this channel cannot list backups"))
     }
 }
 

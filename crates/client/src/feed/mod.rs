@@ -17,7 +17,9 @@
 //! * `nodes`: the nodes that serve the requests.
 //! * `stream`: [`Feed`], which resumes at another node after a failure.
 //! * `cursor`: [`Cursor`], a position that the cluster stores.
+//! * `backups`: the cluster's records of backups.
 
+mod backups;
 mod cursor;
 mod nodes;
 mod stream;

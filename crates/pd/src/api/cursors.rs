@@ -77,7 +77,7 @@ fn checked_of<Q>(request: &Request<Q>) -> Option<u64> {
     request.metadata().get(CHECKED_METADATA)?.to_str().ok()?.parse().ok()
 }
 
-/// Serves `cribwork.feed.Cursors` on any node.
+/// Serves `cribwork.feed.Cursors` and `cribwork.backups.Backups` on any node.
 #[derive(Clone)]
 pub struct CursorService {
     driver: PlacementDriver,
@@ -101,6 +101,26 @@ impl CursorService {
         L: Future<Output = Result<R, ServerError>> + Send + 'static,
         F: Future<Output = Result<Response<R>, Status>> + Send + 'static,
     {
+        let client =
+            |channel| CursorsClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
+        self.serve_with(client, request, local, remote).await
+    }
+
+    /// Runs `local` if this node is the placement leader, and otherwise `remote` with a `client` of the leader.
+    pub(super) async fn serve_with<C, Q, R, L, F>(
+        &self,
+        client: fn(Channel) -> C,
+        request: Request<Q>,
+        local: fn(PlacementDriver, Q, Option<u64>) -> L,
+        remote: fn(C, Request<Q>) -> F,
+    ) -> Result<Response<R>, Status>
+    where
+        C: Send + 'static,
+        Q: Clone + Send + Sync + 'static,
+        R: Send + 'static,
+        L: Future<Output = Result<R, ServerError>> + Send + 'static,
+        F: Future<Output = Result<Response<R>, Status>> + Send + 'static,
+    {
         let checked = checked_of(&request);
         let (was_forwarded, query) = (is_forwarded(&request), request.into_inner());
         let here = || -> BoxFuture<Result<R, ServerError>> {
@@ -109,8 +129,7 @@ impl CursorService {
         let there = |address: String| -> BoxFuture<Result<R, ServerError>> {
             let (driver, query) = (self.driver.clone(), query.clone());
             Box::pin(async move {
-                let client = CursorsClient::new(driver.parts().peers.channel(&address).await?);
-                let client = client.max_decoding_message_size(RESPONSE_BYTES_MAX);
+                let client = client(driver.parts().peers.channel(&address).await?);
                 Ok(remote(client, with_checked(forwarded(query), checked)).await?.into_inner())
             })
         };
@@ -178,17 +197,18 @@ impl CursorService {
     }
 }
 
-fn check_access<Q>(
+pub(super) fn check_access<Q>(
     request: &Request<Q>,
+    call: &str,
     access: Access,
     spans: &[Span],
 ) -> Result<(), ServerError> {
     let Some(tenant) = request.extensions().get().and_then(Caller::tenant) else { return Ok(()) };
-    Ok(tenant.check(CALL, |rights| may_access(rights, access, spans))?)
+    Ok(tenant.check(call, |rights| may_access(rights, access, spans))?)
 }
 
 /// The caller, unless it needs no check because it may read all keys.
-fn partial_reader<Q>(request: &Request<Q>) -> Option<Tenant> {
+pub(super) fn partial_reader<Q>(request: &Request<Q>) -> Option<Tenant> {
     let tenant = request.extensions().get().and_then(Caller::tenant)?;
     tenant.restriction().is_some_and(|rights| may_follow(rights, &[]).is_err()).then_some(tenant)
 }
@@ -201,7 +221,7 @@ impl Cursors for CursorService {
     ) -> Result<Response<CheckResponse>, Status> {
         // The result shows when these keys were restored.
         if !request.get_ref().spans.is_empty() {
-            check_access(&request, Access::Read, &request.get_ref().spans)?;
+            check_access(&request, CALL, Access::Read, &request.get_ref().spans)?;
         }
         let checked = self.serve(
             request,
@@ -219,7 +239,7 @@ impl Cursors for CursorService {
         &self,
         request: Request<RecordRestoreRequest>,
     ) -> Result<Response<RecordRestoreResponse>, Status> {
-        check_access(&request, Access::Write, &request.get_ref().spans)?;
+        check_access(&request, CALL, Access::Write, &request.get_ref().spans)?;
         self.serve(
             request,
             |driver, query, _| async move {

@@ -10,10 +10,12 @@
 //! | `service` | The gRPC service: cluster id check and forwarding |
 //! | `kv_client` | Sends key-value requests from this node to the leader of any range |
 //! | `txn_status` | Checks the status of a transaction at its primary key |
+//! | `backups` | The `Backups` service |
 //! | `cursors` | The `Cursors` service of the change feed |
 //! | `splits` | `SplitRegions` |
 //! | `etcd` | The few etcd calls that client-go makes |
 
+mod backups;
 mod cursors;
 mod etcd;
 #[cfg(test)]

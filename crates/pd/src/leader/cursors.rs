@@ -183,7 +183,7 @@ impl LeaderState {
         self.check_level(FeatureLevel::FEED)
     }
 
-    fn check_level(&self, needed: FeatureLevel) -> Result<(), FeedError> {
+    pub(super) fn check_level(&self, needed: FeatureLevel) -> Result<(), FeedError> {
         if self.features >= needed {
             return Ok(());
         }

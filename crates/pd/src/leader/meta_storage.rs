@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_engine::EngineSnapshot;
 use cribwork_placement::IdAllocator;
+use cribwork_proto::cribwork::backups::Chain;
 use cribwork_proto::cribwork::security::Policy;
 use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::codec::{Reader, put_bytes};
@@ -38,6 +39,8 @@ const MERGE: u8 = b'm';
 const FEATURES: u8 = b'v';
 /// Needs [`FeatureLevel::FEED`].
 const CURSOR: u8 = b'u';
+/// Needs [`FeatureLevel::MIGRATION`].
+const BACKUPS: u8 = b'o';
 /// Needs [`FeatureLevel::FEED`].
 const RECOVERED: u8 = b'h';
 /// Needs [`FeatureLevel::SECURITY`].
@@ -144,18 +147,27 @@ pub(super) fn registration(store: StoreId, instance: u64) -> Row {
 
 /// The security policy, in protobuf.
 pub(super) fn security(policy: &Policy) -> Row {
-    let mut out = BytesMut::new();
-    out.put_u8(VERSION);
-    put_bytes(&mut out, &policy.encode_to_vec());
-    (key(SECURITY, 0), Some(out.freeze()))
+    (key(SECURITY, 0), Some(message(policy)))
 }
 
-fn read_security(bytes: Bytes) -> Result<Policy, CodecError> {
-    let mut reader = Reader::new("security policy", bytes);
+/// The record of a chain of backups, in protobuf, or its deletion.
+pub(super) fn backups(id: u64, chain: Option<&Chain>) -> Row {
+    (key(BACKUPS, id), chain.map(message))
+}
+
+fn message(value: &impl Message) -> Bytes {
+    let mut out = BytesMut::new();
+    out.put_u8(VERSION);
+    put_bytes(&mut out, &value.encode_to_vec());
+    out.freeze()
+}
+
+fn read_message<M: Message + Default>(what: &'static str, bytes: Bytes) -> Result<M, CodecError> {
+    let mut reader = Reader::new(what, bytes);
     reader.version(VERSION)?;
-    let policy = Policy::decode(reader.bytes()?).map_err(|_| reader.malformed("not protobuf"))?;
+    let value = M::decode(reader.bytes()?).map_err(|_| reader.malformed("not protobuf"))?;
     reader.finish()?;
-    Ok(policy)
+    Ok(value)
 }
 
 /// A range's descriptor.
@@ -364,6 +376,7 @@ pub(super) struct Stored {
     pub(super) swept_ts: Timestamp,
     pub(super) services: Vec<ServiceSafePoint>,
     pub(super) cursors: BTreeMap<String, CursorRow>,
+    pub(super) backups: BTreeMap<u64, Chain>,
     pub(super) recovered_at: u64,
     pub(super) created_at: Timestamp,
     pub(super) restores: Restores,
@@ -413,7 +426,8 @@ impl Stored {
             RECOVERED => self.recovered_at = read_number(value)?,
             CREATED => self.created_at = Timestamp(read_number(value)?),
             RESTORES => self.restores = read_restores(value)?,
-            SECURITY => self.security = read_security(value)?,
+            SECURITY => self.security = read_message("security policy", value)?,
+            BACKUPS => drop(self.backups.insert(id, read_message("backups row", value)?)),
             WINDOW => self.window_ms = Some(read_number(value)?),
             FEATURES => {
                 let level = u32::try_from(read_number(value)?);

@@ -30,6 +30,7 @@
 //! | `watermark` | A timestamp that every range has reached |
 //! | `sizes` | The sizes of ranges, which may be unknown |
 //! | `cursors`, `cursor_metrics` | The change feed's named cursors |
+//! | `backups` | What backup commands have reported |
 //! | `risks` | Zones, holds and cursors about which the health check warns |
 //! | `restores` | When keys were restored from another cluster, for the change feed |
 //! | `security` | The stored security policy |
@@ -38,6 +39,7 @@
 //! | `metrics` | Metrics |
 
 mod admin_ops;
+mod backups;
 mod cursor_metrics;
 mod cursors;
 mod deadlock;

@@ -8,6 +8,7 @@ use cribwork_multiraft::ReadHandle;
 use cribwork_placement::{
     Decision, Directory, IdAllocator, InconsistentReplica, Operator, RangeView, SlowDisks, Tso,
 };
+use cribwork_proto::cribwork::backups::Chain;
 use cribwork_proto::cribwork::security::Policy;
 use cribwork_rpc::{ServerError, StoreInfo, detached};
 use cribwork_types::mutant;
@@ -103,6 +104,7 @@ pub(super) struct LeaderState {
     pub(super) safe_point: u64,
     pub(super) services: Vec<ServiceSafePoint>,
     pub(super) cursors: BTreeMap<String, CursorRow>,
+    pub(super) backups: BTreeMap<u64, Chain>,
     /// Feed positions below this timestamp are from before a loss-of-quorum recovery.
     pub(super) recovered_at: u64,
     /// No timestamp of this cluster is below this one. Zero if it is unknown: only the first leader knows it, until the
@@ -191,6 +193,7 @@ impl LeaderState {
             safe_point: stored.safe_point,
             services: stored.services,
             cursors: stored.cursors,
+            backups: stored.backups,
             recovered_at: stored.recovered_at,
             created_at: stored.created_at,
             restores: stored.restores,

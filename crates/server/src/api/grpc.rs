@@ -105,6 +105,7 @@ pub(crate) async fn serve<H: Health>(
         .add_service(gates.feed)
         .add_service(gates.changes)
         .add_service(gates.cursors)
+        .add_service(gates.backups)
         .add_service(gates.relay)
         .add_service(gates.namespaces)
         .add_service(gates.peer)

@@ -11,6 +11,7 @@ use cribwork_kv::KvService;
 use cribwork_kv::gateway::{Forwarder, Gateway};
 use cribwork_pd::{AdminService, CursorService, PdService};
 use cribwork_proto::cribwork::admin::admin_server::AdminServer;
+use cribwork_proto::cribwork::backups::backups_server::BackupsServer;
 use cribwork_proto::cribwork::feed::changes_server::ChangesServer;
 use cribwork_proto::cribwork::feed::cursors_server::CursorsServer;
 use cribwork_proto::cribwork::feed::feed_server::FeedServer;
@@ -126,6 +127,7 @@ pub(crate) struct Gates {
     pub(crate) admin: Gate<AdminServer<AdminService>>,
     pub(crate) feed: Gate<FeedServer<FeedService>>,
     pub(crate) changes: Gate<ChangesServer<FeedService>>,
+    pub(crate) backups: Gate<BackupsServer<CursorService>>,
     pub(crate) cursors: Gate<CursorsServer<CursorService>>,
     pub(crate) relay: Gate<RelayServer<RelayApi>>,
     pub(crate) namespaces: Gate<NamespacesServer<NamespacesApi>>,
@@ -136,6 +138,7 @@ impl Gates {
     pub(crate) fn open_feed(&self, feed: FeedService, cursors: CursorService) {
         self.feed.open(FeedServer::new(feed.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX));
         self.changes.open(ChangesServer::new(feed).max_decoding_message_size(MESSAGE_BYTES_MAX));
+        self.backups.open(BackupsServer::new(cursors.clone()));
         self.cursors.open(CursorsServer::new(cursors));
     }
 

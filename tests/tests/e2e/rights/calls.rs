@@ -6,7 +6,7 @@ use std::fmt::Debug;
 use std::sync::LazyLock;
 
 use bytes::{Buf, BufMut, Bytes};
-use cribwork_proto::cribwork::{coordinator, feed, namespaces, security, txn};
+use cribwork_proto::cribwork::{backups, coordinator, feed, namespaces, security, txn};
 use cribwork_proto::etcd::{etcdserverpb as etcd, v3electionpb, v3lockpb};
 use cribwork_proto::kvrpcpb::*;
 use cribwork_proto::tikvpb::BatchCommandsResponse;
@@ -94,6 +94,10 @@ methods! {
     "cribwork.feed.Feed" {
         Follow(feed::FollowRequest) -> feed::FollowResponse;
         Status(feed::StatusRequest) -> feed::StatusResponse;
+    }
+    "cribwork.backups.Backups" {
+        Record(backups::RecordRequest) -> backups::RecordResponse;
+        List(backups::ListRequest) -> backups::ListResponse;
     }
     "cribwork.feed.Cursors" {
         Open(feed::OpenRequest) -> feed::Cursor;

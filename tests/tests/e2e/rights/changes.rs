@@ -1,6 +1,6 @@
 //! Rights in a cluster of several nodes: they follow a call to other nodes, and a change holds on all of them at once.
 
-use cribwork_proto::cribwork::feed;
+use cribwork_proto::cribwork::{backups, feed};
 use cribwork_proto::kvrpcpb::{CommitRequest, Context, RawGetRequest, RawPutRequest};
 use cribwork_proto::pdpb::{
     DeleteGcBarrierRequest, GetGcStateRequest, GetRegionRequest, TsoRequest,
@@ -10,6 +10,7 @@ use cribwork_tests::{Node, NodeFlags, wait_until};
 use tonic::transport::Channel;
 
 use super::calls::{Call, DENIED, Stream, Verdict, send, send_later};
+use super::samples::backup_report;
 use super::{FOREIGN, LIMIT, MARKER, Tenants, own_spans, prewrite};
 use crate::tls::https_get;
 
@@ -120,7 +121,10 @@ fn check_cursors(t: &Tenants) {
     let generation = t.must(&t.root, open("theirs", foreign(), false)).generation;
     let list = |channel: &Channel| t.must(channel, feed::ListRequest {}).cursors;
     let position = Some(feed::Position { ts: t.now(), ..Default::default() });
+    t.must(&t.root, backup_report(foreign()));
     let refused = [
+        Call::of(backup_report(Vec::new())),
+        Call::of(backup_report(foreign())),
         Call::of(open("theirs", Vec::new(), false)),
         Call::of(open("theirs", own_spans(), true)),
         Call::of(open("new", Vec::new(), false)),
@@ -148,6 +152,9 @@ fn check_cursors(t: &Tenants) {
             assert!(is_right, "node {node}, {} {:?}: {answer:?}", call.path, call.request);
         }
         assert_eq!(list(&consumer).into_iter().map(|it| it.name).collect::<Vec<_>>(), ["mine"]);
+        t.must(&consumer, backup_report(own_spans()));
+        let chains = t.must(&consumer, backups::ListRequest {}).chains;
+        assert_eq!(chains.into_iter().map(|it| it.spans).collect::<Vec<_>>(), [own_spans()]);
     }
     let all = list(&t.root);
     let is_intact = all.iter().any(|it| it.spans == foreign() && it.generation == generation);

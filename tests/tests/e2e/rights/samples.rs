@@ -5,7 +5,7 @@ use std::cell::Cell;
 use bytes::Bytes;
 use cribwork_proto::cribwork::coordinator::{self, change::Action, condition::Test};
 use cribwork_proto::cribwork::txn::{ReadSpan, RefreshRequest, TracesRequest};
-use cribwork_proto::cribwork::{admin, feed, security};
+use cribwork_proto::cribwork::{admin, backups, feed, inspect, security};
 use cribwork_proto::kvrpcpb::*;
 use cribwork_proto::pdpb::TsoRequest;
 
@@ -58,6 +58,7 @@ const EMPTY: [(Need, &str, &str); 29] = [
         "pdpb.PD",
         "UpdateServiceGCSafePoint SetGCBarrier DeleteGCBarrier SetGlobalGCBarrier DeleteGlobalGCBarrier",
     ),
+    (Need::Hold, "cribwork.backups.Backups", "List"),
     (Need::Hold, "cribwork.feed.Cursors", "Commit Delete List"),
     (Need::User, "cribwork.namespaces.Namespaces", "List Export History Leases Import Users"),
     (Need::Hold, "cribwork.namespaces.Namespaces", "Hold"),
@@ -118,6 +119,12 @@ impl Sample {
     }
 }
 
+/// Reports a backup of `spans`.
+pub(super) fn backup_report(spans: Vec<feed::Span>) -> backups::RecordRequest {
+    let report = Some(backups::record_request::Report::Succeeded(backups::Backup::default()));
+    backups::RecordRequest { location: "/backups".into(), spans, report, coverage: None }
+}
+
 /// The samples of all methods except the data calls.
 pub(super) fn control() -> Vec<Sample> {
     let mut samples = Vec::new();
@@ -143,6 +150,8 @@ pub(super) fn control() -> Vec<Sample> {
         let change = admin::ConfigRequest { key: key.into(), value: Some("no-such-value".into()) };
         add(Need::Admin, Call::untyped(&path("Config"), change));
     }
+    let events = inspect::EventsRequest { kind: "security".into(), ..Default::default() };
+    add(Need::Admin, Call::untyped("/cribwork.inspect.Inspect/Events", events));
     let change = Some(security::change_request::Change::DeleteUser("absent".into()));
     add(
         Need::Admin,
@@ -159,6 +168,7 @@ pub(super) fn control() -> Vec<Sample> {
         (Need::TxnRead, Call::of(feed::FollowRequest { spans: own_spans(), ..Default::default() })),
         (Need::TxnRead, Call::of(feed::StatusRequest { spans: own_spans() })),
         (Need::HoldAndTxnRead, Call::of(open)),
+        (Need::HoldAndTxnRead, Call::of(backup_report(own_spans()))),
         (Need::TxnWrite, Call::of(feed::RecordRestoreRequest { spans: own_spans() })),
     ];
     samples.extend(

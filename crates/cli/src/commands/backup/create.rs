@@ -13,6 +13,7 @@ use rustix::fs::Mode;
 use serde::Serialize;
 
 use super::progress::Bar;
+use super::report::{Chain, Newest};
 use super::summary::{Summary, summaries_table};
 use super::{open, spans};
 use crate::args::{BackupSource, Format, S3};
@@ -59,8 +60,7 @@ fn open_private(
 }
 
 pub(super) async fn create(
-    context: &Context,
-    url: &str,
+    chain @ Chain { context, url, .. }: Chain<'_>,
     s3: S3,
     keys: Keys,
     mut options: CreateOptions,
@@ -73,6 +73,7 @@ pub(super) async fn create(
             options.full = repository.is_full_due(&client, &options, every).await?;
         }
         let (resumed, newest) = repository.create_in_detail(&client, &options).await?;
+        chain.succeeded(&client, &repository, &newest).await;
         bar.clear();
         let backups: Vec<&Backup> = resumed.iter().chain([&newest]).collect();
         backups.iter().for_each(|backup| explain(context, backup, options.no_cursor));
@@ -94,8 +95,7 @@ pub(super) async fn create(
 }
 
 pub(super) async fn follow(
-    context: &Context,
-    url: &str,
+    chain @ Chain { context, url, .. }: Chain<'_>,
     s3: S3,
     keys: Keys,
     options: FollowOptions,
@@ -120,7 +120,14 @@ pub(super) async fn follow(
         let client = context.connect().await?;
         let mut signals = Signals::take()?;
         note(&context.global, "writing increments until stopped");
-        let is_complete = repository.follow_in_detail(&client, &options, signals.next(), report).await?;
+        let work = async |newest: Newest| {
+            let report = |outcome: Result<&Backup, &BackupError>| {
+                report(outcome);
+                newest.send_replace(Some(outcome.cloned().map_err(|it| it.clone().into())));
+            };
+            repository.follow_in_detail(&client, &options, signals.next(), report).await
+        };
+        let is_complete = chain.following(&client, &repository, work).await?;
         bar.clear();
         if !is_complete {
             warn(&context.global, "stopped without a last increment; the next backup continues the chain");

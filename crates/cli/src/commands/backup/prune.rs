@@ -23,6 +23,7 @@ struct Report {
 
 pub(super) async fn prune(
     context: &Context,
+    url: &str,
     repository: &Repository,
     options: PruneOptions,
 ) -> Result<(), Failure> {
@@ -30,6 +31,9 @@ pub(super) async fn prune(
         repository.prune_in_detail(options).await?;
     let reason = reason(options, &kept, needed);
     let dry_run = options.dry_run;
+    if !dry_run && !deleted.is_empty() {
+        super::report::pruned(context, url, repository).await;
+    }
     if context.global.output == Format::Json {
         return print_fields(
             Format::Json,

@@ -1,9 +1,10 @@
 //! One node's change feed and cursors over gRPC.
 
 use async_trait::async_trait;
-use cribwork_proto::cribwork::feed;
+use cribwork_proto::cribwork::backups::backups_client::BackupsClient;
 use cribwork_proto::cribwork::feed::cursors_client::CursorsClient;
 use cribwork_proto::cribwork::feed::feed_client::FeedClient;
+use cribwork_proto::cribwork::{backups, feed};
 use futures_util::{StreamExt, TryStreamExt};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
@@ -15,12 +16,14 @@ use crate::channel::{ChannelError, FeedChannel, FollowStream};
 pub(super) struct GrpcFeed {
     feed: FeedClient<Channel>,
     cursors: CursorsClient<Channel>,
+    backups: BackupsClient<Channel>,
 }
 
 impl GrpcFeed {
     pub(super) fn new(channel: Channel) -> Self {
         Self {
             feed: FeedClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
+            backups: BackupsClient::new(channel.clone()),
             cursors: CursorsClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX),
         }
     }
@@ -31,6 +34,16 @@ fn into_result<T>(response: Result<Response<T>, Status>) -> Result<T, ChannelErr
         Code::Unimplemented => unsupported("the node runs a build without the change feed"),
         _ => repeatable_error(status),
     })
+}
+
+/// As [`into_result`], for a call that is newer than the change feed, and records `what`.
+fn recorded<T>(what: &str, response: Result<Response<T>, Status>) -> Result<T, ChannelError> {
+    match response {
+        Err(status) if status.code() == Code::Unimplemented => {
+            Err(unsupported(&format!("a node runs a build that does not record {what}")))
+        }
+        response => into_result(response),
+    }
 }
 
 #[async_trait]
@@ -73,11 +86,14 @@ impl FeedChannel for GrpcFeed {
         &self,
         request: feed::RecordRestoreRequest,
     ) -> Result<feed::RecordRestoreResponse, ChannelError> {
-        match self.cursors.clone().record_restore(request).await {
-            Err(status) if status.code() == Code::Unimplemented => {
-                Err(unsupported("a node runs a build that does not record restores"))
-            }
-            response => into_result(response),
-        }
+        recorded("restores", self.cursors.clone().record_restore(request).await)
+    }
+
+    async fn record_backup(&self, request: backups::RecordRequest) -> Result<(), ChannelError> {
+        recorded("backups", self.backups.clone().record(request).await).map(drop)
+    }
+
+    async fn backup_chains(&self) -> Result<Vec<backups::Chain>, ChannelError> {
+        Ok(recorded("backups", self.backups.clone().list(backups::ListRequest {}).await)?.chains)
     }
 }

@@ -12,7 +12,7 @@ fn joined((key, value): Row) -> Vec<u8> {
 }
 
 /// One valid row of each kind.
-fn sample_rows() -> [Row; 16] {
+fn sample_rows() -> Vec<Row> {
     let info = StoreInfo { id: StoreId(7), address: "a:1".into(), ..StoreInfo::default() };
     let point = ServiceSafePoint { service: "backup".into(), expires_ms: 5, safe_point: 6 };
     let descriptor = RangeDescriptor { id: RangeId(3), ..RangeDescriptor::default() };
@@ -30,7 +30,8 @@ fn sample_rows() -> [Row; 16] {
         generation: 2,
         max_lag_ms: 3,
     };
-    [
+    vec![
+        backups(1, Some(&Chain { location: "/a".to_owned(), ..Chain::default() })),
         cursor("index", Some(&followed)),
         security(&Policy {
             version: 2,
@@ -57,7 +58,7 @@ fn sample_rows() -> [Row; 16] {
 
 #[test]
 fn placement_rows() {
-    target("placement_rows").seeds(sample_rows().map(joined)).run(|bytes| {
+    target("placement_rows").seeds(sample_rows().into_iter().map(joined)).run(|bytes| {
         let (length, rest) = bytes.split_first().unwrap_or((&0, &[]));
         let (key, value) = rest.split_at(usize::from(*length).min(rest.len()));
         let mut stored = Stored::default();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cribwork_backup::{
     Backup, BackupError, Check, CreateOptions, Created, FullReason, Manifest, PruneOptions,
-    Repository, RestorePoint,
+    Reporter, Repository, RestorePoint,
 };
 use cribwork_checker::Op;
 use cribwork_types::{KeyRange, Timestamp};
@@ -24,6 +24,7 @@ const HOLD_CERTAIN: Duration = Duration::from_secs(25);
 /// A backup with a rate limit is killed after this long. One that resumes another adds an increment, which can take
 /// longer than the workers have to recover.
 const SLOW_LIFETIME_MAX: Duration = Duration::from_secs(40);
+const REPORT_LIFETIME: Duration = Duration::from_secs(1);
 /// Short, so that the cursors of killed backups do not stop garbage collection for the rest of the run.
 pub(super) const MAX_LAG: Duration = Duration::from_secs(4);
 
@@ -67,7 +68,10 @@ async fn round(worker: &mut Worker, views: &Views) -> bool {
     let shared = worker.shared.clone();
     let violation = |what| shared.backups.lock().violation("backup", what);
     let (resumed, created) = match created {
-        Ok(Ok((resumed, newest))) => (resumed, newest.created),
+        Ok(Ok((resumed, newest))) => {
+            report(worker, &views.exact, &options.spans, &newest).await;
+            (resumed, newest.created)
+        }
         Ok(Err(error)) => {
             shared.failed(&error);
             let is_expected = match &error {
@@ -107,6 +111,26 @@ async fn round(worker: &mut Worker, views: &Views) -> bool {
         violation(format!("pruning deleted the newest backup, {}", manifest.number));
     }
     true
+}
+
+/// Reports a backup to the cluster. Its record must have the chain's windows, although earlier reports were lost.
+async fn report(worker: &Worker, repository: &Repository, keys: &[KeyRange], backup: &Backup) {
+    let recorded = async {
+        let reporter = Reporter::new(worker.client.clone(), "bank");
+        reporter.succeeded(repository, keys, backup).await.ok()?;
+        // A delayed report of an earlier backup may replace this one.
+        let chain = worker.client.backup_chains().await.ok()?.pop()?;
+        let is_own = chain.newest?.ts == backup.created.manifest.timestamp;
+        chain.coverage.filter(|_| is_own)
+    };
+    let Ok(Some(recorded)) = timeout(REPORT_LIFETIME, recorded).await else { return };
+    let Ok(survey) = repository.survey(Check::Presence, |_| {}).await else { return };
+    let covered = survey.covered.iter().map(|it| (it.first.get(), it.last.get()));
+    let mut results = worker.shared.backups.lock();
+    results.count("backups-reported", 1);
+    if !recorded.windows.iter().map(|it| (it.first_ts, it.last_ts)).eq(covered) {
+        results.violation("backup", format!("the cluster has {recorded:?} for {survey:?}"));
+    }
 }
 
 /// The balances in a full backup.
