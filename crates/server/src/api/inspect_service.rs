@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
+use cribwork_auth::{Caller, Right};
 use cribwork_proto::cribwork::inspect::inspect_server::Inspect;
 use cribwork_proto::cribwork::inspect::{
     DiagnosticsRequest, DiagnosticsResponse, EventsRequest, EventsResponse, HeatMapRequest,
@@ -15,7 +16,7 @@ use prometheus_client::encoding::text::encode;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
-use crate::inspect::{events, figures, logs, replicas};
+use crate::inspect::{events, figures, logs, open_transactions, replicas};
 use crate::monitor::settings;
 use crate::state::NodeState;
 
@@ -69,14 +70,22 @@ impl Inspect for InspectService {
 
     async fn events(&self, request: Request<EventsRequest>) -> Reply<EventsResponse> {
         let node = self.node()?;
+        if request.get_ref().kind == events::SECURITY
+            && let Some(caller) = request.extensions().get::<Caller>()
+        {
+            let call = "/cribwork.inspect.Inspect/Events";
+            caller.check(call, |it| it.check_cluster(Right::Admin)).map_err(ServerError::from)?;
+        }
         Ok(Response::new(events::list(&node, request.get_ref())?))
     }
 
     async fn series(&self, request: Request<SeriesRequest>) -> Reply<SeriesResponse> {
         let (node, request) = (self.node()?, request.into_inner());
         let store = node.running()?.store().get();
-        let series = node.inspect.history.lock().series(request.day, request.since_ms);
-        Ok(Response::new(SeriesResponse { store, ..series }))
+        let SeriesRequest { day, since_ms, namespace } = request;
+        let history = node.inspect.history_of(&namespace);
+        let series = history.map(|it| it.lock().series(day, since_ms)).unwrap_or_default();
+        Ok(Response::new(SeriesResponse { store, namespace, ..series }))
     }
 
     async fn summary(&self, _: Request<SummaryRequest>) -> Reply<SummaryResponse> {
@@ -89,9 +98,17 @@ impl Inspect for InspectService {
         self.blocking(move |node| Ok(node.running()?.pd.heat_map(since_ms))).await
     }
 
-    async fn transactions(&self, _: Request<TransactionsRequest>) -> Reply<TransactionsResponse> {
+    async fn transactions(
+        &self,
+        request: Request<TransactionsRequest>,
+    ) -> Reply<TransactionsResponse> {
         let node = self.node()?;
-        Ok(Response::new(figures::transactions(&node, node.running()?)))
+        let mut response = figures::transactions(&node, node.running()?);
+        if request.get_ref().with_open {
+            let open = self.blocking(|node| open_transactions::list(node, node.running()?));
+            response.open = Some(open.await?.into_inner());
+        }
+        Ok(Response::new(response))
     }
 
     async fn diagnostics(&self, _: Request<DiagnosticsRequest>) -> Reply<DiagnosticsResponse> {

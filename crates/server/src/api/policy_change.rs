@@ -25,6 +25,7 @@ use cribwork_types::{FeatureLevel, RuntimeExt};
 use futures::future::join_all;
 use tonic::Code;
 
+use crate::inspect::events::record_policy;
 use crate::security::Session;
 use crate::security::policy::{
     TokenUser, changed, check_growth, id_of, level_of, parse_serial, refusal, revokes,
@@ -389,6 +390,7 @@ impl PolicyChange {
             let next = Policy { version: base.version.saturating_add(1), ..next };
             stored = pd.commit_policy(stored.version, Some(next.clone())).await?;
             if stored == next {
+                record_policy(&self.node, self.user(), &base, &next);
                 return Ok(stored);
             }
         }

@@ -1,19 +1,24 @@
-//! The events of ranges, peers and slow requests as one list.
+//! The events of ranges, peers, slow requests and the security policy.
 
 use std::cmp::Reverse;
+use std::collections::VecDeque;
+use std::ops::Range;
 
 use cribwork_kv::trace::RequestTrace;
 use cribwork_multiraft::{RangeChange, RangeEvent};
 use cribwork_proto::cribwork::inspect::{Event, EventsRequest, EventsResponse, SlowRequest, Stage};
+use cribwork_proto::cribwork::security::Policy;
 use cribwork_rpc::ServerError;
 use cribwork_types::{RangeId, StoreId, Timestamp};
 
-use super::page_size;
-use crate::state::{NodeState, PeerChange};
+use super::{page_size, policy_events};
+use crate::state::{NodeState, PeerChange, RunningStore};
 
 /// Maximum number of events in a response.
 const EVENTS_MAX: usize = 2048;
-const KINDS: [&str; 9] = [
+/// The kind of events that name users. They are listed only on request, which needs the right `admin`.
+pub(crate) const SECURITY: &str = "security";
+const KINDS: [&str; 10] = [
     "election",
     "split",
     "merge",
@@ -23,6 +28,7 @@ const KINDS: [&str; 9] = [
     "peer_down",
     "peer_up",
     "slow_request",
+    SECURITY,
 ];
 
 /// Records that this node, `own`, has seen `peer` go down or come back.
@@ -42,6 +48,15 @@ pub(crate) fn record_peer(node: &NodeState, own: StoreId, peer: StoreId, change:
     });
 }
 
+/// Records that `user` has changed the security policy through this node.
+pub(crate) fn record_policy(node: &NodeState, user: &str, before: &Policy, after: &Policy) {
+    let time_ms = node.runtime.wall_ms();
+    for change in policy_events::describe(before, after) {
+        let (kind, text) = (SECURITY.to_owned(), format!("{user:?} {change}"));
+        node.inspect.security_events.lock().push(Event { time_ms, kind, text, ..Event::default() });
+    }
+}
+
 /// The newest events that match `request`.
 pub(crate) fn list(
     node: &NodeState,
@@ -54,22 +69,58 @@ pub(crate) fn list(
         )));
     }
     let running = node.running()?;
+    let events = select(node, running, request, 0..u64::MAX);
+    Ok(EventsResponse { store: running.store().get(), events })
+}
+
+/// The events of a period, for the history file. Those of each kind are oldest first.
+pub(super) fn during(node: &NodeState, running: &RunningStore, period: Range<u64>) -> Vec<Event> {
+    let of_kind = |kind: &str| {
+        let request = EventsRequest { kind: kind.to_owned(), ..EventsRequest::default() };
+        select(node, running, &request, period.clone())
+    };
+    ["", SECURITY].into_iter().flat_map(of_kind).rev().collect()
+}
+
+/// Adds an event from the history file.
+pub(super) fn restore(node: &NodeState, event: Event) {
+    match event.kind.as_str() {
+        SECURITY => node.inspect.security_events.lock().push(event),
+        _ => node.inspect.earlier_events.lock().push(event),
+    }
+}
+
+fn select(
+    node: &NodeState,
+    running: &RunningStore,
+    request: &EventsRequest,
+    period: Range<u64>,
+) -> Vec<Event> {
     let (store, limit) = (running.store(), page_size(request.limit, EVENTS_MAX));
-    let in_range = |range: RangeId| request.range == 0 || request.range == range.get();
+    let is_wanted = |range: u64, time_ms: u64| {
+        (request.range == 0 || request.range == range) && period.contains(&time_ms)
+    };
     let of_kind = |event: &Event| request.kind.is_empty() || request.kind == event.kind;
-    let ranges = running.multi.events().into_iter().rev().filter(|it| in_range(it.range));
+    let newest_of = |ring: &VecDeque<Event>| -> Vec<Event> {
+        let wanted = ring.iter().rev().filter(|it| is_wanted(it.range(), it.time_ms));
+        wanted.filter(|&event| of_kind(event)).take(limit).cloned().collect()
+    };
+    if request.kind == SECURITY {
+        return newest_of(&node.inspect.security_events.lock());
+    }
+    let ranges = running.multi.events().into_iter().rev();
+    let ranges = ranges.filter(|it| is_wanted(it.range.get(), it.time_ms));
     let mut events: Vec<Event> =
         ranges.map(|it| of_range(store, it)).filter(of_kind).take(limit).collect();
     let slow = running.kv.tracer().slow_requests();
-    let slow = slow.iter().rev().map(|it| &it.request).filter(|it| in_range(it.range));
+    let slow = slow.iter().rev().map(|it| &it.request);
+    let slow = slow.filter(|it| is_wanted(it.range.get(), it.ended_unix_ms));
     events.extend(slow.map(of_request).filter(of_kind).take(limit));
-    if request.range == 0 {
-        let peers = node.inspect.peer_events.lock();
-        events.extend(peers.iter().rev().filter(|&event| of_kind(event)).cloned());
-    }
+    events.extend(newest_of(&node.inspect.peer_events.lock()));
+    events.extend(newest_of(&node.inspect.earlier_events.lock()));
     events.sort_by_key(|event| Reverse(event.time_ms));
     events.truncate(limit);
-    Ok(EventsResponse { store: store.get(), events })
+    events
 }
 
 fn of_range(store: StoreId, recorded: RangeEvent) -> Event {

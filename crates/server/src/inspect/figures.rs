@@ -1,9 +1,12 @@
 //! Samples for the time series, the node's summary, and its transactions.
 
-use cribwork_proto::cribwork::inspect::{LockWait, SummaryResponse, TransactionsResponse};
+use cribwork_proto::cribwork::inspect::{
+    LockWait, NamespacePort, SummaryResponse, TransactionsResponse,
+};
 
 use crate::process_metrics;
 use crate::state::{NodeState, Reading, RunningStore};
+use crate::workers::disk_usage::DiskMonitor;
 
 /// Maximum numbers of lock waits and of contended ranges in a response.
 const WAITS_MAX: usize = 256;
@@ -32,22 +35,35 @@ pub(crate) fn sample(node: &NodeState, running: &RunningStore) {
         cpu_seconds,
         memory_bytes,
         disk_used_bytes: running.heartbeat.sizes().used_bytes(),
+        disk_free_bytes: running.heartbeat.disk().free_bytes(),
         leaders,
         replicas,
+        ..Reading::default()
     };
     node.inspect.history.lock().add(wall_ms, &reading);
 }
 
 pub(crate) fn summary(node: &NodeState) -> SummaryResponse {
     let expires_s = node.guard.certificates().map(|it| it.expiry().at);
+    let running = node.running().ok();
+    let disk = running.map(|it| it.heartbeat.disk());
+    let ports = node.etcd_ports.iter().map(|(name, address)| NamespacePort {
+        namespace: name.as_str().to_owned(),
+        address: address.clone(),
+        figures: node.inspect.history_of(name.as_str()).map_or(Vec::new(), |it| it.lock().newest()),
+    });
+    let figures = node.inspect.history.lock().newest();
     SummaryResponse {
-        store: node.running().map_or(0, |running| running.store().get()),
+        store: running.map_or(0, |running| running.store().get()),
         time_ms: node.runtime.wall_ms(),
         uptime_ms: node.runtime.now().saturating_sub(node.inspect.started_at).as_millis() as u64,
         certificate_expires_ms: expires_s.map(|at| u64::try_from(at).unwrap_or(0) * 1000),
         connections: node.inspect.connections.upgrade().map_or(0, |it| it.usage().open as u64),
-        figures: node.inspect.history.lock().newest(),
-        ..SummaryResponse::default()
+        figures,
+        disk_free_bytes: disk.and_then(DiskMonitor::free_bytes),
+        disk_reserve_bytes: disk.map(|it| it.reserve_bytes(it.space())),
+        namespace_ports: ports.collect(),
+        led_namespaces: running.map(|it| it.etcd.led_namespaces()).unwrap_or_default(),
     }
 }
 

@@ -3,6 +3,9 @@
 //! - `replicas`: the local replicas, and the log of one of them.
 //! - `events`: the events of ranges, peers and slow requests as one list.
 //! - `figures`: samples for the time series, the node's summary, and its transactions.
+//! - `policy_events`: changes of users and roles, in words.
+//! - `open_transactions`: the transactions that hold locks.
+//! - `saved`: keeps series and events across restarts.
 //! - `logs`: the process's recent log lines, without keys.
 //!
 //! Invariant: nothing here wakes a quiesced replica, writes to the store or calls another node.
@@ -10,7 +13,10 @@
 pub(crate) mod events;
 pub(crate) mod figures;
 pub(crate) mod logs;
+pub(crate) mod open_transactions;
+mod policy_events;
 pub(crate) mod replicas;
+pub(crate) mod saved;
 
 /// The number of items to return for a request's `limit`, where 0 means `max`.
 fn page_size(limit: u32, max: usize) -> usize {

@@ -8,7 +8,7 @@
 //! - `engine_metrics`, `connection_metrics`: the metrics of RocksDB and of the ports.
 //! - `catch_up`: whether the local replicas have caught up with their leaders.
 //!
-//! Invariant: nothing here wakes a quiesced replica, or writes anything.
+//! Invariant: nothing here wakes a quiesced replica, or writes to the store.
 
 mod catch_up;
 mod connection_metrics;
@@ -26,10 +26,10 @@ use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::monitor::AnnounceStopRequest;
 use cribwork_proto::cribwork::monitor::monitor_client::MonitorClient;
 use cribwork_types::{RuntimeExt, StoreId};
-use futures::future::join_all;
+use futures::future::{join_all, join4};
 
 use crate::health::count;
-use crate::inspect::{events, figures};
+use crate::inspect::{events, figures, saved};
 use crate::state::{NodeState, PeerChange, RunningStore};
 pub(crate) use catch_up::{backlog, caught_up};
 pub(crate) use connection_metrics::ConnectionMetrics;
@@ -58,7 +58,8 @@ pub(crate) fn start(node: &Arc<NodeState>) {
     node.registry.lock().register_collector(Box::new(metrics::HealthMetrics(weak.clone())));
     node.registry.lock().register_collector(Box::new(engine_metrics::EngineMetrics(weak.clone())));
     node.runtime.spawn(Box::pin(async move {
-        let work = futures::future::join3(watch(&weak), poll::run(&weak), routes::run(&weak));
+        saved::load(&weak).await;
+        let work = join4(watch(&weak), poll::run(&weak), routes::run(&weak), saved::run(&weak));
         stop.run_until_cancelled(work).await;
     }));
 }

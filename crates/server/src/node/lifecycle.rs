@@ -28,6 +28,7 @@ use crate::api::grpc::{self, NodeServices};
 use crate::api::http::{self, NodeHandle};
 use crate::config::{Config, ExtraConfig};
 use crate::identity::NodeRecords;
+use crate::inspect::saved;
 use crate::monitor;
 use crate::monitor::ConnectionMetrics;
 use crate::net::{Drain, InboundQuota, Incoming, Network, Outbound, TcpNetwork};
@@ -111,6 +112,7 @@ impl Node {
             Port::bind_all(limits.connections_max, &etcd, &*network, &runtime, &stop).await?;
         let (health, health_service) = tonic_health::server::health_reporter();
         let address = config.advertise.clone().unwrap_or_else(|| grpc.address().to_string());
+        let namespaces = ports.iter().map(|it| &it.name);
         let state = Arc::new(NodeState {
             records: Arc::new(NodeRecords::new(engine.clone())),
             engine: engine.clone(),
@@ -125,7 +127,7 @@ impl Node {
             gates: Gates::default(),
             health,
             monitor: Arc::default(),
-            inspect: InspectState::new(runtime.now(), grpc.limiter()),
+            inspect: InspectState::new(runtime.now(), grpc.limiter(), data_dir, namespaces),
             on_fatal,
             http: reachable_http(&address, http.address()),
             address,
@@ -386,6 +388,7 @@ impl RunningNode {
             }
             self.grpc_drain.run(&*state.runtime).await;
             running.multi.shutdown().await;
+            saved::flush(state).await;
         }
         let engine: Arc<dyn Engine> = state.engine.clone();
         let writer = state.running.get().map(|running| running.writer.clone());

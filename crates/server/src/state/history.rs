@@ -1,5 +1,6 @@
-//! A node's time series: an hour in steps of two seconds, and a day in steps of one minute.
+//! The time series of a node or a namespace: an hour in steps of two seconds, and a day in steps of one minute.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use cribwork_kv::{LATENCY_BUCKETS, LatencyCounts};
@@ -7,20 +8,26 @@ use cribwork_proto::cribwork::inspect::{Figure, SeriesResponse, TimeSeries};
 use cribwork_types::ring::Ring;
 
 /// The series, in the order of a point's values.
-const NAMES: [&str; 12] = [
+const NAMES: [&str; 15] = [
+    "failures",
+    "watchers",
     "reads",
     "writes",
-    "commits",
-    "conflicts",
     "latency_p50_ms",
     "latency_p99_ms",
+    "commits",
+    "conflicts",
     "sync_ms",
     "cpu_cores",
     "memory_bytes",
     "disk_used_bytes",
+    "disk_free_bytes",
     "leaders",
     "replicas",
 ];
+/// Which of them a namespace has, and which a node.
+const OF_NAMESPACE: Range<usize> = 0..6;
+const OF_NODE: Range<usize> = 2..NAMES.len();
 
 /// One value of each series; NaN for none.
 type Values = [f32; NAMES.len()];
@@ -30,6 +37,8 @@ type Values = [f32; NAMES.len()];
 pub(crate) struct Reading {
     /// By the runtime clock.
     pub(crate) at: Duration,
+    pub(crate) failures: u64,
+    pub(crate) watchers: u64,
     pub(crate) reads: u64,
     pub(crate) writes: u64,
     pub(crate) commits: u64,
@@ -39,6 +48,7 @@ pub(crate) struct Reading {
     pub(crate) cpu_seconds: Option<f64>,
     pub(crate) memory_bytes: Option<u64>,
     pub(crate) disk_used_bytes: u64,
+    pub(crate) disk_free_bytes: Option<u64>,
     pub(crate) leaders: u64,
     pub(crate) replicas: u64,
 }
@@ -51,16 +61,19 @@ impl Reading {
             std::array::from_fn(|at| self.latencies[at].saturating_sub(before.latencies[at]));
         let cpu = self.cpu_seconds.zip(before.cpu_seconds);
         [
+            rate(self.failures, before.failures),
+            self.watchers as f32,
             rate(self.reads, before.reads),
             rate(self.writes, before.writes),
-            rate(self.commits, before.commits),
-            rate(self.conflicts, before.conflicts),
             quantile_ms(&latencies, 0.5),
             quantile_ms(&latencies, 0.99),
+            rate(self.commits, before.commits),
+            rate(self.conflicts, before.conflicts),
             self.sync_time.map_or(f32::NAN, milliseconds),
             cpu.map_or(f32::NAN, |(now, before)| (now - before) as f32 / seconds),
             self.memory_bytes.map_or(f32::NAN, |bytes| bytes as f32),
             self.disk_used_bytes as f32,
+            self.disk_free_bytes.map_or(f32::NAN, |bytes| bytes as f32),
             self.leaders as f32,
             self.replicas as f32,
         ]
@@ -91,6 +104,8 @@ struct Resolution<const STEP_MS: u64, const POINTS_MAX: usize> {
     /// The number of the current step, and the reading at its start.
     current: Option<(u64, Reading)>,
     slowest_sync: Option<Duration>,
+    /// The newest point since the start.
+    newest: Option<Values>,
     points: Ring<(u64, Values), POINTS_MAX>,
 }
 
@@ -106,18 +121,40 @@ impl<const STEP_MS: u64, const POINTS_MAX: usize> Resolution<STEP_MS, POINTS_MAX
         }
         let step = wall_ms / STEP_MS;
         let reading = Reading { sync_time: self.slowest_sync.take(), ..*reading };
-        let Some((last_step, before)) = self.current.replace((step, reading)) else { return };
-        if step < last_step {
-            // The wall clock was set back, and times must ascend.
-            self.points.retain(|(time_ms, _)| *time_ms < step * STEP_MS);
-        }
-        self.points.push((step * STEP_MS, reading.since(&before)));
+        let Some((_, before)) = self.current.replace((step, reading)) else { return };
+        let values = *self.newest.insert(reading.since(&before));
+        self.push(step * STEP_MS, values);
     }
 
-    fn series(&self, since_ms: u64) -> SeriesResponse {
+    /// The times of the points that may precede one at `time_ms`.
+    fn period_before(time_ms: u64) -> Range<u64> {
+        time_ms.saturating_sub(STEP_MS * POINTS_MAX as u64)..time_ms
+    }
+
+    /// Adds a point. Times must ascend although the wall clock was set back, and expire although the node was down.
+    fn push(&mut self, time_ms: u64, values: Values) {
+        let stays = |(at, _): &(u64, Values)| Self::period_before(time_ms).contains(at);
+        if !self.points.front().into_iter().chain(self.points.back()).all(stays) {
+            self.points.retain(stays);
+        }
+        self.points.push((time_ms, values));
+    }
+
+    /// Adds saved points, if they have this resolution. Another build may have saved other series.
+    fn restore(&mut self, saved: &SeriesResponse, now_ms: u64) {
+        let columns = NAMES.map(|name| saved.series.iter().find(|it| it.name == name));
+        for (at, time_ms) in saved.times_ms.iter().enumerate() {
+            if saved.step_ms == STEP_MS && Self::period_before(now_ms).contains(time_ms) {
+                let value = |column: Option<&TimeSeries>| column?.values.get(at).copied();
+                self.push(*time_ms, columns.map(|it| value(it).unwrap_or(f32::NAN)));
+            }
+        }
+    }
+
+    fn series(&self, columns: Range<usize>, since_ms: u64) -> SeriesResponse {
         let first = self.points.partition_point(|(time_ms, _)| *time_ms <= since_ms);
-        let series = NAMES.into_iter().enumerate().map(|(at, name)| TimeSeries {
-            name: name.to_owned(),
+        let series = columns.map(|at| TimeSeries {
+            name: NAMES[at].to_owned(),
             values: self.points.range(first..).map(|(_, values)| values[at]).collect(),
         });
         SeriesResponse {
@@ -129,13 +166,25 @@ impl<const STEP_MS: u64, const POINTS_MAX: usize> Resolution<STEP_MS, POINTS_MAX
     }
 }
 
+const HOUR_STEP_MS: u64 = 2000;
+const DAY_STEP_MS: u64 = 60_000;
+
 #[derive(Default)]
 pub(crate) struct History {
-    hour: Resolution<2000, 1800>,
-    day: Resolution<60_000, 1440>,
+    is_of_namespace: bool,
+    hour: Resolution<HOUR_STEP_MS, 1800>,
+    day: Resolution<DAY_STEP_MS, 1440>,
 }
 
 impl History {
+    pub(crate) fn of_namespace() -> Self {
+        Self { is_of_namespace: true, ..Self::default() }
+    }
+
+    fn columns(&self) -> Range<usize> {
+        if self.is_of_namespace { OF_NAMESPACE } else { OF_NODE }
+    }
+
     /// True if a step has ended, so that a reading is needed.
     pub(crate) fn is_due(&self, wall_ms: u64) -> bool {
         self.hour.is_due(wall_ms)
@@ -148,14 +197,27 @@ impl History {
 
     /// The points after `since_ms`, without the store's id.
     pub(crate) fn series(&self, day: bool, since_ms: u64) -> SeriesResponse {
-        if day { self.day.series(since_ms) } else { self.hour.series(since_ms) }
+        let columns = self.columns();
+        if day { self.day.series(columns, since_ms) } else { self.hour.series(columns, since_ms) }
+    }
+
+    /// At least the points that were added since `wall_ms`. A point is added up to one step after its time.
+    pub(crate) fn added_since(&self, wall_ms: u64) -> [SeriesResponse; 2] {
+        [(false, HOUR_STEP_MS), (true, DAY_STEP_MS)]
+            .map(|(day, step_ms)| self.series(day, wall_ms.saturating_sub(step_ms)))
+    }
+
+    /// Adds points from [`Self::added_since`] that have not expired.
+    pub(crate) fn restore(&mut self, saved: &SeriesResponse, now_ms: u64) {
+        self.hour.restore(saved, now_ms);
+        self.day.restore(saved, now_ms);
     }
 
     /// The values of the newest point.
     pub(crate) fn newest(&self) -> Vec<Figure> {
-        let Some((_, values)) = self.hour.points.back() else { return Vec::new() };
-        let known = NAMES.into_iter().zip(*values).filter(|(_, value)| !value.is_nan());
-        known.map(|(name, value)| Figure { name: name.to_owned(), value }).collect()
+        let Some(values) = self.hour.newest else { return Vec::new() };
+        let known = self.columns().filter(|at| !values[*at].is_nan());
+        known.map(|at| Figure { name: NAMES[at].to_owned(), value: values[at] }).collect()
     }
 }
 
@@ -202,6 +264,27 @@ mod tests {
         let mut history = after(10);
         history.add(4500, &Reading::default());
         assert_eq!(history.series(false, 0).times_ms, [2000, 4000]);
+    }
+
+    #[test]
+    fn saved_points_return_once_unless_they_have_expired() {
+        let saves = [after(100).added_since(0), after(120).added_since(100_050)].concat();
+        let restored = |now_ms| {
+            let mut history = History::default();
+            saves.iter().for_each(|saved| history.restore(saved, now_ms));
+            history
+        };
+        for day in [false, true] {
+            let (again, before) = (restored(130_000).series(day, 0), after(120).series(day, 0));
+            assert_eq!(again.times_ms, before.times_ms);
+            assert_eq!(values(&again, "sync_ms"), values(&before, "sync_ms"));
+        }
+        let mut later = restored(3_717_000);
+        assert_eq!(later.series(false, 0).times_ms, [118_000, 120_000]);
+        assert!(later.newest().is_empty(), "old values are not current");
+        later.add(3_718_000, &Reading::default());
+        later.add(3_720_000, &Reading::default());
+        assert_eq!(later.series(false, 0).times_ms, [120_000, 3_720_000]);
     }
 
     #[test]

@@ -3,11 +3,12 @@
 //! - `running_store`: the components that exist once the node is a member of a cluster.
 //! - `gates`: slots for the gRPC services that start then.
 //! - `monitor`: what the node has observed about its peers and followers.
-//! - `history`, `inspect`: time series and events, for the console.
+//! - `history`, `history_file`, `inspect`: time series and events, for the console.
 //! - `node_state`: all of the above, with the settings, the engine and the addresses.
 
 mod gates;
 mod history;
+mod history_file;
 mod inspect;
 mod monitor;
 mod node_state;

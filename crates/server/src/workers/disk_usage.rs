@@ -132,7 +132,13 @@ impl DiskMonitor {
         space.capacity_bytes > 0 && space.available_bytes / 2 < self.reserve_bytes(space)
     }
 
-    fn reserve_bytes(&self, space: DiskSpace) -> u64 {
+    /// The free space, if the file system tells its size.
+    pub(crate) fn free_bytes(&self) -> Option<u64> {
+        let space = self.space();
+        (space.capacity_bytes > 0).then_some(space.available_bytes)
+    }
+
+    pub(crate) fn reserve_bytes(&self, space: DiskSpace) -> u64 {
         match self.reserve_bytes.load(Ordering::Relaxed) {
             UNSET => default_reserve(self.memtable_bytes, space),
             bytes => bytes,

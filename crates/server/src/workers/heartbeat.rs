@@ -165,6 +165,10 @@ impl HeartbeatSender {
         node.disk_full = self.parts.disk.is_full();
     }
 
+    pub(crate) fn disk(&self) -> &DiskMonitor {
+        &self.parts.disk
+    }
+
     /// The numbers of leaders and of replicas at the last scan.
     pub(crate) fn replica_counts(&self) -> (u64, u64) {
         let scan = self.scan.lock();

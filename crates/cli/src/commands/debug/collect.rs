@@ -158,8 +158,12 @@ impl<'c> Collector<'c> {
             self.add(section, name, client.series(SeriesRequest { day, ..Default::default() }))
                 .await?;
         }
-        self.add(section, "transactions.json", client.transactions(TransactionsRequest::default()))
-            .await?;
+        self.add(
+            section,
+            "transactions.json",
+            client.transactions(TransactionsRequest { with_open: true }),
+        )
+        .await?;
         self.add(section, "heat-map.json", client.heat_map(HeatMapRequest::default())).await?;
         let replicas = self.replicas(&mut client).await?;
         section.add("replicas.json", Ok(self.redactor.list(&replicas)));
