@@ -14,6 +14,7 @@ use cribwork_types::BoxFuture;
 use crate::access::{Gate, LINK_LIFETIME};
 use crate::api;
 use crate::assets::{self, HOME};
+use crate::viewer::Profile;
 
 type Pick = Arc<dyn Fn() -> NodeHandle + Send + Sync>;
 
@@ -32,12 +33,22 @@ fn own_routes() -> Router {
 impl Console {
     /// The console of a node.
     pub fn new(config: ConsoleConfig) -> Self {
-        Self(Arc::new(Gate::new(config, own_routes(), false)))
+        Self(Arc::new(Gate::new(config, own_routes(), Profile::Node)))
+    }
+
+    /// The console of `cribwork dev`. It shows keys to clients on the loopback interface even while `auth` is off.
+    #[doc(hidden)]
+    pub fn dev(config: ConsoleConfig) -> Self {
+        Self(Arc::new(Gate::new(config, own_routes(), Profile::Dev)))
     }
 
     /// The demo's console, with its further `routes`. It shows keys and makes changes even while `auth` is off.
     pub fn demo(routes: Router) -> Self {
-        Self(Arc::new(Gate::new(ConsoleConfig::default(), own_routes().merge(routes), true)))
+        Self(Arc::new(Gate::new(
+            ConsoleConfig::default(),
+            own_routes().merge(routes),
+            Profile::Demo,
+        )))
     }
 
     /// Serves the console on the HTTP port of `node`.

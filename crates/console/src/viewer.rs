@@ -7,17 +7,35 @@ use http::request::Parts;
 
 use crate::error::ApiError;
 
+/// What a console offers while `auth` is not on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Profile {
+    /// Neither stored data nor changes.
+    Node,
+    /// Stored data, to clients on the loopback interface.
+    Dev,
+    /// Everything.
+    Demo,
+}
+
+impl Profile {
+    /// The profile that applies to one client.
+    pub(crate) fn for_client(self, is_local: bool) -> Self {
+        if self == Self::Dev && !is_local { Self::Node } else { self }
+    }
+}
+
 /// The user of a request that has passed its route's rule, and the node that serves it. Handlers take it as an argument.
 #[derive(Clone)]
 pub struct Viewer {
     node: NodeHandle,
     caller: Caller,
-    is_demo: bool,
+    profile: Profile,
 }
 
 impl Viewer {
-    pub(crate) fn new(node: NodeHandle, caller: Caller, is_demo: bool) -> Self {
-        Self { node, caller, is_demo }
+    pub(crate) fn new(node: NodeHandle, caller: Caller, profile: Profile) -> Self {
+        Self { node, caller, profile }
     }
 
     /// The node that serves this request. In the demo, the next request may have another.
@@ -53,12 +71,12 @@ impl Viewer {
     /// True if the console offers changes and stored data: with `auth` on, and in the demo. Otherwise a port that was
     /// opened for metrics would give access to everything.
     pub(crate) fn has_full_console(&self) -> bool {
-        self.is_demo || self.node.auth_mode() == AuthMode::On
+        self.is_demo() || self.node.auth_mode() == AuthMode::On
     }
 
     /// True if the key browser is available.
     pub fn may_browse_keys(&self) -> bool {
-        self.has_full_console()
+        self.has_full_console() || self.profile == Profile::Dev
     }
 
     /// True if the console may show `key` to this user. Nothing is audited.
@@ -68,7 +86,7 @@ impl Viewer {
 
     /// True in `cribwork demo`.
     pub fn is_demo(&self) -> bool {
-        self.is_demo
+        self.profile == Profile::Demo
     }
 }
 

@@ -131,7 +131,10 @@ async fn serve(
     runtime: &TokioRuntime,
 ) -> Result<(), Failure> {
     let Settings { config, extra, .. } = settings;
-    let console = Console::new(extra.console.clone());
+    let console = match bootstrap {
+        Bootstrap::Wait => Console::new(extra.console.clone()),
+        Bootstrap::SingleNode => Console::dev(extra.console.clone()),
+    };
     let (mut signals, paths) = (Signals::take()?, extra.security.paths()?);
     let mut hangups = paths.as_ref().map(|_| hangups()).transpose()?;
     let options = NodeOptions { runtime: Arc::new(runtime.clone()), ..NodeOptions::new(config) };

@@ -20,10 +20,11 @@ use super::sessions::Sessions;
 use super::{browser, limits, login};
 use crate::assets::HOME;
 use crate::error::ApiError;
+use crate::viewer::Profile;
 
 /// Time limit of a handler. Each has shorter limits of its own.
 const HANDLER_TIMEOUT: Duration = Duration::from_secs(60);
-/// The route that returns stored values.
+/// The routes at and under this path return stored values.
 const KEYS_PATH: &str = "/api/v1/keys";
 /// The routes under this path exist only in the demo.
 const DEMO_PATH: &str = "/api/v1/demo";
@@ -36,8 +37,8 @@ pub(crate) struct Gate {
 }
 
 impl Gate {
-    pub(crate) fn new(config: ConsoleConfig, routes: Router, is_demo: bool) -> Self {
-        let sessions = Arc::new(Sessions::new(is_demo));
+    pub(crate) fn new(config: ConsoleConfig, routes: Router, profile: Profile) -> Self {
+        let sessions = Arc::new(Sessions::new(profile));
         let router = routes
             .merge(login::routes(sessions.clone()))
             .fallback(|| async { ApiError::no_route() });
@@ -71,7 +72,8 @@ impl Gate {
     async fn run(&self, visitor: Visitor, request: Request) -> Result<Response, ApiError> {
         let (mut head, body) = request.into_parts();
         let routes = console_routes_at(head.uri.path());
-        if routes.is_empty() || (!self.sessions.is_demo && head.uri.path().starts_with(DEMO_PATH)) {
+        let is_demo = self.sessions.profile == Profile::Demo;
+        if routes.is_empty() || (!is_demo && head.uri.path().starts_with(DEMO_PATH)) {
             return Err(ApiError::no_route());
         }
         self.check_source(&visitor, &head)?;
@@ -122,7 +124,9 @@ impl Gate {
             return Err(ApiError::login_required());
         };
         Visitor::authorize(viewer.caller(), rule, route)?;
-        if (head.method == Method::POST || route == KEYS_PATH) && !viewer.has_full_console() {
+        if (head.method == Method::POST && !viewer.has_full_console())
+            || (route.starts_with(KEYS_PATH) && !viewer.may_browse_keys())
+        {
             return Err(ApiError::forbidden(
                 "CW-CONSOLE-NEEDS-AUTH",
                 "the console makes changes and shows stored data only while auth is on",
@@ -151,7 +155,7 @@ mod tests {
     #[test]
     fn other_machines_need_auth_or_the_mode_open() {
         let reaches = |mode, is_local| {
-            let mut gate = Gate::new(ConsoleConfig::default(), Router::new(), false);
+            let mut gate = Gate::new(ConsoleConfig::default(), Router::new(), Profile::Node);
             gate.config.mode = mode;
             [AuthMode::Off, AuthMode::Trial, AuthMode::On]
                 .map(|auth| gate.check_reach(auth, is_local).is_ok())
@@ -160,6 +164,14 @@ mod tests {
         assert_eq!(reaches(ConsoleMode::Auto, false), [false, false, true]);
         assert_eq!(reaches(ConsoleMode::Open, false), [true; 3]);
         assert_eq!(reaches(ConsoleMode::Off, true), [false; 3]);
+    }
+
+    #[test]
+    fn dev_shows_keys_only_on_the_loopback() {
+        assert_eq!(
+            [true, false].map(|it| Profile::Dev.for_client(it)),
+            [Profile::Dev, Profile::Node]
+        );
     }
 
     #[test]

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::sessions::Sessions;
 use crate::error::ApiError;
 use crate::extract::JsonBody;
-use crate::viewer::Viewer;
+use crate::viewer::{Profile, Viewer};
 
 const LOGIN_PATH: &str = "/api/v1/login";
 
@@ -61,10 +61,11 @@ fn describe(sessions: &Sessions, visitor: &Visitor, login: Option<&Login>) -> Js
         "auth": auth,
         "password_login": visitor.can_use_password(),
         "may_monitor": viewer.is_some_and(|it| it.has(Right::Monitor)),
+        "may_hold": viewer.is_some_and(|it| it.has(Right::Hold)),
         "may_operate": may_change(Right::Operate),
         "may_admin": may_change(Right::Admin),
         "may_browse_keys": viewer.is_some_and(Viewer::may_browse_keys),
-        "demo": sessions.is_demo,
+        "demo": sessions.profile == Profile::Demo,
         "version": viewer.map(|_| env!("CARGO_PKG_VERSION")),
         "node": viewer.map(|it| it.node().address()),
     }))

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::browser::{host_of, split_port};
 use super::tokens::Tokens;
-use crate::viewer::Viewer;
+use crate::viewer::{Profile, Viewer};
 
 pub(crate) const LINK_LIFETIME: Duration = Duration::from_secs(5 * 60);
 const LINKS_MAX: usize = 256;
@@ -23,7 +23,7 @@ const TOKEN_BYTES: usize = 32;
 pub(crate) struct Sessions {
     links: Mutex<Tokens<Login>>,
     open: Mutex<Tokens<Login>>,
-    pub(super) is_demo: bool,
+    pub(super) profile: Profile,
 }
 
 /// Stores `login` under a new token. The operating system provides it, because the runtime's numbers are not secret.
@@ -67,11 +67,11 @@ fn new_cookie(headers: &HeaderMap, has_tls: bool, token: String) -> Cookie<'stat
 }
 
 impl Sessions {
-    pub(super) fn new(is_demo: bool) -> Self {
+    pub(super) fn new(profile: Profile) -> Self {
         Self {
             links: Mutex::new(Tokens::new(LINKS_MAX, LINK_LIFETIME)),
             open: Mutex::new(Tokens::new(SESSIONS_MAX, SESSION_LIFETIME)),
-            is_demo,
+            profile,
         }
     }
 
@@ -122,7 +122,11 @@ impl Sessions {
     /// The request's user; `None` if it must log in. A login takes precedence over a certificate.
     pub(super) fn viewer(&self, visitor: &Visitor, login: Option<&Login>) -> Option<Viewer> {
         let caller = login.map_or_else(|| visitor.caller(), |login| visitor.caller_of(login))?;
-        Some(Viewer::new(visitor.node().clone(), caller, self.is_demo))
+        Some(Viewer::new(
+            visitor.node().clone(),
+            caller,
+            self.profile.for_client(visitor.is_local()),
+        ))
     }
 }
 

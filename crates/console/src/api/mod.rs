@@ -16,7 +16,8 @@ use axum::routing::{self, MethodRouter};
 use http::header::CONTENT_TYPE;
 
 use self::handlers::{
-    changes, events, feeds, health, heat_map, keys, log, ranges, series, settings, txns,
+    backups, changes, events, feeds, health, heat_map, keys, log, namespaces, ranges, series,
+    settings, txns,
 };
 use self::sources::Sources;
 
@@ -49,7 +50,10 @@ fn table() -> Vec<Route> {
         get("/api/v1/txns", txns::overview),
         get("/api/v1/txns/{ts}", txns::one),
         get("/api/v1/feeds", feeds::list),
+        get("/api/v1/backups", backups::list),
+        get("/api/v1/namespaces", namespaces::list),
         get("/api/v1/keys", keys::list),
+        get("/api/v1/keys/value", keys::value),
         get("/api/v1/config", settings::config),
         post("/api/v1/config", changes::set),
         get("/api/v1/users", settings::users),

@@ -18,20 +18,25 @@ pub(crate) async fn list(cluster: Cluster, viewer: Viewer) -> Answer {
     if viewer.has(Right::Monitor)
         && let Some(leader) = cluster.placement_leader().await
     {
-        let reading = cluster.transactions(&leader).await;
+        let reading = cluster.transactions(&leader, false).await;
         holds = meta.of_node(&leader, &reading).and_then(|it| it.gc.as_ref()).map(gc);
     }
     let reading = pending.await;
-    let tenant = viewer.caller().tenant();
-    let is_visible = |cursor: &CursorInfo| {
-        tenant.as_ref().is_none_or(|it| {
-            !it.is_locked_out() && it.restriction().is_none_or(|it| may_read(it, &cursor.spans))
-        })
-    };
     let all = meta.of_placement(&reading).map(|it| it.cursors.clone()).unwrap_or_default();
-    let cursors: Value =
-        all.into_iter().map(CursorInfo::from).filter(is_visible).map(row).collect();
+    let cursors: Value = all
+        .into_iter()
+        .map(CursorInfo::from)
+        .filter(|it| is_visible(&viewer, &it.spans))
+        .map(row)
+        .collect();
     meta.with(json!({ "cursors": cursors, "gc": holds }))
+}
+
+/// True if the viewer may see a cursor or a backup of `spans`.
+pub(super) fn is_visible(viewer: &Viewer, spans: &[KeyRange]) -> bool {
+    viewer.caller().tenant().is_none_or(|it| {
+        !it.is_locked_out() && it.restriction().is_none_or(|it| may_read(it, spans))
+    })
 }
 
 /// No spans mean all keys.
@@ -41,15 +46,16 @@ fn may_read(rights: &Rights, spans: &[KeyRange]) -> bool {
     if spans.is_empty() { covers(&KeyRange::all()) } else { spans.iter().all(covers) }
 }
 
+pub(super) fn span(it: &KeyRange) -> Value {
+    json!({
+        "start": shown(&it.start),
+        "end": shown(&it.end),
+        "start_hex": hex(&it.start),
+        "end_hex": hex(&it.end),
+    })
+}
+
 fn row(it: CursorInfo) -> Value {
-    let span = |it: &KeyRange| {
-        json!({
-            "start": shown(&it.start),
-            "end": shown(&it.end),
-            "start_hex": hex(&it.start),
-            "end_hex": hex(&it.end),
-        })
-    };
     let checkpoint = it.position.complete_ts();
     let is_backup = is_chain_cursor(&it.name) || run_of_cursor(&it.name).is_some();
     let kind = if is_backup { "backup" } else { "feed" };

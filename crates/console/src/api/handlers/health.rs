@@ -84,6 +84,8 @@ fn node_row(
         "uptime_ms": summary.map(|it| it.uptime_ms),
         "certificate_expires_ms": summary.and_then(|it| it.certificate_expires_ms),
         "connections": summary.map(|it| it.connections),
+        "free_bytes": summary.and_then(|it| it.disk_free_bytes),
+        "reserve_bytes": summary.and_then(|it| it.disk_reserve_bytes),
         "figures": figures,
         "links": report.map(links).unwrap_or_default(),
     });

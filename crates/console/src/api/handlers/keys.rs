@@ -1,4 +1,4 @@
-//! `keys`: a read-only page of the keys that the viewer may read.
+//! `keys`: a read-only page of the keys that the viewer may read. `keys/value`: one of their values.
 
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::answer::{Answer, Meta, shown};
 use super::params::{Key, KeySpace, checked_limit};
 use crate::api::sources::{Cluster, DataReader, granted, read_failure};
+use crate::error::ApiError;
 use crate::extract::Query;
 use crate::shapes::{Id, as_argument, hex, only_key, with_prefix};
 use crate::viewer::Viewer;
@@ -20,8 +21,9 @@ const PAGE_MAX: usize = 200;
 /// A page ends early after this many ranges of one grant, or after this time, so that browsing stays cheap.
 const PAGE_RANGES_MAX: u32 = 64;
 const PAGE_TIME_MAX: Duration = Duration::from_secs(2);
-/// How much of a value is sent.
+/// How much of a value is sent in a page of keys, and on its own.
 const VALUE_BYTES_MAX: usize = 256;
+const PART_BYTES_MAX: usize = 128 << 10;
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -41,10 +43,7 @@ pub(crate) async fn list(
     let space = query.space;
     let spans = granted(&viewer, "/api/v1/keys", space.of_rights(), with_prefix(query.prefix.0))?;
     let reader = DataReader::open(&cluster, &viewer).await?;
-    let ts = match space {
-        KeySpace::Txn => Some(reader.client.timestamp().await.map_err(read_failure)?),
-        KeySpace::Raw => None,
-    };
+    let ts = now(&reader.client, space).await?;
     let deadline = reader.client.now() + PAGE_TIME_MAX;
     let mut page = Page { reader, space, ts, limit, deadline, pairs: Vec::new() };
     let (rest, mut next) = (KeyRange::new(query.start.0, Bytes::new()), None);
@@ -60,6 +59,62 @@ pub(crate) async fn list(
     }
     let (next, ts) = (next.map(|key| as_argument(&key)), ts.map(|ts| Id(ts.get())));
     Meta::new(&cluster).with(json!({ "pairs": page.pairs, "next": next, "ts": ts }))
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct ValueQuery {
+    space: KeySpace,
+    key: Key,
+    offset: usize,
+}
+
+pub(crate) async fn value(
+    cluster: Cluster,
+    viewer: Viewer,
+    Query(query): Query<ValueQuery>,
+) -> Answer {
+    let ValueQuery { space, key: Key(key), offset } = query;
+    if key.is_empty() {
+        return Err(ApiError::invalid("the key is missing", "give it as text, or as 0x and hex"));
+    }
+    granted(&viewer, "/api/v1/keys/value", space.of_rights(), only_key(&key))?;
+    let reader = DataReader::open(&cluster, &viewer).await?;
+    let ts = now(&reader.client, space).await?;
+    let value = get(&reader.client, ts, key.clone()).await.map_err(read_failure)?;
+    reader.charge(value.as_ref().map_or(0, Bytes::len));
+    let value = value
+        .ok_or_else(|| ApiError::not_found("the key does not exist", "it may have been deleted"))?;
+    let offset = offset.min(value.len());
+    let part = head(&value[offset..], PART_BYTES_MAX);
+    let lines: Vec<String> = part.split(|byte| *byte == b'\n').map(shown).collect();
+    Meta::new(&cluster).with(json!({
+        "key": shown(&key),
+        "lines": lines,
+        "value_hex": hex(part),
+        "value_bytes": value.len(),
+        "offset": offset,
+        "next": Some(offset + part.len()).filter(|next| *next < value.len()),
+    }))
+}
+
+/// A timestamp to read at; `None` for raw keys.
+async fn now(client: &Client, space: KeySpace) -> Result<Option<Timestamp>, ApiError> {
+    match space {
+        KeySpace::Txn => client.timestamp().await.map(Some).map_err(read_failure),
+        KeySpace::Raw => Ok(None),
+    }
+}
+
+async fn get(
+    client: &Client,
+    ts: Option<Timestamp>,
+    key: Bytes,
+) -> Result<Option<Bytes>, ClientError> {
+    match ts {
+        Some(ts) => client.snapshot(ts).get(key).await,
+        None => client.raw().get(key).await,
+    }
 }
 
 struct Page {
@@ -87,10 +142,7 @@ impl Page {
                 if self.pairs.len() == self.limit || is_late {
                     return Ok(Some(key));
                 }
-                let value = match self.ts {
-                    Some(ts) => client.snapshot(ts).get(key.clone()).await?,
-                    None => client.raw().get(key.clone()).await?,
-                };
+                let value = get(client, self.ts, key.clone()).await?;
                 // A raw key may have been deleted since the scan.
                 if let Some(value) = value {
                     self.reader.charge(value.len());
@@ -130,23 +182,28 @@ async fn first_keys(
     }
 }
 
-fn pair(key: &[u8], value: &[u8]) -> Value {
-    let mut head = &value[..value.len().min(VALUE_BYTES_MAX)];
-    let truncated = head.len() < value.len();
+/// The start of `value`, in at most `bytes_max` bytes.
+fn head(value: &[u8], bytes_max: usize) -> &[u8] {
+    let head = &value[..value.len().min(bytes_max)];
     // A cut inside a character would make text look like binary data.
-    if truncated
+    if head.len() < value.len()
         && let Err(error) = std::str::from_utf8(head)
         && error.error_len().is_none()
     {
-        head = &head[..error.valid_up_to()];
+        return &head[..error.valid_up_to()];
     }
+    head
+}
+
+fn pair(key: &[u8], value: &[u8]) -> Value {
+    let head = head(value, VALUE_BYTES_MAX);
     json!({
         "key": shown(key),
         "key_hex": hex(key),
         "value": shown(head),
         "value_hex": hex(head),
         "value_bytes": value.len(),
-        "truncated": truncated,
+        "truncated": head.len() < value.len(),
     })
 }
 

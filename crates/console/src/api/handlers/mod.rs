@@ -1,6 +1,7 @@
 //! The handlers, one file for each topic. `answer` and `params` hold what their responses and queries share.
 
 mod answer;
+pub(super) mod backups;
 pub(super) mod changes;
 pub(super) mod events;
 pub(super) mod feeds;
@@ -8,6 +9,8 @@ pub(super) mod health;
 pub(super) mod heat_map;
 pub(super) mod keys;
 pub(super) mod log;
+pub(super) mod namespaces;
+mod open_txns;
 mod params;
 pub(super) mod ranges;
 pub(super) mod series;

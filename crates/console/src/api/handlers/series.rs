@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 
 use cribwork_proto::cribwork::inspect::SeriesResponse;
+use cribwork_types::namespace::Name;
 use serde::{Deserialize, Serialize};
 
 use super::answer::{Answer, Meta};
 use super::params::selected;
 use crate::api::sources::Cluster;
+use crate::error::ApiError;
 use crate::extract::Query;
 use crate::shapes::Id;
 
@@ -28,6 +30,7 @@ pub(crate) struct SeriesQuery {
     window: Window,
     since_ms: u64,
     store: Option<Id>,
+    namespace: String,
 }
 
 type Values<'s> = BTreeMap<&'s str, Vec<Option<f32>>>;
@@ -48,10 +51,19 @@ struct Series<'s> {
 
 pub(crate) async fn series(cluster: Cluster, Query(query): Query<SeriesQuery>) -> Answer {
     let (targets, day) = (selected(&cluster, query.store)?, query.window == Window::Day);
-    let pending = cluster.each(targets, move |it, at| it.series(at, day));
+    let namespace = query.namespace;
+    if !namespace.is_empty() && namespace.parse::<Name>().is_err() {
+        return Err(ApiError::invalid(
+            "this is not the name of a namespace",
+            "`/api/v1/namespaces` lists them",
+        ));
+    }
+    let pending = cluster.each(targets, |it, at| it.series(at, day, &namespace));
     let readings = pending.await;
     let mut meta = Meta::new(&cluster);
-    let nodes: Vec<_> = readings.iter().filter_map(|(at, it)| meta.of_node(at, it)).collect();
+    let mut nodes: Vec<_> = readings.iter().filter_map(|(at, it)| meta.of_node(at, it)).collect();
+    // A node without a port of the namespace has no series, and an older one returns its own.
+    nodes.retain(|it| it.namespace == namespace && !it.series.is_empty());
     meta.with(combine(&nodes, query.since_ms))
 }
 

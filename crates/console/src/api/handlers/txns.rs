@@ -1,4 +1,4 @@
-//! `txns` and `txns/TS`: who blocks whom, and the status of one transaction.
+//! `txns` and `txns/TS`: the open transactions, who blocks whom, and the status of one transaction.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +12,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::answer::{Answer, Extended, Meta, shown};
+use super::open_txns::open;
 use super::params::Key;
 use crate::api::sources::{Cluster, DataReader, granted, read_failure};
 use crate::extract::{Path, Query};
@@ -28,14 +29,21 @@ const SEARCH_TIME_MAX: Duration = Duration::from_secs(3);
 const SEARCH_RANGES_MAX: usize = 256;
 
 pub(crate) async fn overview(cluster: Cluster) -> Answer {
-    let readings = cluster.each(cluster.targets(), Cluster::transactions).await;
+    let readings = cluster.each(cluster.targets(), |it, at| it.transactions(at, true)).await;
     let readings: Vec<_> = readings.into_iter().map(|(at, it)| (at, it.only_current())).collect();
     let mut meta = Meta::new(&cluster);
     let nodes: Vec<_> = readings.iter().filter_map(|(at, it)| meta.of_node(at, it)).collect();
     // A deposed leader may still report, but not a later target.
     let status = nodes.iter().filter_map(|it| it.gc.as_ref()).max_by_key(|it| it.target_ts);
     let (waits, contended) = (waits(&nodes), contended(&nodes));
-    meta.with(json!({ "waits": waits, "contended": contended, "gc": status.map(gc) }))
+    let (open, is_complete) = open(&nodes, cluster.wall_ms());
+    meta.with(json!({
+        "open": open,
+        "open_complete": is_complete && nodes.len() == readings.len(),
+        "waits": waits,
+        "contended": contended,
+        "gc": status.map(gc),
+    }))
 }
 
 fn waits(nodes: &[&TransactionsResponse]) -> Value {

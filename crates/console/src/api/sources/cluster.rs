@@ -8,14 +8,16 @@ use axum::extract::FromRequestParts;
 use bytes::Bytes;
 use cribwork_proto::cribwork::admin::admin_client::AdminClient;
 use cribwork_proto::cribwork::admin::explain_request::Subject;
+use cribwork_proto::cribwork::backups::backups_client::BackupsClient;
 use cribwork_proto::cribwork::feed::cursors_client::CursorsClient;
 use cribwork_proto::cribwork::inspect::inspect_client::InspectClient;
 use cribwork_proto::cribwork::monitor::monitor_client::MonitorClient;
 use cribwork_proto::cribwork::monitor::{NodeReport, ReportRequest};
-use cribwork_proto::cribwork::{admin, feed, inspect};
+use cribwork_proto::cribwork::{admin, backups, feed, inspect};
 use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_server::NodeHandle;
 use cribwork_server::health::{NoAnswer, PlacementView};
+use cribwork_types::feed::UNSUPPORTED_CODE;
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
 use cribwork_types::{BoxFuture, Runtime};
 use futures::FutureExt;
@@ -92,9 +94,9 @@ struct Polls {
     reports: Poll<u64, Report>,
     summaries: Poll<u64, inspect::SummaryResponse>,
     replicas: Poll<(u64, u64), inspect::ReplicaResponse>,
-    series: Poll<(u64, bool), inspect::SeriesResponse>,
+    series: Poll<(u64, bool, String), inspect::SeriesResponse>,
     events: Poll<(u64, u64, String), inspect::EventsResponse>,
-    transactions: Poll<u64, inspect::TransactionsResponse>,
+    transactions: Poll<(u64, bool), inspect::TransactionsResponse>,
     heat: Poll<bool, inspect::HeatMapResponse>,
     placement: Poll<(), PlacementView>,
     small_pages: Poll<PageKey, Option<Selected>>,
@@ -104,6 +106,7 @@ struct Polls {
     explanations: Poll<(bool, u64), admin::ExplainResponse>,
     settings: Poll<(), admin::ConfigResponse>,
     cursors: Poll<(), feed::ListResponse>,
+    backups: Poll<(), Option<Vec<backups::Chain>>>,
     data_reads: Arc<Semaphore>,
 }
 
@@ -115,9 +118,9 @@ impl Polls {
             summaries: Poll::new(SMALL_VALUES_MAX, |_| PAGE_LIFETIME),
             replicas: Poll::new(SMALL_VALUES_MAX, |_| LOG_LIFETIME),
             series: Poll::new(LARGE_VALUES_MAX, |it: &inspect::SeriesResponse| {
-                Duration::from_millis(it.step_ms / 2)
+                Duration::from_millis(it.step_ms / 2).max(PAGE_LIFETIME)
             }),
-            events: Poll::new(LARGE_VALUES_MAX, |_| PAGE_LIFETIME),
+            events: Poll::new(2 * LARGE_VALUES_MAX, |_| PAGE_LIFETIME),
             transactions: Poll::new(SMALL_VALUES_MAX, |_| PAGE_LIFETIME),
             heat: Poll::new(2, |_| 4 * PAGE_LIFETIME),
             placement: Poll::new(1, |it: &PlacementView| lifetime_for(it.status.ranges / 2)),
@@ -128,6 +131,7 @@ impl Polls {
             explanations: Poll::new(LARGE_VALUES_MAX, |_| 4 * PAGE_LIFETIME),
             settings: Poll::new(1, |_| PAGE_LIFETIME),
             cursors: Poll::new(1, |_| PAGE_LIFETIME),
+            backups: Poll::new(1, |_| PAGE_LIFETIME),
             data_reads: Arc::new(Semaphore::new(DATA_READS_MAX)),
         })
     }
@@ -296,10 +300,15 @@ impl Cluster {
         self.read(&self.polls.replicas, (target.store, range), call)
     }
 
-    pub(crate) fn series(&self, target: &Target, day: bool) -> Pending<inspect::SeriesResponse> {
-        let request = inspect::SeriesRequest { day, ..Default::default() };
+    pub(crate) fn series(
+        &self,
+        target: &Target,
+        day: bool,
+        namespace: &str,
+    ) -> Pending<inspect::SeriesResponse> {
+        let request = inspect::SeriesRequest { day, since_ms: 0, namespace: namespace.to_owned() };
         let call = self.inspect(target, move |mut it| async move { it.series(request).await });
-        self.read(&self.polls.series, (target.store, day), call)
+        self.read(&self.polls.series, (target.store, day, namespace.to_owned()), call)
     }
 
     pub(crate) fn events(
@@ -314,11 +323,15 @@ impl Cluster {
         self.read(&self.polls.events, (target.store, range, kind.to_owned()), call)
     }
 
-    pub(crate) fn transactions(&self, target: &Target) -> Pending<inspect::TransactionsResponse> {
-        let request = inspect::TransactionsRequest::default();
+    pub(crate) fn transactions(
+        &self,
+        target: &Target,
+        with_open: bool,
+    ) -> Pending<inspect::TransactionsResponse> {
+        let request = inspect::TransactionsRequest { with_open };
         let call =
             self.inspect(target, move |mut it| async move { it.transactions(request).await });
-        self.read(&self.polls.transactions, target.store, call)
+        self.read(&self.polls.transactions, (target.store, with_open), call)
     }
 
     /// The placement leader, if this node knows a live one.
@@ -395,6 +408,18 @@ impl Cluster {
         let mut client = AdminClient::new(self.node.channel());
         self.read(&self.polls.settings, (), async move {
             Ok(client.config(admin::ConfigRequest::default()).await?.into_inner())
+        })
+    }
+
+    /// The backups of all users; `None` until all nodes can record them. The caller must filter them as it does cursors.
+    pub(crate) fn backups(&self) -> Pending<Option<Vec<backups::Chain>>> {
+        let mut client = BackupsClient::new(self.node.channel());
+        self.read(&self.polls.backups, (), async move {
+            match client.list(backups::ListRequest {}).await.map_err(ServerError::from) {
+                Err(ServerError::Remote { code, .. }) if code == UNSUPPORTED_CODE => Ok(None),
+                Err(error) if error.grpc_code() == Code::Unimplemented => Ok(None),
+                listed => Ok(Some(listed?.into_inner().chains)),
+            }
         })
     }
 
