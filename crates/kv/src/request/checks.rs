@@ -44,7 +44,10 @@ pub(crate) fn cf(name: &str) -> Result<Cf, Failure> {
 pub(crate) fn key(key: &[u8]) -> Result<(), Failure> {
     match key.len() {
         0..=KEY_BYTES_MAX => Ok(()),
-        length => refused(format!("a key of {length} bytes, at most {KEY_BYTES_MAX} are allowed")),
+        // SurrealDB looks for TiKV's name of this error.
+        length => refused(format!(
+            "a key of {length} bytes, at most {KEY_BYTES_MAX} are allowed (KeyTooLarge)"
+        )),
     }
 }
 

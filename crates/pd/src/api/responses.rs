@@ -26,8 +26,12 @@ pub(super) fn error_header(
     Some(pdpb::ResponseHeader { cluster_id: driver.cluster().get(), error: Some(error) })
 }
 
+/// It ends with PD's words, at which client-go stops retrying.
 pub(super) fn cluster_mismatch(driver: &PlacementDriver, theirs: u64) -> String {
-    format!("cluster mismatch: this is cluster {}, the request is for {theirs}", driver.cluster())
+    format!(
+        "cluster mismatch: this is cluster {}, the request is for {theirs} (mismatch cluster id)",
+        driver.cluster()
+    )
 }
 
 /// The response header for a request that is meant for another cluster.
