@@ -76,7 +76,7 @@ pub fn console_routes_at(path: &str) -> Vec<(&'static str, &'static str, Rule)> 
 /// The rule of one of the node's own HTTP routes.
 pub fn of_route(path: &str) -> Option<Rule> {
     match path {
-        "/" | "/health" | "/ready" => Some(Rule::Open),
+        "/" | "/health" | "/ready" | "/config" => Some(Rule::Open),
         "/metrics" => Some(Rule::Cluster(Right::Monitor)),
         _ => None,
     }

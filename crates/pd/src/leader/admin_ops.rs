@@ -16,6 +16,7 @@ use cribwork_types::{Feature, RangeId, ReplicaRole, StoreId, key};
 use super::PlacementDriver;
 use super::forward::forwarded;
 use super::meta_storage;
+use super::pauses::PAUSE_PREFIX;
 use super::queries::RangeSummary;
 use super::settings::rule_name;
 use super::state::LeaderState;
@@ -140,6 +141,9 @@ impl PlacementDriver {
         key: &str,
         value: Option<&str>,
     ) -> Result<Vec<Setting>, ServerError> {
+        if let Some(checker) = key.strip_prefix(PAUSE_PREFIX) {
+            return Ok(vec![self.checker_pause(checker, value).await?]);
+        }
         if let Some(name) = rule_name(key) {
             return Ok(vec![self.rule(&name, value).await?]);
         }

@@ -57,6 +57,7 @@ mod meta_storage;
 mod metrics;
 mod operator_controller;
 mod oracle;
+mod pauses;
 mod plan;
 mod queries;
 mod recovery;

@@ -52,6 +52,7 @@ impl LeaderState {
         let is_same_policy = plan.policy == self.policy() && plan.rules == *self.directory.rules();
         for decision in std::mem::take(&mut plan.decisions) {
             let operator = decision.operator.filter(|_| !self.scattering.forbids(&decision));
+            let operator = operator.filter(|_| !self.is_paused(decision.scheduler, wall_ms));
             let Some(operator) = operator else { continue };
             if !is_same_policy || !self.still_holds(&plan, operator, now) {
                 self.schedule_soon(now);

@@ -31,6 +31,7 @@ use super::init_service::InitService;
 use super::inspect_service::InspectService;
 use super::monitor_service::MonitorService;
 use super::node_service::NodeService;
+use super::pd_http::PdHttp;
 use super::security_service::SecurityService;
 use super::tunnel_service::TunnelService;
 use crate::net::{Drain, Draining, InboundQuota, Incoming};
@@ -93,6 +94,8 @@ pub(crate) async fn serve<H: Health>(
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .http2_max_pending_accept_reset_streams(Some(CANCELLED_STREAMS_MAX))
         .http2_max_header_list_size(HEADER_BYTES_MAX)
+        .accept_http1(true)
+        .layer(layer_fn(PdHttp))
         .layer(layer_fn(move |inner| Draining { inner, drain: drain.clone() }))
         .layer(layer_fn(move |inner| Admission {
             inner,

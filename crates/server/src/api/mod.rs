@@ -8,6 +8,7 @@
 //! - `inspect_service`: what the console shows of the node.
 //! - `security_service`, `policy_change`: the security policy, and how it is changed.
 //! - `admission`: the layer that checks every gRPC call. `privileged`: those that need a cluster right.
+//! - `pd_http`: PD's HTTP API, on the gRPC port.
 //! - `http`: the HTTP port.
 //! - `etcd`: the ports of the etcd namespaces.
 
@@ -20,6 +21,7 @@ mod init_service;
 mod inspect_service;
 mod monitor_service;
 mod node_service;
+mod pd_http;
 mod policy_change;
 pub(crate) mod privileged;
 pub(crate) mod security_service;

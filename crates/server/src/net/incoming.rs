@@ -22,6 +22,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
 use super::handshake::Negotiated;
+use super::http1_limit::Http1Limit;
 use super::inbound_quota::ConnectionInfo;
 use super::network::{Io, Listener, Network};
 use crate::security::{Authenticator, Guard, Session};
@@ -96,7 +97,7 @@ impl Incoming {
                             Box::new(Negotiated::start(accepted, protocol, guard, session, runtime))
                         }
                     };
-                    return (Connection { io, peer, session, closing }, peer);
+                    return (Connection { io, peer, session, closing, http1_limit: None }, peer);
                 }
                 Err(error) => {
                     let address = self.address();
@@ -113,7 +114,8 @@ impl Incoming {
         end: CancellationToken,
     ) -> impl Stream<Item = io::Result<Connection>> + Send {
         futures::stream::unfold((self, end), |(mut incoming, end)| async move {
-            let (connection, _) = end.run_until_cancelled(incoming.next()).await?;
+            let (mut connection, _) = end.run_until_cancelled(incoming.next()).await?;
+            connection.http1_limit = Some(Http1Limit::default());
             Some((Ok(connection), (incoming, end)))
         })
     }
@@ -126,6 +128,7 @@ pub(crate) struct Connection {
     session: Arc<Session>,
     /// Completes when the node stops or the connection is evicted.
     closing: Pin<Box<WaitForCancellationFutureOwned>>,
+    http1_limit: Option<Http1Limit>,
 }
 
 impl AsyncRead for Connection {
@@ -138,6 +141,9 @@ impl AsyncRead for Connection {
         let read = Pin::new(&mut self.io).poll_read(context, buffer);
         if buffer.filled().len() > before {
             self.session.permit.record_activity();
+            if let Some(limit) = &mut self.http1_limit {
+                limit.count(&buffer.filled()[before..])?;
+            }
         }
         // The stop signal is polled only when there is nothing to read, which costs nothing under load and lets
         // requests sent before the stop be served. Eviction applies even to a client that keeps sending.

@@ -11,6 +11,7 @@
 mod dial;
 mod drain;
 mod handshake;
+mod http1_limit;
 mod inbound_quota;
 mod incoming;
 mod intercept;

@@ -203,7 +203,7 @@ fn start_servers(
         bootstrap: Arc::new(Bootstrapper(node.clone())),
         guard: state.guard.clone(),
     };
-    let grpc = grpc.with_tls(&state.guard, Protocol::Grpc);
+    let grpc = grpc.with_tls(&state.guard, Protocol::Any);
     let http = http.with_tls(&state.guard, Protocol::Http);
     let quota = InboundQuota::new(state.limits.batch_bytes_max as usize);
     let gates = state.gates.clone();

@@ -24,6 +24,7 @@ pub const REGION_ALLOWED: &[(&str, &str)] = &[
     ("crates/rpc/src/", "converts errors to and from the wire format"),
     ("crates/auth/src/rules.rs", "names the wire format's methods"),
     ("crates/server/src/api/privileged.rs", "names the wire format's methods"),
+    ("crates/server/src/api/pd_http/", "implements PD's HTTP API"),
     ("crates/kv/src/", "implements the wire format's key-value service"),
     ("crates/pd/src/api/", "implements the wire format's placement service"),
     ("crates/client/src/", "speaks the wire format to nodes"),

@@ -36,6 +36,7 @@ pub(crate) async fn serve(
         .route("/", get(index))
         .route("/health", get(health))
         .route("/ready", get(ready))
+        .route("/config", get(tikv_config))
         .route("/metrics", get(metrics));
     let runtime = node.runtime().clone();
     let respond: Respond = Arc::new(move |session, request| {
@@ -81,6 +82,11 @@ fn refuse(error: ServerError) -> Response {
         _ => StatusCode::UNAUTHORIZED,
     };
     (status, Json(json!({ "code": code, "message": message, "hint": hint }))).into_response()
+}
+
+/// The part of TiKV's configuration from which its clients' tools learn that a store has keyspaces and TTLs.
+async fn tikv_config() -> Response {
+    Json(json!({ "storage": { "api-version": 2, "enable-ttl": true } })).into_response()
 }
 
 fn node_of(visitor: &Visitor) -> Result<Arc<NodeState>, StatusCode> {
