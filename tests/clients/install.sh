@@ -139,13 +139,14 @@ unpack_debian() {
   rm -r "$work"
 }
 
-# The servers and the client that harness/etcd.py runs.
+# The servers and the tools that harness/etcd.py runs.
 install_etcd_programs() {
   local module=$clients/../../benches/peers/etcd built=$CLIENTS_CACHE/bin/etcd
   install_go
   unpack_debian debian "etcd and etcdctl 3.4" etcd-client etcd-server
-  if ! [[ -x $built ]] || ! cmp --silent "$module/go.mod" "$built.mod"; then
+  if ! [[ -x $built && -x ${built}ctl && -x ${built}utl ]] || ! cmp --silent "$module/go.mod" "$built.mod"; then
     go -C "$module" build -o "$built" go.etcd.io/etcd/server/v3
+    go -C "$module" build -o "$CLIENTS_CACHE/bin/" go.etcd.io/etcd/{etcdctl,etcdutl}/v3
     cp "$module/go.mod" "$built.mod"
   fi
 }

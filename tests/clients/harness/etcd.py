@@ -14,13 +14,16 @@ from typing import Any
 
 from harness.cluster import STORES, Cluster, CommandFailed, started
 from harness.ports import free_address
-from harness.process import Process, installed
+from harness.process import Process, installed, run
 from harness.wait import PATIENCE, wait_for
 
 # Paths below the directory of install.sh.
 CURRENT_ETCD = "bin/etcd"
 DEBIAN_ETCD = "debian/usr/bin/etcd"
 DEBIAN_ETCDCTL = "debian/usr/bin/etcdctl"
+CURRENT_ETCDCTL = "bin/etcdctl"
+# The program that checks and restores snapshots for each server.
+SNAPSHOT_TOOLS = {CURRENT_ETCD: "bin/etcdutl", DEBIAN_ETCD: DEBIAN_ETCDCTL}
 
 
 @dataclass(frozen=True)
@@ -112,11 +115,11 @@ class Gateway:
 
 
 class Etcdctl:
-    """Debian's etcdctl. `flags` go before every command. Without `schemes`, it is given bare addresses."""
+    """etcdctl, by default Debian's. `flags` go before every command. Without `schemes`, it gets bare addresses."""
 
-    def __init__(self, endpoints: Endpoints, *flags: str, schemes: bool = True) -> None:
+    def __init__(self, endpoints: Endpoints, *flags: str, schemes: bool = True, binary: str = DEBIAN_ETCDCTL) -> None:
         listed = endpoints.urls if schemes else ",".join(endpoints.addresses)
-        self._prefix = [str(installed(DEBIAN_ETCDCTL)), f"--endpoints={listed}"]
+        self._prefix = [str(installed(binary)), f"--endpoints={listed}"]
         self._prefix += [f"--dial-timeout={PATIENCE:.0f}s", f"--command-timeout={PATIENCE:.0f}s"]
         self._prefix += [*(f"--{flag}={path}" for flag, path in endpoints.tls_files().items()), *flags]
 
@@ -213,12 +216,24 @@ def running_etcd_cluster(
 
 
 @contextmanager
-def running_etcd(directory: Path, flags: Sequence[str] = (), binary: str = CURRENT_ETCD) -> Iterator[Endpoints]:
-    """Run a real etcd of one member, in plaintext. `directory` takes its data and `etcd.log`."""
-    endpoints, peer = Endpoints((free_address(),)), f"http://{free_address()}"
-    command = [str(installed(binary)), "--name=real", f"--data-dir={directory / 'etcd'}"]
+def running_etcd(
+    directory: Path,
+    flags: Sequence[str] = (),
+    binary: str = CURRENT_ETCD,
+    snapshot: Path | None = None,
+    certs: Path | None = None,
+) -> Iterator[Endpoints]:
+    """Run a real etcd of one member, empty or from `snapshot`. `directory` takes its data and `etcd.log`.
+
+    With `certs`, which are those of its clients, it serves TLS, and `flags` must name its own certificate.
+    """
+    endpoints, peer = Endpoints((free_address(),), certs), f"http://{free_address()}"
+    member = ["--name=real", f"--data-dir={directory / 'etcd'}"]
+    member += [f"--initial-advertise-peer-urls={peer}", f"--initial-cluster=real={peer}"]
+    if snapshot:
+        run([installed(SNAPSHOT_TOOLS[binary]), "snapshot", "restore", snapshot, *member], directory / "restore.log")
+    command = [str(installed(binary)), *member, f"--listen-peer-urls={peer}"]
     command += [f"--listen-client-urls={endpoints.urls}", f"--advertise-client-urls={endpoints.urls}"]
-    command += [f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}", f"--initial-cluster=real={peer}"]
     with Process([*command, *flags], directory / "etcd.log") as process:
 
         def serves() -> bool:
