@@ -1,4 +1,4 @@
-//! [`Client`], the entry point of the SDK.
+//! [`Client`], the connection to a cluster.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -26,6 +26,8 @@ use crate::{
 const RANGES_PER_PAGE: usize = 512;
 
 /// A client of one cluster. Cheap to clone; all clones share routes, connections and timestamps.
+///
+/// Applications read and write through a [`Database`](crate::Database), which wraps a client.
 #[derive(Clone)]
 pub struct Client {
     core: Arc<Core>,
@@ -92,6 +94,11 @@ impl Client {
         &self.core
     }
 
+    /// Returns a handle whose calls end within `limit` from now. The other handles are not affected.
+    pub(crate) fn within(&self, limit: Option<Duration>) -> Self {
+        Self { core: self.core.within(limit) }
+    }
+
     /// Returns a handle for the raw API.
     pub fn raw(&self) -> RawClient {
         RawClient::new(self.core.clone())
@@ -117,6 +124,8 @@ impl Client {
     /// This bounds a sequence of calls, whereas [`ClientOptions::timeout`] bounds each call. `None` removes the
     /// deadline. A commit gets four fifths of the time left; the rest is reserved for determining its outcome and
     /// removing its locks.
+    ///
+    /// To bound one call or transaction, use [`Database::with_timeout`](crate::Database::with_timeout).
     pub fn set_deadline(&self, deadline: Option<Duration>) {
         self.core.set_deadline(deadline);
     }

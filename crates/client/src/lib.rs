@@ -5,64 +5,34 @@
 //! A program needs this crate and tokio. `cribwork dev` starts a local node at the address used here.
 //!
 //! ```no_run
-//! use cribwork_client::{Client, ClientError};
+//! use cribwork_client::{ClientError, Database};
 //!
 //! #[tokio::main]
 //! async fn main() -> Result<(), ClientError> {
-//!     let client = Client::connect_to(["127.0.0.1:20160"]).await?;
-//!     client.raw().put("greeting", "hello").await?;
-//!     assert_eq!(client.raw().get("greeting").await?, Some("hello".into()));
+//!     let db = Database::connect(["127.0.0.1:20160"]).await?;
+//!     db.run(async |txn| txn.put("greeting", "hello")).await?;
+//!     assert_eq!(db.read().await?.get("greeting").await?, Some("hello".into()));
+//!     db.close().await;
 //!     Ok(())
 //! }
 //! ```
 //!
-//! Create one [`Client`] and clone it: the clones share connections and cached routes.
-//! [`Client::connect_with_options`] sets timeouts, and [`AdminClient`] inspects and administers the cluster.
+//! Create one [`Database`] and clone it: the clones share connections and cached routes.
 //!
-//! # Raw keys
+//! | Job | Call |
+//! | --- | --- |
+//! | Run a transaction, with retries and your own error type | [`Database::run`] |
+//! | Read one consistent snapshot | [`Database::read`] |
+//! | Scan `a..b`, a prefix or a subspace | [`Txn::scan`], [`IntoKeyRange`] |
+//! | Build ordered keys | [`mod@tuple`] |
+//! | Update a hot key without conflicts | [`Database::apply`] |
+//! | Bound one call or transaction | [`Database::with_timeout`] |
+//! | Wait for changes | [`Database::watch`]; [`feed`] to resume after a restart |
+//! | Use raw keys, which have TTLs and no transactions | [`Database::raw`] |
 //!
-//! [`Client::raw`] reads and writes without transactions. Keys and values are [`Bytes`]; arguments accept anything
-//! that converts to it, such as `String`, `Vec<u8>` and `&'static str`. A [`KeyRange`] excludes its end.
-//!
-//! ```no_run
-//! # async fn example(client: cribwork_client::Client) -> Result<(), cribwork_client::ClientError> {
-//! use cribwork_client::KeyRange;
-//!
-//! let raw = client.raw();
-//! raw.batch_put([("user/1", "Ada"), ("user/2", "Grace")]).await?;
-//! for (key, value) in raw.scan(KeyRange::new("user/", "user0"), 100).await? {
-//!     println!("{key:?} = {value:?}");
-//! }
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! # Transactions
-//!
-//! [`Client::transact`] runs a closure in a transaction, commits it, and retries after a conflict. Transactional keys
-//! are separate from raw keys.
-//!
-//! ```no_run
-//! # async fn example(client: cribwork_client::Client) -> Result<(), cribwork_client::ClientError> {
-//! client
-//!     .transact(Default::default(), |txn| async move {
-//!         let value = txn.get("from").await?.unwrap_or_default();
-//!         txn.delete("from")?;
-//!         txn.put("to", value)
-//!     })
-//!     .await?;
-//! // Before the program exits, let the commit release its last locks.
-//! client.wait_for_cleanup().await;
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! The default is an optimistic transaction with snapshot isolation. [`TransactionOptions`] selects pessimistic locking
-//! or serializable isolation. [`Client::begin`] returns a transaction that you commit yourself, and
-//! [`Client::snapshot`] reads at a fixed timestamp.
-//!
-//! [`Client::apply`] runs a [`OneShot`] transaction: conditions and changes that the servers evaluate, with no read
-//! beforehand. It suits counters, transfers and other hot keys.
+//! A database wraps a [`Client`], which has the connection options, TLS, feeds and splits. Its [`Transaction`],
+//! [`Snapshot`] and [`RawClient`] take owned [`Bytes`], which saves a copy of each key and value. [`AdminClient`]
+//! inspects and administers the cluster.
 //!
 //! # Errors
 //!
@@ -87,8 +57,9 @@
 //! * `error`, `options`, `validate`, `runtime`: errors, settings, argument checks, the default runtime.
 //! * `routing/`: routes, retries, timestamps and paging.
 //! * `raw/`, `txn/`: the two data APIs.
-//! * `admin`, `client`, `transact`: the entry points.
+//! * `admin`, `client`, `transact`: the clients, and the retry loop.
 //! * [`feed`]: the change feed and its cursors.
+//! * [`mod@tuple`], `database/`: the API for applications.
 //! * [`namespaces`]: copies etcd namespaces out of and into a cluster.
 //! * `compat`: deprecated names.
 
@@ -99,6 +70,7 @@ mod admin;
 mod channel;
 mod client;
 mod compat;
+mod database;
 mod error;
 pub mod feed;
 pub mod namespaces;
@@ -113,6 +85,7 @@ mod tests;
 #[cfg(feature = "tls")]
 pub mod tls;
 mod transact;
+pub mod tuple;
 mod txn;
 mod validate;
 
@@ -133,6 +106,7 @@ pub use cribwork_types::{
     BoxFuture, ClusterId, CodedError, KeyRange, RangeDescriptor, RangeEpoch, RangeId,
     ReplicaDescriptor, ReplicaId, ReplicaRole, Runtime, StoreId, Timestamp, key, limits,
 };
+pub use database::{Database, IntoKeyRange, RawKv, ReadTxn, Scan, Txn, Watch};
 pub use error::{ClientError, Conflict, Wait};
 pub use options::ClientOptions;
 pub use raw::{CasOutcome, Checksum, RawClient, RawPagedScan, RawRow};

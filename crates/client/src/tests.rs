@@ -2,6 +2,8 @@
 
 mod admin;
 mod commit;
+mod database;
+mod deadline;
 mod denied;
 mod grpc;
 mod large;

@@ -14,6 +14,7 @@ use cribwork_types::{Runtime, Timestamp};
 use futures_util::future::{Either, select};
 
 use crate::routing::backoff::Backoff;
+use crate::routing::core::Core;
 use crate::txn::{Mode, Transaction, TransactionOptions};
 use crate::{Client, ClientError};
 
@@ -69,6 +70,18 @@ pub struct Transacted<T> {
     pub retries: u32,
 }
 
+/// The error of one attempt.
+pub(crate) trait AttemptError: From<ClientError> {
+    /// The client's error behind it, which decides whether another attempt follows.
+    fn cause(&self) -> Option<&ClientError>;
+}
+
+impl AttemptError for ClientError {
+    fn cause(&self) -> Option<&ClientError> {
+        Some(self)
+    }
+}
+
 impl Client {
     /// Runs `body` in a new transaction and commits it. Retries from the start after a transient failure: a conflict, a
     /// lock, or a rollback by another client. After a conflict, the next attempt [locks its keys
@@ -94,52 +107,66 @@ impl Client {
     pub async fn transact<T, F, Fut>(
         &self,
         options: TransactOptions,
-        mut body: F,
+        body: F,
     ) -> Result<Transacted<T>, ClientError>
     where
         F: FnMut(Transaction) -> Fut,
         Fut: Future<Output = Result<T, ClientError>>,
     {
-        let runtime = &*self.core().runtime;
+        self.retry(options, body).await
+    }
+
+    /// The loop of [`Self::transact`], for any type of error.
+    pub(crate) async fn retry<T, E: AttemptError, Fut: Future<Output = Result<T, E>>>(
+        &self,
+        options: TransactOptions,
+        mut body: impl FnMut(Transaction) -> Fut,
+    ) -> Result<Transacted<T>, E> {
+        let core = self.core();
+        let runtime = &*core.runtime;
         let deadline = runtime.now().saturating_add(options.timeout);
+        let deadline = core.own_deadline.map_or(deadline, |own| own.min(deadline));
         let mut backoff = Backoff::default();
         let (mut retries, mut lost) = (0, Vec::new());
         loop {
             let is_last = retries + 1 >= options.attempts_max || runtime.now() >= deadline;
-            let error = match self.begin_attempt(&options, is_last, &lost).await {
-                Ok(transaction) => {
-                    let run = body(transaction.clone());
-                    let outcome =
-                        run_attempt(runtime, &transaction, options.body_timeout, run).await;
-                    let error = match outcome {
-                        Ok((value, commit_ts)) => {
-                            return Ok(Transacted { value, commit_ts, retries });
+            // The error ends with this block, so that it need not be `Send`.
+            let pause = {
+                let error = match self.begin_attempt(&options, is_last, &lost).await {
+                    Ok(transaction) => {
+                        let run = body(transaction.clone());
+                        let error = match run_attempt(core, &transaction, &options, run).await {
+                            Ok((value, commit_ts)) => {
+                                return Ok(Transacted { value, commit_ts, retries });
+                            }
+                            Err(error) => error,
+                        };
+                        // Release the locks before the backoff, so that they do not block other transactions.
+                        transaction.rollback();
+                        if let Some(cause) = error.cause().filter(|_| options.locks_after_conflict)
+                        {
+                            record_failed_keys(&mut lost, &transaction, cause);
                         }
-                        Err(error) => error,
-                    };
-                    // Release the locks before the backoff, so that they do not block other transactions.
-                    transaction.rollback();
-                    if options.locks_after_conflict {
-                        record_failed_keys(&mut lost, &transaction, &error);
+                        error
                     }
-                    error
+                    Err(error) => E::from(error),
+                };
+                let TransactionOptions { mode, lock_wait, .. } = options.transaction;
+                // An attempt that does not wait for locks does not queue, so it needs the full backoff.
+                let locks = !lost.is_empty() || mode == Mode::Pessimistic;
+                let pause = match locks && lock_wait != Some(Duration::ZERO) {
+                    true => backoff.next_within(runtime, QUEUED_BACKOFF_MAX),
+                    false => backoff.next(runtime),
+                };
+                retries += 1;
+                if !error.cause().is_some_and(ClientError::is_transaction_retryable)
+                    || retries >= options.attempts_max
+                    || runtime.now() + pause >= deadline
+                {
+                    return Err(error);
                 }
-                Err(error) => error,
+                pause
             };
-            let TransactionOptions { mode, lock_wait, .. } = options.transaction;
-            // An attempt that does not wait for locks does not queue, so it needs the full backoff.
-            let locks = !lost.is_empty() || mode == Mode::Pessimistic;
-            let pause = match locks && lock_wait != Some(Duration::ZERO) {
-                true => backoff.next_within(runtime, QUEUED_BACKOFF_MAX),
-                false => backoff.next(runtime),
-            };
-            retries += 1;
-            if !error.is_transaction_retryable()
-                || retries >= options.attempts_max
-                || runtime.now() + pause >= deadline
-            {
-                return Err(error);
-            }
             runtime.sleep(pause).await;
         }
     }
@@ -165,13 +192,15 @@ impl Client {
 }
 
 /// Runs the body and commits.
-async fn run_attempt<T>(
-    runtime: &dyn Runtime,
+async fn run_attempt<T, E: From<ClientError>>(
+    core: &Core,
     transaction: &Transaction,
-    body_timeout: Option<Duration>,
-    body: impl Future<Output = Result<T, ClientError>>,
-) -> Result<(T, Timestamp), ClientError> {
-    let value = match body_timeout {
+    options: &TransactOptions,
+    body: impl Future<Output = Result<T, E>>,
+) -> Result<(T, Timestamp), E> {
+    let runtime = &*core.runtime;
+    let left = core.own_deadline.map(|deadline| deadline.saturating_sub(runtime.now()));
+    let value = match left.into_iter().chain(options.body_timeout).min() {
         Some(limit) => Box::pin(run_within(runtime, limit, body)).await?,
         None => body.await?,
     };
@@ -195,18 +224,18 @@ fn record_failed_keys(lost: &mut Vec<Bytes>, transaction: &Transaction, error: &
 }
 
 /// Runs a body with a timeout.
-async fn run_within<T>(
+async fn run_within<T, E: From<ClientError>>(
     runtime: &dyn Runtime,
     limit: Duration,
-    body: impl Future<Output = Result<T, ClientError>>,
-) -> Result<T, ClientError> {
+    body: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
     let timeout = runtime.sleep(limit);
     let body = pin!(body);
     match select(body, timeout).await {
         Either::Left((outcome, _)) => outcome,
         Either::Right(_) => {
             let why = "its body was still running".to_owned();
-            Err(ClientError::Timeout { what: "transaction", why })
+            Err(ClientError::Timeout { what: "transaction", why }.into())
         }
     }
 }

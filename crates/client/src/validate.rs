@@ -5,6 +5,15 @@ use cribwork_types::limits::{BATCH_KEYS_MAX, KEY_BYTES_MAX, SCAN_LIMIT_MAX, VALU
 
 use crate::ClientError;
 
+/// Copies a borrowed key or value.
+pub(crate) fn copied(bytes: impl AsRef<[u8]>) -> Bytes {
+    Bytes::copy_from_slice(bytes.as_ref())
+}
+
+pub(crate) fn all_copied(keys: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Vec<Bytes> {
+    keys.into_iter().map(copied).collect()
+}
+
 pub(crate) fn checked_key(key: impl Into<Bytes>) -> Result<Bytes, ClientError> {
     let key = key.into();
     if key.is_empty() || key.len() > KEY_BYTES_MAX {

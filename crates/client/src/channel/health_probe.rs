@@ -43,6 +43,11 @@ where
         if let Ok(response) = runtime.timeout(left.min(patience), &mut response).await {
             return response;
         }
+        let left = deadline.saturating_sub(runtime.now());
+        // A probe would outlast the limit.
+        if left < patience {
+            continue;
+        }
         let probed = tokio::select! {
             biased;
             response = &mut response => return response,

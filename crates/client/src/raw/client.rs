@@ -72,6 +72,11 @@ impl RawClient {
         Self { core, cf: String::new(), atomic: false }
     }
 
+    /// Returns a handle whose calls end within `limit` from now.
+    pub(crate) fn within(&self, limit: Option<Duration>) -> Self {
+        Self { core: self.core.within(limit), cf: self.cf.clone(), atomic: self.atomic }
+    }
+
     /// Returns a handle for another column family: `default`, `lock` or `write`.
     pub fn with_cf(&self, cf: impl Into<String>) -> Self {
         Self { cf: cf.into(), ..self.clone() }

@@ -1,8 +1,9 @@
 //! The state that all handles of one client share: the route cache, channels, timestamps and background work.
 
 use std::future::Future;
+use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use cribwork_router::{ClientCache, Route};
@@ -25,8 +26,23 @@ use crate::{ClientError, ClientOptions};
 /// limit, callers do that work themselves before they return.
 const BACKGROUND_MAX: usize = 256;
 
-/// Shared by every handle of one client.
+/// A client's shared state, as one call or transaction sees it.
 pub(crate) struct Core {
+    pub(super) shared: Arc<Shared>,
+    /// The deadline of this call or transaction alone, on the runtime's clock.
+    pub(crate) own_deadline: Option<Duration>,
+}
+
+impl Deref for Core {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.shared
+    }
+}
+
+/// Shared by every handle of one client.
+pub(crate) struct Shared {
     pub(crate) runtime: Arc<dyn Runtime>,
     pub(crate) options: ClientOptions,
     pub(crate) connector: Arc<dyn Connector>,
@@ -45,7 +61,9 @@ pub(crate) struct Core {
     deadline_us: AtomicU64,
     tso: TsoBatcher,
     /// Every background task holds a receiver.
-    background: watch::Sender<()>,
+    pub(crate) background: watch::Sender<()>,
+    /// True while a background task probes the placement driver.
+    pub(super) is_probing_pd: AtomicBool,
 }
 
 impl Core {
@@ -60,7 +78,7 @@ impl Core {
         }
         let pd = connect_pd(&options, &*connector, &*runtime).await?;
         let tso = TsoBatcher::start(runtime.clone(), pd.clone(), options.timeout);
-        Ok(Self {
+        let shared = Shared {
             runtime,
             options,
             connector,
@@ -75,7 +93,9 @@ impl Core {
             deadline_us: AtomicU64::new(u64::MAX),
             tso,
             background: watch::Sender::default(),
-        })
+            is_probing_pd: AtomicBool::new(false),
+        };
+        Ok(Self { shared: Arc::new(shared), own_deadline: None })
     }
 
     /// Starts a call with the client's timeout.
@@ -88,9 +108,11 @@ impl Core {
         self.deadline_us.store(micros.unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
+    /// The earlier of the client's deadline and the own one.
     pub(crate) fn deadline(&self) -> Option<Duration> {
         let micros = self.deadline_us.load(Ordering::Relaxed);
-        (micros != u64::MAX).then(|| Duration::from_micros(micros))
+        let of_client = (micros != u64::MAX).then(|| Duration::from_micros(micros));
+        of_client.into_iter().chain(self.own_deadline).min()
     }
 
     /// Returns `limit`, or the time until the client's deadline if that is less.
@@ -117,6 +139,9 @@ impl Core {
                 }
                 Ok(Err(error)) => RetryReason::new(RetryDelay::Grow, error.to_string()),
                 Err(_) => {
+                    if self.is_cut_short(call) {
+                        self.probe_pd();
+                    }
                     let why = "the placement driver did not respond".to_owned();
                     return Err(call.timeout_error(why));
                 }

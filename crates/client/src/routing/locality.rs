@@ -99,7 +99,7 @@ impl Core {
             Some(std::mem::take(&mut zones.distant))
         });
         let Some(distant) = due else { return };
-        let core = self.clone();
+        let core = self.with_deadline(None);
         self.runtime.spawn(Box::pin(async move {
             let of_stores = core.store_zones().await;
             for id in distant {
@@ -139,7 +139,7 @@ impl Core {
         let elapsed = |sample: &Sample| now.saturating_sub(sample.asked_at);
         let known = self.locality.sample.lock().as_mut().filter(|it| elapsed(it) < age).map(|it| {
             if elapsed(it) >= age / 2 && !std::mem::replace(&mut it.is_renewed, true) {
-                let core = self.clone();
+                let core = self.with_deadline(None);
                 // After a failure the sample expires, and a caller gets the error.
                 self.runtime.spawn(Box::pin(async move { drop(core.take_sample().await) }));
             }

@@ -7,6 +7,7 @@
 //! * `tso`: timestamp batching.
 //! * `status_cache`: the statuses of finished transactions.
 //! * `core`: the state that all handles of one client share.
+//! * `deadline`: the deadline of one call or transaction.
 //! * `locality`: the nearest replica, and timestamps for stale reads.
 //! * `nodes`: failover for requests that any node serves.
 //! * `send`: route lookup, grouping by range, and region errors.
@@ -15,6 +16,7 @@
 pub(crate) mod backoff;
 pub(crate) mod call;
 pub(crate) mod core;
+mod deadline;
 mod locality;
 pub(crate) mod nodes;
 pub(crate) mod pages;

@@ -52,6 +52,8 @@ pub(crate) struct Pages {
     pub(crate) keys_only: bool,
     /// Most rows in a page; at least one.
     rows_max: u32,
+    /// True if `rows_max` doubles after each full page.
+    grows: bool,
     rows: u32,
 }
 
@@ -59,12 +61,26 @@ impl Pages {
     /// Starts a scan of `span`.
     pub(crate) fn new(span: KeyRange, reverse: bool) -> Self {
         let (done, rows) = (span.is_empty(), FIRST_PAGE_ROWS);
-        Self { rest: span, done, reverse, keys_only: false, rows_max: SCAN_LIMIT_MAX, rows }
+        Self {
+            rest: span,
+            done,
+            reverse,
+            keys_only: false,
+            rows_max: SCAN_LIMIT_MAX,
+            grows: false,
+            rows,
+        }
     }
 
     /// Limits every page to `rows` rows, but at least one.
     pub(crate) fn limit_rows(&mut self, rows: u32) {
         self.rows_max = rows.max(1);
+    }
+
+    /// Limits the first page to `rows` rows. Later pages grow, because a transaction's deletions may hide many rows.
+    pub(crate) fn expect_rows(&mut self, rows: u32) {
+        self.limit_rows(rows);
+        self.grows = true;
     }
 
     /// Reads the next page that is not empty; `None` at the end. Each page has its own timeout.
@@ -129,6 +145,9 @@ impl Pages {
     /// (user keys).
     pub(crate) fn advance(&mut self, asked: u32, found: &[KvPair], range: &KeyRange) {
         let last = found.last().filter(|_| found.len() >= asked as usize);
+        if self.grows && last.is_some() {
+            self.rows_max = self.rows_max.max(asked.saturating_mul(2));
+        }
         let bound = match (last, self.reverse) {
             (Some((key, _)), false) => successor(key),
             (Some((key, _)), true) => key.clone(),

@@ -256,6 +256,9 @@ impl Core {
                 let (left, opening) =
                     (call.remaining(&*self.runtime), self.open(replica.store, &slot));
                 let Ok(opened) = Box::pin(self.runtime.timeout(left, opening)).await else {
+                    if self.is_cut_short(call) {
+                        self.probe_store(replica.store, &slot);
+                    }
                     return retry(format!("connecting to store {} timed out", replica.store));
                 };
                 limit = self.attempt_limit(call);
@@ -323,7 +326,10 @@ impl Core {
                 Ok(Err(RetryReason::new(RetryDelay::Grow, why)))
             }
             ChannelError::Unknown(why) => {
-                self.store_failed(store, slot);
+                match self.is_cut_short(call) {
+                    true => self.probe_store(store, slot),
+                    false => self.store_failed(store, slot),
+                }
                 lost(call, effect, why)
             }
         }

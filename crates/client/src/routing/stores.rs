@@ -1,5 +1,6 @@
 //! The channels to stores: opened once, shared by all callers, dropped when they fail.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -24,6 +25,8 @@ pub(crate) struct Slot {
     pub(crate) channel: OnceCell<Result<Arc<dyn StoreChannel>, ChannelError>>,
     /// How long the first probe took.
     pub(crate) round_trip: OnceLock<Duration>,
+    /// True while a background task probes the store.
+    pub(crate) is_probing: AtomicBool,
 }
 
 /// Channels by store; at most one entry per store of the cluster.

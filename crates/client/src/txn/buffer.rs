@@ -113,6 +113,20 @@ impl Buffer {
         KeyRange { start: span.start.clone(), end: end.clone() }
     }
 
+    /// Returns a suffix of `span` that contains its last `count` writes, and no others.
+    pub(super) fn last(&self, span: &KeyRange, count: usize) -> KeyRange {
+        let lowest = self.within(span).nth_back(count.saturating_sub(1));
+        KeyRange {
+            start: lowest.map_or(&span.start, |(key, _)| key).clone(),
+            end: span.end.clone(),
+        }
+    }
+
+    /// Returns how many bytes the write of `key` takes; `None` if there is none.
+    pub(super) fn size_of(&self, key: &[u8]) -> Option<usize> {
+        Some(key.len() + self.writes.get(key)?.value().map_or(0, Bytes::len))
+    }
+
     /// Returns how many snapshot rows within `span` the buffer may hide.
     pub(super) fn hidden(&self, span: &KeyRange) -> usize {
         let hides =
@@ -147,7 +161,7 @@ impl Buffer {
         }
     }
 
-    fn within(&self, span: &KeyRange) -> impl Iterator<Item = (&Bytes, &Write)> {
+    fn within(&self, span: &KeyRange) -> impl DoubleEndedIterator<Item = (&Bytes, &Write)> {
         let end = match span.end.is_empty() {
             true => Bound::Unbounded,
             false => Bound::Excluded(span.end.clone().max(span.start.clone())),

@@ -26,7 +26,7 @@ pub(super) async fn commit(
     if keys.is_empty() {
         return;
     }
-    let shared = core.clone();
+    let shared = core.with_deadline(None);
     let work = async move {
         let mut call = shared.call("commit secondaries", Effect::Idempotent);
         let priority = if urgent { CommandPri::Normal } else { CommandPri::Low }.into();
@@ -57,6 +57,7 @@ pub(super) async fn roll_back(core: &Arc<Core>, start_ts: Timestamp, keys: Vec<T
 
 /// As [`roll_back`], but waits for completion.
 pub(super) async fn unlock(core: &Core, start_ts: Timestamp, keys: Vec<TxnKey>) {
+    let core = core.with_deadline(None);
     let mut call = core.call("rollback", Effect::Idempotent);
     let outcome = core
         .send_grouped(&mut call, keys, |group| kvrpcpb::BatchRollbackRequest {

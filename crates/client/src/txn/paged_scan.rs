@@ -44,25 +44,31 @@ impl PagedScan {
     /// As [`Snapshot::scan`]; the scan can continue where it stopped. [`ClientError::Finished`] if the scan belongs to
     /// a transaction that has ended.
     pub async fn next(&mut self) -> Result<Option<Vec<KvPair>>, ClientError> {
-        let snapshot = &self.snapshot;
         match &self.writer {
-            None => self.pages.next_page(snapshot).await,
-            Some(writer) => self.pages.next_page(&WithWrites { snapshot, writer }).await,
+            None => self.pages.next_page(&self.snapshot).await,
+            Some(writer) => writer.next_page(&mut self.pages).await,
         }
     }
 }
 
-/// Reads a snapshot in ascending order with a transaction's buffered writes applied. Those may add rows beyond `limit`.
-struct WithWrites<'s> {
-    snapshot: &'s Snapshot,
-    writer: &'s Transaction,
+impl Transaction {
+    /// Reads the next page of a scan in either direction.
+    pub(crate) async fn next_page(
+        &self,
+        pages: &mut Pages,
+    ) -> Result<Option<Vec<KvPair>>, ClientError> {
+        pages.next_page(&WithWrites(self)).await
+    }
 }
+
+/// Reads a snapshot with a transaction's buffered writes applied. Those may add rows beyond `limit`.
+struct WithWrites<'t>(&'t Transaction);
 
 impl PageSource for WithWrites<'_> {
     type Row = KvPair;
 
     fn start_call(&self) -> Call {
-        self.snapshot.start_call()
+        self.0.snapshot.start_call()
     }
 
     async fn read_page(
@@ -72,10 +78,14 @@ impl PageSource for WithWrites<'_> {
         limit: u32,
     ) -> Result<Vec<KvPair>, ClientError> {
         let Some(rest) = pages.rest().cloned() else { return Ok(Vec::new()) };
-        let part = self.writer.page_of(&rest);
-        let rows = self.snapshot.page(call, pages, limit, &part).await?;
-        let end = pages.rest().map_or(rest.end, |left| left.start.clone());
-        let mut rows = self.writer.overlay_page(KeyRange { start: rest.start, end }, rows)?;
+        let part = self.0.page_of(&rest, pages.is_reverse());
+        let rows = self.0.snapshot.page(call, pages, limit, &part).await?;
+        let read = match pages.rest() {
+            None => rest,
+            Some(left) if pages.is_reverse() => KeyRange { start: left.end.clone(), ..rest },
+            Some(left) => KeyRange { end: left.start.clone(), ..rest },
+        };
+        let mut rows = self.0.overlay_page(read, rows, pages.is_reverse())?;
         if pages.keys_only {
             rows.iter_mut().for_each(|(_, value)| value.clear());
         }

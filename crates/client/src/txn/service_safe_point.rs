@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_types::{RuntimeExt, Timestamp};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use crate::ClientError;
 use crate::routing::core::Core;
@@ -26,10 +26,25 @@ const RENEWAL_PERIOD: Duration = Duration::from_secs(20);
 #[derive(Debug)]
 pub struct ServiceSafePoint {
     ts: Timestamp,
-    /// Dropping this stops the renewal task.
-    alive: oneshot::Sender<()>,
+    alive: Alive,
     /// Closed when the renewal task has removed the registration, or failed to.
     released: oneshot::Receiver<()>,
+}
+
+/// Dropping this stops the renewal task. The removal that follows counts as the client's background work.
+#[derive(Debug)]
+struct Alive {
+    end: Option<oneshot::Sender<watch::Receiver<()>>>,
+    background: watch::Sender<()>,
+}
+
+impl Drop for Alive {
+    fn drop(&mut self) {
+        if let Some(end) = self.end.take() {
+            // The task has already ended if its time limit has passed.
+            let _ = end.send(self.background.subscribe());
+        }
+    }
 }
 
 impl ServiceSafePoint {
@@ -47,7 +62,10 @@ impl ServiceSafePoint {
             let why = format!("{ts} is below the GC safe point {lowest}");
             return Err(ClientError::Invalid { what: "timestamp", why });
         }
-        let (alive, ended) = oneshot::channel();
+        let registration =
+            Registration { core: Arc::new(core.with_deadline(None)), ..registration };
+        let (end, ended) = oneshot::channel();
+        let alive = Alive { end: Some(end), background: core.background.clone() };
         let (holding, released) = oneshot::channel();
         core.runtime.spawn(Box::pin(async move {
             registration.hold(until, ended).await;
@@ -91,19 +109,19 @@ impl Registration {
             .await
     }
 
-    /// Renews the registration until `ended` is closed or the runtime's clock reaches `until`, then removes it.
-    async fn hold(self, until: Duration, mut ended: oneshot::Receiver<()>) {
+    /// Renews the registration until `ended` completes or the runtime's clock reaches `until`, then removes it.
+    async fn hold(self, until: Duration, mut ended: oneshot::Receiver<watch::Receiver<()>>) {
         let runtime = self.core.runtime.clone();
-        loop {
+        let _in_background = loop {
             let left = until.saturating_sub(runtime.now());
-            let has_ended = runtime.timeout(left.min(RENEWAL_PERIOD), &mut ended).await.is_ok();
-            if has_ended || runtime.now() >= until {
-                break;
+            let end = runtime.timeout(left.min(RENEWAL_PERIOD), &mut ended).await;
+            if end.is_ok() || runtime.now() >= until {
+                break end;
             }
             if let Err(error) = self.register(POINT_TTL).await {
                 tracing::debug!(ts = %self.ts, %error, "cannot renew the service safe point");
             }
-        }
+        };
         if let Err(error) = self.register(Duration::ZERO).await {
             tracing::debug!(ts = %self.ts, %error, "cannot remove the service safe point; it will expire");
         }

@@ -45,7 +45,7 @@ pub struct Transaction {
     /// Identifies the transaction.
     start_ts: Timestamp,
     /// At the start timestamp, or at a later one if the transaction locked its keys up front.
-    snapshot: Snapshot,
+    pub(super) snapshot: Snapshot,
     /// On the clock of the runtime.
     begun: Duration,
     options: TransactionOptions,
@@ -292,10 +292,11 @@ impl Transaction {
         self.snapshot.scan_pages(span).seen_by(self.clone())
     }
 
-    /// Returns the prefix of `rest` that one page may cover, so that a page stays bounded however many writes are
+    /// Returns the part of `rest` that one page may cover, so that a page stays bounded however many writes are
     /// buffered.
-    pub(super) fn page_of(&self, rest: &KeyRange) -> KeyRange {
-        self.state.lock().buffer.first(rest, SCAN_LIMIT_MAX as usize)
+    pub(super) fn page_of(&self, rest: &KeyRange, reverse: bool) -> KeyRange {
+        let part = if reverse { Buffer::last } else { Buffer::first };
+        part(&self.state.lock().buffer, rest, SCAN_LIMIT_MAX as usize)
     }
 
     /// Applies the buffered writes to `rows`, the snapshot's rows in `part`, and records the read.
@@ -303,13 +304,14 @@ impl Transaction {
         &self,
         part: KeyRange,
         rows: Vec<KvPair>,
+        reverse: bool,
     ) -> Result<Vec<KvPair>, ClientError> {
         let mut state = self.state.lock();
         // The buffer is gone, so this page would be inconsistent with the previous ones.
         if state.finished {
             return Err(ClientError::Finished);
         }
-        let rows = state.buffer.overlay(&part, rows, usize::MAX, false);
+        let rows = state.buffer.overlay(&part, rows, usize::MAX, reverse);
         if self.options.isolation == Isolation::Serializable {
             state.reads.add(part);
         }
@@ -356,6 +358,29 @@ impl Transaction {
     pub fn delete(&self, key: impl Into<Bytes>) -> Result<(), ClientError> {
         let key = checked_key(key)?;
         self.change(|buffer| buffer.delete(key))
+    }
+
+    /// Deletes the keys that a scan of `span` finds, and returns their number. After an error it has deleted none.
+    pub(crate) async fn delete_span(&self, span: KeyRange) -> Result<usize, ClientError> {
+        let (mut count, mut bytes) = self.change(|buffer| (buffer.len(), buffer.size_bytes()))?;
+        let (mut scan, mut keys) = (self.scan_pages(span).keys_only(), Vec::new());
+        while let Some(page) = scan.next().await? {
+            let state = self.state.lock();
+            for (key, _) in page {
+                let replaced = state.buffer.size_of(&key);
+                count += usize::from(replaced.is_none());
+                bytes = (bytes + key.len()).saturating_sub(replaced.unwrap_or(0));
+                keys.push(key);
+            }
+            if let Some(excess) = excess(count, bytes) {
+                let why =
+                    format!("the transaction would write {excess}; delete the range in parts");
+                return Err(ClientError::Invalid { what: "delete range", why });
+            }
+        }
+        let deleted = keys.len();
+        self.change(|buffer| keys.into_iter().for_each(|key| buffer.delete(key)))?;
+        Ok(deleted)
     }
 
     /// Makes the commit fail if another transaction writes `key` in the meantime, without writing the key. Use it to
@@ -503,14 +528,18 @@ impl Transaction {
 }
 
 fn checked_size(buffer: &Buffer) -> Result<(), ClientError> {
-    let why = if buffer.len() > TRANSACTION_KEYS_MAX {
-        format!("over {TRANSACTION_KEYS_MAX} keys")
-    } else if buffer.size_bytes() > TRANSACTION_BYTES_MAX {
-        format!("over {TRANSACTION_BYTES_MAX} bytes")
-    } else {
-        return Ok(());
-    };
-    Err(ClientError::Invalid { what: "transaction", why })
+    match excess(buffer.len(), buffer.size_bytes()) {
+        Some(why) => Err(ClientError::Invalid { what: "transaction", why }),
+        None => Ok(()),
+    }
+}
+
+/// Names the limit that a transaction of this size exceeds.
+fn excess(keys: usize, bytes: usize) -> Option<String> {
+    if keys > TRANSACTION_KEYS_MAX {
+        return Some(format!("over {TRANSACTION_KEYS_MAX} keys"));
+    }
+    (bytes > TRANSACTION_BYTES_MAX).then(|| format!("over {TRANSACTION_BYTES_MAX} bytes"))
 }
 
 /// Returns the part of `span` that a scan has observed, if it requested `limit` rows and got `rows`.

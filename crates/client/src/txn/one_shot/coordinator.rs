@@ -73,7 +73,7 @@ async fn decide(core: &Arc<Core>, call: &mut Call, steps: &[Step]) -> Result<Ver
 }
 
 fn with_receipt(one_shot: OneShot, key: &Bytes, text: String) -> OneShot {
-    one_shot.expect_absent(key.clone()).put(key.clone(), text)
+    one_shot.expect_absent(key).put(key, text)
 }
 
 fn bad_receipt(key: &[u8], why: &str) -> ClientError {

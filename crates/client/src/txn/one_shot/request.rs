@@ -8,7 +8,7 @@ use cribwork_types::Timestamp;
 use cribwork_types::limits::{ONE_SHOT_BYTES_MAX, ONE_SHOT_KEYS_MAX, ONE_SHOT_OPERATIONS_MAX};
 
 use crate::ClientError;
-use crate::validate::checked_key;
+use crate::validate::{checked_key, copied};
 
 /// Conditions and changes on transactional keys, which [`Client::apply`](crate::Client::apply) applies atomically.
 ///
@@ -30,66 +30,66 @@ impl OneShot {
     }
 
     /// Requires `key` to have `value`.
-    pub fn expect(self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
-        self.condition(key.into(), condition::Kind::Equals(value.into()))
+    pub fn expect(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
+        self.condition(copied(key), condition::Kind::Equals(copied(value)))
     }
 
     /// Requires `key` to have no value.
-    pub fn expect_absent(self, key: impl Into<Bytes>) -> Self {
-        self.condition(key.into(), condition::Kind::Exists(false))
+    pub fn expect_absent(self, key: impl AsRef<[u8]>) -> Self {
+        self.condition(copied(key), condition::Kind::Exists(false))
     }
 
     /// Requires `key` to have this [version](crate::KeyState::version).
-    pub fn expect_version(self, key: impl Into<Bytes>, version: Timestamp) -> Self {
-        self.condition(key.into(), condition::Kind::Version(version.get()))
+    pub fn expect_version(self, key: impl AsRef<[u8]>, version: Timestamp) -> Self {
+        self.condition(copied(key), condition::Kind::Version(version.get()))
     }
 
     /// Requires the integer in `key` to be `bound` or more. An absent key counts as 0.
-    pub fn expect_at_least(self, key: impl Into<Bytes>, bound: i64) -> Self {
-        self.condition(key.into(), condition::Kind::AtLeast(bound))
+    pub fn expect_at_least(self, key: impl AsRef<[u8]>, bound: i64) -> Self {
+        self.condition(copied(key), condition::Kind::AtLeast(bound))
     }
 
     /// Requires the integer in `key` to be `bound` or less. An absent key counts as 0.
-    pub fn expect_at_most(self, key: impl Into<Bytes>, bound: i64) -> Self {
-        self.condition(key.into(), condition::Kind::AtMost(bound))
+    pub fn expect_at_most(self, key: impl AsRef<[u8]>, bound: i64) -> Self {
+        self.condition(copied(key), condition::Kind::AtMost(bound))
     }
 
     /// Writes `value`.
-    pub fn put(self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
-        self.change(key.into(), change::Kind::Put(value.into()))
+    pub fn put(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
+        self.change(copied(key), change::Kind::Put(copied(value)))
     }
 
     /// Deletes `key`.
-    pub fn delete(self, key: impl Into<Bytes>) -> Self {
-        self.change(key.into(), change::Kind::Delete(true))
+    pub fn delete(self, key: impl AsRef<[u8]>) -> Self {
+        self.change(copied(key), change::Kind::Delete(true))
     }
 
     /// Adds `amount` to the integer in `key`, and returns the new state. An absent key counts as 0.
-    pub fn add(self, key: impl Into<Bytes>, amount: i64) -> Self {
-        self.change(key.into(), change::Kind::Add(amount))
+    pub fn add(self, key: impl AsRef<[u8]>, amount: i64) -> Self {
+        self.change(copied(key), change::Kind::Add(amount))
     }
 
     /// Lowers the integer in `key` to `number` if it is larger or absent, and returns the new state.
-    pub fn min(self, key: impl Into<Bytes>, number: i64) -> Self {
-        self.change(key.into(), change::Kind::Min(number))
+    pub fn min(self, key: impl AsRef<[u8]>, number: i64) -> Self {
+        self.change(copied(key), change::Kind::Min(number))
     }
 
     /// Raises the integer in `key` to `number` if it is smaller or absent, and returns the new state.
-    pub fn max(self, key: impl Into<Bytes>, number: i64) -> Self {
-        self.change(key.into(), change::Kind::Max(number))
+    pub fn max(self, key: impl AsRef<[u8]>, number: i64) -> Self {
+        self.change(copied(key), change::Kind::Max(number))
     }
 
     /// Returns the value and version that `key` has after the transaction.
-    pub fn get(mut self, key: impl Into<Bytes>) -> Self {
-        self.gets.push(key.into());
+    pub fn get(mut self, key: impl AsRef<[u8]>) -> Self {
+        self.gets.push(copied(key));
         self
     }
 
     /// Records the outcome in `key`, which must be new and unique to this transaction. A later call with the same
     /// receipt, by any client, changes nothing and returns that outcome. So the call may be repeated after
     /// [`ClientError::Unknown`] or a crash. Keep the key until no such call can still be running.
-    pub fn receipt(mut self, key: impl Into<Bytes>) -> Self {
-        self.receipt = Some(key.into());
+    pub fn receipt(mut self, key: impl AsRef<[u8]>) -> Self {
+        self.receipt = Some(copied(key));
         self
     }
 

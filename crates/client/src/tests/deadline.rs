@@ -1,0 +1,82 @@
+//! The timeout of one call or transaction.
+
+use std::future::pending;
+use std::time::Duration;
+
+use cribwork_types::{Runtime, StoreId};
+
+use super::database::setup;
+use crate::ClientError;
+use crate::testing::{Fault, bytes};
+
+const LIMIT: Duration = Duration::from_millis(100);
+
+#[tokio::test(start_paused = true)]
+async fn a_timeout_affects_no_other_call() {
+    let (cluster, db) = setup().await;
+    let hurried = db.with_timeout(LIMIT).raw();
+    hurried.put("a", "1").await.unwrap();
+    cluster.fail_next("RawGet", Fault::Hang);
+    assert!(matches!(hurried.get("a").await, Err(ClientError::Timeout { .. })));
+    cluster.fail_next("RawPut", Fault::Hang);
+    assert!(matches!(hurried.put("a", "2").await, Err(ClientError::Unknown { .. })));
+    assert_eq!(cluster.runtime.now(), 2 * LIMIT);
+    assert!(!db.client().core().stores.is_suspect(StoreId(1), cluster.runtime.now()));
+    cluster.fail_next("RawGet", Fault::Hang);
+    assert_eq!(db.raw().get("a").await, Ok(Some(bytes("1"))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn short_calls_end_on_time_and_leave_a_failed_store() {
+    for (limit, is_open) in [(LIMIT, true), (4 * LIMIT, true), (LIMIT, false)] {
+        let (cluster, db) = setup().await;
+        let raw = db.with_timeout(limit).raw();
+        db.client().ranges(Default::default(), 0).await.unwrap();
+        if is_open {
+            raw.get("a").await.unwrap();
+        }
+        cluster.silent.lock().push(1);
+        cluster.lead(1, 2);
+        let mut begun = cluster.runtime.now();
+        while raw.get("a").await.is_err() {
+            assert!(cluster.runtime.now() <= begun + limit, "the call outlasted its timeout");
+            begun = cluster.runtime.now();
+            assert!(begun < Duration::from_secs(2), "the client stays with the failed store");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_body_that_times_out_releases_its_locks() {
+    let (cluster, db) = setup().await;
+    let db = db.pessimistic().with_timeout(LIMIT);
+    let outcome = db.run(async |txn| {
+        txn.get_for_update("a").await?;
+        pending::<Result<(), ClientError>>().await
+    });
+    assert!(matches!(outcome.await, Err(ClientError::Timeout { what: "transaction", .. })));
+    assert_eq!(cluster.runtime.now(), LIMIT);
+    db.close().await;
+    assert!(cluster.data.lock().locks.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_that_times_out_reports_its_outcome() {
+    let (cluster, db) = setup().await;
+    cluster.fail_next("Prewrite", Fault::Hang);
+    let txn = db.with_timeout(LIMIT).begin().await.unwrap();
+    txn.put("a", "1").unwrap();
+    let outcome = txn.commit().await;
+    assert!(matches!(outcome, Err(ClientError::Aborted { .. })), "{outcome:?}");
+    assert!(cluster.runtime.now() <= LIMIT);
+}
+
+#[tokio::test(start_paused = true)]
+async fn secondaries_are_committed_after_the_timeout() {
+    let (cluster, db) = setup().await;
+    cluster.fail_next("Commit", Fault::Hang);
+    let db = db.with_timeout(LIMIT);
+    db.run(async |txn| ["a", "z"].iter().try_for_each(|key| txn.put(key, "1"))).await.unwrap();
+    db.close().await;
+    assert!(cluster.runtime.now() > LIMIT && cluster.data.lock().locks.is_empty());
+}
