@@ -12,6 +12,7 @@ mod commands;
 mod crash;
 mod damage;
 mod data;
+mod database;
 mod embedded;
 mod etcd;
 mod export;
