@@ -79,6 +79,7 @@ pub const LAYERS: &[(&str, Uses)] = &[
     ),
     ("cribwork-examples", Uses::Crates(&["cribwork-client"])),
     ("cribwork-example-embedded", Uses::Crates(&["cribwork-embedded"])),
+    ("cribwork-example-ledger", Uses::Crates(&["cribwork-client"])),
     ("cribwork-chaos", Uses::Crates(&["cribwork-checker"])),
     ("cribwork-xtask", Uses::Crates(&[])),
     ("cribwork-fuzz", Uses::Crates(&["cribwork-types"])),

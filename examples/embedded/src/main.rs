@@ -1,11 +1,13 @@
 //! An embedded node: a one-node cluster inside this process, with its data in a temporary directory.
+//!
+//! A test needs only `cribwork_embedded::TestCluster`.
 
 use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_client::ClientOptions;
+use cribwork_client::{ClientOptions, Database};
 use cribwork_embedded::{LocalNode, connect};
 use cribwork_server::{Config, Node, NodeOptions, TokioRuntime, tokio_runtime};
 
@@ -43,15 +45,15 @@ async fn run(data_dir: &Path, runtime: &TokioRuntime) -> Result<(), Box<dyn Erro
     // This client calls the node directly for reads, writes and timestamps.
     let local = LocalNode::of(&node).ok_or("the node is not a member of a cluster")?;
     let client = connect(ClientOptions::new([node.advertised()]), [local], node.runtime()).await?;
+    let db = Database::from(client);
 
-    let txn = client.begin().await?;
-    txn.put("greeting", "hello")?;
-    let commit_ts = txn.commit().await?;
-    assert_eq!(client.snapshot(commit_ts).get("greeting").await?, Some("hello".into()));
+    let before = db.read().await?;
+    db.run(async |txn| txn.put("greeting", "hello")).await?;
+    assert_eq!(db.read().await?.get("greeting").await?, Some("hello".into()));
     // A snapshot from before the commit does not see the write.
-    assert_eq!(client.snapshot(txn.start_ts()).get("greeting").await?, None);
+    assert_eq!(before.get("greeting").await?, None);
 
-    client.wait_for_cleanup().await;
+    db.close().await;
     node.shutdown().await?;
     Ok(())
 }

@@ -1,68 +1,58 @@
 //! Transactions: concurrent transfers between accounts, which never create or lose money.
 //!
-//! Usage: `bank [HOST:PORT,...]`. It overwrites the transactional keys under `example/bank/`.
+//! Usage: `bank [HOST:PORT,...]`. It replaces the transactional keys under `example/bank/`.
 
-use std::error::Error;
+use std::time::Duration;
 
-use cribwork_client::{Client, ClientError, Transaction};
+use cribwork_client::tuple::{Subspace, pack, unpack};
+use cribwork_client::{Database, Txn};
 use tokio::task::JoinSet;
+
+/// A transaction may fail with any type that converts from `ClientError`.
+type Error = Box<dyn std::error::Error + Send + Sync>;
 
 const ACCOUNTS: usize = 4;
 const OPENING_BALANCE: u64 = 100;
 const TRANSFERS: usize = 18;
 
-fn key(account: usize) -> String {
-    format!("example/bank/{account}")
+fn accounts() -> Subspace {
+    Subspace::from_bytes("example/bank/")
 }
 
-async fn balance(txn: &Transaction, account: usize) -> Result<u64, ClientError> {
-    let value = txn.get(key(account)).await?.unwrap_or_default();
-    str::from_utf8(&value).ok().and_then(|text| text.parse().ok()).ok_or_else(|| {
-        ClientError::Invalid { what: "account", why: format!("{account} has no valid balance") }
-    })
+async fn balance(txn: &Txn, key: &[u8]) -> Result<u64, Error> {
+    Ok(unpack(&txn.get(key).await?.ok_or("no such account")?)?)
 }
 
-/// Moves `amount` atomically. Returns false, and changes nothing, if `from` has too little.
-async fn transfer(
-    client: &Client,
-    from: usize,
-    to: usize,
-    amount: u64,
-) -> Result<bool, ClientError> {
+/// Moves `amount` atomically.
+async fn transfer(db: &Database, from: usize, to: usize, amount: u64) -> Result<(), Error> {
+    let (from, to) = (accounts().pack(&from), accounts().pack(&to));
     // The closure runs again after a conflict, so it must have no effects outside `txn`.
-    let done = client
-        .transact(Default::default(), |txn| async move {
-            let Some(left) = balance(&txn, from).await?.checked_sub(amount) else {
-                return Ok(false);
-            };
-            txn.put(key(from), left.to_string())?;
-            txn.put(key(to), (balance(&txn, to).await? + amount).to_string())?;
-            Ok(true)
-        })
-        .await?;
-    Ok(done.value)
+    db.run(async |txn| {
+        txn.put(&to, pack(&(balance(&txn, &to).await? + amount)))?;
+        // An error discards the write above.
+        let left = balance(&txn, &from).await?.checked_sub(amount).ok_or("overdraft")?;
+        Ok(txn.put(&from, pack(&left))?)
+    })
+    .await
 }
 
 /// Reads all balances from one snapshot.
-async fn balances(client: &Client) -> Result<[u64; ACCOUNTS], ClientError> {
-    let txn = client.begin().await?;
-    let mut balances = [0; ACCOUNTS];
-    for (account, slot) in balances.iter_mut().enumerate() {
-        *slot = balance(&txn, account).await?;
-    }
-    Ok(balances)
+async fn balances(db: &Database) -> Result<Vec<u64>, Error> {
+    let rows = db.read().await?.scan(accounts()).into_vec().await?;
+    rows.iter().map(|(_, value)| Ok(unpack(value)?)).collect()
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
+async fn main() -> Result<(), Error> {
     let endpoints = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:20160".to_owned());
-    let client = Client::connect_to(endpoints.split(',')).await?;
+    let db = Database::connect(endpoints.split(',')).await?.with_timeout(Duration::from_secs(60));
 
-    client
-        .transact(Default::default(), |txn| async move {
-            (0..ACCOUNTS).try_for_each(|account| txn.put(key(account), OPENING_BALANCE.to_string()))
-        })
-        .await?;
+    db.run(async |txn| {
+        txn.delete_range(accounts()).await?;
+        (0..ACCOUNTS).try_for_each(|id| txn.put(accounts().pack(&id), pack(&OPENING_BALANCE)))
+    })
+    .await?;
+    let mut watch = db.watch(accounts()).await?;
 
     // All transfers run concurrently and conflict with each other. No account can be overdrawn, in any order.
     let mut expected = [OPENING_BALANCE; ACCOUNTS];
@@ -71,23 +61,32 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let (from, to, amount) = (number % ACCOUNTS, (number + 1) % ACCOUNTS, number as u64 + 1);
         expected[from] -= amount;
         expected[to] += amount;
-        let client = client.clone();
-        transfers.spawn(async move { transfer(&client, from, to, amount).await });
+        let db = db.clone();
+        transfers.spawn(async move { transfer(&db, from, to, amount).await });
     }
     let total = OPENING_BALANCE * ACCOUNTS as u64;
     while let Some(transferred) = transfers.join_next().await {
-        assert!(transferred??, "a transfer was declined");
+        transferred??;
         // A snapshot never shows half of a transfer, even while others are in flight.
-        assert_eq!(balances(&client).await?.iter().sum::<u64>(), total);
+        assert_eq!(balances(&db).await?.iter().sum::<u64>(), total);
     }
-    assert!(!transfer(&client, 0, 1, total + 1).await?, "an overdraft was accepted");
+    let declined = transfer(&db, 0, 1, total + 1).await;
+    assert_eq!(declined.map_err(|error| error.to_string()), Err("overdraft".to_owned()));
 
-    let balances = balances(&client).await?;
+    let balances = balances(&db).await?;
     println!("balances after {TRANSFERS} transfers: {balances:?}");
     assert_eq!(balances, expected);
 
-    // A commit may return before it has released all its locks.
-    client.wait_for_cleanup().await;
+    // The watch delivers both writes of every transfer, in commit order.
+    let mut watched = [OPENING_BALANCE; ACCOUNTS];
+    for _ in 0..2 * TRANSFERS {
+        let change = watch.try_next().await?.ok_or("the watch has ended")?;
+        let id: usize = accounts().unpack(&change.key)?;
+        watched[id] = unpack(&change.value.ok_or("an account was deleted")?)?;
+    }
+    assert_eq!(watched, expected);
+
+    db.close().await;
     println!("bank: ok");
     Ok(())
 }

@@ -6,7 +6,7 @@
 use std::error::Error;
 use std::time::Duration;
 
-use cribwork_client::{Client, ClientError, OneShot};
+use cribwork_client::{Client, ClientError, Database, OneShot};
 
 const KEY: &str = "example/latency/key";
 const AGE: Duration = Duration::from_secs(3);
@@ -34,16 +34,18 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let (Some(endpoints), Some(zone)) = (std::env::args().nth(1), std::env::args().nth(2)) else {
         return Err("usage: latency HOST:PORT,... REGION/ZONE".into());
     };
-    let client = Client::connect_to(endpoints.split(',')).await?;
+    let db = Database::connect(endpoints.split(',')).await?;
+    let client = db.client();
     client.set_zone(&zone).await?;
 
     let write = OneShot::new().put(KEY, "hello");
-    assert!(measure(&client, "write", async || client.apply(&write).await).await?.is_ok());
+    assert!(measure(client, "write", async || db.apply(&write).await).await?.is_ok());
 
-    let current = async || client.snapshot(client.timestamp().await?).get(KEY).await;
-    assert_eq!(measure(&client, "read", current).await?, Some("hello".into()));
+    let current = async || db.read().await?.get(KEY).await;
+    assert_eq!(measure(client, "read", current).await?, Some("hello".into()));
 
-    let stale = async || client.stale_snapshot(AGE).await?.get(KEY).await;
-    assert_eq!(measure(&client, "stale_read", stale).await?, Some("hello".into()));
+    let stale = async || db.read_stale(AGE).await?.get(KEY).await;
+    assert_eq!(measure(client, "stale_read", stale).await?, Some("hello".into()));
+    db.close().await;
     Ok(())
 }

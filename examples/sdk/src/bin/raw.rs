@@ -5,17 +5,16 @@
 use std::error::Error;
 use std::time::Duration;
 
-use cribwork_client::{Client, KeyRange};
+use cribwork_client::{Database, KeyRange};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let endpoints = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:20160".to_owned());
-    let client = Client::connect_to(endpoints.split(',')).await?;
-    let raw = client.raw();
+    let db = Database::connect(endpoints.split(',')).await?;
+    let raw = db.raw();
 
-    // Every key with the prefix: the end is exclusive, and '0' is the byte after '/'.
-    let all = KeyRange::new("example/raw/", "example/raw0");
-    raw.delete_range(all.clone()).await?;
+    let all = KeyRange::prefix("example/raw/");
+    raw.delete_range(&all).await?;
 
     raw.put("example/raw/greeting", "hello").await?;
     assert_eq!(raw.get("example/raw/greeting").await?, Some("hello".into()));
@@ -24,7 +23,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     // A scan returns rows in key order.
     raw.batch_put([("example/raw/user/2", "Grace"), ("example/raw/user/1", "Ada")]).await?;
-    let users = raw.scan(all.clone(), 100).await?;
+    let users = raw.scan("example/raw/user/1"..="example/raw/user/9").into_vec().await?;
     for (key, value) in &users {
         println!("{} = {}", key.escape_ascii(), value.escape_ascii());
     }
@@ -40,8 +39,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     assert!(first.swapped && !second.swapped);
     assert_eq!(second.previous, Some("Ada".into()));
 
-    raw.delete_range(all.clone()).await?;
-    assert_eq!(raw.scan(all, 100).await?, []);
+    raw.delete_range(&all).await?;
+    assert_eq!(raw.scan(&all).try_next().await?, None);
     println!("raw: ok");
     Ok(())
 }
