@@ -57,7 +57,11 @@ pub const LAYERS: &[(&str, Uses)] = &[
     ("cribwork-pd", Uses::Crates(&["cribwork-rpc"])),
     ("cribwork-feed", Uses::Crates(&["cribwork-kv", "cribwork-pd"])),
     ("cribwork-namespace", Uses::Crates(&["cribwork-engine", "cribwork-proto"])),
-    ("cribwork-etcd", Uses::Crates(&["cribwork-kv", "cribwork-pd", "cribwork-namespace"])),
+    ("cribwork-etcdfile", Uses::Crates(&["cribwork-proto"])),
+    (
+        "cribwork-etcd",
+        Uses::Crates(&["cribwork-kv", "cribwork-pd", "cribwork-namespace", "cribwork-etcdfile"]),
+    ),
     (
         "cribwork-client",
         Uses::Crates(&["cribwork-proto", "cribwork-router", "cribwork-runtime", "cribwork-tls"]),
