@@ -151,6 +151,7 @@ pub fn of_etcd_method(path: &str) -> Option<Rule> {
         | ("etcdserverpb.Lease", "LeaseTimeToLive" | "LeaseLeases")
         | ("etcdserverpb.Cluster", "MemberList")
         | ("etcdserverpb.Maintenance", "Status" | "Alarm" | "Defragment" | "Hash" | "HashKV")
+        | ("etcdserverpb.Maintenance", "Snapshot")
         | ("v3lockpb.Lock", "Lock" | "Unlock")
         | ("v3electionpb.Election", "Campaign" | "Proclaim" | "Leader" | "Observe" | "Resign") => {
             Rule::User
@@ -161,7 +162,7 @@ pub fn of_etcd_method(path: &str) -> Option<Rule> {
             "etcdserverpb.Cluster",
             "MemberAdd" | "MemberRemove" | "MemberUpdate" | "MemberPromote",
         )
-        | ("etcdserverpb.Maintenance", "Snapshot" | "Downgrade") => Rule::User,
+        | ("etcdserverpb.Maintenance", "Downgrade") => Rule::User,
         ("etcdserverpb.Maintenance", "MoveLeader") => Rule::Cluster(Right::Operate),
         ("grpc.health.v1.Health", "Check" | "Watch") => Rule::Open,
         _ => return None,

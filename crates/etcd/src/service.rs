@@ -1,5 +1,6 @@
 //! [`EtcdService`]: a node's part in all namespaces.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -48,6 +49,12 @@ impl EtcdService {
     #[doc(hidden)]
     pub fn led_namespaces(&self) -> Vec<Summary> {
         NamespacesApi(self.0.clone()).led()
+    }
+
+    /// Sets the directory for the temporary files of snapshots. Only the first call counts.
+    #[doc(hidden)]
+    pub fn set_data_dir(&self, directory: PathBuf) {
+        _ = self.0.context.saves.directory.set(directory);
     }
 
     /// The services for the port of one namespace.

@@ -171,9 +171,8 @@ def test_bad_requests_get_the_errors_of_etcd(etcdctl: Etcdctl) -> None:
     assert [pair["mod_revision"] for pair in etcdctl.json("get", "--prefix", "bad")["kvs"]] == [before]
 
 
-def test_unsupported_commands_name_the_alternative(cluster: EtcdCluster, tmp_path: Path) -> None:
+def test_unsupported_commands_name_the_alternative(cluster: EtcdCluster) -> None:
     etcdctl = Etcdctl(cluster.etcd(1))
-    assert "cribwork backup create" in refusal(etcdctl, "snapshot", "save", tmp_path / "snapshot.db")
     assert "cribwork decommission" in refusal(etcdctl, "member", "remove", 3)
     assert "--join" in refusal(etcdctl, "member", "add", "new", f"--peer-urls={cluster.etcd(2).urls}")
     assert len(etcdctl.json("member", "list")["members"]) == len(STORES)

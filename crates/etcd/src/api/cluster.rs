@@ -196,10 +196,9 @@ impl Maintenance for EtcdApi {
         respond(moved.map(|answer| MoveLeaderResponse { header: client.header(answer.revision) }))
     }
 
+    /// A port never gets here: the module `snapshot` has the route.
     async fn snapshot(&self, _: Request<UnsupportedRequest>) -> Refusal {
-        Err(Status::unimplemented(
-            "cribwork: Snapshot is not supported: use `cribwork backup create`",
-        ))
+        Err(Status::unimplemented("cribwork: only `EtcdApi::routes` serves Snapshot"))
     }
 
     async fn downgrade(&self, _: Request<UnsupportedRequest>) -> Refusal {

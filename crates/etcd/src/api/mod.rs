@@ -1,6 +1,6 @@
 //! The gRPC services.
 //!
-//! * On a namespace's port: `kv`, `lease`, `watch`, `cluster` (with maintenance), and `lock` (with elections).
+//! * On a namespace's port: `kv`, `lease`, `watch`, `snapshot`, `cluster` (with maintenance), and `lock` (with elections).
 //! * On the node's gRPC port: `namespaces` for backups and imports, and `relay` for other nodes.
 
 mod cluster;
@@ -9,6 +9,7 @@ mod lease;
 mod lock;
 mod namespaces;
 mod relay;
+mod snapshot;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -61,7 +62,8 @@ impl EtcdApi {
     /// All services but `Auth`.
     pub fn routes(&self) -> Routes {
         let max = MESSAGE_BYTES_MAX;
-        Routes::new(self.kv())
+        snapshot::routes(self.client.clone())
+            .add_service(self.kv())
             .add_service(WatchServer::new(self.clone()).max_decoding_message_size(max))
             .add_service(LeaseServer::new(self.clone()).max_decoding_message_size(max))
             .add_service(ClusterServer::new(self.clone()).max_decoding_message_size(max))

@@ -2,11 +2,13 @@
 //!
 //! * `rights`: what a request needs.
 //! * `accounts`, `permissions`: the namespace's own users, and what a request needs of them.
+//! * `save`: snapshot files.
 //! * `tail`: following the leader's changes while the node has watchers.
 
 mod accounts;
 mod permissions;
 mod rights;
+mod save;
 mod tail;
 
 use std::sync::Arc;
@@ -23,6 +25,7 @@ use cribwork_types::namespace::Name;
 
 pub use self::accounts::{Freshness, Users};
 pub use self::permissions::{Credentials, NamespaceUser};
+pub(crate) use self::save::SNAPSHOT;
 use crate::errors::{invalid, undetermined, unexpected};
 use crate::head::Heads;
 use crate::hub::{Hub, Subscription, WatcherSlot};

@@ -1,7 +1,8 @@
 //! [`Context`]: what all heads of a store share.
 
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cribwork_multiraft::{ReadHandle, Replica};
@@ -10,6 +11,7 @@ use cribwork_types::namespace::Name;
 use cribwork_types::{RangeId, RuntimeExt};
 use parking_lot::Mutex;
 
+use super::saves::Saves;
 use crate::errors::{no_leader, of_raft};
 use crate::hub::Hubs;
 use crate::log::Log;
@@ -22,6 +24,7 @@ pub(crate) struct Context {
     pub(crate) parts: Arc<EtcdParts>,
     pub(crate) log: Log,
     pub(crate) hubs: Hubs,
+    pub(crate) saves: Saves,
     /// `None` until the placement driver has sent them. Meanwhile nothing is compacted, split off or refused.
     pub(crate) settings: Mutex<Option<Settings>>,
     /// This store's disk will soon be full, or another store's is.
@@ -31,8 +34,8 @@ pub(crate) struct Context {
 impl Context {
     pub(crate) fn new(log: Log) -> Self {
         let parts = log.router.parts.clone();
-        let (hubs, settings, is_disk_low) = Default::default();
-        Self { parts, log, hubs, settings, is_disk_low }
+        let (hubs, saves, settings, is_disk_low) = Default::default();
+        Self { parts, log, hubs, saves, settings, is_disk_low }
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -41,6 +44,12 @@ impl Context {
 
     pub(crate) fn settings(&self) -> Option<Settings> {
         *self.settings.lock()
+    }
+
+    /// Where a snapshot sorts its keys. The system's directory is the second choice, because it may be in memory.
+    pub(crate) fn sort_directory(&self) -> PathBuf {
+        let own = self.saves.directory.get().filter(|_| !self.is_disk_low.load(Ordering::Relaxed));
+        own.cloned().unwrap_or_else(std::env::temp_dir)
     }
 
     /// This store's replica of the head.

@@ -1,6 +1,6 @@
 //! What the leader of a head does: it serves reads under its lease, and passes writes to the namespace's sequencer.
 //!
-//! * `context`: what all heads of a store share.
+//! * `saves`, `context`: what all snapshots and all heads of a store share.
 //! * `leases`, `queue`, `batch`: deadlines, waiting requests, and their evaluation.
 //! * `upkeep`: automatic compaction, the purge, and splitting segments off.
 //! * `sequencer`: the task that orders all writes.
@@ -12,6 +12,7 @@ mod counts;
 mod leases;
 mod queue;
 mod read;
+mod saves;
 mod sequencer;
 mod upkeep;
 

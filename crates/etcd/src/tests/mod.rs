@@ -2,5 +2,6 @@
 
 mod harness;
 mod reads;
+mod saves;
 mod watches;
 mod writes;

@@ -232,6 +232,9 @@ fn start_etcd(
         stop: node.stop.clone(),
         metrics: EtcdMetrics::register(&mut node.registry.lock()),
     });
+    if node.config.data_dir.is_dir() {
+        etcd.set_data_dir(node.config.data_dir.clone());
+    }
     node.gates.relay.open(etcd.relay());
     node.gates.namespaces.open(etcd.namespaces());
     etcd

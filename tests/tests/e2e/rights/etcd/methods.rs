@@ -35,13 +35,13 @@ const UNDECLARED: [&str; 3] = [
 const OPEN_PAGES: [&str; 4] = ["/version", "/health", "/livez", "/readyz"];
 /// Methods that any user may call.
 const FOR_USERS: &str = "MemberList Status Alarm Defragment AuthStatus Txn Watch
-    MemberAdd MemberRemove MemberUpdate MemberPromote Snapshot Downgrade RangeStream";
+    MemberAdd MemberRemove MemberUpdate MemberPromote Downgrade RangeStream";
 /// Methods that need a right on some key of the namespace.
 const FOR_TENANTS: &str = "LeaseGrant LeaseRevoke LeaseKeepAlive LeaseTimeToLive LeaseLeases";
 /// Methods whose service decides by the request. The other tests cover those decisions.
 const BY_REQUEST: &str =
     "Range Put DeleteRange Compact Hash HashKV Lock Unlock Campaign Proclaim Leader Observe Resign
-    UserGet RoleGet";
+    Snapshot UserGet RoleGet";
 const FOR_ADMINS: &str =
     "AuthEnable AuthDisable UserAdd UserList UserDelete UserChangePassword UserGrantRole
     UserRevokeRole RoleAdd RoleList RoleDelete RoleGrantPermission RoleRevokePermission";
