@@ -117,7 +117,8 @@ impl NamespaceImport {
     }
 
     /// True if an earlier process has finished the import, so that only the comparison is left.
-    fn is_finished(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_finished(&self) -> bool {
         self.summary.imported == self.id
     }
 
@@ -135,7 +136,7 @@ impl NamespaceImport {
     /// # Errors
     /// [`BackupError::PairTooLarge`], or the failure of a request.
     pub async fn add_pair(&mut self, pair: Pair) -> Result<(), BackupError> {
-        check_size(&pair)?;
+        Self::check_size(&pair.key, pair.value.len())?;
         pairs::add_to_digest(&mut self.digest, &pair);
         if self.digest.rows > self.present && !self.is_finished() {
             self.reserve(pair.key.len() + pair.value.len()).await?;
@@ -267,21 +268,26 @@ impl NamespaceImport {
         let resumed = self.is_resumed;
         Ok(Imported { name, revision, keys: expected.rows, leases, resumed, compared })
     }
-}
 
-fn check_size(pair: &Pair) -> Result<(), BackupError> {
-    let why = match (pair.key.len(), pair.value.len()) {
-        (bytes, _) if bytes > KEY_BYTES_MAX => {
-            format!("has {bytes} bytes, and the limit is {KEY_BYTES_MAX}")
-        }
-        (_, bytes) if bytes > VALUE_BYTES_MAX => {
-            format!("has a value of {bytes} bytes, and the limit is {VALUE_BYTES_MAX}")
-        }
-        _ => return Ok(()),
-    };
-    let start = pair.key[..pair.key.len().min(QUOTED_BYTES_MAX)].escape_ascii();
-    let more = if pair.key.len() > QUOTED_BYTES_MAX { "..." } else { "" };
-    Err(BackupError::PairTooLarge { key: format!("{start}{more}"), why })
+    /// Checks that a namespace takes a pair of this size.
+    ///
+    /// # Errors
+    /// [`BackupError::PairTooLarge`].
+    #[doc(hidden)]
+    pub fn check_size(key: &[u8], value_bytes: usize) -> Result<(), BackupError> {
+        let why = match (key.len(), value_bytes) {
+            (bytes, _) if bytes > KEY_BYTES_MAX => {
+                format!("has {bytes} bytes, and the limit is {KEY_BYTES_MAX}")
+            }
+            (_, bytes) if bytes > VALUE_BYTES_MAX => {
+                format!("has a value of {bytes} bytes, and the limit is {VALUE_BYTES_MAX}")
+            }
+            _ => return Ok(()),
+        };
+        let start = key[..key.len().min(QUOTED_BYTES_MAX)].escape_ascii();
+        let more = if key.len() > QUOTED_BYTES_MAX { "..." } else { "" };
+        Err(BackupError::PairTooLarge { key: format!("{start}{more}"), why })
+    }
 }
 
 pub(crate) async fn cancel(service: &dyn Namespaces, name: &str) -> Result<(), ClientError> {

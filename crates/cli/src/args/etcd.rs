@@ -1,6 +1,6 @@
 //! The arguments of `etcd`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use cribwork_types::namespace::Name;
@@ -11,6 +11,7 @@ To read and write a namespace's keys, point etcdctl at its etcd port.
 
 Examples:
   cribwork etcd list
+  cribwork etcd import snapshot.db
   cribwork etcd import --from http://10.0.0.1:2379,http://10.0.0.2:2379
   cribwork etcd delete test";
 
@@ -25,12 +26,16 @@ Example:
 const IMPORT_HELP: &str = "\
 Stop the clients of the source first: later writes are not copied. The command reads all keys of etcd 3.4 or later at
 one revision, and keeps their revisions, versions and leases. It opens the namespace at the next revision, reads
-everything back, and compares it. Leases start again with their full time. History, users and roles are not copied.
+everything back, and compares it. Leases start again with their full time. History is not copied.
+
+A file also brings its users and roles, which --from does not. It is checked before the namespace changes, and its keys
+are sorted in TMPDIR.
 
 Without --replace, the namespace must have no key and no lease. It serves no etcd client during the import. If the command
 is interrupted, run it again: it resumes unless the source has compacted that revision. --timeout applies to each request.
 
 Examples:
+  cribwork etcd import snapshot.db
   cribwork etcd import --from http://127.0.0.1:2379
   cribwork etcd import --namespace events --from https://10.0.0.1:2379 \\
       --from-cacert ca.crt --from-cert client.crt --from-key client.key
@@ -41,7 +46,7 @@ Examples:
 pub(crate) enum Etcd {
     /// List the namespaces, with their revisions and sizes
     List,
-    /// Copy the keys and leases of a running etcd into a namespace
+    /// Copy a snapshot file of etcd, or a running etcd, into a namespace
     #[command(after_help = IMPORT_HELP)]
     Import(EtcdImport),
     /// Delete all keys, leases and history of a namespace
@@ -54,11 +59,14 @@ pub(crate) enum Etcd {
 
 #[derive(Debug, Args)]
 pub(crate) struct EtcdImport {
+    /// A file of `etcdctl snapshot save`, or the db file of a stopped member
+    #[arg(conflicts_with_all = ["from", "from_cacert", "from_cert", "from_key", "from_user"])]
+    file: Option<PathBuf>,
     /// The namespace to fill
     #[arg(long, value_name = "NAME", default_value = Name::DEFAULT)]
     pub(crate) namespace: Name,
     /// Client URLs of the source's members, separated by commas
-    #[arg(long, value_name = "URL", value_delimiter = ',', required_unless_present = "cancel")]
+    #[arg(long, value_name = "URL", value_delimiter = ',', required_unless_present_any = ["cancel", "file"])]
     pub(crate) from: Vec<String>,
     /// The authority of the source's certificates, in PEM; required for https
     #[arg(long, value_name = "FILE")]
@@ -78,4 +86,14 @@ pub(crate) struct EtcdImport {
     /// Cancel the namespace's unfinished import, and delete what it has loaded
     #[arg(long)]
     pub(crate) cancel: bool,
+}
+
+impl EtcdImport {
+    /// The file to import, which --from may name too.
+    pub(crate) fn file(&self) -> Option<&Path> {
+        match &self.from[..] {
+            [from] if Path::new(from).is_file() => Some(Path::new(from)),
+            _ => self.file.as_deref(),
+        }
+    }
 }

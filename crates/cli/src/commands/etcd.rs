@@ -1,11 +1,13 @@
 //! `etcd`: the cluster's etcd namespaces.
 //!
 //! - `list`, `import`, `delete`: the commands.
+//! - `file`: imports a snapshot file.
 //! - `source`: reads a running etcd.
 //! - `dial`: connects to its members.
 
 mod delete;
 mod dial;
+mod file;
 mod import;
 mod list;
 mod source;
@@ -25,6 +27,9 @@ pub(crate) async fn etcd(context: &Context, command: Etcd) -> Result<(), Failure
             within(context, Kind::Stream, import::cancel(context, flags.namespace.as_str())).await
         }
         Etcd::Import(flags) => {
+            if let Some(path) = flags.file() {
+                return within(context, Kind::Stream, file::import(context, path, &flags)).await;
+            }
             let source = source::Source::new(context, &flags)?;
             let import = import::import(context, &source, flags.namespace.as_str(), flags.replace);
             within(context, Kind::Stream, import).await

@@ -25,7 +25,7 @@ const ENDED_LEASE_TTL: i64 = 2;
 
 /// The output of `etcd import`.
 #[derive(Serialize)]
-struct Report {
+pub(super) struct Report {
     namespace: String,
     /// The revision that was copied.
     source_revision: i64,
@@ -37,6 +37,26 @@ struct Report {
     leases: u64,
     resumed: bool,
     compared: bool,
+}
+
+impl Report {
+    pub(super) fn new(
+        imported: Imported,
+        source_revision: i64,
+        source_changed: Option<bool>,
+    ) -> Self {
+        let Imported { name: namespace, revision, keys, leases, resumed, compared } = imported;
+        Self {
+            namespace,
+            source_revision,
+            source_changed,
+            revision,
+            keys,
+            leases,
+            resumed,
+            compared,
+        }
+    }
 }
 
 fn id_prefix(cluster_id: u64) -> String {
@@ -79,31 +99,26 @@ pub(super) async fn import(
     let id = format!("{}{revision}", id_prefix(current.cluster_id));
     let mut import =
         NamespaceImport::begin_with(&client, &context.runtime, name, id, replace).await?;
+    if source.has_users().await {
+        let text = "the source has users, which are not copied and so do not protect the namespace; to keep them, import a file of `etcdctl snapshot save`";
+        warn(&context.global, text);
+    }
     let bar = Bar::default();
     if let Err(failure) = copy(source, head, revision, &mut import, &bar).await {
-        let mut failure = at_revision(failure, revision);
-        if !is_finished {
-            failure.message += &format!(
-                "; namespace {name} serves no client until the import is run again or cancelled"
-            );
-        }
-        return Err(failure);
+        let failure = at_revision(failure, revision);
+        return Err(if is_finished { failure } else { left_closed(failure, name) });
     }
     bar.begin(Stage::Compare, None);
-    let Imported { name: namespace, revision: opened, keys, leases, resumed, compared } =
-        import.finish(revision + 1).await?;
+    let imported = import.finish(revision + 1).await?;
     bar.clear();
-    let report = Report {
-        namespace,
-        source_revision: revision,
-        source_changed: has_changed(context, source, revision).await,
-        revision: opened,
-        keys,
-        leases,
-        resumed,
-        compared,
-    };
+    let report = Report::new(imported, revision, has_changed(context, source, revision).await);
     print_fields(context.global.output, &report)
+}
+
+pub(super) fn left_closed(mut failure: Failure, name: &str) -> Failure {
+    failure.message +=
+        &format!("; namespace {name} serves no client until the import is run again or cancelled");
+    failure
 }
 
 fn at_revision(mut failure: Failure, revision: i64) -> Failure {

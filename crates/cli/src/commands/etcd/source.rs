@@ -9,7 +9,8 @@ use cribwork_proto::etcd::etcdserverpb::auth_client::AuthClient;
 use cribwork_proto::etcd::etcdserverpb::kv_client::KvClient;
 use cribwork_proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use cribwork_proto::etcd::etcdserverpb::{
-    AuthenticateRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest, RangeResponse,
+    AuthUserListRequest, AuthenticateRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest,
+    RangeRequest, RangeResponse,
 };
 use cribwork_proto::etcd::mvccpb::KeyValue;
 use cribwork_types::{Runtime, RuntimeExt};
@@ -99,6 +100,18 @@ impl Source {
         let bytes: usize = kvs.iter().map(|it| it.key.len() + it.value.len()).sum();
         self.page_pairs.set(next_limit(limit(), kvs.len(), bytes));
         Ok((kvs, more))
+    }
+
+    /// True if the source needs a login, lists users, or keeps their list from this client.
+    pub(super) async fn has_users(&self) -> bool {
+        if self.user.is_some() {
+            return true;
+        }
+        let mut client = AuthClient::new(self.members[self.current.get()].channel.clone());
+        match self.in_time(client.user_list(AuthUserListRequest {})).await {
+            Ok(listed) => !listed.users.is_empty(),
+            Err(status) => status.code() == Code::PermissionDenied,
+        }
     }
 
     pub(super) async fn lease_ids(&self) -> Result<Vec<i64>, Failure> {
