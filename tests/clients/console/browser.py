@@ -29,7 +29,7 @@ FLAGS = (
     "--disable-lcd-text",
 )
 REPORT_CSP = "addEventListener('securitypolicyviolation', (it) => console.error(`CSP: ${it.effectiveDirective}`))"
-LEADS = re.compile(r"Node (\d+) leads in term (\d+)\.")
+LEADS = re.compile(r"Store (\d+) leads in term (\d+)\.")
 
 
 @contextmanager
@@ -78,7 +78,7 @@ class Tab:
         return self.find("table", table).locator("tbody tr")
 
     def lane(self, store: int) -> Locator:
-        return self.find("group", f"Replica on node {store}")
+        return self.find("group", f"Replica on store {store}")
 
     def leader(self, after_term: int = 0) -> tuple[int, int]:
         """Wait until the range page names the leader of a later term. Return its store and term."""

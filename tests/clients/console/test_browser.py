@@ -31,12 +31,12 @@ RANGES = 52
 # For each page: its route, a panel, and text that only the demo's data puts there.
 PAGES = {
     "overview": ("overview", "Traffic", r"Writes: [1-9]"),
-    "nodes": ("nodes", "All nodes", r"Node 1.*Node 2.*Node 3"),
+    "nodes": ("nodes", "All nodes", r"Store 1.*Store 2.*Store 3"),
     "node": ("nodes/2", "Summary", r"Replicas[1-9]"),
-    "ranges": ("ranges", "Range map", r"Led by node \d: [1-9]"),
+    "ranges": ("ranges", "Range map", r"Led by store \d: [1-9]"),
     "range": ("ranges/{range}", "Replicated log", r"(Applied [1-9].*){3}"),
     "transactions": ("transactions", "Garbage collection", r"Versions are kept for[1-9]"),
-    "events": ("events?kind=election", "Recent events", r"ElectionNode \dRange \d"),
+    "events": ("events?kind=election", "Recent events", r"ElectionStore \dRange \d"),
     "feeds": ("feeds", "Garbage collection", r"Versions are kept for[1-9]"),
     "keys": ("keys", "Keys and values", r"bank"),
     "settings": ("settings", "Cluster settings", r"split_size\d"),
@@ -84,7 +84,7 @@ def wait_for_entries(tab: Tab, store: int, after_term: int) -> None:
         label = tab.lane(store).get_by_role("img").get_attribute("aria-label") or ""
         return max(map(int, re.findall(r"of term (\d+)", label)), default=0)
 
-    wait_for(f"entries of a later term on node {store}", lambda: newest_term() > after_term)
+    wait_for(f"entries of a later term on store {store}", lambda: newest_term() > after_term)
 
 
 class TestDemo:
@@ -136,14 +136,14 @@ class TestDemo:
 
     def test_stopping_the_leader_shows_a_new_term(self, tab: Tab) -> None:
         old, term = watch_log(tab)
-        tab.press(f"Stop node {old}")
+        tab.press(f"Stop store {old}")
         expect(tab.lane(old)).to_contain_text("No answer")
         new, _ = tab.leader(after_term=term)
         assert new != old
         wait_for_entries(tab, new, after_term=term)
         expect(tab.lane(old)).to_contain_text("This was its log")
         tab.screenshot("stopped")
-        tab.press(f"Restart node {old}")
+        tab.press(f"Restart store {old}")
         wait_for_entries(tab, old, after_term=term)
         expect(tab.find("status", "Bank total")).to_have_text(f"{TOTAL:,}")
 
@@ -151,7 +151,7 @@ class TestDemo:
         def diverges() -> bool:
             """Return False if no write reached the old leader before its lease ended."""
             old, term = tab.leader()
-            tab.press(f"Isolate node {old}")
+            tab.press(f"Isolate store {old}")
             expect(tab.lane(old)).to_contain_text("Isolated")
             _, new_term = tab.leader(after_term=term)
             for store in set(STORES) - {old}:
@@ -159,7 +159,7 @@ class TestDemo:
             diverged = "Diverged:" in tab.lane(old).inner_text()
             expect(tab.find("region", "Events")).to_contain_text(f"in term {new_term}")
             tab.screenshot("console", full_page=False)
-            tab.press(f"Heal node {old}")
+            tab.press(f"Heal store {old}")
             wait_for_entries(tab, old, after_term=term)
             expect(tab.lane(old)).not_to_contain_text(re.compile("Diverged:|Isolated"))
             return diverged
@@ -235,7 +235,7 @@ class TestCluster:
         log_in(guest)
         expect(guest.find("banner")).to_contain_text(ESCAPED)
         guest.wait_until_loaded()
-        expect(guest.find("button", "Drain node 1")).to_have_count(0)
+        expect(guest.find("button", "Drain store 1")).to_have_count(0)
         guest.go("keys")
         expect(guest.find("alert")).to_contain_text("CW-AUTH-DENIED")
         guest.page.context.clear_cookies()
@@ -359,20 +359,20 @@ class TestCluster:
         tab.press(f"Transfer leadership of range {range_id}")
         (store,) = tab.find("combobox").select_option(index=1)
         # The balancer may move the leadership back at once, but the event stays.
-        elections = tab.find("list", "Recent events").get_by_text(f"ElectionNode {store}")
+        elections = tab.find("list", "Recent events").get_by_text(f"ElectionStore {store}")
         before = elections.count()
         confirm(tab, "Transfer leadership")
         expect(elections.nth(before)).to_be_visible()
 
     def test_a_node_is_drained_and_returns(self, tab: Tab, cluster: HostileCluster) -> None:
         tab.go("nodes/3")
-        tab.press("Drain node 3")
+        tab.press("Drain store 3")
         confirm(tab, "Drain")
         expect(tab.find("region", "Summary")).to_contain_text(re.compile("Draining.*Leaders0"))
         assert cluster.ask("nodes")[2]["state"] == "draining"
-        tab.press("Stop draining node 3")
+        tab.press("Stop draining store 3")
         confirm(tab, "Stop draining")
-        expect(tab.find("button", "Drain node 3")).to_be_visible()
+        expect(tab.find("button", "Drain store 3")).to_be_visible()
 
     def test_without_a_quorum_login_works_and_the_overview_says_why(self, guest: Tab, cluster: HostileCluster) -> None:
         for store in (2, 3):
@@ -381,7 +381,7 @@ class TestCluster:
         guest.press("Log out")
         log_in(guest)
         expect(guest.find("status", "Verdict")).to_contain_text("Unavailable")
-        for text in ("No quorum: only 1 of placement's 3 stores", "cribwork store recover", "Node 2", "Node 3"):
+        for text in ("No quorum: only 1 of placement's 3 stores", "cribwork store recover", "Store 2", "Store 3"):
             expect(guest.find("list", "Problems")).to_contain_text(text)
         guest.wait_until_loaded()
         assert "3 of 3" not in guest.find("region", "Cluster health").inner_text()

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { cellAt, cellOrigin, heatLevel, moved, squares } from "../src/core/grid";
 import { resample } from "../src/core/heat";
-import { appendSeries, POINTS_MAX } from "../src/core/series";
+import { appendSeries, plotted, POINTS_MAX } from "../src/core/series";
 import { meta } from "./meta";
 
 void test("pointer and keys stay within the grid", () => {
@@ -70,4 +70,9 @@ void test("appended series replace the overlap, keep a missing node and stay bou
   const many = Array.from({ length: POINTS_MAX }, (_, at) => at + 4);
   const full = appendSeries(joined, series("1", many, many));
   assert.deepEqual([full.times_ms, full.cluster.reads], [many, many]);
+});
+
+void test("a line breaks where no node was running", () => {
+  const points = plotted({ times_ms: [0, 2, 6, 20], step_ms: 2 }, 18);
+  assert.deepEqual(points.map(String), ["2,1", "6,2", "8,-1", "20,3"]);
 });

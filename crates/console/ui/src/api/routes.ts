@@ -21,8 +21,8 @@ function read<P extends keyof Reads>(path: P, query: Query = {}, id = ""): Sourc
 /** The newest points are fetched again, since some nodes may not have reported them yet. */
 const SERIES_OVERLAP = 3;
 
-function series(window: "hour" | "day", store?: string): Source<Series> {
-  const since = (since_ms?: number) => read("series", { window, store, since_ms });
+function series(window: "hour" | "day", subject: Query): Source<Series> {
+  const since = (since_ms?: number) => read("series", { window, ...subject, since_ms });
   return {
     ...since(),
     update: async (old) => {
@@ -64,6 +64,9 @@ export const api = {
   transaction: (ts: string, key: string) => read("txns/{ts}", { key }, ts),
   feeds: () => read("feeds"),
   keys: (query: Query) => read("keys", query),
+  value: (query: Query) => read("keys/value", query),
+  backups: () => read("backups"),
+  namespaces: () => read("namespaces"),
   config: (store?: string) => read("config", { store }),
   users: () => read("users"),
   demo: () => read("demo"),

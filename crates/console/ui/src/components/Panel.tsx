@@ -24,7 +24,7 @@ function Age({ source: { data, receivedAt, failure, live } }: { source: Polled<A
 
 function Missing({ nodes }: { nodes: Meta["missing"] }): JSX.Element | null {
   if (nodes.length === 0) return null;
-  const names = nodes.map((node) => `node ${node.store}${node.old_build ? " (older build)" : ""}`);
+  const names = nodes.map((node) => `store ${node.store}${node.old_build ? " (older build)" : ""}`);
   return (
     <span
       role="note"

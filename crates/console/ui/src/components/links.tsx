@@ -9,7 +9,7 @@ interface Props {
 }
 
 export function NodeLink({ id }: Props): JSX.Element {
-  return id && id !== "0" ? <a href={`#/nodes/${id}`}>Node {id}</a> : <>{NONE}</>;
+  return id && id !== "0" ? <a href={`#/nodes/${id}`}>Store {id}</a> : <>{NONE}</>;
 }
 
 export function RangeLink({ id }: Props): JSX.Element {

@@ -23,12 +23,21 @@ export function NodeState({ node }: { node: Node }): JSX.Element {
 
 export function Disk({ node }: { node: Node }): JSX.Element {
   if (node.capacity_bytes === 0) return <>{NONE}</>;
+  const free = node.free_bytes;
+  // Other programs may share the disk, so the store's own size says nothing about the free space.
+  if (free === null) return <small class="muted">Free space unknown</small>;
+  const tone = node.disk_full ? "bad" : free < 2 * (node.reserve_bytes ?? 0) ? "warn" : "accent";
   return (
     <div>
       <small class="muted">
-        {bytes(node.used_bytes)} of {bytes(node.capacity_bytes)}
+        {bytes(free)} free of {bytes(node.capacity_bytes)}
       </small>
-      <progress aria-label={`Disk of node ${node.store}`} value={node.used_bytes} max={node.capacity_bytes} />
+      <progress
+        class={tone}
+        aria-label={`Disk of store ${node.store}`}
+        value={node.capacity_bytes - free}
+        max={node.capacity_bytes}
+      />
     </div>
   );
 }

@@ -48,6 +48,11 @@ export function duration(ms: Maybe<number>): string {
   return `${count(Math.floor(ms / 86_400_000))} days`;
 }
 
+export function ago(unixMs: number, now: number): string {
+  const seconds = Math.floor((now - unixMs) / 1000);
+  return seconds < 1 ? "just now" : `${duration(seconds * 1000)} ago`;
+}
+
 /** The local time of day, as `HH:MM:SS`. */
 export function clock(unixMs: number): string {
   return new Date(unixMs).toTimeString().slice(0, 8);

@@ -26,3 +26,24 @@ export function appendSeries(old: Series, fresh: Series): Series {
     nodes: [...stores].map((store) => ({ store, values: join(valuesOf(old, store), valuesOf(fresh, store)) })),
   };
 }
+
+/** A busy node can skip a point. A longer pause means that it was down. */
+const SKIPPED_STEPS_MAX = 2;
+
+/** The points of the last `periodMs`, as times and indexes. Each pause gets a point without a value, to break the line. */
+export function plotted(
+  { times_ms, step_ms }: Pick<Series, "times_ms" | "step_ms">,
+  periodMs: number,
+): [number, number][] {
+  const since = (times_ms.at(-1) ?? 0) - periodMs;
+  return times_ms.flatMap((time, at): [number, number][] => {
+    if (time < since) return [];
+    const pauses = (times_ms[at + 1] ?? time) - time > SKIPPED_STEPS_MAX * step_ms;
+    return pauses
+      ? [
+          [time, at],
+          [time + step_ms, -1],
+        ]
+      : [[time, at]];
+  });
+}

@@ -2,7 +2,7 @@
 export type Tone = "neutral" | "accent" | "good" | "warn" | "bad";
 
 const STATES: [Tone, string[]][] = [
-  ["good", ["healthy", "up", "ok", "holding", "committed", "peer_up"]],
+  ["good", ["healthy", "up", "ok", "holding", "committed", "succeeded", "peer_up"]],
   [
     "warn",
     [
@@ -17,8 +17,8 @@ const STATES: [Tone, string[]][] = [
       "slow_request",
     ],
   ],
-  ["bad", ["unavailable", "down", "unreachable", "leaderless", "expired", "peer_down"]],
-  ["accent", ["leader", "election", "running", "snapshot"]],
+  ["bad", ["unavailable", "down", "unreachable", "leaderless", "expired", "failed", "peer_down"]],
+  ["accent", ["leader", "election", "running", "committing", "security", "snapshot"]],
 ];
 
 /** The tone of a state, role or event kind of the API. */

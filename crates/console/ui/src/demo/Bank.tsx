@@ -82,7 +82,7 @@ export function Bank({ demo, range }: { demo: Polled<Demo>; range?: string }): J
               {nodes.map((node) => (
                 <li key={node.store} class="card">
                   <div class="row">
-                    <h3>Node {node.store}</h3>
+                    <h3>Store {node.store}</h3>
                     <FaultBadges node={node} />
                   </div>
                   <FaultButtons node={node} />

@@ -27,7 +27,7 @@ export function FaultBadges({ node }: { node: DemoNode }): JSX.Element {
 export function FaultButtons({ node }: { node: DemoNode }): JSX.Element {
   const action = useAction();
   return (
-    <div class="row faults" role="group" aria-label={`Faults of node ${node.store}`}>
+    <div class="row faults" role="group" aria-label={`Faults of store ${node.store}`}>
       {BUTTONS.map(([fault, name]) => {
         const valid = node.actions.includes(fault) && !action.busy;
         const inject = () => action.run(() => api.fault(fault, node.store));
@@ -35,7 +35,7 @@ export function FaultButtons({ node }: { node: DemoNode }): JSX.Element {
           <button
             key={fault}
             class="small"
-            aria-label={`${name} node ${node.store}`}
+            aria-label={`${name} store ${node.store}`}
             aria-disabled={!valid}
             onClick={valid ? inject : undefined}
           >

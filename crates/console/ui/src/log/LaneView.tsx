@@ -70,7 +70,7 @@ export function LaneView({ lane, log, axis, width, diverged, demo }: Props): JSX
   // eslint-disable-next-line react-hooks/exhaustive-deps -- compared by value, so that an idle lane is not redrawn
   const draw = useMemo(() => (pen: Pen) => drawLane(pen, axis, replica, diverged, missing), [picture]);
   return (
-    <div class="lane" role="group" aria-label={`Replica on node ${store}`}>
+    <div class="lane" role="group" aria-label={`Replica on store ${store}`}>
       <div class="row spread">
         <div class="row">
           <h3>
@@ -83,7 +83,7 @@ export function LaneView({ lane, log, axis, width, diverged, demo }: Props): JSX
       </div>
       <Canvas
         role="img"
-        aria-label={`Log of node ${store}: ${entries}`}
+        aria-label={`Log of store ${store}: ${entries}`}
         width={width}
         height={LANE_HEIGHT}
         draw={draw}

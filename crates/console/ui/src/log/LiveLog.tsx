@@ -55,7 +55,7 @@ function Legend({ lanes }: { lanes: Lane[] }): JSX.Element {
 function Entries({ lanes }: { lanes: Lane[] }): JSX.Element {
   const [open, setOpen] = useState(false);
   const columns = lanes.map(({ store, replica }): Column<number> => [
-    `Node ${store}`,
+    `Store ${store}`,
     (index) => {
       const entry = replica?.entries.find((entry) => entry.index === index);
       return entry ? `term ${entry.term}, ${entry.kind}, ${bytes(entry.bytes)}` : NONE;
@@ -89,7 +89,7 @@ function Lanes({ log, demo }: { log: RangeLog; demo: Demo | undefined }): JSX.El
   return (
     <>
       <p class={`notice ${minority ? "bad" : leader ? "neutral" : "warn"}`} role="status" aria-label="Leadership">
-        <b>{leader ? `Node ${log.leader_store ?? NONE} leads in term ${leader.term}.` : "No leader answers."}</b>{" "}
+        <b>{leader ? `Store ${log.leader_store ?? NONE} leads in term ${leader.term}.` : "No leader answers."}</b>{" "}
         Replicas answering: {answering} of {log.lanes.length}.{minority && " Elections and commits need a majority."}
       </p>
       <div ref={box}>

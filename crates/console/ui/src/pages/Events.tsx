@@ -1,11 +1,10 @@
 import type { JSX } from "preact";
 import { api } from "../api/routes";
-import type { Schemas } from "../api/types";
-import { Choice, PageHead, Prose, State, Time } from "../components/basics";
+import type { Event, Schemas } from "../api/types";
+import { Choice, Empty, PageHead, Prose, State, Time } from "../components/basics";
 import { NodeLink, RangeLink, TxnLink } from "../components/links";
 import { Panel } from "../components/Panel";
-import { Table } from "../components/Table";
-import { duration, label, visible } from "../core/format";
+import { count, duration, label, visible } from "../core/format";
 import type { Query, Route } from "../core/route";
 import { usePoll } from "../hooks/poll";
 import { navigate } from "../hooks/route";
@@ -22,6 +21,7 @@ const KINDS = {
   peer_down: "Peer down",
   peer_up: "Peer up",
   slow_request: "Slow requests",
+  security: "Users and security",
 };
 
 function Stages({ stages, start_ts }: Schemas["SlowRequest"]): JSX.Element {
@@ -41,43 +41,88 @@ function Stages({ stages, start_ts }: Schemas["SlowRequest"]): JSX.Element {
   );
 }
 
+function Description({ event }: { event: Event }): JSX.Element {
+  return (
+    <div>
+      <Prose text={event.text} />{" "}
+      <small class="muted">
+        · <NodeLink id={event.store} />
+        {event.range && (
+          <>
+            {" "}
+            · <RangeLink id={event.range} />
+          </>
+        )}
+      </small>
+      {event.slow_request && <Stages {...event.slow_request} />}
+    </div>
+  );
+}
+
+/** The newest event of a group, above the others, which open on request. */
+function Group({ event }: { event: Event }): JSX.Element {
+  const { count: total = 1, first_ms = 0, earlier = [] } = event.group ?? {};
+  const unlisted = total - 1 - earlier.length;
+  return (
+    <>
+      <Description event={event} />
+      {total > 1 && (
+        <details>
+          <summary>
+            {count(total - 1)} more since <Time at={first_ms} />
+          </summary>
+          <ol class="earlier">
+            {earlier.map((it, index) => (
+              <li key={index}>
+                <Time at={it.time_ms} />
+                <Description event={it} />
+              </li>
+            ))}
+            {unlisted > 0 && (
+              <li class="muted">And {count(unlisted)} earlier. The page of a range lists its own events.</li>
+            )}
+          </ol>
+        </details>
+      )}
+    </>
+  );
+}
+
 export function Events({ query }: Route): JSX.Element {
   const { kind, range, store } = Object.fromEntries(query);
-  const source = usePoll(api.events({ kind, range, store, limit: EVENTS_MAX }));
+  const source = usePoll(api.events({ kind, range, store, grouped: "true", limit: EVENTS_MAX }));
   const go = (change: Query) => navigate("events", { kind, range, store, ...change });
   return (
     <>
-      <PageHead title="Events" about={`The newest ${EVENTS_MAX} events. Each node keeps its own until it restarts.`} />
+      <PageHead
+        title="Events"
+        about="What has happened, newest first. Similar events that are close in time share a row."
+      />
       <div class="row">
         <Choice name="Kind" options={KINDS} value={kind ?? ""} onChange={(kind) => go({ kind })} />
         {range && <button onClick={() => go({ range: null })}>Clear filter: range {visible(range)}</button>}
-        {store && <button onClick={() => go({ store: null })}>Clear filter: node {visible(store)}</button>}
+        {store && <button onClick={() => go({ store: null })}>Clear filter: store {visible(store)}</button>}
       </div>
       <Panel title="Recent events" source={source}>
-        {({ events }) => (
-          <Table
-            name="Events"
-            rows={events}
-            id={(event) => [event.store, event.time_ms, event.range, event.text].join()}
-            empty="No event matches."
-            columns={[
-              ["Time", (event) => <Time at={event.time_ms} />],
-              ["Kind", (event) => <State state={event.kind} />],
-              ["Node", (event) => <NodeLink id={event.store} />],
-              ["Range", (event) => <RangeLink id={event.range} />],
-              [
-                "What happened",
-                (event) => (
-                  <>
-                    <Prose text={event.text} />
-                    {event.slow_request && <Stages {...event.slow_request} />}
-                  </>
-                ),
-                "prose",
-              ],
-            ]}
-          />
-        )}
+        {({ events }) =>
+          events.length === 0 ? (
+            <Empty>No event matches.</Empty>
+          ) : (
+            <ol class="events" aria-label="Events">
+              {events.map((event) => (
+                <li key={[event.kind, event.group?.first_ms, event.range ? "" : event.other_store].join()}>
+                  <p class="row">
+                    <Time at={event.time_ms} />
+                    <State state={event.kind} />
+                  </p>
+                  <div>
+                    <Group event={event} />
+                  </div>
+                </li>
+              ))}
+            </ol>
+          )
+        }
       </Panel>
     </>
   );

@@ -2,7 +2,7 @@ import type { JSX } from "preact";
 import { useState } from "preact/hooks";
 import { reloadPanels } from "../api/client";
 import { api } from "../api/routes";
-import { Badge, Choice, Notice, PageHead, Prose } from "../components/basics";
+import { Choice, Notice, PageHead, Prose } from "../components/basics";
 import { KeySearch, Pager } from "../components/forms";
 import { Panel } from "../components/Panel";
 import { Table } from "../components/Table";
@@ -11,6 +11,7 @@ import { withQuery, type Route } from "../core/route";
 import { ONCE, usePoll } from "../hooks/poll";
 import { navigate } from "../hooks/route";
 import { useSession } from "../hooks/session";
+import { ValueDialog } from "../panels/ValueDialog";
 
 const PAGE_SIZE = 50;
 
@@ -18,6 +19,7 @@ const PAGE_SIZE = 50;
 function Pairs({ prefix, space }: { prefix?: string; space?: string }): JSX.Element {
   const [starts, setStarts] = useState<string[]>([]);
   const [form, setForm] = useState("text");
+  const [opened, setOpened] = useState<string>();
   const source = usePoll(api.keys({ space, prefix, start: starts.at(-1), limit: PAGE_SIZE }), ONCE);
   const next = source.data?.next;
   const actions = (
@@ -41,17 +43,33 @@ function Pairs({ prefix, space }: { prefix?: string; space?: string }): JSX.Elem
                 (pair) => (
                   <>
                     <code>{form === "hex" ? pair.value_hex : pair.value}</code>
-                    {pair.truncated && <Badge>Truncated</Badge>}
+                    {pair.truncated && <span class="muted">…</span>}
                   </>
                 ),
                 "prose",
               ],
               ["Size", (pair) => bytes(pair.value_bytes), "number"],
-              ["Range", (pair) => <a href={withQuery("#/ranges", { key: `0x${pair.key_hex}`, space })}>Find range</a>],
+              [
+                "Actions",
+                (pair) => (
+                  <>
+                    <button
+                      class="small"
+                      aria-label={`Open ${pair.key}`}
+                      aria-haspopup="dialog"
+                      onClick={() => setOpened(pair.key_hex)}
+                    >
+                      Open
+                    </button>{" "}
+                    <a href={withQuery("#/ranges", { key: `0x${pair.key_hex}`, space })}>Find range</a>
+                  </>
+                ),
+              ],
             ]}
           />
         )}
       </Panel>
+      {opened && <ValueDialog keyHex={opened} space={space} onClose={() => setOpened(undefined)} />}
       <Pager
         previous={starts.length > 0 ? () => setStarts(starts.slice(0, -1)) : undefined}
         next={next ? () => setStarts([...starts, next]) : undefined}
@@ -82,7 +100,7 @@ export function Keys({ query }: Route): JSX.Element {
         </>
       ) : (
         <Notice tone="accent">
-          <Prose text="The key browser needs `auth` to be on, so that it can check your rights." />
+          <Prose text="The key browser needs `auth` to be on, so that it can check your rights. Under `cribwork dev` it is also on for a browser on the same machine." />
         </Notice>
       )}
     </>

@@ -7,7 +7,7 @@ import { NodeLink } from "../components/links";
 import { Certificate, Disk, hasFigures, NodeState } from "../components/node";
 import { Panel } from "../components/Panel";
 import { Table } from "../components/Table";
-import { NONE, count, duration } from "../core/format";
+import { NONE, bytes, count, duration } from "../core/format";
 import { usePoll } from "../hooks/poll";
 import { useSession } from "../hooks/session";
 import { Charts, RESOURCES, TRAFFIC } from "../panels/Charts";
@@ -18,13 +18,17 @@ import { RoundTrips } from "../panels/RoundTrips";
 const ALL_CHARTS = [...TRAFFIC, ...RESOURCES];
 
 const held = (node: Node, what: "leaders" | "replicas") => (hasFigures(node) ? count(node[what]) : NONE);
+const files = (node: Node) => (hasFigures(node) ? bytes(node.used_bytes) : NONE);
 const syncTime = (node: Node) => duration(node.figures.sync_ms ?? node.sync_ms);
 
 export function Nodes(): JSX.Element {
   const source = usePoll(api.nodes());
   return (
     <>
-      <PageHead title="Nodes" about="Compare the nodes. Open one to see its placement decisions, or to drain it." />
+      <PageHead
+        title="Nodes"
+        about="Each node is named by its store, as in commands and logs. Open one to see its placement decisions, or to drain it."
+      />
       <Panel title="All nodes" source={source}>
         {({ nodes, meta }) => (
           <Table
@@ -34,7 +38,7 @@ export function Nodes(): JSX.Element {
             empty="No nodes are known."
             columns={[
               [
-                "Node",
+                "Store",
                 (node) => (
                   <>
                     <NodeLink id={node.store} />
@@ -48,6 +52,7 @@ export function Nodes(): JSX.Element {
               ["Build", (node) => node.version ?? NONE],
               ["Leaders", (node) => held(node, "leaders"), "number"],
               ["Replicas", (node) => held(node, "replicas"), "number"],
+              ["Files", files, "number"],
               ["Disk", (node) => <Disk node={node} />],
               ["Sync time", syncTime, "number"],
               ["Uptime", (node) => duration(node.uptime_ms), "number"],
@@ -68,7 +73,7 @@ function Drain({ node: { store, state } }: { node: Node }): JSX.Element {
   const undo = state === "draining";
   const verb = undo ? "Stop draining" : "Drain";
   return (
-    <ChangeButton verb={verb} title={`${verb} node ${store}`} apply={() => api.drain(store, undo)}>
+    <ChangeButton verb={verb} title={`${verb} store ${store}`} apply={() => api.drain(store, undo)}>
       <p>
         {undo
           ? "The node may lead ranges again."
@@ -84,7 +89,7 @@ export function NodeDetail({ id }: { id: string }): JSX.Element {
   const node = nodes.data?.nodes.find(({ store }) => store === id);
   return (
     <>
-      <PageHead title={`Node ${id}`} about={node?.address}>
+      <PageHead title={`Store ${id}`} about={node?.address}>
         <div class="row">
           <a class="button" href={`#/ranges?store=${id}`}>
             Its ranges
@@ -97,7 +102,7 @@ export function NodeDetail({ id }: { id: string }): JSX.Element {
       <Panel title="Summary" source={nodes} actions={may_operate && node && <Drain node={node} />}>
         {({ meta }) =>
           !node ? (
-            <Empty>The cluster has no node {id}.</Empty>
+            <Empty>The cluster has no store {id}.</Empty>
           ) : (
             <>
               <NodeState node={node} />
@@ -114,7 +119,9 @@ export function NodeDetail({ id }: { id: string }): JSX.Element {
                   Leaders: held(node, "leaders"),
                   Replicas: held(node, "replicas"),
                   "Sync time": syncTime(node),
+                  Files: files(node),
                   Disk: <Disk node={node} />,
+                  "Disk reserve": bytes(node.reserve_bytes),
                   Connections: count(node.connections),
                   "HTTP address": node.http || NONE,
                   TLS: node.tls ?? NONE,

@@ -6,11 +6,13 @@ import { Icon } from "../components/Icon";
 import { NodeLink } from "../components/links";
 import { Disk, hasFigures, NodeState } from "../components/node";
 import { Panel } from "../components/Panel";
-import { count, label, plural } from "../core/format";
+import { bytes, count, label, plural } from "../core/format";
 import type { Tone } from "../core/tone";
 import { Bank, useDemo } from "../demo/Bank";
 import { usePoll } from "../hooks/poll";
+import { useSession } from "../hooks/session";
 import { Charts, TRAFFIC } from "../panels/Charts";
+import { LastBackups } from "../panels/LastBackups";
 
 function Findings(props: { title: string; tone: Tone; findings: Status["problems"] }): JSX.Element | null {
   const { title, tone, findings } = props;
@@ -90,7 +92,7 @@ function Zones({ nodes }: { nodes: Node[] }): JSX.Element {
   return (
     <ul class="cards">
       {members.map((node) => (
-        <li key={node.store} class="card" aria-label={`Node ${node.store}`}>
+        <li key={node.store} class="card" aria-label={`Store ${node.store}`}>
           <div class="row spread">
             <h3>
               <NodeLink id={node.store} />
@@ -110,7 +112,8 @@ function Zones({ nodes }: { nodes: Node[] }): JSX.Element {
           {hasFigures(node) && (
             <>
               <p>
-                {plural(node.leaders, "leader")} · {plural(node.replicas, "replica")}
+                {plural(node.leaders, "leader")} · {plural(node.replicas, "replica")} · {bytes(node.used_bytes)} of
+                files
               </p>
               <Disk node={node} />
             </>
@@ -124,11 +127,12 @@ function Zones({ nodes }: { nodes: Node[] }): JSX.Element {
 export function Overview(): JSX.Element {
   const status = usePoll(api.status());
   const nodes = usePoll(api.nodes());
+  const { may_hold } = useSession();
   const demo = useDemo();
   const store = status.data?.store;
   return (
     <>
-      <PageHead title="Overview" about={`The cluster as seen from ${store ? `node ${store}` : "this node"}.`} />
+      <PageHead title="Overview" about={`The cluster as seen from ${store ? `store ${store}` : "this node"}.`} />
       {demo && <Bank demo={demo} />}
       <Panel title="Cluster health" source={status}>
         {(data) => <Health status={data} />}
@@ -137,6 +141,7 @@ export function Overview(): JSX.Element {
       <Panel title="Nodes by zone" source={nodes}>
         {(data) => <Zones nodes={data.nodes} />}
       </Panel>
+      {may_hold && <LastBackups />}
     </>
   );
 }

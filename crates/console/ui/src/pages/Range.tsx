@@ -27,7 +27,7 @@ function TransferLeader({ range }: { range: Range }): JSX.Element | null {
         <select name="store">
           {voters.map(({ store }) => (
             <option key={store} value={store}>
-              Node {store}
+              Store {store}
             </option>
           ))}
         </select>

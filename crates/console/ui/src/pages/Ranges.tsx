@@ -78,7 +78,7 @@ export function Ranges({ query }: Route): JSX.Element {
       <RangeMap />
       <div class="row">
         <KeySearch name="Key" text={key} space={space} onSearch={(key, space) => go({ key, space, filter: null })} />
-        {store && <button onClick={() => go({ store: null })}>Clear filter: node {visible(store)}</button>}
+        {store && <button onClick={() => go({ store: null })}>Clear filter: store {visible(store)}</button>}
       </div>
       <Panel
         title="Range list"

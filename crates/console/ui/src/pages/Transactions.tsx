@@ -12,6 +12,7 @@ import type { Route } from "../core/route";
 import { ONCE, usePoll } from "../hooks/poll";
 import { navigate } from "../hooks/route";
 import { GarbageCollection } from "../panels/GarbageCollection";
+import { OpenTransactions } from "../panels/OpenTransactions";
 
 function TransactionKeys({ txn }: { txn: Schemas["Transaction"] }): JSX.Element {
   return (
@@ -95,7 +96,7 @@ export function Transactions({ query }: Route): JSX.Element {
   const source = usePoll(api.transactions());
   return (
     <>
-      <PageHead title="Transactions" about="Lock waits, conflicts, and what keeps old versions.">
+      <PageHead title="Transactions" about="Open transactions, lock waits, conflicts, and what keeps old versions.">
         <Search name="Start timestamp" value={ts} onSearch={(text) => navigate("transactions", { ts: text.trim() })} />
       </PageHead>
       {ts &&
@@ -104,6 +105,7 @@ export function Transactions({ query }: Route): JSX.Element {
         ) : (
           <Notice tone="bad">A start timestamp is a decimal number.</Notice>
         ))}
+      <OpenTransactions source={source} />
       <Panel title="Lock waits" source={source}>
         {({ waits }) => (
           <Table
@@ -114,7 +116,7 @@ export function Transactions({ query }: Route): JSX.Element {
               ["Waiter", (wait) => <TxnLink id={wait.waiter_ts} />],
               ["Blocked by", (wait) => <TxnLink id={wait.holder_ts} />],
               ["Range", (wait) => <RangeLink id={wait.range} />],
-              ["Node", (wait) => <NodeLink id={wait.store} />],
+              ["Store", (wait) => <NodeLink id={wait.store} />],
               ["Waited", (wait) => duration(wait.waited_ms), "number"],
             ]}
           />

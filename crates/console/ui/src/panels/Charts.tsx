@@ -6,6 +6,7 @@ import { Choice, Empty } from "../components/basics";
 import { Chart } from "../components/Chart";
 import { Panel } from "../components/Panel";
 import { bytes, compact, duration } from "../core/format";
+import { plotted } from "../core/series";
 import { usePoll } from "../hooks/poll";
 import { useSession } from "../hooks/session";
 
@@ -18,17 +19,25 @@ interface Spec {
   ofProcess?: boolean;
 }
 
+const LATENCY: Spec = {
+  title: "Request latency",
+  format: duration,
+  series: { latency_p50_ms: "Median", latency_p99_ms: "99th percentile" },
+};
+
 export const TRAFFIC: Spec[] = [
   {
     title: "Requests per second",
     format: compact,
     series: { reads: "Reads", writes: "Writes", conflicts: "Conflicts" },
   },
-  {
-    title: "Request latency",
-    format: duration,
-    series: { latency_p50_ms: "Median", latency_p99_ms: "99th percentile" },
-  },
+  LATENCY,
+];
+
+export const ETCD_TRAFFIC: Spec[] = [
+  { title: "Requests per second", format: compact, series: { reads: "Reads", writes: "Writes", failures: "Failures" } },
+  LATENCY,
+  { title: "Watchers", format: compact, series: "watchers" },
 ];
 
 export const RESOURCES: Spec[] = [
@@ -37,7 +46,9 @@ export const RESOURCES: Spec[] = [
   { title: "CPU cores", format: compact, series: "cpu_cores", ofProcess: true },
   { title: "Memory", format: bytes, series: "memory_bytes", ofProcess: true },
   { title: "Commit requests per second", format: compact, series: "commits" },
-  { title: "Disk used", format: bytes, series: "disk_used_bytes" },
+  { title: "Replicas", format: compact, series: "replicas" },
+  { title: "Size of files", format: bytes, series: "disk_used_bytes" },
+  { title: "Free disk space", format: bytes, series: "disk_free_bytes" },
 ];
 
 const PERIODS = { recent: "5 min", hour: "1 hour", day: "1 day" };
@@ -46,12 +57,11 @@ const PERIOD_MS = { recent: 300_000, hour: 3_600_000, day: 86_400_000 };
 function Plots({ data, charts, periodMs }: { data: Series; charts: Spec[]; periodMs: number }): JSX.Element {
   const { demo } = useSession();
   const plots = useMemo(() => {
-    const since = (data.times_ms.at(-1) ?? 0) - periodMs;
-    const from = data.times_ms.findIndex((time) => time >= since);
-    const times = data.times_ms.slice(from);
+    const points = plotted(data, periodMs);
+    const times = points.map(([time]) => time);
     const line = (name: string, values?: (number | null)[]) => ({
       name,
-      values: values?.slice(from) ?? times.map(() => null),
+      values: points.map(([, at]) => values?.[at] ?? null),
     });
     return charts.map(({ series, title, format, ofProcess }) => ({
       title: demo && ofProcess ? `${title} of the whole demo process` : title,
@@ -59,7 +69,7 @@ function Plots({ data, charts, periodMs }: { data: Series; charts: Spec[]; perio
       times,
       lines:
         typeof series === "string"
-          ? data.nodes.map((node) => line(`Node ${node.store}`, node.values[series]))
+          ? data.nodes.map((node) => line(`Store ${node.store}`, node.values[series]))
           : Object.entries(series).map(([key, name]) => line(name, data.cluster[key])),
     }));
   }, [data, charts, periodMs, demo]);
@@ -74,9 +84,18 @@ function Plots({ data, charts, periodMs }: { data: Series; charts: Spec[]; perio
   );
 }
 
-export function Charts({ title, charts, store }: { title: string; charts: Spec[]; store?: string }): JSX.Element {
+export function Charts({
+  title,
+  charts,
+  ...subject
+}: {
+  title: string;
+  charts: Spec[];
+  store?: string;
+  namespace?: string;
+}): JSX.Element {
   const [period, setPeriod] = useState<keyof typeof PERIODS>("recent");
-  const series = usePoll(api.series(period === "day" ? "day" : "hour", store));
+  const series = usePoll(api.series(period === "day" ? "day" : "hour", subject));
   return (
     <Panel
       title={title}

@@ -4,7 +4,7 @@ import type { Decision } from "../api/types";
 import { Badge, Empty, Prose, Time } from "../components/basics";
 import { NodeLink } from "../components/links";
 import { Panel } from "../components/Panel";
-import { count, label } from "../core/format";
+import { label } from "../core/format";
 import { usePoll } from "../hooks/poll";
 
 function DecisionItem({ decision }: { decision: Decision }): JSX.Element {
@@ -18,10 +18,9 @@ function DecisionItem({ decision }: { decision: Decision }): JSX.Element {
         <Prose text={decision.summary} />
       </p>
       <ul class="candidates" aria-label="Candidates">
-        {decision.candidates.map(({ store, score, rejected_because }) => (
+        {decision.candidates.map(({ store, rejected_because }) => (
           <li key={store}>
-            <NodeLink id={store} />{" "}
-            <span class="muted">{rejected_because ? `rejected: ${rejected_because}` : `score ${count(score)}`}</span>{" "}
+            <NodeLink id={store} /> {rejected_because && <span class="muted">rejected: {rejected_because}</span>}{" "}
             {store === decision.chosen && <Badge tone="good">Chosen</Badge>}
           </li>
         ))}

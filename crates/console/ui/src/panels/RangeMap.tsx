@@ -47,7 +47,7 @@ function coloring(ranges: CompactRanges, mode: Mode): [string[], JSX.Element | J
   return [ranges[mode].map(color), legend];
 }
 
-const leaderName = (store = "0") => (store === "0" ? "No leader" : `Led by node ${store}`);
+const leaderName = (store = "0") => (store === "0" ? "No leader" : `Led by store ${store}`);
 
 function Squares({ ranges, mode }: { ranges: CompactRanges; mode: Mode }): JSX.Element {
   const [box, width] = useWidth();

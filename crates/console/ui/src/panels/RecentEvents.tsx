@@ -30,7 +30,7 @@ export function RecentEvents(subject: { range: string } | { store: string }): JS
                   <Time at={event.time_ms} />
                   <State state={event.kind} />
                   <span class="muted">
-                    {"range" in subject ? `Node ${event.store}` : event.range && <RangeLink id={event.range} />}
+                    {"range" in subject ? `Store ${event.store}` : event.range && <RangeLink id={event.range} />}
                   </span>
                 </p>
                 <p>

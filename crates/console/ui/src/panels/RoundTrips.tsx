@@ -11,7 +11,7 @@ function Link({ from, to }: { from: Node; to: string }): JSX.Element {
   if (link.silent) return <Badge tone="bad">no contact</Badge>;
   return (
     <>
-      {link.via && <Badge tone="warn">cut, via node {link.via}</Badge>} {duration(link.round_trip_ms)}
+      {link.via && <Badge tone="warn">cut, via store {link.via}</Badge>} {duration(link.round_trip_ms)}
     </>
   );
 }
@@ -22,7 +22,7 @@ export function RoundTrips({ nodes }: { nodes: readonly Node[] }): JSX.Element {
   const peers = new Set(rows.flatMap(({ links }) => links.map(({ store }) => store)));
   const columns = nodes
     .filter(({ store }) => peers.has(store))
-    .map(({ store }): Column<Node> => [`To node ${store}`, (node) => <Link from={node} to={store} />, "number"]);
+    .map(({ store }): Column<Node> => [`To store ${store}`, (node) => <Link from={node} to={store} />, "number"]);
   return (
     <Table
       name="Round trips"

@@ -8,10 +8,12 @@ import type { Route } from "../core/route";
 import { useAction } from "../hooks/action";
 import { useSession } from "../hooks/session";
 import { ThemeContext } from "../hooks/theme";
+import { Backups } from "../pages/Backups";
 import { Events } from "../pages/Events";
 import { Feeds } from "../pages/Feeds";
 import { HeatMap } from "../pages/HeatMap";
 import { Keys } from "../pages/Keys";
+import { Namespaces } from "../pages/Namespaces";
 import { NodeDetail, Nodes } from "../pages/Nodes";
 import { Overview } from "../pages/Overview";
 import { RangeDetail } from "../pages/Range";
@@ -32,8 +34,10 @@ const PAGES: Page[] = [
   { path: "ranges", title: "Ranges", List: Ranges, Detail: RangeDetail },
   { path: "heatmap", title: "Heat map", List: HeatMap },
   { path: "transactions", title: "Transactions", List: Transactions },
+  { path: "namespaces", title: "etcd namespaces", List: Namespaces },
   { path: "events", title: "Events", List: Events },
-  { path: "feeds", title: "Feeds and backups", List: Feeds },
+  { path: "backups", title: "Backups", List: Backups },
+  { path: "feeds", title: "Feeds", List: Feeds },
   { path: "keys", title: "Keys", List: Keys },
   { path: "settings", title: "Settings", List: Settings },
 ];
