@@ -4,7 +4,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use cribwork_proto::cribwork::security::{AuthMode, Policy};
+use cribwork_proto::cribwork::security::{AuthMode, Policy, Space};
+use cribwork_proto::keyspace::Scope;
 use tokio::sync::watch;
 
 use crate::audit::{AuditFailed, Auditor, Event, Identity, Outcome};
@@ -107,6 +108,7 @@ impl Caller {
             caller: self.clone(),
             account: table.account(&self.0.identity.user).cloned(),
             is_enforced: table.mode() == AuthMode::On,
+            scope: Scope::V1,
         })
     }
 
@@ -158,9 +160,16 @@ pub struct Tenant {
     account: Option<Arc<Account>>,
     /// False on trial.
     is_enforced: bool,
+    scope: Scope,
 }
 
 impl Tenant {
+    /// Makes the checks use the rights [in `scope`](Rights::in_scope).
+    #[doc(hidden)]
+    pub fn set_scope(&mut self, scope: Scope) {
+        self.scope = scope;
+    }
+
     /// The caller.
     pub fn caller(&self) -> &Caller {
         &self.caller
@@ -189,13 +198,17 @@ impl Tenant {
         let checked = match &self.account {
             None => Err(Need::User),
             Some(account) if account.has_all_rights() => Ok(()),
-            Some(account) => needs(account.rights()),
+            Some(account) => needs(account.rights().in_scope(self.scope)),
         };
         checked.or_else(|need| self.refuse(call, need))
     }
 
     #[cold]
     fn refuse(&self, call: &str, need: Need) -> Result<(), Denied> {
+        let need = match need {
+            Need::Keys(access, _) if self.scope != Scope::V1 => Need::Keys(access, Space::Keyspace),
+            need => need,
+        };
         let outcome = if self.is_enforced { Outcome::Refused } else { Outcome::WouldRefuse };
         // The decision stands even if it cannot be recorded.
         _ = self.caller.audit(call, &need.to_string(), outcome);
@@ -208,7 +221,7 @@ impl Tenant {
     /// The rights that limit what a call may see and decide after it has passed [`Self::check`]. `None` on trial, and
     /// for `root`.
     pub fn restriction(&self) -> Option<&Rights> {
-        self.limited().map(Account::rights)
+        self.limited().map(|account| account.rights().in_scope(self.scope))
     }
 
     fn limited(&self) -> Option<&Account> {

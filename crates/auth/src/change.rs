@@ -5,6 +5,7 @@ use cribwork_proto::cribwork::security::{
     AuthMode, Grant, Password, Policy, Right, Role, RoleGrant, Space, User, UserQuota, UserRole,
 };
 use cribwork_types::KeyRange;
+use cribwork_types::keyspace::Prefix;
 use cribwork_types::namespace::Name;
 
 use crate::table::{ANONYMOUS, NODE, ROOT};
@@ -210,6 +211,14 @@ fn checked(grant: Option<&Grant>) -> Result<&Grant, ChangeError> {
     let keys = KeyRange::new(start.clone(), end.clone());
     if keys.is_empty() {
         return invalid("the grant has no keys, because its end is not above its start");
+    }
+    if grant.space() == Space::Keyspace
+        && keys != KeyRange::all()
+        && Prefix::of_spans(std::slice::from_ref(&keys)).is_none()
+    {
+        return invalid(
+            "a grant in the space keyspace has all keys: for a part, use --keyspace NAME with the space raw or txn",
+        );
     }
     if grant.space() == Space::Etcd && !respects_namespaces(&keys) {
         return invalid(

@@ -1,8 +1,10 @@
 //! The rights of one user.
 
 use std::fmt;
+use std::sync::OnceLock;
 
 use cribwork_proto::cribwork::security::{Grant, Right, Space};
+use cribwork_proto::keyspace::Scope;
 use cribwork_types::KeyRange;
 
 /// What a call does with keys.
@@ -49,7 +51,7 @@ impl fmt::Display for Need {
 }
 
 /// Intervals in key order, no two of which overlap or touch.
-#[derive(Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Intervals(pub(crate) Vec<KeyRange>);
 
 impl Intervals {
@@ -84,7 +86,10 @@ pub struct Rights {
     raw: [Intervals; 2],
     txn: [Intervals; 2],
     etcd: [Intervals; 2],
+    keyspaces: [Intervals; 2],
     cluster: Vec<Right>,
+    /// For [`Scope::Keyspace`] and [`Scope::All`], built on first use.
+    scoped: [OnceLock<Box<Rights>>; 2],
 }
 
 impl Rights {
@@ -111,7 +116,33 @@ impl Rights {
         cluster.sort_unstable();
         cluster.dedup();
         let [raw, txn, etcd] = [Space::Raw, Space::Txn, Space::Etcd].map(of_space);
-        Self { raw, txn, etcd, cluster }
+        let keyspaces = of_space(Space::Keyspace);
+        Self { raw, txn, etcd, keyspaces, cluster, scoped: Default::default() }
+    }
+
+    /// These rights as they apply to the raw and transactional keys of a request in `scope`. A grant on V1 keys gives
+    /// nothing in a keyspace. A request that sees both kinds needs it, and the same right on all keyspaces.
+    #[doc(hidden)]
+    pub fn in_scope(&self, scope: Scope) -> &Self {
+        let slot = match scope {
+            Scope::V1 => return self,
+            Scope::Keyspace => &self.scoped[0],
+            Scope::All => &self.scoped[1],
+        };
+        let project = |own: &[Intervals; 2]| {
+            [Access::Read, Access::Write].map(|access| {
+                let granted = &self.keyspaces[access as usize];
+                match scope {
+                    Scope::Keyspace => granted.clone(),
+                    _ if granted.0 == [KeyRange::all()] => own[access as usize].clone(),
+                    _ => Intervals::default(),
+                }
+            })
+        };
+        slot.get_or_init(|| {
+            let (raw, txn) = (project(&self.raw), project(&self.txn));
+            Box::new(Self { raw, txn, cluster: self.cluster.clone(), ..Self::of(&[]) })
+        })
     }
 
     fn granted(&self, access: Access, space: Space) -> &Intervals {
@@ -120,6 +151,7 @@ impl Rights {
             Space::Raw => &self.raw[access as usize],
             Space::Txn => &self.txn[access as usize],
             Space::Etcd => &self.etcd[access as usize],
+            Space::Keyspace => &self.keyspaces[access as usize],
             Space::Unspecified => &NONE,
         }
     }

@@ -96,6 +96,9 @@ pub fn of_method(path: &str) -> Option<Rule> {
             "cribwork.security.Security",
             "GetPolicy" | "Change" | "ExportPolicy" | "ImportPolicy" | "SetPassword",
         ) => Rule::Cluster(Right::Admin),
+        ("keyspacepb.Keyspace" | "cribwork.keyspaces.Keyspaces", _) => {
+            return of_keyspaces(service, method);
+        }
         ("cribwork.monitor.Monitor", "Report") => Rule::Cluster(Right::Monitor),
         ("cribwork.feed.Cursors", "Open" | "Commit" | "List" | "Delete")
         | ("cribwork.backups.Backups", "Record" | "List") => Rule::Cluster(Right::Hold),
@@ -217,6 +220,17 @@ fn of_pd(method: &str) -> Option<Rule> {
         "AllocID" | "ScatterRegion" | "SplitRegions" | "SplitAndScatterRegions" => operate,
         "UpdateGCSafePoint" | "AdvanceTxnSafePoint" | "AdvanceGCSafePoint" => operate,
         "SetExternalTimestamp" => operate,
+        _ => return None,
+    })
+}
+
+fn of_keyspaces(service: &str, method: &str) -> Option<Rule> {
+    Some(match (service == "keyspacepb.Keyspace", method) {
+        (true, "LoadKeyspace" | "GetAllKeyspaces") | (false, "List") => Rule::User,
+        (true, "UpdateKeyspaceState") | (false, "Create" | "SetState") => {
+            Rule::Cluster(Right::Admin)
+        }
+        (false, "Step") => Rule::Node,
         _ => return None,
     })
 }

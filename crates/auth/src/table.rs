@@ -45,7 +45,8 @@ impl Account {
             ..Grant::default()
         };
         if self.has_all_rights() {
-            let keys = [Space::Raw, Space::Txn, Space::Etcd].map(|it| grant(Right::Write, it));
+            let keys = [Space::Raw, Space::Txn, Space::Etcd, Space::Keyspace]
+                .map(|it| grant(Right::Write, it));
             return keys.into_iter().chain([grant(Right::Admin, Space::Unspecified)]).collect();
         }
         let roles = self.policy.roles.iter().filter(|role| self.user.roles.contains(&role.name));

@@ -17,6 +17,7 @@ use tonic::{Request, Response, Status};
 
 use crate::aggregator::follow::Follower;
 use crate::aggregator::round::Rounds;
+use crate::aggregator::scope::FeedScope;
 use crate::aggregator::stores::Stores;
 use crate::parts::FeedParts;
 use crate::store::ChangeSource;
@@ -47,13 +48,15 @@ impl FeedService {
     async fn rounds(
         &self,
         check: wire::CheckRequest,
+        scope: wire::Scope,
     ) -> Result<(Rounds, OwnedSemaphorePermit), Status> {
         let spans = requested_spans(&check.spans)?;
         let permit = self.feeds.clone().try_acquire_owned();
         let permit =
             permit.map_err(|_| ServerError::Busy { what: "the node's list of open feeds" })?;
         self.stores.parts().cursors.check(Request::new(check)).await?;
-        Ok((Rounds::new(self.stores.clone(), &spans), permit))
+        let scope = FeedScope::of(self.stores.parts(), scope, &spans).await?;
+        Ok((Rounds::new(self.stores.clone(), &spans).in_scope(scope), permit))
     }
 }
 
@@ -85,9 +88,10 @@ impl Feed for FeedService {
     ) -> Result<Response<Self::FollowStream>, Status> {
         let caller = request.extensions().get::<Caller>().cloned();
         let (parts, request) = (self.stores.0.parts.clone(), request.into_inner());
+        let scope = request.scope();
         if let Some(caller) = &caller {
             caller
-                .check(FOLLOW, |rights| may_follow(rights, &request.spans))
+                .check(FOLLOW, |rights| may_follow(rights.in_scope(scope), &request.spans))
                 .map_err(ServerError::from)?;
         }
         let tenant = caller.as_ref().and_then(Caller::tenant);
@@ -96,7 +100,7 @@ impl Feed for FeedService {
             .transpose()
             .map_err(ServerError::from)?;
         let check = position_check(&parts, &request)?;
-        let (rounds, permit) = self.rounds(check.clone()).await?;
+        let (rounds, permit) = self.rounds(check.clone(), scope).await?;
         let after = request.after.map(Position::from);
         let (responses, receiver) = mpsc::channel(1);
         let follower = Follower::new(rounds, request.unordered, responses.clone()).checking(check);
@@ -104,7 +108,11 @@ impl Feed for FeedService {
             parts.metrics.open.inc();
             let denied = async {
                 let Some(caller) = &caller else { return pending().await };
-                caller.until_denied(FOLLOW, |rights| may_follow(rights, &request.spans)).await
+                caller
+                    .until_denied(FOLLOW, |rights| {
+                        may_follow(rights.in_scope(scope), &request.spans)
+                    })
+                    .await
             };
             let serve = async {
                 let ended = tokio::select! {
@@ -130,9 +138,11 @@ impl Feed for FeedService {
         &self,
         request: Request<wire::StatusRequest>,
     ) -> Result<Response<wire::StatusResponse>, Status> {
-        let (tenant, spans) =
+        let scope = request.get_ref().scope();
+        let (mut tenant, spans) =
             (request.extensions().get().and_then(Caller::tenant), &request.get_ref().spans);
-        if let Some(tenant) = &tenant {
+        if let Some(tenant) = &mut tenant {
+            tenant.set_scope(scope);
             tenant.check(STATUS, |rights| may_follow(rights, spans)).map_err(ServerError::from)?;
         }
         let _slot = tenant
@@ -141,7 +151,7 @@ impl Feed for FeedService {
             .transpose()
             .map_err(ServerError::from)?;
         let check = wire::CheckRequest { spans: spans.clone(), ..Default::default() };
-        let (rounds, _permit) = self.rounds(check).await?;
+        let (rounds, _permit) = self.rounds(check, scope).await?;
         let mut status = rounds.status().await?;
         if let Some(rights) = tenant.as_ref().and_then(|tenant| tenant.restriction())
             && let Some(blocker) = &mut status.blocker

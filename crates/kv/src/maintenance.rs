@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cribwork_multiraft::{RaftError, ReadHandle};
 use cribwork_mvcc::{KeySpan, MvccError};
+use cribwork_proto::keyspace::ALL_KEYSPACES;
 use cribwork_proto::kvrpcpb::{Context, ResolveLockRequest};
 use cribwork_rpc::ServerError;
 use cribwork_types::{KeyRange, RangeDescriptor, RangeId, Timestamp, WriteBatch};
@@ -51,6 +52,7 @@ impl Maintenance {
             region_epoch: Some(range.epoch.into()),
             peer: range.replica_on(self.scheduler.store).map(Into::into),
             term: handle.token.term(),
+            keyspace_id: ALL_KEYSPACES,
             ..Context::default()
         }
     }

@@ -7,11 +7,14 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cribwork_multiraft::MultiRaft;
 use cribwork_placement::Wait;
+use cribwork_proto::cribwork::keyspaces::Keyspace;
+use cribwork_proto::keyspace::Scope;
 use cribwork_proto::kvrpcpb::{
     CheckTxnStatusRequest, CheckTxnStatusResponse, LockInfo, ReadIndexRequest, ReadIndexResponse,
 };
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
 use cribwork_router::Route;
+use cribwork_rpc::keyspace_error::KeyspaceError;
 use cribwork_rpc::{HybridClock, ServerError};
 use cribwork_types::limits::ENTRY_BYTES_MAX;
 use cribwork_types::{ClusterId, KeyRange, RangeDescriptor, RangeId, Runtime, StoreId, Timestamp};
@@ -55,6 +58,24 @@ pub trait RangeOps: Send + Sync {
     /// # Errors
     /// [`ServerError`] if a range stays without a leader.
     async fn destroy(&self, keys: KeyRange) -> Result<(), ServerError>;
+
+    /// As [`Self::destroy`], for the keys of `scope`.
+    #[doc(hidden)]
+    async fn destroy_in(&self, _scope: Scope, keys: KeyRange) -> Result<(), ServerError> {
+        self.destroy(keys).await
+    }
+
+    /// The keyspaces by id, with every one whose creation has fenced a range before this call.
+    #[doc(hidden)]
+    async fn keyspaces(&self) -> Result<Vec<Keyspace>, ServerError> {
+        Ok(Vec::new())
+    }
+
+    /// Creates a keyspace unless it exists. Returns once its ranges are fenced.
+    #[doc(hidden)]
+    async fn ensure_keyspace(&self, _name: &str) -> Result<(), ServerError> {
+        Err(KeyspaceError::Unsupported.into())
+    }
 
     /// Allocates `count` timestamps and returns the last.
     ///

@@ -20,6 +20,8 @@ pub use admin::{
 };
 #[doc(hidden)]
 pub use admin::{RangeFacts, RangeSelector};
+#[doc(hidden)]
+pub use api::KeyspaceService;
 pub use api::{
     CursorService, InternalKvClient, InternalRequest, Located, PdService, RangeLeader, Route,
     TxnStatus, check_split_bound,

@@ -32,6 +32,12 @@ pub mod pdpb {
     tonic::include_proto!("pdpb");
 }
 
+/// The placement driver's service for keyspaces.
+#[doc(hidden)]
+pub mod keyspacepb {
+    tonic::include_proto!("keyspacepb");
+}
+
 /// The subset of the etcd API that clients use on the placement driver.
 pub mod etcdserverpb {
     tonic::include_proto!("etcdserverpb");
@@ -72,6 +78,12 @@ pub mod cribwork {
     /// What the console and debug bundles show of a node.
     pub mod inspect {
         tonic::include_proto!("cribwork.inspect");
+    }
+
+    /// The administration of keyspaces.
+    #[doc(hidden)]
+    pub mod keyspaces {
+        tonic::include_proto!("cribwork.keyspaces");
     }
 
     /// How stores tell an outdated or duplicated data directory from the current one.

@@ -21,6 +21,8 @@ mod descriptors;
 mod fuzz;
 mod generated;
 #[doc(hidden)]
+pub mod keyspace;
+#[doc(hidden)]
 pub mod one_shot;
 mod planned_stop;
 #[doc(hidden)]
@@ -34,6 +36,8 @@ mod weight;
 pub use codec::decode_bounded;
 pub use convert::ConvertError;
 pub use descriptors::FILE_DESCRIPTOR_SET;
+#[doc(hidden)]
+pub use generated::keyspacepb;
 pub use generated::{
     cribwork, deadlock, errorpb, etcd, etcdserverpb, kvrpcpb, metapb, mvccpb, pdpb, tikvpb,
 };

@@ -23,6 +23,8 @@ pub mod connection_limiter;
 pub mod dialect;
 mod error;
 pub mod feed_error;
+#[doc(hidden)]
+pub mod keyspace_error;
 mod peer_clients;
 mod task;
 pub mod units;

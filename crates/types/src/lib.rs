@@ -21,6 +21,8 @@ pub mod key;
 mod key_range;
 #[doc(hidden)]
 pub mod key_shape;
+#[doc(hidden)]
+pub mod keyspace;
 pub mod limits;
 mod mutation;
 pub mod namespace;

@@ -150,7 +150,13 @@ impl Client {
         let cluster_id = cluster.get();
         let mut feed = Feed {
             nodes: Nodes::new(self.core().clone()),
-            request: wire::FollowRequest { spans, after: None, unordered, cluster_id, identified },
+            request: wire::FollowRequest {
+                spans,
+                unordered,
+                cluster_id,
+                identified,
+                ..Default::default()
+            },
             position: Position::at(Timestamp::ZERO),
             pending: VecDeque::new(),
             stream: None,

@@ -87,6 +87,7 @@ impl RightRow {
             Space::Raw => Some("raw"),
             Space::Txn => Some("txn"),
             Space::Etcd => Some("etcd"),
+            Space::Keyspace => Some("keyspace"),
         };
         let is_prefix = space.is_some() && with_prefix(grant.start.clone()).end == grant.end;
         let prefix = is_prefix.then_some(&grant.start[..]);

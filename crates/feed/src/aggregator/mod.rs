@@ -6,6 +6,7 @@
 //! * `runs`: sorted runs in scratch space, and their merge.
 //! * `window`: sorts changes in bounded memory.
 //! * `scans`: reads the pages of several stores at a time.
+//! * `scope`: which keyspaces a feed sees.
 //! * `round`: collects responses until they cover the feed's spans.
 //! * `follow`: the loop of one feed.
 
@@ -15,5 +16,6 @@ mod plan;
 pub(crate) mod round;
 mod runs;
 mod scans;
+pub(crate) mod scope;
 pub(crate) mod stores;
 mod window;

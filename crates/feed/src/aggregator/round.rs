@@ -11,6 +11,7 @@ use cribwork_types::{RuntimeExt, SpanSet, StoreId, Timestamp, mutant};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
+use super::scope::FeedScope;
 use super::stores::{Stores, is_final};
 use crate::store::{span_set, wire_spans};
 
@@ -55,17 +56,47 @@ pub(crate) struct Rounds {
     /// The stores that led some of the keys in the last round.
     pub(super) leaders: BTreeSet<StoreId>,
     ask_all_at: Duration,
+    scope: FeedScope,
+    /// The hash of the ranges for which the keyspaces were last looked up.
+    fences: u64,
 }
 
 impl Rounds {
     /// Prepares for the user keys in `spans`.
     pub(crate) fn new(stores: Stores, spans: &SpanSet) -> Self {
         let spans = spans.spans().iter().map(|span| KeySpan::of(span).encoded().clone()).collect();
-        Self { stores, spans, leaders: BTreeSet::new(), ask_all_at: Duration::ZERO }
+        let (leaders, ask_all_at) = (BTreeSet::new(), Duration::ZERO);
+        Self { stores, spans, leaders, ask_all_at, scope: FeedScope::V1, fences: 0 }
+    }
+
+    /// Follows the keys of `scope`, instead of those outside keyspaces.
+    pub(crate) fn in_scope(self, scope: FeedScope) -> Self {
+        Self { scope, ..self }
     }
 
     /// Asks for the changes above `from`, up to `to`, for at most `limit`. Without `from`, it asks only for locks.
     pub(super) async fn run(
+        &mut self,
+        from: Option<Timestamp>,
+        to: Timestamp,
+        limit: Duration,
+    ) -> Result<Round, ServerError> {
+        loop {
+            let round = self.ask(from, to, limit).await?;
+            let fences = round.responses.iter().map(|it| it.fences).fold(0, u64::wrapping_add);
+            // A keyspace has commits only after its ranges were fenced.
+            if fences == self.fences || mutant!("feed-shows-keyspace") {
+                return Ok(round);
+            }
+            let spans = self.scope.narrow(self.stores.parts(), &self.spans).await?;
+            self.fences = fences;
+            if std::mem::replace(&mut self.spans, spans) == self.spans {
+                return Ok(round);
+            }
+        }
+    }
+
+    async fn ask(
         &mut self,
         from: Option<Timestamp>,
         to: Timestamp,

@@ -18,9 +18,11 @@ use cribwork_mvcc::{Change, KeySpan, Lock, MvccError, ReadView, WriteKind, Write
 use cribwork_proto::cribwork::feed as wire;
 use cribwork_rpc::ServerError;
 use cribwork_rpc::feed_error::FeedError;
+use cribwork_types::keyspace::{FENCED_VERSION, may_overlap};
 use cribwork_types::quirk::{Quirk, hold_up};
 use cribwork_types::{
-    FeatureLevel, KeyRange, RangeDescriptor, RangeId, RuntimeExt, SpanSet, Timestamp, key, mutant,
+    FeatureLevel, KeyRange, RangeDescriptor, RangeId, RuntimeExt, SpanSet, SplitMix64, Timestamp,
+    key, mutant,
 };
 use futures::StreamExt;
 
@@ -53,7 +55,17 @@ struct Coverage {
     /// Their changes need a scan.
     unlisted: Vec<KeyRange>,
     ranges: u64,
+    fences: u64,
     destroyed_at: Timestamp,
+}
+
+/// Changes whenever a keyspace in the range is created or closed; zero if the range can hold none.
+fn fence_hash(range: &RangeDescriptor) -> u64 {
+    if range.epoch.version < FENCED_VERSION || !may_overlap(&range.span) {
+        return 0;
+    }
+    let hash = |number| SplitMix64::new(number).next_u64();
+    hash(hash(range.id.get()) ^ range.epoch.version)
 }
 
 impl ChangeSource {
@@ -96,6 +108,7 @@ impl ChangeSource {
             blocker,
             destroyed_at: coverage.destroyed_at.get(),
             ranges: coverage.ranges,
+            fences: coverage.fences,
         })
     }
 
@@ -179,6 +192,7 @@ impl ChangeSource {
             let destroyed_at = destroyed_in(&history, spans, &range.span).map(|it| it.0);
             coverage.destroyed_at = coverage.destroyed_at.max(destroyed_at.unwrap_or_default());
             coverage.ranges += 1;
+            coverage.fences = coverage.fences.wrapping_add(fence_hash(range));
             coverage.all.extend(spans.clip(&range.span));
             let is_seen = self.arrivals.bound(history.arrival).is_some_and(|bound| bound <= from);
             match (is_seen, history.newest_commit > from) {

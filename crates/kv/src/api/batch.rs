@@ -27,6 +27,7 @@ use crate::concurrency::max_ts::ReadSet;
 use crate::request::call::Call;
 use crate::request::checks::unsupported;
 use crate::request::failure::Failure;
+use crate::request::keyspace::show;
 use crate::request::one_shot::OneShotRequest;
 use crate::request::origin::Origin;
 use crate::request::response::{KvResponse, failed_in_batch, memory};
@@ -34,6 +35,7 @@ use crate::scheduler::Scheduler;
 use crate::scheduler::authorization::{charge, conclude};
 use crate::scheduler::command::{Command, PointRead};
 use crate::scheduler::disk_reads::StepKind;
+use crate::scheduler::keyspaces::needs_no_list;
 use crate::trace::{Begun, StageTimes};
 
 /// Bytes that one message may read inline. Further reads run as ordinary commands, which yield to other tasks.
@@ -232,12 +234,20 @@ impl<'c> Dispatcher<'c> {
 
     fn read<R: PointRead + Command>(
         &mut self,
-        request: R,
+        mut request: R,
         wrap: fn(R::Response) -> Reply,
         done: impl FnOnce(SizedReply),
     ) -> Option<Run> {
+        let prefix = self.scheduler.admitted_prefix(&mut request);
+        if prefix.is_none() && !needs_no_list(&mut request) {
+            return self.run(request, wrap, done);
+        }
+        self.origin.set_scope(request.context());
         match self.read_now(&request) {
-            Some(outcome) => {
+            Some(mut outcome) => {
+                if let Some(prefix) = prefix {
+                    show(&mut outcome, prefix);
+                }
                 done(sized_reply::<R>(outcome, self.origin.dialect, wrap));
                 None
             }

@@ -9,6 +9,7 @@
 
 use std::sync::Arc;
 
+use cribwork_proto::keyspace::scope_of;
 use cribwork_proto::kvrpcpb::{UnsafeDestroyRangeRequest, UnsafeDestroyRangeResponse};
 use cribwork_types::KeyRange;
 
@@ -32,7 +33,7 @@ impl Command for UnsafeDestroyRangeRequest {
         checks::key(&self.end_key)?;
         let keys = KeyRange { start: self.start_key, end: self.end_key };
         if !keys.is_empty() {
-            scheduler.ranges.destroy(keys).await?;
+            scheduler.ranges.destroy_in(scope_of(self.context.as_ref()), keys).await?;
         }
         Ok(UnsafeDestroyRangeResponse::default())
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cribwork_auth::Work;
 use cribwork_mvcc::raw::{RawChecksum, RawScanOptions, raw_get, raw_scan_within, raw_ttl_left_s};
+use cribwork_proto::keyspace::{Scope, scope_of};
 use cribwork_proto::kvrpcpb::{
     ChecksumAlgorithm, KvPair, RawBatchGetRequest, RawBatchGetResponse, RawBatchScanRequest,
     RawBatchScanResponse, RawChecksumRequest, RawChecksumResponse, RawGetKeyTtlRequest,
@@ -19,6 +20,7 @@ use crate::request::call::Call;
 use crate::request::checks;
 use crate::request::context::{raw_key, raw_span, scanned};
 use crate::request::failure::Failure;
+use crate::request::keyspace::decode_rows;
 use crate::request::load;
 use crate::request::needs::batch_scan_spans;
 use crate::request::origin::Origin;
@@ -239,11 +241,14 @@ impl Command for RawChecksumRequest {
             let keys = raw_span(self.context.as_ref(), snapshot.range, &keys)?;
             let mut pages = PagedScan::new(keys, false, usize::MAX);
             while let Some((rest, count)) = pages.step() {
-                let rows = scheduler
+                let mut rows = scheduler
                     .disk
                     .step(StepKind::Scan, || scan.rows(&snapshot, rest, count))
                     .await?;
                 pages.advance(&rows);
+                if scope_of(self.context.as_ref()) == Scope::Keyspace {
+                    decode_rows(&mut rows)?;
+                }
                 rows.iter().for_each(|row| sum.add(&row.key, &row.value));
                 yield_now().await;
             }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cribwork_auth::{Access, Space};
 use cribwork_mvcc::{MvccError, ResolveParams, release_pessimistic_locks, resolve_locks};
+use cribwork_proto::keyspace::{Scope, scope_of};
 use cribwork_proto::kvrpcpb::{Context, ResolveLockRequest, ResolveLockResponse};
 use cribwork_types::{Cf, KeyRange, Mutation, Timestamp, WriteBatch, key, mutant};
 use tokio::task::yield_now;
@@ -136,6 +137,9 @@ impl<'r> LockedKeys<'r> {
             let found = self.scheduler.disk.step(StepKind::Scan, read).await?;
             (self.done, self.resume) = (found.resume.is_none(), found.resume);
             let mut keys = keys_of(&found.batch)?;
+            if scope_of(self.context) == Scope::Keyspace {
+                keys.retain(|key| self.scheduler.keyspaces.owner_of(key).is_some());
+            }
             if let Some(rights) = self.origin.restriction() {
                 keys.retain(|key| rights.allows(self.access, Space::Txn, key));
             }

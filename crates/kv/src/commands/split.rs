@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cribwork_proto::bounds::BoundsView;
+use cribwork_proto::keyspace::{Scope, scope_of};
 use cribwork_proto::kvrpcpb::{Context, SplitRegionRequest, SplitRegionResponse};
 use cribwork_proto::metapb::Region;
 use cribwork_types::{FeatureLevel, KeyRange, key};
@@ -108,10 +109,12 @@ impl Command for SplitRegionRequest {
     const COVERING: Option<Covering<Self>> = Self::DIVIDED;
 
     async fn run(
-        self,
+        mut self,
         scheduler: &Arc<Scheduler>,
         origin: &Origin,
     ) -> Result<SplitRegionResponse, Failure> {
+        // The raw keys of a keyspace are stored encoded.
+        self.is_raw_kv &= scope_of(self.context()) != Scope::Keyspace;
         let mut bounds = bounds(&self, scheduler, origin)?;
         let target = scheduler.target(self.context())?;
         let token = target.replica.token().await?;

@@ -1,6 +1,7 @@
 //! The trait that all requests implement: response type, metric label, context and size.
 
 use bytes::Bytes;
+use cribwork_proto::keyspace::Keyed;
 use cribwork_proto::kvrpcpb::{self, Context};
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
 use cribwork_types::{BoxFuture, Timestamp};
@@ -17,7 +18,7 @@ pub(crate) type Relay<R, A> =
     fn(TikvClient<Channel>, Request<R>) -> BoxFuture<Result<Response<A>, Status>>;
 
 /// A request to one range.
-pub(crate) trait Call: Needs + Subject + Sized + Send + Sync + 'static {
+pub(crate) trait Call: Keyed + Needs + Subject + Sized + Send + Sync + 'static {
     /// The response type.
     type Response: KvResponse;
     /// The RPC, for metrics and error encoding.

@@ -24,7 +24,8 @@ pub(crate) fn without(feature: &str, asked_for: bool) -> Result<(), Failure> {
 
 /// Checks the API version and the cluster id of a request.
 pub(crate) fn context(context: &Context, cluster: ClusterId) -> Result<(), Failure> {
-    without("api_version other than V1", context.api_version != kvrpcpb::ApiVersion::V1 as i32)?;
+    let known = kvrpcpb::ApiVersion::V1 as i32..=kvrpcpb::ApiVersion::V2 as i32;
+    without("api_version other than V1, V1TTL and V2", !known.contains(&context.api_version))?;
     if context.cluster_id != 0 && context.cluster_id != cluster.get() {
         let asked = context.cluster_id;
         return refused(format!("this is cluster {cluster}, the request is for {asked}"));

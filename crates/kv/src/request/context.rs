@@ -11,6 +11,7 @@ use bytes::Bytes;
 use cribwork_multiraft::{MultiRaft, Replica};
 use cribwork_mvcc::KeySpan;
 use cribwork_proto::bounds::{self, BoundsView, covered_beyond};
+use cribwork_proto::keyspace::{Scope, scope_of};
 use cribwork_proto::kvrpcpb::Context;
 use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, at_work};
@@ -20,6 +21,8 @@ use crate::request::failure::{self, Failure};
 
 /// Maximum number of right neighbours listed in an `epoch_not_match` error.
 const NEIGHBOURS_MAX: u64 = 16;
+/// `Context.keyspace_id` of a V1 request that reaches into a keyspace. Only the store sets it.
+pub(crate) const HIDE_KEYSPACES: u32 = u32::MAX - 2;
 
 /// The replica that a request addresses, and the conditions under which it may serve the request.
 pub(crate) struct Target {
@@ -31,6 +34,8 @@ pub(crate) struct Target {
     pub(crate) follower_read: bool,
     /// Stale reads are allowed: a follower may skip ReadIndex at or below its closed timestamp.
     pub(crate) stale_read: bool,
+    /// The request must neither see nor change the rows of keyspaces.
+    pub(crate) hides_keyspaces: bool,
 }
 
 impl Target {
@@ -68,7 +73,8 @@ impl Target {
         // An inconsistent replica serves no follower reads: it redirects the client to the leader.
         let follower_read = (context.replica_read || stale_read) && !replica.is_inconsistent();
         let stale_read = stale_read && follower_read;
-        Ok(Self { replica, epoch, term: context.term, follower_read, stale_read })
+        let hides_keyspaces = context.keyspace_id == HIDE_KEYSPACES;
+        Ok(Self { replica, epoch, term: context.term, follower_read, stale_read, hides_keyspaces })
     }
 
     /// Checks the request's term and epoch against those of a snapshot. Only the epoch's version is compared, because
@@ -154,7 +160,8 @@ pub(crate) fn txn_keys_between(range: &RangeDescriptor, keys: &KeyRange) -> Resu
 /// True if a request that names keys beyond its range's raw bound was routed by a covering region. `cribwork-client`
 /// names only keys inside its route, and an application may have replaced the channel that asks for true bounds.
 pub(crate) fn may_be_covering(context: Option<&Context>) -> bool {
-    BoundsView::of_context(context) != BoundsView::Raw
+    // The raw keys of a keyspace are encodings, so none lies in a raw-only range.
+    BoundsView::of_context(context) != BoundsView::Raw && scope_of(context) != Scope::Keyspace
 }
 
 /// The part of an interval of raw keys that lies in the range.

@@ -8,6 +8,7 @@
 //! * `origin`: the client. `needs`: the rights that a request needs. `masking`: what its response must not show.
 //! * `subject`: the key and transaction that identify a request. `trace_parent`: the client's span.
 //! * `view`: an engine snapshot as an MVCC read view. `overlay`: one with rows that are not written yet.
+//! * `keyspace`: the keys of a V2 request. `hiding`: what a V1 request must not see or change.
 //! * `one_shot`: the steps and results of one-shot transactions.
 //! * `load`: samples a request's keys for load-based splitting.
 
@@ -15,7 +16,9 @@ pub(crate) mod call;
 pub(crate) mod checks;
 pub(crate) mod context;
 pub(crate) mod failure;
+pub(crate) mod hiding;
 pub(crate) mod key_error;
+pub(crate) mod keyspace;
 pub(crate) mod kind;
 pub(crate) mod load;
 pub(crate) mod masking;

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use cribwork_auth::{Access, Need, Rights, Space};
 use cribwork_mvcc::one_shot::{Change, Condition, OneShot, Protocol, Reason, State, Step};
 use cribwork_proto::cribwork::steps::{self, change, condition, failure};
+use cribwork_proto::keyspace::{Field, Keyed};
 use cribwork_proto::kvrpcpb::{Context, PrewriteRequest, PrewriteResponse};
+use cribwork_types::keyspace::Mode;
 use cribwork_types::limits::{ONE_SHOT_BYTES_MAX, ONE_SHOT_KEYS_MAX, ONE_SHOT_OPERATIONS_MAX};
 use cribwork_types::redact::Shown;
 use cribwork_types::{Timestamp, mutant};
@@ -91,6 +93,18 @@ impl Call for OneShotRequest {
 
     fn weight(&self) -> usize {
         list(self.steps(), step_bytes) + list(&self.0.secondaries, Bytes::len)
+    }
+}
+
+impl Keyed for OneShotRequest {
+    const MODE: Option<Mode> = PrewriteRequest::MODE;
+
+    fn visit_keys(&mut self, visit: &mut impl FnMut(Field<'_>)) {
+        self.0.visit_keys(visit);
+    }
+
+    fn context_or_default(&mut self) -> &mut Context {
+        self.0.context_or_default()
     }
 }
 

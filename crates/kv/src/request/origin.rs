@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use cribwork_auth::{Caller, Rights, Tenant};
+use cribwork_proto::keyspace::scope_of;
+use cribwork_proto::kvrpcpb::Context;
 use cribwork_rpc::dialect::Dialect;
 
 use crate::request::trace_parent::TraceParent;
@@ -29,6 +31,13 @@ impl Origin {
     /// The origin of a request from this process.
     pub(crate) fn local() -> Self {
         Self::new(Dialect::Cribwork, None)
+    }
+
+    /// Selects the rights that apply to a request with this context.
+    pub(crate) fn set_scope(&mut self, context: Option<&Context>) {
+        if let Some(tenant) = &mut self.tenant {
+            tenant.set_scope(scope_of(context));
+        }
     }
 
     /// The rights that limit which locks the client may see in full and decide; `None` if there is no limit.

@@ -6,15 +6,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use cribwork_proto::bounds::BoundsView;
+use cribwork_proto::keyspace::{Scope, scope_of};
 use cribwork_types::BoxFuture;
 use cribwork_types::quirk::{Quirk, strikes};
 use tokio::sync::oneshot;
 
 use crate::request::failure::{self, Failure};
+use crate::request::keyspace::{confine, show};
 use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
 use crate::scheduler::authorization::{charge, conclude};
 use crate::scheduler::command::Command;
+use crate::scheduler::keyspaces::needs_no_list;
 use crate::trace::{Begun, Stage, Stopwatch};
 
 /// The number of commands in flight, and the bytes of their requests.
@@ -57,10 +60,14 @@ impl Scheduler {
     /// Admits one command and runs it.
     pub(crate) async fn serve<C: Command>(
         self: &Arc<Self>,
-        command: C,
-        origin: Origin,
+        mut command: C,
+        mut origin: Origin,
     ) -> Result<C::Response, Failure> {
         let started = self.runtime.now();
+        origin.set_scope(command.context());
+        // Open spans get their ends before the rights are checked. `run_in_scope` reports a failure.
+        let is_v2 = scope_of(command.context()) == Scope::Keyspace;
+        let prefix = if is_v2 { confine(&mut command).unwrap_or_default() } else { None };
         let bytes = command.weight();
         let (tenant, view) = (origin.tenant.clone(), BoundsView::of_context(command.context()));
         let begun = Begun::of(&command, &origin);
@@ -98,6 +105,9 @@ impl Scheduler {
         if let Some(tenant) = &tenant {
             conclude(&mut outcome, tenant, started + took);
         }
+        if let Some(prefix) = prefix {
+            show(&mut outcome, prefix);
+        }
         self.metrics.observe(C::KIND, took, outcome.as_ref().err());
         if self.tracer.wants(started, took, begun.start_ts, begun.parent.as_deref()) {
             self.tracer.record(&begun, tenant.as_ref(), &mut outcome, took, stopwatch.waits());
@@ -108,7 +118,7 @@ impl Scheduler {
     /// The future that runs an admitted command, on this store or through others.
     fn start<C: Command>(
         self: &Arc<Self>,
-        command: C,
+        mut command: C,
         origin: Origin,
     ) -> BoxFuture<Result<C::Response, Failure>> {
         if let Some(raw) = C::COVERING
@@ -120,12 +130,13 @@ impl Scheduler {
                 None => (raw.relay)(command, range, self.clone(), origin),
             };
         }
-        let scheduler = self.clone();
+        let (scheduler, is_plain) = (self.clone(), needs_no_list(&mut command));
         match self.ignored_leader(command.context(), origin.dialect) {
             Some(leader) => {
                 Box::pin(async move { scheduler.serve_for(leader, command, &origin).await })
             }
-            None => Box::pin(async move { command.run(&scheduler, &origin).await }),
+            None if is_plain => Box::pin(async move { command.run(&scheduler, &origin).await }),
+            None => Box::pin(async move { scheduler.run_in_scope(command, &origin).await }),
         }
     }
 

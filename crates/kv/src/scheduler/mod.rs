@@ -11,6 +11,7 @@
 //! * `flow_control`: paces writes while compaction is behind.
 //! * `relay`: serves client-go at a follower when it ignores the leader hint.
 //! * `covering`: serves the raw keys that a covering region has beyond its range.
+//! * `keyspaces`: keeps V1 keys and keyspaces apart.
 //! * `timestamps`: validates timestamps, and raises and syncs `max_ts`. `safe_point`: checks against the GC safe point.
 //! * `snapshot`: snapshots for reads. `paged_scan`: long scans in steps. `disk_reads`: steps that wait for the disk.
 //! * `read_index`: follower reads. `closed_ts`: stale reads at a closed timestamp.
@@ -28,6 +29,7 @@ pub(crate) mod commit_wait;
 pub(crate) mod covering;
 pub(crate) mod disk_reads;
 pub(crate) mod flow_control;
+pub(crate) mod keyspaces;
 pub(crate) mod latching;
 pub(crate) mod lock_wait;
 pub(crate) mod one_shot;
@@ -58,6 +60,7 @@ use self::budget::ResponseBudget;
 use self::covering::RelayState;
 use self::disk_reads::DiskReads;
 use self::flow_control::FlowControl;
+use self::keyspaces::KnownKeyspaces;
 use self::one_shot::OneShotGroups;
 use self::read_index::ReadIndexBatcher;
 use self::timestamps::SharedOracle;
@@ -93,6 +96,7 @@ pub(crate) struct Scheduler {
     pub(crate) in_flight: InFlight,
     flow_control: FlowControl,
     relays: RelayState,
+    pub(crate) keyspaces: KnownKeyspaces,
     pub(crate) responses: Arc<ResponseBudget>,
     pub(crate) disk: DiskReads,
     ttl_values_written: AtomicU64,
@@ -139,6 +143,7 @@ impl Scheduler {
             in_flight: InFlight::default(),
             flow_control: FlowControl::default(),
             relays: RelayState::default(),
+            keyspaces: KnownKeyspaces::default(),
             ttl_values_written: AtomicU64::new(0),
             rows_written: AtomicU64::new(0),
             max_ts: Arc::default(),
@@ -202,6 +207,7 @@ impl Scheduler {
         let is_local = |range| self.multi.replica(range).is_some();
         self.spans.retain(is_local);
         self.max_ts.retain(is_local);
+        self.keyspaces.retain(is_local);
         self.read_indexes.closed.lock().retain(|range, _| is_local(*range));
     }
 }

@@ -58,12 +58,12 @@ impl Scheduler {
             if let Some(context) = command.context_mut() {
                 context.replica_read = true;
             }
-            return command.run(self, origin).await;
+            return self.run_in_scope(command, origin).await;
         };
         #[allow(clippy::disallowed_methods, reason = "the client receives the whole response")]
         let client = self.ranges.store_client(leader.store).await;
         let Ok(client) = client else {
-            return command.run(self, origin).await;
+            return self.run_in_scope(command, origin).await;
         };
         if let Some(context) = command.context_mut() {
             (context.peer, context.request_source) = (Some(leader.into()), RELAYED.to_owned());

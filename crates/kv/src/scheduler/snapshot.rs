@@ -38,7 +38,7 @@ impl Scheduler {
     /// A linearizable snapshot for a read without a timestamp: of raw values, or only of locks.
     pub(crate) async fn read(&self, target: &Target) -> Result<ReadHandle, Failure> {
         let read = pin!(self.linearizable_snapshot(target, ReadSet::Keys(&[]), Timestamp::ZERO));
-        Stage::Replication.wait(read).await
+        Ok(self.keyspaces.hide(target, Stage::Replication.wait(read).await?))
     }
 
     /// A linearizable snapshot for a read of `read_set` at `ts`.
@@ -49,7 +49,8 @@ impl Scheduler {
         ts: Timestamp,
     ) -> Result<ReadHandle, Failure> {
         self.prepare_read(target.replica.range_id(), read_set, ts).await?;
-        Stage::Replication.wait(pin!(self.linearizable_snapshot(target, read_set, ts))).await
+        let read = pin!(self.linearizable_snapshot(target, read_set, ts));
+        Ok(self.keyspaces.hide(target, Stage::Replication.wait(read).await?))
     }
 
     /// Raises `max_ts` and waits for in-memory locks. A snapshot taken afterwards has the records or the locks of every

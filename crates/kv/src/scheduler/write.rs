@@ -92,6 +92,7 @@ impl Scheduler {
             Stage::Latches.wait(pin!(self.acquire(target.replica.range_id(), locking))).await?;
         let mut handle = Stage::Replication.wait(pin!(target.replica.evaluate())).await?;
         guard.parked.show(target.replica.range_id(), &mut handle);
+        handle = self.keyspaces.hide(&target, handle);
         let token = handle.token;
         let snapshot =
             self.open(&target, &handle).and_then(|snapshot| match guard.commit_ts(token) {
@@ -139,6 +140,10 @@ impl Scheduler {
     ) -> Result<(), Failure> {
         // The commit that parked rows has waited long enough.
         let urgency = if guard.parked.has_rows() { Urgency::Immediate } else { urgency };
+        let batch = match target.hides_keyspaces && !mutant!("v1-deletes-keyspace") {
+            true => self.keyspaces.reserved().spare(batch),
+            false => batch,
+        };
         let batch = guard.parked.prepend_to(batch);
         self.metrics.proposals.inc();
         self.rows_written.fetch_add(batch.mutations.len() as u64, Ordering::Relaxed);

@@ -100,7 +100,7 @@ async fn a_follower_names_the_leader() {
 async fn other_versions_and_clusters_are_refused_by_name() {
     let node = Node::single_in_virtual_time().await;
     for (change, word) in [
-        (Context { api_version: ApiVersion::V2 as i32, ..Default::default() }, "api_version"),
+        (Context { api_version: ApiVersion::V3 as i32, ..Default::default() }, "api_version"),
         (Context { cluster_id: 5, ..Default::default() }, "cluster 77"),
     ] {
         let mut context = node.context(LOW).unwrap();

@@ -262,7 +262,7 @@ async fn unsupported_features_are_named_in_the_error() {
         (with(|it| it.mutations[0].op = Op::PessimisticLock.into()), "PessimisticLock"),
         (with(|it| it.mutations[0].op = 4711), "4711"),
         (with(|it| it.mutations.push(it.mutations[0].clone())), "twice"),
-        (with(|it| it.context.as_mut().unwrap().api_version = 2), "api_version"),
+        (with(|it| it.context.as_mut().unwrap().api_version = 3), "api_version"),
     ] {
         let response = node.call(request).await;
         assert!(response.errors[0].abort.contains(word), "{response:?}");

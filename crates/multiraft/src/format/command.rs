@@ -5,7 +5,7 @@
 //! entry   = version u8, proposer incarnation u64, proposal u64, command*
 //! command = kind u8, term u64, conf_ver u64, version u64, body
 //! body    = write: WriteBatch | split: key, right id, leader store, (store, replica)* | barrier | checksum
-//!         | safe point: timestamp | conditional delete: rows | destroy: timestamp, WriteBatch
+//!         | safe point: timestamp | conditional delete: rows | destroy: timestamp, WriteBatch | fence keyspaces
 //!         | prepare source, prepare target: merge id, other range and its version
 //!         | commit merge: merge id, right descriptor | roll back merge: merge id, epoch
 //! ```
@@ -32,6 +32,7 @@ const ROLLBACK_MERGE: u8 = 8;
 const SAFE_POINT: u8 = 9;
 const CONDITIONAL_DELETE: u8 = 10;
 const DESTROY: u8 = 11;
+const FENCE_KEYSPACES: u8 = 12;
 
 /// Identifies one proposal in one incarnation of one process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -94,6 +95,8 @@ pub(crate) enum Body {
     ConditionalDelete(Vec<ConditionalDelete>),
     /// A write whose range deletions destroy history at this timestamp. It needs `FeatureLevel::FEED`.
     Destroy(Timestamp, WriteBatch),
+    /// Raises the epoch version, to at least that of a range with keyspaces. It needs `FeatureLevel::MIGRATION`.
+    FenceKeyspaces,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -122,6 +125,7 @@ impl Command {
             Body::SafePoint(_) => SAFE_POINT,
             Body::ConditionalDelete(_) => CONDITIONAL_DELETE,
             Body::Destroy(..) => DESTROY,
+            Body::FenceKeyspaces => FENCE_KEYSPACES,
         });
         out.put_u64(self.evaluated.term);
         out.put_u64(self.evaluated.epoch.conf_ver);
@@ -138,7 +142,7 @@ impl Command {
                     out.put_u64(replica.get());
                 }
             }
-            Body::Barrier | Body::Checksum => {}
+            Body::Barrier | Body::Checksum | Body::FenceKeyspaces => {}
             Body::PrepareSource { merge, with, with_version }
             | Body::PrepareTarget { merge, with, with_version } => {
                 out.put_u64(*merge);
@@ -175,6 +179,8 @@ impl Command {
             Body::SafePoint(_) | Body::ConditionalDelete(_) => Some(Feature::GarbageCollection),
             // `Replica::propose_destroy` checks its level.
             Body::Destroy(..) => None,
+            // The placement leader checks its level.
+            Body::FenceKeyspaces => None,
         }
     }
 
@@ -197,6 +203,7 @@ impl Command {
             }
             BARRIER => Body::Barrier,
             CHECKSUM => Body::Checksum,
+            FENCE_KEYSPACES => Body::FenceKeyspaces,
             PREPARE_SOURCE | PREPARE_TARGET => {
                 let (merge, with, with_version) =
                     (reader.u64()?, RangeId(reader.u64()?), reader.u64()?);
@@ -251,6 +258,7 @@ pub(crate) fn first_kind(payload: &[u8]) -> &'static str {
         Some(SAFE_POINT) => "safe_point",
         Some(CONDITIONAL_DELETE) => "conditional_delete",
         Some(DESTROY) => "destroy",
+        Some(FENCE_KEYSPACES) => "fence_keyspaces",
         _ => "unknown",
     }
 }

@@ -50,6 +50,7 @@ fn commands() -> Vec<Command> {
         Body::Barrier,
         Body::SafePoint(Timestamp(5)),
         Body::Destroy(Timestamp(6), WriteBatch::new()),
+        Body::FenceKeyspaces,
         Body::ConditionalDelete(vec![stale]),
     ];
     bodies.map(|body| Command { evaluated, body }).into()

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use cribwork_types::keyspace::FENCED_VERSION;
 use cribwork_types::mutant;
 use cribwork_types::{
     RangeDescriptor, RangeEpoch, ReplicaDescriptor, ReplicaRole, StoreId, Timestamp, WriteBatch,
@@ -110,7 +111,7 @@ impl RangeState {
             | Body::Destroy(..) => {
                 evaluated.epoch.version != now.version || self.applied.is_frozen()
             }
-            Body::Split(_) => evaluated.epoch != now,
+            Body::Split(_) | Body::FenceKeyspaces => evaluated.epoch != now,
             Body::PrepareSource { merge, .. } | Body::PrepareTarget { merge, .. } => {
                 evaluated.epoch != now && !self.takes_part_in(*merge)
             }
@@ -137,6 +138,7 @@ impl RangeState {
             Body::Split(split) => self.split(position, &split),
             Body::Barrier => Ok(Effect::Nothing),
             Body::Checksum => Ok(Effect::Checksum),
+            Body::FenceKeyspaces => self.fence_keyspaces(),
             Body::PrepareSource { merge: id, with, with_version } => {
                 self.begin_merge(Merging { id, with, with_version, side: MergeSide::Source })
             }
@@ -169,6 +171,18 @@ impl RangeState {
         let mut descriptor = self.descriptor.as_ref().clone();
         descriptor.epoch.version += 1;
         self.descriptor = Arc::new(descriptor);
+    }
+
+    fn fence_keyspaces(&mut self) -> Result<Effect, ProposalOutcome> {
+        // A merge relies on the versions of both ranges.
+        if self.applied.merging.is_some() || self.applied.members.voter_sets.len() != 1 {
+            return Err(ProposalOutcome::Refused(
+                "the range has a merge or a conf change in progress",
+            ));
+        }
+        let epoch = &mut Arc::make_mut(&mut self.descriptor).epoch;
+        epoch.version = FENCED_VERSION.max(epoch.version + 1);
+        Ok(Effect::Changed)
     }
 
     fn begin_merge(&mut self, merge: Merging) -> Result<Effect, ProposalOutcome> {

@@ -417,6 +417,7 @@ fn changes_ranges(body: &Body) -> bool {
         | Body::PrepareSource { .. }
         | Body::PrepareTarget { .. }
         | Body::CommitMerge { .. }
+        | Body::FenceKeyspaces
         | Body::RollbackMerge { .. } => true,
         Body::Write(_)
         | Body::Barrier

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cribwork_types::RangeDescriptor;
 use tokio::sync::oneshot;
 
 use crate::error::RaftError;
@@ -43,6 +44,24 @@ pub(crate) enum Blocked {
 }
 
 impl Replica {
+    /// Raises the epoch version, so that no request that was checked against an older list of keyspaces takes effect.
+    /// Returns the range as it was fenced. The cluster must be at `FeatureLevel::MIGRATION`.
+    ///
+    /// # Errors
+    /// As [`Replica::propose`]. [`RaftError::Refused`] during a merge or a conf change.
+    #[doc(hidden)]
+    pub async fn fence_keyspaces(self: &Arc<Self>) -> Result<Arc<RangeDescriptor>, RaftError> {
+        let token = self.token().await?;
+        let range = self.descriptor();
+        match self
+            .propose_fenced(&token.at(range.epoch), Body::FenceKeyspaces, Blocked::Reads)
+            .await?
+        {
+            ProposalOutcome::Applied(_) => Ok(range),
+            outcome => Err(self.failure(outcome)),
+        }
+    }
+
     /// Proposes a command that changes the range. The block lasts until the outcome is known, even if the caller is
     /// cancelled.
     pub(crate) async fn propose_fenced(

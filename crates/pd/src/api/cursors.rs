@@ -5,17 +5,18 @@
 
 use std::time::Duration;
 
-use cribwork_auth::{Access, Caller, Tenant};
+use cribwork_auth::{Access, Caller, Need, Rights, Tenant};
 use cribwork_multiraft::RaftError;
 use cribwork_proto::cribwork::feed::cursors_client::CursorsClient;
 use cribwork_proto::cribwork::feed::cursors_server::Cursors;
 use cribwork_proto::cribwork::feed::{
     CheckRequest, CheckResponse, CommitRequest, Cursor, DeleteRequest, DeleteResponse, ListRequest,
-    ListResponse, OpenRequest, RecordRestoreRequest, RecordRestoreResponse, Span,
+    ListResponse, OpenRequest, RecordRestoreRequest, RecordRestoreResponse, Scope, Span,
 };
 use cribwork_rpc::ServerError;
 use cribwork_rpc::feed_error::{FeedError, may_access, may_follow};
-use cribwork_types::{BoxFuture, Timestamp};
+use cribwork_types::keyspace::Prefix;
+use cribwork_types::{BoxFuture, KeyRange, Timestamp};
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
@@ -160,10 +161,16 @@ impl CursorService {
     ) -> Result<u64, Status> {
         let cursors = self.list_all(Request::new(ListRequest {})).await?;
         let stored = cursors.iter().find(|cursor| cursor.name == query.cursor_name());
-        let old_spans = stored.map(|cursor| cursor.spans.as_slice());
-        for spans in old_spans.into_iter().chain(query.new_spans(stored.is_some())) {
-            tenant.check(CALL, |rights| may_follow(rights, spans)).map_err(ServerError::from)?;
-        }
+        let needs = |rights: &Rights| {
+            stored.map_or(Ok(()), |cursor| may_see(rights, cursor))?;
+            let Some(spans) = query.new_spans(stored.is_some()) else { return Ok(()) };
+            let keys: Vec<KeyRange> = spans.iter().cloned().map(Into::into).collect();
+            may_follow(rights, spans).or_else(|need| match Prefix::of_spans(&keys) {
+                Some(_) => may_follow(rights.in_scope(Scope::Keyspace), spans),
+                None => Err(need),
+            })
+        };
+        tenant.check(CALL, needs).map_err(ServerError::from)?;
         Ok(stored.map_or(0, |cursor| cursor.generation))
     }
 
@@ -197,6 +204,11 @@ impl CursorService {
     }
 }
 
+fn may_see(rights: &Rights, cursor: &Cursor) -> Result<(), Need> {
+    let scope = if cursor.keyspace.is_empty() { Scope::V1 } else { Scope::Keyspace };
+    may_follow(rights.in_scope(scope), &cursor.spans)
+}
+
 pub(super) fn check_access<Q>(
     request: &Request<Q>,
     call: &str,
@@ -210,7 +222,10 @@ pub(super) fn check_access<Q>(
 /// The caller, unless it needs no check because it may read all keys.
 pub(super) fn partial_reader<Q>(request: &Request<Q>) -> Option<Tenant> {
     let tenant = request.extensions().get().and_then(Caller::tenant)?;
-    tenant.restriction().is_some_and(|rights| may_follow(rights, &[]).is_err()).then_some(tenant)
+    tenant
+        .restriction()
+        .is_some_and(|rights| may_follow(rights.in_scope(Scope::All), &[]).is_err())
+        .then_some(tenant)
 }
 
 #[tonic::async_trait]
@@ -272,7 +287,7 @@ impl Cursors for CursorService {
         let tenant = partial_reader(&request);
         let mut cursors = self.list_all(request).await?;
         if let Some(rights) = tenant.as_ref().and_then(Tenant::restriction) {
-            cursors.retain(|cursor| may_follow(rights, &cursor.spans).is_ok());
+            cursors.retain(|cursor| may_see(rights, cursor).is_ok());
         }
         Ok(Response::new(ListResponse { cursors }))
     }

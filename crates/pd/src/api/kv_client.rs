@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_proto::bounds::BoundsView;
+use cribwork_proto::keyspace::ALL_KEYSPACES;
 use cribwork_proto::kvrpcpb::{Context, ReadIndexRequest, ReadIndexResponse};
 use cribwork_proto::pdpb::pd_server::Pd;
 use cribwork_proto::pdpb::{GetRegionRequest, RequestHeader, ScanRegionsRequest};
@@ -14,7 +15,7 @@ use cribwork_types::{KeyRange, RangeDescriptor, RangeId, Runtime, RuntimeExt, St
 use tonic::Request;
 use tonic::transport::Channel;
 
-use crate::api::PdService;
+use crate::api::{KeyspaceService, PdService};
 use crate::leader::PlacementDriver;
 
 /// Timeout of one call.
@@ -58,6 +59,12 @@ impl InternalKvClient {
         self.driver.tso(1).await
     }
 
+    /// The cluster's keyspaces.
+    #[doc(hidden)]
+    pub fn keyspaces(&self) -> KeyspaceService {
+        KeyspaceService::new(self.driver.clone())
+    }
+
     /// The node's runtime.
     pub fn runtime(&self) -> &Arc<dyn Runtime> {
         &self.driver.parts().runtime
@@ -77,6 +84,7 @@ impl InternalKvClient {
             region_id: region.id,
             region_epoch: region.region_epoch,
             peer: Some(peer),
+            keyspace_id: ALL_KEYSPACES,
             ..Context::default()
         };
         Ok(Route { client, context, end: region.end_key })

@@ -12,6 +12,7 @@
 //! | `txn_status` | Checks the status of a transaction at its primary key |
 //! | `backups` | The `Backups` service |
 //! | `cursors` | The `Cursors` service of the change feed |
+//! | `keyspaces` | Creates, lists and deletes keyspaces |
 //! | `splits` | `SplitRegions` |
 //! | `etcd` | The few etcd calls that client-go makes |
 
@@ -21,6 +22,7 @@ mod etcd;
 #[cfg(test)]
 mod fuzz;
 mod gc;
+mod keyspaces;
 mod kv_client;
 mod lookups;
 mod range_leader;
@@ -33,6 +35,7 @@ mod tests;
 mod txn_status;
 
 pub use cursors::CursorService;
+pub use keyspaces::KeyspaceService;
 pub use kv_client::{InternalKvClient, Located, Route};
 pub use range_leader::{InternalRequest, RangeLeader};
 pub use service::PdService;

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use cribwork_proto::keyspace::{Scope, set_scope};
 use cribwork_proto::kvrpcpb::{self, Context};
 use cribwork_proto::response::{CheckErrors, ResponseError};
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
@@ -65,6 +66,13 @@ internal_requests! {
 pub struct RangeLeader(Route);
 
 impl RangeLeader {
+    /// Makes its requests see the keys of `scope`, instead of all keys.
+    #[must_use]
+    pub fn in_scope(mut self, scope: Scope) -> Self {
+        set_scope(&mut self.0.context, scope);
+        self
+    }
+
     /// The range's encoded end key; empty for the last range.
     pub fn end(&self) -> &Bytes {
         &self.0.end

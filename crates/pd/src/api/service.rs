@@ -22,6 +22,12 @@ pub struct PdService {
 }
 
 impl PdService {
+    /// The service for keyspaces on the same node.
+    #[doc(hidden)]
+    pub fn keyspace_service(&self) -> super::KeyspaceService {
+        super::KeyspaceService::new(self.driver.clone())
+    }
+
     /// Creates the service on top of the node's placement driver.
     pub fn new(driver: PlacementDriver) -> Self {
         Self { driver }

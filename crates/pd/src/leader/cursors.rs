@@ -132,6 +132,7 @@ impl LeaderState {
             max_lag_ms: row.max_lag_ms,
             lag_ms: row.lag_ms(now_ms),
             expired: self.has_expired(name, row),
+            keyspace: self.keyspaces.name_of(&row.spans),
         }
     }
 

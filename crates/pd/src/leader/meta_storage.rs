@@ -8,6 +8,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_engine::EngineSnapshot;
 use cribwork_placement::IdAllocator;
 use cribwork_proto::cribwork::backups::Chain;
+use cribwork_proto::cribwork::keyspaces::Keyspace;
 use cribwork_proto::cribwork::security::Policy;
 use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::codec::{Reader, put_bytes};
@@ -49,6 +50,8 @@ const SECURITY: u8 = b'a';
 const CREATED: u8 = b'b';
 /// Needs [`FeatureLevel::RESTORE`].
 const RESTORES: u8 = b'e';
+/// Needs [`FeatureLevel::MIGRATION`].
+const KEYSPACE: u8 = b'k';
 /// Needs [`FeatureLevel::GROWTH`].
 const SWEPT: u8 = b'w';
 
@@ -168,6 +171,11 @@ fn read_message<M: Message + Default>(what: &'static str, bytes: Bytes) -> Resul
     let value = M::decode(reader.bytes()?).map_err(|_| reader.malformed("not protobuf"))?;
     reader.finish()?;
     Ok(value)
+}
+
+/// A keyspace, in protobuf.
+pub(super) fn keyspace(keyspace: &Keyspace) -> Row {
+    (key(KEYSPACE, keyspace.id.into()), Some(message(keyspace)))
 }
 
 /// A range's descriptor.
@@ -382,6 +390,8 @@ pub(super) struct Stored {
     pub(super) restores: Restores,
     pub(super) security: Policy,
     pub(super) stores: Vec<StoreInfo>,
+    /// By id.
+    pub(super) keyspaces: Vec<Keyspace>,
     /// The process instance that registered each store.
     pub(super) registered_by: BTreeMap<StoreId, u64>,
     pub(super) ranges: Vec<RangeDescriptor>,
@@ -438,6 +448,7 @@ impl Stored {
             SAFE_POINT => self.safe_point = read_number(value)?,
             SWEPT => self.swept_ts = Timestamp(read_number(value)?),
             NEWCOMER => drop(self.registered_by.insert(StoreId(id), read_number(value)?)),
+            KEYSPACE => self.keyspaces.push(read_message("keyspace row", value)?),
             STORE => self.stores.push(read_store(id, value)?),
             SETTINGS => self.settings = read_settings(value)?,
             RANGE => self.ranges.push(RangeDescriptor::decode(value)?),

@@ -34,6 +34,7 @@
 //! | `risks` | Zones, holds and cursors about which the health check warns |
 //! | `restores` | When keys were restored from another cluster, for the change feed |
 //! | `security` | The stored security policy |
+//! | `keyspaces` | The table of keyspaces |
 //! | `deadlock` | The deadlock detector |
 //! | `recovery` | Rewrites the tables in a loss-of-quorum recovery |
 //! | `metrics` | Metrics |
@@ -52,6 +53,7 @@ mod heartbeat;
 mod heat_map;
 mod ids;
 mod inconsistent_replicas;
+mod keyspaces;
 mod merge;
 mod meta_storage;
 mod metrics;
@@ -93,6 +95,7 @@ use tokio::sync::{Notify, Semaphore};
 pub use deadlock::DeadlockDetector;
 pub(crate) use forward::forwarded;
 pub use forward::{FORWARDED_METADATA, is_forwarded};
+pub(crate) use keyspaces::KeyspaceTerm;
 pub use metrics::PlacementMetrics;
 pub use queries::{PollFindings, StoreSummary};
 pub(crate) use queries::{RangeSummary, encoded};

@@ -129,6 +129,7 @@ impl MetaRecovery {
             all.push(meta_storage::security(&stored.security));
         }
         all.extend(stored.backups.iter().map(|(id, it)| meta_storage::backups(*id, Some(it))));
+        all.extend(stored.keyspaces.iter().map(meta_storage::keyspace));
         all.extend(stored.services.iter().map(meta_storage::service));
         all.extend(
             stored.registered_by.iter().map(|(store, by)| meta_storage::registration(*store, *by)),

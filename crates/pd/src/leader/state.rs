@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 
 use super::PlacementDriver;
 use super::heat_map::HeatReports;
+use super::keyspaces::KeyspaceTable;
 use super::meta_storage::{self, CursorRow, MergeRow, Row, ServiceSafePoint, Stored};
 use super::oracle::Oracle;
 use super::plan::Planner;
@@ -147,6 +148,7 @@ pub(super) struct LeaderState {
     pub(super) split_at: BTreeMap<RangeId, Duration>,
     pub(super) settings: Settings,
     pub(super) security: Policy,
+    pub(super) keyspaces: KeyspaceTable,
     /// The feature level that all stores support.
     pub(super) features: FeatureLevel,
     /// The placement group itself, as of the last scheduling pass.
@@ -220,6 +222,7 @@ impl LeaderState {
             split_at: BTreeMap::new(),
             settings,
             security: stored.security,
+            keyspaces: KeyspaceTable::new(stored.keyspaces),
             features: stored.features,
             group: None,
             took_over_at: now,

@@ -115,6 +115,8 @@ pub(crate) async fn serve<H: Health>(
         .add_service(TunnelsServer::new(TunnelService(node.clone())))
         .add_service(gates.lineage)
         .add_service(gates.pd)
+        .add_service(gates.pd_keyspace)
+        .add_service(gates.keyspaces)
         .add_service(gates.etcd_kv)
         .add_service(gates.etcd_cluster)
         .add_service(gates.admin.with_fallback(init))

@@ -10,12 +10,12 @@ use bytes::{Buf, Bytes, BytesMut};
 use cribwork_auth::audit::Outcome;
 use cribwork_auth::rules::Rule;
 use cribwork_auth::{AuditedCall, Caller, Right};
-use cribwork_proto::cribwork::admin;
 use cribwork_proto::cribwork::security::change_request::Change;
 use cribwork_proto::cribwork::security::{
     ChangeRequest, ImportPolicyRequest, RoleGrant, SetPasswordRequest,
 };
-use cribwork_proto::{decode_bounded, pdpb};
+use cribwork_proto::cribwork::{admin, keyspaces};
+use cribwork_proto::{decode_bounded, keyspacepb, pdpb};
 use cribwork_rpc::ServerError;
 use cribwork_types::KeyRange;
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
@@ -156,6 +156,9 @@ pub(crate) fn target(path: &str, body: &Bytes) -> Option<String> {
         "Drain" => fields::<admin::DrainRequest>(body),
         "Decommission" => fields::<admin::DecommissionRequest>(body),
         "VerifyRange" => fields::<admin::VerifyRangeRequest>(body),
+        "Create" => fields::<keyspaces::CreateRequest>(body),
+        "SetState" => fields::<keyspaces::SetStateRequest>(body),
+        "UpdateKeyspaceState" => fields::<keyspacepb::UpdateKeyspaceStateRequest>(body),
         "ScatterRegion" => fields::<pdpb::ScatterRegionRequest>(body),
         "SplitRegions" => split_keys(&decode::<pdpb::SplitRegionsRequest>(body)?.split_keys),
         "SplitAndScatterRegions" => {

@@ -9,12 +9,13 @@ use cribwork_etcd::{NamespacesApi, RelayApi};
 use cribwork_feed::FeedService;
 use cribwork_kv::KvService;
 use cribwork_kv::gateway::{Forwarder, Gateway};
-use cribwork_pd::{AdminService, CursorService, PdService};
+use cribwork_pd::{AdminService, CursorService, KeyspaceService, PdService};
 use cribwork_proto::cribwork::admin::admin_server::AdminServer;
 use cribwork_proto::cribwork::backups::backups_server::BackupsServer;
 use cribwork_proto::cribwork::feed::changes_server::ChangesServer;
 use cribwork_proto::cribwork::feed::cursors_server::CursorsServer;
 use cribwork_proto::cribwork::feed::feed_server::FeedServer;
+use cribwork_proto::cribwork::keyspaces::keyspaces_server::KeyspacesServer;
 use cribwork_proto::cribwork::lineage::lineage_server::LineageServer;
 use cribwork_proto::cribwork::namespaces::namespaces_server::NamespacesServer;
 use cribwork_proto::cribwork::peer::peer_server::PeerServer;
@@ -22,6 +23,7 @@ use cribwork_proto::cribwork::txn::txn_server::TxnServer;
 use cribwork_proto::etcd::cribwork::relay::relay_server::RelayServer;
 use cribwork_proto::etcdserverpb::cluster_server::ClusterServer;
 use cribwork_proto::etcdserverpb::kv_server::KvServer;
+use cribwork_proto::keyspacepb::keyspace_server::KeyspaceServer;
 use cribwork_proto::pdpb::pd_server::PdServer;
 use cribwork_rpc::ServerError;
 use cribwork_transport::PeerService;
@@ -122,6 +124,8 @@ pub(crate) struct Gates {
     pub(crate) tikv: Gate<Gateway>,
     pub(crate) txn: Gate<TxnServer<KvService>>,
     pub(crate) pd: Gate<PdServer<PdService>>,
+    pub(crate) pd_keyspace: Gate<KeyspaceServer<KeyspaceService>>,
+    pub(crate) keyspaces: Gate<KeyspacesServer<KeyspaceService>>,
     pub(crate) etcd_kv: Gate<KvServer<PdService>>,
     pub(crate) etcd_cluster: Gate<ClusterServer<PdService>>,
     pub(crate) admin: Gate<AdminServer<AdminService>>,
@@ -154,6 +158,8 @@ impl Gates {
         self.tikv.open(Gateway::new(kv.clone(), forwarder));
         let txn = TxnServer::new(kv);
         self.txn.open(txn.max_decoding_message_size(max).max_encoding_message_size(max));
+        self.pd_keyspace.open(KeyspaceServer::new(pd.keyspace_service()));
+        self.keyspaces.open(KeyspacesServer::new(pd.keyspace_service()));
         self.etcd_kv.open(KvServer::new(pd.clone()));
         self.etcd_cluster.open(ClusterServer::new(pd.clone()));
         let pd = PdServer::new(pd);

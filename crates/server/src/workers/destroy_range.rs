@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_mvcc::KeySpan;
 use cribwork_pd::InternalKvClient;
+use cribwork_proto::keyspace::Scope;
 use cribwork_proto::kvrpcpb::DeleteRangeRequest;
 use cribwork_rpc::ServerError;
 use cribwork_types::KeyRange;
@@ -20,7 +21,11 @@ const RETRY: Duration = Duration::from_millis(50);
 
 /// Deletes all transactional data in `keys` (not encoded), in every range. Returns once all leaders have applied the
 /// deletion.
-pub(crate) async fn destroy(client: &InternalKvClient, keys: KeyRange) -> Result<(), ServerError> {
+pub(crate) async fn destroy(
+    client: &InternalKvClient,
+    keys: KeyRange,
+    scope: Scope,
+) -> Result<(), ServerError> {
     let deadline = client.runtime().now() + TOTAL_TIMEOUT;
     let span = KeySpan::of(&keys).encoded().clone();
     // Ranges that are missing from the listing are still covered, but sequentially.
@@ -32,7 +37,7 @@ pub(crate) async fn destroy(client: &InternalKvClient, keys: KeyRange) -> Result
         while in_flight.len() < CONCURRENT_RANGES
             && let Some((start, end)) = parts.next()
         {
-            in_flight.push(destroy_between(client, start, end, &keys, deadline));
+            in_flight.push(destroy_between(client, start, end, &keys, scope, deadline));
         }
         match in_flight.next().await {
             // Keep deleting in the other ranges after a failure.
@@ -48,11 +53,12 @@ async fn destroy_between(
     mut at: Bytes,
     end: Bytes,
     keys: &KeyRange,
+    scope: Scope,
     deadline: Duration,
 ) -> Result<(), ServerError> {
     let runtime = client.runtime();
     while end.is_empty() || at < end {
-        match client.with_timeout(destroy_in_one(client, &at, keys)).await {
+        match client.with_timeout(destroy_in_one(client, &at, keys, scope)).await {
             Ok(next) if next.is_empty() => break,
             Ok(next) => at = next,
             Err(error) if runtime.now() >= deadline => return Err(error),
@@ -67,8 +73,9 @@ async fn destroy_in_one(
     client: &InternalKvClient,
     bound: &Bytes,
     keys: &KeyRange,
+    scope: Scope,
 ) -> Result<Bytes, ServerError> {
-    let leader = client.leader(bound).await?;
+    let leader = client.leader(bound).await?.in_scope(scope);
     let (start_key, end_key) = (keys.start.clone(), keys.end.clone());
     leader.send(DeleteRangeRequest { start_key, end_key, ..Default::default() }).await?;
     Ok(leader.end().clone())

@@ -10,9 +10,11 @@ use cribwork_kv::RangeOps;
 use cribwork_multiraft::{
     MergePart, MultiRaft, NewRange, RaftError, Replica, ReplicaChange, SnapshotProgress,
 };
-use cribwork_pd::{InternalKvClient, PlacementDriver, check_split_bound};
+use cribwork_pd::{InternalKvClient, KeyspaceService, PlacementDriver, check_split_bound};
 use cribwork_placement::{IdKind, Wait};
 use cribwork_proto::cribwork::admin::{MergeStepKind, MergeStepRequest};
+use cribwork_proto::cribwork::keyspaces::Keyspace;
+use cribwork_proto::keyspace::Scope;
 use cribwork_proto::kvrpcpb::{
     CheckTxnStatusRequest, CheckTxnStatusResponse, LockInfo, ReadIndexRequest, ReadIndexResponse,
 };
@@ -231,7 +233,19 @@ impl RangeOps for LocalRanges {
     }
 
     async fn destroy(&self, keys: KeyRange) -> Result<(), ServerError> {
-        destroy(&InternalKvClient::new(self.pd.clone()), keys).await
+        self.destroy_in(Scope::V1, keys).await
+    }
+
+    async fn destroy_in(&self, scope: Scope, keys: KeyRange) -> Result<(), ServerError> {
+        destroy(&InternalKvClient::new(self.pd.clone()), keys, scope).await
+    }
+
+    async fn keyspaces(&self) -> Result<Vec<Keyspace>, ServerError> {
+        KeyspaceService::new(self.pd.clone()).all().await
+    }
+
+    async fn ensure_keyspace(&self, name: &str) -> Result<(), ServerError> {
+        KeyspaceService::new(self.pd.clone()).create_named(name).await.map(drop)
     }
 
     async fn tso(&self, count: u32) -> Result<Timestamp, ServerError> {

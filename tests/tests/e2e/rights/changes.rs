@@ -139,7 +139,10 @@ fn check_cursors(t: &Tenants) {
             ..Default::default()
         }),
         Call::of(feed::StatusRequest::default()),
-        Call::of(feed::StatusRequest { spans: [own_spans(), foreign()].concat() }),
+        Call::of(feed::StatusRequest {
+            spans: [own_spans(), foreign()].concat(),
+            ..Default::default()
+        }),
     ];
     for node in NODES {
         let consumer = t.rig.channel(node, Some("consumer"));

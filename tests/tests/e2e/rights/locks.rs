@@ -421,7 +421,9 @@ impl Locks {
         let committed = Outcome::Committed(status(&done, t.now()).commit_version);
         assert_eq!(committed, self.outcome(&done.foreign, done.start_ts));
 
-        let blocker = t.must(&self.reader, feed::StatusRequest { spans: own_spans() }).blocker;
+        let blocker = t
+            .must(&self.reader, feed::StatusRequest { spans: own_spans(), ..Default::default() })
+            .blocker;
         assert!(blocker.is_some() && !format!("{blocker:?}").contains(MARKER), "{blocker:?}");
     }
 

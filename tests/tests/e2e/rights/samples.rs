@@ -166,7 +166,7 @@ pub(super) fn control() -> Vec<Sample> {
     let valid = [
         (Need::User, Call::of(TsoRequest { count: 1, ..Default::default() })),
         (Need::TxnRead, Call::of(feed::FollowRequest { spans: own_spans(), ..Default::default() })),
-        (Need::TxnRead, Call::of(feed::StatusRequest { spans: own_spans() })),
+        (Need::TxnRead, Call::of(feed::StatusRequest { spans: own_spans(), ..Default::default() })),
         (Need::HoldAndTxnRead, Call::of(open)),
         (Need::HoldAndTxnRead, Call::of(backup_report(own_spans()))),
         (Need::TxnWrite, Call::of(feed::RecordRestoreRequest { spans: own_spans() })),

@@ -43,9 +43,9 @@ fn unsupported_features_name_themselves() {
         version: 20,
         ..Default::default()
     };
-    let v2 = Context { api_version: ApiVersion::V2 as i32, ..context.clone() };
+    let v3 = Context { api_version: ApiVersion::V3 as i32, ..context.clone() };
     let rc = Context { isolation_level: IsolationLevel::RcCheckTs as i32, ..context.clone() };
-    for (request, name) in [(get(v2), "api_version"), (get(rc), "isolation level")] {
+    for (request, name) in [(get(v3), "api_version"), (get(rc), "isolation level")] {
         let answer = wire.ask(tikv.kv_get(request)).unwrap().into_inner();
         let abort = &answer.error.as_ref().expect("a refusal").abort;
         assert!(abort.contains(name) && abort.contains("not supported"), "{name}: {answer:?}");

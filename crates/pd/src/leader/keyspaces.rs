@@ -1,0 +1,104 @@
+//! The table of keyspaces. A row is never removed: a deleted keyspace keeps its id and its prefixes.
+
+use std::sync::Arc;
+
+use cribwork_proto::cribwork::keyspaces::Keyspace;
+use cribwork_rpc::ServerError;
+use cribwork_rpc::feed_error::FeedError;
+use cribwork_rpc::keyspace_error::{KeyspaceError, find};
+use cribwork_types::keyspace::Prefix;
+use cribwork_types::{FeatureLevel, SpanSet};
+use tokio::sync::{Mutex, RwLock};
+
+use super::state::LeaderState;
+use super::{PlacementDriver, meta_storage};
+
+/// The locks of one leader's table, in the order in which they are taken.
+#[derive(Default)]
+pub(crate) struct Locks {
+    /// Held while a keyspace's data is deleted.
+    pub(crate) clearing: Mutex<()>,
+    /// Held from reading a row until it is changed.
+    pub(crate) changing: Mutex<()>,
+    /// Held for writing from the first fence of a new keyspace until its outcome is stored. Listings wait for it.
+    pub(crate) reserving: RwLock<()>,
+}
+
+pub(super) struct KeyspaceTable {
+    /// By id.
+    rows: Vec<Keyspace>,
+    locks: Arc<Locks>,
+}
+
+impl KeyspaceTable {
+    pub(super) fn new(rows: Vec<Keyspace>) -> Self {
+        Self { rows, locks: Arc::default() }
+    }
+
+    /// The name of the keyspace in which the user keys of `spans` lie; empty if there is none.
+    pub(super) fn name_of(&self, spans: &SpanSet) -> String {
+        let found = Prefix::of_spans(spans.spans()).and_then(|it| find(&self.rows, it.id));
+        found.map(|it| it.name.clone()).unwrap_or_default()
+    }
+}
+
+/// The table as one leader has loaded it. Every call fails once that state has been dropped, because the next one has
+/// other locks.
+#[derive(Clone)]
+pub(crate) struct KeyspaceTerm {
+    pub(crate) driver: PlacementDriver,
+    pub(crate) locks: Arc<Locks>,
+}
+
+impl KeyspaceTerm {
+    pub(crate) fn of(driver: PlacementDriver) -> Result<Self, ServerError> {
+        let locks = driver.with_state(|state| state.keyspaces.locks.clone())?;
+        Ok(Self { driver, locks })
+    }
+
+    fn check(&self, state: &LeaderState) -> Result<(), ServerError> {
+        match Arc::ptr_eq(&state.keyspaces.locks, &self.locks) {
+            true => Ok(()),
+            false => Err(ServerError::NotPlacementLeader { leader: None }),
+        }
+    }
+
+    /// A new timestamp, which proves that this node still leads.
+    pub(crate) async fn now(&self) -> Result<u64, ServerError> {
+        let now = self.driver.take_timestamps(1).await?;
+        self.driver.with_state(|state| self.check(state))?.map(|()| now.get())
+    }
+
+    /// All rows, with the outcome of every creation that has fenced a range before this call.
+    pub(crate) async fn rows(&self) -> Result<Vec<Keyspace>, ServerError> {
+        let _decided = self.locks.reserving.read().await;
+        self.now().await?;
+        self.driver.with_state(|state| self.check(state).map(|()| state.keyspaces.rows.clone()))?
+    }
+
+    /// Fails unless every store supports keyspaces.
+    pub(crate) fn check_level(&self) -> Result<(), ServerError> {
+        match self.driver.with_state(|state| state.check_level(FeatureLevel::MIGRATION))? {
+            Ok(()) => Ok(()),
+            Err(FeedError::Unsupported(_)) => Err(KeyspaceError::Unsupported.into()),
+            Err(_) => {
+                Err(ServerError::Timeout { what: "waiting for the feature level of every store" })
+            }
+        }
+    }
+
+    /// Adds or replaces a row.
+    pub(crate) async fn store(&self, row: Keyspace) -> Result<Keyspace, ServerError> {
+        let plan = |state: &LeaderState| {
+            self.check(state).map(|()| (vec![meta_storage::keyspace(&row)], row))
+        };
+        let commit = |state: &mut LeaderState, row: &Keyspace| {
+            let rows = &mut state.keyspaces.rows;
+            match rows.binary_search_by_key(&row.id, |it| it.id) {
+                Ok(at) => rows[at] = row.clone(),
+                Err(at) => rows.insert(at, row.clone()),
+            }
+        };
+        self.driver.change(plan, commit).await
+    }
+}
