@@ -9,11 +9,11 @@ use cribwork_server::{TokioRuntime, tokio_runtime};
 
 use crate::args::{
     Backup, Cert, Cli, Command, ConfigCommand, Format, Global, Inspect, LogStyle, RuleCommand,
-    Workload, help, surprises,
+    Workload, help, spelling, surprises,
 };
 use crate::commands::{
     backup, cert, completion, config, console, data, debug, demo, etcd, explain, feed, init,
-    inspect, man, operators, ranges, rights, rule, start, store, verify, workload,
+    inspect, man, operators, ranges, rights, rule, start, store, timestamp, verify, workload,
 };
 use crate::context::deadline::{Kind, within};
 use crate::context::{Context, preflight, tls};
@@ -70,7 +70,9 @@ fn execute(words: impl IntoIterator<Item = OsString>) -> Result<(), EarlyExit> {
     let cli = Cli::from_arg_matches(&matches).map_err(EarlyExit::Arguments)?;
     surprises::of_arguments(&matches).iter().for_each(|it| warn(&cli.global, it));
     let format = cli.global.output;
-    run(cli).map_err(|failure| EarlyExit::Failed(failure, format))
+    let keys = spelling::typed_keys(&matches);
+    keys.iter().filter_map(|key| spelling::for_escapes(key)).for_each(|it| warn(&cli.global, &it));
+    run(cli).map_err(|failure| EarlyExit::Failed(data::with_spelling(failure, &keys), format))
 }
 
 fn run(Cli { global, command }: Cli) -> Result<(), Failure> {
@@ -110,6 +112,7 @@ fn uses_endpoints(command: &Command) -> bool {
     !matches!(
         command,
         Command::Workload(Workload::Check(_))
+            | Command::Timestamp { time: Some(_) }
             | Command::Cert(
                 Cert::Init { .. }
                     | Cert::Node { .. }
@@ -150,6 +153,7 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), Failure> {
         // These check their arguments first, and `follow` has no deadline.
         Command::Feed(command) => return feed::feed(context, command).await,
         // Most of these need no cluster.
+        Command::Timestamp { time } => return timestamp::timestamp(context, time).await,
         Command::Cert(command) => return cert::cert(context, command).await,
         // These check their arguments first.
         Command::Etcd(command) => return etcd::etcd(context, command).await,
@@ -209,6 +213,7 @@ async fn run_on_cluster(context: &Context, command: Command) -> Result<(), Failu
         | Command::Completion { .. }
         | Command::Man { .. }
         | Command::Inspect(_)
+        | Command::Timestamp { .. }
         | Command::Kv(_)
         | Command::Txn(_) => unreachable!("`run` and `dispatch` handle them"),
     }
@@ -258,6 +263,12 @@ mod tests {
             "feed status --span b a",
             "feed delete-cursor",
             "kv export --at 7",
+            "kv get a --at now",
+            "kv scan --at now",
+            "txn apply put a 1 --at now",
+            "txn export --bom",
+            "txn export --file rows.xlsx",
+            "txn export --format csv --documents",
             "workload feed --commits 0",
             "status --log-level ]=[",
             "start --listen 0.0.0.0:1",

@@ -9,7 +9,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use cribwork_backup::RestorePoint;
 use cribwork_types::namespace::Name;
 
-use crate::args::{parse, path};
+use crate::args::{parse, path, time};
 
 pub(super) const BACKUP_HELP: &str = "\
 A URL holds a chain of backups of one cluster. It is a directory on this machine, or one of these, with its variables:
@@ -127,8 +127,8 @@ pub(crate) enum Backup {
     Verify {
         #[arg(value_parser = path::location, help = URL)]
         url: String,
-        /// Check only the backups that a restore to this timestamp or RFC 3339 time needs
-        #[arg(long, value_name = "TIME", value_parser = parse::restore_point)]
+        /// Check only the backups that a restore to this time or timestamp needs
+        #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = time::restore_point)]
         at: Option<RestorePoint>,
         /// Also compare the transactional keys and etcd namespaces at that time, or of the newest backup, with the source
         /// cluster, which must still have that snapshot
@@ -188,8 +188,8 @@ pub(crate) enum RecordChoice {
 pub(crate) struct Restore {
     #[arg(value_parser = path::location, help = URL, required_unless_present = "cancel")]
     pub(crate) url: Option<String>,
-    /// Restore the state at this timestamp or RFC 3339 time, which the chain must cover [default: the newest]
-    #[arg(long, value_name = "TIME", value_parser = parse::restore_point)]
+    /// Restore the state at this time or timestamp, which the chain must cover [default: the newest]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = time::restore_point)]
     pub(crate) to: Option<RestorePoint>,
     #[command(flatten)]
     pub(crate) keys: Keys,

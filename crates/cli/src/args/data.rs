@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
-use cribwork_types::Timestamp;
-use serde::{Deserialize, Serialize};
 
 use crate::args::parse;
+use crate::args::time::{self, Time};
+use crate::args::transfer::{EXPORT_HELP, ExportOptions, IMPORT_HELP, ImportOptions};
 
 pub(super) const KV_HELP: &str = "\
 A KEY is text, or 0x followed by hexadecimal digits. `kv` and `txn` use separate key spaces.
@@ -27,6 +27,7 @@ A KEY is text, or 0x followed by hexadecimal digits. `kv` and `txn` use separate
 
 Examples:
   cribwork txn put user/1 Ada
+  cribwork txn get user/1 --at '5 minutes ago'
   cribwork txn scan --prefix user/ --count
   cribwork txn apply expect a 10 put a 7 put b 3
   cribwork txn export > rows.jsonl
@@ -64,16 +65,6 @@ Examples:
   cribwork txn apply at-least a 3 add a -3 add b 3 --receipt done/17
   cribwork txn apply --file transfer.txt";
 
-const EXPORT_HELP: &str = "\
-Prints one JSON object per key: {\"key\":\"a\",\"value\":\"1\"}. Binary data uses key_hex and value_hex
-instead. `txn export` reads a consistent snapshot. `kv export` does not; it covers all column families unless --cf
-selects one, and adds cf and ttl (remaining seconds) where they apply. --timeout applies to each request.";
-
-const IMPORT_HELP: &str = "\
-Reads the output of `export`; a line can be at most 32 MiB. Existing keys are overwritten. The import is not atomic:
-it stops at the first invalid line, after writing all rows before it, and is safe to run again. --timeout applies to
-each batch of rows.";
-
 #[derive(Debug, Args)]
 pub(crate) struct Kv {
     /// Column family [default: default; export and delete --all: all]
@@ -84,10 +75,7 @@ pub(crate) struct Kv {
 }
 
 /// A column family of the raw API.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize,
-)]
-#[serde(rename_all = "lowercase")]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum Family {
     #[default]
     Default,
@@ -164,22 +152,32 @@ pub(crate) enum Data {
         #[arg(value_parser = parse::key)]
         key: Bytes,
     },
-    /// Export all keys, or those with a prefix or in a span, as JSON lines
+    /// Export all keys, or those with a prefix or in a span, as JSON, CSV or TSV
     #[command(after_help = EXPORT_HELP)]
     Export {
         #[command(flatten)]
         span: Span,
-        /// `txn` only: read the snapshot at this timestamp or RFC 3339 time [default: now]
-        #[arg(long, value_name = "TIME", value_parser = parse::timestamp)]
-        at: Option<Timestamp>,
+        #[command(flatten)]
+        snapshot: Snapshot,
+        #[command(flatten)]
+        options: ExportOptions,
     },
-    /// Import keys from JSON lines
+    /// Import keys from JSON, CSV or TSV
     #[command(after_help = IMPORT_HELP)]
     Import {
         /// The file to read, or - for stdin
         #[arg(default_value = "-")]
         file: PathBuf,
+        #[command(flatten)]
+        options: ImportOptions,
     },
+}
+
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct Snapshot {
+    /// `txn` only: read the keys as they were at this time or timestamp, such as '5m ago' [default: now]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = time::parse)]
+    pub(crate) at: Option<Time>,
 }
 
 #[derive(Debug, Args)]
@@ -266,7 +264,7 @@ pub(crate) struct Span {
     pub(crate) prefix: bool,
 }
 
-/// How the keys of a span are printed.
+/// How the keys of a span are read and printed.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Listing {
     /// Maximum number of keys to list [default: 100]
@@ -284,6 +282,8 @@ pub(crate) struct Listing {
     /// Print hexadecimal instead of text
     #[arg(long)]
     pub(crate) hex: bool,
+    #[command(flatten)]
+    pub(crate) snapshot: Snapshot,
 }
 
 #[derive(Debug, Args)]
@@ -303,6 +303,10 @@ pub(crate) struct Apply {
     /// Record the outcome in this new key, so that running the command again changes nothing; implies --one-shot
     #[arg(long, value_name = "KEY", value_parser = parse::key)]
     pub(crate) receipt: Option<Bytes>,
+    /// Read the keys as they were at this time or timestamp; allows only get, expect and absent
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = time::parse)]
+    #[arg(conflicts_with_all = ["one_shot", "receipt"])]
+    pub(crate) at: Option<Time>,
 }
 
 #[derive(Clone, Debug, Args)]

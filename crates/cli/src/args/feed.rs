@@ -5,7 +5,10 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use cribwork_types::{ClusterId, Timestamp};
 
+use crate::args::time::{self, Time};
 use crate::args::{Keys, parse};
+
+const UNIX_SECONDS_DIGITS: usize = 10;
 
 pub(super) const FEED_HELP: &str = "\
 A feed has every committed put and deletion of transactional keys, in commit order. Raw keys have no history, and so no
@@ -25,7 +28,7 @@ A position is CHECKPOINT@CLUSTER. Any other cluster refuses it, including one th
 With --cursor, the cluster stores the last printed checkpoint about once a second, and holds back garbage collection
 there. After a crash, the changes since the stored checkpoint are printed again.
 
-TIME is a timestamp, or an RFC 3339 time such as 2030-01-31T12:00:00Z. The command retries through outages, and runs
+TIME is a timestamp, or a time such as 2030-01-31T12:00:00Z or '5m ago'. The command retries through outages, and runs
 until --until, SIGINT, SIGTERM or a closed pipe. --timeout applies to each request.";
 
 /// Subcommands of `feed`.
@@ -53,11 +56,11 @@ pub(crate) struct Follow {
     #[command(flatten)]
     pub(crate) keys: Keys,
     /// Start after this position, timestamp or time; an existing cursor keeps its position [default: now]
-    #[arg(long, value_name = "POSITION", value_parser = start)]
+    #[arg(long, value_name = "POSITION", allow_hyphen_values = true, value_parser = start)]
     pub(crate) after: Option<Start>,
     /// Print the changes up to and including this timestamp or time, then its checkpoint, and exit
-    #[arg(long, value_name = "TIME", value_parser = parse::timestamp)]
-    pub(crate) until: Option<Timestamp>,
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = time::parse)]
+    pub(crate) until: Option<Time>,
     /// Resume at this cursor, or create it; its previous consumer is fenced
     #[arg(long, value_name = "NAME")]
     pub(crate) cursor: Option<String>,
@@ -75,19 +78,24 @@ pub(crate) struct Follow {
 /// Where a feed starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Start {
-    pub(crate) ts: Timestamp,
+    pub(crate) time: Time,
     /// The cluster that issued the timestamp, if the consumer has stored it.
     pub(crate) cluster: Option<ClusterId>,
 }
 
 /// Parses `CHECKPOINT@CLUSTER`, or a time.
 fn start(text: &str) -> Result<Start, String> {
-    let Some((ts, cluster)) = text.split_once('@') else {
-        let ts = parse::timestamp(text).map_err(|why| format!("{why}, or CHECKPOINT@CLUSTER"))?;
-        return Ok(Start { ts, cluster: None });
+    // `@1896091200` is a Unix time, but `@CLUSTER` is a position from a script that has lost its checkpoint.
+    let is_position = |(ts, rest): &(&str, &str)| {
+        !ts.is_empty() || rest.find('.').unwrap_or(rest.len()) != UNIX_SECONDS_DIGITS
+    };
+    let Some((ts, cluster)) = text.trim_matches('"').split_once('@').filter(is_position) else {
+        return Ok(Start { time: time::parse(text)?, cluster: None });
     };
     match (ts.parse(), cluster.parse()) {
-        (Ok(ts), Ok(id @ 1..)) => Ok(Start { ts: Timestamp(ts), cluster: Some(ClusterId(id)) }),
+        (Ok(ts), Ok(id @ 1..)) => {
+            Ok(Start { time: Time::Timestamp(Timestamp(ts)), cluster: Some(ClusterId(id)) })
+        }
         _ => Err("expected CHECKPOINT@CLUSTER, as in the `position` of a checkpoint".to_owned()),
     }
 }
@@ -98,10 +106,10 @@ mod tests {
 
     #[test]
     fn a_start_is_a_time_or_a_checkpoint_with_its_cluster() {
-        let at = |cluster| Ok(Start { ts: Timestamp(7), cluster });
+        let at = |cluster| Ok(Start { time: Time::Timestamp(Timestamp(7)), cluster });
         assert_eq!(start("7"), at(None));
         assert_eq!(start("7@18446744073709551615"), at(Some(ClusterId(u64::MAX))));
-        for text in ["", "7@", "@7", "7@0", "7@8@9", "4.6e17@8", "4.6e17", "null"] {
+        for text in ["7@", "@7", "@7215489036172940513", "7@0", "7@8@9", "4.6e17@8"] {
             assert!(start(text).unwrap_err().contains("CHECKPOINT@CLUSTER"), "{text}");
         }
     }

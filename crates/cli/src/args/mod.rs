@@ -7,6 +7,9 @@
 //! - `parse`: parsers for keys, durations and sizes.
 //! - `path`: paths that no shell has expanded.
 //! - `surprises`: warnings about values that are often meant otherwise.
+//! - `transfer`: the arguments of `import` and `export`.
+//! - `time`: the parser of times.
+//! - `spelling`: advice for keys that were copied from tables.
 //! - `help`: the clap command with its help text reflowed.
 
 mod backup;
@@ -22,8 +25,11 @@ pub(crate) mod parse;
 pub(crate) mod path;
 mod rights;
 mod rule;
+pub(crate) mod spelling;
 mod start;
 pub(crate) mod surprises;
+pub(crate) mod time;
+mod transfer;
 mod workload;
 
 use std::path::PathBuf;
@@ -47,6 +53,7 @@ pub(crate) use self::inspect::{CanStop, Inspect};
 pub(crate) use self::rights::{RightName, RoleCommand, RoleRight, SpaceName, UserCommand};
 pub(crate) use self::rule::{RuleCommand, RuleSet};
 pub(crate) use self::start::{NodeFlags, Serve, Start};
+pub(crate) use self::transfer::{Compression, ExportOptions, FileFormat, ImportOptions, Spaces};
 pub(crate) use self::workload::{FeedLatency, Workload};
 
 const NODES_MAX: i64 = 16;
@@ -196,6 +203,13 @@ pub(crate) enum Command {
     /// Read and write keys in transactions, or look up a transaction's status
     #[command(subcommand, after_help = data::TXN_HELP)]
     Txn(Txn),
+    /// Convert between timestamps and times, or print the cluster's current timestamp
+    #[command(after_help = time::TIMESTAMP_HELP)]
+    Timestamp {
+        /// A timestamp or a time [default: the cluster's current timestamp]
+        #[arg(value_name = "TIME", allow_hyphen_values = true, value_parser = time::parse)]
+        time: Option<time::Time>,
+    },
     /// Follow the changes of transactional keys, and manage cursors
     #[command(subcommand, after_help = feed::FEED_HELP)]
     Feed(Feed),

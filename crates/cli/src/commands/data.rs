@@ -1,12 +1,14 @@
 //! `kv` and `txn`: commands that read and write keys, through the raw API or in one transaction each.
 
 mod apply;
+mod destination;
 mod export;
+mod formats;
 mod import;
 mod input;
 mod one_shot;
+mod progress;
 mod read;
-mod row;
 mod script;
 pub(super) mod span;
 mod txn_show;
@@ -14,7 +16,8 @@ mod write;
 
 use cribwork_client::{Client, RawClient};
 
-use crate::args::{Data, Family, Kv, KvCommand, Txn};
+pub(crate) use self::read::with_spelling;
+use crate::args::{Data, Family, Get, Kv, KvCommand, Txn};
 use crate::context::Context;
 use crate::context::deadline::{Kind, within};
 use crate::output::failure::Failure;
@@ -48,6 +51,17 @@ pub(crate) async fn txn(context: &Context, command: Txn) -> Result<(), Failure> 
 }
 
 async fn shared(context: &Context, api: Api, data: Data) -> Result<(), Failure> {
+    let at = match &data {
+        Data::Get(Get { listing, .. }) | Data::Scan { listing, .. } => listing.snapshot.at,
+        Data::Export { snapshot, .. } => snapshot.at,
+        Data::Delete(_) | Data::Locate { .. } | Data::Import { .. } => None,
+    };
+    if at.is_some() && api != Api::Txn {
+        return Err(Failure::usage(
+            "raw keys have no history",
+            "omit --at, or use `txn` instead of `kv`",
+        ));
+    }
     match data {
         Data::Get(get) if get.prefix => {
             read::scan(context, api, span::with_prefix(get.key), get.listing).await
@@ -58,8 +72,10 @@ async fn shared(context: &Context, api: Api, data: Data) -> Result<(), Failure> 
             read::scan(context, api, span::to_read(span)?, listing).await
         }
         Data::Locate { key } => read::locate(context, api, key).await,
-        Data::Export { span, at } => export::export(context, api, span::to_read(span)?, at).await,
-        Data::Import { file } => import::import(context, api, &file).await,
+        Data::Export { span, options, .. } => {
+            export::export(context, api, span::to_read(span)?, at, options).await
+        }
+        Data::Import { file, options } => import::import(context, api, &file, options).await,
     }
 }
 

@@ -31,5 +31,6 @@ pub(crate) mod rights;
 pub(crate) mod rule;
 pub(crate) mod start;
 pub(crate) mod store;
+pub(crate) mod timestamp;
 pub(crate) mod verify;
 pub(crate) mod workload;

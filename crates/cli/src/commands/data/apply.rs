@@ -12,11 +12,12 @@ use super::one_shot;
 use super::read::text;
 use super::script::{Basic, Operation, SYNTAX, parse_script, parse_words};
 use super::write::{mismatch, transact};
-use crate::args::{Apply, Format};
+use crate::args::time::Time;
+use crate::args::{Apply, Format, spelling};
 use crate::context::Context;
 use crate::context::deadline::{Kind, within};
 use crate::output::failure::Failure;
-use crate::output::{note, print, table};
+use crate::output::{note, print, table, warn};
 
 /// Limit on the bytes of keys and values that the `get`s return. They are buffered until the commit.
 const READ_BYTES_MAX: usize = 64 << 20;
@@ -70,7 +71,19 @@ pub(super) async fn apply(context: &Context, apply: Apply) -> Result<(), Failure
     if operations.is_empty() {
         return Err(Failure::usage("no operations were given", SYNTAX));
     }
+    let keys = operations.iter().filter_map(|it| std::str::from_utf8(one_shot::key_of(it)).ok());
+    keys.filter_map(spelling::for_escapes).take(1).for_each(|it| warn(&context.global, &it));
     let basic: Option<Vec<_>> = operations.iter().map(Operation::basic).collect();
+    if let Some(at) = apply.at {
+        let only_reads = |all: &Vec<&Basic>| {
+            all.iter().all(|it| matches!(it, Basic::Get(_) | Basic::Expect(..)))
+        };
+        let Some(reads) = basic.filter(only_reads) else {
+            let hint = "nothing was written; the past cannot be changed";
+            return Err(Failure::usage("--at allows only get, expect and absent", hint));
+        };
+        return within(context, Kind::Read, read_at(context, &reads, at, apply.hex)).await;
+    }
     if let Some(basic) = basic.filter(|_| !apply.one_shot && apply.receipt.is_none()) {
         return within(context, Kind::Write, interactive(context, &basic, apply.hex)).await;
     }
@@ -82,6 +95,24 @@ pub(super) async fn apply(context: &Context, apply: Apply) -> Result<(), Failure
         report(context, applied.commit_ts, applied.repeated, &reads, apply.hex)
     })
     .await
+}
+
+/// Runs operations that only read. The snapshot's timestamp is reported as that of the commit.
+async fn read_at(
+    context: &Context,
+    operations: &[&Basic],
+    at: Time,
+    hex: bool,
+) -> Result<(), Failure> {
+    let client = context.connect().await?;
+    let ts = context.read_ts(&client, Some(at)).await?;
+    let (snapshot, mut reads) = (client.snapshot(ts), Reads::default());
+    for operation in operations {
+        if let Basic::Get(key) | Basic::Expect(key, _) = operation {
+            reads.add(operation, snapshot.get(key.clone()).await?)?;
+        }
+    }
+    report(context, ts, false, &reads.list, hex)
 }
 
 async fn interactive(context: &Context, operations: &[&Basic], hex: bool) -> Result<(), Failure> {
@@ -137,31 +168,48 @@ async fn run(
     operations: &[&Basic],
     failed: &std::cell::Cell<Option<Failure>>,
 ) -> Result<Vec<Read>, ClientError> {
-    let (mut reads, mut bytes) = (Vec::new(), 0);
+    let mut reads = Reads::default();
     for operation in operations {
         match operation {
             Basic::Put(key, value) => transaction.put(key.clone(), value.clone())?,
             Basic::Delete(key) => transaction.delete(key.clone())?,
-            Basic::Get(key) => {
-                let found = transaction.get(key.clone()).await?;
-                bytes += key.len() + found.as_ref().map_or(0, Bytes::len);
-                if bytes > READ_BYTES_MAX {
-                    let message =
-                        format!("the get operations read more than {READ_BYTES_MAX} bytes");
-                    let hint = "nothing was written; read fewer keys, or use `txn export`";
-                    failed.set(Some(Failure::new(BAD_INPUT, message, hint)));
-                    return Err(ClientError::Finished);
-                }
-                reads.push(Read { key: key.clone(), value: found, version: None });
-            }
-            Basic::Expect(key, expected) => {
-                let found = transaction.get(key.clone()).await?;
-                if found != *expected {
-                    failed.set(Some(mismatch(key, found.as_ref())));
+            Basic::Get(key) | Basic::Expect(key, _) => {
+                if let Err(failure) = reads.add(operation, transaction.get(key.clone()).await?) {
+                    failed.set(Some(failure));
                     return Err(ClientError::Finished);
                 }
             }
         }
     }
-    Ok(reads)
+    Ok(reads.list)
+}
+
+/// The results of the `get`s so far.
+#[derive(Default)]
+struct Reads {
+    list: Vec<Read>,
+    bytes: usize,
+}
+
+impl Reads {
+    /// Keeps what a `get` has found, or checks a condition against it.
+    fn add(&mut self, operation: &Basic, found: Option<Bytes>) -> Result<(), Failure> {
+        match operation {
+            Basic::Expect(key, expected) if found != *expected => {
+                Err(mismatch(key, found.as_ref()))
+            }
+            Basic::Get(key) => {
+                self.bytes += key.len() + found.as_ref().map_or(0, Bytes::len);
+                if self.bytes > READ_BYTES_MAX {
+                    let message =
+                        format!("the get operations read more than {READ_BYTES_MAX} bytes");
+                    let hint = "nothing was written; read fewer keys, or use `txn export`";
+                    return Err(Failure::new(BAD_INPUT, message, hint));
+                }
+                self.list.push(Read { key: key.clone(), value: found, version: None });
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
 }

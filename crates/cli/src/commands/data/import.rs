@@ -1,10 +1,10 @@
-//! `import`: reads keys from JSON lines.
+//! `import`: writes the rows of a file to the cluster.
 //!
 //! A dedicated thread reads and parses the next batch while the current one is written. Batches are written in order,
 //! so the last line for a key wins, and after a failure the written rows are a prefix of the input.
 
 use std::collections::BTreeMap;
-use std::io::{IsTerminal, Read};
+use std::io::IsTerminal;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -12,15 +12,16 @@ use cribwork_client::{Client, ClientError, Isolation, Transaction};
 use serde::Serialize;
 use tokio::sync::mpsc;
 
-use super::input::{self, BAD_INPUT, LINE_BYTES_MAX, Lines};
-use super::row::Row;
+use super::formats::{Problem, Reader, Row, Warnings};
+use super::input::{self, BAD_INPUT, Source};
+use super::progress::Progress;
 use super::write::transact;
 use super::{Api, raw};
-use crate::args::{Family, Format};
+use crate::args::{Family, Format, ImportOptions};
 use crate::context::Context;
 use crate::context::deadline::{Kind, within};
 use crate::output::failure::Failure;
-use crate::output::{line, note, print_fields};
+use crate::output::{line, note, print_fields, warn};
 
 /// A batch is full at either limit.
 const BATCH_ROWS_MAX: u64 = 8192;
@@ -32,6 +33,8 @@ const ATTEMPTS: u32 = 5;
 #[derive(Serialize)]
 struct Imported {
     rows: u64,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    dry_run: bool,
 }
 
 #[derive(Debug, Default)]
@@ -42,35 +45,39 @@ struct Batch {
     rows: u64,
     bytes: usize,
     first_line: u64,
-    /// Set in the last batch: `Ok` at the end of the input, or the error in the next line.
-    end: Option<Result<(), String>>,
+    /// Set in the last batch: `Ok` at the end of the input, or the problem of the next row.
+    end: Option<Result<(), Problem>>,
+    /// Set in the last batch.
+    warnings: Warnings,
 }
 
-pub(super) async fn import(context: &Context, api: Api, path: &Path) -> Result<(), Failure> {
-    if path == Path::new("-") && std::io::stdin().is_terminal() {
-        note(&context.global, "reading JSON lines from the terminal; end with Ctrl-D");
+pub(super) async fn import(
+    context: &Context,
+    api: Api,
+    path: &Path,
+    options: ImportOptions,
+) -> Result<(), Failure> {
+    let is_stdin = path == Path::new("-");
+    let source = input::open(path)?;
+    let file = if is_stdin { Path::new("/dev/stdin") } else { path }.metadata().ok();
+    let mut progress = Progress::new(context, file.filter(|it| it.is_file()).map(|it| it.len()));
+    if is_stdin && std::io::stdin().is_terminal() {
+        note(&context.global, "reading rows from the terminal; end with Ctrl-D");
+        progress.hide_bar();
     }
-    let mut lines = Lines::new(input::open(path)?, LINE_BYTES_MAX);
-    within(context, Kind::Stream, async {
-        let client = context.connect().await?;
-        let (batches, queue) = mpsc::channel(QUEUED_BATCHES_MAX);
-        let reader = async move {
-            loop {
-                let batch = read_batch(&mut lines, api);
-                let is_last = batch.end.is_some();
-                if batches.send(batch).await.is_err() || is_last {
-                    return;
-                }
-            }
-        };
-        context.runtime.spawn_worker("import", Box::pin(reader));
-        let rows = write_all(context, &client, api, queue).await?;
+    let dry_run = options.dry_run;
+    let work = async {
+        let client = if dry_run { None } else { Some(context.connect().await?) };
+        let queue = start_reading(context, progress.counted(source), api, options);
+        write_all(context, client.as_ref(), api, queue, &mut progress).await?;
+        let rows = progress.rows();
         match context.global.output {
-            Format::Json => print_fields(Format::Json, &Imported { rows }),
+            Format::Json => print_fields(Format::Json, &Imported { rows, dry_run }),
+            Format::Table if dry_run => line(checked(rows).as_bytes()),
             Format::Table => line(written(rows).as_bytes()),
         }
-    })
-    .await
+    };
+    if dry_run { work.await } else { within(context, Kind::Stream, work).await }
 }
 
 fn written(rows: u64) -> String {
@@ -80,51 +87,92 @@ fn written(rows: u64) -> String {
     }
 }
 
-fn read_batch(lines: &mut Lines<impl Read>, api: Api) -> Batch {
+fn checked(rows: u64) -> String {
+    format!("{rows} {} would be written", if rows == 1 { "row" } else { "rows" })
+}
+
+fn start_reading(
+    context: &Context,
+    source: Source,
+    api: Api,
+    options: ImportOptions,
+) -> mpsc::Receiver<Batch> {
+    let (batches, queue) = mpsc::channel(QUEUED_BATCHES_MAX);
+    let read = async move {
+        let mut reader = Reader::new(source, options);
+        loop {
+            let batch = read_batch(&mut reader, api);
+            let is_last = batch.end.is_some();
+            if batches.send(batch).await.is_err() || is_last {
+                return;
+            }
+        }
+    };
+    context.runtime.spawn_worker("import", Box::pin(read));
+    queue
+}
+
+fn read_batch(reader: &mut Reader, api: Api) -> Batch {
     let mut batch = Batch::default();
     while batch.end.is_none() && batch.rows < BATCH_ROWS_MAX && batch.bytes < BATCH_BYTES_MAX {
-        match lines.next().and_then(|line| line.map(|line| parse(line, api)).transpose()) {
+        match reader.next().and_then(|row| row.map(|row| with_family(row, api)).transpose()) {
             Ok(Some((family, row))) => {
                 if batch.rows == 0 {
-                    batch.first_line = lines.number();
+                    batch.first_line = reader.line();
                 }
                 batch.rows += 1;
                 batch.bytes += row.key.len() + row.value.len();
                 batch.latest.insert((family, row.key.clone()), row);
             }
             Ok(None) => batch.end = Some(Ok(())),
-            Err(why) => batch.end = Some(Err(format!("line {}: {why}", lines.number()))),
+            Err(Problem { why, hint }) => {
+                batch.end = Some(Err(Problem::new(format!("line {}: {why}", reader.line()), hint)));
+            }
         }
+    }
+    if batch.end.is_some() {
+        batch.warnings = std::mem::take(&mut reader.warnings);
     }
     batch
 }
 
-/// Parses a row and determines its column family.
-fn parse(line: &str, api: Api) -> Result<(Family, Row), String> {
-    let row = Row::parse(line)?;
+/// Checks that the API can write the row, and determines its column family.
+fn with_family(row: Row, api: Api) -> Result<(Family, Row), Problem> {
     match api {
+        Api::Raw(_) if row.deleted => Err(Problem::new(
+            "the row is a deletion from a feed",
+            "replay a feed with `txn import`",
+        )),
         Api::Raw(default) => Ok((row.family.or(default).unwrap_or_default(), row)),
         Api::Txn if row.ttl.is_zero() && row.family.unwrap_or_default() == Family::Default => {
             Ok((Family::Default, row))
         }
-        Api::Txn => Err("the row has a ttl or cf, which only `kv import` supports".to_owned()),
+        Api::Txn => Err(Problem::new(
+            "the row has a ttl or cf, which only `kv import` supports",
+            "use `kv import`, or remove those fields",
+        )),
     }
 }
 
-/// Writes all batches and returns the number of rows.
+/// Writes all batches. Without a client, it only counts their rows.
 async fn write_all(
     context: &Context,
-    client: &Client,
+    client: Option<&Client>,
     api: Api,
     mut queue: mpsc::Receiver<Batch>,
-) -> Result<u64, Failure> {
-    let mut rows = 0;
-    let why = loop {
+    progress: &mut Progress<'_>,
+) -> Result<(), Failure> {
+    let end = loop {
         let Some(batch) = queue.recv().await else {
-            break "reading stopped before the end of the input".to_owned();
+            break Err(Problem::new(
+                "reading stopped before the end of the input",
+                "this is a bug; please report it",
+            ));
         };
-        if let Err(error) = write_batch(context, client, api, &batch).await {
-            let (first, count, written) = (batch.first_line, batch.rows, written(rows));
+        if let Some(client) = client
+            && let Err(error) = write_batch(context, client, api, &batch).await
+        {
+            let (first, count, written) = (batch.first_line, batch.rows, written(progress.rows()));
             let message = format!(
                 "{error}; {written} before line {first}, and the next {count} may be partly written"
             );
@@ -132,16 +180,15 @@ async fn write_all(
             let hint = format!("{}; it is safe to run the import again", failure.hint);
             return Err(Failure { message, hint, ..failure });
         }
-        rows += batch.rows;
-        match batch.end {
-            None => {}
-            Some(Ok(())) => return Ok(rows),
-            Some(Err(why)) => break why,
+        progress.add_rows(batch.rows);
+        if let Some(end) = batch.end {
+            progress.clear();
+            batch.warnings.iter().for_each(|warning| warn(&context.global, warning));
+            break end;
         }
     };
-    let hint =
-        r#"each line must be an object like {"key":"a","value":"1"}; fix it and import again"#;
-    Err(Failure::new(BAD_INPUT, format!("{why}; {}", written(rows)), hint))
+    let done = if client.is_some() { written(progress.rows()) } else { checked(progress.rows()) };
+    end.map_err(|Problem { why, hint }| Failure::new(BAD_INPUT, format!("{why}; {done}"), hint))
 }
 
 /// Writes one batch within `--timeout`.
@@ -163,7 +210,10 @@ async fn write_batch(
             Api::Txn => {
                 let put_all = |transaction: Transaction| async move {
                     let mut rows = batch.latest.values();
-                    rows.try_for_each(|row| transaction.put(row.key.clone(), row.value.clone()))
+                    rows.try_for_each(|row| match row.deleted {
+                        true => transaction.delete(row.key.clone()),
+                        false => transaction.put(row.key.clone(), row.value.clone()),
+                    })
                 };
                 transact(context, client, Isolation::Snapshot, put_all).await.map(drop)
             }

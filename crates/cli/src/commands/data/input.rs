@@ -15,7 +15,7 @@ use crate::output::failure::Failure;
 /// Maximum line length, excluding the line ending. The largest value fits even as both text and hexadecimal.
 pub(super) const LINE_BYTES_MAX: usize = 32 << 20;
 const BUFFER_BYTES: usize = 256 << 10;
-const BOM: &[u8] = b"\xEF\xBB\xBF";
+pub(super) const BOM: &[u8] = b"\xEF\xBB\xBF";
 /// Extra bytes that a line may have: a byte order mark and CRLF.
 const FRAME_BYTES: usize = BOM.len() + 2;
 /// The error code for invalid or unreadable input.

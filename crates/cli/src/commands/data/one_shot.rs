@@ -22,6 +22,10 @@ enum Role {
     Get,
 }
 
+pub(super) fn key_of(operation: &Operation) -> &Bytes {
+    role_of(operation).1
+}
+
 fn role_of(operation: &Operation) -> (Role, &Bytes) {
     match operation {
         Operation::Basic(Basic::Expect(key, _))

@@ -9,13 +9,14 @@ use cribwork_types::{KeyRange, key};
 use serde::Serialize;
 
 use super::{Api, raw};
-use crate::args::{Family, Format, Get, Listing};
+use crate::args::{Family, Format, Get, Listing, spelling};
 use crate::context::Context;
 use crate::context::deadline::{Kind, within};
 use crate::output::failure::Failure;
 use crate::output::shapes::{Pair, Range, pairs_table, ranges_table};
 use crate::output::{self, as_argument, escaped_lines, line, note, print, print_fields, table};
 
+const ABSENT: &str = "CW-CLI-ABSENT";
 /// The default of `--limit`.
 const LIMIT: u32 = 100;
 /// Delay before `locate` retries while the key's range is being split.
@@ -47,6 +48,7 @@ enum Scanner {
 
 impl Scanner {
     async fn new(
+        context: &Context,
         client: &Client,
         api: Api,
         span: KeyRange,
@@ -65,11 +67,11 @@ impl Scanner {
                 Scanner::Raw(if keys_only { walk.keys_only() } else { walk }.page_rows(rows))
             }
             Api::Txn => {
-                let now = client.snapshot(client.timestamp().await?);
+                let snapshot = client.snapshot(context.read_ts(client, listing.snapshot.at).await?);
                 let walk = if listing.reverse {
-                    now.reverse_scan_pages(span)
+                    snapshot.reverse_scan_pages(span)
                 } else {
-                    now.scan_pages(span)
+                    snapshot.scan_pages(span)
                 };
                 Scanner::Txn(if keys_only { walk.keys_only() } else { walk }.page_rows(rows))
             }
@@ -93,7 +95,10 @@ pub(super) async fn get(context: &Context, api: Api, get: Get) -> Result<(), Fai
         let client = context.connect().await?;
         let found = match api {
             Api::Raw(family) => raw(&client, family).get(get.key.clone()).await?,
-            Api::Txn => client.begin().await?.get(get.key.clone()).await?,
+            Api::Txn => {
+                let ts = context.read_ts(&client, get.listing.snapshot.at).await?;
+                client.snapshot(ts).get(get.key.clone()).await?
+            }
         };
         let value = found.ok_or_else(|| absent(&get.key))?;
         match context.global.output {
@@ -129,7 +134,7 @@ pub(super) async fn scan(
 ) -> Result<(), Failure> {
     let kind = if listing.count { Kind::BulkRead } else { Kind::Read };
     within(context, kind, async {
-        let mut walk = Scanner::new(&context.connect().await?, api, span, listing).await?;
+        let mut walk = Scanner::new(context, &context.connect().await?, api, span, listing).await?;
         if listing.count {
             return count(context, walk).await;
         }
@@ -142,7 +147,14 @@ pub(super) async fn scan(
         }
         let next = rows.get(limit).map(|(key, _)| as_argument(key));
         rows.truncate(limit);
+        let has_escapes = context.global.output == Format::Table
+            && !(listing.hex || listing.keys_only)
+            && rows.iter().any(|(key, _)| as_argument(key).as_bytes() != &key[..]);
         print_rows(context.global.output, rows, listing)?;
+        if has_escapes {
+            let text = "as arguments, some of these keys are written in hexadecimal; --keys-only shows how";
+            note(&context.global, text);
+        }
         if let Some(next) = next {
             let text = format!(
                 "the scan stopped at the limit of {limit}; the next key is {next}; \
@@ -217,5 +229,15 @@ pub(super) fn text(bytes: &[u8]) -> String {
 fn absent(key: &[u8]) -> Failure {
     let message = format!("key {} does not exist", key.escape_ascii());
     let hint = "`kv` and `txn` use separate key spaces; check which one wrote the key";
-    Failure::new("CW-CLI-ABSENT", message, hint)
+    Failure::new(ABSENT, message, hint)
+}
+
+/// If a key does not exist, adds how to write the other key that its spelling may have meant.
+pub(crate) fn with_spelling(failure: Failure, typed_keys: &[String]) -> Failure {
+    match typed_keys.iter().find_map(|key| spelling::for_absent(key)) {
+        Some(advice) if failure.code == ABSENT => {
+            Failure { hint: format!("{}; {advice}", failure.hint), ..failure }
+        }
+        _ => failure,
+    }
 }

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 
 use super::printer::{self, Printed, Printer};
 use crate::args::Follow;
+use crate::args::time::Time;
 use crate::commands::data::span::selected;
 use crate::context::Context;
 use crate::context::deadline::{Kind, within};
@@ -44,10 +45,15 @@ pub(super) async fn follow(context: &Context, flags: Follow) -> Result<(), Failu
         return Err(Failure::usage("raw keys have no history, so they have no change feed", hint));
     }
     let spans = selected(&flags.keys)?;
-    flags.after.map_or(Ok(()), |after| check_until(after.ts, flags.until))?;
+    let absolute = |time: Option<Time>| {
+        time.filter(|it| !matches!(it, Time::Relative { .. })).map(Time::timestamp)
+    };
+    if let Some(start) = absolute(flags.after.map(|after| after.time)) {
+        check_until(start, absolute(flags.until))?;
+    }
     within(context, Kind::Stream, async {
         let mut signals = Signals::take()?;
-        let (feed, mut cursor) = tokio::select! {
+        let (feed, mut cursor, until) = tokio::select! {
             opened = open(context, &flags, spans) => opened?,
             () = signals.next() => return Ok(()),
             () = printer::pipe_closed(context) => return Ok(()),
@@ -55,7 +61,7 @@ pub(super) async fn follow(context: &Context, flags: Follow) -> Result<(), Failu
         let (printer, mut printed) = printer::start(context, feed.cluster_id());
         let flushed = printed.checkpoint.clone();
         let ending = tokio::select! {
-            outcome = print_all(context, feed, flags.until, printer, &mut printed) => Ending::Printed(outcome),
+            outcome = print_all(context, feed, until, printer, &mut printed) => Ending::Printed(outcome),
             error = keep_committing(context, cursor.as_mut(), &flushed) => Ending::CursorLost(error),
             () = signals.next() => Ending::Stopped,
             () = printer::pipe_closed(context) => Ending::Stopped,
@@ -89,13 +95,17 @@ fn check_until(start: Timestamp, until: Option<Timestamp>) -> Result<(), Failure
     }
 }
 
+/// Returns the feed, its cursor, and the timestamp of `--until`.
 async fn open(
     context: &Context,
     flags: &Follow,
     spans: Vec<KeyRange>,
-) -> Result<(Feed, Option<Cursor>), Failure> {
+) -> Result<(Feed, Option<Cursor>, Option<Timestamp>), Failure> {
     let client = context.connect().await?;
-    let after = flags.after.map(|after| Position::at(after.ts));
+    let start = flags.after.map(|after| after.time);
+    let now = retry(context, || context.now_after(&client, start)).await?;
+    let [start, until] = [start, flags.until].map(|time| time.map(|it| it.on_cluster(now)));
+    let after = start.map(Position::at);
     let mut origin = flags.after.and_then(|after| after.cluster);
     let (options, cursor) = match &flags.cursor {
         None => (FeedOptions { spans, after, unordered: false }, None),
@@ -105,11 +115,11 @@ async fn open(
             if let Some(cluster) = origin.take() {
                 retry(context, || client.check_feed_cluster(cluster)).await?;
             }
-            if flags.until.is_some() {
+            if until.is_some() {
                 let cursors = retry(context, || client.cursors()).await?;
                 if flags.reset || cursors.iter().all(|cursor| cursor.name != *name) {
                     let now = retry(context, || client.timestamp()).await?;
-                    check_until(flags.after.map_or(now, |after| after.ts), flags.until)?;
+                    check_until(start.unwrap_or(now), until)?;
                 }
             }
             let options =
@@ -127,8 +137,8 @@ async fn open(
         Some(cluster) => retry(context, || client.resume_feed(cluster, options.clone())).await?,
         None => retry(context, || client.feed(options.clone())).await?,
     };
-    check_until(feed.position().ts, flags.until)?;
-    Ok((feed, cursor))
+    check_until(feed.position().ts, until)?;
+    Ok((feed, cursor, until))
 }
 
 /// Repeats a call until it succeeds or fails permanently.

@@ -1,0 +1,68 @@
+//! Keeps spreadsheets from running a cell, or from changing it unnoticed.
+//!
+//! An apostrophe disarms a formula, but data may have apostrophes of its own. So `import` never removes one. Instead,
+//! `export` puts the exact bytes into a second, hexadecimal column wherever the text is not reliable.
+
+use std::borrow::Cow;
+
+/// What starts a formula, including the full-width forms that East Asian versions of Excel accept.
+const FORMULA_STARTS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
+/// Spreadsheets show longer numbers with an exponent, and save what they show.
+const NUMBER_CHARS_MAX: usize = 11;
+/// Excel cuts off longer cells.
+const CELL_CHARS_MAX: usize = 32_767;
+
+/// Puts an apostrophe before everything that could start a formula.
+///
+/// A spreadsheet that expects another separator ignores the quotes around a cell, so a formula may also start after
+/// such a separator, or after a line break.
+pub(super) fn disarmed(text: &str, separator: char) -> Cow<'_, str> {
+    if !text.contains(FORMULA_STARTS) || is_plain_number(text) {
+        return text.into();
+    }
+    let (mut safe, mut may_start) = (String::with_capacity(text.len() + 1), true);
+    for c in text.chars() {
+        if may_start && FORMULA_STARTS.contains(&c) {
+            safe.push('\'');
+        }
+        safe.push(c);
+        let ends_cell = matches!(c, ',' | ';' | '\t' | '\r' | '\n') && c != separator;
+        may_start = ends_cell || (may_start && (c.is_whitespace() || c == '"'));
+    }
+    safe.into()
+}
+
+/// True for text that a spreadsheet is likely to save differently, such as `007`, `1/2` or `true`.
+pub(super) fn is_fragile(text: &str) -> bool {
+    let is_numeric = text.bytes().all(|byte| b"0123456789 .,:/+-%$()eE".contains(&byte))
+        && text.bytes().any(|byte| byte.is_ascii_digit());
+    (is_numeric && !is_plain_number(text))
+        || ["true", "false"].iter().any(|word| word.eq_ignore_ascii_case(text))
+        || text.starts_with(['\'', ' '])
+        || text.ends_with(' ')
+        || text.contains(['\r', '\n', '\t'])
+        || text.len() > CELL_CHARS_MAX
+}
+
+/// True if `cell` is empty, or shows `bytes` apart from the apostrophes of [`disarmed`] and the kind of line end.
+pub(super) fn shows(cell: &str, bytes: &[u8]) -> bool {
+    let Ok(text) = std::str::from_utf8(bytes) else { return cell.is_empty() };
+    let comparable = |text: &str| {
+        let mut kept = String::with_capacity(text.len());
+        for c in text.replace("\r\n", "\n").chars() {
+            if FORMULA_STARTS.contains(&c) {
+                kept.truncate(kept.trim_end_matches('\'').len());
+            }
+            kept.push(if c == '\r' { '\n' } else { c });
+        }
+        kept
+    };
+    cell.is_empty() || cell == text || comparable(cell) == comparable(text)
+}
+
+/// True for a number that a spreadsheet saves as it was.
+fn is_plain_number(text: &str) -> bool {
+    text.len() <= NUMBER_CHARS_MAX
+        && text != "-0"
+        && text.parse::<f64>().is_ok_and(|number| number.is_finite() && number.to_string() == text)
+}

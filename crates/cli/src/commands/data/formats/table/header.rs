@@ -1,0 +1,231 @@
+//! Finds the header of a table: the first line that, with some separator, names the key and the value.
+
+use std::collections::HashSet;
+
+use super::next_line;
+use crate::args::parse::excerpt;
+use crate::args::{FileFormat, ImportOptions, Spaces};
+use crate::commands::data::formats::cells::{Cell, Splitter};
+use crate::commands::data::formats::record::{self, Field, UNKNOWN_HINT, invalid};
+use crate::commands::data::formats::text::{self, Text};
+use crate::commands::data::formats::{Problem, Warnings};
+
+const SEPARATORS: &[u8] = b",;\t|";
+/// Limits on the text in which the header is searched.
+const TITLE_LINES_MAX: usize = 50;
+const TITLE_BYTES_MAX: usize = 1 << 20;
+const NO_HEADER_HINT: &str = "choose other columns with --key-field and --value-field, or pass --columns \
+    key,value if there is no header; --format and --separator override the detection";
+
+pub(super) struct Header {
+    pub(super) separator: u8,
+    /// Up to the last one that has a name.
+    pub(super) columns: Vec<Column>,
+    pub(super) spaces: Option<Spaces>,
+}
+
+pub(super) struct Column {
+    pub(super) name: String,
+    pub(super) field: Option<Field>,
+    is_quoted: bool,
+}
+
+/// A line above the header, with its number.
+type Title = (u64, String);
+
+impl Header {
+    /// Takes the lines up to the header, or the first line if `--columns` is given. Returns `None` for empty input.
+    pub(super) fn find(
+        text: &mut Text,
+        options: &ImportOptions,
+        warnings: &mut Warnings,
+    ) -> Result<Option<Self>, Problem> {
+        let mut given =
+            options.separator.or((options.format == Some(FileFormat::Tsv)).then_some(b'\t'));
+        let (mut titles, mut bytes) = (Vec::<Title>::new(), 0);
+        while titles.len() <= TITLE_LINES_MAX && bytes <= TITLE_BYTES_MAX && next_line(text, 0)? {
+            let line = text::utf8(&text.row)?;
+            bytes += line.len();
+            // Excel's way to name the separator.
+            if let [b's', b'e', b'p', b'=', separator, _] = *line.as_bytes() {
+                given = given.or(Some(separator));
+                continue;
+            }
+            let separators = given.as_ref().map_or(SEPARATORS, std::slice::from_ref);
+            if !options.columns.is_empty() {
+                return Self::from_flag(line, separators, options).map(Some);
+            }
+            let parse = |separator: &u8| {
+                with_cells(line, *separator, options, |cells| Self::new(cells, *separator, options))
+            };
+            let found = separators
+                .iter()
+                .filter(|_| bytes <= TITLE_BYTES_MAX)
+                .filter_map(parse)
+                .find(|it| it.is_complete(options));
+            let Some(header) = found else {
+                titles.push((text.row_line, line.to_owned()));
+                continue;
+            };
+            header.check_names(options)?;
+            if let Some((number, title)) = titles.last() {
+                header.check_title(title, text.row_line - number, options)?;
+                let (line, first) = (text.row_line, excerpt(titles[0].1.trim()));
+                warnings.insert(format!(
+                    "skipped the text above the header on line {line}, which starts with {first}"
+                ));
+            }
+            return Ok(Some(header));
+        }
+        let Some((number, _)) = titles.first() else { return Ok(None) };
+        text.row_line = *number;
+        Err(no_header(&titles, options))
+    }
+
+    fn new(cells: &[Cell<'_>], separator: u8, options: &ImportOptions) -> Self {
+        let named = cells.iter().rposition(|cell| !cell.is_blank()).map_or(0, |last| last + 1);
+        let column = |cell: &Cell<'_>| {
+            let name = cell.text.trim();
+            Column {
+                name: name.to_owned(),
+                field: Field::named(name, options),
+                is_quoted: cell.is_quoted,
+            }
+        };
+        let is_padded = named > 1 && cells[1..named].iter().all(|cell| cell.text.starts_with(' '));
+        let spaces = options.spaces.or(is_padded.then_some(Spaces::Trim));
+        Self { separator, columns: cells[..named].iter().map(column).collect(), spaces }
+    }
+
+    /// The header of `--columns`, with the one separator that gives the first line enough cells.
+    fn from_flag(line: &str, separators: &[u8], options: &ImportOptions) -> Result<Self, Problem> {
+        let cells: Vec<_> = options
+            .columns
+            .iter()
+            .map(|name| Cell { text: name.trim(), is_quoted: false })
+            .collect();
+        let fits = |separator: &u8| {
+            with_cells(line, *separator, options, |found| found.len()) >= Some(cells.len())
+        };
+        let fitting: Vec<u8> = separators.iter().copied().filter(fits).collect();
+        let (([separator], _) | (_, [separator])) = (separators, &fitting[..]) else {
+            let why = format!(
+                "cannot tell what separates {} cells in {}",
+                cells.len(),
+                excerpt(line.trim())
+            );
+            return Err(Problem::new(why, "pass --separator"));
+        };
+        let header = Self::new(&cells, *separator, options);
+        if !header.is_complete(options) {
+            return Err(Problem::new(
+                format!("--columns does not name {}", wanted(options)),
+                NO_HEADER_HINT,
+            ));
+        }
+        header.check_names(options).map(|()| header)
+    }
+
+    fn position(&self, fields: [Field; 2]) -> Option<usize> {
+        self.columns.iter().position(|column| column.field.is_some_and(|it| fields.contains(&it)))
+    }
+
+    fn is_complete(&self, options: &ImportOptions) -> bool {
+        // A single cell may be a title that happens to be the key's name.
+        self.columns.len() > 1
+            && self.position([Field::Key, Field::KeyHex]).is_some()
+            && (self.position([Field::Value, Field::ValueHex]).is_some()
+                || record::stores_documents(options))
+    }
+
+    fn check_names(&self, options: &ImportOptions) -> Result<(), Problem> {
+        let mut seen = HashSet::new();
+        for Column { name, field, .. } in self.columns.iter().filter(|it| !it.name.is_empty()) {
+            if field.is_none() && !record::allows_unknown(options) {
+                return Err(Problem::new(
+                    format!("unknown column {}", excerpt(name)),
+                    UNKNOWN_HINT,
+                ));
+            }
+            let is_used = field.is_some() || record::stores_documents(options);
+            if is_used && !seen.insert(name.to_ascii_lowercase()) {
+                return Err(invalid(format!("duplicate column {}", excerpt(name))));
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses a title that may be data, as in a file that was sorted together with its header.
+    fn check_title(
+        &self,
+        title: &str,
+        lines_above: u64,
+        options: &ImportOptions,
+    ) -> Result<(), Problem> {
+        let is_data = |cells: &[Cell<'_>]| {
+            cells.len() >= self.columns.len()
+                && cells.iter().filter(|it| !it.is_blank()).count() > 1
+        };
+        if lines_above == 1 && with_cells(title, self.separator, options, is_data) == Some(true) {
+            let why = format!("the row above the header may be data: {}", excerpt(title.trim()));
+            return Err(Problem::new(
+                why,
+                "move the header to the top, or put an empty line between a title and the header",
+            ));
+        }
+        Ok(())
+    }
+
+    /// `export` quotes data but not the header, so a key named `key` is no repetition.
+    pub(super) fn is_repeated_in(&self, cells: &[Cell<'_>]) -> bool {
+        let mut pairs = self.columns.iter().zip(cells);
+        cells.len() >= self.columns.len()
+            && pairs.all(|(column, cell)| {
+                column.name == cell.text.trim() && column.is_quoted == cell.is_quoted
+            })
+    }
+}
+
+/// Calls `look` with the cells of `line`, if that is a valid row.
+fn with_cells<T>(
+    line: &str,
+    separator: u8,
+    options: &ImportOptions,
+    look: impl FnOnce(&[Cell<'_>]) -> T,
+) -> Option<T> {
+    let mut splitter =
+        line.as_bytes().contains(&separator).then(|| Splitter::new(separator, options))?;
+    splitter.split(line.as_bytes()).ok().filter(|is_complete| *is_complete)?;
+    Some(look(&splitter.cells().ok()?))
+}
+
+fn wanted(options: &ImportOptions) -> String {
+    match (&options.key_field, &options.value_field) {
+        (Some(key), Some(value)) => format!("the columns {} and {}", excerpt(key), excerpt(value)),
+        (Some(key), None) => format!("the column {} and another", excerpt(key)),
+        (None, _) => "the columns key and value".to_owned(),
+    }
+}
+
+fn no_header(titles: &[Title], options: &ImportOptions) -> Problem {
+    let first = titles[0].1.trim();
+    if first.split_whitespace().take(2).eq(["KEY", "VALUE"]) || first.contains("\tcheckpoint\t") {
+        let why = "this is output for a terminal, which does not keep every byte";
+        return Problem::new(
+            why,
+            "add --output json to the command that printed it, or use `export`",
+        );
+    }
+    let start = excerpt(first);
+    if options.format.is_none() && titles.iter().any(|(_, line)| line.starts_with(['{', '['])) {
+        let hint = "remove comments and code fences; with etcdctl, pass -w json";
+        return Problem::new(format!("{start} is not JSON, though a later line may be"), hint);
+    }
+    Problem::new(
+        format!(
+            "found neither JSON nor a header with {}; the input starts with {start}",
+            wanted(options)
+        ),
+        NO_HEADER_HINT,
+    )
+}
