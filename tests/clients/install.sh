@@ -27,6 +27,7 @@ has_kubernetes() {
   [[ $(kube-apiserver --version) == *"v$kubernetes_version"* && $(kubectl version --client) == *"v$kubernetes_version"* ]]
 }
 has_minio() { "$CLIENTS_CACHE/minio/bin/minio" --version; }
+has_curl() { curl --json "" --version; }
 has_jq() { jq --version; }
 has_ip() { ip -Version; }
 has_shaping() { PATH=$PATH:/usr/sbin:/sbin sh -c 'tc -Version && nft --version'; }
@@ -118,6 +119,8 @@ install_prefix() {
 }
 
 install_docs() {
+  provide curl "curl 7.82 or newer" "" "curl"
+  provide jq "jq" "" "jq"
   install_go
   install_juicefs
 }

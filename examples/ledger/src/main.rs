@@ -60,7 +60,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let cursor = statement::open_cursor(&db).await?;
 
     let mut terminate = signal(SignalKind::terminate())?;
-    let app = routes().with_state(db.with_timeout(Duration::from_secs(5)));
+    let app = routes().with_state(db.with_timeout(Duration::from_secs(10)));
     let server = axum::serve(listener, app).with_graceful_shutdown(async move {
         terminate.recv().await;
     });

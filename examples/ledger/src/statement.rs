@@ -10,7 +10,12 @@ use crate::schema::{Error, Transfer, statements, transfers};
 
 pub(crate) async fn open_cursor(db: &Database) -> Result<Cursor, Error> {
     let options = CursorOptions { spans: vec![transfers().into_key_range()], ..Default::default() };
-    Ok(db.client().open_cursor("ledger", options).await?)
+    loop {
+        match db.client().open_cursor("ledger", options.clone()).await {
+            Err(error) if error.is_transient() => eprintln!("retrying: {error}"),
+            opened => return Ok(opened?),
+        }
+    }
 }
 
 /// Runs until an error that a retry cannot fix.
