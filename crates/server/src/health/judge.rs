@@ -5,6 +5,7 @@
 
 mod links;
 mod outlook;
+mod ports;
 
 use std::collections::BTreeSet;
 

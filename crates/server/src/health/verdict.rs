@@ -90,11 +90,15 @@ pub enum ProblemKind {
     LinkCut,
     /// A warning: two stores are further apart than the default settings support.
     LongRoundTrip,
+    /// A warning: the users of an etcd namespace can log in without TLS.
+    PlaintextPasswords,
+    /// A warning: an etcd namespace requires authentication, and another port admits anyone.
+    OpenPort,
 }
 
 impl ProblemKind {
     /// The kinds that are warnings.
-    pub(crate) const WARNINGS: [Self; 8] = [
+    pub(crate) const WARNINGS: [Self; 10] = [
         Self::SharedAuthority,
         Self::NamespaceNearQuota,
         Self::CertificateExpiring,
@@ -103,6 +107,8 @@ impl ProblemKind {
         Self::GcBlocked,
         Self::CursorLapsed,
         Self::LongRoundTrip,
+        Self::PlaintextPasswords,
+        Self::OpenPort,
     ];
 
     /// The name in JSON and in metric labels.
@@ -140,6 +146,8 @@ impl ProblemKind {
             ProblemKind::CursorLapsed => "cursor_lapsed",
             ProblemKind::LinkCut => "link_cut",
             ProblemKind::LongRoundTrip => "long_round_trip",
+            ProblemKind::PlaintextPasswords => "plaintext_passwords",
+            ProblemKind::OpenPort => "open_port",
         }
     }
 

@@ -9,9 +9,10 @@ use std::sync::atomic::Ordering;
 use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::admin::NodeInfo;
 use cribwork_proto::cribwork::monitor::{
-    LaggingReplica, Link, NamespaceUsage, NodeReport, NodeSetting,
+    LaggingReplica, Link, NamespaceUsage, NodeReport, NodeSetting, PortAccess,
 };
 use cribwork_proto::cribwork::namespaces::Summary;
+use cribwork_proto::cribwork::security::{AuthMode, TlsLevel};
 use cribwork_types::{FeatureLevel, RangeId, StoreId};
 
 use super::expected_peers;
@@ -56,6 +57,7 @@ pub(crate) fn report(node: &NodeState) -> NodeReport {
         feature_level: FeatureLevel::OWN.0,
         not_ready: node.readiness().err().unwrap_or_default(),
         stopping: node.stopping.load(Ordering::Acquire),
+        ports: ports(node),
         plaintext_connections: node.guard.plaintext_clients(),
         ..NodeReport::default()
     };
@@ -134,5 +136,23 @@ fn add_store(report: &mut NodeReport, mut row: NodeInfo, node: &NodeState, runni
         quota_bytes,
         full,
     };
-    report.namespaces = running.etcd.led_namespaces().into_iter().map(usage).collect();
+    let led = running.etcd.led_namespaces();
+    let authenticating = led.iter().filter(|it| it.auth_enabled);
+    report.authenticating_namespaces = authenticating.map(|it| it.name.clone()).collect();
+    report.namespaces = led.into_iter().map(usage).collect();
+}
+
+/// Whom the gRPC port and each etcd port admit.
+fn ports(node: &NodeState) -> Vec<PortAccess> {
+    let takes_plaintext = node.guard.level() < TlsLevel::Required;
+    let open = takes_plaintext && node.guard.authorizer.mode() != AuthMode::On;
+    let etcd = node.etcd_ports.keys().map(|name| {
+        let port = node.etcd_config.port_of(name);
+        PortAccess {
+            namespace: name.to_string(),
+            takes_plaintext: takes_plaintext && port.cert_file.is_none(),
+            open: open && port.trusted_ca_file.is_none(),
+        }
+    });
+    etcd.chain([PortAccess { namespace: String::new(), takes_plaintext, open }]).collect()
 }
