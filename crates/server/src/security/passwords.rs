@@ -1,10 +1,11 @@
-//! [`Passwords`]: hashes and verifies passwords with Argon2id.
+//! [`Passwords`]: hashes and verifies passwords: the cluster's with Argon2id, and a namespace's with bcrypt, as etcd.
 //!
 //! A hash takes tens of milliseconds and 19 MiB, and any client can ask for one. So a node computes one at a time, and
 //! client hosts take turns. After a few wrong passwords, a host must pause before it tries the same user again. Other
 //! hosts need not, so that an attacker cannot lock a user out.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +31,10 @@ const PASSES: u32 = 2;
 const COST_FACTOR_MAX: u32 = 8;
 const SALT_BYTES: usize = 16;
 const HASH_BYTES: usize = 32;
+/// The cost of new bcrypt hashes: etcd's default.
+const BCRYPT_COST: u32 = 10;
+/// Each step doubles the time for which a hash occupies the worker.
+const BCRYPT_COST_MAX: u32 = 14;
 /// Requests that wait for the worker: in all, and from one host.
 const WAITING_MAX: usize = 1024;
 const WAITING_PER_HOST_MAX: usize = 256;
@@ -89,7 +94,7 @@ pub(crate) struct Passwords {
 }
 
 /// Random bytes from the operating system. Those of [`Runtime`] are not secret.
-fn secret(length: usize) -> Result<Bytes, ServerError> {
+pub(crate) fn secret(length: usize) -> Result<Bytes, ServerError> {
     let mut bytes = vec![0; length];
     getrandom::fill(&mut bytes).map_err(|error| {
         ServerError::Config(format!("the system has no random numbers: {error}"))
@@ -108,6 +113,18 @@ pub(crate) fn adopted(password: Password) -> Result<Password, ServerError> {
         return Err(ServerError::Invalid(why));
     }
     Ok(Password { token_key: secret(token::KEY_BYTES)?, ..password })
+}
+
+/// Checks that `hash` is a bcrypt hash that a node verifies, and returns it as text.
+pub(crate) fn checked_bcrypt(hash: &[u8]) -> Result<&str, ServerError> {
+    let is_sound = |text: &&str| {
+        text.parse::<bcrypt::HashParts>().is_ok_and(|it| it.get_cost() <= BCRYPT_COST_MAX)
+    };
+    str::from_utf8(hash).ok().filter(is_sound).ok_or_else(|| {
+        ServerError::Invalid(format!(
+            "the password's hash is not bcrypt with a cost of at most {BCRYPT_COST_MAX}: set the password itself"
+        ))
+    })
 }
 
 fn with_salt(salt: Bytes) -> Password {
@@ -142,12 +159,15 @@ impl Passwords {
         Ok(turns.entry(host).or_default().clone())
     }
 
-    async fn compute(&self, text: String, like: Password) -> Result<Vec<u8>, ServerError> {
+    async fn compute<T: Send + 'static, E: Display + Send + 'static>(
+        &self,
+        hash: impl FnOnce() -> Result<T, E> + Send + 'static,
+    ) -> Result<T, ServerError> {
         let working = self.worker.clone().lock_owned().await;
         // The job holds the lock, because it continues if the request is cancelled.
         let job = move || {
             let _working = working;
-            argon2id(&text, &like)
+            hash()
         };
         let hashed = self.runtime.blocking(job).await;
         hashed.map_err(|error| ServerError::Config(format!("cannot hash a password: {error}")))
@@ -162,8 +182,38 @@ impl Passwords {
         let turn = self.enqueue(host)?;
         let _turn = turn.lock().await;
         let (like, token_key) = (with_salt(secret(SALT_BYTES)?), secret(token::KEY_BYTES)?);
-        let hash = self.compute(text, like.clone()).await?.into();
-        Ok(Password { hash, token_key, ..like })
+        let hash = move || {
+            argon2id(&text, &like).map(|it| Password { hash: it.into(), token_key, ..like })
+        };
+        self.compute(hash).await
+    }
+
+    /// The stored form of a new password of a namespace's user.
+    pub(crate) async fn hash_bcrypt(
+        &self,
+        host: IpAddr,
+        text: String,
+    ) -> Result<Bytes, ServerError> {
+        let turn = self.enqueue(host)?;
+        let _turn = turn.lock().await;
+        let parts = self.compute(move || bcrypt::hash_with_result(text, BCRYPT_COST)).await?;
+        Ok(parts.format_for_version(bcrypt::Version::TwoA).into())
+    }
+
+    /// Checks `text` against the `stored` hash of a namespace's user, and takes as long if that is empty. As in etcd,
+    /// wrong passwords cause no pause: behind a proxy, all clients have one address.
+    pub(crate) async fn verify_bcrypt(
+        &self,
+        host: IpAddr,
+        text: String,
+        stored: &[u8],
+    ) -> Result<bool, ServerError> {
+        if stored.is_empty() {
+            return self.hash_bcrypt(host, text).await.map(|_| false);
+        }
+        let (stored, turn) = (checked_bcrypt(stored)?.to_owned(), self.enqueue(host)?);
+        let _turn = turn.lock().await;
+        self.compute(move || bcrypt::verify(text, &stored)).await
     }
 
     /// Checks `text` against the `stored` password of `user`. Without one it takes as long, so that the response does
@@ -185,7 +235,7 @@ impl Passwords {
             return Ok(Verdict::TooSoon(pause));
         }
         let like = stored.cloned().unwrap_or_else(|| with_salt(vec![0; SALT_BYTES].into()));
-        let hash = self.compute(text, like).await?;
+        let hash = self.compute(move || argon2id(&text, &like)).await?;
         let mut failures = self.failures.lock();
         if stored.is_some_and(|stored| bool::from(hash[..].ct_eq(&stored.hash[..]))) {
             failures.0.remove(&attempt);

@@ -193,6 +193,15 @@ impl Session {
         raise(&self.is_user)
     }
 
+    /// Records a call that an etcd namespace has admitted, and not the cluster. The TLS level then concerns it only if
+    /// it is plaintext.
+    pub(crate) fn record_namespace_client(&self) {
+        if !self.has_tls() {
+            raise(&self.is_client);
+        }
+        self.confirm();
+    }
+
     /// Lets the connection evict those of other users.
     pub(super) fn confirm(&self) {
         if raise(&self.is_confirmed) {

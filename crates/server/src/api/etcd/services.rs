@@ -1,10 +1,12 @@
 //! The gRPC services of one namespace, behind their admission check.
 
+use std::convert::Infallible;
 use std::sync::{Arc, OnceLock, Weak};
 
 use cribwork_rpc::ServerError;
-use cribwork_types::Runtime;
 use cribwork_types::namespace::Name;
+use cribwork_types::{BoxFuture, Runtime};
+use futures::future::Either;
 use http::Request;
 use tonic::Status;
 use tonic::body::Body;
@@ -19,7 +21,10 @@ use crate::security::Session;
 use crate::state::NodeState;
 
 /// The future response to an admitted call.
-pub(super) type Call = <Routes as Service<Request<Body>>>::Future;
+pub(super) type Call = Either<
+    <Routes as Service<Request<Body>>>::Future,
+    BoxFuture<Result<http::Response<Body>, Infallible>>,
+>;
 
 /// What the connections of one port share.
 pub(super) struct Services {
@@ -49,7 +54,7 @@ impl Services {
         mut request: Request<Body>,
     ) -> Result<Call, Status> {
         let node = self.node.upgrade().ok_or(ServerError::Shutdown)?;
-        auth::admit(&node, session, &mut request)?;
+        let admission = auth::admit(&node, &self.name, session, &mut request)?;
         let running = node.running()?;
         let routes = self.routes.get_or_init(|| {
             let health = HealthService::from_health_reporter(node.health.clone());
@@ -60,6 +65,18 @@ impl Services {
                 .prepare()
         });
         // The router is reference-counted, and always ready.
-        Ok(routes.clone().call(request))
+        let mut routes = routes.clone();
+        if admission == auth::Admission::Admitted {
+            return Ok(Either::Left(routes.call(request)));
+        }
+        let (name, session) = (self.name.clone(), session.clone());
+        Ok(Either::Right(Box::pin(async move {
+            let admitted = auth::admit_after_refresh(&node, &name, &session, &mut request).await;
+            drop(node);
+            match admitted {
+                Ok(()) => routes.call(request).await,
+                Err(status) => Ok(status.into_http()),
+            }
+        })))
     }
 }

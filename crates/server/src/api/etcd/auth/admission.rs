@@ -5,10 +5,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use cribwork_auth::accounts::TOKEN_PREFIX;
 use cribwork_auth::audit::Outcome;
 use cribwork_auth::rules::{self, Rule};
 use cribwork_auth::{AuthMode, Caller, Denied, Right, Tenant, token};
+use cribwork_etcd::{Freshness, Users};
 use cribwork_rpc::{OverTls, ServerError};
+use cribwork_types::namespace::Name;
 use http::{HeaderMap, Request};
 use http_body::Frame;
 use tonic::body::Body;
@@ -54,26 +57,163 @@ impl http_body::Body for TokenBody {
     }
 }
 
-/// Checks a call, and attaches its session and the caller whose rights apply.
+/// A decision on a call that is not refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Admission {
+    Admitted,
+    /// It depends on the namespace's current users. [`admit_after_refresh`] decides.
+    Deferred,
+}
+
+/// True for the methods that only the namespace's root may call. The services check all others.
+fn needs_root(path: &str) -> bool {
+    let method = path.strip_prefix("/etcdserverpb.Maintenance/");
+    method.is_some_and(|it| !matches!(it, "Status" | "Alarm"))
+}
+
+/// Checks a call, and attaches its session, its credentials, and the caller whose rights in the cluster apply.
 pub(crate) fn admit(
     node: &NodeState,
+    name: &Name,
+    session: &Arc<Session>,
+    request: &mut Request<Body>,
+) -> Result<Admission, Status> {
+    attach(session, request);
+    let running = match node.running() {
+        Ok(running) => running,
+        Err(error) => return admit_by_cluster(node, session, request).and(Err(error.into())),
+    };
+    let is_for_root = needs_root(request.uri().path());
+    if is_for_root || is_outsider(&node.guard, session, request) {
+        let users = running.etcd.users(name, request.extensions());
+        if !is_for_root && admit_outsider(&node.guard, name, session, &users, request) {
+            return Ok(Admission::Admitted);
+        } else if users.are_possible() {
+            return Ok(Admission::Deferred);
+        }
+    }
+    admit_by_cluster(node, session, request).map(|()| Admission::Admitted)
+}
+
+/// Decides on a call that [`admit`] has deferred.
+pub(crate) async fn admit_after_refresh(
+    node: &NodeState,
+    name: &Name,
     session: &Arc<Session>,
     request: &mut Request<Body>,
 ) -> Result<(), Status> {
-    if !node.guard.is_active() {
-        // No other service needs the session, and an extension costs allocations.
-        if request.uri().path().starts_with(AUTH_PATH) {
-            request.extensions_mut().insert(session.clone());
+    let etcd = &node.running()?.etcd;
+    let users = etcd.users(name, request.extensions());
+    let table = users.refresh(Freshness::Available).await;
+    if !is_outsider(&node.guard, session, request) {
+        admit_by_cluster(node, session, request)?;
+    } else if !admit_outsider(&node.guard, name, session, &users, request) {
+        // The client may be a user after all, or should learn that it can log in.
+        admit_by_cluster(node, session, request).map_err(|refusal| match &table {
+            Ok(table) => users.sender(table).err().unwrap_or(refusal),
+            Err(_) if token_of(request.headers()).is_none() => refusal,
+            Err(unavailable) => unavailable.clone(),
+        })?;
+    }
+    match request.uri().path() {
+        path if needs_root(path) => {
+            etcd.users(name, request.extensions()).check_root(path, &*table?)
         }
+        _ => Ok(()),
+    }
+}
+
+/// Attaches only what the call's service needs, because an extension costs allocations.
+fn attach(session: &Arc<Session>, request: &mut Request<Body>) {
+    let certified = match session.port_client() {
+        Some(client) => client.user.as_deref(),
+        None => session.credentials().has_certificate().then(|| session.user()),
+    };
+    let token = token_of(request.headers());
+    if token.is_some() || certified.is_some() {
+        let credentials = cribwork_etcd::Credentials::new(token, certified);
+        request.extensions_mut().insert(credentials);
+    }
+    if request.uri().path().starts_with(AUTH_PATH) {
+        request.extensions_mut().insert(session.clone());
+    }
+    if session.has_tls() {
+        request.extensions_mut().insert(OverTls);
+    }
+}
+
+/// True if the port's own authority has issued the client's certificate. That admits it to the namespace.
+pub(super) fn is_certified_by_port(session: &Session) -> bool {
+    session.port_client().is_some_and(|client| client.is_certified)
+}
+
+/// True unless the connection is plaintext, and the cluster requires TLS.
+pub(super) fn has_allowed_transport(guard: &Guard, session: &Session) -> bool {
+    session.has_tls() || guard.check_level(session, Rule::User).is_ok()
+}
+
+fn is_of_namespace(token: &[u8]) -> bool {
+    token.starts_with(TOKEN_PREFIX.as_bytes())
+}
+
+/// True if the cluster does not know the caller, who may still be a user of the namespace.
+fn is_outsider(guard: &Guard, session: &Session, request: &Request<Body>) -> bool {
+    if !guard.is_active() || !guard.takes_passwords(session) || is_certified_by_port(session) {
+        return false;
+    }
+    let is_unknown = match token_of(request.headers()) {
+        Some(token) => is_of_namespace(token),
+        None => {
+            guard.check_level(session, Rule::User).is_err()
+                || guard.authorizer.caller(session).tenant().is_some_and(|it| it.is_locked_out())
+        }
+    };
+    is_unknown
+        && has_allowed_transport(guard, session)
+        && rules::of_etcd_method(request.uri().path()).is_some_and(|rule| rule != Rule::Open)
+}
+
+/// Admits the caller if this node knows it as a user of the namespace. The services check that it still is one.
+fn admit_outsider(
+    guard: &Guard,
+    name: &Name,
+    session: &Session,
+    users: &Users,
+    request: &mut Request<Body>,
+) -> bool {
+    let table = users.cached();
+    let credentials = request.extensions_mut().get_mut::<cribwork_etcd::Credentials>();
+    let (Ok(Some(user)), Some(credentials)) = (users.sender(&table), credentials) else {
+        return false;
+    };
+    credentials.outsider = Some(audited_as(guard, session, name, user.name));
+    session.record_namespace_client();
+    true
+}
+
+/// A user of a namespace, as the audit log names it.
+pub(super) fn audited_as(guard: &Guard, session: &Session, name: &Name, user: &str) -> Caller {
+    guard.authorizer.authority.caller(session.identity(&format!("{name}/{user}")))
+}
+
+fn admit_by_cluster(
+    node: &NodeState,
+    session: &Session,
+    request: &mut Request<Body>,
+) -> Result<(), Status> {
+    if is_certified_by_port(session)
+        && (token_of(request.headers()).is_none_or(is_of_namespace)
+            || !node.guard.takes_passwords(session))
+    {
+        session.record_namespace_client();
+        return Ok(());
+    }
+    if !node.guard.is_active() {
         return Ok(());
     }
     let (caller, by_token) = identify(node, session, request).map_err(status)?;
     let extensions = request.extensions_mut();
-    extensions.insert(session.clone());
     extensions.insert(caller);
-    if session.has_tls() {
-        extensions.insert(OverTls);
-    }
     if let Some(user) = by_token {
         extensions.insert(user.clone());
         if !OPEN_ENDED.contains(&request.uri().path()) {

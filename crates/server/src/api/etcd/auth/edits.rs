@@ -12,7 +12,7 @@ use cribwork_proto::cribwork::security::{
 use cribwork_rpc::ServerError;
 use cribwork_types::KeyRange;
 
-use super::errors::Known;
+use super::errors::{Known, refuse_if};
 use super::permissions::is_on;
 use crate::api::policy_change::Edit;
 use crate::api::privileged::role_grant;
@@ -43,10 +43,6 @@ pub(super) fn find_role<'p>(policy: &'p Policy, name: &str) -> Result<&'p Role, 
 /// True if `role` means etcd's role `root`. A stored role of that name is an ordinary one.
 pub(super) fn is_root_role(policy: &Policy, role: &str) -> bool {
     role == ROOT && find_role(policy, role).is_err()
-}
-
-fn refuse_if(condition: bool, known: Known) -> Result<(), Known> {
-    if condition { Err(known) } else { Ok(()) }
 }
 
 /// Removes a role's grants on exactly `keys`, and returns true if it had one.

@@ -27,6 +27,8 @@ pub(super) enum Known {
     PermissionNotGiven,
     PermissionNotGranted,
     InvalidManagement,
+    RootUserMissing,
+    RootRoleMissing,
 }
 
 impl Known {
@@ -40,6 +42,8 @@ impl Known {
                 (Code::InvalidArgument, "authentication failed, invalid user ID or password")
             }
             Self::AuthNotEnabled => (Code::FailedPrecondition, "authentication is not enabled"),
+            Self::RootUserMissing => (Code::NotFound, "root user does not exist"),
+            Self::RootRoleMissing => (Code::NotFound, "root user does not have root role"),
             Self::UserExists => (Code::FailedPrecondition, "user name already exists"),
             Self::UserNotFound => (Code::NotFound, "user name not found"),
             Self::RoleEmpty => (Code::InvalidArgument, "role name is empty"),
@@ -55,10 +59,9 @@ impl Known {
     /// The stable code and the hint, which go into the status's metadata.
     fn explanation(self) -> (&'static str, &'static str) {
         match self {
-            Self::UserEmpty | Self::InvalidToken | Self::AuthFailed => (
-                Denied::CODE,
-                "log in over TLS with a user's name and password, or use a certificate",
-            ),
+            Self::UserEmpty | Self::InvalidToken | Self::AuthFailed => {
+                (Denied::CODE, "log in with a user's name and password, or use a certificate")
+            }
             Self::PermissionDenied => {
                 (Denied::CODE, "an administrator adds a right with `cribwork role grant`")
             }
@@ -66,6 +69,8 @@ impl Known {
             Self::UserExists | Self::RoleExists => ("CW-SECURITY-REFUSED", LIST_HINT),
             Self::UserNotFound
             | Self::RoleNotFound
+            | Self::RootUserMissing
+            | Self::RootRoleMissing
             | Self::RoleNotGranted
             | Self::PermissionNotGranted => ("CW-SERVER-NOT-FOUND", LIST_HINT),
             Self::RoleEmpty | Self::PermissionNotGiven | Self::InvalidManagement => {
@@ -73,6 +78,10 @@ impl Known {
             }
         }
     }
+}
+
+pub(super) fn refuse_if(condition: bool, known: Known) -> Result<(), Known> {
+    if condition { Err(known) } else { Ok(()) }
 }
 
 impl From<Known> for ServerError {
