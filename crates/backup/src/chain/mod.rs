@@ -4,10 +4,12 @@
 //! - `survey`: checks every backup, and finds the times that can be restored.
 //! - `select`: finds the backups that a restore to one time needs.
 //! - `namespaces`: finds the copy and the changes of each etcd namespace in those backups.
+//! - `users`: finds its users.
 
 mod namespaces;
 mod select;
 mod survey;
+mod users;
 mod walk;
 
 pub(crate) use self::namespaces::{History, Until};

@@ -43,6 +43,8 @@ pub(crate) struct History {
     pub(crate) copy: NamespaceBackup,
     /// Only those with changes or leases.
     pub(crate) increments: Vec<NamespaceBackup>,
+    /// The number of the last selected backup that continues the copy, or has it.
+    pub(crate) last: u64,
     /// True if the copy is in an increment, and the backup before that lacks the namespace.
     is_new: bool,
     /// True if a later copy was passed over.
@@ -127,11 +129,17 @@ impl Repository {
                     (earlier, None) => {
                         let is_new = earlier.is_none() && manifest.increment.is_some();
                         let (name, increments) = (backup.name.clone(), Vec::new());
-                        let history =
-                            History { copy: backup, increments, is_new, has_ended: false };
+                        let history = History {
+                            copy: backup,
+                            increments,
+                            last: manifest.number,
+                            is_new,
+                            has_ended: false,
+                        };
                         histories.insert(name, history);
                     }
                     (Some(history), Some(_)) if !history.has_ended => {
+                        history.last = manifest.number;
                         if !backup.files.is_empty() || backup.leases.files.is_some() {
                             history.increments.push(backup);
                         }

@@ -46,6 +46,8 @@ pub(crate) trait Namespaces: Send + Sync {
 
     async fn leases(&self, page: wire::LeasesRequest) -> Result<wire::LeasesResponse, ClientError>;
 
+    async fn users(&self, namespace: &str) -> Result<wire::UsersResponse, ClientError>;
+
     async fn import(&self, step: wire::ImportRequest) -> Result<wire::Summary, ClientError>;
 }
 
@@ -59,9 +61,9 @@ pub(crate) fn is_purged(error: &ClientError) -> bool {
     NamespaceError::of(error) == Some(NamespaceError::NoRevision)
 }
 
-/// A namespace that never had a key and has no lease is not worth a place in a chain.
+/// A namespace that never had a key and has no lease and no users is not worth a place in a chain.
 pub(crate) fn is_unused(now: &wire::Summary) -> bool {
-    now.revision <= 1 && now.leases == 0
+    now.revision <= 1 && now.leases == 0 && !now.own_users
 }
 
 /// Lists the namespaces; none if the user may not ask.
@@ -170,6 +172,11 @@ impl Namespaces for Retrying {
 
     async fn leases(&self, page: wire::LeasesRequest) -> Result<wire::LeasesResponse, ClientError> {
         self.cluster.retry(|| self.client.leases(page.clone())).await
+    }
+
+    async fn users(&self, namespace: &str) -> Result<wire::UsersResponse, ClientError> {
+        let request = wire::UsersRequest { namespace: namespace.to_owned(), ..Default::default() };
+        self.cluster.retry(|| self.client.users(request.clone())).await
     }
 
     async fn import(&self, step: wire::ImportRequest) -> Result<wire::Summary, ClientError> {

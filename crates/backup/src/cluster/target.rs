@@ -41,7 +41,10 @@ pub fn is_as_imported(it: &Summary) -> bool {
 /// True if the namespace has been deleted, and not used since.
 #[doc(hidden)]
 pub fn is_deleted(it: &Summary) -> bool {
-    it.imported.starts_with(DELETION_PREFIX) && is_as_imported(it) && it.leases == 0
+    it.imported.starts_with(DELETION_PREFIX)
+        && is_as_imported(it)
+        && it.leases == 0
+        && !it.own_users
 }
 
 /// True if the deletion of the namespace has begun, and not ended.

@@ -4,6 +4,7 @@
 //! - `run`: the directory of one backup's data files, and of its journal.
 //! - `job`: what the backups of one command share, and the end of the chain.
 //! - `journal`: makes a run resumable, and finds an interrupted one.
+//! - `users`: the users of etcd namespaces.
 //! - `records`: the cluster's settings and security policy.
 //! - `copy`: scans keyspaces into data files.
 //! - `changes`: collects versions into change files.
@@ -25,6 +26,7 @@ mod options;
 mod publish;
 mod records;
 pub(crate) mod run;
+pub(crate) mod users;
 
 use std::time::Duration;
 

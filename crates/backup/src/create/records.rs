@@ -6,6 +6,7 @@ use cribwork_client::ClientError;
 use cribwork_types::mutant;
 
 use super::job::Job;
+use super::users;
 use crate::chain::Link;
 use crate::cluster::records::{AUTH_ON, User, is_blank, is_refused, values};
 use crate::format::{Details, Manifest, Omission, OmissionKind, Security};
@@ -32,6 +33,7 @@ impl Job<'_> {
                 details.omitted.push(Omission::new(OmissionKind::Setting, None, why));
             }
         }
+        users::add(&*self.namespaces, manifest, base, &mut details).await?;
         if mutant!("omission-unrecorded") {
             details.omitted.clear();
         }
@@ -39,11 +41,14 @@ impl Job<'_> {
         Ok(details)
     }
 
-    /// True if the settings or the policy differ from those in `base`.
+    /// True if the settings, the policy or a namespace's users differ from those in `base`.
     pub(super) async fn have_records_changed(&self, base: &Link) -> Result<bool, ClientError> {
         let user = self.cluster.user().await?;
         // They also count as changed if the job has read an encrypted manifest, and so does not know them.
         if self.settings(&user).await? != base.settings {
+            return Ok(true);
+        }
+        if users::have_changed(&*self.namespaces, base).await? {
             return Ok(true);
         }
         let is_included = self.has_all_keys() && !base.details.omits(OmissionKind::Security);

@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::index::{IndexFile, Protection};
 use super::manifest::sealed;
 use super::{
-    DecryptError, FORMAT, Keys, MANIFEST_BYTES_MAX, Manifest, ManifestError, names, sha256,
+    DecryptError, FORMAT, Keys, MANIFEST_BYTES_MAX, Manifest, ManifestError, NamespaceUsers, names,
+    sha256,
 };
 
 /// What a manifest says besides the fields of [`Manifest`], which is released and cannot gain any.
@@ -25,6 +26,8 @@ pub struct Details {
     /// `None` if the cluster had no security records, or they are left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) security: Option<Security>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) etcd_users: Vec<NamespaceUsers>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) encryption: Option<Encryption>,
 }
@@ -51,6 +54,8 @@ pub enum OmissionKind {
     Namespace,
     /// Users, roles, passwords and revocations.
     Security,
+    /// The users and roles of one etcd namespace.
+    NamespaceUsers,
     /// One cluster setting, or all.
     Setting,
 }
@@ -65,6 +70,9 @@ impl Omission {
         match (self.kind, &self.name) {
             (OmissionKind::Namespace, Some(name)) => format!("etcd namespace {name}"),
             (OmissionKind::Namespace, None) => "etcd namespaces".to_owned(),
+            (OmissionKind::NamespaceUsers, name) => {
+                format!("the users of etcd namespace {}", name.as_deref().unwrap_or_default())
+            }
             (OmissionKind::Security, _) => "users, roles, passwords and revocations".to_owned(),
             (OmissionKind::Setting, Some(name)) => format!("the setting {name}"),
             (OmissionKind::Setting, None) => "the cluster's settings".to_owned(),
@@ -135,10 +143,15 @@ impl Details {
         self.omitted.iter().any(|it| it.kind == kind)
     }
 
-    /// Without the policy itself.
+    /// Without the policy itself, and the namespaces' users.
     pub(crate) fn redacted(&self) -> Self {
         let security = self.security.as_ref().map(Security::reference);
-        Self { omitted: self.omitted.clone(), security, encryption: self.encryption.clone() }
+        Self {
+            omitted: self.omitted.clone(),
+            etcd_users: self.etcd_users.iter().map(NamespaceUsers::reference).collect(),
+            security,
+            encryption: self.encryption.clone(),
+        }
     }
 
     /// Notes the encryption by `keys`, if they have recipients, and gives `manifest` the format that the details need.
@@ -160,6 +173,7 @@ impl Details {
                 && has_policy == it.policy().is_some()
         });
         has_sound_security
+            && self.etcd_users.iter().all(|it| it.is_valid(manifest))
             && (manifest.format == FORMAT) == (is_divided || *self != Self::default())
     }
 }

@@ -14,6 +14,7 @@ mod namespace;
 pub(crate) mod pairs;
 pub(crate) mod rows;
 pub(crate) mod spans;
+mod users;
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -34,6 +35,7 @@ pub(crate) use self::manifest::{
 pub use self::namespace::{LeaseTable, NamespaceBackup};
 pub use self::rows::Row;
 pub use self::spans::describe as describe_spans;
+pub(crate) use self::users::NamespaceUsers;
 
 /// The newest format that this build reads. It is that of backups that are encrypted, have security records, leave
 /// something out, or have a divided manifest.

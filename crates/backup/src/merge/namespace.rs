@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use cribwork_client::proto::namespaces::Pair;
+use cribwork_client::proto::namespaces::{Accounts, Pair};
 use cribwork_types::Timestamp;
 
 use super::sort::{Sorted, Sorter};
@@ -18,6 +18,7 @@ use crate::repository::Repository;
 pub(crate) struct NamespaceState {
     pub(crate) copy: NamespaceBackup,
     pub(crate) revision: i64,
+    pub(crate) accounts: Accounts,
     changes: Sorted,
     /// The newest table of leases that was read at or before `revision`.
     leases: Vec<DataFile>,
@@ -30,6 +31,7 @@ impl Repository {
         history: History,
         until: Until,
     ) -> Result<NamespaceState, BackupError> {
+        let accounts = self.accounts_of(&history).await?;
         let History { copy, increments, .. } = history;
         let (mut sorter, mut count) = (Sorter::new(&self.scratch), 0);
         let (mut revision, mut leases) = (copy.revision, copy.leases.files.clone());
@@ -54,7 +56,7 @@ impl Repository {
             leases = increment.leases.files.or(leases);
         }
         let (changes, leases) = (sorter.finish()?, leases.unwrap_or_default());
-        Ok(NamespaceState { copy, revision, changes, leases })
+        Ok(NamespaceState { copy, revision, accounts, changes, leases })
     }
 }
 

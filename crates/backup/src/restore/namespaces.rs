@@ -272,6 +272,9 @@ impl NamespaceRestore {
                 );
             }
             repository.progress.begin(Stage::Restore, None);
+            if !mutant!("restore-opens-namespace") {
+                import.set_accounts(state.accounts.clone());
+            }
             state.load(repository, &mut import, rate_limit).await?;
             repository.progress.begin(Stage::Compare, None);
             restored.push(import.finish(opening(state, self.service.now_ms().await?)).await?);

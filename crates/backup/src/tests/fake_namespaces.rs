@@ -229,6 +229,11 @@ impl Namespaces for Fake {
         Ok(wire::LeasesResponse { leases, next })
     }
 
+    async fn users(&self, namespace: &str) -> Result<wire::UsersResponse, ClientError> {
+        let accounts = Some(self.0.lock().space(namespace).accounts.clone());
+        Ok(wire::UsersResponse { accounts, redacted: false })
+    }
+
     async fn import(&self, it: wire::ImportRequest) -> Result<Summary, ClientError> {
         let mut state = self.0.lock();
         if state.read_only == it.namespace {
