@@ -41,11 +41,38 @@ Examples:
       --from-cacert ca.crt --from-cert client.crt --from-key client.key
   cribwork etcd import --cancel";
 
+const USERS_HELP: &str = "\
+`etcdctl user`, `role` and `auth` manage these users. This command needs none of their passwords. With `auth` on, it
+needs the right admin, and read on the namespace.
+
+Examples:
+  cribwork etcd users default
+  cribwork etcd users default --disable-auth";
+
+/// The arguments of `etcd users`.
+#[derive(Debug, Args)]
+pub(crate) struct EtcdUsers {
+    /// The namespace
+    pub(crate) namespace: Name,
+    /// Make etcdctl manage the namespace's own users, although the cluster has users too
+    #[arg(long, group = "action")]
+    pub(crate) own: bool,
+    /// Disable authentication and keep the users, for example to replace a lost password of root
+    #[arg(long, group = "action")]
+    pub(crate) disable_auth: bool,
+    /// Delete all its users and roles, so that only the cluster's rights apply
+    #[arg(long, group = "action")]
+    pub(crate) delete: bool,
+}
+
 /// Subcommands of `etcd`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Etcd {
     /// List the namespaces, with their revisions and sizes
     List,
+    /// Show or reset the users that a namespace has of its own
+    #[command(after_help = USERS_HELP)]
+    Users(EtcdUsers),
     /// Copy a snapshot file of etcd, or a running etcd, into a namespace
     #[command(after_help = IMPORT_HELP)]
     Import(EtcdImport),

@@ -46,7 +46,7 @@ pub(crate) use self::data::{
     Apply, Cas, Data, Delete, Family, Get, Kv, KvCommand, Listing, Put, Show, Span, Txn,
 };
 pub(crate) use self::debug::DebugCommand;
-pub(crate) use self::etcd::{Etcd, EtcdImport};
+pub(crate) use self::etcd::{Etcd, EtcdImport, EtcdUsers};
 pub(crate) use self::feed::{Feed, Follow};
 pub(crate) use self::global::{Format, Global, LogStyle};
 pub(crate) use self::inspect::{CanStop, Inspect};

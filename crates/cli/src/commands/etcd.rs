@@ -1,6 +1,6 @@
 //! `etcd`: the cluster's etcd namespaces.
 //!
-//! - `list`, `import`, `delete`: the commands.
+//! - `list`, `import`, `delete`, `users`: the commands.
 //! - `file`: imports a snapshot file.
 //! - `source`: reads a running etcd.
 //! - `dial`: connects to its members.
@@ -11,6 +11,7 @@ mod file;
 mod import;
 mod list;
 mod source;
+mod users;
 
 use crate::args::Etcd;
 use crate::context::Context;
@@ -20,6 +21,7 @@ use crate::output::failure::Failure;
 pub(crate) async fn etcd(context: &Context, command: Etcd) -> Result<(), Failure> {
     match command {
         Etcd::List => within(context, Kind::Read, list::list(context)).await,
+        Etcd::Users(flags) => within(context, Kind::Stream, users::users(context, &flags)).await,
         Etcd::Delete { namespace } => {
             within(context, Kind::Stream, delete::delete(context, namespace.as_str())).await
         }

@@ -21,12 +21,7 @@ struct Report {
 pub(super) async fn delete(context: &Context, name: &str) -> Result<(), Failure> {
     let client = context.connect().await?;
     let Some((before, after)) = delete_namespace(&client, &context.runtime, name).await? else {
-        let message = format!("etcd namespace {name} does not exist, or this user may not read it");
-        return Err(Failure::new(
-            "CW-NAMESPACE-UNKNOWN",
-            message,
-            "`cribwork etcd list` lists them",
-        ));
+        return Err(unknown(name));
     };
     let report = Report {
         namespace: before.name,
@@ -35,4 +30,9 @@ pub(super) async fn delete(context: &Context, name: &str) -> Result<(), Failure>
         revision: after.opened,
     };
     print_fields(context.global.output, &report)
+}
+
+pub(super) fn unknown(name: &str) -> Failure {
+    let message = format!("etcd namespace {name} does not exist, or this user may not read it");
+    Failure::new("CW-NAMESPACE-UNKNOWN", message, "`cribwork etcd list` lists them")
 }

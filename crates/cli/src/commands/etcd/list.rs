@@ -28,6 +28,8 @@ struct Namespace {
     /// Puts are refused for the quota.
     full: bool,
     data_bytes: u64,
+    /// Clients must log in as one of the namespace's own users.
+    auth_enabled: bool,
     /// The range that orders the writes, and the store that leads it.
     head: u64,
     leader: u64,
@@ -57,6 +59,7 @@ impl From<Summary> for Namespace {
             quota_bytes: known(it.quota_bytes),
             held_bytes: known(it.held_bytes),
             full: it.full,
+            auth_enabled: it.auth_enabled,
             data_bytes: it.data_bytes,
             head: it.head,
             leader: it.leader,
