@@ -85,8 +85,9 @@ impl Site for Console {
         Box::pin(self.0.clone().respond(visitor, request))
     }
 
-    fn home(&self, visitor: &Visitor) -> Option<&'static str> {
-        self.0.check_reach(visitor.node().auth_mode(), visitor.is_local()).is_ok().then_some(HOME)
+    /// A browser that may not use the console is led there too, because the refusal says how to get in.
+    fn home(&self, _: &Visitor) -> Option<&'static str> {
+        self.is_on().then_some(HOME)
     }
 
     fn link(&self, visitor: &Visitor) -> Result<Option<LinkResponse>, ServerError> {

@@ -46,6 +46,7 @@ def test_an_unchanged_file_is_not_sent_again(web: Web) -> None:
 
 def test_only_browsers_are_redirected(web: Web) -> None:
     assert web.get("/", BROWSER).headers["Location"] == "/ui"
+    assert web.get("/", {"Accept": "text/html,application/xhtml+xml"}).headers["Location"] == "/ui"
     assert web.get("/", {"Accept": "text/html, */*"}).json()["service"] == "cribwork"
 
 

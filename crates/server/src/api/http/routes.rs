@@ -93,10 +93,12 @@ fn node_of(visitor: &Visitor) -> Result<Arc<NodeState>, StatusCode> {
     visitor.node.state().map_err(|_| StatusCode::SERVICE_UNAVAILABLE)
 }
 
-/// Browsers send one of these headers when they load a page. `Accept` would not do: Java's client asks for HTML by default.
+/// Browsers send one of these headers when they load a page. HTML in `Accept` would not do: Java's client asks for it.
 fn is_browser(headers: &HeaderMap) -> bool {
+    let accept = headers.get(header::ACCEPT).and_then(|it| it.to_str().ok());
     headers.contains_key(header::UPGRADE_INSECURE_REQUESTS)
         || headers.get("sec-fetch-dest").is_some_and(|it| it == "document")
+        || accept.is_some_and(|it| it.contains("application/xhtml+xml"))
 }
 
 async fn index(Extension(visitor): Extension<Visitor>, headers: HeaderMap) -> Answer {
