@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from playwright.sync_api import Browser, ConsoleMessage, Locator, Page, Request, expect, sync_playwright
+from playwright.sync_api import Browser, ConsoleMessage, Locator, Page, Request, ViewportSize, expect, sync_playwright
 
 from harness.ports import HOST
 from harness.wait import PATIENCE, wait_for
@@ -29,6 +29,7 @@ FLAGS = (
     "--disable-lcd-text",
 )
 REPORT_CSP = "addEventListener('securitypolicyviolation', (it) => console.error(`CSP: ${it.effectiveDirective}`))"
+WIDE, NARROW = ViewportSize(width=1600, height=960), ViewportSize(width=390, height=844)
 LEADS = re.compile(r"Store (\d+) leads in term (\d+)\.")
 
 
@@ -99,11 +100,15 @@ class Tab:
         expect(self.page.locator("[aria-busy=true], [role=alert]")).to_have_count(0)
 
     def screenshot(self, name: str, full_page: bool = True) -> None:
-        """Save NAME.png and NAME-dark.png, if the environment variable SCREENSHOTS names a directory."""
+        """Save NAME[-narrow][-dark].png, if the environment variable SCREENSHOTS names a directory."""
         if directory := os.environ.get("SCREENSHOTS"):
-            for dark in (False, True):
-                self._set_theme(dark)
-                self.page.screenshot(path=Path(directory, f"{name}{'-dark' if dark else ''}.png"), full_page=full_page)
+            for size, stem in ((WIDE, name), (NARROW, f"{name}-narrow")):
+                self.page.set_viewport_size(size)
+                for dark in (False, True):
+                    self._set_theme(dark)
+                    path = Path(directory, f"{stem}{'-dark' if dark else ''}.png")
+                    self.page.screenshot(path=path, full_page=full_page)
+            self.page.set_viewport_size(WIDE)
             self._set_theme(dark=False)
 
     def _set_theme(self, dark: bool) -> None:
@@ -116,7 +121,7 @@ def new_tab(browser: Browser, url: str) -> Iterator[Tab]:
     """Open a blank tab for the origin of `url`, with an empty cache. Fail at the end if it has recorded a problem."""
     parts = urlsplit(url)
     # The browser does not know the authority of a test cluster.
-    with closing(browser.new_context(viewport={"width": 1600, "height": 960}, ignore_https_errors=True)) as context:
+    with closing(browser.new_context(viewport=WIDE, ignore_https_errors=True)) as context:
         context.set_default_timeout(PATIENCE * 1000)
         tab = Tab(context.new_page(), f"{parts.scheme}://{parts.netloc}")
         yield tab

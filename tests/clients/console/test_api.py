@@ -5,6 +5,7 @@ import os
 import re
 import signal
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
@@ -20,7 +21,7 @@ from harness.wait import wait_for
 from tls.secure import DENIED, SecureCluster
 
 # These respond with status 200 whatever the state of the cluster.
-OVERVIEWS = ("status", "nodes", "heatmap", "series", "events", "txns", "feeds", "config", "users")
+OVERVIEWS = ("status", "nodes", "heatmap", "series", "events", "txns", "feeds", "config", "users", "backups", "namespaces")
 
 
 def api_of(cluster: Cluster, user: str | None = None, store: int = 1) -> Api:
@@ -145,6 +146,8 @@ def test_a_lock_wait_names_both_transactions(plain: Cluster) -> None:
 
         wait = api.until("txns", has_wait)["waits"][0]
     assert (wait["holder_ts"], wait["waiter_ts"]) == (str(holder), str(waiter))
+    row = {"start_ts": str(holder), "state": "running", "locks": 1}
+    api.until("txns", lambda it: it["open_complete"] and any(row.items() <= one.items() for one in it["open"]))
     shown = api.until(f"txns/{holder}", lambda it: it["complete"])
     assert (shown["state"], shown["locked"], shown["locks"], shown["keys_hidden"]) == ("running", 1, [], True)
 
@@ -164,6 +167,7 @@ def test_a_lock_wait_names_both_transactions(plain: Cluster) -> None:
         "explain?range=1&store=1",
         "series?window=week",
         "events?kind=other",
+        "series?namespace=A/B",
         "txns/soon",
     ],
 )
@@ -179,6 +183,7 @@ def test_unknown_ids_are_not_found(plain: Cluster) -> None:
 def test_keys_and_changes_need_auth(plain: Cluster) -> None:
     api = api_of(plain)
     assert api.get("keys").error == api.post("nodes/1/drain", {}).error == (403, "CW-CONSOLE-NEEDS-AUTH")
+    assert api.get("keys/value?key=a").error == (403, "CW-CONSOLE-NEEDS-AUTH")
 
 
 @pytest.mark.parametrize(("space", "command"), [("raw", "kv"), ("txn", "txn")])
@@ -196,6 +201,23 @@ def test_keys_are_paged_within_the_grants(secure: SecureCluster, space: str, com
     second = tenant.until(f"{path}&prefix=app/page/&limit=1&start={quote(first['next'])}")
     assert [(it["key"], it["value"]) for it in second["pairs"]] == [(r"app/page/2\n", r"\x1b")]
     assert second["next"] is None
+    assert tenant.until(f"keys/value?space={space}&key=app/page/1")["lines"] == ["x" * 300]
+    assert tenant.get(f"keys/value?space={space}&key=apq").error == (403, DENIED)
+
+
+def test_backups_stay_within_the_grants(secure: SecureCluster, tmp_path: Path) -> None:
+    secure.ask("backup", "create", str(tmp_path), "--prefix", "app/", "--no-cursor")
+    for store in STORES:
+        api_of(secure, "root", store).until("backups", lambda it: column(it["chains"], "location") == [str(tmp_path)])
+    assert api_of(secure, "hold").complete("backups")["chains"] == []
+
+
+def test_only_administrators_see_changes_of_users(secure: SecureCluster) -> None:
+    change = '"root" gave role "tenant" to user "tenant"'
+    api_of(secure, "admin", 2).until("events?limit=500", lambda it: change in column(it["events"], "text"))
+    monitor = api_of(secure, "monitor", 2)
+    assert "tenant" not in json.dumps(monitor.complete("events?limit=500&grouped=true"))
+    assert monitor.get("events?kind=security").error == (403, DENIED)
 
 
 def test_transactions_and_cursors_stay_within_the_grants(secure: SecureCluster) -> None:

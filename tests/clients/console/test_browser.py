@@ -36,7 +36,7 @@ PAGES = {
     "ranges": ("ranges", "Range map", r"Led by store \d: [1-9]"),
     "range": ("ranges/{range}", "Replicated log", r"(Applied [1-9].*){3}"),
     "transactions": ("transactions", "Garbage collection", r"Versions are kept for[1-9]"),
-    "events": ("events?kind=election", "Recent events", r"ElectionStore \dRange \d"),
+    "events": ("events?kind=election", "Recent events", r"ElectionStore \d became the leader"),
     "feeds": ("feeds", "Garbage collection", r"Versions are kept for[1-9]"),
     "keys": ("keys", "Keys and values", r"bank"),
     "settings": ("settings", "Cluster settings", r"split_size\d"),
@@ -129,7 +129,7 @@ class TestDemo:
         tab.go(route.format(range=demo.range))
         expect(tab.find("region", panel)).to_contain_text(re.compile(text))
         tab.wait_until_loaded()
-        expect(tab.find("main")).not_to_contain_text(re.compile(r"undefined|NaN|\[object"))
+        expect(tab.find("main")).not_to_contain_text(re.compile(r"undefined|NaN|\[object|[Nn]ode \d"))
         canvases = tab.page.locator("canvas")
         wait_for("every canvas to be drawn", lambda: all(it.evaluate(COUNT_COLORS) > 1 for it in canvases.all()))
         tab.screenshot(name)
@@ -250,6 +250,7 @@ class TestCluster:
         (start,) = re.findall(
             r'"start_ts":"?(\d+)', run([*follow, "--prefix", HOSTILE], cluster.directory / "feed.log")
         )
+        cluster.ask("backup", "create", str(cluster.directory / USER), "--prefix", HOSTILE, "--no-cursor")
         # For each page: its route, and how often it shows the text at least.
         pages = {
             "overview": ("overview", 3),
@@ -262,6 +263,7 @@ class TestCluster:
             "transaction": (f"transactions?ts={start}", 1),
             "keys": ("keys?prefix=<img", 2),
             "feeds": ("feeds", 1),
+            "backups": ("backups", 2),
             "users": ("settings?tab=users", 3),
         }
         for name, (route, times) in pages.items():

@@ -16,9 +16,10 @@ ROUTES = {
     for need, method, paths in [
         ("nothing", "GET", "openapi.json session"),
         ("nothing", "POST", "login logout"),
-        ("user", "GET", "keys txns/{ts}"),
+        ("user", "GET", "keys keys/value txns/{ts}"),
         ("monitor", "GET", "status nodes ranges ranges/{id} ranges/{id}/log explain heatmap series events txns config"),
-        ("hold", "GET", "feeds"),
+        ("monitor", "GET", "namespaces"),
+        ("hold", "GET", "feeds backups"),
         ("operate", "POST", "nodes/{id}/drain ranges/{id}/transfer-leader"),
         ("admin", "GET", "users"),
         ("admin", "POST", "config"),

@@ -1,6 +1,7 @@
 //! Tests of one node's placement driver, including restarts.
 
 mod admin_ops;
+mod backups;
 mod cursors;
 mod deadlock;
 mod features;
