@@ -21,6 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
+use super::authority::AuthorityFilter;
 use super::handshake::Negotiated;
 use super::http1_limit::Http1Limit;
 use super::inbound_quota::ConnectionInfo;
@@ -97,7 +98,8 @@ impl Incoming {
                             Box::new(Negotiated::start(accepted, protocol, guard, session, runtime))
                         }
                     };
-                    return (Connection { io, peer, session, closing, http1_limit: None }, peer);
+                    let (filter, http1_limit) = (AuthorityFilter::new(), None);
+                    return (Connection { io, filter, peer, session, closing, http1_limit }, peer);
                 }
                 Err(error) => {
                     let address = self.address();
@@ -124,6 +126,7 @@ impl Incoming {
 /// An accepted connection.
 pub(crate) struct Connection {
     io: Box<dyn Io>,
+    filter: AuthorityFilter,
     peer: SocketAddr,
     session: Arc<Session>,
     /// Completes when the node stops or the connection is evicted.
@@ -144,6 +147,7 @@ impl AsyncRead for Connection {
             if let Some(limit) = &mut self.http1_limit {
                 limit.count(&buffer.filled()[before..])?;
             }
+            self.filter.apply(&mut buffer.filled_mut()[before..]);
         }
         // The stop signal is polled only when there is nothing to read, which costs nothing under load and lets
         // requests sent before the stop be served. Eviction applies even to a client that keeps sending.

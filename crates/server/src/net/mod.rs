@@ -4,10 +4,12 @@
 //! - `intercept`: connections to peers, through the network's interceptor.
 //! - `inbound_quota`: the memory quota for partly received gRPC messages.
 //! - `handshake`: detects TLS on a new connection, and runs its handshake.
+//! - `authority`: makes the `:authority` of every HTTP/2 request valid.
 //! - `incoming`: a listener whose connections close on shutdown or eviction.
 //! - `drain`: how a port finishes its requests before the node stops.
 //! - `tunnel`: connections to a peer through a third node.
 
+mod authority;
 mod dial;
 mod drain;
 mod handshake;
