@@ -63,7 +63,7 @@ impl CertificateInfo {
         };
         let (_, parsed) = X509Certificate::from_der(der).map_err(|error| invalid(&error))?;
         let name = match parsed.subject().iter_common_name().collect::<Vec<_>>()[..] {
-            // An authority's name is only shown. No handshake accepts one, or version 1, as a client's certificate.
+            // Only an etcd port accepts these as a client's certificate. As in Go, the last common name counts.
             _ if parsed.is_ca() || parsed.version() == X509Version::V1 => {
                 authority_name(parsed.subject()).unwrap_or_default()
             }

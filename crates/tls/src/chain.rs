@@ -1,14 +1,15 @@
 //! How certificates relate: when a chain expires, and whether one authority can issue for another.
 
 use std::path::Path;
-use std::sync::LazyLock;
 
 use cribwork_types::mutant;
-use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm};
+use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::certificate::{authority_name, rfc3339};
-use crate::files::{provider, read_chain};
+#[cfg(feature = "etcd")]
+use crate::etcd::ALGORITHMS;
+use crate::files::read_chain;
 use crate::{Paths, TlsError};
 
 /// Certificates in one path. A handshake accepts no more.
@@ -21,8 +22,9 @@ const SIGNATURES_MAX: usize = 64;
 pub const SHARED_AUTHORITY_HINT: &str = "put only an authority that issues nothing but nodes into ca.crt, on all \
     nodes and clients: for two issuers under one root, the nodes' issuer without the root";
 
-static ALGORITHMS: LazyLock<&[&dyn SignatureVerificationAlgorithm]> =
-    LazyLock::new(|| provider().signature_verification_algorithms.all);
+#[cfg(not(feature = "etcd"))]
+static ALGORITHMS: std::sync::LazyLock<rustls::crypto::WebPkiSupportedAlgorithms> =
+    std::sync::LazyLock::new(|| crate::files::provider().signature_verification_algorithms);
 
 /// The earliest date in a certificate's chain, up to and including its authority.
 #[doc(hidden)]
@@ -98,7 +100,7 @@ impl Link {
 
     fn is_signed_by(&self, issuer: &Self) -> bool {
         let (key, signed, signature) = (&issuer.key, &self.signed, &self.signature);
-        ALGORITHMS.iter().any(|it| it.verify_signature(key, signed, signature).is_ok())
+        ALGORITHMS.all.iter().any(|it| it.verify_signature(key, signed, signature).is_ok())
     }
 
     pub(crate) fn is_root(&self) -> bool {

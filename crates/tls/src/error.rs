@@ -52,6 +52,10 @@ impl TlsError {
         Self::File { path: path.to_owned(), why: why.to_string() }
     }
 
+    pub(crate) fn key_mismatch(certificate: &Path, key: &Path) -> Self {
+        Self::KeyMismatch(format!("{} is not the key of {}", key.display(), certificate.display()))
+    }
+
     /// Explains why the certificate that `subject` describes was rejected, here or by the other side.
     pub(crate) fn of_rustls(subject: &str, error: &rustls::Error) -> Self {
         use rustls::Error::{AlertReceived, InvalidCertificate, InvalidMessage};

@@ -126,8 +126,7 @@ pub(crate) fn read_pair(certificate: &Path, key: &Path) -> Result<Arc<CertifiedK
     match CertifiedKey::from_der(read_chain(certificate)?, read_key(key)?, &provider()) {
         Ok(pair) => Ok(Arc::new(pair)),
         Err(rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => {
-            let (key, certificate) = (key.display(), certificate.display());
-            Err(TlsError::KeyMismatch(format!("{key} is not the key of {certificate}")))
+            Err(TlsError::key_mismatch(certificate, key))
         }
         Err(rustls::Error::InvalidCertificate(error)) => {
             Err(TlsError::file(certificate, format!("it is not valid X.509 version 3: {error}")))

@@ -12,6 +12,7 @@
 //! - `client`: [`ClientTls`], the connecting side.
 //! - `verify`: decides whether a certificate is a node's, a user's or neither.
 //! - `node`: [`NodeTls`], a node's certificates for both sides.
+//! - `etcd`: the further kinds of certificates that etcd's servers and clients have (feature `etcd`).
 //! - `authority`, `issue`: sign and verify new certificates, and write their files (feature `issue`).
 
 #![forbid(unsafe_code)]
@@ -23,6 +24,9 @@ mod certificate;
 mod chain;
 mod client;
 mod error;
+#[cfg(feature = "etcd")]
+#[doc(hidden)]
+pub mod etcd;
 mod files;
 #[cfg(test)]
 mod fuzz;

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_rustls::TlsAcceptor;
@@ -13,7 +14,7 @@ use tokio_rustls::server::TlsStream;
 
 use crate::chain::{Expiry, Link, expiry, first_to_expire, shared_authority};
 use crate::files::{provider, read_chain, read_pair, roots_of};
-use crate::verify::{Verifier, check_server};
+use crate::verify::{Verifier, check_client, check_server};
 use crate::{CertificateInfo, ClientTls, NODE, Paths, Revoked, TlsError};
 
 /// Bytes that are read from a client after its handshake has failed.
@@ -28,7 +29,7 @@ pub enum Protocol {
     Grpc,
     /// HTTP/1.1.
     Http,
-    /// HTTP/2 if the client offers it, else HTTP/1.1.
+    /// HTTP/2 if the client offers it, else HTTP/1.1. This is for etcd ports.
     Any,
 }
 
@@ -40,7 +41,19 @@ pub struct PeerCertificate {
     /// When its chain expires.
     #[doc(hidden)]
     pub expiry: Expiry,
-    chain: Vec<CertificateDer<'static>>,
+    pub(crate) chain: Vec<CertificateDer<'static>>,
+}
+
+impl PeerCertificate {
+    /// Describes a verified `chain`, whose first certificate says `info`.
+    pub(crate) fn new(
+        info: CertificateInfo,
+        chain: Vec<CertificateDer<'static>>,
+        authorities: &[Link],
+    ) -> Self {
+        let links = Link::parse_all(&chain[..chain.len().min(PEER_LINKS_MAX)]);
+        Self { expiry: expiry(&links[0], &links[1..], authorities), info, chain }
+    }
 }
 
 /// A validated set of a node's files, as they were when they were read.
@@ -49,7 +62,8 @@ pub struct NodeTls {
     http: Arc<ServerConfig>,
     any: Arc<ServerConfig>,
     client: ClientTls,
-    verifier: Arc<Verifier>,
+    /// That of `any`, which accepts all that the others do.
+    verifier: Arc<dyn ClientCertVerifier>,
     pair: Arc<CertifiedKey>,
     node_authorities: Vec<Link>,
     user_authorities: Vec<Link>,
@@ -71,7 +85,8 @@ impl NodeTls {
         let (nodes, users) = (read_chain(&paths.ca)?, read_chain(&paths.users_ca)?);
         let (node_authorities, user_authorities) =
             (Link::parse_all(&nodes), Link::parse_all(&users));
-        let (nodes, users) = (roots_of(&paths.ca, nodes)?, roots_of(&paths.users_ca, users)?);
+        let (nodes, user_roots) =
+            (roots_of(&paths.ca, nodes)?, roots_of(&paths.users_ca, users.iter().cloned())?);
         let (pair, subject) = (read_pair(path, &paths.key)?, path.display().to_string());
         let own = CertificateInfo::parse(&pair.cert[0]).map_err(|it| TlsError::file(path, it))?;
         if own.name != NODE {
@@ -82,14 +97,18 @@ impl NodeTls {
         let listed = own.hosts.first().map(|host| host.replace('*', "any"));
         let host = host.or(listed.as_deref()).ok_or_else(no_host)?;
         check_server(&subject, &pair.cert, &nodes, host, UnixTime::now())?;
-        let verifier = Arc::new(Verifier::new(nodes.clone(), users, revoked)?);
-        verifier.check(&subject, &pair.cert)?;
+        let verifier = Arc::new(Verifier::new(nodes.clone(), user_roots, revoked)?);
+        check_client(&*verifier, &subject, &pair.cert)?;
+        let grpc = server_config(verifier.clone(), &pair, &["h2"])?;
+        let http = server_config(verifier.clone(), &pair, &["http/1.1"])?;
+        #[cfg(feature = "etcd")]
+        let verifier = crate::etcd::ClientVerifier::build(&paths.users_ca, &users, Some(verifier))?;
         let links = Link::parse_all(&pair.cert);
         let shared = shared_authority(&node_authorities, &user_authorities, &links);
         Ok(Self {
-            grpc: server_config(&verifier, &pair, &["h2"])?,
-            http: server_config(&verifier, &pair, &["http/1.1"])?,
-            any: server_config(&verifier, &pair, &["h2", "http/1.1"])?,
+            grpc,
+            http,
+            any: server_config(verifier.clone(), &pair, &["h2", "http/1.1"])?,
             client: ClientTls::new(nodes, Some(pair.clone()))?,
             verifier,
             pair,
@@ -151,18 +170,7 @@ impl NodeTls {
             Protocol::Http => &self.http,
             Protocol::Any => &self.any,
         };
-        let stream = match TlsAcceptor::from(config.clone()).accept(stream).into_fallible().await {
-            Ok(stream) => stream,
-            Err((error, stream)) => {
-                // An error here only means that the client has gone.
-                drop(linger(stream).await);
-                return Err(error);
-            }
-        };
-        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-        let info = chain.first().map(|der| CertificateInfo::parse(der)).transpose();
-        let peer = info.map_err(io::Error::other)?.map(|info| self.describe(info, chain));
-        Ok((stream, peer))
+        accept(config, stream, |info, chain| self.describe(info, chain)).await
     }
 
     /// Describes a client's verified `chain`, whose first certificate says `info`.
@@ -172,15 +180,15 @@ impl NodeTls {
         chain: Vec<CertificateDer<'static>>,
     ) -> PeerCertificate {
         let (nodes, users) = (&self.node_authorities, &self.user_authorities);
-        let links = Link::parse_all(&chain[..chain.len().min(PEER_LINKS_MAX)]);
-        if links.len() > 1
+        let intermediates = Link::parse_all(&chain[1..chain.len().min(PEER_LINKS_MAX)]);
+        if !intermediates.is_empty()
             && self.shared_authority.get().is_none()
-            && let Some(why) = shared_authority(nodes, users, &links[1..])
+            && let Some(why) = shared_authority(nodes, users, &intermediates)
         {
             self.shared_authority.get_or_init(|| why);
         }
         let authorities = if info.name == NODE { nodes } else { users };
-        PeerCertificate { expiry: expiry(&links[0], &links[1..], authorities), info, chain }
+        PeerCertificate::new(info, chain, authorities)
     }
 
     /// Verifies the certificate of an open connection again.
@@ -188,8 +196,28 @@ impl NodeTls {
     /// # Errors
     /// If it has since expired or been revoked, or its authority is no longer trusted.
     pub fn verify(&self, peer: &PeerCertificate) -> Result<(), TlsError> {
-        self.verifier.check("the client's certificate", &peer.chain)
+        check_client(&*self.verifier, "the client's certificate", &peer.chain)
     }
+}
+
+/// Runs the accepting side of a handshake. `describe` gets the client's verified chain, if it sent one.
+pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
+    config: &Arc<ServerConfig>,
+    stream: S,
+    describe: impl FnOnce(CertificateInfo, Vec<CertificateDer<'static>>) -> PeerCertificate,
+) -> io::Result<(TlsStream<S>, Option<PeerCertificate>)> {
+    let stream = match TlsAcceptor::from(config.clone()).accept(stream).into_fallible().await {
+        Ok(stream) => stream,
+        Err((error, stream)) => {
+            // An error here only means that the client has gone.
+            drop(linger(stream).await);
+            return Err(error);
+        }
+    };
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+    let info = chain.first().map(|der| CertificateInfo::parse(der)).transpose();
+    let peer = info.map_err(io::Error::other)?.map(|info| describe(info, chain));
+    Ok((stream, peer))
 }
 
 /// Reads until the client disconnects. Closing a socket with unread bytes resets the connection, and the client would
@@ -199,15 +227,15 @@ async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<u
     tokio::io::copy(&mut stream.take(LINGER_BYTES_MAX), &mut tokio::io::sink()).await
 }
 
-fn server_config(
-    verifier: &Arc<Verifier>,
+pub(crate) fn server_config(
+    verifier: Arc<dyn ClientCertVerifier>,
     pair: &Arc<CertifiedKey>,
     protocols: &[&str],
 ) -> Result<Arc<ServerConfig>, TlsError> {
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(|error| TlsError::Invalid(error.to_string()))?
-        .with_client_cert_verifier(verifier.clone())
+        .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(pair.clone())));
     config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
     // A resumed session would skip the verification of the client's certificate.

@@ -24,7 +24,7 @@ pub type Revoked = Arc<dyn Fn(&CertificateInfo) -> bool + Send + Sync>;
 pub(crate) struct Verifier {
     nodes: Arc<dyn ClientCertVerifier>,
     users: Arc<dyn ClientCertVerifier>,
-    revoked: Revoked,
+    pub(crate) revoked: Revoked,
 }
 
 impl fmt::Debug for Verifier {
@@ -62,19 +62,19 @@ impl Verifier {
     ) -> Result<Self, TlsError> {
         Ok(Self { nodes: of_roots(nodes)?, users: of_roots(users)?, revoked })
     }
+}
 
-    /// Verifies `chain` as a handshake would now. `subject` names it in the error.
-    pub(crate) fn check(
-        &self,
-        subject: &str,
-        chain: &[CertificateDer<'_>],
-    ) -> Result<(), TlsError> {
-        let verified = match chain.split_first() {
-            Some((own, rest)) => self.verify_client_cert(own, rest, UnixTime::now()),
-            None => Err(Error::NoCertificatesPresented),
-        };
-        verified.map(drop).map_err(|error| TlsError::of_rustls(subject, &error))
-    }
+/// Verifies `chain` as a handshake would now. `subject` names it in the error.
+pub(crate) fn check_client(
+    verifier: &dyn ClientCertVerifier,
+    subject: &str,
+    chain: &[CertificateDer<'_>],
+) -> Result<(), TlsError> {
+    let verified = match chain.split_first() {
+        Some((own, rest)) => verifier.verify_client_cert(own, rest, UnixTime::now()),
+        None => Err(Error::NoCertificatesPresented),
+    };
+    verified.map(drop).map_err(|error| TlsError::of_rustls(subject, &error))
 }
 
 /// Checks a user's certificate and key, and verifies the certificate against the users' authority.
@@ -86,7 +86,7 @@ pub fn check_user(paths: &Paths) -> Result<(), TlsError> {
     let pair = read_pair(certificate, &paths.key)?;
     let (nodes, users) = (read_roots(&paths.ca)?, read_roots(&paths.users_ca)?);
     let verifier = Verifier::new(nodes, users, Arc::new(|_| false))?;
-    verifier.check(&certificate.display().to_string(), &pair.cert)
+    check_client(&verifier, &certificate.display().to_string(), &pair.cert)
 }
 
 impl ClientCertVerifier for Verifier {

@@ -98,6 +98,9 @@ pub(crate) struct EtcdImport {
     /// The authority of the source's certificates, in PEM; required for https
     #[arg(long, value_name = "FILE")]
     pub(crate) from_cacert: Option<PathBuf>,
+    /// The host that the source's certificate must be for [default: the host of --from]
+    #[arg(long, value_name = "HOST", requires = "from_cacert")]
+    pub(crate) from_server_name: Option<String>,
     /// The client certificate for the source, in PEM
     #[arg(long, value_name = "FILE", requires_all = ["from_key", "from_cacert"])]
     pub(crate) from_cert: Option<PathBuf>,

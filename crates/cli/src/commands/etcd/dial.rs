@@ -2,16 +2,12 @@
 //!
 //! The cluster's own TLS does not fit: it accepts only certificates of Cribwork nodes.
 
-use std::fmt::Display;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -35,14 +31,22 @@ pub(super) fn members(flags: &EtcdImport) -> Result<Vec<Member>, Failure> {
     let addresses = flags.from.iter().map(|url| address(url, flags.from_cacert.is_some()));
     let addresses: Vec<String> = addresses.collect::<Result<_, _>>()?;
     let tls = flags.from_cacert.as_deref().map(|ca| tls_connector(ca, flags)).transpose()?;
+    let name =
+        flags.from_server_name.clone().map(ServerName::try_from).transpose().map_err(|_| {
+            Failure::usage(
+                "--from-server-name is invalid",
+                "use a DNS name or an IP address, without a port",
+            )
+        })?;
     let member = |address: String| -> Result<Member, Failure> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"));
         let endpoint = endpoint.map_err(|_| invalid_url())?.connect_timeout(CONNECT_TIMEOUT);
         let channel = match tls.clone() {
             None => endpoint.connect_lazy(),
             Some(tls) => {
+                let name = name.clone();
                 endpoint.connect_with_connector_lazy(tower::service_fn(move |uri: Uri| {
-                    connect_tls(tls.clone(), uri)
+                    connect_tls(tls.clone(), uri, name.clone())
                 }))
             }
         };
@@ -78,46 +82,22 @@ fn address(url: &str, has_authority: bool) -> Result<String, Failure> {
     }
 }
 
-fn file_failure(path: &Path, why: impl Display) -> Failure {
-    let hint = "check the files of --from-cacert, --from-cert and --from-key";
-    Failure::new("CW-TLS-FILE", format!("{}: {why}", path.display()), hint)
-}
-
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
-    let found = CertificateDer::pem_file_iter(path).map_err(|it| file_failure(path, it))?;
-    match found.collect::<Result<Vec<_>, _>>() {
-        Ok(chain) if !chain.is_empty() => Ok(chain),
-        _ => Err(file_failure(path, "it holds no valid certificates in PEM")),
-    }
-}
-
 fn tls_connector(ca: &Path, flags: &EtcdImport) -> Result<TlsConnector, Failure> {
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(ca)? {
-        roots.add(certificate).map_err(|error| file_failure(ca, error))?;
-    }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .expect("ring supports the default versions")
-        .with_root_certificates(roots);
-    let mut config = match (&flags.from_cert, &flags.from_key) {
-        (Some(certificate), Some(key)) => {
-            // The parser's own error could quote the key.
-            let no_key = |_| file_failure(key, "cannot read an unencrypted private key in PEM");
-            let private = PrivateKeyDer::from_pem_file(key).map_err(no_key)?;
-            let config = builder.with_client_auth_cert(certificates(certificate)?, private);
-            config.map_err(|error| file_failure(certificate, error))?
-        }
-        _ => builder.with_no_client_auth(),
-    };
-    config.alpn_protocols = vec![b"h2".to_vec()];
-    Ok(TlsConnector::from(Arc::new(config)))
+    let hint = "check the files of --from-cacert, --from-cert and --from-key";
+    let own = flags.from_cert.as_deref().zip(flags.from_key.as_deref());
+    cribwork_tls::etcd::connector(ca, own)
+        .map_err(|error| Failure::new("CW-TLS-FILE", error.to_string(), hint))
 }
 
-async fn connect_tls(tls: TlsConnector, uri: Uri) -> io::Result<TokioIo<TlsStream<TcpStream>>> {
+/// The member's certificate must be for `name`, or else for the host of `uri`.
+async fn connect_tls(
+    tls: TlsConnector,
+    uri: Uri,
+    name: Option<ServerName<'static>>,
+) -> io::Result<TokioIo<TlsStream<TcpStream>>> {
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-    let name = ServerName::try_from(host.clone()).map_err(io::Error::other)?;
+    let name =
+        name.map_or_else(|| ServerName::try_from(host.clone()), Ok).map_err(io::Error::other)?;
     let tcp = TcpStream::connect((host, uri.port_u16().unwrap_or(DEFAULT_PORT))).await?;
     tcp.set_nodelay(true)?;
     Ok(TokioIo::new(tls.connect(name, tcp).await?))
