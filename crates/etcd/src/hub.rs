@@ -17,6 +17,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::account_cache::AccountCache;
 use crate::intervals::{Interval, IntervalMap, bounds};
+use crate::traffic::TrafficMetrics;
 
 /// The size of a ring, in pages.
 const RING_PAGES: usize = 8;
@@ -35,6 +36,11 @@ pub(crate) type WatcherSlot = Arc<()>;
 impl Hubs {
     pub(crate) fn of(&self, name: &Name) -> Arc<Hub> {
         self.by_name.lock().entry(name.clone()).or_default().clone()
+    }
+
+    /// As [`Hubs::of`], but creates none.
+    pub(crate) fn find(&self, name: &Name) -> Option<Arc<Hub>> {
+        self.by_name.lock().get(name).cloned()
     }
 
     /// Takes a slot, unless `user` has `max` of them.
@@ -60,6 +66,7 @@ pub(crate) struct Page {
 
 #[derive(Default)]
 pub(crate) struct Hub {
+    pub(crate) traffic: Arc<TrafficMetrics>,
     inner: Mutex<Inner>,
     pub(crate) accounts: AccountCache,
     /// The ring's last revision.

@@ -8,6 +8,7 @@
 //!
 //! Modules, lowest first:
 //! * `metrics`, `parts`, `errors`: the metrics, the dependencies, and conversions of errors.
+//! * `traffic`: the metrics of one namespace.
 //! * `intervals`: a map of intervals that finds those that contain a key.
 //! * `account_cache`: this node's copy of a namespace's users.
 //! * `hub`: the recent changes of a namespace on this node.
@@ -34,6 +35,7 @@ mod route;
 mod service;
 #[cfg(test)]
 mod tests;
+mod traffic;
 mod watch;
 
 pub use api::{CLUSTER_VERSION, EtcdApi, MESSAGE_BYTES_MAX, NamespacesApi, RelayApi, VERSION};
@@ -42,3 +44,5 @@ pub use client::{Credentials, Freshness, NamespaceUser, Users};
 pub use metrics::EtcdMetrics;
 pub use parts::{Elections, EtcdParts, Settings, Splitter};
 pub use service::EtcdService;
+#[doc(hidden)]
+pub use traffic::Traffic;

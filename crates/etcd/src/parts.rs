@@ -40,9 +40,44 @@ pub trait Splitter: Send + Sync + 'static {
 pub struct Elections {
     won: Mutex<BTreeSet<RangeId>>,
     changed: Notify,
+    /// The namespaces whose metrics have been read.
+    leaders: Mutex<BTreeMap<Name, LeadersSeen>>,
+}
+
+/// The terms in which this node knows a head to have had a leader.
+#[derive(Default)]
+struct LeadersSeen {
+    head: RangeId,
+    last_term: u64,
+    count: u64,
+}
+
+impl LeadersSeen {
+    fn note(&mut self, term: u64) {
+        self.count += u64::from(term > self.last_term);
+        self.last_term = self.last_term.max(term);
+    }
 }
 
 impl Elections {
+    /// Records that `range` has a leader in `term`.
+    #[doc(hidden)]
+    pub fn saw_leader(&self, range: RangeId, term: u64) {
+        self.leaders.lock().values_mut().filter(|it| it.head == range).for_each(|it| it.note(term));
+    }
+
+    /// The leaders of a namespace since the first call. `current` is its head and term, if it has a leader now.
+    pub(crate) fn leaders_seen(&self, name: &Name, current: Option<(RangeId, u64)>) -> u64 {
+        let mut leaders = self.leaders.lock();
+        let Some((head, term)) = current else { return leaders.get(name).map_or(0, |it| it.count) };
+        let seen = leaders.entry(name.clone()).or_default();
+        if seen.head != head {
+            (seen.head, seen.last_term) = (head, 0);
+        }
+        seen.note(term);
+        seen.count
+    }
+
     /// Records that this store now serves `range`.
     pub fn won(&self, range: RangeId) {
         self.won.lock().insert(range);

@@ -4,11 +4,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use cribwork_kv::trace::Tracer;
 use cribwork_proto::cribwork::namespaces::Summary;
 use cribwork_proto::cribwork::namespaces::namespaces_server::NamespacesServer;
 use cribwork_proto::etcd::cribwork::relay::relay_server::RelayServer;
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
 use cribwork_types::namespace::Name;
+use prometheus_client::registry::Registry;
 
 use crate::api::{EtcdApi, NamespacesApi, RelayApi};
 use crate::client::{Client, Users};
@@ -16,6 +18,7 @@ use crate::head::{Context, Heads};
 use crate::log::Log;
 use crate::parts::{EtcdParts, Settings};
 use crate::route::Router;
+use crate::traffic::{LatencyCollector, Traffic};
 
 /// Every node runs it, with or without an etcd port, because any store may lead a head or a segment. Cheap to clone.
 #[derive(Clone)]
@@ -26,6 +29,21 @@ impl EtcdService {
     pub fn start(parts: EtcdParts) -> Self {
         let log = Log { router: Arc::new(Router::new(Arc::new(parts))) };
         Self(Arc::new(Heads::start(Context::new(log))))
+    }
+
+    /// Passes slow and sampled requests to `tracer`, and registers the latencies of this node's ports.
+    #[doc(hidden)]
+    pub fn observe_with(&self, tracer: Arc<Tracer>, registry: &mut Registry) {
+        self.0.tracer.get_or_init(|| tracer);
+        let Context { parts, hubs, .. } = &*self.0.context;
+        let ports = parts.ports.keys().map(|name| (name.clone(), hubs.of(name).traffic.clone()));
+        registry.register_collector(Box::new(LatencyCollector(ports.collect())));
+    }
+
+    /// What the clients of a namespace have done on this node.
+    #[doc(hidden)]
+    pub fn traffic(&self, name: &Name) -> Traffic {
+        self.0.context.hubs.find(name).map(|hub| hub.traffic.read()).unwrap_or_default()
     }
 
     /// The numbers of reads and of writes that this node has received.

@@ -53,7 +53,8 @@ impl LatencyCounts {
 
 /// A histogram without a lock. Clones update the same values.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LatencyHistogram(Arc<Cells>);
+#[doc(hidden)]
+pub struct LatencyHistogram(Arc<Cells>);
 
 #[derive(Debug, Default)]
 struct Cells {
@@ -62,14 +63,16 @@ struct Cells {
 }
 
 impl LatencyHistogram {
-    pub(crate) fn observe(&self, took: Duration) {
+    /// Counts one request.
+    pub fn observe(&self, took: Duration) {
         let (nanos, unit) = (took.as_nanos() as u64, u64::from(SUM_UNIT_NS));
         let bucket = u64::BITS - (nanos.saturating_sub(1) / FIRST_BOUND_NS).leading_zeros();
         self.0.buckets[LAST_BUCKET.min(bucket as usize)].fetch_add(1, Ordering::Relaxed);
         self.0.sum.fetch_add((nanos + unit / 2) / unit, Ordering::Relaxed);
     }
 
-    pub(crate) fn add_to(&self, counts: &mut LatencyCounts) {
+    /// Adds the current reading to `counts`.
+    pub fn add_to(&self, counts: &mut LatencyCounts) {
         for (total, bucket) in counts.buckets.iter_mut().zip(&self.0.buckets) {
             *total += bucket.load(Ordering::Relaxed);
         }

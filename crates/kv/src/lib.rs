@@ -51,6 +51,8 @@ pub mod trace;
 pub use api::gateway;
 pub use api::service::KvService;
 pub use concurrency::lock_waits::{BlockedRequest, LockWaits};
+#[doc(hidden)]
+pub use latency::LatencyHistogram;
 pub use latency::{LATENCY_BUCKETS, Latencies, LatencyCounts};
 pub use metrics::KvMetrics;
 pub use parts::{KvLimits, KvParts, MessageLimits, RangeOps};

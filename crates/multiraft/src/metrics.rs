@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicU64;
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
 /// The metrics of one node. The registry is passed in, because one process may host several nodes.
@@ -15,6 +16,7 @@ pub struct MultiRaftMetrics {
     pub(crate) applied_entries: Counter,
     pub(crate) apply_rounds: Counter,
     pub(crate) apply_busy_seconds: Counter<f64, AtomicU64>,
+    pub(crate) apply_seconds: ApplySeconds,
     pub(crate) read_index: Counter,
     pub(crate) campaigns: Counter,
     pub(crate) elected_cold: Counter,
@@ -41,7 +43,23 @@ pub struct MultiRaftMetrics {
     pub(crate) live_replicas: Gauge,
 }
 
+/// The durations of apply batches.
+#[derive(Clone, Debug)]
+pub(crate) struct ApplySeconds(pub(crate) Histogram);
+
+impl Default for ApplySeconds {
+    fn default() -> Self {
+        Self(Histogram::new(exponential_buckets(125e-6, 2.0, 17)))
+    }
+}
+
 impl MultiRaftMetrics {
+    /// The durations of apply batches. The etcd ports export them.
+    #[doc(hidden)]
+    pub fn apply_seconds(&self) -> Histogram {
+        self.apply_seconds.0.clone()
+    }
+
     /// Declares every metric in `registry`.
     pub fn register(registry: &mut Registry) -> Self {
         let m = Self::default();

@@ -66,6 +66,7 @@ fn attributes(request: &RequestTrace) -> Vec<KeyValue> {
     ];
     let start_ts = request.start_ts.map(|ts| ts.get().to_string());
     attributes.extend(start_ts.map(|ts| KeyValue::new("cribwork.start_ts", ts)));
+    attributes.extend(request.namespace.clone().map(|it| KeyValue::new("cribwork.namespace", it)));
     attributes.extend(request.user.clone().map(|user| KeyValue::new("user.name", user)));
     attributes
 }

@@ -68,6 +68,7 @@ impl Dialer {
             let Err(error) = self.attempt().await;
             self.log(&error);
             self.shared.metrics.stream_failed(&error);
+            self.link.metrics.failures.inc();
             self.link.end_session(&self.shared, false);
             self.opened = false;
             self.shared.handler.on_disconnected(self.link.peer);

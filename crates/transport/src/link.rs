@@ -14,6 +14,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
 use crate::lanes::{Lanes, SendProgress};
+use crate::metrics::LinkMetrics;
 use crate::shared::Shared;
 use crate::window::Window;
 use crate::{Class, Message, SendError, TransportError, frame};
@@ -44,6 +45,7 @@ impl State {
 /// The link to one store.
 pub(crate) struct Link {
     pub(crate) peer: StoreId,
+    pub(crate) metrics: LinkMetrics,
     state: Mutex<State>,
     /// Cuts the dialer's backoff short.
     retry: Notify,
@@ -56,8 +58,8 @@ enum Readiness {
 }
 
 impl Link {
-    pub(crate) fn new(peer: StoreId) -> Arc<Self> {
-        Arc::new(Self { peer, state: Mutex::default(), retry: Notify::new() })
+    pub(crate) fn new(peer: StoreId, metrics: LinkMetrics) -> Arc<Self> {
+        Arc::new(Self { peer, metrics, state: Mutex::default(), retry: Notify::new() })
     }
 
     /// Queues a message.
@@ -136,7 +138,9 @@ impl Link {
         }
         drop(state);
         if let Some(sent_at) = sent_at {
-            shared.handler.on_round_trip(self.peer, now.saturating_sub(sent_at));
+            let took = now.saturating_sub(sent_at);
+            self.metrics.round_trips.observe(took.as_secs_f64());
+            shared.handler.on_round_trip(self.peer, took);
         }
         Ok(())
     }

@@ -6,10 +6,11 @@ use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
 use crate::{Class, SendError, TransportError};
-use cribwork_types::CodedError;
+use cribwork_types::{CodedError, StoreId};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ClassLabel {
@@ -19,6 +20,19 @@ struct ClassLabel {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ReasonLabel {
     reason: &'static str,
+}
+
+/// The label that etcd gives a peer: its member id in hexadecimal.
+type PeerLabel = [(&'static str, String); 1];
+
+/// The metrics of the link to one peer. Only the etcd ports export them.
+pub(crate) struct LinkMetrics {
+    pub(crate) round_trips: Histogram,
+    pub(crate) failures: Counter,
+}
+
+fn round_trip_histogram() -> Histogram {
+    Histogram::new(exponential_buckets(100e-6, 2.0, 16))
 }
 
 /// Counters and gauges of one transport, all peers together. Clones share them.
@@ -38,6 +52,8 @@ pub struct TransportMetrics {
     dropped: Family<ReasonLabel, Counter>,
     failures: Family<ReasonLabel, Counter>,
     refused: Family<ReasonLabel, Counter>,
+    link_round_trips: Family<PeerLabel, Histogram>,
+    link_failures: Family<PeerLabel, Counter>,
 }
 
 impl TransportMetrics {
@@ -62,6 +78,8 @@ impl TransportMetrics {
             dropped: Family::default(),
             failures: Family::default(),
             refused: Family::default(),
+            link_round_trips: Family::new_with_constructor(round_trip_histogram as fn() -> _),
+            link_failures: Family::default(),
         };
         let m = &metrics;
         let counters = [
@@ -97,6 +115,30 @@ impl TransportMetrics {
             m.refused.clone(),
         );
         metrics
+    }
+
+    /// Registers the traffic between stores under the names that etcd has for it.
+    #[doc(hidden)]
+    pub fn register_as_etcd(&self, registry: &mut Registry) {
+        let registry = registry.sub_registry_with_prefix("etcd_network_peer");
+        registry.register("sent_bytes", "Bytes sent to peers", self.bytes_sent.clone());
+        registry.register(
+            "received_bytes",
+            "Bytes received from peers",
+            self.bytes_received.clone(),
+        );
+        let help = "Streams to a peer that failed to open or broke";
+        registry.register("sent_failures", help, self.link_failures.clone());
+        let help = "Time until a peer acknowledged a frame";
+        registry.register("round_trip_time_seconds", help, self.link_round_trips.clone());
+    }
+
+    pub(crate) fn of_link(&self, peer: StoreId) -> LinkMetrics {
+        let label = [("To", format!("{:x}", peer.get()))];
+        LinkMetrics {
+            round_trips: self.link_round_trips.get_or_create_owned(&label),
+            failures: self.link_failures.get_or_create_owned(&label),
+        }
     }
 
     pub(crate) fn send_failed(&self, error: &SendError) {

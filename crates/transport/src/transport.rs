@@ -121,7 +121,7 @@ impl Transport {
         if let Some(link) = links.get(&to) {
             return Ok(Arc::clone(link));
         }
-        let link = Link::new(to);
+        let link = Link::new(to, self.shared.metrics.of_link(to));
         links.insert(to, Arc::clone(&link));
         drop(links);
         let task =

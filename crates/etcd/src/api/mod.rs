@@ -1,9 +1,11 @@
 //! The gRPC services.
 //!
 //! * On a namespace's port: `kv`, `lease`, `watch`, `snapshot`, `cluster` (with maintenance), and `lock` (with elections).
+//! * For the port's metrics and health checks: `figures`.
 //! * On the node's gRPC port: `namespaces` for backups and imports, and `relay` for other nodes.
 
 mod cluster;
+mod figures;
 mod kv;
 mod lease;
 mod lock;

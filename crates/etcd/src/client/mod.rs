@@ -1,11 +1,13 @@
 //! [`Client`]: a namespace as one caller on this node uses it.
 //!
+//! * `observe`: measuring requests.
 //! * `rights`: what a request needs.
 //! * `accounts`, `permissions`: the namespace's own users, and what a request needs of them.
 //! * `save`: snapshot files.
 //! * `tail`: following the leader's changes while the node has watchers.
 
 mod accounts;
+mod observe;
 mod permissions;
 mod rights;
 mod save;
@@ -15,6 +17,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cribwork_auth::{Access, Caller, Work};
+use cribwork_kv::trace::TraceParent;
 use cribwork_namespace::{
     Answer, Failure, FailureKind, Reply, Request, State, fill, validate, writes,
 };
@@ -44,6 +47,8 @@ pub(crate) struct Client {
     heads: Arc<Heads>,
     pub(crate) name: Name,
     pub(crate) hub: Arc<Hub>,
+    /// The caller's span, if traces are exported.
+    parent: Option<Arc<TraceParent>>,
     /// `None` if nothing is checked.
     pub(crate) caller: Option<Caller>,
     /// `None` if the namespace's own users do not apply, as on the gRPC port.
@@ -58,6 +63,7 @@ impl Client {
             heads: heads.clone(),
             name: name.clone(),
             hub,
+            parent: None,
             caller: None,
             credentials: Some(Credentials::default()),
         }
@@ -69,6 +75,7 @@ impl Client {
             heads: heads.clone(),
             name: name.clone(),
             hub: Arc::default(),
+            parent: None,
             caller: None,
             credentials: None,
         }
@@ -76,7 +83,8 @@ impl Client {
 
     /// The same namespace, for the caller of a gRPC request.
     pub(crate) fn on_behalf<T>(&self, request: &tonic::Request<T>) -> Self {
-        self.clone().with_sender(request.extensions())
+        let parent = self.heads.tracer.get().and_then(|it| it.parent_of(request.metadata()));
+        Self { parent, ..self.clone() }.with_sender(request.extensions())
     }
 
     pub(crate) fn with_sender(self, extensions: &tonic::Extensions) -> Self {
@@ -102,7 +110,7 @@ impl Client {
     }
 
     /// Checks and runs a request. The reply has all its values.
-    pub(crate) async fn call(&self, request: Request) -> Result<Answer, Failure> {
+    async fn run(&self, request: Request) -> Result<Answer, Failure> {
         validate(&request)?;
         let tenant = self.caller.as_ref().and_then(Caller::tenant);
         let mut operation = Operation::new(&self.name, request);

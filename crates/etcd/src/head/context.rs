@@ -1,10 +1,12 @@
 //! [`Context`]: what all heads of a store share.
 
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use cribwork_kv::trace::Stage;
 use cribwork_multiraft::{ReadHandle, Replica};
 use cribwork_namespace::{Conditions, Draft, Failure, State, stored_state};
 use cribwork_types::namespace::Name;
@@ -102,6 +104,7 @@ impl Context {
     ) -> Result<T, E> {
         let (name, snapshot, conditions) =
             (name.clone(), view.snapshot.clone(), self.conditions(name, view));
-        self.parts.runtime.blocking(move || work(Draft::open(&name, snapshot, conditions)?)).await
+        let job = move || work(Draft::open(&name, snapshot, conditions)?);
+        Stage::Evaluation.wait(pin!(self.parts.runtime.blocking(job))).await
     }
 }

@@ -16,8 +16,9 @@ mod saves;
 mod sequencer;
 mod upkeep;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use cribwork_kv::trace::Tracer;
 use cribwork_multiraft::Replica;
 use cribwork_namespace::{Answer, Failure, FailureKind, Inputs, Reply, Request, Stop, writes};
 use cribwork_types::namespace::Name;
@@ -38,6 +39,8 @@ const FETCHES_MAX: usize = 1024;
 /// The heads that this store leads.
 pub(crate) struct Heads {
     pub(crate) context: Arc<Context>,
+    /// Takes the slow and the sampled requests of this node's clients.
+    pub(crate) tracer: OnceLock<Arc<Tracer>>,
     sequencers: Arc<Sequencers>,
     counts: Counts,
     /// Held while a head is created.
@@ -49,7 +52,13 @@ impl Heads {
     pub(crate) fn start(context: Context) -> Self {
         let context = Arc::new(context);
         let sequencers = Sequencers::start(context.clone());
-        Self { context, sequencers, counts: Counts::default(), creating: Default::default() }
+        Self {
+            context,
+            tracer: OnceLock::new(),
+            sequencers,
+            counts: Counts::default(),
+            creating: Default::default(),
+        }
     }
 
     /// Answers a call, or fails with `NoLeader` if this store does not lead its range.

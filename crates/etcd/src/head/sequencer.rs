@@ -215,10 +215,12 @@ impl Sequencer {
         let due = self.leases.take_due(context.now());
         batch.left.extend(due.into_iter().map(|due| Job::own(Work::Lease(due))));
         self.queue.take(&mut batch.left);
+        let taken = context.now();
         let Batch { draft, left, results } = batch.evaluate(context).await;
         self.queue.put_back(left);
         let (bytes, mut commit) = (draft.written_bytes(), draft.commit());
         let is_staged = commit.entries.len() > 1;
+        let evaluation = taken..context.now();
         self.leases.proposing(&commit.lease_events);
         if let Err(failure) = self.write(run, &view, &mut commit).await {
             for (job, result) in results {
@@ -243,6 +245,7 @@ impl Sequencer {
             context.parts.metrics.revisions.inc_by((state.revision - after) as u64);
         }
         *self.state.lock() = state;
+        *self.hub.traffic.last_evaluation.lock() = evaluation;
         let mut ended = Ok(bytes);
         for (job, result) in results {
             match (&job.work, &result) {

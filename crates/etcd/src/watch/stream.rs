@@ -102,6 +102,7 @@ impl Drop for WatchStream {
     fn drop(&mut self) {
         self.watchers.all(&mut self.turn).for_each(|(_, it)| self.subscription.remove(&it.keys));
         self.client.parts().metrics.watchers.dec_by(self.watchers.len() as i64);
+        self.client.hub.traffic.watchers.dec_by(self.watchers.len() as i64);
     }
 }
 
@@ -288,6 +289,7 @@ impl WatchStream {
         // The hub's summary up to now says nothing about the new watcher's keys.
         self.poll();
         self.client.parts().metrics.watchers.inc();
+        self.client.hub.traffic.watchers.inc();
         let is_compacted = watcher.next < state.compacted;
         self.watchers.insert(id, watcher);
         if is_compacted {
@@ -300,6 +302,7 @@ impl WatchStream {
         let Some(watcher) = self.watchers.remove(id) else { return false };
         self.subscription.remove(&watcher.keys);
         self.client.parts().metrics.watchers.dec();
+        self.client.hub.traffic.watchers.dec();
         true
     }
 

@@ -20,6 +20,8 @@ pub(crate) use self::record::Begun;
 pub use self::record::RequestTrace;
 pub use self::slow_log::SlowRequest;
 pub use self::stage::{Stage, StageTimes};
-pub(crate) use self::stopwatch::{Stopwatch, note_applied};
+pub(crate) use self::stopwatch::note_applied;
+#[doc(hidden)]
+pub use self::stopwatch::{Stopwatch, Waiting};
 pub use self::tracer::Tracer;
 pub use crate::request::trace_parent::TraceParent;

@@ -25,6 +25,9 @@ pub struct RequestTrace {
     pub call: &'static str,
     /// The user; `None` for a node, and while `auth` is off.
     pub user: Option<String>,
+    /// The namespace of an etcd call.
+    #[doc(hidden)]
+    pub namespace: Option<String>,
     /// The store that served it.
     pub store: StoreId,
     /// The range that it addressed.

@@ -66,6 +66,7 @@ pub(super) fn write_line(request: &RequestTrace, key: &[u8], left_out: u64) {
     tracing::info!(
         user = request.user.as_deref(),
         call = request.call,
+        namespace = request.namespace.as_deref(),
         range = request.range.get(),
         key = key.as_str(),
         start_ts = request.start_ts.map(|ts| ts.get().to_string()),

@@ -30,14 +30,16 @@ pub(crate) fn note_applied(index: u64) {
 impl Stage {
     /// Counts the time for which `future` is pending towards this stage. Pass it through `pin!`: an `async` wrapper
     /// would store it twice.
-    pub(crate) fn wait<F>(self, future: F) -> Waiting<F> {
+    #[doc(hidden)]
+    pub fn wait<F>(self, future: F) -> Waiting<F> {
         Waiting { stage: self, future }
     }
 }
 
 /// The future of [`Stage::wait`].
 #[must_use]
-pub(crate) struct Waiting<F> {
+#[doc(hidden)]
+pub struct Waiting<F> {
     stage: Stage,
     future: F,
 }
@@ -55,11 +57,14 @@ impl<F: Future + Unpin> Future for Waiting<F> {
 }
 
 /// The waits of one request.
-pub(crate) struct Stopwatch<'s> {
+#[doc(hidden)]
+pub struct Stopwatch<'s> {
     runtime: &'s dyn Runtime,
     multi: &'s MultiRaft,
     range: RangeId,
     waits: StageTimes,
+    /// The stage of the waits that name none.
+    unnamed: Option<Stage>,
     /// The stage in which the request is suspended, and since when.
     suspended: Option<(Stage, Duration)>,
     /// The index of the last applied proposal, and the wait for it. It is not in `waits` yet, because dividing it into
@@ -68,25 +73,33 @@ pub(crate) struct Stopwatch<'s> {
 }
 
 impl<'s> Stopwatch<'s> {
-    pub(crate) fn new(runtime: &'s dyn Runtime, multi: &'s MultiRaft, range: RangeId) -> Self {
+    /// A stopwatch for a request to `range`.
+    pub fn new(runtime: &'s dyn Runtime, multi: &'s MultiRaft, range: RangeId) -> Self {
         Self {
             runtime,
             multi,
             range,
             waits: StageTimes::default(),
+            unnamed: None,
             suspended: None,
             proposal: None,
         }
     }
 
+    /// Counts the waits that name no stage towards `stage`.
+    #[must_use]
+    pub fn with_default(self, stage: Stage) -> Self {
+        Self { unnamed: Some(stage), ..self }
+    }
+
     /// Polls a part of the request, and measures its waits.
-    pub(crate) fn poll<F: Future + ?Sized>(
+    pub fn poll<F: Future + ?Sized>(
         &mut self,
         part: Pin<&mut F>,
         context: &mut Context<'_>,
     ) -> Poll<F::Output> {
         let waited = self.suspended.take().map(|(stage, since)| (stage, since..self.runtime.now()));
-        SUSPENDED_IN.set(None);
+        SUSPENDED_IN.set(self.unnamed);
         APPLIED.set(None);
         let polled = part.poll(context);
         if let Some((stage, wait)) = waited {
@@ -99,7 +112,11 @@ impl<'s> Stopwatch<'s> {
     }
 
     /// The time of all waits so far.
-    pub(crate) fn waits(&mut self) -> StageTimes {
+    pub fn waits(&mut self) -> StageTimes {
+        // A request that was cancelled is still suspended.
+        if let Some((stage, since)) = self.suspended.take() {
+            self.waits.record(stage, self.runtime.now().saturating_sub(since));
+        }
         self.divide_proposal();
         self.waits
     }

@@ -54,7 +54,8 @@ impl Tracer {
     }
 
     /// The client's span of a unary call, if traces are exported.
-    pub(crate) fn parent_of(&self, metadata: &MetadataMap) -> Option<Arc<TraceParent>> {
+    #[doc(hidden)]
+    pub fn parent_of(&self, metadata: &MetadataMap) -> Option<Arc<TraceParent>> {
         self.export.get()?;
         TraceParent::parse(metadata.get(TraceParent::HEADER)?.as_bytes()).map(Arc::new)
     }
@@ -62,7 +63,8 @@ impl Tracer {
     /// True if a finished request is slow or sampled. Sampling goes by `start_ts` if there is one, so that a
     /// transaction is sampled as a whole.
     #[inline]
-    pub(crate) fn wants(
+    #[doc(hidden)]
+    pub fn wants(
         &self,
         started: Duration,
         took: Duration,
@@ -92,27 +94,34 @@ impl Tracer {
         took: Duration,
         waits: StageTimes,
     ) {
-        let mut stages = waits;
-        stages.record(Stage::Evaluation, took.saturating_sub(waits.total()));
         let trace = RequestTrace {
             call: begun.kind.name(),
             user: tenant.map(|tenant| tenant.caller().identity().user.clone()),
-            store: self.store,
             range: begun.range,
             start_ts: begun.start_ts,
             outcome: outcome.outcome_name(),
-            ended_unix_ms: self.runtime.wall_ms(),
             took,
-            stages,
-            is_slow: self.is_slow(took),
+            stages: waits,
             parent: begun.parent.as_deref().copied(),
+            ..RequestTrace::default()
         };
+        self.publish(trace, &begun.key);
+    }
+
+    /// Completes the `trace` of a request for `key` that has just ended, and logs and exports it.
+    #[doc(hidden)]
+    pub fn publish(&self, mut trace: RequestTrace, key: &[u8]) {
+        let rest = trace.took.saturating_sub(trace.stages.total());
+        trace.stages.record(Stage::Evaluation, rest);
+        trace.store = self.store;
+        trace.ended_unix_ms = self.runtime.wall_ms();
+        trace.is_slow = self.is_slow(trace.took);
         if trace.is_slow {
             self.metrics.slow_requests.inc();
             // The lock is released before the line is written.
             let admitted = self.slow_log.lock().admit(self.runtime.now(), &trace);
             if let Some(left_out) = admitted {
-                write_line(&trace, &begun.key, left_out);
+                write_line(&trace, key, left_out);
             }
         }
         if let Some(export) = self.export.get() {

@@ -85,6 +85,7 @@ pub(crate) async fn run(applier: Arc<Applier>, mut jobs: mpsc::Receiver<Job>) {
         apply_batch(&applier, group.drain(..));
         let took = applier.context.runtime.now().saturating_sub(begun);
         applier.context.metrics.apply_busy_seconds.inc_by(took.as_secs_f64());
+        applier.context.metrics.apply_seconds.0.observe(took.as_secs_f64());
         if stop {
             return;
         }

@@ -54,6 +54,9 @@ impl Observer for Observers {
         self.reports.leader_changed(range, leader, term, is_self);
         self.lock_waits.leader_changed(range, leader, term, is_self);
         self.monitor.leader_changed(range, leader, term, is_self);
+        if leader.is_some() {
+            self.elections.saw_leader(range, term);
+        }
         if is_self {
             self.elections.won(range);
         }
@@ -235,6 +238,7 @@ fn start_etcd(
     if node.config.data_dir.is_dir() {
         etcd.set_data_dir(node.config.data_dir.clone());
     }
+    etcd.observe_with(parts.kv.tracer().clone(), &mut node.registry.lock());
     node.gates.relay.open(etcd.relay());
     node.gates.namespaces.open(etcd.namespaces());
     etcd
@@ -395,6 +399,8 @@ fn connect_groups(
     multi: &MultiRaft,
     ledger: &Arc<Ledger>,
 ) -> (Transport, Arc<DetachableSender>) {
+    let metrics = TransportMetrics::new(&mut node.registry.lock());
+    metrics.register_as_etcd(&mut node.monitor.etcd_registry.lock());
     let transport = Transport::start(
         PeerIdentity { cluster: identity.cluster, store: identity.store },
         node.addresses.clone(),
@@ -402,7 +408,7 @@ fn connect_groups(
         node.connector.clone(),
         node.runtime.clone(),
         TransportOptions::default(),
-        TransportMetrics::new(&mut node.registry.lock()),
+        metrics,
     )
     .with_admission(ledger.clone());
     let sender = DetachableSender::new(transport.clone());
@@ -419,11 +425,12 @@ fn open_groups(
     store: StoreId,
     observers: Observers,
 ) -> Result<(MultiRaft, LogWriter), ServerError> {
+    let log_metrics = LogWriterMetrics::register(&mut node.registry.lock());
     let writer = LogWriter::start(
         node.engine.clone(),
         node.runtime.clone(),
         LogWriterOptions::default(),
-        LogWriterMetrics::register(&mut node.registry.lock()),
+        log_metrics.clone(),
         node.on_fatal.clone(),
     );
     writer.register_times(&mut node.registry.lock());
@@ -434,6 +441,13 @@ fn open_groups(
         observer: Arc::new(observers),
         metrics: MultiRaftMetrics::register(&mut node.registry.lock()),
     };
+    for (name, help, histogram) in [
+        ("wal_fsync", "Duration of an fsync of the Raft log", log_metrics.fsync_seconds),
+        ("backend_commit", "Duration of an apply batch", parts.metrics.apply_seconds()),
+    ] {
+        let name = format!("etcd_disk_{name}_duration_seconds");
+        node.monitor.etcd_registry.lock().register(name, help, histogram);
+    }
     let multi = MultiRaft::open(node.config.raft.options(store), parts)?;
     multi.set_snapshot_limits(node.limits.snapshots_sent_max, node.limits.snapshots_received_max);
     // The block cache's size follows the node's memory.

@@ -12,6 +12,7 @@ use cribwork_proto::cribwork::admin::StatusResponse;
 use cribwork_proto::cribwork::monitor::PlacementFigures;
 use cribwork_types::{RangeDescriptor, RangeId, ReplicaDescriptor};
 use parking_lot::Mutex;
+use prometheus_client::registry::Registry;
 
 use crate::health::Health;
 use lag::LagWatch;
@@ -35,6 +36,8 @@ pub(crate) struct MonitorState {
     pub(crate) taken_over: AtomicU64,
     /// The settings of the site on the HTTP port, for the node's report.
     pub(crate) site_settings: Mutex<Vec<(&'static str, String)>>,
+    /// The metrics of the store's disk and peers, under etcd's names. Every etcd port exports them.
+    pub(crate) etcd_registry: Mutex<Registry>,
     /// Why a cluster last refused to register this node.
     pub(crate) join_refusal: Mutex<String>,
     /// The last poll of all stores, while this node is the placement leader.
