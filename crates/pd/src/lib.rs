@@ -22,6 +22,8 @@ pub use admin::{
 pub use admin::{RangeFacts, RangeSelector};
 #[doc(hidden)]
 pub use api::KeyspaceService;
+#[doc(hidden)]
+pub use api::etcd::WrongPort;
 pub use api::{
     CursorService, InternalKvClient, InternalRequest, Located, PdService, RangeLeader, Route,
     TxnStatus, check_split_bound,

@@ -3,6 +3,8 @@
 //! Every version lists the members, and newer ones do so before their first transaction. Versions from before
 //! `GetGCState` also read the GC safe point from etcd.
 
+use std::sync::Arc;
+
 use cribwork_proto::etcdserverpb::cluster_server::Cluster;
 use cribwork_proto::etcdserverpb::kv_server::Kv;
 use cribwork_proto::etcdserverpb::{
@@ -17,6 +19,32 @@ use super::service::PdService;
 
 /// The only key. Its value is the GC safe point, in decimal.
 const SAFE_POINT: &[u8] = b"/tidb/store/gcworker/saved_safe_point";
+
+/// What TiKV's clients and tools look for in PD. A client may put a prefix of its own before `/tidb/`.
+const FOLDERS: [&str; 6] = ["/pd/", "/ms/", "/keyspaces/", "/topology/", "/tiflash/", "/client/"];
+const TIDB_FOLDER: &[u8] = b"/tidb/";
+
+/// What a client is told that takes the gRPC port for an etcd port. The node attaches it to requests.
+#[doc(hidden)]
+#[derive(Clone)]
+pub struct WrongPort(Arc<str>);
+
+impl WrongPort {
+    /// A message that ends with `remedy`.
+    pub fn new(remedy: &str) -> Self {
+        Self(format!("cribwork: this port serves TiKV's API, not etcd's: {remedy}").into())
+    }
+
+    /// The message.
+    pub fn text(&self) -> &str {
+        &self.0
+    }
+}
+
+fn is_key_of_pd(key: &[u8]) -> bool {
+    FOLDERS.iter().any(|folder| key.starts_with(folder.as_bytes()))
+        || key.windows(TIDB_FOLDER.len()).any(|it| it == TIDB_FOLDER)
+}
 
 /// True if the key or key range of `request` includes `key`.
 fn asks_for(request: &RangeRequest, key: &[u8]) -> bool {
@@ -39,6 +67,12 @@ impl Kv for PdService {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
+        // An empty answer would look like lost data.
+        if let Some(message) = request.extensions().get::<WrongPort>()
+            && !is_key_of_pd(&request.get_ref().key)
+        {
+            return Err(Status::failed_precondition(message.text()));
+        }
         let mut kvs = Vec::new();
         if asks_for(request.get_ref(), SAFE_POINT) {
             // Go through `GetGCState`, so that the placement leader learns that client-go is connected.

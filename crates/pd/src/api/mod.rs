@@ -18,7 +18,7 @@
 
 mod backups;
 mod cursors;
-mod etcd;
+pub(crate) mod etcd;
 #[cfg(test)]
 mod fuzz;
 mod gc;

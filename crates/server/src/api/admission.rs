@@ -5,16 +5,18 @@ use std::task::{Context, Poll};
 
 use cribwork_auth::ON_BEHALF_HEADER;
 use cribwork_auth::rules::Rule;
-use cribwork_pd::FORWARDED_METADATA;
+use cribwork_pd::{FORWARDED_METADATA, WrongPort};
 use cribwork_proto::cribwork::security::TlsLevel;
 use cribwork_rpc::{OverTls, ServerError};
 use cribwork_types::BoxFuture;
 use futures::future::{Either, ready};
 use http::{Request, Response};
+use tonic::Code;
 use tonic::body::Body;
 use tower::Service;
 
 use super::privileged::PrivilegedCall;
+use super::wrong_port;
 use crate::net::{ConnectionInfo, InboundQuota};
 use crate::security::Guard;
 use crate::security::policy::Credentials;
@@ -24,6 +26,7 @@ pub(super) struct Admission<S> {
     pub(super) inner: S,
     pub(super) guard: Arc<Guard>,
     pub(super) quota: Arc<InboundQuota>,
+    pub(super) wrong_port: WrongPort,
 }
 
 impl<S> Admission<S> {
@@ -81,7 +84,13 @@ where
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        match self.admit(&mut request) {
+        let admitted = self.admit(&mut request);
+        if admitted.as_ref().err().is_none_or(|error| error.grpc_code() == Code::Unimplemented)
+            && let Some(status) = wrong_port::check(&mut request, &self.wrong_port)
+        {
+            return Either::Right(Box::pin(ready(Ok(status.into_http()))));
+        }
+        match admitted {
             Ok(None) => Either::Left(self.inner.call(self.quota.meter(request))),
             Ok(Some(call)) => {
                 Either::Right(Box::pin(call.run(self.inner.clone(), self.quota.meter(request))))

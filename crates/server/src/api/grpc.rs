@@ -70,6 +70,7 @@ pub(crate) struct NodeServices {
     pub(crate) guard: Arc<Guard>,
     pub(crate) handle: NodeHandle,
     pub(crate) drain: Drain,
+    pub(crate) wrong_port: cribwork_pd::WrongPort,
 }
 
 /// Serves until `stop` is cancelled, then waits up to [`GRACE`] for requests in flight.
@@ -82,7 +83,7 @@ pub(crate) async fn serve<H: Health>(
     runtime: Arc<dyn Runtime>,
     stop: CancellationToken,
 ) {
-    let NodeServices { node, bootstrap, guard, handle, drain } = services;
+    let NodeServices { node, bootstrap, guard, handle, drain, wrong_port } = services;
     let (address, connections) = (incoming.address(), incoming.into_stream(drain.begun.clone()));
     let security = SecurityService(node.clone());
     let init = AdminServer::new(InitService::new(node.clone(), bootstrap.clone()));
@@ -101,6 +102,7 @@ pub(crate) async fn serve<H: Health>(
             inner,
             guard: guard.clone(),
             quota: quota.clone(),
+            wrong_port: wrong_port.clone(),
         }))
         .add_service(gates.tikv)
         .add_service(gates.txn)

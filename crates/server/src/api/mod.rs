@@ -26,6 +26,7 @@ mod policy_change;
 pub(crate) mod privileged;
 pub(crate) mod security_service;
 mod tunnel_service;
+pub(crate) mod wrong_port;
 
 use cribwork_pd::InitHook;
 use cribwork_placement::BootstrapPlan;

@@ -26,6 +26,7 @@ use super::{join, open_store};
 use crate::api::etcd::Port;
 use crate::api::grpc::{self, NodeServices};
 use crate::api::http::{self, NodeHandle};
+use crate::api::wrong_port;
 use crate::config::{Config, ExtraConfig};
 use crate::identity::NodeRecords;
 use crate::inspect::saved;
@@ -198,6 +199,7 @@ fn start_servers(
     let etcd_drain = Drain::new(stop, etcd.iter().map(|port| port.incoming.limiter()));
     let services = NodeServices {
         drain: grpc_drain.clone(),
+        wrong_port: wrong_port::message(state),
         handle: handle.clone(),
         node: node.clone(),
         bootstrap: Arc::new(Bootstrapper(node.clone())),
