@@ -64,6 +64,25 @@ pub(crate) struct NodeFlags {
     /// Address to advertise to etcd clients; required if --etcd-listen is a wildcard [default: --etcd-listen]
     #[arg(long, env = variable("CRIBWORK_ETCD_ADVERTISE"), value_name = "HOST:PORT")]
     pub(crate) etcd_advertise: Option<String>,
+    /// Serve only TLS on --etcd-listen, with this certificate in place of the node's
+    #[arg(long, env = variable("CRIBWORK_ETCD_CERT_FILE"), value_name = "FILE")]
+    pub(crate) etcd_cert_file: Option<PathBuf>,
+    /// The private key of --etcd-cert-file
+    #[arg(long, env = variable("CRIBWORK_ETCD_KEY_FILE"), value_name = "FILE")]
+    pub(crate) etcd_key_file: Option<PathBuf>,
+    /// Require the clients of --etcd-listen to have a certificate from one of these authorities
+    #[arg(long, env = variable("CRIBWORK_ETCD_TRUSTED_CA_FILE"), value_name = "FILE")]
+    pub(crate) etcd_trusted_ca_file: Option<PathBuf>,
+    /// Take the common name of such a certificate as a user of the namespace
+    #[arg(long, env = variable("CRIBWORK_ETCD_CLIENT_CERT_AUTH"), value_name = "BOOL")]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) etcd_client_cert_auth: Option<String>,
+    /// Also serve the metrics and health checks of --etcd-listen on this address, in plaintext and to anyone
+    #[arg(long, env = variable("CRIBWORK_ETCD_METRICS_LISTEN"), value_name = "HOST:PORT")]
+    pub(crate) etcd_metrics_listen: Option<String>,
+    /// Origins of the web pages that may use the JSON gateway of --etcd-listen, or * [default: none]
+    #[arg(long, env = variable("CRIBWORK_ETCD_CORS"), value_name = "ORIGIN,...")]
+    pub(crate) etcd_cors: Option<String>,
     /// Serve another etcd namespace on its own port. For several, repeat the flag or separate them with semicolons
     #[arg(long, env = variable("CRIBWORK_ETCD_NAMESPACE"), value_name = "NAME=LISTEN[,ADVERTISE]")]
     pub(crate) etcd_namespace: Option<Vec<String>>,

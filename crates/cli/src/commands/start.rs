@@ -136,7 +136,9 @@ async fn serve(
         Bootstrap::SingleNode => Console::dev(extra.console.clone()),
     };
     let (mut signals, paths) = (Signals::take()?, extra.security.paths()?);
-    let mut hangups = paths.as_ref().map(|_| hangups()).transpose()?;
+    let has_certificates =
+        paths.is_some() || extra.etcd.port.values().any(|it| it.cert_file.is_some());
+    let mut hangups = has_certificates.then(hangups).transpose()?;
     let options = NodeOptions { runtime: Arc::new(runtime.clone()), ..NodeOptions::new(config) };
     let mut exporter = traces::exporter(&extra.trace, options.runtime.clone())?;
     let node = tokio::select! {

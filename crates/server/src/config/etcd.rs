@@ -173,9 +173,10 @@ impl EtcdConfig {
             port.advertise.iter().try_for_each(|it| claim(&mut advertised, it, &owner))?;
         }
         for (name, port) in &self.port {
-            if !ports.iter().any(|it| it.name.as_str() == name) {
+            // `cribwork dev` gives `default` its port after the first check.
+            if name != Name::DEFAULT && !ports.iter().any(|it| it.name.as_str() == name) {
                 return fail(format!(
-                    "etcd namespace {name:?} has settings, but no port: set --etcd-listen or --etcd-namespace"
+                    "etcd namespace {name:?} has settings, but no port: set --etcd-namespace"
                 ));
             }
             port.check().or_else(|why| fail(format!("the port of etcd namespace {name} {why}")))?;
@@ -199,21 +200,27 @@ impl EtcdConfig {
             falls_back_to_free_port: _,
             namespaces,
             progress_interval,
-            port,
+            port: _,
         } = self;
         let namespaces: Vec<_> = namespaces.iter().map(|it| text(&it.to_string())).collect();
-        let ports: Vec<_> =
-            port.iter().map(|(name, it)| format!("{} = {}", text(name), it.listed())).collect();
-        let mut settings = vec![
+        vec![
             ("etcd.listen", text(listen.as_deref().unwrap_or_default())),
             ("etcd.advertise", text(advertise.as_deref().unwrap_or_default())),
             ("etcd.namespaces", format!("[{}]", namespaces.join(", "))),
             ("etcd.progress-interval", duration(*progress_interval)),
-        ];
-        settings.extend(
-            (!ports.is_empty()).then(|| ("etcd.port", format!("{{ {} }}", ports.join(", ")))),
-        );
-        settings
+        ]
+    }
+
+    /// The settings of single ports, in the same form.
+    #[doc(hidden)]
+    pub fn port_settings(&self) -> Vec<(String, String)> {
+        let mut all = Vec::new();
+        for (name, port) in &self.port {
+            all.extend(
+                port.listed().into_iter().map(|(key, it)| (format!("etcd.port.{name}.{key}"), it)),
+            );
+        }
+        all
     }
 }
 
@@ -258,6 +265,8 @@ mod tests {
         assert_eq!(ports, ["events=[::]:2,a:2", "b=a:0", "c=a:0", "default=0.0.0.0:1,a:1"]);
         assert_eq!(etcd.progress_interval, Duration::from_secs(5));
         let lines = etcd.settings().into_iter().map(|(key, it)| format!("{key} = {it}\n"));
+        let lines = lines
+            .chain(etcd.port_settings().into_iter().map(|(key, it)| format!("{key} = {it}\n")));
         assert_eq!(load(&lines.collect::<String>()).unwrap(), etcd);
         assert!(load("").unwrap().settings().is_empty());
     }

@@ -51,8 +51,8 @@ impl EtcdPortConfig {
         }
     }
 
-    /// The settings that are set, as an inline table of TOML.
-    pub(super) fn listed(&self) -> String {
+    /// The settings that are set, as keys and TOML values.
+    pub(super) fn listed(&self) -> Vec<(&'static str, String)> {
         let Self { cert_file, key_file, trusted_ca_file, client_cert_auth, metrics_listen, cors } =
             self;
         let path = |path: &Option<PathBuf>| path.as_ref().map(|it| text(&it.to_string_lossy()));
@@ -65,8 +65,6 @@ impl EtcdPortConfig {
             ("metrics-listen", metrics_listen.as_deref().map(text)),
             ("cors", (!cors.is_empty()).then(|| format!("[{}]", origins.join(", ")))),
         ];
-        let set: Vec<_> =
-            all.into_iter().filter_map(|(key, it)| Some(format!("{key} = {}", it?))).collect();
-        format!("{{ {} }}", set.join(", "))
+        all.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()
     }
 }

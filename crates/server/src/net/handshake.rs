@@ -14,12 +14,20 @@ use cribwork_types::{BoxFuture, Runtime, RuntimeExt};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 use super::network::{Accepted, Io};
-use crate::security::{Guard, Handshake, Session};
+use crate::security::{Guard, Handshake, PortCertificates, Session};
 
 /// Time limit for the first byte and the handshake together.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The type of a TLS handshake record. No HTTP request starts with this byte.
 const TLS_HANDSHAKE: u8 = 0x16;
+
+/// The certificates with which a port accepts TLS.
+#[derive(Clone)]
+pub(super) enum Certificates {
+    /// The node's. The port accepts plaintext too.
+    Node(Protocol),
+    Own(Arc<PortCertificates>),
+}
 
 /// A stream that may not be ready yet, or may start with a byte that was already read.
 pub(super) enum Negotiated {
@@ -31,13 +39,13 @@ pub(super) enum Negotiated {
 impl Negotiated {
     pub(super) fn start(
         Accepted { io, peer }: Accepted,
-        protocol: Protocol,
+        certificates: Certificates,
         guard: Arc<Guard>,
         session: Arc<Session>,
         runtime: Arc<dyn Runtime>,
     ) -> Self {
         Self::Pending(Box::pin(async move {
-            let negotiating = negotiate(io, peer, protocol, &guard, &session);
+            let negotiating = negotiate(io, peer, certificates, &guard, &session);
             runtime.timeout(HANDSHAKE_TIMEOUT, negotiating).await.unwrap_or_else(|_| {
                 let why = format!("the client did not finish it within {HANDSHAKE_TIMEOUT:?}");
                 guard.handshake_failed(peer, &TlsError::Invalid(why));
@@ -61,16 +69,13 @@ impl Negotiated {
 async fn negotiate(
     mut io: Box<dyn Io>,
     peer: SocketAddr,
-    protocol: Protocol,
+    certificates: Certificates,
     guard: &Guard,
-    session: &Session,
+    session: &Arc<Session>,
 ) -> io::Result<Box<dyn Io>> {
     let first = io.read_u8().await?;
     let stream = Negotiated::Ready { io, first: Some(first) };
-    let Some(tls) = guard.certificates().filter(|_| first == TLS_HANDSHAKE) else {
-        return Ok(Box::new(stream));
-    };
-    let (stream, certificate) = tls.accept(protocol, stream).await.inspect_err(|error| {
+    let report = |error: &io::Error| {
         let explained = match TlsError::of_handshake("the client's certificate", error) {
             // The connection broke, which says nothing about the certificates.
             None => return,
@@ -78,7 +83,27 @@ async fn negotiate(
             Some(explained) => explained,
         };
         guard.handshake_failed(peer, &explained);
-    })?;
+    };
+    let protocol = match certificates {
+        Certificates::Node(protocol) => protocol,
+        Certificates::Own(own) if first == TLS_HANDSHAKE => {
+            let stream = own.accept(stream, session).await.inspect_err(report)?;
+            // Otherwise the first admitted call confirms the connection.
+            if !guard.is_active() {
+                session.confirm();
+            }
+            return Ok(Box::new(stream));
+        }
+        Certificates::Own(_) => {
+            let why = "the client sent plaintext to an etcd port that serves only TLS: use https";
+            guard.handshake_failed(peer, &TlsError::Invalid(why.to_owned()));
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+    };
+    let Some(tls) = guard.certificates().filter(|_| first == TLS_HANDSHAKE) else {
+        return Ok(Box::new(stream));
+    };
+    let (stream, certificate) = tls.accept(protocol, stream).await.inspect_err(report)?;
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
     session.complete(Handshake { certificate, is_http2, port_client: None });
     // A revocation during the handshake has found no certificate in the session.

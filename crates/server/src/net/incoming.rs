@@ -22,11 +22,11 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
 use super::authority::AuthorityFilter;
-use super::handshake::Negotiated;
+use super::handshake::{Certificates, Negotiated};
 use super::http1_limit::Http1Limit;
 use super::inbound_quota::ConnectionInfo;
 use super::network::{Io, Listener, Network};
-use crate::security::{Authenticator, Guard, Session};
+use crate::security::{Authenticator, Guard, PortCertificates, Session};
 
 /// Backoff after a failed `accept`. The usual cause is a lack of file descriptors, so an immediate retry would fail
 /// too.
@@ -39,7 +39,7 @@ pub(crate) struct Incoming {
     runtime: Arc<dyn Runtime>,
     limiter: Arc<ConnectionLimiter>,
     /// Set if the port accepts TLS.
-    tls: Option<(Arc<Guard>, Protocol)>,
+    tls: Option<(Arc<Guard>, Certificates)>,
     authenticator: Option<Authenticator>,
 }
 
@@ -64,7 +64,19 @@ impl Incoming {
 
     /// Accepts TLS too, if the node has certificates.
     pub(crate) fn with_tls(self, guard: &Arc<Guard>, protocol: Protocol) -> Self {
-        Self { tls: guard.has_certificates().then(|| (guard.clone(), protocol)), ..self }
+        Self {
+            tls: guard.has_certificates().then(|| (guard.clone(), Certificates::Node(protocol))),
+            ..self
+        }
+    }
+
+    /// Accepts only TLS, with the port's `own` certificates.
+    pub(crate) fn with_own_tls(self, guard: &Arc<Guard>, own: Arc<PortCertificates>) -> Self {
+        guard.port_certificates.lock().push(own.clone());
+        let reloading = own.clone().run(self.runtime.clone());
+        let reloading = self.stop.clone().run_until_cancelled_owned(reloading);
+        self.runtime.spawn(Box::pin(async move { reloading.await.unwrap_or(()) }));
+        Self { tls: Some((guard.clone(), Certificates::Own(own))), ..self }
     }
 
     /// The bound address.
@@ -83,7 +95,9 @@ impl Incoming {
             match self.listener.accept().await {
                 Ok(accepted) => {
                     let permit = match self.tls {
-                        None | Some((_, Protocol::Http)) => self.limiter.admit(&self.stop),
+                        None | Some((_, Certificates::Node(Protocol::Http))) => {
+                            self.limiter.admit(&self.stop)
+                        }
                         Some(_) => self.limiter.admit_unconfirmed(&self.stop),
                     };
                     let closing = Box::pin(permit.closing().clone().cancelled_owned());
@@ -92,10 +106,13 @@ impl Incoming {
                     let session = Session::new(permit, peer, user);
                     let io = match self.tls.clone() {
                         None => accepted.io,
-                        Some((guard, protocol)) => {
-                            guard.watch(&session);
+                        Some((guard, tls)) => {
+                            // Only a node with certificates sweeps its sessions.
+                            if guard.has_certificates() {
+                                guard.watch(&session);
+                            }
                             let (session, runtime) = (session.clone(), self.runtime.clone());
-                            Box::new(Negotiated::start(accepted, protocol, guard, session, runtime))
+                            Box::new(Negotiated::start(accepted, tls, guard, session, runtime))
                         }
                     };
                     let (filter, http1_limit) = (AuthorityFilter::new(), None);

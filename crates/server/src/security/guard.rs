@@ -28,6 +28,7 @@ use super::logins::{Login, Logins, Proof};
 use super::metrics::TlsMetrics;
 use super::passwords::{Passwords, Verdict};
 use super::policy::{self, Credentials, id_of, level_name, level_of, mode_name, refusal, revokes};
+use super::port_certificates::PortCertificates;
 use super::session::Session;
 use crate::config::{SecurityConfig, TlsMode};
 use crate::identity::NodeRecords;
@@ -46,7 +47,7 @@ const DIALLED_MAX: usize = 4096;
 const PEER_STREAM: &str = "/cribwork.peer.Peer/Deliver";
 
 /// A [`TlsError`] as the error of a node, with the same code and hint.
-fn tls_error(error: &TlsError) -> ServerError {
+pub(crate) fn tls_error(error: &TlsError) -> ServerError {
     refusal(Code::FailedPrecondition, error.code(), error.to_string(), error.hint())
 }
 
@@ -60,6 +61,8 @@ pub(crate) struct Guard {
     paths: Option<Paths>,
     runtime: Arc<dyn Runtime>,
     certificates: ArcSwapOption<NodeTls>,
+    /// Those of the etcd ports that have their own.
+    pub(crate) port_certificates: Mutex<Vec<Arc<PortCertificates>>>,
     policy: Arc<ArcSwap<Policy>>,
     /// Held while a policy is stored and installed.
     installing: Mutex<()>,
@@ -96,6 +99,7 @@ impl Guard {
             config,
             runtime,
             certificates: ArcSwapOption::empty(),
+            port_certificates: Mutex::default(),
             policy: Arc::default(),
             installing: Mutex::default(),
             generation: AtomicU64::new(0),
@@ -450,10 +454,13 @@ impl Guard {
 
     /// Adds what the health check needs to know about certificates.
     pub(crate) fn report_certificates(&self, report: &mut NodeReport) {
+        let now_s = (self.runtime.wall_ms() / 1000) as i64;
+        report.certificates =
+            self.port_certificates.lock().iter().map(|it| it.expiry(now_s)).collect();
         let Some(tls) = self.certificates() else { return };
-        let (sessions, now_s) = (self.open_sessions(), (self.runtime.wall_ms() / 1000) as i64);
+        let sessions = self.open_sessions();
         let connected = sessions.iter().filter_map(|session| session.certificate());
-        report.certificates = expiries(&tls, connected, now_s);
+        report.certificates.extend(expiries(&tls, connected, now_s));
         tls.shared_authority().unwrap_or_default().clone_into(&mut report.shared_authority);
     }
 
@@ -473,6 +480,7 @@ impl Guard {
     /// Makes [`Self::run`] reread the files now.
     pub(crate) fn request_reload(&self) {
         self.reload.notify_one();
+        self.port_certificates.lock().iter().for_each(|port| port.reload.notify_one());
     }
 
     /// Rereads the files, closes connections whose certificates have expired, and maintains the audit log, until the future is dropped.

@@ -8,6 +8,7 @@
 //! - `passwords`: hashes and verifies passwords, one at a time.
 //! - `logins`: [`Login`], an authenticated user that is not tied to a connection.
 //! - `expiries`: the certificates that expire first, for the health check.
+//! - `port_certificates`: the own certificates of an etcd port.
 //! - `guard`: [`Guard`], which owns the certificates, the policy and the sessions.
 //! - `connector`: connections to other nodes, over TLS once the policy says so.
 
@@ -21,12 +22,14 @@ mod logins;
 mod metrics;
 pub(crate) mod passwords;
 pub(crate) mod policy;
+mod port_certificates;
 mod session;
 
 pub(crate) use authorizer::check_rule;
 pub(crate) use connector::{NodeConnector, connect_tls, dial_tls};
-pub(crate) use guard::Guard;
+pub(crate) use guard::{Guard, tls_error};
 pub use logins::Login;
 pub(crate) use logins::Proof;
+pub(crate) use port_certificates::{ETCD_PORT_PREFIX, PortCertificates};
 pub use session::Authenticator;
 pub(crate) use session::{Handshake, Session};

@@ -203,7 +203,7 @@ impl Session {
     }
 
     /// Lets the connection evict those of other users.
-    pub(super) fn confirm(&self) {
+    pub(crate) fn confirm(&self) {
         if raise(&self.is_confirmed) {
             self.permit.confirm();
         }

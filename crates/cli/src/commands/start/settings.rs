@@ -1,9 +1,10 @@
 //! Resolves a node's settings. In order of precedence: flags, environment variables, the file, the defaults.
 
 use cribwork_server::{
-    Config, ConsoleConfig, EtcdNamespace, ExtraConfig, LogFormat, ServerError, TraceConfig,
-    parse_duration,
+    Config, ConsoleConfig, EtcdConfig, EtcdNamespace, EtcdPortConfig, ExtraConfig, LogFormat,
+    ServerError, TraceConfig, parse_duration,
 };
+use cribwork_types::namespace::Name;
 
 use super::traces;
 use crate::args::{Global, LogStyle, NodeFlags, Start, path};
@@ -19,25 +20,21 @@ pub(super) struct Settings {
 
 impl Settings {
     /// Every setting as a dotted key and a TOML value.
-    pub(super) fn listed(&self) -> Vec<(&'static str, String)> {
-        [
+    pub(super) fn listed(&self) -> Vec<(String, String)> {
+        let fixed = [
             self.config.settings(&self.extra.limits),
             self.extra.security.settings(),
             self.extra.etcd.settings(),
             self.extra.console.settings(),
             self.extra.trace.settings(),
-        ]
-        .concat()
+        ];
+        let fixed = fixed.concat().into_iter().map(|(key, value)| (key.to_owned(), value));
+        fixed.chain(self.extra.etcd.port_settings()).collect()
     }
 }
 
 /// Merges and validates the settings. clap has already filled in missing flags from the environment.
 pub(super) fn settings(global: &Global, flags: &Start) -> Result<Settings, Failure> {
-    fn set<T>(setting: &mut T, flag: Option<T>) {
-        if let Some(flag) = flag {
-            *setting = flag;
-        }
-    }
     let node = &flags.node;
     let Settings { mut config, mut extra, memory } = from_file(node)?;
     extra.commit = crate::args::COMMIT;
@@ -80,6 +77,7 @@ pub(super) fn settings(global: &Global, flags: &Start) -> Result<Settings, Failu
     set(&mut etcd.advertise, advertise.map(Some));
     set(&mut etcd.namespaces, value("etcd-namespace", &namespaces, parse_namespaces)?);
     set(&mut etcd.progress_interval, interval);
+    set_default_port(etcd, node)?;
     etcd.check(&config)?;
     let hosts = node.console_host.as_ref().map(|lists| lists.join(","));
     set(&mut console.mode, value("console", &node.console, str::parse)?);
@@ -88,6 +86,29 @@ pub(super) fn settings(global: &Global, flags: &Start) -> Result<Settings, Failu
     set(&mut trace.sample, value("trace-sample", &node.trace_sample, TraceConfig::parse_sample)?);
     traces::endpoint(trace)?;
     Ok(Settings { config, extra, memory })
+}
+
+/// Applies the flags of the port of the namespace `default`.
+fn set_default_port(etcd: &mut EtcdConfig, node: &NodeFlags) -> Result<(), ServerError> {
+    let port = etcd.port.entry(Name::DEFAULT.to_owned()).or_default();
+    let metrics = value("etcd-metrics-listen", &node.etcd_metrics_listen, Config::parse_address)?;
+    let names_user =
+        value("etcd-client-cert-auth", &node.etcd_client_cert_auth, Config::parse_bool)?;
+    let split = |text: &str| Ok(text.split(',').map(|origin| origin.trim().to_owned()).collect());
+    set(&mut port.cert_file, node.etcd_cert_file.clone().map(Some));
+    set(&mut port.key_file, node.etcd_key_file.clone().map(Some));
+    set(&mut port.trusted_ca_file, node.etcd_trusted_ca_file.clone().map(Some));
+    set(&mut port.client_cert_auth, names_user);
+    set(&mut port.metrics_listen, metrics.map(Some));
+    set(&mut port.cors, value("etcd-cors", &node.etcd_cors, split)?);
+    etcd.port.retain(|_, port| *port != EtcdPortConfig::default());
+    Ok(())
+}
+
+fn set<T>(setting: &mut T, flag: Option<T>) {
+    if let Some(flag) = flag {
+        *setting = flag;
+    }
 }
 
 /// Parses the value of a flag. A blank one counts as not given, because service files pass `--flag ${VARIABLE}`.

@@ -5,7 +5,7 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use cribwork_tls::Protocol;
 use cribwork_types::namespace::Name;
 use cribwork_types::{BoxFuture, Runtime};
 use futures::FutureExt;
-use futures::future::{Either, ready};
+use futures::future::{Either, OptionFuture, join};
 use http::header::CONTENT_TYPE;
 use http::{Request, Response, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -26,19 +26,22 @@ use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TrackedFuture;
 use tonic::body::Body;
 
-use super::gateway;
-use super::services::{Call, Services};
+use super::call_metrics::Counted;
+use super::gateway::{self, Purpose};
+use super::services::{Responding, Services};
 use crate::api::grpc::{self, CANCELLED_STREAMS_MAX, GRACE, HEADER_BYTES_MAX};
 use crate::config::EtcdConfig;
 use crate::net::{Connection, Drain, Incoming, Network};
 use crate::process_metrics;
-use crate::security::Session;
+use crate::security::{PortCertificates, Session, tls_error};
 use crate::state::NodeState;
 
 /// Concurrent streams per connection. A client has one connection, and holds a stream for each lock that it awaits.
 const STREAMS_PER_CONNECTION_MAX: u32 = 4096;
 /// The connections of all etcd ports may use the open-file limit divided by this.
 const OPEN_FILES_DIVISOR: usize = 8;
+/// Connections to a port of `metrics-listen`.
+const MONITORS_MAX: usize = 32;
 /// A message of maximum size needs no window update.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 2 * STREAM_WINDOW_BYTES;
@@ -55,6 +58,9 @@ pub(crate) struct Port {
     /// The `host:port` that clients are told.
     pub(crate) advertised: String,
     pub(crate) incoming: Incoming,
+    certificates: Option<Arc<PortCertificates>>,
+    /// The port of `metrics-listen`.
+    metrics: Option<Incoming>,
 }
 
 impl Port {
@@ -79,7 +85,18 @@ impl Port {
             }
             let incoming = bound?;
             let advertised = namespace.advertise.unwrap_or_else(|| incoming.address().to_string());
-            ports.push(Self { name: namespace.name, advertised, incoming });
+            let (name, config) = (&namespace.name, etcd.port_of(&namespace.name));
+            let certificates =
+                PortCertificates::load(name, &config).map_err(|it| tls_error(&it))?;
+            let mut metrics = None;
+            if let Some(address) = &config.metrics_listen {
+                let limits = ConnectionLimits { connections_max: MONITORS_MAX, ..limits };
+                let bound =
+                    Incoming::bind(network, address, limits, stop.clone(), runtime.clone()).await?;
+                tracing::info!("metrics of namespace {name} at http://{}/metrics", bound.address());
+                metrics = Some(bound);
+            }
+            ports.push(Self { name: namespace.name, advertised, incoming, certificates, metrics });
         }
         ports.sort_by_key(|port| (port.name.as_str() != Name::DEFAULT, port.name.clone()));
         Ok(ports)
@@ -92,20 +109,27 @@ impl Port {
 
     /// Takes requests until the `drain` begins. Connections end at most [`GRACE`] after the node stops.
     pub(crate) fn serve(self, node: &Arc<NodeState>, drain: Drain) -> BoxFuture<()> {
-        let mut incoming = self.incoming.with_tls(&node.guard, Protocol::Any);
+        let incoming = match self.certificates {
+            Some(own) => self.incoming.with_own_tls(&node.guard, own),
+            None => self.incoming.with_tls(&node.guard, Protocol::Any),
+        };
         let services = Arc::new(Services::new(node, self.name));
-        let end = drain.begun.clone();
-        Box::pin(async move {
-            let connections = TaskTracker::new();
-            while let Some((connection, _)) = end.run_until_cancelled(incoming.next()).await {
-                let serving = serve_connection(services.clone(), connection, drain.clone());
-                services.runtime.spawn(Box::pin(connections.track_future(serving)));
-            }
-            drop(incoming);
-            connections.close();
-            connections.wait().await;
-        })
+        let probes =
+            self.metrics.map(|it| listen(it, Purpose::Monitoring, services.clone(), drain.clone()));
+        let clients = listen(incoming, Purpose::Clients, services, drain);
+        Box::pin(join(clients, OptionFuture::from(probes)).map(drop))
     }
+}
+
+async fn listen(mut incoming: Incoming, purpose: Purpose, services: Arc<Services>, drain: Drain) {
+    let connections = TaskTracker::new();
+    while let Some((connection, _)) = drain.begun.run_until_cancelled(incoming.next()).await {
+        let serving = serve_connection(services.clone(), purpose, connection, drain.clone());
+        services.runtime.spawn(Box::pin(connections.track_future(serving)));
+    }
+    drop(incoming);
+    connections.close();
+    connections.wait().await;
 }
 
 /// The limits of one of `ports` ports: those of the gRPC port, or fewer connections if the open-file limit is low.
@@ -133,17 +157,40 @@ fn server() -> Builder<TokioExecutor> {
     server
 }
 
-async fn serve_connection(services: Arc<Services>, mut connection: Connection, drain: Drain) {
+async fn serve_connection(
+    services: Arc<Services>,
+    purpose: Purpose,
+    mut connection: Connection,
+    drain: Drain,
+) {
     let (session, runtime) = (connection.session().clone(), services.runtime.clone());
     let closing = session.permit.closing().clone();
     // The flush completes the TLS handshake, if there is one.
     if !matches!(closing.run_until_cancelled(connection.flush()).await, Some(Ok(()))) {
         return;
     }
+    let is_http2 = session.has_agreed_on_http2();
+    let (io, server) = (TokioIo::new(connection), server());
+    let dispatcher = Dispatcher { services, purpose, session, requests: drain.requests.clone() };
     // Some clients send nothing before they have the server's HTTP/2 settings, so detecting the version would block.
-    let server = if session.has_agreed_on_http2() { server().http2_only() } else { server() };
-    let dispatcher = Dispatcher { services, session, requests: drain.requests };
-    let mut serving = pin!(server.serve_connection(TokioIo::new(connection), dispatcher));
+    if is_http2 {
+        let server = server.http2_only();
+        let serving = pin!(server.serve_connection(io, dispatcher));
+        drive(serving, |it| it.graceful_shutdown(), &closing, &drain, &*runtime).await;
+    } else {
+        let serving = pin!(server.serve_connection_with_upgrades(io, dispatcher));
+        drive(serving, |it| it.graceful_shutdown(), &closing, &drain, &*runtime).await;
+    }
+}
+
+/// Serves a connection until it ends. Calls `shut_down` if it is `closing`, or the `drain` begins.
+async fn drive<C: Future<Output = Result<(), E>>, E: std::fmt::Display>(
+    mut serving: Pin<&mut C>,
+    shut_down: fn(Pin<&mut C>),
+    closing: &CancellationToken,
+    drain: &Drain,
+    runtime: &dyn Runtime,
+) {
     tokio::select! {
         biased;
         served = serving.as_mut() => {
@@ -155,7 +202,7 @@ async fn serve_connection(services: Arc<Services>, mut connection: Connection, d
         () = closing.cancelled() => {}
         () = drain.begun.child_token().cancelled_owned() => {}
     }
-    serving.as_mut().graceful_shutdown();
+    shut_down(serving.as_mut());
     tokio::select! {
         biased;
         _ = serving => {}
@@ -166,39 +213,40 @@ async fn serve_connection(services: Arc<Services>, mut connection: Connection, d
 /// Passes each request of one connection to the gRPC services or to the gateway.
 struct Dispatcher {
     services: Arc<Services>,
+    purpose: Purpose,
     session: Arc<Session>,
     requests: TaskTracker,
 }
 
-type Responding = Either<Call, BoxFuture<Result<Response<Body>, Infallible>>>;
-
 impl hyper::service::Service<Request<hyper::body::Incoming>> for Dispatcher {
-    type Response = Response<Body>;
+    type Response = Response<Counted<Body>>;
     type Error = Infallible;
     type Future = TrackedFuture<Responding>;
 
     fn call(&self, request: Request<hyper::body::Incoming>) -> Self::Future {
-        self.requests.track_future(self.dispatch(request.map(Body::new)))
+        self.requests.track_future(self.dispatch(request))
     }
 }
 
 impl Dispatcher {
-    fn dispatch(&self, request: Request<Body>) -> Responding {
-        let Self { services, session, .. } = self;
-        if !is_grpc(&request) {
-            let response = gateway::respond(services.clone(), session.clone(), request);
-            return Either::Right(Box::pin(response.map(Ok)));
+    fn dispatch(&self, request: Request<hyper::body::Incoming>) -> Responding {
+        let Self { services, purpose, session, .. } = self;
+        if *purpose == Purpose::Monitoring || !is_grpc(&request) {
+            let response = gateway::respond(
+                services.clone(),
+                *purpose,
+                session.clone(),
+                request.map(Body::new),
+            );
+            return Counted { inner: Either::Right(Box::pin(response.map(Ok))), call: None };
         }
-        let request = request.map(|body| services.quota.meter_client(session, body));
-        match services.call(session, request) {
-            Ok(call) => Either::Left(call),
-            Err(status) => Either::Right(Box::pin(ready(Ok(status.into_http())))),
-        }
+        let request = request.map(|body| Body::new(services.calls.receive(body)));
+        services.respond(session, request.map(|body| services.quota.meter_client(session, body)))
     }
 }
 
 /// Requires HTTP/2, which browsers do not speak in plaintext. So a web page cannot avoid the gateway's check.
-fn is_grpc(request: &Request<Body>) -> bool {
+fn is_grpc<B>(request: &Request<B>) -> bool {
     let content_type = request.headers().get(CONTENT_TYPE);
     request.version() == Version::HTTP_2
         && content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))

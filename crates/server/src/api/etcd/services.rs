@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use cribwork_rpc::ServerError;
 use cribwork_types::namespace::Name;
 use cribwork_types::{BoxFuture, Runtime};
-use futures::future::Either;
-use http::Request;
+use futures::future::{Either, ready};
+use http::{Request, Response};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::service::Routes;
@@ -16,6 +16,7 @@ use tonic_health::server::HealthService;
 use tower::Service;
 
 use super::auth;
+use super::call_metrics::{CallMetrics, Counted};
 use crate::net::InboundQuota;
 use crate::security::Session;
 use crate::state::NodeState;
@@ -23,8 +24,11 @@ use crate::state::NodeState;
 /// The future response to an admitted call.
 pub(super) type Call = Either<
     <Routes as Service<Request<Body>>>::Future,
-    BoxFuture<Result<http::Response<Body>, Infallible>>,
+    BoxFuture<Result<Response<Body>, Infallible>>,
 >;
+
+/// The future response to any request.
+pub(super) type Responding = Counted<Call>;
 
 /// What the connections of one port share.
 pub(super) struct Services {
@@ -32,19 +36,39 @@ pub(super) struct Services {
     pub(super) runtime: Arc<dyn Runtime>,
     pub(super) name: Name,
     pub(super) quota: Arc<InboundQuota>,
+    pub(super) calls: Arc<CallMetrics>,
+    /// The origins of the web pages that may use the gateway.
+    pub(super) origins: Vec<String>,
     /// Set at the first call after the node has become a member.
     routes: OnceLock<Routes>,
 }
 
 impl Services {
     pub(super) fn new(node: &Arc<NodeState>, name: Name) -> Self {
+        // Some WebSocket libraries send the port's own origin. It serves no page, so no browser does.
+        let own =
+            node.etcd_ports.get(&name).map(|it| [format!("http://{it}"), format!("https://{it}")]);
+        let mut origins = node.etcd_config.port_of(&name).cors;
+        origins.extend(own.into_iter().flatten());
         Self {
+            origins,
+            calls: CallMetrics::new(node.runtime.clone()),
             node: Arc::downgrade(node),
             runtime: node.runtime.clone(),
             name,
             quota: Arc::new(InboundQuota::with_message_limit(cribwork_etcd::MESSAGE_BYTES_MAX)),
             routes: OnceLock::new(),
         }
+    }
+
+    /// As [`Services::call`], but counts the call, and turns a refusal into a response.
+    pub(super) fn respond(&self, session: &Arc<Session>, request: Request<Body>) -> Responding {
+        let call = self.calls.start(request.uri().path());
+        let inner = match self.call(session, request) {
+            Ok(started) => started,
+            Err(status) => Call::Right(Box::pin(ready(Ok(status.into_http())))),
+        };
+        Counted { inner, call }
     }
 
     /// Admits a gRPC call that arrived on `session`, and starts it.

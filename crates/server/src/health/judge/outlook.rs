@@ -12,6 +12,7 @@ use cribwork_types::feed::{is_chain_cursor, run_of_cursor};
 use super::{Judge, count, ids};
 use crate::health::survey::store_of;
 use crate::health::verdict::{Problem, ProblemKind as Kind};
+use crate::security::ETCD_PORT_PREFIX;
 
 /// A namespace is near its quota from this share on.
 const NEAR_QUOTA_PERCENT: u64 = 80;
@@ -73,7 +74,10 @@ impl Judge<'_> {
         let mut seen = BTreeSet::new();
         for report in reports {
             for it in report.certificates.iter().filter(|it| it.left_s < Expiry::WARNING_S) {
-                if it.name == NODE || seen.insert((&it.name, it.expires_at_s)) {
+                if it.name == NODE
+                    || it.name.starts_with(ETCD_PORT_PREFIX)
+                    || seen.insert((&it.name, it.expires_at_s))
+                {
                     self.certificate(store_of(report), it);
                 }
             }
@@ -87,6 +91,22 @@ impl Judge<'_> {
             Ok(left_s) => format!("expires in {} ({date})", period(left_s.saturating_mul(1000))),
             Err(_) => format!("expired at {date}"),
         };
+        if let Some(namespace) = name.strip_prefix(ETCD_PORT_PREFIX) {
+            let subject = format!("the port of etcd namespace {namespace} on store {id}");
+            let kind =
+                if *left_s < 0 { Kind::CertificateExpired } else { Kind::CertificateExpiring };
+            let hint = match authority.as_str() {
+                "" => "replace the port's cert-file and key-file; the node rereads them".to_owned(),
+                _ => format!("renew its authority {authority:?}, and replace the port's files"),
+            };
+            return self.found(
+                kind,
+                Some(id),
+                &subject,
+                format!("the certificate of {subject} {when}"),
+                hint,
+            );
+        }
         let rotate = "issue certificates from a new or renewed authority, and replace the old one in \
                       the files; `cribwork cert list` shows all dates";
         let (store, subject, owner, renew) = match name.as_str() {

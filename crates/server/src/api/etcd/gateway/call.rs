@@ -56,6 +56,8 @@ pub(super) async fn call(
         Err(status) => return failed(&status),
     };
     if !is_stream {
+        // The call counts as cancelled until its status has been read.
+        drop(responses.next().await);
         return response::json(StatusCode::OK, first);
     }
     let rest = stream::unfold(Some(responses), |responses: Option<Responses>| async move {
@@ -89,12 +91,12 @@ async fn start(
         open: Some(session.permit.open_request().ok_or_else(too_many)?),
         runtime: services.runtime.clone(),
     };
-    let mut request = Request::new(requests.into_body(fail));
+    let mut request = Request::new(Body::new(services.calls.receive(requests.into_body(fail))));
     *request.method_mut() = http::Method::POST;
     *request.version_mut() = Version::HTTP_2;
     *request.uri_mut() = Uri::from_static(method.path);
     *request.headers_mut() = metadata(&headers);
-    let call = services.call(&session, request)?;
+    let call = services.respond(&session, request);
     let Ok(response) = tokio::select! {
         biased;
         response = call => response,
@@ -162,12 +164,12 @@ impl Requests {
     async fn next(&mut self) -> Result<Option<Vec<u8>>, Status> {
         let is_stream = self.method.descriptor.is_client_streaming();
         let text = match self.next_text().await? {
-            Some(_) if self.has_sent && !is_stream => {
-                return Err(Status::invalid_argument("this route takes one JSON request"));
-            }
             Some(text) => text,
             None if self.has_sent => return Ok(None),
-            None if is_stream => return Err(Status::invalid_argument("the body has no request")),
+            None if self.method.path == WATCH => {
+                return Err(Status::invalid_argument("the body has no request"));
+            }
+            None if is_stream => return Ok(None),
             None => b"{}".to_vec(),
         };
         self.has_sent = true;
@@ -184,6 +186,10 @@ impl Requests {
 
     async fn next_text(&mut self) -> Result<Option<Vec<u8>>, Status> {
         while self.open.is_some() {
+            // Like etcd, a route for one request ignores what follows it.
+            if self.has_sent && !self.method.descriptor.is_client_streaming() {
+                self.unread.clear();
+            }
             let text = self.splitter.next(&mut self.unread)?;
             self.share.set(self.splitter.held());
             if text.is_some() {

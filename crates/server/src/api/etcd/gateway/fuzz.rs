@@ -23,6 +23,7 @@ fn gateway_requests() {
         r#"{"compare":[{"key":"YQ==","target":"MOD","mod_revision":"7"}],"failure":[{"request_range":{"limit":1}}]}"#,
         r#"{"success":[{"request_txn":{"success":[{"request_put":{"value":"-_8","prev_kv":true}}]}}],"x":"\"}"}"#,
         r#"{"create_request":{"key":"YQ==","filters":["NOPUT",1]}} {"cancel_request":{"watch_id":-1}}"#,
+        r#"null {"compare":[{"key":[97],"range_end":"Y\nQ==","result":1.0,"version":"1e1"}]}"#,
     ];
     let words = ["{}", "[]", "null", "\\", "\\u0000", "1e19", "\"\"", "9223372036854775808"];
     let descriptors = ["/v3/kv/txn", "/v3/watch"]

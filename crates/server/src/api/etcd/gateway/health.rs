@@ -2,62 +2,139 @@
 
 use std::sync::atomic::Ordering;
 
+use cribwork_etcd::EtcdApi;
+use cribwork_types::namespace::Name;
+use futures::future::join_all;
 use http::{Response, StatusCode};
 use serde_json::json;
 use tonic::body::Body;
 
-use super::super::services::Services;
 use super::response;
-use crate::security::Session;
+use crate::state::NodeState;
 
 /// The reason that a caller without the right `monitor` is told.
 const UNHEALTHY: &str = "the namespace is unavailable";
-const STOPPING: &str = "the node is stopping";
-/// As etcd words it.
-const NO_SPACE: &str = "ALARM NOSPACE";
+pub(super) const STOPPING: &str = "the node is stopping";
+const NO_SPACE: &str = "NOSPACE";
+const CORRUPT: &str = "CORRUPT";
 
-/// `/health`. Liveness probes pass `serializable=true`, so that a node without a quorum is not restarted.
-/// Any other check also fails while the namespace has no space, unless it passes `exclude=NOSPACE`.
-pub(super) async fn health(
-    services: &Services,
-    session: &Session,
-    query: Option<&str>,
-) -> Response<Body> {
-    let has = |pair| query.is_some_and(|query| query.split('&').any(|it| it == pair));
-    let (status, health, reason) = match check(services, session, has("serializable=true")).await {
-        Ok(true) if !has("exclude=NOSPACE") => {
-            (StatusCode::SERVICE_UNAVAILABLE, "false", NO_SPACE.to_owned())
+/// One check of `/livez` or `/readyz`. As in etcd, a full namespace passes all, because it serves reads and deletions.
+#[derive(Clone, Copy)]
+pub(super) enum Check {
+    /// As `LocalRead`, but it passes before `init`, so that a node that waits for it is not restarted.
+    Alive,
+    Corruption,
+    LocalRead,
+    LeaderRead,
+    /// The node has joined the cluster, and has not left it. It then serves every request, with or without a replica.
+    Member,
+}
+
+impl Check {
+    pub(super) const READY: [Self; 4] =
+        [Self::Corruption, Self::LocalRead, Self::LeaderRead, Self::Member];
+
+    /// As etcd names it.
+    fn name(self) -> &'static str {
+        match self {
+            Self::Alive | Self::LocalRead => "serializable_read",
+            Self::Corruption => "data_corruption",
+            Self::LeaderRead => "linearizable_read",
+            Self::Member => "non_learner",
         }
-        Ok(_) => (StatusCode::OK, "true", String::new()),
-        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, "false", reason),
-    };
-    response::json(status, json!({ "health": health, "reason": reason }).to_string())
-}
-
-/// `/livez`: the process responds.
-pub(super) fn live() -> Response<Body> {
-    response::text(StatusCode::OK, "ok\n".to_owned())
-}
-
-/// `/readyz`: a linearizable read succeeds. As in etcd, a full namespace is ready, because it serves reads and deletions.
-pub(super) async fn ready(services: &Services, session: &Session) -> Response<Body> {
-    match check(services, session, false).await {
-        Ok(_) => live(),
-        Err(reason) => response::text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
     }
 }
 
-/// Checks that the node is a member and, unless `is_local`, that it can read the namespace. Returns true if that is full.
-async fn check(services: &Services, session: &Session, is_local: bool) -> Result<bool, String> {
-    let node = services.node.upgrade().ok_or(STOPPING)?;
-    let checked = match node.running().map(|running| running.etcd.api(&services.name)) {
-        Err(error) => Err(error.to_string()),
-        Ok(_) if is_local => Ok(false),
-        Ok(_) if node.stopping.load(Ordering::Acquire) => Err(STOPPING.to_owned()),
-        Ok(api) => api.is_full().await,
-    };
-    checked.map_err(|reason| match node.guard.shows_details(session) {
-        true => reason,
-        false => UNHEALTHY.to_owned(),
-    })
+/// A request for a health route.
+pub(super) struct Probe<'p> {
+    pub(super) node: &'p NodeState,
+    pub(super) name: &'p Name,
+    pub(super) shows_reasons: bool,
+    pub(super) query: &'p str,
+}
+
+impl Probe<'_> {
+    /// `/health`. Liveness probes pass `serializable=true`, so that a node without a quorum is not restarted.
+    /// Any other check also fails while an alarm is raised, unless it passes `exclude=ALARM`.
+    pub(super) async fn health(&self) -> Response<Body> {
+        let is_local = self.values("serializable").any(|it| it == "true");
+        let mut reason =
+            self.run(if is_local { Check::LocalRead } else { Check::LeaderRead }).await.err();
+        if reason.is_none() && !is_local {
+            let alarm = self.alarms().await.into_iter().find(|alarm| !self.excludes(alarm));
+            reason = alarm.map(|alarm| format!("ALARM {alarm}"));
+        }
+        let status =
+            if reason.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+        let health = reason.is_none().to_string();
+        response::json(
+            status,
+            json!({ "health": health, "reason": reason.unwrap_or_default() }).to_string(),
+        )
+    }
+
+    /// `/livez`, `/readyz`, or one of their checks. It lists the results after a failure, and with `verbose`.
+    pub(super) async fn checks(&self, checks: &[Check]) -> Response<Body> {
+        let checks: Vec<_> =
+            checks.iter().copied().filter(|it| !self.excludes(it.name())).collect();
+        let results = join_all(checks.clone().into_iter().map(|check| self.run(check))).await;
+        let lines = checks.iter().zip(&results).map(|(check, result)| match result {
+            Ok(()) => format!("[+]{} ok\n", check.name()),
+            Err(reason) => format!("[-]{} failed: {reason}\n", check.name()),
+        });
+        let lines: String = lines.collect();
+        match self.values("verbose").next() {
+            _ if results.iter().any(Result::is_err) => {
+                response::text(StatusCode::SERVICE_UNAVAILABLE, lines)
+            }
+            Some(_) => response::text(StatusCode::OK, lines + "ok\n"),
+            None => response::text(StatusCode::OK, "ok\n".to_owned()),
+        }
+    }
+
+    fn values(&self, parameter: &str) -> impl Iterator<Item = &str> {
+        let pairs = self.query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+        pairs.filter(move |pair| pair.0 == parameter).map(|pair| pair.1)
+    }
+
+    fn excludes(&self, name: &str) -> bool {
+        self.values("exclude").any(|it| it == name)
+    }
+
+    fn api(&self) -> Result<EtcdApi, String> {
+        Ok(self.node.running().map_err(|error| error.to_string())?.etcd.api(self.name))
+    }
+
+    /// The alarms that the node knows of.
+    async fn alarms(&self) -> Vec<&'static str> {
+        let Ok(api) = self.api() else { return Vec::new() };
+        let errors = api.member_status().await.unwrap_or_default().errors.concat();
+        [NO_SPACE, CORRUPT]
+            .into_iter()
+            .filter(|it| errors.contains(&format!("alarm:{it}")))
+            .collect()
+    }
+
+    async fn run(&self, check: Check) -> Result<(), String> {
+        let result = match (check, self.api()) {
+            (Check::Alive, Err(_)) => Ok(()),
+            (_, Err(reason)) => Err(reason),
+            (Check::Alive | Check::LocalRead, Ok(api)) => api.check_local_read(),
+            (Check::LeaderRead, _) if self.node.stopping.load(Ordering::Acquire) => {
+                Err(STOPPING.to_owned())
+            }
+            (Check::LeaderRead, Ok(api)) => api.health().await,
+            (Check::Corruption, _) => match self.alarms().await.contains(&CORRUPT) {
+                true => Err(format!("alarm activated: {CORRUPT}")),
+                false => Ok(()),
+            },
+            (Check::Member, _) => {
+                match self.node.running().is_ok_and(|it| it.heartbeat.is_decommissioned()) {
+                    true => Err("the store is decommissioned".to_owned()),
+                    false => Ok(()),
+                }
+            }
+        };
+        result.map_err(|reason| if self.shows_reasons { reason } else { UNHEALTHY.to_owned() })
+    }
 }

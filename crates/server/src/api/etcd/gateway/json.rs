@@ -11,6 +11,8 @@ use prost_reflect::{
 use serde::ser::{Error, Serialize, SerializeMap, Serializer};
 use tonic::Status;
 
+use super::lenient;
+
 /// A larger response is converted one nested message at a time. Decoded as a whole, a list of short keys would take
 /// thirty times its size.
 const WHOLE_BYTES_MAX: usize = 64 * 1024;
@@ -23,7 +25,15 @@ const WRITING: SerializeOptions = SerializeOptions::new().use_proto_field_name(t
 /// Encodes the JSON object `text` as a message of the type `descriptor`.
 pub(super) fn to_protobuf(descriptor: MessageDescriptor, text: &[u8]) -> Result<Vec<u8>, Status> {
     let mut parser = serde_json::Deserializer::from_slice(text);
-    match DynamicMessage::deserialize_with_options(descriptor, &mut parser, &READING) {
+    let parsed =
+        DynamicMessage::deserialize_with_options(descriptor.clone(), &mut parser, &READING);
+    // Only an unusual request is parsed twice.
+    let parsed = parsed.or_else(|_| {
+        let mut value: serde_json::Value = serde_json::from_slice(text)?;
+        lenient::normalise(&descriptor, &mut value);
+        DynamicMessage::deserialize_with_options(descriptor, value, &READING)
+    });
+    match parsed {
         Ok(message) => Ok(message.encode_to_vec()),
         Err(error) => {
             let why: String = error.to_string().chars().take(REASON_CHARS_MAX).collect();

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use cribwork_proto::etcd::FILE_DESCRIPTOR_SET;
-use prost_reflect::{DescriptorPool, MethodDescriptor};
+use prost_reflect::MethodDescriptor;
+
+use super::super::call_metrics;
 
 /// The path of the watch stream.
 pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
@@ -70,12 +71,8 @@ const ROUTES: &[(&str, &str)] = &[
 ];
 
 static METHODS: LazyLock<BTreeMap<&str, Method>> = LazyLock::new(|| {
-    let pool =
-        DescriptorPool::decode(FILE_DESCRIPTOR_SET).expect("the build wrote the descriptors");
     let describe = |&(route, path): &(&'static str, &'static str)| {
-        let (service, name) = path.strip_prefix('/')?.split_once('/')?;
-        let service = pool.get_service_by_name(service)?;
-        let descriptor = service.methods().find(|method| method.name() == name)?;
+        let descriptor = call_metrics::METHODS.iter().find(|it| it.0 == path)?.1.clone();
         Some((route, Method { path, descriptor }))
     };
     ROUTES.iter().filter_map(describe).collect()
@@ -107,12 +104,8 @@ mod tests {
     #[test]
     fn every_route_has_a_method_and_every_method_a_route() {
         assert_eq!(METHODS.len(), ROUTES.len());
-        let pool = DescriptorPool::decode(FILE_DESCRIPTOR_SET).unwrap();
-        for service in pool.services().filter(|it| !it.full_name().starts_with("cribwork.")) {
-            for method in service.methods() {
-                let path = format!("/{}/{}", service.full_name(), method.name());
-                assert!(ROUTES.iter().any(|route| route.1 == path), "{path}");
-            }
+        for (path, _) in call_metrics::METHODS.iter() {
+            assert!(ROUTES.iter().any(|route| route.1 == path), "{path}");
         }
     }
 

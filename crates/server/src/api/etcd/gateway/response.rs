@@ -20,7 +20,11 @@ pub(super) fn text(status: StatusCode, body: String) -> Response<Body> {
     typed(status, "text/plain; charset=utf-8", body.into())
 }
 
-fn typed(status: StatusCode, content_type: &'static str, body: axum::body::Body) -> Response<Body> {
+pub(super) fn typed(
+    status: StatusCode,
+    content_type: &'static str,
+    body: axum::body::Body,
+) -> Response<Body> {
     let mut response = Response::new(Body::new(body));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
@@ -30,7 +34,10 @@ fn typed(status: StatusCode, content_type: &'static str, body: axum::body::Body)
 
 /// The response to a failed request.
 pub(super) fn error(status: &Status) -> Response<Body> {
-    failed(status, describe(status).to_string())
+    // Clients that were written for etcd 3.5 or older read `error`.
+    let mut body = describe(status);
+    body["error"] = status.message().into();
+    failed(status, body.to_string())
 }
 
 /// The response to a stream that failed before its first message.

@@ -7,6 +7,9 @@ use tonic::Status;
 const REQUEST_BYTES_MAX: usize = 3 << 20;
 /// Maximum number of objects and commas in one request. A parsed object takes some 700 bytes, however short its text.
 const VALUES_MAX: usize = 1 << 17;
+/// etcd 3.4 takes this as an empty request.
+const NULL: &[u8] = b"null";
+const NO_OBJECT: &str = "a request must be a JSON object";
 
 /// Splits a byte stream into JSON objects. It only matches braces; the parser checks the rest.
 #[derive(Default)]
@@ -24,9 +27,12 @@ impl Splitter {
     pub(super) fn next(&mut self, input: &mut Bytes) -> Result<Option<Vec<u8>>, Status> {
         if self.held.is_empty() {
             input.advance(input.len() - input.trim_ascii_start().len());
-            if input.first().is_some_and(|byte| *byte != b'{') {
-                return Err(Status::invalid_argument("a request must be a JSON object"));
+            if input.first().is_some_and(|byte| *byte != b'{' && *byte != NULL[0]) {
+                return Err(Status::invalid_argument(NO_OBJECT));
             }
+        }
+        if self.held.first().or(input.first()) == NULL.first() {
+            return self.next_null(input);
         }
         let end = input.iter().position(|byte| self.is_last(*byte));
         let piece = input.split_to(end.map_or(input.len(), |last| last + 1));
@@ -40,6 +46,19 @@ impl Splitter {
         }
         self.held.extend_from_slice(&piece);
         Ok(end.map(|_| std::mem::take(self).held))
+    }
+
+    fn next_null(&mut self, input: &mut Bytes) -> Result<Option<Vec<u8>>, Status> {
+        let wanted = input.len().min(NULL.len() - self.held.len());
+        self.held.extend_from_slice(&input.split_to(wanted));
+        if !NULL.starts_with(&self.held) {
+            return Err(Status::invalid_argument(NO_OBJECT));
+        }
+        if self.held.len() < NULL.len() {
+            return Ok(None);
+        }
+        self.held.clear();
+        Ok(Some(b"{}".to_vec()))
     }
 
     /// The number of bytes of an incomplete request that it holds.
@@ -101,7 +120,7 @@ mod tests {
 
     #[test]
     fn other_text_is_refused() {
-        for body in ["[]", "key=a", "{} x", "{}}", "{", r#"{"a":"}"#] {
+        for body in ["[]", "nul", "none", "key=a", "{} x", "{}}", "{", r#"{"a":"}"#] {
             let refusal = split(body.as_bytes(), 2).unwrap_err();
             assert_eq!(refusal.code(), Code::InvalidArgument, "{body}");
         }
