@@ -2,14 +2,14 @@
 # Sourced by the scripts that use what install.sh installs: sets the paths and puts the installed tools on PATH.
 
 clients=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-default_suites=(go juicefs ycsb java python prefix docs backup feed tls etcd console monitoring packages)
+default_suites=(go juicefs ycsb java python prefix docs data backup feed tls etcd console monitoring packages)
 # `network` measures times, so it needs an idle machine and runs only if it is named.
 # shellcheck disable=SC2034 # run.sh and install.sh use it.
 all_suites=("${default_suites[@]}" network)
 export CLIENTS_CACHE=${CLIENTS_CACHE:-$HOME/.cache/cribwork/client-tests}
 export PATH=$CLIENTS_CACHE/venv/bin:$CLIENTS_CACHE/go/bin:$CLIENTS_CACHE/java/bin:$CLIENTS_CACHE/shellcheck/bin:$PATH
 PATH=$CLIENTS_CACHE/openssl/bin:$CLIENTS_CACHE/kubernetes/bin:$CLIENTS_CACHE/helm/bin:$CLIENTS_CACHE/actionlint/bin:$PATH
-PATH=$CLIENTS_CACHE/age/bin:$PATH
+PATH=$CLIENTS_CACHE/age/bin:$CLIENTS_CACHE/zstd/bin:$PATH
 export PYTHONPATH=$clients PYTHONDONTWRITEBYTECODE=1
 export RUFF_CACHE_DIR=$CLIENTS_CACHE/ruff MYPY_CACHE_DIR=$CLIENTS_CACHE/mypy
 

@@ -29,6 +29,8 @@ has_kubernetes() {
 has_minio() { "$CLIENTS_CACHE/minio/bin/minio" --version; }
 has_curl() { curl --json "" --version; }
 has_jq() { jq --version; }
+has_zstd() { zstd --version; }
+has_zones() { [[ -f /usr/share/zoneinfo/Asia/Kolkata ]]; }
 has_ip() { ip -Version; }
 has_shaping() { PATH=$PATH:/usr/sbin:/sbin sh -c 'tc -Version && nft --version'; }
 has_age() { age --version && age-keygen --version; }
@@ -221,6 +223,12 @@ install_backup() {
   provide age age "age=1.3.1" "age"
   provide node "Node.js with npm" "" "nodejs npm"
   [[ -z ${NIGHTLY:-} ]] || install_emulators
+}
+
+install_data() {
+  unpack_debian debian "etcd and etcdctl 3.4" etcd-client etcd-server
+  provide zstd zstd "zstd" "zstd"
+  provide zones "the time zone database" "" "tzdata"
 }
 
 install_feed() {
