@@ -5,7 +5,7 @@ from dataclasses import replace
 from typing import Any, Protocol
 
 from compare import programs
-from compare.cases import Case
+from compare.cases import BULK, Case
 from compare.sample import Load, Sample, from_report, milliseconds, report_of, with_cpu, without_setup_cpu
 
 
@@ -31,8 +31,10 @@ def load(servers: Servers, case: Case) -> Load:
     workload = case.work.removeprefix("api-")
     if workload == "failover":
         return lambda _: _fail_over(servers, case)
-    if workload in ("swap", "get"):
+    if workload in ("swap", "get", "count", "list", "pages"):
         run(servers, case, "fill")
+    if case.work in BULK:
+        return lambda _: from_report(run(servers, case, workload))
 
     def timed(seconds: float) -> Sample:
         report = run(servers, case, workload, f"-duration={milliseconds(seconds)}")

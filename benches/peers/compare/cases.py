@@ -12,8 +12,10 @@ GO_TRANSFER = "go-transfer"
 WAKE = "wake"
 # Workloads that change the cluster, so that each run needs a new one. Their size ends a run, not the duration.
 ON_NEW_CLUSTER = ("sustained", "presplit")
+# Single requests of the etcd v3 API over all keys.
+BULK = ("api-count", "api-list", "api-pages", "api-delete", "api-delete-prev", "api-delete-watched", "api-revoke")
 # Workloads that reach every system through the etcd v3 API.
-API = ("api-put", "api-swap", "api-get", "api-watch", "api-failover")
+API = ("api-put", "api-swap", "api-get", "api-watch", "api-failover", *BULK)
 FILL = "api-fill"
 
 # For each workload, the peers that can run it.
@@ -60,6 +62,7 @@ GROUPS = {
     "presplit": ["presplit,ranges=4096"],
     "api": [f"{case},peers=etcd" for case in (*API_LOADS, "api-failover")],
     "api-spread": [f"{case},spread=1,peers=etcd" for case in API_LOADS],
+    "api-bulk": [f"{work},keys=200000,peers=etcd" for work in BULK],
     "api-large": [f"{FILL},mib=20480"],
 }
 DEFAULT_GROUPS = ("kv", "ranges", "transfers", "latency", "ycsb", "goals")
@@ -99,6 +102,8 @@ class Case:
             return f"{FILL}, {written}"
         if self.work == "api-failover":
             return self.work
+        if self.work in BULK:
+            return f"{self.work}, {self.keys:,} keys{', at a follower' * self.spread}"
         if self.work in API:
             clients = f"{self.workers:,} {'watcher' if self.work == 'api-watch' else 'worker'}"
             return f"{self.work}, {clients}{'s' * (self.workers != 1)}{', all nodes' * self.spread}"

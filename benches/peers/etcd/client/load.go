@@ -81,7 +81,9 @@ func loop(clients []*clientv3.Client, more func(worker int, elapsed time.Duratio
 func timed(_ int, elapsed time.Duration) bool { return elapsed < *duration }
 
 // fill writes every key, and checks their number.
-func fill(c *cluster) (report, error) {
+func fill(c *cluster) (report, error) { return fillWith(c) }
+
+func fillWith(c *cluster, options ...clientv3.OpOption) (report, error) {
 	clients, err := c.clients()
 	if err != nil {
 		return nil, err
@@ -96,7 +98,7 @@ func fill(c *cluster) (report, error) {
 	result, err := loop(clients, take, func(ctx context.Context, client *clientv3.Client, worker int) error {
 		var puts []clientv3.Op
 		for number := first[worker]; number < min(first[worker]+batch, *keys); number++ {
-			puts = append(puts, clientv3.OpPut(key(number), value()))
+			puts = append(puts, clientv3.OpPut(key(number), value(), options...))
 		}
 		_, err := client.Txn(ctx).Then(puts...).Commit()
 		return err

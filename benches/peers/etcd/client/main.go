@@ -1,6 +1,6 @@
 // Command client loads any server of the etcd v3 API through clientv3, and prints one line of JSON.
 //
-//	client -endpoints HOST:PORT,... [FLAG...] fill|put|swap|get|watch|failover
+//	client -endpoints HOST:PORT,... [FLAG...] WORKLOAD
 package main
 
 import (
@@ -8,10 +8,14 @@ import (
 	"flag"
 	"fmt"
 	"log"
+	"maps"
 	"os"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 // patience is the time after which a step counts as hung.
@@ -30,6 +34,8 @@ var (
 
 var workloads = map[string]func(*cluster) (report, error){
 	"fill": fill, "put": put, "swap": swap, "get": get, "watch": watch, "failover": failover,
+	"count": bulk(count), "list": bulk(list(0)), "pages": bulk(list(pageKeys)), "revoke": bulk(revoke),
+	"delete": bulk(deleteAll()), "delete-prev": bulk(deleteAll(clientv3.WithPrevKV())), "delete-watched": bulk(deleteWatched),
 }
 
 func main() {
@@ -37,7 +43,7 @@ func main() {
 	flag.Parse()
 	workload := workloads[flag.Arg(0)]
 	if workload == nil || flag.NArg() != 1 || *endpoints == "" || *workers < 1 || *keys < 1 || *valueBytes < 0 {
-		fmt.Fprintln(os.Stderr, "usage: client -endpoints HOST:PORT,... [FLAG...] fill|put|swap|get|watch|failover")
+		fmt.Fprintln(os.Stderr, "usage: client -endpoints HOST:PORT,... [FLAG...]", strings.Join(slices.Sorted(maps.Keys(workloads)), "|"))
 		flag.PrintDefaults()
 		os.Exit(64)
 	}
