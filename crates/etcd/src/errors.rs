@@ -29,6 +29,7 @@ pub(crate) fn status(failure: Failure) -> Status {
         Kind::LeaseExists | Kind::BadTransferee | Kind::Precondition => Code::FailedPrecondition,
         Kind::PermissionDenied => Code::PermissionDenied,
         Kind::InvalidToken => Code::Unauthenticated,
+        Kind::Corrupt => Code::DataLoss,
         Kind::Storage => Code::Internal,
     };
     let mut status = Status::new(code, failure.text());

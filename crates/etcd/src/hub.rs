@@ -4,12 +4,14 @@
 //! in a bounded ring. After a gap the ring starts over, and watchers read the missing revisions from the log.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use cribwork_namespace::limits::page_bytes;
-use cribwork_namespace::{Change, Position, change_bytes, position_of, revision_of};
+use cribwork_namespace::{
+    Change, Failure, Position, change_bytes, position_of, revision_of, unpack,
+};
 use cribwork_types::namespace::Name;
 use cribwork_types::{KeyRange, mutant};
 use parking_lot::Mutex;
@@ -73,6 +75,8 @@ pub(crate) struct Hub {
     last: watch::Sender<i64>,
     /// Set while the node has subscribers, and has not heard from the leader for some time.
     pub(crate) is_leaderless: watch::Sender<bool>,
+    /// Set from when a request has waited for a quorum in vain, until the leader answers again.
+    pub(crate) has_lost_leader: AtomicBool,
     /// The highest revision and term that the node has learned in any way.
     revision: AtomicI64,
     term: AtomicU64,
@@ -136,6 +140,40 @@ impl Inner {
         }
     }
 
+    /// Starts the ring over after `after`.
+    fn skip_to(&mut self, after: i64) {
+        let missed = self.last + 1;
+        self.after = after;
+        self.subscribers.values_mut().for_each(|it| _ = it.hit().gap.get_or_insert(missed));
+    }
+
+    fn add(&mut self, mut changes: Vec<Change>) {
+        self.wake_for(&changes);
+        changes.retain(|change| revision_of(change) > self.after);
+        self.bytes += changes.iter().map(change_bytes).sum::<usize>();
+        self.ring.extend(changes.into_iter().map(Arc::new));
+        self.trim();
+    }
+
+    /// Unpacks one row at a time, because a large deletion does not fit into the ring.
+    fn add_rows(&mut self, rows: Vec<Change>) -> Result<(), Failure> {
+        let mut changes = Vec::with_capacity(rows.len());
+        for row in rows {
+            if self.subscribers.is_empty() && revision_of(&row) <= self.after {
+                continue;
+            }
+            match unpack(&row)? {
+                Some(deletions) => {
+                    self.add(std::mem::take(&mut changes));
+                    self.add(deletions);
+                }
+                None => changes.push(row),
+            }
+        }
+        self.add(changes);
+        Ok(())
+    }
+
     /// Drops the oldest revisions until the ring fits.
     fn trim(&mut self) {
         while let Some(oldest) = self.ring.front()
@@ -182,13 +220,13 @@ impl Hub {
             return;
         }
         if after > last && !(mutant!(EtcdRingGap) && last > 0) {
-            inner.after = after;
-            inner.subscribers.values_mut().for_each(|it| _ = it.hit().gap.get_or_insert(last + 1));
+            inner.skip_to(after);
         }
         changes.retain(|change| revision_of(change) > last);
-        inner.wake_for(&changes);
-        inner.bytes += changes.iter().map(change_bytes).sum::<usize>();
-        inner.ring.extend(changes.into_iter().map(Arc::new));
+        if inner.add_rows(changes).is_err() {
+            // Watchers then meet the error in the log.
+            inner.skip_to(until);
+        }
         inner.last = until;
         inner.trim();
         self.last.send_replace(until);
@@ -212,6 +250,24 @@ impl Hub {
             page.changes.push(change.clone());
         }
         page
+    }
+
+    /// How many more keys `keys` has at `until` than at `after`, if the ring has those revisions.
+    pub(crate) fn growth(&self, keys: &KeyRange, after: i64, until: i64) -> Option<i64> {
+        if after >= until {
+            return (after == until).then_some(0);
+        }
+        let inner = self.inner.lock();
+        if (after < inner.after || until > inner.last) && !mutant!("etcd-count-over-gap") {
+            return None;
+        }
+        let [first, end] =
+            [after, until].map(|last| inner.ring.partition_point(|it| revision_of(it) <= last));
+        let growth = |it: &Arc<Change>| {
+            i64::from(it.version.is_some_and(|it| it.version > 0))
+                - i64::from(it.previous.is_some())
+        };
+        Some(inner.ring.range(first..end).filter(|it| keys.contains(&it.key)).map(growth).sum())
     }
 
     /// The value at `position`, if the ring has it.

@@ -13,6 +13,7 @@
 //! * `account_cache`: this node's copy of a namespace's users.
 //! * `hub`: the recent changes of a namespace on this node.
 //! * `route/`: sending a call to the leader of a range.
+//! * `members`: the names and ports of other nodes.
 //! * `log/`: reading and deleting log rows, wherever they are.
 //! * `head/`: what the leader of a head does.
 //! * `client/`: a namespace as one caller on this node uses it.
@@ -29,6 +30,7 @@ mod head;
 mod hub;
 mod intervals;
 mod log;
+mod members;
 mod metrics;
 mod parts;
 mod route;
@@ -41,7 +43,11 @@ mod watch;
 pub use api::{CLUSTER_VERSION, EtcdApi, MESSAGE_BYTES_MAX, NamespacesApi, RelayApi, VERSION};
 #[doc(hidden)]
 pub use client::{Credentials, Freshness, NamespaceUser, Users};
+#[doc(hidden)]
+pub use cribwork_namespace::RequestLimits;
 pub use metrics::EtcdMetrics;
+#[doc(hidden)]
+pub use parts::MemberSettings;
 pub use parts::{Elections, EtcdParts, Settings, Splitter};
 pub use service::EtcdService;
 #[doc(hidden)]

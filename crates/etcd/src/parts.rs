@@ -7,10 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_engine::Engine;
 use cribwork_multiraft::MultiRaft;
+use cribwork_namespace::RequestLimits;
 use cribwork_pd::InternalKvClient;
 use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError};
 use cribwork_types::namespace::Name;
-use cribwork_types::{ClusterId, RangeId, Runtime, StoreId};
+use cribwork_types::{ClusterId, FeatureLevel, RangeId, Runtime, StoreId};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -26,6 +27,15 @@ pub struct Settings {
     pub index_bytes_max: u64,
     /// A head's part of the log is split off at this size.
     pub segment_bytes: u64,
+}
+
+/// The node's settings that etcd has as flags of a member.
+#[derive(Clone, Debug, Default)]
+pub struct MemberSettings {
+    /// Its name in the member list; empty for `store-ID`.
+    pub name: String,
+    /// The limits of the requests that its ports accept.
+    pub limits: RequestLimits,
 }
 
 /// Splits the ranges of namespaces.
@@ -130,6 +140,11 @@ pub struct EtcdParts {
 }
 
 impl EtcdParts {
+    /// True if all nodes know alarms, defragmentation and packed deletions.
+    pub(crate) fn has_maintenance(&self) -> bool {
+        self.multi.features().is_some_and(|level| level >= FeatureLevel::MIGRATION)
+    }
+
     /// Starts a task that ends when the node stops.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let task = self.stop.clone().run_until_cancelled_owned(task);

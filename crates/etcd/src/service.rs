@@ -16,7 +16,7 @@ use crate::api::{EtcdApi, NamespacesApi, RelayApi};
 use crate::client::{Client, Users};
 use crate::head::{Context, Heads};
 use crate::log::Log;
-use crate::parts::{EtcdParts, Settings};
+use crate::parts::{EtcdParts, MemberSettings, Settings};
 use crate::route::Router;
 use crate::traffic::{LatencyCollector, Traffic};
 
@@ -27,8 +27,14 @@ pub struct EtcdService(Arc<Heads>);
 impl EtcdService {
     /// Starts the service. It is idle until a namespace is used.
     pub fn start(parts: EtcdParts) -> Self {
+        Self::start_with(parts, MemberSettings::default())
+    }
+
+    /// As [`EtcdService::start`], with other settings than the defaults.
+    #[doc(hidden)]
+    pub fn start_with(parts: EtcdParts, member: MemberSettings) -> Self {
         let log = Log { router: Arc::new(Router::new(Arc::new(parts))) };
-        Self(Arc::new(Heads::start(Context::new(log))))
+        Self(Arc::new(Heads::start(Context::new(log, member))))
     }
 
     /// Passes slow and sampled requests to `tracer`, and registers the latencies of this node's ports.

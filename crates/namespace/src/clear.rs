@@ -42,6 +42,7 @@ impl Draft {
         let state = &mut self.state;
         (state.importing, state.imported) = (id.to_owned(), String::new());
         (state.imported_revision, state.held_bytes, state.exempt_bytes) = (0, 0, 0);
+        state.alarms.clear();
         state.clearing = Some(Clearing { next: keys::table(&self.name, Kind::Lease).start });
         Ok(())
     }

@@ -16,6 +16,10 @@ use crate::limits::PAIR_OVERHEAD_BYTES;
 use crate::rows::{Rows, Scan};
 use crate::{Change, Failure, FailureKind, Position, State, Version};
 
+/// What the row of a lease takes, and that of the state.
+const LEASE_BYTES: u64 = 64;
+const STATE_BYTES: u64 = 128;
+
 /// What an evaluation depends on, besides rows and the request.
 #[derive(Clone, Copy, Debug)]
 pub struct Conditions {
@@ -95,6 +99,9 @@ pub struct Draft {
     pub(crate) state: State,
     /// The writes of `changes`, which may be spread over several Raft entries.
     pub(crate) change_writes: Vec<Mutation>,
+    /// How many of the last of them `rows` does not show yet.
+    unindexed: usize,
+    pub(crate) may_pack: bool,
     /// All other writes.
     pub(crate) other_writes: Vec<Mutation>,
     pub(crate) written_bytes: usize,
@@ -115,6 +122,18 @@ pub struct Draft {
 pub fn counted_bytes(state: &State) -> u64 {
     let held_bytes = if mutant!("etcd-quota-counts-holds") { 0 } else { state.held_bytes };
     state.index_bytes.saturating_sub(state.exempt_bytes + held_bytes)
+}
+
+/// The size of all that the namespace stores, before compression and replication.
+#[doc(hidden)]
+pub fn stored_bytes(state: &State) -> u64 {
+    STATE_BYTES + state.leases * LEASE_BYTES + state.index_bytes + state.data_bytes
+}
+
+/// As [`stored_bytes`], without the versions that are compacted but not yet removed.
+#[doc(hidden)]
+pub fn used_bytes(state: &State) -> u64 {
+    stored_bytes(state) - state.unused_bytes.min(state.index_bytes + state.data_bytes)
 }
 
 impl Draft {
@@ -139,6 +158,8 @@ impl Draft {
             stored: state.clone(),
             state,
             change_writes: Vec::new(),
+            unindexed: 0,
+            may_pack: false,
             other_writes: Vec::new(),
             written_bytes: 0,
             changes: Vec::new(),
@@ -181,6 +202,8 @@ impl Draft {
         &mut self,
         request: impl FnOnce(&mut Self) -> Result<T, Stop>,
     ) -> Result<T, Stop> {
+        self.index_writes()?;
+        self.rows.keep();
         let (state, written_bytes) = (self.state.clone(), self.written_bytes);
         let (change_writes, other_writes) = (self.change_writes.len(), self.other_writes.len());
         let (changes, lease_events) = (self.changes.len(), self.lease_events.len());
@@ -189,10 +212,10 @@ impl Draft {
         let result = request(self);
         if result.is_ok() {
             self.state.revision = self.revision();
-            self.rows.keep();
         } else {
             (self.state, self.written_bytes) = (state, written_bytes);
             self.change_writes.truncate(change_writes);
+            self.unindexed = 0;
             self.other_writes.truncate(other_writes);
             self.changes.truncate(changes);
             self.lease_events.truncate(lease_events);
@@ -259,6 +282,25 @@ impl Draft {
     pub(crate) fn write_for_change(&mut self, key: Bytes, value: Option<Bytes>) {
         let mutation = self.mutation(key, value);
         self.change_writes.push(mutation);
+    }
+
+    /// Adds a write to a change, which reads see only after [`Draft::index_writes`]. A large deletion usually ends its
+    /// batch, so nothing reads its rows.
+    pub(crate) fn write_unindexed(&mut self, mutation: Mutation) {
+        self.written_bytes += mutation.size_bytes();
+        self.change_writes.push(mutation);
+        self.unindexed += 1;
+    }
+
+    /// Runs before each request, and before each operation of a transaction.
+    pub(crate) fn index_writes(&mut self) -> Result<(), EngineError> {
+        while self.unindexed > 0 {
+            if !mutant!("etcd-packed-unseen") {
+                self.rows.apply(&self.change_writes[self.change_writes.len() - self.unindexed])?;
+            }
+            self.unindexed -= 1;
+        }
+        Ok(())
     }
 
     /// Sets or deletes any other row.

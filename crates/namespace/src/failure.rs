@@ -34,6 +34,7 @@ impl Failure {
             FailureKind::Compacted => "mvcc: required revision has been compacted",
             FailureKind::FutureRevision => "mvcc: required revision is a future revision",
             FailureKind::NoSpace => "mvcc: database space exceeded",
+            FailureKind::Corrupt => "corrupt cluster",
             FailureKind::LeaseNotFound => "requested lease not found",
             FailureKind::LeaseExists => "lease already exists",
             FailureKind::TtlTooLarge => "too large lease TTL",

@@ -3,6 +3,7 @@
 //! A compaction only forbids reads. The *floor* then rises to the compacted revision, or to the oldest hold. The purge
 //! removes the versions that ended *below* the floor, so the events at the floor keep their predecessors. It removes a
 //! version's log row first, because the superseded row is the only way to find that.
+//! A defragmentation also removes those predecessors.
 //!
 //! Holds never refuse a write. The purge measures what they keep, which the quota then does not count, and they end
 //! early before they fill the index or a disk.
@@ -45,18 +46,28 @@ pub struct Purge {
     compacted: i64,
     /// The index bytes of the versions so far that ended from `floor` on, and below `compacted`.
     held_bytes: u64,
+    /// The whole size of the versions so far that stay, although no client can read them.
+    unused_bytes: u64,
+    is_defragmenting: bool,
+}
+
+/// True if no read at `revision` or later returns `version`, and no event has it as its new pair.
+fn is_unused(version: &Version, revision: i64) -> bool {
+    version.ended <= revision
+        && (version.mod_revision < revision || mutant!("etcd-defragment-drops-events"))
 }
 
 impl Purge {
     /// The purge that `state` needs, if any.
     pub fn due(state: &State) -> Option<Self> {
-        let State { floor, compacted, purged, measured, .. } = *state;
-        let purge = Self { floor, compacted: compacted.max(floor), held_bytes: 0 };
-        (floor > purged || compacted > measured).then_some(purge)
+        let State { floor, compacted, purged, measured, is_defragmenting, .. } = *state;
+        let purge =
+            Self { compacted: compacted.max(floor), is_defragmenting, ..Self::below(floor) };
+        (floor > purged || compacted > measured || is_defragmenting).then_some(purge)
     }
 
     fn below(floor: i64) -> Self {
-        Self { floor, compacted: floor, held_bytes: 0 }
+        Self { floor, compacted: floor, held_bytes: 0, unused_bytes: 0, is_defragmenting: false }
     }
 }
 
@@ -68,6 +79,13 @@ impl Draft {
         self.check_revision(revision)?;
         self.state.compacted = revision;
         self.raise_floor()
+    }
+
+    /// Asks for a purge of the versions that the compacted revision has replaced, unless a hold keeps them.
+    pub(crate) fn defragment(&mut self) {
+        let state = &mut self.state;
+        state.is_defragmenting |= state.floor == state.compacted
+            && (state.unused_bytes > 0 || Purge::due(state).is_some());
     }
 
     /// The holds with their rows, also those that have ended.
@@ -232,13 +250,17 @@ impl Draft {
         let mut found = cursor.seek_to_first()?;
         while found && rows < SEARCH_ROWS_MAX && bytes < page_bytes() {
             let version = Version::decode(cursor.value())?;
-            if version.ended < purge.floor + i64::from(mutant!(EtcdPurgesTooMuch)) {
+            if version.ended < purge.floor + i64::from(mutant!(EtcdPurgesTooMuch))
+                || (purge.is_defragmenting && is_unused(&version, purge.floor))
+            {
                 bytes += PAIR_OVERHEAD_BYTES + cursor.key().len();
                 garbage.positions.extend(version.position);
                 garbage.rows.push(Bytes::copy_from_slice(cursor.key()));
-            } else if version.ended < purge.compacted {
+            } else if is_unused(&version, purge.compacted) {
                 let key = keys::superseded_key(&self.name, cursor.key())?;
-                purge.held_bytes += sizes(key.len(), &version).0;
+                let (index_bytes, data_bytes) = sizes(key.len(), &version);
+                purge.held_bytes += if version.ended < purge.compacted { index_bytes } else { 0 };
+                purge.unused_bytes += index_bytes + data_bytes;
             }
             (rows, found) = (rows + 1, cursor.next()?);
         }
@@ -256,12 +278,7 @@ impl Draft {
                 draft.count_row()?;
                 let Some(version) = draft.get::<Version>(row)? else { continue };
                 let key = keys::superseded_key(&draft.name, row)?;
-                let (index_bytes, data_bytes) = sizes(key.len(), &version);
-                draft.state.index_bytes = draft.state.index_bytes.saturating_sub(index_bytes);
-                draft.state.data_bytes = draft.state.data_bytes.saturating_sub(data_bytes);
-                if version.ended < draft.state.measured {
-                    draft.state.held_bytes = draft.state.held_bytes.saturating_sub(index_bytes);
-                }
+                uncount(&mut draft.state, key.len(), &version);
                 draft.write(row.clone(), None);
             }
             Ok(())
@@ -272,8 +289,11 @@ impl Draft {
 
     /// Records a purge that has searched all versions, and whose garbage is forgotten.
     #[doc(hidden)]
-    pub fn end_purge(&mut self, Purge { floor, compacted, held_bytes }: Purge) {
+    pub fn end_purge(&mut self, purge: Purge) {
+        let Purge { floor, compacted, held_bytes, unused_bytes, is_defragmenting } = purge;
         let state = &mut self.state;
+        state.unused_bytes = unused_bytes;
+        state.is_defragmenting &= !is_defragmenting;
         // Only a later revision lets a purge remove these versions, so they must not prevent one.
         if compacted == state.revision {
             state.exempt_bytes = state.ended_bytes;
@@ -282,5 +302,22 @@ impl Draft {
         }
         state.purged = state.purged.max(floor);
         (state.measured, state.held_bytes) = (compacted, held_bytes);
+    }
+}
+
+/// Subtracts a purged version from all sizes that count it.
+fn uncount(state: &mut State, key_bytes: usize, version: &Version) {
+    let (index_bytes, data_bytes) = sizes(key_bytes, version);
+    for (is_counted, size, bytes) in [
+        (true, &mut state.index_bytes, index_bytes),
+        (true, &mut state.data_bytes, data_bytes),
+        (version.ended < state.measured, &mut state.held_bytes, index_bytes),
+        (version.ended == state.measured, &mut state.exempt_bytes, index_bytes),
+        (version.ended == state.revision, &mut state.ended_bytes, index_bytes),
+        (is_unused(version, state.measured), &mut state.unused_bytes, index_bytes + data_bytes),
+    ] {
+        if is_counted {
+            *size = size.saturating_sub(bytes);
+        }
     }
 }

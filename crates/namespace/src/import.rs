@@ -15,7 +15,7 @@ use crate::keys;
 use crate::limits::{
     IMPORTED_REVISION_MAX, LABEL_BYTES_MAX, LOAD_BYTES_MAX, LOAD_ROWS_MAX, TTL_MAX,
 };
-use crate::validate::check_key;
+use crate::validate::check_pair;
 use crate::{Change, Failure, FailureKind, Version};
 
 fn invalid(why: impl Into<String>) -> Stop {
@@ -76,7 +76,7 @@ impl Draft {
 
     fn load(&mut self, load: &Load) -> Result<(), Stop> {
         if load.pairs.len() + load.leases.len() > LOAD_ROWS_MAX
-            || load.encoded_len() > LOAD_BYTES_MAX
+            || (load.encoded_len() > LOAD_BYTES_MAX && load.pairs.len() > 1)
         {
             let why = format!("a step has at most {LOAD_ROWS_MAX} rows and {LOAD_BYTES_MAX} bytes");
             return Err(invalid(why));
@@ -93,7 +93,7 @@ impl Draft {
     fn load_pair(&mut self, pair: &Pair) -> Result<(), Stop> {
         let Pair { key, value, create_revision, mod_revision, version, lease, lease_ttl } =
             pair.clone();
-        check_key(&key)?;
+        check_pair(&key, &value)?;
         self.count_row()?;
         if version < 1 || create_revision < 1 || mod_revision < create_revision {
             return Err(invalid("a pair has an impossible version or revision"));

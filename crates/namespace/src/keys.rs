@@ -87,16 +87,28 @@ pub(crate) fn current_span(name: &Name, keys: &KeyRange) -> KeyRange {
 
 /// A row key at or before those of the versions of `key` at or below `revision`.
 pub(crate) fn superseded_from(name: &Name, key: &[u8], revision: i64) -> Vec<u8> {
-    let mut row = [name.prefix(), &[Kind::Superseded as u8]].concat();
-    key::encode_into(key, &mut row);
-    row.extend((!(revision as u64)).to_be_bytes());
+    let mut row = Vec::with_capacity(name.prefix().len() + 1 + key::encoded_len(key.len()) + 8);
+    write_superseded_from(name, key, revision, &mut row);
     row
 }
 
+fn write_superseded_from(name: &Name, key: &[u8], revision: i64, row: &mut Vec<u8>) {
+    row.extend_from_slice(name.prefix());
+    row.push(Kind::Superseded as u8);
+    key::encode_into(key, row);
+    row.extend((!(revision as u64)).to_be_bytes());
+}
+
 pub(crate) fn superseded(name: &Name, key: &[u8], version: &Version) -> Bytes {
-    let mut row = superseded_from(name, key, version.mod_revision);
-    row.extend((!version.position.unwrap_or_default().sequence).to_be_bytes());
+    let mut row = Vec::with_capacity(name.prefix().len() + 1 + key::encoded_len(key.len()) + 16);
+    write_superseded(name, key, version, &mut row);
     row.into()
+}
+
+/// Appends the result of [`superseded`] to `row`.
+pub(crate) fn write_superseded(name: &Name, key: &[u8], version: &Version, row: &mut Vec<u8>) {
+    write_superseded_from(name, key, version.mod_revision, row);
+    row.extend((!version.position.unwrap_or_default().sequence).to_be_bytes());
 }
 
 /// The rows of the superseded versions of `keys`.
@@ -117,7 +129,8 @@ pub fn log(name: &Name, position: Position) -> Bytes {
     let mut plain = [Kind::Log as u8; 15];
     plain[1..8].copy_from_slice(&(!(position.revision as u64)).to_be_bytes()[1..]);
     plain[8..].copy_from_slice(&(!position.sequence).to_be_bytes()[1..]);
-    let mut row = name.prefix().to_vec();
+    let mut row = Vec::with_capacity(name.prefix().len() + key::encoded_len(plain.len()));
+    row.extend_from_slice(name.prefix());
     key::encode_into(&plain, &mut row);
     row.into()
 }

@@ -10,7 +10,6 @@ use prost::Message;
 use crate::draft::{Draft, Inputs, LeaseEvent, Stop, encoded};
 use crate::keys::{self, Kind};
 use crate::limits::{DELETION_BYTES_MAX, LEASES_MAX, PAIR_OVERHEAD_BYTES, TTL_MIN, page_bytes};
-use crate::write::deletion_bytes;
 use crate::{Failure, FailureKind};
 
 /// The row of a lease that has ended, but still has keys. It has no time to live, so any leader expires it at once.
@@ -117,16 +116,12 @@ impl Draft {
         self.each_attached(id, |key| {
             has_more = bytes >= DELETION_BYTES_MAX;
             if !has_more {
-                bytes += deletion_bytes(key);
+                bytes += self.deletion_bytes(key);
                 found.push(Bytes::copy_from_slice(key));
             }
             Ok(!has_more)
         })?;
-        for key in found {
-            if let Some(version) = self.current(&key)? {
-                self.delete_key(key, version);
-            }
-        }
+        self.delete_attached(found)?;
         if has_more {
             self.write(keys::lease(&self.name, id), encoded(&DRAINING));
             self.lease_events.push(LeaseEvent::Draining(id));

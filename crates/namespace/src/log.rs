@@ -7,12 +7,17 @@ use cribwork_types::namespace::Name;
 use cribwork_types::{Cf, KeyRange};
 use prost::Message;
 
-use crate::interval::from_wire;
+use crate::deletion::unpack;
+use crate::interval::{from_wire, successor};
 use crate::limits::{PAIR_OVERHEAD_BYTES, page_bytes};
 use crate::{Change, Failure, Position, keys};
 
 /// A page ends after reading this many times its size, however few of the changes are wanted.
 const READ_FACTOR: usize = 8;
+/// A cursor takes this many steps in the time of one lookup.
+const STEPS_PER_LOOKUP: u64 = 6;
+/// It is worth opening for this many rows.
+const CURSOR_ROWS_MIN: usize = 8;
 
 /// Where a change is in the log.
 pub fn position_of(change: &Change) -> Position {
@@ -39,7 +44,51 @@ pub fn read_value(
     position: Position,
 ) -> Result<Option<Bytes>, Failure> {
     let row = snapshot.get(Cf::Meta, &keys::log(name, position))?;
-    Ok(row.map(Change::decode).transpose()?.map(|change| change.value))
+    Ok(row.map(ValueOnly::decode).transpose()?.map(|row| row.value))
+}
+
+/// A [`Change`] whose other fields are skipped.
+#[derive(Message)]
+struct ValueOnly {
+    #[prost(bytes = "bytes", tag = "2")]
+    value: Bytes,
+}
+
+/// Passes the result of [`read_value`] for each position to `visit`, until it returns false. The positions must be
+/// distinct and newest first. Rows that are close together are read by a scan.
+///
+/// # Errors
+/// If the rows cannot be read.
+pub fn read_values(
+    name: &Name,
+    snapshot: &dyn EngineSnapshot,
+    positions: &[Position],
+    mut visit: impl FnMut(Position, Option<Bytes>) -> bool,
+) -> Result<(), Failure> {
+    for run in positions.chunk_by(|a, b| a.sequence.abs_diff(b.sequence) <= STEPS_PER_LOOKUP) {
+        if run.len() < CURSOR_ROWS_MIN {
+            for &position in run {
+                if !visit(position, read_value(name, snapshot, position)?) {
+                    return Ok(());
+                }
+            }
+            continue;
+        }
+        let end = successor(&keys::log(name, run[run.len() - 1]));
+        let mut cursor = snapshot.cursor(Cf::Meta, &KeyRange::new(keys::log(name, run[0]), end));
+        let mut has_row = cursor.seek_to_first()?;
+        for &position in run {
+            let row = keys::log(name, position);
+            while has_row && cursor.key() < &row[..] {
+                has_row = cursor.next()?;
+            }
+            let found = (has_row && cursor.key() == row).then(|| ValueOnly::decode(cursor.value()));
+            if !visit(position, found.transpose()?.map(|row| row.value)) {
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Reads a page from the range with the bounds `span`, which must contain the request's first position. The caller
@@ -76,10 +125,16 @@ pub fn read_log(
             page.next = Some(position_of(&change));
             break;
         }
-        read += change_bytes(&change);
-        if wanted.iter().any(|keys| keys.contains(&change.key)) {
-            kept += change_bytes(&change);
-            page.changes.push(change);
+        let mut add = |change: Change| {
+            read += change_bytes(&change);
+            if wanted.iter().any(|keys| keys.contains(&change.key)) {
+                kept += change_bytes(&change);
+                page.changes.push(change);
+            }
+        };
+        match unpack(&change)? {
+            Some(deletions) => deletions.into_iter().for_each(add),
+            None => add(change),
         }
         found = cursor.prev()?;
     }

@@ -174,6 +174,10 @@ impl Draft {
             false if reads_all(request) => usize::MAX,
             false => limit.saturating_add(1),
         };
+        // Keys that are only counted need no decoding.
+        let counts_rest =
+            count.is_none() && !request.range_end.is_empty() && self.is_current(revision);
+        let mut uncounted = None;
         let (mut found, mut seen, mut bytes) = (Vec::new(), 0, 0);
         self.each_named((&request.key, &request.range_end), revision, |key, version| {
             seen += 1;
@@ -182,13 +186,34 @@ impl Draft {
                 self.check_reply_size(bytes)?;
                 found.push((Bytes::copy_from_slice(key), version));
             }
-            Ok(count.is_none() || found.len() < wanted)
+            if counts_rest && found.len() == wanted {
+                uncounted = Some(successor(key));
+            }
+            Ok(found.len() < wanted || (count.is_none() && !counts_rest))
         })?;
+        if let Some(start) = uncounted {
+            seen = self.count_current(&interval(&request.key, &request.range_end), start, seen)?;
+        }
         let mut found = self.sorted(found, request, inputs)?;
         let more = found.len() > limit;
         found.truncate(limit);
         let kvs = self.reply_pairs(found, !request.keys_only)?;
         Ok(RangeResponse { header: self.header(), kvs, more, count: count.unwrap_or(seen) })
+    }
+
+    /// The number of current keys in `wanted`, of which `count` lie below `start`.
+    fn count_current(&self, wanted: &KeyRange, start: Bytes, mut count: i64) -> Result<i64, Stop> {
+        if wanted.start[..] == [0] && wanted.end.is_empty() {
+            return Ok(self.state.keys as i64);
+        }
+        let rest = KeyRange { start, end: wanted.end.clone() };
+        if !rest.is_empty() {
+            self.each_row(keys::current_span(&self.name, &rest), |_, _| {
+                count += 1;
+                Ok(true)
+            })?;
+        }
+        Ok(count)
     }
 
     /// Adds `found` to the reply, and returns its pairs.
@@ -197,11 +222,13 @@ impl Draft {
         found: impl IntoIterator<Item = Found>,
         with_values: bool,
     ) -> Result<Vec<KeyValue>, Stop> {
-        let add = |(key, version): Found| {
+        let found = found.into_iter();
+        let mut pairs = Vec::with_capacity(found.size_hint().0);
+        for (key, version) in found {
             self.add_to_reply(&key, &version, with_values)?;
-            Ok(pair(key, &version, Bytes::new()))
-        };
-        found.into_iter().map(add).collect()
+            pairs.push(pair(key, &version, Bytes::new()));
+        }
+        Ok(pairs)
     }
 
     /// Sorts keys that are in key order. Ties stay in that order.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cribwork_engine::{Cursor, EngineError, EngineSnapshot};
-use cribwork_types::{Cf, KeyRange};
+use cribwork_types::{Cf, KeyRange, Mutation};
 
 /// A seek first tries this many steps, which cost far less.
 const STEPS_BEFORE_SEEK: usize = 4;
@@ -39,6 +39,23 @@ impl Rows {
     pub(crate) fn set(&mut self, key: Bytes, value: Option<Bytes>) {
         let before = self.writes.insert(key.clone(), value);
         self.undo.push((key, before));
+    }
+
+    pub(crate) fn apply(&mut self, mutation: &Mutation) -> Result<(), EngineError> {
+        match mutation {
+            Mutation::Put { key, value, .. } => self.set(key.clone(), Some(value.clone())),
+            Mutation::Delete { key, .. } => self.set(key.clone(), None),
+            Mutation::DeleteRange { range, .. } => {
+                let (mut scan, mut keys) = (self.scan(range.clone())?, Vec::new());
+                while let Some((key, _)) = scan.row() {
+                    keys.push(Bytes::copy_from_slice(key));
+                    scan.advance()?;
+                }
+                drop(scan);
+                keys.into_iter().for_each(|key| self.set(key, None));
+            }
+        }
+        Ok(())
     }
 
     /// Makes the writes so far final.

@@ -8,12 +8,13 @@ use cribwork_types::quirk::{Quirk, at_work};
 use cribwork_types::{Cf, KeyRange, Mutation, WriteBatch};
 use prost::Message;
 
+use crate::deletion::unpack;
 use crate::draft::{Draft, LeaseEvent, Stop, encoded};
 use crate::keys::{self, Kind};
 use crate::log::position_of;
 use crate::{Change, Position, State};
 
-/// Changes are divided into entries of this size, or one row more.
+/// Changes are divided into entries of this size. A larger row has its own.
 const ENTRY_BYTES: usize = 3 << 20;
 /// The rows in an entry under [`Quirk::SmallJournal`]: those of about two changes.
 const SMALL_ENTRY_ROWS: usize = 7;
@@ -53,12 +54,16 @@ impl Draft {
         };
         let (mut entries, mut entry, mut bytes) = (Vec::new(), WriteBatch::new(), 0);
         for mutation in change_writes {
-            if is_full(entry.mutations.len(), bytes) {
+            if !entry.is_empty() && is_full(entry.mutations.len(), bytes + mutation.size_bytes()) {
                 entries.push(std::mem::take(&mut entry));
                 bytes = 0;
             }
             bytes += mutation.size_bytes();
             entry.mutations.push(mutation);
+        }
+        // The other writes may not fit beside a very large value.
+        if bytes > ENTRY_BYTES && !other_writes.is_empty() {
+            entries.push(std::mem::take(&mut entry));
         }
         if let Some(first) = entries.first_mut() {
             let staged = State { is_staged: true, sequence: state.sequence, ..stored.clone() };
@@ -80,8 +85,10 @@ impl Draft {
         let (mut staged, mut bytes) = (Vec::new(), 0);
         self.each_row(KeyRange { end, ..keys::log_span(&name) }, |row, value| {
             let change = Change::decode(value)?;
-            bytes += 8 * (row.len() + change.key.len() + ROW_OVERHEAD_BYTES);
-            staged.push(change);
+            for change in unpack(&change)?.unwrap_or_else(|| vec![change]) {
+                bytes += 8 * (row.len() + change.key.len() + ROW_OVERHEAD_BYTES);
+                staged.push(change);
+            }
             Ok(!is_full(staged.len(), bytes))
         })?;
         self.state.is_staged = !staged.is_empty();

@@ -95,6 +95,7 @@ impl Draft {
         let (mut nested, mut responses) = (plan.nested.into_iter(), Vec::new());
         for op in branch(txn, plan.succeeded) {
             self.check_read_cost()?;
+            self.index_writes()?;
             let response = match op {
                 Op::RequestRange(it) => Response::ResponseRange(self.range(it, None, inputs)?),
                 Op::RequestPut(it) => Response::ResponsePut(self.put(it, inputs)?),

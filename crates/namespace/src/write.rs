@@ -11,18 +11,11 @@ use crate::{Change, Failure, FailureKind, Position, Version, keys};
 
 /// What a version's row takes besides the key.
 const VERSION_OVERHEAD_BYTES: u64 = 64;
-/// What a deletion writes besides four copies of its key.
-const DELETION_OVERHEAD_BYTES: usize = 320;
 
 /// What a version adds to `State::index_bytes` and to `State::data_bytes`.
 pub(crate) fn sizes(key_bytes: usize, version: &Version) -> (u64, u64) {
     let key_bytes = key_bytes as u64;
     (key_bytes + VERSION_OVERHEAD_BYTES, key_bytes + u64::from(version.value_bytes))
-}
-
-/// What the deletion of `key` counts towards [`DELETION_BYTES_MAX`].
-pub(crate) fn deletion_bytes(key: &[u8]) -> usize {
-    4 * key.len() + DELETION_OVERHEAD_BYTES
 }
 
 impl Draft {
@@ -74,7 +67,7 @@ impl Draft {
     ) -> Result<DeleteRangeResponse, Stop> {
         let (mut found, mut bytes) = (Vec::new(), self.written_bytes);
         self.each_named((&request.key, &request.range_end), self.revision(), |key, version| {
-            bytes += deletion_bytes(key);
+            bytes += self.deletion_bytes(key);
             if bytes > DELETION_BYTES_MAX {
                 let why = format!("too many keys for one request: delete at most {}", found.len());
                 return Err(Failure::new(FailureKind::OverLimit, why).into());
@@ -84,12 +77,8 @@ impl Draft {
         })?;
         let deleted = found.len() as i64;
         let prev_kvs = self.reply_pairs(found.iter().filter(|_| request.prev_kv).cloned(), true)?;
-        found.into_iter().for_each(|(key, version)| self.delete_key(key, version));
+        self.delete_all(found, true);
         Ok(DeleteRangeResponse { header: self.header(), deleted, prev_kvs })
-    }
-
-    pub(crate) fn delete_key(&mut self, key: Bytes, current: Version) {
-        self.change(key, Bytes::new(), Version::default(), Some(current));
     }
 
     /// Gives a new version of `key` the next position, and counts it.
@@ -106,13 +95,29 @@ impl Draft {
 
     /// Writes the rows of one change. Any prefix of them keeps earlier revisions readable, and can be undone from the
     /// log row, which comes first.
-    fn change(
+    pub(crate) fn change(
         &mut self,
         key: Bytes,
         value: Bytes,
-        mut version: Version,
+        version: Version,
         previous: Option<Version>,
     ) {
+        let version = self.log_change(&key, &value, version, previous);
+        let current = if version.version > 0 { encoded(&version) } else { None };
+        self.state.keys += u64::from(current.is_some());
+        self.state.keys -= u64::from(previous.is_some());
+        self.write_for_change(keys::current(&self.name, &key), current);
+        self.reattach(&key, previous.map_or(0, |it| it.lease), version.lease);
+    }
+
+    /// Writes the log row and the superseded rows of a change. Returns `version` with its revision and position.
+    pub(crate) fn log_change(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        mut version: Version,
+        previous: Option<Version>,
+    ) -> Version {
         let (name, revision) = (self.name.clone(), self.state.revision + 1);
         let is_put = version.version > 0;
         if !self.has_changed {
@@ -120,13 +125,11 @@ impl Draft {
         }
         self.has_changed = true;
         (version.mod_revision, version.ended) = (revision, if is_put { 0 } else { revision });
-        let position = self.place(revision, &key, &mut version);
-        self.state.keys += u64::from(is_put);
-        self.state.keys -= u64::from(previous.is_some());
+        let position = self.place(revision, key, &mut version);
         self.state.time_ms = self.state.time_ms.max(self.conditions.now_ms);
         let time_ms = self.state.time_ms;
         // Copies, because watchers' rings keep the change, and a slice would keep the whole buffer of its request.
-        let (key, value) = (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value));
+        let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
         let change = Change { key: key.clone(), value, version: Some(version), previous, time_ms };
         self.write_for_change(keys::log(&name, position), encoded(&change));
         self.changes.push(change);
@@ -135,8 +138,7 @@ impl Draft {
             self.state.ended_bytes += sizes(key.len(), &old).0;
             self.write_for_change(keys::superseded(&name, &key, &old), encoded(&old));
         }
-        self.write_for_change(keys::current(&name, &key), encoded(&version).filter(|_| is_put));
-        self.reattach(&key, previous.map_or(0, |it| it.lease), version.lease);
+        version
     }
 
     /// Moves `key` from one lease to another; 0 is none.

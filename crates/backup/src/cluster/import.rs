@@ -10,6 +10,7 @@ use cribwork_client::proto::namespaces::import_request::Step;
 use cribwork_client::proto::namespaces::{Accounts, Lease, Load, Pair, Summary};
 use cribwork_client::{Client, ClientError};
 use cribwork_types::Runtime;
+use cribwork_types::limits::VALUE_BYTES_MAX;
 
 use super::namespaces::{Namespaces, digest, is_purged, namespaces};
 use super::target::{Target, opened, request};
@@ -18,8 +19,6 @@ use crate::format::{Digest, pairs};
 
 /// The longest key of a namespace.
 const KEY_BYTES_MAX: usize = 8128;
-/// The longest value that an import takes: twice what etcd allows by default.
-const VALUE_BYTES_MAX: usize = 3 << 20;
 /// The limits of one request. A larger pair is sent alone.
 const LOAD_BYTES_MAX: usize = 2 << 20;
 const LOAD_ROWS_MAX: usize = 4096;

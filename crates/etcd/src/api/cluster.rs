@@ -1,33 +1,26 @@
 //! The `Cluster` and `Maintenance` services. The members are the cluster's stores, and the leader is that of the head.
 
-use std::time::Duration;
-
-use bytes::Bytes;
-use cribwork_namespace::{Failure, Reply, Request as Call};
-use cribwork_proto::cribwork::namespaces::ExportRequest;
-use cribwork_proto::etcd::cribwork::relay::DescribeRequest;
-use cribwork_proto::etcd::etcdserverpb::alarm_request::AlarmAction;
+use cribwork_namespace::{
+    Failure, FailureKind, Request as Call, counted_bytes, stored_bytes, used_bytes,
+};
 use cribwork_proto::etcd::etcdserverpb::cluster_server::Cluster;
 use cribwork_proto::etcd::etcdserverpb::maintenance_server::Maintenance;
 use cribwork_proto::etcd::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
-    HashKvRequest, HashKvResponse, HashRequest, HashResponse, Member, MemberListRequest,
-    MemberListResponse, MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse,
-    UnsupportedRequest, UnsupportedResponse,
+    AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, HashKvRequest,
+    HashKvResponse, HashRequest, HashResponse, Member, MemberListRequest, MemberListResponse,
+    MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse, UnsupportedRequest,
+    UnsupportedResponse,
 };
 use cribwork_rpc::OverTls;
-use cribwork_types::{RuntimeExt, StoreId};
+use cribwork_types::RuntimeExt;
 use futures::future::join_all;
-use prost::Message;
 use tonic::{Request, Response, Status};
 
 use super::kv::respond;
 use super::{EtcdApi, VERSION};
-use crate::client::Client;
-use crate::errors::{status, unexpected};
-
-/// How long a list of members waits for another node. It then uses what that node said last.
-const MEMBER_TIMEOUT: Duration = Duration::from_millis(300);
+use crate::client::alarms;
+use crate::errors::status;
+use crate::members::MEMBER_TIMEOUT;
 
 type Refusal = Result<Response<UnsupportedResponse>, Status>;
 
@@ -36,25 +29,6 @@ fn no_member_changes() -> Refusal {
     Err(Status::unimplemented(format!(
         "cribwork: members cannot be changed through this API: {how}"
     )))
-}
-
-impl EtcdApi {
-    /// The address at which `store` serves the namespace; empty if it does not, or has never answered.
-    async fn port_of(&self, store: StoreId) -> String {
-        let (parts, name) = (self.client.parts(), &self.client.name);
-        if store == parts.store {
-            return parts.ports.get(name).cloned().unwrap_or_default();
-        }
-        let ask = async {
-            let mut relay = self.client.log().router.client(store).await.ok()?;
-            relay.describe(DescribeRequest { namespace: name.to_string() }).await.ok()
-        };
-        let limit = parts.multi.timeout_for(MEMBER_TIMEOUT, 2);
-        if let Ok(Some(described)) = parts.runtime.timeout(limit, ask).await {
-            self.ports.lock().insert(store, described.into_inner().address);
-        }
-        self.ports.lock().get(&store).cloned().unwrap_or_default()
-    }
 }
 
 #[tonic::async_trait]
@@ -70,17 +44,20 @@ impl Cluster for EtcdApi {
         let parts = self.client.parts();
         let stores = parts.addresses.all().into_iter().filter(|it| !it.is_decommissioned());
         let members = join_all(stores.map(|store| async move {
+            let described =
+                self.client.context().members.describe(&self.client.name, store.id).await;
+            let name = Some(described.name).filter(|name| !name.is_empty());
             Member {
                 id: store.id.get(),
-                name: format!("store-{}", store.id),
-                client_ur_ls: urls(self.port_of(store.id).await),
+                name: name.unwrap_or_else(|| format!("store-{}", store.id)),
+                client_ur_ls: urls(described.address),
                 peer_ur_ls: urls(store.address),
                 is_learner: false,
             }
         }));
         // Patroni leaves a node whose header has an older term than another node's, so the term is refreshed.
         let limit = parts.multi.timeout_for(MEMBER_TIMEOUT, 2);
-        let term = parts.runtime.timeout(limit, self.client.status());
+        let term = parts.runtime.timeout(limit, self.client.member_status());
         let (members, _) = futures::join!(members, term);
         Ok(Response::new(MemberListResponse { header: self.client.header(0), members }))
     }
@@ -102,76 +79,51 @@ impl Cluster for EtcdApi {
     }
 }
 
-impl Client {
-    /// A CRC-32C of all pairs at `revision`, or at the current one for 0.
-    async fn hash(&self, revision: i64) -> Result<HashKvResponse, Failure> {
-        let state = self.state().await?;
-        let hash_revision = if revision > 0 { revision } else { state.revision };
-        let (mut hash, mut start) = (0, Bytes::new());
-        loop {
-            let request = ExportRequest { revision: hash_revision, start, ..Default::default() };
-            let Some(Reply::Export(page)) = self.call(Call::Export(request)).await?.reply else {
-                return Err(unexpected());
-            };
-            for pair in page.pairs {
-                hash = crc32c::crc32c_append(hash, &pair.encode_length_delimited_to_vec());
-            }
-            if page.next.is_empty() {
-                let (header, compact_revision) = (self.header(state.revision), state.compacted);
-                return Ok(HashKvResponse { header, hash, compact_revision, hash_revision });
-            }
-            start = page.next;
-        }
-    }
-}
-
 #[tonic::async_trait]
 impl Maintenance for EtcdApi {
     async fn alarm(
         &self,
         request: Request<AlarmRequest>,
     ) -> Result<Response<AlarmResponse>, Status> {
-        let action = request.get_ref().action();
-        if action == AlarmAction::Activate {
-            return Err(Status::unimplemented("cribwork: alarms cannot be raised by hand"));
-        }
-        // The alarm ends by itself once there is space, so there is nothing to disarm.
-        let (state, head) = self.client.status().await.map_err(status)?;
-        let alarm = AlarmMember { member_id: head.store, alarm: AlarmType::Nospace.into() };
-        let alarms = Vec::from_iter((head.is_full && action == AlarmAction::Get).then_some(alarm));
-        Ok(Response::new(AlarmResponse { header: self.client.header(state.revision), alarms }))
+        respond(self.client.on_behalf(&request).alarm(request.into_inner()).await)
     }
 
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
-        let (state, head) = self.client.status().await.map_err(status)?;
-        let size = (state.index_bytes + state.data_bytes) as i64;
-        let alarm = || format!("memberID:{} alarm:NOSPACE ", head.store);
+        let (client, context) = (&self.client, self.client.context());
+        let (state, head) = client.member_status().await.map_err(status)?;
+        let mut errors =
+            Vec::from_iter((head.store == 0).then(|| Failure::from(FailureKind::NoLeader).text()));
+        for it in alarms(&state, &head) {
+            errors.push(format!("memberID:{} alarm:{} ", it.member_id, it.alarm().as_str_name()));
+        }
+        let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
+        // Only the index has a quota. With the rest added, the size reaches this one at the same time.
+        let uncounted = stored_bytes(&state) - counted_bytes(&state);
+        let quota = context.settings().map_or(0, |it| it.index_bytes_max.saturating_add(uncounted));
+        // A range's log starts at index 0, which means "nothing" to etcd's clients.
+        let applied =
+            context.head(&client.name).map_or(head.applied_index, |it| it.applied_index().max(1));
         Ok(Response::new(StatusResponse {
-            header: self.client.header(state.revision),
+            header: client.header(state.revision),
             version: VERSION.to_owned(),
             storage_version: VERSION.to_owned(),
-            db_size: size,
-            db_size_in_use: size,
-            // Only the index has a quota.
-            db_size_quota: self
-                .client
-                .index_bytes_max()
-                .saturating_add(state.data_bytes)
-                .min(i64::MAX as u64) as i64,
+            db_size: signed(stored_bytes(&state)),
+            db_size_in_use: signed(used_bytes(&state)),
+            db_size_quota: signed(quota),
             leader: head.store,
-            raft_index: head.applied_index,
-            raft_applied_index: head.applied_index,
-            raft_term: self.client.hub.term(),
-            errors: Vec::from_iter(head.is_full.then(alarm)),
+            raft_index: head.applied_index.max(applied),
+            raft_applied_index: applied,
+            raft_term: client.hub.term(),
+            errors,
             is_learner: false,
         }))
     }
 
-    /// The engine reclaims space by itself.
     async fn defragment(
         &self,
-        _: Request<DefragmentRequest>,
+        request: Request<DefragmentRequest>,
     ) -> Result<Response<DefragmentResponse>, Status> {
+        self.client.on_behalf(&request).defragment().await.map_err(status)?;
         Ok(Response::new(DefragmentResponse { header: Some(self.header()) }))
     }
 

@@ -67,7 +67,11 @@ impl Kv for EtcdApi {
         request: Request<CompactionRequest>,
     ) -> Result<Response<CompactionResponse>, Status> {
         let client = self.client.on_behalf(&request);
-        let answer = client.call(Call::Compact(request.get_ref().revision)).await;
-        respond(answer.map(|answer| CompactionResponse { header: client.header(answer.revision) }))
+        let CompactionRequest { revision, physical } = request.into_inner();
+        let answer = client.call(Call::Compact(revision)).await.map_err(status)?;
+        if physical {
+            client.wait_for_purge(revision).await.map_err(status)?;
+        }
+        Ok(Response::new(CompactionResponse { header: client.header(answer.revision) }))
     }
 }

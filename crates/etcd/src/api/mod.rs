@@ -14,31 +14,28 @@ mod relay;
 mod snapshot;
 mod watch;
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_proto::etcd::etcdserverpb::ResponseHeader;
 use cribwork_proto::etcd::etcdserverpb::cluster_server::ClusterServer;
 use cribwork_proto::etcd::etcdserverpb::kv_server::KvServer;
 use cribwork_proto::etcd::etcdserverpb::lease_server::LeaseServer;
 use cribwork_proto::etcd::etcdserverpb::maintenance_server::MaintenanceServer;
 use cribwork_proto::etcd::etcdserverpb::watch_server::WatchServer;
+use cribwork_proto::etcd::etcdserverpb::{AlarmType, ResponseHeader};
 use cribwork_proto::etcd::v3electionpb::election_server::ElectionServer;
 use cribwork_proto::etcd::v3lockpb::lock_server::LockServer;
-use cribwork_types::{RuntimeExt, StoreId};
-use parking_lot::Mutex;
+use cribwork_types::RuntimeExt;
 use tonic::service::Routes;
 
 pub use self::namespaces::NamespacesApi;
 pub use self::relay::RelayApi;
-use crate::client::Client;
+use crate::client::{Client, alarms};
 
 /// The version of etcd that clients are told. Kubernetes asks for progress only from version 3.5.13 on.
 pub const VERSION: &str = "3.6.0";
 /// The version of the cluster that clients are told.
 pub const CLUSTER_VERSION: &str = "3.6.0";
-/// Maximum size of a message from a client: etcd's default.
+/// The default limit on the size of a message from a client, as in etcd.
 pub const MESSAGE_BYTES_MAX: usize = 2 << 20;
 /// How long a health check waits for the leader.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -47,23 +44,22 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub struct EtcdApi {
     client: Client,
-    /// The address at which each other store last said that it serves the namespace.
-    ports: Arc<Mutex<BTreeMap<StoreId, String>>>,
 }
 
 impl EtcdApi {
     pub(crate) fn new(client: Client) -> Self {
-        Self { client, ports: Arc::default() }
+        Self { client }
     }
 
     /// The `KV` service alone, for a caller that routes it itself.
     pub fn kv(&self) -> KvServer<Self> {
-        KvServer::new(self.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
+        KvServer::new(self.clone())
+            .max_decoding_message_size(self.client.context().limits.message_bytes())
     }
 
     /// All services but `Auth`.
     pub fn routes(&self) -> Routes {
-        let max = MESSAGE_BYTES_MAX;
+        let max = self.client.context().limits.message_bytes();
         snapshot::routes(self.client.clone())
             .add_service(self.kv())
             .add_service(WatchServer::new(self.clone()).max_decoding_message_size(max))
@@ -89,7 +85,10 @@ impl EtcdApi {
     #[doc(hidden)]
     pub async fn is_full(&self) -> Result<bool, String> {
         match self.client.parts().runtime.timeout(HEALTH_TIMEOUT, self.client.open_status()).await {
-            Ok(status) => status.map(|(_, head)| head.is_full).map_err(|failure| failure.text()),
+            Ok(Ok((state, head))) => {
+                Ok(alarms(&state, &head).iter().any(|it| it.alarm() == AlarmType::Nospace))
+            }
+            Ok(Err(failure)) => Err(failure.text()),
             Err(_) => Err("etcdserver: no leader".to_owned()),
         }
     }

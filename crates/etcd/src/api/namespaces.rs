@@ -6,7 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_auth::{Access, Caller, Space};
 use cribwork_namespace::{
-    Change, Failure, FailureKind, Position, Reply, Request as Call, State, counted_bytes, next_page,
+    Change, Failure, FailureKind, Position, Reply, Request as Call, State, counted_bytes,
+    next_page, used_bytes,
 };
 use cribwork_proto::cribwork::namespaces::import_request::Step;
 use cribwork_proto::cribwork::namespaces::namespaces_server::Namespaces;
@@ -17,6 +18,7 @@ use cribwork_proto::cribwork::namespaces::{
     UsersRequest, UsersResponse,
 };
 use cribwork_proto::etcd::cribwork::relay::HeadStatus;
+use cribwork_proto::etcd::etcdserverpb::AlarmType;
 use cribwork_types::namespace::{Name, area};
 use cribwork_types::{FeatureLevel, KeyRange, RuntimeExt};
 use futures::future::join_all;
@@ -47,7 +49,11 @@ fn respond<T>(result: Result<T, Failure>) -> Result<Response<T>, Status> {
 
 /// False for a namespace that has never been written to.
 fn is_used(it: &Summary) -> bool {
-    it.revision > 1 || it.leases > 0 || it.own_users || !it.importing.is_empty()
+    it.revision > 1
+        || !it.alarms.is_empty()
+        || it.leases > 0
+        || it.own_users
+        || !it.importing.is_empty()
 }
 
 /// True for a namespace that has been emptied, and not written to since.
@@ -73,7 +79,11 @@ impl NamespacesApi {
     fn summary(&self, name: &Name, (state, head): (State, HeadStatus)) -> Summary {
         let quota = self.0.context.settings().map(|it| it.index_bytes_max);
         let counted_bytes = counted_bytes(&state);
+        let kinds = [AlarmType::Nospace, AlarmType::Corrupt].into_iter();
+        let raised = kinds.filter(|kind| state.alarms.iter().any(|it| it.kind == *kind as i32));
         Summary {
+            alarms: raised.map(|kind| kind.as_str_name().to_owned()).collect(),
+            used_bytes: used_bytes(&state),
             name: name.to_string(),
             revision: state.revision,
             compacted: state.compacted,

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use cribwork_namespace::{Answer, Change, Failure, from_wire};
+use cribwork_namespace::{Answer, Change, Failure, RequestLimits, from_wire};
 use cribwork_proto::etcd::cribwork::relay::relay_server::Relay;
 use cribwork_proto::etcd::cribwork::relay::{
     AnswerResponse, AnswersResponse, Call, CallBatch, DescribeRequest, DescribeResponse,
@@ -43,7 +43,8 @@ impl RelayApi {
         let name = self.namespace(call.cluster_id, &call.namespace)?;
         let request =
             call.request.ok_or_else(|| invalid("the leader does not know this request"))?;
-        cribwork_namespace::validate(&request)?;
+        // The node that received the request has checked it against its own settings.
+        RequestLimits::HIGHEST.validate(&request)?;
         let lease_keys = call.lease_keys.map(|it| it.intervals.iter().map(from_wire).collect());
         self.0
             .serve(&Operation { name, request, lease_keys, accounts: call.accounts_version })
@@ -142,7 +143,6 @@ impl Relay for RelayApi {
         request: Request<DescribeRequest>,
     ) -> Result<Response<DescribeResponse>, Status> {
         let name: Name = request.get_ref().namespace.parse().map_err(|it| status(invalid(it)))?;
-        let address = self.0.context.parts.ports.get(&name).cloned().unwrap_or_default();
-        Ok(Response::new(DescribeResponse { address }))
+        Ok(Response::new(self.0.context.members.describe_self(&name)))
     }
 }

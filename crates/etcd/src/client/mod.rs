@@ -4,33 +4,38 @@
 //! * `rights`: what a request needs.
 //! * `accounts`, `permissions`: the namespace's own users, and what a request needs of them.
 //! * `save`: snapshot files.
+//! * `outage`: what the node answers without a leader. `maintenance`: alarms, hashes and defragmentation.
 //! * `tail`: following the leader's changes while the node has watchers.
 
 mod accounts;
+mod maintenance;
 mod observe;
+mod outage;
 mod permissions;
 mod rights;
 mod save;
 mod tail;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use cribwork_auth::{Access, Caller, Work};
 use cribwork_kv::trace::TraceParent;
 use cribwork_namespace::{
-    Answer, Failure, FailureKind, Reply, Request, State, fill, validate, writes,
+    Answer, Failure, FailureKind, Reply, Request, State, fill, is_serializable, writes,
 };
 use cribwork_proto::etcd::cribwork::relay::HeadStatus;
 use cribwork_proto::etcd::etcdserverpb::ResponseHeader;
-use cribwork_types::KeyRange;
 use cribwork_types::namespace::Name;
+use cribwork_types::{KeyRange, mutant};
 
 pub use self::accounts::{Freshness, Users};
+pub(crate) use self::maintenance::alarms;
 pub use self::permissions::{Credentials, NamespaceUser};
 pub(crate) use self::save::SNAPSHOT;
 use crate::errors::{invalid, undetermined, unexpected};
-use crate::head::Heads;
+use crate::head::{Context, Heads};
 use crate::hub::{Hub, Subscription, WatcherSlot};
 use crate::log::Log;
 use crate::parts::EtcdParts;
@@ -53,6 +58,10 @@ pub(crate) struct Client {
     pub(crate) caller: Option<Caller>,
     /// `None` if the namespace's own users do not apply, as on the gRPC port.
     pub(crate) credentials: Option<Credentials>,
+    /// The caller wants an error rather than a wait if there is no leader.
+    pub(crate) requires_leader: bool,
+    /// All reads go to this store's replica of the head.
+    is_local: bool,
 }
 
 impl Client {
@@ -66,6 +75,8 @@ impl Client {
             parent: None,
             caller: None,
             credentials: Some(Credentials::default()),
+            requires_leader: false,
+            is_local: false,
         }
     }
 
@@ -78,13 +89,16 @@ impl Client {
             parent: None,
             caller: None,
             credentials: None,
+            requires_leader: false,
+            is_local: false,
         }
     }
 
     /// The same namespace, for the caller of a gRPC request.
     pub(crate) fn on_behalf<T>(&self, request: &tonic::Request<T>) -> Self {
         let parent = self.heads.tracer.get().and_then(|it| it.parent_of(request.metadata()));
-        Self { parent, ..self.clone() }.with_sender(request.extensions())
+        Self { requires_leader: outage::requires_leader(request), parent, ..self.clone() }
+            .with_sender(request.extensions())
     }
 
     pub(crate) fn with_sender(self, extensions: &tonic::Extensions) -> Self {
@@ -100,8 +114,8 @@ impl Client {
         &self.heads.context.log
     }
 
-    pub(crate) fn index_bytes_max(&self) -> u64 {
-        self.heads.context.settings().map_or(0, |settings| settings.index_bytes_max)
+    pub(crate) fn context(&self) -> &Context {
+        &self.heads.context
     }
 
     pub(crate) fn header(&self, revision: i64) -> Option<ResponseHeader> {
@@ -111,7 +125,11 @@ impl Client {
 
     /// Checks and runs a request. The reply has all its values.
     async fn run(&self, request: Request) -> Result<Answer, Failure> {
-        validate(&request)?;
+        self.context().limits.validate(&request)?;
+        if self.requires_leader && self.is_cut_off() && Box::pin(self.stays_without_leader()).await
+        {
+            return Err(FailureKind::NoLeader.into());
+        }
         let tenant = self.caller.as_ref().and_then(Caller::tenant);
         let mut operation = Operation::new(&self.name, request);
         if let Some(tenant) = &tenant {
@@ -137,13 +155,38 @@ impl Client {
             }
             return Ok(answer);
         }
+        if self.hub.has_lost_leader.load(Ordering::Relaxed) {
+            return Err(Failure::new(
+                FailureKind::NoLeader,
+                "this node's versions of the keys are purged",
+            ));
+        }
         Err(Failure::new(FailureKind::Storage, "a value is missing from the log"))
     }
 
     async fn ask(&self, operation: &Operation) -> Result<Answer, Failure> {
+        if self.is_local {
+            return Box::pin(self.heads.serve_locally(operation)).await;
+        }
+        if is_serializable(&operation.request)
+            || (mutant!("etcd-any-read-is-local") && !writes(&operation.request))
+        {
+            return Box::pin(self.ask_leader_or_replica(operation)).await;
+        }
+        self.ask_leader(operation).await
+    }
+
+    async fn ask_leader(&self, operation: &Operation) -> Result<Answer, Failure> {
         let answer =
             self.log().router.call(operation, self.name.start(), || self.heads.serve(operation));
-        answer.await.inspect(|answer| self.hub.observe(answer.revision, answer.term))
+        let answer = answer.await;
+        match &answer {
+            Ok(answer) => self.hub.observe(answer.revision, answer.term),
+            Err(failure) if failure.kind == FailureKind::NoLeader => {}
+            Err(_) => return answer,
+        }
+        self.hub.has_lost_leader.store(answer.is_err(), Ordering::Relaxed);
+        answer
     }
 
     /// Returns false if some have been purged.

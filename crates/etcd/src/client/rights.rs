@@ -69,7 +69,7 @@ fn needs(rights: &Rights, name: &Name, request: &Request) -> Result<(), Need> {
         Request::Put(put) => named(&put.key, &Bytes::new(), true),
         Request::Delete(delete) => named(&delete.key, &delete.range_end, true),
         Request::Txn(txn) => visit_keys(txn, &mut named),
-        Request::Compact(_) => {
+        Request::Compact(_) | Request::Alarm(_) => {
             rights.check_cluster(Right::Operate).or_else(|_| on_all(Access::Write))
         }
         Request::Grant(_) | Request::Revoke(_) | Request::KeepAlive(_) => on_some(Access::Write),
@@ -84,7 +84,8 @@ fn needs(rights: &Rights, name: &Name, request: &Request) -> Result<(), Need> {
         Request::ReadAccounts(_) | Request::WriteAccounts(_) => Err(Need::Node),
         Request::Import(_) => on_all(Access::Write),
         Request::MoveLeader(_) => rights.check_cluster(Right::Operate),
-        Request::Status(_) => Ok(()),
+        // A defragmentation removes only what is compacted.
+        Request::Status(_) | Request::Defragment(_) => Ok(()),
         Request::Fetch(_) | Request::Erase(_) | Request::ReadLog(_) => Err(Need::Node),
     }
 }
@@ -102,6 +103,8 @@ pub(super) fn call_name(request: &Request) -> &'static str {
         Request::KeepAlive(_) => "/etcdserverpb.Lease/LeaseKeepAlive",
         Request::TimeToLive(_) => "/etcdserverpb.Lease/LeaseTimeToLive",
         Request::Leases(_) => "/etcdserverpb.Lease/LeaseLeases",
+        Request::Alarm(_) => "/etcdserverpb.Maintenance/Alarm",
+        Request::Defragment(_) => "/etcdserverpb.Maintenance/Defragment",
         Request::MoveLeader(_) => "/etcdserverpb.Maintenance/MoveLeader",
         Request::Export(_) => "/cribwork.namespaces.Namespaces/Export",
         Request::ReadAccounts(_) | Request::WriteAccounts(_) => USERS_CALL,
@@ -130,6 +133,11 @@ pub(super) fn audit(caller: &Caller, name: &Name, request: &Request) {
         Request::Txn(txn) => _ = visit_keys(txn, &mut named),
         Request::Import(ImportRequest { id, step: Some(Step::Accounts(_)), .. }) => {
             record(format!("namespace {name}, all users, for {id:.LABEL_BYTES_MAX$}"));
+        }
+        Request::Alarm(it) => {
+            let (action, kind) = (it.action().as_str_name(), it.alarm().as_str_name());
+            let target = format!("namespace {name}, {action} {kind}");
+            _ = caller.audit(call_name(request), &target, Outcome::Allowed);
         }
         Request::Compact(revision) => record(format!("namespace {name}, revision {revision}")),
         Request::Import(ImportRequest { id, step: Some(Step::Clear(clear)), .. })

@@ -4,8 +4,7 @@ use std::collections::VecDeque;
 
 use cribwork_engine::cache_only;
 use cribwork_multiraft::ReadHandle;
-use cribwork_namespace::{Answer, Draft, Failure, Inputs, Request, Stop};
-use cribwork_proto::etcd::cribwork::relay::Revoke;
+use cribwork_namespace::{Answer, Draft, Failure, Request, Stop};
 use cribwork_types::RuntimeExt;
 use cribwork_types::namespace::Name;
 
@@ -31,9 +30,7 @@ fn evaluate(draft: &mut Draft, work: &Work) -> Result<Answer, Stop> {
             draft.check_accounts(*accounts)?;
             return draft.evaluate(request, inputs);
         }
-        Work::Lease(Due::Expiry(id)) => {
-            return draft.evaluate(&Request::Revoke(Revoke { id: *id }), &Inputs::default());
-        }
+        Work::Lease(Due::Expiry(id)) => draft.expire(*id)?,
         Work::Lease(Due::Checkpoint { id, left_ms }) => draft.checkpoint(*id, *left_ms)?,
         Work::ExpireHistory(history_ms) => draft.expire_history(*history_ms)?,
         Work::ShedHolds { is_disk_low } => draft.shed_holds(*is_disk_low)?,
@@ -53,10 +50,13 @@ impl Batch {
         view: &ReadHandle,
     ) -> Result<Self, Failure> {
         let open = || Draft::open(name, view.snapshot.clone(), context.conditions(name, view));
-        let draft = match cache_only(open) {
+        let mut draft = match cache_only(open) {
             Some(draft) => draft?,
             None => context.on_pool(name, view, Ok::<_, Failure>).await?,
         };
+        if context.parts.has_maintenance() {
+            draft.allow_packing();
+        }
         Ok(Self { draft, left: VecDeque::new(), results: Vec::new() })
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cribwork_kv::trace::Stage;
 use cribwork_multiraft::{ReadHandle, Replica};
-use cribwork_namespace::{Conditions, Draft, Failure, State, stored_state};
+use cribwork_namespace::{Conditions, Draft, Failure, RequestLimits, State, stored_state};
 use cribwork_types::namespace::Name;
 use cribwork_types::{RangeId, RuntimeExt};
 use parking_lot::Mutex;
@@ -17,7 +17,8 @@ use super::saves::Saves;
 use crate::errors::{no_leader, of_raft};
 use crate::hub::Hubs;
 use crate::log::Log;
-use crate::parts::{EtcdParts, Settings};
+use crate::members::Members;
+use crate::parts::{EtcdParts, MemberSettings, Settings};
 
 /// The rows that an evaluation may scan on a thread that serves requests. A longer one moves to the blocking pool.
 pub(super) const INLINE_ROWS_MAX: usize = 1024;
@@ -26,6 +27,8 @@ pub(crate) struct Context {
     pub(crate) parts: Arc<EtcdParts>,
     pub(crate) log: Log,
     pub(crate) hubs: Hubs,
+    pub(crate) members: Arc<Members>,
+    pub(crate) limits: RequestLimits,
     pub(crate) saves: Saves,
     /// `None` until the placement driver has sent them. Meanwhile nothing is compacted, split off or refused.
     pub(crate) settings: Mutex<Option<Settings>>,
@@ -34,10 +37,11 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub(crate) fn new(log: Log) -> Self {
+    pub(crate) fn new(log: Log, MemberSettings { name, limits }: MemberSettings) -> Self {
+        let members = Members::start(log.router.clone(), name);
         let parts = log.router.parts.clone();
         let (hubs, saves, settings, is_disk_low) = Default::default();
-        Self { parts, log, hubs, saves, settings, is_disk_low }
+        Self { parts, log, hubs, members, limits, saves, settings, is_disk_low }
     }
 
     pub(super) fn now(&self) -> Duration {

@@ -17,9 +17,10 @@ mod sequencer;
 mod upkeep;
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use cribwork_kv::trace::Tracer;
-use cribwork_multiraft::Replica;
+use cribwork_multiraft::{ReadHandle, Replica};
 use cribwork_namespace::{Answer, Failure, FailureKind, Inputs, Reply, Request, Stop, writes};
 use cribwork_types::namespace::Name;
 use cribwork_types::quirk::{Quirk, strikes};
@@ -77,6 +78,10 @@ impl Heads {
             Request::KeepAlive(id) => Box::pin(self.keep_alive(&replica, operation, *id)).await?,
             _ => self.evaluate(&replica, operation).await?,
         };
+        if matches!(operation.request, Request::Status(false)) {
+            replica.flush_followers();
+            self.sequencers.of(&operation.name).queue.purge_awaited.notify_one();
+        }
         match &mut answer.reply {
             Some(Reply::Status(status)) => {
                 (status.range, status.store) =
@@ -88,6 +93,31 @@ impl Heads {
                 lease.ttl = sequencer.leases.seconds_left(lease.id, now).unwrap_or(lease.ttl);
             }
             _ => {}
+        }
+        Ok(answer)
+    }
+
+    /// Answers a read from what this store's replica has applied, whether or not it leads. A status names no leader.
+    pub(crate) async fn serve_locally(&self, operation: &Operation) -> Result<Answer, Failure> {
+        let (context, name) = (&self.context, &operation.name);
+        let replica =
+            context.head(name).ok_or_else(|| no_leader("the head is not on this store"))?;
+        // A hash must show that a replica differs.
+        let is_for_hash = matches!(operation.request, Request::Export(_));
+        if replica.is_inconsistent()
+            && !is_for_hash
+            && !matches!(operation.request, Request::Status(_))
+        {
+            return Err(no_leader("this store's replica of the head differs from the others"));
+        }
+        let view = replica.follower_read(0, Duration::ZERO).await.map_err(no_leader)?;
+        let mut answer = self.evaluate_in(&replica, Some(&view), operation).await?;
+        if is_for_hash {
+            answer = context.log.fill_stored(name, view.snapshot, answer).await?;
+        }
+        if let Some(Reply::Status(status)) = &mut answer.reply {
+            (status.range, status.applied_index) =
+                (replica.range_id().get(), replica.applied_index());
         }
         Ok(answer)
     }
@@ -115,20 +145,33 @@ impl Heads {
         }
     }
 
-    /// Evaluates the request, and again whenever it has had to fetch values.
     async fn evaluate(
         &self,
         replica: &Arc<Replica>,
         operation: &Operation,
     ) -> Result<Answer, Failure> {
+        self.evaluate_in(replica, None, operation).await
+    }
+
+    /// Evaluates the request, and again whenever it has had to fetch values. Without `view`, a read is linearizable.
+    async fn evaluate_in(
+        &self,
+        replica: &Arc<Replica>,
+        view: Option<&ReadHandle>,
+        operation: &Operation,
+    ) -> Result<Answer, Failure> {
         let mut inputs = Inputs { lease_keys: operation.lease_keys.clone(), ..Inputs::default() };
         let mut purged = Vec::new();
         for _ in 0..FETCHES_MAX {
-            let result = match writes(&operation.request) {
-                true => self.write(replica, operation, inputs.clone()).await,
-                false => {
-                    read::serve(&self.context, &self.counts, replica, operation, &inputs).await
+            let result = match view {
+                _ if writes(&operation.request) => {
+                    self.write(replica, operation, inputs.clone()).await
                 }
+                Some(view) => {
+                    Box::pin(read::in_view(&self.context, &self.counts, view, operation, &inputs))
+                        .await
+                }
+                None => read::serve(&self.context, &self.counts, replica, operation, &inputs).await,
             };
             let Err(Stop::Needs(needed)) = result else { return result.map_err(of_stop) };
             if needed.iter().any(|position| purged.contains(position)) {

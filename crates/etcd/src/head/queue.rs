@@ -62,6 +62,8 @@ struct Jobs {
 pub(super) struct Queue {
     jobs: Mutex<Jobs>,
     pub(super) filled: Notify,
+    /// A client waits for the purge.
+    pub(super) purge_awaited: Notify,
 }
 
 impl Queue {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use cribwork_engine::cache_only;
-use cribwork_multiraft::Replica;
-use cribwork_namespace::{Answer, Draft, Inputs, Reply, Request, Stop};
+use cribwork_multiraft::{ReadHandle, Replica};
+use cribwork_namespace::{Answer, Draft, Inputs, Reply, Request, Stop, stored_state};
 use cribwork_types::mutant;
 
 use super::context::{Context, INLINE_ROWS_MAX};
@@ -16,21 +16,41 @@ pub(super) async fn serve(
     context: &Context,
     counts: &Counts,
     replica: &Arc<Replica>,
-    Operation { name, request, accounts, .. }: &Operation,
+    operation: &Operation,
     inputs: &Inputs,
 ) -> Result<Answer, Stop> {
     let before = replica.descriptor();
     let view = if mutant!(EtcdStaleRead) { replica.evaluate().await } else { replica.read().await };
-    let (view, mut inputs) = (view.map_err(of_raft)?, inputs.clone());
+    let view = view.map_err(of_raft)?;
     // A view's descriptor may be newer than its snapshot. An empty snapshot would then look like a lost head.
     if view.descriptor.span.end != before.span.end && !mutant!("etcd-read-ignores-split") {
         return Err(no_leader("the head has split during the read").into());
     }
-    if let Request::Range(range) = request {
-        inputs.count = counts.take(name, range);
+    in_view(context, counts, &view, operation, inputs).await
+}
+
+/// Evaluates a request in a view of any replica of the head.
+pub(super) async fn in_view(
+    context: &Context,
+    counts: &Counts,
+    view: &ReadHandle,
+    Operation { name, request, accounts, .. }: &Operation,
+    inputs: &Inputs,
+) -> Result<Answer, Stop> {
+    let mut inputs = inputs.clone();
+    if let Request::Range(range) = request
+        && let Some(known) = counts.take(name, range)
+    {
+        let revision = match range.revision {
+            ..=0 => cache_only(|| stored_state(name, &*view.snapshot))
+                .transpose()?
+                .map(|it| it.revision),
+            revision => Some(revision),
+        };
+        inputs.count = revision.and_then(|it| known.at(it, &context.hubs.of(name)));
     }
     let inline = cache_only(|| {
-        let mut draft = Draft::open(name, view.snapshot.clone(), context.conditions(name, &view))?;
+        let mut draft = Draft::open(name, view.snapshot.clone(), context.conditions(name, view))?;
         draft.check_accounts(*accounts)?;
         draft.limit_rows(INLINE_ROWS_MAX);
         draft.evaluate(request, &inputs)
@@ -42,7 +62,7 @@ pub(super) async fn serve(
                 draft.check_accounts(accounts)?;
                 draft.evaluate(&request, &inputs)
             };
-            Box::pin(context.on_pool(name, &view, evaluate)).await?
+            Box::pin(context.on_pool(name, view, evaluate)).await?
         }
         Some(result) => result?,
     };

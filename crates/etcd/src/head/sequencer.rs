@@ -25,6 +25,9 @@ use crate::hub::Hub;
 
 /// Interval at which an idle sequencer checks that its store still leads.
 const IDLE_PERIOD: Duration = Duration::from_secs(1);
+/// After this time without a write, followers get what is deferred for them. One that then loses its quorum has applied
+/// all that was acknowledged.
+const FLUSH_AFTER: Duration = Duration::from_millis(50);
 /// The pause after a failure.
 const FAILURE_PAUSE: Duration = Duration::from_millis(10);
 /// The engine's write pressure is sampled after this many bytes.
@@ -183,10 +186,17 @@ impl Sequencer {
         let (runtime, mut unpaced) = (&self.context.parts.runtime, 0);
         let is_importing = || !self.state.lock().importing.is_empty();
         let was_importing = is_importing();
+        let mut flush_at: Option<Duration> = None;
         while is_importing() == was_importing {
+            if flush_at.take_if(|at| *at <= runtime.now()).is_some() {
+                run.replica.flush_followers();
+            }
             let idle = self
                 .leases
                 .next_due()
+                .into_iter()
+                .chain(flush_at)
+                .min()
                 .map_or(IDLE_PERIOD, |due| due.saturating_sub(runtime.now()).min(IDLE_PERIOD));
             if self.queue.is_empty() && !idle.is_zero() {
                 _ = runtime.timeout(idle, self.queue.filled.notified()).await;
@@ -197,12 +207,16 @@ impl Sequencer {
             }
             // Lets the other requests that have arrived join the batch.
             tokio::task::yield_now().await;
-            unpaced += self.write_batch(run, was_importing).await?;
+            let bytes = self.write_batch(run, was_importing).await?;
+            unpaced += bytes;
             if unpaced >= PACED_BYTES {
                 let bytes = std::mem::take(&mut unpaced) as f64;
                 if let Some(rate) = write_rate(self.context.parts.multi.write_pressure()) {
                     runtime.sleep(Duration::from_secs_f64(bytes / rate).min(PACE_MAX)).await;
                 }
+            }
+            if bytes > 0 {
+                flush_at = Some(runtime.now() + FLUSH_AFTER);
             }
         }
         Ok(())

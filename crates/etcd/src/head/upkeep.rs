@@ -92,7 +92,12 @@ impl Upkeep<'_> {
 
     async fn purge_when_due(&self) {
         loop {
-            self.pause().await;
+            _ = self
+                .context
+                .parts
+                .runtime
+                .timeout(PERIOD, self.queue.purge_awaited.notified())
+                .await;
             let due = Purge::due(&self.state.lock());
             if let Some(purge) = due {
                 self.report("purge", self.purge(purge).await);
@@ -127,7 +132,8 @@ impl Upkeep<'_> {
     }
 
     async fn split_when_due(&self) {
-        let mut measured = None;
+        // The limit of the last measurement, and the replica's written bytes until which the log stays within it.
+        let mut measured: Option<(u64, u64)> = None;
         loop {
             self.pause().await;
             let newest = self.state.lock().newest;
@@ -135,19 +141,23 @@ impl Upkeep<'_> {
                 true => Some(SMALL_SEGMENT_BYTES),
                 false => self.context.settings().map(|it| it.segment_bytes),
             };
-            if let Some((newest, limit)) = newest.zip(limit).filter(|it| measured != Some(*it)) {
-                let split = self.split_above(keys::log(self.name, newest), limit).await;
-                measured = split.is_ok().then_some((newest, limit));
-                self.report("split a segment off", split);
+            let written = self.replica.written_bytes();
+            if let Some((newest, limit)) = newest.zip(limit)
+                && measured.is_none_or(|(of, until)| of != limit || written > until)
+            {
+                let room = self.split_above(keys::log(self.name, newest), limit).await;
+                measured = room.as_ref().ok().map(|room| (limit, written.saturating_add(*room)));
+                self.report("split a segment off", room.map(drop));
             }
         }
     }
 
-    /// Splits at `newest`, the key of the newest log row, if the head has more than `limit` bytes of the log.
-    async fn split_above(&self, newest: bytes::Bytes, limit: u64) -> Result<(), Failure> {
+    /// Splits at `newest`, the key of the newest log row, if the head has more than `limit` bytes of the log. That scans
+    /// the memtables, so it returns how much may be written before the next check.
+    async fn split_above(&self, newest: bytes::Bytes, limit: u64) -> Result<u64, Failure> {
         let (parts, head) = (&self.context.parts, self.replica.descriptor());
         if !head.span.contains(&newest) {
-            return Ok(());
+            return Ok(0);
         }
         let (engine, log) =
             (parts.engine.clone(), keys::log_span(self.name).intersection(&head.span));
@@ -156,6 +166,6 @@ impl Upkeep<'_> {
             parts.splitter.split(head.id, newest).await.map_err(no_leader)?;
             parts.metrics.segments.inc();
         }
-        Ok(())
+        Ok(limit.saturating_sub(size.total().bytes))
     }
 }

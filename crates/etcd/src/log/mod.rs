@@ -13,7 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cribwork_engine::{EngineSnapshot, cache_only};
 use cribwork_namespace::{
-    Answer, Failure, Position, Reply, Request, fill, keys, read_value, to_wire,
+    Answer, Failure, Position, Reply, Request, fill, keys, read_value, read_values, to_wire,
 };
 use cribwork_proto::etcd::cribwork::relay::{LogPage, Positions, ReadLog};
 use cribwork_types::namespace::Name;
@@ -71,6 +71,28 @@ impl Log {
         });
     }
 
+    /// Inserts all values that `snapshot` has, even in a replica that is known to be inconsistent.
+    pub(crate) async fn fill_stored(
+        &self,
+        name: &Name,
+        snapshot: Arc<dyn EngineSnapshot>,
+        mut answer: Answer,
+    ) -> Result<Answer, Failure> {
+        let name = name.clone();
+        let read = move || {
+            let positions =
+                newest_first(answer.missing.iter().filter_map(|it| it.position).collect());
+            let mut values = Values::new();
+            read_values(&name, &*snapshot, &positions, |at, value| {
+                values.extend(value.map(|value| (at.sequence, value)));
+                true
+            })?;
+            fill(&mut answer, |wanted| values.get(&wanted.position?.sequence).cloned());
+            Ok(answer)
+        };
+        self.router.parts.runtime.blocking(read).await
+    }
+
     /// Reads values that are not empty. Those that were purged are left out.
     pub(crate) async fn values(
         &self,
@@ -79,15 +101,27 @@ impl Log {
     ) -> Result<Values, Failure> {
         let (parts, own_name) = (self.router.parts.clone(), name.clone());
         let read = move || {
-            let (snapshot, mut values, mut absent) =
-                (parts.engine.snapshot(), Values::new(), vec![]);
-            for position in newest_first(positions) {
-                match local_value(&parts, &own_name, &*snapshot, position)? {
-                    Some(value) => drop(values.insert(position.sequence, value)),
-                    None => absent.push(position),
-                }
+            let (snapshot, positions) = (parts.engine.snapshot(), newest_first(positions));
+            let (mut values, mut absent) = (Vec::with_capacity(positions.len()), Vec::new());
+            let mut left = &positions[..];
+            while let Some(first) = left.first() {
+                let replica = parts.multi.replica_for_key(&keys::log(&own_name, *first));
+                let range = replica.filter(|it| !it.is_inconsistent()).map(|it| it.descriptor());
+                let Some(range) = range else {
+                    absent.extend_from_slice(take(&mut left, 1)?);
+                    continue;
+                };
+                let count =
+                    left.partition_point(|it| range.span.contains(&keys::log(&own_name, *it)));
+                read_values(&own_name, &*snapshot, take(&mut left, count.max(1))?, |at, value| {
+                    match value {
+                        Some(value) => values.push((at.sequence, value)),
+                        None => absent.push(at),
+                    }
+                    true
+                })?;
             }
-            Ok::<_, Failure>((values, absent))
+            Ok::<_, Failure>((Values::from_iter(values), absent))
         };
         let (mut values, absent) = self.router.parts.runtime.blocking(read).await?;
         let mut absent = &absent[..];

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use cribwork_multiraft::{ReadHandle, Replica};
 use cribwork_namespace::limits::page_bytes;
-use cribwork_namespace::{Answer, Failure, Position, Reply, Request, keys, read_log, read_value};
+use cribwork_namespace::{Answer, Failure, Position, Reply, Request, keys, read_log, read_values};
 use cribwork_proto::etcd::cribwork::relay::Values;
 use cribwork_types::namespace::Name;
 use cribwork_types::{Cf, RuntimeExt, WriteBatch};
@@ -61,13 +61,13 @@ async fn open(
 
 fn fetch(name: &Name, view: &ReadHandle, positions: &[Position]) -> Result<Values, Failure> {
     let (mut found, mut bytes) = (Values::default(), 0);
-    for position in positions {
-        if bytes >= page_bytes() || !view.descriptor.span.contains(&keys::log(name, *position)) {
-            break;
-        }
-        let value = read_value(name, &*view.snapshot, *position)?.unwrap_or_default();
+    let count =
+        positions.partition_point(|it| view.descriptor.span.contains(&keys::log(name, *it)));
+    read_values(name, &*view.snapshot, &positions[..count], |_, value| {
+        let value = value.unwrap_or_default();
         bytes += value.len();
         found.values.push(value);
-    }
+        bytes < page_bytes()
+    })?;
     Ok(found)
 }

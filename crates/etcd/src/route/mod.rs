@@ -51,8 +51,10 @@ impl Operation {
 
     /// True if it does no harm to run it twice.
     fn is_repeatable(&self) -> bool {
-        matches!(self.request, Request::KeepAlive(_) | Request::Hold(_) | Request::Import(_))
-            || !writes(&self.request)
+        matches!(
+            self.request,
+            Request::KeepAlive(_) | Request::Hold(_) | Request::Import(_) | Request::Defragment(_)
+        ) || !writes(&self.request)
             || mutant!(EtcdRepeatsWrite)
     }
 

@@ -51,7 +51,10 @@ impl Cluster {
             let parts = parts(StoreId(store), engine, runtime.clone());
             parts.multi.create_range(range.clone(), range.replicas[0]).await.unwrap();
             let log = Log { router: Arc::new(Router::new(Arc::new(parts))) };
-            clients.push(Client::new(&Arc::new(Heads::start(Context::new(log))), &name));
+            clients.push(Client::new(
+                &Arc::new(Heads::start(Context::new(log, Default::default()))),
+                &name,
+            ));
         }
         clients.iter().for_each(|it| network.attach(it.parts().store, &it.parts().multi));
         clients[0].state().await.unwrap();

@@ -128,12 +128,17 @@ pub(super) async fn previous_values(
             format!("the previous values of one revision exceed {max} bytes: list the keys again");
         return Err(Failure::new(FailureKind::OverLimit, why));
     }
-    values.extend(client.log().values(&client.name, needed.iter().map(|it| it.0).collect()).await?);
-    let Some((_, revision)) = needed.iter().find(|it| !values.contains_key(&it.0.sequence)) else {
+    let mut read =
+        client.log().values(&client.name, needed.iter().map(|it| it.0).collect()).await?;
+    needed.retain(|it| !read.contains_key(&it.0.sequence));
+    values.append(&mut read);
+    let Some(((_, first), (_, last))) = needed.first().zip(needed.last()) else {
         return Ok(Ok(values));
     };
     match client.watchable().await? {
-        compacted if compacted > *revision => Ok(Err(compacted)),
+        compacted if compacted > *first => Ok(Err(compacted)),
+        // A defragmentation has removed them. As in etcd, those events have no previous pairs.
+        compacted if compacted == *last => Ok(Ok(values)),
         _ => Err(Failure::new(FailureKind::Storage, "a value is missing from the log")),
     }
 }

@@ -93,13 +93,18 @@ impl Watcher {
             let kind = if is_put(change) { EventType::Put } else { EventType::Delete };
             let with_value = |version: Version| {
                 let value = version.position.and_then(|it| previous.get(&it.sequence));
-                pair(change.key.clone(), &version, value.cloned().unwrap_or_default())
+                let value =
+                    value.cloned().or_else(|| (version.value_bytes == 0).then(Bytes::new))?;
+                Some(pair(change.key.clone(), &version, value))
             };
             let has_previous = self.wants_previous && revision_of(change) > self.compacted;
             Event {
                 r#type: kind.into(),
                 kv: change.version.map(|it| pair(change.key.clone(), &it, change.value.clone())),
-                prev_kv: has_previous.then(|| predecessor(changes, at)).flatten().map(with_value),
+                prev_kv: has_previous
+                    .then(|| predecessor(changes, at))
+                    .flatten()
+                    .and_then(with_value),
             }
         };
         changes.iter().enumerate().filter(|(_, change)| self.wants(change)).map(event).collect()

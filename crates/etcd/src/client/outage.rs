@@ -1,0 +1,110 @@
+//! What a node answers while the namespace has no leader: its status and serializable reads, from its own replica.
+//!
+//! Followers apply in batches, so they lag far more than etcd's members. The leader therefore answers whenever it can.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use cribwork_multiraft::Replica;
+use cribwork_namespace::{Answer, Failure, FailureKind, Request, State};
+use cribwork_proto::etcd::cribwork::relay::HeadStatus;
+use cribwork_types::RuntimeExt;
+
+use super::{Client, split_status};
+use crate::route::Operation;
+
+/// How long a leader may be missing before the node answers alone. An ordinary election takes less.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// Interval at which a waiting request checks for a leader.
+const CHECK_PERIOD: Duration = Duration::from_millis(50);
+/// How long a node without a replica of the head waits for the leader's status. etcdctl waits for 5 s.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// True if the request has the metadata of clientv3's `WithRequireLeader`.
+pub(super) fn requires_leader<T>(request: &tonic::Request<T>) -> bool {
+    request.metadata().get("hasleader").is_some_and(|it| it == "true")
+}
+
+fn is_unanswered(failure: &Failure) -> bool {
+    matches!(failure.kind, FailureKind::NoLeader | FailureKind::Undetermined)
+}
+
+impl Client {
+    fn hears_majority(&self, head: &Replica) -> bool {
+        let range = head.descriptor();
+        let live = range.voters().filter(|it| self.parts().multi.store_is_live(it.store));
+        2 * live.count() > range.voters().count()
+    }
+
+    /// True if this store has a replica of the head, and hears neither a majority nor another store that leads.
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.context().head(&self.name).is_some_and(|head| {
+            let is_led = || {
+                head.has_live_leader()
+                    && head.leader().leader.is_some_and(|it| it.store != self.parts().store)
+            };
+            !self.hears_majority(&head) && !is_led()
+        })
+    }
+
+    /// True if this store's replica lacks a leader or a majority throughout [`PATIENCE`]. Only the first requests of an
+    /// outage wait for that long.
+    pub(super) async fn stays_without_leader(&self) -> bool {
+        let (runtime, has_lost) = (&self.parts().runtime, &self.hub.has_lost_leader);
+        let deadline = runtime.now() + self.parts().multi.timeout_for(PATIENCE, 2);
+        let is_served = || {
+            let head = self.context().head(&self.name);
+            head.is_none_or(|head| head.has_live_leader() && self.hears_majority(&head))
+        };
+        while !is_served() {
+            if runtime.now() >= deadline || (has_lost.load(Ordering::Relaxed) && self.is_cut_off())
+            {
+                has_lost.store(true, Ordering::Relaxed);
+                return true;
+            }
+            runtime.sleep(CHECK_PERIOD).await;
+        }
+        false
+    }
+
+    /// Has the leader answer a read, or else this store's replica.
+    pub(super) async fn ask_leader_or_replica(
+        &self,
+        operation: &Operation,
+    ) -> Result<Answer, Failure> {
+        let leader_is_lost = async {
+            while !self.stays_without_leader().await {
+                self.parts().runtime.sleep(CHECK_PERIOD).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            answer = self.ask_leader(operation) => {
+                if !answer.as_ref().is_err_and(is_unanswered) {
+                    return answer;
+                }
+            }
+            () = leader_is_lost => {}
+        }
+        let answer = Box::pin(self.heads.serve_locally(operation)).await?;
+        self.hub.observe(answer.revision, answer.term);
+        Ok(answer)
+    }
+
+    /// As [`Client::status`] while there is a leader. Otherwise the store is 0, and the rest is what this node's replica
+    /// has applied: nothing, if it has none.
+    pub(crate) async fn member_status(&self) -> Result<(State, HeadStatus), Failure> {
+        let (operation, parts) = (Operation::new(&self.name, Request::Status(true)), self.parts());
+        let asked = Box::pin(self.ask_leader_or_replica(&operation));
+        let answer = if self.context().head(&self.name).is_some() {
+            asked.await
+        } else {
+            let answer = parts.runtime.timeout(parts.multi.timeout_for(STATUS_TIMEOUT, 4), asked);
+            answer.await.unwrap_or_else(|_| Err(FailureKind::NoLeader.into()))
+        };
+        match answer {
+            Err(failure) if is_unanswered(&failure) => Ok(Default::default()),
+            answer => split_status(answer?),
+        }
+    }
+}
