@@ -89,6 +89,15 @@ pub(crate) struct NodeFlags {
     /// Interval between the progress notifications of an idle etcd watcher that asked for them [default: 10m]
     #[arg(long, env = variable("CRIBWORK_ETCD_PROGRESS_INTERVAL"), value_name = "DURATION")]
     pub(crate) etcd_progress_interval: Option<String>,
+    /// This node's name in the etcd member list [default: store-ID]
+    #[arg(long, env = variable("CRIBWORK_ETCD_NAME"), value_name = "NAME")]
+    pub(crate) etcd_name: Option<String>,
+    /// Maximum number of operations in a branch of an etcd transaction, up to 32768 [default: 128]
+    #[arg(long, env = variable("CRIBWORK_ETCD_MAX_TXN_OPS"), value_name = "COUNT")]
+    pub(crate) etcd_max_txn_ops: Option<String>,
+    /// Maximum size of an etcd request that may write, up to 10MiB [default: 1536KiB]
+    #[arg(long, env = variable("CRIBWORK_ETCD_MAX_REQUEST_BYTES"), value_name = "SIZE")]
+    pub(crate) etcd_max_request_bytes: Option<String>,
     /// Export request traces to this OpenTelemetry collector, by OTLP over HTTP [default: none]
     #[arg(long, env = variable("CRIBWORK_TRACE_ENDPOINT"), value_name = "URL")]
     pub(crate) trace_endpoint: Option<String>,

@@ -5,16 +5,21 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use cribwork_etcd::{MemberSettings, RequestLimits};
 use cribwork_rpc::ServerError;
-use cribwork_rpc::units::{field, parse_address};
+use cribwork_rpc::units::{field, format_size, parse_address};
 use cribwork_types::namespace::{InvalidName, Name};
 use serde::Deserialize;
 
-use super::listing::{duration, text};
+use super::listing::{duration, size, text};
 use super::{Config, EtcdPortConfig, check_address, is_wildcard};
 
 /// Maximum number of namespaces that one node serves.
 const NAMESPACES_MAX: usize = 64;
+/// Maximum length of a member's name.
+const NAME_BYTES_MAX: usize = 255;
+/// A smaller `max-request-bytes` probably lacks its unit.
+const REQUEST_BYTES_MIN: u64 = 1 << 10;
 /// etcd's default.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 /// At a shorter interval, idle watchers would keep the node busy.
@@ -40,6 +45,14 @@ pub struct EtcdConfig {
     /// Interval between the notifications of an idle watcher that asked for `progress_notify`.
     #[serde(deserialize_with = "field::duration")]
     pub progress_interval: Duration,
+    /// The node's name in the member list. If empty, it is `store-ID`.
+    pub name: String,
+    /// Maximum number of operations in a branch of a transaction.
+    #[serde(deserialize_with = "field::count")]
+    pub max_txn_ops: usize,
+    /// Maximum size of a request that may write.
+    #[serde(deserialize_with = "field::size")]
+    pub max_request_bytes: u64,
     /// The settings of single ports, by the names of their namespaces.
     pub port: BTreeMap<String, EtcdPortConfig>,
 }
@@ -52,6 +65,9 @@ impl Default for EtcdConfig {
             falls_back_to_free_port: false,
             namespaces: Vec::new(),
             progress_interval: PROGRESS_INTERVAL,
+            name: String::new(),
+            max_txn_ops: RequestLimits::default().operations,
+            max_request_bytes: RequestLimits::default().bytes as u64,
             port: BTreeMap::new(),
         }
     }
@@ -139,12 +155,35 @@ impl EtcdConfig {
         self.port.get(name.as_str()).cloned().unwrap_or_default()
     }
 
+    pub(crate) fn member(&self) -> MemberSettings {
+        let (operations, bytes) = (self.max_txn_ops, self.max_request_bytes as usize);
+        MemberSettings { name: self.name.clone(), limits: RequestLimits { operations, bytes } }
+    }
+
+    fn check_member(&self) -> Result<(), String> {
+        let RequestLimits { operations, bytes } = RequestLimits::HIGHEST;
+        if !(1..=operations).contains(&self.max_txn_ops) {
+            return Err(format!("etcd.max-txn-ops must be from 1 to {operations}"));
+        }
+        if !(REQUEST_BYTES_MIN..=bytes as u64).contains(&self.max_request_bytes) {
+            let [min, max] = [REQUEST_BYTES_MIN, bytes as u64].map(format_size);
+            return Err(format!("etcd.max-request-bytes must be from {min} to {max}"));
+        }
+        if self.name.len() > NAME_BYTES_MAX || self.name.contains(char::is_control) {
+            return Err(format!(
+                "etcd.name has at most {NAME_BYTES_MAX} bytes, and no control character"
+            ));
+        }
+        Ok(())
+    }
+
     /// Validates the settings, also against the ports of `config`. A node calls this when it starts.
     ///
     /// # Errors
     /// [`ServerError::Config`], which names the invalid setting.
     pub fn check(&self, config: &Config) -> Result<(), ServerError> {
         let fail = |why: String| Err(ServerError::Config(why));
+        self.check_member().map_err(ServerError::Config)?;
         if self.progress_interval < PROGRESS_INTERVAL_MIN {
             let min = PROGRESS_INTERVAL_MIN;
             return fail(format!("etcd.progress-interval must be at least {min:?}"));
@@ -200,6 +239,9 @@ impl EtcdConfig {
             falls_back_to_free_port: _,
             namespaces,
             progress_interval,
+            name,
+            max_txn_ops,
+            max_request_bytes,
             port: _,
         } = self;
         let namespaces: Vec<_> = namespaces.iter().map(|it| text(&it.to_string())).collect();
@@ -208,6 +250,9 @@ impl EtcdConfig {
             ("etcd.advertise", text(advertise.as_deref().unwrap_or_default())),
             ("etcd.namespaces", format!("[{}]", namespaces.join(", "))),
             ("etcd.progress-interval", duration(*progress_interval)),
+            ("etcd.name", text(name)),
+            ("etcd.max-txn-ops", max_txn_ops.to_string()),
+            ("etcd.max-request-bytes", size(*max_request_bytes)),
         ]
     }
 
@@ -256,6 +301,7 @@ mod tests {
     fn the_listing_reads_back_as_the_same_settings() {
         let etcd = load(
             "[etcd]\nlisten = 'http://0.0.0.0:1'\nadvertise = 'a:1'\nprogress-interval = '5s'\n\
+             name = 'a'\nmax-txn-ops = 1024\nmax-request-bytes = 10485760\n\
              namespaces = ['events=[::]:2, a:2', 'b=a:0', 'c=a:0']\n\
              [etcd.port.b]\ncert-file = 'c'\nkey-file = 'k'\ntrusted-ca-file = 'a'\n\
              client-cert-auth = true\nmetrics-listen = 'a:3'\ncors = ['*', 'https://a']",
@@ -286,6 +332,9 @@ mod tests {
             ("namespaces = ['a:1']", "NAME=LISTEN"),
             ("namespaces = ['E=a:1']", "lower-case"),
             ("progress-interval = '0s'", "at least 10ms"),
+            ("max-txn-ops = 0", "from 1 to 32768"),
+            ("max-request-bytes = '11MiB'", "from 1KiB to 10MiB"),
+            ("name = \"a\\nb\"", "no control character"),
             ("port.e.cors = ['*']", "has settings, but no port"),
             ("listen = 'a:1'\nport.default.cert-file = 'c'", "needs key-file"),
             ("listen = 'a:1'\nport.default.trusted-ca-file = 'c'", "needs cert-file"),

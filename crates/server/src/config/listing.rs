@@ -135,7 +135,7 @@ pub(super) fn text(value: &str) -> String {
     format!("\"{}\"", value.chars().map(escape).collect::<String>())
 }
 
-fn size(bytes: u64) -> String {
+pub(super) fn size(bytes: u64) -> String {
     text(&format_size(bytes))
 }
 

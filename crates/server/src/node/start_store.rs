@@ -216,7 +216,7 @@ fn start_etcd(
     elections: Arc<Elections>,
 ) -> EtcdService {
     let connector = node.connector.clone();
-    let etcd = EtcdService::start(EtcdParts {
+    let etcd_parts = EtcdParts {
         store: identity.store,
         cluster: identity.cluster,
         multi: parts.multi.clone(),
@@ -234,7 +234,8 @@ fn start_etcd(
         runtime: node.runtime.clone(),
         stop: node.stop.clone(),
         metrics: EtcdMetrics::register(&mut node.registry.lock()),
-    });
+    };
+    let etcd = EtcdService::start_with(etcd_parts, node.etcd_config.member());
     if node.config.data_dir.is_dir() {
         etcd.set_data_dir(node.config.data_dir.clone());
     }

@@ -2,7 +2,7 @@
 
 use cribwork_server::{
     Config, ConsoleConfig, EtcdConfig, EtcdNamespace, EtcdPortConfig, ExtraConfig, LogFormat,
-    ServerError, TraceConfig, parse_duration,
+    ServerError, TraceConfig, parse_duration, parse_size,
 };
 use cribwork_types::namespace::Name;
 
@@ -77,6 +77,10 @@ pub(super) fn settings(global: &Global, flags: &Start) -> Result<Settings, Failu
     set(&mut etcd.advertise, advertise.map(Some));
     set(&mut etcd.namespaces, value("etcd-namespace", &namespaces, parse_namespaces)?);
     set(&mut etcd.progress_interval, interval);
+    set(&mut etcd.name, value("etcd-name", &node.etcd_name, |name| Ok(name.to_owned()))?);
+    set(&mut etcd.max_txn_ops, value("etcd-max-txn-ops", &node.etcd_max_txn_ops, parse_count)?);
+    let bytes = value("etcd-max-request-bytes", &node.etcd_max_request_bytes, parse_size)?;
+    set(&mut etcd.max_request_bytes, bytes);
     set_default_port(etcd, node)?;
     etcd.check(&config)?;
     let hosts = node.console_host.as_ref().map(|lists| lists.join(","));

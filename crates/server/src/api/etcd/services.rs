@@ -36,6 +36,7 @@ pub(super) struct Services {
     pub(super) runtime: Arc<dyn Runtime>,
     pub(super) name: Name,
     pub(super) quota: Arc<InboundQuota>,
+    pub(super) message_bytes_max: usize,
     pub(super) calls: Arc<CallMetrics>,
     /// The origins of the web pages that may use the gateway.
     pub(super) origins: Vec<String>,
@@ -50,13 +51,15 @@ impl Services {
             node.etcd_ports.get(&name).map(|it| [format!("http://{it}"), format!("https://{it}")]);
         let mut origins = node.etcd_config.port_of(&name).cors;
         origins.extend(own.into_iter().flatten());
+        let message_bytes_max = node.etcd_config.member().limits.message_bytes();
         Self {
             origins,
             calls: CallMetrics::new(node.runtime.clone()),
             node: Arc::downgrade(node),
             runtime: node.runtime.clone(),
             name,
-            quota: Arc::new(InboundQuota::with_message_limit(cribwork_etcd::MESSAGE_BYTES_MAX)),
+            quota: Arc::new(InboundQuota::with_message_limit(message_bytes_max)),
+            message_bytes_max,
             routes: OnceLock::new(),
         }
     }

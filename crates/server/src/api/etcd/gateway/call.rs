@@ -5,7 +5,6 @@ use std::future::{pending, poll_fn, ready};
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use cribwork_etcd::MESSAGE_BYTES_MAX;
 use cribwork_rpc::connection_limiter::OpenRequest;
 use cribwork_types::{Runtime, RuntimeExt};
 use futures::{StreamExt, stream};
@@ -85,7 +84,8 @@ async fn start(
         method,
         body,
         unread: Bytes::new(),
-        splitter: Splitter::default(),
+        splitter: Splitter::new(services.message_bytes_max),
+        message_bytes_max: services.message_bytes_max,
         has_sent: false,
         share: services.quota.share(),
         open: Some(session.permit.open_request().ok_or_else(too_many)?),
@@ -135,6 +135,7 @@ struct Requests {
     /// The rest of the body's last piece.
     unread: Bytes,
     splitter: Splitter,
+    message_bytes_max: usize,
     has_sent: bool,
     share: QuotaShare,
     /// `None` once the body has ended.
@@ -178,8 +179,8 @@ impl Requests {
         let encode = move || json::to_protobuf(descriptor, &text);
         let conversion = convert_request(self.runtime.clone(), bytes, encode);
         let message = within_quota(&mut self.share, bytes, conversion).await?;
-        if message.len() > MESSAGE_BYTES_MAX {
-            return Err(message_too_large(message.len(), MESSAGE_BYTES_MAX));
+        if message.len() > self.message_bytes_max {
+            return Err(message_too_large(message.len(), self.message_bytes_max));
         }
         Ok(Some([&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat()))
     }

@@ -3,8 +3,6 @@
 use bytes::{Buf, Bytes};
 use tonic::Status;
 
-/// Size limit of one request. It fits a gRPC message of maximum size in base64.
-const REQUEST_BYTES_MAX: usize = 3 << 20;
 /// Maximum number of objects and commas in one request. A parsed object takes some 700 bytes, however short its text.
 const VALUES_MAX: usize = 1 << 17;
 /// etcd 3.4 takes this as an empty request.
@@ -14,6 +12,8 @@ const NO_OBJECT: &str = "a request must be a JSON object";
 /// Splits a byte stream into JSON objects. It only matches braces; the parser checks the rest.
 #[derive(Default)]
 pub(super) struct Splitter {
+    /// Size limit of one request.
+    bytes_max: usize,
     /// The start of the current request.
     held: Vec<u8>,
     depth: usize,
@@ -23,6 +23,11 @@ pub(super) struct Splitter {
 }
 
 impl Splitter {
+    /// A splitter whose requests fit a gRPC message of this size in base64.
+    pub(super) fn new(message_bytes_max: usize) -> Self {
+        Self { bytes_max: message_bytes_max / 2 * 3, ..Self::default() }
+    }
+
     /// Consumes `input` up to the end of a request, and returns that request. Returns `None` once `input` is empty.
     pub(super) fn next(&mut self, input: &mut Bytes) -> Result<Option<Vec<u8>>, Status> {
         if self.held.is_empty() {
@@ -36,8 +41,9 @@ impl Splitter {
         }
         let end = input.iter().position(|byte| self.is_last(*byte));
         let piece = input.split_to(end.map_or(input.len(), |last| last + 1));
-        if self.held.len() + piece.len() > REQUEST_BYTES_MAX {
-            let why = format!("the JSON request is larger than {REQUEST_BYTES_MAX} bytes");
+        let bytes_max = self.bytes_max;
+        if self.held.len() + piece.len() > bytes_max {
+            let why = format!("the JSON request is larger than {bytes_max} bytes");
             return Err(Status::resource_exhausted(why));
         }
         if self.values > VALUES_MAX {
@@ -45,7 +51,7 @@ impl Splitter {
             return Err(Status::invalid_argument(why));
         }
         self.held.extend_from_slice(&piece);
-        Ok(end.map(|_| std::mem::take(self).held))
+        Ok(end.map(|_| std::mem::replace(self, Self { bytes_max, ..Self::default() }).held))
     }
 
     fn next_null(&mut self, input: &mut Bytes) -> Result<Option<Vec<u8>>, Status> {
@@ -92,7 +98,8 @@ impl Splitter {
 /// Splits `body`, which arrives in pieces of `piece_bytes`.
 #[cfg(test)]
 pub(super) fn split(body: &[u8], piece_bytes: usize) -> Result<Vec<Vec<u8>>, Status> {
-    let (mut splitter, mut requests) = (Splitter::default(), Vec::new());
+    let (mut splitter, mut requests) =
+        (Splitter::new(cribwork_etcd::MESSAGE_BYTES_MAX), Vec::new());
     for piece in body.chunks(piece_bytes) {
         let mut piece = Bytes::copy_from_slice(piece);
         while let Some(request) = splitter.next(&mut piece)? {
@@ -107,6 +114,8 @@ mod tests {
     use tonic::Code;
 
     use super::*;
+
+    const REQUEST_BYTES_MAX: usize = 3 << 20;
 
     #[test]
     fn requests_are_found_across_any_boundaries() {
