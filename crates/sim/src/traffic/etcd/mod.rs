@@ -6,10 +6,12 @@
 //! - `keys`: reads, writes, transactions and compactions.
 //! - `leases`: the holders of leases.
 //! - `watches`: watchers, among them the one that supplies the checker's log.
+//! - `maintenance`: serializable reads, hashes and alarms.
 //! - `replacing`: replaces and deletes a second namespace.
 
 mod keys;
 mod leases;
+mod maintenance;
 mod record;
 mod replacing;
 mod session;
@@ -81,6 +83,12 @@ pub(super) fn start(shared: &Arc<Shared>, host: usize) -> Vec<JoinHandle<()>> {
             shared.unrecovered.fetch_add(1, Ordering::Relaxed);
             tokio::spawn(replacing::run(Session::new(shared, FIRST_PROCESS - 3, None)));
         }
+    }
+    if host == 1
+        && (FIRST_ETCD_SEED..FIRST_ETCD_SCENARIO_SEED).contains(&shared.seed)
+        && shared.seed % 4 == 2
+    {
+        maintenance::start(shared);
     }
     let workers = (FIRST_PROCESS..).zip(workers(shared.nodes));
     let here = workers.filter(|(_, (_, own_host, _))| *own_host == host);

@@ -1,6 +1,7 @@
 //! The history of the etcd clients, what they know about the namespace, and the verdict.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use cribwork_checker::etcd::{Call, History, Notice, Outcome, Request, Watch, check};
 
@@ -20,6 +21,8 @@ pub(crate) struct Record {
     pub(super) compacted: i64,
     /// The last revision that the watcher of all keys has delivered.
     pub(super) logged: i64,
+    /// The last hash that a node has reported for each revision.
+    hashes: BTreeMap<i64, u32>,
 }
 
 impl Record {
@@ -39,6 +42,21 @@ impl Record {
             _ => {}
         }
         (call.complete, call.outcome) = (now(), outcome);
+    }
+
+    /// Adds a read that may show any earlier revision, like one that was sent at the start of the run.
+    pub(super) fn add_serializable(&mut self, request: Request, outcome: Outcome) {
+        self.history.calls.push(Call { invoke: Duration::ZERO, complete: now(), request, outcome });
+    }
+
+    pub(super) fn add_hash(&mut self, revision: i64, hash: u32) {
+        match self.hashes.insert(revision, hash) {
+            Some(other) if other != hash => {
+                let what = format!("revision {revision} has the hashes {other} and {hash}");
+                self.results.violation("etcd-hashes", what);
+            }
+            other => self.results.count("etcd-hashes", usize::from(other.is_some())),
+        }
     }
 
     /// Marks the last call as the final read.
