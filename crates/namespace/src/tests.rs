@@ -1,6 +1,8 @@
 //! Requests against an engine in memory. Equality with etcd is the job of the differential test in `tests/clients`.
 
+mod deletions;
 mod holds;
+mod maintenance;
 mod replacing;
 
 use std::collections::BTreeMap;
@@ -503,7 +505,7 @@ fn a_transaction_cannot_scan_without_bound() {
     for number in 0..READ_COST_MAX / 2000 {
         store.run(Request::Put(put(number.to_string(), "", 0)));
     }
-    let count = Op::RequestRange(RangeRequest { count_only: true, ..all(0) });
+    let count = Op::RequestRange(RangeRequest { key: "0".into(), count_only: true, ..all(0) });
     let counts = Op::RequestTxn(txn(vec![count; 50]));
     // After the deletion, the ranges find no key, but still pass all rows.
     for write in [Op::RequestPut(put("a", "", 0)), Op::RequestDeleteRange(delete("0", "a"))] {

@@ -1,6 +1,7 @@
 //! Tests of one namespace on three stores in memory, on a paused clock.
 
 mod harness;
+mod maintenance;
 mod reads;
 mod saves;
 mod watches;

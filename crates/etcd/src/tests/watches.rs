@@ -166,3 +166,21 @@ async fn a_deletion_cancels_watchers_at_once_and_continues_under_the_next_leader
     assert!(opened >= told.compact_revision && pairs(new).await.is_empty());
     assert_eq!(new.state().await.unwrap().index_bytes, 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_event_outlives_the_defragmentation_of_its_previous_value() {
+    let cluster = Cluster::start().await;
+    let (first, second) = (&cluster.clients[0], &cluster.clients[1]);
+    first.call(put("a")).await.unwrap();
+    // The next leader's ring lacks that value.
+    transfer_leadership(first, second).await;
+    let create = WatchCreateRequest { key: "a".into(), prev_kv: true, ..Default::default() };
+    let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let mut responses = open(second.clone(), stream::iter([Ok(create)]).boxed(), false);
+    assert!(next(&mut responses).await.created);
+    second.call(put("a")).await.unwrap();
+    second.call(Request::Compact(3)).await.unwrap();
+    second.defragment().await.unwrap();
+    let response = next(&mut responses).await;
+    assert_eq!((revisions(&response), &response.events[0].prev_kv), (vec![3], &None));
+}
