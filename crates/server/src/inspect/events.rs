@@ -16,6 +16,8 @@ use crate::state::{NodeState, PeerChange, RunningStore};
 
 /// Maximum number of events in a response.
 const EVENTS_MAX: usize = 2048;
+/// A longer text with the names of users and roles is cut.
+const TEXT_CHARS_MAX: usize = 512;
 /// The kind of events that name users. They are listed only on request, which needs the right `admin`.
 pub(crate) const SECURITY: &str = "security";
 const KINDS: [&str; 10] = [
@@ -50,11 +52,16 @@ pub(crate) fn record_peer(node: &NodeState, own: StoreId, peer: StoreId, change:
 
 /// Records that `user` has changed the security policy through this node.
 pub(crate) fn record_policy(node: &NodeState, user: &str, before: &Policy, after: &Policy) {
-    let time_ms = node.runtime.wall_ms();
     for change in policy_events::describe(before, after) {
-        let (kind, text) = (SECURITY.to_owned(), format!("{user:?} {change}"));
-        node.inspect.security_events.lock().push(Event { time_ms, kind, text, ..Event::default() });
+        record_security(node, user, &change);
     }
+}
+
+/// Records what `user` has done. `change` is a phrase without a subject, and names no key.
+pub(crate) fn record_security(node: &NodeState, user: &str, change: &str) {
+    let (time_ms, kind) = (node.runtime.wall_ms(), SECURITY.to_owned());
+    let text = format!("{user:?} {change}").chars().take(TEXT_CHARS_MAX).collect();
+    node.inspect.security_events.lock().push(Event { time_ms, kind, text, ..Event::default() });
 }
 
 /// The newest events that match `request`.

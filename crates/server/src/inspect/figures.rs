@@ -1,5 +1,6 @@
 //! Samples for the time series, the node's summary, and its transactions.
 
+use cribwork_kv::{LATENCY_BUCKETS, LatencyCounts};
 use cribwork_proto::cribwork::inspect::{
     LockWait, NamespacePort, SummaryResponse, TransactionsResponse,
 };
@@ -22,15 +23,15 @@ pub(crate) fn sample(node: &NodeState, running: &RunningStore) {
     let (etcd_reads, etcd_writes) = running.etcd.request_counts();
     let (cpu_seconds, memory_bytes) = process_metrics::usage().unzip();
     let (leaders, replicas) = running.heartbeat.replica_counts();
+    let mut latencies = vec![kv.reads, kv.writes, kv.commits];
+    latencies.extend(sample_namespaces(node, running, wall_ms));
     let reading = Reading {
         at,
         reads: kv.reads.count() + etcd_reads,
         writes: kv.writes.count() + kv.commits.count() + etcd_writes,
         commits: kv.committed,
         conflicts: running.kv.conflicts(),
-        latencies: std::array::from_fn(|bucket| {
-            kv.reads.buckets[bucket] + kv.writes.buckets[bucket] + kv.commits.buckets[bucket]
-        }),
+        latencies: summed(&latencies),
         sync_time: running.writer.recent_sync_time(at),
         cpu_seconds,
         memory_bytes,
@@ -41,6 +42,32 @@ pub(crate) fn sample(node: &NodeState, running: &RunningStore) {
         ..Reading::default()
     };
     node.inspect.history.lock().add(wall_ms, &reading);
+}
+
+/// Adds a point to the series of each namespace, and returns all their latencies.
+fn sample_namespaces(node: &NodeState, running: &RunningStore, wall_ms: u64) -> Vec<LatencyCounts> {
+    let mut all = Vec::new();
+    for name in node.etcd_ports.keys() {
+        let traffic = running.etcd.traffic(name);
+        let reading = Reading {
+            at: node.runtime.now(),
+            reads: traffic.reads.count(),
+            writes: traffic.writes.count(),
+            latencies: summed(&[traffic.reads, traffic.writes]),
+            failures: traffic.failures,
+            watchers: traffic.watchers,
+            ..Reading::default()
+        };
+        if let Some(history) = node.inspect.history_of(name.as_str()) {
+            history.lock().add(wall_ms, &reading);
+        }
+        all.extend([traffic.reads, traffic.writes]);
+    }
+    all
+}
+
+fn summed(histograms: &[LatencyCounts]) -> [u64; LATENCY_BUCKETS] {
+    std::array::from_fn(|bucket| histograms.iter().map(|it| it.buckets[bucket]).sum())
 }
 
 pub(crate) fn summary(node: &NodeState) -> SummaryResponse {

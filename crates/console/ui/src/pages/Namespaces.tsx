@@ -22,6 +22,7 @@ const total = ({ ports }: Namespace, name: string) => ports.reduce((sum, port) =
 function Condition({ state }: { state: State | null }): JSX.Element {
   if (!state) return <Badge>Unused, or no leader</Badge>;
   if (state.importing) return <Badge tone="accent">Importing</Badge>;
+  if (state.alarms.length > 0) return <Badge tone="bad">Alarm: {state.alarms.join(", ")}</Badge>;
   if (state.full) return <Badge tone="bad">At its quota</Badge>;
   return isNearQuota(state) ? <Badge tone="warn">Near its quota</Badge> : <Badge tone="good">OK</Badge>;
 }
@@ -60,7 +61,7 @@ function List({ namespaces }: { namespaces: Namespace[] }): JSX.Element {
         ["Namespace", ({ name }) => <a href={withQuery("#/namespaces", { name })}>{name}</a>],
         ["State", ({ state }) => <Condition state={state} />],
         ["Keys", ({ state }) => count(state?.keys), "number"],
-        ["Data", ({ state }) => bytes(state?.data_bytes), "number"],
+        ["Size in use", ({ state }) => bytes(state?.used_bytes), "number"],
         ["Index quota", ({ state }) => <Quota state={state} />],
         ["Reads/s", (it) => compact(total(it, "reads")), "number"],
         ["Writes/s", (it) => compact(total(it, "writes")), "number"],
@@ -79,6 +80,7 @@ function Details({ state, ports }: Namespace): JSX.Element {
             Revision: state.revision,
             "Compacted to": state.compacted ?? NONE,
             Leases: count(state.leases),
+            "Own users": state.own_auth ? "Enabled" : "Not enabled",
             Leader: <NodeLink id={state.leader_store} />,
             Head: <RangeLink id={state.head} />,
           }}

@@ -22,6 +22,7 @@ use super::errors::status;
 use super::permissions;
 use crate::api::policy_change::{PolicyChange, refused};
 use crate::api::security_service::session_of;
+use crate::inspect::events::record_security;
 use crate::security::Session;
 use crate::security::passwords::checked_bcrypt;
 use crate::security::policy::TokenUser;
@@ -176,6 +177,10 @@ impl Call {
         });
         let changed = edit.await;
         audited.end(if changed.is_ok() { Outcome::Finished } else { Outcome::Failed });
+        if changed.is_ok() {
+            let text = format!("{} in namespace {}", change.as_event(), self.namespace);
+            record_security(&self.node, &caller.identity().user, &text);
+        }
         changed.map(drop)
     }
 

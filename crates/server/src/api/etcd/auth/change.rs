@@ -178,4 +178,22 @@ impl Change {
             Self::Revoke(role, it) => format!("revoke {} from role {role:?}", keys_of(&stored(it))),
         }
     }
+
+    /// What the console's events say once it is made. They name no key.
+    pub(super) fn as_event(&self) -> String {
+        match self {
+            Self::Enable => "enabled authentication".to_owned(),
+            Self::Disable => "disabled authentication".to_owned(),
+            Self::AddUser(name, _) => format!("created user {name:?}"),
+            Self::SetPassword(name, _) => format!("set the password of user {name:?}"),
+            Self::DeleteUser(name) => format!("deleted user {name:?}"),
+            Self::GrantRole(it) => format!("gave role {:?} to user {:?}", it.role, it.user),
+            Self::RevokeRole(it) => format!("took role {:?} from user {:?}", it.role, it.user),
+            Self::AddRole(name) => format!("created role {name:?}"),
+            Self::DeleteRole(name) => format!("deleted role {name:?}"),
+            Self::Grant(role, _) | Self::Revoke(role, _) => {
+                format!("changed the rights of role {role:?}")
+            }
+        }
+    }
 }
