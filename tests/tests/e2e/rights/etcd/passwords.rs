@@ -190,6 +190,8 @@ fn the_auth_service_sets_up_and_ends_authentication_as_in_etcd() {
     t.change("config set auth off");
     let certified = Client::new(&t, "root");
     certified.assert_refused(login("root", "first"), NOT_ENABLED);
+    // The service manages the cluster's users only if the cluster uses rights.
+    t.change("config set auth trial");
     certified.must(add_user("root", "first"));
     certified.must(AuthRoleAddRequest { name: "root".into() });
     certified.must(join("root", "root"));

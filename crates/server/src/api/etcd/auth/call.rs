@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use cribwork_auth::accounts::AccountTable;
 use cribwork_auth::audit::Outcome;
-use cribwork_auth::{AuthMode, Caller, Right, mode_of};
+use cribwork_auth::{AuthMode, Caller, ROOT, Right, mode_of};
 use cribwork_etcd::{Credentials, Freshness, Users};
 use cribwork_proto::cribwork::security::Password;
 use cribwork_proto::etcd::etcdserverpb::ResponseHeader;
@@ -154,7 +154,11 @@ impl Call {
     /// Audits and makes a change, and returns once every node enforces it.
     pub(super) async fn change(self, change: Change) -> Result<Option<ResponseHeader>, Status> {
         let (own, header) = (self.own_users().await?, self.header());
-        match own {
+        // The cluster's root is built in, so its password can be set before the cluster uses any rights.
+        let is_cluster_root = self.session.user() == ROOT
+            && !self.is_confined
+            && matches!(&change, Change::SetPassword(name, _) if name == ROOT);
+        match own.filter(|it| it.accounts().own || !is_cluster_root) {
             Some(table) => self.change_own(&table, change).await?,
             None => self.change_policy(change).await?,
         }
