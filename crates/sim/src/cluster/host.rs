@@ -15,7 +15,9 @@ use crate::cluster::conf_change::{self, Leaving};
 use crate::env::clock::{HostClock, SimRuntime, SimTime};
 use crate::env::disk::{DiskEngine, SimDisk};
 use crate::env::links::Links;
-use crate::env::network::{ETCD_PORT, NodeNetwork, PORT, SimNetwork, address, etcd_address, name};
+use crate::env::network::{
+    ETCD_PORT, NodeNetwork, PORT, PROTECTED_NAMESPACE, SimNetwork, address, etcd_address, name,
+};
 use crate::plan::Plan;
 use crate::random::Random;
 
@@ -180,6 +182,13 @@ impl Host {
             etcd.listen = Some(format!("0.0.0.0:{ETCD_PORT}"));
             etcd.advertise = Some(etcd_address(self.number));
             etcd.progress_interval = PROGRESS_INTERVAL;
+        }
+        if self.has_etcd && crate::plan::has_etcd_users(self.seed) {
+            let ((namespace, port), host) = (PROTECTED_NAMESPACE, name(self.number));
+            etcd.namespaces.extend(
+                format!("{namespace}=0.0.0.0:{port},{host}:{port}")
+                    .parse::<cribwork_server::EtcdNamespace>(),
+            );
         }
         etcd
     }

@@ -32,6 +32,11 @@ pub const FIRST_TENANT_SEED: u64 = 40_000;
 /// Seeds from this one on add clients of the etcd API instead.
 pub const FIRST_ETCD_SEED: u64 = 50_000;
 
+/// Whether the nodes of this seed also serve a namespace that has users.
+pub(crate) fn has_etcd_users(seed: u64) -> bool {
+    (FIRST_ETCD_SEED..FIRST_ETCD_SCENARIO_SEED).contains(&seed) && seed % 4 == 2
+}
+
 /// A fault, or an admin operation that runs concurrently with faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

@@ -8,6 +8,7 @@
 //! - `watches`: watchers, among them the one that supplies the checker's log.
 //! - `maintenance`: serializable reads, hashes and alarms.
 //! - `replacing`: replaces and deletes a second namespace.
+//! - `users`: enables and disables authentication in a third one.
 
 mod keys;
 mod leases;
@@ -15,6 +16,7 @@ mod maintenance;
 mod record;
 mod replacing;
 mod session;
+mod users;
 mod watches;
 mod wire;
 
@@ -29,7 +31,7 @@ use tokio::time::sleep;
 pub(crate) use self::record::Record;
 use self::session::Session;
 use super::{Phase, RECOVERY_SUCCESSES, Shared};
-use crate::plan::{FIRST_ETCD_SCENARIO_SEED, FIRST_ETCD_SEED};
+use crate::plan::{FIRST_ETCD_SCENARIO_SEED, FIRST_ETCD_SEED, has_etcd_users};
 use crate::recorder::now;
 
 /// The process number of the first worker.
@@ -89,6 +91,10 @@ pub(super) fn start(shared: &Arc<Shared>, host: usize) -> Vec<JoinHandle<()>> {
         && shared.seed % 4 == 2
     {
         maintenance::start(shared);
+    }
+    if host == 1 && has_etcd_users(shared.seed) {
+        shared.unrecovered.fetch_add(1, Ordering::Relaxed);
+        tokio::spawn(users::run(Session::new(shared, FIRST_PROCESS - 9, None)));
     }
     let workers = (FIRST_PROCESS..).zip(workers(shared.nodes));
     let here = workers.filter(|(_, (_, own_host, _))| *own_host == host);

@@ -12,7 +12,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 use super::wire;
-use crate::env::network::{SimNetwork, etcd_address};
+use crate::env::network::{ETCD_PORT, SimNetwork, name};
 use crate::random::Random;
 use crate::recorder::now;
 use crate::traffic::{CONNECT_TIMEOUT, Shared};
@@ -48,8 +48,12 @@ impl Session {
 
     /// Opens a new connection to the pinned node, or else to a random one.
     pub(super) async fn connect(&mut self) -> Option<Channel> {
+        self.connect_to(ETCD_PORT).await
+    }
+
+    pub(super) async fn connect_to(&mut self, port: u16) -> Option<Channel> {
         let any = 1 + self.random.below(self.shared.nodes as u64) as usize;
-        let address = etcd_address(self.pinned.unwrap_or(any));
+        let address = format!("{}:{port}", name(self.pinned.unwrap_or(any)));
         let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?;
         let channel = timeout(CONNECT_TIMEOUT, SimNetwork::default().dial(endpoint)).await.ok();
         let channel = channel.and_then(Result::ok);
