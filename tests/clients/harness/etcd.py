@@ -70,7 +70,8 @@ class GatewayError(RuntimeError):
 class Gateway:
     """A client of the JSON gateway at the first endpoint. It never retries."""
 
-    def __init__(self, endpoints: Endpoints, timeout: float = PATIENCE) -> None:
+    def __init__(self, endpoints: Endpoints, timeout: float = PATIENCE, token: str = "") -> None:
+        self.token = token
         self._endpoints = endpoints
         self._timeout = timeout
 
@@ -85,7 +86,7 @@ class Gateway:
 
     def request(self, method: str, path: str, body: bytes | None = None) -> Any:
         with closing(self.connect()) as connection:
-            connection.request(method, path, body)
+            connection.request(method, path, body, {"Authorization": self.token} if self.token else {})
             response = connection.getresponse()
             answer = response.read()
         if response.status != 200:
@@ -95,6 +96,11 @@ class Gateway:
     def call(self, path: str, **fields: object) -> Any:
         """Make a unary call, such as `call("kv/range", key=encode("a"))`."""
         return self.request("POST", f"/v3/{path}", json.dumps(fields).encode())
+
+    def log_in(self, name: str, password: str) -> "Gateway":
+        """Return a client that sends this user's token."""
+        token = self.call("auth/authenticate", name=name, password=password)["token"]
+        return Gateway(self._endpoints, self._timeout, token)
 
     def put(self, key: str | bytes, value: str | bytes, **fields: object) -> int:
         """Write a key and return the revision."""

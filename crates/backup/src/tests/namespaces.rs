@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cribwork_client::proto::namespaces::Pair;
+use cribwork_client::proto::namespaces::{Account, Accounts, Pair};
 use cribwork_testkit::SplitMix64;
 
 use super::fake_namespaces::Fake;
@@ -536,4 +536,33 @@ async fn format_3_stays_readable_and_each_of_its_files_is_checked() {
     }
     assert_eq!(repository.prune(keep(1)).await.unwrap().files, 0);
     assert_eq!(verify_all(&repository).await, Ok(()));
+}
+
+#[tokio::test]
+async fn a_restored_namespace_has_the_newest_users_that_protect_it() {
+    let (mut chain, mut base, mut first) = (Chain::new(), None, None);
+    chain.put("a", "k", "v");
+    for (version, user, enabled) in
+        [(1, "former", true), (2, "current", true), (2, "current", true), (3, "idle", false)]
+    {
+        let users = vec![Account { name: user.into(), ..Account::default() }];
+        chain.source.0.lock().space("a").accounts =
+            Accounts { version, own: true, enabled, users, ..Accounts::default() };
+        let mut manifest = chain.prepare(Leases::Always).await.unwrap();
+        let mut details = Details::default();
+        create::users::add(&chain.source, &manifest, base.as_ref(), &mut details).await.unwrap();
+        assert_eq!(details.etcd_users[0].accounts().is_none(), manifest.number == 3);
+        details.complete(&mut manifest, &chain.repository.keys);
+        let sha256 = chain.repository.commit_with(&manifest, &details, &[]).await.unwrap();
+        base = Some(chain::Link::new(&manifest, &details, sha256.clone()));
+        first.get_or_insert(manifest.ts());
+        chain.last = Some((manifest, sha256));
+    }
+    let target = Arc::new(Fake::default());
+    restore(&chain.repository, &target, RestorePoint::Timestamp(first.unwrap()), None)
+        .await
+        .unwrap();
+    let accounts = target.0.lock().space("a").accounts.clone();
+    assert!(accounts.enabled, "a restored namespace is open to all");
+    assert_eq!(accounts.users[0].name, "current");
 }

@@ -4,5 +4,6 @@ mod harness;
 mod maintenance;
 mod reads;
 mod saves;
+mod users;
 mod watches;
 mod writes;

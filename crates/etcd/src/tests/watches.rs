@@ -19,7 +19,7 @@ use crate::client::Client;
 use crate::watch::{COUNTED, Responses, open};
 
 /// Watches all keys from now on. The stream handles the request `then` when it is next polled.
-async fn watch(client: &Client, then: Option<RequestUnion>) -> Responses {
+pub(super) async fn watch(client: &Client, then: Option<RequestUnion>) -> Responses {
     let all = WatchCreateRequest { range_end: "\0".into(), ..Default::default() };
     let requests = stream::iter([Some(RequestUnion::CreateRequest(all)), then]);
     let requests = requests.map(|request_union| WatchRequest { request_union }).map(Ok);
@@ -28,7 +28,7 @@ async fn watch(client: &Client, then: Option<RequestUnion>) -> Responses {
     responses
 }
 
-async fn next(responses: &mut Responses) -> WatchResponse {
+pub(super) async fn next(responses: &mut Responses) -> WatchResponse {
     wait_for("a watch response", async || responses.next().await).await.unwrap()
 }
 
