@@ -36,7 +36,7 @@ pub(super) enum Need {
 }
 
 /// The methods for which an empty request is harmless: it names no cluster, store, range, cursor or namespace.
-const EMPTY: [(Need, &str, &str); 29] = [
+const EMPTY: [(Need, &str, &str); 30] = [
     (Need::Nothing, "grpc.health.v1.Health", "Check Watch"),
     (Need::Certificate, "cribwork.security.Security", "WhoAmI"),
     (

@@ -15,6 +15,8 @@ use crate::output::{note, print_fields};
 
 /// How long a command that needs no cluster, or has failed already, waits for one.
 const CLUSTER_WAIT: Duration = Duration::from_secs(2);
+/// `--timeout` raises that up to this.
+const CLUSTER_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The limit of a report, which may have to read all manifests of the chain.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long `backup follow` waits for its last report after it was told to stop.
@@ -36,7 +38,8 @@ fn reporter(client: &Client, url: &str) -> Reporter {
 }
 
 async fn connect_briefly(context: &Context) -> Result<Client, ClientError> {
-    context.connect_with(ClientOptions { timeout: CLUSTER_WAIT, ..context.options() }).await
+    let timeout = context.global.timeout.map_or(CLUSTER_WAIT, |it| it.min(CLUSTER_WAIT_MAX));
+    context.connect_with(ClientOptions { timeout, ..context.options() }).await
 }
 
 impl Chain<'_> {

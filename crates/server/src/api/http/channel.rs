@@ -60,6 +60,7 @@ impl LocalChannel {
             "cribwork.txn.Txn" => gates.txn.call(request),
             "cribwork.admin.Admin" => gates.admin.call(request),
             "cribwork.feed.Feed" => gates.feed.call(request),
+            "cribwork.backups.Backups" => gates.backups.call(request),
             "cribwork.feed.Cursors" => gates.cursors.call(request),
             "cribwork.namespaces.Namespaces" => gates.namespaces.call(request),
             "cribwork.monitor.Monitor" => {

@@ -38,8 +38,7 @@ pub(in crate::traffic) async fn back_up_bank(mut worker: Worker) {
     worker.finish();
 }
 
-/// Runs `create` and `prune`. Returns true if the backup succeeded.
-async fn round(worker: &mut Worker, views: &Views) -> bool {
+fn draw_options(worker: &mut Worker) -> CreateOptions {
     // Without a cursor, only the backup's own service safe point protects its snapshot.
     let no_cursor = worker.random.chance(35);
     let rates: &[u64] = match (worker.shared.phase(), no_cursor) {
@@ -50,14 +49,19 @@ async fn round(worker: &mut Worker, views: &Views) -> bool {
         _ => &[0],
     };
     let scale = (numbered("acct", 0).len() as u64).div_ceil(8);
-    let options = CreateOptions {
+    CreateOptions {
         spans: vec![KeyRange::new(prefixed("acct"), prefixed("accu"))],
         bytes_per_second: NonZeroU64::new(*worker.random.pick(rates) * scale),
         file_bytes: worker.random.within(1..60) as usize,
         full: worker.random.chance(25),
         no_cursor,
         max_lag: Some(MAX_LAG),
-    };
+    }
+}
+
+/// Runs `create` and `prune`. Returns true if the backup succeeded.
+async fn round(worker: &mut Worker, views: &Views) -> bool {
+    let options = draw_options(worker);
     tracing::debug!(?options, "a backup begins");
     let (begun, started, lifetime) = (worker.begin(), now(), draw_lifetime(worker, 1500));
     let lifetime = options.bytes_per_second.map_or(lifetime, |_| lifetime.min(SLOW_LIFETIME_MAX));
