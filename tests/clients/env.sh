@@ -2,7 +2,7 @@
 # Sourced by the scripts that use what install.sh installs: sets the paths and puts the installed tools on PATH.
 
 clients=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-default_suites=(go juicefs ycsb java python prefix docs data backup feed tls etcd console monitoring packages)
+default_suites=(go juicefs ycsb java python prefix tikv docs data backup feed tls etcd console monitoring packages)
 # `network` measures times, so it needs an idle machine and runs only if it is named.
 # shellcheck disable=SC2034 # run.sh and install.sh use it.
 all_suites=("${default_suites[@]}" network)
