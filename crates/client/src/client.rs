@@ -90,6 +90,10 @@ impl Client {
         Ok(Self { core: Arc::new(core) })
     }
 
+    pub(crate) fn of(core: Core) -> Self {
+        Self { core: Arc::new(core) }
+    }
+
     pub(crate) fn core(&self) -> &Arc<Core> {
         &self.core
     }
@@ -101,7 +105,7 @@ impl Client {
 
     /// Returns a handle for the raw API.
     pub fn raw(&self) -> RawClient {
-        RawClient::new(self.core.clone())
+        RawClient::new(self.core.for_raw())
     }
 
     /// Returns an admin client for the same endpoints.
@@ -327,7 +331,7 @@ impl Client {
         &self,
         keys: impl IntoIterator<Item = impl Into<Bytes>>,
     ) -> Result<Vec<RangeDescriptor>, ClientError> {
-        self.split_at(keys, true).await
+        Self { core: self.core.for_raw() }.split_at(keys, true).await
     }
 
     async fn split_at(
@@ -335,7 +339,11 @@ impl Client {
         keys: impl IntoIterator<Item = impl Into<Bytes>>,
         is_raw_kv: bool,
     ) -> Result<Vec<RangeDescriptor>, ClientError> {
-        let bound_of = if is_raw_kv { key::raw_split_bound } else { txn_route_key };
+        let bound_of: fn(&[u8]) -> Bytes = match is_raw_kv {
+            true if self.core.is_in_keyspace() => Bytes::copy_from_slice,
+            true => key::raw_split_bound,
+            false => txn_route_key,
+        };
         let split_key = |key: Bytes| SplitKey { bound: bound_of(&key), key };
         let keys: Result<Vec<_>, _> =
             keys.into_iter().map(|key| checked_key(key).map(split_key)).collect();
@@ -359,8 +367,8 @@ impl Client {
                     return Err(denied(&error.abort).unwrap_or_else(other));
                 }
                 for region in response.regions {
-                    let range = RangeDescriptor::try_from(region)
-                        .map_err(|error| wrong(error.to_string()))?;
+                    let range =
+                        self.core.descriptor(region).map_err(|error| wrong(error.to_string()))?;
                     self.core.cache_route(RangeLocation { range: range.clone(), leader: None });
                     ranges.insert(range.id, range);
                 }

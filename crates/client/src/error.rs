@@ -224,6 +224,14 @@ impl ClientError {
 
     /// Builds a non-retryable rejection from a server's error string.
     pub(crate) fn server(message: String) -> Self {
+        // Stores put the code and the hint of these errors into the text.
+        if let Some((code, rest)) =
+            message.split_once(": ").filter(|it| it.0.starts_with("CW-KEYSPACE-"))
+        {
+            let (message, advice) = rest.split_once("; ").unwrap_or((rest, ""));
+            let [server_code, message, advice] = [code, message, advice].map(str::to_owned);
+            return ClientError::Refused { server_code, message, advice, retryable: false };
+        }
         let server_code = if message.contains(DENIED) { DENIED.to_owned() } else { String::new() };
         ClientError::Refused { server_code, message, advice: String::new(), retryable: false }
     }

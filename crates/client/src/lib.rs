@@ -73,6 +73,7 @@ mod compat;
 mod database;
 mod error;
 pub mod feed;
+mod keyspaces;
 pub mod namespaces;
 mod options;
 mod raw;
@@ -91,6 +92,8 @@ mod validate;
 
 pub use admin::AdminClient;
 pub use bytes::Bytes;
+#[doc(hidden)]
+pub use channel::KeyspaceChannel;
 pub use channel::{
     AdminChannel, ChannelError, Command, CommandResponse, Connector, Dial, FeedChannel,
     FollowStream, GrpcConnector, Members, NamespaceChannel, PdChannel, Probed, RangeLocation,
@@ -108,6 +111,7 @@ pub use cribwork_types::{
 };
 pub use database::{Database, IntoKeyRange, RawKv, ReadTxn, Scan, Txn, Watch};
 pub use error::{ClientError, Conflict, Wait};
+pub use keyspaces::KeyspaceInfo;
 pub use options::ClientOptions;
 pub use raw::{CasOutcome, Checksum, RawClient, RawPagedScan, RawRow};
 pub use routing::pages::KvPair;
@@ -122,5 +126,7 @@ pub mod proto {
     #[doc(hidden)]
     pub use cribwork_proto::cribwork::backups;
     pub use cribwork_proto::cribwork::{admin, feed, namespaces, security, txn};
+    #[doc(hidden)]
+    pub use cribwork_proto::keyspacepb;
     pub use cribwork_proto::kvrpcpb;
 }

@@ -11,8 +11,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cribwork_client::{
     AdminChannel, ChannelError, Client, ClientError, ClientOptions, Command, CommandResponse,
-    Connector, FeedChannel, GrpcConnector, Members, NamespaceChannel, PdChannel, Probed,
-    RangeLocation, StoreAddress, StoreChannel, UnaryRequest, UnaryResponse,
+    Connector, FeedChannel, GrpcConnector, KeyspaceChannel, Members, NamespaceChannel, PdChannel,
+    Probed, RangeLocation, StoreAddress, StoreChannel, UnaryRequest, UnaryResponse,
 };
 use cribwork_server::RunningNode;
 use cribwork_server::kv::KvService;
@@ -141,6 +141,10 @@ struct LocalPd {
 
 #[async_trait]
 impl PdChannel for LocalPd {
+    fn keyspaces(&self) -> Option<&dyn KeyspaceChannel> {
+        self.remote.keyspaces()
+    }
+
     async fn tso(&self, count: u32) -> Result<Timestamp, ChannelError> {
         let place = self.node.place.clone();
         match self.node.run(async move { place.tso(count).await }).await {

@@ -3,6 +3,7 @@
 //! * `traits`: [`Connector`] and the channels to a store, the placement driver and the admin service.
 //! * `feed`: the channel to the change feed.
 //! * `namespaces`: the channel to the etcd namespaces.
+//! * `keyspace/`: channels that work inside one keyspace.
 //! * `endpoints`: checks that all endpoints belong to one cluster.
 //! * `health_probe`: tells a slow response from an unresponsive server.
 //! * `grpc/`: the gRPC implementation of the traits.
@@ -11,12 +12,15 @@ pub(crate) mod endpoints;
 mod feed;
 mod grpc;
 pub(crate) mod health_probe;
+pub(crate) mod keyspace;
 pub(crate) mod namespaces;
 mod traits;
 
 pub use endpoints::Probed;
 pub use feed::{FeedChannel, FollowStream};
 pub use grpc::{Dial, GrpcConnector};
+#[doc(hidden)]
+pub use keyspace::KeyspaceChannel;
 pub use namespaces::NamespaceChannel;
 pub(crate) use traits::DENIED;
 pub use traits::{

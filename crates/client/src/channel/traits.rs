@@ -13,7 +13,7 @@ use cribwork_types::{
 };
 
 use crate::Probed;
-use crate::channel::{FeedChannel, NamespaceChannel};
+use crate::channel::{FeedChannel, KeyspaceChannel, NamespaceChannel};
 
 /// The code of a refusal for lack of a right. Responses without a field for codes have it in their error text.
 pub(crate) const DENIED: &str = "CW-AUTH-DENIED";
@@ -204,6 +204,12 @@ pub trait PdChannel: Send + Sync + 'static {
     #[doc(hidden)]
     async fn store_zones(&self) -> Result<Vec<(StoreId, String)>, ChannelError> {
         Ok(Vec::new())
+    }
+
+    /// The calls for keyspaces, if this channel has them.
+    #[doc(hidden)]
+    fn keyspaces(&self) -> Option<&dyn KeyspaceChannel> {
+        None
     }
 
     /// Returns the members of the placement group and the cluster id.

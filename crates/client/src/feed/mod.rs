@@ -137,7 +137,8 @@ impl Client {
     /// # Errors
     /// [`ClientError`], including [`FeedError::Unsupported`].
     pub async fn feed_status(&self, spans: &[KeyRange]) -> Result<FeedStatus, ClientError> {
-        let request = wire::StatusRequest { spans: wire_spans(spans), ..Default::default() };
+        let request =
+            wire::StatusRequest { spans: wire_spans(spans), scope: self.core().scope.into() };
         let mut nodes = Nodes::new(self.core().clone());
         let status = nodes.call("feed status", request, |node, request| async move {
             node.status(request).await

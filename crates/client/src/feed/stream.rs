@@ -155,7 +155,8 @@ impl Client {
                 unordered,
                 cluster_id,
                 identified,
-                ..Default::default()
+                after: None,
+                scope: self.core().scope.into(),
             },
             position: Position::at(Timestamp::ZERO),
             pending: VecDeque::new(),

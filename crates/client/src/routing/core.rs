@@ -6,12 +6,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use cribwork_proto::keyspace::Scope;
 use cribwork_router::{ClientCache, Route};
+use cribwork_types::keyspace::{KeyspaceId, Mode};
 use cribwork_types::{BoxFuture, Runtime, RuntimeExt, StoreId, Timestamp, mutant};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use crate::channel::health_probe::PROBE_DELAY;
+use crate::channel::keyspace::InKeyspace;
 use crate::channel::{ChannelError, Command, Connector, PdChannel, RangeLocation, StoreChannel};
 use crate::routing::backoff::Backoff;
 use crate::routing::call::{Call, RetryDelay, RetryReason};
@@ -31,6 +34,8 @@ pub(crate) struct Core {
     pub(super) shared: Arc<Shared>,
     /// The deadline of this call or transaction alone, on the runtime's clock.
     pub(crate) own_deadline: Option<Duration>,
+    /// [`Scope::All`] for a backup. In a keyspace, the channels replace it.
+    pub(crate) scope: Scope,
 }
 
 impl Deref for Core {
@@ -58,12 +63,46 @@ pub(crate) struct Shared {
     /// The largest timestamp that the placement driver has given to this client.
     newest_timestamp: AtomicU64,
     /// The deadline of all calls, in microseconds on the runtime's clock.
-    deadline_us: AtomicU64,
+    deadline_us: Arc<AtomicU64>,
     tso: TsoBatcher,
     /// Every background task holds a receiver.
     pub(crate) background: watch::Sender<()>,
     /// True while a background task probes the placement driver.
     pub(super) is_probing_pd: AtomicBool,
+    /// In a keyspace, the state of the client that is outside it.
+    outside: Option<Arc<Shared>>,
+    /// In a keyspace, the state of the raw API, whose keys lie in other ranges.
+    raw: Option<Arc<Shared>>,
+}
+
+impl Shared {
+    fn new(
+        runtime: Arc<dyn Runtime>,
+        options: ClientOptions,
+        connector: Arc<dyn Connector>,
+        pd: Arc<dyn PdChannel>,
+        tso: TsoBatcher,
+    ) -> Self {
+        Self {
+            runtime,
+            options,
+            connector,
+            pd,
+            cache: RwLock::default(),
+            stores: Stores::default(),
+            statuses: StatusCache::default(),
+            locality: Locality::default(),
+            last_endpoint: AtomicUsize::new(0),
+            newest_commit: AtomicU64::new(0),
+            newest_timestamp: AtomicU64::new(0),
+            deadline_us: Arc::new(AtomicU64::new(u64::MAX)),
+            tso,
+            background: watch::Sender::default(),
+            is_probing_pd: AtomicBool::new(false),
+            outside: None,
+            raw: None,
+        }
+    }
 }
 
 impl Core {
@@ -78,24 +117,47 @@ impl Core {
         }
         let pd = connect_pd(&options, &*connector, &*runtime).await?;
         let tso = TsoBatcher::start(runtime.clone(), pd.clone(), options.timeout);
-        let shared = Shared {
-            runtime,
-            options,
-            connector,
-            pd,
-            cache: RwLock::default(),
-            stores: Stores::default(),
-            statuses: StatusCache::default(),
-            locality: Locality::default(),
-            last_endpoint: AtomicUsize::new(0),
-            newest_commit: AtomicU64::new(0),
-            newest_timestamp: AtomicU64::new(0),
-            deadline_us: AtomicU64::new(u64::MAX),
-            tso,
-            background: watch::Sender::default(),
-            is_probing_pd: AtomicBool::new(false),
+        let shared = Arc::new(Shared::new(runtime, options, connector, pd, tso));
+        Ok(Self { shared, own_deadline: None, scope: Scope::V1 })
+    }
+
+    /// The state for the keyspace `id`. It has its own routes and store channels, and shares timestamps, the deadline
+    /// and background work with this one.
+    pub(crate) fn in_keyspace(&self, id: KeyspaceId) -> Self {
+        let outside = self.outside.as_ref().unwrap_or(&self.shared);
+        let part = |mode, raw| {
+            let prefix = id.prefix(mode);
+            let connector = Arc::new(InKeyspace { inner: outside.connector.clone(), prefix });
+            let pd = Arc::new(InKeyspace { inner: outside.pd.clone(), prefix });
+            Arc::new(Shared {
+                deadline_us: self.deadline_us.clone(),
+                background: self.background.clone(),
+                outside: Some(outside.clone()),
+                raw,
+                ..Shared::new(
+                    self.runtime.clone(),
+                    self.options.clone(),
+                    connector,
+                    pd,
+                    self.tso.clone(),
+                )
+            })
         };
-        Ok(Self { shared: Arc::new(shared), own_deadline: None })
+        Self { shared: part(Mode::Txn, Some(part(Mode::Raw, None))), ..*self }
+    }
+
+    pub(crate) fn is_in_keyspace(&self) -> bool {
+        self.outside.is_some()
+    }
+
+    /// The same state, for requests that see the keys of `scope`.
+    pub(crate) fn in_scope(&self, scope: Scope) -> Self {
+        Self { shared: self.shared.clone(), scope, ..*self }
+    }
+
+    /// The state that routes raw keys.
+    pub(crate) fn for_raw(self: &Arc<Self>) -> Arc<Self> {
+        self.raw.clone().map_or_else(|| self.clone(), |shared| Arc::new(Self { shared, ..**self }))
     }
 
     /// Starts a call with the client's timeout.

@@ -19,7 +19,7 @@ use crate::routing::stores::Slot;
 impl Core {
     /// The same client with another own deadline. Background work has none, because it outlives its call.
     pub(crate) fn with_deadline(&self, own_deadline: Option<Duration>) -> Self {
-        Self { shared: self.shared.clone(), own_deadline }
+        Self { shared: self.shared.clone(), own_deadline, scope: self.scope }
     }
 
     /// The same client with an own deadline of `limit` from now, if there is a limit.

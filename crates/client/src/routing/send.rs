@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_proto::bounds::BoundsView;
-use cribwork_proto::{errorpb, kvrpcpb, metapb};
+use cribwork_proto::keyspace::set_scope;
+use cribwork_proto::{ConvertError, errorpb, kvrpcpb, metapb};
 use cribwork_router::Route;
 use cribwork_types::limits::REFUSED;
 use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, hold_up};
-use cribwork_types::{RangeDescriptor, RangeId, ReplicaDescriptor, RuntimeExt, StoreId};
+use cribwork_types::{KeyRange, RangeDescriptor, RangeId, ReplicaDescriptor, RuntimeExt, StoreId};
 use futures_util::StreamExt;
 
 use crate::ClientError;
@@ -249,6 +250,7 @@ impl Core {
             return retry(format!("range {} has no voters", range.id));
         };
         set_target(context, call, range, replica, limit);
+        set_scope(context, self.scope);
         let slot = self.stores.slot(replica.store);
         let opened = match slot.channel.get() {
             Some(Ok(channel)) => Ok(channel),
@@ -441,10 +443,23 @@ impl Core {
         grow(why)
     }
 
+    /// Converts a region from a store. Inside a keyspace, any raw key can be a bound.
+    pub(crate) fn descriptor(
+        &self,
+        mut region: metapb::Region,
+    ) -> Result<RangeDescriptor, ConvertError> {
+        if !self.is_in_keyspace() {
+            return region.try_into();
+        }
+        let [start, end] = [&mut region.start_key, &mut region.end_key].map(std::mem::take);
+        Ok(RangeDescriptor { span: KeyRange { start, end }, ..RangeDescriptor::try_from(region)? })
+    }
+
     /// Caches the ranges from an `EpochNotMatch` error. Retries immediately unless the replica's epoch is older than
     /// the one sent.
     fn epoch_changed(&self, route: &Route, current: Vec<metapb::Region>) -> RetryDelay {
-        let known: Result<Vec<_>, _> = current.into_iter().map(RangeDescriptor::try_from).collect();
+        let known: Result<Vec<_>, _> =
+            current.into_iter().map(|region| self.descriptor(region)).collect();
         let id = route.descriptor.id;
         let mut cache = self.cache.write();
         match known {

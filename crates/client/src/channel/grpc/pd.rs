@@ -1,6 +1,8 @@
 //! The placement driver over gRPC. Any node accepts requests and forwards them to the placement leader; connecting to
 //! the leader saves that hop. When a node fails, the client moves to the next one.
 
+mod keyspaces;
+
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +25,9 @@ use tonic::{Response, Status, Streaming};
 use super::{GrpcConnector, RESPONSE_BYTES_MAX, repeatable_error};
 use crate::channel::endpoints::Survey;
 use crate::channel::health_probe::{PROBE_DELAY, await_with_probe};
-use crate::channel::{ChannelError, Members, PdChannel, RangeLocation, StoreAddress};
+use crate::channel::{
+    ChannelError, KeyspaceChannel, Members, PdChannel, RangeLocation, StoreAddress,
+};
 
 /// Most timestamp requests in flight on one stream. The client sends one at a time.
 const TSO_QUEUE_MAX: usize = 4;
@@ -38,6 +42,8 @@ type Client = PdClient<Channel>;
 struct Link {
     address: String,
     client: Client,
+    /// The connection of `client`.
+    channel: Channel,
     /// How long the first call took.
     round_trip: Duration,
     /// The idle timestamp streams, at most as many as the client has had requests in flight. A request takes one out,
@@ -103,7 +109,7 @@ impl GrpcPd {
 
     async fn try_node(&self, address: &str) -> Result<(Arc<Link>, Members), ChannelError> {
         let channel = self.connector.open(address).await?;
-        let client = Client::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
+        let client = Client::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let mut caller = client.clone();
         let limit = self.connector.attempt_timeout;
         let begun = self.connector.runtime.now();
@@ -121,7 +127,7 @@ impl GrpcPd {
         }
         let round_trip = self.connector.runtime.now().saturating_sub(begun).min(PROBE_DELAY * 2);
         let (address, tso) = (address.to_owned(), parking_lot::Mutex::default());
-        Ok((Arc::new(Link { address, client, round_trip, tso }), members))
+        Ok((Arc::new(Link { address, client, channel, round_trip, tso }), members))
     }
 
     /// Finds a responsive node, preferably the leader. Starts with the members that `survey` found.
@@ -313,6 +319,10 @@ fn found(response: pdpb::GetRegionResponse) -> Result<Option<RangeLocation>, Cha
 
 #[async_trait]
 impl PdChannel for GrpcPd {
+    fn keyspaces(&self) -> Option<&dyn KeyspaceChannel> {
+        Some(self)
+    }
+
     async fn tso(&self, count: u32) -> Result<Timestamp, ChannelError> {
         let request = pdpb::TsoRequest { header: self.header(), count, ..Default::default() };
         self.on_link(|link| async move { link.tso(request).await }).await
