@@ -52,7 +52,7 @@ pub use format::{
     Row, describe_spans, describe_ts, format_time,
 };
 #[doc(hidden)]
-pub use format::{Details, Keys, NewKey, Omission, OmissionKind};
+pub use format::{Details, Keys, NewKey, Omission, OmissionKind, SavedKeyspace};
 pub use progress::{Progress, Stage};
 pub use prune::{PruneOptions, Pruned};
 #[doc(hidden)]

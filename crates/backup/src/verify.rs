@@ -142,7 +142,9 @@ impl Repository {
         selection: &Selection,
         cluster: &Cluster,
     ) -> Result<(), BackupError> {
-        let merged = self.merge(selection, &selection.full.spans).await?;
+        let keyspaces = self.plan_keyspaces(selection, &selection.full.spans).await?;
+        let cluster = &Cluster::new(&keyspaces.client(&cluster.client)?, &self.runtime);
+        let merged = self.merge(selection, &keyspaces.spans).await?;
         let mut pieces = merged.pieces();
         pieces.retain(|piece| piece.part.keyspace == Keyspace::Txn);
         self.progress.begin(Stage::Compare, Some(pieces.iter().map(Piece::bytes).sum()));

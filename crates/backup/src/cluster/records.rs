@@ -53,6 +53,16 @@ impl User {
         })
     }
 
+    pub(crate) fn is_on_trial(&self) -> bool {
+        self.0.as_ref().is_some_and(|it| it.auth() == AuthMode::Trial)
+    }
+
+    /// True if the user has a grant on all keyspaces. An older build lists none for `root`.
+    pub(crate) fn has_all_keyspaces(&self) -> bool {
+        let mut grants = self.0.iter().flat_map(|it| &it.grants);
+        self.name() == "root" || grants.any(|it| it.space() == Space::Keyspace && it.end.is_empty())
+    }
+
     /// Says that the user lacks `right`.
     pub(crate) fn lacks(&self, right: &str) -> String {
         format!("user {:?} lacks the right {right}", self.name())

@@ -7,6 +7,7 @@ use cribwork_client::Client;
 use cribwork_types::{KeyRange, Timestamp};
 
 use super::holds::Holds;
+use super::keyspaces;
 use super::namespaces::{Leases, NamespaceCopier, omissions};
 use super::options::{CreateOptions, FullReason};
 use super::run::Run;
@@ -31,6 +32,8 @@ pub(super) struct Job<'j> {
     pub(super) cluster_id: u64,
     /// Normalized.
     pub(super) spans: Vec<KeyRange>,
+    /// The job reads the keys of keyspaces.
+    pub(super) has_keyspaces: bool,
     pub(super) rate_limit: RateLimit,
 }
 
@@ -83,9 +86,20 @@ impl<'j> Job<'j> {
             return Err(BackupError::TooLarge);
         }
         let cluster_id = cluster.retry(|| client.cluster_id()).await?.get();
+        let has_keyspaces = keyspaces::are_included(&cluster, &spans).await?;
+        let cluster = Cluster { client: client.with_all_keyspaces(has_keyspaces)?, ..cluster };
         let rate_limit = RateLimit::new(repository.runtime.clone(), options.bytes_per_second);
         let namespaces = namespaces(client, &repository.runtime);
-        Ok(Self { repository, options, cluster, namespaces, cluster_id, spans, rate_limit })
+        Ok(Self {
+            repository,
+            options,
+            cluster,
+            namespaces,
+            cluster_id,
+            spans,
+            has_keyspaces,
+            rate_limit,
+        })
     }
 
     /// A chain of all keys also includes the etcd namespaces and the security policy.

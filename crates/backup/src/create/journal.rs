@@ -69,7 +69,13 @@ impl<'j> Job<'j> {
     fn start(&self, tip: &Tip, run: &str, is_full: bool) -> Start {
         let previous_sha256 = tip.link.as_ref().map(|link| link.sha256.clone());
         let tag = self.repository.keys.tag(run, &self.spans);
-        Start { is_full, after: tip.number, previous_sha256, tag }
+        Start {
+            is_full,
+            after: tip.number,
+            previous_sha256,
+            tag,
+            has_keyspaces: self.has_keyspaces,
+        }
     }
 
     /// A new run at `ts` that is to follow `tip`, and can be resumed.

@@ -6,6 +6,7 @@
 //! - `journal`: makes a run resumable, and finds an interrupted one.
 //! - `users`: the users of etcd namespaces.
 //! - `records`: the cluster's settings and security policy.
+//! - `keyspaces`: the keyspaces of API V2.
 //! - `copy`: scans keyspaces into data files.
 //! - `changes`: collects versions into change files.
 //! - `holds`, `namespaces`: keep revisions of etcd namespaces readable, and copy them.
@@ -21,6 +22,7 @@ pub(crate) mod holds;
 mod increment;
 mod job;
 mod journal;
+mod keyspaces;
 pub(crate) mod namespaces;
 mod options;
 mod publish;

@@ -75,12 +75,15 @@ impl Job<'_> {
         tip: &mut Tip,
         run: &Run<'_>,
         mut manifest: Manifest,
-        omitted: Vec<Omission>,
+        mut omitted: Vec<Omission>,
     ) -> Result<Backup, Unpublished> {
+        let keyspaces = self.keyspaces(tip, &manifest, &mut omitted).await?;
         // The records come last, so that they include a revocation during the scan.
         let base = tip.link.as_ref().filter(|_| manifest.increment.is_some());
-        let details =
-            self.add_records(&mut manifest, base, omitted).await.map_err(BackupError::from)?;
+        let details = self
+            .add_records(&mut manifest, base, omitted, keyspaces)
+            .await
+            .map_err(BackupError::from)?;
         // A manifest that a restore would reject must not look like a backup.
         let name = names::manifest(manifest.number);
         manifest.validate(manifest.number).map_err(|why| BackupError::damaged(&name, why))?;

@@ -9,7 +9,7 @@ use super::job::Job;
 use super::users;
 use crate::chain::Link;
 use crate::cluster::records::{AUTH_ON, User, is_blank, is_refused, values};
-use crate::format::{Details, Manifest, Omission, OmissionKind, Security};
+use crate::format::{Details, Manifest, Omission, OmissionKind, SavedKeyspace, Security};
 
 impl Job<'_> {
     /// Fills in the settings of `manifest`, and returns its details. `base` is the backup that an increment continues,
@@ -19,9 +19,10 @@ impl Job<'_> {
         manifest: &mut Manifest,
         base: Option<&Link>,
         omitted: Vec<Omission>,
+        keyspaces: Vec<SavedKeyspace>,
     ) -> Result<Details, ClientError> {
         let (user, mut details) =
-            (self.cluster.user().await?, Details { omitted, ..Details::default() });
+            (self.cluster.user().await?, Details { omitted, keyspaces, ..Details::default() });
         manifest.settings = self.settings(&user).await?;
         if self.has_all_keys() {
             match self.security(&user, manifest.number, base).await? {
@@ -49,6 +50,10 @@ impl Job<'_> {
             return Ok(true);
         }
         if users::have_changed(&*self.namespaces, base).await? {
+            return Ok(true);
+        }
+        let is_new = |it: &SavedKeyspace| !base.details.keyspaces.contains(it);
+        if self.has_keyspaces && self.keyspaces_since(base.ts).await?.iter().any(is_new) {
             return Ok(true);
         }
         let is_included = self.has_all_keys() && !base.details.omits(OmissionKind::Security);

@@ -5,7 +5,8 @@ use std::fmt;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cribwork_client::proto::security::Policy;
-use cribwork_types::KeyRange;
+use cribwork_types::keyspace::{KeyspaceId, check_name};
+use cribwork_types::{KeyRange, Timestamp};
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +24,9 @@ pub struct Details {
     /// What a backup of all keys leaves out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub omitted: Vec<Omission>,
+    /// The keyspaces of API V2 whose keys the backup, or one that it builds on, may hold.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub keyspaces: Vec<SavedKeyspace>,
     /// `None` if the cluster had no security records, or they are left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) security: Option<Security>,
@@ -30,6 +34,31 @@ pub struct Details {
     pub(crate) etcd_users: Vec<NamespaceUsers>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) encryption: Option<Encryption>,
+}
+
+/// A keyspace of API V2. Its keys are among the backup's other keys, as they are stored.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SavedKeyspace {
+    pub(crate) id: u32,
+    /// Its name.
+    pub name: String,
+    pub(crate) created_at: u64,
+    /// When its deletion began.
+    pub(crate) deleted_at: Option<u64>,
+    pub(crate) is_disabled: bool,
+}
+
+impl SavedKeyspace {
+    /// True if it existed at `ts`.
+    pub fn exists_at(&self, ts: Timestamp) -> bool {
+        self.created_at <= ts.get() && self.deleted_at.is_none_or(|at| at > ts.get())
+    }
+
+    pub(crate) fn spans(&self) -> [KeyRange; 2] {
+        KeyspaceId(self.id).spans()
+    }
 }
 
 /// Something that a backup, a restore or a comparison has left out.
@@ -58,6 +87,8 @@ pub enum OmissionKind {
     NamespaceUsers,
     /// One cluster setting, or all.
     Setting,
+    /// The keyspaces of API V2.
+    Keyspace,
 }
 
 impl Omission {
@@ -73,6 +104,7 @@ impl Omission {
             (OmissionKind::NamespaceUsers, name) => {
                 format!("the users of etcd namespace {}", name.as_deref().unwrap_or_default())
             }
+            (OmissionKind::Keyspace, _) => "keyspaces".to_owned(),
             (OmissionKind::Security, _) => "users, roles, passwords and revocations".to_owned(),
             (OmissionKind::Setting, Some(name)) => format!("the setting {name}"),
             (OmissionKind::Setting, None) => "the cluster's settings".to_owned(),
@@ -148,6 +180,7 @@ impl Details {
         let security = self.security.as_ref().map(Security::reference);
         Self {
             omitted: self.omitted.clone(),
+            keyspaces: self.keyspaces.clone(),
             etcd_users: self.etcd_users.iter().map(NamespaceUsers::reference).collect(),
             security,
             encryption: self.encryption.clone(),
@@ -172,7 +205,10 @@ impl Details {
             (manifest.full_number()..=manifest.number).contains(&it.backup)
                 && has_policy == it.policy().is_some()
         });
+        let is_sound =
+            |it: &SavedKeyspace| KeyspaceId(it.id).is_assignable() && check_name(&it.name).is_ok();
         has_sound_security
+            && self.keyspaces.iter().all(is_sound)
             && self.etcd_users.iter().all(|it| it.is_valid(manifest))
             && (manifest.format == FORMAT) == (is_divided || *self != Self::default())
     }

@@ -19,6 +19,8 @@ pub(crate) struct Start {
     pub(crate) previous_sha256: Option<String>,
     /// [`Keys::tag`] of the recipients and spans.
     pub(crate) tag: String,
+    #[serde(default)]
+    pub(crate) has_keyspaces: bool,
 }
 
 /// A data file that has been written.

@@ -21,7 +21,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use cribwork_types::Timestamp;
 use sha2::{Digest as _, Sha256};
 
-pub use self::details::{Details, Omission, OmissionKind};
+pub use self::details::{Details, Omission, OmissionKind, SavedKeyspace};
 pub(crate) use self::details::{Security, Stored};
 pub use self::digest::Digest;
 pub(crate) use self::keys::DecryptError;

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_client::{ClientError, Isolation, Transaction, TransactionOptions};
+use cribwork_client::{Client, ClientError, Isolation, Transaction, TransactionOptions};
 use cribwork_types::{KeyRange, Timestamp, mutant};
 
 use crate::chain::Selection;
@@ -54,17 +54,21 @@ impl<'c> Claim<'c> {
     }
 
     /// Begins a transaction; `None` if this process no longer owns the restore.
-    pub(super) async fn begin(&self) -> Result<Option<Transaction>, ClientError> {
+    pub(super) async fn begin(&self, client: &Client) -> Result<Option<Transaction>, ClientError> {
         let options =
             TransactionOptions { isolation: Isolation::Serializable, ..Default::default() };
-        let transaction = self.cluster.client.begin_with(options).await?;
+        let transaction = client.begin_with(options).await?;
         let is_owner = transaction.get(RESTORE_KEY).await?.as_ref() == Some(&self.record);
         Ok((is_owner || mutant!(RestoreUnfenced)).then_some(transaction))
     }
 
     /// Fails if this process no longer owns the restore.
     pub(super) async fn check(&self) -> Result<(), BackupError> {
-        self.cluster.retry(|| self.begin()).await?.map(drop).ok_or(BackupError::Superseded)
+        self.cluster
+            .retry(|| self.begin(&self.cluster.client))
+            .await?
+            .map(drop)
+            .ok_or(BackupError::Superseded)
     }
 
     /// Deletes the record, which finishes the restore.

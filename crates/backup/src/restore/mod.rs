@@ -3,11 +3,13 @@
 //! - `plan`: chooses the spans and the split keys. Pure.
 //! - `claim`: claims the target, and fences earlier processes.
 //! - `records`: the security policy and the settings.
+//! - `keyspaces`: the keyspaces of API V2.
 //! - `presplit`: splits and scatters the target.
 //! - `write`: writes rows in batches.
 //! - `namespaces`: restores etcd namespaces.
 
 mod claim;
+mod keyspaces;
 pub(crate) mod namespaces;
 mod plan;
 mod presplit;
@@ -22,6 +24,7 @@ use cribwork_types::{KeyRange, mutant};
 use futures_util::TryFutureExt;
 
 use self::claim::Claim;
+use self::keyspaces::KeyspacePlan;
 pub use self::namespaces::{NamespaceOptions, REVISION_JUMP, cancel_namespace_restores};
 use self::namespaces::{NamespaceRestore, PlannedNamespace};
 pub use self::records::{Choice, Records, RestoredSecurity, RestoredSetting, Scope};
@@ -73,6 +76,8 @@ pub struct Contents {
     pub raw_rows: u64,
     /// The selected spans in which the backup has no key.
     pub unmatched: Vec<KeyRange>,
+    /// The names of the keyspaces.
+    pub keyspaces: Vec<String>,
     /// The etcd namespaces.
     pub namespaces: Vec<PlannedNamespace>,
 }
@@ -82,6 +87,7 @@ struct Prepared<'p> {
     cluster: Cluster,
     spans: Vec<KeyRange>,
     merged: Merged<'p>,
+    keyspaces: KeyspacePlan,
     namespaces: NamespaceRestore,
 }
 
@@ -90,7 +96,10 @@ impl Prepared<'_> {
     fn contents(&self, counts: &[(&Piece<'_>, u64)]) -> Contents {
         let mut contents =
             Contents { namespaces: self.namespaces.targets(), ..Contents::default() };
-        contents.unmatched.clone_from(&self.spans);
+        contents.keyspaces = self.keyspaces.restored.iter().map(|it| it.name.clone()).collect();
+        if contents.keyspaces.is_empty() {
+            contents.unmatched.clone_from(&self.spans);
+        }
         for (piece, rows) in counts.iter().filter(|(_, rows)| *rows > 0) {
             contents.unmatched.retain(|span| !span.covers(&piece.span));
             match piece.part.keyspace {
@@ -155,7 +164,7 @@ impl Repository {
         replace: bool,
     ) -> Result<(Restored, Contents), BackupError> {
         let prepared = self.prepare(selection, client, options, records, replace).await?;
-        let Prepared { cluster, spans, merged, namespaces } = &prepared;
+        let Prepared { cluster, spans, merged, keyspaces, namespaces } = &prepared;
         let pieces = merged.pieces();
         let claim = Claim::take(cluster, selection, spans.clone()).await?;
         let imports = begin(&prepared, records, &claim).await?;
@@ -165,7 +174,7 @@ impl Repository {
             presplit::presplit(cluster, plan::split_bounds(&pieces, range_bytes.get())).await;
         }
         let rate_limit = RateLimit::new(self.runtime.clone(), options.bytes_per_second);
-        let writer = Writer::new(cluster, &claim, rate_limit, &*self.progress);
+        let writer = Writer::new(cluster, &claim, keyspaces, rate_limit, &*self.progress);
         let layout = cluster.layout().await?;
         let (order, resumed) = (layout.spread(&pieces, Piece::start), claim.is_resumed());
         let write = |piece| {
@@ -229,14 +238,17 @@ impl Repository {
         if selection.raw.number != selection.full.number {
             self.check_presence(&selection.raw).await?;
         }
-        let merged = self.merge(selection, &spans).await?;
+        let keyspaces = self.plan_keyspaces(selection, &spans).await?;
+        let cluster = Cluster::new(&keyspaces.client(client)?, &self.runtime);
+        keyspaces.missing(&cluster).await?;
+        let merged = self.merge(selection, &keyspaces.spans).await?;
         let service = cluster::namespaces::namespaces(client, &self.runtime);
         let namespaces = match options.spans {
             Some(_) => NamespaceRestore::none(service),
             None => NamespaceRestore::plan(self, service, selection, None, replace).await?,
         };
         namespaces.check_room(self, records).await?;
-        Ok(Prepared { cluster: Cluster::new(client, &self.runtime), spans, merged, namespaces })
+        Ok(Prepared { cluster, spans, merged, keyspaces, namespaces })
     }
 
     /// Writes one piece, unless an earlier process has. Returns the number of its rows.
@@ -301,6 +313,7 @@ async fn begin(
 ) -> Result<Vec<NamespaceImport>, BackupError> {
     let steps = async {
         records.apply(&prepared.cluster).await?;
+        prepared.keyspaces.create(&prepared.cluster).await?;
         end_feeds(prepared, records).await?;
         prepared.namespaces.begin().await
     };

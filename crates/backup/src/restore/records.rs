@@ -168,6 +168,7 @@ impl Repository {
             |kind| selected.details.omitted.iter().filter(move |it| it.kind == kind).cloned();
         if matches!(scope, Scope::All) {
             records.omitted.extend(omitted(OmissionKind::Namespace));
+            records.omitted.extend(omitted(OmissionKind::Keyspace));
         }
         // The backup's own cluster has newer records than any backup.
         let is_due = |choice| choice == Choice::Replace || (choice == Choice::Auto && is_foreign);
@@ -180,7 +181,11 @@ impl Repository {
         if is_due(security) {
             let source = self.source(selection).await?;
             target.plan_security(source, security, is_whole, &mut records).await?;
-            target.check_writes(&records, &written(selection, scope))?;
+            let mut written = written(selection, scope);
+            if is_whole && !selected.details.keyspaces.is_empty() {
+                written.push((Space::Keyspace, KeyRange::all()));
+            }
+            target.check_writes(&records, &written)?;
         }
         if is_due(settings) && (is_whole || settings == Choice::Replace) {
             records.omitted.extend(omitted(OmissionKind::Setting));

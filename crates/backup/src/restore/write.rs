@@ -4,9 +4,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cribwork_client::ClientError;
+use cribwork_types::keyspace::KeyspaceId;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::claim::Claim;
+use super::keyspaces::KeyspacePlan;
 use crate::cluster::Cluster;
 use crate::error::BackupError;
 use crate::format::{Keyspace, Row};
@@ -22,6 +24,7 @@ const BATCHES_IN_FLIGHT_MAX: usize = 2;
 pub(super) struct Writer<'r> {
     cluster: &'r Cluster,
     claim: &'r Claim<'r>,
+    keyspaces: &'r KeyspacePlan,
     rate_limit: RateLimit,
     progress: &'r dyn Progress,
     written_bytes: AtomicU64,
@@ -32,11 +35,12 @@ impl<'r> Writer<'r> {
     pub(super) fn new(
         cluster: &'r Cluster,
         claim: &'r Claim<'r>,
+        keyspaces: &'r KeyspacePlan,
         rate_limit: RateLimit,
         progress: &'r dyn Progress,
     ) -> Self {
         let (written_bytes, expired_rows) = Default::default();
-        Self { cluster, claim, rate_limit, progress, written_bytes, expired_rows }
+        Self { cluster, claim, keyspaces, rate_limit, progress, written_bytes, expired_rows }
     }
 
     pub(super) fn written_bytes(&self) -> u64 {
@@ -71,7 +75,11 @@ impl<'r> Writer<'r> {
         keyspace: Keyspace,
         rows: &[Row],
     ) -> Result<Option<Written>, ClientError> {
-        let Some(transaction) = self.claim.begin().await? else { return Ok(None) };
+        // V1 keys are written as such, so that the target refuses those that a keyspace of its own would show.
+        let is_in_keyspace =
+            rows.first().is_some_and(|row| self.keyspaces.owns(keyspace, &row.key));
+        let client = self.cluster.client.with_all_keyspaces(is_in_keyspace)?;
+        let Some(transaction) = self.claim.begin(&client).await? else { return Ok(None) };
         let now_s = transaction.start_ts().physical_ms() / 1000;
         let alive = || rows.iter().filter(|row| row.expires_s.is_none_or(|at| at > now_s));
         let written =
@@ -85,7 +93,7 @@ impl<'r> Writer<'r> {
             }
             return transaction.commit().await.map(|_| Some(written));
         };
-        let raw = self.cluster.client.raw().with_cf(family);
+        let raw = client.raw().with_cf(family);
         let ttl = |row: &Row| Duration::from_secs(row.expires_s.map_or(0, |at| at - now_s));
         let mut rows: Vec<_> =
             alive().map(|row| (row.key.clone(), row.value.clone(), ttl(row))).collect();
@@ -104,14 +112,15 @@ struct Written {
     bytes: u64,
 }
 
-/// Divides `rows` into batches. A row above `bytes_max` is a batch of its own.
+/// Divides `rows` into batches. A row above `bytes_max` is a batch of its own. No batch leaves a keyspace, whose
+/// clients could not resolve its locks.
 fn batches(mut rows: &[Row], bytes_max: u64) -> Vec<&[Row]> {
     let mut batches = Vec::new();
     while !rows.is_empty() {
-        let mut bytes = 0;
+        let (mut bytes, owner) = (0, KeyspaceId::of_key(&rows[0].key));
         let fitting = rows.iter().take(BATCH_ROWS_MAX).take_while(|row| {
             bytes += row.bytes();
-            bytes <= bytes_max
+            bytes <= bytes_max && KeyspaceId::of_key(&row.key) == owner
         });
         let (batch, rest) = rows.split_at(fitting.count().max(1));
         batches.push(batch);
