@@ -13,7 +13,8 @@ use crate::args::{
 };
 use crate::commands::{
     backup, cert, completion, config, console, data, debug, demo, etcd, explain, feed, init,
-    inspect, man, operators, ranges, rights, rule, start, store, timestamp, verify, workload,
+    inspect, keyspace, man, operators, ranges, rights, rule, start, store, timestamp, verify,
+    workload,
 };
 use crate::context::deadline::{Kind, within};
 use crate::context::{Context, preflight, tls};
@@ -76,6 +77,9 @@ fn execute(words: impl IntoIterator<Item = OsString>) -> Result<(), EarlyExit> {
 }
 
 fn run(Cli { global, command }: Cli) -> Result<(), Failure> {
+    if global.keyspace.is_some() {
+        keyspace::check(&command)?;
+    }
     match command {
         Command::Serve(command) => start::run(&global, command),
         Command::Demo(flags) => {
@@ -88,7 +92,7 @@ fn run(Cli { global, command }: Cli) -> Result<(), Failure> {
         }
         Command::Completion { shell } => completion::completion(shell),
         Command::Man { directory } => man::man(&directory),
-        command => {
+        mut command => {
             if let Some(why) = &global.endpoints_error
                 && uses_endpoints(&command)
             {
@@ -99,8 +103,10 @@ fn run(Cli { global, command }: Cli) -> Result<(), Failure> {
             let runtime = Arc::new(TokioRuntime::new(tokio.handle().clone()));
             let tls =
                 if uses_endpoints(&command) { tls::load(&global.certificates)? } else { None };
-            let context = Context { global, runtime, tls };
-            let outcome = tokio.block_on(dispatch(&context, command));
+            let mut context = Context { global, runtime, tls };
+            let outcome = tokio
+                .block_on(keyspace::apply(&mut context, &mut command))
+                .and_then(|()| tokio.block_on(dispatch(&context, command)));
             // Dropping the runtime would wait for a DNS lookup that hangs.
             tokio.shutdown_background();
             outcome
@@ -157,6 +163,7 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), Failure> {
         Command::Cert(command) => return cert::cert(context, command).await,
         // These check their arguments first.
         Command::Etcd(command) => return etcd::etcd(context, command).await,
+        Command::Keyspace(command) => return keyspace::keyspace(context, command).await,
         Command::User(command) => return rights::user(context, command).await,
         Command::Role(command) => return rights::role(context, command).await,
         Command::Workload(check @ Workload::Check(_)) => {
@@ -207,6 +214,7 @@ async fn run_on_cluster(context: &Context, command: Command) -> Result<(), Failu
         | Command::Backup(_)
         | Command::Restore(_)
         | Command::Etcd(_)
+        | Command::Keyspace(_)
         | Command::Feed(_)
         | Command::Serve(_)
         | Command::Store(_)
@@ -249,6 +257,11 @@ mod tests {
             "etcd import --cancel --namespace A",
             "etcd import --cancel --replace",
             "etcd delete",
+            "keyspace create a/b",
+            "keyspace delete shop",
+            "status --keyspace shop",
+            "backup create a --keyspace shop --prefix b",
+            "role grant app admin --keyspace shop",
             "backup list gcs://bucket",
             "backup create a --span b a",
             "backup create a --rate-limit 0",

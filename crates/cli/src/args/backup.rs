@@ -186,6 +186,9 @@ pub(crate) enum RecordChoice {
 
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
+    /// The global `--keyspace`, which names one in the backup.
+    #[arg(skip)]
+    pub(crate) of_keyspace: Option<String>,
     #[arg(value_parser = path::location, help = URL, required_unless_present = "cancel")]
     pub(crate) url: Option<String>,
     /// Restore the state at this time or timestamp, which the chain must cover [default: the newest]

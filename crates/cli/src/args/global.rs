@@ -6,7 +6,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, FromArgMatches, ValueEnum};
 use cribwork_server::{Config, LogFormat};
 
-use crate::args::{Certificates, parse};
+use crate::args::{Certificates, keyspace, parse};
 
 /// The default of `--timeout`.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
@@ -24,6 +24,7 @@ pub(crate) struct Global {
     pub(crate) endpoints_error: Option<String>,
     /// The endpoints come from the flag or the environment, and not from the default.
     pub(crate) names_endpoints: bool,
+    pub(crate) keyspace: Option<String>,
     pub(crate) timeout: Option<Duration>,
     pub(crate) output: Format,
     pub(crate) log_level: Option<String>,
@@ -39,6 +40,9 @@ struct Flags {
     #[arg(long, global = true, env = parse::variable("CRIBWORK_ENDPOINTS"))]
     #[arg(value_name = "HOST:PORT,...", default_value = "127.0.0.1:20160")]
     endpoints: Vec<String>,
+    /// The keyspace of the keys that the command names [default: none, which is API V1]
+    #[arg(long, global = true, value_name = "NAME", value_parser = keyspace::parse_name)]
+    keyspace: Option<String>,
     /// Deadline for the command, including retries [default: 10s; init: 60s; verify and commands that move data: 5m]
     #[arg(long, global = true, value_parser = parse::duration)]
     timeout: Option<Duration>,
@@ -78,7 +82,7 @@ impl Args for Global {
 
 impl FromArgMatches for Global {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let Flags { endpoints, timeout, output, log_level, log_format, certificates } =
+        let Flags { endpoints, keyspace, timeout, output, log_level, log_format, certificates } =
             Flags::from_arg_matches(matches)?;
         let lists: Result<Vec<_>, _> =
             endpoints.iter().map(|list| addresses(list, certificates.are_given())).collect();
@@ -88,6 +92,7 @@ impl FromArgMatches for Global {
         Ok(Self {
             endpoints,
             endpoints_error,
+            keyspace,
             names_endpoints: matches.value_source("endpoints") != Some(ValueSource::DefaultValue),
             timeout,
             output,

@@ -21,6 +21,7 @@ mod feed;
 mod global;
 pub(crate) mod help;
 mod inspect;
+mod keyspace;
 pub(crate) mod parse;
 pub(crate) mod path;
 mod rights;
@@ -50,6 +51,7 @@ pub(crate) use self::etcd::{Etcd, EtcdImport, EtcdUsers};
 pub(crate) use self::feed::{Feed, Follow};
 pub(crate) use self::global::{Format, Global, LogStyle};
 pub(crate) use self::inspect::{CanStop, Inspect};
+pub(crate) use self::keyspace::KeyspaceCommand;
 pub(crate) use self::rights::{RightName, RoleCommand, RoleRight, SpaceName, UserCommand};
 pub(crate) use self::rule::{RuleCommand, RuleSet};
 pub(crate) use self::start::{NodeFlags, Serve, Start};
@@ -222,6 +224,9 @@ pub(crate) enum Command {
     /// List etcd namespaces, or import one from a running etcd
     #[command(subcommand, after_help = etcd::ETCD_HELP)]
     Etcd(Etcd),
+    /// Create, list or delete the keyspaces of TiKV's API V2
+    #[command(subcommand, after_help = keyspace::KEYSPACE_HELP)]
+    Keyspace(KeyspaceCommand),
     /// Create, inspect or revoke TLS certificates
     #[command(subcommand, after_help = cert::CERT_HELP)]
     Cert(Cert),

@@ -147,4 +147,6 @@ pub(crate) enum SpaceName {
     Txn,
     /// The keys of etcd's clients; see --namespace
     Etcd,
+    /// The keys of all keyspaces; for one of them, use raw or txn with --keyspace
+    Keyspace,
 }

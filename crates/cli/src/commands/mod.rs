@@ -24,6 +24,7 @@ pub(crate) mod explain;
 pub(crate) mod feed;
 pub(crate) mod init;
 pub(crate) mod inspect;
+pub(crate) mod keyspace;
 pub(crate) mod man;
 pub(crate) mod operators;
 pub(crate) mod ranges;

@@ -13,6 +13,7 @@ mod password;
 use cribwork_client::proto::security::change_request::Change;
 use cribwork_client::proto::security::{AuthMode, Policy};
 
+pub(super) use self::changes::granted_keys;
 use self::listing::{Identity, RightRow, RoleRow, UserRow, roles_table, users_table};
 use crate::args::{Format, RoleCommand, UserCommand};
 use crate::context::Context;

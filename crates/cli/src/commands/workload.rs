@@ -31,7 +31,7 @@ pub(crate) async fn workload(context: &Context, workload: Workload) -> Result<()
     let (layout, method) = (workload.layout()?, workload.bank_method()?);
     let without_refresh = workload.without_refresh();
     let options = ClientOptions { without_refresh, ..context.options() };
-    let client = context.connect_with(options).await?;
+    let client = context.in_keyspace(context.connect_with(options).await?).await?;
     match workload {
         Workload::Bank(options) => {
             let options = BankOptions::from(options);

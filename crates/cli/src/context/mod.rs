@@ -96,7 +96,15 @@ impl Context {
         let options = ClientOptions { timeout, ..self.options() };
         let client = self.connect_with(options).await?;
         client.set_deadline(current_deadline());
-        Ok(client)
+        self.in_keyspace(client).await
+    }
+
+    /// Applies `--keyspace` to a client.
+    pub(crate) async fn in_keyspace(&self, client: Client) -> Result<Client, Failure> {
+        match &self.global.keyspace {
+            Some(name) => Ok(client.in_keyspace(name).await?),
+            None => Ok(client),
+        }
     }
 
     /// The time until the deadline, capped at `max`.

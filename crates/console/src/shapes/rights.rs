@@ -1,6 +1,8 @@
 //! Users, roles and rights.
 
 use cribwork_proto::cribwork::security::{AuthMode, Grant, Right, Role, Space, User};
+use cribwork_types::KeyRange;
+use cribwork_types::keyspace::{Mode, Prefix};
 use serde::Serialize;
 
 use super::escape::{as_argument, hex};
@@ -70,6 +72,16 @@ pub struct RightRow {
     pub description: String,
 }
 
+/// Describes a grant within one keyspace by its keys there.
+fn in_keyspace(grant: &Grant) -> Option<String> {
+    let prefix = Prefix::of_key(&grant.start).filter(|_| grant.space() == Space::Keyspace)?;
+    let KeyRange { start, end } =
+        prefix.strip_from_span(&KeyRange::new(grant.start.clone(), grant.end.clone()))?;
+    let space = if prefix.mode == Mode::Raw { Space::Raw } else { Space::Txn };
+    let inside = RightRow::new(&Grant { right: grant.right, space: space.into(), start, end });
+    Some(format!("{} in keyspace {}", inside.description, prefix.id.0))
+}
+
 impl RightRow {
     /// Describes a grant.
     pub fn new(grant: &Grant) -> Self {
@@ -107,7 +119,9 @@ impl RightRow {
             start_hex: space.map(|_| hex(&grant.start)),
             end_hex: space.map(|_| hex(&grant.end)),
             description: match space {
-                Some(space) => format!("{right} {space} {keys}"),
+                Some(space) => {
+                    in_keyspace(grant).unwrap_or_else(|| format!("{right} {space} {keys}"))
+                }
                 None => right.to_owned(),
             },
         }

@@ -71,6 +71,10 @@ pub(crate) async fn restore(context: &Context, flags: Restore) -> Result<(), Fai
     let (repository, bar) = open(context, &url, flags.s3, Access::Existing)?;
     let repository = repository.with_scratch(scratch(flags.temp_dir)).with_keys(keys);
     let selection = repository.select(flags.to.unwrap_or_default()).await?;
+    let spans = match &flags.of_keyspace {
+        Some(name) => Some(repository.keyspace_spans(&selection, name).await?),
+        None => spans,
+    };
     let (choices, replace, dry_run) =
         ((flags.security.into(), flags.settings.into()), flags.replace, flags.dry_run);
     let command = Command { context, repository, bar: &bar, choices, replace, dry_run };

@@ -43,6 +43,8 @@ pub(super) struct Summary {
     gap: Option<Gap>,
     settings: BTreeMap<String, String>,
     namespaces: Vec<Namespace>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    keyspaces: Vec<String>,
     /// True if it has users, roles, passwords and revocations.
     has_security: bool,
     pub(super) omitted: Vec<Omission>,
@@ -97,6 +99,7 @@ impl Summary {
         // Without the key of an encrypted backup, its spans and digests are hidden.
         let is_locked = manifest.spans.is_empty();
         let known = if details.has_all_keys() { &[KeyRange::all()] } else { &manifest.spans[..] };
+        let keyspaces = details.keyspaces.iter().filter(|it| it.exists_at(manifest.ts()));
         Self {
             number: manifest.number,
             kind: if increment.is_some() { "increment" } else { "full" },
@@ -118,6 +121,7 @@ impl Summary {
             gap: None,
             settings: manifest.settings.clone(),
             namespaces: manifest.namespaces.iter().map(Namespace::from).collect(),
+            keyspaces: keyspaces.map(|it| it.name.clone()).collect(),
             has_security: details.has_security(),
             omitted: details.omitted.clone(),
             encrypted: details.is_encrypted(),
@@ -145,6 +149,11 @@ impl Summary {
     fn rest(&self) -> String {
         let each = |it: &Namespace| format!(", etcd {} at revision {}", it.name, it.revision);
         let mut words: Vec<String> = self.namespaces.iter().map(each).collect();
+        words.extend(match &self.keyspaces[..] {
+            [] => None,
+            [name] => Some(format!(", keyspace {name}")),
+            names => Some(format!(", {} keyspaces", names.len())),
+        });
         words.extend(self.has_security.then(|| ", users".to_owned()));
         words.extend(self.encrypted.then(|| "; encrypted".to_owned()));
         words.extend(self.omitted.iter().map(|it| format!("; without {}", it.subject())));

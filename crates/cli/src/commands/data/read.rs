@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_client::{Client, ClientError, KvPair, PagedScan, RawPagedScan};
+use cribwork_types::keyspace::{KeyspaceId, Mode};
 use cribwork_types::{KeyRange, key};
 use serde::Serialize;
 
@@ -204,11 +205,16 @@ fn print_rows(format: Format, rows: Vec<KvPair>, listing: Listing) -> Result<(),
 /// Range bounds are encoded keys. A raw key is compared with them as it is, so the same key may lie in different
 /// ranges for the two APIs.
 pub(super) async fn locate(context: &Context, api: Api, key: Bytes) -> Result<(), Failure> {
-    let routed = match api {
-        Api::Raw(_) => key,
-        Api::Txn => key::encode(&key).into(),
-    };
+    let mode = if matches!(api, Api::Txn) { Mode::Txn } else { Mode::Raw };
     within(context, Kind::Read, async {
+        let routed: Bytes = match &context.global.keyspace {
+            Some(name) => {
+                let id = KeyspaceId(context.connect().await?.load_keyspace(name).await?.id);
+                key::encode(&id.prefix(mode).add_to(&key)).into()
+            }
+            None if mode == Mode::Raw => key.clone(),
+            None => key::encode(&key).into(),
+        };
         let admin = context.admin();
         loop {
             if let Some(range) = admin.range_of(routed.clone()).await? {

@@ -70,7 +70,7 @@ fn role_grant(flags: RoleRight) -> Result<RoleGrant, Failure> {
     };
     let names_keys = [&flags.prefix, &flags.start, &flags.end].iter().any(|key| key.is_some());
     let (space, KeyRange { start, end }) = match right {
-        Right::Read | Right::Write => (space(&flags)?, keys(&flags)?),
+        Right::Read | Right::Write => (space(&flags)?, granted_keys(&flags)?),
         _ if names_keys || flags.space.is_some() => {
             let hint = "omit --space, --prefix, --start and --end; only read and write take them";
             return Err(Failure::usage("this right applies to the whole cluster", hint));
@@ -86,6 +86,7 @@ fn space(flags: &RoleRight) -> Result<Space, Failure> {
         Some(SpaceName::Raw) => Ok(Space::Raw),
         Some(SpaceName::Txn) => Ok(Space::Txn),
         Some(SpaceName::Etcd) => Ok(Space::Etcd),
+        Some(SpaceName::Keyspace) => Ok(Space::Keyspace),
         None => Err(Failure::usage(
             "read and write need a key space",
             "add --space raw for the keys of `kv`, --space txn for those of `txn`, or --space etcd",
@@ -94,7 +95,7 @@ fn space(flags: &RoleRight) -> Result<Space, Failure> {
 }
 
 /// Open bounds must be explicit, so that a forgotten flag cannot widen a grant.
-fn keys(flags: &RoleRight) -> Result<KeyRange, Failure> {
+pub(crate) fn granted_keys(flags: &RoleRight) -> Result<KeyRange, Failure> {
     let keys = match (flags.prefix.clone(), flags.start.clone(), flags.end.clone()) {
         (Some(prefix), ..) => with_prefix(prefix),
         (None, Some(start), Some(end)) => KeyRange { start, end },

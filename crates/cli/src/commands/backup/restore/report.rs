@@ -29,6 +29,8 @@ struct Keys {
     written: Option<Written>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     namespaces: Vec<Namespace>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    keyspaces: Vec<String>,
     /// The selected spans in which the backup has no key.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unmatched: Vec<Span>,
@@ -144,6 +146,7 @@ pub(super) fn print_keys(
             .into_iter()
             .map(|it| Namespace::new(it, imported.next()))
             .collect(),
+        keyspaces: contents.keyspaces,
         unmatched: summary::spans(&contents.unmatched),
     };
     print(format, dry_run, keys, records)

@@ -1,0 +1,38 @@
+//! The arguments of `keyspace`.
+
+use clap::Subcommand;
+use cribwork_types::keyspace::check_name;
+
+pub(super) const KEYSPACE_HELP: &str = "\
+A keyspace is a separate set of raw and transactional keys, for clients of TiKV's API V2. DEFAULT always exists.
+
+Examples:
+  cribwork keyspace create shop
+  cribwork --keyspace shop txn put greeting hello
+  cribwork keyspace delete shop --yes";
+
+/// Subcommands of `keyspace`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum KeyspaceCommand {
+    /// Create a keyspace; no error if it exists
+    Create {
+        /// Up to 64 letters, digits, - and _
+        #[arg(value_parser = parse_name)]
+        name: String,
+    },
+    /// List the keyspaces
+    List,
+    /// Delete a keyspace and all its keys
+    Delete {
+        /// The keyspace
+        #[arg(value_parser = parse_name)]
+        name: String,
+        /// Confirm that only a backup can bring the keys back
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+pub(super) fn parse_name(text: &str) -> Result<String, String> {
+    check_name(text).map(|()| text.to_owned())
+}
