@@ -13,7 +13,7 @@ use crate::args::{
 };
 use crate::commands::{
     backup, cert, completion, config, console, data, debug, demo, etcd, explain, feed, init,
-    inspect, keyspace, man, operators, ranges, rights, rule, start, store, timestamp, verify,
+    inspect, keyspace, man, operators, ranges, rights, rule, start, store, tikv, timestamp, verify,
     workload,
 };
 use crate::context::deadline::{Kind, within};
@@ -164,6 +164,7 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), Failure> {
         // These check their arguments first.
         Command::Etcd(command) => return etcd::etcd(context, command).await,
         Command::Keyspace(command) => return keyspace::keyspace(context, command).await,
+        Command::Tikv(command) => return tikv::tikv(context, command).await,
         Command::User(command) => return rights::user(context, command).await,
         Command::Role(command) => return rights::role(context, command).await,
         Command::Workload(check @ Workload::Check(_)) => {
@@ -214,6 +215,7 @@ async fn run_on_cluster(context: &Context, command: Command) -> Result<(), Failu
         | Command::Backup(_)
         | Command::Restore(_)
         | Command::Etcd(_)
+        | Command::Tikv(_)
         | Command::Keyspace(_)
         | Command::Feed(_)
         | Command::Serve(_)

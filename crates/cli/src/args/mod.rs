@@ -29,6 +29,7 @@ mod rule;
 pub(crate) mod spelling;
 mod start;
 pub(crate) mod surprises;
+mod tikv;
 pub(crate) mod time;
 mod transfer;
 mod workload;
@@ -55,6 +56,7 @@ pub(crate) use self::keyspace::KeyspaceCommand;
 pub(crate) use self::rights::{RightName, RoleCommand, RoleRight, SpaceName, UserCommand};
 pub(crate) use self::rule::{RuleCommand, RuleSet};
 pub(crate) use self::start::{NodeFlags, Serve, Start};
+pub(crate) use self::tikv::{Tikv, TikvCopy};
 pub(crate) use self::transfer::{Compression, ExportOptions, FileFormat, ImportOptions, Spaces};
 pub(crate) use self::workload::{FeedLatency, Workload};
 
@@ -224,6 +226,9 @@ pub(crate) enum Command {
     /// List etcd namespaces, or import one from a running etcd
     #[command(subcommand, after_help = etcd::ETCD_HELP)]
     Etcd(Etcd),
+    /// Copy keys from or to a running TiKV cluster
+    #[command(subcommand, after_help = tikv::TIKV_HELP)]
+    Tikv(Tikv),
     /// Create, list or delete the keyspaces of TiKV's API V2
     #[command(subcommand, after_help = keyspace::KEYSPACE_HELP)]
     Keyspace(KeyspaceCommand),

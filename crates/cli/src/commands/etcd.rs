@@ -6,7 +6,7 @@
 //! - `dial`: connects to its members.
 
 mod delete;
-mod dial;
+pub(super) mod dial;
 mod file;
 mod import;
 mod list;

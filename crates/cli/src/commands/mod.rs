@@ -32,6 +32,7 @@ pub(crate) mod rights;
 pub(crate) mod rule;
 pub(crate) mod start;
 pub(crate) mod store;
+pub(crate) mod tikv;
 pub(crate) mod timestamp;
 pub(crate) mod verify;
 pub(crate) mod workload;

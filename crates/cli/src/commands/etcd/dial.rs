@@ -90,7 +90,7 @@ fn tls_connector(ca: &Path, flags: &EtcdImport) -> Result<TlsConnector, Failure>
 }
 
 /// The member's certificate must be for `name`, or else for the host of `uri`.
-async fn connect_tls(
+pub(crate) async fn connect_tls(
     tls: TlsConnector,
     uri: Uri,
     name: Option<ServerName<'static>>,

@@ -1,0 +1,80 @@
+//! The arguments of `tikv`.
+
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use clap::{ArgGroup, Args, Subcommand};
+
+use crate::args::{Family, parse};
+
+pub(super) const TIKV_HELP: &str = "\
+Transactional keys are copied at one snapshot. Raw keys have no snapshot, so stop their writers first. Each command
+reads both clusters a second time, and succeeds only if they agree. If it is interrupted, run it again in the same
+directory to resume it. Keep applications away from the target until then. --timeout applies to each request.
+
+Examples:
+  cribwork tikv import --from pd1:2379 --txn
+  cribwork tikv import --from pd1:2379 --raw --tikv-keyspace DEFAULT --keyspace DEFAULT
+  cribwork tikv export --to pd1:2379 --txn --replace";
+
+/// Subcommands of `tikv`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Tikv {
+    /// Copy the keys of a running TiKV cluster into this cluster
+    #[command(after_help = TIKV_HELP)]
+    Import {
+        /// Addresses of TiKV's placement driver (PD)
+        #[arg(long, value_name = "HOST:PORT,...")]
+        from: String,
+        #[command(flatten)]
+        copy: TikvCopy,
+    },
+    /// Copy the keys of this cluster into a running TiKV cluster
+    #[command(after_help = TIKV_HELP)]
+    Export {
+        /// Addresses of TiKV's placement driver (PD)
+        #[arg(long, value_name = "HOST:PORT,...")]
+        to: String,
+        #[command(flatten)]
+        copy: TikvCopy,
+    },
+}
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("api").required(true))]
+pub(crate) struct TikvCopy {
+    /// Copy the transactional keys
+    #[arg(long, group = "api")]
+    pub(crate) txn: bool,
+    /// Copy the raw keys, with their TTLs
+    #[arg(long, group = "api")]
+    pub(crate) raw: bool,
+    /// The column family of the raw keys
+    #[arg(long, value_enum, default_value_t, conflicts_with = "txn")]
+    pub(crate) cf: Family,
+    /// Only keys that start with this text, or with 0x and hexadecimal digits
+    #[arg(long, value_parser = parse::key)]
+    pub(crate) prefix: Option<Bytes>,
+    /// Start over, and overwrite or delete the keys that the target has; only differences are written
+    #[arg(long)]
+    pub(crate) replace: bool,
+    /// The file that records the progress until the command has succeeded
+    #[arg(long, value_name = "FILE", default_value = "cribwork-tikv.json")]
+    pub(crate) state: PathBuf,
+    /// TiKV's keyspace, if it runs with API V2; --keyspace names the one in this cluster
+    #[arg(long, value_name = "NAME")]
+    pub(crate) tikv_keyspace: Option<String>,
+    /// TiKV's setting storage.enable-ttl, if the command asks for it. Check it: a TiKV without TTLs crashes when it
+    /// is asked for one
+    #[arg(long, value_name = "BOOL", conflicts_with_all = ["txn", "tikv_keyspace"])]
+    pub(crate) tikv_enable_ttl: Option<bool>,
+    /// Connect to TiKV over TLS, and trust this authority
+    #[arg(long, value_name = "FILE")]
+    pub(crate) tikv_cacert: Option<PathBuf>,
+    /// The client certificate for TiKV
+    #[arg(long, value_name = "FILE", requires_all = ["tikv_cacert", "tikv_key"])]
+    pub(crate) tikv_cert: Option<PathBuf>,
+    /// The key of that certificate
+    #[arg(long, value_name = "FILE", requires = "tikv_cert")]
+    pub(crate) tikv_key: Option<PathBuf>,
+}

@@ -1,0 +1,62 @@
+//! When the rows of two clusters count as equal.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+/// How far two expiries of one key may lie apart. A TTL has whole seconds, and counts from when its request arrives.
+const EXPIRY_TOLERANCE: Duration = Duration::from_secs(30);
+
+/// What a key holds.
+#[derive(Clone, Debug)]
+pub(super) struct Entry {
+    pub(super) value: Bytes,
+    /// On the clock of this process.
+    pub(super) expires: Option<Duration>,
+}
+
+impl Entry {
+    pub(super) fn equals(&self, other: &Entry) -> bool {
+        let expires_alike = match (self.expires, other.expires) {
+            (Some(one), Some(other)) => one.abs_diff(other) <= EXPIRY_TOLERANCE,
+            (one, other) => one == other,
+        };
+        expires_alike && self.value == other.value
+    }
+
+    /// True if the other cluster may lack the key because it has expired there first.
+    pub(super) fn is_expiring(&self, now: Duration) -> bool {
+        self.expires.is_some_and(|at| at <= now + EXPIRY_TOLERANCE)
+    }
+
+    /// The TTL with which to write it. Zero means none, so a key that is due gets the shortest one.
+    pub(super) fn ttl(&self, now: Duration) -> Duration {
+        self.expires.map_or(Duration::ZERO, |at| at.saturating_sub(now).max(Duration::from_secs(1)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(value: &'static str, expires: Option<u64>) -> Entry {
+        Entry { value: value.into(), expires: expires.map(Duration::from_secs) }
+    }
+
+    #[test]
+    fn a_lost_or_changed_ttl_is_a_difference() {
+        let original = entry("a", Some(100));
+        assert!(original.equals(&entry("a", Some(102))));
+        for other in [entry("a", None), entry("a", Some(200)), entry("b", Some(100))] {
+            assert!(!original.equals(&other) && !other.equals(&original), "{other:?}");
+        }
+    }
+
+    #[test]
+    fn a_key_that_is_due_does_not_become_permanent() {
+        let now = Duration::from_secs(100);
+        let ttls =
+            [None, Some(50), Some(100), Some(160)].map(|at| entry("a", at).ttl(now).as_secs());
+        assert_eq!(ttls, [0, 1, 1, 60]);
+    }
+}

@@ -1,0 +1,186 @@
+//! Reads and writes one of the two clusters, with only the calls that client-go makes too.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cribwork_client::{Client, ClientError, KvPair, RawClient};
+use cribwork_types::{KeyRange, Runtime, Timestamp};
+
+use super::rows::Entry;
+use crate::args::TikvCopy;
+use crate::context::Context;
+use crate::output::failure::Failure;
+
+/// TiKV does not limit the size of a response, so pages start small, and grow towards [`PAGE_BYTES`].
+const FIRST_PAGE_ROWS: u32 = 4;
+const PAGE_ROWS_MAX: usize = 1024;
+const PAGE_BYTES: usize = 2 << 20;
+/// Attempts at one read or write. Each may take the client's whole timeout.
+const ATTEMPTS_MAX: u32 = 6;
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+pub(super) type Rows = BTreeMap<Bytes, Entry>;
+
+pub(super) struct Side {
+    /// For messages.
+    pub(super) name: &'static str,
+    /// Tells it from every other cluster and keyspace.
+    pub(super) id: String,
+    pub(super) client: Client,
+    /// The timestamp of transactional reads; `None` for the newest.
+    pub(super) snapshot: Option<Timestamp>,
+    /// False for a TiKV that must not be asked for a TTL.
+    pub(super) has_ttls: bool,
+    /// `None` for transactional keys.
+    raw: Option<RawClient>,
+    runtime: Arc<dyn Runtime>,
+    page_rows: AtomicU32,
+}
+
+pub(super) fn bytes_of(rows: &Rows) -> usize {
+    rows.iter().map(|(key, entry)| key.len() + entry.value.len()).sum()
+}
+
+/// Names the cluster in the failure.
+pub(super) fn failure(name: &str, error: ClientError) -> Failure {
+    let failure = Failure::from(error);
+    Failure { message: format!("{name}: {}", failure.message), ..failure }
+}
+
+impl Side {
+    pub(super) async fn new(
+        context: &Context,
+        name: &'static str,
+        client: Client,
+        keyspace: Option<&str>,
+        flags: &TikvCopy,
+    ) -> Result<Self, Failure> {
+        let cluster = client.cluster_id().await.map_err(|it| failure(name, it))?;
+        // TiKV's API V2 refuses every name of a column family.
+        let family = Some(flags.cf.name()).filter(|it| *it != "default").unwrap_or_default();
+        Ok(Self {
+            name,
+            id: format!("{cluster}/{}", keyspace.unwrap_or_default()),
+            raw: flags.raw.then(|| client.raw().with_cf(family)),
+            client,
+            snapshot: None,
+            has_ttls: true,
+            runtime: context.runtime.clone(),
+            page_rows: AtomicU32::new(FIRST_PAGE_ROWS),
+        })
+    }
+
+    async fn retry<T>(
+        &self,
+        attempt: impl AsyncFn() -> Result<T, ClientError>,
+    ) -> Result<T, Failure> {
+        for failures in 1..ATTEMPTS_MAX {
+            match attempt().await {
+                Err(error) if error.is_transient() => {
+                    tracing::warn!(%error, cluster = self.name, "retrying")
+                }
+                outcome => return outcome.map_err(|it| failure(self.name, it)),
+            }
+            self.runtime.sleep(RETRY_PAUSE * failures).await;
+        }
+        attempt().await.map_err(|it| failure(self.name, it))
+    }
+
+    pub(super) async fn has_keys(&self, span: &KeyRange) -> Result<bool, Failure> {
+        Ok(!self.page(span).await?.is_empty())
+    }
+
+    /// The first rows of `span`; none only if it has none.
+    pub(super) async fn page(&self, span: &KeyRange) -> Result<Rows, Failure> {
+        let limit = self.page_rows.load(Ordering::Relaxed);
+        // The cause of a failure may be a response that is too large.
+        let rows = match self.try_page(span, limit).await {
+            Ok(rows) => rows,
+            Err(_) => self.retry(async || self.try_page(span, FIRST_PAGE_ROWS).await).await?,
+        };
+        if let Some(row_bytes) = bytes_of(&rows).checked_div(rows.len()) {
+            let fitting =
+                (PAGE_BYTES / (row_bytes + 1)).clamp(1, PAGE_ROWS_MAX.min(rows.len() * 8));
+            self.page_rows.store(fitting as u32, Ordering::Relaxed);
+        }
+        Ok(rows)
+    }
+
+    async fn try_page(&self, span: &KeyRange, limit: u32) -> Result<Rows, ClientError> {
+        let permanent = |pairs: Option<Vec<KvPair>>| {
+            pairs
+                .into_iter()
+                .flatten()
+                .map(|(key, value)| (key, Entry { value, expires: None }))
+                .collect()
+        };
+        let Some(raw) = &self.raw else {
+            let ts = match self.snapshot {
+                Some(ts) => ts,
+                None => self.client.timestamp().await?,
+            };
+            let mut scan = self.client.snapshot(ts).scan_pages(span.clone()).page_rows(limit);
+            return scan.next().await.map(permanent);
+        };
+        let mut scan = raw.scan_pages(span.clone()).page_rows(limit);
+        if !self.has_ttls {
+            return scan.next().await.map(permanent);
+        }
+        let mut rows = Rows::new();
+        // A page is empty if all its keys expire while their TTLs are read.
+        while rows.is_empty()
+            && let Some(page) = scan.next_with_ttl().await?
+        {
+            let now = self.runtime.now();
+            for (key, value, ttl) in page {
+                rows.insert(
+                    key,
+                    Entry { value, expires: (!ttl.is_zero()).then(|| now.saturating_add(ttl)) },
+                );
+            }
+        }
+        Ok(rows)
+    }
+
+    pub(super) async fn write(&self, puts: &Rows, deletes: &Rows) -> Result<(), Failure> {
+        if puts.is_empty() && deletes.is_empty() {
+            return Ok(());
+        }
+        match &self.raw {
+            None => self.retry(async || self.commit(puts, deletes).await).await,
+            Some(raw) => self.retry(async || self.write_raw(raw, puts, deletes).await).await,
+        }
+    }
+
+    async fn commit(&self, puts: &Rows, deletes: &Rows) -> Result<(), ClientError> {
+        let transaction = self.client.begin().await?;
+        for (key, entry) in puts {
+            match key.is_empty() {
+                true => transaction.put_empty_key(entry.value.clone())?,
+                false => transaction.put(key.clone(), entry.value.clone())?,
+            }
+        }
+        deletes.keys().try_for_each(|key| transaction.delete(key.clone()))?;
+        transaction.commit().await.map(drop)
+    }
+
+    async fn write_raw(
+        &self,
+        raw: &RawClient,
+        puts: &Rows,
+        deletes: &Rows,
+    ) -> Result<(), ClientError> {
+        let (now, mut rows) = (self.runtime.now(), Vec::new());
+        for (key, entry) in puts {
+            match key.is_empty() {
+                true => raw.put_empty_key(entry.value.clone(), entry.ttl(now)).await?,
+                false => rows.push((key.clone(), entry.value.clone(), entry.ttl(now))),
+            }
+        }
+        raw.batch_put_with_ttl(rows).await?;
+        raw.batch_delete(deletes.keys().cloned()).await
+    }
+}
