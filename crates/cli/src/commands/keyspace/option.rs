@@ -10,7 +10,14 @@ use crate::context::deadline::{Kind, within};
 use crate::output::failure::Failure;
 
 fn works_inside(command: &Command) -> bool {
-    matches!(command, Command::Kv(_) | Command::Txn(_) | Command::Feed(_) | Command::Workload(_))
+    matches!(
+        command,
+        Command::Kv(_)
+            | Command::Txn(_)
+            | Command::Feed(_)
+            | Command::Workload(_)
+            | Command::Tikv(_)
+    )
 }
 
 /// Refuses the option for a command that would ignore it.

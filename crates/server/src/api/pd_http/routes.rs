@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use cribwork_proto::cribwork::admin::ConfigRequest;
 use cribwork_proto::cribwork::admin::admin_client::AdminClient;
+use cribwork_proto::cribwork::keyspaces::keyspaces_client::KeyspacesClient;
+use cribwork_proto::cribwork::keyspaces::{CreateRequest, ListRequest};
 use cribwork_proto::kvrpcpb::StoreSafeTsRequest;
 use cribwork_proto::pdpb::pd_client::PdClient;
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
-use cribwork_proto::{metapb, pdpb};
+use cribwork_proto::{keyspace, metapb, pdpb};
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
 use futures::future::join_all;
 use http::{Method, Uri};
@@ -55,6 +57,14 @@ pub(super) async fn route(
         ("POST", ["v1", "checker", name]) => {
             pause(services, name, Some(field(body, "delay")?.to_string())).await
         }
+        ("GET", ["v2", "keyspaces"]) => {
+            Ok(json!({ "keyspaces": keyspaces(services).await?, "next_page_token": "" }))
+        }
+        ("GET", ["v2", "keyspaces", name]) => {
+            let found = keyspaces(services).await?.into_iter().find(|it| it["name"] == *name);
+            found.ok_or_else(|| Status::not_found("keyspace does not exist"))
+        }
+        ("POST", ["v2", "keyspaces"]) => create_keyspace(services, field(body, "name")?).await,
         _ => Err(Status::not_found(UNKNOWN_ROUTE)),
     }
 }
@@ -141,4 +151,19 @@ async fn pause(
     let request = ConfigRequest { key: format!("pause.{checker}"), value: seconds };
     let settings = AdminClient::new(services).config(request).await?.into_inner().settings;
     Ok(json!({ "paused": settings.iter().any(|it| it.value != "0") }))
+}
+
+async fn keyspaces(services: Services) -> Result<Vec<Value>, Status> {
+    let all = KeyspacesClient::new(services).list(ListRequest {}).await?.into_inner().keyspaces;
+    Ok(keyspace::existing(all).into_iter().map(keyspace::meta).map(shapes::keyspace).collect())
+}
+
+async fn create_keyspace(services: Services, name: Value) -> Result<Value, Status> {
+    let Value::String(name) = name else {
+        return Err(Status::invalid_argument("the name must be a string"));
+    };
+    let created =
+        KeyspacesClient::new(services).create(CreateRequest { name, id: None }).await?.into_inner();
+    let new = created.keyspace.filter(|_| !created.existed).map(keyspace::meta);
+    new.map(shapes::keyspace).ok_or_else(|| Status::already_exists("keyspace already exists"))
 }

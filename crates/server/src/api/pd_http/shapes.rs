@@ -1,5 +1,6 @@
 //! The JSON documents of PD's HTTP API.
 
+use cribwork_proto::keyspacepb::KeyspaceMeta;
 use cribwork_proto::{metapb, pdpb};
 use serde_json::{Value, json};
 
@@ -44,6 +45,17 @@ pub(super) fn region(found: &pdpb::Region) -> Option<Value> {
         "peers": region.peers.iter().map(peer).collect::<Value>(),
         "leader": found.leader.as_ref().map(peer),
     }))
+}
+
+pub(super) fn keyspace(keyspace: KeyspaceMeta) -> Value {
+    json!({
+        "id": keyspace.id,
+        "name": keyspace.name,
+        "state": keyspace.state().as_str_name(),
+        "created_at": keyspace.created_at,
+        "state_changed_at": keyspace.state_changed_at,
+        "config": {},
+    })
 }
 
 fn peer(peer: &metapb::Peer) -> Value {
