@@ -158,4 +158,5 @@ def test_the_last_node_answers_from_its_own_replica(tmp_path: Path) -> None:
             assert (status["header"]["revision"], status.get("leader")) == (revision, None)
             assert min(status["raftIndex"], status["raftTerm"]) > 0
             assert etcdctl("get", "--consistency=s", "key").split() == ["key", "value"]
+            assert etcdctl("lease", "list") == "found 0 leases\n"
             assert (hashed(), len(names())) == (expected, len(STORES))

@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::EtcdApi;
 use super::kv::respond;
-use crate::client::Client;
+use crate::client::{Client, Source};
 use crate::errors::{status, unexpected};
 
 /// Maximum number of keep-alives of one stream that are in flight.
@@ -108,6 +108,12 @@ impl Lease for EtcdApi {
         &self,
         request: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
-        respond(self.client.on_behalf(&request).all_leases().await)
+        respond(
+            self.client
+                .on_behalf(&request)
+                .reading_from(Source::LeaderOrReplica)
+                .all_leases()
+                .await,
+        )
     }
 }

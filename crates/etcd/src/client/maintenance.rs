@@ -10,10 +10,10 @@ use cribwork_proto::etcd::etcdserverpb::alarm_request::AlarmAction;
 use cribwork_proto::etcd::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, HashKvResponse,
 };
-use cribwork_types::{RuntimeExt, mutant};
+use cribwork_types::mutant;
 use prost::Message;
 
-use super::{Client, split_status};
+use super::{Client, Source, split_status};
 use crate::errors::{invalid, unexpected};
 use crate::route::Operation;
 
@@ -86,7 +86,8 @@ impl Client {
             _ = head.follower_read(leader.applied_index, CATCH_UP_TIMEOUT).await;
         }
         let is_local = head.is_some() && !mutant!("etcd-hash-from-leader");
-        let member = Self { is_local, ..self.clone() };
+        let member =
+            self.clone().reading_from(if is_local { Source::Replica } else { Source::Leader });
         let state = member.state().await?;
         let hash_revision = if revision > 0 { revision } else { state.revision };
         if hash_revision < state.compacted {

@@ -32,6 +32,7 @@ use cribwork_types::{KeyRange, mutant};
 
 pub use self::accounts::{Freshness, Users};
 pub(crate) use self::maintenance::alarms;
+pub(crate) use self::outage::Source;
 pub use self::permissions::{Credentials, NamespaceUser};
 pub(crate) use self::save::SNAPSHOT;
 use crate::errors::{invalid, undetermined, unexpected};
@@ -60,8 +61,7 @@ pub(crate) struct Client {
     pub(crate) credentials: Option<Credentials>,
     /// The caller wants an error rather than a wait if there is no leader.
     pub(crate) requires_leader: bool,
-    /// All reads go to this store's replica of the head.
-    is_local: bool,
+    source: Source,
 }
 
 impl Client {
@@ -76,7 +76,7 @@ impl Client {
             caller: None,
             credentials: Some(Credentials::default()),
             requires_leader: false,
-            is_local: false,
+            source: Source::Leader,
         }
     }
 
@@ -90,7 +90,7 @@ impl Client {
             caller: None,
             credentials: None,
             requires_leader: false,
-            is_local: false,
+            source: Source::Leader,
         }
     }
 
@@ -165,10 +165,11 @@ impl Client {
     }
 
     async fn ask(&self, operation: &Operation) -> Result<Answer, Failure> {
-        if self.is_local {
+        if self.source == Source::Replica {
             return Box::pin(self.heads.serve_locally(operation)).await;
         }
-        if is_serializable(&operation.request)
+        if self.source == Source::LeaderOrReplica
+            || is_serializable(&operation.request)
             || (mutant!("etcd-any-read-is-local") && !writes(&operation.request))
         {
             return Box::pin(self.ask_leader_or_replica(operation)).await;

@@ -20,6 +20,15 @@ const CHECK_PERIOD: Duration = Duration::from_millis(50);
 /// How long a node without a replica of the head waits for the leader's status. etcdctl waits for 5 s.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Who answers the requests of a client. Only one that never writes may use this store's replica of the head.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source {
+    Leader,
+    /// As for a serializable read.
+    LeaderOrReplica,
+    Replica,
+}
+
 /// True if the request has the metadata of clientv3's `WithRequireLeader`.
 pub(super) fn requires_leader<T>(request: &tonic::Request<T>) -> bool {
     request.metadata().get("hasleader").is_some_and(|it| it == "true")
@@ -30,6 +39,10 @@ fn is_unanswered(failure: &Failure) -> bool {
 }
 
 impl Client {
+    pub(crate) fn reading_from(self, source: Source) -> Self {
+        Self { source, ..self }
+    }
+
     fn hears_majority(&self, head: &Replica) -> bool {
         let range = head.descriptor();
         let live = range.voters().filter(|it| self.parts().multi.store_is_live(it.store));
