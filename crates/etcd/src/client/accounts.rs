@@ -1,7 +1,6 @@
 //! Reads and changes the namespace's own users.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_auth::accounts::AccountTable;
@@ -13,14 +12,11 @@ use cribwork_proto::cribwork::namespaces::users_request::Action;
 use cribwork_types::{FeatureLevel, RuntimeExt};
 use tonic::Status;
 
-use super::Client;
 use super::permissions::{ATTEMPTS_MAX, NamespaceUser};
 use super::rights::{USERS_CALL, denied};
+use super::{Client, split_status};
 use crate::errors::{no_leader, status, unexpected};
 use crate::route::Operation;
-
-/// How long [`Freshness::Available`] waits for the leader.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How recent a copy of the accounts must be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,10 +28,10 @@ pub enum Freshness {
 }
 
 impl Client {
-    /// Updates the node's copy from its replica of the head. Returns false if it has none.
-    async fn load_local_accounts(&self) -> Result<bool, Failure> {
+    /// Updates the node's copy from its replica of the head, if it has one.
+    async fn load_local_accounts(&self) -> Result<(), Failure> {
         if self.heads.context.head(&self.name).is_none() {
-            return Ok(false);
+            return Ok(());
         }
         let (name, hub, engine) =
             (self.name.clone(), self.hub.clone(), self.parts().engine.clone());
@@ -44,7 +40,7 @@ impl Client {
             if stored_state(&name, &*snapshot)?.accounts_version > hub.accounts.version() {
                 hub.accounts.install(stored_accounts(&name, &*snapshot)?);
             }
-            Ok(true)
+            Ok(())
         };
         self.parts().runtime.blocking(load).await
     }
@@ -71,17 +67,12 @@ impl Client {
         &self,
         freshness: Freshness,
     ) -> Result<Arc<AccountTable>, Failure> {
-        let from_leader = async {
-            let version = self.status().await?.0.accounts_version;
-            self.reach_accounts(version).await
+        let request = Operation::new(&self.name, Request::Status(true));
+        let answer = match freshness {
+            Freshness::Current => self.ask(&request).await?,
+            Freshness::Available => self.ask_leader_or_replica(&request).await?,
         };
-        if freshness == Freshness::Available && self.load_local_accounts().await? {
-            let limit = self.parts().multi.timeout_for(LEADER_TIMEOUT, 2);
-            // The replica's copy serves if this fails.
-            _ = self.parts().runtime.timeout(limit, from_leader).await;
-        } else {
-            from_leader.await?;
-        }
+        self.reach_accounts(split_status(answer)?.0.accounts_version).await?;
         Ok(self.hub.accounts.table())
     }
 

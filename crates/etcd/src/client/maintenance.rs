@@ -48,6 +48,10 @@ impl Client {
             .map_err(|_| invalid("the alarm is not NONE, NOSPACE or CORRUPT"))?;
         let named = AlarmMember { member_id: request.member_id, alarm: request.alarm };
         let (state, head) = self.status().await?;
+        if action != AlarmAction::Get {
+            self.reach_accounts(state.accounts_version).await?;
+            self.check_root("/etcdserverpb.Maintenance/Alarm", &self.hub.accounts.table())?;
+        }
         let is_raised = raised(&state).any(|it| it == named);
         let alarms = match action {
             AlarmAction::Get => {
