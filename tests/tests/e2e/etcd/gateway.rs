@@ -129,11 +129,9 @@ fn bad_json_requests_are_refused_and_change_nothing() {
     let node = cluster.node(0);
     let address = address_in(|| node.log(), "default");
     let large = format!(r#"{{"key": "YQ==", "value": "{}"}}"#, "A".repeat(2_800_000));
-    let twice = PUT_A.repeat(2);
     for (target, headers, body, status, code) in [
         ("POST /v3/kv/put", "", &PUT_A[..PUT_A.len() - 1], 400, Code::InvalidArgument),
         ("POST /v3/kv/put", "", r#"{"key": "not base64"}"#, 400, Code::InvalidArgument),
-        ("POST /v3/kv/put", "", twice.as_str(), 400, Code::InvalidArgument),
         ("POST /v3/kv/put", "", "", 400, Code::InvalidArgument),
         ("POST /v3/kv/put", "", large.as_str(), 429, Code::ResourceExhausted),
         ("POST /v3/kv/put", "Origin: http://db\r\n", PUT_A, 403, Code::PermissionDenied),

@@ -151,7 +151,12 @@ fn from_file(node: &NodeFlags) -> Result<Settings, ServerError> {
         &mut files.key,
         &mut files.audit_log,
     ];
-    for path in paths.into_iter().flatten().chain([&mut config.data_dir]) {
+    let of_ports = extra
+        .etcd
+        .port
+        .values_mut()
+        .flat_map(|it| [&mut it.cert_file, &mut it.key_file, &mut it.trusted_ca_file]);
+    for path in paths.into_iter().chain(of_ports).flatten().chain([&mut config.data_dir]) {
         *path = path::resolve(path.clone()).map_err(ServerError::Config)?;
     }
     Ok(Settings { memory: extra.memory.or(available), config, extra })

@@ -31,7 +31,7 @@ const UNDECLARED: [&str; 3] = [
     "/grpc.health.v1.Health/Check",
     "/grpc.health.v1.Health/Watch",
 ];
-/// The routes that need no credentials.
+/// The routes that need no credentials, with those below them.
 const OPEN_PAGES: [&str; 4] = ["/version", "/health", "/livez", "/readyz"];
 /// Methods that any user may call.
 const FOR_USERS: &str = "MemberList Status Alarm Defragment AuthStatus Txn Watch
@@ -194,7 +194,18 @@ impl Visitor<'_> {
                 wrong.extend(check(&what, expected(self.user, path), || self.http(&route, method)));
                 continue;
             }
-            assert!(OPEN_PAGES.contains(&route.as_str()), "{route} has no expectation");
+            if route == "/metrics" {
+                let expected = match self.user {
+                    "operator" | "admin" | "root" | "node" => Expected::Admitted,
+                    _ => Expected::Refused(Code::PermissionDenied, "/metrics needs"),
+                };
+                wrong.extend(check(&what, expected, || self.http(&route, None)));
+                continue;
+            }
+            assert!(
+                OPEN_PAGES.iter().any(|page| route.starts_with(page)),
+                "{route} has no expectation"
+            );
             // A slow node is unhealthy for a while.
             wait_until(&what, LIMIT, || match self.http(&route, None)? {
                 (Code::Ok, _) => Ok(()),

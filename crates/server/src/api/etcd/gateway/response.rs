@@ -34,10 +34,7 @@ pub(super) fn typed(
 
 /// The response to a failed request.
 pub(super) fn error(status: &Status) -> Response<Body> {
-    // Clients that were written for etcd 3.5 or older read `error`.
-    let mut body = describe(status);
-    body["error"] = status.message().into();
-    failed(status, body.to_string())
+    failed(status, describe(status).to_string())
 }
 
 /// The response to a stream that failed before its first message.
