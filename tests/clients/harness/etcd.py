@@ -84,13 +84,17 @@ class Gateway:
             context.load_cert_chain(files["cert"], files["key"])
         return http.client.HTTPSConnection(address, timeout=self._timeout, context=context)
 
-    def request(self, method: str, path: str, body: bytes | None = None) -> Any:
+    def fetch(self, method: str, path: str, body: bytes | None = None) -> tuple[int, bytes]:
+        """Return the status and the body of a response."""
         with closing(self.connect()) as connection:
             connection.request(method, path, body, {"Authorization": self.token} if self.token else {})
             response = connection.getresponse()
-            answer = response.read()
-        if response.status != 200:
-            raise GatewayError(response.status, answer)
+            return response.status, response.read()
+
+    def request(self, method: str, path: str, body: bytes | None = None) -> Any:
+        status, answer = self.fetch(method, path, body)
+        if status != 200:
+            raise GatewayError(status, answer)
         return json.loads(answer)
 
     def call(self, path: str, **fields: object) -> Any:

@@ -17,6 +17,8 @@ import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
 from harness.cluster import Cluster, started
+from harness.etcd import Endpoints, Gateway
+from harness.ports import free_address
 from harness.process import run
 from harness.rpc import connect, context, kvrpcpb
 from harness.wait import PATIENCE, wait_for
@@ -105,10 +107,10 @@ def receiver() -> Iterator[Receiver]:
 
 
 @contextmanager
-def exporting(directory: Path, receiver: Receiver, sample: float) -> Iterator[Node]:
+def exporting(directory: Path, receiver: Receiver, sample: float, *more: str) -> Iterator[Node]:
     node = Node(directory, stores=[1])
     flags = ["--trace-endpoint", f"http://127.0.0.1:{receiver.server_port}", "--trace-sample", str(sample)]
-    with started(node, flags=[*flags, "--log-format", "json", "--redact", "true"]):
+    with started(node, flags=[*flags, *more, "--log-format", "json", "--redact", "true"]):
         yield node
 
 
@@ -139,6 +141,29 @@ def test_a_request_joins_the_trace_of_its_client(tmp_path: Path, receiver: Recei
         assert get.trace_id != put.trace_id
         assert not get.parent_span_id
         wait_for("both traces to be counted", lambda: node.counter("traces_exported") >= 2)
+    assert MARKER not in b"".join(receiver.bodies)
+
+
+def test_an_etcd_call_is_traced_and_logged(tmp_path: Path, receiver: Receiver) -> None:
+    address = free_address()
+    with exporting(tmp_path, receiver, 0, "--etcd-listen", address) as node, connect(address) as channel:
+        port = Gateway(Endpoints((address,)))
+        wait_for("the namespace", port.is_healthy)
+        metadata = [("traceparent", f"00-{1:032x}-{PARENT_SPAN}-01")]
+        channel.unary_unary("/etcdserverpb.KV/Put")(bytes([10, len(MARKER)]) + MARKER, PATIENCE, metadata)
+        put = receiver.first(name="etcd_put")
+        assert (put.parent_span_id.hex(), attributes(put)["cribwork.namespace"]) == (PARENT_SPAN, "default")
+        stages = receiver.spans(parent_span_id=put.span_id)
+        assert [stage.name for stage in stages] == ["latches", "evaluation", "replication"]
+        assert sum(map(nanoseconds, stages)) == nanoseconds(put)
+
+        def is_logged() -> bool:
+            port.put(MARKER, bytes(1 << 20))
+            return '"call":"etcd_put","namespace":"default"' in node.nodes[1].output()
+
+        node.ask("config", "set", "slow_request", "1ms")
+        wait_for("a slow put", is_logged, interval=0.5)
+        assert MARKER.decode() not in node.nodes[1].output()
     assert MARKER not in b"".join(receiver.bodies)
 
 
