@@ -255,12 +255,7 @@ impl Core {
         let opened = match slot.channel.get() {
             Some(Ok(channel)) => Ok(channel),
             _ => {
-                let (left, opening) =
-                    (call.remaining(&*self.runtime), self.open(replica.store, &slot));
-                let Ok(opened) = Box::pin(self.runtime.timeout(left, opening)).await else {
-                    if self.is_cut_short(call) {
-                        self.probe_store(replica.store, &slot);
-                    }
+                let Some(opened) = Box::pin(self.open_for(call, replica.store, &slot)).await else {
                     return retry(format!("connecting to store {} timed out", replica.store));
                 };
                 limit = self.attempt_limit(call);
@@ -306,6 +301,21 @@ impl Core {
             }
             Err(error) => self.on_channel_error(call, R::EFFECT, replica.store, &slot, error),
         }
+    }
+
+    /// Opens the channel to a store; `None` if `call` runs out of time first.
+    async fn open_for<'s>(
+        &self,
+        call: &Call,
+        store: StoreId,
+        slot: &'s Arc<Slot>,
+    ) -> Option<Result<&'s Arc<dyn StoreChannel>, ChannelError>> {
+        let left = call.remaining(&*self.runtime);
+        let opened = self.runtime.timeout(left, self.open(store, slot)).await.ok();
+        if opened.is_none() && self.is_cut_short(call) {
+            self.probe_store(store, slot);
+        }
+        opened
     }
 
     /// Handles a channel error and decides whether to retry.
