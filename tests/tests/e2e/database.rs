@@ -47,6 +47,26 @@ async fn a_watch_continues_its_snapshot() -> Outcome {
 }
 
 #[tokio::test]
+async fn a_database_stays_in_its_keyspace() -> Outcome {
+    let cluster = TestCluster::start().await?;
+    let outside = cluster.db();
+    outside.client().create_keyspace("shop").await?;
+    let shop = Database::from(outside.client().in_keyspace("shop").await?);
+    let shop = shop.with_timeout(Duration::from_secs(60));
+    let mut watch = shop.watch(..).await?;
+    for (db, key) in [(outside, "outer"), (&shop, "inner")] {
+        db.run(async |txn| txn.put(key, "1")).await?;
+        db.raw().put(key, "2").await?;
+        assert_eq!(db.raw().scan(..).reverse().into_vec().await?, [(key.into(), "2".into())]);
+    }
+    assert_eq!(watch.try_next().await?.map(|it| it.key), Some("inner".into()));
+    for db in [outside, &shop] {
+        assert_eq!(db.run(async |txn| txn.delete_range(..).await).await?, 1);
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_spawned_task_scans_tuples_across_ranges() -> Outcome {
     async fn work(db: Database) -> Outcome {
         let numbers = Subspace::from("numbers");
