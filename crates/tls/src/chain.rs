@@ -8,7 +8,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::certificate::{authority_name, rfc3339};
 #[cfg(feature = "etcd")]
-use crate::etcd::ALGORITHMS;
+use crate::extended::ecdsa::ALGORITHMS;
 use crate::files::read_chain;
 use crate::{Paths, TlsError};
 

@@ -12,11 +12,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::server::TlsStream;
 
-use super::ecdsa::signing_key;
-use super::leaf::Leaf;
-use super::trust::Trust;
-use super::verifier::{ClientVerifier, ServerVerifier};
 use crate::chain::{Link, expiry};
+use crate::extended::ecdsa::signing_key;
+use crate::extended::leaf::Leaf;
+use crate::extended::trust::Trust;
+use crate::extended::verifier::{ClientVerifier, ServerVerifier};
 use crate::files::{provider, read_chain, read_key};
 use crate::node::{accept, server_config};
 use crate::verify::check_client;

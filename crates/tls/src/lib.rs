@@ -11,8 +11,9 @@
 //! - `chain`: when a chain expires, and whether the users' authority can issue a node's certificate.
 //! - `client`: [`ClientTls`], the connecting side.
 //! - `verify`: decides whether a certificate is a node's, a user's or neither.
+//! - `extended`: the further kinds of certificates that etcd's servers and clients have (feature `etcd`).
 //! - `node`: [`NodeTls`], a node's certificates for both sides.
-//! - `etcd`: the further kinds of certificates that etcd's servers and clients have (feature `etcd`).
+//! - `etcd`: an etcd port's own certificates, and connections to etcd (feature `etcd`).
 //! - `authority`, `issue`: sign and verify new certificates, and write their files (feature `issue`).
 
 #![forbid(unsafe_code)]
@@ -27,6 +28,8 @@ mod error;
 #[cfg(feature = "etcd")]
 #[doc(hidden)]
 pub mod etcd;
+#[cfg(feature = "etcd")]
+mod extended;
 mod files;
 #[cfg(test)]
 mod fuzz;

@@ -102,7 +102,11 @@ impl NodeTls {
         let grpc = server_config(verifier.clone(), &pair, &["h2"])?;
         let http = server_config(verifier.clone(), &pair, &["http/1.1"])?;
         #[cfg(feature = "etcd")]
-        let verifier = crate::etcd::ClientVerifier::build(&paths.users_ca, &users, Some(verifier))?;
+        let verifier = crate::extended::verifier::ClientVerifier::build(
+            &paths.users_ca,
+            &users,
+            Some(verifier),
+        )?;
         let links = Link::parse_all(&pair.cert);
         let shared = shared_authority(&node_authorities, &user_authorities, &links);
         Ok(Self {

@@ -107,7 +107,7 @@ impl SignatureVerificationAlgorithm for Ecdsa {
 }
 
 /// Parses a key of a kind that ring knows, or of P-521.
-pub(super) fn signing_key(der: &PrivateKeyDer<'_>) -> Option<Arc<dyn SigningKey>> {
+pub(crate) fn signing_key(der: &PrivateKeyDer<'_>) -> Option<Arc<dyn SigningKey>> {
     if let Ok(key) = provider().key_provider.load_private_key(der.clone_key()) {
         return Some(key);
     }

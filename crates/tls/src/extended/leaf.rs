@@ -19,16 +19,16 @@ const VERSION_3: &[u8] = b"\xa0\x03\x02\x01\x02";
 /// Where the value of `cA` is in the basic constraints.
 const AUTHORITY_FLAG_AT: usize = 4;
 
-pub(super) struct Leaf {
+pub(crate) struct Leaf {
     /// The copy. It has the names, dates, usages and key of the original.
-    pub(super) der: CertificateDer<'static>,
+    pub(crate) der: CertificateDer<'static>,
     /// The part that a signature covers, of the copy and of the original.
     copied: Vec<u8>,
     signed: Vec<u8>,
 }
 
 impl Leaf {
-    pub(super) fn new(original: &[u8]) -> Result<Self, CertificateError> {
+    pub(crate) fn new(original: &[u8]) -> Result<Self, CertificateError> {
         Self::parse(original).ok_or(CertificateError::BadEncoding)
     }
 
@@ -50,7 +50,7 @@ impl Leaf {
     }
 
     /// `algorithm`, for the chain of the copy.
-    pub(super) fn adapt(
+    pub(crate) fn adapt(
         &self,
         algorithm: &'static dyn SignatureVerificationAlgorithm,
     ) -> OnOriginal<'_> {
@@ -74,7 +74,7 @@ fn sequence(first: &[u8], rest: &[u8]) -> Option<Vec<u8>> {
 
 /// Verifies the copy's signature over the original, and all others as they are.
 #[derive(Debug)]
-pub(super) struct OnOriginal<'l> {
+pub(crate) struct OnOriginal<'l> {
     algorithm: &'static dyn SignatureVerificationAlgorithm,
     copied: &'l [u8],
     signed: &'l [u8],

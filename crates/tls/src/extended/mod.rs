@@ -5,16 +5,10 @@
 //! - `leaf`: a peer's own certificate, in a form that webpki reads.
 //! - `trust`: verifies chains against a file of authorities.
 //! - `verifier`: the verifiers of both sides of a handshake.
-//! - `endpoint`: [`PortTls`] and [`connector`].
 
-mod ecdsa;
-mod endpoint;
-mod leaf;
+pub(crate) mod ecdsa;
+pub(crate) mod leaf;
 #[cfg(test)]
 mod tests;
-mod trust;
-mod verifier;
-
-pub(crate) use ecdsa::ALGORITHMS;
-pub use endpoint::{PortTls, connector};
-pub(crate) use verifier::ClientVerifier;
+pub(crate) mod trust;
+pub(crate) mod verifier;

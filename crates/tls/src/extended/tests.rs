@@ -53,7 +53,7 @@ fn a_copied_certificate_keeps_its_dates_and_its_signature() {
         for at in 4..der.len() {
             let mut changed = der.to_vec();
             changed[at] ^= 1;
-            assert!(verify(&changed, 1).is_err(), "byte {at}");
+            assert!(verify(&changed, 1).is_err(), "a forged certificate was accepted: byte {at}");
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::TlsError;
 
 /// The certificates of one file. As in Go, their dates count, and one that is no authority vouches only for itself.
 #[derive(Debug)]
-pub(super) struct Trust(Vec<Trusted>);
+pub(crate) struct Trust(Vec<Trusted>);
 
 #[derive(Debug)]
 struct Trusted {
@@ -27,7 +27,7 @@ struct Trusted {
 
 impl Trust {
     /// Trusts `certificates`, which are from the file `path`.
-    pub(super) fn new(
+    pub(crate) fn new(
         path: &Path,
         certificates: &[CertificateDer<'static>],
     ) -> Result<Self, TlsError> {
@@ -46,7 +46,7 @@ impl Trust {
     }
 
     /// Verifies everything about `own` but its hosts.
-    pub(super) fn verify(
+    pub(crate) fn verify(
         &self,
         own: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],

@@ -99,7 +99,7 @@ impl ClientCertVerifier for ClientVerifier {
 
 /// Verifies a member of etcd.
 #[derive(Debug)]
-pub(super) struct ServerVerifier(pub(super) Trust);
+pub(crate) struct ServerVerifier(pub(crate) Trust);
 
 impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
