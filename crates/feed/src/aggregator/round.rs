@@ -82,16 +82,21 @@ impl Rounds {
         limit: Duration,
     ) -> Result<Round, ServerError> {
         loop {
-            let round = self.ask(from, to, limit).await?;
-            let fences = round.responses.iter().map(|it| it.fences).fold(0, u64::wrapping_add);
-            // A keyspace has commits only after its ranges were fenced.
-            if fences == self.fences || mutant!("feed-shows-keyspace") {
-                return Ok(round);
+            let round = self.ask(from, to, limit).await;
+            let sum =
+                |it: &Round| it.responses.iter().map(|it| it.fences).fold(0, u64::wrapping_add);
+            let fences = round.as_ref().map_or(0, sum);
+            // A keyspace has commits only after its ranges were fenced. A failure may be due to its deletion.
+            if (round.is_ok() && fences == self.fences) || mutant!("feed-shows-keyspace") {
+                return round;
             }
-            let spans = self.scope.narrow(self.stores.parts(), &self.spans).await?;
+            let spans = match self.scope.narrow(self.stores.parts(), &self.spans).await {
+                Ok(spans) => spans,
+                Err(error) => return round.and(Err(error)),
+            };
             self.fences = fences;
             if std::mem::replace(&mut self.spans, spans) == self.spans {
-                return Ok(round);
+                return round;
             }
         }
     }

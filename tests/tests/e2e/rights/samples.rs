@@ -36,7 +36,7 @@ pub(super) enum Need {
 }
 
 /// The methods for which an empty request is harmless: it names no cluster, store, range, cursor or namespace.
-const EMPTY: [(Need, &str, &str); 30] = [
+const EMPTY: [(Need, &str, &str); 35] = [
     (Need::Nothing, "grpc.health.v1.Health", "Check Watch"),
     (Need::Certificate, "cribwork.security.Security", "WhoAmI"),
     (
@@ -79,6 +79,11 @@ const EMPTY: [(Need, &str, &str); 30] = [
         "Identify Bootstrap Register Heartbeat AllocIds SplitRange TransferRangeLeader ChangeReplicas MergeStep
          CompareReplicas ReadFingerprint ReportDiffering BeginWait",
     ),
+    (Need::User, "keyspacepb.Keyspace", "LoadKeyspace GetAllKeyspaces"),
+    (Need::Admin, "keyspacepb.Keyspace", "UpdateKeyspaceState"),
+    (Need::User, "cribwork.keyspaces.Keyspaces", "List"),
+    (Need::Admin, "cribwork.keyspaces.Keyspaces", "Create SetState"),
+    (Need::Node, "cribwork.keyspaces.Keyspaces", "Step"),
     (Need::Node, "cribwork.peer.Peer", "Deliver"),
     (Need::Node, "cribwork.peer.Tunnels", "Open"),
     (Need::Node, "cribwork.security.Policies", "Commit Install"),

@@ -12,9 +12,10 @@ use tonic::{Code, Status};
 use super::{LIMIT, Rig, WHO_AM_I, call};
 
 /// The services and methods that need a node's certificate.
-const NODE_ONLY: [&str; 9] = [
+const NODE_ONLY: [&str; 10] = [
     "/cribwork.admin.Node/",
     "/cribwork.feed.Changes/",
+    "/cribwork.keyspaces.Keyspaces/Step",
     "/cribwork.lineage.Lineage/",
     "/cribwork.monitor.Monitor/AnnounceStop",
     "/cribwork.monitor.Monitor/Backlog",
