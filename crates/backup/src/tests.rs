@@ -4,6 +4,7 @@ mod encryption;
 mod fake_namespaces;
 mod increments;
 mod interruptions;
+mod keyspaces;
 mod large;
 mod namespaces;
 mod node;

@@ -8,6 +8,7 @@ mod disk;
 mod garbage;
 mod harness;
 mod inspect;
+mod keyspaces;
 mod lineage;
 mod links;
 mod loopback;

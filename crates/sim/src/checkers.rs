@@ -97,6 +97,7 @@ impl CheckerProof {
         proof(&["orphans"], Bug::RemovalLeavesData, "conf-changes", 4),
         proof(&["linearizable"], Bug::IntervalCutShort, "quiet", 4),
         proof(&["raw-rows"], Bug::IntervalCutShort, "prefix-splits", 15),
+        named(&["keyspaces"], "v1-reads-keyspace", "keyspaces", 8),
         proof(&["expiry"], Bug::ExpiredShown, "quiet", 6),
         proof(
             &["append", "bank", "acknowledged", "replay"],

@@ -66,6 +66,11 @@ final class Checks {
     expectRows(what, sorted, wanted);
   }
 
+  /** Selects API V2, and so the keyspace DEFAULT, if the third argument says so. */
+  static TiConfiguration withApi(TiConfiguration conf, String[] args) {
+    return patient(args.length > 2 ? conf.setApiVersion(TiConfiguration.ApiVersion.valueOf(args[2])) : conf);
+  }
+
   /** Raises the timeouts, which are 200 ms for a call and 2 s for an operation, so that speed decides nothing. */
   static TiConfiguration patient(TiConfiguration conf) {
     conf.setTimeout(PATIENCE_MS);

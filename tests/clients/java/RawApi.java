@@ -11,7 +11,7 @@ import org.tikv.kvproto.Kvrpcpb.KvPair;
 import org.tikv.raw.RawKVClient;
 import org.tikv.shade.com.google.protobuf.ByteString;
 
-/** Checks one part of the raw API and deletes all raw keys. Arguments: the endpoints and the part. */
+/** Checks one part of the raw API and deletes all raw keys. Arguments: the endpoints, the part, and perhaps V2. */
 final class RawApi {
   private static final ByteString KEY = Checks.key(3, "key");
   private static final ByteString ONE = Checks.bytes("one");
@@ -20,7 +20,7 @@ final class RawApi {
   private RawApi() {}
 
   public static void main(String[] args) throws Exception {
-    TiConfiguration conf = Checks.patient(TiConfiguration.createRawDefault(args[0]));
+    TiConfiguration conf = Checks.withApi(TiConfiguration.createRawDefault(args[0]), args);
     conf.setEnableAtomicForCAS(args[1].equals("compare_and_set"));
     TiSession session = TiSession.create(conf);
     try (RawKVClient client = session.createRawClient()) {

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from harness.cluster import Cluster, CommandFailed
+from harness.cluster import STORES, Cluster, CommandFailed
 from harness.ports import HOST
 from harness.process import environment
 
@@ -44,8 +44,8 @@ def query(options: Mapping[str, str]) -> str:
 class SecureCluster(Cluster):
     """A cluster whose nodes and commands use the certificates in `certs`, or none while that is None."""
 
-    def __init__(self, directory: Path, certs: Path | None) -> None:
-        super().__init__(directory)
+    def __init__(self, directory: Path, certs: Path | None, stores: Sequence[int] = STORES) -> None:
+        super().__init__(directory, stores=stores)
         self.certs = certs
 
     def certs_flags(self) -> list[str]:

@@ -10,6 +10,7 @@ use tikv_client::{
 
 mod fail_points;
 mod garbage;
+mod keyspaces;
 mod load;
 mod pessimistic;
 
@@ -44,16 +45,20 @@ fn numbers(pairs: impl IntoIterator<Item = KvPair>) -> Vec<u8> {
 #[test]
 fn every_call_works_over_many_ranges() {
     let cluster = Cluster::with_ranges(3, 8);
-    let clients = Load::new();
-    clients.block_on(raw_calls(cluster.endpoints()));
-    clients.block_on(compare_and_swap(cluster.endpoints()));
-    clients.block_on(transactions(cluster.endpoints()));
-    clients.block_on(conflicts(cluster.endpoints()));
-    clients.block_on(one_round(cluster.endpoints()));
+    Load::new().block_on(every_call(cluster.endpoints(), config()));
 }
 
-async fn raw_calls(endpoints: Vec<String>) {
-    let client = raw_client(endpoints).await;
+async fn every_call(endpoints: Vec<String>, config: Config) {
+    let raw = RawClient::new_with_config(endpoints.clone(), config.clone()).await.unwrap();
+    raw_calls(raw.clone()).await;
+    compare_and_swap(raw).await;
+    let txn = TransactionClient::new_with_config(endpoints, config).await.unwrap();
+    transactions(txn.clone()).await;
+    conflicts(txn.clone()).await;
+    one_round(txn).await;
+}
+
+async fn raw_calls(client: RawClient) {
     assert_eq!(client.get(key(0)).await.unwrap(), None);
     client.put(key(0), "").await.unwrap();
     assert_eq!(client.get(key(0)).await.unwrap(), Some(Vec::new()), "an empty value is a value");
@@ -92,8 +97,8 @@ async fn raw_calls(endpoints: Vec<String>) {
     client.delete(key(1)).await.unwrap();
 }
 
-async fn compare_and_swap(endpoints: Vec<String>) {
-    let client = raw_client(endpoints).await.with_atomic_for_cas();
+async fn compare_and_swap(client: RawClient) {
+    let client = client.with_atomic_for_cas();
     let cas = |old: Option<&str>, new: &str| {
         let old = old.map(|old| old.as_bytes().to_vec());
         client.compare_and_swap("cas".to_owned(), old, new.as_bytes().to_vec())
@@ -109,8 +114,7 @@ async fn compare_and_swap(endpoints: Vec<String>) {
     assert_eq!(cas(None, "a").await.unwrap(), (value(""), false), "an empty value is not absence");
 }
 
-async fn transactions(endpoints: Vec<String>) {
-    let client = txn_client(endpoints).await;
+async fn transactions(client: TransactionClient) {
     let mut txn = begin(&client).await;
     for n in 0..8 {
         assert_eq!(txn.get(key(n)).await.unwrap(), None, "raw values are another world");
@@ -152,8 +156,7 @@ async fn transactions(endpoints: Vec<String>) {
     assert_eq!(found.count(), 200);
 }
 
-async fn conflicts(endpoints: Vec<String>) {
-    let client = txn_client(endpoints).await;
+async fn conflicts(client: TransactionClient) {
     let mut first = begin(&client).await;
     let mut second = begin(&client).await;
     for txn in [&mut first, &mut second] {
@@ -177,8 +180,7 @@ async fn conflicts(endpoints: Vec<String>) {
 }
 
 /// Commits that take one round of requests, with every kind of transaction.
-async fn one_round(endpoints: Vec<String>) {
-    let client = txn_client(endpoints).await;
+async fn one_round(client: TransactionClient) {
     let kinds = [TransactionOptions::new_optimistic(), TransactionOptions::new_pessimistic()];
     for (round, options) in kinds.into_iter().enumerate() {
         let one_phase = options.clone().try_one_pc();

@@ -419,6 +419,8 @@ pub struct Workers {
     workload: Option<Workload>,
     /// Raw batches, scans and range deletions, through both clients.
     pub(crate) rows: u64,
+    /// Creators of keyspaces.
+    pub(crate) keyspaces: u64,
     /// One-shot transactions on the accounts and registers.
     pub(crate) one_shot: u64,
     #[serde(skip)]
@@ -514,6 +516,7 @@ impl Plan {
                 feed: u64::from(workload == Workload::Feeds),
                 workload: scenario.map(|it| it.workload),
                 rows: 0,
+                keyspaces: 0,
                 one_shot: 0,
                 layout: Layout::SHORT,
                 network: scenario.and_then(|it| it.network),

@@ -221,6 +221,14 @@ static NAMED_ONLY: &[Scenario] = {
         ),
         // Under a long prefix: splits by load. A range must stay busy for seconds, so faults are rare.
         scenario("prefix-load", &[Merge, PowerLoss], &[BusyRanges], 8000, long_keys),
+        // Keyspaces come and go, while writes are delayed and leaders change.
+        scenario(
+            "keyspaces",
+            &[Split, Merge, Merge, TransferLeader, TransferLeader, CrashPlacement, Isolate],
+            &[HeldWrite, ReadAnywhere],
+            1500,
+            keyspaces,
+        ),
         // Conf changes, of which many stay joint for a while.
         scenario("conf-changes", &[ChangeMembers], &[LeaveJoint], 200, raw_extras),
         // Messages reach replicas after their removal.
@@ -342,6 +350,11 @@ fn long_keys(plan: &mut Plan) {
     let workers = &mut plan.workers;
     (workers.rows, workers.sweep, workers.bank, workers.client_go) = (4, 1, 1, 1);
     workers.layout = Layout::long(plan.seed);
+}
+
+fn keyspaces(plan: &mut Plan) {
+    light(plan);
+    plan.workers.keyspaces = 3;
 }
 
 fn with_ttls(plan: &mut Plan) {

@@ -6,6 +6,7 @@
 //! - `one_shot`: one-shot transactions on the same keys.
 //! - `backup`: backups of the bank, and restores.
 //! - `feed`: change feeds and cursors.
+//! - `keyspaces`: keyspaces beside V1 keys.
 //! - `tenants`: two users whose rights overlap.
 //! - `etcd`: clients of the etcd API.
 //! - `probes`: every kind of call, for the network scenarios.
@@ -21,6 +22,7 @@ pub(crate) mod etcd;
 mod feed;
 mod final_reads;
 mod go;
+mod keyspaces;
 mod one_shot;
 mod probes;
 mod raw;
@@ -121,7 +123,7 @@ pub(crate) struct Shared {
     pub(crate) backups: Mutex<Results>,
     /// The results of the tenants.
     pub(crate) tenants: Mutex<Results>,
-    /// The results of the raw batches and scans.
+    /// The results of the raw batches and scans, and of the keyspaces.
     pub(crate) rows: Mutex<Results>,
     /// The one-shot transactions.
     pub(crate) one_shots: Mutex<one_shot::Record>,
@@ -382,7 +384,7 @@ pub(crate) fn start(sim: &mut turmoil::Sim<'_>, plan: &Plan, shared: &Arc<Shared
         workers.sweep + workers.mortal + workers.straggler + workers.client_go + workers.rows;
     let unrecovered = match plan.network_fault() {
         Some(_) => CLIENTS.len() as u64,
-        None => always + rare + 2 * workers.backup + 3 * workers.feed,
+        None => always + rare + workers.keyspaces + 2 * workers.backup + 3 * workers.feed,
     };
     shared.unrecovered.store(unrecovered, Ordering::Relaxed);
     for (number, name) in CLIENTS.into_iter().enumerate() {
@@ -479,6 +481,9 @@ async fn run_workers(shared: Arc<Shared>, number: usize, workers: crate::plan::W
     tasks.extend(totals.map(|it| tokio::spawn(it.run(tenants::check_total))));
     tasks.extend(here(0, workers.rows).into_iter().map(|it| tokio::spawn(rows::run(it))));
     tasks.extend(here(1, workers.one_shot).into_iter().map(|it| spawn_local(one_shot::run(it))));
+    tasks.extend(
+        here(0, workers.keyspaces).into_iter().map(|it| spawn_local(it.run(keyspaces::once))),
+    );
     tasks.push(tokio::spawn(run_admin_ops(shared.clone(), client.clone(), number)));
     for task in tasks {
         // A worker that panics ends the simulation by itself.

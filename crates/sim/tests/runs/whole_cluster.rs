@@ -91,6 +91,12 @@ fn clean_seeds_pass_and_exercise_every_checker() {
 }
 
 #[test]
+fn keyspaces_come_and_go_beside_v1_keys() {
+    let checked = &clean("keyspaces", "8s", &[])["checked"];
+    assert!(checked["keyspaces-deleted"].as_u64() > Some(0), "{checked}");
+}
+
+#[test]
 fn ranges_split_and_merge_inside_a_long_prefix() {
     let (asked, grown) = (clean("prefix-splits", "8s", &[]), clean("prefix-growth", "8s", &[]));
     for event in ["raw-rows", "raw-reads", "raw-reads-by-client-go", "raw-splits"] {

@@ -32,6 +32,7 @@ fn sample_rows() -> Vec<Row> {
     };
     vec![
         backups(1, Some(&Chain { location: "/a".to_owned(), ..Chain::default() })),
+        keyspace(&Keyspace { id: 7, name: "shop".to_owned(), ..Keyspace::default() }),
         cursor("index", Some(&followed)),
         security(&Policy {
             version: 2,
