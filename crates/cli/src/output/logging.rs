@@ -23,8 +23,9 @@ const ALWAYS: &str = "cribwork::process";
 
 /// The openraft filter that is added to a plain log level. openraft logs every step of every group at `info`, and
 /// everything that it will retry at `warn`. Its API also logs each error that it returns, including routine ones that
-/// the caller handles, such as a call to a replica that was just removed.
-const OPENRAFT_FILTER: &str = "openraft=error,openraft::raft::=off";
+/// the caller handles, such as a call to a replica that was just removed. The only error of its heartbeat workers is
+/// that a response has arrived after their instance was closed.
+const OPENRAFT_FILTER: &str = "openraft=error,openraft::raft::=off,openraft::core::heartbeat=off";
 
 /// Whether this process logs JSON.
 static IS_JSON: AtomicBool = AtomicBool::new(false);
@@ -141,10 +142,10 @@ mod tests {
     #[test]
     fn only_plain_levels_are_completed() {
         for (level, filter) in [
-            ("warn", "warn,openraft=error,openraft::raft::=off"),
-            ("Warning", "warn,openraft=error,openraft::raft::=off"),
-            (" INFO ", "info,openraft=error,openraft::raft::=off"),
-            ("", "info,openraft=error,openraft::raft::=off"),
+            ("warn", "warn,openraft=error,openraft::raft::=off,openraft::core::heartbeat=off"),
+            ("Warning", "warn,openraft=error,openraft::raft::=off,openraft::core::heartbeat=off"),
+            (" INFO ", "info,openraft=error,openraft::raft::=off,openraft::core::heartbeat=off"),
+            ("", "info,openraft=error,openraft::raft::=off,openraft::core::heartbeat=off"),
             ("debug", "debug"),
             ("info, openraft=info,", "info,openraft=info"),
             ("cribwork_server,openraft", "cribwork_server,openraft"),
