@@ -72,7 +72,9 @@ fn execute(words: impl IntoIterator<Item = OsString>) -> Result<(), EarlyExit> {
     surprises::of_arguments(&matches).iter().for_each(|it| warn(&cli.global, it));
     let format = cli.global.output;
     let keys = spelling::typed_keys(&matches);
-    keys.iter().filter_map(|key| spelling::for_escapes(key)).for_each(|it| warn(&cli.global, &it));
+    let takes_bounds = matches!(cli.command, Command::Ranges { .. } | Command::Split { .. });
+    let advice = if takes_bounds { spelling::for_bound } else { spelling::for_escapes };
+    keys.iter().filter_map(|key| advice(key)).for_each(|it| warn(&cli.global, &it));
     run(cli).map_err(|failure| EarlyExit::Failed(data::with_spelling(failure, &keys), format))
 }
 
@@ -281,7 +283,7 @@ mod tests {
             "kv get a --at now",
             "kv scan --at now",
             "txn apply put a 1 --at now",
-            "txn export --bom",
+            "txn export --spreadsheet",
             "txn export --file rows.xlsx",
             "txn export --format csv --documents",
             "workload feed --commits 0",

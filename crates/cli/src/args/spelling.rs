@@ -32,6 +32,13 @@ pub(crate) fn for_escapes(typed: &str) -> Option<String> {
     ))
 }
 
+/// Advice for a range bound, which `ranges` prints as `etcd:NAME` within a namespace.
+pub(crate) fn for_bound(typed: &str) -> Option<String> {
+    let advice = "etcd: is taken literally; for the bound of a namespace's range, pass --raw, and 0x \
+                  followed by its start_hex from `ranges --output json`";
+    typed.starts_with("etcd:").then(|| advice.to_owned()).or_else(|| for_escapes(typed))
+}
+
 /// Advice for a key that does not exist.
 pub(crate) fn for_absent(typed: &str) -> Option<String> {
     if typed.starts_with("0x") {

@@ -160,6 +160,7 @@ fn relative(text: &str, clock: &Clock) -> Option<Result<Time, String>> {
     let back = rest.strip_prefix('-').or_else(|| rest.strip_suffix(" ago"));
     let ahead = rest.strip_prefix('+').or_else(|| rest.strip_prefix("in "));
     let amount = back.or(ahead).unwrap_or(rest).trim();
+    let amount = amount.strip_prefix("interval ").map_or(amount, |sql| sql.trim_matches('\''));
     let span: jiff::Span = match amount.split_once(' ') {
         _ if rest.is_empty() && !lower.is_empty() => jiff::Span::new(),
         // `-01:00` is an offset, and `12:00:00` a time of day.

@@ -17,7 +17,7 @@ selects one, and adds cf and ttl (remaining seconds) where they apply. --timeout
 
 Examples:
   cribwork txn export --file rows.jsonl.zst
-  cribwork txn export --prefix user/ --at '5 minutes ago' --file users.csv
+  cribwork txn export --prefix user/ --at '5 minutes ago' --file users.csv --spreadsheet
   cribwork txn export --documents | jq .value.name";
 
 pub(super) const IMPORT_HELP: &str = "\
@@ -76,9 +76,9 @@ pub(crate) struct ExportOptions {
     /// JSON: write a value that is a compact JSON object or array as such, not as a string
     #[arg(long)]
     pub(crate) documents: bool,
-    /// CSV and TSV: begin with a byte order mark, by which Excel recognises UTF-8
+    /// CSV and TSV: add the byte order mark that Excel needs, and an apostrophe before text such as 007 or 1/2
     #[arg(long)]
-    pub(crate) bom: bool,
+    pub(crate) spreadsheet: bool,
 }
 
 #[derive(Clone, Debug, Default, Args)]

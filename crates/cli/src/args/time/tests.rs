@@ -63,6 +63,7 @@ pub(super) const RELATIVE: &[(&str, i64)] = &[
     ("1h30m ago", -5_400_000),
     ("1.5h ago", -5_400_000),
     ("2 days ago", -48 * HOUR_MS),
+    ("now() - interval '5 minutes'", -300_000),
     ("-PT5M", -300_000),
     ("+10s", 10_000),
     ("in 1 week", 168 * HOUR_MS),

@@ -109,7 +109,7 @@ pub(super) async fn export(
 
 /// Takes the missing options from the name of the file, and checks that they fit together.
 fn completed(mut options: ExportOptions) -> Result<ExportOptions, Failure> {
-    options.file = options.file.filter(|path| path.as_os_str() != "-");
+    options.file = options.file.filter(|path| !matches!(path.to_str(), Some("-" | "/dev/stdout")));
     let name =
         options.file.as_deref().and_then(Path::file_name).unwrap_or_default().to_string_lossy();
     let mut endings: Vec<_> = name.split('.').skip(1).collect();
@@ -124,8 +124,11 @@ fn completed(mut options: ExportOptions) -> Result<ExportOptions, Failure> {
         options.format = Some(FileFormat::from_str(ending, true).map_err(unknown)?);
     }
     let is_table = matches!(options.format, Some(FileFormat::Csv | FileFormat::Tsv));
-    if options.bom && !is_table {
-        return Err(Failure::usage("--bom is for CSV and TSV", "omit it, or add --format csv"));
+    if options.spreadsheet && !is_table {
+        return Err(Failure::usage(
+            "--spreadsheet is for CSV and TSV",
+            "omit it, or add --format csv",
+        ));
     }
     if options.documents && (is_table || options.format == Some(FileFormat::Etcd)) {
         return Err(Failure::usage("--documents is for the formats jsonl and json", "omit it"));

@@ -137,7 +137,7 @@ fn bytes(
                 excerpt(&text),
                 excerpt(&String::from_utf8_lossy(&bytes))
             ),
-            "the text was edited, or reformatted by a spreadsheet; clear the one that is wrong",
+            "clear the one that is wrong; `export --spreadsheet` keeps a spreadsheet from reformatting text",
         )),
     }
 }

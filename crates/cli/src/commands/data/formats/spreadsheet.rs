@@ -11,6 +11,11 @@ const FORMULA_STARTS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠
 const NUMBER_CHARS_MAX: usize = 11;
 /// Excel cuts off longer cells.
 const CELL_CHARS_MAX: usize = 32_767;
+/// Longer text is not taken for a date.
+const DATE_CHARS_MAX: usize = 40;
+/// The words in English dates and times, which may be abbreviated.
+const DATE_WORDS: &str =
+    "january february march april may june july august september october november december am pm";
 
 /// Puts an apostrophe before everything that could start a formula.
 ///
@@ -32,10 +37,16 @@ pub(super) fn disarmed(text: &str, separator: char) -> Cow<'_, str> {
     safe.into()
 }
 
-/// True for text that a spreadsheet is likely to save differently, such as `007`, `1/2` or `true`.
+/// True for text that a spreadsheet is likely to save differently, such as `007`, `1/2`, `Mar 1` or `true`.
 pub(super) fn is_fragile(text: &str) -> bool {
-    let is_numeric = text.bytes().all(|byte| b"0123456789 .,:/+-%$()eE".contains(&byte))
-        && text.bytes().any(|byte| byte.is_ascii_digit());
+    let is_symbol = |c: char| c.is_ascii_digit() || " .,:/+-%$€£()".contains(c);
+    let is_numeric = text.split(is_symbol).all(|word| match word {
+        "" | "e" | "E" | "T" => true,
+        _ if word.len() < 2 || text.len() > DATE_CHARS_MAX => false,
+        _ => DATE_WORDS
+            .split(' ')
+            .any(|it| it.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word))),
+    }) && text.bytes().any(|byte| byte.is_ascii_digit());
     (is_numeric && !is_plain_number(text))
         || ["true", "false"].iter().any(|word| word.eq_ignore_ascii_case(text))
         || text.starts_with(['\'', ' '])
@@ -44,12 +55,12 @@ pub(super) fn is_fragile(text: &str) -> bool {
         || text.len() > CELL_CHARS_MAX
 }
 
-/// True if `cell` is empty, or shows `bytes` apart from the apostrophes of [`disarmed`] and the kind of line end.
+/// True if `cell` is empty, or shows `bytes` apart from protective apostrophes and the kind of line end.
 pub(super) fn shows(cell: &str, bytes: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(bytes) else { return cell.is_empty() };
     let comparable = |text: &str| {
         let mut kept = String::with_capacity(text.len());
-        for c in text.replace("\r\n", "\n").chars() {
+        for c in text.trim_start_matches('\'').replace("\r\n", "\n").chars() {
             if FORMULA_STARTS.contains(&c) {
                 kept.truncate(kept.trim_end_matches('\'').len());
             }

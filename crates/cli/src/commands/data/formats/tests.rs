@@ -336,3 +336,26 @@ fn rows_have_the_documented_shapes() {
         "[\n{\"key\":\"a\",\"value\":[1]},\n{\"key\":\"b\",\"value\":\"[ 1]\"}\n]\n"
     );
 }
+
+#[test]
+fn a_spreadsheet_may_keep_or_drop_the_apostrophe() {
+    let options = ExportOptions {
+        format: Some(FileFormat::Csv),
+        spreadsheet: true,
+        ..ExportOptions::default()
+    };
+    for text in
+        ["007", "1.50", "12345678901234567890", "2030-01-31", "SEPT2", "5 pm", "true", "'x", "=1"]
+    {
+        let mut writer = Writer::new(Vec::new(), &options, Api::Txn).unwrap();
+        writer.write(&row("user/1", text)).unwrap();
+        let csv = String::from_utf8(writer.finish().unwrap()).unwrap();
+        assert!(
+            csv.starts_with('\u{feff}') && csv.contains(&format!("\"user/1\",\"'{text}\",,0x")),
+            "{csv}"
+        );
+        for saved in [csv.replacen('\'', "", 1), csv] {
+            assert_eq!(read(saved, ""), Ok(vec![row("user/1", text)]));
+        }
+    }
+}

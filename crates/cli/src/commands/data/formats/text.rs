@@ -119,6 +119,9 @@ fn unreadable(error: &io::Error) -> Problem {
         ErrorKind::Unsupported => {
             Problem::new(error.to_string(), "unpack it, or save it as CSV or JSON in UTF-8")
         }
+        ErrorKind::IsADirectory => {
+            Problem::new("the input is a directory", "import its files one at a time")
+        }
         _ => Problem::new(format!("read failed: {error}"), "import an intact copy of the file"),
     }
 }

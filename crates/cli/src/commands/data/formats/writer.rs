@@ -17,6 +17,7 @@ pub(crate) struct Writer<W> {
     out: W,
     format: FileFormat,
     documents: bool,
+    for_spreadsheet: bool,
     /// Only a table of raw keys has the columns `ttl` and `cf`.
     is_raw: bool,
     rows: u64,
@@ -30,9 +31,15 @@ impl<W: Write> Writer<W> {
         api: Api,
     ) -> Result<Self> {
         let format = options.format.unwrap_or(FileFormat::Jsonl);
-        let mut writer =
-            Self { out, format, documents: options.documents, is_raw: api != Api::Txn, rows: 0 };
-        if options.bom {
+        let mut writer = Self {
+            out,
+            format,
+            documents: options.documents,
+            for_spreadsheet: options.spreadsheet,
+            is_raw: api != Api::Txn,
+            rows: 0,
+        };
+        if options.spreadsheet {
             writer.out.write_all(BOM)?;
         }
         match format {
@@ -123,8 +130,12 @@ impl<W: Write> Writer<W> {
     fn cell(&self, bytes: &[u8]) -> (String, String) {
         let exact = || format!("0x{}", to_hex(bytes));
         let Some(text) = printable(bytes) else { return (String::new(), exact()) };
-        let shown = spreadsheet::disarmed(text, self.separator());
-        let is_reliable = shown == text && !spreadsheet::is_fragile(text);
+        let mut shown = spreadsheet::disarmed(text, self.separator());
+        let is_fragile = spreadsheet::is_fragile(text);
+        if is_fragile && self.for_spreadsheet && shown == text {
+            shown = format!("'{text}").into();
+        }
+        let is_reliable = shown == text && !is_fragile;
         (
             format!("\"{}\"", shown.replace('"', "\"\"")),
             if is_reliable { String::new() } else { exact() },
