@@ -55,7 +55,7 @@ function options(
       {
         ...axis,
         size: 26,
-        space: 80,
+        space: 60,
         grid: { show: false },
         values: (_plot, ticks, _axis, _space, step) => ticks.map((at) => clock(at).slice(0, step < 60_000 ? 8 : 5)),
       },

@@ -1,15 +1,15 @@
 import type { JSX } from "preact";
 import { api } from "../api/routes";
 import type { Event, Schemas } from "../api/types";
-import { Choice, Empty, PageHead, Prose, State, Time } from "../components/basics";
+import { Choice, Empty, PageHead, State, Time } from "../components/basics";
 import { NodeLink, RangeLink, TxnLink } from "../components/links";
 import { Panel } from "../components/Panel";
-import { count, duration, label, visible } from "../core/format";
+import { capitalized, count, duration, label, visible } from "../core/format";
 import type { Query, Route } from "../core/route";
 import { usePoll } from "../hooks/poll";
 import { navigate } from "../hooks/route";
 
-const EVENTS_MAX = 200;
+const EVENTS_MAX = 500;
 const KINDS = {
   "": "All",
   election: "Elections",
@@ -44,7 +44,7 @@ function Stages({ stages, start_ts }: Schemas["SlowRequest"]): JSX.Element {
 function Description({ event }: { event: Event }): JSX.Element {
   return (
     <div>
-      <Prose text={event.text} />{" "}
+      {capitalized(event.text)}{" "}
       <small class="muted">
         · <NodeLink id={event.store} />
         {event.range && (
@@ -78,9 +78,7 @@ function Group({ event }: { event: Event }): JSX.Element {
                 <Description event={it} />
               </li>
             ))}
-            {unlisted > 0 && (
-              <li class="muted">And {count(unlisted)} earlier. The page of a range lists its own events.</li>
-            )}
+            {unlisted > 0 && <li class="muted">And {count(unlisted)} earlier. Choose their kind to list more.</li>}
           </ol>
         </details>
       )}
@@ -88,15 +86,19 @@ function Group({ event }: { event: Event }): JSX.Element {
   );
 }
 
+/** Stays the same while a group grows, so that an opened one stays open. */
+const identity = ({ kind, group, range, other_store, store, time_ms, text }: Event) =>
+  (group ? [kind, group.first_ms, range ? "" : other_store] : [store, time_ms, text]).join();
+
 export function Events({ query }: Route): JSX.Element {
   const { kind, range, store } = Object.fromEntries(query);
-  const source = usePoll(api.events({ kind, range, store, grouped: "true", limit: EVENTS_MAX }));
+  const source = usePoll(api.events({ kind, range, store, grouped: String(!kind), limit: EVENTS_MAX }));
   const go = (change: Query) => navigate("events", { kind, range, store, ...change });
   return (
     <>
       <PageHead
         title="Events"
-        about="What has happened, newest first. Similar events that are close in time share a row."
+        about="What has happened, newest first. Similar events share a row, unless you choose their kind."
       />
       <div class="row">
         <Choice name="Kind" options={KINDS} value={kind ?? ""} onChange={(kind) => go({ kind })} />
@@ -110,7 +112,7 @@ export function Events({ query }: Route): JSX.Element {
           ) : (
             <ol class="events" aria-label="Events">
               {events.map((event) => (
-                <li key={[event.kind, event.group?.first_ms, event.range ? "" : event.other_store].join()}>
+                <li key={identity(event)}>
                   <p class="row">
                     <Time at={event.time_ms} />
                     <State state={event.kind} />

@@ -37,7 +37,20 @@ function Pairs({ prefix, space }: { prefix?: string; space?: string }): JSX.Elem
             rows={pairs}
             empty={next ? "No keys so far. The next page continues the scan." : "No key matches."}
             columns={[
-              ["Key", (pair) => <code>{form === "hex" ? pair.key_hex : pair.key}</code>, "prose"],
+              [
+                "Key",
+                (pair) => (
+                  <button
+                    class="link"
+                    aria-label={`Open ${pair.key}`}
+                    aria-haspopup="dialog"
+                    onClick={() => setOpened(pair.key_hex)}
+                  >
+                    <code>{form === "hex" ? pair.key_hex : pair.key}</code>
+                  </button>
+                ),
+                "prose",
+              ],
               [
                 "Value",
                 (pair) => (
@@ -49,22 +62,7 @@ function Pairs({ prefix, space }: { prefix?: string; space?: string }): JSX.Elem
                 "prose",
               ],
               ["Size", (pair) => bytes(pair.value_bytes), "number"],
-              [
-                "Actions",
-                (pair) => (
-                  <>
-                    <button
-                      class="small"
-                      aria-label={`Open ${pair.key}`}
-                      aria-haspopup="dialog"
-                      onClick={() => setOpened(pair.key_hex)}
-                    >
-                      Open
-                    </button>{" "}
-                    <a href={withQuery("#/ranges", { key: `0x${pair.key_hex}`, space })}>Find range</a>
-                  </>
-                ),
-              ],
+              ["Range", (pair) => <a href={withQuery("#/ranges", { key: `0x${pair.key_hex}`, space })}>Find range</a>],
             ]}
           />
         )}
@@ -85,7 +83,10 @@ export function Keys({ query }: Route): JSX.Element {
   const { may_browse_keys } = useSession();
   return (
     <>
-      <PageHead title="Keys" about="A read-only view of the keys that you may read." />
+      <PageHead
+        title="Keys"
+        about="A read-only view of the keys that you may read. Choose a key to open its whole value."
+      />
       {may_browse_keys ? (
         <>
           <div class="row">

@@ -46,7 +46,6 @@ export const RESOURCES: Spec[] = [
   { title: "CPU cores", format: compact, series: "cpu_cores", ofProcess: true },
   { title: "Memory", format: bytes, series: "memory_bytes", ofProcess: true },
   { title: "Commit requests per second", format: compact, series: "commits" },
-  { title: "Replicas", format: compact, series: "replicas" },
   { title: "Size of files", format: bytes, series: "disk_used_bytes" },
   { title: "Free disk space", format: bytes, series: "disk_free_bytes" },
 ];

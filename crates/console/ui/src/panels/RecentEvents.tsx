@@ -1,8 +1,9 @@
 import type { JSX } from "preact";
 import { api } from "../api/routes";
-import { Empty, Prose, State, Time } from "../components/basics";
+import { Empty, State, Time } from "../components/basics";
 import { RangeLink } from "../components/links";
 import { Panel } from "../components/Panel";
+import { capitalized, count } from "../core/format";
 import { withQuery } from "../core/route";
 import { usePoll } from "../hooks/poll";
 
@@ -12,7 +13,7 @@ export function RecentEvents(subject: { range: string } | { store: string }): JS
   return (
     <Panel
       title="Events"
-      source={usePoll(api.events({ ...subject, limit: EVENTS_MAX }))}
+      source={usePoll(api.events({ ...subject, grouped: String("store" in subject), limit: EVENTS_MAX }))}
       actions={
         <a href={withQuery("#/events", subject)} aria-label="All events">
           All
@@ -34,7 +35,10 @@ export function RecentEvents(subject: { range: string } | { store: string }): JS
                   </span>
                 </p>
                 <p>
-                  <Prose text={event.text} />
+                  {capitalized(event.text)}
+                  {event.group && event.group.count > 1 && (
+                    <span class="muted">, and {count(event.group.count - 1)} more</span>
+                  )}
                 </p>
               </li>
             ))}
