@@ -58,7 +58,8 @@ impl Viewer {
         self.node.channel_as(&self.caller)
     }
 
-    fn allows(&self, test: impl FnOnce(&Rights) -> bool) -> bool {
+    /// True if the user's rights pass `test`, or `auth` is not on. Nothing is audited.
+    pub(crate) fn allows(&self, test: impl FnOnce(&Rights) -> bool) -> bool {
         let users = self.node.users();
         users.mode() != AuthMode::On || users.rights(self.user()).is_some_and(test)
     }

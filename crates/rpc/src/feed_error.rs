@@ -2,10 +2,12 @@
 
 use cribwork_auth::{Access, Need, Rights, Space};
 use cribwork_proto::cribwork::feed::Span;
+use cribwork_proto::keyspace::Scope;
 use cribwork_types::feed::{
     DESTROYED_CODE, FENCED_CODE, NO_CURSOR_CODE, Position, SPAN_BYTES_MAX, SPANS_MAX, TOO_OLD_CODE,
     UNSUPPORTED_CODE,
 };
+use cribwork_types::keyspace::KeyspaceId;
 use cribwork_types::limits::KEY_BYTES_MAX;
 use cribwork_types::{ClusterId, CodedError, KeyRange, SpanSet, Timestamp};
 use tonic::Code;
@@ -200,6 +202,18 @@ pub fn requested_spans(spans: &[Span]) -> Result<SpanSet, ServerError> {
 /// The missing right.
 pub fn may_follow(rights: &Rights, spans: &[Span]) -> Result<(), Need> {
     may_access(rights, Access::Read, spans)
+}
+
+/// Checks that `rights` allow reading what a backup of `spans` holds. Exactly the spans of a keyspace mean that keyspace.
+///
+/// # Errors
+/// The missing right.
+#[doc(hidden)]
+pub fn may_see_backup(rights: &Rights, spans: &[Span]) -> Result<(), Need> {
+    let keys: SpanSet = spans.iter().cloned().map(KeyRange::from).collect();
+    let id = keys.spans().first().and_then(|span| KeyspaceId::of_key(&span.start));
+    let is_keyspace = id.is_some_and(|id| keys.spans() == id.spans());
+    may_follow(rights.in_scope(if is_keyspace { Scope::Keyspace } else { Scope::V1 }), spans)
 }
 
 /// Checks that `rights` allow `access` to the user keys in `spans`. No spans mean all keys.

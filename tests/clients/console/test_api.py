@@ -12,6 +12,7 @@ from urllib.parse import quote
 import pytest
 from openapi_spec_validator import validate
 
+from console.accounts import AccountsCluster
 from console.schema import DOCUMENT, Api
 from console.web import web_of
 from harness import rpc
@@ -210,6 +211,25 @@ def test_backups_stay_within_the_grants(secure: SecureCluster, tmp_path: Path) -
     for store in STORES:
         api_of(secure, "root", store).until("backups", lambda it: column(it["chains"], "location") == [str(tmp_path)])
     assert api_of(secure, "hold").complete("backups")["chains"] == []
+
+
+def test_a_keyspace_is_hidden_from_a_reader_of_all_other_keys(secure: AccountsCluster, tmp_path: Path) -> None:
+    keyspace = int(secure.ask("keyspace", "create", "shop")["id"])
+    secure.ask("--keyspace", "shop", "txn", "put", "k", "hidden")
+    for user in ("shopper", "reader"):
+        secure.add_account(user, "hold")
+    secure.ask("role", "grant", "shopper", "read", "--keyspace", "shop")
+    secure.grant("reader", "read", b"")
+    cursor = secure.ask("--user", "shopper", "--keyspace", "shop", "backup", "create", str(tmp_path))["cursor"]
+    shopper, reader = api_of(secure, "shopper"), api_of(secure, "reader")
+    shopper.until("backups", lambda it: column(it["chains"], "location") == [str(tmp_path)])
+    shopper.until("feeds", lambda it: column(it["cursors"], "name") == [cursor])
+    assert str(tmp_path) not in column(reader.complete("backups")["chains"], "location")
+    assert reader.complete("feeds")["cursors"] == []
+    assert reader.until("keys?prefix=x")["pairs"] == []
+    assert reader.get(f"keys/value?key=0x78{keyspace:06x}6b").status != 200
+    secure.ask("feed", "delete-cursor", cursor)
+    shopper.until("feeds", lambda it: not it["cursors"])
 
 
 def test_only_administrators_see_changes_of_users(secure: SecureCluster) -> None:

@@ -1,13 +1,14 @@
 //! The `Backups` service. Like a cursor, a chain's record belongs to the users who may read its keys.
 
-use cribwork_auth::{Access, Tenant};
+use cribwork_auth::Tenant;
 use cribwork_proto::cribwork::backups::backups_client::BackupsClient;
 use cribwork_proto::cribwork::backups::backups_server::Backups;
 use cribwork_proto::cribwork::backups::{ListRequest, ListResponse, RecordRequest, RecordResponse};
-use cribwork_rpc::feed_error::may_follow;
+use cribwork_rpc::ServerError;
+use cribwork_rpc::feed_error::may_see_backup;
 use tonic::{Request, Response, Status};
 
-use super::cursors::{CursorService, check_access, partial_reader};
+use super::cursors::{CursorService, partial_reader};
 
 #[tonic::async_trait]
 impl Backups for CursorService {
@@ -15,8 +16,12 @@ impl Backups for CursorService {
         &self,
         request: Request<RecordRequest>,
     ) -> Result<Response<RecordResponse>, Status> {
-        let call = "/cribwork.backups.Backups/Record";
-        check_access(&request, call, Access::Read, &request.get_ref().spans)?;
+        if let Some(tenant) = partial_reader(&request) {
+            let (call, spans) = ("/cribwork.backups.Backups/Record", &request.get_ref().spans);
+            tenant
+                .check(call, |rights| may_see_backup(rights, spans))
+                .map_err(ServerError::from)?;
+        }
         self.serve_with(
             BackupsClient::new,
             request,
@@ -38,7 +43,7 @@ impl Backups for CursorService {
         );
         let mut response = listed.await?;
         if let Some(rights) = tenant.as_ref().and_then(Tenant::restriction) {
-            response.get_mut().chains.retain(|chain| may_follow(rights, &chain.spans).is_ok());
+            response.get_mut().chains.retain(|chain| may_see_backup(rights, &chain.spans).is_ok());
         }
         Ok(response)
     }

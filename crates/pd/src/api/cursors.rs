@@ -209,14 +209,13 @@ fn may_see(rights: &Rights, cursor: &Cursor) -> Result<(), Need> {
     may_follow(rights.in_scope(scope), &cursor.spans)
 }
 
-pub(super) fn check_access<Q>(
+fn check_access<Q>(
     request: &Request<Q>,
-    call: &str,
     access: Access,
     spans: &[Span],
 ) -> Result<(), ServerError> {
     let Some(tenant) = request.extensions().get().and_then(Caller::tenant) else { return Ok(()) };
-    Ok(tenant.check(call, |rights| may_access(rights, access, spans))?)
+    Ok(tenant.check(CALL, |rights| may_access(rights, access, spans))?)
 }
 
 /// The caller, unless it needs no check because it may read all keys.
@@ -236,7 +235,7 @@ impl Cursors for CursorService {
     ) -> Result<Response<CheckResponse>, Status> {
         // The result shows when these keys were restored.
         if !request.get_ref().spans.is_empty() {
-            check_access(&request, CALL, Access::Read, &request.get_ref().spans)?;
+            check_access(&request, Access::Read, &request.get_ref().spans)?;
         }
         let checked = self.serve(
             request,
@@ -254,7 +253,7 @@ impl Cursors for CursorService {
         &self,
         request: Request<RecordRestoreRequest>,
     ) -> Result<Response<RecordRestoreResponse>, Status> {
-        check_access(&request, CALL, Access::Write, &request.get_ref().spans)?;
+        check_access(&request, Access::Write, &request.get_ref().spans)?;
         self.serve(
             request,
             |driver, query, _| async move {

@@ -3,11 +3,12 @@
 use std::cmp::Reverse;
 
 use cribwork_proto::cribwork::backups::{Backup, Chain, Failure, Window};
+use cribwork_rpc::feed_error::may_see_backup;
 use cribwork_types::{KeyRange, Timestamp};
 use serde_json::{Value, json};
 
 use super::answer::{Answer, Meta, shown};
-use super::feeds::{is_visible, span};
+use super::feeds::span;
 use crate::api::sources::Cluster;
 use crate::shapes::Id;
 use crate::viewer::Viewer;
@@ -16,7 +17,7 @@ pub(crate) async fn list(cluster: Cluster, viewer: Viewer) -> Answer {
     let (mut meta, reading) = (Meta::new(&cluster), cluster.backups().await);
     let listed = meta.of_placement(&reading);
     let mut chains: Vec<&Chain> = listed.into_iter().flatten().flatten().collect();
-    chains.retain(|it| is_visible(&viewer, &spans(it)));
+    chains.retain(|it| viewer.allows(|rights| may_see_backup(rights, &it.spans).is_ok()));
     chains.sort_by_key(|it| (it.failure.is_none(), Reverse(it.updated_ms)));
     let chains: Value = chains.into_iter().map(row).collect();
     meta.with(json!({ "chains": chains, "supported": listed.map(Option::is_some) }))

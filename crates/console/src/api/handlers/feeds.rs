@@ -1,7 +1,10 @@
 //! `feeds`: the cursors of change feeds and of backups.
 
-use cribwork_auth::{Access, Right, Rights, Space};
+use cribwork_auth::Right;
 use cribwork_client::feed::CursorInfo;
+use cribwork_proto::cribwork::feed::Cursor;
+use cribwork_proto::keyspace::Scope;
+use cribwork_rpc::feed_error::may_follow;
 use cribwork_types::KeyRange;
 use cribwork_types::feed::{is_chain_cursor, run_of_cursor};
 use serde_json::{Value, json};
@@ -25,25 +28,16 @@ pub(crate) async fn list(cluster: Cluster, viewer: Viewer) -> Answer {
     let all = meta.of_placement(&reading).map(|it| it.cursors.clone()).unwrap_or_default();
     let cursors: Value = all
         .into_iter()
+        .filter(|it| is_visible(&viewer, it))
         .map(CursorInfo::from)
-        .filter(|it| is_visible(&viewer, &it.spans))
         .map(row)
         .collect();
     meta.with(json!({ "cursors": cursors, "gc": holds }))
 }
 
-/// True if the viewer may see a cursor or a backup of `spans`.
-pub(super) fn is_visible(viewer: &Viewer, spans: &[KeyRange]) -> bool {
-    viewer.caller().tenant().is_none_or(|it| {
-        !it.is_locked_out() && it.restriction().is_none_or(|it| may_read(it, spans))
-    })
-}
-
-/// No spans mean all keys.
-fn may_read(rights: &Rights, spans: &[KeyRange]) -> bool {
-    let covers =
-        |it: &KeyRange| rights.check_span(Access::Read, Space::Txn, &it.start, &it.end).is_ok();
-    if spans.is_empty() { covers(&KeyRange::all()) } else { spans.iter().all(covers) }
+fn is_visible(viewer: &Viewer, cursor: &Cursor) -> bool {
+    let scope = if cursor.keyspace.is_empty() { Scope::V1 } else { Scope::Keyspace };
+    viewer.allows(|rights| may_follow(rights.in_scope(scope), &cursor.spans).is_ok())
 }
 
 pub(super) fn span(it: &KeyRange) -> Value {
