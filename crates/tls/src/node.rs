@@ -29,7 +29,7 @@ pub enum Protocol {
     Grpc,
     /// HTTP/1.1.
     Http,
-    /// HTTP/2 if the client offers it, else HTTP/1.1. This is for etcd ports.
+    /// HTTP/2 if the client offers it, else HTTP/1.1.
     Any,
 }
 
@@ -61,8 +61,9 @@ pub struct NodeTls {
     grpc: Arc<ServerConfig>,
     http: Arc<ServerConfig>,
     any: Arc<ServerConfig>,
+    etcd: Arc<ServerConfig>,
     client: ClientTls,
-    /// That of `any`, which accepts all that the others do.
+    /// That of `etcd`, which accepts all that the others do.
     verifier: Arc<dyn ClientCertVerifier>,
     pair: Arc<CertifiedKey>,
     node_authorities: Vec<Link>,
@@ -101,6 +102,7 @@ impl NodeTls {
         check_client(&*verifier, &subject, &pair.cert)?;
         let grpc = server_config(verifier.clone(), &pair, &["h2"])?;
         let http = server_config(verifier.clone(), &pair, &["http/1.1"])?;
+        let any = server_config(verifier.clone(), &pair, &["h2", "http/1.1"])?;
         #[cfg(feature = "etcd")]
         let verifier = crate::extended::verifier::ClientVerifier::build(
             &paths.users_ca,
@@ -112,7 +114,8 @@ impl NodeTls {
         Ok(Self {
             grpc,
             http,
-            any: server_config(verifier.clone(), &pair, &["h2", "http/1.1"])?,
+            any,
+            etcd: server_config(verifier.clone(), &pair, &["h2", "http/1.1"])?,
             client: ClientTls::new(nodes, Some(pair.clone()))?,
             verifier,
             pair,
@@ -175,6 +178,18 @@ impl NodeTls {
             Protocol::Any => &self.any,
         };
         accept(config, stream, |info, chain| self.describe(info, chain)).await
+    }
+
+    /// As [`Self::accept`] with [`Protocol::Any`], for an etcd port.
+    ///
+    /// # Errors
+    /// As [`Self::accept`].
+    #[doc(hidden)]
+    pub async fn accept_etcd<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        stream: S,
+    ) -> io::Result<(TlsStream<S>, Option<PeerCertificate>)> {
+        accept(&self.etcd, stream, |info, chain| self.describe(info, chain)).await
     }
 
     /// Describes a client's verified `chain`, whose first certificate says `info`.

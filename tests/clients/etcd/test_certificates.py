@@ -141,6 +141,8 @@ def test_the_users_authority_may_issue_these_kinds_but_no_node(tmp_path: Path) -
         certify(certs, f"user.{name}", options, "users-ca")
     with running_etcd_cluster(tmp_path, certs, stores=[1]) as node:
         assert [user for user in [*KINDS, "node"] if is_served(node.etcd().as_user(user))] == list(KINDS)
+        with pytest.raises((ssl.SSLError, ConnectionError)):
+            Gateway(Endpoints((node.addresses[1],), certs, "version1")).fetch("GET", "/")
         node.ask("cert", "revoke", "version1")
         assert not is_served(node.etcd().as_user("version1"))
 

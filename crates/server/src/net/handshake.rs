@@ -14,6 +14,7 @@ use cribwork_types::{BoxFuture, Runtime, RuntimeExt};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 use super::network::{Accepted, Io};
+use super::preface::EarlyPreface;
 use crate::security::{Guard, Handshake, PortCertificates, Session};
 
 /// Time limit for the first byte and the handshake together.
@@ -26,6 +27,8 @@ const TLS_HANDSHAKE: u8 = 0x16;
 pub(super) enum Certificates {
     /// The node's. The port accepts plaintext too.
     Node(Protocol),
+    /// As `Node`, and clients may have the kinds of certificates that etcd accepts.
+    NodeForEtcd,
     Own(Arc<PortCertificates>),
 }
 
@@ -85,14 +88,15 @@ async fn negotiate(
         guard.handshake_failed(peer, &explained);
     };
     let protocol = match certificates {
-        Certificates::Node(protocol) => protocol,
+        Certificates::Node(protocol) => Some(protocol),
+        Certificates::NodeForEtcd => None,
         Certificates::Own(own) if first == TLS_HANDSHAKE => {
             let stream = own.accept(stream, session).await.inspect_err(report)?;
             // Otherwise the first admitted call confirms the connection.
             if !guard.is_active() {
                 session.confirm();
             }
-            return Ok(Box::new(stream));
+            return Ok(Box::new(EarlyPreface::new(stream, session.has_agreed_on_http2())));
         }
         Certificates::Own(_) => {
             let why = "the client sent plaintext to an etcd port that serves only TLS: use https";
@@ -103,14 +107,18 @@ async fn negotiate(
     let Some(tls) = guard.certificates().filter(|_| first == TLS_HANDSHAKE) else {
         return Ok(Box::new(stream));
     };
-    let (stream, certificate) = tls.accept(protocol, stream).await.inspect_err(report)?;
+    let accepted = match protocol {
+        Some(protocol) => tls.accept(protocol, stream).await,
+        None => tls.accept_etcd(stream).await,
+    };
+    let (stream, certificate) = accepted.inspect_err(report)?;
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
     session.complete(Handshake { certificate, is_http2, port_client: None });
     // A revocation during the handshake has found no certificate in the session.
     if session.certificate().is_some_and(|certificate| guard.is_revoked(&certificate.info)) {
         return Err(io::ErrorKind::ConnectionAborted.into());
     }
-    Ok(Box::new(stream))
+    Ok(Box::new(EarlyPreface::new(stream, is_http2)))
 }
 
 impl AsyncRead for Negotiated {

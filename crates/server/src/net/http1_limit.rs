@@ -3,9 +3,10 @@
 
 use std::io;
 
+use super::preface::PREFACE;
+
 /// Size limit of the one request that such a connection carries.
 const HTTP1_BYTES_MAX: usize = 32 << 10;
-const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// What has been read from one connection.
 #[derive(Default)]
@@ -16,7 +17,7 @@ pub(super) struct Http1Limit {
 
 impl Http1Limit {
     pub(super) fn count(&mut self, read: &[u8]) -> io::Result<()> {
-        let expected = HTTP2_PREFACE.get(self.bytes..).unwrap_or_default();
+        let expected = PREFACE.get(self.bytes..).unwrap_or_default();
         self.is_http1 |= expected.iter().zip(read).any(|(expected, found)| expected != found);
         self.bytes = self.bytes.saturating_add(read.len());
         match self.is_http1 && self.bytes > HTTP1_BYTES_MAX {
@@ -32,9 +33,7 @@ mod tests {
 
     #[test]
     fn only_http1_is_limited_however_the_bytes_arrive() {
-        for (start, is_limited) in
-            [(HTTP2_PREFACE, false), (b"GET /", true), (b"PRI * HTTP/1.1", true)]
-        {
+        for (start, is_limited) in [(PREFACE, false), (b"GET /", true), (b"PRI * HTTP/1.1", true)] {
             let bytes = [start, &[b'a'; HTTP1_BYTES_MAX]].concat();
             for size in [1, 7, bytes.len()] {
                 let mut limit = Http1Limit::default();

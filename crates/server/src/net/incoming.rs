@@ -70,8 +70,16 @@ impl Incoming {
         }
     }
 
-    /// Accepts only TLS, with the port's `own` certificates.
-    pub(crate) fn with_own_tls(self, guard: &Arc<Guard>, own: Arc<PortCertificates>) -> Self {
+    /// For an etcd port. With its `own` certificates it accepts only TLS.
+    pub(crate) fn with_etcd_tls(
+        self,
+        guard: &Arc<Guard>,
+        own: Option<Arc<PortCertificates>>,
+    ) -> Self {
+        let Some(own) = own else {
+            let tls = guard.has_certificates().then(|| (guard.clone(), Certificates::NodeForEtcd));
+            return Self { tls, ..self };
+        };
         guard.port_certificates.lock().push(own.clone());
         let reloading = own.clone().run(self.runtime.clone());
         let reloading = self.stop.clone().run_until_cancelled_owned(reloading);

@@ -3,6 +3,7 @@
 //! - `network`: the traits for listening and connecting, and their TCP implementation.
 //! - `intercept`: connections to peers, through the network's interceptor.
 //! - `inbound_quota`: the memory quota for partly received gRPC messages.
+//! - `preface`: lets the server speak first after a TLS handshake for HTTP/2.
 //! - `handshake`: detects TLS on a new connection, and runs its handshake.
 //! - `authority`: makes the `:authority` of every HTTP/2 request valid.
 //! - `incoming`: a listener whose connections close on shutdown or eviction.
@@ -18,6 +19,7 @@ mod inbound_quota;
 mod incoming;
 mod intercept;
 mod network;
+mod preface;
 pub(crate) mod tunnel;
 
 pub(crate) use dial::NodeDial;

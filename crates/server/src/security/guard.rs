@@ -47,7 +47,7 @@ const DIALLED_MAX: usize = 4096;
 const PEER_STREAM: &str = "/cribwork.peer.Peer/Deliver";
 
 /// A [`TlsError`] as the error of a node, with the same code and hint.
-pub(crate) fn tls_error(error: &TlsError) -> ServerError {
+fn tls_error(error: &TlsError) -> ServerError {
     refusal(Code::FailedPrecondition, error.code(), error.to_string(), error.hint())
 }
 

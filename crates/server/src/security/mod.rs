@@ -27,7 +27,7 @@ mod session;
 
 pub(crate) use authorizer::check_rule;
 pub(crate) use connector::{NodeConnector, connect_tls, dial_tls};
-pub(crate) use guard::{Guard, tls_error};
+pub(crate) use guard::Guard;
 pub use logins::Login;
 pub(crate) use logins::Proof;
 pub(crate) use port_certificates::{ETCD_PORT_PREFIX, PortCertificates};

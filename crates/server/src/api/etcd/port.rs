@@ -5,22 +5,21 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_rpc::ServerError;
 use cribwork_rpc::connection_limiter::ConnectionLimits;
-use cribwork_tls::Protocol;
+use cribwork_tls::TlsError;
 use cribwork_types::namespace::Name;
-use cribwork_types::{BoxFuture, Runtime};
+use cribwork_types::{BoxFuture, CodedError, Runtime};
 use futures::FutureExt;
 use futures::future::{Either, OptionFuture, join};
 use http::header::CONTENT_TYPE;
 use http::{Request, Response, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
-use tokio::io::AsyncWriteExt;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TrackedFuture;
@@ -33,7 +32,8 @@ use crate::api::grpc::{self, CANCELLED_STREAMS_MAX, GRACE, HEADER_BYTES_MAX};
 use crate::config::EtcdConfig;
 use crate::net::{Connection, Drain, Incoming, Network};
 use crate::process_metrics;
-use crate::security::{PortCertificates, Session, tls_error};
+use crate::security::policy::refusal;
+use crate::security::{PortCertificates, Session};
 use crate::state::NodeState;
 
 /// Concurrent streams per connection. A client has one connection, and holds a stream for each lock that it awaits.
@@ -86,8 +86,7 @@ impl Port {
             let incoming = bound?;
             let advertised = namespace.advertise.unwrap_or_else(|| incoming.address().to_string());
             let (name, config) = (&namespace.name, etcd.port_of(&namespace.name));
-            let certificates =
-                PortCertificates::load(name, &config).map_err(|it| tls_error(&it))?;
+            let certificates = PortCertificates::load(name, &config).map_err(unusable)?;
             let mut metrics = None;
             if let Some(address) = &config.metrics_listen {
                 let limits = ConnectionLimits { connections_max: MONITORS_MAX, ..limits };
@@ -109,16 +108,18 @@ impl Port {
 
     /// Takes requests until the `drain` begins. Connections end at most [`GRACE`] after the node stops.
     pub(crate) fn serve(self, node: &Arc<NodeState>, drain: Drain) -> BoxFuture<()> {
-        let incoming = match self.certificates {
-            Some(own) => self.incoming.with_own_tls(&node.guard, own),
-            None => self.incoming.with_tls(&node.guard, Protocol::Any),
-        };
+        let incoming = self.incoming.with_etcd_tls(&node.guard, self.certificates);
         let services = Arc::new(Services::new(node, self.name));
         let probes =
             self.metrics.map(|it| listen(it, Purpose::Monitoring, services.clone(), drain.clone()));
         let clients = listen(incoming, Purpose::Clients, services, drain);
         Box::pin(join(clients, OptionFuture::from(probes)).map(drop))
     }
+}
+
+fn unusable(error: TlsError) -> ServerError {
+    let hint = "check the port's cert-file, key-file and trusted-ca-file, and their permissions";
+    refusal(tonic::Code::FailedPrecondition, error.code(), error.to_string(), hint)
 }
 
 async fn listen(mut incoming: Incoming, purpose: Purpose, services: Arc<Services>, drain: Drain) {
@@ -160,37 +161,14 @@ fn server() -> Builder<TokioExecutor> {
 async fn serve_connection(
     services: Arc<Services>,
     purpose: Purpose,
-    mut connection: Connection,
+    connection: Connection,
     drain: Drain,
 ) {
     let (session, runtime) = (connection.session().clone(), services.runtime.clone());
     let closing = session.permit.closing().clone();
-    // The flush completes the TLS handshake, if there is one.
-    if !matches!(closing.run_until_cancelled(connection.flush()).await, Some(Ok(()))) {
-        return;
-    }
-    let is_http2 = session.has_agreed_on_http2();
     let (io, server) = (TokioIo::new(connection), server());
-    let dispatcher = Dispatcher { services, purpose, session, requests: drain.requests.clone() };
-    // Some clients send nothing before they have the server's HTTP/2 settings, so detecting the version would block.
-    if is_http2 {
-        let server = server.http2_only();
-        let serving = pin!(server.serve_connection(io, dispatcher));
-        drive(serving, |it| it.graceful_shutdown(), &closing, &drain, &*runtime).await;
-    } else {
-        let serving = pin!(server.serve_connection_with_upgrades(io, dispatcher));
-        drive(serving, |it| it.graceful_shutdown(), &closing, &drain, &*runtime).await;
-    }
-}
-
-/// Serves a connection until it ends. Calls `shut_down` if it is `closing`, or the `drain` begins.
-async fn drive<C: Future<Output = Result<(), E>>, E: std::fmt::Display>(
-    mut serving: Pin<&mut C>,
-    shut_down: fn(Pin<&mut C>),
-    closing: &CancellationToken,
-    drain: &Drain,
-    runtime: &dyn Runtime,
-) {
+    let dispatcher = Dispatcher { services, purpose, session, requests: drain.requests };
+    let mut serving = pin!(server.serve_connection_with_upgrades(io, dispatcher));
     tokio::select! {
         biased;
         served = serving.as_mut() => {
@@ -202,7 +180,7 @@ async fn drive<C: Future<Output = Result<(), E>>, E: std::fmt::Display>(
         () = closing.cancelled() => {}
         () = drain.begun.child_token().cancelled_owned() => {}
     }
-    shut_down(serving.as_mut());
+    serving.as_mut().graceful_shutdown();
     tokio::select! {
         biased;
         _ = serving => {}
