@@ -2,7 +2,9 @@
 
 use axum::extract::FromRequestParts;
 use cribwork_auth::{Access, AuthMode, Caller, Right, Rights, Space};
+use cribwork_proto::keyspace::Scope;
 use cribwork_server::{LocalChannel, NodeHandle};
+use cribwork_types::keyspace::KeyspaceId;
 use http::request::Parts;
 
 use crate::error::ApiError;
@@ -82,13 +84,19 @@ impl Viewer {
 
     /// True if the console may show `key` to this user. Nothing is audited.
     pub fn may_read(&self, space: Space, key: &[u8]) -> bool {
-        self.may_browse_keys() && self.allows(|rights| rights.allows(Access::Read, space, key))
+        self.may_browse_keys()
+            && self.allows(|rights| rights_at(rights, key).allows(Access::Read, space, key))
     }
 
     /// True in `cribwork demo`.
     pub fn is_demo(&self) -> bool {
         self.profile == Profile::Demo
     }
+}
+
+/// The rights that apply to `key`. The console has no list of keyspaces, so it goes by the key's prefix.
+fn rights_at<'r>(rights: &'r Rights, key: &[u8]) -> &'r Rights {
+    rights.in_scope(if KeyspaceId::of_key(key).is_some() { Scope::Keyspace } else { Scope::V1 })
 }
 
 impl<S: Send + Sync> FromRequestParts<S> for Viewer {
