@@ -113,12 +113,13 @@ def test_a_backup_has_large_deletions_and_the_largest_value(tmp_path: Path) -> N
         put_many(gateway, "many/")
         cluster.ask("backup", "create", backup)
         etcdctl("del", "many/0001", "many0")
-        gateway.put("large", value)
+        longest = "k" * 8128
+        gateway.put(longest, value)
         cluster.ask("backup", "create", backup)
         gateway.call("maintenance/alarm", action="ACTIVATE", alarm="CORRUPT")
         cluster.ask("restore", backup, "--namespace", "default", "--replace")
-        assert etcdctl("get", "--prefix", "--keys-only", "").split() == ["large", "many/0000"]
-        assert gateway.get("large") == value
+        assert etcdctl("get", "--prefix", "--keys-only", "").split() == [longest, "many/0000"]
+        assert gateway.get(longest) == value
         assert etcdctl("alarm", "list") == ""
 
 

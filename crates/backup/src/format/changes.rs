@@ -4,10 +4,10 @@ use std::io::Write;
 
 use bytes::{BufMut, Bytes};
 use cribwork_types::codec::{Reader, put_bytes};
-use cribwork_types::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use cribwork_types::limits::KEY_BYTES_MAX;
 use cribwork_types::{CodecError, KeyRange, Timestamp};
 
-use super::rows::{self, FILE_ROWS_MAX, IN_MEMORY, Totals};
+use super::rows::{self, FILE_ROWS_MAX, IN_MEMORY, ROW_VALUE_BYTES_MAX, Totals};
 use super::{DataFile, spans};
 
 /// Names the encoding, with its version in the last byte.
@@ -118,7 +118,8 @@ pub(crate) fn parse(plain: Bytes) -> Result<Vec<Version>, CodecError> {
             DELETE => None,
             _ => return Err(reader.malformed("unknown kind of row")),
         };
-        if key.len() > KEY_BYTES_MAX || value.as_ref().is_some_and(|it| it.len() > VALUE_BYTES_MAX)
+        if key.len() > KEY_BYTES_MAX
+            || value.as_ref().is_some_and(|it| it.len() > ROW_VALUE_BYTES_MAX)
         {
             return Err(reader.malformed("a key or value is too long"));
         }

@@ -17,6 +17,9 @@ pub(crate) const FILE_BYTES_MAX: usize = 32 << 20;
 /// The limit of rows in a file. It bounds the memory that small rows take once they are decoded.
 pub(crate) const FILE_ROWS_MAX: u64 = 256 << 10;
 
+/// The limit of a row's value. That of a namespace's change also has its key and its numbers.
+pub(super) const ROW_VALUE_BYTES_MAX: usize = VALUE_BYTES_MAX + KEY_BYTES_MAX;
+
 /// Names the encoding, with its version in the last byte.
 const MAGIC: &[u8] = b"cribrows\x01";
 const PLAIN: u8 = 1;
@@ -180,7 +183,7 @@ pub(super) fn parse(plain: Bytes) -> Result<Vec<Row>, CodecError> {
             _ => return Err(reader.malformed("unknown kind of row")),
         };
         let (key, value) = (reader.bytes()?, reader.bytes()?);
-        if key.len() > KEY_BYTES_MAX || value.len() > VALUE_BYTES_MAX {
+        if key.len() > KEY_BYTES_MAX || value.len() > ROW_VALUE_BYTES_MAX {
             return Err(reader.malformed("a key or value is too long"));
         }
         if rows.last().is_some_and(|last| last.key >= key) {
