@@ -5,9 +5,10 @@ use std::path::Path;
 
 use cribwork_backup::{NamespaceImport, Progress, Stage, cancel_import};
 use cribwork_client::Client;
-use cribwork_client::proto::namespaces::Lease;
+use cribwork_client::proto::namespaces::{Accounts, Lease};
 use cribwork_etcdfile::{FileError, Key, SnapshotFile};
 use cribwork_namespace::limits::IMPORTED_REVISION_MAX;
+use cribwork_types::FeatureLevel;
 use serde::Serialize;
 
 use super::import::{Report, left_closed};
@@ -51,6 +52,7 @@ pub(super) async fn import(
     let (totals, contents) = (check_limits(&file, path)?, &file.contents);
     bar.clear();
     check_quota(&client, path, totals.index_bytes).await?;
+    check_users(&client, path, &contents.accounts).await?;
     if !contents.has_checksum {
         warn(
             &context.global,
@@ -150,6 +152,18 @@ async fn check_quota(client: &Client, path: &Path, needed: u64) -> Result<(), Fa
     }
     let why = format!("its keys need an index of {needed} bytes, and etcd_index_max is {quota}");
     Err(refusal(path, why, "raise the cluster setting etcd_index_max"))
+}
+
+/// Fails if a node is too old for the file's users. A caller who may not read the status learns that at the last step.
+async fn check_users(client: &Client, path: &Path, accounts: &Accounts) -> Result<(), Failure> {
+    if accounts.users.len() + accounts.roles.len() > 0
+        && let Ok(status) = client.admin().status().await
+        && status.feature_level < FeatureLevel::MIGRATION.0
+    {
+        let why = "it has users or roles, which the cluster cannot store yet";
+        return Err(refusal(path, why, "upgrade all nodes, and turn hold_features off"));
+    }
+    Ok(())
 }
 
 async fn copy(
