@@ -260,9 +260,8 @@ impl Read for ScanLockRequest {
     ) -> Result<ScanLockResponse, Failure> {
         let target = scheduler.target(self.context())?;
         let limit = match self.limit as usize {
-            0 => LOCKS_MAX + 1,
             limit @ 1..=LOCKS_MAX => limit,
-            _ => return too_many_locks(),
+            _ => LOCKS_MAX + 1,
         };
         let max_ts = Timestamp(self.max_version);
         let keys = KeyRange { start: self.start_key.clone(), end: self.end_key.clone() };

@@ -27,7 +27,7 @@ const KEYS: u8 = 4;
 /// Slack for resolving a transaction, to allow for a busy machine and client backoff.
 const LATE: Duration = Duration::from_secs(10);
 /// More locks than there are.
-const LOCKS_MAX: u32 = 10_000;
+const LOCKS_MAX: u32 = 65_536;
 
 /// The point at which a client crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

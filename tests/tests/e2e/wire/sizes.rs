@@ -214,12 +214,11 @@ fn limits_of_nothing_and_of_everything_are_limits() {
         limit,
         ..Default::default()
     };
-    // Zero means all of them here.
-    let answer = wire.ask(tikv.kv_scan_lock(locks(0))).unwrap().into_inner();
-    assert!(answer.error.is_none() && answer.locks.is_empty(), "{answer:?}");
-    let answer = wire.ask(tikv.kv_scan_lock(locks(u32::MAX))).unwrap().into_inner();
-    let refused = answer.error.expect("more than an answer may hold").abort;
-    assert!(refused.contains("locks in one answer"), "{refused}");
+    // Zero means all of them here. Only a response with too many locks is refused, not a high limit.
+    for limit in [0, u32::MAX] {
+        let answer = wire.ask(tikv.kv_scan_lock(locks(limit))).unwrap().into_inner();
+        assert!(answer.error.is_none() && answer.locks.is_empty(), "{answer:?}");
+    }
 
     let scans = |ranges: usize, each_limit| RawBatchScanRequest {
         context: context.clone(),
