@@ -66,7 +66,7 @@ def test_the_header_tables_agree_through_evictions(node: EtcdCluster, huffman: b
         for length in range(300):
             fields = {":method": "POST", ":scheme": "http", ":path": RANGE}
             fields[":authority"] = "".join(generator.choices(alphabets[length // 100], k=length))
-            block = encoder.encode(fields | {"content-type": "application/grpc"}, huffman)
+            block = encoder.encode([*fields.items(), ("content-type", "application/grpc")], huffman)
             stream, cut = 2 * length + 1, generator.randrange(1, len(block))
             connection.sendall(
                 frame(HEADERS, 0, stream, block[:cut])

@@ -147,14 +147,19 @@ def test_the_users_authority_may_issue_these_kinds_but_no_node(tmp_path: Path) -
         assert not is_served(node.etcd().as_user("version1"))
 
 
+def policy(node: EtcdCluster) -> list[object]:
+    return [node.ask(*command.split()) for command in ["user list", "role list", "config get auth"]]
+
+
 def test_a_ports_authority_has_no_right_outside_its_namespace(pki: Path) -> None:
     certs, other = issue(pki.parent / "certs"), free_address()
     certify(pki, "user.node", f"{P256} {CLIENT}")
     append(pki / "ca.crt", certs / "ca.crt")
     with own_port(pki, [*tls_flags(pki), f"--etcd-namespace=other={other}"], certs) as (node, port):
+        node.ask("user", "create", "outside")
         for auth in ["off", "on"]:
             node.ask("config", "set", "auth", auth)
-            before = node.ask("user", "list"), node.ask("role", "list")
+            before = policy(node)
             for user in ["root", "node"]:
                 assert is_served(port.as_user(user))
                 for command in [f"user add {user}-{auth}:secret", f"role add {user}-{auth}", "auth disable"]:
@@ -162,8 +167,8 @@ def test_a_ports_authority_has_no_right_outside_its_namespace(pki: Path) -> None
                 for address in [other, node.addresses[1], node.http_address(1)]:
                     with pytest.raises((ssl.SSLError, ConnectionError)):
                         Gateway(Endpoints((address,), pki, user)).fetch("GET", "/metrics")
-            assert (node.ask("user", "list"), node.ask("role", "list")) == before
-            assert {it["name"]: it["value"] for it in node.ask("config", "list")}["auth"] == auth
+            assert policy(node) == before
+            assert "outside" not in Etcdctl(port).attempt("user", "list").stdout
         assert Gateway(port).fetch("GET", "/metrics")[0] == 200
 
 
