@@ -22,7 +22,19 @@ from harness.wait import wait_for
 from tls.secure import DENIED, SecureCluster
 
 # These respond with status 200 whatever the state of the cluster.
-OVERVIEWS = ("status", "nodes", "heatmap", "series", "events", "txns", "feeds", "config", "users", "backups", "namespaces")
+OVERVIEWS = (
+    "status",
+    "nodes",
+    "heatmap",
+    "series",
+    "events",
+    "txns",
+    "feeds",
+    "config",
+    "users",
+    "backups",
+    "namespaces",
+)
 
 
 def api_of(cluster: Cluster, user: str | None = None, store: int = 1) -> Api:

@@ -243,7 +243,9 @@ def test_charts_and_events_outlast_a_restart(tab: Tab, cluster: Dev, stop: signa
         after, points = cluster.api.until(path, lambda it: it["times_ms"]), len(before["times_ms"])
         assert after["times_ms"][:points] == before["times_ms"]
         assert {name: values[:points] for name, values in after["cluster"].items()} == before["cluster"]
-    cluster.api.until("events?limit=500", lambda it: all(it["events"].count(one) == events.count(one) for one in events))
+    cluster.api.until(
+        "events?limit=500", lambda it: all(it["events"].count(one) == events.count(one) for one in events)
+    )
     tab.go("nodes/1")
     tab.wait_until_loaded()
     tab.screenshot("restarted")
