@@ -20,6 +20,7 @@ use cribwork_types::{Runtime, RuntimeExt};
 use futures::FutureExt;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
+use tonic::transport::server::Router;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tower::layer::layer_fn;
 
@@ -91,7 +92,7 @@ pub(crate) async fn serve<H: Health>(
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let quota = Arc::new(quota);
-    let mut router = tune_server(Server::builder())
+    let router = tune_server(Server::builder())
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .http2_max_pending_accept_reset_streams(Some(CANCELLED_STREAMS_MAX))
         .http2_max_header_list_size(HEADER_BYTES_MAX)
@@ -129,24 +130,29 @@ pub(crate) async fn serve<H: Health>(
         .add_service(InspectServer::new(InspectService::new(node)))
         .add_service(member)
         .add_service(health);
-    let reflection = || {
-        tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
-    };
-    match (reflection().build_v1(), reflection().build_v1alpha()) {
-        (Ok(v1), Ok(v1alpha)) => router = router.add_service(v1).add_service(v1alpha),
-        (Err(error), _) | (_, Err(error)) => {
-            tracing::error!(%error, "cannot set up gRPC reflection")
-        }
-    }
     // When `connections` ends, tonic sends GOAWAY on all of them.
-    let serving = router.serve_with_incoming_shutdown(connections, std::future::pending());
+    let serving =
+        with_reflection(router).serve_with_incoming_shutdown(connections, std::future::pending());
     let limit = stop.cancelled().then(|()| runtime.sleep(GRACE));
     tokio::select! {
         served = serving => if let Err(error) = served {
             tracing::error!(%address, %error, "the gRPC server failed");
         },
         () = limit => {}
+    }
+}
+
+fn with_reflection<L>(router: Router<L>) -> Router<L> {
+    let reflection = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
+    };
+    match (reflection().build_v1(), reflection().build_v1alpha()) {
+        (Ok(v1), Ok(v1alpha)) => router.add_service(v1).add_service(v1alpha),
+        (Err(error), _) | (_, Err(error)) => {
+            tracing::error!(%error, "cannot set up gRPC reflection");
+            router
+        }
     }
 }
 
