@@ -8,7 +8,7 @@ use bytes::Bytes;
 use cribwork_client::namespaces::{NamespaceClient, NamespaceError};
 use cribwork_client::proto::namespaces as wire;
 use cribwork_client::{Client, ClientError};
-use cribwork_types::Runtime;
+use cribwork_types::{FeatureLevel, Runtime};
 
 use super::Cluster;
 use crate::format::{Digest, names, pairs};
@@ -21,6 +21,9 @@ pub(crate) trait Namespaces: Send + Sync {
 
     /// True if the cluster has the record of an unfinished restore.
     async fn is_restoring(&self) -> Result<bool, ClientError>;
+
+    /// True if the cluster cannot store a namespace's own users yet. False also if its status cannot be read.
+    async fn is_too_old_for_users(&self) -> bool;
 
     async fn list_with_hidden(&self) -> Result<(Vec<wire::Summary>, Option<u64>), ClientError>;
 
@@ -140,6 +143,11 @@ impl Namespaces for Retrying {
 
     async fn is_restoring(&self) -> Result<bool, ClientError> {
         Ok(self.cluster.retry(|| super::unfinished_restore(&self.cluster.client)).await?.is_some())
+    }
+
+    async fn is_too_old_for_users(&self) -> bool {
+        let status = self.cluster.admin.status().await;
+        status.is_ok_and(|it| it.feature_level < FeatureLevel::MIGRATION.0)
     }
 
     async fn list_with_hidden(&self) -> Result<(Vec<wire::Summary>, Option<u64>), ClientError> {

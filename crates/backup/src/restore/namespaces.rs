@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use cribwork_client::proto::namespaces::Pair;
+use cribwork_client::proto::namespaces::{Accounts, Pair};
 use cribwork_client::{Client, ClientError};
 use cribwork_types::namespace::{DELETION_PREFIX, revision_by_clock};
 use cribwork_types::{Runtime, mutant};
@@ -129,6 +129,21 @@ fn is_deleted(NamespaceState { copy, revision, .. }: &NamespaceState) -> bool {
     copy.imported.starts_with(DELETION_PREFIX) && *revision == copy.revision && copy.rows() == 0
 }
 
+/// Fails if the cluster would refuse `accounts`, which it gets only after the target has been emptied.
+async fn check_users(
+    service: &dyn Namespaces,
+    name: &str,
+    accounts: &Accounts,
+) -> Result<(), BackupError> {
+    let is_used = accounts.enabled || accounts.users.len() + accounts.roles.len() > 0;
+    if is_used && service.is_too_old_for_users().await {
+        let why = format!("etcd namespace {name} has users, which the cluster cannot store yet");
+        let hint = "upgrade all nodes, and turn hold_features off";
+        return Err(Refusal::SECURITY.error_with_hint(why, hint.to_owned()));
+    }
+    Ok(())
+}
+
 /// Sums up the index that pairs need.
 struct IndexBytes(u64);
 
@@ -183,6 +198,9 @@ impl NamespaceRestore {
             let id = format!("{ID_PREFIX}{cluster}/{name}/{revision}");
             let target = Target::choose(&listed, renamed.unwrap_or(name), id, replace, is_resumed)?;
             target.check(&*service).await?;
+            if target.is_replaced() {
+                check_users(&*service, &state.copy.name, &state.accounts).await?;
+            }
             planned.push(Planned { state, target });
         }
         // The merge has read the changes. A damaged copy, too, must show before anything is deleted.

@@ -33,6 +33,7 @@ pub(super) struct State {
     pub(super) hidden: u64,
     /// The cluster has the record of an unfinished restore.
     pub(super) is_restoring: bool,
+    pub(super) is_too_old_for_users: bool,
     /// The user may not write to this namespace.
     pub(super) read_only: &'static str,
 }
@@ -176,6 +177,10 @@ impl Namespaces for Fake {
 
     async fn is_restoring(&self) -> Result<bool, ClientError> {
         Ok(self.0.lock().is_restoring)
+    }
+
+    async fn is_too_old_for_users(&self) -> bool {
+        self.0.lock().is_too_old_for_users
     }
 
     async fn list_with_hidden(&self) -> Result<(Vec<Summary>, Option<u64>), ClientError> {

@@ -565,4 +565,8 @@ async fn a_restored_namespace_has_the_newest_users_that_protect_it() {
     let accounts = target.0.lock().space("a").accounts.clone();
     assert!(accounts.enabled, "a restored namespace is open to all");
     assert_eq!(accounts.users[0].name, "current");
+
+    target.0.lock().is_too_old_for_users = true;
+    let refusal = chain.plan(&target, true).await.err().map(|it| it.to_string());
+    assert!(refusal.is_some_and(|it| it.contains("cannot store")), "the target would be emptied");
 }
