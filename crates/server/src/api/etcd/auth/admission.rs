@@ -81,6 +81,10 @@ pub(crate) fn admit(
     attach(session, request);
     let running = match node.running() {
         Ok(running) => running,
+        // The node cannot verify such a token yet, so its client should try again.
+        Err(error) if token_of(request.headers()).is_some_and(is_of_namespace) => {
+            return Err(error.into());
+        }
         Err(error) => return admit_by_cluster(node, session, request).and(Err(error.into())),
     };
     let is_for_root = needs_root(request.uri().path());
