@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::format::{Manifest, Omission, OmissionKind, SavedKeyspace};
 
 /// True if a backup of the normalized `spans` reads the keys of keyspaces.
-pub(super) async fn are_included(
+pub(crate) async fn are_included(
     cluster: &Cluster,
     spans: &[KeyRange],
 ) -> Result<bool, ClientError> {

@@ -22,7 +22,7 @@ pub(crate) mod holds;
 mod increment;
 mod job;
 mod journal;
-mod keyspaces;
+pub(crate) mod keyspaces;
 pub(crate) mod namespaces;
 mod options;
 mod publish;

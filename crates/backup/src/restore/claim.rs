@@ -11,6 +11,7 @@ use cribwork_types::{KeyRange, Timestamp, mutant};
 
 use crate::chain::Selection;
 use crate::cluster::{Cluster, RESTORE_KEY, Scan, UnfinishedRestore, unfinished_restore};
+use crate::create::keyspaces;
 use crate::error::BackupError;
 use crate::format::Keyspace;
 
@@ -120,10 +121,13 @@ async fn check_empty(
     ts: Timestamp,
 ) -> Result<(), BackupError> {
     // Another restore is replaced only if it has written nothing, or its keys were deleted.
-    if let Some(other) = other
-        && first_key(cluster, &other.spans, ts).await?.is_some()
-    {
-        return Err(BackupError::Unfinished(other.to_string()));
+    if let Some(other) = other {
+        // It may have written to keyspaces, which a restore of V1 keys does not see.
+        let has_keyspaces = keyspaces::are_included(cluster, &other.spans).await?;
+        let client = cluster.client.with_all_keyspaces(has_keyspaces)?;
+        if first_key(&Cluster::new(&client, &cluster.runtime), &other.spans, ts).await?.is_some() {
+            return Err(BackupError::Unfinished(other.to_string()));
+        }
     }
     match first_key(cluster, &own.spans, ts).await? {
         Some((keyspace, key)) => Err(BackupError::NotEmpty { keyspace, key }),

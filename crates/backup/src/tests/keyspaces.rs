@@ -90,3 +90,22 @@ async fn a_v1_key_is_not_restored_into_a_keyspace_of_the_target() {
     assert!(refused.to_string().contains("reserves"), "{refused}");
     assert_eq!(get(&target.in_keyspace("DEFAULT").await.unwrap(), "a").await, None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_of_v1_keys_does_not_replace_an_unfinished_one_of_a_keyspace() {
+    let (repository, client, _node) = setup().await;
+    fill(&client, "shop").await;
+    create(&repository, &client).await.unwrap();
+    let selection = repository.select(RestorePoint::Latest).await.unwrap();
+    let spans = repository.keyspace_spans(&selection, "shop").await.unwrap();
+    let (_node, target) = node::start().await;
+    fill(&target, "shop").await;
+    let (timestamp, run) = (selection.ts.get(), selection.backup.run.clone());
+    let record = crate::cluster::UnfinishedRestore { timestamp, spans, run, owner: 1 };
+    let transaction = target.begin().await.unwrap();
+    transaction.put(crate::cluster::RESTORE_KEY, record.encode()).unwrap();
+    transaction.commit().await.unwrap();
+    let keys = vec![KeyRange::new("a", "c")];
+    let refused = restore_spans(&repository, &selection, &target, keys).await.unwrap_err();
+    assert!(matches!(refused, BackupError::Unfinished(_)), "{refused}");
+}
