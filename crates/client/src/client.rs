@@ -367,8 +367,8 @@ impl Client {
                     return Err(denied(&error.abort).unwrap_or_else(other));
                 }
                 for region in response.regions {
-                    let range =
-                        self.core.descriptor(region).map_err(|error| wrong(error.to_string()))?;
+                    let range = crate::channel::region::descriptor(region)
+                        .map_err(|error| wrong(error.to_string()))?;
                     self.core.cache_route(RangeLocation { range: range.clone(), leader: None });
                     ranges.insert(range.id, range);
                 }

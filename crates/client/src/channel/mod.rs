@@ -4,6 +4,7 @@
 //! * `feed`: the channel to the change feed.
 //! * `namespaces`: the channel to the etcd namespaces.
 //! * `keyspace/`: channels that work inside one keyspace.
+//! * `region`: converts the regions that servers send.
 //! * `endpoints`: checks that all endpoints belong to one cluster.
 //! * `health_probe`: tells a slow response from an unresponsive server.
 //! * `grpc/`: the gRPC implementation of the traits.
@@ -14,6 +15,7 @@ mod grpc;
 pub(crate) mod health_probe;
 pub(crate) mod keyspace;
 pub(crate) mod namespaces;
+pub(crate) mod region;
 mod traits;
 
 pub use endpoints::Probed;

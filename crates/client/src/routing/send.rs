@@ -8,18 +8,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_proto::bounds::BoundsView;
 use cribwork_proto::keyspace::set_scope;
-use cribwork_proto::{ConvertError, errorpb, kvrpcpb, metapb};
+use cribwork_proto::{errorpb, kvrpcpb, metapb};
 use cribwork_router::Route;
 use cribwork_types::limits::REFUSED;
 use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, hold_up};
-use cribwork_types::{KeyRange, RangeDescriptor, RangeId, ReplicaDescriptor, RuntimeExt, StoreId};
+use cribwork_types::{RangeDescriptor, RangeId, ReplicaDescriptor, RuntimeExt, StoreId};
 use futures_util::StreamExt;
 
 use crate::ClientError;
 use crate::channel::DENIED;
 use crate::channel::health_probe::await_with_probe;
-use crate::channel::{ChannelError, Command, StoreChannel};
+use crate::channel::{ChannelError, Command, StoreChannel, region};
 use crate::routing::call::{Call, RetryDelay, RetryReason};
 use crate::routing::core::Core;
 use crate::routing::request::{Effect, RangeRequest, WireResponse};
@@ -453,23 +453,10 @@ impl Core {
         grow(why)
     }
 
-    /// Converts a region from a store. Inside a keyspace, any raw key can be a bound.
-    pub(crate) fn descriptor(
-        &self,
-        mut region: metapb::Region,
-    ) -> Result<RangeDescriptor, ConvertError> {
-        if !self.is_in_keyspace() {
-            return region.try_into();
-        }
-        let [start, end] = [&mut region.start_key, &mut region.end_key].map(std::mem::take);
-        Ok(RangeDescriptor { span: KeyRange { start, end }, ..RangeDescriptor::try_from(region)? })
-    }
-
     /// Caches the ranges from an `EpochNotMatch` error. Retries immediately unless the replica's epoch is older than
     /// the one sent.
     fn epoch_changed(&self, route: &Route, current: Vec<metapb::Region>) -> RetryDelay {
-        let known: Result<Vec<_>, _> =
-            current.into_iter().map(|region| self.descriptor(region)).collect();
+        let known: Result<Vec<_>, _> = current.into_iter().map(region::descriptor).collect();
         let id = route.descriptor.id;
         let mut cache = self.cache.write();
         match known {

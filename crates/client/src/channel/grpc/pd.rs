@@ -13,8 +13,7 @@ use cribwork_proto::bounds::BoundsView;
 use cribwork_proto::pdpb::pd_client::PdClient;
 use cribwork_proto::{ConvertError, metapb, pdpb};
 use cribwork_types::{
-    ClusterId, KeyRange, RangeDescriptor, RangeId, ReplicaDescriptor, RuntimeExt, StoreId,
-    Timestamp,
+    ClusterId, KeyRange, RangeId, ReplicaDescriptor, RuntimeExt, StoreId, Timestamp,
 };
 use parking_lot::RwLock;
 use tokio::sync::{Mutex, mpsc};
@@ -25,6 +24,7 @@ use tonic::{Response, Status, Streaming};
 use super::{GrpcConnector, RESPONSE_BYTES_MAX, repeatable_error};
 use crate::channel::endpoints::Survey;
 use crate::channel::health_probe::{PROBE_DELAY, await_with_probe};
+use crate::channel::region::descriptor;
 use crate::channel::{
     ChannelError, KeyspaceChannel, Members, PdChannel, RangeLocation, StoreAddress,
 };
@@ -307,7 +307,7 @@ fn location(
     leader: Option<metapb::Peer>,
 ) -> Result<RangeLocation, ChannelError> {
     Ok(RangeLocation {
-        range: RangeDescriptor::try_from(region).map_err(unconvertible)?,
+        range: descriptor(region).map_err(unconvertible)?,
         leader: leader.and_then(|peer| ReplicaDescriptor::try_from(peer).ok()),
     })
 }
