@@ -3,7 +3,7 @@
 //! A pause is named after one of PD's *checkers*, and is the hidden setting `pause.CHECKER`. Its value is the number of
 //! seconds that remain. It is stored as its end, so it also ends if its client or the placement leader fails.
 
-use cribwork_placement::{MERGE, NON_VOTERS, REPAIR, ZONE_SPREAD};
+use cribwork_placement::{MERGE, NON_VOTERS, PlacementPolicy, REPAIR, ZONE_SPREAD};
 use cribwork_proto::cribwork::admin::Setting;
 use cribwork_rpc::ServerError;
 
@@ -36,6 +36,14 @@ fn seconds_left(settings: &Settings, checker: &str, wall_ms: u64) -> u64 {
 }
 
 impl LeaderState {
+    /// The policy of a scheduling pass. It plans no paused merge, because some schedulers run only when nothing else is due.
+    pub(super) fn planning_policy(&self, wall_ms: u64) -> PlacementPolicy {
+        match self.is_paused(MERGE, wall_ms) {
+            true => PlacementPolicy { merge_below_bytes: 0, ..self.policy() },
+            false => self.policy(),
+        }
+    }
+
     /// True if `scheduler` may start no operator now.
     pub(super) fn is_paused(&self, scheduler: &str, wall_ms: u64) -> bool {
         CHECKERS.iter().any(|(checker, schedulers)| {

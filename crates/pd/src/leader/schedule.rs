@@ -49,7 +49,8 @@ impl LeaderState {
 
     /// Starts the operators of a plan. Drops those that are out of date, and plans again soon.
     fn start(&mut self, mut plan: Plan, now: Duration, wall_ms: u64) {
-        let is_same_policy = plan.policy == self.policy() && plan.rules == *self.directory.rules();
+        let is_same_policy =
+            plan.policy == self.planning_policy(wall_ms) && plan.rules == *self.directory.rules();
         for decision in std::mem::take(&mut plan.decisions) {
             let operator = decision.operator.filter(|_| !self.scattering.forbids(&decision));
             let operator = operator.filter(|_| !self.is_paused(decision.scheduler, wall_ms));
@@ -179,7 +180,7 @@ impl PlacementDriver {
             state.update_view(view, now);
             let is_replacing = state.operators.iter().any(|running| running.scheduler == HEAL);
             let inputs = Inputs {
-                policy,
+                policy: state.planning_policy(wall_ms),
                 restarting: self.restarting_stores(state),
                 group: state.group.clone(),
                 inconsistent: state.inconsistent.values().cloned().collect(),
