@@ -30,6 +30,7 @@ class StandIn:
         self.rows = rows
         # None if the store has no TTLs.
         self.ttls: dict[bytes, int] | None = None
+        self.has_commits = False
         self.safe_point = 0
         self.faults: list[str] = []
         self.scanned: list[bytes] = []
@@ -97,6 +98,8 @@ class StandIn:
             return {"not_found": True} if self.ttls is None else {"error": {"abort": REFUSAL}}
         if kind == "Scan":
             return {"pairs": self._scan(self._snapshots[request.version >> 18], request)}
+        if kind == "RawScan" and request.cf == "write":
+            return {"kvs": [{"key": BOUND + bytes(8), "value": b"P"}] if self.has_commits else []}
         if kind == "RawScan":
             return {"kvs": self._scan(self.rows, request)}
         if kind != "Empty":

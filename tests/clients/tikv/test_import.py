@@ -99,6 +99,12 @@ def test_a_raw_key_that_changes_meanwhile_fails_the_comparison(cluster: Cluster,
     assert rows(cluster, "kv") == fewer
 
 
+def test_a_raw_export_deletes_no_rows_of_transactions(cluster: Cluster, tikv: StandIn) -> None:
+    tikv.has_commits = True
+    with pytest.raises(CommandFailed, match="seems to have transactional keys"):
+        cluster.ask("tikv", "export", "--to", tikv.address, "--raw", "--tikv-enable-ttl", "false", "--replace")
+
+
 def test_ttls_arrive_over_mutual_tls(cluster: Cluster) -> None:
     for words in (["init"], ["node", "127.0.0.1"]):
         subprocess.run([os.environ["CRIBWORK"], "cert", *words, "--certs-dir", "certs"], check=True)

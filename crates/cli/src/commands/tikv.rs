@@ -54,6 +54,7 @@ pub(crate) async fn tikv(context: &Context, command: Tikv) -> Result<(), Failure
         Tikv::Export { to, copy } => (to, copy, false),
     };
     let theirs = connect::tikv(context, &addresses, &flags).await?;
+    connect::check_raw_only(context, &theirs, &flags, !is_import && flags.replace).await?;
     within(context, Kind::Stream, async {
         let (client, keyspace) = (context.connect().await?, context.global.keyspace.as_deref());
         let ours = Side::new(context, "this cluster", client, keyspace, &flags).await?;

@@ -4,15 +4,17 @@ use std::sync::Arc;
 
 use cribwork_client::{Client, ClientError, ClientOptions, Dial, GrpcConnector};
 use cribwork_server::Config;
-use cribwork_types::BoxFuture;
+use cribwork_types::{BoxFuture, KeyRange};
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::side::{Side, failure};
 use crate::args::TikvCopy;
+use crate::commands::data::span::with_prefix;
 use crate::commands::etcd::dial::connect_tls;
 use crate::context::Context;
 use crate::output::failure::Failure;
+use crate::output::warn;
 
 const NAME: &str = "TiKV";
 
@@ -93,4 +95,26 @@ async fn confirm_ttls(client: &Client) -> Result<(), Failure> {
             "pass --tikv-enable-ttl false; pass true only if TiKV's configuration has storage.enable-ttl = true",
         )),
     }
+}
+
+/// A TiKV with API V1 and no TTLs shows the rows of transactions as raw keys. Refuses to delete them, and otherwise warns.
+pub(super) async fn check_raw_only(
+    context: &Context,
+    tikv: &Side,
+    flags: &TikvCopy,
+    deletes: bool,
+) -> Result<(), Failure> {
+    if tikv.has_ttls {
+        return Ok(());
+    }
+    let span = flags.prefix.clone().map_or_else(KeyRange::all, with_prefix);
+    let commits = tikv.client.raw().with_cf("write").scan(span, 1).await;
+    let why = "TiKV seems to have transactional keys, whose rows count as raw keys there";
+    let hint = "select only the raw keys with --prefix";
+    match commits.map_err(|it| failure(NAME, it))?.is_empty() {
+        false if deletes => return Err(Failure::usage(why, hint)),
+        false => warn(&context.global, &format!("{why}; {hint}")),
+        true => {}
+    }
+    Ok(())
 }
