@@ -259,6 +259,11 @@ def test_an_etcd_root_has_no_right_in_a_cluster_that_uses_its_own(tmp_path: Path
         restored = cluster.ask("etcd", "users", "other")
         assert (restored["auth_enabled"], restored["users"]) == (True, [])
 
+        cluster.ask("role", "grant", "job", "write", "--space", "etcd", "--prefix", "default/")
+        with pytest.raises(CommandFailed, match="needs the right admin"):
+            cluster.ask("--user", "job", "etcd", "delete", "default")
+        assert root.get("a/k") == b"v"
+
         root.call("auth/disable")
         refuses(root, BAD_TOKEN)
         refuses(stranger, NO_USER)

@@ -209,6 +209,7 @@ impl NamespacesApi {
         if matches!(import.step, Some(Step::Accounts(_))) {
             client.check_accounts_supported()?;
         }
+        client.check_keeps_users(import).await?;
         let status = split_status(client.call(Call::Import(import.clone())).await?)?;
         if status.0.clearing.as_ref().is_some_and(|it| it.next.is_empty()) {
             parts.runtime.sleep(PURGE_PAUSE).await;

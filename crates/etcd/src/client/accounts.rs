@@ -7,8 +7,10 @@ use cribwork_auth::accounts::AccountTable;
 use cribwork_auth::audit::Outcome;
 use cribwork_auth::{Caller, Right};
 use cribwork_namespace::{Failure, FailureKind, Reply, Request, stored_accounts, stored_state};
-use cribwork_proto::cribwork::namespaces::Accounts;
+use cribwork_proto::cribwork::namespaces::import_request::Step;
 use cribwork_proto::cribwork::namespaces::users_request::Action;
+use cribwork_proto::cribwork::namespaces::{Accounts, ImportRequest};
+use cribwork_types::namespace::DELETION_PREFIX;
 use cribwork_types::{FeatureLevel, RuntimeExt};
 use tonic::Status;
 
@@ -91,6 +93,20 @@ impl Client {
         let tenant = self.caller.as_ref().and_then(Caller::tenant);
         let rights = tenant.as_ref().and_then(|it| it.restriction());
         rights.is_some_and(|it| it.check_cluster(Right::Admin).is_err())
+    }
+
+    /// Refuses a step of an import that would remove users or disable authentication, if the caller lacks `admin`.
+    pub(crate) async fn check_keeps_users(&self, import: &ImportRequest) -> Result<(), Failure> {
+        let deletes = import.id.starts_with(DELETION_PREFIX);
+        if !self.lacks_admin() || !(deletes || matches!(import.step, Some(Step::Accounts(_)))) {
+            return Ok(());
+        }
+        let table = self.refresh_accounts(Freshness::Current).await?;
+        let why = "this would remove the namespace's own users, which needs the right admin";
+        // While authentication is enabled, the head ignores imported accounts that have no users.
+        let removes =
+            if table.accounts().enabled { deletes } else { !table.accounts().users.is_empty() };
+        if removes { Err(Failure::new(FailureKind::Precondition, why)) } else { Ok(()) }
     }
 
     /// The accounts with the hashes of their passwords. If [`Self::lacks_admin`], they have no users and roles.
