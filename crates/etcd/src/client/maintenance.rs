@@ -119,6 +119,10 @@ impl Client {
     pub(crate) async fn defragment(&self) -> Result<(), Failure> {
         let (state, head) = self.member_status().await?;
         if head.store != 0 && state.importing.is_empty() && self.parts().has_maintenance() {
+            // One in progress may be for an earlier compaction, and its end would also end this one.
+            if state.is_defragmenting {
+                self.wait_for_purge(state.compacted).await?;
+            }
             self.call(Request::Defragment(true)).await?;
             self.wait_for_purge(state.compacted).await?;
         }
