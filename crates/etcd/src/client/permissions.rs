@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cribwork_auth::accounts::{AccountTable, Claims, Permissions};
 use cribwork_auth::audit::Outcome;
 use cribwork_auth::{ANONYMOUS, Access, Caller};
-use cribwork_namespace::{Answer, Failure, FailureKind, Request, interval};
+use cribwork_namespace::{Answer, Failure, FailureKind, Request, interval, is_serializable};
 use cribwork_proto::etcd::etcdserverpb::TxnRequest;
 use cribwork_proto::etcd::etcdserverpb::request_op::Request as Op;
 use cribwork_types::KeyRange;
@@ -183,9 +183,9 @@ impl Client {
                     return Err(self.audit_refusal(rights::call_name(request), failure));
                 }
                 Err(_) => {
-                    let freshness = match request {
-                        Request::Range(range) if range.serializable => Freshness::Available,
-                        _ => Freshness::Current,
+                    let freshness = match is_serializable(request) {
+                        true => Freshness::Available,
+                        false => Freshness::Current,
                     };
                     Box::pin(self.refresh_accounts(freshness)).await?;
                     is_refreshed = true;
