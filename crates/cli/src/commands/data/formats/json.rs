@@ -61,6 +61,9 @@ impl JsonRows {
         while self.find_object(text, warnings)? {
             let may_wrap = self.array.is_none() && options.key_field.is_none();
             if let Some(wrapper) = take_object(text, 0, may_wrap)? {
+                // Before any row of the array is written: it may be a field of the user's own.
+                let start = [text.row.as_slice(), b"]}".as_slice()].concat();
+                Object::parse(&start, text.row_line)?.check_wrapper(warnings)?;
                 self.array =
                     Some(Array { has_rows: false, wrapper: Some((wrapper, text.row.clone())) });
                 continue;

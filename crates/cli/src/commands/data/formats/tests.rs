@@ -234,6 +234,16 @@ fn doubtful_json_is_refused_with_its_line_and_cause() {
 }
 
 #[test]
+fn a_list_in_a_document_gives_no_rows() {
+    for text in [
+        r#"{"key":"k","value":"v","kvs":[{"key":"abcd","value":"abcd"}]}"#,
+        r#"{"id":7,"reads":[{"key":"a","value":"1"}]}"#,
+    ] {
+        assert!(reader(text.as_bytes(), "").next().is_err(), "{text}");
+    }
+}
+
+#[test]
 fn damaged_and_foreign_files_are_named() {
     let (packed, framed) = (gzip(CSV.as_bytes()), zstandard(CSV.as_bytes()));
     let mut damaged = packed.clone();
