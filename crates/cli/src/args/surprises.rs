@@ -4,6 +4,7 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
+use bytes::Bytes;
 use clap::ArgMatches;
 use cribwork_server::{parse_duration, parse_size};
 
@@ -28,7 +29,25 @@ pub(crate) fn of_arguments(matches: &ArgMatches) -> Vec<String> {
         let found = values.filter_map(|value| check(value.to_str()?));
         warnings.extend(found.map(|it| format!("--{}: {it}", id.replace('_', "-"))));
     }
+    warnings.extend(of_span(matches));
+    if matches!(matches.try_get_one::<Duration>("ttl"), Ok(Some(ttl)) if ttl.is_zero()) {
+        warnings
+            .push("--ttl: 0 means that the key never expires; leave it out for that".to_owned());
+    }
     warnings
+}
+
+/// The warning about the keys of `kv` and `txn`, whose `--prefix` is a switch for a positional key.
+fn of_span(matches: &ArgMatches) -> Option<String> {
+    if *matches.try_get_one::<bool>("prefix").ok()?? {
+        let typed = |id: &str| matches.try_get_raw(id).ok()??.next()?.to_str();
+        let prefix = typed("key").or_else(|| typed("start"))?;
+        return wildcard(prefix).map(|it| format!("--prefix: {it}"));
+    }
+    let bound = |id: &str| matches.try_get_one::<Bytes>(id).ok().flatten();
+    let (start, end) = (bound("start")?, bound("end")?);
+    let warning = "no key matches, because END is not above START; put the lower bound first, also with --reverse";
+    (!end.is_empty() && end <= start).then(|| warning.to_owned())
 }
 
 /// The warning about the stored value of a cluster setting. A stored size never has the unit `M`.
@@ -79,11 +98,19 @@ mod tests {
             ("backup create a --rate-limit 20", "20 means 20 bytes"),
             ("restore a --rate-limit 100Mb/s", "not bits"),
             ("backup create a --prefix user/*", "no wildcard"),
+            ("txn delete --prefix user/*", "no wildcard"),
+            ("kv export --prefix user/*", "no wildcard"),
+            ("txn scan z a --reverse", "lower bound first"),
+            ("kv put a b --ttl 0", "never expires"),
         ] {
             assert!(warnings(line).contains(warning), "{line}: {}", warnings(line));
         }
         for line in [
             "kv put 5M 5M",
+            "kv put a b --ttl 1",
+            "kv get a*",
+            "kv scan --prefix 0x2a",
+            "txn scan a z --reverse",
             "backup create a --rate-limit 5M --max-lag 5Min",
             "backup prune a --older-than 3months --keep 7",
         ] {
