@@ -93,7 +93,7 @@ impl Failure {
         Self {
             exit: exit::FAILED,
             code: code.to_owned(),
-            message: shorten::message(&message.into()),
+            message: message.into(),
             retryable: false,
             hint: hint.to_owned(),
             conflict: None,
@@ -117,13 +117,14 @@ impl Failure {
 
     /// Prints the failure on stderr, as text or as a one-line JSON object.
     pub(crate) fn report(&self, format: Format) {
+        let short = Self { message: shorten::message(&self.message), ..self.clone() };
         if format == Format::Json
-            && let Ok(json) = super::print::json(self)
+            && let Ok(json) = super::print::json(&short)
         {
             eprintln!("{json}");
             return;
         }
-        eprintln!("error: {}", escaped_lines(&self.message));
+        eprintln!("error: {}", escaped_lines(&short.message));
         if !self.hint.is_empty() {
             eprintln!(" hint: {}", escaped_lines(&self.hint));
         }

@@ -112,7 +112,7 @@ pub(crate) fn failure_as_json(failure: &Failure) {
     // The level is valid, so this cannot fail.
     let _ = start("off", LogStyle::Json);
     let Failure { code, message, hint, .. } = failure;
-    tracing::error!(target: ALWAYS, code, hint, "{message}");
+    tracing::error!(target: ALWAYS, code, hint, "{}", super::shorten::message(message));
 }
 
 fn log_panic(panic: &PanicHookInfo<'_>) {

@@ -2,9 +2,14 @@
 
 use crate::args::{RoleRight, SpaceName};
 
-/// A warning if `--prefix` may have been meant as a prefix of keys.
+/// A warning if `--prefix` or `--start` may have been meant as a key.
 pub(super) fn warning(flags: &RoleRight) -> Option<String> {
     let is_unclear = flags.space == Some(SpaceName::Etcd) && flags.namespace.is_none();
+    if is_unclear
+        && flags.start.as_ref().is_some_and(|it| !it.is_empty() && !it.starts_with(b"default/"))
+    {
+        return Some("the bounds are read as NAMESPACE/KEY; if they are keys, revoke them and add --namespace NAME".to_owned());
+    }
     let prefix = flags.prefix.as_ref().filter(|it| is_unclear && !it.is_empty())?;
     let prefix = String::from_utf8_lossy(prefix);
     let meaning = match prefix.split_once('/') {

@@ -2,7 +2,7 @@
 
 use cribwork_server::{
     Config, ConsoleConfig, EtcdConfig, EtcdNamespace, EtcdPortConfig, ExtraConfig, LogFormat,
-    ServerError, TraceConfig, parse_duration, parse_size,
+    SecurityConfig, ServerError, TraceConfig, parse_duration, parse_size,
 };
 use cribwork_types::namespace::Name;
 
@@ -66,6 +66,7 @@ pub(super) fn settings(global: &Global, flags: &Start) -> Result<Settings, Failu
     set(&mut security.tls, value("tls", &node.tls, str::parse)?.map(Some));
     set(&mut security.audit_log, node.audit_log.clone().map(Some));
     set(&mut security.redact, value("redact", &node.redact, Config::parse_bool)?.map(Some));
+    resolve_paths(&mut config, security)?;
     security.paths()?;
     let namespaces = node.etcd_namespace.as_ref().map(|lists| lists.join(";"));
     let advertise = value("etcd-advertise", &node.etcd_advertise, Config::parse_address)?;
@@ -136,13 +137,8 @@ fn parse_count(text: &str) -> Result<usize, String> {
     text.trim().parse().map_err(|_| format!("{text:?} is not a whole number"))
 }
 
-/// Reads the file, and sizes what it omits for the node's memory.
-fn from_file(node: &NodeFlags) -> Result<Settings, ServerError> {
-    let chosen = value("memory", &node.memory, Config::parse_memory)?;
-    let available = Config::available_memory();
-    let (mut config, mut extra) =
-        Config::load_with_override(node.config.as_deref(), available, chosen)?;
-    let files = &mut extra.security;
+/// Treats the paths of the file like those of flags.
+fn resolve_paths(config: &mut Config, files: &mut SecurityConfig) -> Result<(), ServerError> {
     let paths = [
         &mut files.certs_dir,
         &mut files.ca,
@@ -159,6 +155,14 @@ fn from_file(node: &NodeFlags) -> Result<Settings, ServerError> {
     for path in paths.into_iter().chain(of_ports).flatten().chain([&mut config.data_dir]) {
         *path = path::resolve(path.clone()).map_err(ServerError::Config)?;
     }
+    Ok(())
+}
+
+/// Reads the file, and sizes what it omits for the node's memory.
+fn from_file(node: &NodeFlags) -> Result<Settings, ServerError> {
+    let chosen = value("memory", &node.memory, Config::parse_memory)?;
+    let available = Config::available_memory();
+    let (config, extra) = Config::load_with_override(node.config.as_deref(), available, chosen)?;
     Ok(Settings { memory: extra.memory.or(available), config, extra })
 }
 
