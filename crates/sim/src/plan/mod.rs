@@ -492,10 +492,8 @@ impl Plan {
             (0..nodes).map(|_| random.below(2 * DRIFT_MAX) as i64 - DRIFT_MAX as i64).collect();
         let off = if random.chance(50) { WALL_OFF_MAX_MS } else { 1 };
         let wall_off_ms = (0..nodes).map(|_| random.below(2 * off) as i64 - off as i64).collect();
-        let drawn_quirks = Quirk::ALL
-            .iter()
-            .copied()
-            .filter(|quirk| !COLD_CACHE.contains(quirk) && !SCENARIOS_ONLY.contains(quirk));
+        let is_drawn = |it: &Quirk| !COLD_CACHE.contains(it) && !SCENARIOS_ONLY.contains(it);
+        let drawn_quirks = Quirk::ALL.iter().copied().filter(is_drawn);
         let mut plan = Self {
             wall_off_ms,
             seed,
