@@ -226,11 +226,12 @@ def test_backups_stay_within_the_grants(secure: SecureCluster, tmp_path: Path) -
 
 
 def test_a_keyspace_is_hidden_from_a_reader_of_all_other_keys(secure: AccountsCluster, tmp_path: Path) -> None:
-    keyspace = int(secure.ask("keyspace", "create", "shop")["id"])
+    keyspace = int(secure.ask("keyspace", "create", "shop")[0]["id"])
     secure.ask("--keyspace", "shop", "txn", "put", "k", "hidden")
     for user in ("shopper", "reader"):
         secure.add_account(user, "hold")
-    secure.ask("role", "grant", "shopper", "read", "--keyspace", "shop")
+    for space in ("raw", "txn"):
+        secure.ask("role", "grant", "shopper", "read", "--keyspace", "shop", "--space", space, "--prefix", "")
     secure.grant("reader", "read", b"")
     cursor = secure.ask("--user", "shopper", "--keyspace", "shop", "backup", "create", str(tmp_path))["cursor"]
     shopper, reader = api_of(secure, "shopper"), api_of(secure, "reader")
