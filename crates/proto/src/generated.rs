@@ -56,6 +56,7 @@ pub mod cribwork {
     }
 
     /// What backup commands have reported.
+    #[doc(hidden)]
     pub mod backups {
         tonic::include_proto!("cribwork.backups");
     }

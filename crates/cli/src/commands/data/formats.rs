@@ -105,6 +105,7 @@ impl Reader {
     }
 
     /// The line, from 1, on which the last row or problem starts.
+    #[allow(clippy::misnamed_getters, reason = "the line of the text has moved on to the next row")]
     pub(super) fn line(&self) -> u64 {
         self.text.row_line
     }

@@ -135,6 +135,7 @@ async fn min_resolved_ts(services: Services, scope: &str) -> Result<Value, Statu
 }
 
 /// The id and the safe timestamp of a store. That is 0 if the store does not respond, and clients then ask it themselves.
+#[allow(clippy::disallowed_methods, reason = "this response has no error fields to check")]
 async fn safe_ts(services: Services, store: metapb::Store) -> (u64, u64) {
     let Ok(address) = store.address.parse() else { return (store.id, 0) };
     let mut request = tonic::Request::new(StoreSafeTsRequest::default());
