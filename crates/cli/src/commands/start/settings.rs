@@ -2,7 +2,7 @@
 
 use cribwork_server::{
     Config, ConsoleConfig, EtcdConfig, EtcdNamespace, EtcdPortConfig, ExtraConfig, LogFormat,
-    SecurityConfig, ServerError, TraceConfig, parse_duration, parse_size,
+    ServerError, TraceConfig, parse_duration, parse_size,
 };
 use cribwork_types::namespace::Name;
 
@@ -66,7 +66,6 @@ pub(super) fn settings(global: &Global, flags: &Start) -> Result<Settings, Failu
     set(&mut security.tls, value("tls", &node.tls, str::parse)?.map(Some));
     set(&mut security.audit_log, node.audit_log.clone().map(Some));
     set(&mut security.redact, value("redact", &node.redact, Config::parse_bool)?.map(Some));
-    resolve_paths(&mut config, security)?;
     security.paths()?;
     let namespaces = node.etcd_namespace.as_ref().map(|lists| lists.join(";"));
     let advertise = value("etcd-advertise", &node.etcd_advertise, Config::parse_address)?;
@@ -90,6 +89,7 @@ pub(super) fn settings(global: &Global, flags: &Start) -> Result<Settings, Failu
     set(&mut trace.endpoint, node.trace_endpoint.clone().filter(|url| !url.trim().is_empty()));
     set(&mut trace.sample, value("trace-sample", &node.trace_sample, TraceConfig::parse_sample)?);
     traces::endpoint(trace)?;
+    resolve_paths(&mut config, &mut extra)?;
     Ok(Settings { config, extra, memory })
 }
 
@@ -138,7 +138,8 @@ fn parse_count(text: &str) -> Result<usize, String> {
 }
 
 /// Treats the paths of the file like those of flags.
-fn resolve_paths(config: &mut Config, files: &mut SecurityConfig) -> Result<(), ServerError> {
+fn resolve_paths(config: &mut Config, extra: &mut ExtraConfig) -> Result<(), ServerError> {
+    let files = &mut extra.security;
     let paths = [
         &mut files.certs_dir,
         &mut files.ca,
