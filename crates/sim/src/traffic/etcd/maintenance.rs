@@ -9,6 +9,7 @@ use cribwork_proto::etcd::etcdserverpb::alarm_request::AlarmAction;
 use cribwork_proto::etcd::etcdserverpb::kv_client::KvClient;
 use cribwork_proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 use cribwork_proto::etcd::etcdserverpb::{self as pb, request_op, response_op};
+use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tonic::{Response, Status};
 
@@ -22,8 +23,8 @@ const PROCESS: u64 = 3_500;
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Starts workers that run until one of their rounds has succeeded after the faults.
-pub(super) fn start(shared: &Arc<Shared>) {
-    for node in 0..=shared.nodes {
+pub(super) fn start(shared: &Arc<Shared>) -> Vec<JoinHandle<()>> {
+    let spawn = |node: usize| {
         let mut session = Session::new(shared, PROCESS + node as u64, (node > 0).then_some(node));
         shared.unrecovered.fetch_add(1, Ordering::Relaxed);
         tokio::spawn(async move {
@@ -32,8 +33,9 @@ pub(super) fn start(shared: &Arc<Shared>) {
                 _ => read_member(&mut session).await,
             }
             session.shared.unrecovered.fetch_sub(1, Ordering::Relaxed);
-        });
-    }
+        })
+    };
+    (0..=shared.nodes).map(spawn).collect()
 }
 
 async fn answer<T>(

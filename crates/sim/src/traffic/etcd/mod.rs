@@ -86,21 +86,24 @@ pub(super) fn start(shared: &Arc<Shared>, host: usize) -> Vec<JoinHandle<()>> {
             tokio::spawn(replacing::run(Session::new(shared, FIRST_PROCESS - 3, None)));
         }
     }
+    // The second host ends with these tasks, and would take any others with it.
+    let mut tasks = Vec::new();
     if host == 1
         && (FIRST_ETCD_SEED..FIRST_ETCD_SCENARIO_SEED).contains(&shared.seed)
         && shared.seed % 4 == 2
     {
-        maintenance::start(shared);
+        tasks = maintenance::start(shared);
     }
     if host == 1 && has_etcd_users(shared.seed) {
         shared.unrecovered.fetch_add(1, Ordering::Relaxed);
-        tokio::spawn(users::run(Session::new(shared, FIRST_PROCESS - 9, None)));
+        tasks.push(tokio::spawn(users::run(Session::new(shared, FIRST_PROCESS - 9, None))));
     }
     let workers = (FIRST_PROCESS..).zip(workers(shared.nodes));
     let here = workers.filter(|(_, (_, own_host, _))| *own_host == host);
     here.map(|(process, (role, _, node))| {
         tokio::spawn(run(Session::new(shared, process, node), role))
     })
+    .chain(tasks)
     .collect()
 }
 
