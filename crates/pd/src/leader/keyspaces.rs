@@ -37,7 +37,10 @@ impl KeyspaceTable {
 
     /// The name of the keyspace in which the user keys of `spans` lie; empty if there is none.
     pub(super) fn name_of(&self, spans: &SpanSet) -> String {
-        let found = Prefix::of_spans(spans.spans()).and_then(|it| find(&self.rows, it.id));
+        // The cursor of a backup has both prefixes of its keyspace.
+        let mut ids = spans.spans().chunks(1).map(|span| Prefix::of_spans(span).map(|it| it.id));
+        let id = ids.next().flatten().filter(|first| ids.all(|id| id == Some(*first)));
+        let found = id.and_then(|id| find(&self.rows, id));
         found.map(|it| it.name.clone()).unwrap_or_default()
     }
 }
