@@ -133,6 +133,8 @@ impl CheckerProof {
             "watermark",
             "it samples once a second, so it finds `buried-returns` in only a third of the runs",
         ),
+        ("etcd-alarms", "the mutant of alarms has a unit test, and no scenario raises alarms"),
+        ("etcd-hashes", "the mutant of hashes has a unit test, and no scenario asks for hashes"),
         ("client-go", "no mutant makes a node send a malformed response"),
         (
             "etcd-idle",

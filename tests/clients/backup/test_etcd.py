@@ -273,7 +273,9 @@ def test_an_import_authenticates(cluster: EtcdCluster, tmp_path: Path) -> None:
                 cluster.ask(*arguments, *user)
         password = {"CRIBWORK_FROM_PASSWORD": "secret"}
         with Process(command(cluster, *arguments, "--from-user", "root"), tmp_path / "import.log", password) as process:
-            assert json.loads(process.finish())["compared"]
+            warning, report = map(json.loads, process.finish().splitlines())
+        assert "users, which are not copied" in warning["message"]
+        assert report["compared"]
         assert pairs(Gateway(cluster.etcd())) == expected
 
 

@@ -80,7 +80,7 @@ def test_bad_requests_get_json_errors(web: Web) -> None:
 
 def test_without_auth_there_are_no_changes_or_keys(web: Web) -> None:
     session = web.json(SESSION)
-    assert [name for name, value in session.items() if name.startswith("may_") and value] == ["may_monitor"]
+    assert [name for name, value in session.items() if name.startswith("may_") and value] == ["may_hold", "may_monitor"]
     for reply in (web.get("/api/v1/keys"), web.post("/api/v1/nodes/1/drain", {"undo": True})):
         assert reply.error == (403, "CW-CONSOLE-NEEDS-AUTH")
 

@@ -1,18 +1,15 @@
 """What the command reference promises about paths, settings, passwords and pruning."""
 
-import http.client
-import json
 import os
 import re
 import signal
-import ssl
 import subprocess
 from collections.abc import Iterator
-from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from console.web import Web
 from harness.cluster import Cluster, started
 from harness.process import environment
 
@@ -86,11 +83,8 @@ def test_a_password_logs_in_to_the_console(tmp_path: Path) -> None:
     node.start(1, flags=["--certs-dir", str(tmp_path / "certs")])
 
     def logs_in(password: str) -> bool:
-        tls, address = ssl.create_default_context(cafile=tmp_path / "certs/ca.crt"), node.http_address(1)
-        with closing(http.client.HTTPSConnection(address, context=tls)) as connection:
-            headers = {"Content-Type": "application/json", "Origin": f"https://{address}"}
-            connection.request("POST", "/api/v1/login", json.dumps({"user": "alice", "password": password}), headers)
-            return connection.getresponse().status == 200
+        web = Web(f"https://{node.http_address(1)}", tmp_path / "certs", None)
+        return web.post("/api/v1/login", {"user": "alice", "password": password}).status == 200
 
     with node.nodes[1]:
         for line in ("init", "config set tls required", "config set auth on", "user create alice", "user passwd alice"):

@@ -101,9 +101,9 @@ async fn a_restore_of_v1_keys_does_not_replace_an_unfinished_one_of_a_keyspace()
     let (_node, target) = node::start().await;
     fill(&target, "shop").await;
     let (timestamp, run) = (selection.ts.get(), selection.backup.run.clone());
-    let record = crate::cluster::UnfinishedRestore { timestamp, spans, run, owner: 1 };
+    let record = UnfinishedRestore { timestamp, spans, run, owner: 1 };
     let transaction = target.begin().await.unwrap();
-    transaction.put(crate::cluster::RESTORE_KEY, record.encode()).unwrap();
+    transaction.put(RESTORE_KEY, record.encode()).unwrap();
     transaction.commit().await.unwrap();
     let keys = vec![KeyRange::new("a", "c")];
     let refused = restore_spans(&repository, &selection, &target, keys).await.unwrap_err();

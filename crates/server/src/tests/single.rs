@@ -131,7 +131,8 @@ fn a_fresh_node_serves_health_identity_and_init_only() {
         assert_eq!(strange.metadata().get(CODE_METADATA).unwrap(), "CW-SERVER-WRONG-CLUSTER");
         pd.get_members(GetMembersRequest::default()).await.unwrap();
         etcd.member_list(MemberListRequest {}).await.unwrap();
-        KvClient::new(channel).range(RangeRequest::default()).await.unwrap();
+        let key = "/tidb/store/gcworker/saved_safe_point".into();
+        KvClient::new(channel).range(RangeRequest { key, ..Default::default() }).await.unwrap();
         tikv.raw_get(RawGetRequest::default()).await.unwrap();
         let answer = txn.refresh(RefreshRequest::default()).await.unwrap().into_inner();
         assert!(answer.region_error.unwrap().region_not_found.is_some(), "it names no range");

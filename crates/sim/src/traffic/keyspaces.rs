@@ -8,7 +8,6 @@ use tokio::time::sleep;
 
 use super::Worker;
 
-const CHECKER: &str = "keyspaces";
 const KEYS: [&str; 2] = ["a", "n"];
 
 pub(super) async fn once(worker: &mut Worker) -> bool {
@@ -40,7 +39,7 @@ async fn live(worker: &mut Worker, name: &str) -> Result<(), ClientError> {
     let (v1, results) = (&worker.client, &worker.shared.rows);
     let check = |holds: bool, what: &str| {
         if !holds {
-            results.lock().violation(CHECKER, format!("keyspace {name}, {mode:?}: {what}"));
+            results.lock().violation("keyspaces", format!("keyspace {name}, {mode:?}: {what}"));
         }
     };
     let Some(wanted) = KeyspaceId::candidates(name).next() else { return Ok(()) };
