@@ -46,7 +46,7 @@ class Observed(Cluster):
         self.commands = commands
         self.items: set[str] = set()
 
-    def ask(self, *arguments: str | int, binary: str | None = None) -> Any:
+    def ask(self, *arguments: str | int | Path, binary: str | None = None) -> Any:
         words = [str(argument) for argument in arguments]
         timeout = [] if "--timeout" in words else ["--timeout", f"{PATIENCE / 2:.0f}s"]
         result = run(self._binary, "--endpoints", self.endpoints, "--output", "json", *timeout, *words)

@@ -52,7 +52,7 @@ class Cluster:
         self.nodes[store].stop(number)
         del self.nodes[store]
 
-    def ask(self, *arguments: str | int, binary: str | None = None) -> Any:
+    def ask(self, *arguments: str | int | Path, binary: str | None = None) -> Any:
         """Run a `cribwork` command and return its JSON answer."""
         command = [binary or self._binary, "--endpoints", self.endpoints, "--output", "json"]
         command += ["--timeout", f"{PATIENCE:.0f}s", *map(str, arguments)]

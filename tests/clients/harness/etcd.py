@@ -168,7 +168,7 @@ class EtcdCluster(Cluster):
         address = self.etcd_addresses.setdefault(store, free_address())
         super().start(store, binary, ["--etcd-listen", address, *self._certs_flags, *self._flags, *flags])
 
-    def ask(self, *arguments: str | int, binary: str | None = None) -> Any:
+    def ask(self, *arguments: str | int | Path, binary: str | None = None) -> Any:
         return super().ask(*self._certs_flags, *arguments, binary=binary)
 
     def etcd(self, *stores: int) -> Endpoints:

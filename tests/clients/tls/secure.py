@@ -54,7 +54,7 @@ class SecureCluster(Cluster):
     def start(self, store: int, binary: str | None = None, flags: Sequence[str] = ()) -> None:
         super().start(store, binary, [*self.certs_flags(), *flags])
 
-    def ask(self, *arguments: str | int, binary: str | None = None) -> Any:
+    def ask(self, *arguments: str | int | Path, binary: str | None = None) -> Any:
         return super().ask(*self.certs_flags(), *arguments, binary=binary)
 
     def add_user(self, name: str) -> None:
