@@ -96,9 +96,11 @@ def _operation(document: Any, prefix: str, operation: Any) -> Iterator[str]:
             )
 
 
-def _schema(document: Any, prefix: str, node: Any) -> Iterator[str]:
-    """As `fields`, for a JSON schema."""
+def _schema(document: Any, prefix: str, node: Any, outer: tuple[int, ...] = ()) -> Iterator[str]:
+    """As `fields`, for a JSON schema. A schema that contains itself is listed once."""
     schema = _resolve(document, node)
+    if id(schema) in outer:
+        return
     kinds = schema.get("type", [])
     yield prefix
     yield from (f"{prefix}: {kind}" for kind in ([kinds] if isinstance(kinds, str) else kinds) if kind != "null")
@@ -107,4 +109,4 @@ def _schema(document: Any, prefix: str, node: Any) -> Iterator[str]:
     parts += [("", inner) for key in ("oneOf", "anyOf", "allOf") for inner in schema.get(key, ())]
     for suffix, inner in [*parts, ("[]", schema.get("items")), (".*", schema.get("additionalProperties"))]:
         if isinstance(inner, dict):
-            yield from _schema(document, prefix + suffix, inner)
+            yield from _schema(document, prefix + suffix, inner, (*outer, id(schema)))

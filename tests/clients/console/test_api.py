@@ -230,10 +230,10 @@ def test_a_keyspace_is_hidden_from_a_reader_of_all_other_keys(secure: AccountsCl
     secure.ask("--keyspace", "shop", "txn", "put", "k", "hidden")
     for user in ("shopper", "reader"):
         secure.add_account(user, "hold")
-    for space in ("raw", "txn", "keyspace"):
-        secure.ask("role", "grant", "shopper", "read", "--space", space, "--prefix", "")
+    for space in ("raw", "txn"):
+        secure.ask("role", "grant", "shopper", "read", "--keyspace", "shop", "--space", space, "--prefix", "")
     secure.grant("reader", "read", b"")
-    cursor = secure.ask("--user", "shopper", "--keyspace", "shop", "backup", "create", str(tmp_path))["cursor"]
+    cursor = secure.ask("--keyspace", "shop", "backup", "create", str(tmp_path))["cursor"]
     shopper, reader = api_of(secure, "shopper"), api_of(secure, "reader")
     shopper.until("backups", lambda it: column(it["chains"], "location") == [str(tmp_path)])
     shopper.until("feeds", lambda it: column(it["cursors"], "name") == [cursor])
