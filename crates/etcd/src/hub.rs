@@ -75,7 +75,7 @@ pub(crate) struct Hub {
     last: watch::Sender<i64>,
     /// Set while the node has subscribers, and has not heard from the leader for some time.
     pub(crate) is_leaderless: watch::Sender<bool>,
-    /// Set from when a request has waited for a quorum in vain, until the leader answers again.
+    /// Set from when a request has timed out waiting for a quorum, until the leader answers again.
     pub(crate) has_lost_leader: AtomicBool,
     /// The highest revision and term that the node has learned in any way.
     revision: AtomicI64,

@@ -30,7 +30,7 @@ impl Core {
         }
     }
 
-    /// True if `call` has run out of time under an own deadline.
+    /// True if `call` has timed out under an own deadline.
     pub(super) fn is_cut_short(&self, call: &Call) -> bool {
         self.own_deadline.is_some() && call.remaining(&*self.runtime).is_zero()
     }

@@ -303,7 +303,7 @@ impl Core {
         }
     }
 
-    /// Opens the channel to a store; `None` if `call` runs out of time first.
+    /// Opens the channel to a store; `None` if `call` times out first.
     async fn open_for<'s>(
         &self,
         call: &Call,
