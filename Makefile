@@ -116,7 +116,7 @@ sim: setup ## simulated clusters with faults, by seed (ARGS="--seeds 1..101 --jo
 	cargo run --profile sim -p cribwork-sim -- run $(or $(ARGS),--seeds 1..21 --jobs 2)
 
 # This runs the xtask of the test build. `cargo run -p` would choose other features, and compile it again.
-mutants: test-build ## check that each mutant fails its test (ARGS="lost-vote"; docs/mutants.md)
+mutants: test-build ## check that each mutant fails its test (ARGS="lost-vote"; docs/contributing/mutants.md)
 	CARGO_MANIFEST_DIR=$(CURDIR)/crates/xtask $(CARGO_TARGET_DIR)/debug/xtask mutants $(ARGS)
 
 checkers: setup ## check that each of the simulator's checkers finds its mutant on fresh seeds
@@ -129,7 +129,7 @@ nightly: setup ## thousands of seeds, every mutant, the long feed, etcd, backup,
 	$(FOR_RELEASE) NIGHTLY=1 $(MAKE) --no-print-directory clients ARGS=packages ROCKSDB=bundled
 	$(MAKE) --no-print-directory audit ARGS=--if-reachable
 
-chaos: setup ## faults on real processes under load, as root (ARGS="--duration 3m --kinds ..."; docs/reference/chaos.md)
+chaos: setup ## faults on real processes under load, as root (ARGS="--duration 3m --kinds ..."; docs/contributing/chaos.md)
 	@deploy/setup.sh chaos
 	cargo build --release -p cribwork-cli
 	cargo build --release -p cribwork-chaos

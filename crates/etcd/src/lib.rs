@@ -1,4 +1,4 @@
-//! The etcd v3 API. One range of a namespace, its *head*, orders all writes. See `docs/design/etcd.md`.
+//! The etcd v3 API. One range of a namespace, its *head*, orders all writes. See `docs/contributing/design/etcd.md`.
 //!
 //! ```text
 //!  client --> api --> route --Relay--> head: the sequencer, lease reads --changes--> hub --Tail--> hub of each node

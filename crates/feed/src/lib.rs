@@ -11,7 +11,7 @@
 //! feed's spans, the changes up to the minimum are final. They are sorted and sent, and a checkpoint follows.
 //!
 //! A store keeps nothing about a consumer, so a split, a merge or a new leader only means that some keys are asked for
-//! again. See `docs/design/feed.md`.
+//! again. See `docs/contributing/design/feed.md`.
 //!
 //! Modules, lowest first:
 //! * `metrics`, `parts`: the metrics and dependencies.

@@ -1,5 +1,5 @@
 //! The rules of an etcd namespace: its rows, and what each request reads and writes. No clock, randomness or I/O
-//! besides reads of one engine snapshot. See `docs/design/etcd.md`.
+//! besides reads of one engine snapshot. See `docs/contributing/design/etcd.md`.
 //!
 //! A [`Draft`] is a snapshot plus the writes of the requests that were evaluated on it. Replies lack their values,
 //! because old log rows may be on other stores: [`Answer::missing`] says where they are, and [`fill`] inserts them.

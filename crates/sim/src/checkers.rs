@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn the_reference_has_every_row_and_scenario() {
-        let page = std::fs::read_to_string("../../docs/reference/simulator.md").unwrap();
+        let page = std::fs::read_to_string("../../docs/contributing/simulator.md").unwrap();
         for CheckerProof { checkers, mutant, scenario, .. } in CheckerProof::ALL {
             assert!(Scenario::named(scenario).is_some(), "no scenario is named {scenario}");
             let row =

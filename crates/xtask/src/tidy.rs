@@ -108,7 +108,12 @@ pub fn check_file(path: &str, text: &str) -> Vec<Finding> {
     }
     if path == "ARCHITECTURE.md" && text.len() >= policy::ARCHITECTURE_BYTES_LIMIT {
         let (bytes, limit) = (text.len(), policy::ARCHITECTURE_BYTES_LIMIT);
-        report.add(1, format!("{bytes} bytes, must be under {limit}: move details to docs/design"));
+        report.add(
+            1,
+            format!(
+                "{bytes} bytes, must be under {limit}: move details to docs/contributing/design"
+            ),
+        );
     }
     report.findings
 }

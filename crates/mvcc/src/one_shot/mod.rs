@@ -1,5 +1,5 @@
 //! One-shot transactions: conditions and changes that a leader evaluates on the newest versions of their keys. They
-//! leave ordinary locks and records. See `docs/design/one-shot.md`.
+//! leave ordinary locks and records. See `docs/contributing/design/one-shot.md`.
 //!
 //! - `step`: the conditions and changes of one key.
 //! - `key_state`: one key during the evaluation of a group.
