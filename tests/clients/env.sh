@@ -2,7 +2,7 @@
 # Sourced by the scripts that use what install.sh installs: sets the paths and puts the installed tools on PATH.
 
 clients=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-default_suites=(go juicefs ycsb java python prefix tikv docs data backup feed tls etcd console monitoring packages)
+default_suites=(go juicefs ycsb java python prefix tikv_api docs data backup feed tls etcd console monitoring packages)
 # `network` measures times, so it needs an idle machine and runs only if it is named.
 # shellcheck disable=SC2034 # run.sh and install.sh use it.
 all_suites=("${default_suites[@]}" network)
@@ -11,7 +11,8 @@ export PATH=$CLIENTS_CACHE/venv/bin:$CLIENTS_CACHE/go/bin:$CLIENTS_CACHE/java/bi
 PATH=$CLIENTS_CACHE/openssl/bin:$CLIENTS_CACHE/kubernetes/bin:$CLIENTS_CACHE/helm/bin:$CLIENTS_CACHE/actionlint/bin:$PATH
 PATH=$CLIENTS_CACHE/age/bin:$CLIENTS_CACHE/zstd/bin:$PATH
 export PYTHONPATH=$clients PYTHONDONTWRITEBYTECODE=1
-export RUFF_CACHE_DIR=$CLIENTS_CACHE/ruff MYPY_CACHE_DIR=$CLIENTS_CACHE/mypy
+# Ruff's cache does not notice a new directory, which can change the order of imports in an unchanged file.
+export RUFF_NO_CACHE=true MYPY_CACHE_DIR=$CLIENTS_CACHE/mypy
 
 # gRPC's C library sends even loopback connections through a configured proxy.
 export no_proxy=127.0.0.1${no_proxy:+,$no_proxy}

@@ -14,7 +14,7 @@ import pytest
 from harness.cluster import Cluster, CommandFailed, started
 from harness.process import Process
 from harness.wait import wait_for
-from tikv.stand_in import SPLIT, StandIn
+from tikv_api.stand_in import SPLIT, StandIn
 
 ROWS = {b"k%04d" % number: b"\xff%d" % number for number in range(700)}
 
