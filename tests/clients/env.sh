@@ -3,9 +3,9 @@
 
 clients=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 default_suites=(go juicefs ycsb java python prefix tikv_api docs data backup feed tls etcd console monitoring packages)
-# `network` measures times, so it needs an idle machine and runs only if it is named.
+# The other suites are long or need an idle machine, so they run only if they are named.
 # shellcheck disable=SC2034 # run.sh and install.sh use it.
-all_suites=("${default_suites[@]}" network)
+all_suites=("${default_suites[@]}" guides network soak)
 export CLIENTS_CACHE=${CLIENTS_CACHE:-$HOME/.cache/cribwork/client-tests}
 export PATH=$CLIENTS_CACHE/venv/bin:$CLIENTS_CACHE/go/bin:$CLIENTS_CACHE/java/bin:$CLIENTS_CACHE/shellcheck/bin:$PATH
 PATH=$CLIENTS_CACHE/openssl/bin:$CLIENTS_CACHE/kubernetes/bin:$CLIENTS_CACHE/helm/bin:$CLIENTS_CACHE/actionlint/bin:$PATH

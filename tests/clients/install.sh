@@ -284,6 +284,15 @@ install_network() {
   go -C "$clients/../../benches/peers/relay" build -o "$CLIENTS_CACHE/bin/relay" .
 }
 
+install_guides() {
+  install_data
+  install_docs
+  install_etcd_programs
+  install_monitoring
+  provide jq "jq" "" "jq"
+  provide shaping "tc and nft" "" "iproute2 nftables"
+}
+
 install_lint() {
   install_go
   provide shellcheck ShellCheck "shellcheck=0.11.0" "shellcheck"

@@ -2,7 +2,7 @@
 # Installs TiKV's clients and applications and runs them against clusters of the given binary (see README.md).
 #   run.sh BINARY [SUITE...]
 # A suite is a directory beside this script. A file or a test in it works too: juicefs/test_large.py.
-# The default is all suites but `network` and those that EXCEPT names.
+# The default is all suites but `guides`, `network`, `soak` and those that EXCEPT names.
 set -euo pipefail
 # shellcheck source=tests/clients/env.sh
 . "$(dirname "$0")/env.sh"
@@ -42,7 +42,7 @@ run_suite() {
   case ${1%%/*} in
     go) go/run.sh "$CRIBWORK" ;;
     backup | feed) isolated python -m pytest "$1" ;;
-    network) PRIVATE_NETWORK=1 isolated python -m pytest --capture=no "$1" ;;
+    network | soak) PRIVATE_NETWORK=1 isolated python -m pytest --capture=no "$1" ;;
     *) python -m pytest "$1" ;;
   esac
 }

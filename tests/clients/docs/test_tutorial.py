@@ -2,7 +2,6 @@
 
 import os
 import re
-import signal
 import subprocess
 import tomllib
 from collections import defaultdict
@@ -13,7 +12,7 @@ import pytest
 
 from harness.markdown import REPOSITORY
 from harness.ports import free_address
-from harness.process import environment, tail
+from harness.shell import Shell
 from harness.wait import wait_for
 
 PAGE = (REPOSITORY / "docs/tutorial.md").read_text()
@@ -34,26 +33,16 @@ def build_outside(project: Path) -> Path:
     return target / "debug/ledger"
 
 
-class Shell:
-    """One bash process, in which the page's ports are replaced by free ones."""
+class TutorialShell(Shell):
+    """Replaces the page's ports by free ones."""
 
     def __init__(self, directory: Path) -> None:
-        self._directory = directory
+        super().__init__(directory, {"CRIBWORK_ETCD_LISTEN": "127.0.0.1:0"})
         self._addresses: dict[str, str] = defaultdict(free_address)
-        settings = {"PATH": f"{directory}:{os.environ['PATH']}", "no_proxy": "*", "CRIBWORK_ETCD_LISTEN": "127.0.0.1:0"}
-        self._bash = subprocess.Popen(
-            ["bash"], stdin=subprocess.PIPE, bufsize=0, cwd=directory, env=environment() | settings, process_group=0
-        )
 
     def run(self, commands: str) -> tuple[int, str]:
-        """Return the exit status of the last command, and the output of all."""
         commands = re.sub(r"127\.0\.0\.1:\d{4,}", lambda match: self._addresses[match[0]], commands)
-        status = self._directory / "status"
-        status.write_text("")
-        assert self._bash.stdin
-        self._bash.stdin.write(f"{{ {commands}\n}} </dev/null >output.log; echo $? >status\n".encode())
-        wait_for(commands, status.read_text)
-        return int(status.read_text()), (self._directory / "output.log").read_text()
+        return super().run(f"{{ {commands}\n}} 2>>stderr.log")
 
     def expect(self, command: str, output: str) -> None:
         if command.startswith("api GET"):
@@ -62,25 +51,17 @@ class Shell:
         else:
             assert self.run(command) == (0, output), command
 
-    def kill(self) -> None:
-        os.killpg(self._bash.pid, signal.SIGKILL)
-        self._bash.communicate()
-
 
 @pytest.fixture
-def shell(tmp_path: Path) -> Iterator[Shell]:
+def shell(tmp_path: Path) -> Iterator[TutorialShell]:
     binary = Path(os.environ["CRIBWORK"])
     # The workspace's test build has the example.
     ledger = binary.with_name("ledger")
     if os.environ.get("NIGHTLY") or not ledger.exists():
         ledger = build_outside(tmp_path / "project")
-    (tmp_path / "cribwork").symlink_to(binary)
     (tmp_path / "ledger").symlink_to(ledger)
-    started = Shell(tmp_path)
-    yield started
-    started.kill()
-    for log in sorted(tmp_path.glob("*.log")):
-        print(f"== {log.name}\n{tail(log, 8)}")
+    with TutorialShell(tmp_path) as started:
+        yield started
 
 
 def test_the_page_has_the_examples_code() -> None:
@@ -89,7 +70,7 @@ def test_the_page_has_the_examples_code() -> None:
     assert tomllib.loads(MANIFEST)["dependencies"].keys() == manifest["dependencies"].keys()
 
 
-def test_the_commands_print_what_the_page_shows(shell: Shell) -> None:
+def test_the_commands_print_what_the_page_shows(shell: TutorialShell) -> None:
     for language, text in BLOCKS:
         if language == "bash":
             status, output = shell.run(text)
