@@ -29,16 +29,20 @@ Examples:
   cribwork restore /backups/main";
 
 const CREATE_HELP: &str = "\
-The first backup is a full one: a consistent snapshot of the transactional keys. Later ones are increments, with every
-change since the backup before, so that any time in between can be restored. Each backup copies all raw keys, one after
-another, so their copy is consistent only if no client writes them meanwhile. Without --prefix and --span, backups also
-hold the etcd namespaces, the users, roles, passwords and revocations, and the settings. A backup records and prints
-what its user may not read.
+The first backup is a full one: a consistent snapshot of the transactional keys. Later ones are
+increments, which hold every change since the previous backup. `cribwork backup list` shows the
+times that can be restored. Raw keys have no snapshot. Each backup copies all of them, and that
+copy is consistent only if no client writes them meanwhile.
+
+Without --prefix and --span, a backup also holds the etcd namespaces, users, roles, passwords,
+revoked certificates and cluster settings. It omits those that your user may not read, and prints
+what it has omitted.
 
 If a backup is interrupted, run the same command again within an hour to resume it.
 
-The chain's cursor holds back garbage collection in the whole cluster until the next backup, for up to --max-lag. For a
-single backup, pass --no-cursor. --timeout applies to each request to the cluster.";
+A backup leaves a cursor in the cluster, which keeps the history that the next increment needs.
+The cursor holds back garbage collection in the whole cluster, for up to --max-lag. For a single
+backup, pass --no-cursor. --timeout applies to each request to the cluster.";
 
 const FOLLOW_HELP: &str = "\
 Takes a full backup whenever one is needed, and otherwise increments of the transactional keys and of the etcd
@@ -47,13 +51,15 @@ nothing changes, it writes an increment every five minutes. It waits for an unav
 when it is started again. On SIGINT or SIGTERM it writes a last increment.";
 
 const VERIFY_HELP: &str = "\
-Reads every file, and checks its hash, its order and its bounds. It needs no cluster, unless --against is given. Of an
-encrypted backup it checks only the hashes, unless --identity is given.";
+Reads every file, and checks its hash and the order and bounds of its keys. It needs no cluster,
+unless you pass --against. For an encrypted backup it checks only the hashes, unless you pass
+--identity.";
 
 const PRUNE_HELP: &str = "\
-Deletes an old backup only if every given rule allows it. The newest backup always stays, and so does everything
-that a remaining increment builds on. Also deletes the files of interrupted backups that are more than a day old; without
-a rule, it deletes only those.";
+If you pass both --keep and --older-than, a backup is deleted only if both allow it. The newest
+backup always stays, and so does every backup that a remaining increment depends on. The command
+also deletes the files of interrupted backups that are more than a day old. Without either flag,
+it deletes only those. It needs no cluster.";
 
 pub(super) const RESTORE_HELP: &str = "\
 The cluster may have any number of nodes, and must have no keys in the restored spans. Keep applications away until the
@@ -61,10 +67,11 @@ command has succeeded: a restore is not atomic. If it is interrupted, run the sa
 reports success only after it has read everything back and compared it with the backup. --timeout applies to each
 request to the cluster.
 
-Without --prefix and --span, it also restores the etcd namespaces, which must be empty unless --replace is given. Each
-opens at a much higher revision, so that its clients list their keys again. In another cluster than the backup's own, it
-first restores the users, roles, passwords, revocations and settings. It refuses a cluster that would let a client read
-the data whom the source refused.
+Without --prefix and --span, it also restores the etcd namespaces, which must be empty unless you
+pass --replace. Each continues at a much higher revision, so that its clients list their keys
+again. If the target is not the cluster that was backed up, the command first restores the users,
+roles, passwords, revoked certificates and settings. It refuses to restore if the target would
+expose the data to clients that the source did not allow to read it.
 
 Examples:
   cribwork restore /backups/main
@@ -78,7 +85,7 @@ const URL: &str = "A directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://C
 /// Subcommands of `backup`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Backup {
-    /// Take a backup while the cluster is serving: a full one, or an increment if the location has one
+    /// Back up a running cluster; the first backup is full, and later ones are increments
     #[command(after_help = CREATE_HELP)]
     Create {
         #[arg(value_parser = path::location, help = URL)]
@@ -97,7 +104,7 @@ pub(crate) enum Backup {
         #[command(flatten)]
         s3: S3,
     },
-    /// Write increments until stopped
+    /// Back up continuously, until stopped
     #[command(after_help = FOLLOW_HELP)]
     Follow {
         #[arg(value_parser = path::location, help = URL)]
@@ -176,11 +183,11 @@ pub(crate) enum Backup {
 /// What a restore does with one kind of the cluster's records.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum RecordChoice {
-    /// Restore them with all keys into another cluster, without overwriting that cluster's own
+    /// Restore them only when all keys are restored into a different cluster, and overwrite nothing
     Auto,
-    /// Overwrite the cluster's with the backup's
+    /// Replace those of the cluster with those of the backup
     Replace,
-    /// Leave the cluster's as they are
+    /// Leave those of the cluster unchanged
     Keep,
 }
 
@@ -191,7 +198,8 @@ pub(crate) struct Restore {
     pub(crate) of_keyspace: Option<String>,
     #[arg(value_parser = path::location, help = URL, required_unless_present = "cancel")]
     pub(crate) url: Option<String>,
-    /// Restore the state at this time or timestamp, which the chain must cover [default: the newest]
+    /// Restore the state at this time or timestamp; `backup list` shows the times that can be
+    /// restored [default: the newest]
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = time::restore_point)]
     pub(crate) to: Option<RestorePoint>,
     #[command(flatten)]
@@ -211,10 +219,10 @@ pub(crate) struct Restore {
     /// First delete what the etcd namespaces hold; raw and transactional keys are never deleted
     #[arg(long, conflicts_with_all = ["prefix", "span", "cancel"])]
     pub(crate) replace: bool,
-    /// What happens to users, roles, passwords, revocations, auth and tls
+    /// How to restore users, roles, passwords, revoked certificates, and the settings auth and tls
     #[arg(long, value_name = "CHOICE", default_value = "auto", conflicts_with = "cancel")]
     pub(crate) security: RecordChoice,
-    /// What happens to the cluster's other settings
+    /// How to restore the other cluster settings
     #[arg(long, value_name = "CHOICE", default_value = "auto", conflicts_with = "cancel")]
     pub(crate) settings: RecordChoice,
     /// Check the backup and the cluster, print what would be restored, and change nothing
@@ -222,7 +230,8 @@ pub(crate) struct Restore {
     pub(crate) dry_run: bool,
     #[command(flatten)]
     pub(crate) identity: Identity,
-    /// Cancel an unfinished restore; the keys that it has written stay, apart from those of unfinished namespaces
+    /// Cancel an unfinished restore. Partly restored etcd namespaces are emptied, and all other
+    /// restored keys stay
     #[arg(long, conflicts_with_all = ["url", "to", "prefix", "span", "rate_limit"])]
     pub(crate) cancel: bool,
     #[command(flatten)]
@@ -242,7 +251,7 @@ pub(crate) struct BackupSource {
     /// How long the chain's cursor holds back garbage collection for the next increment [default: as before, or 24h]
     #[arg(long, value_name = "DURATION", value_parser = positive)]
     pub(crate) max_lag: Option<Duration>,
-    /// Encrypt to this public key of `backup keygen` or `age-keygen`; may be repeated
+    /// Encrypt to this public key, as printed by `backup keygen` or `age-keygen`; may be repeated
     #[arg(long, value_name = "KEY")]
     pub(crate) recipient: Vec<String>,
     /// Encrypt to the public keys in this file, one per line; may be repeated
@@ -267,7 +276,7 @@ pub(crate) struct TempDir {
 // Selects raw and transactional keys alike.
 #[derive(Debug, Args)]
 pub(crate) struct Keys {
-    /// Only keys that start with this text, or with 0x and hexadecimal digits; may be repeated
+    /// Only keys with this prefix: text, or 0x followed by hexadecimal digits; may be repeated
     #[arg(long, value_parser = parse::key)]
     pub(crate) prefix: Vec<Bytes>,
     /// Only keys from START up to, but not including, END; "" is unbounded; may be repeated

@@ -9,15 +9,20 @@ use cribwork_tls::{Paths, ROOT, TlsError};
 use crate::args::parse;
 
 pub(super) const CERT_HELP: &str = "\
-There are two authorities: ca.crt signs nodes, and users-ca.crt signs users. A node needs both, with node.crt and
-node.key. A client needs ca.crt, user.NAME.crt and user.NAME.key. Keep ca.key and users-ca.key off the nodes. No command
-destroys a key, and each certificate is verified before it is written.
+There are two authorities: ca.crt signs nodes, and users-ca.crt signs users. A node needs both,
+with node.crt and node.key. A client needs ca.crt, user.NAME.crt and user.NAME.key. Keep ca.key
+and users-ca.key off the nodes. No command destroys a key, and each certificate is verified before
+it is written. Only `revoke` and `list --revoked` need a running cluster.
 
 Examples:
   cribwork cert init --certs-dir certs
   cribwork cert node db1.example 10.0.0.1 --certs-dir certs
   cribwork cert user root --certs-dir certs
   cribwork cert revoke alice --certs-dir certs";
+
+const CHECK_HELP: &str = "\
+Exits 1 with the error code of the first problem. It also warns if a certificate expires within 14
+days, or if the users' authority can issue a node's certificate.";
 
 // The options that name certificate files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
@@ -29,16 +34,16 @@ pub(crate) struct Certificates {
     /// Connect with the certificate user.NAME.crt; `node` uses node.crt, and `anonymous` none [default: root]
     #[arg(long, global = true, env = parse::variable("CRIBWORK_USER"), value_name = "NAME")]
     pub(crate) user: Option<String>,
-    /// The authorities of nodes, instead of ca.crt
+    /// CA certificates that verify nodes, instead of ca.crt
     #[arg(long, global = true, env = parse::variable("CRIBWORK_TLS_CA"), value_name = "FILE")]
     pub(crate) tls_ca: Option<PathBuf>,
-    /// The authorities of users, instead of users-ca.crt
+    /// CA certificates that verify users, instead of users-ca.crt
     #[arg(long, global = true, env = parse::variable("CRIBWORK_TLS_USERS_CA"), value_name = "FILE")]
     pub(crate) tls_users_ca: Option<PathBuf>,
-    /// The own certificate, instead of node.crt or user.NAME.crt
+    /// The certificate to connect or serve with, instead of user.NAME.crt or node.crt
     #[arg(long, global = true, env = parse::variable("CRIBWORK_TLS_CERT"), value_name = "FILE")]
     pub(crate) tls_cert: Option<PathBuf>,
-    /// The own private key, instead of node.key or user.NAME.key
+    /// The private key to connect or serve with, instead of user.NAME.key or node.key
     #[arg(long, global = true, env = parse::variable("CRIBWORK_TLS_KEY"), value_name = "FILE")]
     pub(crate) tls_key: Option<PathBuf>,
 }
@@ -74,13 +79,13 @@ impl Certificates {
 /// Subcommands of `cert`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Cert {
-    /// Create the two certificate authorities
+    /// Create the certificate authorities for nodes and for users in --certs-dir
     Init {
-        /// How long they are valid
+        /// How long the authorities are valid
         #[arg(long, default_value = "10y", value_parser = parse::duration)]
         lifetime: Duration,
     },
-    /// Issue a node's certificate
+    /// Issue a node's certificate, as node.crt and node.key
     Node {
         /// Every DNS name or IP address by which the node is reached, including that of --advertise
         #[arg(required = true, value_name = "HOST")]
@@ -88,9 +93,10 @@ pub(crate) enum Cert {
         #[command(flatten)]
         validity: Validity,
     },
-    /// Issue a user's certificate
+    /// Issue a user's certificate, as user.NAME.crt and user.NAME.key
     User {
-        /// The user's name: ASCII letters, digits or . _ @ -
+        /// The user's name: up to 64 ASCII letters, digits or . _ @ -; `node` and `anonymous` are
+        /// reserved
         name: String,
         #[command(flatten)]
         validity: Validity,
@@ -102,8 +108,7 @@ pub(crate) enum Cert {
         revoked: bool,
     },
     /// Check that the certificates in --certs-dir are valid, trusted, and match their keys
-    ///
-    /// Also warns of one that expires within 14 days, and of a users' authority that can issue a node's certificate.
+    #[command(after_help = CHECK_HELP)]
     Check {
         /// Also check that the node's certificate covers this host
         #[arg(long)]
@@ -115,14 +120,14 @@ pub(crate) enum Cert {
 
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Validity {
-    /// How long it is valid
+    /// How long the certificate is valid
     #[arg(long, default_value = "1y", value_parser = parse::duration)]
     pub(crate) lifetime: Duration,
-    /// Replace the certificate, which stays valid until it expires. Keeps the key, unless the certificate was revoked
-    /// with this --certs-dir, or by the cluster that --endpoints names
+    /// Replace an existing certificate; the old one stays valid until it expires. The key is
+    /// reused, unless --certs-dir or the cluster at --endpoints records the certificate as revoked
     #[arg(long)]
     pub(crate) renew: bool,
-    /// With --renew, make a new key in any case
+    /// With --renew, always create a new key
     #[arg(long, requires = "renew")]
     pub(crate) new_key: bool,
 }

@@ -52,8 +52,10 @@ Operations:
 The operations run in order, in one serializable transaction that is retried after a conflict. Without arguments, they
 are read from stdin or --file: one per line, with shell-style quoting and # for comments.
 
-These make it a one-shot transaction, which the servers evaluate without conflicts. It has at most 256 keys. Integers
-are stored as decimal text, and the new values are printed with their versions.
+Any of the following operations makes it a one-shot transaction, which the servers evaluate
+without conflicts. It can have at most 256 keys. For each key, give its conditions first, then its
+changes, then its get. Integers are stored as decimal text, and the new values are printed with
+their versions.
   add KEY N                    add N; an absent key counts as 0
   min KEY N, max KEY N         keep the smaller or the larger of the key's integer and N
   at-least KEY N               write nothing and exit 1 if the key's integer is below N
@@ -65,9 +67,27 @@ Examples:
   cribwork txn apply at-least a 3 add a -3 add b 3 --receipt done/17
   cribwork txn apply --file transfer.txt";
 
+const PUT_HELP: &str = "\
+A value from a file or stdin is stored byte for byte, including a trailing newline. Empty stdin is
+rejected unless you pass `--file -`, so that an unset shell variable does not overwrite a key.";
+
+const DELETE_HELP: &str = "\
+`kv delete` deletes a span one range at a time. An error can leave the span partly deleted, and it
+is safe to run the command again. `txn delete` deletes a span in one transaction. An empty KEY or
+--end is rejected: use --all or --from-key instead.";
+
+const SCAN_HELP: &str = "\
+Without bounds, the scan covers all keys. If it stops at --limit, it prints the next key on
+stderr. --count has no limit. To read every key of a large span, use `export`.";
+
+const LOCATE_HELP: &str = "\
+`kv locate` and `txn locate` can give different ranges for the same key, because only
+transactional keys are encoded before they are compared with range bounds.";
+
 #[derive(Debug, Args)]
 pub(crate) struct Kv {
-    /// Column family [default: default; export and delete --all: all]
+    /// Column family. Without it, `export` and `delete --all` cover all families, and other
+    /// commands use `default`
     #[arg(long, global = true, value_enum)]
     pub(crate) cf: Option<Family>,
     #[command(subcommand)]
@@ -97,6 +117,7 @@ impl Family {
 #[derive(Debug, Subcommand)]
 pub(crate) enum KvCommand {
     /// Write a key; exit 0 only if the cluster has acknowledged it
+    #[command(after_help = PUT_HELP)]
     Put {
         #[command(flatten)]
         put: Put,
@@ -120,6 +141,7 @@ pub(crate) enum KvCommand {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Txn {
     /// Write a key; exit 0 only if the cluster has acknowledged it
+    #[command(after_help = PUT_HELP)]
     Put(Put),
     #[command(flatten)]
     Data(Data),
@@ -137,9 +159,11 @@ pub(crate) enum Data {
     /// Print the value of a key, followed by a newline; exit 1 if the key does not exist
     Get(Get),
     /// Delete a key (no error if it does not exist), or all keys with a prefix or in a span
+    #[command(after_help = DELETE_HELP)]
     #[command(alias = "del")]
     Delete(Delete),
     /// List or count the keys from START (inclusive) to END (exclusive), or those with a prefix
+    #[command(after_help = SCAN_HELP)]
     Scan {
         #[command(flatten)]
         span: Span,
@@ -147,6 +171,7 @@ pub(crate) enum Data {
         listing: Listing,
     },
     /// Show the range that holds a key
+    #[command(after_help = LOCATE_HELP)]
     Locate {
         /// The key; it need not exist
         #[arg(value_parser = parse::key)]
@@ -267,7 +292,7 @@ pub(crate) struct Span {
 /// How the keys of a span are read and printed.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Listing {
-    /// Maximum number of keys to list [default: 100]
+    /// Maximum number of keys to list, up to 10240 [default: 100]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_240))]
     pub(crate) limit: Option<u32>,
     /// List in descending order

@@ -15,8 +15,9 @@ pub(crate) enum DebugCommand {
 }
 
 const BUNDLE_HELP: &str = "\
-Works without a quorum, and lists the nodes that did not respond. Keys are hashed, and the archive holds no values or
-secrets. It does hold addresses, paths and the names of users.
+Works without a quorum, and lists the nodes that did not respond. Keys are hashed, and the archive
+holds no values or secrets. It does hold addresses, paths and the names of users. Only the owner
+of the file can read it.
 
 Example:
   cribwork debug bundle incident.tar.gz";

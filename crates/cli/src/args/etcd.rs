@@ -28,8 +28,8 @@ Stop the clients of the source first: later writes are not copied. The command r
 one revision, and keeps their revisions, versions and leases. It opens the namespace at the next revision, reads
 everything back, and compares it. Leases start again with their full time. History is not copied.
 
-A file also brings its users and roles, which --from does not. It is checked before the namespace changes, and its keys
-are sorted in TMPDIR.
+An import from a file also copies the users and roles, but an import with --from does not. The
+file is checked before the namespace changes, and its keys are sorted in TMPDIR.
 
 Without --replace, the namespace must have no key and no lease. It serves no etcd client during the import. If the command
 is interrupted, run it again: it resumes unless the source has compacted that revision. --timeout applies to each request.
@@ -68,15 +68,15 @@ pub(crate) struct EtcdUsers {
 /// Subcommands of `etcd`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Etcd {
-    /// List the namespaces, with their revisions and sizes
+    /// List the namespaces that you may read, with their revisions and sizes
     List,
-    /// Show or reset the users that a namespace has of its own
+    /// Show or reset a namespace's own users
     #[command(after_help = USERS_HELP)]
     Users(EtcdUsers),
     /// Copy a snapshot file of etcd, or a running etcd, into a namespace
     #[command(after_help = IMPORT_HELP)]
     Import(EtcdImport),
-    /// Delete all keys, leases and history of a namespace
+    /// Delete all keys, leases, history and users of a namespace
     #[command(after_help = DELETE_HELP)]
     Delete {
         /// The namespace, as `etcd list` names it
@@ -86,10 +86,10 @@ pub(crate) enum Etcd {
 
 #[derive(Debug, Args)]
 pub(crate) struct EtcdImport {
-    /// A file of `etcdctl snapshot save`, or the db file of a stopped member
+    /// A file written by `etcdctl snapshot save`, or the db file of a stopped member
     #[arg(conflicts_with_all = ["from", "from_cacert", "from_cert", "from_key", "from_user"])]
     file: Option<PathBuf>,
-    /// The namespace to fill
+    /// The namespace to import into
     #[arg(long, value_name = "NAME", default_value = Name::DEFAULT)]
     pub(crate) namespace: Name,
     /// Client URLs of the source's members, separated by commas
@@ -113,7 +113,7 @@ pub(crate) struct EtcdImport {
     /// Delete the namespace's keys, leases and history first
     #[arg(long, conflicts_with = "cancel")]
     pub(crate) replace: bool,
-    /// Cancel the namespace's unfinished import, and delete what it has loaded
+    /// Cancel the namespace's unfinished import or restore, and delete what it has loaded
     #[arg(long)]
     pub(crate) cancel: bool,
 }

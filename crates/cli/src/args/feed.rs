@@ -21,9 +21,13 @@ Examples:
   cribwork feed status --prefix user/";
 
 const FOLLOW_HELP: &str = "\
-Prints one line for each change, and checkpoint lines between transactions. A checkpoint means that all changes up to its
-timestamp have been printed. To resume, discard the changes after the last checkpoint and pass its position to --after.
-A position is CHECKPOINT@CLUSTER. Any other cluster refuses it, including one that was restored from this one's backup.
+Prints one line for each change, and checkpoint lines between transactions. A checkpoint means
+that all changes up to its timestamp have been printed. To resume, discard the changes after the
+last checkpoint and pass its position to --after. A position is CHECKPOINT@CLUSTER. Any other
+cluster refuses it, including one that was restored from this one's backup.
+
+Without `--output json`, a line has tab-separated fields: a timestamp, followed by `put KEY
+VALUE`, `delete KEY` or `checkpoint TIME POSITION`.
 
 With --cursor, the cluster stores the last printed checkpoint about once a second, and holds back garbage collection
 there. After a crash, the changes since the stored checkpoint are printed again.
@@ -37,7 +41,7 @@ pub(crate) enum Feed {
     /// Print changes as they are committed
     #[command(after_help = FOLLOW_HELP)]
     Follow(Follow),
-    /// Show the transaction or the ranges that hold a feed back
+    /// Show which transaction or ranges are delaying a feed
     Status {
         #[command(flatten)]
         keys: Keys,
@@ -61,13 +65,15 @@ pub(crate) struct Follow {
     /// Print the changes up to and including this timestamp or time, then its checkpoint, and exit
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = time::parse)]
     pub(crate) until: Option<Time>,
-    /// Resume at this cursor, or create it; its previous consumer is fenced
+    /// Resume at this cursor, or create it. Its previous consumer can no longer advance it. A name
+    /// has up to 128 ASCII letters, digits or . _ / -
     #[arg(long, value_name = "NAME")]
     pub(crate) cursor: Option<String>,
     /// How far the cursor may lag and still hold back garbage collection [default for a new cursor: 24h]
     #[arg(long, value_name = "DURATION", requires = "cursor", value_parser = parse::duration)]
     pub(crate) max_lag: Option<Duration>,
-    /// Discard the cursor's position and keys, and create it again; after a restore, a new cursor needs this too
+    /// Discard the cursor's position and spans, and create it again. After a restore, a new cursor
+    /// needs either this or --after
     #[arg(long, requires = "cursor")]
     pub(crate) reset: bool,
     // Parsed only so that the error can explain why there is no such feed.

@@ -40,7 +40,7 @@ struct Flags {
     #[arg(long, global = true, env = parse::variable("CRIBWORK_ENDPOINTS"))]
     #[arg(value_name = "HOST:PORT,...", default_value = "127.0.0.1:20160")]
     endpoints: Vec<String>,
-    /// The keyspace of the keys that the command names [default: none, which is API V1]
+    /// Work on the keys of this API V2 keyspace [default: none, which selects the keys of API V1]
     #[arg(long, global = true, value_name = "NAME", value_parser = keyspace::parse_name)]
     keyspace: Option<String>,
     /// Deadline for the command, including retries [default: 10s; init: 60s; verify and commands that move data: 5m]

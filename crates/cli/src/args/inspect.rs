@@ -9,6 +9,7 @@ use super::parse;
 #[derive(Debug, Subcommand)]
 pub(crate) enum Inspect {
     /// Show the cluster's health, problems and key figures
+    #[command(after_help = STATUS_HELP)]
     Status,
     /// Exit 0 if the cluster is healthy; otherwise list its problems and exit 1
     #[command(after_help = HEALTH_HELP)]
@@ -20,7 +21,7 @@ pub(crate) enum Inspect {
     /// Exit 0 if every range keeps its quorum without a node; otherwise say why not and exit 3
     #[command(after_help = CAN_STOP_HELP)]
     CanStop(CanStop),
-    /// List the nodes
+    /// List the nodes with their store IDs, states, replica counts and leader counts
     Nodes,
     /// Show the effective configuration of a running node
     NodeConfig {
@@ -35,10 +36,11 @@ pub(crate) enum Inspect {
 pub(crate) struct CanStop {
     /// The node's store ID, as listed by `cribwork nodes` [default: the only endpoint]
     pub(crate) node: Option<u64>,
-    /// Keep checking until the stop is safe, waiting is useless, or --timeout expires
+    /// Keep checking until the stop is safe or --timeout expires; gives up early if waiting cannot
+    /// help
     #[arg(long)]
     pub(crate) wait: bool,
-    /// Count another node only once it has run for this long
+    /// Count another node towards a quorum only once it has run for this long
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = parse::duration)]
     pub(crate) min_uptime: Duration,
     /// For stop hooks: tell other checks that this node is about to stop. With TLS, needs a node's certificate
@@ -54,6 +56,12 @@ Examples:
   cribwork can-stop 2 --wait --timeout 30m    before each step of a rolling restart";
 
 const HEALTH_HELP: &str = "\
+Warnings are printed too, but do not change the exit status.
+
 Examples:
   cribwork health
   cribwork health --wait --timeout 2m    between the steps of a rolling restart";
+
+const STATUS_HELP: &str = "\
+Each problem comes with a suggested command. Without a quorum, the output has one line for each
+endpoint. In scripts, use `cribwork health`.";

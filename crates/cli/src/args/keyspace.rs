@@ -4,7 +4,11 @@ use clap::Subcommand;
 use cribwork_types::keyspace::check_name;
 
 pub(super) const KEYSPACE_HELP: &str = "\
-A keyspace is a separate set of raw and transactional keys, for clients of TiKV's API V2. DEFAULT always exists.
+A keyspace is a separate set of raw and transactional keys, for clients of TiKV's API V2. DEFAULT
+always exists.
+
+The option --keyspace applies to kv, txn, feed, workload, tikv, split, ranges, role grant, role
+revoke, backup create, backup follow and restore. Other commands reject it.
 
 Examples:
   cribwork keyspace create shop
@@ -27,7 +31,7 @@ pub(crate) enum KeyspaceCommand {
         /// The keyspace
         #[arg(value_parser = parse_name)]
         name: String,
-        /// Confirm that only a backup can bring the keys back
+        /// Confirm the deletion; only a backup can bring the keys back
         #[arg(long)]
         yes: bool,
     },

@@ -103,14 +103,12 @@ pub(crate) enum Command {
     #[command(flatten)]
     Inspect(Inspect),
     /// List the ranges in key order
-    #[command(
-        after_help = "Examples:\n  cribwork ranges\n  cribwork ranges --from user/5000 --limit 100"
-    )]
+    #[command(after_help = RANGES_HELP)]
     Ranges {
         /// Start with the range of this key: text, or 0x followed by hexadecimal digits
         #[arg(long, value_name = "KEY", value_parser = parse::key)]
         from: Option<Bytes>,
-        /// The key of --from is one of the raw API, or a range bound
+        /// Treat --from as a raw key or a range bound, instead of a transactional key
         #[arg(long, requires = "from")]
         raw: bool,
         /// List at most this many ranges
@@ -123,18 +121,18 @@ pub(crate) enum Command {
         id: u64,
     },
     /// Split a range at a key
-    #[command(
-        after_help = "Examples:\n  cribwork split user/5000\n  cribwork split 0x00ff\n  cribwork split --raw session:5000"
-    )]
+    #[command(after_help = SPLIT_HELP)]
     Split {
         /// The first key of the new range: text, or 0x followed by hexadecimal digits
         #[arg(value_parser = parse::key)]
         key: Bytes,
-        /// The key is one of the raw API. Only this parts raw keys that share their first eight bytes
+        /// Treat KEY as a raw key; required to split between raw keys that share their first eight
+        /// bytes
         #[arg(long)]
         raw: bool,
     },
     /// Transfer the leadership of a range to another store
+    #[command(after_help = TRANSFER_HELP)]
     TransferLeader {
         /// Range ID
         id: u64,
@@ -172,7 +170,7 @@ pub(crate) enum Command {
     Drain {
         /// The node's store ID, as listed by `cribwork nodes`
         node: u64,
-        /// Put the node back in service
+        /// Put the node back in service; this also cancels an unfinished decommissioning
         #[arg(long)]
         undo: bool,
     },
@@ -201,7 +199,7 @@ pub(crate) enum Command {
     /// Collect diagnostics for a bug report
     #[command(subcommand)]
     Debug(DebugCommand),
-    /// Read and write keys without transactions
+    /// Read and write raw keys, without transactions
     #[command(after_help = data::KV_HELP)]
     Kv(Kv),
     /// Read and write keys in transactions, or look up a transaction's status
@@ -217,13 +215,13 @@ pub(crate) enum Command {
     /// Follow the changes of transactional keys, and manage cursors
     #[command(subcommand, after_help = feed::FEED_HELP)]
     Feed(Feed),
-    /// Create, follow, list, verify or prune backups, in a directory or in S3
+    /// Create and manage backups in a directory, S3, GCS or Azure Blob Storage
     #[command(subcommand, after_help = backup::BACKUP_HELP)]
     Backup(Backup),
     /// Restore a backup into a cluster
     #[command(after_help = backup::RESTORE_HELP)]
     Restore(Restore),
-    /// List etcd namespaces, or import one from a running etcd
+    /// List, import or delete etcd namespaces, or reset their users
     #[command(subcommand, after_help = etcd::ETCD_HELP)]
     Etcd(Etcd),
     /// Copy keys from or to a running TiKV cluster
@@ -241,12 +239,13 @@ pub(crate) enum Command {
     /// Manage roles and their rights
     #[command(subcommand, after_help = rights::ROLE_HELP)]
     Role(RoleCommand),
-    /// Show which user the cluster sees in this client, with its roles, rights and quotas
+    /// Show the user that this client connects as, with its roles, rights and quotas
     Whoami,
     /// Print a link to a node's web console; with a certificate, the link also logs you in
+    #[command(after_help = CONSOLE_HELP)]
     Console,
     /// Run a benchmark or a correctness test against a cluster
-    #[command(subcommand)]
+    #[command(subcommand, after_help = WORKLOAD_HELP)]
     Workload(Workload),
     /// Inspect the data directories of stopped nodes, or recover from a loss of quorum
     #[command(subcommand, after_help = STORE_HELP)]
@@ -260,7 +259,8 @@ pub(crate) enum Command {
     /// Write a manual page for each command
     #[command(after_help = "Examples:\n  cribwork man ~/.local/share/man/man1")]
     Man {
-        /// Directory for the pages; created if it does not exist
+        /// Directory for the pages; it is created if necessary, and pages of the same names are
+        /// replaced
         #[arg(value_name = "DIR")]
         directory: PathBuf,
     },
@@ -280,8 +280,9 @@ Example:
   cribwork move-replica 7 1 4";
 
 const MERGE_HELP: &str = "\
-First moves the right range's replicas to the stores of the left range. The right range is then briefly unavailable
-while the left range takes over its keys. Waits until the merge is complete.
+First moves the right range's replicas to the stores of the left range. The right range is then
+briefly unavailable while the left range takes over its keys. Waits until the merge is complete.
+The empty range above all keys cannot be merged.
 
 Example:
   cribwork merge 7";
@@ -302,13 +303,19 @@ Examples:
   cribwork drain 2 --undo";
 
 const DECOMMISSION_HELP: &str = "\
-Each replica is first re-replicated to another node, so enough other nodes must remain for the replication factor.
-Waits until the node holds no replicas. If --timeout expires, decommissioning continues in the background; run the
-command again to keep waiting. To cancel it, run `cribwork drain NODE --undo`.";
+Each replica is first re-replicated to another node, so enough other nodes must remain for the
+replication factor. Waits until the node holds no replicas. If --timeout expires, decommissioning
+continues in the background; run the command again to keep waiting. To cancel it, run `cribwork
+drain NODE --undo`.
+
+Stop the node when the command has succeeded. A decommissioned node never becomes ready again,
+unless you empty its data directory so that it joins as a new store.";
 
 const EXPLAIN_HELP: &str = "\
-Shows recent decisions, with the candidate stores and the reason each was rejected. Then shows the current assessment
-of each scheduler: repair, drain, zones, merges, and the balancing of replicas, leaders and load.
+Shows recent decisions, with the candidate stores and the reason each was rejected. Then shows the
+current assessment of each scheduler: repair, drain, zones, merges, and the balancing of replicas,
+leaders and load. Only the leader of the placement driver remembers decisions, so the list starts
+when that leader was elected.
 
 Examples:
   cribwork explain range 7
@@ -381,10 +388,13 @@ const RECOVER_HELP: &str = "\
 This is a last resort: acknowledged writes may be lost, and transactions may be left partly applied. If you can bring
 the other nodes back, do that instead.
 
-Stop all nodes and pass the data directories of ALL surviving nodes; any node that you leave out is treated as lost.
-Each range that has lost its quorum continues with a single replica, the one with the newest log. Ranges that still
-have a quorum are unchanged. Without --yes, nothing is written: review what may be lost, and back up the directories
-if you have the space.
+Stop all nodes and pass the data directories of ALL surviving nodes; any node that you leave out
+is treated as lost. Each range that has lost its quorum continues with a single replica, the one
+with the newest log. Ranges that still have a quorum are unchanged. Without --yes, nothing is
+written: review what may be lost, and back up the directories if you have the space.
+
+If the directories are on several machines, copy them to one, and copy them back afterwards. If
+the command fails partway, do not start any node, and run the command again.
 
 Afterwards, restart the surviving nodes and add new ones with empty directories; every range is re-replicated
 automatically. The cluster gets a new ID, so clients must reconnect, and lost nodes that return are rejected until
@@ -393,6 +403,36 @@ their directories are emptied.
 Examples:
   cribwork store recover node3/data --output json
   cribwork store recover node3/data --yes";
+
+const RANGES_HELP: &str = "\
+To continue a listing that stopped at --limit, pass `--raw --from 0xEND_HEX`, where END_HEX is the
+end_hex field of the last range in the JSON output.
+
+Examples:
+  cribwork ranges
+  cribwork ranges --from user/5000 --limit 100";
+
+const SPLIT_HELP: &str = "\
+Fails if a range already starts at the key. With --raw, a key of eight bytes or more needs feature
+level 8, and can add a second range bound just after the key. Small ranges are merged again after
+the time in the setting merge_after.
+
+Examples:
+  cribwork split user/5000
+  cribwork split 0x00ff
+  cribwork split --raw session:5000";
+
+const TRANSFER_HELP: &str = "\
+Leader balancing may move the leadership again. To keep leaders in a given zone, use
+`cribwork rule set`.";
+
+const CONSOLE_HELP: &str = "\
+The link points to the first endpoint that serves a console. The command works without a quorum.
+To log in, the certificate's user must exist in the cluster.";
+
+const WORKLOAD_HELP: &str = "\
+Workloads write to the cluster. Before the load starts, a workload splits its keys into --ranges
+ranges, and waits up to 10 seconds for their leaders to be balanced.";
 
 /// Subcommands of `store`.
 #[derive(Clone, Debug, Subcommand)]
@@ -435,14 +475,18 @@ opened or read, or some ranges could not be compared.")]
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
-Each node has its own temporary data directory, storage engine, runtime and metrics. The nodes communicate over gRPC
-on free ports of 127.0.0.1. The exit status is 0 only if every check passes.
+Each node has its own temporary data directory, storage engine, runtime and metrics. The nodes
+communicate over gRPC on free ports of 127.0.0.1. The exit status is 0 only if every check passes.
+
+With --stay, a slow bank workload keeps running, and each node also serves the etcd API. The
+console can stop, isolate and slow down nodes once the report has been printed. With --secure, the
+demo also shows that a plaintext client and a write without the necessary right are refused.
 
 Examples:
   cribwork demo --nodes 5 --duration 30s
   cribwork demo --stay        then open the console, and stop or isolate a node")]
 pub(crate) struct Demo {
-    /// Number of nodes
+    /// Number of nodes, up to 16
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=NODES_MAX))]
     pub(crate) nodes: u32,
     /// Number of ranges that the cluster starts with, and that the accounts are split into
@@ -467,8 +511,9 @@ pub(crate) struct Demo {
 
 #[derive(Clone, Copy, Debug, Args)]
 #[command(after_help = "\
-Contacts the node at --endpoints, which forms a cluster with every node in its --join list. All of those nodes must be
-running, with empty data directories. If init is interrupted, you can run it again.")]
+Contacts the node at the first endpoint, which forms a cluster with every node in its --join list.
+The command waits up to 30 seconds for all of those nodes to respond with empty data directories,
+and otherwise writes nothing. If it is interrupted, run it again against the same node.")]
 pub(crate) struct Init {
     /// Number of initial ranges, not counting one empty range above all keys
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=65_536))]

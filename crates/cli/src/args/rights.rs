@@ -7,9 +7,10 @@ use cribwork_types::namespace::Name;
 use crate::args::parse;
 
 pub(super) const USER_HELP: &str = "\
-A user's name is the common name of its certificates; see `cribwork cert user`. root is built in and has all rights.
-anonymous stands for clients without a certificate, and needs no `create`. Rights and quotas are enforced after
-`cribwork config set auth on`. The option --user selects the user who runs the command.
+A user's name is the common name of its certificates; see `cribwork cert user`. root is built in
+and has all rights. anonymous stands for clients without a certificate, and needs no `create`.
+Rights and quotas are enforced after `cribwork config set auth on`. The option --user selects the
+user who runs the command. A change returns once every node enforces it.
 
 Examples:
   cribwork user create alice
@@ -27,6 +28,9 @@ Examples:
   cribwork role grant app write --space etcd --namespace default --prefix app/
   cribwork role grant app monitor";
 
+const QUOTA_HELP: &str = "\
+Each node enforces the limits separately. A limit that you omit keeps its current value.";
+
 /// Subcommands of `user`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserCommand {
@@ -40,7 +44,7 @@ pub(crate) enum UserCommand {
         /// The user's name
         name: String,
     },
-    /// Set the password with which a user logs in to the console or an etcd port; asks for it, or reads it from stdin
+    /// Set a user's password for the console and the etcd ports; prompts for it, or reads stdin
     Passwd {
         /// The user's name
         name: String,
@@ -63,10 +67,12 @@ pub(crate) enum UserCommand {
         role: String,
     },
     /// Limit a user's load or connections on each node
+    #[command(after_help = QUOTA_HELP)]
     Quota {
         /// The user's name
         name: String,
-        /// Requests per second, where every 4 KiB count as one more; 0 removes the limit
+        /// Requests per second, where every 4 KiB of data counts as one more request; 0 removes the
+        /// limit
         #[arg(long, value_name = "N")]
         rate: Option<u64>,
         /// Open connections; 0 removes the limit
@@ -134,7 +140,8 @@ pub(crate) enum RightName {
     Hold,
     /// Split, merge and move ranges; includes monitor
     Operate,
-    /// Change settings, nodes, users and roles; includes monitor, hold and operate
+    /// Change settings, nodes, users and roles; includes monitor, hold and operate, but no right on
+    /// keys
     Admin,
 }
 

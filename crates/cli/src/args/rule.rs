@@ -18,7 +18,7 @@ Examples:
 /// Subcommands of `rule`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum RuleCommand {
-    /// Show the rules, and how far the ranges meet them
+    /// List the rules, and show whether the ranges satisfy them
     List,
     /// Create or replace a rule
     Set(RuleSet),

@@ -30,6 +30,9 @@ Flags override environment variables, which override the configuration file, whi
 An empty variable counts as unset. A node with an empty data directory joins the cluster of the nodes in its \
 --join list. If they have no cluster yet, it waits for `cribwork init`.
 
+On SIGINT or SIGTERM, the node transfers its leaderships and exits. A second signal stops it
+immediately. On SIGHUP, it reloads its certificates.
+
 Examples:
   cribwork start --data-dir d1 \\
       --join 127.0.0.1:20160,127.0.0.1:20161,127.0.0.1:20162
@@ -73,7 +76,7 @@ pub(crate) struct NodeFlags {
     /// Require the clients of --etcd-listen to have a certificate from one of these authorities
     #[arg(long, env = variable("CRIBWORK_ETCD_TRUSTED_CA_FILE"), value_name = "FILE")]
     pub(crate) etcd_trusted_ca_file: Option<PathBuf>,
-    /// Take the common name of such a certificate as a user of the namespace
+    /// Use the common name of an etcd client's certificate as its user name in the namespace
     #[arg(long, env = variable("CRIBWORK_ETCD_CLIENT_CERT_AUTH"), value_name = "BOOL")]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) etcd_client_cert_auth: Option<String>,
@@ -114,8 +117,9 @@ pub(crate) struct NodeFlags {
     /// cgroup limit]
     #[arg(long, env = variable("CRIBWORK_MEMORY"), value_name = "SIZE")]
     pub(crate) memory: Option<String>,
-    /// Which connections must use TLS: accept (none), peers (those of nodes) or required (all). The cluster setting
-    /// tls holds if it is stricter [default with --certs-dir: required]
+    /// Which connections must use TLS: accept (none), peers (those between nodes) or required
+    /// (all). The cluster setting tls applies if it is stricter
+    /// [default with --certs-dir: required]
     #[arg(long, env = variable("CRIBWORK_TLS"), value_name = "MODE")]
     pub(crate) tls: Option<String>,
     /// Write the audit log to this file, even while auth is off [default while auth is trial or on: audit.log in the

@@ -52,7 +52,7 @@ pub(crate) struct TikvCopy {
     /// The column family of the raw keys
     #[arg(long, value_enum, default_value_t, conflicts_with = "txn")]
     pub(crate) cf: Family,
-    /// Only keys that start with this text, or with 0x and hexadecimal digits
+    /// Only keys with this prefix: text, or 0x followed by hexadecimal digits
     #[arg(long, value_parser = parse::key)]
     pub(crate) prefix: Option<Bytes>,
     /// Start over, and overwrite or delete the keys that the target has; only differences are written
@@ -64,8 +64,8 @@ pub(crate) struct TikvCopy {
     /// TiKV's keyspace, if it runs with API V2; --keyspace names the one in this cluster
     #[arg(long, value_name = "NAME")]
     pub(crate) tikv_keyspace: Option<String>,
-    /// TiKV's setting storage.enable-ttl, if the command asks for it. Check it: a TiKV without TTLs crashes when it
-    /// is asked for one
+    /// The value of TiKV's setting storage.enable-ttl, needed only if the command asks for it. Make
+    /// sure that it is right: a TiKV without TTLs crashes when it is asked for a key's TTL
     #[arg(long, value_name = "BOOL", conflicts_with_all = ["txn", "tikv_keyspace"])]
     pub(crate) tikv_enable_ttl: Option<bool>,
     /// Connect to TiKV over TLS, and trust this authority
@@ -74,7 +74,7 @@ pub(crate) struct TikvCopy {
     /// The client certificate for TiKV
     #[arg(long, value_name = "FILE", requires_all = ["tikv_cacert", "tikv_key"])]
     pub(crate) tikv_cert: Option<PathBuf>,
-    /// The key of that certificate
+    /// The private key of --tikv-cert
     #[arg(long, value_name = "FILE", requires = "tikv_cert")]
     pub(crate) tikv_key: Option<PathBuf>,
 }

@@ -10,7 +10,8 @@ use crate::args::parse;
 
 pub(super) const EXPORT_HELP: &str = "\
 By default, prints one JSON object per key: {\"key\":\"a\",\"value\":\"1\"}. Binary data uses key_hex and value_hex
-instead. `import` reads every format back without loss. In CSV and TSV, no cell runs as a formula.
+instead. `import` reads every format back without loss. Cells of CSV and TSV are escaped so that a
+spreadsheet does not run them as formulas.
 
 `txn export` reads a consistent snapshot. `kv export` does not; it covers all column families unless --cf
 selects one, and adds cf and ttl (remaining seconds) where they apply. --timeout applies to each request.
@@ -73,7 +74,8 @@ pub(crate) struct ExportOptions {
     /// Compress the output [default: by the name of --file]
     #[arg(long, value_enum, ignore_case = true, value_name = "METHOD")]
     pub(crate) compress: Option<Compression>,
-    /// JSON: write a value that is a compact JSON object or array as such, not as a string
+    /// JSON: embed values that are compact JSON objects or arrays, instead of quoting them as
+    /// strings
     #[arg(long)]
     pub(crate) documents: bool,
     /// CSV and TSV: add the byte order mark that Excel needs, and an apostrophe before text such as 007 or 1/2

@@ -19,8 +19,9 @@ use crate::args::parse;
 pub(crate) enum Workload {
     /// Transfer money between accounts in transactions, and check that none is lost or created
     #[command(after_help = "\
-Each transfer writes a receipt in the same transaction. At the end, every acknowledged transfer must have a receipt,
-no failed transfer may have one, and replaying all receipts must reproduce the balances.
+Each transfer writes a receipt in the same transaction. At the end, every acknowledged transfer
+must have a receipt, no failed transfer may have one, and replaying all receipts must reproduce
+the balances. During the run, a reader checks the total of all balances.
 
 The exit status is 0 only if the report says `ok`. If a check fails, it is 2 and the evidence is printed.
 
@@ -85,7 +86,8 @@ Workloads:
   e  95 % scans of 1 to 100 keys, 5 % inserts
   f  half reads, half read-modify-writes
 
-All keys are loaded first. Access is zipfian, so a few keys are hot; in d, the hot keys are the latest inserts.
+All keys are loaded first. Access is zipfian, so a few keys are hot; in d, the hot keys are the
+latest inserts. A read-modify-write is atomic only with `--api txn`.
 
 Examples:
   cribwork workload ycsb --workload a --workers 64 --duration 30s
@@ -103,7 +105,8 @@ Example:
     #[command(after_help = "\
 FILE holds one operation per line in JSON, as written by `--history`. Every applicable checker is run.
 
-If a check fails, the exit status is 2 and the evidence is printed. It is 1 if the result is inconclusive.
+If a check fails, the exit status is 2 and the evidence is printed. It is 1 if the result is
+inconclusive: there was nothing to check, or a checker ran out of --steps.
 
 Examples:
   cribwork workload check append.jsonl --require append,acknowledged
@@ -183,10 +186,11 @@ pub(crate) struct LoadFlags {
     /// Number of ranges to split the workload's keys into; 1 means no splitting
     #[arg(long, default_value_t = 16)]
     ranges: u32,
-    /// What every key starts with: text, or 0x and hexadecimal digits [default: none]
+    /// Prefix of every key: text, or 0x followed by hexadecimal digits [default: none]
     #[arg(long, value_name = "PREFIX", value_parser = parse::bound)]
     key_prefix: Option<Bytes>,
-    /// What sets the keys apart: binary, counter, time or uuid
+    /// Form of the unique part of each key: binary (four bytes), counter (twenty digits), time (RFC
+    /// 3339) or uuid
     #[arg(long, value_name = "SHAPE", default_value = "binary")]
     key_shape: KeyShape,
 }
@@ -476,7 +480,8 @@ enum CoreName {
 pub(crate) struct Check {
     /// The history file
     pub(crate) file: PathBuf,
-    /// Checkers that must find something to check
+    /// Fail unless these checkers find something to check: any of linearizable, append, bank,
+    /// long-fork, acknowledged, timestamps, watermark and fingerprints
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     require: Vec<String>,
     /// Expected sum of all balances [default: the sum in the first read]
