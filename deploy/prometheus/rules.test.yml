@@ -22,7 +22,7 @@ tests:
           - exp_labels: { severity: critical, job: cribwork }
             exp_annotations:
               summary: No node of cribwork reports a placement leader.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworknoplacementleader
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworknoplacementleader
 
   - name: all nodes die beside a healthy cluster
     interval: 1m
@@ -66,7 +66,7 @@ tests:
           - exp_labels: { severity: critical, job: cribwork }
             exp_annotations:
               summary: Some ranges of cribwork have no leader.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkrangesleaderless
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkrangesleaderless
 
   - name: ranges lose their leaders with the placement leader
     interval: 1m
@@ -101,7 +101,7 @@ tests:
           - exp_labels: { severity: critical, job: cribwork }
             exp_annotations:
               summary: Replicas of a range of cribwork hold different data.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkreplicasdiffer
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkreplicasdiffer
 
   - name: a check finds a difference and marks no replica
     interval: 1m
@@ -126,7 +126,7 @@ tests:
           - exp_labels: { severity: critical, job: cribwork, instance: a }
             exp_annotations:
               summary: A replica on a has stopped at a violated invariant.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkreplicastopped
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkreplicastopped
       - { alertname: CribworkReplicaStopped, eval_time: 3m, exp_alerts: [] }
 
   - name: a disk fills up
@@ -142,7 +142,7 @@ tests:
           - exp_labels: { severity: critical, job: cribwork, instance: a }
             exp_annotations:
               summary: The disk of a is full.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkdiskfull
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkdiskfull
 
   - name: the first write is undetermined
     interval: 1m
@@ -157,7 +157,7 @@ tests:
           - exp_labels: { severity: critical, job: cribwork, instance: a }
             exp_annotations:
               summary: Clients of a did not learn the outcome of some writes.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkundeterminedwrites
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkundeterminedwrites
       - { alertname: CribworkUndeterminedWrites, eval_time: 10m, exp_alerts: [] }
 
   - name: a node stays down through a change of placement leader
@@ -174,7 +174,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork }
             exp_annotations:
               summary: A node of cribwork is down or unreachable.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworknodedown
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworknodedown
 
   - name: a node restarts
     interval: 1m
@@ -198,7 +198,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork }
             exp_annotations:
               summary: Some ranges of cribwork have too few working replicas.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkunderreplicated
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkunderreplicated
       - { alertname: CribworkUnderReplicated, eval_time: 23m, exp_alerts: [] }
 
   - name: a tenth of the syncs become slow
@@ -218,7 +218,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, instance: a }
             exp_annotations:
               summary: The disk of a syncs slowly.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkslowsyncs
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkslowsyncs
 
   - name: the log writer pauses more and more
     interval: 1m
@@ -233,7 +233,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, instance: a }
             exp_annotations:
               summary: Compaction on a does not keep up with the writes.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkwritestalls
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkwritestalls
 
   - name: RocksDB stalls repeatedly
     interval: 1m
@@ -266,7 +266,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, instance: a }
             exp_annotations:
               summary: Less than 15 % of the disk of a is free.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkdiskspacelow
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkdiskspacelow
 
   - name: a clock jumps
     interval: 1m
@@ -281,7 +281,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, instance: a }
             exp_annotations:
               summary: a does not trust its wall clock.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkwrongclock
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkwrongclock
 
   - name: a burst of refusals, then overload
     interval: 1m
@@ -296,7 +296,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, instance: a }
             exp_annotations:
               summary: a keeps refusing requests.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkrequestsrefused
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkrequestsrefused
 
   - name: etcd requests keep failing
     interval: 1m
@@ -321,7 +321,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, instance: a, port: grpc }
             exp_annotations:
               summary: The port grpc of a is near its connection limit.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkconnectionsnearlimit
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkconnectionsnearlimit
 
   - name: an old lock stays while its range changes leader
     interval: 1m
@@ -338,7 +338,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork }
             exp_annotations:
               summary: An old transaction blocks garbage collection in cribwork.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkgcheldback
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkgcheldback
 
   - name: the safe point stands still
     interval: 1m
@@ -355,7 +355,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork }
             exp_annotations:
               summary: The GC safe point of cribwork is hours behind.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworksafepointold
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworksafepointold
 
   - name: garbage collection is off
     interval: 1m
@@ -382,7 +382,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, cursor: indexer }
             exp_annotations:
               summary: The cursor indexer of cribwork may lose its history.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkcursorbehind
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkcursorbehind
 
   - name: a certificate ages and is renewed
     interval: 1m
@@ -397,7 +397,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, instance: a }
             exp_annotations:
               summary: The certificate of a expires within 14 days.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkcertificateexpiring
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkcertificateexpiring
       - { alertname: CribworkCertificateExpiring, eval_time: 10m, exp_alerts: [] }
 
   - name: a namespace is full until it is compacted
@@ -413,7 +413,7 @@ tests:
           - exp_labels: { severity: critical, job: cribwork, etcd_namespace: k8s }
             exp_annotations:
               summary: The etcd namespace k8s of cribwork is at its quota.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworknamespacefull
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworknamespacefull
       - { alertname: CribworkNamespaceFull, eval_time: 7m, exp_alerts: [] }
 
   - name: a namespace fills up, and another has no known quota
@@ -437,7 +437,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, etcd_namespace: k8s }
             exp_annotations:
               summary: The etcd namespace k8s of cribwork has used 80 % of its quota.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworknamespacenearquota
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworknamespacenearquota
       - { alertname: CribworkNamespaceNearQuota, eval_time: 31m, exp_alerts: [] }
 
   - name: a zone holds a quorum while the placement leader changes
@@ -455,7 +455,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, subject: east }
             exp_annotations:
               summary: The loss of zone east would take a quorum in cribwork.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkzoneholdsquorum
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkzoneholdsquorum
 
   - name: a cursor and a transaction block garbage collection
     interval: 1m
@@ -472,7 +472,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, subject: indexer }
             exp_annotations:
               summary: The hold indexer blocks garbage collection in cribwork.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkgcblocked
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkgcblocked
 
   - name: a backup chain stops
     interval: 1m
@@ -489,7 +489,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, subject: backup/1 }
             exp_annotations:
               summary: The backup chain backup/1 of cribwork has stopped.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkbackupstopped
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkbackupstopped
 
   - name: a job connects briefly with an old certificate
     interval: 1m
@@ -506,7 +506,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, subject: user alice }
             exp_annotations:
               summary: The certificate of user alice in cribwork expires within 14 days.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkusercertificateexpiring
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkusercertificateexpiring
       - { alertname: CribworkUserCertificateExpiring, eval_time: 70m, exp_alerts: [] }
 
   - name: two issuers share a root
@@ -522,7 +522,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork }
             exp_annotations:
               summary: The users' authority of cribwork can issue a node's certificate.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworksharedauthority
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworksharedauthority
       - { alertname: CribworkSharedAuthority, eval_time: 10m, exp_alerts: [] }
 
   - name: an audit write fails
@@ -538,7 +538,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, instance: a }
             exp_annotations:
               summary: a cannot write its audit log.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkauditlogfailing
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkauditlogfailing
 
   - name: a node and an unrelated target go down
     interval: 1m
@@ -555,7 +555,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, instance: a }
             exp_annotations:
               summary: Prometheus cannot scrape a.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworkscrapefailing
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkscrapefailing
 
   - name: service discovery loses all nodes
     interval: 1m
@@ -570,4 +570,4 @@ tests:
           - exp_labels: { severity: warning }
             exp_annotations:
               summary: Prometheus has no Cribwork targets.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/monitoring.md#cribworknotargets
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworknotargets

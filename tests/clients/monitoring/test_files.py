@@ -32,11 +32,16 @@ def test_every_alert_has_a_case_that_fires_and_one_that_does_not() -> None:
 
 
 def test_every_alert_links_to_its_section_of_the_manual() -> None:
-    manual = "docs/monitoring.md"
+    manual = "docs/reference/alerts.md"
     headings = re.findall(r"^### (.*)$", (REPOSITORY / manual).read_text(), re.MULTILINE)
     repository = tomllib.loads((REPOSITORY / "Cargo.toml").read_text())["workspace"]["package"]["repository"]
     links = {alert["alert"]: alert["annotations"]["runbook_url"] for alert in alerts()}
     assert links == {heading: f"{repository}/blob/main/{manual}#{heading.lower()}" for heading in headings}
+
+
+def test_the_page_that_released_rules_link_to_leads_to_the_runbooks() -> None:
+    introduction = (REPOSITORY / "docs/monitoring.md").read_text().split("\n## ")[0]
+    assert "](reference/alerts.md)" in introduction
 
 
 def test_every_dashboard_query_is_valid(tmp_path: Path) -> None:
