@@ -1,4 +1,4 @@
-"""`feed follow` with a reader that stops reading, or closes the pipe."""
+"""`feed follow` with a reader that stops reading, closes the pipe, or runs as a periodic job."""
 
 import json
 import signal
@@ -9,7 +9,7 @@ from typing import IO
 
 import pytest
 
-from feed.commands import command, now
+from feed.commands import command, json_lines, now
 from harness.cluster import Cluster
 from harness.process import environment
 from harness.wait import PATIENCE, wait_for
@@ -54,3 +54,16 @@ def test_a_blocked_pipe_stops_the_cursor_but_not_a_signal(cluster: Cluster) -> N
         process.send_signal(signal.SIGTERM)
         assert process.wait(PATIENCE) == 0
     assert cursor() < blocked
+
+
+def test_a_periodic_job_reads_until_now_from_its_first_run_on(cluster: Cluster) -> None:
+    def keys(*flags: str) -> list[str]:
+        lines = json_lines(cluster, "feed", "follow", "--until", "now", *flags)
+        assert "checkpoint" in lines[-1]
+        return [line["key"] for line in lines if "key" in line]
+
+    assert keys() == keys("--cursor", "job") == []
+    cluster.ask("txn", "put", "a", "1")
+    assert [keys("--cursor", "job") for _ in range(2)] == [["a"], []]
+    cluster.ask("txn", "put", "b", "1")
+    assert keys("--cursor", "job", "--reset") == []

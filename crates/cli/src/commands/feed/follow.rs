@@ -118,7 +118,6 @@ async fn open(
             if until.is_some() {
                 let cursors = retry(context, || client.cursors()).await?;
                 if flags.reset || cursors.iter().all(|cursor| cursor.name != *name) {
-                    let now = retry(context, || client.timestamp()).await?;
                     check_until(start.unwrap_or(now), until)?;
                 }
             }
@@ -137,6 +136,9 @@ async fn open(
         Some(cluster) => retry(context, || client.resume_feed(cluster, options.clone())).await?,
         None => retry(context, || client.feed(options.clone())).await?,
     };
+    // A feed that starts "now" takes its timestamp after `--until now` did.
+    let starts_now = |until: Timestamp| start.is_none() && until >= now;
+    let until = until.map(|it| if starts_now(it) { it.max(feed.position().ts) } else { it });
     check_until(feed.position().ts, until)?;
     Ok((feed, cursor, until))
 }
