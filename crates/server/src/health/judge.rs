@@ -200,7 +200,17 @@ impl Judge<'_> {
         let (silent, unstable) = (among(&report.silent_peers), among(&report.unstable_peers));
         let is_down = |node: &NodeInfo| node.store == id && node.state == StoreState::Down.name();
         let hint = CHECK_NETWORK;
-        if !unstable.is_empty() {
+        let level = self.survey.placement.as_ref().map_or(0, |view| view.status.feature_level);
+        // A build that does not report its level has 0 here.
+        if (1..level).contains(&report.feature_level) && self.stores.iter().any(is_down) {
+            let message = format!(
+                "store {id} runs a build of feature level {}, but the cluster is at level {level}",
+                report.feature_level
+            );
+            let hint =
+                "restart it with the build of the other nodes; `cribwork version` lists them";
+            self.add(Kind::Disconnected, Some(id), message, hint);
+        } else if !unstable.is_empty() {
             let message =
                 format!("store {id} keeps losing contact with {}", ids("store", &unstable));
             self.add(Kind::UnstableNetwork, Some(id), message, hint);
@@ -377,6 +387,11 @@ impl Judge<'_> {
     }
 
     fn conclude(mut self) -> Health {
+        // Decommissioning needs a quorum.
+        if self.problems.iter().any(|problem| problem.kind == Kind::NoQuorum) {
+            let down = self.problems.iter_mut().filter(|problem| problem.kind == Kind::Down);
+            down.for_each(|problem| problem.hint = RESTORE_QUORUM.to_owned());
+        }
         self.problems.sort_by_key(|problem| (problem.kind, problem.store));
         self.warnings.sort_by_key(|warning| (warning.kind, warning.store));
         let none_answers = !self.stores.iter().any(|node| self.survey.answers_at_its_address(node));

@@ -122,6 +122,7 @@ fn a_lost_quorum_is_reported_whether_or_not_the_leader_knows() {
     survey.placement = None;
     assert_eq!(found(&survey), (Verdict::Unavailable, problems));
     assert_eq!(states(&survey), ["up", "down", "down"]);
+    assert!(judge(&survey).problems.iter().all(|problem| problem.hint.contains("store recover")));
     let electing = after(|survey| survey.placement = None);
     assert_eq!(electing, (Verdict::Unavailable, vec![(Kind::NoPlacementLeader, None)]));
 }
@@ -260,6 +261,18 @@ fn endpoints_that_are_not_stores_of_the_cluster_are_problems() {
     );
     assert_eq!(with(NodeReport { cluster_id: 8, ..member }), [(Kind::OtherCluster, None)]);
     assert_eq!(with(NodeReport::default()), [(Kind::NotMember, None)]);
+}
+
+#[test]
+fn a_build_below_the_level_of_the_cluster_is_not_blamed_on_the_network() {
+    let mut survey = healthy(3);
+    view(&mut survey).status.feature_level = 11;
+    view(&mut survey).nodes[2].state = "down".into();
+    for (level, hint) in [(6, "build of the other nodes"), (11, "check the network")] {
+        report(&mut survey, 3).feature_level = level;
+        assert_eq!(found(&survey), degraded(Kind::Disconnected, 3));
+        assert!(judge(&survey).problems[0].hint.contains(hint));
+    }
 }
 
 #[test]
