@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from feed.commands import command
 from harness.cluster import CommandFailed
 from harness.etcd import (
     Endpoints,
@@ -21,6 +22,7 @@ from harness.etcd import (
     running_etcd_cluster,
 )
 from harness.ports import free_address
+from harness.process import run
 from harness.wait import wait_for
 from tls.secure import cert, issue
 
@@ -208,7 +210,8 @@ def test_users_survive_a_restore_and_go_with_their_namespace(tmp_path: Path) -> 
             assert alice.get("a/k") == value
             refuses(alice, DENIED, "b")
             refuses(Gateway(Endpoints((address,)), token=root.token), BAD_TOKEN)
-        cluster.ask("etcd", "delete", "copy")
+        deletion = run(command(cluster, "etcd", "delete", "copy"), cluster.directory / "delete.log")
+        assert "no longer asks for their passwords" in deletion
         assert outcome(copy, "auth/user/list") == outcome(copy, "auth/role/list") == {}
 
         assert cluster.ask("etcd", "users", "default", "--disable-auth")["users"] == ["alice", "root"]

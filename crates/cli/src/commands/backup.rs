@@ -14,6 +14,7 @@ mod prune;
 mod report;
 mod restore;
 mod summary;
+mod unmatched;
 
 use std::sync::Arc;
 

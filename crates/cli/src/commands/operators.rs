@@ -8,9 +8,10 @@ use cribwork_proto::cribwork::admin::Progress;
 use cribwork_types::{RangeId, StoreId};
 use serde::Serialize;
 
+use crate::args::Format;
 use crate::context::Context;
 use crate::output::failure::Failure;
-use crate::output::print_fields;
+use crate::output::{line, print_fields};
 
 /// The timeout hint for commands that resume waiting when they are repeated.
 const REPEAT_HINT: &str = "run the same command again to keep waiting, or see `cribwork explain`";
@@ -76,6 +77,9 @@ pub(crate) async fn scatter(context: &Context, ranges: Vec<u64>) -> Result<(), F
     let admin = &context.admin();
     let ids: &Vec<RangeId> = &ranges.iter().copied().map(RangeId).collect();
     poll_until_done(context, REPEAT_HINT, |watch| admin.scatter(ids, watch)).await?;
+    if ranges.is_empty() && context.global.output == Format::Table {
+        return line(b" ranges  all");
+    }
     print_fields(context.global.output, &Scattered { ranges })
 }
 

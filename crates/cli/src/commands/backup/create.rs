@@ -169,10 +169,11 @@ fn explain(context: &Context, Backup { created, resumed_bytes, .. }: &Backup, ex
     let has_keys = |span: &KeyRange| {
         manifest.parts.iter().any(|it| it.file.is_some() && span.covers(&it.span))
     };
-    for span in manifest.spans.iter().filter(|span| **span != KeyRange::all()) {
-        if manifest.increment.is_none() && !has_keys(span) {
-            warn(&context.global, &format!("the cluster has no key in {span}"));
-        }
+    let mut empty = manifest.spans.clone();
+    empty
+        .retain(|span| *span != KeyRange::all() && manifest.increment.is_none() && !has_keys(span));
+    for span in super::unmatched::describe(&empty) {
+        warn(&context.global, &format!("the cluster has no key in {span}"));
     }
     let gap = created.gap.map(|gap| format!("; the times from {gap} cannot be restored"));
     match &created.full_reason {

@@ -120,7 +120,7 @@ impl Command<'_> {
             (Some(restored), contents)
         };
         contents.unmatched.retain(|_| options.spans.is_some());
-        for span in &contents.unmatched {
+        for span in super::unmatched::describe(&contents.unmatched) {
             warn(global, &format!("the backup has no key in {span}"));
         }
         self.warn_omitted(&records);

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::context::Context;
 use crate::output::failure::Failure;
-use crate::output::print_fields;
+use crate::output::{print_fields, warn};
 
 /// The output of `etcd delete`.
 #[derive(Serialize)]
@@ -23,6 +23,13 @@ pub(super) async fn delete(context: &Context, name: &str) -> Result<(), Failure>
     let Some((before, after)) = delete_namespace(&client, &context.runtime, name).await? else {
         return Err(unknown(name));
     };
+    if before.auth_enabled && !after.auth_enabled {
+        let text = format!(
+            "the users of {name} are deleted too, so its port no longer asks for their passwords; \
+             add root again, and run `etcdctl auth enable`"
+        );
+        warn(&context.global, &text);
+    }
     let report = Report {
         namespace: before.name,
         deleted_keys: before.keys,
