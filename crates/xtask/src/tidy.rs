@@ -5,12 +5,14 @@
 //! - `markup`: scripts do not parse strings as HTML.
 //! - `links`: links and cited documents exist.
 //! - `names`: cited tests exist.
-//! - `markdown`: parses documents for the last two.
+//! - `manual`: the length of the guides and of table cells.
+//! - `markdown`: parses documents for the last three.
 //! - [`policy`]: limits, and exceptions with their reasons.
 
 mod forms;
 mod functions;
 mod links;
+mod manual;
 mod markdown;
 mod markup;
 mod names;
@@ -54,6 +56,7 @@ pub fn check_repository(root: &Path) -> anyhow::Result<Vec<Finding>> {
     let mut findings: Vec<Finding> =
         sources.iter().flat_map(|(path, text)| check_file(path, text)).collect();
     findings.extend(check_references(&sources, &paths)?);
+    findings.extend(manual::check_length(&sources));
     for exceptions in [policy::REGION_ALLOWED, policy::SLEEP_ALLOWED] {
         findings.extend(unused_exceptions(exceptions, &sources));
     }
@@ -105,6 +108,9 @@ pub fn check_file(path: &str, text: &str) -> Vec<Finding> {
     markup::check(text, &mut report);
     if path.ends_with(".rs") {
         rust::check(text, &mut report);
+    }
+    if path.ends_with(".md") {
+        manual::check_cells(&Document::parse(text), &mut report);
     }
     if path == "ARCHITECTURE.md" && text.len() >= policy::ARCHITECTURE_BYTES_LIMIT {
         let (bytes, limit) = (text.len(), policy::ARCHITECTURE_BYTES_LIMIT);

@@ -1,4 +1,4 @@
-//! What the rules need from a Markdown file: its links, its anchors and its code spans.
+//! What the rules need from a Markdown file: its links, anchors, code spans and table cells.
 
 use std::collections::BTreeSet;
 
@@ -19,6 +19,8 @@ pub(super) struct Document {
     /// The anchors of the headings, as GitHub generates them, and those given in HTML.
     pub(super) anchors: BTreeSet<String>,
     pub(super) code: Vec<CodeSpan>,
+    /// The number of words and the line of each table cell.
+    pub(super) cells: Vec<(usize, usize)>,
 }
 
 impl Document {
@@ -37,6 +39,9 @@ impl Document {
                     block.clear();
                 }
                 Event::End(TagEnd::Heading(_)) => document.add_heading(&block),
+                Event::End(TagEnd::TableCell) => {
+                    document.cells.push((block.split_whitespace().count(), line));
+                }
                 Event::Text(text) => block.push_str(&text),
                 Event::SoftBreak => block.push(' '),
                 Event::Code(text) => {

@@ -10,6 +10,12 @@ pub const FUNCTION_LINES_MAX: usize = 70;
 /// ARCHITECTURE.md must be smaller than this.
 pub const ARCHITECTURE_BYTES_LIMIT: usize = 20_000;
 
+/// The most words in a cell of a Markdown table.
+pub(super) const CELL_WORDS_MAX: usize = 30;
+
+/// The README, the start pages and the guides must have fewer words than this together.
+pub(super) const GUIDE_WORDS_LIMIT: usize = 25_000;
+
 /// Macros that no committed code calls, and what to do instead.
 pub const BANNED_MACROS: &[(&str, &str)] = &[
     ("todo", "build it or leave it out"),

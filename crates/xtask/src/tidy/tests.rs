@@ -220,3 +220,20 @@ fn documents_cited_in_code_exist() {
         assert_one(&cite(missing), 2, "does not exist");
     }
 }
+
+#[test]
+fn a_table_cell_holds_no_paragraph() {
+    let table = |words| format!("| a | b |\n| - | - |\n| c | {}|\n", "word ".repeat(words));
+    assert!(findings("a.md", &table(30)).is_empty());
+    assert_one(&findings("a.md", &table(31)), 3, "31 words");
+}
+
+#[test]
+fn the_guides_share_a_limit_that_leaves_out_the_reference() {
+    let is_too_long = |second: &str| {
+        let pages = ["docs/a.md", second].map(|path| (path.to_owned(), "word ".repeat(12_500)));
+        manual::check_length(&pages.into_iter().collect()).is_some()
+    };
+    assert!(is_too_long("docs/b.md") && is_too_long("README.md"));
+    assert!(!is_too_long("docs/reference/b.md"));
+}
