@@ -126,9 +126,7 @@ def test_members_and_their_status(cluster: EtcdCluster, etcdctl: Etcdctl) -> Non
     urls = set(cluster.etcd().urls.split(","))
     wait_for("all client URLs", lambda: set(members()) == urls)
     revision = put(etcdctl, "status", "x")
-    # For these calls, version 3.4 sends a URL as the HTTP/2 authority, which is refused (docs/etcd.md).
-    maintenance = Etcdctl(cluster.etcd(), schemes=False)
-    statuses = {f"http://{each['Endpoint']}": each["Status"] for each in maintenance.json("endpoint", "status")}
+    statuses = {each["Endpoint"]: each["Status"] for each in etcdctl.json("endpoint", "status")}
     ids = {url: status["header"]["member_id"] for url, status in statuses.items()}
     wait_for("the ids of the members", lambda: members() == ids)
     for status in statuses.values():
@@ -137,9 +135,9 @@ def test_members_and_their_status(cluster: EtcdCluster, etcdctl: Etcdctl) -> Non
     assert {each["endpoint"]: each["health"] for each in etcdctl.json("endpoint", "health")} == dict.fromkeys(
         urls, True
     )
-    assert len({each["HashKV"]["hash"] for each in maintenance.json("endpoint", "hashkv", f"--rev={revision}")}) == 1
+    assert len({each["HashKV"]["hash"] for each in etcdctl.json("endpoint", "hashkv", f"--rev={revision}")}) == 1
     assert etcdctl("alarm", "list") == ""
-    assert maintenance("defrag").count("Finished defragmenting") == len(urls)
+    assert etcdctl("defrag").count("Finished defragmenting") == len(urls)
 
 
 def test_a_compaction_ends_older_reads_and_watches(etcdctl: Etcdctl) -> None:
