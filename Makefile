@@ -109,7 +109,7 @@ clients: $(if $(BIN),,build) ## test clients, applications, the console, monitor
 	tests/clients/run.sh $(or $(BIN),$(CARGO_TARGET_DIR)/release/cribwork) $(ARGS)
 
 # Not a part of `test`, because the first run builds every released commit. BIN=path tests that binary.
-upgrade: $(if $(BIN),,build) ## compatibility checks and a rolling upgrade from each released commit (BIN=path; docs/upgrades.md)
+upgrade: $(if $(BIN),,build) ## compatibility checks and a rolling upgrade from each released commit (BIN=path; docs/contributing/upgrade-tests.md)
 	tests/upgrade/run.sh gate $(or $(BIN),$(CARGO_TARGET_DIR)/release/cribwork) $(ARGS)
 
 sim: setup ## simulated clusters with faults, by seed (ARGS="--seeds 1..101 --jobs 2")

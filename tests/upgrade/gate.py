@@ -1,4 +1,4 @@
-"""Upgrades a cluster of a released binary to a new one, node by node and under load (see docs/upgrades.md)."""
+"""Upgrades a cluster of a released binary to a new one, node by node and under load."""
 
 import argparse
 import shutil

@@ -1,4 +1,4 @@
-"""Records the interface of a release as a list, and checks that a build still has all of it (see docs/upgrades.md)."""
+"""Records the interface of a release as a list, and checks that a build still has all of it."""
 
 import argparse
 import re

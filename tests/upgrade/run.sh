@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests against the released commits in releases.txt (see docs/upgrades.md).
+# Tests against the released commits in releases.txt (see docs/contributing/upgrade-tests.md).
 #   run.sh gate BINARY [OPTION...]    runs `interface`, then a rolling upgrade from each release to BINARY, then `api`;
 #                                     options: gate.py --help
 #   run.sh interface BINARY           checks that BINARY has every flag, field, metric and RPC of each release

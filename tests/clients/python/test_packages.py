@@ -14,7 +14,7 @@ from harness.process import run
 @pytest.mark.parametrize("package", ["tikv_client", "tikv_python"])
 def test_the_package_passes_its_checks(cluster: Cluster, package: str) -> None:
     checks = Path(__file__).with_name(f"{package}.check.py")
-    # The raw scans of tikv-client lose rows while ranges change (see docs/applications.md).
+    # The raw scans of tikv-client lose rows while ranges change (see docs/reference/tikv-clients.md).
     with reshaped(cluster, churns=package != "tikv_client"):
         run([sys.executable, checks, cluster.endpoints], cluster.directory / "checks.log")
 

@@ -42,7 +42,7 @@ async fn put_raw(endpoints: Vec<String>, task: u8, ledger: Ledger, pulse: Pulse)
 }
 
 /// Writes two keys per transaction, usually in different ranges. Does not use `tikv-client`, which reports success for
-/// a commit that it could not send because the range lookup failed (docs/reference/wire.md).
+/// a commit that it could not send because the range lookup failed (docs/reference/tikv-clients.md).
 async fn put_pairs(endpoints: Vec<String>, task: u8, ledger: Ledger, pulse: Pulse) {
     let runtime = Arc::new(TokioRuntime::new(Handle::current()));
     let client = Client::connect(ClientOptions::new(endpoints), runtime).await.unwrap();
