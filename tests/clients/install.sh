@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs what the client tests need into CLIENTS_CACHE (see env.sh). A second run takes a few seconds.
 #   install.sh all|PART...
-# A part is a suite (see env.sh) or `lint`. `all` stands for all suites but `network`.
+# A part is a suite (see env.sh) or `lint`. `all` stands for all suites but `guides`, `network` and `soak`.
 # With NIGHTLY=1, `etcd` includes Patroni, PostgreSQL and Kubernetes' storage tests, which take minutes to compile,
 # and `backup` includes the emulators of Azure and GCS.
 #
@@ -282,6 +282,12 @@ install_network() {
   go -C "$clients/etcd/check" build -o "$CLIENTS_CACHE/bin/etcd-check" .
   go -C "$clients/go" build -o "$CLIENTS_CACHE/bin/load" ./load
   go -C "$clients/../../benches/peers/relay" build -o "$CLIENTS_CACHE/bin/relay" .
+}
+
+install_soak() {
+  unpack_debian debian "etcd and etcdctl 3.4" etcd-client etcd-server
+  install_kubernetes
+  provide shaping "tc and nft" "" "iproute2 nftables"
 }
 
 install_guides() {

@@ -4,9 +4,7 @@ import json
 import os
 import random
 import shutil
-import subprocess
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -16,16 +14,16 @@ import pytest
 from backup.interrupt import fill, kill_after
 from backup.relay import Relay
 from backup.s3 import Server
-from etcd.apiserver import ApiServer, running_apiserver
+from backup.site import SecureSite, objects
+from etcd.apiserver import ApiServer
 from harness.cluster import STORES, CommandFailed, started
-from harness.etcd import Endpoints, Etcdctl
-from harness.ports import free_address
-from harness.process import Process, environment
+from harness.etcd import Etcdctl
+from harness.process import Process
 from harness.wait import wait_for
 from juicefs.volume import NAME, Volume
 from juicefs.webdav import WebDav
 from tls.bank import BOUNDS, PREFIX, TELLER, LastingBank
-from tls.secure import DENIED, SecureCluster, cert, issue, query, user_files
+from tls.secure import DENIED, query, user_files
 
 CONSUMER = Path(__file__).parents[3] / "examples/feed_consumer.mjs"
 URL = f"{Server.url}/drill"
@@ -39,41 +37,12 @@ RIGHTS = {
     "auditor": [("read", "etcd", b"default//registry/configmaps/")],
     "revoked": [("read", "txn", PREFIX)],
 }
-KINDS = "namespaces,configmaps,secrets,deployments,services"
 # Further keys, so that the backup has enough files to be killed among them.
 BULK, BULK_BYTES = [b"bulk/%d" % number for number in range(8)], 4 << 20
 
 
-class Site(SecureCluster):
-    """Nodes with certificates and etcd ports. New nodes get the addresses of the lost ones."""
-
-    def __init__(self, directory: Path) -> None:
-        self.files = issue(directory / "certs")
-        super().__init__(directory, self.files)
-        self._etcd = {store: free_address() for store in STORES}
-
-    def start(self, store: int, binary: str | None = None, flags: Sequence[str] = ()) -> None:
-        super().start(store, binary, ["--etcd-listen", self._etcd[store], *flags])
-
-    def etcd(self, user: str | None = "root") -> Endpoints:
-        return Endpoints(tuple(self._etcd.values()), self.files, user)
-
-    def options(self) -> list[str]:
-        return ["--endpoints", self.endpoints, *self.certs_flags()]
-
-    def rows(self, space: str, *options: str) -> dict[str, str]:
-        """Export keys and values, both in hexadecimal."""
-        command = [os.environ["CRIBWORK"], *self.options(), "--timeout", "180s", space, "export", *options]
-        lines = subprocess.run(command, stdout=subprocess.PIPE, env=environment(), check=True).stdout.splitlines()
-        return {in_hex(row, "key"): in_hex(row, "value") for row in map(json.loads, lines)}
-
-    def pairs(self, revision: int = 0) -> list[Any]:
-        """Return all of Kubernetes' pairs, with their revisions."""
-        return list(Etcdctl(self.etcd()).json("get", "", "--prefix", f"--rev={revision}")["kvs"])
-
-    def policy(self) -> list[Any]:
-        commands = [("user", "list"), ("role", "list"), ("cert", "list", "--revoked"), ("config", "get")]
-        return [self.ask(*command) for command in commands]
+class Site(SecureSite):
+    """The cluster and its applications. New nodes get the addresses of the lost ones."""
 
     def volume(self) -> Volume:
         volume = Volume(self)
@@ -89,19 +58,6 @@ class Site(SecureCluster):
         consumer.check_running()
         file = self.directory / "copy.json"
         return dict(json.loads(file.read_text())["copy"]) if file.exists() else {}
-
-    @contextmanager
-    def kubernetes(self) -> Iterator[ApiServer]:
-        with running_apiserver(self.directory, self.etcd("kubernetes")) as server:
-            yield server
-
-
-def in_hex(row: dict[str, str], field: str) -> str:
-    return row[field].encode().hex() if field in row else row[f"{field}_hex"]
-
-
-def objects(server: ApiServer) -> list[Any]:
-    return list(json.loads(server.kubectl("get", KINDS, "--all-namespaces", "--output=json"))["items"])
 
 
 def files(client: WebDav) -> dict[str, bytes]:
@@ -123,10 +79,7 @@ class State:
 
 def set_up_rights(site: Site) -> None:
     for user, rights in RIGHTS.items():
-        cert(site.files, "user", user)
-        site.add_user(user)
-        for right, space, prefix in rights:
-            site.grant(user, right, prefix, [space])
+        site.enrol(user, rights)
     Etcdctl(site.etcd())("user", "passwd", "auditor", "--interactive=false", stdin=f"{PASSWORD}\n")
     site.ask("config", "set", "auth", "on")
     site.ask("config", "set", "gc_life_time", "25m")

@@ -23,6 +23,10 @@ class Expired(RuntimeError):
     """A watch starts at a version that has been compacted."""
 
 
+class KeepsEnding(RuntimeError):
+    """A watch has ended ten times."""
+
+
 class ApiServer:
     """The files and the clients of one kube-apiserver."""
 
@@ -125,13 +129,14 @@ class ApiServer:
                         yield event["type"], event["object"]
                     elif event["object"]["code"] == 410:
                         raise Expired(event["object"]["message"])
-        raise RuntimeError(f"the watch of {path} keeps ending")
+        raise KeepsEnding(f"the watch of {path} keeps ending")
 
 
 @contextmanager
-def running_apiserver(directory: Path, etcd: Endpoints) -> Iterator[ApiServer]:
+def running_apiserver(directory: Path, etcd: Endpoints, *flags: str) -> Iterator[ApiServer]:
+    """`flags` override those of `ApiServer.command`."""
     server = ApiServer(directory)
-    with Process(server.command(etcd), directory / "kube-apiserver.log") as process:
+    with Process([*server.command(etcd), *flags], directory / "kube-apiserver.log") as process:
 
         def is_ready() -> bool:
             process.check_running()

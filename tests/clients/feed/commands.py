@@ -9,6 +9,13 @@ from harness.cluster import Cluster, CommandFailed
 from harness.process import environment
 from harness.wait import PATIENCE
 
+# A timestamp is Unix milliseconds followed by this many bits.
+LOGICAL_BITS = 18
+
+
+def unix_seconds(timestamp: int) -> float:
+    return (timestamp >> LOGICAL_BITS) / 1000
+
 
 def command(cluster: Cluster, *arguments: str | int) -> list[str]:
     return [os.environ["CRIBWORK"], "--endpoints", cluster.endpoints, "--output", "json", *map(str, arguments)]

@@ -35,12 +35,19 @@ def tail(log: Path, lines: int = 20) -> str:
 class Process:
     """A running program. Leaving its `with` block kills it."""
 
-    def __init__(self, command: Sequence[str | Path], log: Path, env: Mapping[str, str] | None = None) -> None:
+    def __init__(
+        self, command: Sequence[str | Path], log: Path, env: Mapping[str, str] | None = None, group: int | None = None
+    ) -> None:
         self.log = log
         with log.open("ab") as output:
             self._start = output.tell()
             self._child = subprocess.Popen(
-                command, stdin=subprocess.PIPE, stdout=output, stderr=output, env=environment() | dict(env or {})
+                command,
+                stdin=subprocess.PIPE,
+                stdout=output,
+                stderr=output,
+                env=environment() | dict(env or {}),
+                group=group,
             )
         self.pid = self._child.pid
 

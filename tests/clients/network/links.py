@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from harness.cluster import STORES, started
+from harness.cluster import STORES, Cluster, started
 from harness.etcd import EtcdCluster
 from harness.ports import free_address
 from harness.process import Process, installed
@@ -16,6 +16,11 @@ from tls.secure import SecureCluster, issue
 
 # The firewall tells the nodes apart by their group, which is this plus the store id.
 GROUPS = 61_000
+
+
+def can_cut() -> bool:
+    """Return whether this process may give each node its own group."""
+    return Path("/proc/self/setgroups").read_text().strip() != "deny"
 
 
 def _configure(command: str, stdin: str = "") -> str:
@@ -50,26 +55,25 @@ def bytes_on_slow_link() -> int:
     return int(re.findall(r"Sent (\d+)", _configure("tc -s class show dev lo classid 1:1"))[0])
 
 
-class CuttableCluster(EtcdCluster):
+class Cuttable(Cluster):
     """Nodes whose links can be cut, while clients still reach all of them. Needs root."""
 
-    def start(self, store: int, binary: str | None = None, flags: Sequence[str] = ()) -> None:
-        own = os.getgid()
-        os.setgid(GROUPS + store)
-        try:
-            super().start(store, binary, flags)
-        finally:
-            os.setgid(own)
+    def group(self, store: int) -> int:
+        return GROUPS + store
 
     @contextmanager
     def cut(self, links: Iterable[tuple[int, int]]) -> Iterator[None]:
         """For each pair of stores, drop what the first sends to the gRPC port of the second."""
-        rules = "".join(f"meta skgid {GROUPS + a} tcp dport {_port(self.addresses[b])} drop\n" for a, b in links)
+        rules = "".join(f"meta skgid {self.group(a)} tcp dport {_port(self.addresses[b])} drop\n" for a, b in links)
         _configure("nft -f -", f"table inet cut {{ chain out {{ type filter hook output priority 0;\n{rules}}}\n}}\n")
         try:
             yield
         finally:
             _configure("nft delete table inet cut")
+
+
+class CuttableCluster(Cuttable, EtcdCluster):
+    """Such nodes with etcd ports."""
 
 
 class DistantCluster(SecureCluster):

@@ -13,10 +13,11 @@ from pathlib import Path
 
 import pytest
 
+from feed.commands import unix_seconds
 from harness.cluster import STORES, Cluster, started
 from harness.process import Process, environment, run
 from harness.wait import wait_for
-from network.links import CuttableCluster
+from network.links import CuttableCluster, can_cut
 from network.loads import clientv3, command, report, wait_for_second, workload
 
 PAUSE_MAX = 10
@@ -24,12 +25,8 @@ PAUSE_MAX = 10
 CUT_SECONDS = 15
 CUTS = {f"{a}-to-{b}": [(a, b)] for a, b in permutations(STORES, 2)}
 CUTS |= {f"{a}-and-{b}": [(a, b), (b, a)] for a, b in combinations(STORES, 2)}
-# A timestamp is Unix milliseconds followed by this many bits.
-LOGICAL_BITS = 18
 
-pytestmark = pytest.mark.skipif(
-    Path("/proc/self/setgroups").read_text().strip() == "deny", reason="needs root, to give each node its own group"
-)
+pytestmark = pytest.mark.skipif(not can_cut(), reason="needs root, to give each node its own group")
 
 
 @pytest.fixture
@@ -49,7 +46,7 @@ def checkpoint(feed: Process) -> float:
     """Return the feed's last checkpoint in Unix seconds, or 0."""
     feed.check_running()
     found = re.findall(r'"checkpoint":"?(\d+)\D', feed.output())
-    return (int(found[-1]) >> LOGICAL_BITS) / 1000 if found else 0
+    return unix_seconds(int(found[-1])) if found else 0
 
 
 def longest_lag(feeds: list[Process], until: float) -> float:

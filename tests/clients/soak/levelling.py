@@ -1,0 +1,40 @@
+"""The rule that tells a plateau from a leak."""
+
+from collections.abc import Sequence
+from itertools import combinations
+from statistics import median
+from typing import NamedTuple
+
+# In a shorter run, caches still fill after the warm-up, and a window holds too few of RocksDB's cycles.
+SECONDS_MIN = 2700
+# A run is divided into windows of equal length. The first ones are the warm-up.
+WINDOWS, WARM_UP = 6, 2
+# The growth that is allowed after the warm-up, as a share of the level.
+TOLERANCE = 0.1
+
+
+class Trend(NamedTuple):
+    """The median of each window, and the growth from the end of the warm-up to the end of the run."""
+
+    levels: list[float]
+    growth: float
+    allowed: float
+
+    @property
+    def is_level(self) -> bool:
+        return self.growth <= self.allowed
+
+
+def trend(samples: Sequence[tuple[float, float]], seconds: float, noise: float) -> Trend:
+    """Judge the pairs of time and value from a run of `seconds`. Growth up to `noise` is always allowed.
+
+    The medians remove spikes and the sawtooth of flushes and compactions. The slope is the median of the slopes between
+    all pairs of windows (Theil-Sen), so one unusual window has little effect.
+    """
+    windows = [[value for at, value in samples if at * WINDOWS // seconds == index] for index in range(WINDOWS)]
+    if not all(windows):
+        raise ValueError("a part of the run has no samples")
+    levels = [median(window) for window in windows]
+    judged = levels[WARM_UP:]
+    slope = median((judged[b] - judged[a]) / (b - a) for a, b in combinations(range(len(judged)), 2))
+    return Trend(levels, slope * len(judged), max(noise, TOLERANCE * judged[0]))
