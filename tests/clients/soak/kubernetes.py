@@ -1,6 +1,8 @@
 """Counters in Kubernetes objects. They are secrets, which the API server reads and watches without its cache."""
 
 import random
+import time
+from http.client import HTTPException
 from typing import Any
 
 from etcd.apiserver import ApiServer, KeepsEnding
@@ -10,6 +12,7 @@ from soak.activity import Activity, say
 SECRETS = "/api/v1/namespaces/default/secrets"
 NAMES = [f"counter-{number}" for number in range(40)]
 WRITE_INTERVAL = 0.1
+REQUEST_SECONDS = 5
 # The API server's answers to a conflict, and while its store is unavailable.
 TRANSIENT = (409, 429, 500, 503, 504)
 
@@ -37,7 +40,7 @@ class Writer(Activity):
     def run(self) -> None:
         while not self.stopping.wait(WRITE_INTERVAL):
             with self.recording():
-                status = self._increment(NAMES[self.operations % len(NAMES)])
+                status = self._attempt(NAMES[self.operations % len(NAMES)])
                 assert status in (200, *TRANSIENT), f"HTTP status {status}"
                 self.advance(status == 200)
 
@@ -53,8 +56,18 @@ class Writer(Activity):
         self.acknowledged[name] = count(secret)
         assert low <= count(secret) <= high, f"{name} is {count(secret)}: {low} was acknowledged, and {high} attempted"
 
+    def _attempt(self, name: str) -> int:
+        begun = time.monotonic()
+        try:
+            return self._increment(name)
+        except (ConnectionError, HTTPException):
+            # If a request times out while its handler writes the answer, the API server closes the connection.
+            if time.monotonic() - begun < REQUEST_SECONDS:
+                raise
+            return 504
+
     def _increment(self, name: str) -> int:
-        path = f"{SECRETS}/{name}?timeout=5s"
+        path = f"{SECRETS}/{name}?timeout={REQUEST_SECONDS}s"
         secret = self._server.get(path)
         if secret["kind"] == "Status":
             return int(secret["code"])
