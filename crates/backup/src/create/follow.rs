@@ -247,6 +247,9 @@ impl Follower<'_> {
                     return Err(failure.why);
                 }
             };
+            // The feed has a backlog after a slow publication. Without time to read it, the next increment would end
+            // at the first old checkpoint, and the chain would fall further behind with each one.
+            started = started.max(runtime.now().saturating_sub(busy / 2));
             max_lag = backup.created.max_lag.unwrap_or(max_lag);
             self.created(&backup);
             let age = elapsed(self.tip.full_ts, from);

@@ -224,3 +224,31 @@ async fn a_cancelled_restore_writes_no_more() {
     assert_eq!(get(&client, "a").await, None, "a restore wrote after it had lost its claim");
     assert_eq!(outcome, Err(BackupError::Superseded));
 }
+
+#[tokio::test(start_paused = true)]
+async fn follow_catches_up_after_a_publication_that_outlasts_its_interval() {
+    let (repository, client, _node) = setup().await;
+    let (writer, runtime, interval) =
+        (client.clone(), repository.runtime.clone(), Duration::from_secs(1));
+    let slow: Hook = Box::pin(async move {
+        for _ in 0..10 {
+            write(&writer, &["a"], Some("meanwhile")).await;
+            runtime.sleep(interval).await;
+        }
+        Ok(())
+    });
+    let repository = hooked_if(&repository, Call::Create, |name| name == names::manifest(2), slow);
+    let (seen, mut ends) = tokio::sync::mpsc::unbounded_channel();
+    let report = |it: Result<&Backup, &BackupError>| {
+        seen.send(it.unwrap().created.manifest.ts().physical_ms()).unwrap();
+    };
+    let stop = async {
+        ends.recv().await.unwrap();
+        write(&client, &["a"], Some("new")).await;
+        let (second, third) = (ends.recv().await.unwrap(), ends.recv().await.unwrap());
+        assert!(third - second >= 9_000, "the increment covers only {} ms", third - second);
+    };
+    let options = FollowOptions { create: CreateOptions::default(), interval, full_every: None };
+    let followed = Box::pin(repository.follow_in_detail(&client, &options, stop, report));
+    assert_eq!(followed.await, Ok(true));
+}
