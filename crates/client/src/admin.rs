@@ -30,6 +30,8 @@ pub struct AdminClient {
     deadline: Option<Duration>,
     /// Which endpoints are known to belong to the cluster. Shared by all clones.
     survey: Arc<Mutex<Survey>>,
+    /// The endpoint that served the last call. It goes first, so that a node that is cut off delays only one call.
+    preferred: Arc<Mutex<String>>,
 }
 
 impl AdminClient {
@@ -73,6 +75,7 @@ impl AdminClient {
             runtime,
             deadline: None,
             survey: Arc::default(),
+            preferred: Arc::default(),
         }
     }
 
@@ -442,7 +445,10 @@ impl AdminClient {
                     break;
                 }
                 let error = match self.call_one(endpoint, deadline, &call).await {
-                    Ok(response) => return Ok(response),
+                    Ok(response) => {
+                        self.preferred.lock().clone_from(endpoint);
+                        return Ok(response);
+                    }
                     Err(error) => error,
                 };
                 why = format!("{endpoint}: {error}");
@@ -499,7 +505,8 @@ impl AdminClient {
             }
         }
         let (survey, mut endpoints) = (self.survey.lock(), all.iter().collect::<Vec<_>>());
-        endpoints.sort_by_key(|endpoint| !survey.is_member(endpoint));
+        let preferred = self.preferred.lock();
+        endpoints.sort_by_key(|endpoint| (!survey.is_member(endpoint), **endpoint != *preferred));
         Ok(endpoints)
     }
 

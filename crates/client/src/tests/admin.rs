@@ -172,6 +172,14 @@ async fn changes_are_not_retried_after_a_lost_response() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_call_starts_at_the_endpoint_that_served_the_last_one() {
+    let admin = client(&["mute", "up"]);
+    admin.status().await.unwrap();
+    // At `mute`, its outcome would be unknown.
+    admin.split("k").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_refusal_keeps_its_code() {
     let error = client(&["up"]).init(4).await.unwrap_err();
     let ClientError::Refused { server_code, message, .. } = error else { panic!("{error}") };
