@@ -16,7 +16,7 @@ from harness.ports import HOST
 from harness.process import environment, run
 from harness.wait import wait_for
 from tls.probe import VERSIONS, probe
-from tls.secure import SecureCluster, cert, user_files
+from tls.secure import SecureCluster, cert, issue, user_files
 
 AUTHORITY = ("basicConstraints=critical,CA:TRUE", "keyUsage=critical,keyCertSign", "subjectKeyIdentifier=hash")
 P256 = ("genpkey", "-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-256")
@@ -154,3 +154,15 @@ def test_a_shared_root_is_reported_until_the_nodes_trust_their_issuer_alone(issu
         assert (datetime.fromisoformat(listed["expires"]) - datetime.now(UTC)).days == 4
         assert (listed["expires_with"], cluster.ask("whoami")["expires"]) == ("Users", listed["expires"])
         assert f"user root expires in 4 days ({listed['expires']}), with its" in warnings()["certificate_expiring"]
+
+
+def test_a_renewal_does_not_replace_another_owners_certificate(tmp_path: Path) -> None:
+    root = user_files(issue(tmp_path), "root")
+    flags = ("--renew", "--tls-cert", root["cert"], "--tls-key", root["key"])
+    before = Path(root["cert"]).read_text()
+    for other in (("user", "alice"), ("node", HOST)):
+        with pytest.raises(CommandFailed, match="would replace"):
+            cert(tmp_path, *other, *flags)
+    assert Path(root["cert"]).read_text() == before
+    cert(tmp_path, "user", "root", *flags)
+    assert Path(root["cert"]).read_text() != before

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use cribwork_tls::issue::{self, Terms};
-use cribwork_tls::{NODE, Paths, read_expiries};
+use cribwork_tls::{CertificateInfo, NODE, Paths, read_certificates, read_expiries};
 use cribwork_types::mutant;
 use serde::Serialize;
 
@@ -42,6 +42,7 @@ pub(crate) async fn cert(context: &Context, command: Cert) -> Result<(), Failure
         )?,
         Cert::Node { hosts, validity } => {
             directory(context)?;
+            check_owner(context, |old| !old.hosts.is_empty())?;
             let paths = files.named(NODE)?;
             let written = match replaces_key(context, &paths, validity).await {
                 true => issue::node_with_new_key(&paths, &hosts, terms(context, validity))?,
@@ -52,6 +53,7 @@ pub(crate) async fn cert(context: &Context, command: Cert) -> Result<(), Failure
         }
         Cert::User { name, validity } => {
             directory(context)?;
+            check_owner(context, |old| old.name == name)?;
             let paths = files.named(&name)?;
             let written = match replaces_key(context, &paths, validity).await {
                 true => issue::user_with_new_key(&paths, &name, terms(context, validity))?,
@@ -62,6 +64,22 @@ pub(crate) async fn cert(context: &Context, command: Cert) -> Result<(), Failure
         }
     };
     print_written(context, &written)
+}
+
+/// Refuses to overwrite another owner's certificate. `--tls-cert` often comes from the environment, where it names the
+/// operator's own.
+fn check_owner(
+    context: &Context,
+    is_same: impl Fn(&CertificateInfo) -> bool,
+) -> Result<(), Failure> {
+    let Some(path) = &context.global.certificates.tls_cert else { return Ok(()) };
+    match read_certificates(path).as_deref() {
+        Ok([old, ..]) if !is_same(old) => Err(Failure::usage(
+            format!("this would replace {}, the certificate of {:?}", path.display(), old.name),
+            "leave out --tls-cert and --tls-key, and unset CRIBWORK_TLS_CERT and CRIBWORK_TLS_KEY",
+        )),
+        _ => Ok(()),
+    }
 }
 
 async fn replaces_key(context: &Context, paths: &Paths, validity: Validity) -> bool {
