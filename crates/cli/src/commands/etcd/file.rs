@@ -85,7 +85,7 @@ pub(super) async fn import(
     let imported = import.finish(contents.revision + 1).await?;
     bar.clear();
     let report = FileReport {
-        common: Report::new(imported, contents.revision, Some(false)),
+        common: Report::new(imported, contents.revision, None),
         users: accounts.users.len(),
         roles: accounts.roles.len(),
         auth_enabled: accounts.enabled,

@@ -29,7 +29,7 @@ pub(super) struct Report {
     namespace: String,
     /// The revision that was copied.
     source_revision: i64,
-    /// True if the source has later revisions, which were not copied; null if it no longer responds.
+    /// True if the source has later revisions, which were not copied; null if it is a file or no longer responds.
     source_changed: Option<bool>,
     /// The revision at which the namespace was opened.
     revision: i64,
