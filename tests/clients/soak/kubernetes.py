@@ -1,5 +1,6 @@
 """Counters in Kubernetes objects. They are secrets, which the API server reads and watches without its cache."""
 
+import json
 import random
 import time
 from http.client import HTTPException
@@ -68,9 +69,10 @@ class Writer(Activity):
 
     def _increment(self, name: str) -> int:
         path = f"{SECRETS}/{name}?timeout={REQUEST_SECONDS}s"
-        secret = self._server.get(path)
-        if secret["kind"] == "Status":
-            return int(secret["code"])
+        with self._server.open(path) as response:
+            if response.status != 200:
+                return response.status
+            secret = json.load(response)
         self._observe(secret)
         self._attempted[name] = new = count(secret) + 1
         # The version keeps a delayed attempt from overwriting a later one.
