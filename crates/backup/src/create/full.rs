@@ -50,8 +50,8 @@ impl Job<'_> {
         tip: &mut Tip,
         interrupted: Interrupted<'_>,
     ) -> Result<Backup, BackupError> {
+        let (hold, reason) = (self.cluster.hold(interrupted.run.ts).await?, tip.base().err());
         let (run, journal) = interrupted.into_parts();
-        let (hold, reason) = (self.cluster.hold(run.ts).await?, tip.base().err());
         self.run_full(tip, &run, journal, hold, reason.unwrap_or(FullReason::Requested)).await
     }
 

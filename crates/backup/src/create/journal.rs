@@ -8,8 +8,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_client::ClientError;
 use cribwork_client::feed::{CursorInfo, CursorOptions, Position};
+use cribwork_client::{ClientError, ServiceSafePoint};
 use cribwork_types::{CodedError, Timestamp, mutant};
 use futures_util::future::{Either, select};
 
@@ -31,6 +31,8 @@ const RENEW_INTERVAL_MIN: Duration = Duration::from_secs(1);
 pub(super) struct Interrupted<'j> {
     pub(super) run: Run<'j>,
     position: Position,
+    /// Protects the snapshot of a full backup.
+    pub(super) hold: Option<ServiceSafePoint>,
 }
 
 /// How a run comes by its journal.
@@ -134,7 +136,13 @@ impl<'j> Job<'j> {
         if !self.keep_snapshot(run, &position).await? {
             return Ok(None);
         }
+        let mut hold = None;
         if is_full {
+            // The next steps can wait for longer than the cursor lasts, and nothing renews it yet.
+            hold = match self.cluster.hold(ts).await {
+                Err(BackupError::SnapshotGone(_)) => return Ok(None),
+                held => Some(held?),
+            };
             match self.refuse_destroyed(ts).await {
                 Err(BackupError::Destroyed(_)) => return Ok(None),
                 checked => checked?,
@@ -146,7 +154,7 @@ impl<'j> Job<'j> {
         // An increment copies a new namespace as it is now.
         let is_useful = |entry: &Entry| is_full || matches!(entry, Entry::Part(_));
         run.inherited.iter_mut().for_each(|entries| entries.retain(is_useful));
-        Ok(Some(Interrupted { run, position }))
+        Ok(Some(Interrupted { run, position, hold }))
     }
 
     /// Runs `work`, which writes and publishes `run`. After a failure, the run stays for another process if that can

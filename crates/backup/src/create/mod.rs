@@ -87,15 +87,17 @@ impl Repository {
         let mut tip = job.tip(&Tip::default()).await?;
         let mut resumed = None;
         let increment = match job.interrupted(&tip, true).await? {
-            Some(interrupted) => {
-                let hold = job.cluster.hold(interrupted.run.ts).await?;
+            Some(mut interrupted) => {
+                let hold = interrupted.hold.take();
                 let caught_up = async {
                     resumed = Some(job.resume_full(&mut tip, interrupted).await?);
                     // The caller expects the state as of this call, and the snapshot is older.
                     job.write_increment(&mut tip, false, job.cluster.timestamp().await?).await
                 };
                 let increment = caught_up.await;
-                hold.release().await;
+                if let Some(hold) = hold {
+                    hold.release().await;
+                }
                 increment
             }
             None if options.no_cursor => Err(NoIncrement::Impossible(FullReason::Requested)),

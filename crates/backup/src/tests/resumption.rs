@@ -204,3 +204,20 @@ async fn follow_resumes_its_full_backup() {
     );
     assert_copied_little(&backups.lock()[0]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_keeps_its_snapshot_if_the_cursor_ends_while_it_takes_over() {
+    let (repository, client, _node) = setup().await;
+    fill(&client).await;
+    kill_late(&repository, &client, &options()).await;
+    // The killed process's service safe point ends.
+    repository.runtime.sleep(Duration::from_secs(120)).await;
+    let other = client.clone();
+    let collect: Hook = Box::pin(async move {
+        other.delete_cursor(&cursor_names(&other).await[0]).await.unwrap();
+        other.update_gc_safe_point(other.timestamp().await.unwrap()).await.unwrap();
+        Ok(())
+    });
+    let repository = hooked_if(&repository, Call::Read, names::is_entry, collect);
+    assert_copied_little(&create(&repository, &client).await.0.unwrap());
+}
