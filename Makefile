@@ -20,7 +20,7 @@ ROCKSDB := $(shell command -v micromamba >/dev/null && $(INSTALL_CONDA_ROCKSDB) 
 endif
 
 # Goals whose binaries stay on this machine take the prebuilt RocksDB if they can get it.
-DEVELOPMENT_GOALS := ab ab-baseline checkers fix fuzz mutants sim test test-build verify
+DEVELOPMENT_GOALS := ab ab-baseline checkers fix fuzz mutants sim test test-build test-sim test-workspace verify
 ifeq ($(ROCKSDB)$(filter-out $(DEVELOPMENT_GOALS),$(or $(MAKECMDGOALS),help)),)
 export ROCKSDB := $(shell command -v micromamba >/dev/null && $(INSTALL_CONDA_ROCKSDB) && echo conda || echo bundled)
 endif
