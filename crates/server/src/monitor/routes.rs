@@ -67,6 +67,9 @@ impl Check<'_> {
                 found = self.try_tunnel(peer, &address, *via).await;
             }
         }
+        if found.is_none() && !self.responds(peer) && !mutant!("route-outlives-store") {
+            self.release_address(peer);
+        }
         if found.is_none() && !tunnels.has_route(peer) {
             return None;
         }
@@ -84,6 +87,18 @@ impl Check<'_> {
             );
         }
         Some(())
+    }
+
+    /// Removes the route to an unreachable peer if another store has its address. A route applies to every connection
+    /// to that address, so it would cut the other store off. Otherwise the route stays, because the peer may only have
+    /// paused.
+    fn release_address(&self, peer: StoreId) {
+        let Some(address) = self.node.tunnels.routed_address(peer) else { return };
+        let mut stores = self.node.addresses.all().into_iter().filter(|it| !it.is_decommissioned());
+        if stores.any(|store| store.id != peer && store.address == address) {
+            self.node.tunnels.set_route(peer, None);
+            tracing::info!(address, "closed the tunnel to store {peer}: another has its address");
+        }
     }
 
     async fn try_tunnel(&self, peer: StoreId, address: &str, via: StoreId) -> Option<Route> {

@@ -69,6 +69,11 @@ impl Tunnels {
         self.routes.read().by_peer.values().map(|(it, _)| (it.peer, it.via)).collect()
     }
 
+    /// The address that the route to `peer` applies to, if there is a route.
+    pub(crate) fn routed_address(&self, peer: StoreId) -> Option<String> {
+        self.routes.read().by_peer.get(&peer).map(|(route, _)| route.address.clone())
+    }
+
     pub(crate) fn has_route(&self, peer: StoreId) -> bool {
         self.routes.read().by_peer.contains_key(&peer)
     }

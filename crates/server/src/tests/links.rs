@@ -26,17 +26,22 @@ fn networks() -> [Loopback; 3] {
     [(); 3].map(|()| network.neighbour())
 }
 
+/// Starts a node with an empty store.
+async fn start_node(network: &Loopback, address: &str, dir: &TempDir) -> RunningNode {
+    let (listen, join) = (address.to_owned(), ADDRESSES.map(str::to_owned).into());
+    let options = NodeOptions {
+        engine: Some(MemoryEngine::new()),
+        runtime: TestRuntime::new(),
+        network: Arc::new(network.clone()),
+        ..NodeOptions::new(Config { listen, join, ..config(dir.path()) })
+    };
+    Node::start(options).await.unwrap()
+}
+
 async fn start(networks: &[Loopback; 3], dir: &TempDir) -> Vec<RunningNode> {
     let mut nodes = Vec::new();
-    for network in networks {
-        let config = Config { join: ADDRESSES.map(str::to_owned).into(), ..config(dir.path()) };
-        let options = NodeOptions {
-            engine: Some(MemoryEngine::new()),
-            runtime: TestRuntime::new(),
-            network: Arc::new(network.clone()),
-            ..NodeOptions::new(config)
-        };
-        nodes.push(Node::start(options).await.unwrap());
+    for (network, address) in networks.iter().zip(ADDRESSES) {
+        nodes.push(start_node(network, address, dir).await);
     }
     nodes[0].init(3).await.unwrap();
     nodes
@@ -62,6 +67,32 @@ async fn a_cut_link_is_tunnelled_until_it_works_again() {
     assert_eq!(routes(), [(StoreId(1), StoreId(2))]);
     networks[2].blocked.lock().clear();
     assert!(within_ten_seconds(|| routes().is_empty() && is_whole()).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_store_is_reached_at_the_address_of_a_tunnelled_one() {
+    for stays_cut in [false, true] {
+        let (networks, dir) = (networks(), TempDir::new().unwrap());
+        *networks[1].blocked.lock() = ADDRESSES[2].to_owned();
+        let mut nodes = start(&networks, &dir).await;
+        join_all(nodes.iter().map(RunningNode::wait_ready)).await;
+        let lost = nodes.remove(2);
+        let reaches = |store| nodes[1].multi().unwrap().round_trip_to(store).is_some();
+        let routes = || nodes[1].state().tunnels.routes();
+        assert!(within_ten_seconds(|| reaches(StoreId(3))).await);
+        assert_eq!(routes(), [(StoreId(3), StoreId(1))]);
+
+        lost.halt().await;
+        if !stays_cut {
+            networks[1].blocked.lock().clear();
+        }
+        let new = start_node(&networks[2], ADDRESSES[2], &dir).await;
+        new.wait_member().await;
+        let (_, store) = new.identity().unwrap();
+        let expected = Vec::from_iter(stays_cut.then_some((store, StoreId(1))));
+        let is_reached = within_ten_seconds(|| reaches(store) && routes() == expected).await;
+        assert!(is_reached, "the route to a lost store cut off its successor: {:?}", routes());
+    }
 }
 
 #[tokio::test(start_paused = true)]

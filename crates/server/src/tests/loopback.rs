@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 
 use crate::net::{Accepted, Accepting, Dialing, Io, Listener, Network};
 
-/// One node's view of the network. It chooses the ports itself, counting from 1.
+/// One node's view of the network. For port 0 it chooses a port, counting from 1.
 #[derive(Clone, Default)]
 pub(super) struct Loopback {
     listeners: Arc<Mutex<BTreeMap<String, mpsc::Sender<DuplexStream>>>>,
@@ -44,9 +44,10 @@ impl Loopback {
 }
 
 impl Network for Loopback {
-    fn listen(&self, _: &str) -> BoxFuture<io::Result<Box<dyn Listener>>> {
+    fn listen(&self, wanted: &str) -> BoxFuture<io::Result<Box<dyn Listener>>> {
         let (mut ports, (sender, incoming)) = (self.listeners.lock(), mpsc::channel(1));
-        let address = SocketAddr::from(([127, 0, 0, 1], ports.len() as u16 + 1));
+        let next = SocketAddr::from(([127, 0, 0, 1], ports.len() as u16 + 1));
+        let address = wanted.parse().ok().filter(|it: &SocketAddr| it.port() != 0).unwrap_or(next);
         ports.insert(address.to_string(), sender);
         Box::pin(async move { Ok(Box::new(Port { address, incoming }) as Box<dyn Listener>) })
     }
