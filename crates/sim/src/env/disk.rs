@@ -10,6 +10,7 @@ use bytes::Bytes;
 use cribwork_engine::summary::{Found, Search, SizeProfile};
 use cribwork_engine::{Cursor, DiskSpace, Engine, EngineError, EngineSnapshot};
 use cribwork_engine::{Incoming, IncomingStep, Intercepted};
+use cribwork_mvcc::{WriteKind, WriteRef};
 use cribwork_types::quirk::{Quirk, strikes};
 use cribwork_types::{Cf, KeyRange, Mutation, SplitMix64, WriteBatch};
 use parking_lot::Mutex;
@@ -189,6 +190,13 @@ fn creation_failed(error: anyhow::Error) -> Store {
     panic!("cannot create another disk: {error:#}")
 }
 
+/// Whether a row belongs in [`SimDisk::archive`]. A rollback record does not: it can have the key of another
+/// transaction's commit record, before that is written or after it is collected.
+fn is_archived(cf: Cf, row: &[u8]) -> bool {
+    let is_rollback = || WriteRef::decode(row).is_ok_and(|it| it.kind == WriteKind::Rollback);
+    cf == Cf::Default || cf == Cf::Write && !is_rollback()
+}
+
 /// The disk as the engine of one incarnation of the node.
 pub(crate) struct DiskEngine {
     disk: Arc<SimDisk>,
@@ -206,7 +214,9 @@ impl Engine for DiskEngine {
     fn write(&self, batch: &WriteBatch) -> Result<(), EngineError> {
         self.disk.check("write", DiskFault::WriteFails)?;
         for mutation in &batch.mutations {
-            if let Mutation::Put { cf: cf @ (Cf::Write | Cf::Default), key, value } = mutation {
+            if let Mutation::Put { cf, key, value } = mutation
+                && is_archived(*cf, value)
+            {
                 self.disk.archive.lock().insert((*cf, key.clone()), value.clone());
             }
         }
@@ -359,6 +369,9 @@ impl Cursor for DiskCursor<'_> {
 
 #[cfg(test)]
 mod tests {
+    use cribwork_mvcc::WriteRecord;
+    use cribwork_types::Timestamp;
+
     use super::*;
 
     #[test]
@@ -371,6 +384,20 @@ mod tests {
         disk.replace_with_empty();
         assert_eq!(disk.engine().get(Cf::Raw, b"k")?, None);
         assert_eq!((disk.take_new(), disk.take_new()), (true, false));
+        Ok(())
+    }
+
+    #[test]
+    fn a_late_rollback_leaves_a_collected_commit_in_the_archive() -> anyhow::Result<()> {
+        let rollback = WriteRecord::rollback(Timestamp::ZERO);
+        let commit = WriteRecord { kind: WriteKind::Delete, ..rollback.clone() };
+        let mut batch = WriteBatch::new();
+        batch.put(Cf::Write, "k", commit.encode());
+        batch.delete(Cf::Write, "k");
+        batch.put(Cf::Write, "k", rollback.encode());
+        let disk = SimDisk::new(StoreKind::Memory)?;
+        DiskEngine::new(disk.clone()).write(&batch)?;
+        assert_eq!(Vec::from_iter(disk.archive.lock().values()), [&commit.encode()]);
         Ok(())
     }
 }
