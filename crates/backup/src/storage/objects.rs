@@ -12,12 +12,21 @@ use super::transport::Upload;
 type Attempt<T> = Result<Result<T, StorageError>, Fault>;
 
 pub(super) async fn create(store: &impl ObjectStore, path: &Path, content: Bytes) -> Attempt<()> {
+    Ok(put_if_absent(store, path, content).await?)
+}
+
+/// Like [`create`], but keeps the library's error.
+pub(super) async fn put_if_absent(
+    store: &impl ObjectStore,
+    path: &Path,
+    content: Bytes,
+) -> object_store::Result<Result<(), StorageError>> {
     let mut options = PutOptions::from(PutMode::Create);
     options.extensions.insert(Upload(content.clone()));
     match store.put_opts(path, content.into(), options).await {
         Ok(_) => Ok(Ok(())),
         Err(Error::AlreadyExists { .. }) => Ok(Err(StorageError::Exists)),
-        Err(error) => Err(error.into()),
+        Err(error) => Err(error),
     }
 }
 
