@@ -14,7 +14,7 @@ use cribwork_types::mutant;
 use prost::Message;
 
 use super::{Client, Source, split_status};
-use crate::errors::{invalid, unexpected};
+use crate::errors::{invalid, no_leader, unexpected};
 use crate::route::Operation;
 
 /// How long a hash waits for this store's replica to apply what the leader has.
@@ -61,6 +61,9 @@ impl Client {
             }
             AlarmAction::Activate if kind == AlarmType::None => Vec::new(),
             AlarmAction::Deactivate if !is_raised => Vec::new(),
+            AlarmAction::Activate if self.parts().multi.features().is_none() => {
+                return Err(no_leader("the cluster's feature level is not known yet"));
+            }
             AlarmAction::Activate if !self.parts().has_maintenance() => {
                 let why = "raising an alarm needs all nodes upgraded, and hold_features off";
                 return Err(Failure::new(FailureKind::Unavailable, why));

@@ -366,7 +366,7 @@ impl RunningNode {
         self.state.readiness()
     }
 
-    /// Completes when every local range has a leader and the placement leader responds to heartbeats.
+    /// Completes when [`Self::readiness`] succeeds.
     pub async fn wait_ready(&self) {
         while self.readiness().is_err() {
             self.state.runtime.sleep(READY_POLL).await;

@@ -139,7 +139,8 @@ impl NodeState {
         }
     }
 
-    /// `Ok` if every local voter has a leader and the placement leader responds; otherwise the reason.
+    /// `Ok` if every local voter has a leader, the placement leader responds, and the cluster's feature level is known;
+    /// otherwise the reason.
     pub(crate) fn readiness(&self) -> Result<(), String> {
         if self.stopping.load(Ordering::Acquire) {
             return Err("stopping".to_owned());
@@ -166,7 +167,8 @@ impl NodeState {
             }
         }
         match running.heartbeat.placement_leader() {
-            Some(_) => Ok(()),
+            Some(_) if running.multi.features().is_some() => Ok(()),
+            Some(_) => Err("the cluster's feature level is not known yet".to_owned()),
             None => Err("the placement leader does not respond".to_owned()),
         }
     }

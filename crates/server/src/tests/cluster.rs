@@ -341,7 +341,8 @@ fn a_store_that_lost_its_data_during_initialisation_does_not_get_its_id_again() 
     let empty = Config { data_dir: dir.path().join("empty"), ..configs[1].clone() };
     let second = TestNode::start(&empty);
     first.init(1).unwrap();
-    first.wait_ready();
+    let heartbeat = &state.running().unwrap().heartbeat;
+    wait_until_blocking("a placement leader", || heartbeat.placement_leader().is_some());
     assert_eq!(second.node().identity(), None);
     for node in [second, third, first] {
         node.shutdown();

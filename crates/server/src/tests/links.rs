@@ -1,4 +1,4 @@
-//! Cut links and planned stops, in memory and on a paused clock.
+//! The start of a cluster, cut links and planned stops, in memory and on a paused clock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use cribwork_proto::is_planned_stop;
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
 use cribwork_testkit::{TestRuntime, wait_until_within};
 use cribwork_transport::Connector;
-use cribwork_types::StoreId;
+use cribwork_types::{FeatureLevel, StoreId};
 use futures::future::join_all;
 use tempfile::TempDir;
 
@@ -52,6 +52,27 @@ async fn within_ten_seconds(condition: impl FnMut() -> bool) -> bool {
     tokio::time::timeout(limit, wait_until_within(limit * 2, "a condition", condition))
         .await
         .is_ok()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_ready_node_of_a_new_cluster_has_every_feature() {
+    let dir = TempDir::new().unwrap();
+    let nodes = start(&networks(), &dir).await;
+    let is_ready = |node: &&RunningNode| {
+        let (level, is_ready) = (node.multi().unwrap().features(), node.readiness().is_ok());
+        assert!(level == Some(FeatureLevel::OWN) || (level.is_none() && !is_ready), "{level:?}");
+        is_ready
+    };
+    assert!(within_ten_seconds(|| nodes.iter().filter(is_ready).count() == nodes.len()).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_cluster_becomes_ready_although_one_store_never_reports() {
+    let dir = TempDir::new().unwrap();
+    let mut nodes = start(&networks(), &dir).await;
+    nodes.remove(2).halt().await;
+    assert!(within_ten_seconds(|| nodes.iter().all(|node| node.readiness().is_ok())).await);
+    assert_eq!(nodes[0].multi().unwrap().features(), Some(FeatureLevel(0)));
 }
 
 #[tokio::test(start_paused = true)]

@@ -31,6 +31,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::disk_usage::DiskMonitor;
+use super::first_level::FirstLevel;
 use super::gc::Collector;
 use super::load_split::LoadSplitter;
 use super::range_sizes::{self, RangeSizes};
@@ -45,7 +46,7 @@ use crate::security::Guard;
 const PERIOD: Duration = Duration::from_secs(1);
 /// Changes within this window share a heartbeat. When a node dies, its ranges change leaders in bursts.
 const COALESCE: Duration = Duration::from_millis(10);
-/// Backoff after a failed heartbeat.
+/// Backoff after a failed heartbeat, and the interval until the cluster's feature level is known.
 const RETRY: Duration = Duration::from_millis(100);
 /// How long a response counts as evidence of which store is the placement leader.
 const LEADER_HINT_TTL: Duration = Duration::from_secs(5);
@@ -120,6 +121,7 @@ pub(crate) struct HeartbeatSender {
     scan: Mutex<ReplicaScan>,
     /// The version of the placement leader's security policy; the maximum before the first response.
     leader_policy: AtomicU64,
+    first_level: FirstLevel,
 }
 
 impl HeartbeatSender {
@@ -135,6 +137,7 @@ impl HeartbeatSender {
             state: Mutex::default(),
             scan: Mutex::default(),
             leader_policy: AtomicU64::new(u64::MAX),
+            first_level: FirstLevel::default(),
         })
     }
 
@@ -230,7 +233,8 @@ impl HeartbeatSender {
     async fn wait(&self, urgent: bool) {
         let runtime = &self.parts.runtime;
         if !urgent {
-            let _ = runtime.timeout(PERIOD, self.parts.queue.woken()).await;
+            let period = if self.parts.multi.features().is_some() { PERIOD } else { RETRY };
+            let _ = runtime.timeout(period, self.parts.queue.woken()).await;
         }
         runtime.sleep(COALESCE).await;
     }
@@ -413,7 +417,10 @@ impl HeartbeatSender {
         if let Some(load) = response.split_load {
             self.parts.load_splitter.set_limit(load);
         }
-        self.parts.multi.set_features(FeatureLevel(response.feature_level));
+        let level = FeatureLevel(response.feature_level);
+        if self.first_level.accepts(level, self.parts.runtime.now()) {
+            self.parts.multi.set_features(level);
+        }
         self.parts.disk.set_reserve(response.disk_reserve_bytes);
         self.parts.etcd.set_disk_low(self.parts.disk.is_low() || !response.full_stores.is_empty());
         self.parts.multi.set_full_stores(response.full_stores.into_iter().map(StoreId).collect());

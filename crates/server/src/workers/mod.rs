@@ -1,6 +1,7 @@
 //! The background jobs of a store, and the range operations that they share with the services.
 //!
 //! - `heartbeat`: the store heartbeat to the placement leader. `report_queue` collects the ranges that it reports.
+//! - `first_level`: the wait for the feature level of a new cluster.
 //! - `stale_replicas`: replica GC; chooses the replicas whose membership a heartbeat checks.
 //! - `range_sizes`, `split_check`: size estimates, and splits by size.
 //! - `range_loads`, `load_split`: request rates, and splits by load.
@@ -15,6 +16,7 @@ pub(crate) mod async_commit_recovery;
 pub(crate) mod consistency_check;
 mod destroy_range;
 pub(crate) mod disk_usage;
+mod first_level;
 pub(crate) mod gc;
 pub(crate) mod heartbeat;
 pub(crate) mod load_split;
