@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"cribwork/tests/clients/go/internal/client"
+	"cribwork/tests/clients/go/internal/cluster"
 )
 
 const noWait = time.Duration(kv.LockNoWait) * time.Millisecond
@@ -23,9 +24,19 @@ func forEachPessimisticLocking(t *testing.T, test func(*testing.T, client.Lockin
 	}
 }
 
+// lockSpace makes the test parallel and gives it keys whose locks are never lost. A fair lock is granted before it is
+// replicated, so a split or a leader change may drop it (decision 0018). Other tests cause both in the shared cluster.
+func lockSpace(t *testing.T, locking client.Locking, splits ...string) space {
+	if locking != client.Fair {
+		return sharedSpace(t, splits...)
+	}
+	t.Parallel()
+	return newSpace(t, cluster.OfSize(t, 1), splits...)
+}
+
 func TestLockExcludesOthersUntilRollback(t *testing.T) {
 	forEachPessimisticLocking(t, func(t *testing.T, locking client.Locking) {
-		s := sharedSpace(t)
+		s := lockSpace(t, locking)
 		store := s.txnClient(nil)
 		holder, other := s.begin(store, locking, client.TwoPhase), s.begin(store, locking, client.TwoPhase)
 		s.update(holder, values{"k": "holder"})
@@ -48,7 +59,7 @@ func TestLockExcludesOthersUntilRollback(t *testing.T) {
 func TestLockedIncrementsAllCommit(t *testing.T) {
 	const workers, increments = 4, 5
 	forEachPessimisticLocking(t, func(t *testing.T, locking client.Locking) {
-		s := sharedSpace(t)
+		s := lockSpace(t, locking)
 		store := s.txnClient(nil)
 		s.write(store, values{"counter": "0"})
 		increment := func(protocol client.Protocol) error {
@@ -75,7 +86,7 @@ func TestLockedIncrementsAllCommit(t *testing.T) {
 
 func TestDeadlockFailsOneTransaction(t *testing.T) {
 	forEachPessimisticLocking(t, func(t *testing.T, locking client.Locking) {
-		s := sharedSpace(t, "m")
+		s := lockSpace(t, locking, "m")
 		store := s.txnClient(nil)
 		first, second := s.begin(store, locking, client.TwoPhase), s.begin(store, locking, client.TwoPhase)
 		s.update(first, values{"a": "first"})
@@ -100,7 +111,7 @@ func TestDeadlockFailsOneTransaction(t *testing.T) {
 
 func TestLockAtAnOldTimestamp(t *testing.T) {
 	forEachPessimisticLocking(t, func(t *testing.T, locking client.Locking) {
-		s := sharedSpace(t)
+		s := lockSpace(t, locking)
 		store := s.txnClient(nil)
 		txn := s.begin(store, locking, client.TwoPhase)
 		newer := s.write(store, values{"k": "newer"})
@@ -148,7 +159,7 @@ func TestLockReturnsValuesOfSeveralRanges(t *testing.T) {
 
 func TestPessimisticInsertFailsAtTheLock(t *testing.T) {
 	forEachPessimisticLocking(t, func(t *testing.T, locking client.Locking) {
-		s := sharedSpace(t)
+		s := lockSpace(t, locking)
 		store := s.txnClient(nil)
 		insert := func(value string) error {
 			txn := s.begin(store, locking, client.TwoPhase)

@@ -24,13 +24,15 @@ type Cluster struct {
 }
 
 // Start starts a cluster and waits until every node is ready. The caller must call Stop.
-func Start() (*Cluster, error) {
+func Start() (*Cluster, error) { return startNodes(nodeCount) }
+
+func startNodes(nodes int) (*Cluster, error) {
 	dir, err := os.MkdirTemp("", "cribwork-go-")
 	if err != nil {
 		return nil, err
 	}
 	c := &Cluster{Dir: dir}
-	if err := c.start(); err != nil {
+	if err := c.start(nodes); err != nil {
 		return nil, errors.Join(err, c.Stop(false))
 	}
 	return c, nil
@@ -42,9 +44,15 @@ var slots = make(chan struct{}, runtime.GOMAXPROCS(0))
 // ForTest waits for a slot and starts a cluster that stops when the test ends.
 func ForTest(t *testing.T) *Cluster {
 	t.Helper()
+	return OfSize(t, nodeCount)
+}
+
+// OfSize is ForTest with another number of nodes.
+func OfSize(t *testing.T, nodes int) *Cluster {
+	t.Helper()
 	slots <- struct{}{}
 	t.Cleanup(func() { <-slots })
-	c, err := Start()
+	c, err := startNodes(nodes)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -59,8 +67,8 @@ func ForTest(t *testing.T) *Cluster {
 	return c
 }
 
-func (c *Cluster) start() error {
-	for i := range nodeCount {
+func (c *Cluster) start(nodes int) error {
+	for i := range nodes {
 		node := &Node{dataDir: filepath.Join(c.Dir, fmt.Sprintf("node%d", i+1))}
 		for _, address := range []*string{&node.Address, &node.http} {
 			free, reservation, err := reserveAddress()
