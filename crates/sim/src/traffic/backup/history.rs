@@ -84,9 +84,10 @@ impl History {
     }
 }
 
-/// A round is abandoned after any failed write, which could still commit during the restore.
-pub(super) async fn round(worker: &mut Worker) -> Result<(), BackupError> {
+/// A round is abandoned after any failed write, which could still commit during the restore. Adds its keys to `used`.
+pub(super) async fn round(worker: &mut Worker, used: &mut Vec<Vec<u8>>) -> Result<(), BackupError> {
     let (name, views) = (format!("kept{}", worker.unique()), Views::new(worker));
+    used.extend((0..KEYS).map(|number| format!("{name}/{number}").into_bytes()));
     let span = KeyRange::new(format!("{name}/"), format!("{name}0"));
     let mut history =
         History { prefix: format!("{name}/"), span: span.clone(), snapshots: Vec::new() };

@@ -22,11 +22,12 @@ const PAUSED_CLIENT: usize = 102;
 
 pub(in crate::traffic) async fn restore_own_keys(mut worker: Worker) {
     let (paused_client, mut is_done) = (worker.shared.connect(PAUSED_CLIENT).await, false);
+    let mut used = Vec::new();
     while !is_done {
         let is_calm = worker.shared.phase() > Phase::Load;
         let outcome = match worker.random.chance(50) {
-            true => round(&mut worker, &paused_client).await,
-            false => history::round(&mut worker).await,
+            true => round(&mut worker, &paused_client, &mut used).await,
+            false => history::round(&mut worker, &mut used).await,
         };
         match outcome {
             Ok(()) => is_done = is_calm,
@@ -35,7 +36,15 @@ pub(in crate::traffic) async fn restore_own_keys(mut worker: Worker) {
         tokio::time::sleep(worker.random.millis(10..100)).await;
     }
     paused_client.wait_for_cleanup().await;
-    // Reading resolves the locks that interrupted writes have left.
+    // Only a write resolves the pessimistic locks of a failed transaction, because reads skip them.
+    let lock = async || {
+        let transaction = worker.client.begin().await?;
+        used.iter().try_for_each(|key| transaction.lock(key.clone()))?;
+        transaction.commit().await
+    };
+    retry(&worker.shared, lock).await;
+    worker.client.wait_for_cleanup().await;
+    // Reading resolves the other locks that interrupted writes have left.
     let read = async || {
         let snapshot = worker.client.snapshot(worker.client.timestamp().await?);
         snapshot.scan(KeyRange::new("kept", "kepu"), 10_000).await?;
@@ -90,8 +99,13 @@ impl Data {
     }
 }
 
-async fn round(worker: &mut Worker, paused_client: &Client) -> Result<(), BackupError> {
+async fn round(
+    worker: &mut Worker,
+    paused_client: &Client,
+    used: &mut Vec<Vec<u8>>,
+) -> Result<(), BackupError> {
     let (mut data, views, client) = (Data::draw(worker), Views::new(worker), worker.client.clone());
+    used.extend(data.txn.iter().map(|(key, _)| key.to_vec()));
     data.write_txn(&client, false).await?;
     client.raw().batch_put(data.raw.clone()).await?;
     if worker.shared.has_prefix && worker.shared.splits_now() && worker.random.chance(30) {
