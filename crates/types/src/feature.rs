@@ -65,8 +65,11 @@ impl FeatureLevel {
     /// The level of what users of etcd and TiKV bring along: keyspaces, and the users and alarms of a namespace.
     #[doc(hidden)]
     pub const MIGRATION: FeatureLevel = FeatureLevel(Self::DISTANCE.0 + 1);
+    /// The level of data directories that state their feature level, so that an older build does not open them.
+    #[doc(hidden)]
+    pub const SAFEGUARDS: FeatureLevel = FeatureLevel(Self::MIGRATION.0 + 1);
     /// The level of this build.
-    pub const OWN: FeatureLevel = Self::MIGRATION;
+    pub const OWN: FeatureLevel = Self::SAFEGUARDS;
 
     /// True if this level includes `feature`.
     pub const fn has(self, feature: Feature) -> bool {
