@@ -58,6 +58,7 @@
 //! * `routing/`: routes, retries, timestamps and paging.
 //! * `raw/`, `txn/`: the two data APIs.
 //! * `admin`, `client`, `transact`: the clients, and the retry loop.
+//! * `bulk/`: the writer and the retry policy of imports, copies and restores.
 //! * [`feed`]: the change feed and its cursors.
 //! * [`mod@tuple`], `database/`: the API for applications.
 //! * [`namespaces`]: copies etcd namespaces out of and into a cluster.
@@ -67,6 +68,8 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may unwrap"))]
 
 mod admin;
+#[doc(hidden)]
+pub mod bulk;
 mod channel;
 mod client;
 mod compat;

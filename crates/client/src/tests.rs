@@ -1,6 +1,7 @@
 //! The client against an in-memory cluster.
 
 mod admin;
+mod bulk;
 mod commit;
 mod database;
 mod deadline;

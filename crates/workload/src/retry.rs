@@ -1,9 +1,7 @@
-//! Retries with backoff.
+//! The pauses between the attempts of a measured operation.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_client::ClientError;
 use cribwork_types::Runtime;
 
 /// Exponential backoff with jitter between the attempts of one operation, up to 64 ms.
@@ -19,28 +17,5 @@ impl Backoff {
         self.count += 1;
         let us = full_us / 2 + runtime.random_u64() % (full_us / 2 + 1);
         runtime.sleep(Duration::from_micros(us)).await;
-    }
-}
-
-/// Retries `work` until it succeeds, fails permanently or `deadline` passes. `work` must be idempotent.
-pub(crate) async fn retry<T, F>(
-    runtime: &Arc<dyn Runtime>,
-    deadline: Duration,
-    mut work: impl FnMut() -> F,
-) -> Result<T, ClientError>
-where
-    F: Future<Output = Result<T, ClientError>>,
-{
-    let mut backoff = Backoff::default();
-    loop {
-        let error = match work().await {
-            Ok(value) => return Ok(value),
-            Err(error) => error,
-        };
-        if !error.is_transient() || runtime.now() >= deadline {
-            return Err(error);
-        }
-        tracing::debug!(%error, "retrying");
-        backoff.wait(&**runtime).await;
     }
 }

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cribwork_client::bulk::Retry;
 use cribwork_client::{Client, ClientError, RangeLocation};
 use cribwork_types::{Runtime, StoreId, Timestamp};
 
 use crate::WorkloadError;
 use crate::keyspace::KeySpace;
 use crate::options::OPERATION_TIMEOUT;
-use crate::retry::retry;
 
 /// Time limit for all splits.
 const SPLIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -37,7 +37,7 @@ pub(crate) async fn prepare(
         return Ok(());
     }
     let deadline = runtime.now() + SPLIT_TIMEOUT;
-    match retry(runtime, deadline, || split_missing(client, space)).await {
+    match Retry::until(&**runtime, deadline).run(|| split_missing(client, space)).await {
         Ok(()) => wait_for_balance(client, runtime, space).await,
         Err(error) if error.is_denied() => {
             tracing::warn!(
@@ -58,7 +58,8 @@ pub(crate) async fn run_number(
     runtime: &Arc<dyn Runtime>,
 ) -> Result<Timestamp, WorkloadError> {
     let deadline = runtime.now() + OPERATION_TIMEOUT;
-    retry(runtime, deadline, || client.timestamp())
+    Retry::until(&**runtime, deadline)
+        .run(|| client.timestamp())
         .await
         .map_err(|source| WorkloadError::Setup { stage: "timestamp", source })
 }

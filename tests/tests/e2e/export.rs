@@ -1,7 +1,13 @@
 //! `export` and `import`.
 
-use cribwork_tests::Cluster;
+use std::fs::File;
+use std::io::Write;
+use std::process::Command;
+use std::time::Duration;
+
+use cribwork_tests::{Cluster, wait_until};
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
 #[test]
 fn an_export_is_what_was_imported() {
@@ -55,4 +61,36 @@ fn an_import_stops_at_the_first_bad_line() {
     }
     let endless = cluster.run(&["kv", "import", "/dev/zero"]);
     endless.fails(1, &["line 1", "longer than the limit", "0 rows were written"]);
+}
+
+#[test]
+fn a_raw_import_outlasts_a_leader_that_stops_responding() {
+    const LIMIT: Duration = Duration::from_secs(60);
+    /// The rows of one batch.
+    const BATCH: usize = 8192;
+    let (mut cluster, directory) = (Cluster::with_ranges(3, 1), TempDir::new().unwrap());
+    let pipe = directory.path().join("rows");
+    assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    let mut import = cluster.spawn(&["kv", "import", pipe.to_str().unwrap(), "--timeout", "60s"]);
+    let mut input = File::create(&pipe).unwrap();
+    let rows: String = (0..BATCH).map(|number| format!("{number:04},first\n")).collect();
+    write!(input, "key,value\n{rows}").unwrap();
+    // A reader may look beyond the last row of a batch.
+    writeln!(input, "late,old").unwrap();
+    let count = |cluster: &Cluster| cluster.run(&["kv", "export"]).ok().lines().count();
+    wait_until("the first batch is written", LIMIT, || match count(&cluster) {
+        BATCH => Ok(()),
+        count => Err(format!("{count} rows")),
+    });
+
+    let store = (1..=3).max_by_key(|store| cluster.led_by(*store)).unwrap();
+    let leader = store as usize - 1;
+    cluster.node(leader).signal("STOP");
+    drop(input);
+    assert_eq!(import.wait(LIMIT).ok(), "8193 rows were written\n");
+    cluster.run(&["kv", "put", "late", "new"]).ok();
+    // The old leader reads the first attempt only now.
+    cluster.node(leader).signal("CONT");
+    cluster.wait_ready();
+    assert_eq!(cluster.run(&["kv", "get", "late"]).ok().trim(), "new");
 }

@@ -1,6 +1,5 @@
 //! What backups and restores need from a cluster.
 //!
-//! - `retry`: repeats requests through failovers.
 //! - `restore_record`: the key that marks an unfinished restore.
 //! - `records`: the cluster's settings and security policy, and what the user may read of them.
 //! - `layout`: the ranges and stores, which decide how much runs at a time, and in which order.
@@ -16,13 +15,13 @@ mod layout;
 pub(crate) mod namespaces;
 pub(crate) mod records;
 mod restore_record;
-mod retry;
 mod scan;
 pub(crate) mod target;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use cribwork_client::bulk::Retry;
 use cribwork_client::{AdminClient, Client, ClientError, ServiceSafePoint};
 use cribwork_types::{Runtime, Timestamp};
 
@@ -33,7 +32,6 @@ pub use self::namespaces::release_holds;
 pub use self::restore_record::{
     RESTORE_KEY, UnfinishedRestore, cancel_restore, unfinished_restore,
 };
-pub(crate) use self::retry::Backoff;
 pub(crate) use self::scan::Scan;
 #[doc(hidden)]
 pub use self::target::{delete_namespace, is_as_imported, is_being_deleted, is_deleted};
@@ -59,14 +57,7 @@ impl Cluster {
     where
         F: Future<Output = Result<T, ClientError>>,
     {
-        let mut backoff = Backoff::default();
-        loop {
-            let error = match request().await {
-                Ok(value) => return Ok(value),
-                Err(error) => error,
-            };
-            backoff.wait(&*self.runtime, error).await?;
-        }
+        Retry::new(&*self.runtime).run(request).await
     }
 
     pub(crate) async fn timestamp(&self) -> Result<Timestamp, ClientError> {

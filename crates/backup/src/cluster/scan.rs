@@ -1,9 +1,9 @@
 //! Reads a span of one keyspace, page by page.
 
+use cribwork_client::bulk::Retry;
 use cribwork_client::{ClientError, PagedScan, RawPagedScan};
 use cribwork_types::{KeyRange, Timestamp};
 
-use super::retry::Backoff;
 use super::{Cluster, RESTORE_KEY};
 use crate::error::BackupError;
 use crate::format::{Keyspace, Row};
@@ -66,14 +66,14 @@ impl<'c> Scan<'c> {
 
     /// Returns the next rows, of which there is at least one; `None` at the end.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<Row>>, BackupError> {
-        let mut backoff = Backoff::default();
+        let mut retry = Retry::new(&*self.cluster.runtime);
         loop {
             let error = match self.page().await {
                 Ok(Some(rows)) if rows.is_empty() => continue,
                 Ok(rows) => return Ok(rows.inspect(|rows| self.adjust(rows))),
                 Err(error) => error,
             };
-            if let Err(error) = backoff.wait(&*self.cluster.runtime, error).await {
+            if let Err(error) = retry.wait(error).await {
                 return Err(self.cluster.read_failure(self.ts, error).await);
             }
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cribwork_client::bulk::Retry;
 use cribwork_client::feed::{Feed, FeedEvent, FeedOptions, Position};
 use cribwork_types::{RuntimeExt, Timestamp};
 
@@ -15,7 +16,6 @@ use super::options::{Backup, NoIncrement};
 use super::publish::Unpublished;
 use super::run::Run;
 use crate::chain::Link;
-use crate::cluster::Backoff;
 use crate::error::BackupError;
 use crate::format::changes::Version;
 use crate::format::{DataFile, INCREMENT_FORMAT, Increment, Keyspace, Manifest};
@@ -106,12 +106,12 @@ impl<'j> Capture<'j> {
     }
 
     async fn event(&mut self) -> Result<FeedEvent, NoIncrement> {
-        let mut backoff = Backoff::default();
+        let runtime = &*self.job.cluster.runtime;
+        let mut retry = Retry::new(runtime);
         loop {
-            let runtime = &*self.job.cluster.runtime;
             match runtime.timeout(STALL_WARNING, self.feed.next()).await {
                 Ok(Ok(event)) => return Ok(event),
-                Ok(Err(error)) => backoff.wait(runtime, error).await?,
+                Ok(Err(error)) => retry.wait(error).await?,
                 Err(_) => tracing::warn!(
                     "the backup waits for the change feed; `cribwork feed status` says why"
                 ),

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_client::{Client, ClientError, Isolation, Transaction, TransactionOptions};
+use cribwork_client::{ClientError, TransactionOptions};
 use cribwork_types::{KeyRange, Timestamp, mutant};
 
 use crate::chain::Selection;
@@ -54,22 +54,19 @@ impl<'c> Claim<'c> {
         self.is_resumed
     }
 
-    /// Begins a transaction; `None` if this process no longer owns the restore.
-    pub(super) async fn begin(&self, client: &Client) -> Result<Option<Transaction>, ClientError> {
-        let options =
-            TransactionOptions { isolation: Isolation::Serializable, ..Default::default() };
-        let transaction = client.begin_with(options).await?;
-        let is_owner = transaction.get(RESTORE_KEY).await?.as_ref() == Some(&self.record);
-        Ok((is_owner || mutant!(RestoreUnfenced)).then_some(transaction))
+    /// The key and the value without which nothing may be written.
+    pub(super) fn guard(&self) -> Option<(Bytes, Bytes)> {
+        (!mutant!(RestoreUnfenced)).then(|| (RESTORE_KEY.into(), self.record.clone()))
     }
 
     /// Fails if this process no longer owns the restore.
     pub(super) async fn check(&self) -> Result<(), BackupError> {
-        self.cluster
-            .retry(|| self.begin(&self.cluster.client))
-            .await?
-            .map(drop)
-            .ok_or(BackupError::Superseded)
+        let Some((key, record)) = self.guard() else { return Ok(()) };
+        let read = || async { self.cluster.client.begin().await?.get(key.clone()).await };
+        match self.cluster.retry(read).await? == Some(record) {
+            true => Ok(()),
+            false => Err(BackupError::Superseded),
+        }
     }
 
     /// Deletes the record, which finishes the restore.

@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cribwork_client::ClientError;
+use bytes::Bytes;
+use cribwork_client::bulk::{BulkError, BulkRow, BulkWriter, Expiry};
 use cribwork_types::keyspace::KeyspaceId;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
@@ -61,55 +62,41 @@ impl<'r> Writer<'r> {
     async fn write_batch(&self, keyspace: Keyspace, rows: &[Row]) -> Result<(), BackupError> {
         let bytes = rows.iter().map(Row::bytes).sum();
         self.rate_limit.consume(bytes).await;
-        let written = self.cluster.retry(|| self.try_write(keyspace, rows)).await?;
-        let written = written.ok_or(BackupError::Superseded)?;
-        self.written_bytes.fetch_add(written.bytes, Ordering::Relaxed);
-        self.expired_rows.fetch_add(rows.len() as u64 - written.rows, Ordering::Relaxed);
-        self.progress.advance(bytes);
-        Ok(())
-    }
-
-    /// Returns `None` if this process no longer owns the restore.
-    async fn try_write(
-        &self,
-        keyspace: Keyspace,
-        rows: &[Row],
-    ) -> Result<Option<Written>, ClientError> {
+        let alive = self.alive(keyspace, rows).await?;
         // V1 keys are written as such, so that the target refuses those that a keyspace of its own would show.
         let is_in_keyspace =
             rows.first().is_some_and(|row| self.keyspaces.owns(keyspace, &row.key));
         let client = self.cluster.client.with_all_keyspaces(is_in_keyspace)?;
-        let Some(transaction) = self.claim.begin(&client).await? else { return Ok(None) };
-        let now_s = transaction.start_ts().physical_ms() / 1000;
-        let alive = || rows.iter().filter(|row| row.expires_s.is_none_or(|at| at > now_s));
-        let written =
-            Written { rows: alive().count() as u64, bytes: alive().map(Row::bytes).sum() };
-        let Some(family) = keyspace.family() else {
-            for row in rows {
-                match row.key.is_empty() {
-                    true => transaction.put_empty_key(row.value.clone())?,
-                    false => transaction.put(row.key.clone(), row.value.clone())?,
-                }
-            }
-            return transaction.commit().await.map(|_| Some(written));
-        };
-        let raw = client.raw().with_cf(family);
-        let ttl = |row: &Row| Duration::from_secs(row.expires_s.map_or(0, |at| at - now_s));
-        let mut rows: Vec<_> =
-            alive().map(|row| (row.key.clone(), row.value.clone(), ttl(row))).collect();
-        if rows.first().is_some_and(|(key, ..)| key.is_empty()) {
-            let (_, value, ttl) = rows.remove(0);
-            raw.put_empty_key(value, ttl).await?;
-        }
-        raw.batch_put_with_ttl(rows).await?;
-        Ok(Some(written))
+        let writer = BulkWriter::new(&client, keyspace.family().is_some());
+        writer.guarded(self.claim.guard()).write(&alive).await.map_err(|error| match error {
+            BulkError::Superseded => BackupError::Superseded,
+            error => BackupError::Client(error.into()),
+        })?;
+        let size = |row: &BulkRow| row.key.len() + row.value.as_ref().map_or(0, Bytes::len);
+        self.written_bytes
+            .fetch_add(alive.iter().map(size).sum::<usize>() as u64, Ordering::Relaxed);
+        self.expired_rows.fetch_add((rows.len() - alive.len()) as u64, Ordering::Relaxed);
+        self.progress.advance(bytes);
+        Ok(())
     }
-}
 
-/// The rows of a batch that had not expired.
-struct Written {
-    rows: u64,
-    bytes: u64,
+    /// The rows that have not expired by the cluster's clock.
+    async fn alive(&self, keyspace: Keyspace, rows: &[Row]) -> Result<Vec<BulkRow>, BackupError> {
+        let now_s = match rows.iter().any(|row| row.expires_s.is_some()) {
+            true => self.cluster.timestamp().await?.physical_ms() / 1000,
+            false => 0,
+        };
+        let (now, family) = (self.cluster.client.now(), keyspace.family().unwrap_or_default());
+        let expiry = |at: u64| Expiry::At(now.saturating_add(Duration::from_secs(at - now_s)));
+        let alive = rows.iter().filter(|row| row.expires_s.is_none_or(|at| at > now_s));
+        let row = |row: &Row| BulkRow {
+            key: row.key.clone(),
+            value: Some(row.value.clone()),
+            family,
+            expiry: row.expires_s.map_or(Expiry::Never, expiry),
+        };
+        Ok(alive.map(row).collect())
+    }
 }
 
 /// Divides `rows` into batches. A row above `bytes_max` is a batch of its own. No batch leaves a keyspace, whose

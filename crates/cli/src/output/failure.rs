@@ -110,6 +110,15 @@ impl Failure {
         Self::new("CW-CLI-SYSTEM", format!("{what}: {error}"), hint)
     }
 
+    /// Adds `how` to go on to the hint of a bulk write that has failed.
+    pub(crate) fn resumable(self, how: &str) -> Self {
+        let first = match self.code.as_str() {
+            "CW-CLIENT-UNKNOWN" => "wait until the cluster is healthy, and keep other writers away",
+            _ => &self.hint,
+        };
+        Self { hint: format!("{first}; {how}"), ..self }
+    }
+
     fn coded(error: &impl CodedError) -> Self {
         let retryable = error.is_retryable();
         Self { retryable, ..Self::new(error.code(), error.to_string(), error.hint()) }

@@ -520,7 +520,7 @@ fn wire_pair(RawPair((key, value), _): RawPair) -> kvrpcpb::KvPair {
     kvrpcpb::KvPair { key, value, ..Default::default() }
 }
 
-fn seconds(ttl: Duration) -> u64 {
+pub(crate) fn seconds(ttl: Duration) -> u64 {
     ttl.as_secs().saturating_add(u64::from(ttl.subsec_nanos() > 0))
 }
 
@@ -534,7 +534,7 @@ fn take_rows(pairs: Vec<kvrpcpb::KvPair>) -> Result<Vec<KvPair>, ClientError> {
 }
 
 /// The raw API reports errors as a string.
-fn no_error(message: String) -> Result<(), ClientError> {
+pub(crate) fn no_error(message: String) -> Result<(), ClientError> {
     if message.is_empty() {
         return Ok(());
     }

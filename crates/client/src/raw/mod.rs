@@ -7,4 +7,5 @@ mod client;
 mod paged_scan;
 
 pub use client::{CasOutcome, Checksum, RawClient};
+pub(crate) use client::{no_error, seconds};
 pub use paged_scan::{RawPagedScan, RawRow};

@@ -26,7 +26,7 @@ use crate::routing::request::{Effect, RangeRequest, WireResponse};
 use crate::routing::stores::Slot;
 
 /// Most concurrent requests of one call.
-const PARALLEL_MAX: usize = 32;
+pub(crate) const PARALLEL_MAX: usize = 32;
 /// Most bytes of keys and values in one request to one range. It keeps a command far below the size limit of a log
 /// entry, and spreads a large batch over several proposals.
 pub(crate) const REQUEST_BYTES_MAX: usize = 512 * 1024;
@@ -205,7 +205,7 @@ impl Core {
         Ok(completed)
     }
 
-    async fn group<I: Item>(
+    pub(crate) async fn group<I: Item>(
         &self,
         call: &mut Call,
         items: Vec<I>,

@@ -66,6 +66,8 @@ pub(crate) struct Cluster {
     pub(crate) safe_point: AtomicU64,
     /// Most splits that a store performs for one request.
     pub(crate) splits_max: AtomicUsize,
+    /// The commands that had an unknown outcome, with their stores.
+    unanswered: Mutex<Vec<(u64, Command)>>,
     /// Service safe points and their expiry times.
     kept: Mutex<BTreeMap<Bytes, (Timestamp, Duration)>>,
 }
@@ -113,6 +115,7 @@ impl Cluster {
             lookups: AtomicU64::new(0),
             safe_point: AtomicU64::new(0),
             splits_max: AtomicUsize::new(usize::MAX),
+            unanswered: Mutex::default(),
             kept: Mutex::default(),
         })
     }
@@ -128,6 +131,15 @@ impl Cluster {
 
     pub(crate) fn fail_next(&self, name: &'static str, fault: Fault) {
         self.faults.lock().push_back((name, fault));
+    }
+
+    /// Lets the lost requests arrive after all.
+    pub(crate) async fn deliver_late(self: &Arc<Self>) {
+        let late = std::mem::take(&mut *self.unanswered.lock());
+        assert!(!late.is_empty(), "no request was lost");
+        for (store, command) in late {
+            Link { cluster: self.clone(), store }.call(command).await.unwrap();
+        }
     }
 
     /// Clears all scripted faults.
@@ -177,7 +189,10 @@ impl Cluster {
 
     /// Splits the range that holds `bound` there; the right part gets `id`.
     pub(crate) fn split(&self, bound: &str, id: u64) {
-        let bound: Bytes = key::encode(bound.as_bytes()).into();
+        self.split_at_bound(key::encode(bound.as_bytes()).into(), id);
+    }
+
+    fn split_at_bound(&self, bound: Bytes, id: u64) {
         let mut ranges = self.ranges.lock();
         let at = ranges.iter().position(|location| location.range.span.contains(&bound)).unwrap();
         let mut right = range(id, bound.clone(), ranges[at].range.span.end.clone());
@@ -234,7 +249,10 @@ impl Cluster {
         keys.sort_unstable();
         for key in keys.iter().rev().take(self.splits_max.load(Ordering::Relaxed)) {
             let id = self.ranges.lock().len() as u64 + 1;
-            self.split(std::str::from_utf8(key).unwrap(), id);
+            match request.is_raw_kv {
+                true => self.split_at_bound(key::raw_split_bound(key), id),
+                false => self.split_at_bound(key::encode(key).into(), id),
+            }
         }
         let ranges = self.ranges.lock();
         let made = ranges.iter().filter(|location| span.covers(&location.range.span));
@@ -383,6 +401,10 @@ impl StoreChannel for Link {
             TxnHeartBeat(TxnHeartBeatResponse) heartbeat;
         };
         match response {
+            Err(error @ ChannelError::Unknown(_)) => {
+                self.cluster.unanswered.lock().push((self.store, command));
+                Err(error)
+            }
             Err(error) if error.is_denied() => denial_in_response(&command).ok_or(error),
             response => response,
         }

@@ -22,6 +22,7 @@ mod worker;
 use std::pin::pin;
 use std::sync::Arc;
 
+use cribwork_client::bulk::Retry;
 use cribwork_client::{Client, ClientError, TransactOptions, TransactionOptions};
 use cribwork_types::Runtime;
 use futures::future::{Either, select};
@@ -35,7 +36,6 @@ use self::worker::TransferWorker;
 use crate::drive::drive;
 use crate::keyspace::{KeyLayout, KeySpace};
 use crate::options::{OPERATION_TIMEOUT, check_bounds};
-use crate::retry::retry;
 use crate::setup::{prepare, run_number};
 use crate::{CommonOptions, TransactionSettings, WorkloadError};
 
@@ -149,7 +149,9 @@ async fn open_accounts(
     let deadline = runtime.now() + 6 * OPERATION_TIMEOUT;
     let firsts = (0..ledger.accounts()).step_by(OPEN_BATCH as usize);
     stream::iter(firsts)
-        .map(|first| retry(runtime, deadline, move || open_some(client, ledger, first)))
+        .map(|first| {
+            Retry::until(&**runtime, deadline).run(move || open_some(client, ledger, first))
+        })
         .buffer_unordered(OPENING_CONCURRENCY)
         .try_collect::<()>()
         .await

@@ -205,7 +205,7 @@ pub(crate) async fn run_mix(
     tracing::info!(seed, name, "starting the workload");
     if mix != Mix::default() {
         eprintln!("{name}: writing {} keys", options.keys);
-        preload(client, runtime, &table, options, seed).await?;
+        preload(client, &table, options, seed).await?;
     }
     let zipfian = match options.distribution {
         Distribution::Uniform => None,

@@ -17,6 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_checker::{History, Op, Operation, Outcome, acknowledged, linearizable};
 use cribwork_client::Client;
+use cribwork_client::bulk::Retry;
 use cribwork_types::{Runtime, Timestamp};
 use futures::{StreamExt, stream};
 
@@ -27,7 +28,6 @@ use crate::history::report::{
 };
 use crate::keyspace::{KeyLayout, KeySpace, spread_evenly};
 use crate::options::check_bounds;
-use crate::retry::retry;
 use crate::setup::{prepare, run_number};
 use crate::{CommonOptions, WorkloadError};
 
@@ -135,7 +135,7 @@ async fn read_all_keys(
     let reads = (0..registers.keys).map(|number| async move {
         let (raw, key) = (client.raw(), registers.key(number));
         let invoke = nanos(runtime.now());
-        let read = retry(runtime, deadline, || raw.get(key.clone())).await;
+        let read = Retry::until(&**runtime, deadline).run(|| raw.get(key.clone())).await;
         let outcome = match &read {
             Ok(_) => Outcome::Ok,
             Err(error) => {

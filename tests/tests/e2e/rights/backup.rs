@@ -1,4 +1,4 @@
-//! Backups and restores are clients, and have the rights of their users.
+//! Backups, restores and imports are clients, and have the rights of their users.
 
 use super::calls::DENIED;
 use super::{FOREIGN, MARKER, Tenants};
@@ -24,4 +24,16 @@ fn a_user_backs_up_and_restores_only_its_own_keys() {
         assert_eq!(t.rig.run("root", &["txn", "get", key]).ok().trim(), value);
     }
     t.assert_nothing_leaked();
+}
+
+#[test]
+fn an_import_names_the_row_that_its_user_may_not_write() {
+    let t = Tenants::enforcing(1, &["writer"]);
+    let file = t.rig.data.path().join("rows.csv");
+    std::fs::write(&file, "key,value\na/1,x\na/2,x\na/3,x\nz/4,x\na/5,x\n").unwrap();
+    for (api, end) in [("txn", "3 rows were written\n"), ("kv", "later rows up to line 6 may be")] {
+        let import = t.rig.run("writer", &[api, "import", file.to_str().unwrap()]);
+        import.fails(1, &[DENIED, r#"line 5: cannot write the key "z/4""#, "may not write", end]);
+        assert_eq!(t.rig.run("root", &[api, "export"]).ok().lines().count(), 3);
+    }
 }

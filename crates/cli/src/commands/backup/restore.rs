@@ -204,8 +204,8 @@ fn failure(error: BackupError, has_begun: bool) -> Failure {
     if is_unfinished {
         failure.message +=
             "; the restore is unfinished, and the cluster may hold part of the backup";
-        failure.hint +=
-            "; then run the command again to resume, or delete the restored keys to start over";
+        let how = "then run the command again to resume, or delete the restored keys to start over";
+        failure = failure.resumable(how);
     }
     failure
 }

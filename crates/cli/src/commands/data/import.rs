@@ -3,32 +3,29 @@
 //! A dedicated thread reads and parses the next batch while the current one is written. Batches are written in order,
 //! so the last line for a key wins, and after a failure the written rows are a prefix of the input.
 
-use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::path::Path;
 
-use bytes::Bytes;
-use cribwork_client::{Client, ClientError, Isolation, Transaction};
+use cribwork_client::bulk::{BulkError, BulkRow, BulkWriter, Expiry};
+use cribwork_client::{Client, ClientError};
+use cribwork_types::RuntimeExt;
 use serde::Serialize;
 use tokio::sync::mpsc;
 
+use super::Api;
 use super::formats::{Problem, Reader, Row, Warnings};
 use super::input::{self, BAD_INPUT, Source};
 use super::progress::Progress;
-use super::write::transact;
-use super::{Api, raw};
 use crate::args::{Family, Format, ImportOptions};
 use crate::context::Context;
 use crate::context::deadline::{Kind, within};
-use crate::output::failure::Failure;
+use crate::output::failure::{Failure, exit};
 use crate::output::{line, note, print_fields, warn};
 
 /// A batch is full at either limit.
-const BATCH_ROWS_MAX: u64 = 8192;
+const BATCH_ROWS_MAX: usize = 8192;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 const QUEUED_BATCHES_MAX: usize = 1;
-/// Maximum attempts to commit a batch whose outcome is unknown, for example after a leader change.
-const ATTEMPTS: u32 = 5;
 
 #[derive(Serialize)]
 struct Imported {
@@ -39,12 +36,10 @@ struct Imported {
 
 #[derive(Debug, Default)]
 struct Batch {
-    /// The last row for each key.
-    latest: BTreeMap<(Family, Bytes), Row>,
-    /// Number of rows read, including repeated keys.
-    rows: u64,
+    rows: Vec<BulkRow>,
+    /// The line of each row.
+    lines: Vec<u64>,
     bytes: usize,
-    first_line: u64,
     /// Set in the last batch: `Ok` at the end of the input, or the problem of the next row.
     end: Option<Result<(), Problem>>,
     /// Set in the last batch.
@@ -114,15 +109,18 @@ fn start_reading(
 
 fn read_batch(reader: &mut Reader, api: Api) -> Batch {
     let mut batch = Batch::default();
-    while batch.end.is_none() && batch.rows < BATCH_ROWS_MAX && batch.bytes < BATCH_BYTES_MAX {
+    while batch.end.is_none() && batch.rows.len() < BATCH_ROWS_MAX && batch.bytes < BATCH_BYTES_MAX
+    {
         match reader.next().and_then(|row| row.map(|row| with_family(row, api)).transpose()) {
             Ok(Some((family, row))) => {
-                if batch.rows == 0 {
-                    batch.first_line = reader.line();
-                }
-                batch.rows += 1;
                 batch.bytes += row.key.len() + row.value.len();
-                batch.latest.insert((family, row.key.clone()), row);
+                batch.lines.push(reader.line());
+                batch.rows.push(BulkRow {
+                    key: row.key,
+                    value: (!row.deleted).then_some(row.value),
+                    family: family.name(),
+                    expiry: Expiry::After(row.ttl),
+                });
             }
             Ok(None) => batch.end = Some(Ok(())),
             Err(Problem { why, hint }) => {
@@ -172,15 +170,9 @@ async fn write_all(
         if let Some(client) = client
             && let Err(error) = write_batch(context, client, api, &batch).await
         {
-            let (first, count, written) = (batch.first_line, batch.rows, written(progress.rows()));
-            let message = format!(
-                "{error}; {written} before line {first}, and the next {count} may be partly written"
-            );
-            let failure = Failure::from(error);
-            let hint = format!("{}; it is safe to run the import again", failure.hint);
-            return Err(Failure { message, hint, ..failure });
+            return Err(write_failure(error, api, &batch.lines, progress.rows()));
         }
-        progress.add_rows(batch.rows);
+        progress.add_rows(batch.rows.len() as u64);
         if let Some(end) = batch.end {
             progress.clear();
             batch.warnings.iter().for_each(|warning| warn(&context.global, warning));
@@ -197,60 +189,30 @@ async fn write_batch(
     client: &Client,
     api: Api,
     batch: &Batch,
-) -> Result<(), ClientError> {
-    if batch.rows == 0 {
-        return Ok(());
-    }
-    let deadline = context.runtime.now().saturating_add(context.global.timeout());
-    client.set_deadline(Some(deadline));
-    let mut attempt = 1;
-    loop {
-        let outcome = match api {
-            Api::Raw(_) => write_raw(client, batch).await,
-            Api::Txn => {
-                let put_all = |transaction: Transaction| async move {
-                    let mut rows = batch.latest.values();
-                    rows.try_for_each(|row| match row.deleted {
-                        true => transaction.delete(row.key.clone()),
-                        false => transaction.put(row.key.clone(), row.value.clone()),
-                    })
-                };
-                transact(context, client, Isolation::Snapshot, put_all).await.map(drop)
-            }
-        };
-        let has_time = attempt < ATTEMPTS && context.runtime.now() < deadline;
-        match outcome {
-            Err(error) if has_time && may_repeat(api, &error) => attempt += 1,
-            outcome => return outcome,
-        }
-    }
+) -> Result<(), BulkError> {
+    let timeout = context.global.timeout();
+    let outcome = BulkWriter::new(client, api != Api::Txn).within(timeout).write(&batch.rows).await;
+    // The process may exit next, and other clients would then have to wait for its locks to expire.
+    let _ = context.runtime.timeout(timeout, client.wait_for_cleanup()).await;
+    outcome
 }
 
-/// A raw write whose outcome is unknown may still arrive, and would then overwrite later lines. A late transaction
-/// cannot: it conflicts with the newer one.
-fn may_repeat(api: Api, error: &ClientError) -> bool {
-    api == Api::Txn && matches!(error, ClientError::Unknown { .. })
-}
-
-async fn write_raw(client: &Client, batch: &Batch) -> Result<(), ClientError> {
-    let mut families: BTreeMap<Family, Vec<_>> = BTreeMap::new();
-    for ((family, key), row) in &batch.latest {
-        families.entry(*family).or_default().push((key.clone(), row.value.clone(), row.ttl));
+/// Says which rows are written. `lines` are those of the batch that has failed, and `before` rows precede it.
+fn write_failure(error: BulkError, api: Api, lines: &[u64], before: u64) -> Failure {
+    let BulkError::Refused { row, error } = error else {
+        let failure = Failure::from(ClientError::from(error));
+        let (first, count, written) = (lines[0], lines.len(), written(before));
+        let message = format!(
+            "{}; {written} before line {first}, and the next {count} may be partly written",
+            failure.message
+        );
+        return Failure { message, ..failure }.resumable("it is safe to run the import again");
+    };
+    let (line, written) = (lines[row], written(before + row as u64));
+    let mut message = format!("line {line}: {error}; {written}");
+    // Each range takes or refuses its own part of a raw batch.
+    if let Some(last) = lines[row + 1..].last().filter(|_| api != Api::Txn) {
+        message += &format!(", and later rows up to line {last} may be");
     }
-    for (family, rows) in families {
-        raw(client, Some(family)).batch_put_with_ttl(rows).await?;
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_transaction_is_repeated_after_an_unknown_outcome() {
-        let unknown = ClientError::Unknown { what: "write", why: String::new() };
-        assert!(may_repeat(Api::Txn, &unknown));
-        assert!(!may_repeat(Api::Raw(None), &unknown));
-    }
+    Failure { message, exit: exit::FAILED, ..Failure::from(error) }
 }

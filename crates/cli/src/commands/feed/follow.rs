@@ -4,8 +4,9 @@ use std::pin::pin;
 use std::time::Duration;
 
 use cribwork_client::ClientError;
+use cribwork_client::bulk::Retry;
 use cribwork_client::feed::{Cursor, CursorOptions, Feed, FeedEvent, FeedOptions, Position};
-use cribwork_types::{CodedError, KeyRange, RuntimeExt, Timestamp};
+use cribwork_types::{KeyRange, RuntimeExt, Timestamp};
 use futures::FutureExt;
 use tokio::sync::watch;
 
@@ -20,8 +21,6 @@ use crate::output::failure::Failure;
 use crate::output::{note, warn};
 
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after a call that has exhausted the client's own retries.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Interval between warnings while the feed delivers nothing, not even checkpoints.
 const STALL_WARNING_INTERVAL: Duration = Duration::from_secs(15);
 /// How long a reader that has stopped reading may delay the exit.
@@ -103,7 +102,7 @@ async fn open(
 ) -> Result<(Feed, Option<Cursor>, Option<Timestamp>), Failure> {
     let client = context.connect().await?;
     let start = flags.after.map(|after| after.time);
-    let now = retry(context, || context.now_after(&client, start)).await?;
+    let now = retry(context).run(|| context.now_after(&client, start)).await?;
     let [start, until] = [start, flags.until].map(|time| time.map(|it| it.on_cluster(now)));
     let after = start.map(Position::at);
     let mut origin = flags.after.and_then(|after| after.cluster);
@@ -113,17 +112,17 @@ async fn open(
             // Checked first, so that an error neither leaves a new cursor nor resets one. The feed then starts at the
             // cursor, about which `origin` says nothing.
             if let Some(cluster) = origin.take() {
-                retry(context, || client.check_feed_cluster(cluster)).await?;
+                retry(context).run(|| client.check_feed_cluster(cluster)).await?;
             }
             if until.is_some() {
-                let cursors = retry(context, || client.cursors()).await?;
+                let cursors = retry(context).run(|| client.cursors()).await?;
                 if flags.reset || cursors.iter().all(|cursor| cursor.name != *name) {
                     check_until(start.unwrap_or(now), until)?;
                 }
             }
             let options =
                 CursorOptions { spans, after, max_lag: flags.max_lag, reset: flags.reset };
-            let cursor = retry(context, || client.open_cursor(name, options.clone())).await?;
+            let cursor = retry(context).run(|| client.open_cursor(name, options.clone())).await?;
             let position = cursor.position();
             if options.after.is_some_and(|after| after != *position) {
                 let text = format!("cursor {name} resumes at {position}; --after needs --reset");
@@ -133,8 +132,10 @@ async fn open(
         }
     };
     let feed = match origin {
-        Some(cluster) => retry(context, || client.resume_feed(cluster, options.clone())).await?,
-        None => retry(context, || client.feed(options.clone())).await?,
+        Some(cluster) => {
+            retry(context).run(|| client.resume_feed(cluster, options.clone())).await?
+        }
+        None => retry(context).run(|| client.feed(options.clone())).await?,
     };
     // A feed that starts "now" takes its timestamp after `--until now` did.
     let starts_now = |until: Timestamp| start.is_none() && until >= now;
@@ -143,27 +144,10 @@ async fn open(
     Ok((feed, cursor, until))
 }
 
-/// Repeats a call until it succeeds or fails permanently.
-async fn retry<T, F>(context: &Context, call: impl Fn() -> F) -> Result<T, ClientError>
-where
-    F: Future<Output = Result<T, ClientError>>,
-{
-    loop {
-        match call().await {
-            Ok(value) => return Ok(value),
-            Err(error) => pause_if_transient(context, error).await?,
-        }
-    }
-}
-
-async fn pause_if_transient(context: &Context, error: ClientError) -> Result<(), ClientError> {
-    // Every call of this command is safe to repeat after an unknown outcome.
-    if !error.is_retryable() && !matches!(error, ClientError::Unknown { .. }) {
-        return Err(error);
-    }
-    warn(&context.global, &format!("{error}; retrying"));
-    context.runtime.sleep(RETRY_DELAY).await;
-    Ok(())
+/// Repeats a call until it succeeds or fails permanently. Every call of this command is idempotent.
+fn retry(context: &Context) -> Retry<'_, impl Fn(&ClientError)> {
+    Retry::until(&*context.runtime, Duration::MAX)
+        .reporting(|error| warn(&context.global, &format!("{error}; retrying")))
 }
 
 /// Prints the feed until it ends or fails, or stdout does. Returns once the thread has written what it was given.
@@ -210,6 +194,7 @@ fn reaches(event: &FeedEvent, until: Timestamp) -> bool {
 
 /// Waits for the next event, through outages.
 async fn next(context: &Context, feed: &mut Feed) -> Result<FeedEvent, ClientError> {
+    let mut retry = retry(context);
     loop {
         let mut event = pin!(feed.next());
         // Most events have arrived already, and need no timer.
@@ -217,7 +202,7 @@ async fn next(context: &Context, feed: &mut Feed) -> Result<FeedEvent, ClientErr
         loop {
             match received {
                 Some(Ok(event)) => return Ok(event),
-                Some(Err(error)) => break pause_if_transient(context, error).await?,
+                Some(Err(error)) => break retry.wait(error).await?,
                 None => {
                     received =
                         context.runtime.timeout(STALL_WARNING_INTERVAL, &mut event).await.ok()
@@ -240,7 +225,7 @@ async fn keep_committing(
     loop {
         context.runtime.sleep(COMMIT_INTERVAL).await;
         if let Err(error) = commit(cursor, flushed).await
-            && let Err(error) = pause_if_transient(context, error).await
+            && let Err(error) = retry(context).wait(error).await
         {
             return error;
         }

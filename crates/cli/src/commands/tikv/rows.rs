@@ -28,11 +28,6 @@ impl Entry {
     pub(super) fn is_expiring(&self, now: Duration) -> bool {
         self.expires.is_some_and(|at| at <= now + EXPIRY_TOLERANCE)
     }
-
-    /// The TTL with which to write it. Zero means none, so a key that is due gets the shortest one.
-    pub(super) fn ttl(&self, now: Duration) -> Duration {
-        self.expires.map_or(Duration::ZERO, |at| at.saturating_sub(now).max(Duration::from_secs(1)))
-    }
 }
 
 #[cfg(test)]
@@ -50,13 +45,5 @@ mod tests {
         for other in [entry("a", None), entry("a", Some(200)), entry("b", Some(100))] {
             assert!(!original.equals(&other) && !other.equals(&original), "{other:?}");
         }
-    }
-
-    #[test]
-    fn a_key_that_is_due_does_not_become_permanent() {
-        let now = Duration::from_secs(100);
-        let ttls =
-            [None, Some(50), Some(100), Some(160)].map(|at| entry("a", at).ttl(now).as_secs());
-        assert_eq!(ttls, [0, 1, 1, 60]);
     }
 }

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
+use cribwork_client::bulk::{BulkRow, BulkWriter, Expiry, Retry};
 use cribwork_client::{Client, ClientError, KvPair, RawClient};
 use cribwork_types::{KeyRange, Runtime, Timestamp};
 
@@ -18,9 +18,6 @@ use crate::output::failure::Failure;
 const FIRST_PAGE_ROWS: u32 = 4;
 const PAGE_ROWS_MAX: usize = 1024;
 const PAGE_BYTES: usize = 2 << 20;
-/// Attempts at one read or write. Each may take the client's whole timeout.
-const ATTEMPTS_MAX: u32 = 6;
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) type Rows = BTreeMap<Bytes, Entry>;
 
@@ -36,6 +33,7 @@ pub(super) struct Side {
     pub(super) has_ttls: bool,
     /// `None` for transactional keys.
     raw: Option<RawClient>,
+    family: &'static str,
     runtime: Arc<dyn Runtime>,
     page_rows: AtomicU32,
 }
@@ -65,28 +63,13 @@ impl Side {
             name,
             id: format!("{cluster}/{}", keyspace.unwrap_or_default()),
             raw: flags.raw.then(|| client.raw().with_cf(family)),
+            family,
             client,
             snapshot: None,
             has_ttls: true,
             runtime: context.runtime.clone(),
             page_rows: AtomicU32::new(FIRST_PAGE_ROWS),
         })
-    }
-
-    async fn retry<T>(
-        &self,
-        attempt: impl AsyncFn() -> Result<T, ClientError>,
-    ) -> Result<T, Failure> {
-        for failures in 1..ATTEMPTS_MAX {
-            match attempt().await {
-                Err(error) if error.is_transient() => {
-                    tracing::warn!(%error, cluster = self.name, "retrying")
-                }
-                outcome => return outcome.map_err(|it| failure(self.name, it)),
-            }
-            self.runtime.sleep(RETRY_PAUSE * failures).await;
-        }
-        attempt().await.map_err(|it| failure(self.name, it))
     }
 
     pub(super) async fn has_keys(&self, span: &KeyRange) -> Result<bool, Failure> {
@@ -99,7 +82,11 @@ impl Side {
         // The cause of a failure may be a response that is too large.
         let rows = match self.try_page(span, limit).await {
             Ok(rows) => rows,
-            Err(_) => self.retry(async || self.try_page(span, FIRST_PAGE_ROWS).await).await?,
+            Err(_) => Retry::new(&*self.runtime)
+                .reporting(|error| tracing::warn!(%error, cluster = self.name, "retrying"))
+                .run(|| self.try_page(span, FIRST_PAGE_ROWS))
+                .await
+                .map_err(|it| failure(self.name, it))?,
         };
         if let Some(row_bytes) = bytes_of(&rows).checked_div(rows.len()) {
             let fitting =
@@ -146,41 +133,16 @@ impl Side {
     }
 
     pub(super) async fn write(&self, puts: &Rows, deletes: &Rows) -> Result<(), Failure> {
-        if puts.is_empty() && deletes.is_empty() {
-            return Ok(());
-        }
-        match &self.raw {
-            None => self.retry(async || self.commit(puts, deletes).await).await,
-            Some(raw) => self.retry(async || self.write_raw(raw, puts, deletes).await).await,
-        }
-    }
-
-    async fn commit(&self, puts: &Rows, deletes: &Rows) -> Result<(), ClientError> {
-        let transaction = self.client.begin().await?;
-        for (key, entry) in puts {
-            match key.is_empty() {
-                true => transaction.put_empty_key(entry.value.clone())?,
-                false => transaction.put(key.clone(), entry.value.clone())?,
-            }
-        }
-        deletes.keys().try_for_each(|key| transaction.delete(key.clone()))?;
-        transaction.commit().await.map(drop)
-    }
-
-    async fn write_raw(
-        &self,
-        raw: &RawClient,
-        puts: &Rows,
-        deletes: &Rows,
-    ) -> Result<(), ClientError> {
-        let (now, mut rows) = (self.runtime.now(), Vec::new());
-        for (key, entry) in puts {
-            match key.is_empty() {
-                true => raw.put_empty_key(entry.value.clone(), entry.ttl(now)).await?,
-                false => rows.push((key.clone(), entry.value.clone(), entry.ttl(now))),
-            }
-        }
-        raw.batch_put_with_ttl(rows).await?;
-        raw.batch_delete(deletes.keys().cloned()).await
+        let row =
+            |key: &Bytes| BulkRow { key: key.clone(), family: self.family, ..Default::default() };
+        let put = |(key, entry): (_, &Entry)| BulkRow {
+            value: Some(entry.value.clone()),
+            expiry: entry.expires.map_or(Expiry::Never, Expiry::At),
+            ..row(key)
+        };
+        let rows: Vec<_> = puts.iter().map(put).chain(deletes.keys().map(row)).collect();
+        let written = BulkWriter::new(&self.client, self.raw.is_some()).write(&rows).await;
+        let how = "then run the command again to resume";
+        written.map_err(|error| failure(self.name, error.into()).resumable(how))
     }
 }

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cribwork_client::bulk::Retry;
 use cribwork_client::{Client, ClientError, Snapshot};
 use cribwork_types::{Runtime, Timestamp};
 use futures::{StreamExt, stream};
@@ -11,7 +12,6 @@ use futures::{StreamExt, stream};
 use super::checker::{Checker, Findings};
 use super::ledger::{Ledger, Row};
 use super::worker::Record;
-use crate::retry::retry;
 
 /// Delay between snapshots.
 const SNAPSHOT_PERIOD: Duration = Duration::from_millis(500);
@@ -92,19 +92,20 @@ pub(super) async fn audit(
 ) -> Result<Findings, ClientError> {
     let deadline = runtime.now() + AUDIT_TIMEOUT;
     // Each retry starts over, because a partial ledger cannot be checked.
-    retry(runtime, deadline, || async {
-        let snapshot = client.snapshot(client.timestamp().await?);
-        let mut checker = Checker::new(ledger, records, receipts);
-        let mut accounts = stream::iter(0..ledger.accounts())
-            .map(|account| read_account(&snapshot, ledger, account))
-            .buffer_unordered(SCAN_CONCURRENCY);
-        while let Some(outcome) = accounts.next().await {
-            let (account, rows) = outcome?;
-            rows.into_iter().for_each(|row| checker.row(account, row));
-        }
-        Ok(checker.finish())
-    })
-    .await
+    Retry::until(&**runtime, deadline)
+        .run(|| async {
+            let snapshot = client.snapshot(client.timestamp().await?);
+            let mut checker = Checker::new(ledger, records, receipts);
+            let mut accounts = stream::iter(0..ledger.accounts())
+                .map(|account| read_account(&snapshot, ledger, account))
+                .buffer_unordered(SCAN_CONCURRENCY);
+            while let Some(outcome) = accounts.next().await {
+                let (account, rows) = outcome?;
+                rows.into_iter().for_each(|row| checker.row(account, row));
+            }
+            Ok(checker.finish())
+        })
+        .await
 }
 
 async fn read_account(

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use cribwork_client::bulk::Retry;
 use cribwork_client::{Client, ClientError, OneShot};
 use cribwork_types::Runtime;
 
 use super::ledger::{AttemptId, Ledger, Transfer, parse_balance, receipt_value};
 use crate::WorkloadError;
 use crate::options::OPERATION_TIMEOUT;
-use crate::retry::retry;
 
 /// The cluster's response to a transfer, with the payer's balance that it reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +61,9 @@ pub(super) async fn check_support(
     ledger: &Ledger,
 ) -> Result<(), WorkloadError> {
     let request = OneShot::new().add(ledger.account_key(0), 0);
-    let sent = retry(runtime, runtime.now() + OPERATION_TIMEOUT, || client.apply(&request)).await;
+    let sent = Retry::until(&**runtime, runtime.now() + OPERATION_TIMEOUT)
+        .run(|| client.apply(&request))
+        .await;
     sent.map(drop).map_err(|source| WorkloadError::Setup { stage: "one-shot transaction", source })
 }
 

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use cribwork_client::bulk::{BulkRow, BulkWriter};
 use cribwork_client::{Client, ClientError, TransactOptions, Transaction};
 use cribwork_types::{KeyRange, Runtime};
 use futures::future::ready;
-use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 
@@ -18,7 +19,7 @@ use crate::drive::progress::keys_bar;
 use crate::drive::{Outcome, Worker};
 use crate::keyspace::scramble;
 use crate::options::OPERATION_TIMEOUT;
-use crate::retry::{Backoff, retry};
+use crate::retry::Backoff;
 use crate::zipfian::Zipfian;
 
 /// Maximum number of keys per preload request.
@@ -94,25 +95,6 @@ impl Access {
             }
         }
         transaction.commit().await.map(|_| ())
-    }
-
-    async fn put_all(&self, pairs: Vec<(Bytes, Bytes)>) -> Result<(), ClientError> {
-        match self.api {
-            Api::Raw => self.client.raw().batch_put(pairs).await,
-            Api::Txn => {
-                let body = |transaction: Transaction| {
-                    let pairs = pairs.clone();
-                    async move {
-                        for (key, value) in pairs {
-                            transaction.put(key, value)?;
-                        }
-                        Ok(())
-                    }
-                };
-                let done = self.client.transact(TransactOptions::default(), body).await;
-                done.map(|_| ())
-            }
-        }
     }
 }
 
@@ -218,12 +200,11 @@ fn value(random: &mut StdRng, bytes: usize) -> Bytes {
 /// Writes every key once.
 pub(super) async fn preload(
     client: &Client,
-    runtime: &Arc<dyn Runtime>,
     table: &Arc<Table>,
     options: &KvOptions,
     seed: u64,
 ) -> Result<(), WorkloadError> {
-    let access = Access { client: client.clone(), api: options.api };
+    let writer = &BulkWriter::new(client, options.api == Api::Raw);
     let pair_bytes = table.key_bytes as u32 + options.value_bytes;
     let batch_keys = (PRELOAD_BYTES / pair_bytes).clamp(1, PRELOAD_KEYS);
     let bar = keys_bar(table.keys);
@@ -231,12 +212,13 @@ pub(super) async fn preload(
         .map(|first| {
             let mut random = StdRng::seed_from_u64(scramble(seed) ^ scramble(u64::from(first)));
             let last = first.saturating_add(batch_keys).min(table.keys);
-            let pairs: Vec<_> = (first..last)
-                .map(|number| (table.key(number), value(&mut random, options.value_bytes as usize)))
-                .collect();
-            let (access, deadline) = (&access, runtime.now() + 3 * OPERATION_TIMEOUT);
-            let put = retry(runtime, deadline, move || access.put_all(pairs.clone()));
-            put.map_ok(move |()| last - first)
+            let row = |number| BulkRow {
+                key: table.key(number),
+                value: Some(value(&mut random, options.value_bytes as usize)),
+                ..BulkRow::default()
+            };
+            let rows: Vec<_> = (first..last).map(row).collect();
+            async move { writer.write(&rows).await.map(|()| last - first) }
         })
         .buffer_unordered(PRELOAD_CONCURRENCY)
         .try_for_each(|keys| {
@@ -245,5 +227,5 @@ pub(super) async fn preload(
         })
         .await;
     bar.finish_and_clear();
-    written.map_err(|source| WorkloadError::Setup { stage: "write the keys", source })
+    written.map_err(|error| WorkloadError::Setup { stage: "write the keys", source: error.into() })
 }

@@ -1,0 +1,12 @@
+//! What long jobs such as imports, copies and restores share (decision 0102).
+//!
+//! * `retry`: [`Retry`], the policy for repeating a call that has used up the client's own retries.
+//! * `raw`: writes raw rows, and fences the requests whose outcome is unknown.
+//! * `writer`: [`BulkWriter`].
+
+mod raw;
+mod retry;
+mod writer;
+
+pub use retry::Retry;
+pub use writer::{BulkError, BulkRow, BulkWriter, Expiry};
