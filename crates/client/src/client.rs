@@ -310,6 +310,13 @@ impl Client {
         Ok(stores.await?.len())
     }
 
+    /// Returns the version of TiKV that each store reports.
+    #[doc(hidden)]
+    pub async fn store_versions(&self) -> Result<Vec<String>, ClientError> {
+        let mut call = self.core.call("stores", Effect::Read);
+        self.core.call_pd(&mut call, |pd| async move { pd.store_versions().await }).await
+    }
+
     /// Splits ranges at the given user keys; keys that already are range bounds are skipped. Returns the ranges that
     /// the splits created or shrank.
     ///

@@ -1,7 +1,6 @@
 //! The client against an in-memory cluster.
 
 mod admin;
-mod bulk;
 mod commit;
 mod database;
 mod deadline;

@@ -212,7 +212,7 @@ def test_the_certificate_of_auto_tls_is_imported_from_and_kept(pki: Path, binary
         Etcdctl(real)("put", "k", "moved")
         command, trusted = ["etcd", "import", "--from", real.urls], f"--from-cacert={pki}/ca.crt"
         for wrong in [[f"--from-cacert={pki}/trusted.crt"], [trusted, "--from-server-name=other"]]:
-            with pytest.raises(CommandFailed, match="certificate"):
+            with pytest.raises(CommandFailed, match=r'certificate.*"retryable": ?false'):
                 node.ask(*command, *wrong)
         node.ask(*command, trusted)
         assert Etcdctl(port.as_user(None))("get", "k") == "k\nmoved\n"

@@ -26,10 +26,14 @@ REFUSAL = "Error(ApiVersionNotMatched { cmd: get, storage_api_version: V1ttl, re
 class StandIn:
     """Two regions on one store. `rows` may be replaced; a timestamp keeps the rows from when it was issued."""
 
-    def __init__(self, rows: dict[bytes, bytes], credentials: Any = None) -> None:
+    def __init__(self, rows: dict[bytes, bytes], credentials: Any = None, compression: Any = None) -> None:
         self.rows = rows
         # None if the store has no TTLs.
         self.ttls: dict[bytes, int] | None = None
+        # Before version 6, a store with TTLs may serve transactions.
+        self.version = "8.5.0"
+        # The status with which the store refuses its stream, if it does.
+        self.refusal: Any = None
         self.has_commits = False
         self.safe_point = 0
         self.faults: list[str] = []
@@ -38,26 +42,23 @@ class StandIn:
         self.proceed = threading.Event()
         self.proceed.set()
         self._snapshots: dict[int, dict[bytes, bytes]] = {}
-        self._server = grpc.server(ThreadPoolExecutor(16), [self])
-        self.address, self._store = self._listen(credentials), self._listen(credentials)
-        self._server.start()
+        # PD compresses nothing.
+        self._servers = [grpc.server(ThreadPoolExecutor(16), [self], compression=it) for it in (None, compression)]
+        self.address, self.store = (serve(it, credentials) for it in self._servers)
 
     def close(self) -> None:
         self.proceed.set()
-        self._server.stop(None)
+        for server in self._servers:
+            server.stop(None)
         assert not self.faults, self.faults
-
-    def _listen(self, credentials: Any) -> str:
-        if credentials:
-            return f"127.0.0.1:{self._server.add_secure_port('127.0.0.1:0', credentials)}"
-        return f"127.0.0.1:{self._server.add_insecure_port('127.0.0.1:0')}"
 
     def service(self, call: Any) -> Any:
         name = call.method.rsplit("/", 1)[1]
         member = {"member_id": 1, "client_urls": [f"http://{self.address}"]}
         unary: dict[str, Callable[[Any], dict[str, Any]]] = {
             "GetMembers": lambda _: {"members": [member], "leader": member},
-            "GetStore": lambda _: {"store": {"id": 1, "address": self._store}},
+            "GetStore": lambda _: {"store": {"id": 1, "address": self.store}},
+            "GetAllStores": lambda _: {"stores": [{"id": 1, "version": self.version}]},
             "GetRegion": lambda it: region(it.region_key >= BOUND),
             "ScanRegions": lambda it: {"regions": [region(False), region(True)][it.start_key >= BOUND :]},
             "GetGCSafePoint": lambda _: {"safe_point": self.safe_point},
@@ -76,7 +77,8 @@ class StandIn:
             )
         if call.method == "/grpc.health.v1.Health/Check":
             return grpc.unary_unary_rpc_method_handler(lambda *_: b"\x08\x01")
-        self.faults.append(call.method)
+        if call.method != "/cribwork.admin.Admin/Nodes":
+            self.faults.append(call.method)
         return None
 
     def _tso(self, requests: Iterator[Any], _: object) -> Iterator[bytes]:
@@ -86,7 +88,9 @@ class StandIn:
             stamp = {"physical": physical, "logical": request.count}
             yield pdpb.TsoResponse(header=HEADER, count=request.count, timestamp=stamp).SerializeToString()
 
-    def _batch(self, batches: Iterator[Any], _: object) -> Iterator[bytes]:
+    def _batch(self, batches: Iterator[Any], call: Any) -> Iterator[bytes]:
+        if self.refusal:
+            call.abort(self.refusal, "not for you")
         for batch in batches:
             responses = [
                 {kind.name: self._command(kind.name, it)} for one in batch.requests for kind, it in one.ListFields()
@@ -95,7 +99,8 @@ class StandIn:
 
     def _command(self, kind: str, request: Any) -> dict[str, Any]:
         if kind == "Get":
-            return {"not_found": True} if self.ttls is None else {"error": {"abort": REFUSAL}}
+            is_served = self.ttls is None or self.version < "6"
+            return {"not_found": True} if is_served else {"error": {"abort": REFUSAL}}
         if kind == "Scan":
             return {"pairs": self._scan(self._snapshots[request.version >> 18], request)}
         if kind == "RawScan" and request.cf == "write":
@@ -120,6 +125,15 @@ class StandIn:
         keys = sorted(key for key in rows if (key >= SPLIT) == is_second and key >= request.start_key)
         keys = [key for key in keys if not request.end_key or key < request.end_key]
         return [{"key": key, "value": rows[key]} for key in keys[: request.limit]]
+
+
+def serve(server: Any, credentials: Any) -> str:
+    """Start `server` on a free port, and return its address."""
+    port = (
+        server.add_secure_port("127.0.0.1:0", credentials) if credentials else server.add_insecure_port("127.0.0.1:0")
+    )
+    server.start()
+    return f"127.0.0.1:{port}"
 
 
 def region(is_second: bool) -> dict[str, Any]:

@@ -80,9 +80,7 @@ def test_a_collected_snapshot_is_refused(cluster: Cluster, tikv: StandIn) -> Non
 
 
 def test_a_raw_key_that_changes_meanwhile_fails_the_comparison(cluster: Cluster, tikv: StandIn) -> None:
-    with pytest.raises(CommandFailed, match="whether it stores TTLs"):
-        copy(cluster, tikv, "--raw")
-    flags = ["--raw", "--tikv-enable-ttl", "false"]
+    flags = ["--raw"]
     interrupt(cluster, tikv, *flags)
     fewer = {key: value for key, value in ROWS.items() if key != b"k0007"}
     for changed, text in [
@@ -105,6 +103,43 @@ def test_a_raw_export_deletes_no_rows_of_transactions(cluster: Cluster, tikv: St
         cluster.ask("tikv", "export", "--to", tikv.address, "--raw", "--tikv-enable-ttl", "false", "--replace")
 
 
+@pytest.mark.parametrize(
+    ("version", "ttl", "flag"),
+    [("8.5.0", 5000, "false"), ("8.5.0", None, "true"), ("5.0.0", 5000, "true"), ("5.0.0", None, "false")],
+)
+def test_the_ttl_flag_counts_only_if_tikv_does_not_tell(
+    cluster: Cluster, tikv: StandIn, version: str, ttl: int | None, flag: str
+) -> None:
+    tikv.rows, tikv.version, tikv.ttls = {b"a": b"1"}, version, {b"a": ttl} if ttl else None
+    if version == "5.0.0":
+        with pytest.raises(CommandFailed, match="whether it stores TTLs"):
+            copy(cluster, tikv, "--raw")
+    copy(cluster, tikv, "--raw", "--tikv-enable-ttl", flag)
+    assert bool(cluster.ask("kv", "ttl", "a")["ttl"]) == bool(ttl)
+
+
+@pytest.mark.parametrize("compression", [grpc.Compression.Gzip, grpc.Compression.Deflate])
+def test_compressed_responses_are_accepted(cluster: Cluster, compression: Any) -> None:
+    repetitive = {key: bytes(1000) for key in (b"a", b"z")}
+    with closing(StandIn(repetitive, compression=compression)) as tikv:
+        tikv.ttls = {}
+        copy(cluster, tikv, "--raw")
+    assert rows(cluster, "kv") == repetitive
+
+
+def test_a_page_that_is_too_large_is_halved(cluster: Cluster, tikv: StandIn) -> None:
+    tikv.rows = {b"a%d" % number: bytes(17 << 20) for number in range(4)}
+    with pytest.raises(CommandFailed, match="CW-TIKV-NOT-EMPTY"):
+        cluster.ask("tikv", "export", "--to", tikv.address, "--txn")
+
+
+def test_a_permanent_error_is_not_retried(cluster: Cluster, tikv: StandIn) -> None:
+    tikv.refusal = grpc.StatusCode.PERMISSION_DENIED
+    for api in ("--txn", "--raw"):
+        with pytest.raises(CommandFailed, match=r"TiKV: the store refuses this client.*not for you"):
+            copy(cluster, tikv, api)
+
+
 def test_ttls_arrive_over_mutual_tls(cluster: Cluster) -> None:
     for words in (["init"], ["node", "127.0.0.1"]):
         subprocess.run([os.environ["CRIBWORK"], "cert", *words, "--certs-dir", "certs"], check=True)
@@ -113,6 +148,12 @@ def test_ttls_arrive_over_mutual_tls(cluster: Cluster) -> None:
     with closing(StandIn({b"a": b"1", b"z": b"2"}, credentials)) as tikv:
         tikv.ttls = {b"z": 5000}
         files = ["--tikv-cacert", "certs/ca.crt", "--tikv-cert", "certs/node.crt", "--tikv-key", "certs/node.key"]
+        for wrong, text in [
+            (files[:2], "CW-TLS-INVALID"),
+            (["--tikv-cacert", "certs/users-ca.crt"], "CW-TLS-UNTRUSTED"),
+        ]:
+            with pytest.raises(CommandFailed, match=text):
+                copy(cluster, tikv, "--raw", *wrong)
         assert copy(cluster, tikv, "--raw", *files)["verified"] == 2
     assert not cluster.ask("kv", "ttl", "a")["ttl"]
     assert 4000 < cluster.ask("kv", "ttl", "z")["ttl"] <= 5001
@@ -133,3 +174,11 @@ def test_a_keyspace_moves_in_and_back(cluster: Cluster, tmp_path: Path, api: str
         cluster.ask("tikv", "export", "--to", *flags, "--replace")
         assert rows(other, *inside) == {b"a": b"1", b"c": b"2"}
         assert (rows(other, api), rows(cluster, api)) == ({b"outside": b"0"}, {})
+
+
+def test_another_cribwork_keeps_its_ttls_although_it_serves_transactions(cluster: Cluster, tmp_path: Path) -> None:
+    (tmp_path / "other").mkdir()
+    with started(Cluster(tmp_path / "other", stores=[1])) as other:
+        other.ask("kv", "put", "a", "1", "--ttl", "1h")
+        cluster.ask("tikv", "import", "--from", other.endpoints, "--raw")
+    assert cluster.ask("kv", "ttl", "a")["ttl"]

@@ -16,37 +16,97 @@ use super::{LocationError, Storage};
 const CONNECTION_STRING: &str = "AZURE_STORAGE_CONNECTION_STRING";
 const AUTHORITY: &str = "AZURE_AUTHORITY_HOST";
 
+/// The account and key of the storage emulator. Microsoft publishes them, and they are the same everywhere.
+const EMULATOR_ACCOUNT: &str = "devstoreaccount1";
+const EMULATOR_KEY: &str =
+    "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw==";
+const EMULATOR_PORT: u16 = 10_000;
+
+/// The fields of a connection string.
+struct Fields<'o>(Vec<(&'o str, &'o str)>);
+
+impl<'o> Fields<'o> {
+    /// Allows line breaks between the fields.
+    fn parse(text: &'o str) -> Result<Self, LocationError> {
+        let fields = text.split(';').map(str::trim).filter(|field| !field.is_empty());
+        let pair = |field: &'o str| {
+            let is_printable = field.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+            let (name, value) = field.split_once('=').filter(|_| is_printable)?;
+            Some((name.trim(), value.trim()))
+        };
+        let malformed =
+            || invalid(format!("{CONNECTION_STRING} must have the form NAME=VALUE;NAME=VALUE"));
+        fields.map(pair).collect::<Option<_>>().map(Self).ok_or_else(malformed)
+    }
+
+    fn get(&self, name: &str) -> Option<&'o str> {
+        let is_it =
+            |(it, value): &&(&str, &str)| it.eq_ignore_ascii_case(name) && !value.is_empty();
+        self.0.iter().find(is_it).map(|(_, value)| *value)
+    }
+
+    fn is_emulator(&self) -> bool {
+        self.get("UseDevelopmentStorage").is_some_and(|it| it.eq_ignore_ascii_case("true"))
+    }
+
+    /// The endpoint of the blob service; `None` if it depends on a missing account name.
+    fn endpoint(&self, account: Option<&str>) -> Result<Option<String>, LocationError> {
+        let protocol = self.get("DefaultEndpointsProtocol").unwrap_or("https").to_ascii_lowercase();
+        Ok(match (self.get("BlobEndpoint"), account) {
+            (Some(url), _) if url.contains("://") => Some(url.to_owned()),
+            (Some(host), _) => Some(format!("{protocol}://{host}")),
+            (None, Some(account)) if self.is_emulator() => {
+                let proxy = self.get("DevelopmentStorageProxyUri").unwrap_or("http://127.0.0.1");
+                let url = reqwest::Url::parse(proxy).ok();
+                let parts = url.as_ref().and_then(|url| Some((url.scheme(), url.host_str()?)));
+                let (scheme, host) =
+                    parts.ok_or_else(|| invalid("DevelopmentStorageProxyUri must be a URL"))?;
+                Some(format!("{scheme}://{host}:{EMULATOR_PORT}/{account}"))
+            }
+            (None, Some(account)) => {
+                let suffix = self.get("EndpointSuffix").unwrap_or("core.windows.net");
+                Some(format!("{protocol}://{account}.blob.{suffix}"))
+            }
+            (None, None) => None,
+        })
+    }
+}
+
 /// A storage account, with the credentials that need no request.
 struct Account<'o> {
+    /// Empty if it is unknown, and neither the endpoint nor a signature needs it.
     name: &'o str,
-    endpoint: Option<String>,
+    endpoint: String,
     key: Option<&'o str>,
-    sas: Option<&'o str>,
+    sas: Option<String>,
 }
 
 impl<'o> Account<'o> {
     /// Reads the variables. Each overrides its field of the connection string.
     fn of(remote: &Remote<'o>) -> Result<Self, LocationError> {
-        let fields = remote.variable(&[CONNECTION_STRING])?.unwrap_or_default().split(';');
-        let fields = fields.filter_map(|field| field.trim().split_once('='));
-        let field = |name: &str| {
-            let mut values = fields.clone().filter(|(it, _)| it.eq_ignore_ascii_case(name));
-            values.find_map(|(_, value)| Some(value).filter(|it| !it.is_empty()))
-        };
-        let setting = |names: &[&str], name| Ok(remote.variable(names)?.or(field(name)));
+        let fields = Fields::parse(remote.text(CONNECTION_STRING).unwrap_or_default())?;
+        let setting = |names: &[&str], name| Ok(remote.variable(names)?.or(fields.get(name)));
+        let emulated = |value| Some(value).filter(|_| fields.is_emulator());
         let name =
             setting(&["AZURE_STORAGE_ACCOUNT", "AZURE_STORAGE_ACCOUNT_NAME"], "AccountName")?;
-        let name = name.filter(|name| is_label(name)).ok_or_else(|| {
-            invalid("AZURE_STORAGE_ACCOUNT must be set to the name of the storage account")
-        })?;
-        let of_suffix =
-            field("EndpointSuffix").map(|suffix| format!("https://{name}.blob.{suffix}"));
-        let endpoint = setting(&["AZURE_STORAGE_ENDPOINT"], "BlobEndpoint")?;
+        let name = name.or(emulated(EMULATOR_ACCOUNT));
+        let sas = setting(&["AZURE_STORAGE_SAS_TOKEN"], "SharedAccessSignature")?;
+        let key = setting(&["AZURE_STORAGE_KEY", "AZURE_STORAGE_ACCOUNT_KEY"], "AccountKey")?;
+        let key = key.or(emulated(EMULATOR_KEY).filter(|_| sas.is_none()));
+        let endpoint = match remote.variable(&["AZURE_STORAGE_ENDPOINT"])? {
+            Some(endpoint) => Some(endpoint.to_owned()),
+            None => fields.endpoint(name)?,
+        };
+        let endpoint =
+            endpoint.filter(|_| name.map_or(key.is_none(), is_label)).ok_or_else(|| {
+                invalid("AZURE_STORAGE_ACCOUNT must be set to the name of the storage account")
+            })?;
         Ok(Self {
-            name,
-            endpoint: endpoint.map(|it| it.trim_end_matches('/').to_owned()).or(of_suffix),
-            key: setting(&["AZURE_STORAGE_KEY", "AZURE_STORAGE_ACCOUNT_KEY"], "AccountKey")?,
-            sas: setting(&["AZURE_STORAGE_SAS_TOKEN"], "SharedAccessSignature")?,
+            name: name.unwrap_or_default(),
+            endpoint: endpoint.trim_end_matches('/').to_owned(),
+            key,
+            // Strings that were copied from an XML file have this form.
+            sas: sas.map(|sas| sas.replace("&amp;", "&")),
         })
     }
 }
@@ -59,21 +119,19 @@ pub(super) fn open(remote: Remote<'_>) -> Result<Arc<dyn Storage>, LocationError
         ));
     }
     let Account { name, endpoint, key, sas } = Account::of(&remote)?;
-    let is_static = key.or(sas).is_some();
+    let is_static = key.is_some() || sas.is_some();
     let mut builder = MicrosoftAzureBuilder::new()
         .with_account(name)
         .with_container_name(remote.bucket)
-        .with_client_options(client_options("the Azure endpoint", endpoint.as_deref(), is_static)?)
+        .with_client_options(client_options("the Azure endpoint", Some(&endpoint), is_static)?)
+        .with_endpoint(endpoint)
         .with_retry(no_retries());
-    if let Some(endpoint) = endpoint {
-        builder = builder.with_endpoint(endpoint);
-    }
     let signer = key.map(AzureAccessKey::try_new).transpose();
     let signer = signer.map_err(|_| invalid("the key of the Azure account is not in base64"))?;
     builder = match (key, sas) {
         (Some(key), _) => builder.with_access_key(key),
         (None, Some(sas)) => {
-            let pairs = split_sas(sas).ok().filter(|it| it.iter().any(|(name, _)| name == "sig"));
+            let pairs = split_sas(&sas).ok().filter(|it| it.iter().any(|(name, _)| name == "sig"));
             builder.with_sas_authorization(pairs.ok_or(invalid("the SAS token is malformed"))?)
         }
         (None, None) => with_identity(builder, &remote)?,

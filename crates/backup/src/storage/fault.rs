@@ -42,6 +42,14 @@ const TRANSIENT_CODES: &[&str] = &[
 ];
 /// A wrong clock causes these, and so does a request that was delayed after it was signed.
 const CLOCK_CODES: &[&str] = &["RequestExpired", "RequestTimeTooSkewed"];
+/// What rustls says of a handshake with a port that has no TLS, or TLS of another kind.
+const TLS_MISMATCHES: &[&str] = &[
+    "received corrupt message",
+    "peer is incompatible",
+    "alert: HandshakeFailure",
+    "alert: ProtocolVersion",
+    "alert: UnrecognisedName",
+];
 /// Characters of a server's text that a message repeats.
 const TEXT_CHARS_MAX: usize = 300;
 
@@ -79,6 +87,12 @@ impl Fault {
         if cause.contains("invalid peer certificate") {
             let advice = "set AWS_CA_BUNDLE (S3) or SSL_CERT_FILE to trust a private authority";
             return Self::new(Kind::Refused, format!("cannot trust {server}: {cause}; {advice}"));
+        }
+        let is_handshake = error.kind() == HttpErrorKind::Connect;
+        let is_mismatch = TLS_MISMATCHES.iter().any(|it| cause.contains(it));
+        if is_handshake && is_mismatch || cause.contains("CertificateRequired") {
+            let advice = "check that the endpoint serves HTTPS, and needs no client certificate";
+            return Self::new(Kind::Refused, format!("no TLS with {server}: {cause}; {advice}"));
         }
         let what = match error.kind() {
             HttpErrorKind::Connect => "cannot connect to",

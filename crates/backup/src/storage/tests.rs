@@ -341,6 +341,13 @@ async fn a_wrong_region_and_an_unknown_authority_get_advice() {
             Step::Fail(HttpErrorKind::Connect, "invalid peer certificate: UnknownIssuer"),
             "AWS_CA_BUNDLE",
         ),
+        (
+            Step::Fail(
+                HttpErrorKind::Connect,
+                "received corrupt message of type InvalidContentType",
+            ),
+            "serves HTTPS",
+        ),
     ] {
         script.play([fault]);
         let (error, seconds) = failure(&*storage, "list").await;
@@ -392,8 +399,7 @@ async fn a_service_principal_retries_its_token_request() {
 
 #[tokio::test(start_paused = true)]
 async fn requests_go_to_the_configured_endpoint() {
-    let string = "AccountName=a;AccountKey=aGk=;EndpointSuffix=example.invalid";
-    let cases: [(_, Variables<'_>, _); 4] = [
+    let cases: [(_, Variables<'_>, _); 3] = [
         (S3, &[("AWS_ENDPOINT_URL", "http://127.0.0.1:1")], "http://127.0.0.1:1/bucket/p/d/f"),
         (GCS, &[("GOOGLE_BASE_URL", "http://127.0.0.1:1/")], "http://127.0.0.1:1/bucket/p%2Fd%2Ff"),
         (
@@ -401,16 +407,12 @@ async fn requests_go_to_the_configured_endpoint() {
             &[("AZURE_STORAGE_ENDPOINT", "http://[::1]:1/a/")],
             "http://[::1]:1/a/bucket/p/d/f",
         ),
-        (
-            (AZURE.0, &[]),
-            &[("AZURE_STORAGE_CONNECTION_STRING", string)],
-            "https://a.blob.example.invalid/bucket/p/d/f",
-        ),
     ];
     for (store, more, uri) in cases {
         let (storage, script) = open(store, more);
         perform(&*storage, "read").await.unwrap();
         assert_eq!(script.uri(0), uri);
+        assert_eq!(script.header("accept-encoding").as_deref(), Some("identity"));
     }
     let mut options = options(&[S3.1, cases[0].1, GCS.1].concat());
     options.endpoint = Some("https://127.0.0.1:2".to_owned());
@@ -418,6 +420,43 @@ async fn requests_go_to_the_configured_endpoint() {
     perform(&*storage, "read").await.unwrap();
     assert_eq!(script.uri(0), "https://127.0.0.1:2/bucket/p/d/f");
     assert!(matches!(try_open(GCS.0, &options), Err(LocationError::Invalid(_))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_form_of_a_connection_string_is_understood() {
+    let (key, emulator) = ("AccountName=a;AccountKey=aGk=", "UseDevelopmentStorage=true");
+    let sas = "BlobEndpoint=https://b.invalid/;\r\nFileEndpoint=https://f.invalid;\nSharedAccessSignature";
+    for (string, endpoint, signer) in [
+        (format!("DefaultEndpointsProtocol=https;{key}"), "https://a.blob.core.windows.net", "a"),
+        (format!("{key};EndpointSuffix=cn.invalid;"), "https://a.blob.cn.invalid", "a"),
+        (
+            format!("DefaultEndpointsProtocol=http;{key};EndpointSuffix=invalid"),
+            "http://a.blob.invalid",
+            "a",
+        ),
+        (
+            format!("DefaultEndpointsProtocol=https;BlobEndpoint=http://b.invalid;{key}"),
+            "http://b.invalid",
+            "a",
+        ),
+        (format!("blobendpoint=b.invalid/a;{key}"), "https://b.invalid/a", "a"),
+        (emulator.to_owned(), "http://127.0.0.1:10000/devstoreaccount1", "devstoreaccount1"),
+        (
+            format!("{emulator};DevelopmentStorageProxyUri=http://p.invalid"),
+            "http://p.invalid:10000/devstoreaccount1",
+            "devstoreaccount1",
+        ),
+        (format!("{sas}=sv=1&sig=s"), "https://b.invalid", ""),
+        (format!("{sas}=sv=1&amp;sig=s"), "https://b.invalid", ""),
+    ] {
+        let (storage, script) =
+            open((AZURE.0, &[]), &[("AZURE_STORAGE_CONNECTION_STRING", &string)]);
+        let query = if signer.is_empty() { "?sv=1&sig=s" } else { "" };
+        perform(&*storage, "read").await.unwrap();
+        assert_eq!(script.uri(0), format!("{endpoint}/bucket/p/d/f{query}"), "{string}");
+        let signed = script.header("authorization").unwrap_or_else(|| "SharedKey :".to_owned());
+        assert!(signed.starts_with(&format!("SharedKey {signer}:")), "{string}: {signed}");
+    }
 }
 
 #[test]
@@ -438,6 +477,14 @@ fn a_malformed_configuration_is_refused_without_showing_its_secret() {
     }
     refuses("az://account.blob.core.windows.net/container", AZURE.1);
     refuses(AZURE.0, &AZURE.1[1..]);
+    for string in [
+        "hunter22",
+        "SharedAccessSignature=sig=hunter22",
+        "BlobEndpoint=https://b.invalid;AccountKey=hunter22",
+        "DefaultEndpointsProtocol=ftp;AccountName=a;AccountKey=hunter22",
+    ] {
+        refuses(AZURE.0, &[("AZURE_STORAGE_CONNECTION_STRING", string)]);
+    }
     for name in ["AZURE_STORAGE_KEY", "AZURE_STORAGE_SAS_TOKEN"] {
         refuses(AZURE.0, &[AZURE.1[0], (name, "hunter22!")]);
     }

@@ -11,7 +11,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cribwork_types::RuntimeExt;
 use futures_util::TryStreamExt;
-use http::{Method, StatusCode};
+use http::header::ACCEPT_ENCODING;
+use http::{HeaderValue, Method, StatusCode};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
@@ -72,6 +73,8 @@ impl Transport<HttpClient> {
         let (call, uri) = (Call::of(&request), request.uri());
         let authority = uri.authority().map(http::uri::Authority::as_str).unwrap_or_default();
         let server = format!("{}://{authority}", uri.scheme_str().unwrap_or_default());
+        // Without this header, a server or a proxy may choose any compression. No signature covers it.
+        request.headers_mut().insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         let response = match request.extensions_mut().remove::<Upload>() {
             Some(Upload(content)) => {
                 if let Some(add_checksum) = &self.add_checksum {

@@ -64,7 +64,7 @@ pub(crate) struct TikvCopy {
     /// TiKV's keyspace, if it runs with API V2; --keyspace names the one in this cluster
     #[arg(long, value_name = "NAME")]
     pub(crate) tikv_keyspace: Option<String>,
-    /// The value of TiKV's setting storage.enable-ttl, needed only if the command asks for it. Make
+    /// The value of TiKV's setting storage.enable-ttl, used only if TiKV is too old to tell. Make
     /// sure that it is right: a TiKV without TTLs crashes when it is asked for a key's TTL
     #[arg(long, value_name = "BOOL", conflicts_with_all = ["txn", "tikv_keyspace"])]
     pub(crate) tikv_enable_ttl: Option<bool>,

@@ -164,6 +164,7 @@ async fn verify_range(
                 found.replicas.iter().all(|it| it.missing.is_empty())
                     || !found.differing_stores.is_empty()
             }
+            Err(error) if error.is_denied() => true,
             Err(_) => match admin.range(id).await {
                 Ok(None) => return Ok(None),
                 _ => false,

@@ -6,6 +6,8 @@
 
 mod raw;
 mod retry;
+#[cfg(test)]
+mod tests;
 mod writer;
 
 pub use retry::Retry;

@@ -13,10 +13,13 @@ use cribwork_types::{
 };
 
 use crate::Probed;
+use crate::channel::endpoints::is_tls_code;
 use crate::channel::{FeedChannel, KeyspaceChannel, NamespaceChannel};
 
 /// The code of a refusal for lack of a right. Responses without a field for codes have it in their error text.
 pub(crate) const DENIED: &str = "CW-AUTH-DENIED";
+/// The code of a server that does not serve the store's protocol to this client.
+pub(crate) const NOT_SERVED: &str = "CW-CLIENT-CONNECT";
 
 /// A request that is sent on a store's batch stream.
 pub type Command = tikvpb::batch_commands_request::request::Cmd;
@@ -63,6 +66,11 @@ impl ChannelError {
     /// True if the user lacks a right, or does not exist.
     pub(crate) fn is_denied(&self) -> bool {
         matches!(self, ChannelError::Refused { code, .. } if code == DENIED)
+    }
+
+    /// True if one server and this client do not accept each other. Another server may.
+    pub(crate) fn is_of_connection(&self) -> bool {
+        matches!(self, ChannelError::Refused { code, .. } if is_tls_code(code) || code == NOT_SERVED)
     }
 }
 
@@ -203,6 +211,12 @@ pub trait PdChannel: Send + Sync + 'static {
     /// Returns the zone of every store that has one.
     #[doc(hidden)]
     async fn store_zones(&self) -> Result<Vec<(StoreId, String)>, ChannelError> {
+        Ok(Vec::new())
+    }
+
+    /// Returns the version of TiKV that each store reports.
+    #[doc(hidden)]
+    async fn store_versions(&self) -> Result<Vec<String>, ChannelError> {
         Ok(Vec::new())
     }
 

@@ -1,8 +1,9 @@
 //! The retry state of one API call: its deadline, its backoff, and whether an attempt may have taken effect.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cribwork_types::Runtime;
+use cribwork_types::{Runtime, StoreId};
 
 use crate::ClientError;
 use crate::routing::backoff::Backoff;
@@ -32,12 +33,14 @@ pub(crate) struct RetryReason {
     pub(crate) why: String,
     /// True if the attempt may have taken effect.
     pub(crate) lost: bool,
+    /// The store, if it and this client do not accept each other.
+    pub(crate) refused_by: Option<StoreId>,
 }
 
 impl RetryReason {
     /// For an attempt that is known to have had no effect.
     pub(crate) fn new(pause: RetryDelay, why: impl Into<String>) -> Self {
-        Self { pause, why: why.into(), lost: false }
+        Self { pause, why: why.into(), lost: false, refused_by: None }
     }
 }
 
@@ -51,6 +54,8 @@ pub(crate) struct Call {
     pub(crate) turn: usize,
     /// True if some attempt may have taken effect.
     pub(crate) lost: bool,
+    /// The stores that do not accept this client, or the reverse.
+    pub(crate) refused_by: BTreeSet<StoreId>,
     effect: Effect,
     backoff: Backoff,
 }
@@ -67,6 +72,7 @@ impl Call {
             deadline: runtime.now().saturating_add(limit),
             turn: 0,
             lost: false,
+            refused_by: BTreeSet::new(),
             effect,
             backoff: Backoff::default(),
         }
@@ -92,6 +98,7 @@ impl Call {
         let (mut grown, mut why) = (false, String::new());
         for reason in reasons {
             self.lost |= reason.lost;
+            self.refused_by.extend(reason.refused_by);
             let wanted = match reason.pause {
                 RetryDelay::None => self.backoff.next_immediate(runtime),
                 RetryDelay::Grow if grown => Duration::ZERO,
@@ -119,9 +126,14 @@ impl Call {
         self.backoff = Backoff::default();
     }
 
+    /// True if this call writes, and some attempt may have taken effect.
+    pub(crate) fn may_have_applied(&self) -> bool {
+        self.lost && self.effect != Effect::Read
+    }
+
     /// Builds the error for a call that has timed out.
     pub(crate) fn timeout_error(&self, why: String) -> ClientError {
-        if self.lost && self.effect != Effect::Read {
+        if self.may_have_applied() {
             return ClientError::Unknown { what: self.what, why };
         }
         ClientError::Timeout { what: self.what, why }

@@ -11,6 +11,7 @@
 //! * `locality`: the nearest replica, and timestamps for stale reads.
 //! * `nodes`: failover for requests that any node serves.
 //! * `send`: route lookup, grouping by range, and region errors.
+//! * `refusals`: stores that do not accept this client.
 //! * `pages`: paged scans and split batch gets.
 
 pub(crate) mod backoff;
@@ -20,6 +21,7 @@ mod deadline;
 mod locality;
 pub(crate) mod nodes;
 pub(crate) mod pages;
+mod refusals;
 pub(crate) mod request;
 pub(crate) mod send;
 pub(crate) mod status_cache;

@@ -263,6 +263,7 @@ impl Core {
             }
         };
         let outcome = match opened {
+            Err(error) if error.is_of_connection() => Err(error),
             Err(ChannelError::Unsent(why) | ChannelError::Unknown(why)) => {
                 Err(ChannelError::Unsent(why))
             }
@@ -280,6 +281,9 @@ impl Core {
             }
         };
         match outcome {
+            Err(error) if error.is_of_connection() => {
+                self.on_refused_connection(call, range, replica.store, &slot, error)
+            }
             Ok(response) => {
                 let mut response = R::from_wire(response).ok_or_else(|| ClientError::Protocol {
                     what: call.what,
@@ -504,7 +508,7 @@ fn lost<T>(call: &Call, effect: Effect, why: String) -> Result<Attempt<T>, Clien
     if effect == Effect::Once && !mutant!(RepeatUnknown) {
         return Err(ClientError::Unknown { what: call.what, why });
     }
-    Ok(Err(RetryReason { pause: RetryDelay::Grow, why, lost: true }))
+    Ok(Err(RetryReason { lost: true, ..RetryReason::new(RetryDelay::Grow, why) }))
 }
 
 /// Merges the errors of two groups. An unknown outcome of one group makes the outcome of the whole call unknown.

@@ -54,6 +54,8 @@ pub(crate) struct Cluster {
     /// Notified when the log grows or a service safe point changes.
     changed: Notify,
     pub(crate) dead: Mutex<Vec<u64>>,
+    /// Stores whose certificates the client does not trust.
+    pub(crate) untrusted: Mutex<Vec<u64>>,
     /// Connections that dead stores have refused.
     pub(crate) refusals: AtomicU64,
     /// Stores that are paused or partitioned: requests to them hang.
@@ -107,6 +109,7 @@ impl Cluster {
             log: Mutex::default(),
             changed: Notify::new(),
             dead: Mutex::default(),
+            untrusted: Mutex::default(),
             refusals: AtomicU64::new(0),
             silent: Mutex::default(),
             tso: AtomicU64::new(Timestamp::new(1_700_000_000_000, 0).get()),
@@ -556,6 +559,15 @@ impl PdChannel for Link {
 impl Connector for Link {
     async fn connect_store(&self, address: &str) -> Result<Arc<dyn StoreChannel>, ChannelError> {
         let store = address.parse().unwrap();
+        if self.cluster.untrusted.lock().contains(&store) {
+            let (code, message) = ("CW-TLS-UNTRUSTED".to_owned(), "untrusted".to_owned());
+            return Err(ChannelError::Refused {
+                code,
+                message,
+                hint: String::new(),
+                retryable: false,
+            });
+        }
         if self.cluster.dead.lock().contains(&store) {
             self.cluster.refusals.fetch_add(1, Ordering::Relaxed);
             // Yield so that other callers can arrive.

@@ -272,3 +272,18 @@ async fn one_lost_group_makes_a_batch_unknown() {
     let value = Bytes::from_static(b"2");
     assert_eq!(cluster.data.lock().raw.get(&bytes("z")), Some(&value), "the other one is done");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_bad_certificate_is_permanent_once_every_voter_has_one() {
+    let cluster = Cluster::new(&[]);
+    *cluster.untrusted.lock() = vec![1, 2, 3];
+    let raw = cluster.client().await.raw();
+    let error = raw.put("a", "1").await.unwrap_err();
+    assert!(
+        matches!(&error, ClientError::Refused { server_code, .. } if server_code == "CW-TLS-UNTRUSTED"),
+        "{error:?}"
+    );
+    *cluster.untrusted.lock() = vec![1, 2];
+    cluster.lead(1, 3);
+    assert_eq!(raw.put("a", "1").await, Ok(()));
+}

@@ -7,7 +7,6 @@ use std::task::{Context, Poll};
 use cribwork_proto::cribwork::security::TlsLevel;
 use cribwork_rpc::PeerClients;
 use cribwork_runtime::connect_tcp;
-use cribwork_tls::TlsError;
 use cribwork_transport::{Connector, TransportError, tuned_endpoint};
 use cribwork_types::{BoxFuture, Runtime};
 use futures::TryFutureExt;
@@ -16,7 +15,7 @@ use tonic::transport::{Channel, Uri};
 
 use super::network::{Dialing, Interceptor, Io, Network};
 use super::tunnel::Tunnels;
-use crate::security::{Guard, NodeConnector, dial_tls};
+use crate::security::{Guard, NodeConnector, dial_tls, unreachable};
 
 /// How a node reaches its peers.
 pub(crate) struct Outbound {
@@ -59,10 +58,7 @@ impl Connector for Intercepted {
         let opener = Opener { connector: self.clone(), address: address.clone() };
         Box::pin(async move {
             let connected = tuned_endpoint(&address)?.connect_with_connector(opener).await;
-            connected.map_err(|error| TransportError::Unreachable {
-                address,
-                why: TlsError::explain(&error),
-            })
+            connected.map_err(|error| unreachable(address, &error))
         })
     }
 

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use cribwork_proto::cribwork::peer::Chunk;
 use cribwork_proto::cribwork::peer::tunnels_client::TunnelsClient;
 use cribwork_proto::cribwork::security::TlsLevel;
-use cribwork_tls::TlsError;
 use cribwork_transport::{Connector, TransportError, tuned_endpoint};
 use cribwork_types::{BoxFuture, ClusterId, StoreId};
 use futures::{Stream, StreamExt, TryFutureExt, TryStreamExt, future};
@@ -22,7 +21,7 @@ use tonic::transport::{Channel, Uri};
 use tonic::{Request, Streaming};
 
 use super::network::{Dialing, Io, Network};
-use crate::security::{NodeConnector, dial_tls};
+use crate::security::{NodeConnector, dial_tls, unreachable};
 
 /// The metadata that names the far end of a tunnel.
 pub(crate) const CLUSTER_KEY: &str = "cribwork-cluster";
@@ -133,8 +132,7 @@ pub(crate) async fn connect(via: Channel, route: Route) -> Result<Channel, Trans
     let Route { cluster, peer, address, .. } = route;
     let open = tower::service_fn(move |_: Uri| open(via.clone(), cluster, peer));
     let connected = tuned_endpoint(&address)?.connect_with_connector(open).await;
-    connected
-        .map_err(|error| TransportError::Unreachable { address, why: TlsError::explain(&error) })
+    connected.map_err(|error| unreachable(address, &error))
 }
 
 fn open(

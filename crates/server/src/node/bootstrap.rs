@@ -29,6 +29,7 @@ use futures::future::join_all;
 use super::start_store;
 use crate::api::BootstrapHook;
 use crate::identity::InitProgress;
+use crate::security::is_rejection;
 use crate::state::NodeState;
 
 /// How long an initialisation waits for the nodes of the join list.
@@ -133,7 +134,7 @@ impl NodeState {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
-            if self.runtime.now() >= deadline {
+            if is_rejection(&error) || self.runtime.now() >= deadline {
                 return Err(error);
             }
             self.runtime.sleep(RETRY_BACKOFF).await;

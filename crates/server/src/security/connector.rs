@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use cribwork_proto::cribwork::security::TlsLevel;
+use cribwork_rpc::ServerError;
 use cribwork_tls::{Dialed, TlsError, connect_channel};
 use cribwork_transport::{Connector, TransportError, tuned_endpoint};
-use cribwork_types::BoxFuture;
+use cribwork_types::{BoxFuture, CodedError};
 use tonic::transport::{Channel, Uri};
 
 use super::Guard;
@@ -50,6 +51,23 @@ pub(crate) async fn connect_tls(
     let endpoint = tuned_endpoint(&address)?;
     let dial = move |uri: Uri| dial_tls(guard.clone(), uri);
     let connected = connect_channel(endpoint, dial).await;
-    connected
-        .map_err(|error| TransportError::Unreachable { address, why: TlsError::explain(&error) })
+    connected.map_err(|error| unreachable(address, &error))
+}
+
+/// The error of a failed connection. That of a failed handshake ends with its code, for [`is_rejection`].
+pub(crate) fn unreachable(address: String, error: &tonic::transport::Error) -> TransportError {
+    let code = TlsError::find(error).map(|error| format!(" ({})", error.code()));
+    let why = TlsError::explain(error) + &code.unwrap_or_default();
+    TransportError::Unreachable { address, why }
+}
+
+/// True if two nodes do not accept each other's certificates or TLS settings, which waiting does not change.
+pub(crate) fn is_rejection(error: &ServerError) -> bool {
+    match error {
+        ServerError::Transport(TransportError::Unreachable { why, .. }) => why.contains("(CW-TLS-"),
+        ServerError::Remote { code, .. } => {
+            !error.is_retryable() && (code.starts_with("CW-TLS-") || code.starts_with("CW-AUTH-"))
+        }
+        _ => false,
+    }
 }

@@ -26,7 +26,7 @@ mod port_certificates;
 mod session;
 
 pub(crate) use authorizer::check_rule;
-pub(crate) use connector::{NodeConnector, connect_tls, dial_tls};
+pub(crate) use connector::{NodeConnector, connect_tls, dial_tls, is_rejection, unreachable};
 pub(crate) use guard::Guard;
 pub use logins::Login;
 pub(crate) use logins::Proof;

@@ -102,3 +102,14 @@ fn a_node_does_not_start_with_bad_files() {
     fs::remove_file(certs.path("node.key")).unwrap();
     refused("CW-TLS-FILE");
 }
+
+#[test]
+fn init_does_not_wait_for_a_node_of_another_authority() {
+    let (mut rig, foreign) = (Rig::start(0, "required"), Certs::new());
+    let stranger = foreign.node_flags(&rig.data.path().join("stranger"), "required");
+    let own = rig.certs.node_flags(&rig.data.path().join("own"), "required");
+    let own = NodeFlags { join: format!("{},{}", own.listen, stranger.listen), ..own };
+    rig.nodes = [own, stranger].map(|flags| Node::start(flags).unwrap()).into();
+    // The node itself would wait for longer.
+    rig.run("root", &["init", "--timeout", "25s"]).fails(1, &["CW-TLS-UNTRUSTED"]);
+}

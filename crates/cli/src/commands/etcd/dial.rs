@@ -4,20 +4,27 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
+use cribwork_tls::TlsError;
+use cribwork_types::{Runtime, RuntimeExt};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
+use tokio::io::AsyncBufReadExt;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint, Uri};
+use tower::BoxError;
 
 use crate::args::EtcdImport;
 use crate::output::failure::Failure;
 
 const DEFAULT_PORT: u16 = 2379;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long to wait for the first bytes of a server. Some proxies send none until the client has.
+const GREETING_WAIT: Duration = Duration::from_millis(300);
 
 /// One member of the source.
 pub(super) struct Member {
@@ -27,7 +34,10 @@ pub(super) struct Member {
 }
 
 /// The members at `--from`.
-pub(super) fn members(flags: &EtcdImport) -> Result<Vec<Member>, Failure> {
+pub(super) fn members(
+    runtime: &Arc<dyn Runtime>,
+    flags: &EtcdImport,
+) -> Result<Vec<Member>, Failure> {
     let addresses = flags.from.iter().map(|url| address(url, flags.from_cacert.is_some()));
     let addresses: Vec<String> = addresses.collect::<Result<_, _>>()?;
     let tls = flags.from_cacert.as_deref().map(|ca| tls_connector(ca, flags)).transpose()?;
@@ -44,9 +54,9 @@ pub(super) fn members(flags: &EtcdImport) -> Result<Vec<Member>, Failure> {
         let channel = match tls.clone() {
             None => endpoint.connect_lazy(),
             Some(tls) => {
-                let name = name.clone();
+                let (runtime, name) = (runtime.clone(), name.clone());
                 endpoint.connect_with_connector_lazy(tower::service_fn(move |uri: Uri| {
-                    connect_tls(tls.clone(), uri, name.clone())
+                    connect_tls(runtime.clone(), tls.clone(), uri, name.clone())
                 }))
             }
         };
@@ -89,18 +99,34 @@ fn tls_connector(ca: &Path, flags: &EtcdImport) -> Result<TlsConnector, Failure>
         .map_err(|error| Failure::new("CW-TLS-FILE", error.to_string(), hint))
 }
 
-/// The member's certificate must be for `name`, or else for the host of `uri`.
+/// The server's certificate must be for `name`, or else for the host of `uri`. If either side rejects the other, the
+/// error is a [`TlsError`].
 pub(crate) async fn connect_tls(
+    runtime: Arc<dyn Runtime>,
     tls: TlsConnector,
     uri: Uri,
     name: Option<ServerName<'static>>,
-) -> io::Result<TokioIo<TlsStream<TcpStream>>> {
+) -> Result<TokioIo<TlsStream<TcpStream>>, BoxError> {
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-    let name =
-        name.map_or_else(|| ServerName::try_from(host.clone()), Ok).map_err(io::Error::other)?;
+    let name = name.map_or_else(|| ServerName::try_from(host.clone()), Ok)?;
     let tcp = TcpStream::connect((host, uri.port_u16().unwrap_or(DEFAULT_PORT))).await?;
     tcp.set_nodelay(true)?;
-    Ok(TokioIo::new(tls.connect(name, tcp).await?))
+    let explain = |error: &io::Error| TlsError::of_handshake("the server's certificate", error);
+    let mut stream = match tls.connect(name, tcp).await {
+        Ok(stream) => stream,
+        Err(error) => return Err(explain(&error).map_or_else(|| error.into(), Into::into)),
+    };
+    // In TLS 1.3 a server rejects a certificate after the client's handshake has ended. TiKV then sends no alert.
+    let closed = || {
+        let why = "the server closed the connection after the TLS handshake, so it may not accept the client's certificate";
+        TlsError::Invalid(why.to_owned())
+    };
+    match runtime.timeout(GREETING_WAIT, stream.fill_buf()).await {
+        Ok(Ok([])) => return Err(closed().into()),
+        Ok(Err(error)) => return Err(explain(&error).unwrap_or_else(closed).into()),
+        Ok(Ok(_)) | Err(_) => {}
+    }
+    Ok(TokioIo::new(stream))
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use cribwork_proto::etcd::etcdserverpb::{
     RangeRequest, RangeResponse,
 };
 use cribwork_proto::etcd::mvccpb::KeyValue;
+use cribwork_tls::TlsError;
 use cribwork_types::{Runtime, RuntimeExt};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
@@ -69,7 +70,7 @@ impl Source {
         Ok(Self {
             runtime: context.runtime.clone(),
             timeout: context.global.timeout(),
-            members: dial::members(flags)?,
+            members: dial::members(&context.runtime, flags)?,
             current: Cell::new(0),
             user: flags.from_user.as_deref().map(credentials).transpose()?,
             token: RefCell::new(None),
@@ -162,7 +163,7 @@ impl Source {
     where
         F: Future<Output = Result<Response<T>, Status>> + Send,
     {
-        let mut attempts = 0;
+        let (mut attempts, mut rejections) = (0, 0);
         loop {
             let index = self.current.get();
             let Member { address, channel } = &self.members[index];
@@ -176,7 +177,10 @@ impl Source {
             };
             attempts += 1;
             let remedy = Remedy::of(&status, self.user.is_some());
-            if remedy == Remedy::None || attempts == ATTEMPTS_MAX * self.members.len() {
+            rejections = if remedy == Remedy::OtherCertificate { rejections + 1 } else { 0 };
+            let members = self.members.len();
+            if remedy == Remedy::None || rejections == members || attempts == ATTEMPTS_MAX * members
+            {
                 return Err(failure(address, &status, remedy == Remedy::OtherMember));
             }
             tracing::info!(%address, %status, "retrying");
@@ -185,8 +189,10 @@ impl Source {
             if remedy == Remedy::Shrink || status.code() == Code::DeadlineExceeded {
                 self.page_pairs.set((self.page_pairs.get() / SHRINK_FACTOR).max(1));
             }
+            if matches!(remedy, Remedy::OtherMember | Remedy::OtherCertificate) {
+                self.current.set((index + 1) % members);
+            }
             if remedy == Remedy::OtherMember {
-                self.current.set((index + 1) % self.members.len());
                 self.runtime.sleep(PAUSE).await;
             }
         }
@@ -227,6 +233,8 @@ impl Source {
 enum Remedy {
     None,
     OtherMember,
+    /// TLS has failed, which it would again at this member.
+    OtherCertificate,
     NewToken,
     Shrink,
 }
@@ -235,6 +243,7 @@ impl Remedy {
     fn of(status: &Status, has_user: bool) -> Self {
         let (text, is_etcds) = (status.message(), status.message().starts_with("etcdserver:"));
         match status.code() {
+            _ if TlsError::find(status).is_some() => Self::OtherCertificate,
             Code::Unauthenticated if has_user => Self::NewToken,
             _ if has_user && text.contains("revision of auth store is old") => Self::NewToken,
             // gRPC's limits of a message, on this side and on the source's.

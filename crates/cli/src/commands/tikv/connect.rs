@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use cribwork_client::{Client, ClientError, ClientOptions, Dial, GrpcConnector};
+use cribwork_runtime::tcp_connector;
 use cribwork_server::Config;
-use cribwork_types::{BoxFuture, KeyRange};
+use cribwork_types::{BoxFuture, KeyRange, Runtime};
 use tokio_rustls::TlsConnector;
+use tonic::codec::CompressionEncoding;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use super::side::{Side, failure};
+use super::side::{Side, TIKV, failure};
 use crate::args::TikvCopy;
 use crate::commands::data::span::with_prefix;
 use crate::commands::etcd::dial::connect_tls;
@@ -16,20 +18,33 @@ use crate::context::Context;
 use crate::output::failure::Failure;
 use crate::output::warn;
 
-const NAME: &str = "TiKV";
+/// From this major version on, a TiKV that stores TTLs refuses transactional reads.
+const CHECKS_API_SINCE: u32 = 6;
 
-/// The cluster's own TLS does not fit: it accepts only certificates of Cribwork nodes.
-struct TlsDial(TlsConnector);
+struct TikvDial {
+    runtime: Arc<dyn Runtime>,
+    /// The cluster's own TLS does not fit: it accepts only certificates of Cribwork nodes.
+    tls: Option<TlsConnector>,
+}
 
-impl Dial for TlsDial {
+impl Dial for TikvDial {
     fn dial(&self, endpoint: Endpoint) -> BoxFuture<Result<Channel, tonic::transport::Error>> {
-        let tls = self.0.clone();
-        let connector = tower::service_fn(move |uri: Uri| connect_tls(tls.clone(), uri, None));
+        let Some(tls) = self.tls.clone() else {
+            return Box::pin(async move { endpoint.connect_with_connector(tcp_connector()).await });
+        };
+        let runtime = self.runtime.clone();
+        let connector =
+            tower::service_fn(move |uri: Uri| connect_tls(runtime.clone(), tls.clone(), uri, None));
         Box::pin(async move { endpoint.connect_with_connector(connector).await })
     }
 
     fn is_tls(&self) -> bool {
-        true
+        self.tls.is_some()
+    }
+
+    /// The values of TiKV's `server.grpc-compression-type`.
+    fn encodings(&self) -> &[CompressionEncoding] {
+        &[CompressionEncoding::Gzip, CompressionEncoding::Deflate]
     }
 }
 
@@ -48,18 +63,16 @@ pub(super) async fn tikv(
         Config::parse_addresses(&addresses.replace("https://", "").replace("tikv://", ""))
             .map_err(|why| Failure::usage(why, "name TiKV's PD, as in pd1:2379,pd2:2379"))?;
     let (options, runtime) = (ClientOptions { endpoints, ..context.options() }, &context.runtime);
-    let mut connector =
-        GrpcConnector::new(runtime.clone(), options.connect_timeout, options.attempt_timeout);
-    if let Some(ca) = &flags.tikv_cacert {
-        let identity = flags.tikv_cert.as_deref().zip(flags.tikv_key.as_deref());
-        let hint = "check the files of --tikv-cacert, --tikv-cert and --tikv-key";
-        let tls = cribwork_tls::etcd::connector(ca, identity)
-            .map_err(|error| Failure::new("CW-TLS-FILE", error.to_string(), hint))?;
-        connector = connector.with_dial(Arc::new(TlsDial(tls)));
-    }
+    let identity = flags.tikv_cert.as_deref().zip(flags.tikv_key.as_deref());
+    let tls = flags.tikv_cacert.as_ref().map(|ca| cribwork_tls::etcd::connector(ca, identity));
+    let hint = "check the files of --tikv-cacert, --tikv-cert and --tikv-key";
+    let tls = tls.transpose().map_err(|it| Failure::new("CW-TLS-FILE", it.to_string(), hint))?;
+    let connector =
+        GrpcConnector::new(runtime.clone(), options.connect_timeout, options.attempt_timeout)
+            .with_dial(Arc::new(TikvDial { runtime: runtime.clone(), tls }));
     let failed = |error| Failure {
         hint: "check the address of PD, and the options that start with --tikv".to_owned(),
-        ..failure(NAME, error)
+        ..failure(TIKV, error)
     };
     let mut client = Client::connect_with(options, Arc::new(connector), runtime.clone())
         .await
@@ -68,33 +81,71 @@ pub(super) async fn tikv(
     if let Some(name) = keyspace {
         client = client.in_keyspace(name).await.map_err(failed)?;
     }
-    let mut side = Side::new(context, NAME, client, keyspace, flags).await?;
-    match (keyspace, flags.tikv_enable_ttl) {
-        (None, Some(given)) => side.has_ttls = given,
-        (None, None) if flags.raw => confirm_ttls(&side.client).await?,
-        _ => {}
+    let mut side = Side::new(context, TIKV, client, keyspace, flags).await?;
+    if flags.raw && keyspace.is_none() {
+        side.has_ttls = has_ttls(context, &side.client, flags.tikv_enable_ttl).await?;
     }
     Ok(side)
 }
 
-/// Succeeds if TiKV says that it stores TTLs, which it does in its refusal of a transactional read.
-///
-/// No other answer allows a guess: a TiKV without TTLs panics at a request for one, and an old TiKV with TTLs refuses
-/// nothing, so its keys would become permanent.
-async fn confirm_ttls(client: &Client) -> Result<(), Failure> {
-    let read = async { client.snapshot(client.timestamp().await?).get("cribwork").await };
-    let refusal = read.await.err().map(|it: ClientError| it.to_string().to_ascii_lowercase());
-    match refusal.unwrap_or_default() {
-        text if text.contains("storage_api_version: v1ttl") => Ok(()),
-        text if text.contains("storage_api_version: v2") => Err(Failure::usage(
-            "TiKV runs with API V2",
-            "pass --tikv-keyspace NAME, usually DEFAULT",
-        )),
-        _ => Err(Failure::usage(
+/// Trusts TiKV more than the flag, and never guesses: a TiKV without TTLs panics at a request for one, and the keys of
+/// a TiKV with TTLs would become permanent.
+async fn has_ttls(
+    context: &Context,
+    client: &Client,
+    given: Option<bool>,
+) -> Result<bool, Failure> {
+    let found = ask_for_ttls(client).await?;
+    if let Some(found) = found.filter(|found| given == Some(!found)) {
+        let text = format!(
+            "ignoring --tikv-enable-ttl {}, because TiKV runs with storage.enable-ttl = {found}",
+            !found
+        );
+        warn(&context.global, &text);
+    }
+    found.or(given).ok_or_else(|| {
+        Failure::usage(
             "TiKV does not say whether it stores TTLs",
             "pass --tikv-enable-ttl false; pass true only if TiKV's configuration has storage.enable-ttl = true",
-        )),
+        )
+    })
+}
+
+/// Whether TiKV stores TTLs, which it shows by refusing a transactional read; `None` if it does not say.
+async fn ask_for_ttls(client: &Client) -> Result<Option<bool>, Failure> {
+    let failed = |error| failure(TIKV, error);
+    // Cribwork has both TTLs and transactions. Only it has this call, and only its refusals have codes.
+    match client.admin().nodes().await {
+        Err(ClientError::Refused { server_code, .. }) if server_code.is_empty() => {}
+        Err(error) if !error.is_denied() => return Err(failed(error)),
+        _ => return Ok(Some(true)),
     }
+    let read = async { client.snapshot(client.timestamp().await?).get("cribwork").await };
+    let refusal = match read.await {
+        Ok(_) => {
+            let versions = client.store_versions().await.map_err(failed)?;
+            let oldest = versions.iter().map(|it| major_version(it)).min().flatten();
+            return Ok((oldest >= Some(CHECKS_API_SINCE)).then_some(false));
+        }
+        Err(error @ (ClientError::Timeout { .. } | ClientError::Connect { .. })) => {
+            return Err(failed(error));
+        }
+        Err(ref error @ ClientError::Refused { ref server_code, .. })
+            if !server_code.is_empty() =>
+        {
+            return Err(failed(error.clone()));
+        }
+        Err(error) => error.to_string().to_ascii_lowercase(),
+    };
+    if refusal.contains("storage_api_version: v2") {
+        let hint = "pass --tikv-keyspace NAME, usually DEFAULT";
+        return Err(Failure::usage("TiKV runs with API V2", hint));
+    }
+    Ok(refusal.contains("storage_api_version: v1ttl").then_some(true))
+}
+
+fn major_version(version: &str) -> Option<u32> {
+    version.trim_start_matches('v').split('.').next()?.parse().ok()
 }
 
 /// A TiKV with API V1 and no TTLs shows the rows of transactions as raw keys. Refuses to delete them, and otherwise warns.
@@ -111,7 +162,7 @@ pub(super) async fn check_raw_only(
     let commits = tikv.client.raw().with_cf("write").scan(span, 1).await;
     let why = "TiKV seems to have transactional keys, whose rows count as raw keys there";
     let hint = "select only the raw keys with --prefix";
-    match commits.map_err(|it| failure(NAME, it))?.is_empty() {
+    match commits.map_err(|it| failure(TIKV, it))?.is_empty() {
         false if deletes => return Err(Failure::usage(why, hint)),
         false => warn(&context.global, &format!("{why}; {hint}")),
         true => {}

@@ -14,6 +14,8 @@ use crate::args::TikvCopy;
 use crate::context::Context;
 use crate::output::failure::Failure;
 
+/// The name of the other cluster in messages.
+pub(super) const TIKV: &str = "TiKV";
 /// TiKV does not limit the size of a response, so pages start small, and grow towards [`PAGE_BYTES`].
 const FIRST_PAGE_ROWS: u32 = 4;
 const PAGE_ROWS_MAX: usize = 1024;
@@ -44,7 +46,12 @@ pub(super) fn bytes_of(rows: &Rows) -> usize {
 
 /// Names the cluster in the failure.
 pub(super) fn failure(name: &str, error: ClientError) -> Failure {
-    let failure = Failure::from(error);
+    let mut failure = Failure::from(error);
+    if name == TIKV && failure.code.starts_with("CW-TLS-") {
+        failure.hint =
+            "check --tikv-cacert, --tikv-cert and --tikv-key, and the names in TiKV's certificates"
+                .to_owned();
+    }
     Failure { message: format!("{name}: {}", failure.message), ..failure }
 }
 

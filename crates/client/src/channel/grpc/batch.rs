@@ -15,6 +15,7 @@ use cribwork_proto::kvrpcpb::CommandPri;
 use cribwork_proto::tikvpb::{
     BatchCommandsRequest, BatchCommandsResponse, batch_commands_request::Request,
 };
+use cribwork_types::limits::ANSWER_TOO_LARGE;
 use cribwork_types::quirk::{Quirk, strikes};
 use cribwork_types::{BoxFuture, Runtime};
 use futures_util::{FutureExt, Stream};
@@ -39,6 +40,8 @@ const PENDING_MAX: usize = 16 * 1024;
 struct Waiter {
     response: oneshot::Sender<Result<CommandResponse, ChannelError>>,
     sent: bool,
+    /// True for a scan that can ask for fewer rows.
+    is_divisible: bool,
 }
 
 #[derive(Default)]
@@ -107,7 +110,8 @@ impl BatchStream {
             }
             pending.last_id += 1;
             let id = pending.last_id;
-            pending.waiters.insert(id, Waiter { response: waiter, sent: false });
+            let is_divisible = is_divisible(&command);
+            pending.waiters.insert(id, Waiter { response: waiter, sent: false, is_divisible });
             id
         };
         let _guard = PendingGuard { pending: &self.pending, id };
@@ -117,6 +121,14 @@ impl BatchStream {
         response
             .await
             .unwrap_or_else(|_| Err(ChannelError::Unknown("the runtime has shut down".to_owned())))
+    }
+}
+
+fn is_divisible(command: &Command) -> bool {
+    match command {
+        Command::Scan(scan) => scan.limit > 1,
+        Command::RawScan(scan) => scan.limit > 1,
+        _ => false,
     }
 }
 
@@ -145,12 +157,30 @@ impl Receiver {
         self.fail_pending(why, ChannelError::Unknown);
     }
 
+    /// As [`Self::close`], after a response that is too large. A repeat would get the same one, so the scans in flight
+    /// are told to ask for fewer rows.
+    pub(super) fn close_too_large(&self, why: &str) {
+        let refusal = ChannelError::refused(format!("{ANSWER_TOO_LARGE}the client's limit: {why}"));
+        let mut pending = self.pending.lock();
+        pending.closed.get_or_insert_with(|| why.to_owned());
+        for (_, scan) in pending.waiters.extract_if(|_, it| it.sent && it.is_divisible) {
+            let _ = scan.response.send(Err(refusal.clone()));
+        }
+        drop(pending);
+        self.close(why);
+    }
+
     /// As [`Self::close`], when the store has read none of the pending requests.
     pub(super) fn close_unread(&self, why: &str) {
         self.fail_pending(why, ChannelError::Unsent);
     }
 
-    fn fail_pending(&self, why: &str, of_sent: fn(String) -> ChannelError) {
+    /// As [`Self::close`], when the node has refused the whole stream.
+    pub(super) fn refuse(&self, refusal: ChannelError) {
+        self.fail_pending(&refusal.to_string(), |_| refusal.clone());
+    }
+
+    fn fail_pending(&self, why: &str, of_sent: impl Fn(String) -> ChannelError) {
         let waiters = {
             let mut pending = self.pending.lock();
             pending.closed.get_or_insert_with(|| why.to_owned());

@@ -5,6 +5,7 @@
 //! * `admin`: one node's admin service.
 //! * `feed`: one node's change feed and cursors.
 //! * `namespaces`: one node's `Namespaces` service.
+//! * `permanent`: the failures of a batch stream that are not worth a retry.
 //! * `probe`: finds out what runs at an endpoint.
 
 mod admin;
@@ -12,6 +13,7 @@ mod batch;
 mod feed;
 mod namespaces;
 mod pd;
+mod permanent;
 mod probe;
 mod store;
 
@@ -26,7 +28,6 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 use crate::Probed;
-use crate::channel::endpoints::is_tls_code;
 use crate::channel::{
     AdminChannel, ChannelError, Connector, FeedChannel, NamespaceChannel, PdChannel, StoreChannel,
 };
@@ -50,6 +51,12 @@ pub trait Dial: Send + Sync + 'static {
     /// True if its connections use TLS, so that it may dial `https` addresses.
     fn is_tls(&self) -> bool {
         false
+    }
+
+    /// The encodings in which the stores may compress their responses.
+    #[doc(hidden)]
+    fn encodings(&self) -> &[tonic::codec::CompressionEncoding] {
+        &[]
     }
 }
 
@@ -120,14 +127,8 @@ impl GrpcConnector {
 #[async_trait]
 impl Connector for GrpcConnector {
     async fn connect_store(&self, address: &str) -> Result<Arc<dyn StoreChannel>, ChannelError> {
-        // A store with a bad certificate is like one that is down: another replica may serve.
-        let channel = self.open(address).await.map_err(|error| match error {
-            ChannelError::Refused { code, message, .. } if is_tls_code(&code) => {
-                ChannelError::Unsent(message)
-            }
-            error => error,
-        })?;
-        Ok(Arc::new(store::GrpcStore::new(channel, self.runtime.clone())))
+        let store = store::GrpcStore::new(self.open(address).await?, self.runtime.clone());
+        Ok(Arc::new(store.accepting(self.dial.encodings())))
     }
 
     async fn connect_pd(&self, endpoints: &[String]) -> Result<Arc<dyn PdChannel>, ChannelError> {

@@ -227,6 +227,17 @@ impl GrpcPd {
         })
         .await
     }
+
+    /// The stores that have not been removed.
+    async fn stores(&self) -> Result<Vec<metapb::Store>, ChannelError> {
+        let request =
+            pdpb::GetAllStoresRequest { header: self.header(), exclude_tombstone_stores: true };
+        let mut response =
+            self.call(|mut pd| async move { pd.get_all_stores(request).await }).await?;
+        checked(response.header)?;
+        response.stores.retain(|store| store.state() != metapb::StoreState::Tombstone);
+        Ok(response.stores)
+    }
 }
 
 impl Link {
@@ -274,11 +285,17 @@ fn checked(header: Option<pdpb::ResponseHeader>) -> Result<ClusterId, ChannelErr
         Some(error) => Err(ChannelError::Refused {
             code: String::new(),
             hint: String::new(),
-            // There is no leader yet, or the leader's state is still incomplete.
-            retryable: true,
+            retryable: !is_permanent(&error),
             message: error.message,
         }),
     }
+}
+
+/// Most other errors mean that there is no leader yet, or that the leader's state is still incomplete.
+fn is_permanent(error: &pdpb::Error) -> bool {
+    use pdpb::ErrorType::{IncompatibleVersion, InvalidValue};
+    matches!(error.r#type(), IncompatibleVersion | InvalidValue)
+        || error.message.contains("mismatch cluster id")
 }
 
 fn missing(what: &str) -> ChannelError {
@@ -384,26 +401,19 @@ impl PdChannel for GrpcPd {
     }
 
     async fn get_all_stores(&self) -> Result<Vec<StoreAddress>, ChannelError> {
-        let request =
-            pdpb::GetAllStoresRequest { header: self.header(), exclude_tombstone_stores: true };
-        let response = self.call(|mut pd| async move { pd.get_all_stores(request).await }).await?;
-        checked(response.header)?;
-        let gone = |store: &metapb::Store| store.state() == metapb::StoreState::Tombstone;
-        let stores = response.stores.into_iter().filter(|store| !gone(store));
-        Ok(stores
-            .map(|store| StoreAddress { id: StoreId(store.id), address: store.address })
-            .collect())
+        let stores = self.stores().await?.into_iter();
+        Ok(stores.map(|it| StoreAddress { id: StoreId(it.id), address: it.address }).collect())
+    }
+
+    async fn store_versions(&self) -> Result<Vec<String>, ChannelError> {
+        Ok(self.stores().await?.into_iter().map(|store| store.version).collect())
     }
 
     async fn store_zones(&self) -> Result<Vec<(StoreId, String)>, ChannelError> {
-        let request =
-            pdpb::GetAllStoresRequest { header: self.header(), exclude_tombstone_stores: true };
-        let response = self.call(|mut pd| async move { pd.get_all_stores(request).await }).await?;
-        checked(response.header)?;
         let zone = |store: metapb::Store| {
             Some((StoreId(store.id), store.labels.into_iter().find(|it| it.key == "zone")?.value))
         };
-        Ok(response.stores.into_iter().filter_map(zone).collect())
+        Ok(self.stores().await?.into_iter().filter_map(zone).collect())
     }
 
     async fn members(&self) -> Result<Members, ChannelError> {

@@ -11,6 +11,7 @@ use parking_lot::RwLock;
 use tonic::transport::Channel;
 
 use super::batch::{BatchStream, Batcher, Receiver};
+use super::permanent::{is_too_large, stream_refusal};
 use super::{RESPONSE_BYTES_MAX, chain, channel_error};
 use crate::channel::{
     ChannelError, Command, CommandResponse, StoreChannel, UnaryRequest, UnaryResponse,
@@ -32,6 +33,12 @@ impl GrpcStore {
         Self { client, txn, runtime, stream: RwLock::default() }
     }
 
+    /// Accepts responses that the store has compressed with one of `encodings`.
+    pub(super) fn accepting(self, encodings: &[tonic::codec::CompressionEncoding]) -> Self {
+        let client = encodings.iter().copied().fold(self.client, TikvClient::accept_compressed);
+        Self { client, ..self }
+    }
+
     fn stream(&self) -> Arc<BatchStream> {
         let is_open = |stream: &Arc<BatchStream>| !stream.is_closed();
         if let Some(stream) = self.stream.read().clone().filter(is_open) {
@@ -51,6 +58,9 @@ impl GrpcStore {
 /// before the first request.
 async fn run(mut client: TikvClient<Channel>, batcher: Batcher, receiver: Receiver) {
     let mut responses = match client.batch_commands(batcher).await {
+        Err(status) if let Some(refusal) = stream_refusal(&status) => {
+            return receiver.refuse(refusal);
+        }
         Ok(responses) => responses.into_inner(),
         Err(status) => return receiver.close(&chain(&status)),
     };
@@ -60,6 +70,9 @@ async fn run(mut client: TikvClient<Channel>, batcher: Batcher, receiver: Receiv
             Ok(None) => break "the store ended the stream".to_owned(),
             Err(status) if is_planned_stop(&status) => {
                 return receiver.close_unread(status.message());
+            }
+            Err(status) if is_too_large(&status) => {
+                return receiver.close_too_large(status.message());
             }
             Err(status) => break chain(&status),
         }

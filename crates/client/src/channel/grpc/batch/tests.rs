@@ -128,3 +128,17 @@ async fn a_background_commit_is_sent_with_the_next_request() {
     assert!(batcher.next().now_or_never().is_none(), "others may be about to join it");
     assert_eq!(batcher.next().now_or_never().flatten().unwrap().request_ids, [4]);
 }
+
+#[tokio::test]
+async fn after_a_response_that_is_too_large_only_scans_are_refused() {
+    let (stream, mut batcher) = BatchStream::new(TestRuntime::new());
+    let scan = Command::RawScan(kvrpcpb::RawScanRequest { limit: 2, ..Default::default() });
+    let server = async {
+        assert_eq!(batcher.next().await.unwrap().request_ids, [1, 2]);
+        stream.receiver().close_too_large("large");
+    };
+    let (scan, put, ()) =
+        join!(stream.call(scan), stream.call(Command::RawPut(Default::default())), server);
+    assert!(crate::ClientError::from_channel("scan", scan.unwrap_err()).is_response_too_large());
+    assert_eq!(put, Err(ChannelError::Unknown("large".into())));
+}

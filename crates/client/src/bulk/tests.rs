@@ -7,7 +7,7 @@ use bytes::Bytes;
 use cribwork_types::limits::VALUE_BYTES_MAX;
 use cribwork_types::{KeyRange, Runtime};
 
-use crate::bulk::{BulkError, BulkRow, BulkWriter, Expiry, Retry};
+use super::{BulkError, BulkRow, BulkWriter, Expiry, Retry};
 use crate::testing::{Cluster, Fault, TestRuntime, bytes};
 use crate::{Client, ClientError};
 
