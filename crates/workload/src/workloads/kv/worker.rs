@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use cribwork_client::bulk::{BulkRow, BulkWriter};
-use cribwork_client::{Client, ClientError, TransactOptions, Transaction};
+use cribwork_client::{Client, ClientError};
 use cribwork_types::{KeyRange, Runtime};
 use futures::future::ready;
 use futures::{StreamExt, TryStreamExt, stream};
