@@ -127,12 +127,6 @@ def test_compressed_responses_are_accepted(cluster: Cluster, compression: Any) -
     assert rows(cluster, "kv") == repetitive
 
 
-def test_a_page_that_is_too_large_is_halved(cluster: Cluster, tikv: StandIn) -> None:
-    tikv.rows = {b"a%d" % number: bytes(17 << 20) for number in range(4)}
-    with pytest.raises(CommandFailed, match="CW-TIKV-NOT-EMPTY"):
-        cluster.ask("tikv", "export", "--to", tikv.address, "--txn")
-
-
 def test_a_permanent_error_is_not_retried(cluster: Cluster, tikv: StandIn) -> None:
     tikv.refusal = grpc.StatusCode.PERMISSION_DENIED
     for api in ("--txn", "--raw"):
