@@ -27,6 +27,9 @@ const SEARCH_ROWS_MAX: usize = 64 * 1024;
 /// Marks are this many times closer together than the history is long.
 const MARKS_PER_HISTORY: u64 = 24;
 
+/// After an outage, every hold has at least this long left. Backups and snapshots renew theirs every minute.
+const HOLD_GRACE_MS: u64 = 5 * 60 * 1000;
+
 /// Versions that no read needs any more.
 #[derive(Debug, Default)]
 pub struct Garbage {
@@ -109,6 +112,23 @@ impl Draft {
         }
         self.state.floor = self.state.floor.max(floor);
         Ok(())
+    }
+
+    /// Gives the holders time to renew their holds. It must precede all other work after an outage.
+    ///
+    /// # Errors
+    /// If the rows cannot be read.
+    #[doc(hidden)]
+    pub fn extend_holds(&mut self) -> Result<(), Stop> {
+        self.atomically(|draft| {
+            let until_ms = draft.conditions.now_ms + HOLD_GRACE_MS;
+            for (row, hold) in draft.holds_in_place()? {
+                if hold.until_ms < until_ms {
+                    draft.write(row, encoded(&Hold { until_ms, ..hold }));
+                }
+            }
+            Ok(())
+        })
     }
 
     /// Ends the holds that keep too much. On a full disk, those are all that keep anything. Otherwise brief holds stay,

@@ -83,6 +83,9 @@ fn simulate(plan: &Plan, fail_fast: bool, wanted: &[&str]) -> anyhow::Result<Rep
         stopped: false,
     };
     traffic::start(&mut run.cluster.sim, plan, &run.shared);
+    if plan.has_lease_outages() {
+        traffic::etcd::start_lease_outages(&mut run.cluster.sim, run.shared.clone());
+    }
     if plan.has_lease_churn() {
         traffic::etcd::start_lease_churn(&mut run.cluster.sim, run.shared.clone());
     }

@@ -33,6 +33,7 @@ fn evaluate(draft: &mut Draft, work: &Work) -> Result<Answer, Stop> {
         Work::Lease(Due::Expiry(id)) => draft.expire(*id)?,
         Work::Lease(Due::Checkpoint { id, left_ms }) => draft.checkpoint(*id, *left_ms)?,
         Work::ExpireHistory(history_ms) => draft.expire_history(*history_ms)?,
+        Work::ExtendHolds => draft.extend_holds()?,
         Work::ShedHolds { is_disk_low } => draft.shed_holds(*is_disk_low)?,
         Work::Forget(rows, ended) => {
             draft.forget(rows, None)?;

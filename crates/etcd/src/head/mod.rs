@@ -2,7 +2,7 @@
 //!
 //! * `saves`, `context`: what all snapshots and all heads of a store share.
 //! * `leases`, `queue`, `batch`: deadlines, waiting requests, and their evaluation.
-//! * `upkeep`: automatic compaction, the purge, and splitting segments off.
+//! * `upkeep`: the leases' clock, automatic compaction, the purge, and splitting segments off.
 //! * `sequencer`: the task that orders all writes.
 //! * `counts`, `read`: reads.
 

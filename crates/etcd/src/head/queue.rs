@@ -23,6 +23,8 @@ pub(super) enum Work {
     Lease(Due),
     /// See `Draft::expire_history`.
     ExpireHistory(u64),
+    /// See `Draft::extend_holds`.
+    ExtendHolds,
     /// See `Draft::shed_holds`.
     ShedHolds {
         is_disk_low: bool,

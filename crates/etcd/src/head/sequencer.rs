@@ -19,7 +19,7 @@ use super::batch::Batch;
 use super::context::Context;
 use super::leases::{Due, Leases};
 use super::queue::{Job, Queue, Work};
-use super::upkeep::Upkeep;
+use super::upkeep::{EXPIRY_PERIOD_MAX, Upkeep};
 use crate::errors::{no_leader, of_raft, of_stop};
 use crate::hub::Hub;
 
@@ -28,6 +28,8 @@ const IDLE_PERIOD: Duration = Duration::from_secs(1);
 /// After this time without a write, followers get what is deferred for them. One that then loses its quorum has applied
 /// all that was acknowledged.
 const FLUSH_AFTER: Duration = Duration::from_millis(50);
+/// A leader that serves completes a batch for the expiry of history more often than this.
+const BATCH_GAP_MAX: Duration = EXPIRY_PERIOD_MAX.saturating_mul(2);
 /// The pause after a failure.
 const FAILURE_PAUSE: Duration = Duration::from_millis(10);
 /// The engine's write pressure is sampled after this many bytes.
@@ -140,8 +142,8 @@ impl Sequencer {
         replica.propose(&token, WriteBatch::new()).await.map_err(of_raft)?;
         let run = Run { replica, term: token.term() };
         self.recover(run).await?;
-        let Self { context, name, queue, state, .. } = self;
-        let upkeep = Upkeep { context, name, replica, queue, state };
+        let Self { context, name, queue, leases, state, .. } = self;
+        let upkeep = Upkeep { context, name, replica, queue, leases, state };
         tokio::select! {
             biased;
             ended = self.write_batches(run) => ended,
@@ -186,19 +188,13 @@ impl Sequencer {
         let (runtime, mut unpaced) = (&self.context.parts.runtime, 0);
         let is_importing = || !self.state.lock().importing.is_empty();
         let was_importing = is_importing();
-        let mut flush_at: Option<Duration> = None;
+        let (mut flush_at, mut written_at) = (None::<Duration>, None);
         while is_importing() == was_importing {
             if flush_at.take_if(|at| *at <= runtime.now()).is_some() {
                 run.replica.flush_followers();
             }
-            let idle = self
-                .leases
-                .next_due()
-                .into_iter()
-                .chain(flush_at)
-                .min()
-                .map_or(IDLE_PERIOD, |due| due.saturating_sub(runtime.now()).min(IDLE_PERIOD));
-            if self.queue.is_empty() && !idle.is_zero() {
+            if self.queue.is_empty() && !self.leases.has_due() {
+                let idle = flush_at.map_or(IDLE_PERIOD, |at| at.saturating_sub(runtime.now()));
                 _ = runtime.timeout(idle, self.queue.filled.notified()).await;
                 if !run.replica.leads() || run.replica.leader().term != run.term {
                     return Err(no_leader("the term has ended"));
@@ -207,7 +203,7 @@ impl Sequencer {
             }
             // Lets the other requests that have arrived join the batch.
             tokio::task::yield_now().await;
-            let bytes = self.write_batch(run, was_importing).await?;
+            let bytes = self.write_batch(run, was_importing, &mut written_at).await?;
             unpaced += bytes;
             if unpaced >= PACED_BYTES {
                 let bytes = std::mem::take(&mut unpaced) as f64;
@@ -222,12 +218,21 @@ impl Sequencer {
         Ok(())
     }
 
-    /// Evaluates, writes and answers one batch. Returns its size, or why the run must end.
-    async fn write_batch(&self, run: Run<'_>, is_importing: bool) -> Result<usize, Failure> {
+    /// Evaluates, writes and answers one batch. Returns its size, or why the run must end. `written_at` is when the
+    /// run's last batch succeeded.
+    async fn write_batch(
+        &self,
+        run: Run<'_>,
+        is_importing: bool,
+        written_at: &mut Option<Duration>,
+    ) -> Result<usize, Failure> {
         let (context, view) = (&self.context, run.view().await?);
         let mut batch = Batch::open(context, &self.name, &view).await?;
-        let due = self.leases.take_due(context.now());
-        batch.left.extend(due.into_iter().map(|due| Job::own(Work::Lease(due))));
+        let follows_outage = written_at.is_none_or(|at| context.now() > at + BATCH_GAP_MAX);
+        let extension =
+            (follows_outage && !mutant!("etcd-outage-ends-holds")).then_some(Work::ExtendHolds);
+        let due = self.leases.take_due().into_iter().map(Work::Lease);
+        batch.left.extend(extension.into_iter().chain(due).map(Job::own));
         self.queue.take(&mut batch.left);
         let taken = context.now();
         let Batch { draft, left, results } = batch.evaluate(context).await;
@@ -250,6 +255,7 @@ impl Sequencer {
             context.parts.runtime.sleep(FAILURE_PAUSE).await;
             return Ok(0);
         }
+        *written_at = Some(evaluation.start);
         let Commit { after, state, changes, lease_events, .. } = commit;
         self.hub.accounts.observe(state.accounts_version);
         // The revisions that an import skips must reach the hub as a gap, which makes watchers check for a compaction.

@@ -8,17 +8,23 @@ use cribwork_multiraft::Replica;
 use cribwork_namespace::{Draft, Failure, Purge, State, keys};
 use cribwork_types::namespace::Name;
 use cribwork_types::quirk::{Quirk, at_work};
-use cribwork_types::{Cf, RuntimeExt};
+use cribwork_types::{Cf, RuntimeExt, mutant};
 use parking_lot::Mutex;
 
 use super::context::Context;
+use super::leases::Leases;
 use super::queue::{Queue, Work};
 use crate::errors::{no_leader, of_raft, of_stop};
 
 /// Interval between the checks for work.
 const PERIOD: Duration = Duration::from_millis(500);
+/// Bounds of the interval at which a leader with leases confirms that it serves.
+const CONFIRM_PERIOD_MIN: Duration = Duration::from_millis(10);
+const CONFIRM_PERIOD_MAX: Duration = Duration::from_millis(250);
+/// A longer time without a confirmation is an outage, among near nodes. It is etcd's election timeout.
+const OUTAGE_MIN: Duration = Duration::from_secs(1);
 /// Bounds of the interval at which history expires.
-const EXPIRY_PERIOD_MAX: Duration = Duration::from_secs(30);
+pub(super) const EXPIRY_PERIOD_MAX: Duration = Duration::from_secs(30);
 const EXPIRIES_PER_HISTORY: u32 = 8;
 /// The size of a segment under [`Quirk::SmallRanges`].
 const SMALL_SEGMENT_BYTES: u64 = 4 << 10;
@@ -28,6 +34,7 @@ pub(super) struct Upkeep<'s> {
     pub(super) name: &'s Name,
     pub(super) replica: &'s Arc<Replica>,
     pub(super) queue: &'s Queue,
+    pub(super) leases: &'s Leases,
     pub(super) state: &'s Mutex<State>,
 }
 
@@ -35,6 +42,7 @@ impl Upkeep<'_> {
     /// Never returns.
     pub(super) async fn run(&self) {
         futures::join!(
+            self.confirm_leases(),
             self.expire_history(),
             self.shed_holds(),
             self.purge_when_due(),
@@ -49,6 +57,27 @@ impl Upkeep<'_> {
     fn report(&self, what: &str, result: Result<(), Failure>) {
         if let Err(failure) = result {
             tracing::debug!(namespace = %self.name, why = failure.detail, "cannot {what} now");
+        }
+    }
+
+    /// Lets the leases' time pass while this leader can answer keep-alives, and wakes the sequencer for what is due.
+    async fn confirm_leases(&self) {
+        let (context, leases) = (self.context, self.leases);
+        loop {
+            let wait = leases.next_due().map_or(PERIOD, |due| {
+                due.saturating_sub(context.now()).clamp(CONFIRM_PERIOD_MIN, CONFIRM_PERIOD_MAX)
+            });
+            context.parts.runtime.sleep(wait).await;
+            let needs_no_read = leases.next_due().is_none() || self.replica.lease_term().is_some();
+            if needs_no_read
+                || mutant!("etcd-outage-ends-leases")
+                || self.replica.read().await.is_ok()
+            {
+                leases.confirm(context.now(), context.parts.multi.timeout_for(OUTAGE_MIN, 2));
+            }
+            if leases.has_due() {
+                self.queue.filled.notify_one();
+            }
         }
     }
 

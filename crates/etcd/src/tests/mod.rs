@@ -2,6 +2,7 @@
 
 mod harness;
 mod maintenance;
+mod outages;
 mod reads;
 mod saves;
 mod users;

@@ -16,7 +16,8 @@ use crate::env::clock::{HostClock, SimRuntime, SimTime};
 use crate::env::disk::{DiskEngine, SimDisk};
 use crate::env::links::Links;
 use crate::env::network::{
-    ETCD_PORT, NodeNetwork, PORT, PROTECTED_NAMESPACE, SimNetwork, address, etcd_address, name,
+    ETCD_PORT, NodeNetwork, PORT, PROTECTED_NAMESPACE, QUIET_NAMESPACE, SimNetwork, address,
+    etcd_address, name,
 };
 use crate::plan::Plan;
 use crate::random::Random;
@@ -39,6 +40,7 @@ pub(crate) struct Host {
     log_entries_max: u64,
     has_tenants: bool,
     has_etcd: bool,
+    has_lease_outages: bool,
     seed: u64,
     links: Option<Arc<Links>>,
     incarnation: Mutex<Incarnation>,
@@ -90,6 +92,7 @@ impl Host {
             log_entries_max: plan.log_entries_max,
             has_tenants: plan.has_tenants(),
             has_etcd: plan.has_etcd() || plan.network_fault().is_some(),
+            has_lease_outages: plan.has_lease_outages(),
             links,
             seed: plan.seed,
             incarnation: Mutex::default(),
@@ -183,8 +186,13 @@ impl Host {
             etcd.advertise = Some(etcd_address(self.number));
             etcd.progress_interval = PROGRESS_INTERVAL;
         }
-        if self.has_etcd && crate::plan::has_etcd_users(self.seed) {
-            let ((namespace, port), host) = (PROTECTED_NAMESPACE, name(self.number));
+        let has_users = self.has_etcd && crate::plan::has_etcd_users(self.seed);
+        let others = [
+            has_users.then_some(PROTECTED_NAMESPACE),
+            self.has_lease_outages.then_some(QUIET_NAMESPACE),
+        ];
+        for (namespace, port) in others.into_iter().flatten() {
+            let host = name(self.number);
             etcd.namespaces.extend(
                 format!("{namespace}=0.0.0.0:{port},{host}:{port}")
                     .parse::<cribwork_server::EtcdNamespace>(),

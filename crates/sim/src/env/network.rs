@@ -21,6 +21,8 @@ use super::shaped::ShapedStream;
 pub(crate) const PORT: u16 = 20160;
 /// Port of the etcd namespace on every host, in runs that have one.
 pub(crate) const ETCD_PORT: u16 = 2379;
+/// The name and the port of the namespace that has only leases, in runs that have one.
+pub(crate) const QUIET_NAMESPACE: (&str, u16) = ("quiet", 2579);
 /// The name and the port of the namespace that has users, in runs that have one.
 pub(crate) const PROTECTED_NAMESPACE: (&str, u16) = ("protected", 2381);
 

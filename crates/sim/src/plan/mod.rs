@@ -634,7 +634,12 @@ impl Plan {
 
     /// Whether the nodes serve an etcd namespace, and clients use it.
     pub(crate) fn has_etcd(&self) -> bool {
-        self.workload() == Workload::Etcd || self.has_lease_churn()
+        self.workload() == Workload::Etcd || self.has_lease_churn() || self.has_lease_outages()
+    }
+
+    /// Whether an etcd client renews leases through losses of quorum.
+    pub(crate) fn has_lease_outages(&self) -> bool {
+        self.workload() == Workload::EtcdLeaseOutages
     }
 
     /// Whether some etcd clients only grant and revoke leases.

@@ -271,6 +271,8 @@ static NAMED_ONLY: &[Scenario] = {
         // Four more workers grant and revoke leases, and responses are lost.
         scenario("etcd-lease-churn", &[], &[LoseAnswer], 1000, light)
             .with(Workload::EtcdLeaseChurn),
+        // All nodes lose each other for longer than a lease lives, while its holder keeps renewing it.
+        scenario("etcd-lost-quorums", &[], &[], 1000, light).with(Workload::EtcdLeaseOutages),
     ]
 };
 

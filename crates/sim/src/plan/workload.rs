@@ -20,6 +20,8 @@ pub(super) enum Workload {
     Etcd,
     /// etcd clients, of which some only grant and revoke leases. No seed selects it.
     EtcdLeaseChurn,
+    /// etcd clients, of which one renews leases through losses of quorum. No seed selects it.
+    EtcdLeaseOutages,
 }
 
 impl Workload {

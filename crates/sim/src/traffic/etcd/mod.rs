@@ -9,10 +9,12 @@
 //! - `maintenance`: serializable reads, hashes and alarms.
 //! - `replacing`: replaces and deletes a second namespace.
 //! - `users`: enables and disables authentication in a third one.
+//! - `outages`: renews leases in a fourth one, through losses of quorum.
 
 mod keys;
 mod leases;
 mod maintenance;
+mod outages;
 mod record;
 mod replacing;
 mod session;
@@ -28,6 +30,7 @@ use cribwork_checker::etcd::{Keys, Outcome, Reply, Request};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
+pub(crate) use self::outages::start_lease_outages;
 pub(crate) use self::record::Record;
 use self::session::Session;
 use super::{Phase, RECOVERY_SUCCESSES, Shared};

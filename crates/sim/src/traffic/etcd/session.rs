@@ -120,7 +120,7 @@ impl Session {
     }
 }
 
-async fn send(channel: Channel, request: &Request) -> Result<Outcome, Status> {
+pub(super) async fn send(channel: Channel, request: &Request) -> Result<Outcome, Status> {
     match *request {
         Request::Kv(ref op) => send_op(KvClient::new(channel), op).await,
         Request::Compact(revision) => {

@@ -1,0 +1,58 @@
+//! Leases and holds, while the leader of the head has no quorum.
+
+use std::time::Duration;
+
+use cribwork_namespace::{Reply, Request};
+use cribwork_proto::cribwork::namespaces::{ExportRequest, HoldRequest};
+use cribwork_proto::etcd::etcdserverpb::LeaseGrantRequest;
+use cribwork_testkit::wait_for;
+
+use super::harness::{Cluster, head, put};
+use crate::client::Client;
+
+/// Cuts all links for `time`, and returns the client of the leader once it serves again.
+async fn outage(cluster: &Cluster, time: Duration) -> Client {
+    cluster.network.set_down(true);
+    cluster.clients[0].parts().runtime.sleep(time).await;
+    cluster.network.set_down(false);
+    let leader = async || {
+        let client = cluster.clients.iter().find(|it| head(it).leads())?;
+        client.state().await.is_ok().then(|| client.clone())
+    };
+    let mut client = wait_for("a leader", leader).await;
+    client.credentials = None;
+    client
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_gets_its_time_again_after_an_outage() {
+    let cluster = Cluster::start().await;
+    for id in [1, 2] {
+        cluster.clients[0].call(Request::Grant(LeaseGrantRequest { id, ttl: 5 })).await.unwrap();
+    }
+    let client = outage(&cluster, Duration::from_secs(6)).await;
+    cluster.clients[0].parts().runtime.sleep(Duration::from_secs(3)).await;
+    let renew = async |id| client.call(Request::KeepAlive(id)).await.unwrap().reply;
+    assert_eq!(renew(1).await, Some(Reply::Ttl(5)), "an outage ended a lease");
+    cluster.clients[0].parts().runtime.sleep(Duration::from_secs(3)).await;
+    assert_eq!([renew(1).await, renew(2).await], [5, 0].map(|it| Some(Reply::Ttl(it))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hold_can_be_renewed_after_an_outage() {
+    let cluster = Cluster::start().await;
+    let hold = HoldRequest { name: "backup".into(), ttl_ms: 60_000, ..Default::default() };
+    let revision = cluster.clients[0].call(Request::Hold(hold)).await.unwrap().revision;
+    let client = outage(&cluster, Duration::from_secs(70)).await;
+    let survives_compaction = async || {
+        let newest = client.call(put("a")).await.unwrap().revision;
+        client.call(Request::Compact(newest)).await.unwrap();
+        client.call(Request::Export(ExportRequest { revision, ..Default::default() })).await.is_ok()
+    };
+    assert!(survives_compaction().await, "an outage ended a hold");
+    for _ in 0..6 {
+        cluster.clients[0].parts().runtime.sleep(Duration::from_secs(55)).await;
+        client.call(put("a")).await.unwrap();
+    }
+    assert!(!survives_compaction().await, "an abandoned hold did not end");
+}
