@@ -96,6 +96,13 @@ impl Caller {
         &self.0.identity
     }
 
+    /// The same connection under another name, for the audit log.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn named(&self, user: String) -> Self {
+        self.0.authority.caller(Identity { user, ..self.0.identity.clone() })
+    }
+
     /// The value of [`ON_BEHALF_HEADER`] that names it.
     pub fn header(&self) -> String {
         hex::encode(&self.0.identity.user)

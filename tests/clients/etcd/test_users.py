@@ -220,6 +220,37 @@ def test_users_survive_a_restore_and_go_with_their_namespace(tmp_path: Path) -> 
         assert Etcdctl(cluster.etcd(), "--user=alice:changed")("get", "a/k") == "a/k\nv\n"
 
 
+def test_users_of_the_cluster_take_nothing_from_their_namesakes(tmp_path: Path) -> None:
+    certs = issue(tmp_path / "certs")
+    with running_etcd_cluster(tmp_path, certs, [], (1,)) as cluster:
+        for user in ("alice", "ops"):
+            cert(certs, "user", user)
+        admin, alice, ops = (Gateway(cluster.etcd().as_user(it)) for it in ("root", "alice", "ops"))
+        protect(admin)
+        admin.call("auth/user/add", name="ops", password="secret")
+        admin.call("auth/user/grant", user="ops", role="root")
+        for line in (
+            "config set auth on",
+            "user create alice",
+            "user create ops",
+            "role create both",
+            "user grant alice both",
+            "role grant both write --space etcd --prefix default/b/",
+        ):
+            cluster.ask(*line.split())
+        for key in ("a/k", "b/k"):
+            alice.put(key, "v")
+        refuses(alice, DENIED, "c/k")
+        assert alice.call("auth/user/get", name="alice")["roles"] == ["app"]
+        assert outcome(alice, "auth/user/add", name="eve")[1].endswith(DENIED)
+        assert outcome(alice, "maintenance/transfer-leadership", targetID=1)[1].endswith(DENIED)
+        ops.call("auth/user/delete", name="alice")
+        ops.call("maintenance/defragment")
+        assert ops.call("auth/user/list")["users"] == ["ops", "root"]
+        refuses(alice, DENIED)
+        assert alice.get("b/k") == b"v"
+
+
 def test_an_etcd_root_has_no_right_in_a_cluster_that_uses_its_own(tmp_path: Path) -> None:
     certs, address, location = issue(tmp_path / "certs"), free_address(), str(tmp_path / "backup")
     with running_etcd_cluster(tmp_path, certs, ["--etcd-namespace", f"other={address}"], (1,)) as cluster:

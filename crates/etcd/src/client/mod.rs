@@ -130,16 +130,33 @@ impl Client {
         {
             return Err(FailureKind::NoLeader.into());
         }
-        let tenant = self.caller.as_ref().and_then(Caller::tenant);
         let mut operation = Operation::new(&self.name, request);
+        let mut own = None;
+        if self.needs_namesake(|it| rights::needs(it, &self.name, &operation.request)) {
+            own = Box::pin(self.namesake()).await;
+        }
+        let result = own.as_ref().unwrap_or(self).run_operation(&mut operation).await;
+        // Only the head knows whether the cluster's grants cover the keys of a lease.
+        if result.as_ref().is_err_and(|it| it.kind == FailureKind::PermissionDenied)
+            && own.is_none()
+            && let Some(own) = self.known_namesake()
+        {
+            let mut again = Operation::new(&self.name, operation.request);
+            return Box::pin(own.run_operation(&mut again)).await;
+        }
+        result
+    }
+
+    async fn run_operation(&self, operation: &mut Operation) -> Result<Answer, Failure> {
+        let tenant = self.caller.as_ref().and_then(Caller::tenant);
         if let Some(tenant) = &tenant {
-            rights::admit(tenant, &mut operation, self.parts().runtime.now())?;
+            rights::admit(tenant, operation, self.parts().runtime.now())?;
         }
         let metrics = &self.parts().metrics;
         let is_write = writes(&operation.request);
         if is_write { &metrics.writes } else { &metrics.reads }.inc();
         for _ in 0..READ_ATTEMPTS {
-            let mut answer = self.ask_as_user(&mut operation).await?;
+            let mut answer = self.ask_as_user(operation).await?;
             if !answer.missing.is_empty() {
                 match Box::pin(self.fetch_values(&mut answer)).await {
                     Ok(true) => {}

@@ -1,15 +1,18 @@
 //! Identifies a caller among the namespace's own users, and checks its requests by etcd's rules.
+//!
+//! A certificate may name both a user of the cluster and one of the namespace, its *namesake*. A request that the
+//! cluster's grants do not allow then runs as the namesake, so a user of the cluster takes no permission away.
 
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use cribwork_auth::accounts::{AccountTable, Claims, Permissions};
 use cribwork_auth::audit::Outcome;
-use cribwork_auth::{ANONYMOUS, Access, Caller};
+use cribwork_auth::{ANONYMOUS, Access, Caller, Need, Rights};
 use cribwork_namespace::{Answer, Failure, FailureKind, Request, interval, is_serializable};
 use cribwork_proto::etcd::etcdserverpb::TxnRequest;
 use cribwork_proto::etcd::etcdserverpb::request_op::Request as Op;
-use cribwork_types::KeyRange;
+use cribwork_types::{KeyRange, mutant};
 
 use super::{Client, Freshness, rights};
 use crate::route::Operation;
@@ -138,8 +141,48 @@ impl Client {
         Ok(Some(NamespaceUser { name, permissions }))
     }
 
-    /// Checks that the caller may read `keys`, by this node's copy of the accounts.
-    pub(crate) fn check_user_reads(&self, call: &str, keys: &KeyRange) -> Result<(), Failure> {
+    /// The name in the caller's certificate, if it has sent no token and the cluster's rights apply to it.
+    fn certified_name(&self) -> Option<(&Caller, &str)> {
+        match self.credentials.as_ref()?.proof.as_deref()? {
+            Proof::Certificate(name) if !mutant!("etcd-user-shadowed") => {
+                Some((self.caller.as_ref()?, name))
+            }
+            _ => None,
+        }
+    }
+
+    /// True if the caller may have a namesake, and the cluster would refuse what it `needs`. Nothing is audited.
+    pub(super) fn needs_namesake(&self, needs: impl FnOnce(&Rights) -> Result<(), Need>) -> bool {
+        let tenant = self.certified_name().and_then(|(caller, _)| caller.tenant());
+        tenant.is_some_and(|it| it.restriction().is_some_and(|rights| needs(rights).is_err()))
+    }
+
+    /// The caller as its namesake, if this node's copy of the accounts has one.
+    pub(super) fn known_namesake(&self) -> Option<Self> {
+        let ((caller, name), table) = (self.certified_name()?, self.hub.accounts.table());
+        table.permissions(name).filter(|_| table.accounts().enabled)?;
+        let mut own = self.clone();
+        own.caller = None;
+        own.credentials.as_mut()?.outsider = Some(caller.named(format!("{}/{name}", self.name)));
+        Some(own)
+    }
+
+    /// The same, after an update of the copy if it has none. Without a leader, the copy decides.
+    pub(super) async fn namesake(&self) -> Option<Self> {
+        if self.known_namesake().is_none() {
+            _ = self.refresh_accounts(Freshness::Available).await;
+        }
+        self.known_namesake()
+    }
+
+    /// Checks that the caller may read `keys`, by the cluster's rights and this node's copy of the accounts.
+    pub(crate) fn check_reads(&self, call: &str, keys: &KeyRange) -> Result<(), Failure> {
+        if self.needs_namesake(|it| rights::on_keys(it, &self.name, Access::Read, keys))
+            && let Some(own) = self.known_namesake()
+        {
+            return own.check_reads(call, keys);
+        }
+        self.check(call, Access::Read, keys)?;
         let table = self.hub.accounts.table();
         let checked = self.user(&table).and_then(|user| match user {
             Some(user) if !user.permissions.allows(Access::Read, keys) => Err(denied()),

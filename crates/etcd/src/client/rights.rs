@@ -54,7 +54,7 @@ fn granted(rights: &Rights, name: &Name, access: Access) -> Vec<KeyRange> {
     inside.map(|it| plain(it.intersection(&whole))).collect()
 }
 
-fn needs(rights: &Rights, name: &Name, request: &Request) -> Result<(), Need> {
+pub(super) fn needs(rights: &Rights, name: &Name, request: &Request) -> Result<(), Need> {
     let mut named = |key: &Bytes, range_end: &Bytes, is_written: bool| {
         let access = if is_written { Access::Write } else { Access::Read };
         on_keys(rights, name, access, &interval(key, range_end))

@@ -5,7 +5,7 @@ use std::future::pending;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use cribwork_auth::{Access, Caller};
+use cribwork_auth::Caller;
 use cribwork_namespace::limits::KEY_BYTES_MAX;
 use cribwork_namespace::{Failure, FailureKind};
 use cribwork_proto::etcd::etcdserverpb::watch_request::RequestUnion;
@@ -232,9 +232,7 @@ impl WatchStream {
 
     /// Why the caller may not read the watcher's keys, in etcd's words. Clients log in again after some of them.
     fn denial(&self, Watcher { keys, .. }: &Watcher) -> Option<String> {
-        let by_cluster = self.client.check(CALL, Access::Read, keys);
-        let denied =
-            status(by_cluster.and_then(|()| self.client.check_user_reads(CALL, keys)).err()?);
+        let denied = status(self.client.check_reads(CALL, keys).err()?);
         Some(format!("rpc error: code = {:?} desc = {}", denied.code(), denied.message()))
     }
 

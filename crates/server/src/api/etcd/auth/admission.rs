@@ -88,9 +88,11 @@ pub(crate) fn admit(
         Err(error) => return admit_by_cluster(node, session, request).and(Err(error.into())),
     };
     let is_for_root = needs_root(request.uri().path());
-    if is_for_root || is_outsider(&node.guard, session, request) {
+    let needs_refresh =
+        is_for_root || may_manage_as_namesake(&node.guard, session, request).is_some();
+    if needs_refresh || is_outsider(&node.guard, session, request) {
         let users = running.etcd.users(name, request.extensions());
-        if !is_for_root && admit_outsider(&node.guard, name, session, &users, request) {
+        if !needs_refresh && admit_outsider(&node.guard, name, session, &users, request) {
             return Ok(Admission::Admitted);
         } else if users.are_possible() {
             return Ok(Admission::Deferred);
@@ -109,7 +111,10 @@ pub(crate) async fn admit_after_refresh(
     let etcd = &node.running()?.etcd;
     let users = etcd.users(name, request.extensions());
     let table = users.refresh(Freshness::Available).await;
-    if !is_outsider(&node.guard, session, request) {
+    let is_namesake = may_manage_as_namesake(&node.guard, session, request).is_some_and(|needs_role| {
+        matches!(users.sender(&users.cached()), Ok(Some(it)) if it.permissions.is_root || !needs_role)
+    });
+    if !is_namesake && !is_outsider(&node.guard, session, request) {
         admit_by_cluster(node, session, request)?;
     } else if !admit_outsider(&node.guard, name, session, &users, request) {
         // The client may be a user after all, or should learn that it can log in.
@@ -175,6 +180,28 @@ fn is_outsider(guard: &Guard, session: &Session, request: &Request<Body>) -> boo
     is_unknown
         && has_allowed_transport(guard, session)
         && rules::of_etcd_method(request.uri().path()).is_some_and(|rule| rule != Rule::Open)
+}
+
+/// Whether a user of the cluster makes a managing call as the namespace's user that its certificate also names, if
+/// there is one. It is `Some(true)` if only with the role `root`. The services decide this for requests on keys.
+fn may_manage_as_namesake(
+    guard: &Guard,
+    session: &Session,
+    request: &Request<Body>,
+) -> Option<bool> {
+    let path = request.uri().path();
+    let is_for_root = needs_root(path);
+    if !(is_for_root || path.starts_with(AUTH_PATH))
+        || rules::of_etcd_method(path)? == Rule::Open
+        || token_of(request.headers()).is_some()
+        || is_certified_by_port(session)
+        || guard.check_level(session, Rule::User).is_err()
+    {
+        return None;
+    }
+    let tenant = guard.authorizer.caller(session).tenant()?;
+    let is_admin = tenant.restriction()?.check_cluster(Right::Admin).is_ok();
+    (is_for_root || !is_admin).then_some(is_for_root)
 }
 
 /// Admits the caller if this node knows it as a user of the namespace. The services check that it still is one.
