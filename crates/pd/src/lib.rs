@@ -28,10 +28,10 @@ pub use api::{
     CursorService, InternalKvClient, InternalRequest, Located, PdService, RangeLeader, Route,
     TxnStatus, check_split_bound,
 };
-#[doc(hidden)]
-pub use leader::SPLIT_ROWS;
 pub use leader::{
     AWAITS_INIT, DeadlockDetector, FORWARDED_METADATA, MetaRecovery, PlacementDriver,
     PlacementDriverParts, PlacementMetrics, PollFindings, RecoveredCluster, SPLIT_LOAD,
     SPLIT_SIZE_BYTES, StoreSummary, is_forwarded,
 };
+#[doc(hidden)]
+pub use leader::{OUTAGE_HOLD, SPLIT_ROWS};

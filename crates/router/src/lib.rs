@@ -8,6 +8,7 @@
 //! * [`SplitSampler`] chooses the key for a size-based split, and [`load_bounds`] for a load-based split.
 //!   [`Separator`] shortens it.
 //! * [`evenly_split_bounds`] and [`tagged_bounds`] compute bounds for pre-split ranges.
+//! * `SpanMarks` records when keys were last restored or destroyed.
 //!
 //! The crate is deterministic: no I/O, clock or randomness.
 
@@ -24,6 +25,7 @@ mod merge;
 mod range_map;
 mod raw_only;
 mod separator;
+mod span_marks;
 mod split;
 mod split_key;
 #[cfg(test)]
@@ -43,6 +45,8 @@ pub use range_map::{Inserted, LeaderUpdate, RangeEntry, RangeMap};
 #[doc(hidden)]
 pub use raw_only::{can_merge, missing_guard, with_guards};
 pub use separator::Separator;
+#[doc(hidden)]
+pub use span_marks::{SpanMark, SpanMarks};
 pub use split::{SplitError, split};
 pub use split_key::{KeyForm, SplitSampler};
 pub use tiling::{TilingError, check_tiling};

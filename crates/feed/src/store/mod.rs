@@ -15,7 +15,7 @@ mod scan;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_multiraft::History;
+use cribwork_multiraft::{Destroyed, History};
 use cribwork_mvcc::Change;
 use cribwork_proto::cribwork::feed as wire;
 use cribwork_rpc::ServerError;
@@ -104,35 +104,18 @@ fn wire_change(change: Change) -> wire::Change {
     }
 }
 
-/// When history was last destroyed in the part of `spans` that lies within `bounds`, and where.
-fn destroyed_in(
-    history: &History,
-    spans: &SpanSet,
-    bounds: &KeyRange,
-) -> Option<(Timestamp, KeyRange)> {
-    let destroyed = history.destroyed.as_ref()?;
-    let span = destroyed.span.intersection(bounds);
-    spans.overlaps(&span).then_some((destroyed.ts, span))
-}
-
-/// Fails unless the range with these `bounds` still has every change of `spans` above `from`.
-fn check_history(
-    history: &History,
-    spans: &SpanSet,
-    bounds: &KeyRange,
-    from: Timestamp,
-) -> Result<(), ServerError> {
+/// Fails unless a range still has every change of `spans` above `from`. They lie within it, and `history` is theirs.
+fn check_history(history: &History, spans: &SpanSet, from: Timestamp) -> Result<(), ServerError> {
     if from < history.safe_point && !mutant!(FeedBelowSafePoint) {
         return Err(FeedError::TooOld { position: from, safe_point: history.safe_point }.into());
     }
-    match destroyed_in(history, spans, bounds) {
-        Some((ts, span)) if from < ts && !mutant!(FeedPassesDestroyed) => {
+    match history.destroyed.as_deref() {
+        Some(Destroyed { ts, span }) if from < *ts && !mutant!(FeedPassesDestroyed) => {
             // The rest of the span may be another user's.
-            let followed =
-                spans.spans().iter().map(|it| it.intersection(&span)).find(|it| !it.is_empty());
-            let span = followed.unwrap_or(span);
+            let span = spans.clip(span).next().unwrap_or_default();
             let [start, end] = [span.start, span.end].map(|it| key::user_bound(&it));
-            Err(FeedError::Destroyed { keys: KeyRange::new(start, end), ts, position: from }.into())
+            Err(FeedError::Destroyed { keys: KeyRange::new(start, end), ts: *ts, position: from }
+                .into())
         }
         _ => Ok(()),
     }

@@ -28,7 +28,7 @@ use futures::StreamExt;
 
 use super::lock_scan::scan_locks;
 use super::old_locks::is_pushable;
-use super::{ChangeSource, check_history, destroyed_in, span_set, wire_change, wire_spans};
+use super::{ChangeSource, check_history, span_set, wire_change, wire_spans};
 use crate::parts::{CHANGE_OVERHEAD, bytes_limit};
 
 /// How long one call tries to confirm the leadership of ranges without a lease.
@@ -184,12 +184,13 @@ impl ChangeSource {
     ) -> Result<Coverage, ServerError> {
         let mut coverage = Coverage::default();
         for (replica, range) in leaders {
-            let history = replica.history();
+            let own: SpanSet = spans.clip(&range.span).collect();
+            let history = replica.history_of(&own);
             if replica.descriptor().epoch.version != range.epoch.version {
                 continue;
             }
-            check_history(&history, spans, &range.span, from)?;
-            let destroyed_at = destroyed_in(&history, spans, &range.span).map(|it| it.0);
+            check_history(&history, &own, from)?;
+            let destroyed_at = history.destroyed.as_ref().map(|it| it.ts);
             coverage.destroyed_at = coverage.destroyed_at.max(destroyed_at.unwrap_or_default());
             coverage.ranges += 1;
             coverage.fences = coverage.fences.wrapping_add(fence_hash(range));

@@ -35,14 +35,16 @@ impl ChangeSource {
             || FeedError::Unavailable(format!("a range has moved from store {}", parts.store));
         let replica = parts.multi.replica_for_key(&wanted.start).ok_or_else(moved)?;
         let handle = replica.read().await?;
-        let (history, range) = (replica.history(), handle.descriptor.clone());
+        let range = handle.descriptor.clone();
+        let (span, from) = (wanted.intersection(&range.span), Timestamp(request.from));
+        let own = SpanSet::from_iter([span.clone()]);
+        let history = replica.history_of(&own);
         if !range.span.contains(&wanted.start)
             || replica.descriptor().epoch.version != range.epoch.version
         {
             return Err(moved().into());
         }
-        let (span, from) = (wanted.intersection(&range.span), Timestamp(request.from));
-        check_history(&history, &SpanSet::from_iter([span.clone()]), &range.span, from)?;
+        check_history(&history, &own, from)?;
         let after_range = if span.end == wanted.end { Bytes::new() } else { span.end.clone() };
         let scan = ChangeScan {
             span,

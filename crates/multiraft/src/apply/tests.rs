@@ -283,3 +283,58 @@ async fn a_removed_replica_leaves_only_a_tombstone() {
     multi.node.applier.make_uninitialised(replica.host(), &range_on(3), id, leader);
     assert!(multi.replica(RANGE).is_none(), "a destroyed replica returned under its old id");
 }
+
+fn destroy(name: &str, ts: u64) -> Body {
+    let mut batch = WriteBatch::new();
+    batch.delete_range(Cf::Write, tenant(name));
+    Body::Destroy(Timestamp(ts), batch, crate::format::destroyed::Form::Listed)
+}
+
+fn tenant(name: &str) -> KeyRange {
+    KeyRange::new(key::encode(name.as_bytes()), key::encode(format!("{name}~").as_bytes()))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_merge_keeps_the_destroyed_spans_apart() {
+    let (multi, target, _) = store_with(range_on(3), 2).await;
+    apply(&multi, &target, vec![destroy("x", 5), split(b"m", RIGHT)]).await;
+    let source = multi.replica(RIGHT).unwrap();
+    let freeze = Body::PrepareSource { merge: MERGE, with: RANGE, with_version: 2 };
+    apply(&multi, &source, vec![destroy("z", 7), freeze]).await;
+    let commit = Body::CommitMerge { merge: MERGE, right: source.descriptor().as_ref().clone() };
+    apply(&multi, &target, vec![destroy("a", 9), prepare_target(), commit]).await;
+    let destroyed_at = |name| {
+        let history = target.history_of(&[tenant(name)].into_iter().collect());
+        history.destroyed.map_or(0, |it| it.ts.get())
+    };
+    let times = ["a", "n", "x", "y", "z"].map(destroyed_at);
+    assert_eq!(times, [9, 0, 5, 0, 7], "a destruction ended the history of other keys");
+    let stored = AppliedRecord::decode(target.applied_record().encode());
+    assert_eq!(stored.unwrap().destroyed, target.applied_record().destroyed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_range_with_many_destroyed_spans_merges_only_after_the_safe_point_has_passed_them() {
+    let (multi, replica, _) = store_with(range_on(1), 1).await;
+    let token = replica.token().await.unwrap();
+    for number in 0..40 {
+        let Body::Destroy(ts, batch, _) = destroy(&format!("{number:02}"), 9) else { panic!() };
+        multi.set_features(cribwork_types::FeatureLevel::OWN);
+        replica.propose_destroy(&token, batch, ts).await.unwrap();
+    }
+    let part =
+        crate::MergePart { merge: MERGE, planned: token.epoch(), with: RIGHT, with_version: 2 };
+    let refused = replica.prepare_merge_target(part).await;
+    assert!(matches!(refused, Err(RaftError::Refused { .. })), "{refused:?}");
+    replica.raise_safe_point(&token, Timestamp(9)).await.unwrap();
+    replica.prepare_merge_target(part).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_that_can_roll_back_stores_no_list_of_destroyed_spans() {
+    let (multi, replica, _) = store_with(range_on(1), 1).await;
+    multi.set_features(cribwork_types::FeatureLevel::MIGRATION);
+    let Body::Destroy(ts, batch, listed) = destroy("a", 9) else { panic!() };
+    replica.propose_destroy(&replica.token().await.unwrap(), batch, ts).await.unwrap();
+    assert!(replica.applied_record().destroyed.as_ref().is_some_and(|it| it.form != listed));
+}

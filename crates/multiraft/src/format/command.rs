@@ -19,6 +19,7 @@ use cribwork_types::{
 
 use crate::format::conditional_delete;
 use crate::format::conditional_delete::ConditionalDelete;
+use crate::format::destroyed::Form;
 
 const VERSION: u8 = 1;
 const WRITE: u8 = 1;
@@ -33,6 +34,7 @@ const SAFE_POINT: u8 = 9;
 const CONDITIONAL_DELETE: u8 = 10;
 const DESTROY: u8 = 11;
 const FENCE_KEYSPACES: u8 = 12;
+const DESTROY_LISTED: u8 = 13;
 
 /// Identifies one proposal in one incarnation of one process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -94,7 +96,7 @@ pub(crate) enum Body {
     /// Deletes each row that is unchanged since the leader read it.
     ConditionalDelete(Vec<ConditionalDelete>),
     /// A write whose range deletions destroy history at this timestamp. It needs `FeatureLevel::FEED`.
-    Destroy(Timestamp, WriteBatch),
+    Destroy(Timestamp, WriteBatch, Form),
     /// Raises the epoch version, to at least that of a range with keyspaces. It needs `FeatureLevel::MIGRATION`.
     FenceKeyspaces,
 }
@@ -124,7 +126,8 @@ impl Command {
             Body::RollbackMerge { .. } => ROLLBACK_MERGE,
             Body::SafePoint(_) => SAFE_POINT,
             Body::ConditionalDelete(_) => CONDITIONAL_DELETE,
-            Body::Destroy(..) => DESTROY,
+            Body::Destroy(.., Form::Covering) => DESTROY,
+            Body::Destroy(.., Form::Listed) => DESTROY_LISTED,
             Body::FenceKeyspaces => FENCE_KEYSPACES,
         });
         out.put_u64(self.evaluated.term);
@@ -160,7 +163,7 @@ impl Command {
             }
             Body::SafePoint(ts) => out.put_u64(ts.get()),
             Body::ConditionalDelete(rows) => conditional_delete::encode_into(rows, &mut out),
-            Body::Destroy(ts, batch) => {
+            Body::Destroy(ts, batch, _) => {
                 out.put_u64(ts.get());
                 batch.encode_into(&mut out);
             }
@@ -223,7 +226,10 @@ impl Command {
             }
             SAFE_POINT => Body::SafePoint(Timestamp(reader.u64()?)),
             CONDITIONAL_DELETE => Body::ConditionalDelete(conditional_delete::decode(reader)?),
-            DESTROY => Body::Destroy(Timestamp(reader.u64()?), WriteBatch::decode(reader)?),
+            DESTROY | DESTROY_LISTED => {
+                let form = if kind == DESTROY { Form::Covering } else { Form::Listed };
+                Body::Destroy(Timestamp(reader.u64()?), WriteBatch::decode(reader)?, form)
+            }
             // A newer build wrote this. Skipping it would make this replica differ from the others.
             _ => return Err(reader.malformed("unknown command")),
         };
@@ -303,7 +309,8 @@ mod tests {
             Body::CommitMerge { merge: 3, right },
             Body::RollbackMerge { merge: 3, planned: evaluated.epoch },
             Body::SafePoint(Timestamp(7)),
-            Body::Destroy(Timestamp(8), WriteBatch::new()),
+            Body::Destroy(Timestamp(8), WriteBatch::new(), Form::Covering),
+            Body::Destroy(Timestamp(8), WriteBatch::new(), Form::Listed),
             Body::ConditionalDelete(vec![ConditionalDelete {
                 cf: Cf::Raw,
                 key: "k".into(),

@@ -15,6 +15,8 @@ use crate::format::command::{
     Body, Command, Evaluated, ProposalId, SplitCommand, decode_payload, encode_payload,
 };
 use crate::format::conditional_delete::ConditionalDelete;
+use crate::format::destroyed::tests::destroyed;
+use crate::format::destroyed::{DestroyedSpans, Form};
 use crate::format::log_id::{HardState, LogId};
 use crate::format::records;
 use crate::format::records::{AppliedRecord, Members, MergeSide, Merging, Payload, ReplicaRecord};
@@ -49,7 +51,8 @@ fn commands() -> Vec<Command> {
         Body::Split(split),
         Body::Barrier,
         Body::SafePoint(Timestamp(5)),
-        Body::Destroy(Timestamp(6), WriteBatch::new()),
+        Body::Destroy(Timestamp(6), WriteBatch::new(), Form::Covering),
+        Body::Destroy(Timestamp(6), WriteBatch::new(), Form::Listed),
         Body::FenceKeyspaces,
         Body::ConditionalDelete(vec![stale]),
     ];
@@ -142,13 +145,14 @@ fn applied_records() {
     let merging = AppliedRecord { merging: Some(merging), ..applied() };
     let collected = AppliedRecord {
         safe_point: Timestamp(6),
-        destroyed: Some(
-            crate::format::destroyed::Destroyed { ts: Timestamp(7), span: KeyRange::new("a", "b") }
-                .into(),
-        ),
+        destroyed: destroyed(Form::Covering, 7, "a", "b"),
         ..merging.clone()
     };
-    let seeds = [AppliedRecord::default(), applied(), merging, collected].map(|it| it.encode());
+    let list =
+        DestroyedSpans::join(collected.destroyed.clone(), destroyed(Form::Listed, 8, "c", ""));
+    let listed = AppliedRecord { destroyed: list, ..applied() };
+    let seeds =
+        [AppliedRecord::default(), applied(), merging, collected, listed].map(|it| it.encode());
     target("applied_records").seeds(seeds).repair(seal).run(|bytes| {
         let decoded = AppliedRecord::decode(Bytes::copy_from_slice(bytes));
         if let Ok(record) = &decoded {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cribwork_types::{Cf, ReplicaId, Timestamp, WriteBatch};
 
-use crate::format::destroyed::Destroyed;
+use crate::format::destroyed::DestroyedSpans;
 use crate::format::log_id::{HardState, LogId};
 use crate::format::records::{AppliedRecord, Members, Payload, ReplicaRecord};
 use crate::format::{keys, records};
@@ -26,7 +26,7 @@ pub(crate) struct InitialState {
     /// The GC safe point of the range's initial data.
     pub(crate) safe_point: Timestamp,
     /// The destroyed history of that data.
-    pub(crate) destroyed: Option<Arc<Destroyed>>,
+    pub(crate) destroyed: Option<Arc<DestroyedSpans>>,
 }
 
 /// The role in which a new replica starts.

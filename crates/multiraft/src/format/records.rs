@@ -9,16 +9,17 @@ use cribwork_types::codec::{Reader, put_bytes};
 use cribwork_types::{CodecError, RangeDescriptor, RangeId, ReplicaId, StoreId, Timestamp};
 
 use crate::format::command::first_kind;
-use crate::format::destroyed::Destroyed;
+use crate::format::destroyed::{DestroyedSpans, Form};
 use crate::format::log_id::{HardState, LogId};
 
 const VERSION: u8 = 1;
 
-/// Tags of the optional parts of an applied record: the range's side in a merge, and its safe point.
+/// Tags of the optional parts of an applied record: its side in a merge, safe point and destroyed history.
 const TARGET: u8 = 1;
 const SOURCE: u8 = 2;
 const SAFE_POINT: u8 = 3;
 const DESTROYED: u8 = 4;
+const DESTROYED_LIST: u8 = 5;
 
 /// Frames `body`: `version u8, crc32c u32, body`.
 pub(crate) fn seal(body: &[u8]) -> Bytes {
@@ -234,7 +235,7 @@ pub(crate) struct AppliedRecord {
     /// collected.
     pub(crate) safe_point: Timestamp,
     /// The history that was destroyed above the safe point.
-    pub(crate) destroyed: Option<Arc<Destroyed>>,
+    pub(crate) destroyed: Option<Arc<DestroyedSpans>>,
 }
 
 /// A prepared merge.
@@ -281,7 +282,7 @@ impl AppliedRecord {
             body.put_u64(self.safe_point.get());
         }
         if let Some(destroyed) = &self.destroyed {
-            body.put_u8(DESTROYED);
+            body.put_u8(if destroyed.form == Form::Listed { DESTROYED_LIST } else { DESTROYED });
             destroyed.encode_into(&mut body);
         }
         seal(&body)
@@ -295,8 +296,9 @@ impl AppliedRecord {
         let (mut merging, mut safe_point, mut destroyed) = (None, Timestamp::ZERO, None);
         while reader.remaining() > 0 {
             match reader.u8()? {
-                DESTROYED => {
-                    destroyed = Some(Arc::new(Destroyed::decode(&mut reader)?));
+                tag @ (DESTROYED | DESTROYED_LIST) => {
+                    let form = if tag == DESTROYED { Form::Covering } else { Form::Listed };
+                    destroyed = Some(Arc::new(DestroyedSpans::decode(form, &mut reader)?));
                     break;
                 }
                 SAFE_POINT if safe_point == Timestamp::ZERO => safe_point = reader.u64()?.into(),

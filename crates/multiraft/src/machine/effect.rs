@@ -13,7 +13,7 @@ use cribwork_types::{
 
 use crate::format::command::{Body, Command, SplitCommand};
 use crate::format::conditional_delete::ConditionalDelete;
-use crate::format::destroyed::Destroyed;
+use crate::format::destroyed::DestroyedSpans;
 use crate::format::initial_state::InitialState;
 use crate::format::log_id::LogId;
 use crate::format::membership::with_members;
@@ -53,8 +53,8 @@ pub(crate) struct SplitEffect {
     pub(crate) term: u64,
     /// The GC safe point of both sides.
     pub(crate) safe_point: Timestamp,
-    /// The destroyed history of both sides.
-    pub(crate) destroyed: Option<Arc<Destroyed>>,
+    /// The destroyed history of the right side.
+    pub(crate) destroyed: Option<Arc<DestroyedSpans>>,
 }
 
 impl SplitEffect {
@@ -125,9 +125,10 @@ impl RangeState {
         }
         match body {
             Body::Write(write) => Ok(Effect::Write(write)),
-            Body::Destroy(ts, write) => {
-                let earlier = self.applied.destroyed.take();
-                self.applied.destroyed = Destroyed::join(earlier, Destroyed::by(&write, ts));
+            Body::Destroy(ts, write, form) => {
+                let (earlier, added) =
+                    (self.applied.destroyed.take(), DestroyedSpans::by(&write, ts, form));
+                self.applied.destroyed = DestroyedSpans::join(earlier, added);
                 Ok(Effect::Write(write))
             }
             Body::ConditionalDelete(rows) => Ok(Effect::ConditionalDelete(rows)),
@@ -153,13 +154,13 @@ impl RangeState {
     fn raise_safe_point(&mut self, to: Timestamp) {
         let safe_point = self.applied.safe_point.max(to);
         self.applied.safe_point = safe_point;
-        self.applied.destroyed.take_if(|destroyed| destroyed.ts <= safe_point);
+        self.applied.destroyed = self.applied.destroyed.take().and_then(|it| it.above(safe_point));
     }
 
     /// Takes over the GC safe point and the destroyed history of a merge source. They apply to the whole range.
     pub(crate) fn absorb_history(&mut self, source: &AppliedRecord) {
         let own = self.applied.destroyed.take();
-        self.applied.destroyed = Destroyed::join(own, source.destroyed.clone());
+        self.applied.destroyed = DestroyedSpans::join(own, source.destroyed.clone());
         self.raise_safe_point(source.safe_point);
     }
 
@@ -252,7 +253,8 @@ impl RangeState {
         };
         self.descriptor = Arc::new(left.clone());
         let (leader, term) = (split.leader, position.term);
-        let (safe_point, destroyed) = (self.applied.safe_point, self.applied.destroyed.clone());
+        let safe_point = self.applied.safe_point;
+        let destroyed = self.applied.destroyed.clone().and_then(|it| it.within(&right.span));
         Ok(Effect::Split(Box::new(SplitEffect {
             left,
             right,

@@ -86,6 +86,11 @@ impl Replica {
             let (range, epoch, current) = (now.id, now.epoch, vec![now.as_ref().clone()]);
             return Err(RaftError::EpochChanged { range, epoch, current });
         }
+        if self.applied_record().destroyed.as_ref().is_some_and(|it| it.is_too_long_to_merge()) {
+            let why =
+                "it lists many destroyed spans, until garbage collection passes them".to_owned();
+            return Err(RaftError::Refused { range: now.id, why });
+        }
         let MergePart { merge, planned, with, with_version } = part;
         let body = match side {
             MergeSide::Source => Body::PrepareSource { merge, with, with_version },

@@ -244,7 +244,13 @@ impl Replica {
     /// What a change feed needs to know about this replica. It covers every engine snapshot taken before this call, as
     /// long as the range's version is unchanged.
     pub fn history(&self) -> History {
-        self.history.get(self.safe_point())
+        self.history.get(None, || self.safe_point())
+    }
+
+    /// As [`Replica::history`], with only the newest destruction of any of the encoded keys in `spans`.
+    #[doc(hidden)]
+    pub fn history_of(&self, spans: &cribwork_types::SpanSet) -> History {
+        self.history.get(Some(spans), || self.safe_point())
     }
 
     /// Rows deleted here since the process started, whether or not they existed. A range deletion counts as many rows.

@@ -24,6 +24,7 @@ use tokio::sync::oneshot;
 use crate::error::RaftError;
 use crate::format::command::{Body, Command, Evaluated, ProposalId, encode_payload};
 use crate::format::conditional_delete::ConditionalDelete;
+use crate::format::destroyed::Form;
 use crate::machine::invariants::check_bounds;
 use crate::machine::outcome::{Applied, ProposalOutcome};
 use crate::options::READ_INDEX_ATTEMPT;
@@ -121,7 +122,10 @@ impl Replica {
         ts: Timestamp,
     ) -> Result<Applied, RaftError> {
         let body = match self.context.features() {
-            Some(level) if level >= FeatureLevel::FEED => Body::Destroy(ts, batch),
+            Some(level) if level >= FeatureLevel::SAFEGUARDS => {
+                Body::Destroy(ts, batch, Form::Listed)
+            }
+            Some(level) if level >= FeatureLevel::FEED => Body::Destroy(ts, batch, Form::Covering),
             Some(_) => Body::Write(batch),
             None => {
                 let why = "the cluster's feature level is not known yet".to_owned();
@@ -213,7 +217,7 @@ impl Replica {
         if let Some(feature) = command.feature().filter(|it| !self.context.has(*it)) {
             return Err(RaftError::NotAgreed { range, feature });
         }
-        if let Body::Write(batch) | Body::Destroy(_, batch) = &command.body {
+        if let Body::Write(batch) | Body::Destroy(_, batch, _) = &command.body {
             self.check_write(command.evaluated, batch)
                 .map_err(|why| RaftError::Refused { range, why })?;
         }

@@ -34,7 +34,7 @@ use tokio::sync::Semaphore;
 
 use crate::context::rate_limiter::RateLimiter;
 use crate::error::RaftError;
-use crate::format::destroyed::Destroyed;
+use crate::format::destroyed::DestroyedSpans;
 use crate::format::records::{AppliedRecord, Merging};
 use crate::options::{MultiRaftOptions, SNAPSHOTS_RECEIVED_MAX, SNAPSHOTS_SENT_MAX};
 use crate::registry::Registry;
@@ -50,7 +50,7 @@ pub(crate) struct RangeSnapshot {
     /// The GC safe point of the data.
     pub(crate) safe_point: Timestamp,
     /// The destroyed history of the data.
-    pub(crate) destroyed: Option<Arc<Destroyed>>,
+    pub(crate) destroyed: Option<Arc<DestroyedSpans>>,
     pub(crate) data: SnapshotData,
 }
 

@@ -73,7 +73,7 @@ impl LeaderState {
 
     /// Compares the generation, which is the time of the last open. A commit could move the position past the restore.
     fn check_not_restored(&self, name: &str, row: &CursorRow) -> Result<(), FeedError> {
-        let is_restored = self.restores.after(Timestamp(row.generation), &row.spans).is_some();
+        let is_restored = self.restored_after(Timestamp(row.generation), &row.spans).is_some();
         match is_restored && !is_of_backup(name) && !mutant!("cursor-outlives-restore") {
             true => Err(FeedError::CursorRestored(name.to_owned())),
             false => Ok(()),
@@ -85,7 +85,7 @@ impl LeaderState {
         if position.ts == Timestamp::ZERO || mutant!("feed-of-another-history") {
             return Ok(());
         }
-        if let Some(ts) = self.restores.after(position.complete_ts(), spans) {
+        if let Some(ts) = self.restored_after(position.complete_ts(), spans) {
             return Err(FeedError::Restored { position: position.ts, ts });
         }
         match position.ts < self.created_at {
@@ -101,7 +101,7 @@ impl LeaderState {
         }
         let is_deliberate = request.reset || request.after.as_ref().is_some_and(|it| it.ts != 0);
         let may_be_lost =
-            self.recovered_at != 0 || self.restores.after(Timestamp::ZERO, &row.spans).is_some();
+            self.recovered_at != 0 || self.restored_after(Timestamp::ZERO, &row.spans).is_some();
         if may_be_lost && !is_deliberate && !mutant!("lost-cursor-recreated") {
             return Err(FeedError::CursorLost(request.name.clone()));
         }
@@ -230,7 +230,7 @@ impl PlacementDriver {
             let now = self.take_timestamps(1).await?;
             let plan = |state: &LeaderState| {
                 state.check_level(FeatureLevel::RESTORE)?;
-                let restores = state.restores.with(&spans, now);
+                let restores = state.with_restore(&spans, now);
                 Ok((vec![meta_storage::restores(&restores)], restores))
             };
             self.change(plan, |state, restores| state.restores = restores.clone()).await?;

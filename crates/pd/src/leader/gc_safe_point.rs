@@ -53,6 +53,9 @@ fn min_service_safe_point(state: &LeaderState, now_ms: u64) -> Timestamp {
 
 /// The new safe point if `to` is requested. It stays below every timestamp that may still be issued.
 fn raised(state: &LeaderState, to: Timestamp, now_ms: u64) -> Timestamp {
+    if state.outage_ms(now_ms).is_some() {
+        return Timestamp(state.safe_point);
+    }
     let to = to.min(min_service_safe_point(state, now_ms)).min(state.tso.floor().prev());
     to.max(Timestamp(state.safe_point))
 }
@@ -84,6 +87,10 @@ fn due_target(state: &mut LeaderState, life_time_ms: u64, now_ms: u64) -> Option
 impl PlacementDriver {
     /// Advances the safe point with time, and checks how far the ranges have resolved their locks and been swept.
     pub(super) async fn advance_gc(&self) {
+        let serves = self.note_outage().await.unwrap_or_else(|error| {
+            tracing::debug!(%error, "cannot hold the GC safe point after an outage yet");
+            false
+        });
         let (now, now_ms) = (self.parts().runtime.now(), self.time_ms());
         let due = self.with_state(|state| {
             state.resolved.advance(state.directory.map());
@@ -97,7 +104,7 @@ impl PlacementDriver {
             (due_target(state, life_time_ms, now_ms), is_unstored)
         });
         let Ok((target, is_unstored)) = due else { return };
-        if let Some(to) = target
+        if let Some(to) = target.filter(|_| serves)
             && let Err(error) = self.raise_safe_point(to.get()).await
         {
             tracing::debug!(%error, "cannot advance the GC safe point yet");
@@ -275,7 +282,7 @@ mod tests {
         };
         node.driver.with_state(set).unwrap();
         let target_after = |seconds| {
-            node.run_for(Duration::from_secs(seconds));
+            node.run_with_heartbeats(seconds);
             node.driver.gc_status().unwrap().target_ts
         };
         assert!(target_after(9) < last.get(), "the life time has not passed");

@@ -6,8 +6,8 @@ use cribwork_proto::cribwork::keyspaces::Keyspace;
 use cribwork_rpc::ServerError;
 use cribwork_rpc::feed_error::FeedError;
 use cribwork_rpc::keyspace_error::{KeyspaceError, find};
-use cribwork_types::keyspace::Prefix;
-use cribwork_types::{FeatureLevel, SpanSet};
+use cribwork_types::keyspace::{KeyspaceId, Prefix};
+use cribwork_types::{FeatureLevel, KeyRange, SpanSet, mutant};
 use tokio::sync::{Mutex, RwLock};
 
 use super::state::LeaderState;
@@ -33,6 +33,18 @@ pub(super) struct KeyspaceTable {
 impl KeyspaceTable {
     pub(super) fn new(rows: Vec<Keyspace>) -> Self {
         Self { rows, locks: Arc::default() }
+    }
+
+    /// True if the user keys of `span` lie in one keyspace. Any other span is one of V1, and excludes the keyspaces.
+    pub(super) fn confines(&self, span: &KeyRange) -> bool {
+        let prefix = Prefix::of_spans(std::slice::from_ref(span));
+        prefix.is_some_and(|it| find(&self.rows, it.id).is_some())
+            || mutant!("restore-ends-other-feeds")
+    }
+
+    /// The user keys of all keyspaces.
+    pub(super) fn reserved(&self) -> SpanSet {
+        self.rows.iter().flat_map(|it| KeyspaceId(it.id).spans()).collect()
     }
 
     /// The name of the keyspace in which the user keys of `spans` lie; empty if there is none.

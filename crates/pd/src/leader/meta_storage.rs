@@ -10,6 +10,7 @@ use cribwork_placement::IdAllocator;
 use cribwork_proto::cribwork::backups::Chain;
 use cribwork_proto::cribwork::keyspaces::Keyspace;
 use cribwork_proto::cribwork::security::Policy;
+use cribwork_router::{SpanMark, SpanMarks};
 use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::codec::{Reader, put_bytes};
 use cribwork_types::feed::Position;
@@ -19,7 +20,7 @@ use cribwork_types::{
 };
 use prost::Message;
 
-use super::restores::{RestoreMark, Restores};
+use super::restores::Restores;
 
 #[cfg(test)]
 mod fuzz;
@@ -138,9 +139,9 @@ fn read_restores(bytes: Bytes) -> Result<Restores, CodecError> {
     while reader.remaining() > 0 {
         let ts = Timestamp(reader.u64()?);
         let span = KeyRange { start: reader.bytes()?, end: reader.bytes()? };
-        marks.push(RestoreMark { span, ts });
+        marks.push(SpanMark { span, ts });
     }
-    Ok(Restores(marks))
+    Ok(SpanMarks(marks))
 }
 
 /// The process instance that registered a store. It distinguishes a retried request from a node that has lost its data.

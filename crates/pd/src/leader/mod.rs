@@ -27,6 +27,7 @@
 //! | `inconsistent_replicas` | Replaces replicas that failed a consistency check |
 //! | `admin_ops`, `explain` | Operations that administrators request, and `cribwork explain` |
 //! | `gc_safe_point`, `retention` | The GC safe point, and how long old versions are kept |
+//! | `outages` | The pause of garbage collection after an outage |
 //! | `watermark` | A timestamp that every range has reached |
 //! | `sizes` | The sizes of ranges, which may be unknown |
 //! | `cursors`, `cursor_metrics` | The change feed's named cursors |
@@ -59,6 +60,7 @@ mod meta_storage;
 mod metrics;
 mod operator_controller;
 mod oracle;
+mod outages;
 mod pauses;
 mod plan;
 mod queries;
@@ -97,6 +99,8 @@ pub(crate) use forward::forwarded;
 pub use forward::{FORWARDED_METADATA, is_forwarded};
 pub(crate) use keyspaces::KeyspaceTerm;
 pub use metrics::PlacementMetrics;
+#[doc(hidden)]
+pub use outages::OUTAGE_HOLD;
 pub use queries::{PollFindings, StoreSummary};
 pub(crate) use queries::{RangeSummary, encoded};
 pub use recovery::{MetaRecovery, RecoveredCluster};

@@ -112,6 +112,8 @@ pub(super) struct LeaderState {
     /// feature level allows its row.
     pub(super) created_at: Timestamp,
     pub(super) restores: Restores,
+    /// When the cluster last served all ranges, in Unix milliseconds. A new leader takes the last timestamp window.
+    pub(super) served_ms: u64,
     /// When client-go last polled the GC safe point, by the runtime clock.
     pub(super) gc_polled_at: Option<Duration>,
     /// The timestamp up to which no range has a lock.
@@ -199,6 +201,7 @@ impl LeaderState {
             recovered_at: stored.recovered_at,
             created_at: stored.created_at,
             restores: stored.restores,
+            served_ms: stored.window_ms.unwrap_or(now_wall_ms),
             gc_polled_at: None,
             // No range is swept beyond the resolved timestamp.
             resolved: Watermark::at(stored.swept_ts),

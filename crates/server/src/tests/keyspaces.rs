@@ -265,3 +265,42 @@ fn each_feed_has_only_its_own_keys_and_outlives_other_keyspaces() {
         assert!(next_key(&mut inside).await.is_err());
     }));
 }
+
+#[test]
+fn a_feed_outlives_the_destruction_of_the_keys_around_it() {
+    let (_dir, node, v1) = start();
+    node.wait(Box::pin(async {
+        let shop = create(&v1, "shop").await;
+        let mut feed = shop.feed(FeedOptions::default()).await.unwrap();
+        write(&v1, &["a", "z"]).await.unwrap();
+        clear(&v1).await;
+        write(&shop, &["k"]).await.unwrap();
+        assert_eq!(next_key(&mut feed).await.unwrap(), "k");
+    }));
+}
+
+#[test]
+fn a_restore_ends_only_the_cursors_of_its_own_tenant() {
+    let (_dir, node, v1) = start();
+    node.wait(Box::pin(async {
+        let shop = create(&v1, "shop").await;
+        let prefix = KeyspaceId::candidates("shop").next().unwrap().prefix(Mode::Txn).span();
+        for (restored, expected) in [
+            (prefix, [true, false]),
+            (KeyRange::new("m", ""), [false, true]),
+            (KeyRange::all(), [false, false]),
+        ] {
+            let cursors = [(&v1, "outside"), (&shop, "inside")];
+            for (client, name) in cursors {
+                let options = CursorOptions { reset: true, ..Default::default() };
+                client.open_cursor(name, options).await.unwrap();
+            }
+            v1.record_restore(&[restored]).await.unwrap();
+            let mut opens = Vec::new();
+            for (client, name) in cursors {
+                opens.push(client.open_cursor(name, CursorOptions::default()).await.is_ok());
+            }
+            assert_eq!(opens, expected, "a restore ended the wrong cursors");
+        }
+    }));
+}

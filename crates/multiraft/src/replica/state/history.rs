@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwapOption;
-use cribwork_types::{Timestamp, WriteBatch};
+use cribwork_types::{SpanSet, Timestamp, WriteBatch};
 
 use crate::context::journal::newest_commit;
-use crate::format::destroyed::Destroyed;
+use crate::format::destroyed::{Destroyed, DestroyedSpans};
 
 /// Upper bounds on the commits of a replica, and the limits of its history.
 #[derive(Clone, Debug)]
@@ -30,21 +30,27 @@ pub struct History {
 pub(crate) struct HistoryState {
     newest_commit: AtomicU64,
     arrival: AtomicU64,
-    destroyed: ArcSwapOption<Destroyed>,
+    destroyed: ArcSwapOption<DestroyedSpans>,
 }
 
 impl HistoryState {
-    pub(crate) fn new(destroyed: Option<Arc<Destroyed>>) -> Self {
+    pub(crate) fn new(destroyed: Option<Arc<DestroyedSpans>>) -> Self {
         let destroyed = ArcSwapOption::new(destroyed);
         Self { newest_commit: AtomicU64::new(0), arrival: AtomicU64::new(0), destroyed }
     }
 
-    pub(crate) fn get(&self, safe_point: Timestamp) -> History {
+    /// The safe point is read last, because it takes the place of the destroyed spans that it has passed.
+    pub(crate) fn get(
+        &self,
+        spans: Option<&SpanSet>,
+        safe_point: impl FnOnce() -> Timestamp,
+    ) -> History {
+        let destroyed = self.destroyed.load().as_ref().and_then(|it| it.newest(spans));
         History {
             newest_commit: Timestamp(self.newest_commit.load(Ordering::SeqCst)),
             arrival: self.arrival.load(Ordering::SeqCst),
-            safe_point,
-            destroyed: self.destroyed.load_full(),
+            safe_point: safe_point(),
+            destroyed,
         }
     }
 
@@ -59,7 +65,7 @@ impl HistoryState {
     }
 
     /// Takes the destroyed history of the applied record. A record that the safe point has removed may stay here.
-    pub(crate) fn note_destroyed(&self, destroyed: &Option<Arc<Destroyed>>) {
+    pub(crate) fn note_destroyed(&self, destroyed: &Option<Arc<DestroyedSpans>>) {
         if destroyed.is_some() {
             self.destroyed.store(destroyed.clone());
         }

@@ -146,7 +146,7 @@ async fn clear(term: KeyspaceTerm, row: Keyspace) -> Result<Keyspace, ServerErro
         walk(&term, id, Step::Fence).await?;
     }
     if walk(&term, id, Step::ClearRaw).await? {
-        // A range has one record of destroyed history, which would grow over the neighbours' keys and end their feeds.
+        // A range's record of destroyed history is bounded, and at its limit it would cover the neighbours' keys.
         let bounds = id.prefix(Mode::Txn).encoded_span();
         split(&term.driver, vec![bounds.start, bounds.end]).await?;
         walk(&term, id, Step::ClearTxn).await?;

@@ -142,6 +142,14 @@ impl TestNode {
         self.wait(async { self.driver.parts().runtime.sleep(time).await });
     }
 
+    /// As [`Self::run_for`], while all stores send heartbeats.
+    pub(crate) fn run_with_heartbeats(&self, seconds: u64) {
+        for _ in 0..seconds {
+            (1..=3).for_each(|store| drop(self.heartbeat(store, true, &[])));
+            self.run_for(Duration::from_secs(1));
+        }
+    }
+
     /// The node's store.
     pub(crate) fn engine(&self) -> &dyn Engine {
         &*self.engine

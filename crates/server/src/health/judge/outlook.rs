@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cribwork_pd::OUTAGE_HOLD;
 use cribwork_proto::cribwork::monitor::{
     BlockingHold, CertificateExpiry, CriticalZone, LapsedCursor, NamespaceUsage, NodeReport,
 };
@@ -206,6 +207,12 @@ impl Judge<'_> {
                 format!("the cursor {name}"),
                 format!("restart its consumer, or run `cribwork feed delete-cursor {name}`"),
             ),
+            _ if name == OUTAGE_HOLD => {
+                let left = period(*expires_in_ms);
+                return self.notes.push(format!(
+                    "garbage collection waits for clients to return after an outage, for another {left}"
+                ));
+            }
             _ if name.starts_with(CLIENT_HOLD_PREFIX) => (
                 format!("the service safe point {name} of a long transaction, scan or backup"),
                 "let it finish, or stop its client; the hold ends a minute later".to_owned(),
