@@ -42,7 +42,7 @@ pub use cluster::{
     release_holds, unfinished_restore,
 };
 #[doc(hidden)]
-pub use cluster::{delete_namespace, is_as_imported, is_being_deleted, is_deleted};
+pub use cluster::{Replacement, delete_namespace, is_as_imported, is_being_deleted, is_deleted};
 #[doc(hidden)]
 pub use create::Backup;
 pub use create::{CreateOptions, Created, FollowEvent, FollowOptions, FullReason};
@@ -59,7 +59,7 @@ pub use prune::{PruneOptions, Pruned};
 pub use report::Reporter;
 pub use repository::{Repository, Scratch};
 #[doc(hidden)]
-pub use restore::namespaces::PlannedNamespace;
+pub use restore::namespaces::{PlannedNamespace, unfinished_namespace_restores};
 #[doc(hidden)]
 pub use restore::{Choice, Contents, Records, RestoredSecurity, RestoredSetting, Scope};
 pub use restore::{

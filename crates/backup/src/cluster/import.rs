@@ -13,7 +13,7 @@ use cribwork_types::Runtime;
 use cribwork_types::limits::VALUE_BYTES_MAX;
 
 use super::namespaces::{Namespaces, digest, is_purged, namespaces};
-use super::target::{Target, opened, request};
+use super::target::{Replacement, Target, opened, request};
 use crate::error::BackupError;
 use crate::format::{Digest, pairs};
 
@@ -94,6 +94,26 @@ impl NamespaceImport {
         let service = namespaces(client, runtime);
         let target = Target::choose(&service.list().await?, name, id, replace, false)?;
         Ok(Self::start(service, &target).await?)
+    }
+
+    /// Makes the checks of [`Self::begin_with`], for a source with so many `keys` and these `accounts`. It changes nothing.
+    ///
+    /// # Errors
+    /// As [`Self::begin`].
+    #[doc(hidden)]
+    pub async fn plan(
+        client: &Client,
+        runtime: &Arc<dyn Runtime>,
+        name: &str,
+        id: &str,
+        replace: bool,
+        keys: u64,
+        accounts: &Accounts,
+    ) -> Result<Replacement, BackupError> {
+        let service = namespaces(client, runtime);
+        let target = Target::choose(&service.list().await?, name, id.to_owned(), replace, false)?;
+        target.check(&*service).await?;
+        Ok(target.replacement(keys == 0, accounts))
     }
 
     pub(crate) async fn start(

@@ -34,7 +34,9 @@ pub use self::restore_record::{
 };
 pub(crate) use self::scan::Scan;
 #[doc(hidden)]
-pub use self::target::{delete_namespace, is_as_imported, is_being_deleted, is_deleted};
+pub use self::target::{
+    Replacement, delete_namespace, is_as_imported, is_being_deleted, is_deleted,
+};
 use crate::error::BackupError;
 
 /// How often a new snapshot is tried if garbage collection passes it before it is protected.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cribwork_client::proto::namespaces::import_request::Step;
-use cribwork_client::proto::namespaces::{Clear, ImportRequest, Summary};
+use cribwork_client::proto::namespaces::{Accounts, Clear, ImportRequest, Summary};
 use cribwork_client::{Client, ClientError};
 use cribwork_types::namespace::DELETION_PREFIX;
 use cribwork_types::{Runtime, mutant};
@@ -21,6 +21,20 @@ pub(crate) struct Target {
     pub(crate) id: String,
     /// `None` if the namespace is new, or holds the import already.
     clear: Option<Clear>,
+}
+
+/// What an import or a restore would do to the present contents of a namespace.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct Replacement {
+    /// The namespace as it is.
+    pub found: Summary,
+    /// True if its keys and leases would be deleted.
+    pub is_emptied: bool,
+    /// True if the source has no key.
+    pub is_source_empty: bool,
+    /// True if the source's users and roles would take the place of its own.
+    pub replaces_users: bool,
 }
 
 pub(crate) fn request(namespace: &str, id: &str, step: Step) -> ImportRequest {
@@ -100,6 +114,19 @@ impl Target {
     /// True if [`Self::close`] may delete keys or leases.
     pub(crate) fn is_replaced(&self) -> bool {
         self.clear.is_some_and(|clear| !clear.only_if_empty)
+    }
+
+    /// Describes an import from a source with these `accounts`. An import never turns authentication off.
+    pub(crate) fn replacement(self, is_source_empty: bool, accounts: &Accounts) -> Replacement {
+        let has_users = accounts.users.len() + accounts.roles.len() > 0;
+        let applies = accounts.enabled || (has_users && !self.found.auth_enabled);
+        let replaces_users = applies && self.found.own_users && !self.is_finished();
+        Replacement {
+            is_emptied: self.is_replaced(),
+            is_source_empty,
+            replaces_users,
+            found: self.found,
+        }
     }
 
     /// Fails if the cluster would refuse to empty the namespace, for example for the user's rights. Changes nothing.

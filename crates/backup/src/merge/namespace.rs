@@ -20,6 +20,8 @@ pub(crate) struct NamespaceState {
     pub(crate) revision: i64,
     pub(crate) accounts: Accounts,
     changes: Sorted,
+    /// The number of changes before they were merged.
+    change_count: u64,
     /// The newest table of leases that was read at or before `revision`.
     leases: Vec<DataFile>,
 }
@@ -56,7 +58,7 @@ impl Repository {
             leases = increment.leases.files.or(leases);
         }
         let (changes, leases) = (sorter.finish()?, leases.unwrap_or_default());
-        Ok(NamespaceState { copy, revision, accounts, changes, leases })
+        Ok(NamespaceState { copy, revision, accounts, changes, change_count: count, leases })
     }
 }
 
@@ -79,6 +81,17 @@ impl PairSink for Digest {
 }
 
 impl NamespaceState {
+    /// True if it has no key. It reads the copy only if there are enough changes to delete all of it.
+    pub(crate) async fn is_empty(&self, repository: &Repository) -> Result<bool, BackupError> {
+        if self.copy.rows() > self.change_count {
+            return Ok(false);
+        }
+        let (mut digest, unlimited) =
+            (Digest::default(), RateLimit::new(repository.runtime.clone(), None));
+        self.load_pairs(repository, &mut digest, &unlimited).await?;
+        Ok(digest.rows == 0)
+    }
+
     /// Reads and checks the files that [`Self::load`] needs.
     pub(crate) async fn verify(&self, repository: &Repository) -> Result<(), BackupError> {
         repository.verify_namespace(&self.copy).await?;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use cribwork_client::proto::namespaces::{Accounts, Pair};
+use cribwork_client::proto::namespaces::{Accounts, Pair, Summary};
 use cribwork_client::{Client, ClientError};
 use cribwork_types::namespace::{DELETION_PREFIX, revision_by_clock};
 use cribwork_types::{Runtime, mutant};
@@ -13,7 +13,7 @@ use super::records::{Records, Scope};
 use crate::chain::{Selection, Until};
 use crate::cluster::import::cancel;
 use crate::cluster::namespaces::{Namespaces, namespaces, readable};
-use crate::cluster::target::{Target, opened};
+use crate::cluster::target::{Replacement, Target, opened};
 use crate::cluster::{Imported, NamespaceImport};
 use crate::error::{BackupError, Refusal};
 use crate::merge::{NamespaceState, PairSink};
@@ -110,6 +110,28 @@ impl Repository {
         restore.check_room(self, records).await?;
         restore.targets().pop().ok_or_else(none_selected)
     }
+
+    /// What a restore of all namespaces, or of `only` one, would do to their present contents.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    #[doc(hidden)]
+    pub async fn plan_replacements(
+        &self,
+        selection: &Selection,
+        client: &Client,
+        only: Option<&NamespaceOptions>,
+        replace: bool,
+    ) -> Result<Vec<Replacement>, BackupError> {
+        let service = namespaces(client, &self.runtime);
+        let mut replaced = Vec::new();
+        for Planned { state, target } in
+            NamespaceRestore::choose(self, service, selection, only, replace).await?.planned
+        {
+            replaced.push(target.replacement(state.is_empty(self).await?, &state.accounts));
+        }
+        Ok(replaced)
+    }
 }
 
 pub(super) fn none_selected() -> BackupError {
@@ -169,6 +191,24 @@ impl NamespaceRestore {
         only: Option<&NamespaceOptions>,
         replace: bool,
     ) -> Result<Self, BackupError> {
+        let restore = Self::choose(repository, service, selection, only, replace).await?;
+        // The merge has read the changes. A damaged copy, too, must show before anything is deleted.
+        if restore.planned.iter().any(|it| it.target.is_replaced()) {
+            for Planned { state, .. } in &restore.planned {
+                state.verify(repository).await?;
+            }
+        }
+        Ok(restore)
+    }
+
+    /// Merges the changes of each namespace, and chooses its target.
+    async fn choose(
+        repository: &Repository,
+        service: Arc<dyn Namespaces>,
+        selection: &Selection,
+        only: Option<&NamespaceOptions>,
+        replace: bool,
+    ) -> Result<Self, BackupError> {
         let until = only.and_then(|it| it.revision).map_or(Until::of(selection), Until::Revision);
         let (name, renamed) = (only.map(|it| &*it.name), only.and_then(|it| it.target.as_ref()));
         let mut states = Vec::new();
@@ -202,12 +242,6 @@ impl NamespaceRestore {
                 check_users(&*service, &state.copy.name, &state.accounts).await?;
             }
             planned.push(Planned { state, target });
-        }
-        // The merge has read the changes. A damaged copy, too, must show before anything is deleted.
-        if planned.iter().any(|it| it.target.is_replaced()) {
-            for Planned { state, .. } in &planned {
-                state.verify(repository).await?;
-            }
         }
         Ok(Self { service, planned })
     }
@@ -310,11 +344,23 @@ pub async fn cancel_namespace_restores(
     runtime: &Arc<dyn Runtime>,
 ) -> Result<Vec<String>, ClientError> {
     let (service, mut cancelled) = (namespaces(client, runtime), Vec::new());
-    for namespace in readable(&*service).await? {
-        if namespace.importing.starts_with(ID_PREFIX) || namespace.importing == CANCELLED {
-            cancel(&*service, &namespace.name).await?;
-            cancelled.push(namespace.name);
-        }
+    for namespace in unfinished_namespace_restores(client, runtime).await? {
+        cancel(&*service, &namespace.name).await?;
+        cancelled.push(namespace.name);
     }
     Ok(cancelled)
+}
+
+/// The namespaces that [`cancel_namespace_restores`] would empty.
+///
+/// # Errors
+/// [`ClientError`].
+#[doc(hidden)]
+pub async fn unfinished_namespace_restores(
+    client: &Client,
+    runtime: &Arc<dyn Runtime>,
+) -> Result<Vec<Summary>, ClientError> {
+    let mut listed = readable(&*namespaces(client, runtime)).await?;
+    listed.retain(|it| it.importing.starts_with(ID_PREFIX) || it.importing == CANCELLED);
+    Ok(listed)
 }

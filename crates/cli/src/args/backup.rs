@@ -9,7 +9,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use cribwork_backup::RestorePoint;
 use cribwork_types::namespace::Name;
 
-use crate::args::{parse, path, time};
+use crate::args::{AllowEmpty, Consent, parse, path, time};
 
 pub(super) const BACKUP_HELP: &str = "\
 A URL holds a chain of backups of one cluster. It is a directory on this machine, or one of these, with its variables:
@@ -159,9 +159,8 @@ pub(crate) enum Backup {
         /// Delete only backups that are older than this, such as 30d
         #[arg(long, value_name = "AGE", value_parser = parse::duration)]
         older_than: Option<Duration>,
-        /// Print what would be deleted, and delete nothing
-        #[arg(long)]
-        dry_run: bool,
+        #[command(flatten)]
+        consent: Consent,
         #[command(flatten)]
         s3: S3,
     },
@@ -225,9 +224,10 @@ pub(crate) struct Restore {
     /// How to restore the other cluster settings
     #[arg(long, value_name = "CHOICE", default_value = "auto", conflicts_with = "cancel")]
     pub(crate) settings: RecordChoice,
-    /// Check the backup and the cluster, print what would be restored, and change nothing
-    #[arg(long, conflicts_with = "cancel")]
-    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) consent: Consent,
+    #[command(flatten)]
+    pub(crate) allow_empty: AllowEmpty,
     #[command(flatten)]
     pub(crate) identity: Identity,
     /// Cancel an unfinished restore. Partly restored etcd namespaces are emptied, and all other

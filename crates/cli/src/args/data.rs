@@ -7,9 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
-use crate::args::parse;
 use crate::args::time::{self, Time};
 use crate::args::transfer::{EXPORT_HELP, ExportOptions, IMPORT_HELP, ImportOptions};
+use crate::args::{Consent, parse};
 
 pub(super) const KV_HELP: &str = "\
 A KEY is text, or 0x followed by hexadecimal digits. `kv` and `txn` use separate key spaces.
@@ -195,10 +195,13 @@ pub(crate) enum Data {
         file: PathBuf,
         #[command(flatten)]
         options: ImportOptions,
+        /// Do not ask before deleting or replacing data
+        #[arg(long)]
+        yes: bool,
     },
 }
 
-#[derive(Clone, Copy, Debug, Args)]
+#[derive(Clone, Copy, Debug, Default, Args)]
 pub(crate) struct Snapshot {
     /// `txn` only: read the keys as they were at this time or timestamp, such as '5m ago' [default: now]
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = time::parse)]
@@ -273,6 +276,8 @@ pub(crate) struct Delete {
     /// Delete all keys
     #[arg(long, conflicts_with_all = ["key", "prefix", "end", "from_key"])]
     pub(crate) all: bool,
+    #[command(flatten)]
+    pub(crate) consent: Consent,
 }
 
 /// The keys that a command reads; all keys by default.
@@ -290,7 +295,7 @@ pub(crate) struct Span {
 }
 
 /// How the keys of a span are read and printed.
-#[derive(Clone, Copy, Debug, Args)]
+#[derive(Clone, Copy, Debug, Default, Args)]
 pub(crate) struct Listing {
     /// Maximum number of keys to list, up to 10240 [default: 100]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_240))]

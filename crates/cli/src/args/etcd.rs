@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use cribwork_types::namespace::Name;
 
+use crate::args::{AllowEmpty, Consent};
+
 pub(super) const ETCD_HELP: &str = "\
 A namespace is one etcd key space, with its own revisions and leases. These commands use the gRPC port at --endpoints.
 To read and write a namespace's keys, point etcdctl at its etcd port.
@@ -28,6 +30,9 @@ Stop the clients of the source first: later writes are not copied. The command r
 one revision, and keeps their revisions, versions and leases. It opens the namespace at the next revision, reads
 everything back, and compares it. Leases start again with their full time. History is not copied.
 
+If the source had writes after the snapshot, pass --bump-revision with more than their number.
+Otherwise their revisions are used again, and a watcher that resumes can miss changes.
+
 An import from a file also copies the users and roles, but an import with --from does not. The
 file is checked before the namespace changes, and its keys are sorted in TMPDIR.
 
@@ -36,6 +41,7 @@ is interrupted, run it again: it resumes unless the source has compacted that re
 
 Examples:
   cribwork etcd import snapshot.db
+  cribwork etcd import nightly.db --replace --bump-revision 1000000000
   cribwork etcd import --from http://127.0.0.1:2379
   cribwork etcd import --namespace events --from https://10.0.0.1:2379 \\
       --from-cacert ca.crt --from-cert client.crt --from-key client.key
@@ -63,6 +69,8 @@ pub(crate) struct EtcdUsers {
     /// Delete all its users and roles, so that only the cluster's rights apply
     #[arg(long, group = "action")]
     pub(crate) delete: bool,
+    #[command(flatten)]
+    pub(crate) consent: Consent,
 }
 
 /// Subcommands of `etcd`.
@@ -81,6 +89,8 @@ pub(crate) enum Etcd {
     Delete {
         /// The namespace, as `etcd list` names it
         namespace: Name,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -116,9 +126,26 @@ pub(crate) struct EtcdImport {
     /// Cancel the namespace's unfinished import or restore, and delete what it has loaded
     #[arg(long)]
     pub(crate) cancel: bool,
+    /// Continue this many revisions above the source's, such as 1000000000, so that no revision is
+    /// used twice; 0 states that the source had no later writes
+    #[arg(long, value_name = "COUNT", conflicts_with = "cancel")]
+    #[arg(value_parser = clap::value_parser!(i64).range(0..))]
+    pub(crate) bump_revision: Option<i64>,
+    /// Accepted as by etcdutl; an import always compacts the earlier revisions
+    #[arg(long, requires = "bump_revision")]
+    mark_compacted: bool,
+    #[command(flatten)]
+    pub(crate) consent: Consent,
+    #[command(flatten)]
+    pub(crate) allow_empty: AllowEmpty,
 }
 
 impl EtcdImport {
+    /// How far above the source's revision the namespace opens.
+    pub(crate) fn revision_step(&self) -> i64 {
+        self.bump_revision.unwrap_or(0).max(1)
+    }
+
     /// The file to import, which --from may name too.
     pub(crate) fn file(&self) -> Option<&Path> {
         match &self.from[..] {

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use cribwork_types::{ClusterId, Timestamp};
 
 use crate::args::time::{self, Time};
-use crate::args::{Keys, parse};
+use crate::args::{Consent, Keys, parse};
 
 const UNIX_SECONDS_DIGITS: usize = 10;
 
@@ -52,6 +52,8 @@ pub(crate) enum Feed {
     DeleteCursor {
         /// Name of the cursor, as listed by `cribwork feed cursors`
         name: String,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -76,6 +78,8 @@ pub(crate) struct Follow {
     /// needs either this or --after
     #[arg(long, requires = "cursor")]
     pub(crate) reset: bool,
+    #[command(flatten)]
+    pub(crate) consent: Consent,
     // Parsed only so that the error can explain why there is no such feed.
     #[arg(long, hide = true)]
     pub(crate) raw: bool,

@@ -3,6 +3,8 @@
 use clap::Subcommand;
 use cribwork_types::keyspace::check_name;
 
+use crate::args::Consent;
+
 pub(super) const KEYSPACE_HELP: &str = "\
 A keyspace is a separate set of raw and transactional keys, for clients of TiKV's API V2. DEFAULT
 always exists.
@@ -27,13 +29,15 @@ pub(crate) enum KeyspaceCommand {
     /// List the keyspaces
     List,
     /// Delete a keyspace and all its keys
+    #[command(
+        after_help = "Only a backup can bring the keys back. Without a terminal, the command needs --yes."
+    )]
     Delete {
         /// The keyspace
         #[arg(value_parser = parse_name)]
         name: String,
-        /// Confirm the deletion; only a backup can bring the keys back
-        #[arg(long)]
-        yes: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 

@@ -4,6 +4,7 @@
 //! - `global`: options that every command takes.
 //! - `backup`, `cert`, `data`, `debug`, `etcd`, `feed`, `inspect`, `rights`, `rule`, `start`, `workload`: the
 //!   arguments of those commands.
+//! - `consent`: the flags of commands that delete or replace data.
 //! - `parse`: parsers for keys, durations and sizes.
 //! - `path`: paths that no shell has expanded.
 //! - `surprises`: warnings about values that are often meant otherwise.
@@ -14,6 +15,7 @@
 
 mod backup;
 mod cert;
+mod consent;
 mod data;
 mod debug;
 mod etcd;
@@ -44,6 +46,7 @@ pub(crate) use self::backup::{
     Backup, BackupSource, Identity, Keys, RecordChoice, Restore, S3, TempDir,
 };
 pub(crate) use self::cert::{Cert, Certificates, Revoke, Validity};
+pub(crate) use self::consent::{AllowEmpty, Consent};
 pub(crate) use self::data::{
     Apply, Cas, Data, Delete, Family, Get, Kv, KvCommand, Listing, Put, Show, Span, Txn,
 };
@@ -88,7 +91,7 @@ Examples:
   cribwork feed follow --prefix user/
   cribwork backup create /backups/main
   cribwork store compare d1 d2 d3    compare the data of stopped nodes
-  cribwork store recover d3          plan a recovery from losing d1 and d2
+  cribwork store recover d3          recover from losing d1 and d2
 
 Exit status: 0 success, 1 failure, 2 invariant violated, 64 usage error.";
 
@@ -376,7 +379,7 @@ pub(crate) enum ConfigCommand {
 
 const STORE_HELP: &str = "\
 These commands read data directories directly and ignore --endpoints. They refuse a directory that a running node is
-using. Only `recover --yes` modifies a directory; the others do not even truncate a torn write at the end of the log.
+using. Only `recover` modifies a directory; the others do not even truncate a torn write at the end of the log.
 The checksum of every block that is read is verified.
 
 Examples:
@@ -390,8 +393,9 @@ the other nodes back, do that instead.
 
 Stop all nodes and pass the data directories of ALL surviving nodes; any node that you leave out
 is treated as lost. Each range that has lost its quorum continues with a single replica, the one
-with the newest log. Ranges that still have a quorum are unchanged. Without --yes, nothing is
-written: review what may be lost, and back up the directories if you have the space.
+with the newest log. Ranges that still have a quorum are unchanged. First review what may be lost
+with --dry-run, and back up the directories if you have the space. Without a terminal, the command
+writes only with --yes.
 
 If the directories are on several machines, copy them to one, and copy them back afterwards. If
 the command fails partway, do not start any node, and run the command again.
@@ -401,7 +405,7 @@ automatically. The cluster gets a new ID, so clients must reconnect, and lost no
 their directories are emptied.
 
 Examples:
-  cribwork store recover node3/data --output json
+  cribwork store recover node3/data --dry-run --output json
   cribwork store recover node3/data --yes";
 
 const RANGES_HELP: &str = "\
@@ -467,9 +471,8 @@ opened or read, or some ranges could not be compared.")]
         /// Data directories of all surviving nodes, which must be stopped
         #[arg(required = true, value_name = "DIR")]
         dirs: Vec<PathBuf>,
-        /// Apply the recovery; without this flag the command only prints the plan
-        #[arg(long)]
-        yes: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 

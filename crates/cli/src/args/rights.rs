@@ -4,7 +4,7 @@ use bytes::Bytes;
 use clap::{Args, Subcommand, ValueEnum};
 use cribwork_types::namespace::Name;
 
-use crate::args::parse;
+use crate::args::{Consent, parse};
 
 pub(super) const USER_HELP: &str = "\
 A user's name is the common name of its certificates; see `cribwork cert user`. root is built in
@@ -43,6 +43,8 @@ pub(crate) enum UserCommand {
     Delete {
         /// The user's name
         name: String,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Set a user's password for the console and the etcd ports; prompts for it, or reads stdin
     Passwd {
@@ -95,6 +97,8 @@ pub(crate) enum RoleCommand {
     Delete {
         /// The role's name
         role: String,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Give a right to a role
     Grant(RoleRight),

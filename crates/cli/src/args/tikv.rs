@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use clap::{ArgGroup, Args, Subcommand};
 
-use crate::args::{Family, parse};
+use crate::args::{AllowEmpty, Consent, Family, parse};
 
 pub(super) const TIKV_HELP: &str = "\
 Transactional keys are copied at one snapshot. Raw keys have no snapshot, so stop their writers first. Each command
@@ -58,6 +58,10 @@ pub(crate) struct TikvCopy {
     /// Start over, and overwrite or delete the keys that the target has; only differences are written
     #[arg(long)]
     pub(crate) replace: bool,
+    #[command(flatten)]
+    pub(crate) consent: Consent,
+    #[command(flatten)]
+    pub(crate) allow_empty: AllowEmpty,
     /// The file that records the progress until the command has succeeded
     #[arg(long, value_name = "FILE", default_value = "cribwork-tikv.json")]
     pub(crate) state: PathBuf,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use encoding_rs::Encoding;
 
-use crate::args::parse;
+use crate::args::{AllowEmpty, parse};
 
 pub(super) const EXPORT_HELP: &str = "\
 By default, prints one JSON object per key: {\"key\":\"a\",\"value\":\"1\"}. Binary data uses key_hex and value_hex
@@ -68,6 +68,8 @@ pub(crate) struct ExportOptions {
     /// Write to this file, which is replaced only by a complete export [default: stdout]
     #[arg(long)]
     pub(crate) file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) allow_empty: AllowEmpty,
     /// The format to write [default: by the name of --file, or jsonl]
     #[arg(long, value_enum, ignore_case = true)]
     pub(crate) format: Option<FileFormat>,

@@ -56,9 +56,9 @@ pub(crate) async fn backup(context: &Context, command: Backup) -> Result<(), Fai
             let repository = repository.with_scratch(scratch(temp_dir)).with_keys(keys);
             inspect::verify(context, &repository, &bar, at, against).await
         }
-        Backup::Prune { url, keep, older_than, dry_run, s3 } => {
-            let options = PruneOptions { keep, older_than, dry_run };
-            prune::prune(context, &url, &existing(&url, s3)?.0, options).await
+        Backup::Prune { url, keep, older_than, consent, s3 } => {
+            let options = PruneOptions { keep, older_than, dry_run: consent.dry_run };
+            prune::prune(context, &url, &existing(&url, s3)?.0, options, consent).await
         }
         Backup::Forget { url } => report::forget(context, &url).await,
         Backup::Keygen { file, post_quantum } => keys::keygen(context, &file, post_quantum),

@@ -6,6 +6,7 @@ mod export;
 mod formats;
 mod import;
 mod input;
+pub(super) mod loss;
 mod one_shot;
 mod progress;
 mod read;
@@ -67,7 +68,9 @@ async fn shared(context: &Context, api: Api, data: Data) -> Result<(), Failure> 
             read::scan(context, api, span::with_prefix(get.key), get.listing).await
         }
         Data::Get(get) => read::get(context, api, get).await,
-        Data::Delete(delete) => write::delete(context, api, span::to_delete(delete)?).await,
+        Data::Delete(delete) => {
+            write::delete(context, api, delete.consent, span::to_delete(delete)?).await
+        }
         Data::Scan { span, listing } => {
             read::scan(context, api, span::to_read(span)?, listing).await
         }
@@ -75,7 +78,10 @@ async fn shared(context: &Context, api: Api, data: Data) -> Result<(), Failure> 
         Data::Export { span, options, .. } => {
             export::export(context, api, span::to_read(span)?, at, options).await
         }
-        Data::Import { file, options } => import::import(context, api, &file, options).await,
+        Data::Import { file, options, yes } => {
+            loss::confirm_import(context, api, &file, &options, yes).await?;
+            import::import(context, api, &file, options).await
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! - `list`, `import`, `delete`, `users`: the commands.
 //! - `file`: imports a snapshot file.
+//! - `replace`: what a namespace loses when it is emptied.
 //! - `source`: reads a running etcd.
 //! - `dial`: connects to its members.
 
@@ -10,6 +11,7 @@ pub(super) mod dial;
 mod file;
 mod import;
 mod list;
+pub(super) mod replace;
 mod source;
 mod users;
 
@@ -21,20 +23,32 @@ use crate::output::failure::Failure;
 pub(crate) async fn etcd(context: &Context, command: Etcd) -> Result<(), Failure> {
     match command {
         Etcd::List => within(context, Kind::Read, list::list(context)).await,
-        Etcd::Users(flags) => within(context, Kind::Stream, users::users(context, &flags)).await,
-        Etcd::Delete { namespace } => {
-            within(context, Kind::Stream, delete::delete(context, namespace.as_str())).await
+        Etcd::Users(flags) => {
+            let plan = users::plan(context, &flags);
+            flags.consent.guard(context, Kind::Stream, plan, users::users(context, &flags)).await
+        }
+        Etcd::Delete { namespace, consent } => {
+            let name = namespace.as_str();
+            consent
+                .guard(
+                    context,
+                    Kind::Stream,
+                    delete::plan(context, name),
+                    delete::delete(context, name),
+                )
+                .await
         }
         Etcd::Import(flags) if flags.cancel => {
-            within(context, Kind::Stream, import::cancel(context, flags.namespace.as_str())).await
+            let name = flags.namespace.as_str();
+            let plan = import::plan_cancel(context, name);
+            flags.consent.guard(context, Kind::Stream, plan, import::cancel(context, name)).await
         }
         Etcd::Import(flags) => {
             if let Some(path) = flags.file() {
                 return within(context, Kind::Stream, file::import(context, path, &flags)).await;
             }
             let source = source::Source::new(context, &flags)?;
-            let import = import::import(context, &source, flags.namespace.as_str(), flags.replace);
-            within(context, Kind::Stream, import).await
+            within(context, Kind::Stream, import::import(context, &source, &flags)).await
         }
     }
 }

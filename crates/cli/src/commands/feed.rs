@@ -24,8 +24,9 @@ pub(crate) async fn feed(context: &Context, command: Feed) -> Result<(), Failure
             within(context, Kind::Read, status::status(context, &spans)).await
         }
         Feed::Cursors => within(context, Kind::Read, cursors::list(context)).await,
-        Feed::DeleteCursor { name } => {
-            within(context, Kind::Write, cursors::delete(context, &name)).await
+        Feed::DeleteCursor { name, consent } => {
+            let plan = cursors::plan(context, consent, Some(&name));
+            consent.guard(context, Kind::Write, plan, cursors::delete(context, &name)).await
         }
     }
 }

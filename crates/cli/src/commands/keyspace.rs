@@ -10,8 +10,10 @@ use cribwork_types::keyspace::KeyspaceId;
 use serde::Serialize;
 
 pub(crate) use self::option::{apply, check};
-use crate::args::KeyspaceCommand;
+use super::data::loss;
+use crate::args::{Consent, KeyspaceCommand};
 use crate::context::Context;
+use crate::context::consent::Plan;
 use crate::context::deadline::{Kind, within};
 use crate::output::failure::Failure;
 use crate::output::{hex, note, print, table};
@@ -47,13 +49,36 @@ pub(crate) async fn keyspace(context: &Context, command: KeyspaceCommand) -> Res
     let kind = match &command {
         KeyspaceCommand::List => Kind::Read,
         KeyspaceCommand::Create { .. } => Kind::Write,
-        KeyspaceCommand::Delete { yes: true, .. } => Kind::BulkWrite,
-        KeyspaceCommand::Delete { name, yes: false } => {
+        KeyspaceCommand::Delete { name, consent } if consent.yes || consent.reviews() => {
+            let (consent, plan) = (*consent, plan(context, name.clone(), *consent));
+            return consent.guard(context, Kind::BulkWrite, plan, run(context, command)).await;
+        }
+        KeyspaceCommand::Delete { name, .. } => {
             let message = format!("this would delete all keys of keyspace {name}");
             return Err(Failure::usage(message, "add --yes to do so"));
         }
     };
     within(context, kind, run(context, command)).await
+}
+
+async fn plan(context: &Context, name: String, consent: Consent) -> Result<Plan, Failure> {
+    let mut plan = Plan::in_cluster(&context.global);
+    plan.delete(format!("keyspace {name} with all its keys"), None);
+    if !consent.reviews() {
+        return Ok(plan);
+    }
+    let client = context.connect().await?;
+    if KeyspaceId(client.load_keyspace(&name).await?.id) == KeyspaceId::DEFAULT {
+        let hint = "delete its keys with `kv delete --all` and `txn delete --all`";
+        return Err(Failure::usage(format!("keyspace {name} cannot be deleted"), hint));
+    }
+    // A keyspace that is disabled, or that this user may not read, can still be deleted.
+    let count =
+        async { loss::of_keyspace(context, &client.in_keyspace(&name).await?, consent).await };
+    for (what, keys) in count.await.unwrap_or_default() {
+        plan.delete(what, keys);
+    }
+    Ok(plan)
 }
 
 /// Makes the change, if any, and prints all keyspaces.

@@ -15,8 +15,9 @@ use cribwork_client::proto::security::{AuthMode, Policy};
 
 pub(super) use self::changes::granted_keys;
 use self::listing::{Identity, RightRow, RoleRow, UserRow, roles_table, users_table};
-use crate::args::{Format, RoleCommand, UserCommand};
+use crate::args::{Consent, Format, RoleCommand, UserCommand};
 use crate::context::Context;
+use crate::context::consent::{Plan, counted};
 use crate::context::deadline::{Kind, within};
 use crate::output::failure::Failure;
 use crate::output::{note, print, print_fields, warn};
@@ -25,7 +26,11 @@ pub(crate) async fn user(context: &Context, command: UserCommand) -> Result<(), 
     if let UserCommand::Passwd { name, delete } = command {
         return password::passwd(context, changes::checked(name)?, delete).await;
     }
-    apply(context, changes::of_user(command)?, |policy| {
+    let consent = match command {
+        UserCommand::Delete { consent, .. } => Some(consent),
+        _ => None,
+    };
+    apply(context, changes::of_user(command)?, consent, |policy| {
         let users: Vec<_> = policy.users.into_iter().map(UserRow::from).collect();
         print(context.global.output, &users, |users| users_table(users))
     })
@@ -37,7 +42,11 @@ pub(crate) async fn role(context: &Context, command: RoleCommand) -> Result<(), 
         RoleCommand::Grant(flags) => etcd_scope::warning(flags),
         _ => None,
     };
-    apply(context, changes::of_role(command)?, |policy| {
+    let consent = match command {
+        RoleCommand::Delete { consent, .. } => Some(consent),
+        _ => None,
+    };
+    apply(context, changes::of_role(command)?, consent, |policy| {
         warning.iter().for_each(|it| warn(&context.global, it));
         let roles: Vec<_> = policy.roles.into_iter().map(RoleRow::from).collect();
         print(context.global.output, &roles, |roles| roles_table(roles))
@@ -49,18 +58,56 @@ pub(crate) async fn role(context: &Context, command: RoleCommand) -> Result<(), 
 async fn apply(
     context: &Context,
     change: Option<Change>,
+    consent: Option<Consent>,
     show: impl FnOnce(Policy) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let kind = if change.is_some() { Kind::Write } else { Kind::Read };
-    within(context, kind, async move {
+    let work = async {
         let admin = context.admin();
-        let policy = match change {
+        let policy = match change.clone() {
             Some(change) => admin.change_security_policy(change).await?,
             None => admin.security_policy().await?,
         };
         show(policy)
-    })
-    .await
+    };
+    match consent.zip(change.as_ref()) {
+        Some((consent, change)) => {
+            consent.guard(context, kind, plan(context, consent, change), work).await
+        }
+        None => within(context, kind, work).await,
+    }
+}
+
+/// What the deletion of a user or a role takes with it.
+async fn plan(context: &Context, consent: Consent, change: &Change) -> Result<Plan, Failure> {
+    let mut plan = Plan::in_cluster(&context.global);
+    let policy =
+        if consent.reviews() { Some(context.admin().security_policy().await?) } else { None };
+    match (change, policy) {
+        (Change::DeleteUser(name), policy)
+            if policy.iter().all(|it| it.users.iter().any(|user| user.name == *name)) =>
+        {
+            plan.delete(format!("user {name} with its password, roles and quotas"), None);
+        }
+        (Change::DeleteRole(name), None) => {
+            plan.delete(format!("role {name} with its rights"), None)
+        }
+        (Change::DeleteRole(name), Some(policy)) => {
+            if let Some(role) = policy.roles.iter().find(|it| it.name == *name) {
+                let users = policy.users.iter().filter(|it| it.roles.contains(name)).count();
+                let rights = counted(role.grants.len() as u64, "right");
+                plan.delete(
+                    format!(
+                        "role {name}, which gives {rights} to {}",
+                        counted(users as u64, "user")
+                    ),
+                    None,
+                );
+            }
+        }
+        _ => {}
+    }
+    Ok(plan)
 }
 
 pub(crate) async fn whoami(context: &Context) -> Result<(), Failure> {

@@ -12,6 +12,6 @@ pub(crate) fn store(global: &Global, command: &Store) -> Result<(), Failure> {
     match command {
         Store::Show { dir } => show::show(global.output, dir),
         Store::Compare { dirs } => compare::compare_all(global.output, dirs),
-        Store::Recover { dirs, yes } => recover::recover(global.output, dirs, *yes),
+        Store::Recover { dirs, consent } => recover::recover(global, dirs, *consent),
     }
 }

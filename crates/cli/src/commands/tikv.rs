@@ -3,15 +3,18 @@
 //! - `rows`: when two rows count as equal.
 //! - `side`: reads and writes one of the clusters.
 //! - `pass`: one pass over both clusters, which writes or reports their differences.
+//! - `loss`: what a copy deletes and overwrites.
 //! - `checkpoint`: the file from which a command resumes.
 //! - `connect`: the client for TiKV.
 
 mod checkpoint;
 mod connect;
+mod loss;
 mod pass;
 mod rows;
 mod side;
 
+use std::ops::ControlFlow;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -21,11 +24,13 @@ use futures::TryStreamExt;
 use serde::Serialize;
 
 use self::checkpoint::Checkpoint;
+use self::loss::Places;
 use self::pass::{Mode, pass};
 use self::side::Side;
 use super::data::span::with_prefix;
 use crate::args::{Tikv, TikvCopy};
 use crate::context::Context;
+use crate::context::consent::place;
 use crate::context::deadline::{Kind, within};
 use crate::output::failure::Failure;
 use crate::output::shapes::size;
@@ -63,8 +68,13 @@ pub(crate) async fn tikv(context: &Context, command: Tikv) -> Result<(), Failure
             return Err(Failure::usage("the source and the target are the same", hint));
         }
         let (source, target) = if is_import { (theirs, ours) } else { (ours, theirs) };
-        let report = Box::pin(run(context, source, &target, &flags)).await?;
-        print_fields(context.global.output, &report)
+        let here = place("the cluster", &context.global.endpoints.join(","), keyspace);
+        let there = place("TiKV", &addresses, flags.tikv_keyspace.as_deref());
+        let places = match is_import {
+            true => Places { source: there, target: here },
+            false => Places { source: here, target: there },
+        };
+        Box::pin(run(context, source, &target, &flags, &places)).await
     })
     .await
 }
@@ -74,7 +84,8 @@ async fn run(
     mut source: Side,
     target: &Side,
     flags: &TikvCopy,
-) -> Result<Report, Failure> {
+    places: &Places,
+) -> Result<(), Failure> {
     let span = flags.prefix.clone().map_or_else(KeyRange::all, with_prefix);
     let keys = if flags.txn { "txn".to_owned() } else { format!("raw {}", flags.cf.name()) };
     let job =
@@ -89,7 +100,7 @@ async fn run(
             hint,
         ));
     }
-    let mut checkpoint = match found {
+    let checkpoint = match found {
         Some(checkpoint) => checkpoint,
         None if flags.txn => {
             Checkpoint::new(job, Some(source.client.timestamp().await?.get()), &span.start)
@@ -104,12 +115,36 @@ async fn run(
         None => None,
     };
     check_snapshot(&source).await?;
+    let rest = checkpoint.next().map(|start| KeyRange { start, end: span.end.clone() });
+    let outcome = match loss::confirm(context, flags, places, (&source, target), &span, rest).await
+    {
+        Ok(ControlFlow::Continue(())) => {
+            Ok(Some(copy(context, &source, target, flags, span, checkpoint, report).await?))
+        }
+        stopped => stopped.map(|_| None),
+    };
+    if let Some(hold) = hold {
+        hold.release().await;
+    }
+    outcome?.map_or(Ok(()), |report| print_fields(context.global.output, &report))
+}
+
+/// Writes what remains after `checkpoint`, and compares all of `span`.
+async fn copy(
+    context: &Context,
+    source: &Side,
+    target: &Side,
+    flags: &TikvCopy,
+    span: KeyRange,
+    mut checkpoint: Checkpoint,
+    mut report: Report,
+) -> Result<Report, Failure> {
     checkpoint.save(&flags.state)?;
     if let Some(start) = checkpoint.next() {
         let mut progress =
             Progress::start(context, if report.resumed { "resuming" } else { "copying" });
         let mut steps =
-            pin!(pass(&source, target, KeyRange { start, end: span.end.clone() }, Mode::Write));
+            pin!(pass(source, target, KeyRange { start, end: span.end.clone() }, Mode::Write));
         while let Some(step) = steps.try_next().await? {
             checkpoint.advance(step.next.as_deref());
             checkpoint.save(&flags.state)?;
@@ -119,14 +154,11 @@ async fn run(
         }
     }
     let mut progress = Progress::start(context, "verifying");
-    let mut steps = pin!(pass(&source, target, span, Mode::Compare));
+    let mut steps = pin!(pass(source, target, span, Mode::Compare));
     while let Some(step) = steps.try_next().await? {
         progress.add(step.keys, step.bytes);
     }
-    check_snapshot(&source).await?;
-    if let Some(hold) = hold {
-        hold.release().await;
-    }
+    check_snapshot(source).await?;
     target.client.wait_for_cleanup().await;
     Checkpoint::remove(&flags.state)?;
     Ok(Report { verified: progress.keys, bytes: progress.bytes, ..report })

@@ -32,11 +32,11 @@ pub(crate) enum Kind {
 }
 
 /// Checks that a cluster is reachable, then runs `work`, both within the command's deadline.
-pub(crate) async fn within(
+pub(crate) async fn within<T>(
     context: &Context,
     kind: Kind,
-    work: impl Future<Output = Result<(), Failure>>,
-) -> Result<(), Failure> {
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
     let (global, runtime) = (&context.global, &context.runtime);
     let limit = match kind {
         Kind::Read | Kind::Write => Some(global.timeout()),

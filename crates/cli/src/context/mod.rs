@@ -3,11 +3,13 @@
 //! - This file: [`Context`], which creates clients that respect the command's deadline.
 //! - `preflight`: checks that the endpoints lead to a cluster, and diagnoses setup mistakes.
 //! - `deadline`: runs a command within `--timeout`.
+//! - `consent`: the question before a command deletes or replaces data.
 //! - `clock`: compares the times in arguments with the cluster's clock.
 //! - `signals`: SIGINT, SIGTERM and SIGHUP.
 //! - `tls`: the certificates with which a command connects.
 
 mod clock;
+pub(crate) mod consent;
 pub(crate) mod deadline;
 pub(crate) mod preflight;
 pub(crate) mod signals;

@@ -3,8 +3,9 @@
 use cribwork_backup::{PruneOptions, Pruned, Repository};
 use serde::Serialize;
 
-use crate::args::Format;
+use crate::args::{Consent, Format};
 use crate::context::Context;
+use crate::context::consent::Plan;
 use crate::output::failure::Failure;
 use crate::output::shapes::size;
 use crate::output::{line, note, print_fields};
@@ -26,7 +27,11 @@ pub(super) async fn prune(
     url: &str,
     repository: &Repository,
     options: PruneOptions,
+    consent: Consent,
 ) -> Result<(), Failure> {
+    if consent.asks() {
+        ask(context, url, repository, options, consent).await?;
+    }
     let (Pruned { deleted, kept, files, bytes }, needed) =
         repository.prune_in_detail(options).await?;
     let reason = reason(options, &kept, needed);
@@ -46,6 +51,28 @@ pub(super) async fn prune(
     let action = if dry_run { "would delete" } else { "deleted" };
     let (deleted, kept, size) = (describe(&deleted), describe(&kept), size(bytes));
     line(format!("{action}: {deleted}, {files} data files, {size}\nkept: {kept}").as_bytes())
+}
+
+/// Asks again if more backups have become due while the question was open.
+async fn ask(
+    context: &Context,
+    url: &str,
+    repository: &Repository,
+    options: PruneOptions,
+    consent: Consent,
+) -> Result<(), Failure> {
+    let mut agreed = None;
+    loop {
+        let Pruned { deleted, files, bytes, .. } =
+            repository.prune(PruneOptions { dry_run: true, ..options }).await?;
+        if agreed.as_ref() == Some(&deleted) || (deleted.is_empty() && files == 0) {
+            return Ok(());
+        }
+        let mut plan = Plan::new(url);
+        plan.delete(format!("{}, {files} data files, {}", describe(&deleted), size(bytes)), None);
+        consent.announce(&context.global, &plan)?;
+        agreed = Some(deleted);
+    }
 }
 
 /// Why the oldest of `kept` stays. The first `needed` of them stay only as the base of the next.

@@ -1,5 +1,6 @@
 //! `restore`, and the line of `status` about an unfinished one.
 
+mod loss;
 mod report;
 
 use std::num::NonZeroU64;
@@ -18,7 +19,7 @@ use serde::Serialize;
 use super::progress::Bar;
 use super::summary::{self, Span};
 use super::{keys, open, scratch, spans};
-use crate::args::{Format, RecordChoice, Restore};
+use crate::args::{AllowEmpty, Consent, Format, RecordChoice, Restore};
 use crate::context::Context;
 use crate::context::deadline::{Kind, within};
 use crate::output::failure::Failure;
@@ -60,12 +61,14 @@ struct Command<'c> {
     /// For security records, and for settings.
     choices: (Choice, Choice),
     replace: bool,
-    dry_run: bool,
+    consent: Consent,
+    allow_empty: AllowEmpty,
 }
 
 pub(crate) async fn restore(context: &Context, flags: Restore) -> Result<(), Failure> {
     let Some(url) = flags.url else {
-        return within(context, Kind::BulkWrite, cancel(context)).await;
+        let plan = loss::of_cancel(context);
+        return flags.consent.guard(context, Kind::BulkWrite, plan, cancel(context)).await;
     };
     let (spans, keys) = (spans(flags.keys)?, keys::identities(&flags.identity)?);
     let (repository, bar) = open(context, &url, flags.s3, Access::Existing)?;
@@ -75,9 +78,10 @@ pub(crate) async fn restore(context: &Context, flags: Restore) -> Result<(), Fai
         Some(name) => Some(repository.keyspace_spans(&selection, name).await?),
         None => spans,
     };
-    let (choices, replace, dry_run) =
-        ((flags.security.into(), flags.settings.into()), flags.replace, flags.dry_run);
-    let command = Command { context, repository, bar: &bar, choices, replace, dry_run };
+    let choices = (flags.security.into(), flags.settings.into());
+    let Restore { replace, consent, allow_empty, .. } = flags;
+    let command =
+        Command { context, repository, bar: &bar, choices, replace, consent, allow_empty };
     let (revision, bytes_per_second) = (flags.revision, flags.rate_limit);
     within(context, Kind::Stream, async {
         let client = context.connect().await?;
@@ -107,9 +111,10 @@ impl Command<'_> {
         };
         let scope = spans.as_deref().map_or(Scope::All, Scope::Keys);
         let mut records = repository.plan_records(&selection, client, scope, self.choices).await?;
+        self.confirm(client, &selection, scope, None, &records).await?;
         let range_bytes = self.range_bytes(client, &records).await?;
         let options = RestoreOptions { spans, bytes_per_second, range_bytes };
-        let (restored, mut contents) = if self.dry_run {
+        let (restored, mut contents) = if self.consent.dry_run {
             let checked =
                 repository.check_restore(&selection, client, &options, &records, self.replace);
             (None, self.conclude(checked.await)?)
@@ -143,7 +148,8 @@ impl Command<'_> {
         let (repository, replace) = (&self.repository, self.replace);
         let scope = Scope::Namespace(options.target.as_ref().unwrap_or(&options.name));
         let mut records = repository.plan_records(selection, client, scope, self.choices).await?;
-        let (imported, planned) = if self.dry_run {
+        self.confirm(client, selection, scope, Some(options), &records).await?;
+        let (imported, planned) = if self.consent.dry_run {
             (
                 None,
                 self.conclude(

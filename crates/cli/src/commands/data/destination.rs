@@ -1,7 +1,7 @@
 //! Where an export goes: to stdout or a file, compressed or not.
 
 use std::fs::File;
-use std::io::{Result, Write};
+use std::io::{ErrorKind, Result, Write};
 use std::path::{Path, PathBuf};
 
 use flate2::write::GzEncoder;
@@ -59,7 +59,8 @@ impl Destination {
         self.pending.is_some()
     }
 
-    pub(super) fn finish(mut self) -> Result<()> {
+    /// Completes the output. With `spares_longer`, it fails with `AlreadyExists` instead of replacing a longer file.
+    pub(super) fn finish(mut self, spares_longer: bool) -> Result<()> {
         match self.compressor {
             Some(Compressor::Gzip(encoder)) => self.out.write_all(&encoder.finish()?)?,
             Some(Compressor::Zstd(encoder)) => self.out.write_all(&encoder.finish()?)?,
@@ -67,6 +68,10 @@ impl Destination {
         }
         self.out.flush()?;
         if let Some((file, path)) = self.pending {
+            let length = file.as_file().metadata()?.len();
+            if spares_longer && path.metadata().is_ok_and(|old| old.len() > length) {
+                return Err(ErrorKind::AlreadyExists.into());
+            }
             file.as_file().sync_all()?;
             file.persist(path)?;
         }

@@ -19,6 +19,7 @@ use super::{Api, raw};
 use crate::args::time::Time;
 use crate::args::{Compression, ExportOptions, Family, FileFormat};
 use crate::context::Context;
+use crate::context::consent::empty_source;
 use crate::context::deadline::{Kind, within};
 use crate::context::signals::Signals;
 use crate::output::failure::Failure;
@@ -89,6 +90,9 @@ pub(super) async fn export(
             Ok(()) => {}
             // The reader has closed the pipe, as in `export | head`.
             Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(()),
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+                return Err(empty_source("the export", &name));
+            }
             Err(error) if error.kind() == ErrorKind::InvalidData => {
                 return Err(Failure::usage(error.to_string(), "choose another --format"));
             }
@@ -219,10 +223,15 @@ async fn write_parts(
 ) -> std::io::Result<()> {
     let mut writer =
         Writer::new(BufWriter::with_capacity(BUFFER_BYTES, destination), &options, api)?;
+    // A file that is longer than an export without rows holds data.
+    let mut spares_longer = !options.allow_empty.allow_empty;
     while let Some(part) = parts.recv().await {
         match part {
-            Part::Page(rows) => rows.iter().try_for_each(|row| writer.write(row))?,
-            Part::End => return writer.finish()?.into_inner()?.finish(),
+            Part::Page(rows) => {
+                spares_longer &= rows.is_empty();
+                rows.iter().try_for_each(|row| writer.write(row))?;
+            }
+            Part::End => return writer.finish()?.into_inner()?.finish(spares_longer),
         }
         writer.flush()?;
     }

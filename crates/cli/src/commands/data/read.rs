@@ -42,13 +42,13 @@ struct Ttl {
 }
 
 /// A paged scan over either API.
-enum Scanner {
+pub(super) enum Scanner {
     Raw(RawPagedScan),
     Txn(PagedScan),
 }
 
 impl Scanner {
-    async fn new(
+    pub(super) async fn new(
         context: &Context,
         client: &Client,
         api: Api,
@@ -79,7 +79,7 @@ impl Scanner {
         })
     }
 
-    async fn next(&mut self) -> Result<Option<Vec<KvPair>>, ClientError> {
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<KvPair>>, ClientError> {
         match self {
             Scanner::Raw(walk) => walk.next().await,
             Scanner::Txn(walk) => walk.next().await,

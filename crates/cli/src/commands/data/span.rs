@@ -15,6 +15,16 @@ pub(super) enum Target {
     All,
 }
 
+impl Target {
+    pub(super) fn span(&self) -> KeyRange {
+        match self {
+            Target::Key(key) => KeyRange::new(key.clone(), [&key[..], &[0]].concat()),
+            Target::Span(span) => span.clone(),
+            Target::All => KeyRange::all(),
+        }
+    }
+}
+
 /// The spans of `--prefix` and `--span`; none if neither is given.
 pub(crate) fn selected(Keys { prefix, span }: &Keys) -> Result<Vec<KeyRange>, Failure> {
     let bounded = span.chunks_exact(2).map(|pair| KeyRange::new(pair[0].clone(), pair[1].clone()));
@@ -39,7 +49,7 @@ pub(super) fn to_read(Span { start, end, prefix }: Span) -> Result<KeyRange, Fai
 
 /// Rejects empty bounds: an empty argument is more likely an unset shell variable than an intended open bound.
 pub(super) fn to_delete(delete: Delete) -> Result<Target, Failure> {
-    let Delete { key, prefix, end, from_key, all } = delete;
+    let Delete { key, prefix, end, from_key, all, consent: _ } = delete;
     if all {
         return Ok(Target::All);
     }
@@ -72,7 +82,15 @@ mod tests {
     fn empty_arguments_do_not_remove_everything() {
         let target = |key: &'static str, prefix, end: Option<&'static str>| {
             let (key, end) = (Some(key.into()), end.map(Bytes::from));
-            to_delete(Delete { key, prefix, end, from_key: false, all: false }).ok()
+            to_delete(Delete {
+                key,
+                prefix,
+                end,
+                from_key: false,
+                all: false,
+                consent: Default::default(),
+            })
+            .ok()
         };
         assert_eq!(target("", true, None), None);
         assert_eq!(target("", false, Some("")), None);

@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use clap::ValueEnum;
 use cribwork_client::{
     Client, ClientError, Isolation, TransactOptions, Transacted, Transaction, TransactionOptions,
 };
 use cribwork_types::{KeyRange, RuntimeExt};
 
 use super::span::Target;
-use super::{Api, input, raw};
-use crate::args::{Cas, Family, Format, Put};
+use super::{Api, input, loss, raw};
+use crate::args::{Cas, Consent, Family, Format, Put};
 use crate::context::Context;
 use crate::context::deadline::{Kind, within};
 use crate::output::failure::Failure;
@@ -49,31 +48,34 @@ pub(super) async fn put(
     .await
 }
 
-pub(super) async fn delete(context: &Context, api: Api, target: Target) -> Result<(), Failure> {
-    let (span, is_all) = match target {
-        Target::Key(key) => return delete_key(context, api, key).await,
-        Target::Span(span) => (span, false),
-        Target::All => (KeyRange::all(), true),
+pub(super) async fn delete(
+    context: &Context,
+    api: Api,
+    consent: Consent,
+    target: Target,
+) -> Result<(), Failure> {
+    let apis = match &target {
+        Target::Key(key) if !consent.dry_run => return delete_key(context, api, key.clone()).await,
+        Target::All => api.in_all_families(),
+        Target::Key(_) | Target::Span(_) => vec![api],
     };
-    let mut has_started = false;
-    let outcome = within(context, Kind::BulkWrite, async {
+    let (span, mut has_started) = (target.span(), false);
+    let work = async {
         let client = context.connect().await?;
-        match api {
-            Api::Raw(cf) => {
-                has_started = true;
-                let one = [cf.unwrap_or_default()];
-                let families = if is_all && cf.is_none() { Family::value_variants() } else { &one };
-                for family in families {
-                    raw(&client, Some(*family)).delete_range(span.clone()).await?;
+        for api in &apis {
+            match *api {
+                Api::Raw(family) => {
+                    has_started = true;
+                    raw(&client, family).delete_range(span.clone()).await?;
                 }
-                Ok(())
+                Api::Txn => delete_in_transaction(context, &client, &span).await?,
             }
-            Api::Txn => delete_in_transaction(context, &client, &span).await,
         }
-    })
-    .await;
-    outcome.map_err(|failure| if has_started { partly_deleted(failure) } else { failure })?;
-    acknowledge(context)
+        acknowledge(context)
+    };
+    let plan = loss::of_delete(context, consent, &apis, &target);
+    let outcome = consent.guard(context, Kind::BulkWrite, plan, work).await;
+    outcome.map_err(|failure| if has_started { partly_deleted(failure) } else { failure })
 }
 
 fn partly_deleted(failure: Failure) -> Failure {

@@ -1,9 +1,11 @@
 //! `etcd delete`.
 
-use cribwork_backup::delete_namespace;
+use cribwork_backup::{delete_namespace, is_deleted};
 use serde::Serialize;
 
+use super::replace::add_contents;
 use crate::context::Context;
+use crate::context::consent::Plan;
 use crate::output::failure::Failure;
 use crate::output::{print_fields, warn};
 
@@ -16,6 +18,21 @@ struct Report {
     deleted_leases: u64,
     /// The revision at which it continues.
     revision: i64,
+}
+
+pub(super) async fn plan(context: &Context, name: &str) -> Result<Plan, Failure> {
+    let listed = context.connect().await?.namespaces().list().await?;
+    let found =
+        listed.iter().find(|it| it.name == name && !is_deleted(it)).ok_or_else(|| unknown(name))?;
+    let mut plan = Plan::in_cluster(&context.global);
+    add_contents(&mut plan, found);
+    if found.own_users {
+        plan.delete(format!("the users and roles of etcd namespace {name}"), None);
+    }
+    if found.keys + found.leases == 0 {
+        plan.delete(format!("the history of etcd namespace {name}"), None);
+    }
+    Ok(plan)
 }
 
 pub(super) async fn delete(context: &Context, name: &str) -> Result<(), Failure> {

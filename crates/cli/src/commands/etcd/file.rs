@@ -6,12 +6,13 @@ use std::path::Path;
 use cribwork_backup::{NamespaceImport, Progress, Stage, cancel_import};
 use cribwork_client::Client;
 use cribwork_client::proto::namespaces::{Accounts, Lease};
-use cribwork_etcdfile::{FileError, Key, SnapshotFile};
+use cribwork_etcdfile::{Contents, FileError, Key, SnapshotFile};
 use cribwork_namespace::limits::IMPORTED_REVISION_MAX;
 use cribwork_types::FeatureLevel;
 use serde::Serialize;
 
-use super::import::{Report, left_closed};
+use super::import::{Report, id_suffix, left_closed, opening};
+use super::replace::confirm_import;
 use crate::args::EtcdImport;
 use crate::commands::backup::Bar;
 use crate::context::Context;
@@ -36,6 +37,7 @@ struct FileReport {
 /// Sums over the keys of a file.
 #[derive(Default)]
 struct Totals {
+    keys: u64,
     bytes: u64,
     index_bytes: u64,
     lost_leases: u64,
@@ -53,6 +55,39 @@ pub(super) async fn import(
     bar.clear();
     check_quota(&client, path, totals.index_bytes).await?;
     check_users(&client, path, &contents.accounts).await?;
+    let opening = opening(contents.revision, flags.revision_step())?;
+    warn_of_risks(context, flags, contents, &totals);
+    let (hash, suffix) = (hex::encode(&contents.sha256[..16]), id_suffix(flags.revision_step()));
+    let id = format!("etcd-file/{hash}/{}{suffix}", contents.revision);
+    let accounts = &contents.accounts;
+    if confirm_import(context, &client, flags, &id, totals.keys, accounts).await?.is_break() {
+        return Ok(());
+    }
+    let mut import =
+        NamespaceImport::begin_with(&client, &context.runtime, name, id, flags.replace).await?;
+    let is_open = import.is_finished();
+    import.set_accounts(accounts.clone());
+    bar.begin(Stage::Restore, Some(totals.bytes));
+    if let Err(failure) = copy(&file, path, &mut import, &bar).await {
+        // A file that has changed has another id, so its import could never resume.
+        let is_open = is_open
+            || (failure.code == FILE_CODE
+                && cancel_import(&client, &context.runtime, name).await.is_ok());
+        return Err(if is_open { failure } else { left_closed(failure, name) });
+    }
+    bar.begin(Stage::Compare, None);
+    let imported = import.finish(opening).await?;
+    bar.clear();
+    let report = FileReport {
+        common: Report::new(imported, contents.revision, None),
+        users: accounts.users.len(),
+        roles: accounts.roles.len(),
+        auth_enabled: accounts.enabled,
+    };
+    print_fields(context.global.output, &report)
+}
+
+fn warn_of_risks(context: &Context, flags: &EtcdImport, contents: &Contents, totals: &Totals) {
     if !contents.has_checksum {
         warn(
             &context.global,
@@ -68,29 +103,13 @@ pub(super) async fn import(
             ),
         );
     }
-    let id = format!("etcd-file/{}/{}", hex::encode(&contents.sha256[..16]), contents.revision);
-    let mut import =
-        NamespaceImport::begin_with(&client, &context.runtime, name, id, flags.replace).await?;
-    let (accounts, is_open) = (&contents.accounts, import.is_finished());
-    import.set_accounts(accounts.clone());
-    bar.begin(Stage::Restore, Some(totals.bytes));
-    if let Err(failure) = copy(&file, path, &mut import, &bar).await {
-        // A file that has changed has another id, so its import could never resume.
-        let is_open = is_open
-            || (failure.code == FILE_CODE
-                && cancel_import(&client, &context.runtime, name).await.is_ok());
-        return Err(if is_open { failure } else { left_closed(failure, name) });
+    if flags.bump_revision.is_none() {
+        let text = format!(
+            "if the source had writes after revision {}, their revisions can repeat and watchers can miss changes; --bump-revision 1000000000 prevents that",
+            contents.revision
+        );
+        warn(&context.global, &text);
     }
-    bar.begin(Stage::Compare, None);
-    let imported = import.finish(contents.revision + 1).await?;
-    bar.clear();
-    let report = FileReport {
-        common: Report::new(imported, contents.revision, None),
-        users: accounts.users.len(),
-        roles: accounts.roles.len(),
-        auth_enabled: accounts.enabled,
-    };
-    print_fields(context.global.output, &report)
 }
 
 fn refusal(path: &Path, why: impl std::fmt::Display, hint: &str) -> Failure {
@@ -137,6 +156,7 @@ fn check_limits(file: &SnapshotFile, path: &Path) -> Result<Totals, Failure> {
     for key in file.keys().map_err(of_file)? {
         let Key { key, value_bytes, has_lost_lease, .. } = key.map_err(of_file)?;
         NamespaceImport::check_size(&key, value_bytes as usize)?;
+        totals.keys += 1;
         totals.bytes += key.len() as u64 + value_bytes;
         totals.index_bytes += key.len() as u64 + INDEX_ROW_BYTES;
         totals.lost_leases += u64::from(has_lost_lease);

@@ -5,15 +5,18 @@ use std::collections::BTreeMap;
 use cribwork_backup::{
     BackupError, Imported, NamespaceImport, Progress, Stage, cancel_import, is_as_imported,
 };
-use cribwork_client::proto::namespaces::{Lease, Pair, Summary};
+use cribwork_client::proto::namespaces::{Accounts, Lease, Pair, Summary};
+use cribwork_namespace::limits::IMPORTED_REVISION_MAX;
 use cribwork_proto::etcd::mvccpb::KeyValue;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 
+use super::replace::{add_contents, confirm_import};
 use super::source::{COMPACTED_CODE, Head, Source};
-use crate::args::Format;
+use crate::args::{EtcdImport, Format};
 use crate::commands::backup::Bar;
 use crate::context::Context;
+use crate::context::consent::Plan;
 use crate::output::failure::Failure;
 use crate::output::{line, print_fields, warn};
 
@@ -63,18 +66,31 @@ fn id_prefix(cluster_id: u64) -> String {
     format!("etcd/{cluster_id:x}/")
 }
 
+/// What the id of an import ends with. It includes a bump, so that an earlier import without it does not pass for this one.
+pub(super) fn id_suffix(step: i64) -> String {
+    if step > 1 { format!("+{step}") } else { String::new() }
+}
+
+/// The revision at which the namespace opens after an import of `revision`.
+pub(super) fn opening(revision: i64, step: i64) -> Result<i64, Failure> {
+    revision.checked_add(step).filter(|it| *it <= IMPORTED_REVISION_MAX).ok_or_else(|| {
+        let message = format!("a namespace cannot open {step} above revision {revision}: the limit is {IMPORTED_REVISION_MAX}");
+        Failure::usage(message, "pass a smaller --bump-revision")
+    })
+}
+
 /// The revision of an earlier import from the same etcd that is unfinished, or that is finished and need not be repeated.
-fn earlier_revision(target: &Summary, cluster_id: u64, replace: bool) -> Option<i64> {
+fn earlier_revision(target: &Summary, cluster_id: u64, step: i64, replace: bool) -> Option<i64> {
     let id = if is_as_imported(target) && !replace { &target.imported } else { &target.importing };
-    id.strip_prefix(&id_prefix(cluster_id))?.parse().ok()
+    id.strip_prefix(&id_prefix(cluster_id))?.strip_suffix(&id_suffix(step))?.parse().ok()
 }
 
 pub(super) async fn import(
     context: &Context,
     source: &Source,
-    name: &str,
-    replace: bool,
+    flags: &EtcdImport,
 ) -> Result<(), Failure> {
+    let (name, replace, step) = (flags.namespace.as_str(), flags.replace, flags.revision_step());
     let client = context.connect().await?;
     let target = client.namespaces().list().await?.into_iter().find(|it| it.name == name);
     let (target, current) = (target.unwrap_or_default(), source.head(0).await?);
@@ -85,7 +101,7 @@ pub(super) async fn import(
             "check --from; to copy between namespaces, run `cribwork etcd delete` on the target, and import without --replace",
         ));
     }
-    let earlier = earlier_revision(&target, current.cluster_id, replace);
+    let earlier = earlier_revision(&target, current.cluster_id, step, replace);
     let is_finished = earlier.is_some() && target.importing.is_empty();
     let revision = earlier.unwrap_or(current.revision);
     let (head, revision) = match source.head(revision).await {
@@ -96,20 +112,27 @@ pub(super) async fn import(
         Err(failure) if failure.code == COMPACTED_CODE && replace => (current, current.revision),
         head => (head.map_err(|failure| at_revision(failure, revision))?, revision),
     };
-    let id = format!("{}{revision}", id_prefix(current.cluster_id));
-    let mut import =
-        NamespaceImport::begin_with(&client, &context.runtime, name, id, replace).await?;
+    let id = format!("{}{revision}{}", id_prefix(current.cluster_id), id_suffix(step));
+    let opening = opening(revision, step)?;
     if source.has_users().await {
         let text = "the source has users, which are not copied and so do not protect the namespace; to keep them, import a file of `etcdctl snapshot save`";
         warn(&context.global, text);
     }
+    if confirm_import(context, &client, flags, &id, head.keys, &Accounts::default())
+        .await?
+        .is_break()
+    {
+        return Ok(());
+    }
+    let mut import =
+        NamespaceImport::begin_with(&client, &context.runtime, name, id, replace).await?;
     let bar = Bar::default();
     if let Err(failure) = copy(source, head, revision, &mut import, &bar).await {
         let failure = at_revision(failure, revision);
         return Err(if is_finished { failure } else { left_closed(failure, name) });
     }
     bar.begin(Stage::Compare, None);
-    let imported = import.finish(revision + 1).await?;
+    let imported = import.finish(opening).await?;
     bar.clear();
     let report = Report::new(imported, revision, has_changed(context, source, revision).await);
     print_fields(context.global.output, &report)
@@ -194,6 +217,16 @@ async fn has_changed(context: &Context, source: &Source, revision: i64) -> Optio
     has_changed
 }
 
+pub(super) async fn plan_cancel(context: &Context, name: &str) -> Result<Plan, Failure> {
+    let listed = context.connect().await?.namespaces().list().await?;
+    let mut plan = Plan::in_cluster(&context.global);
+    if let Some(found) = listed.iter().find(|it| it.name == name && !it.importing.is_empty()) {
+        plan.delete(format!("the unfinished import {}", found.importing), None);
+        add_contents(&mut plan, found);
+    }
+    Ok(plan)
+}
+
 pub(super) async fn cancel(context: &Context, name: &str) -> Result<(), Failure> {
     #[derive(Serialize)]
     struct Cancelled<'c> {
@@ -219,9 +252,11 @@ mod tests {
     #[test]
     fn only_an_import_from_the_same_cluster_is_resumed() {
         let importing = |id: &str| Summary { importing: id.to_owned(), ..Summary::default() };
-        assert_eq!(earlier_revision(&importing("etcd/ab/17"), 0xAB, false), Some(17));
-        for id in ["etcd/abc/17", "restore/171/default/17", "cancelled", ""] {
-            assert_eq!(earlier_revision(&importing(id), 0xAB, false), None, "{id}");
+        assert_eq!(earlier_revision(&importing("etcd/ab/17"), 0xAB, 1, false), Some(17));
+        assert_eq!(earlier_revision(&importing("etcd/ab/17+9"), 0xAB, 9, false), Some(17));
+        assert_eq!(earlier_revision(&importing("etcd/ab/17"), 0xAB, 9, false), None);
+        for id in ["etcd/abc/17", "etcd/ab/17+9", "restore/171/default/17", "cancelled", ""] {
+            assert_eq!(earlier_revision(&importing(id), 0xAB, 1, false), None, "{id}");
         }
     }
 
@@ -235,7 +270,7 @@ mod tests {
             ..Summary::default()
         };
         let found = [(18, false), (19, false), (18, true)]
-            .map(|(revision, replace)| earlier_revision(&at(revision), 0xAB, replace));
+            .map(|(revision, replace)| earlier_revision(&at(revision), 0xAB, 1, replace));
         assert_eq!(found, [Some(17), None, None]);
     }
 }

@@ -7,6 +7,7 @@ use serde::Serialize;
 use super::delete::unknown;
 use crate::args::EtcdUsers;
 use crate::context::Context;
+use crate::context::consent::Plan;
 use crate::output::failure::Failure;
 use crate::output::print_fields;
 
@@ -19,6 +20,17 @@ struct Report {
     /// Their names. Both are null without the right `admin`.
     users: Option<Vec<String>>,
     roles: Option<Vec<String>>,
+}
+
+pub(super) async fn plan(context: &Context, flags: &EtcdUsers) -> Result<Plan, Failure> {
+    let (name, mut plan) = (flags.namespace.as_str(), Plan::in_cluster(&context.global));
+    if flags.delete {
+        let listed = context.connect().await?.namespaces().list().await?;
+        if listed.iter().find(|it| it.name == name).ok_or_else(|| unknown(name))?.own_users {
+            plan.delete(format!("the users and roles of etcd namespace {name}"), None);
+        }
+    }
+    Ok(plan)
 }
 
 pub(super) async fn users(context: &Context, flags: &EtcdUsers) -> Result<(), Failure> {

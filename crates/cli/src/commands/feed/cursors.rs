@@ -9,8 +9,9 @@ use cribwork_console::shapes::cursor_state;
 use cribwork_types::feed::NO_CURSOR_CODE;
 use serde::Serialize;
 
-use crate::args::Format;
+use crate::args::{Consent, Format};
 use crate::context::Context;
+use crate::context::consent::Plan;
 use crate::output::failure::Failure;
 use crate::output::shapes::Acknowledged;
 use crate::output::{hex, print, print_fields, table};
@@ -78,6 +79,27 @@ fn cursors_table(cursors: &[Cursor]) -> Table {
         ]);
     }
     rows
+}
+
+/// What is lost with the cursor `name`, if one is given.
+pub(super) async fn plan(
+    context: &Context,
+    consent: Consent,
+    name: Option<&str>,
+) -> Result<Plan, Failure> {
+    let mut plan = Plan::in_cluster(&context.global);
+    match name {
+        Some(name) if consent.reviews() => {
+            let cursors = context.connect().await?.cursors().await?;
+            if let Some(found) = cursors.into_iter().find(|it| it.name == name) {
+                let time = format_time(found.position.complete_ts());
+                plan.delete(format!("cursor {name}, which keeps the changes since {time}"), None);
+            }
+        }
+        Some(name) => plan.delete(format!("the position of cursor {name}"), None),
+        None => {}
+    }
+    Ok(plan)
 }
 
 pub(super) async fn delete(context: &Context, name: &str) -> Result<(), Failure> {

@@ -15,7 +15,7 @@ use crate::args::Follow;
 use crate::args::time::Time;
 use crate::commands::data::span::selected;
 use crate::context::Context;
-use crate::context::deadline::{Kind, within};
+use crate::context::deadline::Kind;
 use crate::context::signals::Signals;
 use crate::output::failure::Failure;
 use crate::output::{note, warn};
@@ -50,7 +50,9 @@ pub(super) async fn follow(context: &Context, flags: Follow) -> Result<(), Failu
     if let Some(start) = absolute(flags.after.map(|after| after.time)) {
         check_until(start, absolute(flags.until))?;
     }
-    within(context, Kind::Stream, async {
+    let reset = flags.cursor.as_deref().filter(|_| flags.reset);
+    let plan = super::cursors::plan(context, flags.consent, reset);
+    let work = async {
         let mut signals = Signals::take()?;
         let (feed, mut cursor, until) = tokio::select! {
             opened = open(context, &flags, spans) => opened?,
@@ -68,15 +70,17 @@ pub(super) async fn follow(context: &Context, flags: Follow) -> Result<(), Failu
         let outcome = match ending {
             Ending::Printed(outcome) => outcome,
             Ending::Stopped => drain(context, printed).await,
-            Ending::CursorLost(error) => return drain(context, printed).await.and(Err(error.into())),
+            Ending::CursorLost(error) => {
+                return drain(context, printed).await.and(Err(error.into()));
+            }
         };
         let Some(cursor) = &mut cursor else { return outcome };
         tokio::select! {
             committed = commit(cursor, &flushed) => outcome.and(committed.map_err(Failure::from)),
             () = signals.next() => outcome,
         }
-    })
-    .await
+    };
+    flags.consent.guard(context, Kind::Stream, plan, work).await
 }
 
 /// Lets the printer finish its queue, so that the output does not end within a line.

@@ -15,7 +15,7 @@ pub(super) fn of_user(command: UserCommand) -> Result<Option<Change>, Failure> {
     Ok(Some(match command {
         UserCommand::List | UserCommand::Passwd { .. } => return Ok(None),
         UserCommand::Create { name } => Change::CreateUser(checked(name)?),
-        UserCommand::Delete { name } => Change::DeleteUser(checked(name)?),
+        UserCommand::Delete { name, .. } => Change::DeleteUser(checked(name)?),
         UserCommand::Grant { name, role } => {
             Change::GrantRole(UserRole { user: checked(name)?, role: checked(role)? })
         }
@@ -39,7 +39,7 @@ pub(super) fn of_role(command: RoleCommand) -> Result<Option<Change>, Failure> {
     Ok(Some(match command {
         RoleCommand::List => return Ok(None),
         RoleCommand::Create { role } => Change::CreateRole(checked(role)?),
-        RoleCommand::Delete { role } => Change::DeleteRole(checked(role)?),
+        RoleCommand::Delete { role, .. } => Change::DeleteRole(checked(role)?),
         RoleCommand::Grant(flags) => Change::GrantRight(role_grant(flags)?),
         RoleCommand::Revoke(flags) => Change::RevokeRight(role_grant(flags)?),
     }))

@@ -12,10 +12,11 @@ use cribwork_types::{RangeId, StoreId};
 use serde::Serialize;
 
 use super::open::{OpenedStore, check_distinct, dir_failure, name};
-use crate::args::Format;
+use crate::args::{Consent, Global};
+use crate::context::consent::Plan;
 use crate::output::failure::Failure;
 use crate::output::hex;
-use crate::output::{print, table};
+use crate::output::{print, render, table};
 
 /// A surviving store.
 struct Survivor {
@@ -41,23 +42,43 @@ impl Survivor {
     }
 }
 
-pub(crate) fn recover(format: Format, dirs: &[PathBuf], yes: bool) -> Result<(), Failure> {
+pub(crate) fn recover(global: &Global, dirs: &[PathBuf], consent: Consent) -> Result<(), Failure> {
+    let asks = consent.asks();
+    if asks {
+        let planned = run(dirs, false)?;
+        eprintln!("{}", render(&recovered_table(&planned)));
+        let names: Vec<_> = dirs.iter().map(|dir| dir.display().to_string()).collect();
+        let (mut plan, id) = (Plan::new(names.join(", ")), planned.cluster_id);
+        plan.replace(
+            format!(
+                "cluster {id} with a new one that only these stores belong to; {}",
+                planned.loss()
+            ),
+            None,
+        );
+        consent.announce(global, &plan)?;
+    }
+    // A script writes only with --yes.
+    let recovered = run(dirs, asks || (consent.yes && !consent.dry_run))?;
+    print(global.output, &recovered, recovered_table)?;
+    eprintln!("{}", recovered.advice());
+    Ok(())
+}
+
+fn run(dirs: &[PathBuf], writes: bool) -> Result<Recovered, Failure> {
     let tokio = tokio_runtime(1).map_err(|error| Failure::system("runtime", &error))?;
     let runtime = TokioRuntime::new(tokio.handle().clone());
     let survivors =
-        dirs.iter().map(|dir| Survivor::open(dir, yes)).collect::<Result<Vec<_>, _>>()?;
+        dirs.iter().map(|dir| Survivor::open(dir, writes)).collect::<Result<Vec<_>, _>>()?;
     check_distinct(survivors.iter().map(|it| (it.store, &*it.dir)))?;
     let views: Vec<_> =
         survivors.iter().map(|it| StoreView { store: it.store, snapshot: &*it.snapshot }).collect();
     let recovery = ClusterRecovery::plan(&views, &runtime)?;
-    if yes {
+    if writes {
         let engines = survivors.iter().filter_map(|it| Some((it.store, it.engine.clone()?)));
         recovery.write(&engines.collect::<BTreeMap<_, _>>()).map_err(partly_written)?;
     }
-    let recovered = Recovered::new(&recovery, &survivors, yes);
-    print(format, &recovered, recovered_table)?;
-    eprintln!("{}", recovered.advice());
-    Ok(())
+    Ok(Recovered::new(&recovery, &survivors, writes))
 }
 
 /// After a failed write, only some stores may belong to the new cluster, so the hint says to keep all nodes stopped.
@@ -141,11 +162,15 @@ impl Recovered {
         }
     }
 
-    /// Summarises the result and the next steps.
-    fn advice(&self) -> String {
+    fn loss(&self) -> String {
         let lossy = |it: &&Range| it.may_be_lost != Loss::Nothing.name();
         let (all, lossy) = (self.ranges.len(), self.ranges.iter().filter(lossy).count());
-        let lost = format!("{lossy} of {all} ranges may have lost data");
+        format!("{lossy} of {all} ranges may have lost data")
+    }
+
+    /// Summarises the result and the next steps.
+    fn advice(&self) -> String {
+        let lost = self.loss();
         match self.written {
             true => format!(
                 "{lost}. Start these nodes, then add new ones with empty directories. The lost nodes still belong \

@@ -18,6 +18,8 @@ pub(super) enum Mode {
     Write,
     /// Fails.
     Compare,
+    /// Only counts it.
+    Count,
 }
 
 /// One finished page. All keys before it are finished too.
@@ -29,6 +31,8 @@ pub(super) struct Step {
     pub(super) bytes: u64,
     pub(super) written: u64,
     pub(super) deleted: u64,
+    /// The written keys that the target had with another value or TTL.
+    pub(super) changed: u64,
 }
 
 /// The first key after `rows`.
@@ -71,7 +75,7 @@ async fn step(
         for (key, entry) in found {
             match (wanted.get(&key).map(|it| it.equals(&entry)), mode) {
                 (Some(true), _) => _ = wanted.remove(&key),
-                (Some(false), Mode::Write) => {}
+                (Some(false), Mode::Write | Mode::Count) => step.changed += 1,
                 (Some(false), Mode::Compare) => {
                     return Err(differs(&key, "has another value or TTL in the target"));
                 }
@@ -81,12 +85,14 @@ async fn step(
         match mode {
             Mode::Write => target.write(&Rows::new(), &extra).await?,
             Mode::Compare => expect_expiring(target, &extra, "is only in the target")?,
+            Mode::Count => {}
         }
         (span.start, step.deleted) = (next, step.deleted + extra.len() as u64);
     }
     match mode {
         Mode::Write => target.write(&wanted, &Rows::new()).await?,
         Mode::Compare => expect_expiring(target, &wanted, "is missing in the target")?,
+        Mode::Count => {}
     }
     Ok(Step { written: wanted.len() as u64, ..step })
 }
