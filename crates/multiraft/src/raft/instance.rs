@@ -17,6 +17,7 @@ use openraft::raft::{AppendEntriesRequest, ClientWriteResult, Precondition, Vote
 use openraft::{
     AsyncRuntime, ChangeMembers, Config, LinearizerOption, Raft, ReadPolicy, SnapshotPolicy,
 };
+use tokio::sync::Semaphore;
 
 use super::inbound::{self, InboundAppends};
 use super::log_store::LogStore;
@@ -39,9 +40,14 @@ use crate::replica::instance::{
 };
 use crate::replica::state::activity::Event;
 use crate::snapshot::SnapshotManager;
-use crate::snapshot::receive::{Complete, Taken};
+use crate::snapshot::receive::{Complete, STILL_INSTALLING, Taken};
 
 pub(super) type RaftOf<A> = Raft<Types<A>, StateMachine<A>>;
+
+/// The capacity of openraft's queue of notifications, which takes memory only for those that it holds. The core sends
+/// some to itself, and would wait forever for room. Between two reads of the queue it handles up to 5,000 requests, and
+/// each adds up to three.
+const NOTIFICATIONS_MAX: u64 = 1 << 16;
 
 /// Builds instances over openraft with async runtime `A`.
 pub(crate) struct OpenraftFactory<A> {
@@ -58,6 +64,7 @@ impl<A> OpenraftFactory<A> {
 fn config(options: &MultiRaftOptions, restore: bool) -> Result<Config, String> {
     // openraft's timeouts are fixed, so they are upper bounds. The network applies those of the measured round trip.
     let longest_ms = |local: Duration| (local + ROUND_TRIP_MAX * 2).as_millis() as u64;
+    let notifications_max = if mutant!("notifications-fill-up") { 1024 } else { NOTIFICATIONS_MAX };
     let config = Config {
         cluster_name: "cribwork".into(),
         election_timeout_min: longest_ms(options.vote_timeout()),
@@ -68,7 +75,7 @@ fn config(options: &MultiRaftOptions, restore: bool) -> Result<Config, String> {
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         api_channel_size: Some(1024),
-        notification_channel_size: Some(1024),
+        notification_channel_size: Some(notifications_max),
         state_machine_channel_size: Some(64),
         // Store liveness replaces the tick of each group.
         enable_tick: false,
@@ -133,6 +140,7 @@ where
                 replica,
                 log,
                 appends: InboundAppends::default(),
+                installing: Arc::new(Semaphore::new(1)),
                 resumption,
             });
             instance.watch_votes(restore);
@@ -147,6 +155,9 @@ struct OpenraftInstance<A: AsyncRuntime> {
     replica: Arc<Replica>,
     log: Arc<RangeLog>,
     appends: InboundAppends,
+    /// Held while openraft has a snapshot. A second one would purge entries that it has queued for apply behind the
+    /// first, and its core would panic. Two may arrive together, from a deposed leader and from its successor.
+    installing: Arc<Semaphore>,
     resumption: Option<Resumption>,
 }
 
@@ -260,20 +271,26 @@ where
                 };
                 return self.respond(from, message, move |_, _| work);
             }
-            Err(why) => {
-                let (range, metrics) = (message.range, &replica.context().metrics);
-                tracing::warn!(%range, store = %from, why, "snapshot refused");
-                metrics.snapshots_refused.inc();
-                return replica.context().refuse(from, &message);
-            }
+            Err(why) => return self.refuse_snapshot(from, &message, why),
         };
+        let only_one = self.installing.clone().try_acquire_owned();
+        if only_one.is_err() && !mutant!("installations-overlap") {
+            return self.refuse_snapshot(from, &message, STILL_INSTALLING);
+        }
         // Hold the instance: no message arrives before the response, and the replica must not quiesce meanwhile.
         let (held, log) = (replica.active(), self.log.clone());
         self.respond(from, message, move |raft, _| async move {
             let installed = install(&log, raft, complete).await;
-            drop(held);
+            drop((held, only_one));
             Some(installed.unwrap_or_default())
         });
+    }
+
+    fn refuse_snapshot(&self, from: StoreId, message: &Message, why: &str) {
+        let (range, context) = (message.range, self.replica.context());
+        tracing::warn!(%range, store = %from, why, "snapshot refused");
+        context.metrics.snapshots_refused.inc();
+        context.refuse(from, message);
     }
 
     fn vote_refusal(&self) -> openraft::raft::VoteResponse<Types<A>> {

@@ -27,7 +27,7 @@ use tokio::sync::oneshot;
 
 use super::codec::{self, StreamId};
 use super::network::{Network, unreachable};
-use super::types::{RaftLogId, RaftPayload, Types};
+use super::types::{self, RaftLogId, RaftPayload, Types};
 use crate::context::append_budget::{AppendBudget, Charge};
 use crate::format::kind;
 use crate::lease::quorum::Asked;
@@ -55,8 +55,10 @@ struct Pipeline<'s, A: AsyncRuntime, S> {
 
 /// The error for a stream whose request cannot be queued.
 const FULL: &str = "the peer's queue is full or the peer is unknown";
-/// The same error where the retention floor may also be the cause.
-const UNSENT: &str = "the peer is unreachable, or too far behind the log";
+/// The same error where the retention floor or a deposed leader may also be the cause.
+const UNSENT: &str = "the peer is unreachable or too far behind the log, or the leader is deposed";
+/// The error for a stream whose leader has been deposed.
+const DEPOSED: &str = "the commit index is from a later term than the vote";
 
 /// The first request of a stream may be a guess. Above this many bytes, the follower is asked before it is sent.
 const UNASKED_BYTES_MAX: usize = 64 << 10;
@@ -130,6 +132,15 @@ fn entry_bytes<A: AsyncRuntime>(request: &AppendEntriesRequest<Types<A>>) -> usi
         _ => 0,
     };
     request.entries.iter().map(|entry| bytes(&entry.payload)).sum()
+}
+
+/// True if the commit index of `request` is from a later term than its vote. openraft checks that it still leads before
+/// it reads the commit index, and another thread may depose it in between. A follower that still accepts the old vote
+/// would then commit entries that the new leader has replaced.
+fn has_foreign_commit<A: AsyncRuntime>(request: &AppendEntriesRequest<Types<A>>) -> bool {
+    let commit = request.leader_commit.as_ref().map(types::position);
+    commit.is_some_and(|it| it.term > request.vote.leader_id.term)
+        && !mutant!("commit-of-a-later-term")
 }
 
 /// Appends `more` to `request`. Returns `more` if it does not follow `request`, or the result would be too large.
@@ -210,6 +221,9 @@ where
                     if !self.end_input() {
                         return Some(self.fail(FULL));
                     }
+                }
+                Step::Request(Some(request)) if has_foreign_commit(&request) => {
+                    return Some(self.fail(DEPOSED));
                 }
                 Step::Request(Some(request)) => {
                     if let Some(matched) = self.repeat_acknowledgement(&request) {
@@ -328,6 +342,7 @@ where
     fn send_parked(&mut self) -> bool {
         let Some(Held { mut request, .. }) = self.parked.take() else { return true };
         let more = match self.input.next().now_or_never() {
+            Some(Some(more)) if has_foreign_commit(&more) => return false,
             Some(Some(more)) => join(&mut request, more),
             Some(None) => return self.forward(request) && self.end_input(),
             None => None,
@@ -433,7 +448,6 @@ where
 mod tests {
     use super::*;
     use crate::format::log_id::LogId;
-    use crate::raft::types;
 
     fn at(index: u64) -> Option<RaftLogId> {
         Some(types::log_id(LogId { term: 1, index }))

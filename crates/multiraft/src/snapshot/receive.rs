@@ -26,6 +26,8 @@ use crate::snapshot::{RangeSnapshot, SnapshotData, SnapshotManager, has_space};
 const IDLE_MAX: Duration = Duration::from_secs(10);
 /// The receiver keeps as much disk space free as it has received, up to this, for the compactions that may follow.
 const SPARE_BYTES_MAX: usize = 256 << 20;
+/// Why a replica refuses a second snapshot.
+pub(crate) const STILL_INSTALLING: &str = "an earlier snapshot is still being installed";
 
 /// A snapshot that is being received.
 pub(crate) struct Arriving {
@@ -134,7 +136,7 @@ impl SnapshotManager {
             }
             let head = head(part).map_err(|_| "a damaged head")?;
             if replica.context().installations.contains(head.descriptor.id) {
-                return Err("an earlier snapshot is still being installed");
+                return Err(STILL_INSTALLING);
             }
             self.registry.check_overlap(&head.descriptor)?;
             arriving.insert(key, Arriving::new(head, is_large, replica.context().runtime.now()));

@@ -88,6 +88,26 @@ async fn an_instance_is_held_until_its_snapshot_is_installed() {
     assert_eq!(Arc::strong_count(&active), free + 1);
 }
 
+/// A deposed leader and its successor each send one, and both offers are accepted before either is complete.
+#[tokio::test(start_paused = true)]
+async fn a_replica_installs_one_snapshot_at_a_time() {
+    let (multi, replica, _) = store_with(range_on(3), 2).await;
+    let (mut sent, active) = (sent_by(&multi), replica.instance().await.unwrap());
+    let refused = || replica.context().metrics.snapshots_refused.get();
+    for message in [offer(&replica, 0), part(1, LAST, &[])] {
+        active.raft.deliver(StoreId(2), message.clone());
+        active.raft.deliver(StoreId(3), message);
+    }
+    assert_eq!(refused(), 1, "two installations overlapped");
+    // Each offer and each snapshot gets a response.
+    for _ in 0..4 {
+        sent.recv().await.unwrap();
+    }
+    active.raft.deliver(StoreId(3), offer(&replica, 0));
+    active.raft.deliver(StoreId(3), part(1, LAST, &[]));
+    assert_eq!(refused(), 1, "the second sender could not start over");
+}
+
 #[tokio::test]
 async fn a_snapshot_that_has_lost_a_chunk_is_refused() {
     let multi = follower(true);

@@ -9,6 +9,7 @@ use crate::format::keys;
 use crate::format::log_id::LogId;
 use crate::format::message::{Ballot, Candidacy};
 use crate::format::records::{AppliedRecord, Payload, encode_entry};
+use crate::raft::RaftRuntime;
 use crate::snapshot::{RangeSnapshot, SnapshotData};
 use crate::store::tests::{RANGE, follower_with, range_on, sent_by, store_with};
 
@@ -120,4 +121,23 @@ async fn a_candidate_that_gets_no_response_keeps_its_term() {
     let request = wait_for("a request", async || sent.recv().await).await;
     assert_eq!(active.raft.vote().term, 1, "a candidate raised its term without a pre-vote");
     assert_eq!(request.kind, kind::PRE_VOTE);
+}
+
+/// Each election makes the core send two notifications to itself, and it reads none while requests are queued.
+#[tokio::test(start_paused = true)]
+async fn a_burst_of_requests_does_not_block_the_core() {
+    const ELECTIONS: u64 = 900;
+    let (multi, replica, _) = store_with(range_on(3), 2).await;
+    let services =
+        Services { applier: multi.node.applier.clone(), snapshots: multi.node.snapshots.clone() };
+    let log = replica.open_log().unwrap();
+    let raft = open::<RaftRuntime>(&services, &replica, &log, false, None).await.unwrap();
+    tokio::time::advance(Duration::from_millis(1)).await;
+    vote_lease::release(&log, &raft).await;
+    for _ in 0..ELECTIONS {
+        raft.trigger().elect(false).await.unwrap();
+    }
+    let metrics = raft.wait(Some(Duration::from_secs(600)));
+    let done = metrics.metrics(|it| it.current_term > ELECTIONS, "the last election").await;
+    assert!(done.is_ok(), "the core waited for room in its own queue");
 }

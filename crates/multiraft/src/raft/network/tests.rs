@@ -1,16 +1,19 @@
-//! The vote requests of a candidate that has fortified a leader, and the lease that an acknowledgement earns.
+//! The vote requests of a candidate that has fortified a leader, the lease that an acknowledgement earns, and the
+//! appends of a deposed leader.
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, reason = "tests unwrap")]
 
 use std::time::Duration;
 
 use cribwork_types::{ReplicaRole, StoreId};
-use futures::FutureExt;
+use futures::{FutureExt, StreamExt, stream};
 use openraft_rt_tokio::TokioRuntime;
 
 use super::*;
+use crate::format::log_id::LogId;
+use crate::raft::types;
 use crate::store::MultiRaft;
-use crate::store::tests::{RANGE, follower, heartbeat_from_store_1, range_on, store_with};
+use crate::store::tests::{RANGE, follower, heartbeat_from_store_1, range_on, sent_by, store_with};
 
 /// The immediate error of requesting a vote in term 6.
 fn ask(multi: &MultiRaft, asked_to: bool) -> String {
@@ -78,4 +81,21 @@ async fn only_voters_grant_a_leader_lease() {
     assert!(leader.try_read().is_none(), "a learner's ack earned a lease");
     acknowledge(&multi, 2, Duration::ZERO).await;
     assert!(leader.try_read().is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deposed_leader_does_not_send_the_commit_index_of_its_successor() {
+    let (multi, leader, _) = store_with(range_on(3), 1).await;
+    let mut sent = sent_by(&multi);
+    let factory = NetworkFactory::<TokioRuntime>::new(multi.node.snapshots.clone(), leader);
+    let network = factory.client(72, &OnStore(StoreId(2)), false);
+    let at = |term, index| Some(types::log_id(LogId { term, index }));
+    let mut append = |leader_commit| {
+        let (vote, prev_log_id) = (Vote::new_committed(1, 71), at(1, 5));
+        let request = AppendEntriesRequest { vote, prev_log_id, entries: vec![], leader_commit };
+        let answer = outbound::pipeline(&network, stream::iter([request])).next().now_or_never();
+        (sent.try_recv().is_ok(), matches!(answer, Some(Some(Err(_)))))
+    };
+    assert_eq!(append(at(1, 5)), (true, false));
+    assert_eq!(append(at(2, 5)), (false, true), "an old vote was sent with a newer commit index");
 }
