@@ -3,7 +3,7 @@
 
 use cribwork_placement::{ExtraPolicy, PlacementPolicy, StoreState, common_level};
 use cribwork_rpc::{ServerError, StoreInfo};
-use cribwork_types::{Feature, FeatureLevel, StoreId};
+use cribwork_types::{Feature, FeatureLevel, StoreId, mutant};
 
 use super::PlacementDriver;
 use super::meta_storage;
@@ -20,7 +20,9 @@ impl LeaderState {
 
     /// The highest level that the cluster could use. Never above this build's, because this node must read the tables.
     pub(super) fn common_level(&self) -> FeatureLevel {
-        if self.settings.holds_features() {
+        // Level 0 is no release's level: a new cluster has it until all its stores have reported.
+        let has_level = self.features > FeatureLevel(0) || mutant!("held-at-level-0");
+        if self.settings.holds_features() && has_level {
             return self.features;
         }
         let reported = self.known().map(|(_, known)| known);

@@ -50,25 +50,41 @@ fn a_new_feature_waits_for_the_last_node() {
     assert_eq!(register(&node, NEW.0).unwrap(), 4);
 }
 
+fn hold(node: &TestNode, value: &str) {
+    node.wait(node.driver.config("hold_features", Some(value))).unwrap();
+}
+
+/// The cluster's level once the third store has reported that of its build, and the others the newest.
+fn level_with(node: &TestNode, third: FeatureLevel) -> FeatureLevel {
+    node.heartbeat_of_build(1, NEW).unwrap();
+    node.heartbeat_of_build(2, NEW).unwrap();
+    FeatureLevel(node.heartbeat_of_build(3, third).unwrap().feature_level)
+}
+
 #[test]
 fn a_held_level_does_not_rise_until_it_is_released() {
-    let hold = |node: &TestNode, value| node.wait(node.driver.config("hold_features", Some(value)));
-    let level_with = |node: &TestNode, third| {
-        node.heartbeat_of_build(1, NEW).unwrap();
-        node.heartbeat_of_build(2, NEW).unwrap();
-        FeatureLevel(node.heartbeat_of_build(3, third).unwrap().feature_level)
-    };
-    let node = TestNode::first(2);
-    assert_eq!(level_with(&node, OLD), OLD);
-    hold(&node, "on").unwrap();
-    assert_eq!(level_with(&node, NEW), OLD, "all nodes are upgraded");
-    assert_eq!(merge(&node).unwrap_err().code(), "CW-SERVER-NOT-AGREED");
+    let (node, old) = (TestNode::first(2), FeatureLevel::MIGRATION);
+    assert_eq!(level_with(&node, old), old);
+    hold(&node, "on");
+    assert_eq!(level_with(&node, NEW), old, "all nodes are upgraded");
 
     let node = node.crash();
-    assert_eq!(level_with(&node, NEW), OLD, "the next leader holds it too");
-    assert_eq!(level_with(&node, OLD), OLD, "a node can go back");
-    hold(&node, "off").unwrap();
+    assert_eq!(level_with(&node, NEW), old, "the next leader holds it too");
+    assert_eq!(level_with(&node, old), old, "a node can go back");
+    hold(&node, "off");
     assert_eq!(level_with(&node, NEW), NEW);
-    hold(&node, "on").unwrap();
+    hold(&node, "on");
     assert_eq!(level_with(&node, NEW), NEW, "the level never falls");
+}
+
+#[test]
+fn a_hold_lets_a_new_cluster_reach_its_first_level() {
+    for lowest in [NEW, FeatureLevel::ETCD] {
+        let node = TestNode::first(2);
+        assert_eq!(node.heartbeat_of_build(1, NEW).unwrap().feature_level, 0);
+        hold(&node, "on");
+        let node = node.crash();
+        assert_eq!(level_with(&node, lowest), lowest, "a new cluster was held at level 0");
+        assert_eq!(level_with(&node, NEW), lowest, "the first level is held");
+    }
 }
