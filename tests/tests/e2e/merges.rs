@@ -1,4 +1,4 @@
-//! Manual and automatic merges under the bank workload.
+//! Manual and automatic merges under the bank workload, and on a single node.
 
 use std::time::Duration;
 
@@ -35,4 +35,16 @@ fn ranges_merge_while_money_moves() {
     assert_sound(&report);
     let verified = cluster.json(&["verify"]);
     assert_eq!(verified["ok"], true, "{verified}");
+}
+
+#[test]
+fn a_single_node_merges_empty_ranges_although_it_lacks_replicas() {
+    let cluster = Cluster::with_ranges(1, 4);
+    cluster.run(&["config", "set", "replication_factor", "3"]).ok();
+    assert!(count(&cluster) > 2);
+    cluster.run(&["config", "set", "merge_after", "1s"]).ok();
+    wait_until("only the range above all user keys is apart", LIMIT, || match count(&cluster) {
+        2 => Ok(()),
+        left => Err(format!("{left} ranges are left")),
+    });
 }

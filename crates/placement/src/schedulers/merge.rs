@@ -168,7 +168,7 @@ fn merge_blocker(ledger: &ReplicaLedger<'_>, pair: Pair<'_>) -> Option<String> {
         return Some(format!("together they serve {load} requests/s, more than {most}"));
     }
     for range in pair.ranges() {
-        if let Some(why) = obstacle(ledger, range) {
+        if let Some(why) = obstacle(ledger, pair, range) {
             return Some(format!("range {}: {why}", range.descriptor.id));
         }
     }
@@ -184,12 +184,14 @@ fn merge_blocker(ledger: &ReplicaLedger<'_>, pair: Pair<'_>) -> Option<String> {
         .then(|| format!("range {left} has more replicas in a zone than range {right}"))
 }
 
-/// Why a range cannot be merged with any neighbour now, if so.
-fn obstacle(ledger: &ReplicaLedger<'_>, range: &RangeView) -> Option<String> {
+/// Why `range`, which is one of `pair`, cannot be merged now, if so.
+fn obstacle(ledger: &ReplicaLedger<'_>, pair: Pair<'_>, range: &RangeView) -> Option<String> {
     if let Some(why) = ledger.blocked(range) {
         return Some(why);
     }
-    if !repair::is_healthy(ledger, range) {
+    // With too few stores, the merge must move no replica, or it could leave the right range's keys with even fewer.
+    let cannot_grow = || repair::lacks_stores(ledger, range) && pair.moves() == 0;
+    if !repair::is_healthy(ledger, range) && !cannot_grow() {
         return Some("it needs repair first".to_owned());
     }
     let (age, least) = (ledger.view.ranges.uncut_ms(range), ledger.policy.merge_after_ms);

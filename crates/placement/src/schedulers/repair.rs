@@ -89,6 +89,14 @@ pub(crate) fn is_healthy(ledger: &ReplicaLedger<'_>, range: &RangeView) -> bool 
     need(ledger, range).is_none()
 }
 
+/// True if the range only lacks voters, and the cluster has too few stores for them, as a single node has by default.
+/// No repair can end that.
+pub(crate) fn lacks_stores(ledger: &ReplicaLedger<'_>, range: &RangeView) -> bool {
+    let stores = ledger.view.stores.iter().filter(|store| lost(ledger, store.id).is_none());
+    matches!(need(ledger, range), Some(Need::TooFew))
+        && stores.count() < ledger.voters_wanted(range)
+}
+
 /// Why a range's replicas must not be moved for balancing now, if so. A move needs a quorum of both the old and the new
 /// voters, so with one voter down, the failure of any other store involved could make the range unavailable.
 pub(crate) fn unmovable(ledger: &ReplicaLedger<'_>, range: &RangeView) -> Option<&'static str> {

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cribwork_placement::{
-    Decision, MERGE, Operator, StoreState, explain_range, explain_store, next_step, scatter,
-    schedule,
+    Decision, MERGE, Operator, ReplicationFactor, StoreState, explain_range, explain_store,
+    next_step, scatter, schedule,
 };
 use cribwork_types::{RangeEpoch, RangeId, ReplicaRole, StoreId, key};
 
@@ -65,6 +65,26 @@ fn on_the_same_stores_it_is_one_step() {
     let left = &model.view.ranges[0].descriptor;
     assert_eq!(left.epoch, RangeEpoch { conf_ver: 1, version: 8 });
     assert!(left.span.end.is_empty() && model.view.ranges.len() == 1);
+}
+
+#[test]
+fn a_cluster_with_fewer_stores_than_replicas_merges_ranges_on_the_same_stores() {
+    let small = |store_count, left: &[u64], right: &[u64]| {
+        let mut model = pair(store_count, left, right);
+        model.policy.replication_factor = ReplicationFactor::new(3).unwrap();
+        model.pass(model.policy.merge_after_ms);
+        model
+    };
+    for (store_count, voters) in [(1, &[1][..]), (2, &[1]), (2, &[1, 2])] {
+        let mut model = small(store_count, voters, voters);
+        assert_eq!(planned(&model), [(2, 1)], "{}", why(&model, 2));
+        assert_eq!(walk(&mut model, merge()), ["absorbed by range 1"]);
+    }
+    // The first would lose a replica, and the second can be repaired.
+    for model in [small(2, &[1], &[1, 2]), small(3, &[1], &[1])] {
+        assert_eq!(planned(&model), []);
+        assert!(why(&model, 2).ends_with("it needs repair first"), "{}", why(&model, 2));
+    }
 }
 
 #[test]
@@ -320,7 +340,7 @@ fn balance_counts_a_merge_as_done() {
     ranges.push(range(5, &[1], 1));
     ranges.push(range(6, &[1], 1));
     let mut model = Model::new(stores(2), ranges);
-    model.policy.replication_factor = cribwork_placement::ReplicationFactor::new(1).unwrap();
+    model.policy.replication_factor = ReplicationFactor::new(1).unwrap();
     let moves = |model: &Model| {
         let decisions = schedule(&model.view, &model.policy);
         decisions.iter().filter(|it| it.scheduler == "replica-balance").count()
