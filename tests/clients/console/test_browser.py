@@ -43,6 +43,14 @@ PAGES = {
     "node-settings": ("settings?store=2", "Node settings", r"advertise.?127\.0\.0\.1"),
     "heatmap": ("heatmap", "Load by key and time", r"[1-9]\d* requests/s"),
 }
+# Panels that have nothing to show without a quorum, and what they say instead of stating that there is nothing.
+NO_QUORUM_PANELS = (
+    ("backups", "Locations", "Unknown, because there is no data from the placement leader"),
+    ("backups", "Cursors of backups", "Unknown, because there is no data from the placement leader"),
+    ("feeds", "Change feeds", "Unknown, because there is no data from the placement leader"),
+    ("transactions", "Lock waits", "Unknown, because there is no data from store 2, store 3."),
+    ("namespaces", "All namespaces", "Unknown, because there is no data from store 2, store 3."),
+)
 
 COUNT_COLORS = """(canvas) =>
   new Set(new Uint32Array(canvas.getContext('2d').getImageData(0, 0, canvas.width, canvas.height).data.buffer)).size"""
@@ -392,6 +400,9 @@ class TestCluster:
         guest.rows("Ranges").get_by_role("link").first.click()
         expect(guest.find("status", "Leadership")).to_contain_text("1 of 3. Elections and commits need a majority.")
         guest.screenshot("no-quorum-range")
+        for route, panel, text in NO_QUORUM_PANELS:
+            guest.go(route)
+            expect(guest.find("region", panel)).to_contain_text(text)
 
         guest.go("overview")
         for store in (2, 3):

@@ -1,8 +1,9 @@
 import type { ComponentChildren, JSX } from "preact";
 import type { Meta } from "../api/types";
 import { duration } from "../core/format";
+import { whyIncomplete } from "../core/gaps";
 import { useNow, type Polled } from "../hooks/poll";
-import { Badge, FailureNotice } from "./basics";
+import { Badge, FailureNotice, Incomplete } from "./basics";
 
 /** Live data that is older than this is marked as stale. */
 const STALE_MS = 10_000;
@@ -62,7 +63,11 @@ export function Panel<T extends Answer>({ title, source, actions, children }: Pr
       </header>
       <FailureNotice failure={failure} />
       {loading && <p class="empty loading">Loading…</p>}
-      {data && children(data)}
+      {data && (
+        <Incomplete.Provider value={whyIncomplete(data.meta, failure !== undefined)}>
+          {children(data)}
+        </Incomplete.Provider>
+      )}
     </section>
   );
 }

@@ -15,7 +15,6 @@ export function LastResult({ chain }: { chain: BackupChain }): JSX.Element {
 }
 
 export function NoBackups({ supported }: Pick<Schemas["Backups"], "supported">): JSX.Element {
-  if (supported === null) return <Empty>The list of backups needs a placement leader.</Empty>;
   const text = supported
     ? "No backup of your keys has been reported. Take one with `cribwork backup create URL`"
     : "Backups are listed once all nodes are upgraded and `hold_features` is off.";

@@ -1,5 +1,6 @@
 // Small stateless parts.
-import type { ComponentChildren, JSX } from "preact";
+import { createContext, type ComponentChildren, type JSX } from "preact";
+import { useContext } from "preact/hooks";
 import type { Failure } from "../api/client";
 import { capitalized, clock, label } from "../core/format";
 import { toneOf, type Tone } from "../core/tone";
@@ -37,8 +38,12 @@ export function Badge({ tone = "neutral", children }: Parent & { tone?: Tone }):
   return <span class={`badge ${tone}`}>{children}</span>;
 }
 
+/** Why the data of the enclosing panel may be incomplete. */
+export const Incomplete = createContext<string | undefined>(undefined);
+
+/** States that there is nothing, unless the enclosing panel cannot know that. It then gives the reason instead. */
 export function Empty({ children }: Parent): JSX.Element {
-  return <p class="empty">{children}</p>;
+  return <p class="empty">{useContext(Incomplete) ?? children}</p>;
 }
 
 export function Notice({ tone, children }: Parent & { tone: Tone }): JSX.Element {
