@@ -14,6 +14,7 @@ from dataset import Dataset, expect
 from harness.cluster import STORES, Cluster, CommandFailed, started
 from harness.process import tail
 from harness.wait import wait_for
+from interface_cli import run
 from load import BOUNDS, under_load
 
 # A configuration file as the first release reads it. Both builds are started with it.
@@ -42,6 +43,11 @@ def agreed_level(cluster: Cluster) -> int:
     """Return the level of a new cluster, which is 0 until every node has reported."""
     wait_for("the nodes to agree on a feature level", lambda: feature_level(cluster))
     return feature_level(cluster)
+
+
+def files(directory: Path) -> dict[Path, tuple[int, int]]:
+    """Return the size of each file, and when it was last written."""
+    return {path: (path.stat().st_size, path.stat().st_mtime_ns) for path in directory.iterdir()}
 
 
 class Gate:
@@ -196,11 +202,14 @@ class Gate:
             print(f"both builds have feature level {new_level}: it cannot rise, so the old build is not refused")
             return
         with self.step(f"the old build is refused at level {new_level}"):
+            store, stated = self.cluster.directory / "node3", f"at feature level {new_level}"
+            wait_for("the store to state the level", lambda: stated in (store / "FORMAT").read_text())
             self.stop(3)
-            self.cluster.start(3, self.old, self.flags)
-            refusal = f"up to level {old_level}, and the cluster uses level {new_level}"
-            wait_for("the old build to be refused", lambda: refusal in self.cluster.nodes[3].output())
-            self.cluster.stop(3, signal.SIGTERM)
+            before = files(store / "db")
+            ports = ("--listen", self.cluster.addresses[3], "--http", self.cluster.http_address(3))
+            refused = run(self.old, "start", "--data-dir", store, *ports, *self.flags)
+            if refused.returncode == 0 or stated not in refused.stderr or files(store / "db") != before:
+                raise AssertionError(f"the old build did not refuse the store before opening it: {refused}")
             self.start(3, self.new)
             self.cluster.ask("drain", 3, "--undo")
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cribwork_types::{Cf, KeyRange, Mutation, WriteBatch, key, limits};
+use cribwork_types::{Cf, FeatureLevel, KeyRange, Mutation, WriteBatch, key, limits};
 
 use crate::incoming::Incoming;
 use crate::scratch::Scratch;
@@ -150,6 +150,15 @@ pub trait Engine: Send + Sync + 'static {
     #[doc(hidden)]
     fn incoming(&self) -> Option<Arc<dyn Incoming>> {
         None
+    }
+
+    /// Makes builds below `level` refuse this store before they open it. Cheap unless the level has risen.
+    ///
+    /// # Errors
+    /// [`EngineError`] on I/O failure. The store keeps working, and the call may be repeated.
+    #[doc(hidden)]
+    fn require_level(&self, _level: FeatureLevel) -> Result<(), EngineError> {
+        Ok(())
     }
 
     /// Flushes the memtables and makes everything durable. The last call of a clean shutdown.

@@ -52,8 +52,12 @@ pub enum EngineError {
         /// The directory.
         dir: PathBuf,
     },
-    /// The store was written by a build with another format.
-    #[error("{} has format {found:?}, this build knows {known}", dir.display())]
+    /// The store was written by a build with another format, or its cluster uses a higher feature level.
+    #[error(
+        "{} has format {found:?}, and this build knows format {known} up to feature level {}",
+        dir.display(),
+        cribwork_types::FeatureLevel::OWN
+    )]
     UnknownFormat {
         /// The data directory.
         dir: PathBuf,
@@ -200,7 +204,7 @@ impl CodedError for EngineError {
                 "give the data directory of a node that has been started at least once"
             }
             EngineError::UnknownFormat { .. } => {
-                "run the build that wrote the store, or one that knows its format"
+                "the store is unchanged: run the build that wrote it, or a newer one"
             }
             EngineError::WrongIdentity { .. } => {
                 "point the node at its own data directory; a store never changes its cluster or id"

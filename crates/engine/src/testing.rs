@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use cribwork_types::{Cf, KeyRange, WriteBatch};
+use cribwork_types::{Cf, FeatureLevel, KeyRange, WriteBatch};
 use parking_lot::{Condvar, Mutex};
 
 use crate::incoming::{Incoming, IncomingStep, Intercepted};
@@ -157,6 +157,10 @@ impl Engine for HookedEngine {
 
     fn approximate_size_bytes(&self, cf: Cf, range: &KeyRange) -> u64 {
         self.inner.approximate_size_bytes(cf, range)
+    }
+
+    fn require_level(&self, level: FeatureLevel) -> Result<(), EngineError> {
+        self.inner.require_level(level)
     }
 
     fn scratch(&self) -> std::io::Result<Box<dyn crate::Scratch>> {

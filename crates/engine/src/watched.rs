@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use cribwork_types::{Cf, KeyRange, WriteBatch, mutant};
+use cribwork_types::{Cf, FeatureLevel, KeyRange, WriteBatch, mutant};
 
 use crate::incoming::{Incoming, Intercepted};
 use crate::mutants::hide_error;
@@ -81,6 +81,10 @@ impl Engine for Watched {
 
     fn approximate_size_bytes(&self, cf: Cf, range: &KeyRange) -> u64 {
         self.engine.approximate_size_bytes(cf, range)
+    }
+
+    fn require_level(&self, level: FeatureLevel) -> Result<(), EngineError> {
+        self.engine.require_level(level)
     }
 
     fn scratch(&self) -> std::io::Result<Box<dyn crate::Scratch>> {

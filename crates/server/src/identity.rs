@@ -11,7 +11,7 @@ use cribwork_placement::BootstrapPlan;
 use cribwork_proto::cribwork::security::Policy;
 use cribwork_rpc::{AddressBook, ServerError, StoreInfo};
 use cribwork_types::codec::{Reader, put_bytes};
-use cribwork_types::{Cf, ClusterId, CodecError, StoreId, WriteBatch};
+use cribwork_types::{Cf, ClusterId, CodecError, FeatureLevel, StoreId, WriteBatch};
 use prost::Message;
 
 #[cfg(test)]
@@ -67,6 +67,11 @@ impl NodeRecords {
 
     pub(crate) fn identity(&self) -> Result<Option<StoreIdentity>, ServerError> {
         Ok(identity(&*self.engine)?)
+    }
+
+    /// Records that the cluster uses `level`, so that no older build opens this store.
+    pub(crate) fn require_level(&self, level: FeatureLevel) -> Result<(), ServerError> {
+        Ok(self.engine.require_level(level)?)
     }
 
     /// The persisted plan, whether or not this node is a member yet.

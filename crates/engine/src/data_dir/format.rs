@@ -4,16 +4,24 @@
 //!  <dir>/LOCK        held (flock) while a process has the store open
 //!  <dir>/FORMAT      the format version, as text; exists once creation has completed
 //!  <dir>/FORMAT.new  the same, while the store is being created
+//!  <dir>/FORMAT.next its replacement, while that is being written
 //!  <dir>/db/         RocksDB
 //! ```
 //!
 //! Invariant: a directory with `FORMAT` has a complete database. A crash during creation leaves `FORMAT.new`. No write
 //! has been acknowledged at that point, so the next start creates the store again.
+//!
+//! From [`FeatureLevel::SAFEGUARDS`] on, `FORMAT` also states the cluster's feature level. A build below that level must
+//! not open the database, because RocksDB rewrites files as soon as it is opened. Builds below `SAFEGUARDS` accept only
+//! the text without a level, so they refuse the store too (docs/decisions/0098).
 
 use std::fs::{self, File, TryLockError};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+
+use cribwork_types::{FeatureLevel, mutant};
+use parking_lot::Mutex;
 
 use crate::EngineError;
 
@@ -23,10 +31,14 @@ pub const FORMAT_VERSION: u32 = 1;
 const LOCK: &str = "LOCK";
 pub(crate) const FORMAT: &str = "FORMAT";
 pub(crate) const FORMAT_NEW: &str = "FORMAT.new";
+/// Not [`FORMAT_NEW`], which would allow the database to be removed if `FORMAT` were lost.
+const FORMAT_NEXT: &str = "FORMAT.next";
 pub(crate) const DATABASE: &str = "db";
 /// Created by `mkfs.ext4` in the root of every file system.
 const LOST_AND_FOUND: &str = "lost+found";
 const PREFIX: &str = "cribwork store, format ";
+/// Stands between the format version and the feature level.
+const AT_LEVEL: &str = " at feature level ";
 /// Maximum characters of an unknown `FORMAT` that an error quotes.
 const FOUND_CHARS_MAX: usize = 64;
 
@@ -35,6 +47,8 @@ const FOUND_CHARS_MAX: usize = 64;
 pub(crate) struct DataDir {
     dir: PathBuf,
     is_new: bool,
+    /// The level that `FORMAT` states, or 0.
+    level: Mutex<FeatureLevel>,
     /// `None` only for a read-only open of a copy without a lock file, which no process can have locked.
     _lock: Option<File>,
 }
@@ -48,7 +62,8 @@ impl DataDir {
         // Check again: another process may have changed the directory before the lock was taken.
         check_not_foreign(dir)?;
         let is_new = !exists(&dir.join(FORMAT))?;
-        let data = DataDir { is_new, dir: dir.to_owned(), _lock: Some(lock) };
+        let data =
+            DataDir { is_new, level: Mutex::default(), dir: dir.to_owned(), _lock: Some(lock) };
         if data.is_new {
             data.begin_creation()?;
         } else {
@@ -67,7 +82,8 @@ impl DataDir {
         if !exists(&dir.join(FORMAT))? {
             return Err(EngineError::NoStore { dir: dir.to_owned() });
         }
-        let data = DataDir { is_new: false, dir: dir.to_owned(), _lock: lock };
+        let data =
+            DataDir { is_new: false, level: Mutex::default(), dir: dir.to_owned(), _lock: lock };
         data.check_existing()?;
         Ok(data)
     }
@@ -120,6 +136,25 @@ impl DataDir {
         Ok(())
     }
 
+    /// Makes builds below `level` refuse this directory, durably. The stated level never falls.
+    pub(crate) fn require_level(&self, level: FeatureLevel) -> Result<(), EngineError> {
+        let mut stated = self.level.lock();
+        if level < FeatureLevel::SAFEGUARDS || level <= *stated {
+            return Ok(());
+        }
+        let path = self.dir.join(FORMAT_NEXT);
+        let replace = || {
+            let mut file = File::create(&path)?;
+            writeln!(file, "{PREFIX}{FORMAT_VERSION}{AT_LEVEL}{level}")?;
+            file.sync_all()?;
+            fs::rename(&path, self.dir.join(FORMAT))?;
+            sync_dir(&self.dir)
+        };
+        replace().map_err(|error| EngineError::from_io("write FORMAT", &path, &error))?;
+        *stated = level;
+        Ok(())
+    }
+
     fn check_existing(&self) -> Result<(), EngineError> {
         let path = self.dir.join(FORMAT);
         let bytes =
@@ -127,13 +162,15 @@ impl DataDir {
         let text = String::from_utf8_lossy(&bytes);
         let found = text.trim_end();
         let number = found.strip_prefix(PREFIX).unwrap_or(found);
-        if found.strip_prefix(PREFIX) != Some(&FORMAT_VERSION.to_string()) {
+        let is_known = |level: &_| *level <= FeatureLevel::OWN || mutant!("store-level-unchecked");
+        let Some(level) = stated_level(found).filter(is_known) else {
             return Err(EngineError::UnknownFormat {
                 dir: self.dir.clone(),
                 found: number.chars().take(FOUND_CHARS_MAX).collect(),
                 known: FORMAT_VERSION,
             });
-        }
+        };
+        *self.level.lock() = level;
         // RocksDB would replace a lost database with an empty one, and the store would forget its votes.
         let current = self.database().join("CURRENT");
         if !exists(&current)? {
@@ -144,6 +181,13 @@ impl DataDir {
     }
 }
 
+/// The feature level in the text of `FORMAT`, or 0 if it has none. `None` unless the text names this build's format.
+fn stated_level(text: &str) -> Option<FeatureLevel> {
+    let text = text.strip_prefix(PREFIX)?;
+    let (version, level) = text.split_once(AT_LEVEL).unwrap_or((text, "0"));
+    level.parse().ok().filter(|_| version == FORMAT_VERSION.to_string()).map(FeatureLevel)
+}
+
 /// Accepts a directory that is empty or has `FORMAT` or `FORMAT.new`.
 fn check_not_foreign(dir: &Path) -> Result<(), EngineError> {
     let fail = |error| EngineError::from_io("list directory", dir, &error);
@@ -151,7 +195,7 @@ fn check_not_foreign(dir: &Path) -> Result<(), EngineError> {
     for entry in fs::read_dir(dir).map_err(fail)? {
         match entry.map_err(fail)?.file_name().to_str() {
             Some(FORMAT | FORMAT_NEW) => return Ok(()),
-            Some(LOCK | LOST_AND_FOUND) => {}
+            Some(LOCK | FORMAT_NEXT | LOST_AND_FOUND) => {}
             // The audit log and the console's history outlive a store that was deleted.
             Some(name) if name.starts_with("audit.log") || name.starts_with("console.history") => {}
             _ => foreign = true,
@@ -257,6 +301,29 @@ mod tests {
                 known: 1,
             };
             assert_eq!(error, expected);
+        }
+    }
+
+    #[test]
+    fn the_stated_level_waits_for_its_own_level_and_never_falls() {
+        let dir = tempfile::tempdir().unwrap();
+        let text_after = |data: DataDir, level| {
+            data.require_level(level).unwrap();
+            fs::read_to_string(dir.path().join(FORMAT)).unwrap()
+        };
+        let (held, raised) = (FeatureLevel::MIGRATION, FeatureLevel::SAFEGUARDS);
+        // Golden: earlier releases accept exactly the first text.
+        assert_eq!(text_after(created(dir.path()), held), "cribwork store, format 1\n");
+        fs::write(dir.path().join(FORMAT_NEXT), "left by a crash, and longer than the new text")
+            .unwrap();
+        for level in [raised, held] {
+            let text = text_after(DataDir::open(dir.path()).unwrap(), level);
+            assert_eq!(text, "cribwork store, format 1 at feature level 12\n");
+        }
+        for rest in
+            ["1 at feature level ", "1 at feature level 12 and more", "2 at feature level 12"]
+        {
+            assert_eq!(stated_level(&format!("{PREFIX}{rest}")), None, "{rest}");
         }
     }
 

@@ -40,7 +40,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use cribwork_types::{Cf, KeyRange, Mutation, WriteBatch};
+use cribwork_types::{Cf, FeatureLevel, KeyRange, Mutation, WriteBatch};
 use rocksdb::{CompactOptions, DB, FlushOptions, Range, ReadOptions, ReadTier, WriteOptions};
 
 use self::alignment::Alignment;
@@ -230,6 +230,10 @@ impl Engine for RocksEngine {
         let in_files =
             self.database.db.get_approximate_sizes_cf(&family, &[Range::new(&range.start, end)]);
         in_files.iter().sum::<u64>() + self.memtable_size_bytes(cf, range)
+    }
+
+    fn require_level(&self, level: FeatureLevel) -> Result<(), EngineError> {
+        self.database.dir.require_level(level)
     }
 
     fn scratch(&self) -> std::io::Result<Box<dyn crate::Scratch>> {

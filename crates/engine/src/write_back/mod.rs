@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_types::{
-    BoxFuture, Cf, KeyRange, Mutation, Runtime, RuntimeExt, WriteBatch, mutant, quirk,
+    BoxFuture, Cf, FeatureLevel, KeyRange, Mutation, Runtime, RuntimeExt, WriteBatch, mutant, quirk,
 };
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
@@ -234,6 +234,10 @@ impl Engine for WriteBack {
         let rows = self.buffer_view().map_or_else(Vec::new, |buffer| buffer.rows(cf, range));
         let buffered: usize = rows.iter().map(|(key, value)| key.len() + value.len()).sum();
         self.engine().approximate_size_bytes(cf, range) + buffered as u64
+    }
+
+    fn require_level(&self, level: FeatureLevel) -> Result<(), EngineError> {
+        self.engine().require_level(level)
     }
 
     fn scratch(&self) -> std::io::Result<Box<dyn crate::Scratch>> {

@@ -1,12 +1,13 @@
 //! Reopening a RocksDB engine: intact data, a torn tail, corruption, and a locked directory.
 
+use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use crate::support::{RocksDir, batch_of, rows};
-use cribwork_engine::{Engine, EngineError, EngineOptions, RocksEngine};
-use cribwork_types::{Cf, CodedError, WriteBatch};
+use cribwork_engine::{Engine, EngineError, EngineOptions, RocksEngine, StoppedStore};
+use cribwork_types::{Cf, CodedError, FeatureLevel, WriteBatch};
 
 fn put(number: u32) -> WriteBatch {
     batch_of(|batch| batch.put(Cf::Raft, number.to_be_bytes().to_vec(), vec![b'v'; 1000]))
@@ -177,6 +178,28 @@ fn strange_directories_are_left_alone() {
     fs::write(dir.path().join("FORMAT"), "cribwork store, format 99\n").unwrap();
     let error = refusal(&dir);
     assert!(matches!(&error, EngineError::UnknownFormat { found, known: 1, .. } if found == "99"));
+}
+
+#[test]
+fn a_store_of_a_higher_feature_level_is_refused_unchanged() {
+    let (dir, next) = (RocksDir::new(), FeatureLevel(FeatureLevel::OWN.0 + 1));
+    dir.open().require_level(FeatureLevel::OWN).unwrap();
+    let engine = dir.open();
+    write(&engine, 0..10);
+    engine.require_level(next).unwrap();
+    drop(engine);
+    let files = || {
+        let paths = fs::read_dir(dir.path().join("db")).unwrap().map(|it| it.unwrap().path());
+        paths.map(|path| (fs::read(&path).unwrap(), path)).collect::<BTreeSet<_>>()
+    };
+    let before = files();
+    let running = RocksEngine::open(dir.path(), EngineOptions::default()).err();
+    for error in [running, StoppedStore::open(dir.path()).err()] {
+        let error = error.expect("an old build opened a store of a higher level");
+        assert!(matches!(error, EngineError::UnknownFormat { .. }), "{error}");
+        assert!(error.to_string().contains(&format!("at feature level {next}")), "{error}");
+    }
+    assert!(files() == before);
 }
 
 #[test]

@@ -417,10 +417,7 @@ impl HeartbeatSender {
         if let Some(load) = response.split_load {
             self.parts.load_splitter.set_limit(load);
         }
-        let level = FeatureLevel(response.feature_level);
-        if self.first_level.accepts(level, self.parts.runtime.now()) {
-            self.parts.multi.set_features(level);
-        }
+        self.adopt_level(FeatureLevel(response.feature_level));
         self.parts.disk.set_reserve(response.disk_reserve_bytes);
         self.parts.etcd.set_disk_low(self.parts.disk.is_low() || !response.full_stores.is_empty());
         self.parts.multi.set_full_stores(response.full_stores.into_iter().map(StoreId).collect());
@@ -436,6 +433,16 @@ impl HeartbeatSender {
         }
         self.execute(response.operators);
         response.want_full || (leader != before && !was_full)
+    }
+
+    fn adopt_level(&self, level: FeatureLevel) {
+        // A store with a full disk must still serve deletions. The next heartbeat tries again.
+        if let Err(error) = self.parts.records.require_level(level) {
+            tracing::warn!(%error, "cannot record the feature level in the data directory");
+        }
+        if self.first_level.accepts(level, self.parts.runtime.now()) {
+            self.parts.multi.set_features(level);
+        }
     }
 
     fn apply_policy(&self, response: &mut HeartbeatResponse) {
