@@ -10,6 +10,8 @@ mod cursors;
 mod etcd;
 #[path = "released/rights.rs"]
 mod rights;
+#[path = "released/tenants.rs"]
+mod tenants;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,7 +22,7 @@ use std::time::{Duration, SystemTime};
 use cribwork_client::{Client, ClientOptions, KvPair};
 use cribwork_server::TokioRuntime;
 use cribwork_tests::{Finished, Node, NodeFlags, free_address, run, wait_until, wait_until_async};
-use cribwork_types::{KeyRange, Timestamp};
+use cribwork_types::{FeatureLevel, KeyRange, Timestamp};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -47,11 +49,12 @@ fn expected_of(fixture: &Path) -> Value {
     serde_json::from_slice(&fs::read(fixture.join("expected.json")).unwrap()).unwrap()
 }
 
-/// Starts a node on `data` with more `settings`, and returns it with the address of its etcd port.
-fn start_with_etcd(data: &Path, settings: &str) -> (Node, String) {
-    let port = free_address();
-    fs::write(data.with_extension("toml"), format!("etcd.listen = '{port}'\n{settings}")).unwrap();
-    (Node::start(NodeFlags::alone(data)).unwrap(), port)
+/// Starts a node on `data` with more `settings`. Returns it with the ports of the namespace `default` and of a tenant's.
+fn start_with_etcd(data: &Path, settings: &str) -> (Node, [String; 2]) {
+    let (port, tenant, name) = (free_address(), free_address(), tenants::NAMESPACE);
+    let etcd = format!("etcd.listen = '{port}'\netcd.namespaces = ['{name}={tenant}']");
+    fs::write(data.with_extension("toml"), format!("{etcd}\n{settings}")).unwrap();
+    (Node::start(NodeFlags::alone(data)).unwrap(), [port, tenant])
 }
 
 #[track_caller]
@@ -185,6 +188,19 @@ fn check_rows(mut node: Node, expected: &Value) {
     run(&["store", "show", node.flags().data.to_str().unwrap()], LIMIT).ok();
 }
 
+/// While the level is held, the directory stays one that its release opens. Afterwards that release refuses it.
+fn check_hold(node: &Node, held: &Value) {
+    let format = || fs::read_to_string(node.flags().data.join("FORMAT")).unwrap();
+    assert_eq!(&command(node, &["status"]).json()["feature_level"], held);
+    assert_eq!(format(), "cribwork store, format 1\n");
+    command(node, &["config", "set", "hold_features", "off"]).ok();
+    let raised = format!("cribwork store, format 1 at feature level {}\n", FeatureLevel::OWN);
+    wait_until("the directory states the new level", LIMIT, || match format() {
+        text if text == raised => Ok(()),
+        text => Err(text),
+    });
+}
+
 fn check_first_store(data: &Path, expected: &Value) {
     let node = Node::start(NodeFlags::alone(data)).unwrap();
     wait_until("the node is ready", LIMIT, || node.is_ready());
@@ -194,7 +210,7 @@ fn check_first_store(data: &Path, expected: &Value) {
 
 fn check_store(data: &Path, expected: &Value) {
     let certs = rights::Certs::issue();
-    let (node, port) = start_with_etcd(data, &certs.node_settings());
+    let (node, [port, tenant_port]) = start_with_etcd(data, &certs.node_settings());
     wait_until("the node is ready", LIMIT, || node.is_ready());
     check_cluster(|args| certs.command(&node, "root", args).json(), expected);
     rights::check(&node, &port, &certs, &expected["policy"]);
@@ -202,6 +218,11 @@ fn check_store(data: &Path, expected: &Value) {
     certs.command(&node, "root", &["config", "set", "auth", "off"]).ok();
     block_on(etcd::check_stored(&port, &expected["etcd"]));
     cursors::check(&node, &expected["cursors"]);
+    if !expected["tenants"].is_null() {
+        tenants::check(&node, &tenant_port, &expected["tenants"]);
+        assert_matches(&command(&node, &["rule", "list"]).json(), &expected["rules"]);
+        check_hold(&node, &expected["feature_level"]);
+    }
     check_rows(node, expected);
 }
 

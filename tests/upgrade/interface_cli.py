@@ -12,12 +12,15 @@ from harness.wait import PATIENCE
 FLAG = re.compile(r"^ {2,6}(?:(-\w), )?(--[\w-]+)(\[=<| <)?(.*(?:\n {7,}.*)*)", re.MULTILINE)
 SUBCOMMAND = re.compile(r"^ {2,4}([a-z][a-z-]*)(?:  |$)", re.MULTILINE)
 # Tables of the configuration file that a node accepts, but does not name when it rejects an unknown key.
-UNLISTED_TABLES = ("console", "etcd", "security", "trace")
+UNLISTED_TABLES = ("console", "etcd", "etcd.port.default", "security", "trace")
 
 
 def run(binary: str, *arguments: str | Path) -> subprocess.CompletedProcess[str]:
     command = [binary, *arguments]
-    return subprocess.run(command, capture_output=True, text=True, env=environment(), timeout=PATIENCE, check=False)
+    # The empty input is no terminal, so no command asks a question.
+    return subprocess.run(
+        command, input="", capture_output=True, text=True, env=environment(), timeout=PATIENCE, check=False
+    )
 
 
 def has_command(binary: str, word: str) -> bool:

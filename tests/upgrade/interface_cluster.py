@@ -22,7 +22,10 @@ SPARE = 4
 JSON_TYPES = {dict: "object", list: "array", str: "string", bool: "boolean", int: "number", float: "number"}
 SHORT = ("--duration", "1s", "--workers", "4", "--ranges", "1")
 # With one of these flags, a command prints a document of another shape.
-SHAPING_FLAGS = ("--cancel", "--count", "--if-needed", "--keys-only", "--namespace", "--revoked")
+SHAPING_FLAGS = (
+    *("--cancel", "--count", "--if-needed", "--keys-only", "--namespace", "--revoked"),
+    *("--dry-run", "--file", "--receipt"),
+)
 
 
 def fields(prefix: str, value: object) -> Iterator[str]:
@@ -120,6 +123,8 @@ def exercise(binary: str, directory: Path, commands: set[str]) -> set[str]:
         _read_and_write(cluster)
         _run_workloads(cluster)
         _administer(cluster)
+        if "cribwork rule" in commands:
+            _place(cluster)
         cluster.items.update(wire(cluster.addresses[1]))
         cluster.scrape()
         _lose_a_node(cluster)
@@ -198,6 +203,14 @@ def _administer(cluster: Observed) -> None:
     cluster.ask("explain", "store", 2)
 
 
+def _place(cluster: Observed) -> None:
+    cluster.ask("config", "reset", "repair_after")
+    cluster.ask("can-stop", 3, "--wait")
+    cluster.ask("rule", "set", "catalog", "--prefix", "catalog/", "--voters", 3)
+    cluster.ask("rule", "list")
+    cluster.ask("rule", "delete", "catalog")
+
+
 def _lose_a_node(cluster: Observed) -> None:
     """Provoke the fields and labels that report an unreachable node."""
     cluster.stop(3, signal.SIGKILL)
@@ -206,5 +219,6 @@ def _lose_a_node(cluster: Observed) -> None:
         wait_for("the node to count as down", lambda: cluster.ask("status")["nodes_down"], interval=0.2)
         cluster.expect_exit(1, "health with a node down", "health")
         cluster.status_of("version")
+        cluster.expect_exit(3, "can-stop with another node down", "can-stop", 2)
         cluster.ask("debug", "bundle", str(cluster.directory / "bundle.tar.gz"))
     cluster.scrape()

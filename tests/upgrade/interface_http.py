@@ -8,7 +8,7 @@ from harness.wait import wait_for
 from interface_cluster import fields
 
 PAGES = ("/ui", "/ui/", "/ready?caught-up")
-QUERIES = {"/api/v1/explain": "?store=1", "/api/v1/keys": "?space=raw"}
+QUERIES = {"/api/v1/explain": "?store=1", "/api/v1/keys": "?space=raw", "/api/v1/keys/value": "?space=raw&key=a"}
 ETCD_PAGES = ("/version", "/health", "/livez", "/readyz")
 # The gateway does not list its routes.
 ETCD_ROUTES = {

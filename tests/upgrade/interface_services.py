@@ -1,6 +1,7 @@
 """Runs what the first release does not have, on single nodes: feeds, backups, etcd, rights and the console."""
 
 import json
+import re
 import signal
 from pathlib import Path
 
@@ -30,6 +31,8 @@ def exercise_services(binary: str, sources: Path, directory: Path, commands: set
         with started(target):
             agreed_level(target)
             _restore(target, chain, policy.etcd)
+            if "cribwork keyspace" in commands:
+                _move_data(cluster, target, chain)
         cluster.ask("backup", "prune", chain, "--keep", 1)
         _run_workloads(cluster)
         _follow(cluster, data)
@@ -117,6 +120,34 @@ def _restore(target: Observed, chain: str, source_etcd: str) -> None:
     target.ask("etcd", "list")
 
 
+def _move_data(cluster: Observed, target: Observed, chain: str) -> None:
+    """Run what came with keyspaces. The target has a restored copy of the cluster, and stands in for TiKV."""
+    file, key, encrypted, state = (str(target.directory / name) for name in ("rows.csv", "key", "encrypted", "state"))
+    cluster.ask("timestamp")
+    for _ in range(2):
+        cluster.ask("txn", "apply", "--receipt", "receipt", "add", "count", 1, "get", "count")
+    for api in ("kv", "txn"):
+        cluster.ask(api, "export", "--prefix", "a", "--file", file)
+        cluster.ask(api, "import", file, "--dry-run")
+    for selection in (["--txn"], ["--raw", "--tikv-enable-ttl=true"]):
+        flags = (*selection, "--prefix", "a", "--replace", "--state", state)
+        cluster.ask("tikv", "export", "--to", target.endpoints, *flags)
+        cluster.ask("tikv", "import", "--from", target.endpoints, *flags)
+    target.ask("etcd", "users", "default")
+    target.ask("etcd", "delete", "restored")
+    target.ask("restore", chain, "--namespace", "default", "--as", "restored", "--dry-run")
+    target.ask("keyspace", "create", "shop")
+    target.ask("keyspace", "list")
+    target.ask("backup", "keygen", key)
+    (recipient,) = re.findall(r"\bage1\w+", Path(key).read_text())
+    target.ask("backup", "create", encrypted, "--recipient", recipient)
+    for command in ("list", "verify"):
+        target.ask("backup", command, encrypted, "--identity", key)
+    target.ask("backup", "forget", encrypted)
+    target.ask("keyspace", "delete", "shop", "--yes")
+    target.ask("restore", encrypted, "--identity", key, "--keyspace", "shop", "--dry-run")
+
+
 def _follow(cluster: Observed, data: Dataset) -> None:
     cluster.ask("txn", "put", f"{PREFIXES[0]}text", "text")
     times = ("--after", data.changes[0].start_ts, "--until", data.timestamp())
@@ -134,6 +165,8 @@ def _secure(cluster: Observed, policy: Policy) -> None:
     policy.enforce()
     for command in ("cert list", "cert check", "whoami --user alice", "console"):
         policy.ask(*command.split())
+    if "cribwork user passwd" in cluster.commands:
+        policy.ask("user", "passwd", "alice", "--delete")
     certs = ("--certs-dir", str(policy.certs))
     cluster.expect_exit(1, "a certificate for another host", "cert", "check", "--host", "other.invalid", *certs)
     cluster.expect_exit(1, "a missing right", "txn", "get", "a", "--user", "alice", *certs)

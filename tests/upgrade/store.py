@@ -10,13 +10,15 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
-from dataset import LONG_TTL_S, PREFIXES, Dataset
+from dataset import LONG_TTL_S, PREFIXES, Dataset, RawRow
 from fixture import save
 from gate import agreed_level
 from harness.cluster import Cluster, CommandFailed, started
+from harness.wait import wait_for
 from interface_cli import has_command, run
 from namespace import Namespace
 from policy import Policy
+from tenants import Tenants, has_tenants
 
 # The test must find the history, the locks and the ranges as they were, however old the store is.
 SETTINGS = {"replication_factor": "1", "gc_life_time": "0s", "merge": "off"}
@@ -65,12 +67,41 @@ class Services:
         return {"etcd": self.namespace.expected(), "cursors": cursors, "policy": self.policy.enforce()}
 
 
+def keep_one_node(cluster: Cluster, flags: list[str]) -> None:
+    """Store a rule, which needs three nodes. Then make the first node a cluster of its own, as after a disaster."""
+    for store in (2, 3):
+        cluster.start(store)
+    cluster.wait_until_ready()
+    cluster.ask("rule", "set", "catalog", "--prefix", "catalog/", "--voters", 3)
+    wait_for("the rule's bounds", lambda: "being split" not in str(cluster.ask("rule", "list")))
+    for store in (3, 2, 1):
+        cluster.stop(store)
+    cluster.ask("store", "recover", cluster.directory / "node1", "--yes")
+    cluster.start(1, flags=flags)
+    cluster.wait_until_ready()
+
+
+def split_raw_keys(data: Dataset) -> None:
+    """Put a range bound between two raw keys that share more than eight bytes."""
+    for key in ("raw bound 1", "raw bound 2"):
+        data.cluster.ask("kv", "put", key, key)
+        data.expected.raw.append(RawRow("default", key, key.encode().hex(), 0))
+    data.cluster.ask("split", "--raw", "raw bound 2")
+
+
 def write(directory: Path, binary: str) -> dict[str, Any]:
     cluster = Cluster(directory, binary, [1])
+    tenants = Tenants(cluster) if has_tenants(binary) else None
     policy = Policy(cluster) if has_command(binary, "etcd") else None
     flags, settings = (policy.flags, SETTINGS | ETCD_SETTINGS) if policy else ([], SETTINGS)
+    if tenants:
+        flags, settings = flags + tenants.flags, settings | {"hold_features": "on"}
     with started(cluster, flags=flags):
-        agreed_level(cluster)
+        level = agreed_level(cluster)
+        if tenants:
+            keep_one_node(cluster, flags)
+            tenants.create()
+            tenants.write("1")
         for key, value in settings.items():
             cluster.ask("config", "set", key, value)
         data = Dataset(cluster)
@@ -86,6 +117,9 @@ def write(directory: Path, binary: str) -> dict[str, Any]:
         data.write("2")
         if services:
             services.write_second_half()
+        if tenants:
+            tenants.write("2")
+            split_raw_keys(data)
         data.leave_locks("2")
         data.check_locks()
         expected = asdict(data.expected) | {
@@ -93,6 +127,9 @@ def write(directory: Path, binary: str) -> dict[str, Any]:
             "range_starts": [described["start_hex"] for described in cluster.ask("ranges")],
             "settings": settings,
         }
+        if tenants:
+            rules = [{key: it[key] for key in ("name", "rule")} for it in cluster.ask("rule", "list")]
+            expected |= {"feature_level": level, "rules": rules, "tenants": tenants.expected()}
         if services:
             expected |= services.finish()
         cluster.stop(1, signal.SIGKILL)

@@ -7,13 +7,16 @@ use tempfile::TempDir;
 
 use super::{
     LIMIT, ROWS_MAX, as_json, assert_matches, block_on, check_raw, command, connect, copy, etcd,
-    expected_of, items, releases, start_with_etcd, upgrade_directory,
+    expected_of, items, releases, start_with_etcd, tenants, upgrade_directory,
 };
 
-/// Restores one point into a new cluster, and compares all rows.
-fn check_point(chain: &str, point: &Value) {
+/// The release that has the first three formats only.
+const BEFORE_FORMAT_4: &str = "140a897";
+
+/// Restores one point into a new cluster, and compares all rows. `chain` is the location, with the flag for its key.
+fn check_point(chain: &[&str], point: &Value) {
     let directory = TempDir::new().unwrap();
-    let (node, port) = start_with_etcd(&directory.path().join("data"), "");
+    let (node, [port, tenant_port]) = start_with_etcd(&directory.path().join("data"), "");
     command(&node, &["init"]).ok();
     wait_until("the node is ready", LIMIT, || node.is_ready());
     wait_until("the cluster has a feature level", LIMIT, || {
@@ -21,8 +24,8 @@ fn check_point(chain: &str, point: &Value) {
         status["feature_level"].as_u64().filter(|&it| it > 0).ok_or_else(|| status.to_string())
     });
     match point["to"].as_u64() {
-        Some(to) => command(&node, &["restore", chain, "--to", &to.to_string()]).json(),
-        None => command(&node, &["restore", chain]).json(),
+        Some(to) => command(&node, &[&["restore", "--to", &to.to_string()], chain].concat()).json(),
+        None => command(&node, &[&["restore"], chain].concat()).json(),
     };
     block_on(async {
         let client = connect(&node).await;
@@ -34,36 +37,57 @@ fn check_point(chain: &str, point: &Value) {
         Value::Null => assert_eq!(command(&node, &["etcd", "list"]).json(), json!([])),
         namespace => block_on(etcd::check_restored(&port, namespace)),
     }
+    if !point["tenants"].is_null() {
+        tenants::check(&node, &tenant_port, &point["tenants"]);
+        for kind in ["user", "role"] {
+            assert_matches(&command(&node, &[kind, "list"]).json(), &json!(items(&point[kind])));
+        }
+    }
 }
 
-fn check_format(format: u64) {
-    for release in &releases()[1..] {
-        let fixture = upgrade_directory().join(format!("backups/{release}/format-{format}"));
+fn check_format(format: u64, suffix: &str) {
+    for release in releases()[1..].iter().filter(|it| format < 4 || *it != BEFORE_FORMAT_4) {
+        let fixture =
+            upgrade_directory().join(format!("backups/{release}/format-{format}{suffix}"));
         let (expected, directory) = (expected_of(&fixture), TempDir::new().unwrap());
         assert_eq!(items(&expected["backups"]).last().unwrap()["format"], format);
         let chain = directory.path().join("chain");
         copy(&fixture.join("data"), &chain);
-        let chain = chain.to_str().unwrap();
-        let verified = run(&["backup", "verify", chain, "--output", "json"], LIMIT).json();
+        let (mut chain, key) = (vec![chain.to_str().unwrap()], fixture.join("test-key.txt"));
+        if key.exists() {
+            chain.extend(["--identity", key.to_str().unwrap()]);
+        }
+        let verify = [&["backup", "verify", "--output", "json"], &chain[..]].concat();
+        let verified = run(&verify, LIMIT).json();
         assert_matches(&verified, &json!({"ok": true, "backups": expected["backups"]}));
         for point in items(&expected["points"]) {
             println!("the chain of {release}, restored to {}", point["to"]);
-            check_point(chain, point);
+            check_point(&chain, point);
         }
     }
 }
 
 #[test]
 fn the_full_backup_of_every_release_is_restored() {
-    check_format(1);
+    check_format(1, "");
 }
 
 #[test]
 fn the_increments_of_every_release_are_restored() {
-    check_format(2);
+    check_format(2, "");
 }
 
 #[test]
 fn the_namespace_in_the_backups_of_every_release_is_restored() {
-    check_format(3);
+    check_format(3, "");
+}
+
+#[test]
+fn the_users_and_keyspaces_in_the_backups_of_every_release_are_restored() {
+    check_format(4, "");
+}
+
+#[test]
+fn the_encrypted_backups_of_every_release_are_restored() {
+    check_format(4, "-encrypted");
 }
