@@ -49,7 +49,6 @@ NO_QUORUM_PANELS = (
     ("backups", "Cursors of backups", "Unknown, because there is no data from the placement leader"),
     ("feeds", "Change feeds", "Unknown, because there is no data from the placement leader"),
     ("transactions", "Lock waits", "Unknown, because there is no data from store 2, store 3."),
-    ("namespaces", "All namespaces", "Unknown, because there is no data from store 2, store 3."),
 )
 
 COUNT_COLORS = """(canvas) =>
