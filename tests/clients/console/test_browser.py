@@ -387,6 +387,11 @@ class TestCluster:
         for store in (2, 3):
             cluster.stop(store)
         guest.page.goto(cluster.link("root"))
+        expect(guest.find("button", "Log out")).to_be_visible()
+        for route, panel, text in NO_QUORUM_PANELS:
+            guest.go(route)
+            expect(guest.find("region", panel)).to_contain_text(text)
+        guest.go("overview")
         guest.press("Log out")
         log_in(guest)
         expect(guest.find("status", "Verdict")).to_contain_text("Unavailable")
@@ -399,9 +404,6 @@ class TestCluster:
         guest.rows("Ranges").get_by_role("link").first.click()
         expect(guest.find("status", "Leadership")).to_contain_text("1 of 3. Elections and commits need a majority.")
         guest.screenshot("no-quorum-range")
-        for route, panel, text in NO_QUORUM_PANELS:
-            guest.go(route)
-            expect(guest.find("region", panel)).to_contain_text(text)
 
         guest.go("overview")
         for store in (2, 3):
