@@ -457,7 +457,7 @@ impl AdminClient {
                         return Err(ClientError::Unknown { what, why });
                     }
                     // The earlier attempt may have run before the right was revoked.
-                    _ if lost && error.is_denied() => {
+                    _ if lost && (error.is_denied() || error.is_wrong_cluster()) => {
                         return Err(ClientError::Unknown { what, why });
                     }
                     // Another node may have a valid certificate.

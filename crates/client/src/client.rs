@@ -413,7 +413,10 @@ impl Client {
         let work = async {
             let channel = core.connector.connect_store(&store.address).await?;
             let request = kvrpcpb::UnsafeDestroyRangeRequest {
-                context: None,
+                context: Some(kvrpcpb::Context {
+                    cluster_id: core.cluster.get(),
+                    ..Default::default()
+                }),
                 start_key: span.start.clone(),
                 end_key: span.end.clone(),
             };
@@ -446,7 +449,7 @@ impl Client {
     pub async fn update_gc_safe_point(&self, ts: Timestamp) -> Result<Timestamp, ClientError> {
         let mut call = self.core.call("update gc safe point", Effect::Idempotent);
         self.core
-            .call_pd(&mut call, move |pd| async move { pd.update_gc_safe_point(ts).await })
+            .change_pd(&mut call, move |pd| async move { pd.update_gc_safe_point(ts).await })
             .await
     }
 }

@@ -125,7 +125,7 @@ impl Client {
         id: Option<u32>,
     ) -> Result<bool, ClientError> {
         let mut call = self.core().call("create keyspace", Effect::Idempotent);
-        let create = self.core().call_pd(&mut call, |pd| async move {
+        let create = self.core().change_pd(&mut call, |pd| async move {
             service(&pd)?.create(CreateRequest { name: name.to_owned(), id }).await
         });
         Ok(!create.await?.existed)
@@ -138,7 +138,7 @@ impl Client {
         state: KeyspaceState,
     ) -> Result<KeyspaceState, ClientError> {
         let mut call = self.core().call("change keyspace", Effect::Idempotent);
-        let change = self.core().call_pd(&mut call, |pd| async move {
+        let change = self.core().change_pd(&mut call, |pd| async move {
             service(&pd)?.set_state(SetStateRequest { id, state: state.into() }).await
         });
         Ok(change.await?.state())

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use crate::channel::namespaces::{NO_REVISION, UNSUPPORTED};
 use crate::channel::{ChannelError, NamespaceChannel};
 use crate::routing::nodes::{Connect, Failover};
+use crate::routing::request::Effect;
 use crate::{Client, ClientError};
 
 /// Timeout of one attempt. A node retries for up to seven seconds while a namespace has no leader.
@@ -71,7 +72,10 @@ impl NamespaceClient {
     /// [`ClientError`].
     #[doc(hidden)]
     pub async fn list_with_hidden(&self) -> Result<(Vec<wire::Summary>, Option<u64>), ClientError> {
-        match self.call("list namespaces", (), |node, ()| async move { node.list().await }).await {
+        match self
+            .call("list namespaces", Effect::Read, (), |node, ()| async move { node.list().await })
+            .await
+        {
             Err(error) if NamespaceError::of(&error) == Some(NamespaceError::Unsupported) => {
                 Ok((Vec::new(), Some(0)))
             }
@@ -84,7 +88,10 @@ impl NamespaceClient {
     /// # Errors
     /// [`ClientError`], including [`NamespaceError::NoRevision`].
     pub async fn hold(&self, request: wire::HoldRequest) -> Result<wire::Summary, ClientError> {
-        self.call("hold a revision", request, |node, it| async move { node.hold(it).await }).await
+        self.call("hold a revision", Effect::Read, request, |node, it| async move {
+            node.hold(it).await
+        })
+        .await
     }
 
     /// Reads a page of the pairs at one revision.
@@ -95,7 +102,13 @@ impl NamespaceClient {
         &self,
         request: wire::ExportRequest,
     ) -> Result<wire::ExportResponse, ClientError> {
-        self.call("read pairs", request, |node, it| async move { node.export(it).await }).await
+        self.call(
+            "read pairs",
+            Effect::Read,
+            request,
+            |node, it| async move { node.export(it).await },
+        )
+        .await
     }
 
     /// Reads a page of the changes after a revision.
@@ -106,7 +119,10 @@ impl NamespaceClient {
         &self,
         request: wire::HistoryRequest,
     ) -> Result<wire::HistoryResponse, ClientError> {
-        self.call("read changes", request, |node, it| async move { node.history(it).await }).await
+        self.call("read changes", Effect::Read, request, |node, it| async move {
+            node.history(it).await
+        })
+        .await
     }
 
     /// Reads a page of the current leases.
@@ -117,7 +133,13 @@ impl NamespaceClient {
         &self,
         request: wire::LeasesRequest,
     ) -> Result<wire::LeasesResponse, ClientError> {
-        self.call("read leases", request, |node, it| async move { node.leases(it).await }).await
+        self.call(
+            "read leases",
+            Effect::Read,
+            request,
+            |node, it| async move { node.leases(it).await },
+        )
+        .await
     }
 
     /// Runs one step of an import.
@@ -125,7 +147,13 @@ impl NamespaceClient {
     /// # Errors
     /// [`ClientError`], including [`NamespaceError::Unsupported`].
     pub async fn import(&self, request: wire::ImportRequest) -> Result<wire::Summary, ClientError> {
-        self.call("import", request, |node, it| async move { node.import(it).await }).await
+        self.call(
+            "import",
+            Effect::Idempotent,
+            request,
+            |node, it| async move { node.import(it).await },
+        )
+        .await
     }
 
     /// Reads or resets a namespace's own users.
@@ -137,13 +165,16 @@ impl NamespaceClient {
         &self,
         request: wire::UsersRequest,
     ) -> Result<wire::UsersResponse, ClientError> {
-        self.call("manage etcd users", request, |node, it| async move { node.users(it).await })
-            .await
+        self.call("manage etcd users", Effect::Idempotent, request, |node, it| async move {
+            node.users(it).await
+        })
+        .await
     }
 
     async fn call<Q, T, F>(
         &self,
         what: &'static str,
+        effect: Effect,
         request: Q,
         send: impl Fn(Arc<dyn NamespaceChannel>, Q) -> F + Send + Sync,
     ) -> Result<T, ClientError>
@@ -154,7 +185,7 @@ impl NamespaceClient {
     {
         // Each call works on a copy, so that concurrent calls do not wait for each other.
         let mut nodes = self.nodes.lock().clone();
-        let outcome = nodes.call(what, request, send).await;
+        let outcome = nodes.call(what, effect, request, send).await;
         *self.nodes.lock() = nodes;
         outcome
     }

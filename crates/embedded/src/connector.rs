@@ -17,7 +17,7 @@ use cribwork_client::{
 use cribwork_server::RunningNode;
 use cribwork_server::kv::KvService;
 use cribwork_server::place::PlacementDriver;
-use cribwork_types::{CodedError, KeyRange, RangeId, Runtime, StoreId, Timestamp};
+use cribwork_types::{ClusterId, CodedError, KeyRange, RangeId, Runtime, StoreId, Timestamp};
 use tokio::sync::oneshot;
 
 /// A handle of a node that runs in this process.
@@ -65,18 +65,27 @@ pub async fn connect(
     let nodes = nodes.into_iter().map(|node| (node.address.clone(), node)).collect();
     let grpc =
         GrpcConnector::new(runtime.clone(), options.connect_timeout, options.attempt_timeout);
-    Client::connect_with(options, Arc::new(InProcessConnector { nodes, grpc }), runtime).await
+    Client::connect_with(
+        options,
+        Arc::new(InProcessConnector { nodes, grpc: Arc::new(grpc) }),
+        runtime,
+    )
+    .await
 }
 
 /// Opens direct channels to nodes in this process, and gRPC channels to all others.
 struct InProcessConnector {
     /// By address.
     nodes: HashMap<String, LocalNode>,
-    grpc: GrpcConnector,
+    grpc: Arc<dyn Connector>,
 }
 
 #[async_trait]
 impl Connector for InProcessConnector {
+    fn for_cluster(&self, cluster: ClusterId) -> Option<Arc<dyn Connector>> {
+        Some(Arc::new(Self { nodes: self.nodes.clone(), grpc: self.grpc.for_cluster(cluster)? }))
+    }
+
     async fn connect_store(&self, address: &str) -> Result<Arc<dyn StoreChannel>, ChannelError> {
         let remote = self.grpc.connect_store(address).await?;
         Ok(match self.nodes.get(address) {
@@ -141,6 +150,10 @@ struct LocalPd {
 
 #[async_trait]
 impl PdChannel for LocalPd {
+    fn cluster(&self) -> Option<ClusterId> {
+        self.remote.cluster()
+    }
+
     fn keyspaces(&self) -> Option<&dyn KeyspaceChannel> {
         self.remote.keyspaces()
     }

@@ -11,6 +11,8 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may unwrap"))]
 
 #[doc(hidden)]
+pub mod addressee;
+#[doc(hidden)]
 pub mod bounds;
 mod boxed;
 mod codec;

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cribwork_proto::addressee::{Addressed, Addressee};
 use cribwork_proto::cribwork::admin::node_client::NodeClient;
 use cribwork_proto::cribwork::inspect::inspect_client::InspectClient;
 use cribwork_proto::pdpb::pd_client::PdClient;
@@ -68,6 +69,20 @@ impl PeerClients {
         address: &str,
     ) -> Result<InspectClient<Channel>, ServerError> {
         Ok(InspectClient::new(self.channel(address).await?)
+            .max_decoding_message_size(MESSAGE_BYTES_MAX))
+    }
+
+    /// As [`PeerClients::inspect_client`], for calls that only `addressee` serves.
+    ///
+    /// # Errors
+    /// As [`PeerClients::node_client`].
+    #[doc(hidden)]
+    pub async fn inspect(
+        &self,
+        address: &str,
+        addressee: Addressee,
+    ) -> Result<InspectClient<Addressed>, ServerError> {
+        Ok(InspectClient::new(addressee.on(self.channel(address).await?))
             .max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 

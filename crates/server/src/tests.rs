@@ -16,4 +16,5 @@ mod range_sizes;
 mod raw_bounds;
 mod single;
 mod splits;
+mod strangers;
 mod sweeps;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use cribwork_proto::addressee::WRONG_CLUSTER;
 use cribwork_proto::cribwork::{admin, security, txn};
 use cribwork_proto::{kvrpcpb, tikvpb};
 use cribwork_types::{
@@ -53,6 +54,11 @@ pub enum ChannelError {
 }
 
 impl ChannelError {
+    /// True if a node of another cluster has refused the call.
+    pub(crate) fn is_wrong_cluster(&self) -> bool {
+        matches!(self, ChannelError::Refused { code, .. } if code == WRONG_CLUSTER)
+    }
+
     /// Builds a non-retryable rejection without an error code.
     pub fn refused(message: impl Into<String>) -> Self {
         ChannelError::Refused {
@@ -70,7 +76,8 @@ impl ChannelError {
 
     /// True if one server and this client do not accept each other. Another server may.
     pub(crate) fn is_of_connection(&self) -> bool {
-        matches!(self, ChannelError::Refused { code, .. } if is_tls_code(code) || code == NOT_SERVED)
+        self.is_wrong_cluster()
+            || matches!(self, ChannelError::Refused { code, .. } if is_tls_code(code) || code == NOT_SERVED)
     }
 }
 
@@ -161,6 +168,12 @@ pub struct Members {
 /// A channel to the placement driver. Every request is safe to retry.
 #[async_trait]
 pub trait PdChannel: Send + Sync + 'static {
+    /// The cluster's id, if the channel knows it without a request.
+    #[doc(hidden)]
+    fn cluster(&self) -> Option<ClusterId> {
+        None
+    }
+
     /// Allocates `count` consecutive timestamps and returns the last one.
     ///
     /// # Errors
@@ -413,6 +426,13 @@ pub trait AdminChannel: Send + Sync + 'static {
 /// Opens channels.
 #[async_trait]
 pub trait Connector: Send + Sync + 'static {
+    /// Returns a connector whose calls name `cluster`, so that the nodes of any other refuse them. Without one, only
+    /// key-value requests name it.
+    #[doc(hidden)]
+    fn for_cluster(&self, _cluster: ClusterId) -> Option<Arc<dyn Connector>> {
+        None
+    }
+
     /// Opens a channel to the store at `address`.
     ///
     /// # Errors

@@ -3,6 +3,7 @@
 use cribwork_proto::cribwork::backups::{Chain, RecordRequest};
 
 use super::nodes::Nodes;
+use crate::routing::request::Effect;
 use crate::{Client, ClientError};
 
 impl Client {
@@ -13,9 +14,10 @@ impl Client {
     #[doc(hidden)]
     pub async fn record_backup(&self, request: RecordRequest) -> Result<(), ClientError> {
         let mut nodes = Nodes::new(self.core().clone());
-        let recorded = nodes.call("record backup", request, |node, request| async move {
-            node.record_backup(request).await
-        });
+        let recorded =
+            nodes.call("record backup", Effect::Idempotent, request, |node, request| async move {
+                node.record_backup(request).await
+            });
         recorded.await
     }
 
@@ -26,6 +28,13 @@ impl Client {
     #[doc(hidden)]
     pub async fn backup_chains(&self) -> Result<Vec<Chain>, ClientError> {
         let mut nodes = Nodes::new(self.core().clone());
-        nodes.call("list backups", (), |node, ()| async move { node.backup_chains().await }).await
+        nodes
+            .call(
+                "list backups",
+                Effect::Read,
+                (),
+                |node, ()| async move { node.backup_chains().await },
+            )
+            .await
     }
 }

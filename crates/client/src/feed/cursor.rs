@@ -8,6 +8,7 @@ use cribwork_types::feed::Position;
 
 use super::nodes::Nodes;
 use super::{FeedOptions, wire_spans};
+use crate::routing::request::Effect;
 use crate::{Client, ClientError};
 
 /// Options of [`Client::open_cursor`].
@@ -91,9 +92,10 @@ impl Client {
             reset: options.reset,
         };
         let mut nodes = Nodes::new(self.core().clone());
-        let opened = nodes.call("open cursor", request, |node, request| async move {
-            node.open_cursor(request).await
-        });
+        let opened =
+            nodes.call("open cursor", Effect::Idempotent, request, |node, request| async move {
+                node.open_cursor(request).await
+            });
         let info = opened.await?.into();
         Ok(Cursor { nodes, info })
     }
@@ -104,7 +106,8 @@ impl Client {
     /// [`ClientError`].
     pub async fn cursors(&self) -> Result<Vec<CursorInfo>, ClientError> {
         let mut nodes = Nodes::new(self.core().clone());
-        let listed = nodes.call("cursors", (), |node, ()| async move { node.cursors().await });
+        let listed =
+            nodes.call("cursors", Effect::Read, (), |node, ()| async move { node.cursors().await });
         Ok(listed.await?.cursors.into_iter().map(Into::into).collect())
     }
 
@@ -115,9 +118,10 @@ impl Client {
     pub async fn delete_cursor(&self, name: &str) -> Result<bool, ClientError> {
         let request = wire::DeleteRequest { name: name.to_owned() };
         let mut nodes = Nodes::new(self.core().clone());
-        let deleted = nodes.call("delete cursor", request, |node, request| async move {
-            node.delete_cursor(request).await
-        });
+        let deleted =
+            nodes.call("delete cursor", Effect::Idempotent, request, |node, request| async move {
+                node.delete_cursor(request).await
+            });
         Ok(deleted.await?.existed)
     }
 }
@@ -156,9 +160,12 @@ impl Cursor {
             generation: self.info.generation,
             position: Some(position.clone().into()),
         };
-        let committed = self.nodes.call("commit cursor", request, |node, request| async move {
-            node.commit_cursor(request).await
-        });
+        let committed = self.nodes.call(
+            "commit cursor",
+            Effect::Idempotent,
+            request,
+            |node, request| async move { node.commit_cursor(request).await },
+        );
         self.info = committed.await?.into();
         Ok(())
     }

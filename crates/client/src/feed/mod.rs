@@ -34,6 +34,7 @@ pub use cursor::{Cursor, CursorInfo, CursorOptions};
 pub use stream::{Change, Feed, FeedEvent, FeedOptions};
 
 use self::nodes::Nodes;
+use crate::routing::request::Effect;
 use crate::{Bytes, Client, ClientError};
 
 /// The errors that a consumer handles by their kind. All are a [`ClientError::Refused`].
@@ -126,9 +127,10 @@ impl Client {
     pub async fn record_restore(&self, spans: &[KeyRange]) -> Result<(), ClientError> {
         let request = wire::RecordRestoreRequest { spans: wire_spans(spans) };
         let mut nodes = Nodes::new(self.core().clone());
-        let recorded = nodes.call("record restore", request, |node, request| async move {
-            node.record_restore(request).await
-        });
+        let recorded =
+            nodes.call("record restore", Effect::Idempotent, request, |node, request| async move {
+                node.record_restore(request).await
+            });
         recorded.await.map(drop)
     }
 
@@ -140,7 +142,7 @@ impl Client {
         let request =
             wire::StatusRequest { spans: wire_spans(spans), scope: self.core().scope.into() };
         let mut nodes = Nodes::new(self.core().clone());
-        let status = nodes.call("feed status", request, |node, request| async move {
+        let status = nodes.call("feed status", Effect::Read, request, |node, request| async move {
             node.status(request).await
         });
         let status = status.await?;

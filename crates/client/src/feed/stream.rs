@@ -237,11 +237,12 @@ impl Feed {
 
     /// Opens the first stream, whose first checkpoint is the starting position.
     async fn start_now(&mut self) -> Result<(), ClientError> {
-        let opened = self.nodes.call(WHAT, self.request.clone(), |node, request| async move {
-            let mut stream = node.follow(request).await?;
-            let first = stream.next().await.unwrap_or_else(|| Err(ended()))?;
-            Ok((Timestamp(first.checkpoint), stream))
-        });
+        let opened =
+            self.nodes.call(WHAT, Effect::Read, self.request.clone(), |node, request| async move {
+                let mut stream = node.follow(request).await?;
+                let first = stream.next().await.unwrap_or_else(|| Err(ended()))?;
+                Ok((Timestamp(first.checkpoint), stream))
+            });
         let (start, stream) = opened.await?;
         (self.position, self.stream) = (Position::at(start), Some(stream));
         Ok(())
@@ -251,7 +252,7 @@ impl Feed {
         let after = Some(self.position.clone().into());
         let request = wire::FollowRequest { after, ..self.request.clone() };
         self.nodes
-            .call(WHAT, request, |node, request| async move { node.follow(request).await })
+            .call(WHAT, Effect::Read, request, |node, request| async move { node.follow(request).await })
             .await
     }
 

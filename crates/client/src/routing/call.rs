@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use cribwork_types::{Runtime, StoreId};
 
-use crate::ClientError;
 use crate::routing::backoff::Backoff;
 use crate::routing::request::Effect;
+use crate::{ChannelError, ClientError};
 
 /// Longest backoff before a lock is checked again. The client is not notified when a lock is released, which usually
 /// takes one or two round trips.
@@ -129,6 +129,18 @@ impl Call {
     /// True if this call writes, and some attempt may have taken effect.
     pub(crate) fn may_have_applied(&self) -> bool {
         self.lost && self.effect != Effect::Read
+    }
+
+    /// Builds the error for a permanent refusal. That concerns only the last attempt, so after a lost one the outcome
+    /// stays unknown.
+    pub(crate) fn refusal_error(&self, refusal: ChannelError) -> ClientError {
+        match self.may_have_applied() {
+            true => ClientError::Unknown {
+                what: self.what,
+                why: format!("a repeat was refused: {refusal}"),
+            },
+            false => ClientError::from_channel(self.what, refusal),
+        }
     }
 
     /// Builds the error for a call that has timed out.

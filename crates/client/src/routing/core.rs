@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use cribwork_proto::addressee::WRONG_CLUSTER;
 use cribwork_proto::keyspace::Scope;
 use cribwork_router::{ClientCache, Route};
 use cribwork_types::keyspace::{KeyspaceId, Mode};
-use cribwork_types::{BoxFuture, Runtime, RuntimeExt, StoreId, Timestamp, mutant};
+use cribwork_types::{BoxFuture, ClusterId, Runtime, RuntimeExt, StoreId, Timestamp, mutant};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
@@ -27,7 +28,7 @@ use crate::{ClientError, ClientOptions};
 
 /// Most background tasks (secondary commits, rollbacks) in flight; concurrent callers may exceed it slightly. At the
 /// limit, callers do that work themselves before they return.
-const BACKGROUND_MAX: usize = 256;
+pub(crate) const BACKGROUND_MAX: usize = 256;
 
 /// A client's shared state, as one call or transaction sees it.
 pub(crate) struct Core {
@@ -50,6 +51,8 @@ impl Deref for Core {
 pub(crate) struct Shared {
     pub(crate) runtime: Arc<dyn Runtime>,
     pub(crate) options: ClientOptions,
+    /// The cluster that the endpoints belonged to when the client connected. Every request names it.
+    pub(crate) cluster: ClusterId,
     pub(crate) connector: Arc<dyn Connector>,
     pub(crate) pd: Arc<dyn PdChannel>,
     pub(crate) cache: RwLock<ClientCache>,
@@ -79,6 +82,7 @@ impl Shared {
     fn new(
         runtime: Arc<dyn Runtime>,
         options: ClientOptions,
+        cluster: ClusterId,
         connector: Arc<dyn Connector>,
         pd: Arc<dyn PdChannel>,
         tso: TsoBatcher,
@@ -86,6 +90,7 @@ impl Shared {
         Self {
             runtime,
             options,
+            cluster,
             connector,
             pd,
             cache: RwLock::default(),
@@ -115,9 +120,10 @@ impl Core {
             let why = "at least one is required".to_owned();
             return Err(ClientError::Invalid { what: "endpoints", why });
         }
-        let pd = connect_pd(&options, &*connector, &*runtime).await?;
+        let (pd, cluster) = connect_pd(&options, &*connector, &*runtime).await?;
+        let connector = connector.for_cluster(cluster).unwrap_or(connector);
         let tso = TsoBatcher::start(runtime.clone(), pd.clone(), options.timeout);
-        let shared = Arc::new(Shared::new(runtime, options, connector, pd, tso));
+        let shared = Arc::new(Shared::new(runtime, options, cluster, connector, pd, tso));
         Ok(Self { shared, own_deadline: None, scope: Scope::V1 })
     }
 
@@ -137,6 +143,7 @@ impl Core {
                 ..Shared::new(
                     self.runtime.clone(),
                     self.options.clone(),
+                    self.cluster,
                     connector,
                     pd,
                     self.tso.clone(),
@@ -182,25 +189,46 @@ impl Core {
         self.deadline().map_or(limit, |at| limit.min(at.saturating_sub(self.runtime.now())))
     }
 
-    /// Sends a request to the placement driver, retrying until it succeeds or the call times out.
-    pub(crate) async fn call_pd<T, F>(
+    /// Sends a request that changes nothing to the placement driver, retrying until it succeeds or the call times out.
+    pub(crate) async fn call_pd<T: Send, F: Future<Output = Result<T, ChannelError>> + Send>(
         &self,
         call: &mut Call,
         ask: impl Fn(Arc<dyn PdChannel>) -> F + Send + Sync,
-    ) -> Result<T, ClientError>
-    where
-        F: Future<Output = Result<T, ChannelError>> + Send,
-        T: Send,
-    {
+    ) -> Result<T, ClientError> {
+        self.send_to_pd(call, false, ask).await
+    }
+
+    /// As [`Self::call_pd`], for an idempotent change. If it fails after a lost request, its outcome is unknown.
+    pub(crate) async fn change_pd<T: Send, F: Future<Output = Result<T, ChannelError>> + Send>(
+        &self,
+        call: &mut Call,
+        ask: impl Fn(Arc<dyn PdChannel>) -> F + Send + Sync,
+    ) -> Result<T, ClientError> {
+        self.send_to_pd(call, true, ask).await
+    }
+
+    async fn send_to_pd<T: Send, F: Future<Output = Result<T, ChannelError>> + Send>(
+        &self,
+        call: &mut Call,
+        writes: bool,
+        ask: impl Fn(Arc<dyn PdChannel>) -> F + Send + Sync,
+    ) -> Result<T, ClientError> {
         loop {
             let left = call.remaining(&*self.runtime);
             let reason = match self.runtime.timeout(left, ask(self.pd.clone())).await {
                 Ok(Ok(response)) => return Ok(response),
                 Ok(Err(error @ ChannelError::Refused { retryable: false, .. })) => {
-                    return Err(ClientError::from_channel(call.what, error));
+                    return Err(match writes {
+                        true => call.refusal_error(error),
+                        false => ClientError::from_channel(call.what, error),
+                    });
                 }
-                Ok(Err(error)) => RetryReason::new(RetryDelay::Grow, error.to_string()),
+                Ok(Err(error)) => {
+                    call.lost |= writes && matches!(error, ChannelError::Unknown(_));
+                    RetryReason::new(RetryDelay::Grow, error.to_string())
+                }
                 Err(_) => {
+                    call.lost |= writes;
                     if self.is_cut_short(call) {
                         self.probe_pd();
                     }
@@ -292,6 +320,9 @@ impl Core {
             let probed = self.runtime.timeout(2 * PROBE_DELAY, probe).await;
             slot.round_trip.get_or_init(|| self.runtime.now().saturating_sub(begun));
             match probed {
+                Ok(Err(refusal)) if refusal.is_wrong_cluster() => {
+                    Err(stranger(store, &address, &refusal))
+                }
                 Ok(Ok(_) | Err(ChannelError::Refused { .. })) => Ok(channel),
                 Ok(Err(error)) => Err(error),
                 Err(_) => Err(ChannelError::Unsent(format!("store {store} is unresponsive"))),
@@ -313,12 +344,16 @@ impl Core {
         }
     }
 
-    /// Runs cleanup work in the background, or inline if too many background tasks are in flight.
-    pub(crate) async fn background(&self, work: BoxFuture<()>) {
-        match self.background.receiver_count() < BACKGROUND_MAX {
-            true => self.spawn_background(work),
-            false => work.await,
+    /// Runs cleanup work in the background. If too many background tasks are in flight, the caller runs it until its
+    /// deadline.
+    pub(crate) async fn background(&self, mut work: BoxFuture<()>) {
+        if self.background.receiver_count() >= BACKGROUND_MAX {
+            let limit = self.before_deadline(self.options.timeout);
+            if self.runtime.timeout(limit, &mut work).await.is_ok() {
+                return;
+            }
         }
+        self.spawn_background(work);
     }
 
     /// Runs work in the background regardless of the limit. For callers that cannot wait, such as `Drop`.
@@ -342,19 +377,40 @@ impl Core {
     }
 }
 
+/// The error for a store at whose address a node of another cluster has sent `refusal`.
+fn stranger(store: StoreId, address: &str, refusal: &ChannelError) -> ChannelError {
+    ChannelError::Refused {
+        code: WRONG_CLUSTER.to_owned(),
+        message: format!(
+            "another cluster runs at {address}, the address of store {store}: {refusal}"
+        ),
+        hint: "clients connect to the address that each node advertises; run the client where \
+               that address leads to the node, or start the node with another --advertise"
+            .to_owned(),
+        retryable: false,
+    }
+}
+
 /// Connects to the placement driver, retrying until the timeout: the cluster may be starting or have no leader.
 async fn connect_pd(
     options: &ClientOptions,
     connector: &dyn Connector,
     runtime: &dyn Runtime,
-) -> Result<Arc<dyn PdChannel>, ClientError> {
+) -> Result<(Arc<dyn PdChannel>, ClusterId), ClientError> {
     let deadline = runtime.now().saturating_add(options.timeout);
     let mut backoff = Backoff::default();
     loop {
         let left = deadline.saturating_sub(runtime.now());
-        let opening = connector.connect_pd(&options.endpoints);
+        let opening = async {
+            let pd = connector.connect_pd(&options.endpoints).await?;
+            let cluster = match pd.cluster() {
+                Some(cluster) => cluster,
+                None => pd.members().await?.cluster,
+            };
+            Ok((pd, cluster))
+        };
         let why = match runtime.timeout(left, opening).await {
-            Ok(Ok(pd)) => return Ok(pd),
+            Ok(Ok(connected)) => return Ok(connected),
             Ok(Err(error @ ChannelError::Refused { retryable: false, .. })) => {
                 return Err(ClientError::from_channel("connect", error));
             }

@@ -63,10 +63,11 @@ impl<C: Clone + Send + Sync> Failover<C> {
         Ok(self.channel.insert(channel).clone())
     }
 
-    /// Sends an idempotent request, and retries until the client's timeout.
+    /// Sends a request that is safe to repeat, and retries until the client's timeout.
     pub(crate) async fn call<Q, T, F>(
         &mut self,
         what: &'static str,
+        effect: Effect,
         request: Q,
         send: impl Fn(C, Q) -> F + Send + Sync,
     ) -> Result<T, ClientError>
@@ -76,7 +77,7 @@ impl<C: Clone + Send + Sync> Failover<C> {
         F: Future<Output = Result<T, ChannelError>> + Send,
     {
         let runtime = self.core.runtime.clone();
-        let mut call = self.core.call(what, Effect::Read);
+        let mut call = self.core.call(what, effect);
         loop {
             let limit = call.remaining(&*runtime).min(self.attempt_timeout);
             let attempt = async { send(self.connect().await?, request.clone()).await };
@@ -87,11 +88,23 @@ impl<C: Clone + Send + Sync> Failover<C> {
                     }
                     return Ok(response);
                 }
-                Ok(Err(error @ ChannelError::Refused { retryable: false, .. })) => {
-                    return Err(ClientError::from_channel(what, error));
+                // Another cluster may have taken over the address of one store.
+                Ok(Err(error))
+                    if error.is_wrong_cluster() && self.addresses.len() > call.turn + 1 =>
+                {
+                    error.to_string()
                 }
-                Ok(Err(error)) => error.to_string(),
-                Err(_) => "the node did not respond".to_owned(),
+                Ok(Err(error @ ChannelError::Refused { retryable: false, .. })) => {
+                    return Err(call.refusal_error(error));
+                }
+                Ok(Err(error)) => {
+                    call.lost |= matches!(error, ChannelError::Unknown(_));
+                    error.to_string()
+                }
+                Err(_) => {
+                    call.lost |= self.channel.is_some();
+                    "the node did not respond".to_owned()
+                }
             };
             self.fail_over().await;
             call.pause(&*runtime, vec![RetryReason::new(RetryDelay::Grow, why)]).await?;

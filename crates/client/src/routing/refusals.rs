@@ -1,4 +1,5 @@
-//! Stores that do not accept this client, or the reverse, for example because of a certificate.
+//! Stores that do not accept this client, or the reverse, for example because of a certificate or because
+//! another cluster runs at their address.
 
 use std::sync::Arc;
 

@@ -250,6 +250,7 @@ impl Core {
             return retry(format!("range {} has no voters", range.id));
         };
         set_target(context, call, range, replica, limit);
+        context.cluster_id = self.cluster.get();
         set_scope(context, self.scope);
         let slot = self.stores.slot(replica.store);
         let opened = match slot.channel.get() {
@@ -285,25 +286,33 @@ impl Core {
                 self.on_refused_connection(call, range, replica.store, &slot, error)
             }
             Ok(response) => {
-                let mut response = R::from_wire(response).ok_or_else(|| ClientError::Protocol {
-                    what: call.what,
-                    why: "it belongs to a different request type".to_owned(),
-                })?;
-                match (R::take_region_error(&mut response), R::undetermined_reason(&response)) {
-                    (Some(error), _) => {
-                        self.on_region_error(call, R::EFFECT, route, replica, *error)
-                    }
-                    (None, Some(why)) => lost(call, R::EFFECT, why),
-                    (None, None) => {
-                        if !anywhere && route.leader != Some(replica) {
-                            // Cache the guessed leader. Otherwise the next guess might be the failed store.
-                            self.cache.write().on_not_leader(range.id, range.epoch, Some(replica));
-                        }
-                        Ok(Ok(response))
-                    }
+                let response = self.on_response::<R>(call, route, replica, response)?;
+                if response.is_ok() && !anywhere && route.leader != Some(replica) {
+                    // Cache the guessed leader. Otherwise the next guess might be the failed store.
+                    self.cache.write().on_not_leader(range.id, range.epoch, Some(replica));
                 }
+                Ok(response)
             }
             Err(error) => self.on_channel_error(call, R::EFFECT, replica.store, &slot, error),
+        }
+    }
+
+    /// Decodes the response of `replica`, and decides whether to retry.
+    fn on_response<R: RangeRequest>(
+        &self,
+        call: &Call,
+        route: &Route,
+        replica: ReplicaDescriptor,
+        response: WireResponse,
+    ) -> Result<Attempt<R::Response>, ClientError> {
+        let mut response = R::from_wire(response).ok_or_else(|| ClientError::Protocol {
+            what: call.what,
+            why: "it belongs to a different request type".to_owned(),
+        })?;
+        match (R::take_region_error(&mut response), R::undetermined_reason(&response)) {
+            (Some(error), _) => self.on_region_error(call, R::EFFECT, route, replica, *error),
+            (None, Some(why)) => lost(call, R::EFFECT, why),
+            (None, None) => Ok(Ok(response)),
         }
     }
 

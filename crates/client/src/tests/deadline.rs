@@ -6,7 +6,9 @@ use std::time::Duration;
 use cribwork_types::{Runtime, StoreId};
 
 use super::database::setup;
+use super::txn::unlocked;
 use crate::ClientError;
+use crate::routing::core::BACKGROUND_MAX;
 use crate::testing::{Fault, bytes};
 
 const LIMIT: Duration = Duration::from_millis(100);
@@ -79,4 +81,15 @@ async fn secondaries_are_committed_after_the_timeout() {
     db.run(async |txn| ["a", "z"].iter().try_for_each(|key| txn.put(key, "1"))).await.unwrap();
     db.close().await;
     assert!(cluster.runtime.now() > LIMIT && cluster.data.lock().locks.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_ends_on_time_when_no_background_task_may_start() {
+    let (cluster, db) = setup().await;
+    (0..BACKGROUND_MAX).for_each(|_| db.client().core().spawn_background(pending()));
+    cluster.fail_next("Commit", Fault::Hang);
+    let db = db.with_timeout(LIMIT);
+    db.run(async |txn| ["a", "z"].iter().try_for_each(|key| txn.put(key, "1"))).await.unwrap();
+    assert!(cluster.runtime.now() <= LIMIT, "{:?}", cluster.runtime.now());
+    unlocked(&cluster).await;
 }

@@ -29,6 +29,7 @@ impl Command for UnsafeDestroyRangeRequest {
         scheduler: &Arc<Scheduler>,
         _: &Origin,
     ) -> Result<UnsafeDestroyRangeResponse, Failure> {
+        self.context.iter().try_for_each(|it| checks::context(it, scheduler.cluster))?;
         checks::key(&self.start_key)?;
         checks::key(&self.end_key)?;
         let keys = KeyRange { start: self.start_key, end: self.end_key };

@@ -278,6 +278,7 @@ impl Relay {
             region_id: range.id.get(),
             region_epoch: Some(range.epoch.into()),
             peer: Some(leader.into()),
+            cluster_id: scheduler.cluster.get(),
             request_source: source.unwrap_or_else(|| self.context.request_source.clone()),
             ..self.context.clone()
         });

@@ -79,7 +79,7 @@ use crate::trace::Tracer;
 /// The state that all commands of a store share.
 pub(crate) struct Scheduler {
     pub(crate) store: StoreId,
-    cluster: ClusterId,
+    pub(crate) cluster: ClusterId,
     pub(crate) multi: MultiRaft,
     pub(crate) runtime: Arc<dyn Runtime>,
     pub(crate) clock: Arc<HybridClock>,
@@ -124,6 +124,7 @@ impl Scheduler {
                 ranges,
                 runtime,
                 parts.multi.clone(),
+                parts.cluster,
                 parts.metrics.index_questions.clone(),
             ),
             latches: Latches::new(parts.limits.latch_waiters_max),

@@ -25,7 +25,9 @@ use cribwork_mvcc::KeySpan;
 use cribwork_proto::kvrpcpb::{Context, KeyRange as WireRange, ReadIndexRequest};
 use cribwork_proto::response::CheckErrors;
 use cribwork_types::mutant;
-use cribwork_types::{KeyRange, RangeId, ReplicaDescriptor, Runtime, RuntimeExt, Timestamp, key};
+use cribwork_types::{
+    ClusterId, KeyRange, RangeId, ReplicaDescriptor, Runtime, RuntimeExt, Timestamp, key,
+};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::oneshot;
@@ -124,6 +126,7 @@ pub(crate) struct ReadIndexBatcher {
     pub(crate) ranges: Arc<dyn RangeOps>,
     pub(crate) runtime: Arc<dyn Runtime>,
     multi: MultiRaft,
+    cluster: ClusterId,
     requests_sent: Counter,
     /// The ranges with a request in flight, and the next batch of each.
     in_flight: Mutex<HashMap<RangeId, Option<ReadIndexBatch>>>,
@@ -136,10 +139,11 @@ impl ReadIndexBatcher {
         ranges: Arc<dyn RangeOps>,
         runtime: Arc<dyn Runtime>,
         multi: MultiRaft,
+        cluster: ClusterId,
         requests_sent: Counter,
     ) -> Arc<Self> {
         let (in_flight, closed) = Default::default();
-        Arc::new(Self { ranges, runtime, multi, requests_sent, in_flight, closed })
+        Arc::new(Self { ranges, runtime, multi, cluster, requests_sent, in_flight, closed })
     }
 
     /// Returns the index that a replica of `range` must apply to serve a read that begins now.
@@ -195,8 +199,12 @@ impl ReadIndexBatcher {
     pub(crate) async fn send(&self, range: RangeId, batch: ReadIndexBatch) -> Result<u64, Failure> {
         self.requests_sent.inc();
         let ReadIndexBatch { leader, ts, spans, .. } = batch;
-        let context =
-            Context { region_id: range.get(), peer: Some(leader.into()), ..Context::default() };
+        let context = Context {
+            region_id: range.get(),
+            peer: Some(leader.into()),
+            cluster_id: self.cluster.get(),
+            ..Context::default()
+        };
         let wire = |keys: KeyRange| WireRange { start_key: keys.start, end_key: keys.end };
         let request = ReadIndexRequest {
             context: Some(context),

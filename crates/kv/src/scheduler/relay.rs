@@ -67,6 +67,7 @@ impl Scheduler {
         };
         if let Some(context) = command.context_mut() {
             (context.peer, context.request_source) = (Some(leader.into()), RELAYED.to_owned());
+            context.cluster_id = self.cluster.get();
         }
         self.metrics.relayed_writes.inc();
         let mut request = Request::new(command);

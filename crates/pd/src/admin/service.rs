@@ -98,7 +98,7 @@ impl AdminService {
                 let channel = driver.parts().peers.channel(&address).await?;
                 let client =
                     AdminClient::new(channel).max_decoding_message_size(limits::MESSAGE_BYTES_MAX);
-                Ok(remote(client, forwarded(query)).await?.into_inner())
+                Ok(remote(client, forwarded(driver.cluster(), query)).await?.into_inner())
             })
         };
         let response = {
@@ -153,7 +153,7 @@ impl AdminService {
         let mut client = parts.peers.node_client(&address).await?;
         let (cluster_id, range) = (self.driver.cluster().get(), range.get());
         let request = CompareReplicasRequest { cluster_id, range };
-        Ok(client.compare_replicas(forwarded(request)).await?.into_inner())
+        Ok(client.compare_replicas(forwarded(self.driver.cluster(), request)).await?.into_inner())
     }
 
     async fn transfer_here(&self, range: RangeId, to: StoreId) -> Result<(), ServerError> {

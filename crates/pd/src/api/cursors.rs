@@ -131,7 +131,9 @@ impl CursorService {
             let (driver, query) = (self.driver.clone(), query.clone());
             Box::pin(async move {
                 let client = client(driver.parts().peers.channel(&address).await?);
-                Ok(remote(client, with_checked(forwarded(query), checked)).await?.into_inner())
+                Ok(remote(client, with_checked(forwarded(driver.cluster(), query), checked))
+                    .await?
+                    .into_inner())
             })
         };
         match self.driver.route_slow(was_forwarded, FORWARD_TIMEOUT, here, there).await {

@@ -84,6 +84,7 @@ impl InternalKvClient {
             region_id: region.id,
             region_epoch: region.region_epoch,
             peer: Some(peer),
+            cluster_id: self.driver.cluster().get(),
             keyspace_id: ALL_KEYSPACES,
             ..Context::default()
         };

@@ -50,7 +50,7 @@ impl PdService {
             let (driver, query) = (self.driver.clone(), query.clone());
             Box::pin(async move {
                 let client = driver.parts().peers.pd_client(&address).await?;
-                Ok(remote(client, forwarded(query)).await?.into_inner())
+                Ok(remote(client, forwarded(driver.cluster(), query)).await?.into_inner())
             })
         };
         let response = {
@@ -73,7 +73,11 @@ impl PdService {
                 theirs,
             )));
         }
-        let request = if was_forwarded { forwarded(query) } else { Request::new(query) };
+        let request = if was_forwarded {
+            forwarded(self.driver.cluster(), query)
+        } else {
+            Request::new(query)
+        };
         let local = |it: Self, query| -> BoxFuture<_> {
             Box::pin(async move { lookups::query(&it.driver, &query) })
         };

@@ -73,7 +73,7 @@ impl PlacementDriver {
             version: row.descriptor.epoch.version,
             bound,
         };
-        let response = client.split_range(forwarded(request)).await?.into_inner();
+        let response = client.split_range(forwarded(self.cluster(), request)).await?.into_inner();
         Ok(SplitResponse { left: response.left, right: response.right })
     }
 

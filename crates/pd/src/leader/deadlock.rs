@@ -109,7 +109,7 @@ impl PlacementDriver {
             Box::pin(async move {
                 let _call = driver.inner.wait_calls.acquire().await;
                 let mut client = driver.parts().peers.node_client(&address).await?;
-                Ok(client.begin_wait(forwarded(request)).await?.into_inner())
+                Ok(client.begin_wait(forwarded(driver.cluster(), request)).await?.into_inner())
             })
         };
         let local = || -> cribwork_types::BoxFuture<_> {

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use cribwork_proto::addressee::{Addressee, WRONG_CLUSTER};
 use cribwork_rpc::ServerError;
 use cribwork_types::mutant;
-use cribwork_types::{BoxFuture, RuntimeExt, StoreId};
+use cribwork_types::{BoxFuture, ClusterId, RuntimeExt, StoreId};
 use tonic::Request;
 use tonic::metadata::MetadataValue;
 
@@ -19,9 +20,9 @@ const RETRY: Duration = Duration::from_millis(25);
 /// Timeout of one forwarded call. A client allows two seconds in total, and a paused leader must not use them up.
 const CALL_TIMEOUT: Duration = Duration::from_millis(700);
 
-/// Marks a request as forwarded.
-pub(crate) fn forwarded<T>(message: T) -> Request<T> {
-    let mut request = Request::new(message);
+/// Marks a request as forwarded, for a node of `cluster`.
+pub(crate) fn forwarded<T>(cluster: ClusterId, message: T) -> Request<T> {
+    let mut request = Addressee::cluster(cluster).request(message);
     request.metadata_mut().insert(FORWARDED_METADATA, MetadataValue::from_static("1"));
     request
 }
@@ -76,8 +77,13 @@ impl PlacementDriver {
                 false => self.remote(attempt, limit, &remote).await,
             };
             attempt += 1;
+            // Another cluster may have taken over the address of one store.
+            let is_transient = |error: &ServerError| {
+                error.is_transient()
+                    || matches!(error, ServerError::Remote { code, .. } if code == WRONG_CLUSTER)
+            };
             match result {
-                Err(error) if error.is_transient() && runtime.now() < deadline => {
+                Err(error) if is_transient(&error) && runtime.now() < deadline => {
                     runtime.sleep(RETRY).await;
                 }
                 result => return result,

@@ -43,7 +43,7 @@ impl PlacementDriver {
             Box::pin(async move {
                 let mut client = driver.parts().peers.node_client(&address).await?;
                 Ok(client
-                    .heartbeat(forwarded(HeartbeatRequest::clone(&request)))
+                    .heartbeat(forwarded(driver.cluster(), HeartbeatRequest::clone(&request)))
                     .await?
                     .into_inner())
             })

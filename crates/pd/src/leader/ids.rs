@@ -38,7 +38,7 @@ impl PlacementDriver {
             let request = AllocIdsRequest { cluster_id, kind: wire_kind(kind).into(), count };
             Box::pin(async move {
                 let mut client = driver.parts().peers.node_client(&address).await?;
-                Ok(client.alloc_ids(forwarded(request)).await?.into_inner().first)
+                Ok(client.alloc_ids(forwarded(driver.cluster(), request)).await?.into_inner().first)
             })
         };
         let local = || -> cribwork_types::BoxFuture<_> {

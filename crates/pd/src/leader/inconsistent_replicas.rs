@@ -106,7 +106,10 @@ impl PlacementDriver {
             let (driver, request) = (self.clone(), request.clone());
             Box::pin(async move {
                 let mut client = driver.parts().peers.node_client(&address).await?;
-                Ok(client.report_differing(forwarded(request)).await?.into_inner())
+                Ok(client
+                    .report_differing(forwarded(driver.cluster(), request))
+                    .await?
+                    .into_inner())
             })
         };
         let local = || -> cribwork_types::BoxFuture<_> {

@@ -416,7 +416,9 @@ impl PlacementDriver {
         let request = row.request(self.cluster().get(), kind, side);
         let call = async {
             let mut client = self.parts().peers.node_client(&self.address(store)?).await?;
-            Ok::<_, ServerError>(client.merge_step(forwarded(request)).await?.into_inner())
+            Ok::<_, ServerError>(
+                client.merge_step(forwarded(self.cluster(), request)).await?.into_inner(),
+            )
         };
         let timed_out = ServerError::Timeout { what: "a merge step" };
         let response = self

@@ -315,7 +315,7 @@ impl PlacementDriver {
         }
         let mut client =
             self.parts().peers.node_client(&self.address(step_request.leader)?).await?;
-        Ok(client.change_replicas(forwarded(request)).await?.into_inner().snapshot)
+        Ok(client.change_replicas(forwarded(self.cluster(), request)).await?.into_inner().snapshot)
     }
 
     /// The id of an operator's new replica on `store`. All attempts use the same id, so that a retry finds the existing
@@ -354,7 +354,7 @@ impl PlacementDriver {
         let cluster_id = self.cluster().get();
         let (range_id, to_store) = (range.get(), to.get());
         let request = TransferRangeLeaderRequest { cluster_id, range_id, to_store };
-        client.transfer_range_leader(forwarded(request)).await?;
+        client.transfer_range_leader(forwarded(self.cluster(), request)).await?;
         Ok(())
     }
 }

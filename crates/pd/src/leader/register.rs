@@ -155,7 +155,7 @@ impl PlacementDriver {
             let request = RegisterRequest { cluster_id: self.cluster().get(), ..request.clone() };
             Box::pin(async move {
                 let mut client = driver.parts().peers.node_client(&address).await?;
-                Ok(client.register(forwarded(request)).await?.into_inner())
+                Ok(client.register(forwarded(driver.cluster(), request)).await?.into_inner())
             })
         };
         let local = || -> cribwork_types::BoxFuture<_> {

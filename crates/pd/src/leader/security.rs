@@ -61,7 +61,7 @@ impl PlacementDriver {
             let (driver, request) = (self.clone(), request.clone());
             Box::pin(async move {
                 let mut client = PoliciesClient::new(driver.parts().peers.channel(&address).await?);
-                Ok(client.commit(forwarded(request)).await?.into_inner())
+                Ok(client.commit(forwarded(driver.cluster(), request)).await?.into_inner())
             })
         };
         let local = || -> BoxFuture<_> {

@@ -17,12 +17,12 @@ use super::oracle::Oracle;
 use super::state::LeaderState;
 use super::{PlacementDriver, meta_storage};
 
-/// Timestamp requests with at least this count are paced. Smaller ones would need 256,000 requests per second to outrun
+/// Timestamp requests with at least this count are paced. Smaller ones would need 170,000 requests per second to outrun
 /// the clock.
 const LARGE_COUNT: u32 = 1024;
 
 /// The pause before each such request: twice the time that it may consume.
-const LARGE_COUNT_PAUSE: Duration = Duration::from_millis(2);
+const LARGE_COUNT_PAUSE: Duration = Duration::from_millis(4);
 
 impl PlacementDriver {
     /// Allocates `count` timestamps within one millisecond, and returns the last.
@@ -45,7 +45,7 @@ impl PlacementDriver {
                 let mut client = driver.parts().peers.pd_client(&address).await?;
                 let header = Some(pdpb::RequestHeader { cluster_id: cluster, sender_id: 0 });
                 let request = pdpb::TsoRequest { header, count, dc_location: String::new() };
-                let request = forwarded(tokio_stream::once(request));
+                let request = forwarded(driver.cluster(), tokio_stream::once(request));
                 let mut responses = client.tso(request).await?.into_inner();
                 let response = responses.message().await?.and_then(|response| response.timestamp);
                 let lost = ServerError::NotPlacementLeader { leader: None };
@@ -116,8 +116,8 @@ impl PlacementDriver {
         Ok(batch.last())
     }
 
-    /// Admits large requests one at a time while the oracle is ahead of the clock. Each may consume a millisecond, so a
-    /// fast caller could otherwise push cluster time ahead, and with it TTL expiry and garbage collection.
+    /// Admits large requests one at a time while the oracle is ahead of the clock. Each may consume two milliseconds,
+    /// so a fast caller could otherwise push cluster time ahead, and with it TTL expiry and garbage collection.
     async fn pace_large_count(&self) -> Result<(), ServerError> {
         if self.with_oracle(Oracle::physical_ms)? > self.time_ms() {
             let _turn = self.inner.large_counts.lock().await;

@@ -1,4 +1,5 @@
-//! The layer before the gRPC router. It refuses the calls that the policy does not admit, and meters the others.
+//! The layer before the gRPC router. It refuses the calls that the policy does not admit or that are meant for another
+//! node, and meters the others.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -6,15 +7,17 @@ use std::task::{Context, Poll};
 use cribwork_auth::ON_BEHALF_HEADER;
 use cribwork_auth::rules::Rule;
 use cribwork_pd::{FORWARDED_METADATA, WrongPort};
+use cribwork_proto::addressee::{CLUSTER_METADATA, STORE_METADATA};
 use cribwork_proto::cribwork::security::TlsLevel;
 use cribwork_rpc::{OverTls, ServerError};
-use cribwork_types::BoxFuture;
+use cribwork_types::{BoxFuture, ClusterId, mutant};
 use futures::future::{Either, ready};
 use http::{Request, Response};
 use tonic::Code;
 use tonic::body::Body;
 use tower::Service;
 
+use super::http::NodeHandle;
 use super::privileged::PrivilegedCall;
 use super::wrong_port;
 use crate::net::{ConnectionInfo, InboundQuota};
@@ -24,12 +27,29 @@ use crate::security::policy::Credentials;
 #[derive(Clone)]
 pub(super) struct Admission<S> {
     pub(super) inner: S,
+    pub(super) node: NodeHandle,
     pub(super) guard: Arc<Guard>,
     pub(super) quota: Arc<InboundQuota>,
     pub(super) wrong_port: WrongPort,
 }
 
 impl<S> Admission<S> {
+    /// Refuses a call that names another cluster or store. A node that is no member yet serves no data.
+    fn check_addressee(&self, request: &Request<Body>) -> Result<(), ServerError> {
+        let id = |name| request.headers().get(name)?.to_str().ok()?.parse::<u64>().ok();
+        let Some(theirs) = id(CLUSTER_METADATA).map(ClusterId) else { return Ok(()) };
+        let Ok((ours, store)) = self.node.identity() else { return Ok(()) };
+        if theirs != ours && !mutant!("addressee-unchecked") {
+            return Err(ServerError::WrongCluster { ours, theirs });
+        }
+        match id(STORE_METADATA).filter(|wanted| *wanted != store.get()) {
+            None => Ok(()),
+            Some(wanted) => Err(ServerError::NotFound(format!(
+                "store {wanted} at the address of store {store}"
+            ))),
+        }
+    }
+
     /// Checks the call, and attaches its connection's session and the caller whose rights apply.
     fn admit(&self, request: &mut Request<Body>) -> Result<Option<PrivilegedCall>, ServerError> {
         let connection = request.extensions().get::<ConnectionInfo>();
@@ -84,7 +104,8 @@ where
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        let admitted = self.admit(&mut request);
+        let admitted =
+            self.admit(&mut request).and_then(|call| self.check_addressee(&request).map(|()| call));
         if admitted.as_ref().err().is_none_or(|error| error.grpc_code() == Code::Unimplemented)
             && let Some(status) = wrong_port::check(&mut request, &self.wrong_port)
         {

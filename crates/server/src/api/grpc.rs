@@ -91,7 +91,7 @@ pub(crate) async fn serve<H: Health>(
     let member = NodeServer::new(NodeService::new(node.clone(), bootstrap))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let quota = Arc::new(quota);
+    let (quota, addressee) = (Arc::new(quota), handle.clone());
     let router = tune_server(Server::builder())
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .http2_max_pending_accept_reset_streams(Some(CANCELLED_STREAMS_MAX))
@@ -101,6 +101,7 @@ pub(crate) async fn serve<H: Health>(
         .layer(layer_fn(move |inner| Draining { inner, drain: drain.clone() }))
         .layer(layer_fn(move |inner| Admission {
             inner,
+            node: addressee.clone(),
             guard: guard.clone(),
             quota: quota.clone(),
             wrong_port: wrong_port.clone(),

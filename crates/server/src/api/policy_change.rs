@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use cribwork_auth::change::uses_etcd;
 use cribwork_auth::{AuthMode, Right, Table, mode_of};
+use cribwork_proto::addressee::Addressee;
 use cribwork_proto::cribwork::security::change_request::Change;
 use cribwork_proto::cribwork::security::policies_client::PoliciesClient;
 use cribwork_proto::cribwork::security::{
@@ -408,7 +409,8 @@ impl PolicyChange {
         let call = |store: StoreInfo| async {
             let install = async {
                 let mut client = PoliciesClient::new(node.peers.channel(&store.address).await?);
-                Ok(client.install(request.clone()).await?.into_inner())
+                let addressee = Addressee::store(running.cluster(), store.id);
+                Ok(client.install(addressee.request(request.clone())).await?.into_inner())
             };
             let answer = node.runtime.timeout(INSTALL_TIMEOUT, install).await;
             let answer = answer.unwrap_or(Err(ServerError::Timeout { what: "the call" }));

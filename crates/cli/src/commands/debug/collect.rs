@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use cribwork_proto::addressee::{Addressed, Addressee};
 use cribwork_proto::cribwork::admin::explain_request::Subject;
 use cribwork_proto::cribwork::admin::{NodeInfo, RangeInfo};
 use cribwork_proto::cribwork::inspect::inspect_client::InspectClient;
@@ -12,11 +13,10 @@ use cribwork_proto::cribwork::inspect::{
 };
 use cribwork_server::health::Survey;
 use cribwork_server::{PeerClients, ServerError};
-use cribwork_types::{RangeId, RuntimeExt};
+use cribwork_types::{ClusterId, RangeId, RuntimeExt};
 use prost_reflect::prost::Name;
 use serde::Serialize;
 use serde_json::Value;
-use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
 use super::redact::Redactor;
@@ -145,8 +145,9 @@ impl<'c> Collector<'c> {
         mut problems: BTreeSet<u64>,
         section: &mut Section,
     ) -> Result<(), String> {
-        let mut client =
-            self.peers.inspect_client(address).await.map_err(|error| self.reason(&error))?;
+        let addressee = Addressee::cluster(ClusterId(self.survey.cluster().unwrap_or_default()));
+        let client = self.peers.inspect(address, addressee).await;
+        let mut client = client.map_err(|error| self.reason(&error))?;
         let summary = self.call(client.summary(SummaryRequest::default())).await?;
         if Some(summary.store) != section.store {
             return Err(format!("another node responds at {address}"));
@@ -177,7 +178,7 @@ impl<'c> Collector<'c> {
     }
 
     /// These files need the right `admin`. A user without it still gets the others.
-    async fn add_diagnostics(&self, client: &mut InspectClient<Channel>, section: &mut Section) {
+    async fn add_diagnostics(&self, client: &mut InspectClient<Addressed>, section: &mut Section) {
         let response = self.call(client.diagnostics(DiagnosticsRequest::default())).await;
         let found = || response.as_ref().map_err(String::clone);
         section.add("settings.json", found().map(|it| self.redactor.list(&it.settings)));
@@ -188,7 +189,7 @@ impl<'c> Collector<'c> {
 
     async fn replicas(
         &self,
-        client: &mut InspectClient<Channel>,
+        client: &mut InspectClient<Addressed>,
     ) -> Result<Vec<LocalReplica>, String> {
         let (mut replicas, mut from_range) = (Vec::new(), 0);
         loop {

@@ -1,6 +1,7 @@
 //! One node's admin service over gRPC.
 
 use async_trait::async_trait;
+use cribwork_proto::addressee::Addressed;
 use cribwork_proto::cribwork::admin;
 use cribwork_proto::cribwork::admin::admin_client::AdminClient;
 use cribwork_proto::cribwork::admin::{
@@ -11,19 +12,18 @@ use cribwork_proto::cribwork::admin::{
 use cribwork_proto::cribwork::security;
 use cribwork_proto::cribwork::security::security_client::SecurityClient;
 use cribwork_types::{RangeId, StoreId};
-use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use super::{RESPONSE_BYTES_MAX, channel_error};
 use crate::channel::{AdminChannel, ChannelError};
 
 pub(super) struct GrpcAdmin {
-    client: AdminClient<Channel>,
-    security: SecurityClient<Channel>,
+    client: AdminClient<Addressed>,
+    security: SecurityClient<Addressed>,
 }
 
 impl GrpcAdmin {
-    pub(super) fn new(channel: Channel) -> Self {
+    pub(super) fn new(channel: Addressed) -> Self {
         Self {
             security: SecurityClient::new(channel.clone()),
             client: AdminClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX),

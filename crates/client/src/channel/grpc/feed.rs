@@ -1,12 +1,12 @@
 //! One node's change feed and cursors over gRPC.
 
 use async_trait::async_trait;
+use cribwork_proto::addressee::Addressed;
 use cribwork_proto::cribwork::backups::backups_client::BackupsClient;
 use cribwork_proto::cribwork::feed::cursors_client::CursorsClient;
 use cribwork_proto::cribwork::feed::feed_client::FeedClient;
 use cribwork_proto::cribwork::{backups, feed};
 use futures_util::{StreamExt, TryStreamExt};
-use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
 use super::{RESPONSE_BYTES_MAX, repeatable_error};
@@ -14,13 +14,13 @@ use crate::channel::feed::unsupported;
 use crate::channel::{ChannelError, FeedChannel, FollowStream};
 
 pub(super) struct GrpcFeed {
-    feed: FeedClient<Channel>,
-    cursors: CursorsClient<Channel>,
-    backups: BackupsClient<Channel>,
+    feed: FeedClient<Addressed>,
+    cursors: CursorsClient<Addressed>,
+    backups: BackupsClient<Addressed>,
 }
 
 impl GrpcFeed {
-    pub(super) fn new(channel: Channel) -> Self {
+    pub(super) fn new(channel: Addressed) -> Self {
         Self {
             feed: FeedClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
             backups: BackupsClient::new(channel.clone()),

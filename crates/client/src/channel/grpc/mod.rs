@@ -22,8 +22,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use cribwork_proto::addressee::{Addressed, Addressee};
 use cribwork_runtime::tcp_connector;
-use cribwork_types::{BoxFuture, Runtime, RuntimeExt};
+use cribwork_types::{BoxFuture, ClusterId, Runtime, RuntimeExt};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
@@ -73,6 +74,7 @@ impl Dial for TcpDial {
 pub struct GrpcConnector {
     runtime: Arc<dyn Runtime>,
     dial: Arc<dyn Dial>,
+    addressee: Addressee,
     connect_timeout: Duration,
     attempt_timeout: Duration,
 }
@@ -85,7 +87,8 @@ impl GrpcConnector {
         connect_timeout: Duration,
         attempt_timeout: Duration,
     ) -> Self {
-        Self { runtime, dial: Arc::new(TcpDial), connect_timeout, attempt_timeout }
+        let addressee = Addressee::default();
+        Self { runtime, dial: Arc::new(TcpDial), addressee, connect_timeout, attempt_timeout }
     }
 
     /// Uses `dial` instead of TCP to open connections.
@@ -113,7 +116,11 @@ impl GrpcConnector {
         Ok(endpoint)
     }
 
-    async fn open(&self, address: &str) -> Result<Channel, ChannelError> {
+    async fn open(&self, address: &str) -> Result<Addressed, ChannelError> {
+        Ok(self.addressee.on(self.dial_at(address).await?))
+    }
+
+    async fn dial_at(&self, address: &str) -> Result<Channel, ChannelError> {
         let endpoint = self.endpoint(address)?;
         match self.runtime.timeout(self.connect_timeout, self.dial.dial(endpoint)).await {
             Ok(Ok(channel)) => Ok(channel),
@@ -126,6 +133,10 @@ impl GrpcConnector {
 
 #[async_trait]
 impl Connector for GrpcConnector {
+    fn for_cluster(&self, cluster: ClusterId) -> Option<Arc<dyn Connector>> {
+        Some(Arc::new(Self { addressee: Addressee::cluster(cluster), ..self.clone() }))
+    }
+
     async fn connect_store(&self, address: &str) -> Result<Arc<dyn StoreChannel>, ChannelError> {
         let store = store::GrpcStore::new(self.open(address).await?, self.runtime.clone());
         Ok(Arc::new(store.accepting(self.dial.encodings())))

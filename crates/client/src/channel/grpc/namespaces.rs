@@ -1,19 +1,19 @@
 //! One node's `Namespaces` service over gRPC.
 
 use async_trait::async_trait;
+use cribwork_proto::addressee::Addressed;
 use cribwork_proto::cribwork::namespaces as wire;
 use cribwork_proto::cribwork::namespaces::namespaces_client::NamespacesClient;
-use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
 use super::{RESPONSE_BYTES_MAX, channel_error};
 use crate::channel::namespaces::{NO_REVISION, UNSUPPORTED};
 use crate::channel::{ChannelError, DENIED, NamespaceChannel};
 
-pub(super) struct GrpcNamespaces(NamespacesClient<Channel>);
+pub(super) struct GrpcNamespaces(NamespacesClient<Addressed>);
 
 impl GrpcNamespaces {
-    pub(super) fn new(channel: Channel) -> Self {
+    pub(super) fn new(channel: Addressed) -> Self {
         Self(NamespacesClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX))
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use cribwork_proto::addressee::{Addressed, Addressee};
 use cribwork_proto::bounds::BoundsView;
 use cribwork_proto::pdpb::pd_client::PdClient;
 use cribwork_proto::{ConvertError, metapb, pdpb};
@@ -18,7 +19,6 @@ use cribwork_types::{
 use parking_lot::RwLock;
 use tokio::sync::{Mutex, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
 use tonic::{Response, Status, Streaming};
 
 use super::{GrpcConnector, RESPONSE_BYTES_MAX, repeatable_error};
@@ -36,14 +36,14 @@ const LEADER_HOP: Duration = Duration::from_millis(600);
 /// Round trips that it may take in addition: for TCP, TLS and the first call.
 const HOP_ROUND_TRIPS: u32 = 4;
 
-type Client = PdClient<Channel>;
+type Client = PdClient<Addressed>;
 
 /// A connection to one responsive node.
 struct Link {
     address: String,
     client: Client,
     /// The connection of `client`.
-    channel: Channel,
+    channel: Addressed,
     /// How long the first call took.
     round_trip: Duration,
     /// The idle timestamp streams, at most as many as the client has had requests in flight. A request takes one out,
@@ -108,9 +108,8 @@ impl GrpcPd {
     }
 
     async fn try_node(&self, address: &str) -> Result<(Arc<Link>, Members), ChannelError> {
-        let channel = self.connector.open(address).await?;
-        let client = Client::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
-        let mut caller = client.clone();
+        let channel = self.connector.dial_at(address).await?;
+        let mut caller = PdClient::new(channel.clone());
         let limit = self.connector.attempt_timeout;
         let begun = self.connector.runtime.now();
         let request = caller.get_members(pdpb::GetMembersRequest::default());
@@ -125,6 +124,9 @@ impl GrpcPd {
             let why = format!("{address} belongs to cluster {theirs}, not {ours}");
             return Err(ChannelError::refused(why));
         }
+        // The channel may reconnect, and then reach another process.
+        let channel = Addressee::cluster(theirs).on(channel);
+        let client = Client::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let round_trip = self.connector.runtime.now().saturating_sub(begun).min(PROBE_DELAY * 2);
         let (address, tso) = (address.to_owned(), parking_lot::Mutex::default());
         Ok((Arc::new(Link { address, client, channel, round_trip, tso }), members))
@@ -156,7 +158,14 @@ impl GrpcPd {
                     // forwards.
                     let limit = LEADER_HOP + found.0.round_trip * HOP_ROUND_TRIPS;
                     let hop = self.connector.runtime.timeout(limit, self.try_node(&leader));
-                    return Ok(hop.await.ok().and_then(Result::ok).unwrap_or(found));
+                    // Before the first response, this client does not know its cluster, so `try_node` accepts any.
+                    let is_same = |it: &(_, Members)| it.1.cluster == found.1.cluster;
+                    return Ok(hop
+                        .await
+                        .ok()
+                        .and_then(Result::ok)
+                        .filter(is_same)
+                        .unwrap_or(found));
                 }
                 // The other nodes would refuse too, and one that is down would hide the reason.
                 Err(error) if error.is_denied() => return Err(error),
@@ -210,6 +219,10 @@ impl GrpcPd {
         let runtime = &*self.connector.runtime;
         let outcome =
             await_with_probe(runtime, who, limit, link.round_trip, run(link.clone()), probe).await;
+        let outcome = outcome.map_err(|error| match error.is_wrong_cluster() {
+            true => ChannelError::Unsent(format!("{}: {error}", link.address)),
+            false => error,
+        });
         if matches!(outcome, Err(ChannelError::Unsent(_) | ChannelError::Unknown(_))) {
             self.drop_link(&link);
         }
@@ -336,6 +349,10 @@ fn found(response: pdpb::GetRegionResponse) -> Result<Option<RangeLocation>, Cha
 
 #[async_trait]
 impl PdChannel for GrpcPd {
+    fn cluster(&self) -> Option<ClusterId> {
+        Some(self.cluster)
+    }
+
     fn keyspaces(&self) -> Option<&dyn KeyspaceChannel> {
         Some(self)
     }

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use cribwork_proto::addressee::Addressed;
 use cribwork_proto::cribwork::txn::txn_client::TxnClient;
 use cribwork_proto::is_planned_stop;
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
 use cribwork_types::Runtime;
 use parking_lot::RwLock;
-use tonic::transport::Channel;
 
 use super::batch::{BatchStream, Batcher, Receiver};
 use super::permanent::{is_too_large, stream_refusal};
@@ -18,15 +18,15 @@ use crate::channel::{
 };
 
 pub(super) struct GrpcStore {
-    client: TikvClient<Channel>,
+    client: TikvClient<Addressed>,
     /// Shares the connection of `client`.
-    txn: TxnClient<Channel>,
+    txn: TxnClient<Addressed>,
     runtime: Arc<dyn Runtime>,
     stream: RwLock<Option<Arc<BatchStream>>>,
 }
 
 impl GrpcStore {
-    pub(super) fn new(channel: Channel, runtime: Arc<dyn Runtime>) -> Self {
+    pub(super) fn new(channel: Addressed, runtime: Arc<dyn Runtime>) -> Self {
         let txn = TxnClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
         #[allow(clippy::disallowed_methods, reason = "a channel passes on whole responses")]
         let client = TikvClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
@@ -56,7 +56,7 @@ impl GrpcStore {
 
 /// Drives the stream until it ends. Callers do not wait for the stream to open, because some servers send no headers
 /// before the first request.
-async fn run(mut client: TikvClient<Channel>, batcher: Batcher, receiver: Receiver) {
+async fn run(mut client: TikvClient<Addressed>, batcher: Batcher, receiver: Receiver) {
     let mut responses = match client.batch_commands(batcher).await {
         Err(status) if let Some(refusal) = stream_refusal(&status) => {
             return receiver.refuse(refusal);

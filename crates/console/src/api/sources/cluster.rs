@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::extract::FromRequestParts;
 use bytes::Bytes;
+use cribwork_proto::addressee::{Addressed, Addressee};
 use cribwork_proto::cribwork::admin::admin_client::AdminClient;
 use cribwork_proto::cribwork::admin::explain_request::Subject;
 use cribwork_proto::cribwork::backups::backups_client::BackupsClient;
@@ -19,13 +20,12 @@ use cribwork_server::NodeHandle;
 use cribwork_server::health::{NoAnswer, PlacementView};
 use cribwork_types::feed::UNSUPPORTED_CODE;
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
-use cribwork_types::{BoxFuture, Runtime};
+use cribwork_types::{BoxFuture, Runtime, StoreId};
 use futures::FutureExt;
 use futures::future::join_all;
 use http::request::Parts;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
 use super::directory::{self, Directory, Selected, Source};
@@ -250,16 +250,17 @@ impl Cluster {
     fn inspect<V, F>(
         &self,
         target: &Target,
-        call: impl FnOnce(InspectClient<Channel>) -> F + Send + 'static,
+        call: impl FnOnce(InspectClient<Addressed>) -> F + Send + 'static,
     ) -> BoxFuture<Result<V, ServerError>>
     where
         V: Send + 'static,
         F: Future<Output = Result<Response<V>, Status>> + Send + 'static,
     {
-        let (node, address) = (self.node.clone(), target.address.clone());
+        let (node, address, store) = (self.node.clone(), target.address.clone(), target.store);
         Box::pin(async move {
             let peers = node.peers()?;
-            let client = peers.inspect_client(&address).await?;
+            let client =
+                peers.inspect(&address, Addressee::store(node.identity()?.0, StoreId(store))).await?;
             let result = call(client).await.map(Response::into_inner).map_err(ServerError::from);
             if result.as_ref().is_err_and(|error| error.grpc_code() == Code::Unavailable) {
                 peers.forget(&address);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cribwork_proto::addressee::Addressee;
 use cribwork_proto::cribwork::admin::admin_client::AdminClient;
 use cribwork_proto::cribwork::admin::{RangeCounts, RangeInfo, RangeQuery, RangesRequest};
 use cribwork_proto::cribwork::inspect::{LocalReplica, ReplicasRequest, ReplicasResponse};
@@ -141,7 +142,7 @@ async fn replicas(
     address: &str,
     from_range: u64,
 ) -> Result<ReplicasResponse, ServerError> {
-    let mut client = node.peers()?.inspect_client(address).await?;
+    let mut client = node.peers()?.inspect(address, Addressee::cluster(node.identity()?.0)).await?;
     let request = ReplicasRequest { from_range, limit: 4 * PAGE_RANGES };
     Ok(client.replicas(request).await?.into_inner())
 }

@@ -87,7 +87,7 @@ impl KeyspaceService {
             let (driver, query) = (self.driver.clone(), query.clone());
             Box::pin(async move {
                 let client = KeyspacesClient::new(driver.parts().peers.channel(&address).await?);
-                match remote(client, forwarded(query)).await {
+                match remote(client, forwarded(driver.cluster(), query)).await {
                     Err(status) if status.code() == Code::Unimplemented => {
                         Err(KeyspaceError::Unsupported.into())
                     }

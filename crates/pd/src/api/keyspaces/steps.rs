@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use cribwork_proto::addressee::Addressee;
 use cribwork_proto::cribwork::keyspaces::keyspaces_client::KeyspacesClient;
 use cribwork_proto::cribwork::keyspaces::{StepRequest, StepResponse};
 use cribwork_proto::kvrpcpb::DeleteRangeRequest;
@@ -94,7 +95,10 @@ async fn send(
     let store = route.leader.and_then(|leader| parts.addresses.get(leader.store));
     let store = store.ok_or_else(|| ServerError::NotFound("the range's leader".to_owned()))?;
     let mut client = KeyspacesClient::new(parts.peers.channel(&store.address).await?);
-    let done = client.step(request).await?.into_inner();
+    let done = client
+        .step(Addressee::store(driver.cluster(), store.id).request(request))
+        .await?
+        .into_inner();
     match done.start <= *key && (done.end.is_empty() || *key < done.end) {
         true => Ok(done),
         false => Err(ServerError::DirectoryGap),

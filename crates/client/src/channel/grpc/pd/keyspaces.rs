@@ -1,12 +1,12 @@
 //! The placement driver's calls for keyspaces over gRPC.
 
 use async_trait::async_trait;
+use cribwork_proto::addressee::Addressed;
 use cribwork_proto::cribwork::keyspaces as wire;
 use cribwork_proto::cribwork::keyspaces::keyspaces_client::KeyspacesClient;
 use cribwork_proto::keyspacepb::keyspace_client::KeyspaceClient;
 use cribwork_proto::keyspacepb::{GetAllKeyspacesRequest, KeyspaceMeta, LoadKeyspaceRequest};
 use cribwork_proto::pdpb::ErrorType;
-use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
 use super::{GrpcPd, checked};
@@ -17,7 +17,7 @@ use crate::channel::{ChannelError, KeyspaceChannel};
 impl GrpcPd {
     async fn call_keyspaces<T, F>(
         &self,
-        call: impl FnOnce(Channel) -> F + Send,
+        call: impl FnOnce(Addressed) -> F + Send,
     ) -> Result<T, ChannelError>
     where
         T: Send,
@@ -40,7 +40,7 @@ impl KeyspaceChannel for GrpcPd {
     async fn load(&self, name: String) -> Result<Option<KeyspaceMeta>, ChannelError> {
         let request = LoadKeyspaceRequest { header: self.header(), name };
         let call =
-            |it: Channel| async move { KeyspaceClient::new(it).load_keyspace(request).await };
+            |it: Addressed| async move { KeyspaceClient::new(it).load_keyspace(request).await };
         let response = self.call_keyspaces(call).await?;
         let error = response.header.as_ref().and_then(|header| header.error.as_ref());
         if error.is_some_and(|error| error.r#type() == ErrorType::EntryNotFound) {
@@ -52,14 +52,15 @@ impl KeyspaceChannel for GrpcPd {
     async fn existing(&self) -> Result<Vec<KeyspaceMeta>, ChannelError> {
         let request = GetAllKeyspacesRequest { header: self.header(), start_id: 0, limit: 0 };
         let call =
-            |it: Channel| async move { KeyspaceClient::new(it).get_all_keyspaces(request).await };
+            |it: Addressed| async move { KeyspaceClient::new(it).get_all_keyspaces(request).await };
         let response = self.call_keyspaces(call).await?;
         checked(response.header).map(|_| response.keyspaces)
     }
 
     async fn list(&self) -> Result<Vec<wire::Keyspace>, ChannelError> {
-        let call =
-            |it: Channel| async move { KeyspacesClient::new(it).list(wire::ListRequest {}).await };
+        let call = |it: Addressed| async move {
+            KeyspacesClient::new(it).list(wire::ListRequest {}).await
+        };
         Ok(self.call_keyspaces(call).await?.keyspaces)
     }
 

@@ -1,0 +1,75 @@
+//! Calls that reach a node of another cluster, at the address that they have learned.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cribwork_client::{Client as Sdk, ClientError, ClientOptions, Dial, GrpcConnector};
+use cribwork_proto::addressee::{Addressee, WRONG_CLUSTER};
+use cribwork_proto::pdpb::GetMembersRequest;
+use cribwork_types::{BoxFuture, ClusterId, KeyRange, StoreId};
+use tonic::transport::{Channel, Endpoint, Error};
+
+use super::client::Client;
+use super::harness::TestNode;
+
+/// The endpoint that leads to the client's cluster.
+const TUNNEL: &str = "127.0.0.1:1";
+
+/// Connects [`TUNNEL`] to `far`, and every other address to `near`.
+struct Tunnel {
+    far: String,
+    near: String,
+}
+
+impl Dial for Tunnel {
+    fn dial(&self, endpoint: Endpoint) -> BoxFuture<Result<Channel, Error>> {
+        let is_tunnel = endpoint.uri().authority().is_some_and(|address| address == TUNNEL);
+        let url = format!("http://{}", if is_tunnel { &self.far } else { &self.near });
+        Box::pin(async move { Endpoint::from_shared(url)?.connect().await })
+    }
+}
+
+#[test]
+fn a_client_behind_a_tunnel_leaves_the_cluster_at_the_advertised_address_alone() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [far, near] = dirs.each_ref().map(|dir| TestNode::alone(dir.path(), 1));
+    let mut theirs = Client::of(&near);
+    theirs.put("owner", "near");
+    let address = |node: &TestNode| node.node().advertised().to_owned();
+    let (runtime, limit) = (far.node().runtime(), Duration::from_secs(10));
+    let connector = GrpcConnector::new(runtime.clone(), limit, limit)
+        .with_dial(Arc::new(Tunnel { far: address(&far), near: address(&near) }));
+    let errors = far.wait(async {
+        let options = ClientOptions::new([TUNNEL]);
+        let client = Sdk::connect_with(options, Arc::new(connector), runtime).await.unwrap();
+        let snapshot = client.snapshot(client.timestamp().await.unwrap());
+        [
+            client.raw().put("new", "1").await.unwrap_err(),
+            snapshot.get("owner").await.unwrap_err(),
+            client.unsafe_destroy_range(KeyRange::new("a", "z")).await.unwrap_err(),
+        ]
+    });
+    for error in errors {
+        let ClientError::Refused { server_code, .. } = &error else { panic!("{error:?}") };
+        assert_eq!(server_code, WRONG_CLUSTER);
+    }
+    assert_eq!(theirs.get("owner", theirs.now()).value, "near");
+}
+
+#[test]
+fn a_node_refuses_calls_for_another_cluster_or_store() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = TestNode::paused(dir.path(), 1);
+    let (mut client, ours) = (Client::of(&node), node.node().place().unwrap().cluster());
+    let mut call = |addressee: Addressee| {
+        node.wait(client.pd.get_members(addressee.request(GetMembersRequest::default()))).err()
+    };
+    let refusal = call(Addressee::cluster(ClusterId(ours.get() ^ 1)));
+    assert!(
+        refusal.is_some_and(|it| it.message().contains("cluster mismatch")),
+        "a node served another cluster's call"
+    );
+    assert!(call(Addressee::store(ours, StoreId(2))).is_some());
+    assert!(call(Addressee::store(ours, StoreId(1))).is_none());
+    assert!(call(Addressee::default()).is_none());
+}
