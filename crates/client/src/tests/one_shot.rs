@@ -10,7 +10,7 @@ use futures::FutureExt;
 
 use super::txn::{abandon, get, put, setup, unlocked};
 use crate::testing::{Cluster, Fault, bytes};
-use crate::{Applied, Client, ClientError, OneShot};
+use crate::{Applied, Client, ClientError, Database, OneShot};
 
 /// Keys in one range, and in two.
 const PAIRS: [[&str; 2]; 2] = [["a", "b"], ["a", "z"]];
@@ -181,6 +181,34 @@ async fn a_receipt_outranks_a_condition_that_the_first_call_made_false() {
     assert_eq!((first.repeated, again.repeated, again.commit_ts), (false, true, first.commit_ts));
     let foreign = client.apply(&OneShot::new().add("b", 1).receipt("a")).await;
     assert!(matches!(foreign, Err(ClientError::Invalid { what: "receipt", .. })), "{foreign:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repeat_that_meets_a_lock_reports_the_recorded_outcome() {
+    for keys in PAIRS {
+        let (cluster, client) = setup().await;
+        let one_shot = add_to(keys).receipt("c");
+        let first = applied(&client, &one_shot).await;
+        unlocked(&cluster).await;
+        abandon(&cluster, &client, &["a"]).await;
+        cluster.data.lock().locks.values_mut().for_each(|(lock, _)| lock.lock_ttl = u64::MAX);
+        let again = client.apply(&one_shot).await.expect("an applied transaction was denied");
+        assert_eq!(again.map(|it| (it.repeated, it.commit_ts)), Ok((true, first.commit_ts)));
+        let hurried = Database::from(client.clone()).with_timeout(Duration::from_secs(1));
+        assert_eq!(hurried.apply(&one_shot).await.unwrap().map(|it| it.repeated), Ok(true));
+        let new = client.apply(&add_to(keys).receipt("cc")).await;
+        assert!(matches!(new, Err(ClientError::Locked { .. })), "{new:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repeat_that_cannot_read_its_receipt_has_an_unknown_outcome() {
+    let (cluster, client) = setup().await;
+    let one_shot = add_to(["a", "b"]).receipt("c");
+    applied(&client, &one_shot).await;
+    *cluster.dead.lock() = vec![1, 2, 3];
+    let again = client.apply(&one_shot).await;
+    assert!(matches!(again, Err(ClientError::Unknown { .. })), "{again:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,7 +2,7 @@
 //!
 //! A receipt is an ordinary key that the transaction requires to be absent, and writes. A transaction that fails writes
 //! it too, in a second transaction: an earlier call may still be running, and must not commit once this one has reported
-//! a failure.
+//! a failure. A call that gets no outcome of its own reads the receipt, because an earlier call may have had one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +17,7 @@ use super::outcome::{Applied, KeyState, Unmet, level_too_low, not_evaluated};
 use super::request::OneShot;
 use crate::routing::call::{Call, RetryDelay, RetryReason};
 use crate::routing::core::Core;
+use crate::routing::request::Effect;
 use crate::txn::detached_commit::DetachedCommit;
 use crate::txn::limits::Limits;
 use crate::{ClientError, TransactionOptions};
@@ -27,6 +28,9 @@ const APPLIED: &str = "applied";
 
 /// How long to wait for the feature level. In a new or just upgraded cluster, stores learn it within a few heartbeats.
 const LEVEL_WAIT: Duration = Duration::from_secs(8);
+
+/// What a call returns.
+type Outcome = Result<Result<Applied, Unmet>, ClientError>;
 
 /// The keys that a transaction's outcome refers to.
 struct Plan {
@@ -93,12 +97,45 @@ impl Plan {
         Ok(Self { steps, condition_keys: one_shot.condition_keys().cloned().collect(), receipt })
     }
 
-    async fn run(&self, core: &Arc<Core>) -> Result<Result<Applied, Unmet>, ClientError> {
+    async fn run(&self, core: &Arc<Core>) -> Outcome {
+        match (self.decide(core).await, &self.receipt) {
+            (Ok(outcome), _) => outcome,
+            (Err(error), Some(key)) if !mutant!("repeat-denies-commit") => {
+                Box::pin(self.earlier_outcome(core, key, error)).await
+            }
+            (Err(error), _) => Err(error),
+        }
+    }
+
+    /// Returns what the receipt `key` records, after this call has failed with `error`.
+    async fn earlier_outcome(&self, core: &Arc<Core>, key: &Bytes, error: ClientError) -> Outcome {
+        if matches!(error, ClientError::Unknown { .. }) || error == level_too_low() {
+            return Err(error);
+        }
+        let steps = OneShot::new().expect_absent(key).steps()?;
+        let limit = core.before_deadline(core.options.attempt_timeout);
+        let mut call = Call::new(&*core.runtime, "apply", Effect::Idempotent, limit);
+        match decide(core, &mut call, &steps).await {
+            Ok(Err(earlier)) => self.repeat(&earlier.found),
+            Ok(Ok(_)) => Err(error),
+            // The cluster refuses every call, as for lack of a right.
+            Err(ClientError::Refused { .. }) if matches!(error, ClientError::Refused { .. }) => {
+                Err(error)
+            }
+            Err(_) => {
+                let why = format!("the receipt cannot be read, and this call has failed: {error}");
+                Err(ClientError::Unknown { what: "apply", why })
+            }
+        }
+    }
+
+    /// Returns the transaction's final outcome. After the outer error, the receipt may record one all the same.
+    async fn decide(&self, core: &Arc<Core>) -> Result<Outcome, ClientError> {
         let mut call = Limits::of_commit(&TransactionOptions::default(), core).call(core, "apply");
         let failed = match decide(core, &mut call, &self.steps).await? {
-            Ok(applied) => return Ok(Ok(applied)),
+            Ok(applied) => return Ok(Ok(Ok(applied))),
             Err(failed) if self.receipt.as_ref() == Some(&failed.found.key) => {
-                return self.repeat(&failed.found);
+                return Ok(self.repeat(&failed.found));
             }
             Err(failed) => failed,
         };
@@ -107,15 +144,15 @@ impl Plan {
             let text = format!("{} {number}", failed.reason.as_str_name());
             let steps = with_receipt(OneShot::new(), key, text).steps()?;
             if let Err(earlier) = Box::pin(decide(core, &mut call, &steps)).await? {
-                return self.repeat(&earlier.found);
+                return Ok(self.repeat(&earlier.found));
             }
         }
-        match failed.reason {
+        Ok(match failed.reason {
             Reason::Unmet => {
                 Ok(Err(Unmet { condition: number, found: failed.found, repeated: false }))
             }
             reason => Err(not_evaluated(reason, &failed.found.key)),
-        }
+        })
     }
 
     /// Returns the index of the condition that `failed`, or else of the step.
@@ -131,7 +168,7 @@ impl Plan {
     }
 
     /// Returns the outcome that an earlier call has recorded in `receipt`.
-    fn repeat(&self, receipt: &KeyState) -> Result<Result<Applied, Unmet>, ClientError> {
+    fn repeat(&self, receipt: &KeyState) -> Outcome {
         let text = String::from_utf8_lossy(receipt.value.as_deref().unwrap_or_default());
         if text == APPLIED {
             return Ok(Ok(Applied {
