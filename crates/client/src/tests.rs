@@ -1,6 +1,7 @@
 //! The client against an in-memory cluster.
 
 mod admin;
+mod borrowed_ts;
 mod commit;
 mod database;
 mod deadline;

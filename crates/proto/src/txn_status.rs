@@ -66,8 +66,16 @@ pub enum AsyncCommitStatus {
     Prewritten(Timestamp),
     /// A key is not locked, and never will be.
     Incomplete,
-    /// A key has an ordinary lock, so the primary decides.
+    /// A key has an ordinary lock, or one that names another primary, so the primary decides.
     TwoPhase,
+}
+
+/// True if `lock` belongs to the transaction with the lock `primary`. Any client can use another's start timestamp, so
+/// the lock must also name that primary.
+#[doc(hidden)]
+pub fn is_own(primary: &LockInfo, lock: &LockInfo) -> bool {
+    lock.lock_version == primary.lock_version
+        && (lock.primary_lock == primary.primary_lock || mutant!("secondary-of-any-primary"))
 }
 
 /// The combined responses to `CheckSecondaryLocks` for one transaction.
@@ -102,7 +110,7 @@ impl SecondaryLocks {
             AsyncCommitStatus::Committed(Timestamp(self.commit_ts))
         } else if self.is_incomplete {
             AsyncCommitStatus::Incomplete
-        } else if self.locks.iter().all(|lock| lock.use_async_commit) {
+        } else if self.locks.iter().all(|lock| lock.use_async_commit && is_own(primary, lock)) {
             let bounds = self.locks.iter().map(|lock| lock.min_commit_ts);
             AsyncCommitStatus::Prewritten(Timestamp(bounds.fold(primary.min_commit_ts, u64::max)))
         } else {

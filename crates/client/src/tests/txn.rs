@@ -60,7 +60,12 @@ pub(super) async fn abandon(
 }
 
 /// Writes the commit record of one key.
-fn commit_key(cluster: &Cluster, key: &'static str, start_ts: Timestamp, commit_ts: Timestamp) {
+pub(super) fn commit_key(
+    cluster: &Cluster,
+    key: &'static str,
+    start_ts: Timestamp,
+    commit_ts: Timestamp,
+) {
     let response = cluster.data.lock().commit(&CommitRequest {
         start_version: start_ts.get(),
         keys: vec![bytes(key)],

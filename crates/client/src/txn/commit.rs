@@ -35,6 +35,7 @@ use crate::routing::call::{Call, RetryDelay, RetryReason};
 use crate::routing::core::Core;
 use crate::routing::request::Effect;
 use crate::routing::send::{REQUEST_BYTES_MAX, REQUEST_KEYS_MAX, TxnKey, txn_route_key};
+use crate::routing::status_cache::TxnId;
 
 /// Most commit timestamps at which a transaction refreshes its reads.
 const REFRESHES_MAX: u32 = 3;
@@ -129,7 +130,8 @@ impl Committer {
                 self.core.note_commit(commit_ts);
                 if !rest.is_empty() {
                     // Cache the status for this client's readers that encounter the remaining locks.
-                    self.core.statuses.insert(self.start_ts.get(), commit_ts.get());
+                    let txn = TxnId::new(self.start_ts, &self.primary);
+                    self.core.statuses.insert(txn, commit_ts.get());
                 }
                 let urgent = self.held.is_some();
                 finish::commit(&self.core, self.start_ts, commit_ts, rest, urgent).await;

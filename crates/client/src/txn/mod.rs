@@ -6,6 +6,7 @@
 //!
 //! * `transaction`, `options`, `buffer`: the [`Transaction`] handle, its options and its write buffer.
 //! * `snapshot`, `paged_scan`: reads at one timestamp, including follower reads.
+//! * `read_locks`: how those reads get past locks.
 //! * `pessimistic`: pessimistic locks.
 //! * `commit`, `prewrite`: two-phase commit, 1PC and async commit.
 //! * `one_shot`: transactions that the ranges' leaders evaluate.
@@ -31,6 +32,7 @@ mod paged_scan;
 mod pessimistic;
 mod prewrite;
 mod progress;
+mod read_locks;
 mod read_set;
 mod records;
 mod refresh;

@@ -383,7 +383,7 @@ impl Locks {
     /// The server detects deadlocks among pessimistic locks, but does not see what a committing transaction waits for.
     /// A commit takes about one round trip unless it is deadlocked, so a holder of other locks waits for it only
     /// briefly.
-    fn waiter(&self, lock_type: Op, met_at: Duration, until: Option<Duration>) -> Waiter<'static> {
+    fn waiter(&self, lock_type: Op, met_at: Duration, until: Option<Duration>) -> Waiter {
         let may_deadlock = lock_type != Op::PessimisticLock && self.taken.lock().keys.len() > 1;
         let gives_way_at = may_deadlock.then_some(met_at + DEADLOCK_WAIT);
         Waiter::Writer { start_ts: self.start_ts, gives_way_at, until }

@@ -197,7 +197,7 @@ impl Committer {
     }
 
     /// Returns the wait policy for `locks`. `met` is when the first lock was encountered, on the runtime's clock.
-    fn waiter(&self, locks: &[LockInfo], met: Duration, holds_locks: bool) -> Waiter<'static> {
+    fn waiter(&self, locks: &[LockInfo], met: Duration, holds_locks: bool) -> Waiter {
         let gives_way_at = holds_locks.then_some(met + DEADLOCK_WAIT);
         // The holder of a pessimistic lock may be waiting to read a key that this transaction has locked. No deadlock
         // detector sees that cycle, whichever is older. The holder also commits after this one's start, so waiting

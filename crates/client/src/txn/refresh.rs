@@ -8,7 +8,6 @@ use bytes::Bytes;
 use cribwork_proto::cribwork::txn::{ReadSpan, RefreshRequest};
 use cribwork_proto::kvrpcpb::Context;
 use cribwork_types::{Timestamp, key};
-use parking_lot::Mutex;
 
 use super::prewrite::DEADLOCK_WAIT;
 use super::resolve::{Waiter, key_failure};
@@ -47,42 +46,63 @@ impl Core {
         reads: &[ReadSpan],
         to: Timestamp,
     ) -> Result<(), ClientError> {
-        let mut spans = reads.to_vec();
-        // Transactions that have been pushed above `to`. Valid only for this `to`.
-        let pushed_txns: Mutex<Vec<u64>> = Mutex::default();
-        let mut met_locks_at = None;
+        let (mut spans, mut met_locks_at) = (reads.to_vec(), None);
+        // The keys whose lock holders have been pushed above `to`, and the start timestamps of those. A store ignores
+        // every lock with a listed timestamp, also another user's, so no other key is sent with the list.
+        let (mut passed, mut pushed_txns) = (Vec::new(), Vec::new());
         loop {
-            let resolved_locks = pushed_txns.lock().clone();
-            let responses = self
-                .send_grouped(call, std::mem::take(&mut spans), |group| RefreshRequest {
-                    context: Some(Context {
-                        resolved_locks: resolved_locks.clone(),
-                        ..Default::default()
-                    }),
-                    start_ts: start_ts.get(),
-                    to: to.get(),
-                    spans: group.to_vec(),
-                })
-                .await?;
             let mut locks = Vec::new();
-            for (group, response) in responses {
-                if !response.errors.is_empty() {
-                    spans.extend(group);
-                }
-                for error in response.errors {
-                    locks.push(key_failure(error).map_err(read_only)?);
+            for (spans, listed) in [(&mut spans, &[][..]), (&mut passed, &pushed_txns)] {
+                let context = Context { resolved_locks: listed.to_vec(), ..Default::default() };
+                let responses = self
+                    .send_grouped(call, std::mem::take(spans), |group| RefreshRequest {
+                        context: Some(context.clone()),
+                        start_ts: start_ts.get(),
+                        to: to.get(),
+                        spans: group.to_vec(),
+                    })
+                    .await?;
+                for (group, response) in responses {
+                    if !response.errors.is_empty() {
+                        spans.extend(group);
+                    }
+                    for error in response.errors {
+                        locks.push(key_failure(error).map_err(read_only)?);
+                    }
                 }
             }
-            if spans.is_empty() {
+            if locks.is_empty() {
                 return Ok(());
             }
             let met = *met_locks_at.get_or_insert(self.runtime.now());
-            let gives_way_at = met + DEADLOCK_WAIT;
-            let waiter =
-                Waiter::Refresher { start_ts, to, pushed_txns: &pushed_txns, gives_way_at };
-            self.wait_for_locks(call, locks, waiter).await?;
+            let waiter = Waiter::Refresher { start_ts, to, gives_way_at: met + DEADLOCK_WAIT };
+            spans.append(&mut passed);
+            pushed_txns.clear();
+            for lock in self.wait_for_locks(call, locks, waiter).await? {
+                passed.extend(take_key(&mut spans, &lock.key));
+                if !pushed_txns.contains(&lock.lock_version) {
+                    pushed_txns.push(lock.lock_version);
+                }
+            }
         }
     }
+}
+
+/// Cuts `key` out of `spans`, and returns a span of that key for each span that contained it.
+fn take_key(spans: &mut Vec<ReadSpan>, key: &Bytes) -> Vec<ReadSpan> {
+    let next = Bytes::from([&key[..], &[0]].concat());
+    let contains = |it: &mut ReadSpan| it.start <= key && (it.end.is_empty() || key < &it.end);
+    let mut taken: Vec<_> = spans.extract_if(.., contains).collect();
+    for span in &mut taken {
+        if span.start < key {
+            spans.push(ReadSpan { end: key.clone(), ..span.clone() });
+        }
+        if span.end != next {
+            spans.push(ReadSpan { start: next.clone(), ..span.clone() });
+        }
+        (span.start, span.end) = (key.clone(), next.clone());
+    }
+    taken
 }
 
 /// Marks a conflict as one on a key that was read but not written.

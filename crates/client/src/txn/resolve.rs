@@ -12,27 +12,26 @@ use bytes::Bytes;
 use cribwork_proto::deadlock::WaitForEntry;
 use cribwork_proto::kvrpcpb::{self, LockInfo};
 use cribwork_proto::response::{CheckErrors, ResponseError};
-use cribwork_proto::txn_status::{AsyncCommitStatus, PrimaryStatus, SecondaryLocks};
+use cribwork_proto::txn_status::{AsyncCommitStatus, PrimaryStatus, SecondaryLocks, is_own};
 use cribwork_types::Timestamp;
 use cribwork_types::mutant;
 use futures_util::StreamExt;
-use parking_lot::Mutex;
 
 use crate::error::{ClientError, Conflict, Wait, denied, refused, undetermined};
 use crate::routing::call::{Call, RetryDelay, RetryReason};
 use crate::routing::core::Core;
 use crate::routing::request::Effect;
 use crate::routing::send::{TxnKey, txn_route_key};
-use crate::routing::status_cache::TxnStatus;
+use crate::routing::status_cache::{TxnId, TxnStatus};
 
 /// Most transactions that one call resolves concurrently.
 const RESOLVED_AT_ONCE: usize = 16;
 
 /// The caller that encountered the locks, and its wait policy.
-pub(super) enum Waiter<'a> {
+pub(super) enum Waiter {
     /// A snapshot read. With `pushes`, it pushes the holder's commit timestamp above `ts`. It does not push at first:
     /// that costs the holder a write and often another timestamp, and most holders finish sooner.
-    Reader { ts: Timestamp, bypassed: &'a Mutex<Vec<u64>>, pushes: bool },
+    Reader { ts: Timestamp, pushes: bool },
     /// A prewrite or lock request. From `gives_way_at` (runtime clock) it no longer waits for older transactions;
     /// `None` if it holds no locks itself.
     Writer {
@@ -41,18 +40,13 @@ pub(super) enum Waiter<'a> {
         /// If set, it waits for no transaction after this time.
         until: Option<Duration>,
     },
-    /// A read refresh at `to` by a transaction that holds locks. It pushes younger transactions (`pushed_txns`), and
+    /// A read refresh at `to` by a transaction that holds locks. It pushes younger transactions, and
     /// waits for older ones until `gives_way_at` (runtime clock). If it could push older ones too, two transactions
     /// could push each other forever.
-    Refresher {
-        start_ts: Timestamp,
-        to: Timestamp,
-        pushed_txns: &'a Mutex<Vec<u64>>,
-        gives_way_at: Duration,
-    },
+    Refresher { start_ts: Timestamp, to: Timestamp, gives_way_at: Duration },
 }
 
-impl Waiter<'_> {
+impl Waiter {
     /// Returns the timestamp that `holder` is pushed above; zero for no push.
     fn push_ts(&self, holder: u64) -> u64 {
         match self {
@@ -60,18 +54,6 @@ impl Waiter<'_> {
             Waiter::Refresher { start_ts, to, .. } if holder > start_ts.get() => to.get(),
             Waiter::Reader { .. } | Waiter::Writer { .. } | Waiter::Refresher { .. } => 0,
         }
-    }
-
-    /// Records that `holder` was pushed, so that its locks are bypassed. Returns false if this waiter did not push it.
-    fn record_pushed(&self, holder: u64) -> bool {
-        let pushed_txns = match self {
-            _ if self.push_ts(holder) == 0 => return false,
-            Waiter::Reader { bypassed: pushed_txns, .. }
-            | Waiter::Refresher { pushed_txns, .. } => pushed_txns,
-            Waiter::Writer { .. } => return false,
-        };
-        pushed_txns.lock().push(holder);
-        true
     }
 
     /// True if the caller must stop waiting for `holder`. Writers that hold locks and wait for each other would
@@ -142,12 +124,13 @@ pub(super) fn key_failure(error: kvrpcpb::KeyError) -> Result<LockInfo, ClientEr
 
 impl Core {
     /// Resolves the `locks` of finished transactions, and backs off if a live transaction still blocks the waiter.
+    /// Returns the locks whose transactions the waiter has pushed, which it may ignore.
     pub(super) async fn wait_for_locks(
         &self,
         call: &mut Call,
         locks: Vec<LockInfo>,
-        waiter: Waiter<'_>,
-    ) -> Result<(), ClientError> {
+        waiter: Waiter,
+    ) -> Result<Vec<LockInfo>, ClientError> {
         // Group by primary and lock type too: a pessimistic lock may name a primary that its transaction has since
         // abandoned, whose status says nothing about the other locks.
         let mut by_txn: BTreeMap<(u64, Bytes, bool), Vec<LockInfo>> = BTreeMap::new();
@@ -163,14 +146,16 @@ impl Core {
             asked.push(async move { (self.resolve_txn(&mut call, &locks, caller).await, locks) });
         }
         let mut outcomes = futures_util::stream::iter(asked).buffer_unordered(RESOLVED_AT_ONCE);
-        let mut blocking = None;
+        let (mut blocking, mut pushed) = (None, Vec::new());
         while let Some((status, locks)) = outcomes.next().await {
             let Some(first) = locks.first() else { continue };
             match status
                 .map_err(|error| self.timeout_as_locked(error.known_not_committed(), first))?
             {
                 TxnStatus::Committed(_) | TxnStatus::RolledBack => {}
-                TxnStatus::Alive { pushed: true } if waiter.record_pushed(first.lock_version) => {}
+                TxnStatus::Alive { pushed: true } if waiter.push_ts(first.lock_version) > 0 => {
+                    pushed.extend(locks);
+                }
                 TxnStatus::Alive { .. } => {
                     if waiter.stops_waiting(first.lock_version, self.runtime.now()) {
                         return Err(self.locked(first));
@@ -184,14 +169,15 @@ impl Core {
             // Bounds a call that keeps encountering new locks.
             return match call.remaining(&*self.runtime).is_zero() {
                 true => Err(call.timeout_error("too many locks".to_owned())),
-                false => Ok(()),
+                false => Ok(pushed),
             };
         };
         let why = format!("locked by transaction {}", lock.lock_version);
         let paused =
             call.pause(&*self.runtime, vec![RetryReason::new(RetryDelay::Lock, why)]).await;
         // The call has recorded any lost response. Report the lock, which caused the timeout.
-        paused.map_err(|error| self.timeout_as_locked(error.known_not_committed(), &lock))
+        paused.map_err(|error| self.timeout_as_locked(error.known_not_committed(), &lock))?;
+        Ok(pushed)
     }
 
     /// Checks the status of the transaction that holds `locks`, and resolves them if it has finished. The locks have
@@ -245,7 +231,7 @@ impl Core {
         if mutant!(RollBackCommitted) {
             return Ok(TxnStatus::RolledBack);
         }
-        if let Some(status) = self.statuses.get(lock.lock_version) {
+        if let Some(status) = self.statuses.get(&TxnId::of(lock)) {
             return Ok(status);
         }
         let now = self.timestamp(call).await?;
@@ -273,20 +259,20 @@ impl Core {
                 TxnStatus::Alive { pushed: false }
             }
             PrimaryStatus::Committed(commit_ts) => {
-                self.statuses.insert(lock.lock_version, commit_ts.get());
+                self.statuses.insert(TxnId::of(lock), commit_ts.get());
                 TxnStatus::Committed(commit_ts.get())
             }
             PrimaryStatus::RolledBack => {
                 // Do not cache this for a pessimistic lock: its transaction may choose another primary and commit.
                 if !is_pessimistic(lock) {
-                    self.statuses.insert(lock.lock_version, 0);
+                    self.statuses.insert(TxnId::of(lock), 0);
                 }
                 TxnStatus::RolledBack
             }
             PrimaryStatus::Locked { lock, ttl_ms, .. }
                 if lock.use_async_commit && is_over(ttl_ms) =>
             {
-                self.async_commit_status(call, request, lock).await?
+                self.async_commit_status(call, request, lock, None).await?
             }
             PrimaryStatus::Locked { is_pushed, .. } => TxnStatus::Alive { pushed: is_pushed },
         })
@@ -306,7 +292,10 @@ impl Core {
             secondaries: keys,
             ..Default::default()
         };
-        match self.async_commit_status(call, status_check, primary).await? {
+        let locks: Vec<_> =
+            primary.secondaries.iter().map(|key| lock_of(&primary, key.clone())).collect();
+        // The start timestamp is this client's own, so all of these locks are the transaction's.
+        match self.async_commit_status(call, status_check, primary, Some(locks)).await? {
             TxnStatus::Committed(commit_ts) => Ok(Some(Timestamp(commit_ts))),
             TxnStatus::RolledBack => Ok(None),
             TxnStatus::Alive { .. } => {
@@ -316,12 +305,14 @@ impl Core {
     }
 
     /// Determines the status of an expired async commit transaction from its secondaries. Checking an unlocked
-    /// secondary writes a rollback record, which prevents a late prewrite.
+    /// secondary writes a rollback record, which prevents a late prewrite. Resolves the primary, and `locks` or else
+    /// the transaction's locks that the check has found.
     async fn async_commit_status(
         &self,
         call: &mut Call,
         mut status_check: kvrpcpb::CheckTxnStatusRequest,
         primary: LockInfo,
+        locks: Option<Vec<LockInfo>>,
     ) -> Result<TxnStatus, ClientError> {
         let start_ts = primary.lock_version;
         let keys: Vec<TxnKey> = primary.secondaries.iter().cloned().map(TxnKey).collect();
@@ -333,8 +324,8 @@ impl Core {
             })
             .await?;
         let responses = responses.into_iter().map(|(group, response)| (group.len(), response));
-        let status = SecondaryLocks::of(responses).map_err(unresolved)?.status(&primary);
-        let committed = match status {
+        let found = SecondaryLocks::of(responses).map_err(unresolved)?;
+        let committed = match found.status(&primary) {
             AsyncCommitStatus::Committed(ts) | AsyncCommitStatus::Prewritten(ts) => ts.get(),
             AsyncCommitStatus::Incomplete => 0,
             AsyncCommitStatus::TwoPhase => {
@@ -352,10 +343,11 @@ impl Core {
             }
         };
         // Later readers check the primary lock, so resolve it with the secondaries.
-        let mut locks = vec![lock_of(&primary, primary.primary_lock.clone())];
-        locks.extend(primary.secondaries.iter().map(|key| lock_of(&primary, key.clone())));
+        let mut locks = locks.unwrap_or_else(|| found.into_locks());
+        locks.retain(|lock| is_own(&primary, lock));
+        locks.push(lock_of(&primary, primary.primary_lock.clone()));
         self.finish(call, start_ts, committed, &locks).await?;
-        self.statuses.insert(start_ts, committed);
+        self.statuses.insert(TxnId::of(&primary), committed);
         match committed {
             0 => Ok(TxnStatus::RolledBack),
             commit_ts => Ok(TxnStatus::Committed(commit_ts)),

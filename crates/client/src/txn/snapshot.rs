@@ -1,34 +1,22 @@
 //! Reads at one timestamp.
 
-use std::collections::HashSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use cribwork_proto::kvrpcpb;
-use cribwork_types::{KeyRange, Timestamp, key};
-use parking_lot::Mutex;
+use cribwork_types::{KeyRange, Timestamp, key, mutant};
 
 use super::paged_scan::PagedScan;
-use super::resolve::{Waiter, key_failure};
+use super::read_locks::{Pass, ReadLocks};
+use super::resolve::key_failure;
 use crate::ClientError;
-use crate::routing::call::{Call, RetryDelay, RetryReason};
+use crate::routing::call::Call;
 use crate::routing::core::Core;
 use crate::routing::pages::{BatchKey, KvPair, PageSource, Pages, halved};
 use crate::routing::request::Effect;
 use crate::routing::send::{TxnKey, txn_route_key};
 use crate::validate::{checked_count, checked_key, checked_limit};
-
-/// How many times a reader retries before it pushes the lock holder's commit timestamp. These retries take about as
-/// long as a commit.
-const RETRIES_BEFORE_PUSH: usize = 3;
-/// How many times a reader retries without checking the status of a young transaction. The check costs a timestamp and
-/// one or two requests, and most transactions finish sooner.
-const RETRIES_BEFORE_STATUS_CHECK: usize = 2;
-/// A transaction is young if it started less than this many milliseconds before the snapshot.
-const YOUNG_MS: u64 = 100;
-/// Most transactions that a snapshot lists in `committed_locks`, and in `resolved_locks`, instead of resolving their
-/// locks.
-const LISTED_MAX: usize = 256;
 
 /// Which replicas serve a snapshot's reads. The results are the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,23 +37,20 @@ pub enum ReadFrom {
 #[derive(Clone)]
 pub struct Snapshot {
     core: Arc<Core>,
-    ts: Timestamp,
     from: ReadFrom,
-    /// Transactions that can no longer commit at or below `ts`. Reads ignore their locks.
-    bypassed: Arc<Mutex<Vec<u64>>>,
-    /// Transactions committed at or below `ts`. Reads take the values from their locks.
-    committed: Arc<Mutex<Vec<u64>>>,
+    locks: ReadLocks,
+}
+
+/// The keys that a batch get has yet to read with one kind of pass, and the holders of their locks.
+#[derive(Default)]
+struct Unread {
+    keys: Vec<BatchKey<TxnKey>>,
+    holders: Vec<u64>,
 }
 
 impl Snapshot {
     pub(crate) fn new(core: Arc<Core>, ts: Timestamp) -> Self {
-        Self {
-            core,
-            ts,
-            from: ReadFrom::Leader,
-            bypassed: Arc::default(),
-            committed: Arc::default(),
-        }
+        Self { core, from: ReadFrom::Leader, locks: ReadLocks::new(ts) }
     }
 
     /// Returns the same snapshot, read from the replicas that `from` selects.
@@ -75,73 +60,20 @@ impl Snapshot {
 
     /// Returns the snapshot's timestamp.
     pub fn ts(&self) -> Timestamp {
-        self.ts
+        self.locks.ts
     }
 
-    fn context(&self) -> Option<kvrpcpb::Context> {
+    fn context(&self, pass: Pass, holders: &[u64]) -> Option<kvrpcpb::Context> {
         if self.from != ReadFrom::Leader {
             self.core.refresh_locality();
         }
-        let resolved_locks = self.bypassed.lock().clone();
-        Some(kvrpcpb::Context {
-            resolved_locks,
-            committed_locks: self.committed.lock().clone(),
+        let mut context = kvrpcpb::Context {
             replica_read: self.from == ReadFrom::Any,
             stale_read: self.from == ReadFrom::Settled,
             ..Default::default()
-        })
-    }
-
-    /// If the client has cached `holder`'s commit timestamp, usually because it has just committed it, lists `holder`
-    /// in later requests, as TiKV's Go client does. Resolving its locks would duplicate a commit that is in flight.
-    /// Returns false if nothing was added.
-    fn bypass_known_commit(&self, holder: u64) -> bool {
-        let mut listed = match self.core.statuses.commit_ts(holder) {
-            None | Some(0) => return false,
-            Some(commit_ts) if commit_ts <= self.ts.get() => self.committed.lock(),
-            Some(_) => self.bypassed.lock(),
         };
-        let is_new = listed.len() < LISTED_MAX && !listed.contains(&holder);
-        if is_new {
-            listed.push(holder);
-        }
-        is_new
-    }
-
-    async fn wait(
-        &self,
-        call: &mut Call,
-        locks: Vec<kvrpcpb::LockInfo>,
-    ) -> Result<(), ClientError> {
-        let age_ms = |lock: &kvrpcpb::LockInfo| {
-            self.ts.physical_ms().saturating_sub(Timestamp(lock.lock_version).physical_ms())
-        };
-        let is_young = |lock: &kvrpcpb::LockInfo| age_ms(lock) < YOUNG_MS.min(lock.lock_ttl);
-        let mut is_new = false;
-        for lock in locks.iter().filter(|lock| is_young(lock)) {
-            is_new |= self.bypass_known_commit(lock.lock_version);
-        }
-        if is_new {
-            return Ok(());
-        }
-        let is_known =
-            |lock: &kvrpcpb::LockInfo| self.core.statuses.commit_ts(lock.lock_version).is_some();
-        if call.turn < RETRIES_BEFORE_STATUS_CHECK
-            && locks.iter().all(|lock| is_young(lock) && !is_known(lock))
-        {
-            let reason =
-                RetryReason::new(RetryDelay::Lock, "locked by a recently started transaction");
-            // If there is no time left to back off, the code below reports the lock.
-            if call.pause(&*self.core.runtime, vec![reason]).await.is_ok() {
-                return Ok(());
-            }
-        }
-        let pushes = call.turn >= RETRIES_BEFORE_PUSH;
-        let waiter = Waiter::Reader { ts: self.ts, bypassed: &self.bypassed, pushes };
-        Box::pin(self.core.wait_for_locks(call, locks, waiter)).await?;
-        // Send the retry to the leader: followers may not have applied the lock resolution yet.
-        call.turn = call.turn.max(1);
-        Ok(())
+        pass.list(holders, &mut context);
+        Some(context)
     }
 
     /// Returns the value of a key; `None` if it is absent.
@@ -152,18 +84,21 @@ impl Snapshot {
         let key = checked_key(key)?;
         let route_key = txn_route_key(&key);
         let mut call = self.core.call("get", Effect::Read);
+        let (mut pass, mut holder) = (Pass::None, 0);
         loop {
             let request = kvrpcpb::GetRequest {
-                context: self.context(),
+                context: self.context(pass, &[holder]),
                 key: key.clone(),
-                version: self.ts.get(),
+                version: self.ts().get(),
                 need_commit_ts: false,
             };
             let response = self.core.send_key(&mut call, &route_key, &request).await?;
-            match response.error {
-                None => return Ok((!response.not_found).then_some(response.value)),
-                Some(error) => self.wait(&mut call, vec![key_failure(*error)?]).await?,
-            }
+            let Some(error) = response.error else {
+                return Ok((!response.not_found).then_some(response.value));
+            };
+            let locks = [key_failure(*error)?];
+            let passes = self.locks.wait(&self.core, &mut call, &locks, pass != Pass::None).await?;
+            (pass, holder) = (passes[0], locks[0].lock_version);
         }
     }
 
@@ -175,50 +110,85 @@ impl Snapshot {
         &self,
         keys: impl IntoIterator<Item = impl Into<Bytes>>,
     ) -> Result<Vec<KvPair>, ClientError> {
-        let mut keys = keys
+        let keys = keys
             .into_iter()
             .map(|key| Ok(BatchKey::new(TxnKey(checked_key(key)?))))
             .collect::<Result<Vec<_>, ClientError>>()?;
         checked_count(keys.len())?;
         let mut call = self.core.call("batch get", Effect::Read);
-        let mut rows = Vec::new();
+        self.read_keys(&mut call, keys, Vec::new()).await
+    }
+
+    /// Reads `keys`, and the keys of `locks`. Returns the rows in key order.
+    async fn read_keys(
+        &self,
+        call: &mut Call,
+        keys: Vec<BatchKey<TxnKey>>,
+        mut locks: Vec<kvrpcpb::LockInfo>,
+    ) -> Result<Vec<KvPair>, ClientError> {
+        let mut unread = BTreeMap::from([(Pass::None, Unread { keys, holders: Vec::new() })]);
+        let (mut rows, mut had_passes) = (Vec::new(), false);
         loop {
-            let pending = std::mem::take(&mut keys);
-            let responses = self
-                .core
-                .send_grouped(&mut call, pending, |group| kvrpcpb::BatchGetRequest {
-                    context: self.context(),
-                    keys: group.iter().map(|item| item.key.0.clone()).collect(),
-                    version: self.ts.get(),
-                    need_commit_ts: false,
-                })
-                .await?;
-            let mut locks = Vec::new();
-            for (mut group, mut response) in responses {
-                if response.error.is_none() && names_locks_only(&response.pairs) {
-                    // Keep the rows that were not locked: they cannot change at this timestamp.
-                    let read = response.pairs.extract_if(.., |pair| pair.error.is_none());
-                    rows.extend(read.map(|pair| (pair.key, pair.value)));
-                    let locked: HashSet<_> = response.pairs.iter().filter_map(locked_key).collect();
-                    group.retain(|item| locked.contains(&item.key.0));
-                }
-                match take_rows(response.error, response.pairs) {
-                    Ok(Ok(found)) => rows.extend(found),
-                    Ok(Err(blocking)) => {
-                        locks.extend(blocking);
-                        keys.extend(group);
-                    }
-                    Err(error) => keys.extend(halved(group, error)?),
+            if !locks.is_empty() {
+                let passes = self.locks.wait(&self.core, call, &locks, had_passes).await?;
+                for (lock, pass) in locks.drain(..).zip(passes) {
+                    let Unread { keys, holders } = unread.entry(pass).or_default();
+                    keys.push(BatchKey::new(TxnKey(lock.key)));
+                    holders.push(lock.lock_version);
                 }
             }
-            if keys.is_empty() {
+            if mutant!("pass-for-all-keys")
+                && let Some(plain) = unread.remove(&Pass::None)
+            {
+                unread.entry(Pass::Ignore).or_default().keys.extend(plain.keys);
+            }
+            had_passes = false;
+            for (pass, unread) in &mut unread {
+                let met = self.read_once(call, *pass, unread, &mut rows).await?;
+                had_passes |= *pass != Pass::None && !met.is_empty();
+                locks.extend(met);
+            }
+            unread.retain(|_, unread| !unread.keys.is_empty());
+            if unread.is_empty() && locks.is_empty() {
                 rows.sort_unstable();
                 return Ok(rows);
             }
-            if !locks.is_empty() {
-                self.wait(&mut call, locks).await?;
+        }
+    }
+
+    /// Sends one request for each key of `unread`. Removes the keys that were read, and those whose locks it returns.
+    async fn read_once(
+        &self,
+        call: &mut Call,
+        pass: Pass,
+        Unread { keys, holders }: &mut Unread,
+        rows: &mut Vec<KvPair>,
+    ) -> Result<Vec<kvrpcpb::LockInfo>, ClientError> {
+        holders.sort_unstable();
+        holders.dedup();
+        let responses = self
+            .core
+            .send_grouped(call, std::mem::take(keys), |group| kvrpcpb::BatchGetRequest {
+                context: self.context(pass, holders),
+                keys: group.iter().map(|item| item.key.0.clone()).collect(),
+                version: self.ts().get(),
+                need_commit_ts: false,
+            })
+            .await?;
+        let mut locks = Vec::new();
+        for (mut group, response) in responses {
+            match response.error.map(|error| key_failure(*error)) {
+                // The rows that were not locked cannot change at this timestamp.
+                None => rows.extend(take_rows(response.pairs, &mut locks)?),
+                Some(Ok(lock)) => {
+                    group.retain(|item| item.key.0 != lock.key);
+                    keys.extend(group);
+                    locks.push(lock);
+                }
+                Some(Err(error)) => keys.extend(halved(group, error)?),
             }
         }
+        Ok(locks)
     }
 
     /// Returns the first `limit` keys of `span` with their values, in key order.
@@ -289,17 +259,53 @@ impl Snapshot {
                     continue;
                 }
             };
-            match take_rows(response.error, response.pairs) {
-                Ok(Ok(found)) => {
-                    call.progressed();
-                    pages.advance(asked, &found, &range);
-                    return Ok(found);
+            match response.error.map(|error| key_failure(*error)) {
+                None => {}
+                Some(Ok(lock)) => {
+                    self.locks.wait(&self.core, call, &[lock], true).await?;
+                    continue;
                 }
-                Ok(Err(locks)) => self.wait(call, locks).await?,
-                Err(error) => pages.halve(asked, error)?,
+                Some(Err(error)) => {
+                    pages.halve(asked, error)?;
+                    continue;
+                }
             }
+            let mut locks = Vec::new();
+            let mut found = take_rows(response.pairs, &mut locks)?;
+            if locks.is_empty() {
+                pages.advance(asked, &found, &range);
+            } else {
+                Box::pin(self.complete_page(call, pages, (asked, &range), &mut found, locks))
+                    .await?;
+            }
+            call.progressed();
+            return Ok(found);
         }
         Ok(Vec::new())
+    }
+
+    /// Adds the values of the locked keys to the rows of a page, and advances past both.
+    async fn complete_page(
+        &self,
+        call: &mut Call,
+        pages: &mut Pages,
+        (asked, range): (u32, &KeyRange),
+        found: &mut Vec<KvPair>,
+        locks: Vec<kvrpcpb::LockInfo>,
+    ) -> Result<(), ClientError> {
+        let mut scanned = found.clone();
+        scanned.extend(locks.iter().map(|lock| (lock.key.clone(), Bytes::new())));
+        for (key, value) in self.read_keys(call, Vec::new(), locks).await? {
+            found.push((key, if pages.keys_only { Bytes::new() } else { value }));
+        }
+        for rows in [&mut scanned, found] {
+            rows.sort_unstable();
+            if pages.is_reverse() {
+                rows.reverse();
+            }
+        }
+        pages.advance(asked, &scanned, range);
+        Ok(())
     }
 
     fn scan_request(&self, span: KeyRange, limit: u32, pages: &Pages) -> kvrpcpb::ScanRequest {
@@ -307,13 +313,13 @@ impl Snapshot {
         let (start_key, end_key) =
             if reverse { (span.end, span.start) } else { (span.start, span.end) };
         kvrpcpb::ScanRequest {
-            context: self.context(),
+            context: self.context(Pass::None, &[]),
             start_key,
             end_key,
             limit,
             reverse,
             key_only: pages.keys_only,
-            version: self.ts.get(),
+            version: self.ts().get(),
             ..Default::default()
         }
     }
@@ -336,32 +342,19 @@ impl PageSource for Snapshot {
     }
 }
 
-fn locked_key(pair: &kvrpcpb::KvPair) -> Option<&Bytes> {
-    Some(&pair.error.as_ref()?.locked.as_ref()?.key)
-}
-
-/// True if `pairs` contains errors and all of them are locks.
-fn names_locks_only(pairs: &[kvrpcpb::KvPair]) -> bool {
-    let mut errors = pairs.iter().filter(|pair| pair.error.is_some()).peekable();
-    errors.peek().is_some() && errors.all(|pair| locked_key(pair).is_some())
-}
-
-/// Returns the rows of a response, or the locks that block the read.
+/// Returns the rows of a response, and adds the locks of its other keys to `locks`.
 fn take_rows(
-    error: Option<Box<kvrpcpb::KeyError>>,
     pairs: Vec<kvrpcpb::KvPair>,
-) -> Result<Result<Vec<KvPair>, Vec<kvrpcpb::LockInfo>>, ClientError> {
-    let (mut rows, mut locks) = (Vec::with_capacity(pairs.len()), Vec::new());
+    locks: &mut Vec<kvrpcpb::LockInfo>,
+) -> Result<Vec<KvPair>, ClientError> {
+    let mut rows = Vec::with_capacity(pairs.len());
     for pair in pairs {
         match pair.error {
             None => rows.push((pair.key, pair.value)),
             Some(error) => locks.push(key_failure(*error)?),
         }
     }
-    if let Some(error) = error {
-        locks.push(key_failure(*error)?);
-    }
-    Ok(if locks.is_empty() { Ok(rows) } else { Err(locks) })
+    Ok(rows)
 }
 
 /// The transactional keys of a range, unencoded.

@@ -15,7 +15,7 @@ use cribwork_proto::kvrpcpb::{
     CheckSecondaryLocksRequest, CheckTxnStatusRequest, Context, LockInfo, ResolveLockRequest,
     ScanLockRequest,
 };
-use cribwork_proto::txn_status::{AsyncCommitStatus, PrimaryStatus, SecondaryLocks};
+use cribwork_proto::txn_status::{AsyncCommitStatus, PrimaryStatus, SecondaryLocks, is_own};
 use cribwork_rpc::ServerError;
 
 /// Maximum number of locks that one scan returns.
@@ -45,9 +45,11 @@ impl AsyncCommitRecovery {
         let check = |keys| CheckSecondaryLocksRequest { context: None, keys, start_version };
         let found = SecondaryLocks::of(self.client.send_by_range(&keys, check).await?)?;
         let (status, mut locks) = (found.status(&primary), found.into_locks());
-        let commit_version = match commit_ts(&primary, status, &locks) {
-            Some(commit_ts) => commit_ts,
-            None => self.decide_at_primary(&primary).await?,
+        let commit_version = match status {
+            AsyncCommitStatus::Committed(ts) | AsyncCommitStatus::Prewritten(ts) => ts.get(),
+            AsyncCommitStatus::Incomplete | AsyncCommitStatus::TwoPhase => {
+                self.decide_at_primary(&primary).await?
+            }
         };
         if own_keys(&primary, &keys, &locks).len() < keys.len() {
             // A range that knows the outcome lists no locks. Readers resolve any that the scan misses.
@@ -104,22 +106,6 @@ impl AsyncCommitRecovery {
     }
 }
 
-/// True if `lock` belongs to the transaction with the lock `primary`.
-fn is_own(primary: &LockInfo, lock: &LockInfo) -> bool {
-    lock.lock_version == primary.lock_version && lock.primary_lock == primary.primary_lock
-}
-
-/// The commit timestamp, if the transaction's keys show that it is committed. Otherwise the primary decides.
-fn commit_ts(primary: &LockInfo, status: AsyncCommitStatus, locks: &[LockInfo]) -> Option<u64> {
-    match status {
-        AsyncCommitStatus::Committed(ts) => Some(ts.get()),
-        AsyncCommitStatus::Prewritten(ts) => {
-            locks.iter().all(|lock| is_own(primary, lock)).then_some(ts.get())
-        }
-        AsyncCommitStatus::Incomplete | AsyncCommitStatus::TwoPhase => None,
-    }
-}
-
 /// The primary key, and those of the sorted `keys` on which `locks` has a lock of the transaction. Sorted.
 fn own_keys(primary: &LockInfo, keys: &[Bytes], locks: &[LockInfo]) -> Vec<Bytes> {
     let own = locks.iter().filter(|lock| is_own(primary, lock)).map(|lock| &lock.key);
@@ -143,14 +129,11 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_of_another_primary_neither_completes_a_commit_nor_is_resolved() {
+    fn a_lock_of_another_primary_is_not_resolved() {
         let (primary, keys) = (lock("a", "a", 6), ["a", "b", "c"].map(Bytes::from));
         let mut locks = [primary.clone(), lock("b", "a", 8), lock("c", "a", 7)];
-        let status = AsyncCommitStatus::Prewritten(cribwork_types::Timestamp(8));
-        assert_eq!(commit_ts(&primary, status, &locks), Some(8));
         assert_eq!(own_keys(&primary, &keys, &locks), keys);
         locks[2] = lock("c", "z", 7);
-        assert_eq!(commit_ts(&primary, status, &locks), None);
         assert_eq!(own_keys(&primary, &keys, &locks), keys[..2]);
         assert_eq!(own_keys(&primary, &keys, &[]), keys[..1]);
     }

@@ -31,6 +31,7 @@ use crate::routing::call::{Call, RetryReason};
 use crate::routing::core::Core;
 use crate::routing::request::Effect;
 use crate::routing::send::{TxnKey, txn_route_key};
+use crate::routing::status_cache::TxnId;
 use crate::txn::commit::is_undetermined;
 use crate::txn::finish;
 use crate::txn::limits::RESPONSE_MARGIN;
@@ -279,7 +280,7 @@ impl<'a> Attempt<'a> {
         self.waits.patience = (self.waits.patience * 2).min(PATIENCE_MAX);
         let (start_ts, until) = (self.start_ts, self.releases_at);
         let waiter = Waiter::Writer { start_ts, gives_way_at: None, until };
-        self.core.wait_for_locks(call, locks, waiter).await
+        self.core.wait_for_locks(call, locks, waiter).await.map(drop)
     }
 
     /// Starts to write the commit records, and returns the result.
@@ -287,7 +288,8 @@ impl<'a> Attempt<'a> {
         let commit_ts = self.commit_ts.unwrap_or(Timestamp(self.min_commit_ts));
         self.core.note_commit(commit_ts);
         if self.is_async {
-            self.core.statuses.insert(self.start_ts.get(), commit_ts.get());
+            let txn = TxnId::new(self.start_ts, &self.steps[0].key);
+            self.core.statuses.insert(txn, commit_ts.get());
             let (keys, urgent) = (self.keys().map(TxnKey).collect(), self.waits.in_key_order);
             finish::commit(self.core, self.start_ts, commit_ts, keys, urgent).await;
         }
