@@ -126,7 +126,7 @@ impl<'r> LockedKeys<'r> {
             let target = self.scheduler.target(self.context)?;
             match self.resume {
                 Some(_) => yield_now().await,
-                None => self.scheduler.wait_for_parked(target.replica.range_id()).await,
+                None => self.scheduler.wait_for_parked(target.replica.range_id()).await?,
             }
             let handle = self.scheduler.read(&target).await?;
             let snapshot = self.scheduler.open(&target, &handle)?;

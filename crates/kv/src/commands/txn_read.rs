@@ -265,7 +265,7 @@ impl Read for ScanLockRequest {
         };
         let max_ts = Timestamp(self.max_version);
         let keys = KeyRange { start: self.start_key.clone(), end: self.end_key.clone() };
-        scheduler.wait_for_parked(target.replica.range_id()).await;
+        scheduler.wait_for_parked(target.replica.range_id()).await?;
         // A scan for all locks up to `max_ts` must also wait for in-flight commits up to that timestamp.
         let handle =
             scheduler.read_at(&target, ReadSet::Spans(&[KeySpan::of(&keys)]), max_ts).await?;

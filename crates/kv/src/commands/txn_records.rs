@@ -67,7 +67,7 @@ fn trace(found: cribwork_mvcc::TxnWrite) -> Trace {
 impl Command for TracesRequest {
     async fn run(self, scheduler: &Arc<Scheduler>, _: &Origin) -> Result<TracesResponse, Failure> {
         let target = scheduler.target(self.context())?;
-        scheduler.wait_for_parked(target.replica.range_id()).await;
+        scheduler.wait_for_parked(target.replica.range_id()).await?;
         let handle = scheduler.read(&target).await?;
         let snapshot = scheduler.open(&target, &handle)?;
         // `start` is a stored key, so it is compared with the bounds without encoding.

@@ -42,6 +42,17 @@ pub(crate) struct ParkedRows {
     slots: Mutex<BTreeMap<u64, Entry>>,
     /// The bytes of all live [`Parked`] values. Zero enables the fast paths.
     bytes: AtomicUsize,
+    /// The live [`Parked`] values, by number. `slots` lacks the rows that a command has taken.
+    owners: Mutex<BTreeMap<usize, Owner>>,
+    next_owner: AtomicUsize,
+}
+
+/// A live [`Parked`] value.
+struct Owner {
+    range: RangeId,
+    progress: Arc<Progress>,
+    /// Dropping a sender wakes a request that waits until the rows are in the engine.
+    watchers: Vec<oneshot::Sender<()>>,
 }
 
 /// The parked rows of one slot.
@@ -69,6 +80,7 @@ struct Progress {
 /// A parked write. Dropping it discards those of its rows that are not proposed and have no other owner.
 pub(crate) struct Parked {
     table: Arc<ParkedRows>,
+    number: usize,
     slots: Vec<u64>,
     bytes: usize,
     progress: Arc<Progress>,
@@ -155,7 +167,10 @@ impl ParkedRows {
         taken.entries.values_mut().for_each(|entry| entry.owners.push(progress.clone()));
         taken.table = Some(self.clone());
         let slots = taken.entries.keys().copied().collect();
-        Some(Parked { table: self.clone(), slots, bytes, progress })
+        let number = self.next_owner.fetch_add(1, Ordering::Relaxed);
+        let owner = Owner { range, progress: progress.clone(), watchers: Vec::new() };
+        self.owners.lock().insert(number, owner);
+        Some(Parked { table: self.clone(), number, slots, bytes, progress })
     }
 
     /// True if `slot` has rows that no command has taken.
@@ -168,10 +183,16 @@ impl ParkedRows {
         self.slots.lock().get_mut(&slot).map(Entry::hasten)
     }
 
-    /// As [`Self::hasten`], for all rows of `range`.
+    /// As [`Self::hasten`], for all rows of `range`, including those that a command has taken.
     pub(crate) fn hasten_range(&self, range: RangeId) -> Vec<oneshot::Receiver<()>> {
-        let mut parked = self.slots.lock();
-        parked.values_mut().filter(|entry| entry.valid_in.0 == range).map(Entry::hasten).collect()
+        let hasten = |owner: &mut Owner| {
+            let (watcher, gone) = oneshot::channel();
+            owner.watchers.push(watcher);
+            owner.progress.due.notify_one();
+            gone
+        };
+        let mut owners = self.owners.lock();
+        owners.values_mut().filter(|owner| owner.range == range).map(hasten).collect()
     }
 
     /// Drops the rows of `range` within `span` (encoded), which is about to be deleted. The caller holds the range's span
@@ -272,6 +293,7 @@ impl Drop for Parked {
                 }
             }
         }
+        self.table.owners.lock().remove(&self.number);
         self.table.bytes.fetch_sub(self.bytes, Ordering::SeqCst);
     }
 }

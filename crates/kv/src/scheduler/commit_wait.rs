@@ -15,11 +15,14 @@ use cribwork_types::{Cf, RangeId, RuntimeExt};
 use tokio::sync::oneshot;
 
 use crate::concurrency::latches::slot;
+use crate::request::failure::Failure;
 use crate::scheduler::Scheduler;
 use crate::trace::Stage;
 
 /// Maximum wait. A write that takes longer may have lost its quorum.
 pub(crate) const WAIT_MAX: Duration = Duration::from_millis(100);
+/// Maximum wait of a scan for locks, which cannot go on without the parked ones.
+const PARKED_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The keys (plain) that `errors` report as locked.
 pub(crate) fn locked_keys<'e>(errors: impl Iterator<Item = &'e KeyError>) -> Vec<Bytes> {
@@ -48,25 +51,27 @@ impl Scheduler {
         }
         // The writes may be deferred proposals.
         replica.flush_proposals();
-        self.wait_for_writes(writes).await
+        self.wait_for_writes(writes, WAIT_MAX).await
     }
 
     /// Waits until the parked rows of `range` are written, for a command that scans the engine for locks.
-    pub(crate) async fn wait_for_parked(&self, range: RangeId) {
+    pub(crate) async fn wait_for_parked(&self, range: RangeId) -> Result<(), Failure> {
         let writes = self.parked.hasten_range(range);
-        if !writes.is_empty() {
-            self.wait_for_writes(writes).await;
+        let limit = self.multi.timeout_for(PARKED_WAIT_MAX, 2);
+        match writes.is_empty() || self.wait_for_writes(writes, limit).await {
+            true => Ok(()),
+            false => Err(self.busy("locks of the range are still being written")),
         }
     }
 
     /// Returns false if the wait times out.
-    async fn wait_for_writes(&self, writes: Vec<oneshot::Receiver<()>>) -> bool {
+    async fn wait_for_writes(&self, writes: Vec<oneshot::Receiver<()>>, limit: Duration) -> bool {
         let all_over = async {
             for write in writes {
                 // The channel closes when the write is over.
                 let _ = write.await;
             }
         };
-        Stage::LockWait.wait(pin!(self.runtime.timeout(WAIT_MAX, all_over))).await.is_ok()
+        Stage::LockWait.wait(pin!(self.runtime.timeout(limit, all_over))).await.is_ok()
     }
 }

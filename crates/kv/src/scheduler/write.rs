@@ -35,7 +35,7 @@ pub(crate) enum Urgency {
 }
 
 /// A command that is evaluated and not yet proposed.
-pub(super) struct Evaluated<A> {
+pub(crate) struct Evaluated<A> {
     pub(super) target: Target,
     pub(super) token: WriteToken,
     pub(super) guard: LatchGuard,
@@ -81,7 +81,7 @@ impl Scheduler {
     }
 
     /// Acquires the latches, takes a snapshot, adds the keys' parked rows, and runs `evaluate` on it.
-    pub(super) async fn evaluate<A: Send>(
+    pub(crate) async fn evaluate<A: Send>(
         &self,
         context: Option<&Context>,
         locking: Locking,

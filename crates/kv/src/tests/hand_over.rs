@@ -10,7 +10,7 @@ use cribwork_mvcc::{Find, PessimisticLockParams, pessimistic_lock};
 use cribwork_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use cribwork_proto::kvrpcpb::*;
 use cribwork_testkit::wait_for;
-use cribwork_types::{KeyRange, RuntimeExt, Timestamp};
+use cribwork_types::{KeyRange, RuntimeExt, Timestamp, WriteBatch};
 use futures::future::{Either, select};
 
 use crate::concurrency::parked::Parked;
@@ -143,6 +143,23 @@ async fn a_rollback_without_keys_finds_a_parked_lock() {
     assert_eq!(node.call(lock(&node, 10, "a")).await.errors, []);
     let all = PessimisticRollbackRequest { keys: Vec::new(), ..release(&node, 10, "a") };
     assert_eq!(node.call(all).await.errors, []);
+    let now = PessimisticLockRequest { wait_timeout: -1, ..lock(&node, 11, "a") };
+    assert_eq!(node.call(now).await.errors, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rollback_without_keys_finds_a_parked_lock_that_another_command_has_taken() {
+    let node = Node::single_in_virtual_time().await;
+    assert_eq!(node.call(lock(&node, 10, "a")).await.errors, []);
+    let (scheduler, context) = (&node.service.scheduler, node.context(LOW));
+    let locking = txn_keys([&Bytes::from("a")].into_iter());
+    let other = scheduler.evaluate(context.as_ref(), locking, |_| Ok((WriteBatch::new(), ())));
+    let other = other.await.unwrap();
+    let all = PessimisticRollbackRequest { keys: Vec::new(), ..release(&node, 10, "a") };
+    let mut rollback = pin!(node.call(all));
+    start(&node, rollback.as_mut()).await;
+    drop(other);
+    assert_eq!(rollback.await.errors, []);
     let now = PessimisticLockRequest { wait_timeout: -1, ..lock(&node, 11, "a") };
     assert_eq!(node.call(now).await.errors, []);
 }
