@@ -116,6 +116,14 @@ mod tests {
     }
 
     #[test]
+    fn the_pause_after_a_long_outage_is_limited() {
+        let (node, _) = holding();
+        let now_ms = node.driver.time_ms() + 100 * GRACE_MAX_MS;
+        let hold = node.driver.with_state(|state| state.outage_hold(true, now_ms)).unwrap();
+        assert_eq!(hold.map(|it| it.expires_ms), Some(now_ms + GRACE_MAX_MS));
+    }
+
+    #[test]
     fn a_new_leader_measures_the_outage_from_the_last_timestamp_window() {
         let (node, held) = holding();
         let window = meta_storage::window(node.driver.time_ms() - 3_600_000);
