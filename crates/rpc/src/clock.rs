@@ -5,7 +5,7 @@
 //! nodes treat as expired.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use cribwork_placement::{ClusterClock, ClusterTime};
 use cribwork_types::{Runtime, StoreId, Timestamp};
@@ -13,12 +13,18 @@ use parking_lot::Mutex;
 
 /// How far the wall clock may move against the monotonic clock before it is checked again, milliseconds.
 const DRIFT_MAX_MS: u64 = 100;
+/// A timestamp that is older than this many milliseconds is behind the oracle, however the nodes' clocks differ.
+const SURELY_PAST_MS: u64 = 10_000;
+/// While the oracle is further ahead of the wall clock than this many milliseconds, it runs slower than real time.
+const ORACLE_LEAD_MAX_MS: u64 = 100;
 
 /// Unix time in milliseconds: the later of the checked wall clock and the newest timestamp seen.
 pub struct HybridClock {
     runtime: Arc<dyn Runtime>,
     /// Physical part of the newest timestamp seen.
     tso_ms: AtomicU64,
+    /// The end of the oracle's millisecond at its last report, minus the monotonic clock then, in microseconds.
+    oracle_offset_us: AtomicI64,
     cluster: Mutex<ClusterClock>,
     /// Wall clock minus monotonic clock (wrapping) when the wall clock last passed the check; 0 if it failed. Lets
     /// requests read the time without the lock.
@@ -29,7 +35,9 @@ impl HybridClock {
     /// Creates a clock that reads the wall clock of `runtime` and has seen no timestamp.
     pub fn new(runtime: Arc<dyn Runtime>) -> Self {
         let cluster = Mutex::new(ClusterClock::new(runtime.wall_ms(), runtime.now()));
-        Self { runtime, tso_ms: AtomicU64::new(0), cluster, trusted_offset_ms: AtomicU64::new(0) }
+        let (tso_ms, trusted_offset_ms) = Default::default();
+        let oracle_offset_us = AtomicI64::new(i64::MIN);
+        Self { runtime, tso_ms, oracle_offset_us, cluster, trusted_offset_ms }
     }
 
     /// Records a timestamp that the timestamp oracle issued, on this node or another.
@@ -37,7 +45,38 @@ impl HybridClock {
         // `Timestamp::MAX` means "read the newest committed version" and is not a point in time.
         if ts != Timestamp::MAX {
             self.tso_ms.fetch_max(ts.physical_ms(), Ordering::Relaxed);
+            self.observe_oracle(ts.physical_ms());
         }
+    }
+
+    /// Records that the oracle's next timestamp has at least this physical part.
+    #[doc(hidden)]
+    pub fn observe_oracle(&self, physical_ms: u64) {
+        let end_us = (physical_ms as i64).saturating_add(1).saturating_mul(1000);
+        let offset_us = end_us - self.runtime.now().as_micros() as i64;
+        self.oracle_offset_us.store(offset_us, Ordering::Relaxed);
+    }
+
+    /// True if the oracle has reached `ts`, as far as this node can tell without asking it.
+    ///
+    /// The oracle has advanced with real time since its last report. A timestamp that a client has just fetched passes,
+    /// because it has travelled at least as far as that report. One that a client has made from a time needs a margin,
+    /// because it could be just ahead.
+    #[doc(hidden)]
+    pub fn is_behind_oracle(&self, ts: Timestamp) -> bool {
+        let physical_ms = ts.physical_ms();
+        let seen_ms = self.tso_ms.load(Ordering::Relaxed);
+        let is_from_time = ts.logical() == 0 || ts.logical() == Timestamp::LOGICAL_LIMIT - 1;
+        if physical_ms < seen_ms || (physical_ms == seen_ms && !is_from_time) {
+            return true;
+        }
+        let wall_ms = self.checked_ms();
+        let offset_us = self.oracle_offset_us.load(Ordering::Relaxed);
+        let oracle_us = offset_us.saturating_add(self.runtime.now().as_micros() as i64);
+        let with_margin_ms = physical_ms + if is_from_time { 2 * ORACLE_LEAD_MAX_MS } else { 0 };
+        physical_ms + SURELY_PAST_MS < wall_ms
+            || (with_margin_ms <= wall_ms + ORACLE_LEAD_MAX_MS
+                && with_margin_ms as i64 * 1000 < oracle_us)
     }
 
     /// Unix time in milliseconds: the checked wall clock or the newest timestamp seen, whichever is later.
@@ -92,6 +131,7 @@ impl HybridClock {
 mod tests {
     use super::*;
     use cribwork_runtime::{TokioRuntime, tokio_runtime};
+    use cribwork_testkit::ManualRuntime;
 
     #[test]
     fn a_timestamp_ahead_of_the_wall_clock_counts() {
@@ -105,6 +145,22 @@ mod tests {
         clock.observe(Timestamp::new(wall + 60_000, 1));
         clock.observe(Timestamp::new(wall, 1));
         assert_eq!(clock.now_ms(), wall + 60_000);
+    }
+
+    #[test]
+    fn the_oracle_is_taken_to_advance_only_while_it_follows_the_clock() {
+        let (runtime, start) = (ManualRuntime::inert(), 1_000_000);
+        runtime.set_ms(start);
+        let clock = HybridClock::new(runtime.clone());
+        let passes = |ms, logical| clock.is_behind_oracle(Timestamp::new(ms, logical));
+        assert!(passes(start - 10_001, 0) && !passes(start - 4_000, 600), "before any report");
+        clock.observe(Timestamp::new(start - 5, 600));
+        runtime.set_ms(start + 50);
+        assert!(passes(start + 45, 600) && !passes(start + 46, 600));
+        assert!(passes(start - 6, 0) && !passes(start + 45, 0), "a timestamp made from a time");
+        clock.observe(Timestamp::new(start + 3_000, 600));
+        runtime.set_ms(start + 100);
+        assert!(passes(start + 3_000, 900) && !passes(start + 3_001, 600));
     }
 
     #[test]

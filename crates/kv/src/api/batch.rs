@@ -138,7 +138,7 @@ impl<'c> Dispatcher<'c> {
         let commits = cmds.clone().any(|cmd| matches!(cmd, Cmd::Commit(_)));
         // Raise `max_ts` before any snapshot is taken, so that later commits are above all these reads.
         let reads = cmds.filter_map(snapshot_read);
-        let past = |ts: &Timestamp| *ts != Timestamp::MAX && scheduler.needs_no_check(*ts, &origin);
+        let past = |ts: &Timestamp| *ts != Timestamp::MAX && scheduler.is_reached(*ts);
         let newest = reads.clone().map(|(ts, _)| ts).filter(past).max();
         scheduler.max_ts.raise(newest.unwrap_or_default());
         let is_unchecked = |ts| ts != Timestamp::MAX && Some(ts) > newest;

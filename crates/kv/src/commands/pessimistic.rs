@@ -298,7 +298,7 @@ impl Command for PessimisticLockRequest {
         let (context, holds_locks) = (self.context.take(), !self.is_first_lock);
         let mut params = lock_params(self)?;
         for ts in [params.start_ts, params.for_update_ts, params.min_commit_ts] {
-            scheduler.check_written_ts(ts).await?;
+            scheduler.check_commit_ts(ts).await?;
         }
         // The request reads the keys at `for_update_ts`, whether or not it keeps the lock.
         scheduler.raise_max_ts(params.for_update_ts).await?;

@@ -65,10 +65,6 @@ impl Call for RefreshRequest {
         self.context.as_ref()
     }
 
-    fn read_ts(&self) -> Timestamp {
-        Timestamp(self.to)
-    }
-
     fn weight(&self) -> usize {
         list(&self.spans, |span| span.start.len() + span.end.len())
     }

@@ -148,7 +148,7 @@ impl Command for CheckTxnStatusRequest {
         let of_pessimistic = self.resolving_pessimistic_lock;
         let rollback_if_not_exist =
             self.rollback_if_not_exist && may_write(origin, &self.primary_key);
-        let params = CheckTxnStatusParams {
+        let mut params = CheckTxnStatusParams {
             primary: self.primary_key,
             lock_ts: Timestamp(self.lock_ts),
             caller_start_ts: Timestamp(self.caller_start_ts),
@@ -165,6 +165,10 @@ impl Command for CheckTxnStatusRequest {
         scheduler.check_ts(params.current_ts).await?;
         // A pushed lock commits above the caller's snapshot, so that snapshot counts as a read.
         scheduler.raise_max_ts(params.caller_start_ts).await?;
+        // The push also goes up to `current_ts`, and the transaction could not commit before then.
+        if params.caller_start_ts != Timestamp::ZERO && !scheduler.is_reached(params.current_ts) {
+            params.current_ts = params.current_ts.min(Box::pin(scheduler.oracle_now()).await?);
+        }
         let write = scheduler.write(self.context.as_ref(), locking, |snapshot| {
             txn_key(snapshot.range, &params.primary)?;
             let is_wanted = |ts| ts == params.lock_ts;

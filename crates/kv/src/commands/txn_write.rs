@@ -171,8 +171,8 @@ impl Command for PrewriteRequest {
         let (context, options) = (self.context.take(), CommitOptions::of(&self));
         let mut params = prewrite_params(self)?;
         scheduler.check_written_ts(params.start_ts).await?;
-        scheduler.check_written_ts(params.min_commit_ts).await?;
-        scheduler.check_written_ts(params.for_update_ts).await?;
+        scheduler.check_commit_ts(params.min_commit_ts).await?;
+        scheduler.check_commit_ts(params.for_update_ts).await?;
         params.lock_ttl_ms = scheduler.capped_ttl_ms(params.start_ts, params.lock_ttl_ms);
         // An existence check is a read that may leave no lock, so it has to raise `max_ts`.
         scheduler.raise_max_ts(params.start_ts).await?;

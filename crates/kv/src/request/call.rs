@@ -4,7 +4,7 @@ use bytes::Bytes;
 use cribwork_proto::keyspace::Keyed;
 use cribwork_proto::kvrpcpb::{self, Context};
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
-use cribwork_types::{BoxFuture, Timestamp};
+use cribwork_types::BoxFuture;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
@@ -33,11 +33,6 @@ pub(crate) trait Call: Keyed + Needs + Subject + Sized + Send + Sync + 'static {
         None
     }
 
-    /// The timestamp to which the request raises `max_ts`; zero if there is none.
-    fn read_ts(&self) -> Timestamp {
-        Timestamp::ZERO
-    }
-
     /// Approximate bytes of the request's keys and values. Zero for a request with only a key or two: the limit on the
     /// number of commands bounds their memory.
     fn weight(&self) -> usize {
@@ -63,7 +58,7 @@ fn span(span: &kvrpcpb::KeyRange) -> usize {
 }
 
 macro_rules! calls {
-    ($($kind:ident: $request:ident => $response:ident $([$relay:ident])? $(@$read_ts:ident)? $(= $weight:expr)?;)*) => {$(
+    ($($kind:ident: $request:ident => $response:ident $([$relay:ident])? $(= $weight:expr)?;)*) => {$(
         impl Call for kvrpcpb::$request {
             type Response = kvrpcpb::$response;
             const KIND: Kind = Kind::$kind;
@@ -79,10 +74,6 @@ macro_rules! calls {
                 self.context.as_ref()
             }
 
-            $(fn read_ts(&self) -> Timestamp {
-                Timestamp(self.$read_ts)
-            })?
-
             $(fn weight(&self) -> usize {
                 let weigh: fn(&Self) -> usize = $weight;
                 weigh(self)
@@ -92,14 +83,14 @@ macro_rules! calls {
 }
 
 calls! {
-    Get: GetRequest => GetResponse @version;
-    BatchGet: BatchGetRequest => BatchGetResponse @version = |it| list(&it.keys, Bytes::len);
-    Scan: ScanRequest => ScanResponse @version;
-    Prewrite: PrewriteRequest => PrewriteResponse[kv_prewrite] @start_version = |it| {
+    Get: GetRequest => GetResponse;
+    BatchGet: BatchGetRequest => BatchGetResponse = |it| list(&it.keys, Bytes::len);
+    Scan: ScanRequest => ScanResponse;
+    Prewrite: PrewriteRequest => PrewriteResponse[kv_prewrite] = |it| {
         list(&it.mutations, mutation) + list(&it.secondaries, Bytes::len)
     };
     PessimisticLock: PessimisticLockRequest
-        => PessimisticLockResponse[kv_pessimistic_lock] @for_update_ts = |it| {
+        => PessimisticLockResponse[kv_pessimistic_lock] = |it| {
         list(&it.mutations, mutation)
     };
     PessimisticRollback: PessimisticRollbackRequest
@@ -116,9 +107,9 @@ calls! {
         list(&it.keys, Bytes::len)
     };
     CheckTxnStatus: CheckTxnStatusRequest
-        => CheckTxnStatusResponse[kv_check_txn_status] @caller_start_ts;
+        => CheckTxnStatusResponse[kv_check_txn_status];
     TxnHeartBeat: TxnHeartBeatRequest => TxnHeartBeatResponse[kv_txn_heart_beat];
-    ScanLock: ScanLockRequest => ScanLockResponse @max_version;
+    ScanLock: ScanLockRequest => ScanLockResponse;
     ResolveLock: ResolveLockRequest => ResolveLockResponse[kv_resolve_lock] = |it| {
         list(&it.keys, Bytes::len) + size_of_val(it.txn_infos.as_slice())
     };

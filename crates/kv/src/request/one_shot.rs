@@ -87,10 +87,6 @@ impl Call for OneShotRequest {
         self.0.context.as_ref()
     }
 
-    fn read_ts(&self) -> Timestamp {
-        Timestamp(self.0.start_version)
-    }
-
     fn weight(&self) -> usize {
         list(self.steps(), step_bytes) + list(&self.0.secondaries, Bytes::len)
     }

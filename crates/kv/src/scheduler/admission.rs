@@ -84,16 +84,7 @@ impl Scheduler {
                     let mut pause = pin!(Stage::Admission.wait(self.runtime.sleep(wait)));
                     poll_fn(|context| stopwatch.poll(pause.as_mut(), context)).await;
                 }
-                let is_unchecked =
-                    |ts: &_| origin.restriction().is_some() && !self.needs_no_check(*ts, &origin);
-                let unchecked_ts = Some(command.read_ts()).filter(is_unchecked);
-                let run = self.start(command, origin);
-                let mut work = pin!(async move {
-                    if let Some(ts) = unchecked_ts {
-                        Box::pin(self.check_with_oracle(ts)).await?;
-                    }
-                    self.disk.host(run).await
-                });
+                let mut work = pin!(self.disk.host(self.start(command, origin)));
                 poll_fn(|context| stopwatch.poll(work.as_mut(), context)).await
             }
             Err(failure) => Err(failure),

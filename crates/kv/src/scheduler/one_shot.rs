@@ -272,7 +272,14 @@ impl Scheduler {
             }
         }
         if !mutant!("one-shot-failure-unnoted") {
-            self.max_ts.raise(timestamps.max_ts);
+            // A key may have a version in the future, which an older release has accepted.
+            let raise = pin!(self.raise_max_ts(timestamps.max_ts));
+            let limit = self.multi.timeout_for(ORACLE_WAIT, 1);
+            if !matches!(self.runtime.timeout(limit, raise).await, Ok(Ok(()))) {
+                return Err(
+                    self.busy("the placement driver has not reached a key's newest version")
+                );
+            }
         }
         Ok(())
     }

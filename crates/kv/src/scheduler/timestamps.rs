@@ -12,15 +12,14 @@ use tokio::sync::Mutex;
 use crate::concurrency::max_ts::term_version;
 use crate::parts::RangeOps;
 use crate::request::failure::{self, Failure};
-use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
 use crate::trace::Stage;
 
 /// How far a timestamp may be ahead of the cluster's clock: the largest plausible clock skew. A single read far in the
 /// future would push all later commits above it.
 const TS_AHEAD_MAX: Duration = Duration::from_secs(600);
-/// How far a timestamp may be ahead of the cluster's clock without being checked with the placement driver.
-const AHEAD_UNCHECKED: Duration = Duration::from_secs(1);
+/// How far a timestamp may be ahead of the oracle for its request to wait. A client may take it from its own clock.
+const AHEAD_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How long a lock may outlive the last request of its transaction. A live lock holds back GC in the whole cluster.
 const LOCK_TTL_MAX: Duration = Duration::from_secs(3600);
 /// Milliseconds that a client should back off after the placement driver gave no timestamp.
@@ -78,7 +77,7 @@ impl Scheduler {
     }
 
     /// A new timestamp. Any error is retryable, because it says nothing about the request.
-    async fn oracle_now(&self) -> Result<Timestamp, Failure> {
+    pub(crate) async fn oracle_now(&self) -> Result<Timestamp, Failure> {
         let now = Stage::Admission.wait(pin!(self.oracle.now(&*self.ranges))).await;
         now.map_err(|failure| match failure {
             Failure::Region(_) => failure,
@@ -96,48 +95,52 @@ impl Scheduler {
         }
     }
 
-    /// True if a read of `origin` at `ts` needs no check with the placement driver.
-    ///
-    /// A restricted user gets no allowance for clock skew. All users share `max_ts`, so its reads in the near future
-    /// would move the others' commits there.
-    pub(crate) fn needs_no_check(&self, ts: Timestamp, origin: &Origin) -> bool {
-        match origin.restriction() {
-            Some(_) => self.max_ts.covers(ts) || ts.physical_ms() <= self.clock.now_ms(),
-            None => self.is_current(ts),
-        }
-    }
-
-    /// True if `ts` is close enough to the cluster's clock to need no check with the placement driver.
-    fn is_current(&self, ts: Timestamp) -> bool {
-        let limit_ms = self.clock.now_ms() + AHEAD_UNCHECKED.as_millis() as u64;
-        ts == Timestamp::MAX || ts.physical_ms() <= limit_ms
+    /// True if the oracle has reached `ts`, as far as this store can tell without asking it.
+    pub(crate) fn is_reached(&self, ts: Timestamp) -> bool {
+        self.max_ts.covers(ts) || self.clock.is_behind_oracle(ts)
     }
 
     /// Records a read at `ts`, so that later async commits and 1PCs are above it. Call this before the snapshot is
     /// taken.
     ///
-    /// A future timestamp is refused: it would move those commits into the future, where new transactions miss them.
+    /// The oracle must have reached `ts`. Otherwise those commits would move into the future, where new transactions miss them.
     pub(crate) async fn raise_max_ts(&self, ts: Timestamp) -> Result<(), Failure> {
         self.check_issued(ts).await?;
         self.max_ts.raise(ts);
         Ok(())
     }
 
-    /// Refuses a future timestamp. Contacts the placement driver only if `ts` is ahead of the local clock.
+    /// Waits until the oracle has reached `ts`, or refuses a timestamp that is too far in the future.
     async fn check_issued(&self, ts: Timestamp) -> Result<(), Failure> {
-        self.check_ts(ts).await?;
-        if self.is_current(ts) { Ok(()) } else { self.check_with_oracle(ts).await }
-    }
-
-    /// Refuses a timestamp that the placement driver has not reached.
-    pub(super) async fn check_with_oracle(&self, ts: Timestamp) -> Result<(), Failure> {
-        if self.oracle_now().await? < ts {
-            return Err(Failure::Refused(format!("timestamp {ts} is in the future")));
+        if self.is_reached(ts) {
+            return Ok(());
         }
-        Ok(())
+        self.check_ts(ts).await?;
+        Box::pin(self.wait_for_oracle(ts)).await
     }
 
-    /// Refuses a commit in the future, with which every other write of its keys would conflict until then.
+    async fn wait_for_oracle(&self, ts: Timestamp) -> Result<(), Failure> {
+        // After a failover, the oracle runs at half speed.
+        let deadline = self.runtime.now() + 3 * AHEAD_WAIT_MAX;
+        loop {
+            let issued = self.oracle_now().await?;
+            if issued >= ts {
+                return Ok(());
+            }
+            let ahead = Duration::from_millis(ts.physical_ms() - issued.physical_ms());
+            if ahead > AHEAD_WAIT_MAX || self.runtime.now() + ahead >= deadline {
+                return Err(Failure::Refused(format!("timestamp {ts} is in the future")));
+            }
+            if mutant!("near-future-unchecked") {
+                return Ok(());
+            }
+            let pause = self.runtime.sleep(ahead + Duration::from_millis(1));
+            Stage::Admission.wait(pause).await;
+        }
+    }
+
+    /// Checks a timestamp at or above which a transaction will commit. New transactions would miss a commit in the
+    /// future, and every other write of its keys would conflict with it.
     pub(crate) async fn check_commit_ts(&self, ts: Timestamp) -> Result<(), Failure> {
         self.check_written_ts(ts).await?;
         self.check_issued(ts).await

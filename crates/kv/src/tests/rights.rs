@@ -50,11 +50,13 @@ fn alice() -> Origin {
 }
 
 fn prewrite(node: &Node, key: &'static str, primary: &'static str) -> PrewriteRequest {
+    let start_version = Timestamp::new(node.clock.now_ms(), 0).get();
+    node.advance_oracle(start_version + 1);
     PrewriteRequest {
         context: node.context(LOW),
         mutations: vec![Mutation { key: key.into(), value: "v".into(), ..Default::default() }],
         primary_lock: primary.into(),
-        start_version: Timestamp::new(node.clock.now_ms(), 0).get(),
+        start_version,
         lock_ttl: 3000,
         ..Default::default()
     }

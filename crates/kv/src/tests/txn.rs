@@ -1,5 +1,7 @@
 //! Optimistic transactions.
 
+use std::time::Duration;
+
 use cribwork_proto::kvrpcpb::*;
 use cribwork_types::limits::{ANSWER_TOO_LARGE, REFUSED, VALUE_BYTES_MAX};
 
@@ -370,6 +372,43 @@ async fn no_request_commits_in_the_future() {
         }
     }
     assert_eq!(node.call(commit(&node, ts(10), ts(11), &["a"])).await.error, None);
+}
+
+/// An oracle at the node's clock, and its timestamp.
+fn oracle_at_the_clock(node: &Node) -> u64 {
+    let now = ts(node.clock.now_ms()) + 7;
+    node.advance_oracle(now);
+    now
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_just_ahead_of_the_oracle_waits_for_it() {
+    let node = Node::single_in_virtual_time().await;
+    let now = oracle_at_the_clock(&node);
+    let read = node.call(get(&node, "a", now + ts(500)));
+    let write = async {
+        node.service.scheduler.runtime.sleep(Duration::from_millis(100)).await;
+        let put = prewrite(&node, now, vec![mutation(Op::Put, "a", "x")]);
+        let written = node.call(PrewriteRequest { try_one_pc: true, ..put }).await;
+        assert!(written.one_pc_commit_ts < now + ts(1), "a commit moved into the future");
+        node.advance_oracle(now + ts(501));
+    };
+    assert_eq!(tokio::join!(read, write).0.value, "x");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_prewrite_cannot_ask_for_a_commit_in_the_future() {
+    let node = Node::single_in_virtual_time().await;
+    let now = oracle_at_the_clock(&node);
+    let put = prewrite(&node, now, vec![mutation(Op::Put, "a", "x")]);
+    let (put, later) = (PrewriteRequest { try_one_pc: true, ..put }, now + ts(5_000));
+    for request in [
+        PrewriteRequest { min_commit_ts: later, ..put.clone() },
+        PrewriteRequest { for_update_ts: later, pessimistic_actions: vec![0], ..put.clone() },
+        PrewriteRequest { start_version: later, ..put },
+    ] {
+        assert!(node.call(request).await.errors[0].abort.contains("is in the future"));
+    }
 }
 
 /// As after a restart, in a cluster whose clocks were once two hours ahead.

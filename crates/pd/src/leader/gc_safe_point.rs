@@ -286,10 +286,10 @@ mod tests {
             node.driver.gc_status().unwrap().target_ts
         };
         assert!(target_after(9) < last.get(), "the life time has not passed");
-        let async_commit = last.get() + 1;
-        assert_eq!(target_after(4), async_commit, "the safe point of an idle cluster stood still");
-        assert_eq!(target_after(15), async_commit, "the ranges were given work for nothing");
-        assert!(node.wait(node.driver.tso(1)).unwrap().get() > async_commit);
+        let (async_commit, target) = (last.get() + 1, target_after(4));
+        assert!(target >= async_commit, "the safe point of an idle cluster stood still");
+        assert_eq!(target_after(15), target, "the ranges were given work for nothing");
+        assert!(node.wait(node.driver.tso(1)).unwrap().get() > target);
     }
 
     #[test]

@@ -390,6 +390,8 @@ impl HeartbeatSender {
         let members = response.placement_members.iter().copied().map(StoreId).collect();
         self.parts.pd.observe_leader(StoreId(leader), members);
         self.parts.clock.observe(Timestamp::new(response.tso_physical_ms, 0));
+        // An idle oracle catches up with its clock at the next request.
+        self.parts.clock.observe_oracle(response.tso_physical_ms.max(response.time_ms));
         self.parts.pd.observe_leader_time(StoreId(leader), response.time_ms);
         if updated > 0
             && let Err(error) = self.parts.records.save_stores(&self.parts.addresses.all())

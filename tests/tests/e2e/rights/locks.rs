@@ -568,7 +568,7 @@ impl Locks {
         for is_batched in [false, true] {
             // The node accepts the timestamp if the request takes so long that it is no longer in the future.
             wait_until("a read in the future is refused", LIMIT, || {
-                let version = Timestamp::new(Timestamp(t.now()).physical_ms() + 900, 0).get();
+                let version = Timestamp::new(Timestamp(t.now()).physical_ms() + 60_000, 0).get();
                 let get = Call::of(request!(c, GetRequest { key: "a/none".into(), version }));
                 let text = t.send(&self.reader, &if is_batched { get.batched() } else { get }).text;
                 if text.contains("is in the future") { Ok(()) } else { Err(text) }
