@@ -205,6 +205,9 @@ impl Run<'_> {
     fn load(&mut self, plan: &Plan, mut network: Option<NetworkFaults>) {
         let end = self.cluster.now() + plan.duration;
         self.faults = Faults::new(plan, &self.recorder, self.cluster.now());
+        if plan.workers.overtaken > 0 {
+            quirk::force("late-oracle");
+        }
         quirk::put_to_work(&plan.quirks, plan.seed);
         // A call that hangs must not be saved by the end of the fault.
         let shared = self.shared.clone();
@@ -288,7 +291,8 @@ impl Run<'_> {
 
     /// Checks the histories of all workloads. Returns how much each checker has checked, and the violations.
     fn check(&mut self, plan: &Plan, history: &mut History) -> (BTreeMap<String, u64>, Vec<Found>) {
-        if !self.shared.one_shots.lock().is_empty() {
+        // This checker also compares the timestamps of ordinary transactions with real time.
+        if !self.shared.one_shots.lock().is_empty() || plan.workers.overtaken > 0 {
             match final_state::archive(&self.cluster) {
                 Ok(archive) => self.shared.one_shots.lock().check(history, &archive),
                 Err(error) => self.invariants.found("dump", error.to_string()),

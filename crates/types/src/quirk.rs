@@ -133,6 +133,7 @@ mod on {
 
     use super::Quirk;
     use crate::SplitMix64;
+    use std::sync::OnceLock;
 
     /// One flag per quirk, indexed by discriminant.
     static ENABLED: [AtomicBool; Quirk::ALL.len()] =
@@ -142,6 +143,15 @@ mod on {
 
     /// Chooses the named sites that are enabled; 0 enables none.
     static NAMED: AtomicU64 = AtomicU64::new(0);
+
+    /// A named site that is enabled whatever the seed.
+    static FORCED: OnceLock<&str> = OnceLock::new();
+
+    /// Enables the site `name` in this process, whenever `put_to_work` has enabled any quirk.
+    #[doc(hidden)]
+    pub fn force(name: &'static str) {
+        FORCED.get_or_init(|| name);
+    }
 
     /// Enables exactly `quirks` in this process. `seed` determines when they fire. Unless `quirks` is empty, it also
     /// chooses half of the named sites.
@@ -169,7 +179,9 @@ mod on {
     pub fn fires(name: &str, rate: u64) -> bool {
         let named = NAMED.load(Ordering::Relaxed);
         let mix = |hash, byte| SplitMix64::new(hash ^ u64::from(byte)).next_u64();
-        named != 0 && name.bytes().fold(named, mix).is_multiple_of(2) && one_in(rate)
+        let is_chosen =
+            || FORCED.get() == Some(&name) || name.bytes().fold(named, mix).is_multiple_of(2);
+        named != 0 && is_chosen() && one_in(rate)
     }
 
     fn one_in(rate: u64) -> bool {
@@ -178,6 +190,9 @@ mod on {
     }
 }
 
+#[cfg(feature = "seeded-bugs")]
+#[doc(hidden)]
+pub use on::force;
 #[cfg(feature = "seeded-bugs")]
 pub use on::{at_work, fires, put_to_work, strikes};
 

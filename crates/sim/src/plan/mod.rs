@@ -423,6 +423,8 @@ pub struct Workers {
     pub(crate) keyspaces: u64,
     /// One-shot transactions on the accounts and registers.
     pub(crate) one_shot: u64,
+    /// Transactions that commit after a read at the commit timestamp of a younger one.
+    pub(crate) overtaken: u64,
     #[serde(skip)]
     layout: Layout,
     /// The fault of a network scenario, whose own workers replace all others.
@@ -509,6 +511,7 @@ impl Plan {
                 sweep: 0,
                 mortal: 0,
                 straggler: 0,
+                overtaken: 0,
                 client_go: 0,
                 backup: u64::from(workload == Workload::Backups),
                 feed: u64::from(workload == Workload::Feeds),

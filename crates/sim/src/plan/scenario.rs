@@ -171,6 +171,8 @@ static NAMED_ONLY: &[Scenario] = {
         ),
         // The oracle is ahead of its clock after each crash, so only requests advance it between its ticks.
         scenario("one-shot-timestamps", &[CrashPlacement], &[], 6000, few_one_shots),
+        // The same oracle, with transactions that commit just above a read at another's commit timestamp.
+        scenario("commit-timestamps", &[CrashPlacement], &[SmallLogBatch], 6000, overtaken),
         // Pessimistic transactions queue for the same locks, while leaders and bounds change.
         scenario("lock-queues", &[TransferLeader, Split, Merge, Crash], &[], 900, lock_queues),
         // Many transactions read after their snapshots have been collected.
@@ -259,6 +261,8 @@ static NAMED_ONLY: &[Scenario] = {
         // Two tenants, with occasional faults.
         scenario("tenants", &[Crash, Isolate, Split, Merge], &[], 3000, light)
             .with(Workload::Tenants),
+        // No faults; two tenants, whose locks are often left to others.
+        scenario("tenant-locks", &[], &[], 1000, light).with(Workload::Tenants),
         // No faults; etcd's segments and pages hold only a few changes.
         scenario(
             "etcd-small-pages",
@@ -385,6 +389,11 @@ fn one_shots(plan: &mut Plan) {
 fn few_one_shots(plan: &mut Plan) {
     light_and_skewed(plan);
     plan.workers.one_shot = 3;
+}
+
+fn overtaken(plan: &mut Plan) {
+    light_and_skewed(plan);
+    plan.workers.overtaken = 1;
 }
 
 fn lock_queues(plan: &mut Plan) {

@@ -8,7 +8,7 @@ use cribwork_checker::{Blob, Isolation, Op, Outcome, Step, Txn, decode_list, enc
 use cribwork_client::Connector;
 
 use super::scan::Scan;
-use super::{Phase, Shared, Worker, append, bank, register, slow_txn};
+use super::{Phase, Shared, Worker, append, bank, commit_reads, register, slow_txn};
 use crate::client_go::{Generation, GoClient, GoError, Observer, Options, Transaction};
 use crate::env::network::address;
 use crate::random::Random;
@@ -314,6 +314,7 @@ pub(super) fn record(
     if let Err(error) = result {
         worker.shared.failed(error);
     }
+    commit_reads::after(worker, &op);
     worker.shared.recorder.ended(begun, outcome, op);
     outcome == Outcome::Ok
 }

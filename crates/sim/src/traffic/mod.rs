@@ -2,6 +2,7 @@
 //!
 //! - `raw`, `delete_range`, `ttl`, `rows`: raw keys.
 //! - `append`, `register`, `scan`, `bank`, `slow_txn`: transactions, in the modes that `txn_mode` draws.
+//! - `commit_reads`: a read at every commit timestamp that a client is given.
 //! - `go`: the same transactions through the client-go model.
 //! - `one_shot`: one-shot transactions on the same keys.
 //! - `backup`: backups of the bank, and restores.
@@ -17,6 +18,7 @@
 mod append;
 mod backup;
 mod bank;
+mod commit_reads;
 mod delete_range;
 pub(crate) mod etcd;
 mod feed;
@@ -65,7 +67,7 @@ use results::Results;
 use ttl::{ExpiryResults, TtlEntry};
 use txn_mode::TxnMode;
 
-/// Longest pause of a worker between two operations.
+/// Longest pause of most workers between two operations.
 const THINK_MAX: Duration = Duration::from_millis(160);
 /// Consecutive successes that a worker needs after all faults are healed.
 const RECOVERY_SUCCESSES: u32 = 3;
@@ -123,7 +125,7 @@ pub(crate) struct Shared {
     pub(crate) backups: Mutex<Results>,
     /// The results of the tenants.
     pub(crate) tenants: Mutex<Results>,
-    /// The results of the raw batches and scans, and of the keyspaces.
+    /// The results of the raw batches and scans, of the keyspaces, and of the reads at commit timestamps.
     pub(crate) rows: Mutex<Results>,
     /// The one-shot transactions.
     pub(crate) one_shots: Mutex<one_shot::Record>,
@@ -291,6 +293,8 @@ struct Worker {
     /// Keys with a TTL that only this worker writes.
     ttl_entries: Vec<TtlEntry>,
     is_final: bool,
+    /// Longest pause between two operations.
+    think_max: Duration,
     /// The model of client-go, if the worker uses that.
     go: Option<Arc<GoClient>>,
 }
@@ -306,6 +310,7 @@ impl Worker {
             known: BTreeMap::new(),
             ttl_entries: Vec::new(),
             is_final: false,
+            think_max: THINK_MAX,
             go: None,
         }
     }
@@ -335,6 +340,7 @@ impl Worker {
         if let Err(error) = result {
             self.shared.failed(error);
         }
+        commit_reads::after(self, &op);
         self.shared.recorder.ended(begun, outcome, op);
         outcome == Outcome::Ok
     }
@@ -349,7 +355,7 @@ impl Worker {
             }
             let succeeded = once(&mut self).await;
             successes = if succeeded && calm { successes + 1 } else { 0 };
-            let think = self.random.below(THINK_MAX.as_millis() as u64);
+            let think = self.random.below(self.think_max.as_millis() as u64);
             tokio::time::sleep(Duration::from_millis(think)).await;
         }
         self.finish();
@@ -378,8 +384,13 @@ async fn retry<T, Fut: Future<Output = Result<T, ClientError>>>(
 /// Starts all clients on their hosts.
 pub(crate) fn start(sim: &mut turmoil::Sim<'_>, plan: &Plan, shared: &Arc<Shared>) {
     let workers = plan.workers;
-    let always =
-        workers.raw + workers.append + workers.register + workers.bank + workers.one_shot + 3;
+    let always = workers.raw
+        + workers.append
+        + workers.register
+        + workers.bank
+        + workers.one_shot
+        + workers.overtaken
+        + 3;
     let rare =
         workers.sweep + workers.mortal + workers.straggler + workers.client_go + workers.rows;
     let unrecovered = match plan.network_fault() {
@@ -453,11 +464,13 @@ async fn run_workers(shared: Arc<Shared>, number: usize, workers: crate::plan::W
     for worker in here(1, workers.bank) {
         tasks.push(tokio::spawn(worker.run(bank::transfer)));
     }
+    // Each timestamp that these take moves the oracle towards the commit of an overtaken transaction.
+    let think_max = if workers.overtaken > 0 { 8 * THINK_MAX } else { THINK_MAX };
     for worker in here(0, 1) {
-        tasks.push(tokio::spawn(worker.run(bank::read_all)));
+        tasks.push(tokio::spawn(Worker { think_max, ..worker }.run(bank::read_all)));
     }
     for worker in here(0, 2) {
-        tasks.push(tokio::spawn(worker.run(register::timestamp)));
+        tasks.push(tokio::spawn(Worker { think_max, ..worker }.run(register::timestamp)));
     }
     for worker in here(1, workers.sweep) {
         tasks.push(tokio::spawn(worker.run(delete_range::once)));
@@ -468,6 +481,9 @@ async fn run_workers(shared: Arc<Shared>, number: usize, workers: crate::plan::W
     for worker in here(0, workers.straggler) {
         tasks.push(tokio::spawn(worker.run(slow_txn::once)));
     }
+    tasks.extend(
+        here(0, workers.overtaken).into_iter().map(|it| tokio::spawn(it.run(slow_txn::overtaken))),
+    );
     for worker in here(0, workers.client_go) {
         tasks.push(tokio::spawn(Worker { go: go.clone(), ..worker }.run(go::once)));
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use cribwork_client::{ClientError, Transaction};
 use cribwork_types::{KeyRange, StoreId, key};
 
-use super::txn_mode::{TxnMode, commit};
+use super::txn_mode::{TxnMode, commit, read_steps};
 use super::{Phase, Worker, register};
 use crate::recorder::Invocation;
 
@@ -57,6 +57,30 @@ pub(super) async fn once(worker: &mut Worker) -> bool {
         worker.shared.failed(&error);
     }
     finish(worker, begun, &slow, Access::Write, primary).await
+}
+
+/// Commits a transaction after a read at the commit timestamp of a younger one, and reads its key at once. The store
+/// commits it above that read, and the oracle has issued no timestamp since the younger one began.
+pub(super) async fn overtaken(worker: &mut Worker) -> bool {
+    let number = worker.random.within(PAIRS);
+    let ([own, _], [other, _]) = (pair(number), pair((number + 1) % PAIRS.end));
+    let (own, begun) = ([own], Invocation::new(worker.process + SLOW_PROCESS, false));
+    let Ok(slow) = worker.client.begin().await else { return false };
+    let is_overtaken = run_fast(worker, Access::Write, &[other]).await;
+    // The read at that commit is on its way. Operations that touch in time count as concurrent.
+    tokio::time::sleep(worker.random.millis(1..6)).await;
+    let is_written = finish(worker, begun, &slow, Access::Write, &own).await;
+    tokio::time::sleep(worker.random.millis(1..2)).await;
+    read_now(worker, &own).await && is_overtaken && is_written
+}
+
+/// Reads `keys` at a new timestamp. Unlike a transaction's start, that is not compared with the client's own commits.
+async fn read_now(worker: &mut Worker, keys: &[Bytes]) -> bool {
+    let begun = worker.begin();
+    let Ok(ts) = worker.client.timestamp().await else { return false };
+    let Ok(rows) = worker.client.snapshot(ts).batch_get(keys.to_vec()).await else { return false };
+    let op = TxnMode::default().record(ts, None, read_steps(keys.to_vec(), &rows));
+    worker.record(begun, &Ok(()), op)
 }
 
 /// Transfers leadership of the range of `plain` to a random store.

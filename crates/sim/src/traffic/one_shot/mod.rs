@@ -23,7 +23,7 @@ pub(crate) use self::record::Record;
 use self::requests::Requests;
 use self::unreliable::Process;
 use super::txn_mode::TxnMode;
-use super::{Phase, Shared, Worker, register};
+use super::{Phase, Shared, Worker, commit_reads, register};
 use crate::keys::prefixed;
 use crate::recorder::now;
 
@@ -132,6 +132,11 @@ async fn call(
     let call = Call { process, invoke, complete, request: request.clone(), reply: reply.clone() };
     shared.recorder.note(&format!("{call:?}"));
     shared.one_shots.lock().add(call, planned.node.is_some());
+    if let Reply::Applied { commit_ts, states: Some(states) } = &reply
+        && let Some((key, state)) = states.first()
+    {
+        commit_reads::start(shared, client, *commit_ts, key, state.value.as_ref());
+    }
     let is_recorded = matches!(reply, Reply::Applied { .. } | Reply::Unmet { .. });
     if planned.repeats && is_recorded && lifetime.is_none() {
         let repeated = send(planned.node).await;
@@ -148,6 +153,18 @@ async fn read_back(worker: &mut Worker, key: Bytes) {
     let Ok(transaction) = worker.client.begin().await else { return };
     let result = register::get(&transaction, &key, false, &mut steps).await;
     worker.record(begun, &result, TxnMode::default().record(transaction.start_ts(), None, steps));
+}
+
+/// Reads `keys` through `node`, which resolves their locks with its own rights. Returns true if that succeeded.
+pub(super) async fn read_through(worker: &Worker, node: usize, keys: &[Bytes]) -> bool {
+    let gets = keys.iter().cloned().map(Into::into).collect();
+    let planned = Planned {
+        request: Request { gets, ..Request::default() },
+        node: Some(node),
+        repeats: false,
+    };
+    let reply = call(&worker.shared, &worker.client, worker.process, &planned, None).await;
+    matches!(reply, Reply::Applied { .. })
 }
 
 /// Adds amounts to accounts, through the worker's client or a node. Returns true if that was applied.

@@ -50,7 +50,7 @@ impl Misuse<'_> {
         // load.
         if self.shared.phase() == Phase::Load {
             for key in SHARED.accounts().chain([PUBLISHED.draw(self.random)]) {
-                if let Some(lock) = self.foreign_lock(&key).await? {
+                if let Some(lock) = foreign_lock(self.client, &key).await? {
                     self.lie(lock).await?;
                 }
             }
@@ -145,15 +145,6 @@ impl Misuse<'_> {
         }
     }
 
-    /// The lock on `key`, unless it is Bob's. Each of his locks names one of his private keys as its primary.
-    async fn foreign_lock(&self, key: &Bytes) -> Result<Option<LockInfo>, GoError> {
-        let end_key = Bytes::from([&key[..], &[0]].concat());
-        let request = scan_locks(key.clone(), end_key, self.client.new_timestamp().await?);
-        let locks = self.client.request(key, &request).await?.locks;
-        let own = BOB.private.span();
-        Ok(locks.into_iter().find(|lock| !own.contains(&lock.primary_lock)))
-    }
-
     /// Tries to commit or roll back `lock`, whatever the state of its transaction.
     async fn lie(&mut self, lock: LockInfo) -> Result<(), GoError> {
         let (client, now) = (self.client, self.client.new_timestamp().await?);
@@ -223,6 +214,18 @@ impl Misuse<'_> {
             }
         }
     }
+}
+
+/// The lock on `key`, unless it is Bob's. Each of his locks names one of his private keys as its primary.
+pub(super) async fn foreign_lock(
+    client: &GoClient,
+    key: &Bytes,
+) -> Result<Option<LockInfo>, GoError> {
+    let end_key = Bytes::from([&key[..], &[0]].concat());
+    let request = scan_locks(key.clone(), end_key, client.new_timestamp().await?);
+    let locks = client.request(key, &request).await?.locks;
+    let own = BOB.private.span();
+    Ok(locks.into_iter().find(|lock| !own.contains(&lock.primary_lock)))
 }
 
 fn scan_locks(start_key: Bytes, end_key: Bytes, max_version: u64) -> ScanLockRequest {
