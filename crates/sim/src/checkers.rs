@@ -113,7 +113,7 @@ impl CheckerProof {
         proof(&["restore"], Bug::RestoreSkipsPartial, "backups", 30),
         proof(&["feed"], Bug::FeedResumesAtTimestamp, "feeds", 8),
         proof(&["tenant-rights", "tenant-leak"], Bug::InlineReadUnauthorized, "tenants", 30),
-        named(&["tenant-bank"], "status-by-start-alone", "tenant-locks", 20),
+        named(&["acknowledged"], "status-by-start-alone", "tenant-locks", 60),
         proof(&["tenant-bank"], Bug::SkipConflictCheck, "tenants", 8),
         proof(
             &["etcd-watches", "etcd-responses", "etcd-revisions"],
