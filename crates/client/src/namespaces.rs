@@ -165,9 +165,14 @@ impl NamespaceClient {
         &self,
         request: wire::UsersRequest,
     ) -> Result<wire::UsersResponse, ClientError> {
-        self.call("manage etcd users", Effect::Idempotent, request, |node, it| async move {
-            node.users(it).await
-        })
+        let reads = request.action() == wire::users_request::Action::Read;
+        let effect = if reads { Effect::Read } else { Effect::Idempotent };
+        self.call(
+            "manage etcd users",
+            effect,
+            request,
+            |node, it| async move { node.users(it).await },
+        )
         .await
     }
 

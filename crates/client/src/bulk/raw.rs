@@ -85,7 +85,10 @@ pub(super) async fn write(
                 Err(ClientError::Unknown { why, .. }) => {
                     failure.get_or_insert(ClientError::Timeout { what: WHAT, why: why.clone() });
                     let range = (route.descriptor.id, route.descriptor.epoch.version);
-                    lost.insert(range, Lost { route, changes: group, why });
+                    let lost =
+                        lost.entry(range).or_insert(Lost { route, changes: Vec::new(), why });
+                    lost.changes.extend(group);
+                    lost.changes.sort_unstable_by(|one, other| one.key.cmp(&other.key));
                 }
                 Err(error) => failure = Some(error),
             }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::Retry;
 use super::raw::{self, Change};
+use crate::channel::is_connection_code;
 use crate::raw::seconds;
 use crate::{Client, ClientError, Isolation, TransactOptions, Transaction, TransactionOptions};
 
@@ -180,8 +181,14 @@ fn raw_changes(rows: &[BulkRow], now: Duration) -> BTreeMap<(&'static str, bool)
     changes
 }
 
+/// True if a row may be the cause. A store that does not accept the connection has seen none.
 fn is_refusal(error: &ClientError) -> bool {
-    matches!(error, ClientError::Invalid { .. } | ClientError::Refused { retryable: false, .. })
+    match error {
+        ClientError::Refused { server_code, retryable, .. } => {
+            !retryable && !is_connection_code(server_code)
+        }
+        error => matches!(error, ClientError::Invalid { .. }),
+    }
 }
 
 /// Adds the key to the text of a refusal.

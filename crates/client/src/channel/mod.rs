@@ -24,8 +24,8 @@ pub use grpc::{Dial, GrpcConnector};
 #[doc(hidden)]
 pub use keyspace::KeyspaceChannel;
 pub use namespaces::NamespaceChannel;
-pub(crate) use traits::DENIED;
 pub use traits::{
     AdminChannel, ChannelError, Command, CommandResponse, Connector, Members, PdChannel,
     RangeLocation, StoreAddress, StoreChannel, UnaryRequest, UnaryResponse,
 };
+pub(crate) use traits::{DENIED, is_connection_code};

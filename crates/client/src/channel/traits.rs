@@ -76,9 +76,13 @@ impl ChannelError {
 
     /// True if one server and this client do not accept each other. Another server may.
     pub(crate) fn is_of_connection(&self) -> bool {
-        self.is_wrong_cluster()
-            || matches!(self, ChannelError::Refused { code, .. } if is_tls_code(code) || code == NOT_SERVED)
+        matches!(self, ChannelError::Refused { code, .. } if is_connection_code(code))
     }
+}
+
+/// True for the codes with which a server and this client do not accept each other.
+pub(crate) fn is_connection_code(code: &str) -> bool {
+    is_tls_code(code) || code == NOT_SERVED || code == WRONG_CLUSTER
 }
 
 /// Store requests that the batch stream does not support.

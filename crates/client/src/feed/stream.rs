@@ -252,7 +252,12 @@ impl Feed {
         let after = Some(self.position.clone().into());
         let request = wire::FollowRequest { after, ..self.request.clone() };
         self.nodes
-            .call(WHAT, Effect::Read, request, |node, request| async move { node.follow(request).await })
+            .call(
+                WHAT,
+                Effect::Read,
+                request,
+                |node, request| async move { node.follow(request).await },
+            )
             .await
     }
 

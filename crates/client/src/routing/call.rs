@@ -132,9 +132,11 @@ impl Call {
     }
 
     /// Builds the error for a permanent refusal. That concerns only the last attempt, so after a lost one the outcome
-    /// stays unknown.
+    /// stays unknown. A refusal of the feed describes the cursor as it is now, so its consumer needs it in any case.
     pub(crate) fn refusal_error(&self, refusal: ChannelError) -> ClientError {
-        match self.may_have_applied() {
+        let is_of_feed =
+            matches!(&refusal, ChannelError::Refused { code, .. } if code.starts_with("CW-FEED-"));
+        match self.may_have_applied() && !is_of_feed {
             true => ClientError::Unknown {
                 what: self.what,
                 why: format!("a repeat was refused: {refusal}"),

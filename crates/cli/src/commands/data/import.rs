@@ -19,7 +19,7 @@ use super::progress::Progress;
 use crate::args::{Family, Format, ImportOptions};
 use crate::context::Context;
 use crate::context::deadline::{Kind, within};
-use crate::output::failure::{Failure, exit};
+use crate::output::failure::Failure;
 use crate::output::{line, note, print_fields, warn};
 
 /// A batch is full at either limit.
@@ -214,5 +214,5 @@ fn write_failure(error: BulkError, api: Api, lines: &[u64], before: u64) -> Fail
     if let Some(last) = lines[row + 1..].last().filter(|_| api != Api::Txn) {
         message += &format!(", and later rows up to line {last} may be");
     }
-    Failure { message, exit: exit::FAILED, ..Failure::from(error) }
+    Failure { message, ..Failure::from(error) }
 }
