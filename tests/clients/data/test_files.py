@@ -62,6 +62,27 @@ def test_no_cell_is_a_formula_whatever_separator_is_assumed(cli: Cli, name: str,
         assert [cell for cell in cells if cell.lstrip().startswith(tuple("=+-@"))] == []
 
 
+def test_another_program_reads_the_numbers_and_is_warned_of_the_rest(cli: Cli) -> None:
+    cli.fill("txn", {b"a": b"-12.50", b"b": b"-25000000000", b"c": b"=1"})
+    result = cli.run("txn", "export", "--format=csv")
+    assert [row["value"] for row in csv.DictReader(io.StringIO(result.stdout.decode()))] == [
+        "-12.50",
+        "-25000000000",
+        "'=1",
+    ]
+    assert b'formula in 1 cell, at the key "c"' in result.stderr
+
+
+def test_a_repeated_key_is_named_however_far_apart_its_rows_are(cli: Cli, tmp_path: Path) -> None:
+    """The keys are long, so that they exceed the memory in which the import compares them."""
+    rows = b"key,value\nz,first\n" + b"".join(b"%04000d,\n" % number for number in range(1500)) + b"z,last\n"
+    assert 'line 1503: the key "z" is also on line 2' in cli.stderr(0, "kv", "import", stdin=rows)
+    assert cli("kv", "get", "z", "--raw") == b"last"
+    command, env = cli.command("kv", "import", "--dry-run"), {**environment(), "TMPDIR": str(tmp_path / "missing")}
+    result = subprocess.run(command, input=rows, env=env, capture_output=True, timeout=PATIENCE, check=True)
+    assert b"were not checked for repeated keys: cannot write a file in TMPDIR" in result.stderr
+
+
 def test_a_failed_export_keeps_the_old_file(cli: Cli, tmp_path: Path) -> None:
     (file := tmp_path / "rows.json").write_text("old")
     cli("kv", "put", "a", "1", "--ttl=1h")

@@ -60,7 +60,9 @@ pub(crate) use self::rights::{RightName, RoleCommand, RoleRight, SpaceName, User
 pub(crate) use self::rule::{RuleCommand, RuleSet};
 pub(crate) use self::start::{NodeFlags, Serve, Start};
 pub(crate) use self::tikv::{Tikv, TikvCopy};
-pub(crate) use self::transfer::{Compression, ExportOptions, FileFormat, ImportOptions, Spaces};
+pub(crate) use self::transfer::{
+    Compression, ExportOptions, FileFormat, ImportOptions, Spaces, SuspectRows,
+};
 pub(crate) use self::workload::{FeedLatency, Workload};
 
 const NODES_MAX: i64 = 16;

@@ -10,8 +10,8 @@ use crate::args::{AllowEmpty, parse};
 
 pub(super) const EXPORT_HELP: &str = "\
 By default, prints one JSON object per key: {\"key\":\"a\",\"value\":\"1\"}. Binary data uses key_hex and value_hex
-instead. `import` reads every format back without loss. Cells of CSV and TSV are escaped so that a
-spreadsheet does not run them as formulas.
+instead. `import` reads every format back without loss. In CSV and TSV, text that a spreadsheet would
+run as a formula gets an apostrophe, and the export warns about it.
 
 `txn export` reads a consistent snapshot. `kv export` does not; it covers all column families unless --cf
 selects one, and adds cf and ttl (remaining seconds) where they apply. --timeout applies to each request.
@@ -61,6 +61,13 @@ pub(crate) enum Compression {
 pub(crate) enum Spaces {
     Keep,
     Trim,
+}
+
+/// What happens to a row of a table that does not look like data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum SuspectRows {
+    Keep,
+    Skip,
 }
 
 #[derive(Clone, Debug, Default, Args)]
@@ -115,6 +122,9 @@ pub(crate) struct ImportOptions {
     /// separator, otherwise stop]
     #[arg(long, value_enum, value_name = "CHOICE")]
     pub(crate) spaces: Option<Spaces>,
+    /// CSV and TSV: what to do with rows that look like units, rules, totals or a repeated header [default: stop]
+    #[arg(long, value_enum, value_name = "CHOICE")]
+    pub(crate) suspect_rows: Option<SuspectRows>,
     /// CSV and TSV: quotation marks are ordinary characters
     #[arg(long)]
     pub(crate) no_quotes: bool,

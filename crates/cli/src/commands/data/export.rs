@@ -13,7 +13,7 @@ use cribwork_types::KeyRange;
 use tokio::sync::{mpsc, oneshot};
 
 use super::destination::Destination;
-use super::formats::{Row, Writer};
+use super::formats::{Row, Warnings, Writer};
 use super::progress::Progress;
 use super::{Api, raw};
 use crate::args::time::Time;
@@ -23,7 +23,7 @@ use crate::context::consent::empty_source;
 use crate::context::deadline::{Kind, within};
 use crate::context::signals::Signals;
 use crate::output::failure::Failure;
-use crate::output::note;
+use crate::output::{note, warn};
 
 const QUEUED_PAGES_MAX: usize = 1;
 const BUFFER_BYTES: usize = 256 << 10;
@@ -87,7 +87,7 @@ pub(super) async fn export(
         let rows = pages.progress.rows();
         drop(pages);
         match written.await.unwrap_or_else(|error| Err(std::io::Error::other(error))) {
-            Ok(()) => {}
+            Ok(warnings) => warnings.iter().for_each(|warning| warn(&context.global, warning)),
             // The reader has closed the pipe, as in `export | head`.
             Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(()),
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {
@@ -220,7 +220,7 @@ async fn write_parts(
     destination: Destination,
     options: ExportOptions,
     api: Api,
-) -> std::io::Result<()> {
+) -> std::io::Result<Warnings> {
     let mut writer =
         Writer::new(BufWriter::with_capacity(BUFFER_BYTES, destination), &options, api)?;
     // A file that is longer than an export without rows holds data.
@@ -231,9 +231,12 @@ async fn write_parts(
                 spares_longer &= rows.is_empty();
                 rows.iter().try_for_each(|row| writer.write(row))?;
             }
-            Part::End => return writer.finish()?.into_inner()?.finish(spares_longer),
+            Part::End => {
+                let warnings = writer.warnings();
+                return writer.finish()?.into_inner()?.finish(spares_longer).map(|()| warnings);
+            }
         }
         writer.flush()?;
     }
-    Ok(())
+    Ok(writer.warnings())
 }

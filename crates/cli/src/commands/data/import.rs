@@ -94,7 +94,7 @@ fn start_reading(
 ) -> mpsc::Receiver<Batch> {
     let (batches, queue) = mpsc::channel(QUEUED_BATCHES_MAX);
     let read = async move {
-        let mut reader = Reader::new(source, options);
+        let mut reader = Reader::new(source, api, options);
         loop {
             let batch = read_batch(&mut reader, api);
             let is_last = batch.end.is_some();

@@ -59,6 +59,10 @@ pub(super) fn parse_script(source: impl Read, hex: bool) -> Result<Vec<Operation
         let Some(words) = shlex::split(line) else {
             break "unclosed quote".to_owned();
         };
+        // A comment would hide all later lines of a file whose lines end with CR.
+        if line.contains('\r') && !words.iter().any(|word| word.contains('\r')) {
+            break "a line ends with CR alone; save the script with LF or CRLF".to_owned();
+        }
         match parse_words(&words, hex) {
             // `put k a delete b` is more likely an unquoted value than two operations.
             Ok(parsed) if parsed.len() > 1 => break "more than one operation".to_owned(),
@@ -138,6 +142,7 @@ mod tests {
         for (script, message) in [
             ("get a\nput b", "line 2: put takes a key and a value"),
             ("\n\nput b 'c", "line 3: unclosed quote"),
+            ("put a 1 # first\rput b 2\r", "line 1: a line ends with CR alone"),
             ("add a", "line 1: add takes a key and an integer"),
             ("at-least a 1.5", "line 1: at-least: \"1.5\" is not an integer"),
             ("add a 9223372036854775808", "line 1: add: \"9223372036854775808\" is not"),

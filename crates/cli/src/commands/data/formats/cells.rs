@@ -107,6 +107,11 @@ impl Splitter {
         Ok(())
     }
 
+    /// The number of finished cells.
+    pub(super) fn count(&self) -> usize {
+        self.cells.len()
+    }
+
     /// The cells of a complete row.
     pub(super) fn cells(&self) -> Result<Vec<Cell<'_>>, Problem> {
         let cell = |(range, is_quoted): &(Range<usize>, bool)| {

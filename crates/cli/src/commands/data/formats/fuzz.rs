@@ -36,7 +36,8 @@ fn exported_rows() {
             }
             // A spreadsheet that expects semicolons sees no quoted cells.
             let csv = write(&rows, FileFormat::Csv, false).unwrap();
-            let is_number = String::from_utf8_lossy(bytes).parse::<f64>().is_ok();
+            let is_number =
+                String::from_utf8_lossy(bytes).replace(['.', ',', '%'], "").parse::<f64>().is_ok();
             for cell in csv.split([';', '\t', '\r', '\n']) {
                 assert!(
                     is_number

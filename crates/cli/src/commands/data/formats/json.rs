@@ -4,11 +4,14 @@
 //! ends, by its brackets and strings alone, and `object` has the library parse it.
 
 mod object;
+mod wrapper;
 
+use cribwork_types::mutant;
 use memchr::memchr3;
 
 use self::object::Object;
 pub(super) use self::object::compact;
+use self::wrapper::{OWN_LIST_HINT, Wrapper};
 use super::text::Text;
 use super::{Problem, Row, Warnings, record};
 use crate::args::parse::excerpt;
@@ -16,10 +19,14 @@ use crate::args::{FileFormat, ImportOptions};
 
 const SYNTAX_HINT: &str =
     r#"each row is an object like {"key":"a","value":"1"}; for a table, pass --format csv"#;
+/// How much of an object is read to tell whether its list holds rows, before any of them is returned.
+const LOOK_AHEAD_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Default)]
 pub(super) struct JsonRows {
     array: Option<Array>,
+    /// The last row is a change from `feed follow`.
+    pub(super) is_change: bool,
 }
 
 /// An array of rows that has been opened.
@@ -30,27 +37,6 @@ struct Array {
     wrapper: Option<(Wrapper, Vec<u8>)>,
 }
 
-/// An object whose rows are in one of its fields.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Wrapper {
-    /// The `kvs` of `etcdctl get`.
-    Etcd,
-    /// The `reads` of `txn apply`.
-    Apply,
-}
-
-impl Wrapper {
-    /// Recognises a wrapper by the text up to an array among its fields.
-    fn of(text: &[u8]) -> Option<Self> {
-        let name = text.strip_suffix(b"[")?.trim_ascii_end().strip_suffix(b":")?.trim_ascii_end();
-        match name {
-            name if name.ends_with(br#""kvs""#) => Some(Self::Etcd),
-            name if name.ends_with(br#""reads""#) => Some(Self::Apply),
-            _ => None,
-        }
-    }
-}
-
 impl JsonRows {
     pub(super) fn next(
         &mut self,
@@ -58,31 +44,47 @@ impl JsonRows {
         options: &ImportOptions,
         warnings: &mut Warnings,
     ) -> Result<Option<Row>, Problem> {
-        while self.find_object(text, warnings)? {
+        while self.find_object(text, options, warnings)? {
             let may_wrap = self.array.is_none() && options.key_field.is_none();
-            if let Some(wrapper) = take_object(text, 0, may_wrap)? {
-                // Before any row of the array is written: it may be a field of the user's own.
-                let start = [text.row.as_slice(), b"]}".as_slice()].concat();
-                Object::parse(&start, text.row_line)?.check_wrapper(warnings)?;
-                self.array =
-                    Some(Array { has_rows: false, wrapper: Some((wrapper, text.row.clone())) });
-                continue;
+            if take_object(text, 0, if may_wrap { Until::List } else { Until::End })? {
+                if let Some(wrapper) = wrapper_ahead(text, options)? {
+                    let wrapper = Some((wrapper, text.row.clone()));
+                    self.array = Some(Array { has_rows: false, wrapper });
+                    continue;
+                }
+                take_object(text, 2, Until::End)?;
             }
-            let is_etcd = options.format == Some(FileFormat::Etcd)
-                || matches!(self.array, Some(Array { wrapper: Some((Wrapper::Etcd, _)), .. }));
             let object = Object::parse(&text.row, text.row_line)?;
+            let wrapper =
+                self.array.as_mut().and_then(|it| it.wrapper.as_mut()).map(|it| &mut it.0);
+            let is_etcd = options.format == Some(FileFormat::Etcd)
+                || wrapper.as_deref().is_some_and(|it| *it != Wrapper::Apply);
             let row = match options.key_field {
                 None if object.has_no_row() => continue,
-                None if is_etcd || object.is_etcd_pair() => object.etcd_row(warnings)?,
+                None if is_etcd || object.is_etcd_pair() => object.etcd_row(options, warnings)?,
                 _ => object.row(options)?,
             };
+            if let Some(wrapper @ Wrapper::Unproven) = wrapper {
+                // Words like `name` and `user` are valid base64 too.
+                if !object.shows_base64() && !mutant!("own-list-decoded") {
+                    let why = "cannot tell whether the list in kvs is etcd's, which has base64, or has plain text";
+                    return Err(Problem::new(why, OWN_LIST_HINT));
+                }
+                *wrapper = Wrapper::Etcd;
+            }
+            self.is_change = object.is_printed(options) && object.get("commit_ts").is_some();
             return record::finish(row, options).map(Some);
         }
         Ok(None)
     }
 
     /// Moves past brackets and commas to the start of the next object. Returns false at the end of the input.
-    fn find_object(&mut self, text: &mut Text, warnings: &mut Warnings) -> Result<bool, Problem> {
+    fn find_object(
+        &mut self,
+        text: &mut Text,
+        options: &ImportOptions,
+        warnings: &mut Warnings,
+    ) -> Result<bool, Problem> {
         loop {
             let next = text.skip_whitespace()?;
             match (&mut self.array, next) {
@@ -92,7 +94,7 @@ impl JsonRows {
                     text.take(1)?;
                     self.array = Some(Array::default());
                 }
-                (Some(_), Some(b']')) => self.close_array(text, warnings)?,
+                (Some(_), Some(b']')) => self.close_array(text, options, warnings)?,
                 (Some(array), Some(b'{')) if !array.has_rows => {
                     array.has_rows = true;
                     return Ok(true);
@@ -113,15 +115,34 @@ impl JsonRows {
     }
 
     /// Takes the closing bracket, and checks the wrapper as if its array were empty.
-    fn close_array(&mut self, text: &mut Text, warnings: &mut Warnings) -> Result<(), Problem> {
+    fn close_array(
+        &mut self,
+        text: &mut Text,
+        options: &ImportOptions,
+        warnings: &mut Warnings,
+    ) -> Result<(), Problem> {
         let Some((_, start)) = self.array.take().and_then(|array| array.wrapper) else {
             return text.take(1);
         };
         // On one line, so that the lines of an error count from the bracket.
         text.row.extend(start.iter().map(|byte| if *byte == b'\n' { b' ' } else { *byte }));
-        take_object(text, 2, false)?;
-        Object::parse(&text.row, text.row_line)?.check_wrapper(warnings)
+        take_object(text, 2, Until::End)?;
+        Wrapper::check_end(&Object::parse(&text.row, text.row_line)?, options, warnings)
     }
+}
+
+/// Judges the object whose text has been taken up to the bracket of a list.
+fn wrapper_ahead(text: &mut Text, options: &ImportOptions) -> Result<Option<Wrapper>, Problem> {
+    let (start, line) = ([text.row.as_slice(), b"]}"].concat(), text.row_line);
+    let start = Object::parse(&start, line)?;
+    Ok(text.look_ahead(|text| {
+        // The reader meets a problem again, after the rows before it.
+        let taken = take_object(text, 2, Until::Bytes(text.row.len() + LOOK_AHEAD_BYTES_MAX));
+        match taken.and_then(|_| Object::parse(&text.row, line)) {
+            Ok(whole) => Wrapper::of(&whole, options),
+            Err(_) => Wrapper::of_start(&start, &text.row, options),
+        }
+    }))
 }
 
 fn unexpected(text: &mut Text, expected: &str) -> Problem {
@@ -133,19 +154,28 @@ fn unexpected(text: &mut Text, expected: &str) -> Problem {
     Problem::new(format!("expected {expected}, but found {found}"), SYNTAX_HINT)
 }
 
-/// Takes text until `depth` open brackets and all new ones are closed, or until the array of a wrapper opens. It also
-/// stops where the text is certainly invalid, which the parser then reports.
-fn take_object(text: &mut Text, depth: usize, may_wrap: bool) -> Result<Option<Wrapper>, Problem> {
+/// Where `take_object` stops before the end of the object.
+#[derive(Clone, Copy)]
+enum Until {
+    End,
+    /// At the bracket of a list that may hold rows.
+    List,
+    /// When the row has about this length.
+    Bytes(usize),
+}
+
+/// Takes text until `depth` open brackets and all new ones are closed. It also stops where the text is certainly
+/// invalid, which the parser then reports. Returns true if it stopped because of `until`.
+fn take_object(text: &mut Text, depth: usize, until: Until) -> Result<bool, Problem> {
     let mut scanner = Scanner { depth, ..Scanner::default() };
     loop {
         let (count, stop) = scanner.scan(text.ahead()?);
         text.take(count)?;
-        match stop {
-            Some(Stop::Array) if may_wrap && let Some(wrapper) = Wrapper::of(&text.row) => {
-                return Ok(Some(wrapper));
-            }
-            Some(Stop::End) => return Ok(None),
-            _ if count == 0 => return Ok(None),
+        match (stop, until) {
+            (Some(Stop::End), _) => return Ok(false),
+            _ if count == 0 => return Ok(false),
+            (Some(Stop::Array), Until::List) if Wrapper::may_open(&text.row) => return Ok(true),
+            (_, Until::Bytes(limit)) if text.row.len() >= limit => return Ok(true),
             _ => {}
         }
     }

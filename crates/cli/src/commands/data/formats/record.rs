@@ -41,7 +41,13 @@ const NAMES: [(&str, Field); 7] = [
 
 impl Field {
     pub(super) fn named(name: &str, options: &ImportOptions) -> Option<Self> {
-        let is = |wanted: &str| wanted.eq_ignore_ascii_case(name);
+        // A name that spans lines is also found by its words on one line.
+        let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
+        let spans_lines = name.contains('\n');
+        let is = |wanted: &str| match spans_lines {
+            true => words(wanted).eq_ignore_ascii_case(&words(name)),
+            false => wanted.eq_ignore_ascii_case(name),
+        };
         match &options.key_field {
             Some(key) if is(key) => Some(Self::Key),
             Some(_) => options.value_field.as_deref().is_some_and(is).then_some(Self::Value),

@@ -17,12 +17,12 @@ const DATE_CHARS_MAX: usize = 40;
 const DATE_WORDS: &str =
     "january february march april may june july august september october november december am pm";
 
-/// Puts an apostrophe before everything that could start a formula.
+/// Puts an apostrophe before everything that could start a formula. A number is no formula.
 ///
 /// A spreadsheet that expects another separator ignores the quotes around a cell, so a formula may also start after
 /// such a separator, or after a line break.
 pub(super) fn disarmed(text: &str, separator: char) -> Cow<'_, str> {
-    if !text.contains(FORMULA_STARTS) || is_plain_number(text) {
+    if !text.contains(FORMULA_STARTS) || is_number(text) {
         return text.into();
     }
     let (mut safe, mut may_start) = (String::with_capacity(text.len() + 1), true);
@@ -69,6 +69,18 @@ pub(super) fn shows(cell: &str, bytes: &[u8]) -> bool {
         kept
     };
     cell.is_empty() || cell == text || comparable(cell) == comparable(text)
+}
+
+/// True for digits with an optional sign, marks between them, exponent and percent sign, such as `-1,250.00`.
+fn is_number(text: &str) -> bool {
+    let has_digits = |text: &str, marks: &[u8]| {
+        let rest = text.strip_prefix(['+', '-']).unwrap_or(text);
+        rest.bytes().any(|byte| byte.is_ascii_digit())
+            && rest.bytes().all(|byte| byte.is_ascii_digit() || marks.contains(&byte))
+    };
+    let text = text.strip_suffix('%').unwrap_or(text);
+    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+    has_digits(mantissa, b".,") && has_digits(exponent, b"")
 }
 
 /// True for a number that a spreadsheet saves as it was.

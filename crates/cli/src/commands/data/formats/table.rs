@@ -1,10 +1,15 @@
-//! Reads the rows of CSV and TSV. `header` finds the separator and the meaning of the columns.
+//! Reads the rows of CSV and TSV. `header` finds the separator and the meaning of the columns, and `screen`
+//! the rows that are not data.
 
 mod header;
+mod meaning;
+mod screen;
 
+use cribwork_types::mutant;
 use serde_json::Value;
 
 use self::header::Header;
+use self::screen::Screen;
 use super::cells::{Cell, QUOTE_HINT, Splitter};
 use super::record::{self, Field, Record, invalid};
 use super::text::{BOM, Text};
@@ -14,15 +19,23 @@ use crate::args::{ImportOptions, Spaces};
 
 /// The most empty rows in succession, which is the height of an Excel sheet.
 const EMPTY_ROWS_MAX: u64 = 1 << 20;
-/// What spreadsheets call a row of sums.
-const TOTALS: [&str; 6] = ["Total", "TOTAL", "Totals", "Total:", "Grand Total", "Sum"];
 
 #[derive(Default)]
 pub(super) struct TableRows {
     /// Known after the first call.
-    layout: Option<(Header, Splitter)>,
-    /// The line of a row that the splitter holds, and that has not been returned yet.
-    pending: Option<u64>,
+    table: Option<Table>,
+}
+
+/// Reads one row ahead, because the next row helps to tell whether a row is data.
+struct Table {
+    header: Header,
+    screen: Screen,
+    current: Splitter,
+    ahead: Splitter,
+    /// Whether `ahead` holds a row, and the line of that row or problem.
+    found: (Result<bool, Problem>, u64),
+    /// How many more cells than the header each row has.
+    padding: Option<usize>,
 }
 
 impl TableRows {
@@ -32,40 +45,80 @@ impl TableRows {
         options: &ImportOptions,
         warnings: &mut Warnings,
     ) -> Result<Option<Row>, Problem> {
-        if self.layout.is_none()
+        if self.table.is_none()
             && let Some(header) = Header::find(text, options, warnings)?
         {
-            let mut splitter = Splitter::new(header.separator, options);
+            let [current, mut ahead] = [(); 2].map(|()| Splitter::new(header.separator, options));
             // Without a header, the line that showed the separator is data.
-            if !options.columns.is_empty() && split_row(text, &mut splitter)? {
-                self.pending = Some(text.row_line);
-            }
-            self.layout = Some((header, splitter));
+            let has_row = !options.columns.is_empty() && split_row(text, &mut ahead)?;
+            let found = (Ok(has_row || next_row(text, &mut ahead)?), text.row_line);
+            let screen = Screen::new(&header, options.suspect_rows);
+            self.table = Some(Table { header, screen, current, ahead, found, padding: None });
         }
-        let Some((header, splitter)) = &mut self.layout else { return Ok(None) };
-        match self.pending.take() {
-            Some(line) => text.row_line = line,
-            None if next_row(text, splitter)? => {}
-            None => return Ok(None),
+        let Some(table) = &mut self.table else { return Ok(None) };
+        let next = table.next(text, options);
+        if !matches!(next, Ok(Some(_))) {
+            table.screen.report(warnings);
         }
-        let cells = splitter.cells()?;
-        if header.is_repeated_in(&cells) {
-            let hint =
-                "remove the line; if it is data, quote its cells differently from the header's";
-            return Err(Problem::new("the row repeats the header", hint));
-        }
-        let row = to_row(header, &cells, options)?;
-        if !cells[0].is_quoted && TOTALS.contains(&cells[0].text) {
-            let line = text.row_line;
-            self.pending = next_row(text, splitter)?.then_some(text.row_line);
-            text.row_line = line;
-            if self.pending.is_none() {
-                let hint = "remove the line; if it is data, put its first cell in quotes";
-                return Err(Problem::new("the last row looks like a row of totals", hint));
-            }
-        }
-        Ok(Some(row))
+        next
     }
+}
+
+impl Table {
+    fn next(&mut self, text: &mut Text, options: &ImportOptions) -> Result<Option<Row>, Problem> {
+        loop {
+            let (found, line) = self.found.clone();
+            text.row_line = line;
+            if !found? {
+                return Ok(None);
+            }
+            std::mem::swap(&mut self.current, &mut self.ahead);
+            self.found = (next_row(text, &mut self.ahead), text.row_line);
+            text.row_line = line;
+            let next = || match self.found.0 {
+                Ok(true) => self.ahead.cells().ok(),
+                Ok(false) => None,
+                Err(_) => Some(Vec::new()),
+            };
+            let cells = self.current.cells()?;
+            if self.screen.admits(&self.header, line, &cells, &next)? {
+                check_width(&self.header, &cells, &mut self.padding)?;
+                return to_row(&self.header, &cells, options).map(Some);
+            }
+        }
+    }
+}
+
+/// Refuses a row whose cells may be in the wrong columns.
+///
+/// An empty cell beyond the header counts too: a separator within a value pushes an empty last cell there. Only in a
+/// table of two columns, where that would leave no value, may all rows end with the same number of extra separators.
+fn check_width(
+    header: &Header,
+    cells: &[Cell<'_>],
+    padding: &mut Option<usize>,
+) -> Result<(), Problem> {
+    let (named, count) = (header.columns.len(), cells.len());
+    let fits_names = cells.get(named..).is_some_and(|rest| rest.iter().all(Cell::is_blank));
+    let extra = count.saturating_sub(header.width);
+    let usual = *padding.get_or_insert(if named == 2 { extra } else { 0 });
+    if fits_names && (extra == usual || mutant!("extra-cell-dropped")) {
+        return Ok(());
+    }
+    let (expected, hint) = match fits_names {
+        true => (
+            header.width + usual,
+            "put quotes around a cell that has a separator; if rows end with a separator, end the header with one too",
+        ),
+        false => (
+            named,
+            "put quotes around a cell that has a separator or a line break, and remove lines that are not data",
+        ),
+    };
+    let first = excerpt(cells[0].text);
+    let why =
+        format!("expected {expected} cells, but the row that starts with {first} has {count}");
+    Err(Problem::new(why, hint))
 }
 
 /// Begins a row with the next line that is not blank. `since` is the last line that had data. Returns false at the end.
@@ -113,14 +166,6 @@ fn split_row(text: &mut Text, splitter: &mut Splitter) -> Result<bool, Problem> 
 }
 
 fn to_row(header: &Header, cells: &[Cell<'_>], options: &ImportOptions) -> Result<Row, Problem> {
-    let width = header.columns.len();
-    if cells.get(width..).is_none_or(|extra| !extra.iter().all(Cell::is_blank)) {
-        let (count, first) = (cells.len(), excerpt(cells[0].text));
-        let why =
-            format!("expected {width} cells, but the row that starts with {first} has {count}");
-        let hint = "put quotes around a cell that has a separator or a line break, and remove lines that are not data";
-        return Err(Problem::new(why, hint));
-    }
     let (mut record, mut members) = (Record::default(), Vec::new());
     for (column, cell) in header.columns.iter().zip(cells) {
         match column.field {

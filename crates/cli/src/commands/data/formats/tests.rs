@@ -35,7 +35,7 @@ fn reader(source: impl Read + Send + 'static, flags: &str) -> Reader {
     let words = ["import"].into_iter().chain(flags.split_whitespace());
     let options =
         if flags.is_empty() { ImportOptions::default() } else { Flags::parse_from(words).options };
-    Reader::new(Box::new(source), options)
+    Reader::new(Box::new(source), Api::Raw(None), options)
 }
 
 fn drain(reader: &mut Reader) -> Result<Vec<Row>, String> {
@@ -106,6 +106,34 @@ pub(super) fn layouts() -> Vec<(&'static str, String, &'static str)> {
         ("another column", CSV.replace('\n', ",note\n"), "--ignore-unknown"),
         ("other names", CSV.replace("key,value", "id,name"), "--key-field id --value-field name"),
         ("no header", CSV.replace("key,value\n", ""), "--columns key,value"),
+        ("a separator after each row", "key,value\na,Zoë,\nb,\"x, \"\"y\"\"\",\n".into(), ""),
+        (
+            "a header on several lines",
+            "Users\n\"Last\n\nnote\",key,value\n,a,Zoë\n,b,\"x, \"\"y\"\"\"\n".into(),
+            "--ignore-unknown",
+        ),
+        ("a stray quote in a title", format!("\"Users, 2030\n{CSV}"), ""),
+        (
+            "no header, and a long first row",
+            "\"x\ny\";a;Zoë\n;b;x, \"y\"\n".into(),
+            "--columns ,key,value --ignore-unknown",
+        ),
+        (
+            "no header, and a long last cell",
+            "a;Zoë;\"x\ny\"\nb;x, \"y\";\n".into(),
+            "--columns key,value,note --ignore-unknown",
+        ),
+        (
+            "Markdown",
+            "| key | value |\n|:--|--:|\n| a | Zoë |\n| b | x, \"y\" |\n".into(),
+            "--suspect-rows skip",
+        ),
+        (
+            "psql",
+            " key | value\n-----+------\n a   | Zoë\n b   | x, \"y\"\n(2 rows)\n".into(),
+            "--suspect-rows skip",
+        ),
+        ("two files", CSV.replace("\nb", "\nkey,value\nb"), "--suspect-rows skip"),
         ("JSON lines", format!("{A}\n{B}\n"), ""),
         ("blank lines", format!("\n{A}\n \n\n{B}\n\n"), ""),
         ("an array", format!("[{A},{B}]\n"), ""),
@@ -119,6 +147,16 @@ pub(super) fn layouts() -> Vec<(&'static str, String, &'static str)> {
         ),
         ("etcdctl", format!("{etcd}\n{{\"header\":{{}}}}\n"), ""),
         ("etcdctl, indented", indented(&etcd), ""),
+        ("etcdctl's list", format!("{{\"kvs\":[{ETCD_A},{ETCD_B}]}}"), ""),
+        (
+            "a list of the user's own",
+            format!(
+                "{}\n{}\n",
+                A.replace('{', "{\"kvs\":[{\"key\":\"YQ==\"}],"),
+                B.replace('}', ",\"reads\":[]}")
+            ),
+            "--ignore-unknown",
+        ),
         ("etcdctl's pairs", format!("{ETCD_A}\n{ETCD_B}\n"), ""),
         ("only base64", format!("{ETCD_A}\n{ETCD_B}\n").replace("revision", "x"), "--format etcd"),
     ]
@@ -188,7 +226,9 @@ fn a_doubtful_table_is_refused_with_its_line_and_cause() {
         (",key,value\n0,a,1\n".into(), 2, "without a name"),
         (format!("{CSV}{CSV}"), 4, "repeats the header"),
         (format!("{CSV}Total,3\n,\n"), 4, "row of totals"),
-        (format!("{CSV}(2 rows)\n"), 4, "expected 2 cells"),
+        (format!("{CSV}The end\n"), 4, "expected 2 cells"),
+        ("\n\"a\nb\",key,value\n".into(), 2, "unknown column \"a\\nb\""),
+        ("\"\n\",key,value\n,a,1\n,b\n".into(), 4, "expected 3 cells"),
         (format!("{CSV}c,\"1\n\n2\"\nd,1,5\n"), 7, "has 3"),
         (format!("{CSV},(EUR)\n"), 4, "the key has 0 bytes"),
         (format!("{CSV}c,\"open\nd,4\n"), 4, "never closed"),
@@ -225,7 +265,8 @@ fn doubtful_json_is_refused_with_its_line_and_cause() {
         (r#"[{"key":"k","value":"v"},]"#, "after the comma"),
         (r#"{"kvs":[{"key":"a-b"}]}"#, "not base64"),
         (r#"{"kvs":[],"count":"#, "invalid JSON"),
-        (r#"{"key":"k","value":"v","kvs":[]}"#, "both a key and a list"),
+        (r#"{"key":"k","value":"v","kvs":[]}"#, "unknown field \"kvs\""),
+        (r#"{"header":{"title":"Users"}}"#, "unknown field \"header\""),
     ] {
         assert_refused_however_saved(&format!("{A}\n\n{text}"), 3, cause);
     }
@@ -235,12 +276,209 @@ fn doubtful_json_is_refused_with_its_line_and_cause() {
 
 #[test]
 fn a_list_in_a_document_gives_no_rows() {
-    for text in [
-        r#"{"key":"k","value":"v","kvs":[{"key":"abcd","value":"abcd"}]}"#,
-        r#"{"id":7,"reads":[{"key":"a","value":"1"}]}"#,
+    let list = r#"[{"key":"name","value":"John"}]"#;
+    for (text, cause) in [
+        (r#"{"kvs":LIST}"#, "cannot tell"),
+        ("{\"kvs\":[\n{\"key\":\"name\",\"value\":\"John\"}\n]}", "cannot tell"),
+        (r#"{"header":"Users","kvs":LIST,"count":1}"#, "cannot tell"),
+        (r#"{"key":"k","value":"v","kvs":LIST}"#, "unknown field \"kvs\""),
+        (r#"{"kvs":LIST,"Key":"k","value":"v"}"#, "unknown field \"kvs\""),
+        (r#"{"id":7,"kvs":LIST}"#, "unknown field \"id\""),
+        (r#"{"kvs":LIST,"count":1,"id":7}"#, "--key-field"),
+        (r#"{"kvs":LIST,"kvs":LIST,"count":2}"#, "--key-field"),
+        (r#"{"kvs":[{"key":"name","text":"John"}],"count":1}"#, "has the field \"text\""),
+        (r#"{"id":7,"reads":LIST}"#, "unknown field \"id\""),
+        (r#"{"acknowledged":true,"reads":LIST,"id":7}"#, "--key-field"),
     ] {
-        assert!(reader(text.as_bytes(), "").next().is_err(), "{text}");
+        let text = text.replace("LIST", list);
+        let first = reader(Cursor::new(text.clone()), "").next();
+        assert!(first.is_err(), "a list in a document gave a row: {text}");
+        assert_refused(read(&text, ""), if text.contains('\n') { 2 } else { 1 }, cause);
     }
+    let document = format!(r#"{{"kvs":{list},"id":7}}"#);
+    assert_eq!(read(&document, "--key-field id"), Ok(vec![row("7", &document)]));
+}
+
+#[test]
+fn an_export_for_etcd_is_recognised_at_any_size() {
+    let small = [row("abc", "def")];
+    let text = write(&small, FileFormat::Etcd, false).unwrap();
+    let indented = format!("{:#}", text.parse::<serde_json::Value>().unwrap());
+    for text in [text.replace('\n', ""), indented, text] {
+        assert_eq!(read(text, "").unwrap(), small);
+    }
+    let large = ["abc", "def", "ghi"].map(|key| row(key, "x".repeat(600_000)));
+    let text = write(&large, FileFormat::Etcd, false).unwrap();
+    assert!(read(text.repeat(2), "").unwrap() == [large.clone(), large].concat());
+    assert_refused(read(text.replace("count", "owner"), ""), 5, "belongs to a document");
+}
+
+#[test]
+fn an_extra_cell_is_refused_even_if_it_is_empty() {
+    for (text, flags, line) in [
+        ("key,value,ttl\nsmall,900,\nlarge,1,250,\n", "", 3),
+        ("key,value,ttl\nlarge,1,250,\n", "", 2),
+        ("key,value,ttl,cf\nlarge,1,250,,\n", "", 2),
+        ("key,value,ttl,\nsmall,900,,\nlarge,1,250,,\n", "", 3),
+        ("key,value\na,1\nHopper,Grace,\n", "", 3),
+        ("sku;price;note\nA2;1;250;\n", "--key-field sku --value-field price", 2),
+        ("sku,price,note\nA2,1,250,\n", "--key-field sku", 2),
+        ("large,1,250,\n", "--columns key,value,ttl", 1),
+    ] {
+        let outcome = read(text, flags);
+        assert!(outcome.is_err(), "a cut value was stored: {outcome:?}");
+        assert_refused(outcome, line, "cells, but the row");
+    }
+    assert_eq!(read("key,value,ttl,\na,1,,\nb,2,\n", ""), Ok(vec![row("a", "1"), row("b", "2")]));
+}
+
+#[test]
+fn a_column_is_found_by_a_name_that_spans_lines() {
+    let text = "sku,\"Price\r\n(EUR)\"\r\nA1,0.80\r\n";
+    assert_eq!(
+        read(text, "--key-field sku"),
+        Ok(vec![row("A1", r#"{"sku":"A1","Price\n(EUR)":"0.80"}"#)])
+    );
+    for name in ["price (EUR)", "Price\n(EUR)"] {
+        let options =
+            Flags::parse_from(["import", "--key-field=sku", "--value-field", name]).options;
+        let mut reader = Reader::new(Box::new(text.as_bytes()), Api::Txn, options);
+        assert_eq!(drain(&mut reader), Ok(vec![row("A1", "0.80")]));
+    }
+    let wide: String = (0..100).map(|at| format!(",\"Week\n{at}\"")).collect();
+    let text = format!("key,value{wide}\na,1{}\n", ",".repeat(100));
+    assert_eq!(read(text, "--ignore-unknown"), Ok(vec![row("a", "1")]));
+}
+
+/// The number of rows in a file, and its warnings.
+fn warned(text: &str, flags: &str) -> (usize, String) {
+    let mut reader = reader(Cursor::new(text.to_owned()), flags);
+    let rows = drain(&mut reader).unwrap_or_else(|why| panic!("{text}: {why}"));
+    (rows.len(), Vec::from_iter(reader.warnings).join("\n"))
+}
+
+#[test]
+fn a_row_that_is_not_data_is_refused_or_skipped_as_asked() {
+    let data = ["A1;1.000,50", "A2;-0,25", "A3;7"];
+    for (text, line, cause) in [
+        (";(EUR)", 2, "units"),
+        (";kg", 2, "units"),
+        ("(id);[€/kg]", 2, "units"),
+        ("Artikel;EUR", 2, "units"),
+        ("string;decimal", 2, "units"),
+        ("---;-----", 2, "a rule"),
+        ("--;--", 2, "a rule"),
+        ("==========", 4, "a rule"),
+        ("───;", 5, "a rule"),
+        ("key;value", 3, "repeats the header"),
+        ("Subtotal;1.000,25", 4, "totals"),
+        ("Total;3 items", 5, "totals"),
+        ("Grand total (EUR):;1007", 5, "totals"),
+        ("total;1007,25", 5, "totals"),
+        ("Summe Nord;1 007,26 €", 5, "totals"),
+        ("合計;1007,25", 5, "totals"),
+        (";1007,25", 5, "totals"),
+        ("(3 rows affected)", 5, "totals"),
+    ] {
+        let mut lines = [&["key;value"][..], &data].concat();
+        lines.insert(line - 1, text);
+        let file = lines.join("\n");
+        assert_refused(read(&file, ""), line as u64, cause);
+        assert_eq!(
+            read(&file, "--suspect-rows skip"),
+            read(data.join("\n"), "--columns key,value --separator ;")
+        );
+        let (_, warning) = warned(&file, "--suspect-rows skip");
+        assert!(
+            warning.starts_with(&format!("line {line}: ")) && warning.ends_with("is skipped"),
+            "{warning}"
+        );
+        if text.contains(';') && !text.starts_with(';') {
+            assert_eq!(warned(&file, "--suspect-rows keep"), (4, String::new()));
+        }
+    }
+    let report =
+        "id,n\n-,kg\na,1\nb,2\nNorth total,3\nc,4\nd,5\nSouth total,9\n---,---\nTotal,12\n";
+    let (rows, warning) = warned(report, "--key-field id --suspect-rows skip");
+    assert!(rows == 4 && warning.ends_with("(5 such rows, on lines 2, 5, 8, 9, 10)"), "{warning}");
+    assert_refused(read("\"key\",\"value\"\n\"a\",\"2\"\n\"Total\",\"2\"\n", ""), 3, "totals");
+    assert_refused(read("name,id,n\nx,a,2\nTotal,,2\n", "--key-field id"), 3, "totals");
+}
+
+#[test]
+fn data_that_resembles_such_a_row_is_imported() {
+    for (rows, warning) in [
+        ("a,1\nb,2\n\"Total\",3", ""),
+        ("\"---\",---\na,1", ""),
+        ("a,1\nb,2\nc,3", ""),
+        ("a,1\nb,2\nstats/total,3", ""),
+        ("currency,EUR\nlimit,5", ""),
+        ("a,b\nc,5", ""),
+        ("a,[1]\nb,5", ""),
+        ("Total Recall,1990\nAlien,1979", ""),
+        ("a,1\n*,*\n--,-", ""),
+        ("Shell,5\nTotal,7\nBP,3", "line 3: the row that starts with \"Total\" is read as data"),
+        ("used,3\ntotal,8", "line 3: "),
+        ("a,10\nb,20\nc,40\nSamtals,70", "line 5: "),
+        ("Vare,Kroner\na,1\nb,2\nc,4", "line 2: "),
+    ] {
+        let (count, found) = warned(&format!("key,value\n{rows}"), "");
+        assert_eq!(
+            (count, found.is_empty()),
+            (rows.lines().count(), warning.is_empty()),
+            "{rows}: {found}"
+        );
+        assert!(found.starts_with(warning), "{found}");
+    }
+    assert_eq!(warned("\"key\",\"value\"\n\"a\",\"1\"\n\"Total\",\"7\"", "").0, 2);
+    let rows = [
+        row("(id)", "(EUR)"),
+        row("---", "---"),
+        row("Sum", "1"),
+        row("Total", "1"),
+        row(b"\xff", "2"),
+    ];
+    let text = write(&rows, FileFormat::Csv, false).unwrap();
+    assert_eq!(warned(&text, ""), (rows.len(), String::new()));
+}
+
+#[test]
+fn rows_that_share_a_key_are_named() {
+    let expected = "line 4: the key \"a\" is also on line 2, and only its last row is kept";
+    for text in [format!("{CSV}a,2\n"), format!("\n{A}\n{B}\n{A}\n")] {
+        assert_eq!(warned(&text, ""), (3, expected.to_owned()));
+    }
+    assert_eq!(warned("key,value,cf\na,1,\nb,1,lock\na,2,default\n", ""), (3, expected.to_owned()));
+    assert_eq!(warned("key,value,cf\na,1,lock\na,2,\n", ""), (2, String::new()));
+    let change = r#"{"key_hex":"61","value":"1","commit_ts":7}"#;
+    assert_eq!(warned(&change.repeat(2), ""), (2, String::new()));
+}
+
+#[test]
+fn an_export_leaves_numbers_alone_and_names_what_it_changes() {
+    let export = |values: &[&[u8]]| {
+        let options = ExportOptions { format: Some(FileFormat::Tsv), ..ExportOptions::default() };
+        let mut writer = Writer::new(Vec::new(), &options, Api::Txn).unwrap();
+        let rows: Vec<_> =
+            values.iter().zip(1..).map(|(it, at)| row(format!("k{at}"), it)).collect();
+        rows.iter().for_each(|row| writer.write(row).unwrap());
+        let warnings = Vec::from_iter(writer.warnings()).join("\n");
+        let text = String::from_utf8(writer.finish().unwrap()).unwrap();
+        assert_eq!(read(&text, ""), Ok(rows));
+        (text, warnings)
+    };
+    for number in
+        ["-12.50", "-25000000000", "+4930123456", "-1.5E-7", "-.5", "-0", "-1.250,00", "-5%"]
+    {
+        let (text, warnings) = export(&[number.as_bytes()]);
+        assert!(text.contains(&format!("\t\"{number}\"\t")) && warnings.is_empty(), "{text}");
+    }
+    for formula in ["-1+1", "-E5", "-1e", "--1", "=1", "+1,-A1", "-1\n=1", "-inf", "-"] {
+        let (text, warnings) = export(&[b"1", formula.as_bytes(), b"[1,-2]"]);
+        assert!(text.contains("\"k2\"\t\"'") && text.contains("[1,'-2]"), "{text}");
+        assert!(warnings.contains("formula in 2 cells, first at the key \"k2\""), "{warnings}");
+    }
+    assert!(export(&[b"\xff"]).1.contains("left out binary data in 1 cell, at the key \"k1\""));
 }
 
 #[test]
@@ -284,6 +522,12 @@ fn values_are_stored_as_they_are_written() {
         ("key,value\na, 1 \n", "--spaces keep", vec![row("a", " 1 ")]),
         ("key\tvalue\na\t\"b\" c\n", "--no-quotes", vec![row("a", "\"b\" c")]),
         ("key,value,value_hex\r\na,\"=1\r\n\",0x3d310a\r\n", "", vec![row("a", "=1\n")]),
+        // Version 0.1.1 exports numbers like this.
+        (
+            "key,value,key_hex,value_hex\n\"a\",\"'-1.50\",,0x2d312e3530\n",
+            "",
+            vec![row("a", "-1.50")],
+        ),
         ("key,value\n", "", vec![]),
         ("", "", vec![]),
     ] {
@@ -354,9 +598,18 @@ fn a_spreadsheet_may_keep_or_drop_the_apostrophe() {
         spreadsheet: true,
         ..ExportOptions::default()
     };
-    for text in
-        ["007", "1.50", "12345678901234567890", "2030-01-31", "SEPT2", "5 pm", "true", "'x", "=1"]
-    {
+    for text in [
+        "007",
+        "1.50",
+        "12345678901234567890",
+        "2030-01-31",
+        "SEPT2",
+        "5 pm",
+        "true",
+        "'x",
+        "=1",
+        "-12.50",
+    ] {
         let mut writer = Writer::new(Vec::new(), &options, Api::Txn).unwrap();
         writer.write(&row("user/1", text)).unwrap();
         let csv = String::from_utf8(writer.finish().unwrap()).unwrap();

@@ -1,6 +1,6 @@
 //! Buffers the input, counts its lines, and limits the size of a row. A line ends with LF, CRLF or CR.
 
-use std::io::{self, BufRead, BufReader, ErrorKind};
+use std::io::{self, BufRead, BufReader, Cursor, ErrorKind};
 
 use memchr::{memchr2, memchr2_iter};
 
@@ -14,7 +14,11 @@ const ENCODING_HINT: &str =
 
 pub(super) struct Text {
     reader: BufReader<Source>,
+    /// Bytes that were put back, and come before those of the reader.
+    returned: Cursor<Vec<u8>>,
     has_ended: bool,
+    /// A source may report a failure only once.
+    failure: Option<Problem>,
     /// The line of the next byte.
     line: u64,
     last_byte: u8,
@@ -27,7 +31,17 @@ pub(super) struct Text {
 impl Text {
     pub(super) fn new(source: Source) -> Self {
         let reader = BufReader::with_capacity(BUFFER_BYTES, source);
-        Self { reader, has_ended: false, line: 1, last_byte: 0, row: Vec::new(), row_line: 1 }
+        let (returned, row) = Default::default();
+        Self {
+            reader,
+            returned,
+            has_ended: false,
+            failure: None,
+            line: 1,
+            last_byte: 0,
+            row,
+            row_line: 1,
+        }
     }
 
     pub(super) fn begin_row(&mut self) {
@@ -37,17 +51,18 @@ impl Text {
 
     /// Some of the next bytes. There are none only at the end of the input.
     pub(super) fn ahead(&mut self) -> Result<&[u8], Problem> {
-        while !self.has_ended && self.reader.buffer().is_empty() {
+        while !self.has_ended && buffered(&self.returned, &self.reader).is_empty() {
+            if let Some(problem) = &self.failure {
+                self.row_line = self.line;
+                return Err(problem.clone());
+            }
             match self.reader.fill_buf() {
                 Ok(bytes) => self.has_ended = bytes.is_empty(),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => {
-                    self.row_line = self.line;
-                    return Err(unreadable(&error));
-                }
+                Err(error) => self.failure = Some(unreadable(&error)),
             }
         }
-        Ok(self.reader.buffer())
+        Ok(buffered(&self.returned, &self.reader))
     }
 
     /// Adds `count` of the bytes ahead to the row.
@@ -58,15 +73,28 @@ impl Text {
                 "look for an unclosed quote or bracket, or split the value across several keys";
             return Err(Problem::new(why, hint));
         }
-        let bytes = &self.reader.buffer()[..count];
+        let bytes = &buffered(&self.returned, &self.reader)[..count];
         for at in memchr2_iter(b'\r', b'\n', bytes) {
             let before = at.checked_sub(1).map_or(self.last_byte, |before| bytes[before]);
             self.line += u64::from((before, bytes[at]) != (b'\r', b'\n'));
         }
         self.last_byte = bytes.last().copied().unwrap_or(self.last_byte);
         self.row.extend_from_slice(bytes);
-        self.reader.consume(count);
+        match unread(&self.returned) {
+            [] => self.reader.consume(count),
+            _ => self.returned.consume(count),
+        }
         Ok(())
+    }
+
+    /// Calls `look`, which may add to the row, and then puts back what it took.
+    pub(super) fn look_ahead<T>(&mut self, look: impl FnOnce(&mut Self) -> T) -> T {
+        let (length, position) = (self.row.len(), (self.line, self.row_line, self.last_byte));
+        let seen = look(self);
+        self.returned = Cursor::new([&self.row[length..], unread(&self.returned)].concat());
+        self.row.truncate(length);
+        (self.line, self.row_line, self.last_byte) = position;
+        seen
     }
 
     /// Adds everything up to and including the next CR or LF to the row, and supplies a missing last LF. Returns false
@@ -103,6 +131,14 @@ impl Text {
             self.take(count)?;
         }
     }
+}
+
+fn unread(returned: &Cursor<Vec<u8>>) -> &[u8] {
+    &returned.get_ref()[returned.position() as usize..]
+}
+
+fn buffered<'t>(returned: &'t Cursor<Vec<u8>>, reader: &'t BufReader<Source>) -> &'t [u8] {
+    Some(unread(returned)).filter(|bytes| !bytes.is_empty()).unwrap_or(reader.buffer())
 }
 
 pub(super) fn utf8(bytes: &[u8]) -> Result<&str, Problem> {

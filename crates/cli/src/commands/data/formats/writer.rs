@@ -8,7 +8,7 @@ use serde::de::IgnoredAny;
 
 use super::json::compact;
 use super::text::BOM;
-use super::{Row, spreadsheet};
+use super::{Row, Warnings, shown, spreadsheet};
 use crate::args::{ExportOptions, Family, FileFormat};
 use crate::commands::data::Api;
 use crate::output::is_control;
@@ -21,6 +21,34 @@ pub(crate) struct Writer<W> {
     /// Only a table of raw keys has the columns `ttl` and `cf`.
     is_raw: bool,
     rows: u64,
+    disarmed: Changed,
+    emptied: Changed,
+}
+
+/// Counts the cells whose text is not the stored data.
+#[derive(Default)]
+struct Changed {
+    cells: u64,
+    first_key: String,
+}
+
+impl Changed {
+    fn add(&mut self, key: &[u8]) {
+        if self.cells == 0 {
+            self.first_key = shown(key);
+        }
+        self.cells += 1;
+    }
+
+    fn warning(&self, what: &str) -> Option<String> {
+        let Self { cells, first_key } = self;
+        let place = match cells {
+            0 => return None,
+            1 => format!("1 cell, at the key {first_key}"),
+            _ => format!("{cells} cells, first at the key {first_key}"),
+        };
+        Some(format!("the export {what} in {place}; key_hex and value_hex have the exact bytes"))
+    }
 }
 
 impl<W: Write> Writer<W> {
@@ -38,6 +66,8 @@ impl<W: Write> Writer<W> {
             for_spreadsheet: options.spreadsheet,
             is_raw: api != Api::Txn,
             rows: 0,
+            disarmed: Changed::default(),
+            emptied: Changed::default(),
         };
         if options.spreadsheet {
             writer.out.write_all(BOM)?;
@@ -65,7 +95,7 @@ impl<W: Write> Writer<W> {
             FileFormat::Json => self.object(row, ttl, cf),
             FileFormat::Csv | FileFormat::Tsv => {
                 let ((key, key_hex), (value, value_hex)) =
-                    (self.cell(&row.key), self.cell(&row.value));
+                    (self.cell(&row.key, &row.key), self.cell(&row.key, &row.value));
                 let ttl = ttl.map(|seconds| seconds.to_string()).unwrap_or_default();
                 self.cells([&key, &value, &key_hex, &value_hex, &ttl, cf.unwrap_or_default()])
             }
@@ -79,6 +109,14 @@ impl<W: Write> Writer<W> {
                 write!(self.out, r#"{{"key":"{key}","value":"{value}"}}"#)
             }
         }
+    }
+
+    /// Says where a program other than `import` would not read the stored data.
+    pub(in crate::commands::data) fn warnings(&self) -> Warnings {
+        let disarmed = self
+            .disarmed
+            .warning("put an apostrophe before what a spreadsheet could run as a formula");
+        disarmed.into_iter().chain(self.emptied.warning("left out binary data")).collect()
     }
 
     pub(crate) fn flush(&mut self) -> Result<()> {
@@ -126,11 +164,19 @@ impl<W: Write> Writer<W> {
         if self.format == FileFormat::Tsv { '\t' } else { ',' }
     }
 
-    /// The text cell and the hexadecimal cell for `bytes`. The `0x` keeps the digits from being read as a number.
-    fn cell(&self, bytes: &[u8]) -> (String, String) {
+    /// The text cell and the hexadecimal cell for `bytes`, in the row of `key`. The `0x` keeps the digits from being
+    /// read as a number.
+    fn cell(&mut self, key: &[u8], bytes: &[u8]) -> (String, String) {
         let exact = || format!("0x{}", to_hex(bytes));
-        let Some(text) = printable(bytes) else { return (String::new(), exact()) };
+        let Some(text) = printable(bytes) else {
+            self.emptied.add(key);
+            return (String::new(), exact());
+        };
         let mut shown = spreadsheet::disarmed(text, self.separator());
+        // `--spreadsheet` asks for apostrophes.
+        if shown != text && !self.for_spreadsheet {
+            self.disarmed.add(key);
+        }
         let is_fragile = spreadsheet::is_fragile(text);
         if is_fragile && self.for_spreadsheet && shown == text {
             shown = format!("'{text}").into();

@@ -9,9 +9,9 @@ use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-use super::{SYNTAX_HINT, Scanner};
-use crate::args::ImportOptions;
+use super::{OWN_LIST_HINT, SYNTAX_HINT, Scanner};
 use crate::args::parse::excerpt;
+use crate::args::{FileFormat, ImportOptions};
 use crate::commands::data::formats::record::{self, Field, Record, UNKNOWN_HINT, invalid};
 use crate::commands::data::formats::{FIELDS_MAX, Problem, Row, Warnings, text};
 
@@ -27,6 +27,19 @@ const METADATA: [&str; 8] = [
     "version_str",
 ];
 const CHECKPOINT: [&str; 3] = ["checkpoint", "checkpoint_str", "position"];
+/// The fields of etcd's messages, also as protobuf's JSON spells them.
+const ETCD_HEADER: [&str; 7] =
+    ["cluster_id", "member_id", "revision", "raft_term", "clusterId", "memberId", "raftTerm"];
+const ETCD_PAIR: [&str; 8] = [
+    "key",
+    "value",
+    "create_revision",
+    "mod_revision",
+    "version",
+    "lease",
+    "createRevision",
+    "modRevision",
+];
 
 pub(super) struct Object<'t> {
     text: &'t str,
@@ -54,46 +67,67 @@ impl<'t> Object<'t> {
     }
 
     /// The JSON of a field, unless it is null.
-    fn get(&self, name: &str) -> Option<&'t str> {
+    pub(super) fn get(&self, name: &str) -> Option<&'t str> {
         let (_, value) = self.fields.iter().find(|(field, _)| field.0 == name)?;
         Some(value.get()).filter(|json| *json != "null")
     }
 
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.fields.iter().map(|(name, _)| &*name.0)
+    }
+
+    pub(super) fn has_only(&self, names: &[&str]) -> bool {
+        self.names().all(|name| names.contains(&name))
+    }
+
+    pub(super) fn has_etcd_header(&self) -> bool {
+        let header = self.get("header").and_then(|json| Object::parse(json.as_bytes(), 1).ok());
+        header.is_some_and(|header| header.has_only(&ETCD_HEADER))
+    }
+
     /// True for a checkpoint of a feed, and for an answer of etcd that has no keys.
     pub(super) fn has_no_row(&self) -> bool {
-        let has_only = |names: &[&str]| {
-            self.get(names[0]).is_some()
-                && self.fields.iter().all(|(name, _)| names.contains(&&*name.0))
-        };
-        has_only(&CHECKPOINT) || has_only(&["header"])
+        (self.has_only(&CHECKPOINT) && self.get("checkpoint").is_some())
+            || (self.has_only(&["header"]) && self.has_etcd_header())
     }
 
     pub(super) fn is_etcd_pair(&self) -> bool {
         self.get("create_revision").is_some() && self.get("mod_revision").is_some()
     }
 
-    pub(super) fn check_wrapper(&self, warnings: &mut Warnings) -> Result<(), Problem> {
-        if self.get("key").or(self.get("key_hex")).is_some() {
-            let why = "the object has both a key and a list of rows in kvs or reads";
-            return Err(Problem::new(why, "pass --key-field key to read it as one row"));
-        }
-        if self.get("kvs").or(self.get("acknowledged")).is_none() {
-            return Err(Problem::new("unknown field \"reads\"", UNKNOWN_HINT));
-        }
-        if self.get("more") == Some("true") {
-            warnings.insert(
-                "etcd has more keys than the input; run etcdctl without --limit".to_owned(),
-            );
-        }
-        Ok(())
+    /// True if a pair has etcd's revisions, or a key with the padding of base64.
+    pub(super) fn shows_base64(&self) -> bool {
+        self.is_etcd_pair() || self.get("key").is_some_and(|json| json.ends_with("=\""))
     }
 
-    pub(super) fn etcd_row(&self, warnings: &mut Warnings) -> Result<Row, Problem> {
+    /// True if one of our commands printed the row. A user's own field `deleted` must not delete anything.
+    pub(super) fn is_printed(&self, options: &ImportOptions) -> bool {
+        options.key_field.is_none() && self.get("key_hex").is_some()
+    }
+
+    pub(super) fn etcd_row(
+        &self,
+        options: &ImportOptions,
+        warnings: &mut Warnings,
+    ) -> Result<Row, Problem> {
+        let is_declared = options.format == Some(FileFormat::Etcd);
+        if let Some(name) = self.names().find(|name| !ETCD_PAIR.contains(name))
+            && !is_declared
+            && !options.ignore_unknown
+        {
+            let why = format!("the row looks like etcd's, but has the field {}", excerpt(name));
+            return Err(Problem::new(why, OWN_LIST_HINT));
+        }
+        let hint = if is_declared { record::FIX_HINT } else { OWN_LIST_HINT };
         let decoded = |name: &str| -> Result<Bytes, Problem> {
             // etcd omits an empty value.
             let text = self.get(name).map(content).transpose()?.unwrap_or_default();
-            let why =
-                |_| invalid(format!("the {name} {} is not base64, as etcd's is", excerpt(&text)));
+            let why = |_| {
+                Problem::new(
+                    format!("the {name} {} is not base64, as etcd's is", excerpt(&text)),
+                    hint,
+                )
+            };
             BASE64_STANDARD.decode(text.as_bytes()).map(Bytes::from).map_err(why)
         };
         if self.get("lease").is_some_and(|lease| lease.trim_matches('"') != "0") {
@@ -108,8 +142,7 @@ impl<'t> Object<'t> {
     }
 
     pub(super) fn row(&self, options: &ImportOptions) -> Result<Row, Problem> {
-        // A user's own field `deleted` must not delete anything.
-        let is_printed = options.key_field.is_none() && self.get("key_hex").is_some();
+        let is_printed = self.is_printed(options);
         let mut record = Record::default();
         for (Unquoted(name), value) in &self.fields {
             let json = value.get();

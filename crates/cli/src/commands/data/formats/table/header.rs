@@ -1,4 +1,4 @@
-//! Finds the header of a table: the first line that, with some separator, names the key and the value.
+//! Finds the header of a table: the first row that, with some separator, names the key and the value.
 
 use std::collections::HashSet;
 
@@ -13,6 +13,7 @@ use crate::commands::data::formats::{Problem, Warnings};
 const SEPARATORS: &[u8] = b",;\t|";
 /// Limits on the text in which the header is searched.
 const TITLE_LINES_MAX: usize = 50;
+const HEADER_LINES_MAX: usize = 1000;
 const TITLE_BYTES_MAX: usize = 1 << 20;
 const NO_HEADER_HINT: &str = "choose other columns with --key-field and --value-field, or pass --columns \
     key,value if there is no header; --format and --separator override the detection";
@@ -21,17 +22,55 @@ pub(super) struct Header {
     pub(super) separator: u8,
     /// Up to the last one that has a name.
     pub(super) columns: Vec<Column>,
+    /// The number of cells, including empty ones at the end.
+    pub(super) width: usize,
     pub(super) spaces: Option<Spaces>,
 }
 
 pub(super) struct Column {
     pub(super) name: String,
     pub(super) field: Option<Field>,
-    is_quoted: bool,
+    pub(super) is_quoted: bool,
 }
 
 /// A line above the header, with its number.
 type Title = (u64, String);
+
+/// Lines that may be the header, which goes on while a quoted cell is open.
+#[derive(Default)]
+struct Candidate {
+    first_line: u64,
+    last_line: u64,
+    text: String,
+    /// The separators with which the row has not ended yet.
+    open: Vec<(u8, Splitter)>,
+}
+
+impl Candidate {
+    fn new(number: u64, line: &str, separators: &[u8], options: &ImportOptions) -> Self {
+        let possible = separators.iter().filter(|it| line.contains([char::from(**it), '"']));
+        let open = possible.map(|it| (*it, Splitter::new(*it, options))).collect();
+        Self { first_line: number, last_line: number, text: String::new(), open }
+    }
+
+    /// Adds a line. Returns the header and its first line, if this one completes it.
+    fn add(&mut self, number: u64, line: &str, options: &ImportOptions) -> Option<(Header, u64)> {
+        // A name has the same line breaks however the file is saved.
+        let blank_lines = (self.last_line + 1..number).map(|_| "\n");
+        self.text.extend(blank_lines.chain([line.trim_end_matches(['\r', '\n']), "\n"]));
+        self.last_line = number;
+        let mut found = None;
+        self.open.retain_mut(|(separator, splitter)| {
+            let has_ended = splitter.split(self.text.as_bytes());
+            if has_ended == Ok(true) && found.is_none() {
+                let header = splitter.cells().map(|cells| Header::new(&cells, *separator, options));
+                found = header.ok().filter(|it| it.is_complete(options));
+            }
+            has_ended == Ok(false)
+        });
+        found.map(|header| (header, self.first_line))
+    }
+}
 
 impl Header {
     /// Takes the lines up to the header, or the first line if `--columns` is given. Returns `None` for empty input.
@@ -43,7 +82,12 @@ impl Header {
         let mut given =
             options.separator.or((options.format == Some(FileFormat::Tsv)).then_some(b'\t'));
         let (mut titles, mut bytes) = (Vec::<Title>::new(), 0);
-        while titles.len() <= TITLE_LINES_MAX && bytes <= TITLE_BYTES_MAX && next_line(text, 0)? {
+        let mut earlier = Candidate::default();
+        while titles.len()
+            <= if earlier.open.is_empty() { TITLE_LINES_MAX } else { HEADER_LINES_MAX }
+            && bytes <= TITLE_BYTES_MAX
+            && next_line(text, 0)?
+        {
             let line = text::utf8(&text.row)?;
             bytes += line.len();
             // Excel's way to name the separator.
@@ -53,20 +97,24 @@ impl Header {
             }
             let separators = given.as_ref().map_or(SEPARATORS, std::slice::from_ref);
             if !options.columns.is_empty() {
-                return Self::from_flag(line, separators, options).map(Some);
+                return Self::from_flag(text, separators, options).map(Some);
             }
-            let parse = |separator: &u8| {
-                with_cells(line, *separator, options, |cells| Self::new(cells, *separator, options))
-            };
-            let found = separators
-                .iter()
-                .filter(|_| bytes <= TITLE_BYTES_MAX)
-                .filter_map(parse)
-                .find(|it| it.is_complete(options));
-            let Some(header) = found else {
-                titles.push((text.row_line, line.to_owned()));
+            let (number, mut found) = (text.row_line, None);
+            if bytes <= TITLE_BYTES_MAX {
+                // The open quote may be a stray one in a title, so each line is also tried by itself.
+                let mut alone = Candidate::new(number, line, separators, options);
+                found =
+                    earlier.add(number, line, options).or_else(|| alone.add(number, line, options));
+                if earlier.open.is_empty() {
+                    earlier = alone;
+                }
+            }
+            let Some((header, first_line)) = found else {
+                titles.push((number, line.to_owned()));
                 continue;
             };
+            text.row_line = first_line;
+            titles.retain(|(number, _)| *number < first_line);
             header.check_names(options)?;
             if let Some((number, title)) = titles.last() {
                 header.check_title(title, text.row_line - number, options)?;
@@ -94,25 +142,43 @@ impl Header {
         };
         let is_padded = named > 1 && cells[1..named].iter().all(|cell| cell.text.starts_with(' '));
         let spaces = options.spaces.or(is_padded.then_some(Spaces::Trim));
-        Self { separator, columns: cells[..named].iter().map(column).collect(), spaces }
+        let columns = cells[..named].iter().map(column).collect();
+        Self { separator, columns, width: cells.len(), spaces }
     }
 
-    /// The header of `--columns`, with the one separator that gives the first line enough cells.
-    fn from_flag(line: &str, separators: &[u8], options: &ImportOptions) -> Result<Self, Problem> {
+    /// The header of `--columns`, with the one separator that gives the first row enough cells.
+    fn from_flag(
+        text: &mut Text,
+        separators: &[u8],
+        options: &ImportOptions,
+    ) -> Result<Self, Problem> {
         let cells: Vec<_> = options
             .columns
             .iter()
             .map(|name| Cell { text: name.trim(), is_quoted: false })
             .collect();
-        let fits = |separator: &u8| {
-            with_cells(line, *separator, options, |found| found.len()) >= Some(cells.len())
+        let mut splitters: Vec<_> =
+            separators.iter().map(|it| Splitter::new(*it, options)).collect();
+        let ends = loop {
+            let ends: Vec<_> = splitters.iter_mut().map(|it| it.split(&text.row).ok()).collect();
+            if ends.iter().any(|end| *end != Some(false)) || !text.take_line()? {
+                break ends;
+            }
         };
-        let fitting: Vec<u8> = separators.iter().copied().filter(fits).collect();
+        let with = |fits: &dyn Fn(usize) -> bool| -> Vec<u8> {
+            (0..separators.len()).filter(|at| fits(*at)).map(|at| separators[at]).collect()
+        };
+        let mut fitting =
+            with(&|at| ends[at] == Some(true) && splitters[at].count() >= cells.len());
+        if fitting.is_empty() {
+            // The separator after which a quoted cell starts and goes on in the next line.
+            fitting = with(&|at| ends[at] == Some(false));
+        }
         let (([separator], _) | (_, [separator])) = (separators, &fitting[..]) else {
             let why = format!(
                 "cannot tell what separates {} cells in {}",
                 cells.len(),
-                excerpt(line.trim())
+                excerpt(text::utf8(&text.row)?.trim())
             );
             return Err(Problem::new(why, "pass --separator"));
         };
@@ -126,15 +192,15 @@ impl Header {
         header.check_names(options).map(|()| header)
     }
 
-    fn position(&self, fields: [Field; 2]) -> Option<usize> {
+    pub(super) fn position(&self, fields: &[Field]) -> Option<usize> {
         self.columns.iter().position(|column| column.field.is_some_and(|it| fields.contains(&it)))
     }
 
     fn is_complete(&self, options: &ImportOptions) -> bool {
         // A single cell may be a title that happens to be the key's name.
         self.columns.len() > 1
-            && self.position([Field::Key, Field::KeyHex]).is_some()
-            && (self.position([Field::Value, Field::ValueHex]).is_some()
+            && self.position(&[Field::Key, Field::KeyHex]).is_some()
+            && (self.position(&[Field::Value, Field::ValueHex]).is_some()
                 || record::stores_documents(options))
     }
 
@@ -181,7 +247,8 @@ impl Header {
         let mut pairs = self.columns.iter().zip(cells);
         cells.len() >= self.columns.len()
             && pairs.all(|(column, cell)| {
-                column.name == cell.text.trim() && column.is_quoted == cell.is_quoted
+                column.name.split_whitespace().eq(cell.text.split_whitespace())
+                    && column.is_quoted == cell.is_quoted
             })
     }
 }
