@@ -26,9 +26,13 @@ const EMULATOR_PORT: u16 = 10_000;
 struct Fields<'o>(Vec<(&'o str, &'o str)>);
 
 impl<'o> Fields<'o> {
-    /// Allows line breaks between the fields.
+    /// Allows line breaks between the fields, and `&amp;` within one.
     fn parse(text: &'o str) -> Result<Self, LocationError> {
-        let fields = text.split(';').map(str::trim).filter(|field| !field.is_empty());
+        let ends = text.match_indices(';').map(|(at, _)| at);
+        let ends = ends.filter(|at| !text[..*at].ends_with("&amp")).chain([text.len()]);
+        let mut start = 0;
+        let fields = ends.map(|end| text[std::mem::replace(&mut start, end + 1)..end].trim());
+        let fields = fields.filter(|field| !field.is_empty());
         let pair = |field: &'o str| {
             let is_printable = field.bytes().all(|byte| matches!(byte, b' '..=b'~'));
             let (name, value) = field.split_once('=').filter(|_| is_printable)?;
