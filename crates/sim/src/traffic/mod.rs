@@ -481,9 +481,8 @@ async fn run_workers(shared: Arc<Shared>, number: usize, workers: crate::plan::W
     for worker in here(0, workers.straggler) {
         tasks.push(tokio::spawn(worker.run(slow_txn::once)));
     }
-    tasks.extend(
-        here(0, workers.overtaken).into_iter().map(|it| tokio::spawn(it.run(slow_txn::overtaken))),
-    );
+    let overtaken = here(0, workers.overtaken).into_iter();
+    tasks.extend(overtaken.map(|it| tokio::spawn(it.run(slow_txn::overtaken))));
     for worker in here(0, workers.client_go) {
         tasks.push(tokio::spawn(Worker { go: go.clone(), ..worker }.run(go::once)));
     }

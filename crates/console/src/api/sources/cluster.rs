@@ -259,8 +259,9 @@ impl Cluster {
         let (node, address, store) = (self.node.clone(), target.address.clone(), target.store);
         Box::pin(async move {
             let peers = node.peers()?;
-            let client =
-                peers.inspect(&address, Addressee::store(node.identity()?.0, StoreId(store))).await?;
+            let client = peers
+                .inspect(&address, Addressee::store(node.identity()?.0, StoreId(store)))
+                .await?;
             let result = call(client).await.map(Response::into_inner).map_err(ServerError::from);
             if result.as_ref().is_err_and(|error| error.grpc_code() == Code::Unavailable) {
                 peers.forget(&address);

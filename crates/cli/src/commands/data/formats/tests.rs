@@ -78,9 +78,11 @@ fn zstandard(bytes: &[u8]) -> Vec<u8> {
 
 /// Layouts of the same two rows: a name, the text, and the flags that it needs.
 pub(super) fn layouts() -> Vec<(&'static str, String, &'static str)> {
+    [table_layouts(), json_layouts()].concat()
+}
+
+fn table_layouts() -> Vec<(&'static str, String, &'static str)> {
     let separated = |separator: &str| CSV.replacen(',', separator, 3);
-    let indented = |json: &str| format!("{:#}\n", json.parse::<serde_json::Value>().unwrap());
-    let etcd = format!(r#"{{"header":{{"revision":3}},"kvs":[{ETCD_A},{ETCD_B}],"count":2}}"#);
     vec![
         ("commas", CSV.into(), ""),
         ("semicolons", separated(";"), ""),
@@ -134,6 +136,13 @@ pub(super) fn layouts() -> Vec<(&'static str, String, &'static str)> {
             "--suspect-rows skip",
         ),
         ("two files", CSV.replace("\nb", "\nkey,value\nb"), "--suspect-rows skip"),
+    ]
+}
+
+fn json_layouts() -> Vec<(&'static str, String, &'static str)> {
+    let indented = |json: &str| format!("{:#}\n", json.parse::<serde_json::Value>().unwrap());
+    let etcd = format!(r#"{{"header":{{"revision":3}},"kvs":[{ETCD_A},{ETCD_B}],"count":2}}"#);
+    vec![
         ("JSON lines", format!("{A}\n{B}\n"), ""),
         ("blank lines", format!("\n{A}\n \n\n{B}\n\n"), ""),
         ("an array", format!("[{A},{B}]\n"), ""),
