@@ -2,6 +2,7 @@
 //!
 //! A checker that cannot fail passes every run. `cribwork-sim checkers` runs this table to show that each one can.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cribwork_types::seeded::Bug;
@@ -149,8 +150,9 @@ impl CheckerProof {
     pub fn checker_names() -> impl Iterator<Item = &'static str> {
         let mut proved: Vec<_> =
             Self::ALL.iter().flat_map(|proof| proof.checkers).copied().collect();
-        // The rows of a checker with several mutants are adjacent.
-        proved.dedup();
+        // A checker may have several mutants.
+        let mut seen = BTreeSet::new();
+        proved.retain(|checker| seen.insert(*checker));
         proved.into_iter().chain(Self::UNPROVED.iter().map(|(checker, _)| *checker))
     }
 
@@ -169,7 +171,6 @@ impl CheckerProof {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
     use std::path::Path;
 
     use super::*;
