@@ -39,7 +39,9 @@ impl<S> Admission<S> {
         let id = |name| request.headers().get(name)?.to_str().ok()?.parse::<u64>().ok();
         let Some(theirs) = id(CLUSTER_METADATA).map(ClusterId) else { return Ok(()) };
         let Ok((ours, store)) = self.node.identity() else { return Ok(()) };
-        if theirs != ours && !mutant!("addressee-unchecked") {
+        // A feed names its cluster in the request, and its own refusal tells the consumer to start again.
+        let is_feed = request.uri().path() == "/cribwork.feed.Feed/Follow";
+        if theirs != ours && !is_feed && !mutant!("addressee-unchecked") {
             return Err(ServerError::WrongCluster { ours, theirs });
         }
         match id(STORE_METADATA).filter(|wanted| *wanted != store.get()) {
