@@ -1,4 +1,4 @@
-//! The flags of every command that deletes or replaces data in bulk, or for good.
+//! The confirmation flags of commands that make bulk or irreversible changes to data.
 
 use clap::Args;
 

@@ -1,4 +1,4 @@
-//! The one rule for commands that delete or replace data in bulk, or for good (decision 0101).
+//! Asks the user to confirm a bulk or irreversible change to data (decision 0101).
 //!
 //! A command describes what would be lost in a [`Plan`]. With `--dry-run` it prints the plan and stops. At a terminal
 //! it shows the plan and asks. Otherwise it notes the plan on stderr and continues.
