@@ -384,8 +384,10 @@ class TestCluster:
         expect(tab.find("button", "Drain store 3")).to_be_visible()
 
     def test_without_a_quorum_login_works_and_the_overview_says_why(self, guest: Tab, cluster: HostileCluster) -> None:
-        for store in (2, 3):
+        for store in (2, 3, 1):
             cluster.stop(store)
+        # A node that has served these pages before would show their last data, marked as stale.
+        cluster.start(1)
         guest.page.goto(cluster.link("root"))
         expect(guest.find("button", "Log out")).to_be_visible()
         for route, panel, text in NO_QUORUM_PANELS:
