@@ -35,6 +35,8 @@ mod zipfian;
 
 #[allow(deprecated, reason = "released names")]
 pub use compat::Terms;
+#[doc(hidden)]
+pub use drive::LoadStop;
 pub use drive::Summary;
 pub use error::WorkloadError;
 pub use history::report::{CheckerVerdict, HistoryReport};

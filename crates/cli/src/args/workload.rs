@@ -177,7 +177,7 @@ pub(crate) struct LoadFlags {
     /// Number of concurrent operations
     #[arg(long, default_value_t = 16)]
     workers: u32,
-    /// How long to run the load, excluding setup and checking
+    /// How long to run the load, excluding setup and checking; Ctrl-C ends it early
     #[arg(long, default_value = "10s", value_parser = parse::duration)]
     duration: Duration,
     /// Random seed, to repeat the same choices [default: random]

@@ -13,12 +13,9 @@ use cribwork_types::FeatureLevel;
 
 use self::settings::{Settings, settings};
 use crate::args::{Format, Global, LogStyle, Serve, Start};
-use crate::context::signals::{Signals, hangups};
+use crate::context::signals::{INTERRUPTED, Signals, hangups};
 use crate::output::failure::Failure;
 use crate::output::logging;
-
-/// The exit status that a shell reports for a process killed by SIGINT.
-const INTERRUPTED: i32 = 130;
 
 /// How long to wait for a stopped node's threads to exit; one may still be compacting.
 const WORKER_EXIT_TIMEOUT: Duration = Duration::from_secs(10);

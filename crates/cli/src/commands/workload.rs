@@ -13,17 +13,25 @@ use cribwork_client::{Client, ClientOptions};
 use cribwork_types::Runtime;
 use cribwork_workload::{
     AppendOptions, BankMethod, BankOptions, HistoryReport, KeyLayout, KvOptions, KvReport,
-    RegisterOptions, SkewOptions, Summary, Verdict, WorkloadError, YcsbOptions, run_append_on,
-    run_bank_on, run_kv_on, run_register_on, run_skew_on, run_ycsb_on,
+    LoadStop, RegisterOptions, SkewOptions, Summary, Verdict, WorkloadError, YcsbOptions,
+    run_append_on, run_bank_on, run_kv_on, run_register_on, run_skew_on, run_ycsb_on,
 };
 
 use self::check::check;
 use crate::args::{Format, Workload};
 use crate::context::Context;
+use crate::context::signals::on_interrupt;
 use crate::output::failure::{Failure, exit};
 use crate::output::print_fields;
 
 pub(crate) async fn workload(context: &Context, workload: Workload) -> Result<(), Failure> {
+    let stop = LoadStop::default();
+    let interrupted = stop.clone();
+    on_interrupt(move || interrupted.end_load())?;
+    stop.control(Box::pin(run(context, workload))).await
+}
+
+async fn run(context: &Context, workload: Workload) -> Result<(), Failure> {
     let format = context.global.output;
     if let Workload::Check(flags) = &workload {
         return check(&flags.file, &CheckOptions::from(flags), format);

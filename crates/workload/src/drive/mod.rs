@@ -5,10 +5,12 @@
 //! - `gaps`: the longest intervals without a successful operation.
 //! - `meter`: counts and latencies, and the [`Summary`] built from them.
 //! - `progress`: the live display on stderr.
+//! - `stop`: ends a load early.
 
 pub(crate) mod gaps;
 mod meter;
 pub(crate) mod progress;
+mod stop;
 
 use std::future::Future;
 use std::pin::pin;
@@ -24,6 +26,7 @@ use self::gaps::{Gaps, Touched};
 use self::meter::Meter;
 pub use self::meter::Summary;
 use self::progress::{Counters, PERIOD, Progress};
+pub use self::stop::LoadStop;
 use crate::{CommonOptions, WorkloadError};
 
 /// Delay after a failed operation, so that immediate errors do not cause a busy loop.
@@ -68,10 +71,15 @@ pub(crate) async fn drive<W: Worker>(
     let until = started + options.duration;
     let gaps = Arc::new(Gaps::new(slots, started));
     let counters = Arc::new(Counters::default());
+    let stop = LoadStop::begin_load();
     let handles = workers.into_iter().map(|worker| {
         let (result_tx, handle) = oneshot::channel();
-        let task =
-            WorkerTask { runtime: runtime.clone(), gaps: gaps.clone(), counters: counters.clone() };
+        let task = WorkerTask {
+            runtime: runtime.clone(),
+            gaps: gaps.clone(),
+            counters: counters.clone(),
+            stop: stop.clone(),
+        };
         runtime.spawn(Box::pin(async move {
             // The send fails only if the run was cancelled.
             let _ = result_tx.send(task.run(worker, until).await);
@@ -84,6 +92,7 @@ pub(crate) async fn drive<W: Worker>(
         Either::Left((finished, _)) => finished.map_err(|_| WorkloadError::WorkerLost)?,
         Either::Right((never, _)) => match never {},
     };
+    stop.end_load();
     let ended = runtime.now();
     let (workers, meters): (Vec<_>, Vec<_>) = finished.into_iter().unzip();
     let summary = Summary::new(name, ended - started, &meters, gaps.finish(ended));
@@ -109,6 +118,7 @@ struct WorkerTask {
     runtime: Arc<dyn Runtime>,
     gaps: Arc<Gaps>,
     counters: Arc<Counters>,
+    stop: LoadStop,
 }
 
 impl WorkerTask {
@@ -116,7 +126,7 @@ impl WorkerTask {
         let mut meter = Meter::default();
         loop {
             let started = self.runtime.now();
-            if started >= until {
+            if started >= until || self.stop.has_ended() {
                 return (worker, meter);
             }
             let (job, touched) = worker.next();

@@ -57,6 +57,19 @@ async fn a_failure_is_an_error_and_no_operation() {
     assert!(summary.max_gap_ms >= 120.0, "10 + 100 of pause + 10: {summary:?}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_stopped_load_finishes_its_operations_and_reports_them() {
+    let runtime: Arc<dyn Runtime> = TestRuntime::new();
+    let (options, stop) = (CommonOptions::default(), LoadStop::default());
+    assert!(!stop.end_load(), "no load has begun");
+    let load = drive("fake", &runtime, &options, 1, vec![fake(&runtime, 100, 0)]);
+    let (outcome, ended) = tokio::join!(stop.clone().control(load), async {
+        runtime.sleep(Duration::from_millis(250)).await;
+        [stop.end_load(), stop.end_load()]
+    });
+    assert_eq!((outcome.unwrap().1.ops, ended), (3, [true, false]));
+}
+
 /// A worker that panics is reported, not waited for.
 #[tokio::test(start_paused = true)]
 async fn a_lost_worker_ends_the_run() {
