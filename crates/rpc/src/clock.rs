@@ -44,9 +44,15 @@ impl HybridClock {
     pub fn observe(&self, ts: Timestamp) {
         // `Timestamp::MAX` means "read the newest committed version" and is not a point in time.
         if ts != Timestamp::MAX {
-            self.tso_ms.fetch_max(ts.physical_ms(), Ordering::Relaxed);
+            self.advance_to(ts);
             self.observe_oracle(ts.physical_ms());
         }
+    }
+
+    /// Keeps the clock at or above `issued`, a timestamp of the oracle.
+    #[doc(hidden)]
+    pub fn advance_to(&self, issued: Timestamp) {
+        self.tso_ms.fetch_max(issued.physical_ms(), Ordering::Relaxed);
     }
 
     /// Records that the oracle's next timestamp has at least this physical part.

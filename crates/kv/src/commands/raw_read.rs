@@ -106,7 +106,13 @@ impl PointRead for RawGetKeyTtlRequest {
         checks::key(&self.key)?;
         let cf = checks::cf(&self.cf)?;
         raw_key(snapshot.range, &self.key)?;
-        let left = raw_ttl_left_s(&snapshot.view, cf, &self.key, now_ms)?;
+        let rounded_up = |at_ms| raw_ttl_left_s(&snapshot.view, cf, &self.key, at_ms);
+        // The nearest second, and at least one. Rounding up would report more than the TTL that was set, if this clock
+        // is a millisecond behind the one that set it.
+        let left = match rounded_up(now_ms + 500)? {
+            None => rounded_up(now_ms)?,
+            nearest => nearest,
+        };
         let not_found = left.is_none();
         let ttl = left.unwrap_or_default();
         Ok(Step::all(RawGetKeyTtlResponse { ttl, not_found, ..Default::default() }))

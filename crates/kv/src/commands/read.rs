@@ -114,5 +114,18 @@ macro_rules! reads {
 reads! { None; GetRequest BatchGetRequest ScanRequest ScanLockRequest }
 reads! {
     Divisible::DIVIDED;
-    RawGetRequest RawBatchGetRequest RawGetKeyTtlRequest RawScanRequest RawBatchScanRequest
+    RawGetRequest RawBatchGetRequest RawScanRequest RawBatchScanRequest
+}
+
+impl Command for kvrpcpb::RawGetKeyTtlRequest {
+    const COVERING: Option<Covering<Self>> = Divisible::DIVIDED;
+
+    async fn run(
+        self,
+        scheduler: &Arc<Scheduler>,
+        origin: &Origin,
+    ) -> Result<Self::Response, Failure> {
+        scheduler.sync_clock(self.context()).await;
+        within_budget(scheduler, &self, origin.dialect).await
+    }
 }

@@ -5,8 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cribwork_proto::kvrpcpb::Context;
-use cribwork_types::Timestamp;
-use cribwork_types::mutant;
+use cribwork_types::{RuntimeExt, Timestamp, mutant};
 use tokio::sync::Mutex;
 
 use crate::concurrency::max_ts::term_version;
@@ -22,6 +21,8 @@ const TS_AHEAD_MAX: Duration = Duration::from_secs(600);
 const AHEAD_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How long a lock may outlive the last request of its transaction. A live lock holds back GC in the whole cluster.
 const LOCK_TTL_MAX: Duration = Duration::from_secs(3600);
+/// How long the read of a TTL waits for a timestamp. It is below the time after which a client tries another node.
+const CLOCK_SYNC_WAIT: Duration = Duration::from_millis(300);
 /// Milliseconds that a client should back off after the placement driver gave no timestamp.
 const ORACLE_BACKOFF_MS: u64 = 20;
 
@@ -154,7 +155,16 @@ impl Scheduler {
         ttl_ms.min(age_ms + LOCK_TTL_MAX.as_millis() as u64)
     }
 
-    /// Raises `max_ts` above the reads of the range's earlier leaders, once for each term and epoch version.
+    /// Advances the clock past the timestamps that the range's earlier leaders had seen, from which their TTLs count.
+    /// After a failover the oracle is seconds ahead of the wall clocks, and stores learn of that at different times.
+    pub(crate) async fn sync_clock(&self, context: Option<&Context>) {
+        if !mutant!("ttl-by-lagging-clock") {
+            // Raw keys stay readable without the placement driver, and the read reports any other error itself.
+            let _ = self.runtime.timeout(CLOCK_SYNC_WAIT, self.sync_max_ts(context)).await;
+        }
+    }
+
+    /// Raises `max_ts` and the clock above those of the range's earlier leaders, once for each term and epoch version.
     pub(crate) async fn sync_max_ts(&self, context: Option<&Context>) -> Result<(), Failure> {
         let target = self.target(context)?;
         let range = target.replica.range_id();
@@ -169,6 +179,7 @@ impl Scheduler {
                     .await
                     .map_err(|_| failure::not_leader(range, None))?,
             };
+            self.clock.advance_to(fresh);
             self.max_ts.mark_synced(range, term_version, fresh);
         }
         Ok(())
