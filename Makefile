@@ -1,10 +1,16 @@
 # Builds, tests and checks of this repository. `make` alone lists the targets.
 
-# RocksDB takes twenty minutes to compile on two cores. It is compiled through ccache, and the cache and cargo's target
-# directory are outside the repository, so all profiles and clones of a machine share one compilation.
+# RocksDB takes twenty minutes to compile on two cores. It is compiled through ccache if that is installed. The cache and
+# cargo's target directory are outside the repository, so all profiles and clones of a machine share one compilation.
 CACHE := $(HOME)/.cache/cribwork
-export CC := ccache gcc
-export CXX := ccache g++
+# Looked up for each recipe, because `setup` may install it.
+CCACHE = $(shell command -v ccache >/dev/null && echo ccache)
+export CC = $(strip $(CCACHE) gcc)
+export CXX = $(strip $(CCACHE) g++)
+# Without -g0, jemalloc is compiled with full debug information in every profile.
+export CFLAGS ?= -g0
+# Saving incremental state slows a first build. CARGO_INCREMENTAL=1 makes the builds after an edit faster.
+export CARGO_PROFILE_DEV_INCREMENTAL ?= false
 export CCACHE_DIR ?= $(CACHE)/ccache
 export CCACHE_MAXSIZE ?= 5G
 export PATH := $(HOME)/.cargo/bin:$(PATH)
@@ -13,16 +19,16 @@ export RUSTC_WORKSPACE_WRAPPER := $(CURDIR)/deploy/rustc-wrapper.sh
 ROCKSDB_VERSION := $(shell sed -n '/^name = "librocksdb-sys"$$/{n;s/^version = ".*+\(.*\)"$$/\1/p;}' Cargo.lock)
 INSTALL_CONDA_ROCKSDB := deploy/conda-rocksdb.sh $(CACHE)/rocksdb $(ROCKSDB_VERSION)
 
-# `make demo` takes the quickest RocksDB that it can get (decision 0054). RELEASE=1 runs the release build instead.
+# `make demo RELEASE=1` runs the release build.
 RELEASE :=
-ifeq ($(MAKECMDGOALS)$(ROCKSDB)$(RELEASE),demo)
-ROCKSDB := $(shell command -v micromamba >/dev/null && $(INSTALL_CONDA_ROCKSDB) && echo conda || echo unity)
-endif
 
-# Goals whose binaries stay on this machine take the prebuilt RocksDB if they can get it.
-DEVELOPMENT_GOALS := ab ab-baseline checkers fix fuzz mutants sim test test-build test-sim test-workspace verify
-ifeq ($(ROCKSDB)$(filter-out $(DEVELOPMENT_GOALS),$(or $(MAKECMDGOALS),help)),)
-export ROCKSDB := $(shell command -v micromamba >/dev/null && $(INSTALL_CONDA_ROCKSDB) && echo conda || echo bundled)
+# Goals whose binaries stay on this machine share the RocksDB that is quickest to get (decision 0054). Measurements need
+# an optimised one.
+MEASURING_GOALS := ab ab-baseline
+DEVELOPMENT_GOALS := $(MEASURING_GOALS) checkers demo fix fuzz mutants sim test test-benches test-build test-sim verify
+ifeq ($(ROCKSDB)$(RELEASE)$(filter-out $(DEVELOPMENT_GOALS),$(or $(MAKECMDGOALS),help)),)
+WITHOUT_CONDA := $(if $(filter $(MEASURING_GOALS),$(MAKECMDGOALS)),bundled,unity)
+export ROCKSDB := $(shell command -v micromamba >/dev/null && $(INSTALL_CONDA_ROCKSDB) && echo conda || echo $(WITHOUT_CONDA))
 endif
 
 # ROCKSDB=conda links conda-forge's build of the same RocksDB version instead, and compiles none of it. Such a binary
@@ -53,10 +59,10 @@ FOR_RELEASE := env -u ROCKSDB_LIB_DIR -u ROCKSDB_STATIC \
 ARGS ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build quick demo dist dist-release test test-build test-workspace test-sim test-peers clients upgrade chaos verify audit lint fix bench ab ab-baseline ab-build peers sim mutants checkers nightly fuzz figures
+.PHONY: help setup build quick demo dist dist-release test test-build test-sim test-benches test-peers clients upgrade chaos verify audit lint fix bench ab ab-baseline ab-build peers sim mutants checkers nightly fuzz figures
 
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 
 setup: ## check for what the build needs; as root on Debian or Ubuntu, install what is missing
 	@deploy/setup.sh
@@ -67,9 +73,8 @@ build: setup ## build the cribwork binary (release)
 	cargo build --release -p cribwork-cli
 	@echo "built $(CARGO_TARGET_DIR)/release/cribwork"
 
-# Without -g0, jemalloc is compiled with full debug information in every profile.
 quick: setup
-	CFLAGS="$(CFLAGS) -g0" cargo build --profile quick -p cribwork-cli
+	cargo build --profile quick -p cribwork-cli
 	@echo "built $(CARGO_TARGET_DIR)/quick/cribwork" >&2
 	@echo "This is a quick build, and slower than a release build. For that, run 'make build' or 'make demo RELEASE=1'." >&2
 
@@ -88,21 +93,22 @@ dist-release: setup
 	cargo build --release --locked -p cribwork-cli
 	deploy/dist.sh $(CARGO_TARGET_DIR)/release/cribwork dist
 
-test: setup ## all tests: units, real processes, the examples and the simulator
-	@$(MAKE) --no-print-directory --jobs 2 test-workspace test-sim
+# The xtask of the test build. `cargo run -p` would choose other features, and compile it again.
+XTASK = CARGO_MANIFEST_DIR="$(CURDIR)/crates/xtask" "$(CARGO_TARGET_DIR)/debug/xtask"
+
+test: test-build ## the Rust tests: units, real processes and the examples (ARGS="e2e::bank")
+	@$(XTASK) test $(ARGS)
 
 # All tests share one build. Cargo unifies the features of what it builds together, so these debug binaries contain the
 # mutants, which are inactive unless CRIBWORK_MUTANT names one.
 test-build: setup
-	cargo build --workspace --bins --tests
+	cargo build --locked --workspace --tests --examples $(addprefix --bin ,cribwork xtask raw bank embedded ledger)
 
-test-workspace: test-build
-	cargo test --workspace --no-fail-fast $(ARGS) -- --skip whole_cluster::
-	examples/run.sh $(CARGO_TARGET_DIR)/debug/cribwork $(CARGO_TARGET_DIR)/debug
+test-sim: test-build ## test the simulator: a few seeds of each kind, and its checkers
+	@$(XTASK) test cribwork-sim::runs::
 
-# The simulator has no real-time deadlines, so it runs in the CPU time that the other tests spend waiting.
-test-sim: test-build
-	nice -n 19 cargo test --workspace --test runs $(ARGS)
+test-benches: test-build ## test the programs in benches/
+	@$(XTASK) test-benches
 
 # Not a part of `test`, because they need Go, Java and Python. BIN=path tests that binary and builds none.
 clients: $(if $(BIN),,build) ## test clients, applications, the console, monitoring and packages (ARGS="juicefs java" BIN=path)
@@ -115,9 +121,8 @@ upgrade: $(if $(BIN),,build) ## compatibility checks and a rolling upgrade from 
 sim: setup ## simulated clusters with faults, by seed (ARGS="--seeds 1..101 --jobs 2")
 	cargo run --profile sim -p cribwork-sim -- run $(or $(ARGS),--seeds 1..21 --jobs 2)
 
-# This runs the xtask of the test build. `cargo run -p` would choose other features, and compile it again.
 mutants: test-build ## check that each mutant fails its test (ARGS="lost-vote"; docs/contributing/mutants.md)
-	CARGO_MANIFEST_DIR=$(CURDIR)/crates/xtask $(CARGO_TARGET_DIR)/debug/xtask mutants $(ARGS)
+	$(XTASK) mutants $(ARGS)
 
 checkers: setup ## check that each of the simulator's checkers finds its mutant on fresh seeds
 	cargo run --profile sim -p cribwork-sim -- checkers $(or $(ARGS),--jobs 2)
@@ -142,7 +147,7 @@ figures: build ## measure the figures of docs/performance.md, some hours (ARGS="
 
 # Runs the tests in the `fuzz` modules for longer.
 fuzz: test-build ## fuzz every decoder (ARGS="--duration 10m --target frames --jobs 2")
-	cargo run --quiet -p cribwork-xtask -- fuzz $(ARGS)
+	$(XTASK) fuzz $(ARGS)
 
 verify: setup ## read-only checks: format, dependencies, lints, layering, tidiness, documentation, TypeScript
 	cargo fmt --all --check
@@ -150,6 +155,8 @@ verify: setup ## read-only checks: format, dependencies, lints, layering, tidine
 	deploy/deny-test.sh
 	deploy/deny.sh $(CACHE) verify
 	cargo clippy --locked --workspace --all-targets -- -D warnings
+	@# That leaves out the targets with `test = false`.
+	cargo clippy --locked --workspace --profile test --lib --bins --test '*' -- -D warnings
 	cargo run --locked --quiet -p cribwork-xtask -- layering
 	cargo run --locked --quiet -p cribwork-xtask -- seeded
 	cargo run --locked --quiet -p cribwork-xtask -- additions

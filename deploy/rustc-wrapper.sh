@@ -6,9 +6,9 @@
 if [[ " $* " == *" --test "* && " $* " == *" opt-level=1 "* ]]; then
   set -- "$@" -C opt-level=0
 fi
-# In CI, one codegen unit takes a third less CPU time than sixteen, and other crates keep the cores busy. Setting it in
-# the profile would compile all dependencies a second time on a developer's machine.
-if [[ ${CARGO_INCREMENTAL:-} == 0 && " $* " != *" codegen-units="* ]]; then
+# One codegen unit takes a third less CPU time than sixteen, and other crates keep the cores busy. An incremental
+# build needs its many small units.
+if [[ " $* " != *" incremental="* && " $* " != *" codegen-units="* ]]; then
   set -- "$@" -C codegen-units=1
 fi
 exec "$@"

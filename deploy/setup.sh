@@ -49,9 +49,28 @@ provide() {
   return 1
 }
 
+check_rust() {
+  local wanted found
+  wanted=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' "$(dirname "$0")/../Cargo.toml")
+  found=$(cargo --version 2>/dev/null | cut -d ' ' -f 2) || true
+  printf '%s\n' "$wanted" "$found" | sort --version-sort --check=quiet && return
+  echo "setup: missing: Rust $wanted or newer${found:+ (cargo is $found)}; install it with:" >&2
+  if command -v rustup >/dev/null; then
+    echo "  rustup update stable && rustup default stable" >&2
+  else
+    echo "  curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs | sh -s -- -y" >&2
+  fi
+  return 1
+}
+
+# One run names everything that is missing.
+status=0
+check_rust || status=1
 case ${1:-build} in
   build)
-    provide "gcc g++ ccache make pkg-config git libclang" libclang-dev g++ ccache make pkg-config git
+    provide "gcc g++ make pkg-config git libclang" libclang-dev g++ make pkg-config git
+    # It only speeds up later builds, so a user who cannot install it needs no message.
+    provide ccache ccache 2>/dev/null || true
     provide "node npm" nodejs npm || echo "setup: without them, the binary is built without the web console" >&2
     ;;
   dist)
@@ -67,9 +86,4 @@ case ${1:-build} in
     exit 64
     ;;
 esac
-
-if ! command -v cargo >/dev/null; then
-  echo "setup: cargo is missing; install Rust 1.95 or newer from https://rustup.rs:" >&2
-  echo "  curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs | sh -s -- -y" >&2
-  exit 1
-fi
+exit "$status"

@@ -42,7 +42,7 @@ trap 'exit 130' INT TERM
 # The caller's settings must not configure this node.
 unset "${!CRIBWORK_@}"
 touch "$work/node.log"
-"$bin" dev --data-dir "$work/data" --listen 127.0.0.1:0 --http 127.0.0.1:0 >>"$work/node.log" 2>&1 &
+"$bin" dev --workers 3 --data-dir "$work/data" --listen 127.0.0.1:0 --http 127.0.0.1:0 >>"$work/node.log" 2>&1 &
 node=$!
 
 # When the node is ready, it prints a sample command with its address.

@@ -2,7 +2,7 @@
 # Sourced by the scripts that use what install.sh installs: sets the paths and puts the installed tools on PATH.
 
 clients=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-default_suites=(go juicefs ycsb java python prefix tikv_api docs data backup feed tls etcd console monitoring packages)
+default_suites=(rust go juicefs ycsb java python prefix tikv_api docs data backup feed tls etcd console monitoring packages)
 # The other suites are long or need an idle machine, so they run only if they are named.
 # shellcheck disable=SC2034 # run.sh and install.sh use it.
 all_suites=("${default_suites[@]}" guides network soak)

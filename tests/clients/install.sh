@@ -314,5 +314,5 @@ for part in "$@"; do
     echo "usage: $0 all|PART..., where the parts are: ${all_suites[*]} lint" >&2
     exit 64
   fi
-  [[ $part == tikv_api || $part == python ]] || "install_$part"
+  [[ $part == rust || $part == tikv_api || $part == python ]] || "install_$part"
 done

@@ -16,6 +16,8 @@ usage() {
 [[ -f ${1:-} && -x $1 ]] || usage "'${1:-}' is not an executable file"
 CRIBWORK=$(realpath "$1")
 export CRIBWORK
+# Real machines run several workers, which is not the default below four cores.
+export NODE_WORKERS=${NODE_WORKERS:-3}
 shift
 if (($# == 0)); then
   for suite in "${default_suites[@]}"; do
@@ -40,6 +42,10 @@ isolated() {
 
 run_suite() {
   case ${1%%/*} in
+    rust)
+      # Naming the workspace selects the features of `make test`, whose build is then reused.
+      CRIBWORK_TEST_BINARY=$CRIBWORK cargo test --locked --workspace --test tikv_rust | sed '/^$/d; s/ passed; / passed, /'
+      ;;
     go) go/run.sh "$CRIBWORK" ;;
     backup | feed) isolated python -m pytest "$1" ;;
     network | soak) PRIVATE_NETWORK=1 isolated python -m pytest --capture=no "$1" ;;

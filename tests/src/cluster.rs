@@ -54,6 +54,8 @@ impl Cluster {
         let cluster = Self::start_in(Arc::new(Turn::take()), zones, "");
         cluster.init(ranges).ok();
         cluster.wait_ready();
+        // Other tests' writes can slow one node's syncs. It would then get no leaders for a minute.
+        cluster.run(&["config", "set", "slow_sync", "0s"]).ok();
         cluster
     }
 

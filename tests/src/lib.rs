@@ -2,8 +2,9 @@
 //! on ports of 127.0.0.1. Everything is seen from outside, as a user or a foreign client sees it.
 //!
 //! * [`Cluster`] starts nodes, kills them, stops them, and runs commands against them;
+//! * [`Rig`] does so for nodes with certificates;
 //! * [`Process`] is one process with its output in files, [`Finished`] its exit status and output;
-//! * [`Load`] runs clients in the background;
+//! * [`Load`] runs clients in the background, and [`Workload`] a workload of the binary;
 //! * [`wait_until`] is the one way to wait: for a condition, with a deadline and a reason.
 //!
 //! The tests themselves are in `tests/e2e`: one binary, because linking costs more than running.
@@ -22,8 +23,11 @@ mod http;
 mod load;
 mod node;
 mod poll;
+mod prefix;
 mod process;
+mod tls;
 mod turn;
+mod workload;
 
 pub use bank::assert_sound;
 pub use cluster::Cluster;
@@ -33,5 +37,8 @@ pub use http::http_get;
 pub use load::{Load, Pulse};
 pub use node::{Node, NodeFlags};
 pub use poll::{wait_until, wait_until_async};
+pub use prefix::{raw_ranges, reshape};
 pub use process::{Finished, Memory, Process, run};
+pub use tls::{Certs, Rig};
 pub use turn::Turn;
+pub use workload::Workload;

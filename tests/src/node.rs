@@ -50,7 +50,11 @@ impl NodeFlags {
         let rebuild = self.rebuild_damaged.then_some("--rebuild-damaged");
         let zone = ["--zone", &self.zone].into_iter().filter(|_| !self.zone.is_empty());
         let config = ["--config", file.to_str().unwrap()].into_iter().filter(|_| file.exists());
-        let args = args.into_iter().flatten().chain(rebuild).chain(zone).chain(config);
+        // Real machines run several workers, which is not the default below four cores.
+        let has_workers = std::fs::read_to_string(&file).is_ok_and(|it| it.contains("workers ="));
+        let workers = ["--workers", "3"].into_iter().filter(|_| !has_workers);
+        let args =
+            args.into_iter().flatten().chain(workers).chain(rebuild).chain(zone).chain(config);
         let args: Vec<&str> = ["start"].into_iter().chain(args).collect();
         Process::start_into(beside("stdout"), beside("stderr"), &args)
     }

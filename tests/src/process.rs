@@ -11,9 +11,6 @@ use tempfile::TempDir;
 use crate::exact::count_exact_integers;
 use crate::poll::wait_until;
 
-/// How long a workload may take to make its ranges and first keys. Nodes may still be busy with others.
-const LOAD_LIMIT: Duration = Duration::from_secs(90);
-
 /// Where cargo puts the binaries of this profile: the tests of a profile run the nodes of the same.
 pub(crate) fn build_directory() -> PathBuf {
     let own = std::env::current_exe().unwrap();
@@ -21,7 +18,8 @@ pub(crate) fn build_directory() -> PathBuf {
 }
 
 fn binary() -> PathBuf {
-    let path = build_directory().join("cribwork");
+    let chosen = std::env::var_os("CRIBWORK_TEST_BINARY");
+    let path = chosen.map_or_else(|| build_directory().join("cribwork"), PathBuf::from);
     let missing = "is missing: `make test` builds it; so does `cargo build -p cribwork-cli`";
     assert!(path.exists(), "{} {missing}", path.display());
     path
@@ -99,19 +97,6 @@ impl Process {
     /// Its memory, as the system counts it.
     pub fn memory(&self) -> Memory {
         Memory::of(self.child.id())
-    }
-
-    /// Waits until a workload has finished its setup or has exited. Does not check its result.
-    ///
-    /// # Panics
-    /// If setup takes more than 90 s.
-    #[track_caller]
-    pub fn wait_for_load(&mut self) {
-        wait_until("the load to begin", LOAD_LIMIT, || {
-            let said = self.stderr();
-            // Matches the workload's progress line.
-            if said.contains(" ops, ") || !self.is_running() { Ok(()) } else { Err(said) }
-        });
     }
 
     /// Waits until it has ended by itself.

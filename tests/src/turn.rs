@@ -1,5 +1,5 @@
 //! Limits how many tests run a cluster at once. Clusters that starve each other of CPU lose their leaders and miss
-//! deadlines, but most tests spend their time waiting for timers, so each core can carry one.
+//! deadlines, but most tests spend their time waiting for timers, so two cores can carry three.
 
 use std::fs::File;
 use std::num::NonZero;
@@ -21,9 +21,8 @@ pub struct Turn {
 impl Turn {
     /// Waits until one of the turns is free.
     pub fn take() -> Self {
-        // From four cores on, a node uses several of them.
         let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
-        let turns = cores.min(3).max(cores / 4);
+        let turns = cores / 2 + 2;
         wait_until("a turn to run a cluster", WAIT_MAX, || {
             (0..turns).find_map(Self::try_take).ok_or_else(|| format!("all {turns} are taken"))
         })

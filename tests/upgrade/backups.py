@@ -1,4 +1,4 @@
-"""Has a released binary write a backup chain of each format, which tests/tests/released.rs restores.
+"""Has a released binary write a backup chain of each format, which tests/tests/e2e/released.rs restores.
 
 Usage: backups.py BINARY DIRECTORY
 """

@@ -1,4 +1,4 @@
-"""Saves what a release has written, for tests/tests/released.rs."""
+"""Saves what a release has written, for tests/tests/e2e/released.rs."""
 
 import json
 import shutil

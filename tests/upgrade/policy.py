@@ -8,7 +8,7 @@ from harness.cluster import Cluster
 from harness.ports import HOST, free_address
 from harness.wait import wait_for
 
-# tests/tests/released/rights.rs tries what these allow, and what they do not.
+# tests/tests/e2e/released/rights.rs tries what these allow, and what they do not.
 COMMANDS = (
     "role create app",
     "role grant app write --space txn --prefix app/",

@@ -1,4 +1,4 @@
-"""Has a released binary write the store that tests/tests/released.rs opens.
+"""Has a released binary write the store that tests/tests/e2e/released.rs opens.
 
 Usage: store.py BINARY DIRECTORY
 """

@@ -10,7 +10,7 @@ from harness.wait import wait_for
 from interface_cli import has_command
 from namespace import encoded
 
-# tests/tests/released/tenants.rs uses these names too.
+# tests/tests/e2e/released/tenants.rs uses these names too.
 KEYSPACE, NAMESPACE = "shop", "tenant"
 PASSWORDS = {"root": "only for tests", "carol": "only for tests too"}
 

@@ -125,7 +125,7 @@ fn served_requests() {
         let Ok(Request { cmd: Some(mut cmd) }) = request else { return Shape::of(&0) };
         let mut node = node.borrow_mut();
         if node.as_ref().is_none_or(|(_, served)| *served >= COMMANDS_PER_NODE) {
-            *node = Some((tokio.block_on(Node::single()), 0));
+            *node = Some((tokio.block_on(Node::single_in_real_time()), 0));
         }
         let (node, served) = node.as_mut().expect("just made");
         *served += 1;
@@ -139,7 +139,7 @@ fn served_requests() {
 
 /// A node with two keys committed by one transaction, and one locked by another.
 async fn written() -> Node {
-    let node = Node::single().await;
+    let node = Node::single_in_real_time().await;
     let put = |key: &'static str| Mutation { key: key.into(), ..Default::default() };
     for (start_version, mutations, try_one_pc) in
         [(10 << 18, vec![put("a"), put("b")], true), (20 << 18, vec![put("c")], false)]

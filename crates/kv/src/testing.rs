@@ -59,12 +59,6 @@ pub(crate) struct Network {
     timestamps: AtomicU64,
 }
 
-impl Default for Network {
-    fn default() -> Self {
-        Self::new(|| Arc::new(TokioRuntime::new(Handle::current())))
-    }
-}
-
 impl Network {
     fn new(runtime: fn() -> Arc<dyn Runtime>) -> Self {
         let (services, cut, unsplittable, timestamps) = Default::default();
@@ -198,42 +192,35 @@ impl Node {
         Self::single_with(KvLimits::default()).await
     }
 
-    /// As [`Node::single`], for a test with a paused clock.
-    pub(crate) async fn single_in_virtual_time() -> Self {
-        let options = MultiRaftOptions::new(StoreId(1));
-        Self::start(options, 1, Default::default(), &Network::in_virtual_time()).await
+    /// As [`Node::single`], with the real clock and threads, for a test that blocks the engine.
+    pub(crate) async fn single_in_real_time() -> Self {
+        let network = Arc::new(Network::new(|| Arc::new(TokioRuntime::new(Handle::current()))));
+        Self::start(MultiRaftOptions::new(StoreId(1)), 1, Default::default(), &network).await
     }
 
     /// As [`Node::single`], with other limits.
     pub(crate) async fn single_with(limits: KvLimits) -> Self {
         let options = MultiRaftOptions::new(StoreId(1));
-        Self::start(options, 1, (limits, MessageLimits::default()), &Arc::default()).await
+        Self::start(options, 1, (limits, MessageLimits::default()), &Network::in_virtual_time())
+            .await
     }
 
     /// As [`Node::single`], with other limits on messages.
     pub(crate) async fn single_with_messages(limits: MessageLimits) -> Self {
         let options = MultiRaftOptions::new(StoreId(1));
-        Self::start(options, 1, (KvLimits::default(), limits), &Arc::default()).await
+        Self::start(options, 1, (KvLimits::default(), limits), &Network::in_virtual_time()).await
     }
 
     /// As [`Node::single`], but a deferred write is never proposed because of its timer.
     pub(crate) async fn single_without_flush_timer() -> Self {
         let lazy_write = Duration::from_secs(24 * 3600);
         let options = MultiRaftOptions { lazy_write, ..MultiRaftOptions::new(StoreId(1)) };
-        Self::start(options, 1, Default::default(), &Arc::default()).await
+        Self::start(options, 1, Default::default(), &Network::in_virtual_time()).await
     }
 
     /// Stores 1 to 3; store 1 leads both ranges.
     pub(crate) async fn three(fate_timeout: Duration) -> (Vec<Self>, Arc<Network>) {
-        Self::three_on(Arc::default(), fate_timeout).await
-    }
-
-    /// As [`Node::three`], for a test with a paused clock.
-    pub(crate) async fn three_in_virtual_time(fate_timeout: Duration) -> (Vec<Self>, Arc<Network>) {
-        Self::three_on(Network::in_virtual_time(), fate_timeout).await
-    }
-
-    async fn three_on(network: Arc<Network>, fate_timeout: Duration) -> (Vec<Self>, Arc<Network>) {
+        let network = Network::in_virtual_time();
         let mut nodes = Vec::new();
         for store in (1..=3).rev() {
             let options =

@@ -8,6 +8,7 @@
 //! | seeded random numbers | [`SplitMix64`] |
 //! | a port that no outgoing connection takes | [`free_address`] |
 //! | to wait for a condition | [`wait_until`], [`wait_for`], [`wait_until_blocking`] |
+//! | threads that run in many orders | `threads::explore` |
 //! | an engine that fails, blocks or counts | `cribwork_engine::testing::HookedEngine` |
 //!
 //! The engine wrapper is in the engine crate, so that this crate does not link RocksDB.
@@ -23,6 +24,8 @@ mod manual_runtime;
 mod ports;
 mod random;
 mod test_runtime;
+#[doc(hidden)]
+pub mod threads;
 mod wait;
 
 pub use clock_override::ClockOverride;

@@ -13,8 +13,6 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 
-use crate::cargo::TestExecutable;
-
 /// The accepted arguments.
 pub const USAGE: &str =
     "--duration 10m (each target)  --target NAME  --input HEX  --seed N  --jobs N (at a time)";
@@ -142,29 +140,22 @@ pub fn run_repository(root: &Path, options: &Options) -> anyhow::Result<Vec<Stri
 /// Builds the tests and asks each binary for its targets.
 fn list(root: &Path) -> anyhow::Result<Vec<Target>> {
     let mut targets = Vec::new();
-    for TestExecutable { path: executable, directory, .. } in crate::cargo::build_tests(root)? {
-        let listed = Command::new(&executable)
-            .args(["fuzz::", "--list"])
-            .output()
-            .with_context(|| format!("cannot run {}", executable.display()))?;
-        let listed = String::from_utf8_lossy(&listed.stdout).into_owned();
-        targets.extend(paths(&listed).map(|path| Target {
-            executable: executable.clone(),
-            directory: directory.clone(),
-            path,
+    for executable in crate::cargo::build_tests(root)? {
+        targets.extend(executable.list()?.into_iter().filter(|it| is_target(it)).map(|path| {
+            Target {
+                executable: executable.path.clone(),
+                directory: executable.directory.clone(),
+                path,
+            }
         }));
     }
     targets.sort_by(|a, b| a.name().cmp(b.name()));
     Ok(targets)
 }
 
-/// Picks the tests in a module `fuzz` from a test binary's list.
-fn paths(listed: &str) -> impl Iterator<Item = String> {
-    listed.lines().filter_map(|line| {
-        let path = line.strip_suffix(": test")?;
-        let is_target = path.rsplit("::").nth(1) == Some("fuzz");
-        is_target.then(|| path.to_owned())
-    })
+/// True for a test in a module `fuzz`.
+fn is_target(test: &str) -> bool {
+    test.rsplit("::").nth(1) == Some("fuzz")
 }
 
 #[cfg(test)]
@@ -189,8 +180,7 @@ mod tests {
 
     #[test]
     fn targets_are_tests_in_a_module_of_their_own() {
-        let listed = "fuzz::frames: test\nraft::codec::fuzz::raft_appends: test\n\
-                      target::tests::fuzz_is_a_word: test\nfuzz::inner::other: test\n\n4 tests\n";
-        assert!(paths(listed).eq(["fuzz::frames", "raft::codec::fuzz::raft_appends"]));
+        assert!(is_target("fuzz::frames") && is_target("raft::codec::fuzz::raft_appends"));
+        assert!(!is_target("target::tests::fuzz_is_a_word") && !is_target("fuzz::inner::other"));
     }
 }

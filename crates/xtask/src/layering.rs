@@ -91,6 +91,7 @@ pub const LAYERS: &[(&str, Uses)] = &[
     ("cribwork-peers", Uses::Crates(&[])),
     ("cribwork-sim", Uses::Any),
     ("cribwork-tests", Uses::Any),
+    ("cribwork-client-tests", Uses::Crates(&[])),
     ("cribwork-benches", Uses::Any),
 ];
 

@@ -4,6 +4,7 @@
 //! - [`seeded`]: mutants stay in the simulator.
 //! - [`tidy`]: sizes, words and forms of the source files; links and cited tests in the documents.
 //! - [`api`]: code written against a release's library crates still compiles.
+//! - `runner`: runs the tests of all executables side by side.
 //! - `mutants`: each mutant fails its test.
 //! - [`fuzz`]: long runs of the fuzz targets.
 //! - [`bench_table`]: the last benchmark run as one table.
@@ -22,6 +23,9 @@ pub mod fuzz;
 pub mod layering;
 #[doc(hidden)]
 pub mod mutants;
+mod process;
+#[doc(hidden)]
+pub mod runner;
 pub mod seeded;
 mod source;
 pub mod tidy;

@@ -7,11 +7,13 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use cribwork_xtask::{api, bench_table, fuzz, layering, mutants, seeded, tidy};
+use cribwork_xtask::{api, bench_table, fuzz, layering, mutants, runner, seeded, tidy};
 
 const USAGE: &str = "\
 usage: cargo run -p cribwork-xtask -- COMMAND
 
+  test         run the tests that `make test-build` has built: test [PART OF A NAME...]
+  test-benches run the tests of the benchmarks
   layering     check the dependencies between crates, and between the folders of each
   seeded       check that only the simulator enables mutants
   mutants      check that each mutant fails its test in tests/mutants.txt: mutants [NAME...]
@@ -22,11 +24,19 @@ usage: cargo run -p cribwork-xtask -- COMMAND
   fuzz         run the fuzz targets for longer than `make test` does:
                --duration 10m (each)  --target NAME  --input HEX  --seed N  --jobs N (at a time)";
 
+/// The runner prints its own findings, so that its totals are the last line.
+fn exit_code(passed: anyhow::Result<bool>) -> ExitCode {
+    let passed = passed.inspect_err(|error| eprintln!("test: {error:#}")).unwrap_or(false);
+    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let (command, rest) = match arguments.as_slice() {
         [command] => (command, &[][..]),
-        [command, rest @ ..] if ["api", "fuzz", "mutants"].contains(&&**command) => (command, rest),
+        [command, rest @ ..] if ["api", "fuzz", "mutants", "test"].contains(&&**command) => {
+            (command, rest)
+        }
         _ => {
             eprintln!("{USAGE}");
             return ExitCode::from(64);
@@ -42,6 +52,8 @@ fn main() -> ExitCode {
     };
     let root = PathBuf::from(own).join("../..");
     let outcome = match command.as_str() {
+        "test" => return exit_code(runner::test_repository(&root, rest)),
+        "test-benches" => return exit_code(runner::test_benches(&root)),
         "layering" => layering::check_repository(&root),
         "additions" => api::additions::check_repository(&root),
         "mutants" => mutants::prove_repository(&root, rest),

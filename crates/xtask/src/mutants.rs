@@ -4,11 +4,8 @@
 mod table;
 mod verdict;
 
-use std::io::Read;
 use std::path::Path;
-use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::sync_channel;
 use std::thread;
 use std::time::Duration;
 
@@ -16,8 +13,8 @@ use anyhow::{Context, ensure};
 
 use self::table::{Proof, TABLE};
 use crate::cargo::{self, TestExecutable};
-use crate::files;
 use crate::source::Sources;
+use crate::{files, process};
 
 /// Time limit of one run of a test.
 const RUN_LIMIT: Duration = Duration::from_secs(180);
@@ -69,24 +66,7 @@ fn prove(
 
 /// Runs one test, and returns all that it prints.
 fn run(executable: &TestExecutable, test: &str, mutant: &str) -> anyhow::Result<String> {
-    let (mut reader, writer) = std::io::pipe()?;
-    let mut process = Command::new(&executable.path)
-        .args(["--exact", test])
-        .current_dir(&executable.directory)
-        .env("CARGO_MANIFEST_DIR", &executable.directory)
-        .envs([("CRIBWORK_MUTANT", mutant), ("RUST_BACKTRACE", "0")])
-        .stdin(Stdio::null())
-        .stdout(writer.try_clone()?)
-        .stderr(writer)
-        .spawn()?;
-    let (sender, printed) = sync_channel(1);
-    thread::Builder::new().spawn(move || {
-        let mut output = Vec::new();
-        sender.send(reader.read_to_end(&mut output).map(|_| output))
-    })?;
-    let output = printed.recv_timeout(RUN_LIMIT);
-    process.kill()?;
-    process.wait()?;
-    let output = output.with_context(|| format!("it did not end within {RUN_LIMIT:?}"))??;
-    Ok(String::from_utf8_lossy(&output).into_owned())
+    let mut command = executable.command(test);
+    command.envs([("CRIBWORK_MUTANT", mutant), ("RUST_BACKTRACE", "0")]);
+    Ok(process::run(command, RUN_LIMIT)?.output)
 }

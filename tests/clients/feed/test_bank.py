@@ -26,7 +26,7 @@ from feed.consumer import PREFIX, Consumer
 from feed.ledger import Ledger
 from harness.cluster import Cluster, CommandFailed, started
 from harness.process import Process
-from harness.wait import wait_for
+from harness.wait import PATIENCE, wait_for
 
 SECONDS = int(os.environ.get("FEED_SECONDS", "20"))
 RESTORES = int(os.environ.get("RESTORES", "4"))
@@ -120,15 +120,17 @@ def running(cluster: Cluster) -> Iterator[Run]:
 
 def run_bank(run: Run) -> Any:
     """Run the bank under faults, and return its report."""
-    arguments = ["--accounts", ACCOUNTS, "--workers", 4, "--duration", f"{SECONDS}s"]
+    arguments = ["--accounts", ACCOUNTS, "--workers", 4, "--duration", "24h"]
     words = command(run.cluster, "workload", "bank", *map(str, arguments))
     with Process(words, run.cluster.directory / "bank.log") as bank:
         run.wait_for("the first transfer", lambda: run.ledger.receipts)
         deadline = time.monotonic() + SECONDS
-        while time.monotonic() < deadline:
+        while time.monotonic() < deadline or not all(run.faults[kind] for kind in FAULTS):
+            assert time.monotonic() < deadline + PATIENCE, run.faults
             run.disturb()
+        bank.check_running()
+        bank.send(signal.SIGINT)
         (report,) = (json.loads(line) for line in bank.finish().splitlines() if "acknowledged_lost" in line)
-    assert all(run.faults[kind] > 0 for kind in FAULTS), run.faults
     return report
 
 

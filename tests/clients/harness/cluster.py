@@ -15,6 +15,8 @@ from harness.process import Process, environment
 from harness.wait import PATIENCE, wait_for
 
 STORES = (1, 2, 3)
+# run.sh sets the variable. Benchmarks do not, so they measure the default.
+NODE_SETTINGS = {"CRIBWORK_WORKERS": os.environ["NODE_WORKERS"]} if "NODE_WORKERS" in os.environ else {}
 
 
 class CommandFailed(RuntimeError):
@@ -42,7 +44,7 @@ class Cluster:
             self.addresses[store], self._http[store] = free_address(), free_address()
         command = [binary or self._binary, "start", "--data-dir", str(self.directory / f"node{store}"), *flags]
         command += ["--join", self.endpoints, "--listen", self.addresses[store], "--http", self._http[store]]
-        self.nodes[store] = Process(command, self.directory / f"node{store}.log", group=self.group(store))
+        self.nodes[store] = Process(command, self.directory / f"node{store}.log", NODE_SETTINGS, group=self.group(store))
         self.nodes[store].wait_until_listening(self.addresses[store])
 
     def group(self, store: int) -> int | None:

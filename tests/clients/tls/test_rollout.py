@@ -107,8 +107,8 @@ def replace_authorities(cluster: SecureCluster, old: Path, new: Path) -> None:
 
 def move_the_clients(cluster: SecureCluster, certs: Path, plaintext: LastingBank, stack: ExitStack) -> LastingBank:
     """Start a lasting bank with a certificate, and end the one in plaintext once that commits."""
-    with ExitStack() as plaintext_rounds:
-        plaintext_rounds.enter_context(under_bank(cluster, "move-plaintext"))
+    with ExitStack() as plaintext_load:
+        plaintext_load.enter_context(under_bank(cluster, "move-plaintext"))
         cluster.certs = install(cluster, CLIENT, certs, [certs])
         secure = stack.enter_context(LastingBank(cluster, "lasting-tls"))
         with under_bank(cluster, "move-tls"):
@@ -116,7 +116,7 @@ def move_the_clients(cluster: SecureCluster, certs: Path, plaintext: LastingBank
             wait_for("the plaintext banks to be counted", lambda: plaintext_connections(cluster) > 0)
             plaintext.check()
             plaintext.stop(signal.SIGKILL)
-            plaintext_rounds.close()
+            plaintext_load.close()
             wait_for("the last plaintext connection to close", lambda: plaintext_connections(cluster) == 0)
     return secure
 

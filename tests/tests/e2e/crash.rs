@@ -1,6 +1,6 @@
 //! All nodes crash at once while clients write.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -8,7 +8,6 @@ use cribwork_client::{Client, ClientOptions};
 use cribwork_server::TokioRuntime;
 use cribwork_tests::{Cluster, Load, Pulse};
 use serde_json::Value;
-use tikv_client::{Key, RawClient, TimestampExt, TransactionClient, TransactionOptions};
 use tokio::runtime::Handle;
 
 const TASKS: u8 = 4;
@@ -31,8 +30,13 @@ fn numbers(task: u8) -> impl Iterator<Item = u32> {
     (0..).map(move |count| count * u32::from(TASKS) + u32::from(task))
 }
 
+pub(crate) async fn connect(endpoints: Vec<String>) -> Client {
+    let runtime = Arc::new(TokioRuntime::new(Handle::current()));
+    Client::connect(ClientOptions::new(endpoints), runtime).await.unwrap()
+}
+
 async fn put_raw(endpoints: Vec<String>, task: u8, ledger: Ledger, pulse: Pulse) {
-    let client = RawClient::new(endpoints).await.unwrap();
+    let client = connect(endpoints).await.raw();
     for number in numbers(task) {
         if client.put(key(0, number), value(number)).await.is_ok() {
             ledger.lock().unwrap().insert(number, true);
@@ -41,11 +45,9 @@ async fn put_raw(endpoints: Vec<String>, task: u8, ledger: Ledger, pulse: Pulse)
     }
 }
 
-/// Writes two keys per transaction, usually in different ranges. Does not use `tikv-client`, which reports success for
-/// a commit that it could not send because the range lookup failed (docs/reference/tikv-clients.md).
+/// Writes two keys per transaction, usually in different ranges.
 async fn put_pairs(endpoints: Vec<String>, task: u8, ledger: Ledger, pulse: Pulse) {
-    let runtime = Arc::new(TokioRuntime::new(Handle::current()));
-    let client = Client::connect(ClientOptions::new(endpoints), runtime).await.unwrap();
+    let client = connect(endpoints).await;
     for number in numbers(task) {
         let Ok(txn) = client.begin().await else { continue };
         for half in [0, 0x80] {
@@ -85,41 +87,23 @@ fn acknowledged_writes_survive_a_crash_of_all_nodes() {
     let (raw, txn) = (raw.lock().unwrap().clone(), txn.lock().unwrap().clone());
     load.block_on(check_raw(cluster.endpoints(), &raw));
     check_pairs(&cluster, &txn);
-    load.block_on(check_snapshot(cluster.endpoints(), &txn));
     assert_eq!(cluster.json(&["status"])["leaderless"], 0);
 }
 
 async fn check_raw(endpoints: Vec<String>, ledger: &HashMap<u32, bool>) {
-    let client = RawClient::new(endpoints).await.unwrap();
+    let client = connect(endpoints).await.raw();
     let numbers: Vec<_> = ledger.keys().copied().collect();
     for numbers in numbers.chunks(64) {
         let keys = numbers.iter().map(|number| key(0, *number));
         let found = client.batch_get(keys).await.unwrap();
-        let found: HashMap<Key, Vec<u8>> = found.into_iter().map(|pair| (pair.0, pair.1)).collect();
+        let found: HashMap<_, _> = found.into_iter().collect();
         for number in numbers {
-            let stored = found.get(&Key::from(key(0, *number)));
-            assert_eq!(stored, Some(&value(*number)), "acknowledged write {number} is lost");
+            let stored = found.get(&key(0, *number)[..]);
+            assert_eq!(stored, Some(&value(*number).into()), "acknowledged write {number} is lost");
         }
     }
 }
 
-/// Once no locks are left, `tikv-client` reads the same data.
-async fn check_snapshot(endpoints: Vec<String>, ledger: &HashMap<u32, bool>) {
-    let client = TransactionClient::new(endpoints).await.unwrap();
-    let numbers: Vec<_> = ledger.iter().filter(|(_, acknowledged)| **acknowledged).collect();
-    for numbers in numbers.chunks(64) {
-        let keys = numbers.iter().flat_map(|(n, _)| [key(0, **n), key(0x80, **n)]);
-        let now = client.current_timestamp().await.unwrap();
-        let mut snapshot = client.snapshot(now.clone(), TransactionOptions::new_optimistic());
-        let found = snapshot.batch_get(keys.clone().map(Key::from)).await.unwrap();
-        let found: HashSet<Vec<u8>> = found.map(|pair| Vec::from(pair.0)).collect();
-        let lost: Vec<_> = keys.filter(|key| !found.contains(key)).collect();
-        assert!(lost.is_empty(), "missing at {}: {lost:?}", now.version());
-    }
-}
-
-/// Reads with our client first. `tikv-client` does not recognise `txn_not_found`, so it cannot resolve a lock of a dead
-/// transaction whose primary key was never locked.
 fn check_pairs(cluster: &Cluster, ledger: &HashMap<u32, bool>) {
     let rows = cluster.json(&["txn", "scan", "", "", "--limit", "10240"]);
     let rows = rows.as_array().expect("a list").iter();

@@ -6,8 +6,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use cribwork_client::RawClient;
 use cribwork_tests::{Cluster, Finished, Load, run, wait_until, wait_until_async};
-use tikv_client::RawClient;
 
 use crate::stores::{compare, directories};
 
@@ -35,12 +35,8 @@ fn value(number: u32, version: u64) -> Vec<u8> {
     (0..1024).map(|_| byte()).collect()
 }
 
-/// Cluster requests get no response while the placement group elects a new leader.
 async fn client(cluster: &Cluster) -> RawClient {
-    wait_until_async("a client connects", LIMIT, || async {
-        RawClient::new(cluster.endpoints()).await.map_err(|error| error.to_string())
-    })
-    .await
+    crate::crash::connect(cluster.endpoints()).await.raw()
 }
 
 /// Writes every row, even if a node goes down meanwhile.
@@ -63,7 +59,8 @@ pub(crate) async fn read_all(cluster: &Cluster, version: u64) -> Result<(), Stri
     for first in (0..ROWS).step_by(BATCH as usize) {
         let keys = (first..first + BATCH).map(key);
         let found = client.batch_get(keys).await.map_err(|error| error.to_string())?;
-        let mut found: Vec<_> = found.into_iter().map(|pair| (Vec::from(pair.0), pair.1)).collect();
+        let mut found: Vec<_> =
+            found.into_iter().map(|pair| (Vec::from(pair.0), Vec::from(pair.1))).collect();
         let mut expected: Vec<_> =
             (first..first + BATCH).map(|number| (key(number), value(number, version))).collect();
         found.sort();

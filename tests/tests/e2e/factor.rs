@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cribwork_tests::{Cluster, assert_sound, wait_until};
+use cribwork_tests::{Cluster, Workload, assert_sound, wait_until};
 use serde_json::Value;
 
 use crate::placement_group::{members, status};
@@ -27,9 +27,7 @@ pub(crate) fn voters(cluster: &Cluster) -> Result<Vec<BTreeSet<u64>>, String> {
 #[test]
 fn the_replication_factor_changes_while_money_moves() {
     let cluster = Cluster::with_ranges(5, 2);
-    let args = ["workload", "bank", "--duration", "15s", "--workers", "4", "--ranges", "2"];
-    let mut bank = cluster.spawn(&[&args[..], &["--output", "json"]].concat());
-    bank.wait_for_load();
+    let bank = Workload::start(&cluster, ["bank", "--workers", "4", "--ranges", "2"]);
     for factor in [3, 5, 1] {
         cluster.run(&["config", "set", "replication_factor", &factor.to_string()]).ok();
         wait_until("all ranges to have as many replicas", LIMIT, || {
@@ -47,8 +45,7 @@ fn the_replication_factor_changes_while_money_moves() {
             }
         });
     }
-    let report = bank.wait(LIMIT).json();
-    eprintln!("{report}");
+    let report = bank.finish();
     assert_sound(&report);
 }
 

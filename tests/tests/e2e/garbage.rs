@@ -1,8 +1,8 @@
-//! GC reclaims the space of old versions and deleted values, with little effect on reads.
+//! GC reclaims the space of old versions and deleted values, and keeps the newest versions.
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_client::{Client, ClientOptions};
@@ -15,13 +15,15 @@ const KEYS: u32 = 1000;
 const VALUE_BYTES: usize = 128;
 const LIMIT: Duration = Duration::from_secs(240);
 
-/// How often each key is overwritten. Raise it for a measurement.
-fn versions() -> usize {
-    std::env::var("CRIBWORK_TEST_VERSIONS").ok().and_then(|it| it.parse().ok()).unwrap_or(60)
-}
+/// How often each key is overwritten.
+const VERSIONS: usize = 60;
 
 fn key(number: u32) -> Bytes {
     Bytes::copy_from_slice(&(number * (u32::MAX / KEYS)).to_be_bytes())
+}
+
+fn value(version: usize) -> Bytes {
+    format!("{version:08}").repeat(VALUE_BYTES / 8).into()
 }
 
 async fn connect(cluster: &Cluster) -> Client {
@@ -32,8 +34,7 @@ async fn connect(cluster: &Cluster) -> Client {
 async fn write_all(client: &Client, version: usize) {
     let transaction = client.begin().await.unwrap();
     for number in 0..KEYS {
-        let value = format!("{version:08}").repeat(VALUE_BYTES / 8);
-        transaction.put(key(number), value).unwrap();
+        transaction.put(key(number), value(version)).unwrap();
     }
     transaction.commit().await.unwrap();
 }
@@ -44,17 +45,11 @@ fn size_bytes(cluster: &Cluster) -> u64 {
     ranges.as_array().unwrap().iter().filter_map(|range| range["size_bytes"].as_u64()).sum()
 }
 
-/// The 99th percentile of `count` reads.
-async fn read(client: &Client, count: u32) -> Duration {
-    let mut times = Vec::new();
-    for number in 0..count {
-        let begun = Instant::now();
-        let snapshot = client.snapshot(client.timestamp().await.unwrap());
-        assert!(snapshot.get(key(number * 7 % KEYS)).await.unwrap().is_some());
-        times.push(begun.elapsed());
-    }
-    times.sort_unstable();
-    times[times.len() * 99 / 100]
+async fn check_last_version(client: &Client) {
+    let snapshot = client.snapshot(client.timestamp().await.unwrap());
+    let rows = snapshot.scan(KeyRange::all(), KEYS + 1).await.unwrap();
+    let expected = (0..KEYS).map(|number| (key(number), value(VERSIONS - 1)));
+    assert!(rows.into_iter().eq(expected), "GC has changed what a read returns");
 }
 
 #[test]
@@ -62,7 +57,7 @@ fn gc_reclaims_the_space_of_old_versions() {
     let cluster = Cluster::with_ranges(3, 1);
     let clients = Load::new();
     let client = clients.block_on(connect(&cluster));
-    for version in 0..versions() {
+    for version in 0..VERSIONS {
         clients.block_on(write_all(&client, version));
     }
     let live = u64::from(KEYS) * (VALUE_BYTES as u64 + 40);
@@ -71,22 +66,16 @@ fn gc_reclaims_the_space_of_old_versions() {
         let before = std::mem::replace(&mut full, size_bytes(&cluster));
         if full > 2 * live && full == before { Ok(()) } else { Err(format!("{full} bytes")) }
     });
-    let quiet = clients.block_on(read(&client, 2000));
     let ts = clients.block_on(client.timestamp()).unwrap();
     assert_eq!(clients.block_on(client.update_gc_safe_point(ts)).unwrap(), ts);
-    let mut busy = Duration::ZERO;
-    let begun = Instant::now();
     wait_until("the room to come back", LIMIT, || {
-        busy = busy.max(clients.block_on(read(&client, 2000)));
+        clients.block_on(check_last_version(&client));
         match size_bytes(&cluster) {
             size if size <= 2 * live => Ok(()),
             size => Err(format!("{size} bytes of {full}, {live} are alive")),
         }
     });
-    let (took, count) = (begun.elapsed(), versions());
-    eprintln!(
-        "{count} versions, {full} bytes: {took:?}; p99 of reads {quiet:?}, {busy:?} meanwhile"
-    );
+    clients.block_on(check_last_version(&client));
 }
 
 /// Bytes of one set of [`blobs`].

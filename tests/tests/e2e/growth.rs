@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cribwork_tests::{Cluster, wait_until};
+use cribwork_tests::{Cluster, Workload, wait_until};
 use serde_json::Value;
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -25,30 +25,32 @@ fn a_range_that_grows_is_split_while_it_is_written_to() {
     let cluster = Cluster::with_ranges(3, 1);
     cluster.run(&["config", "set", "split_size", "1MiB"]).ok();
     let before = ids(&cluster).len();
-    let args = ["workload", "kv", "--ranges", "1", "--read-percent", "10", "--workers", "16"];
-    let load = ["--keys", "4000", "--value-size", "4KiB", "--duration", "8s", "--output", "json"];
-    let report = cluster.spawn(&[&args[..], &load].concat()).wait(LIMIT).json();
-    eprintln!("{report}");
-    assert_eq!(report["errors"], 0, "{report}");
+    let args = "kv --ranges 1 --read-percent 10 --workers 16 --keys 4000 --value-size 4KiB";
+    let load = Workload::start(&cluster, args.split(' '));
     wait_until("the ranges to be split", LIMIT, || match ids(&cluster).len() {
         count if count >= before + 5 => Ok(()),
         count => Err(format!("{count} ranges, {before} before")),
     });
-    let status = cluster.json(&["status"]);
-    assert_eq!(status["leaderless"], 0, "{status}");
+    let report = load.finish();
+    assert_eq!(report["errors"], 0, "{report}");
+    // Ranges may still be splitting.
+    wait_until("every range to have a leader", LIMIT, || match cluster.json(&["status"]) {
+        status if status["leaderless"] == 0 => Ok(()),
+        status => Err(status.to_string()),
+    });
 }
 
 #[test]
 fn a_range_that_serves_too_much_is_split_unless_that_would_not_help() {
     let cluster = Cluster::with_ranges(3, 1);
-    cluster.run(&["config", "set", "split_load", "200"]).ok();
+    // The lowest threshold, which reads exceed on a busy machine too.
+    cluster.run(&["config", "set", "split_load", "100"]).ok();
     let before = ids(&cluster);
-    let load = |keys: &str, duration: &str| {
-        let args = ["workload", "kv", "--ranges", "1", "--workers", "16", "--keys", keys];
-        cluster.spawn(&[&args[..], &["--duration", duration, "--output", "json"]].concat())
+    let load = |keys| {
+        Workload::start(&cluster, ["kv", "--ranges", "1", "--read-percent", "95", "--keys", keys])
     };
     // All requests are for one key.
-    let mut one_key = load("1", "16s");
+    let one_key = load("1");
     wait_until("the reason to be reported", LIMIT, || {
         let explain = |id: &u64| cluster.json(&["explain", "range", &id.to_string()]);
         let explained: Vec<Value> = before.iter().map(explain).collect();
@@ -58,14 +60,13 @@ fn a_range_that_serves_too_much_is_split_unless_that_would_not_help() {
         }
     });
     assert_eq!(ids(&cluster), before, "nothing was split");
-    assert_eq!(one_key.wait(LIMIT).json()["errors"], 0);
-    // Ten seconds of load are enough, if none of them is lost to other work on the machine.
-    let mut many_keys = load("4000", "30s");
+    assert_eq!(one_key.finish()["errors"], 0);
+    let many_keys = load("4000");
     wait_until("the range to be split", LIMIT, || match ids(&cluster).len() {
         count if count > before.len() => Ok(()),
         count => Err(format!("{count} ranges")),
     });
-    let report = many_keys.wait(LIMIT).json();
+    let report = many_keys.finish();
     assert_eq!(report["errors"], 0, "{report}");
 }
 

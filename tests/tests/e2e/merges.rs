@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cribwork_tests::{Cluster, assert_sound, wait_until};
+use cribwork_tests::{Cluster, Workload, assert_sound, wait_until};
 
 /// Merging takes its time on a busy machine.
 const LIMIT: Duration = Duration::from_secs(240);
@@ -14,9 +14,7 @@ fn count(cluster: &Cluster) -> usize {
 #[test]
 fn ranges_merge_while_money_moves() {
     let cluster = Cluster::with_ranges(3, 12);
-    let args = ["workload", "bank", "--duration", "40s", "--workers", "8", "--output", "json"];
-    let mut bank = cluster.spawn(&args);
-    bank.wait_for_load();
+    let bank = Workload::start(&cluster, ["bank", "--workers", "8"]);
     let before = count(&cluster);
     let first = cluster.json(&["ranges"])[0]["id"].to_string();
     wait_until("a merge by command", LIMIT, || {
@@ -29,9 +27,7 @@ fn ranges_merge_while_money_moves() {
         0..=3 => Ok(()),
         left => Err(format!("{left} ranges are left")),
     });
-    let ended = bank.wait(Duration::from_secs(120));
-    let report = ended.json();
-    eprintln!("{report}");
+    let report = bank.finish();
     assert_sound(&report);
     let verified = cluster.json(&["verify"]);
     assert_eq!(verified["ok"], true, "{verified}");

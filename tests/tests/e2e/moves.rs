@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cribwork_tests::{Cluster, Finished, assert_sound, wait_until};
+use cribwork_tests::{Cluster, Finished, Workload, assert_sound, wait_until};
 use serde_json::Value;
 
 /// Allows for moving replicas on a busy machine.
@@ -81,9 +81,7 @@ fn move_on_request(cluster: &Cluster) -> Result<(), String> {
 fn replicas_move_and_nodes_leave_while_money_moves() {
     let mut cluster = Cluster::with_ranges(5, 2);
     cluster.run(&["config", "set", "repair_after", "5s"]).ok();
-    let args = ["workload", "bank", "--duration", "40s", "--workers", "8", "--output", "json"];
-    let mut bank = cluster.spawn(&args);
-    bank.wait_for_load();
+    let bank = Workload::start(&cluster, ["bank", "--workers", "8"]);
 
     wait_until("a replica moves on request", MOVE_LIMIT, || move_on_request(&cluster));
 
@@ -111,9 +109,7 @@ fn replicas_move_and_nodes_leave_while_money_moves() {
         0 => Ok(()),
         left => Err(format!("{left} ranges have a replica on the lost node")),
     });
-    let ended = bank.wait(Duration::from_secs(120));
-    let report = ended.json();
-    eprintln!("{report}");
+    let report = bank.finish();
     assert_sound(&report);
     let status = cluster.json(&["status"]);
     assert_eq!(status["under_replicated"], 0, "{status}");

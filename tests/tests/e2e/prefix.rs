@@ -1,191 +1,22 @@
 //! Keys under one prefix of 40 bytes, while ranges split inside it and merge, and a node is killed.
 
-use std::collections::BTreeMap;
-use std::ops::Range;
-use std::time::Duration;
-
-use cribwork_tests::{Cluster, Load, Pulse, wait_until, wait_until_async};
-use cribwork_types::SplitMix64;
+use cribwork_tests::{Cluster, Workload, raw_ranges, reshape};
 use cribwork_types::key_shape::LONG_PREFIX;
-use tikv_client::{CheckLevel, KvPair, RawClient, TransactionClient, TransactionOptions};
-
-const LIMIT: Duration = Duration::from_secs(120);
-const KEYS: u64 = 60;
-
-type Rows = BTreeMap<String, String>;
-
-fn hex(text: &str) -> String {
-    text.bytes().map(|byte| format!("{byte:02x}")).collect()
-}
-
-/// The ranges that start inside the prefix, which are raw-only.
-fn raw_ranges(cluster: &Cluster) -> Vec<String> {
-    let (ranges, prefix) = (cluster.json(&["ranges"]), hex(LONG_PREFIX));
-    let ranges = ranges.as_array().expect("a list of ranges").iter();
-    let inside = ranges.filter(|it| it["start_hex"].as_str().unwrap().starts_with(&prefix));
-    inside.map(|range| range["id"].to_string()).collect()
-}
-
-/// Splits at three raw keys, which must be no bounds yet, and merges the first two raw-only ranges.
-fn reshape(cluster: &Cluster, keys: [String; 3]) {
-    let before = raw_ranges(cluster).len();
-    for (done, key) in keys.iter().enumerate() {
-        wait_until("a split", LIMIT, || {
-            let split = cluster.run(&["split", "--raw", key]);
-            let is_split = raw_ranges(cluster).len() > before + done;
-            if is_split { Ok(()) } else { Err(format!("{split:?}")) }
-        });
-    }
-    wait_until("a merge", LIMIT, || match &raw_ranges(cluster)[..] {
-        ranges if ranges.len() < before + keys.len() => Ok(()),
-        ranges => Err(format!("{:?}", cluster.run(&["merge", &ranges[0]]))),
-    });
-}
 
 #[test]
 fn registers_under_a_prefix_are_linearizable() {
     let mut cluster = Cluster::with_ranges(3, 1);
-    let keys = ["--key-prefix", LONG_PREFIX, "--key-shape", "uuid", "--ranges", "4"];
-    let args = ["workload", "register", "--duration", "15s", "--workers", "8", "--output", "json"];
-    let mut load = cluster.spawn(&[&args[..], &keys].concat());
-    load.wait_for_load();
+    let args =
+        format!("register --workers 8 --key-prefix {LONG_PREFIX} --key-shape uuid --ranges 4");
+    let mut load = Workload::start(&cluster, args.split(' '));
     assert_eq!(raw_ranges(&cluster).len(), 4);
-    let mut round = 0;
-    while load.is_running() {
+    for round in 0..3 {
         reshape(&cluster, ["1", "5", "c"].map(|at| format!("{LONG_PREFIX}wreg{at}{round:03}")));
-        assert!(round > 0 || load.is_running(), "the load ended before a crash: {}", load.stderr());
-        cluster.node(round % 3).kill9();
-        cluster.node(round % 3).restart();
+        cluster.node(round).kill9();
+        cluster.node(round).restart();
         cluster.wait_ready();
-        round += 1;
+        load.wait_for(40);
     }
-    let report = load.wait(LIMIT).json();
-    assert!(report["ok"] == true && report["ops"].as_u64() > Some(100) && round > 0, "{report}");
-}
-
-#[test]
-fn tikvs_rust_client_sees_every_row_under_a_prefix() {
-    let mut cluster = Cluster::with_ranges(3, 1);
-    let (mut load, endpoints) = (Load::new(), cluster.endpoints());
-    load.spawn(|pulse| follow_the_model(endpoints, pulse));
-    for round in 0..2 {
-        load.wait_for(2, LIMIT);
-        reshape(&cluster, [10, 25, 40].map(|number| key(number + 7 * round)));
-        cluster.run(&["split", &key(30 + round)]).ok();
-        load.wait_for(2, LIMIT);
-        cluster.node(round as usize).kill9();
-        load.wait_for(2, LIMIT);
-        cluster.node(round as usize).restart();
-        cluster.wait_ready();
-    }
-    load.finish();
-}
-
-/// The first key lies before the prefix, and the last one after it.
-fn key(number: u64) -> String {
-    match number {
-        0 => "before".to_owned(),
-        KEYS.. => "zz-after".to_owned(),
-        _ => format!("{LONG_PREFIX}{number:04}"),
-    }
-}
-
-/// Repeats a call until it succeeds. Every call here may take effect twice.
-async fn retried<T, F>(call: impl Fn() -> F) -> T
-where
-    F: Future<Output = tikv_client::Result<T>>,
-{
-    let attempt = || async { call().await.map_err(|error| error.to_string()) };
-    wait_until_async("a call succeeds", LIMIT / 2, attempt).await
-}
-
-fn listed(pairs: impl IntoIterator<Item = KvPair>) -> Vec<(String, String)> {
-    let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
-    pairs.into_iter().map(|KvPair(key, value)| (text(key.into()), text(value))).collect()
-}
-
-fn part(rows: &Rows, start: &str, end: &str) -> Vec<(String, String)> {
-    rows.clone().into_iter().filter(|(key, _)| (start..end).contains(&key.as_str())).collect()
-}
-
-async fn follow_the_model(endpoints: Vec<String>, pulse: Pulse) {
-    let connect = || RawClient::new(endpoints.clone());
-    let warm = retried(connect).await;
-    let transactions = retried(|| TransactionClient::new(endpoints.clone())).await;
-    let (mut raw, mut committed, mut random) = (Rows::new(), Rows::new(), SplitMix64::new(1));
-    while pulse.goes_on() {
-        let value = random.next_u64().to_string();
-        let mut any_key = || key(random.next_u64() % (KEYS + 1));
-        let written: Rows = (0..12).map(|_| (any_key(), value.clone())).collect();
-        let mut cut = [any_key(), any_key(), any_key(), any_key()];
-        cut.sort();
-        write_raw(&warm, &mut raw, &written, &cut).await;
-        retried(|| commit(&transactions, &written)).await;
-        committed.extend(written);
-
-        let new = retried(connect).await;
-        let spans = [("a", "zzz"), (LONG_PREFIX, "zzz"), ("a", &cut[2]), (&cut[0], &cut[3])];
-        let spans = spans.map(|(start, end)| start.to_owned()..end.to_owned());
-        for span in spans.into_iter().filter(|span| !span.is_empty()) {
-            for client in [&new, &warm] {
-                let rows = retried(|| raw_scan(client, span.clone())).await;
-                assert_eq!(listed(rows), part(&raw, &span.start, &span.end), "{span:?}");
-            }
-            let rows = retried(|| scan(&transactions, span.clone())).await;
-            assert_eq!(listed(rows), part(&committed, &span.start, &span.end), "{span:?}");
-        }
-        let mut rows = listed(retried(|| new.batch_get((0..=KEYS).map(key))).await);
-        rows.sort();
-        assert_eq!(rows, part(&raw, "a", "zzz"));
-        pulse.beat();
-    }
-}
-
-/// Puts `written`, deletes from the second key of `cut` up to the third, and changes its first and last key.
-async fn write_raw(client: &RawClient, model: &mut Rows, written: &Rows, cut: &[String; 4]) {
-    retried(|| client.batch_put(written.clone())).await;
-    model.extend(written.clone());
-    if cut[1] < cut[2] {
-        retried(|| client.delete_range(cut[1].clone()..cut[2].clone())).await;
-        model.retain(|key, _| !(&cut[1]..&cut[2]).contains(&key));
-    }
-    retried(|| client.put_with_ttl(cut[0].clone(), "mortal", 1000)).await;
-    model.insert(cut[0].clone(), "mortal".to_owned());
-    let left = retried(|| client.get_key_ttl_secs(cut[0].clone())).await;
-    assert!(left.is_some_and(|left| (800..=1000).contains(&left)), "{left:?}");
-
-    let old = model.insert(cut[3].clone(), "swapped".to_owned()).map(String::into_bytes);
-    // This client deletes no range in atomic mode.
-    let atomic = client.with_atomic_for_cas();
-    let swap = || atomic.compare_and_swap(cut[3].clone(), old.clone(), "swapped");
-    let (previous, _) = retried(swap).await;
-    let now = retried(|| client.get(cut[3].clone())).await;
-    assert_eq!(now.as_deref(), Some(&b"swapped"[..]));
-    assert!(previous == old || previous == now, "{previous:?}");
-}
-
-/// The client's scan keeps its route to a dead leader for ever. A batch scan replaces such routes.
-async fn raw_scan(client: &RawClient, span: Range<String>) -> tikv_client::Result<Vec<KvPair>> {
-    let rows = client.scan(span.clone(), 1000).await;
-    if rows.is_err() {
-        client.batch_scan([span], 1).await?;
-    }
-    rows
-}
-
-fn options() -> TransactionOptions {
-    TransactionOptions::new_optimistic().drop_check(CheckLevel::None)
-}
-
-async fn commit(client: &TransactionClient, rows: &Rows) -> tikv_client::Result<()> {
-    let mut transaction = client.begin_with_options(options()).await?;
-    for (key, value) in rows.clone() {
-        transaction.put(key, value).await?;
-    }
-    transaction.commit().await.map(drop)
-}
-
-async fn scan(client: &TransactionClient, span: Range<String>) -> tikv_client::Result<Vec<KvPair>> {
-    let mut snapshot = client.snapshot(client.current_timestamp().await?, options());
-    Ok(snapshot.scan(span, 1000).await?.collect())
+    let report = load.finish();
+    assert_eq!(report["ok"], true, "{report}");
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cribwork_tests::{Cluster, Finished, http_get};
+use cribwork_tests::{Cluster, Finished, Workload, http_get};
 use cribwork_types::Cf;
 use serde_json::Value;
 
@@ -33,17 +33,14 @@ fn said(ended: &Finished, exit: i32) -> Value {
 #[test]
 fn replicas_are_equal_under_load_until_one_is_tampered_with() {
     let mut cluster = Cluster::with_ranges(3, 4);
-    let args = ["workload", "bank", "--duration", "6s", "--workers", "8", "--output", "json"];
-    let mut bank = cluster.spawn(&args);
-    let mut clean = 0;
-    while bank.is_running() {
+    let mut bank = Workload::start(&cluster, ["bank", "--workers", "8"]);
+    for _ in 0..3 {
         let report = verify(&cluster).json();
         assert_eq!(report["ok"], true, "{report}");
         assert_eq!(report["ranges"], report["compared"], "{report}");
-        clean += 1;
+        bank.wait_for(10);
     }
-    assert!(clean > 0, "the bank was over too soon");
-    assert_eq!(bank.wait(LIMIT).json()["ok"], true);
+    assert_eq!(bank.finish()["ok"], true);
 
     assert_eq!(counted(&mut cluster), 0);
 

@@ -65,7 +65,8 @@ impl Node {
         line.push("env".to_owned());
         line.extend(variables);
         line.push(setup.binary.display().to_string());
-        let flags = ["start", "--data-dir", &data, "--listen", &setup.listen];
+        // Real machines run several workers, which is not the default below four cores.
+        let flags = ["start", "--workers", "3", "--data-dir", &data, "--listen", &setup.listen];
         line.extend(flags.map(str::to_owned));
         line.extend(["--http", &setup.http, "--join", &setup.join].map(str::to_owned));
         let mut command = Command::new(&line[0]);

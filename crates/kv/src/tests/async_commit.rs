@@ -41,7 +41,7 @@ fn get(node: &Node, key: &'static str, version: u64) -> GetRequest {
 
 #[tokio::test(start_paused = true)]
 async fn one_phase_commit_is_above_all_reads_and_idempotent() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     assert!(node.call(get(&node, "a", ts(2000))).await.not_found);
     let one = PrewriteRequest { try_one_pc: true, ..prewrite(&node, 10, &["a", "b"], &["b"]) };
     let response = node.call(one.clone()).await;
@@ -59,7 +59,7 @@ async fn one_phase_commit_is_above_all_reads_and_idempotent() {
 
 #[tokio::test(start_paused = true)]
 async fn the_first_commit_of_a_leader_is_above_what_others_have_read() {
-    let (nodes, _network) = Node::three_in_virtual_time(Duration::from_secs(5)).await;
+    let (nodes, _network) = Node::three(Duration::from_secs(5)).await;
     let one = |node: &Node, start, key: &'static str| PrewriteRequest {
         try_one_pc: true,
         primary_lock: key.into(),
@@ -80,7 +80,7 @@ async fn the_first_commit_of_a_leader_is_above_what_others_have_read() {
 
 #[tokio::test(start_paused = true)]
 async fn an_async_commit_is_done_when_all_its_keys_are_locked() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     let with = |keys: &[&'static str]| PrewriteRequest {
         use_async_commit: true,
         ..prewrite(&node, 10, keys, &["b", "z"])
@@ -116,7 +116,7 @@ async fn an_async_commit_is_done_when_all_its_keys_are_locked() {
 
 #[tokio::test(start_paused = true)]
 async fn an_async_commit_of_one_request_leaves_nothing_to_finish() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     let request =
         PrewriteRequest { use_async_commit: true, ..prewrite(&node, 10, &["a", "b"], &["b"]) };
     let commit_version = node.call(request).await.min_commit_ts;
@@ -137,7 +137,7 @@ async fn an_async_commit_of_one_request_leaves_nothing_to_finish() {
 /// client-go does not list keys that are only checked, and such a check may fail.
 #[tokio::test(start_paused = true)]
 async fn a_check_may_still_end_an_async_commit_whose_named_keys_are_here() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     // The check is in another request; or it is in this one, and a key to be written is not.
     let without = prewrite(&node, 10, &["a"], &[]);
     let mut with = prewrite(&node, 20, &["a"], &["z"]);
@@ -160,7 +160,7 @@ async fn a_check_may_still_end_an_async_commit_whose_named_keys_are_here() {
 
 #[tokio::test(start_paused = true)]
 async fn a_read_waits_for_a_commit_in_flight() {
-    let (nodes, network) = Node::three_in_virtual_time(Duration::from_secs(5)).await;
+    let (nodes, network) = Node::three(Duration::from_secs(5)).await;
     let node = &nodes[0];
     assert!(node.call(get(node, "a", ts(5))).await.not_found);
     network.raft.set_round_trip(Duration::from_millis(40));
@@ -176,7 +176,7 @@ async fn a_read_waits_for_a_commit_in_flight() {
 
 #[tokio::test(start_paused = true)]
 async fn of_two_concurrent_writers_of_a_key_one_gets_the_lock() {
-    let (nodes, network) = Node::three_in_virtual_time(Duration::from_secs(5)).await;
+    let (nodes, network) = Node::three(Duration::from_secs(5)).await;
     network.raft.set_round_trip(Duration::from_millis(40));
     let lock = async |start| {
         nodes[0].call(prewrite(&nodes[0], start, &["a"], &[])).await == PrewriteResponse::default()

@@ -56,7 +56,7 @@ async fn locks(node: &Node, key: &str) -> Vec<LockInfo> {
 
 #[tokio::test(start_paused = true)]
 async fn an_optimistic_prewrite_is_checked_whatever_actions_it_lists() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     assert_eq!(node.call_as_tikv(prewrite(&node, 10, Op::Put, "a")).await.errors, []);
     commit(&node, 10, "a", ts(30)).await;
     for action in [PessimisticAction::SkipPessimisticCheck, PessimisticAction::DoPessimisticCheck] {
@@ -75,7 +75,7 @@ async fn an_optimistic_prewrite_is_checked_whatever_actions_it_lists() {
 
 #[tokio::test(start_paused = true)]
 async fn a_repeat_after_max_commit_ts_reports_its_async_lock() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     let request = async_prewrite(&node, Op::Put, "b");
     let first = node.call_as_tikv(request.clone()).await;
     assert_eq!(first.min_commit_ts, ts(2000) + 1);
@@ -95,7 +95,7 @@ async fn a_repeat_after_max_commit_ts_reports_its_async_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn a_repeat_of_a_prewrite_that_fell_back_falls_back_too() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     read(&node, "other", 5000).await;
     let request = PrewriteRequest { try_one_pc: true, ..async_prewrite(&node, Op::Put, "a") };
     assert_eq!(node.call_as_tikv(request.clone()).await, PrewriteResponse::default());
@@ -108,7 +108,7 @@ async fn a_repeat_of_a_prewrite_that_fell_back_falls_back_too() {
 
 #[tokio::test(start_paused = true)]
 async fn a_checked_key_gets_no_lock_and_does_not_move_the_commit() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     for read_at_ms in [3000, 5000] {
         read(&node, "y", read_at_ms).await;
         let response = node.call_as_tikv(async_prewrite(&node, Op::CheckNotExists, "z")).await;
@@ -119,7 +119,7 @@ async fn a_checked_key_gets_no_lock_and_does_not_move_the_commit() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lock_on_a_checked_key_is_resolved_below_its_minimum() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     read(&node, "y", 3000).await;
     // Without `max_commit_ts`, a checked key gets a lock.
     let check =
@@ -138,7 +138,7 @@ async fn a_lock_on_a_checked_key_is_resolved_below_its_minimum() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pessimistic_rollback_without_keys_releases_the_range() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     let lock = async |start_ms, for_update_ms, keys: Vec<String>| {
         let mutation = |key: String| Mutation {
             op: Op::PessimisticLock.into(),
@@ -195,7 +195,7 @@ fn lock(
 
 #[tokio::test(start_paused = true)]
 async fn fair_locking_gets_the_responses_of_tikv() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     for (key, op) in [("a", Op::Put), ("b", Op::Del)] {
         assert_eq!(node.call_as_tikv(prewrite(&node, 10, op, key)).await.errors, []);
         commit(&node, 10, key, ts(30)).await;
@@ -232,7 +232,7 @@ async fn fair_locking_gets_the_responses_of_tikv() {
 
 #[tokio::test(start_paused = true)]
 async fn a_left_over_pessimistic_lock_on_the_final_primary_counts_as_no_lock() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     assert_eq!(node.call_as_tikv(lock(&node, 10, "a", "given up")).await.errors, []);
     let status = |resolving_pessimistic_lock, rollback_if_not_exist| CheckTxnStatusRequest {
         context: node.context(LOW),
@@ -254,7 +254,7 @@ async fn a_left_over_pessimistic_lock_on_the_final_primary_counts_as_no_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pessimistic_prewrite_does_not_wait_for_a_key_that_it_has_not_locked() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     assert_eq!(node.call_as_tikv(prewrite(&node, 10, Op::Put, "a")).await.errors, []);
     for (for_update_ts, lock_ttl) in [(0, 3000), (ts(20), 0)] {
         let request = PrewriteRequest { for_update_ts, ..prewrite(&node, 20, Op::Put, "a") };
@@ -265,7 +265,7 @@ async fn a_pessimistic_prewrite_does_not_wait_for_a_key_that_it_has_not_locked()
 
 #[tokio::test(start_paused = true)]
 async fn read_committed_ignores_locks() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     assert_eq!(node.call_as_tikv(prewrite(&node, 10, Op::Put, "a")).await.errors, []);
     commit(&node, 10, "a", ts(11)).await;
     for (op, key) in [(Op::Del, "a"), (Op::Put, "b")] {
@@ -299,7 +299,7 @@ async fn read_committed_ignores_locks() {
 
 #[tokio::test(start_paused = true)]
 async fn a_partial_split_makes_client_go_retry() {
-    let (nodes, network) = Node::three_in_virtual_time(std::time::Duration::from_secs(5)).await;
+    let (nodes, network) = Node::three(std::time::Duration::from_secs(5)).await;
     let split = |keys: &[&'static str]| SplitRegionRequest {
         context: nodes[0].context(LOW),
         split_keys: keys.iter().map(|key| (*key).into()).collect(),
@@ -318,7 +318,7 @@ async fn a_partial_split_makes_client_go_retry() {
 
 #[tokio::test(start_paused = true)]
 async fn a_scan_of_several_steps_finds_a_lock_at_its_end() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     for key in ["a", "b", "c", "d"] {
         let mut put = prewrite(&node, 10, Op::Put, key);
         put.mutations[0].value = vec![7; 300_000].into();

@@ -22,7 +22,7 @@ async fn get_error(node: &Node, change: impl FnOnce(&mut Context)) -> errorpb::E
 
 #[tokio::test(start_paused = true)]
 async fn each_check_has_its_error_in_tikvs_order() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     assert!(get(&node, node.context(LOW), "a").await.not_found);
     let no_context = get(&node, None, "a").await.region_error.unwrap();
     assert!(no_context.region_not_found.is_some() && no_context.message.contains("no context"));
@@ -66,7 +66,7 @@ async fn each_check_has_its_error_in_tikvs_order() {
 
 #[tokio::test(start_paused = true)]
 async fn missing_context_fields_get_region_errors() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     let error = get_error(&node, |context| context.peer = None).await;
     assert_eq!(error.store_not_match.unwrap().request_store_id, 0);
     let error = get_error(&node, |context| context.region_id = 0).await;
@@ -82,7 +82,7 @@ async fn missing_context_fields_get_region_errors() {
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_names_the_leader() {
-    let (nodes, _network) = Node::three_in_virtual_time(std::time::Duration::from_secs(3)).await;
+    let (nodes, _network) = Node::three(std::time::Duration::from_secs(3)).await;
     let put = RawPutRequest {
         context: nodes[0].context(LOW),
         key: "a".into(),
@@ -98,7 +98,7 @@ async fn a_follower_names_the_leader() {
 
 #[tokio::test(start_paused = true)]
 async fn other_versions_and_clusters_are_refused_by_name() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     for (change, word) in [
         (Context { api_version: ApiVersion::V3 as i32, ..Default::default() }, "api_version"),
         (Context { cluster_id: 5, ..Default::default() }, "cluster 77"),
@@ -116,7 +116,7 @@ async fn other_versions_and_clusters_are_refused_by_name() {
 
 #[tokio::test(start_paused = true)]
 async fn epoch_not_match_lists_the_ranges_after_a_split() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     let old = node.context(LOW);
     let split = SplitRegionRequest {
         context: old.clone(),
@@ -155,7 +155,7 @@ async fn epoch_not_match_lists_the_ranges_after_a_split() {
 /// Completed splits stay, so the response is not an error, which would mean that nothing has happened.
 #[tokio::test(start_paused = true)]
 async fn a_partial_split_returns_the_ranges_that_it_created() {
-    let (nodes, network) = Node::three_in_virtual_time(std::time::Duration::from_secs(3)).await;
+    let (nodes, network) = Node::three(std::time::Duration::from_secs(3)).await;
     let node = &nodes[0];
     let split = |keys: &[&'static str]| SplitRegionRequest {
         context: node.context(LOW),
@@ -179,7 +179,7 @@ async fn a_partial_split_returns_the_ranges_that_it_created() {
 
 #[tokio::test(start_paused = true)]
 async fn a_range_serves_no_key_that_a_split_took_away() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     let (old, split_keys) = (node.context(LOW), vec!["c".into()]);
     let split = SplitRegionRequest { context: old.clone(), split_keys, ..Default::default() };
     assert_eq!(node.call(split).await.regions.len(), 2);

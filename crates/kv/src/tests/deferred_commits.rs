@@ -2,7 +2,7 @@
 //! with another write, or when a request waits for them.
 
 use std::pin::pin;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_proto::cribwork::txn::{ReadSpan, RefreshRequest, RefreshResponse};
@@ -14,7 +14,6 @@ use cribwork_types::{BoxFuture, Cf};
 
 use crate::concurrency::latches::slot;
 use crate::request::origin::Origin;
-use crate::scheduler::commit_wait::WAIT_MAX;
 use crate::testing::{LOW, Node};
 
 fn ts(physical_ms: u64) -> u64 {
@@ -71,17 +70,6 @@ async fn concurrently<T>(commit: BoxFuture<CommitResponse>, other: impl Future<O
     response
 }
 
-/// Retries if the commit took longer than a read waits for it, as it may on a busy machine.
-async fn with_retries<T>(ask: impl AsyncFn() -> T, is_done: impl Fn(&T) -> bool) -> T {
-    loop {
-        let begun = Instant::now();
-        let response = ask().await;
-        if is_done(&response) || begun.elapsed() < WAIT_MAX {
-            return response;
-        }
-    }
-}
-
 /// Reads `key` by a get, an inline get, a batch get or a scan.
 async fn read(node: &Node, way: usize, key: &'static str) -> Bytes {
     let (context, version) = (node.context(LOW), ts(30));
@@ -106,25 +94,23 @@ async fn read(node: &Node, way: usize, key: &'static str) -> Bytes {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_read_waits_for_the_in_flight_commit_of_its_key() {
     let node = Node::single_without_flush_timer().await;
     for (way, key) in ["a", "b", "c", "d"].into_iter().enumerate() {
         let commit = waiting_secondary(&node, 10, key).await;
-        let is_there = |value: &Bytes| !value.is_empty();
-        let value = with_retries(async || read(&node, way, key).await, is_there);
+        let value = read(&node, way, key);
         assert_eq!(concurrently(commit, value).await, key, "way {way}");
     }
     let commit = waiting_secondary(&node, 10, "e").await;
     let spans = vec![ReadSpan { start: "e".into(), end: "f".into(), from: ts(5) }];
     let refresh = RefreshRequest { context: node.context(LOW), start_ts: 1, to: ts(30), spans };
     let is_changed = |response: &RefreshResponse| response.errors[0].conflict.is_some();
-    let response = with_retries(async || node.call(refresh.clone()).await, is_changed);
-    let response = concurrently(commit, response).await;
+    let response = concurrently(commit, node.call(refresh)).await;
     assert!(is_changed(&response), "{response:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_commit_of_the_primary_is_not_deferred() {
     let node = Node::single_without_flush_timer().await;
     assert_eq!(node.call(prewrite(&node, 10, "a", "a")).await.errors, []);
@@ -132,7 +118,7 @@ async fn the_commit_of_the_primary_is_not_deferred() {
     assert_eq!((response.error, response.commit_version), (None, ts(11)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_commit_of_an_async_commit_joins_the_next_proposal() {
     let node = Node::single_without_flush_timer().await;
     let secondaries = vec!["z".into()];
@@ -146,7 +132,7 @@ async fn the_commit_of_an_async_commit_joins_the_next_proposal() {
     assert_eq!(next.errors, []);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_of_the_key_flushes_its_deferred_commit() {
     let node = Node::single_without_flush_timer().await;
     let commit = waiting_secondary(&node, 10, "a").await;
@@ -155,7 +141,7 @@ async fn a_write_of_the_key_flushes_its_deferred_commit() {
 }
 
 /// On a hot key, other commands already wait when the commit gets the latch.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_commit_with_a_latch_waiter_is_not_deferred() {
     let node = Node::single_without_flush_timer().await;
     assert_eq!(node.call(prewrite(&node, 10, "a", "z")).await.errors, []);
@@ -170,7 +156,7 @@ async fn a_commit_with_a_latch_waiter_is_not_deferred() {
     assert_eq!((commit.unwrap().error, next.unwrap().errors), (None, vec![]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_commit_with_a_lock_waiter_is_not_deferred() {
     let node = Node::single_without_flush_timer().await;
     assert_eq!(node.call(prewrite(&node, 10, "a", "z")).await.errors, []);
@@ -193,7 +179,7 @@ async fn a_commit_with_a_lock_waiter_is_not_deferred() {
 }
 
 /// `DeleteRange` waits for the span lock, so the latches show no waiter.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_commit_is_not_deferred_while_delete_range_waits() {
     let node = Node::single_without_flush_timer().await;
     assert_eq!(node.call(prewrite(&node, 10, "a", "z")).await.errors, []);

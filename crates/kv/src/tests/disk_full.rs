@@ -40,7 +40,7 @@ fn refused(error: Option<Box<errorpb::Error>>) {
 
 #[tokio::test(start_paused = true)]
 async fn a_full_disk_refuses_only_new_data() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     let usual = DiskFullOpt::NotAllowedOnFull;
     assert_eq!(node.call(put(&node, usual)).await, RawPutResponse::default());
     for (key, start) in [("a", 10), ("b", 11), ("c", 12)] {
@@ -89,7 +89,7 @@ async fn a_full_disk_refuses_only_new_data() {
 
 #[tokio::test(start_paused = true)]
 async fn a_refused_write_has_no_effect() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     node.multi.set_disk_usage(DiskUsage::Reserve);
     refused(node.call(put(&node, DiskFullOpt::NotAllowedOnFull)).await.region_error);
     let get = RawGetRequest { context: node.context(LOW), key: "k".into(), ..Default::default() };

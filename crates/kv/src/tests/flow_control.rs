@@ -5,7 +5,7 @@ use cribwork_testkit::wait_for;
 
 use crate::testing::{LOW, Node};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn high_pressure_refuses_only_new_data_and_only_while_it_lasts() {
     let node = Node::single().await;
     let put = |bytes: usize| RawPutRequest {

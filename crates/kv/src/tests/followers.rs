@@ -61,7 +61,7 @@ async fn commit(node: &Node, start: u64, value: &'static str) -> u64 {
 }
 
 async fn three() -> (Vec<Node>, std::sync::Arc<crate::testing::Network>) {
-    Node::three_in_virtual_time(Duration::from_secs(5)).await
+    Node::three(Duration::from_secs(5)).await
 }
 
 #[tokio::test(start_paused = true)]

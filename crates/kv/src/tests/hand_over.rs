@@ -95,7 +95,7 @@ async fn start<T>(node: &Node, work: impl Future<Output = T> + Unpin) {
 
 #[tokio::test(start_paused = true)]
 async fn a_key_passes_to_the_next_transaction_in_one_proposal() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     prewritten(&node, 10, "first").await;
     let (mut next, mut last) =
         (pin!(node.call(lock(&node, 11, "a"))), pin!(node.call(lock(&node, 12, "a"))));
@@ -122,7 +122,7 @@ async fn a_key_passes_to_the_next_transaction_in_one_proposal() {
 
 #[tokio::test(start_paused = true)]
 async fn a_parked_lock_excludes_others_and_is_replicated_without_a_prewrite() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     assert_eq!(node.call(lock(&node, 10, "a")).await.errors, []);
     let now = PessimisticLockRequest { wait_timeout: -1, ..lock(&node, 11, "a") };
     assert_eq!(node.call(now).await.errors.len(), 1, "two transactions hold one lock");
@@ -139,7 +139,7 @@ async fn a_parked_lock_excludes_others_and_is_replicated_without_a_prewrite() {
 
 #[tokio::test(start_paused = true)]
 async fn a_rollback_without_keys_finds_a_parked_lock() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     assert_eq!(node.call(lock(&node, 10, "a")).await.errors, []);
     let all = PessimisticRollbackRequest { keys: Vec::new(), ..release(&node, 10, "a") };
     assert_eq!(node.call(all).await.errors, []);
@@ -149,7 +149,7 @@ async fn a_rollback_without_keys_finds_a_parked_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn a_rollback_without_keys_finds_a_parked_lock_that_another_command_has_taken() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     assert_eq!(node.call(lock(&node, 10, "a")).await.errors, []);
     let (scheduler, context) = (&node.service.scheduler, node.context(LOW));
     let locking = txn_keys([&Bytes::from("a")].into_iter());
@@ -166,7 +166,7 @@ async fn a_rollback_without_keys_finds_a_parked_lock_that_another_command_has_ta
 
 #[tokio::test(start_paused = true)]
 async fn a_read_has_a_parked_commit_written_at_once() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     prewritten(&node, 10, "value").await;
     let runtime = &node.service.scheduler.runtime;
     let mut committed = pin!(node.call(commit(&node, 10, ts(20))));
@@ -178,7 +178,7 @@ async fn a_read_has_a_parked_commit_written_at_once() {
 
 #[tokio::test(start_paused = true)]
 async fn a_parked_commit_and_its_repeat_are_acknowledged_only_after_replication() {
-    let (nodes, network) = Node::three_in_virtual_time(Duration::from_secs(5)).await;
+    let (nodes, network) = Node::three(Duration::from_secs(5)).await;
     let node = &nodes[0];
     prewritten(node, 10, "value").await;
     network.set_lagging(&[1, 2, 3]);
@@ -194,7 +194,7 @@ async fn a_parked_commit_and_its_repeat_are_acknowledged_only_after_replication(
 /// The prewrite in the other range may have fallen back to two phases.
 #[tokio::test(start_paused = true)]
 async fn the_commit_of_an_async_primary_of_client_go_is_not_seen_before_replication() {
-    let (nodes, network) = Node::three_in_virtual_time(Duration::from_secs(5)).await;
+    let (nodes, network) = Node::three(Duration::from_secs(5)).await;
     let node = &nodes[0];
     assert_eq!(node.call(lock(node, 10, "a")).await.errors, []);
     let primary = PrewriteRequest {
@@ -215,7 +215,7 @@ async fn the_commit_of_an_async_primary_of_client_go_is_not_seen_before_replicat
 
 #[tokio::test(start_paused = true)]
 async fn a_deciding_commit_is_not_seen_before_replication() {
-    let (nodes, network) = Node::three_in_virtual_time(Duration::from_secs(5)).await;
+    let (nodes, network) = Node::three(Duration::from_secs(5)).await;
     let node = &nodes[0];
     assert_eq!(node.call(lock(node, 10, "a")).await.errors, []);
     let primary = PrewriteRequest { primary_lock: "a".into(), ..prewrite(node, 10, "undecided") };
@@ -258,7 +258,7 @@ async fn lead(from: &Node, to: &Node) {
 
 #[tokio::test(start_paused = true)]
 async fn a_lock_that_was_parked_in_an_earlier_term_is_lost() {
-    let (nodes, _network) = Node::three_in_virtual_time(Duration::from_secs(5)).await;
+    let (nodes, _network) = Node::three(Duration::from_secs(5)).await;
     let _parked = park_lock(&nodes[0]).await;
     lead(&nodes[0], &nodes[1]).await;
     prewritten(&nodes[1], 11, "new").await;
@@ -271,14 +271,14 @@ async fn a_lock_that_was_parked_in_an_earlier_term_is_lost() {
 
 #[tokio::test(start_paused = true)]
 async fn parked_rows_do_not_outlive_their_owner() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     drop(park_lock(&node).await);
     assert!(!node.service.scheduler.is_being_written(&["a".into()]));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_parked_commit_does_not_bring_back_a_deleted_key() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     prewritten(&node, 10, "value").await;
     let mut committed = pin!(node.call(commit(&node, 10, ts(20))));
     start(&node, &mut committed).await;
@@ -295,7 +295,7 @@ async fn a_parked_commit_does_not_bring_back_a_deleted_key() {
 
 #[tokio::test(start_paused = true)]
 async fn the_waiters_of_a_lost_lock_do_not_wait_for_their_timeout() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     assert_eq!(node.call(lock(&node, 10, "a")).await.errors, []);
     let mut next = pin!(node.call(lock(&node, 11, "a")));
     start(&node, &mut next).await;
@@ -307,7 +307,7 @@ async fn the_waiters_of_a_lost_lock_do_not_wait_for_their_timeout() {
 
 #[tokio::test(start_paused = true)]
 async fn only_a_long_wait_for_one_holder_by_a_holder_of_locks_is_reported() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     assert_eq!(node.call(lock(&node, 10, "a")).await.errors, []);
     let first_lock = PessimisticLockRequest { is_first_lock: true, ..lock(&node, 13, "a") };
     let mut next = pin!(node.call(lock(&node, 11, "a")));
@@ -329,7 +329,7 @@ async fn only_a_long_wait_for_one_holder_by_a_holder_of_locks_is_reported() {
 
 #[tokio::test(start_paused = true)]
 async fn a_deadlock_with_a_new_holder_is_found_and_the_next_one_at_once() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     let runtime = &node.service.scheduler.runtime;
     for limit in [2 * REPORT_AFTER, REPORT_AFTER / 2] {
         assert_eq!(node.call(lock(&node, 10, "a")).await.errors, []);

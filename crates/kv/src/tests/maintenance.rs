@@ -22,7 +22,7 @@ fn prewrite(node: &Node, key: &'static str) -> PrewriteRequest {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_fence_needs_earlier_writes_to_finish_and_pushes_later_commits() {
     let node = Node::single().await;
     let (maintenance, scheduler) = (Maintenance::new(&node.service), &node.service.scheduler);
@@ -38,7 +38,7 @@ async fn a_fence_needs_earlier_writes_to_finish_and_pushes_later_commits() {
     assert_eq!(node.call(one_phase).await.one_pc_commit_ts, ts.next().get());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn locks_are_resolved_only_in_the_epoch_in_which_they_were_read() {
     let node = Node::single().await;
     let maintenance = Maintenance::new(&node.service);
@@ -59,7 +59,7 @@ async fn locks_are_resolved_only_in_the_epoch_in_which_they_were_read() {
     assert_eq!(node.call(get).await.value, "v");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_ranges_without_a_local_replica_are_forgotten() {
     let node = Node::single().await;
     let (max_ts, departed) = (&node.service.scheduler.max_ts, RangeId(99));

@@ -90,7 +90,7 @@ async fn commit(node: &Node, key: &'static str, start_version: u64, commit_versi
 
 /// Three stores whose first has served a one-shot transaction.
 async fn three(fate_timeout: Duration) -> (Vec<Node>, Arc<Network>) {
-    let (nodes, network) = Node::three_in_virtual_time(fate_timeout).await;
+    let (nodes, network) = Node::three(fate_timeout).await;
     let is_served = async || apply(&nodes[0], vec![add("l", 0)]).await.one_shot;
     wait_for("a first write", is_served).await;
     (nodes, network)
@@ -123,7 +123,7 @@ async fn updates_of_a_hot_key_share_a_command_and_the_next_reader_sees_them() {
 
 #[tokio::test(start_paused = true)]
 async fn a_group_never_overdraws_and_needs_no_timestamps_without_readers() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     apply(&node, vec![add("a", 10)]).await;
     let responses = join_all((0..16).map(|_| apply(&node, vec![take("a", 1)]))).await;
     let unmet = responses.iter().filter(|it| failure(it) == Some(Reason::Unmet)).count();
@@ -135,7 +135,7 @@ async fn a_group_never_overdraws_and_needs_no_timestamps_without_readers() {
 
 #[tokio::test(start_paused = true)]
 async fn a_failure_is_a_read_at_its_start() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     apply(&node, vec![add("l", 0)]).await;
     let (older, _) = (now(&node).await, now(&node).await);
     let start = now(&node).await;
@@ -191,7 +191,7 @@ async fn a_repeat_is_recognised_by_a_new_leader_and_after_a_split() {
 
 #[tokio::test(start_paused = true)]
 async fn a_repeat_below_the_gc_safe_point_is_undetermined() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     let start = now(&node).await;
     let replica = node.multi.replica(LOW).unwrap();
     let (token, safe_point) = (replica.token().await.unwrap(), Timestamp(now(&node).await));
@@ -203,7 +203,7 @@ async fn a_repeat_below_the_gc_safe_point_is_undetermined() {
 
 #[tokio::test(start_paused = true)]
 async fn it_waits_for_a_lock_and_then_sees_its_commit() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     let holder = now(&node).await;
     let locked = send(&node, part(&node, holder, add("a", 10), false)).await;
     assert!(get(&node, "a", now(&node).await).await.error.unwrap().locked.is_some());
@@ -223,7 +223,7 @@ async fn it_waits_for_a_lock_and_then_sees_its_commit() {
 
 #[tokio::test(start_paused = true)]
 async fn of_two_parts_that_block_each_other_only_the_younger_waits() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     let (older, younger) = (now(&node).await, now(&node).await);
     send(&node, part(&node, older, add("a", 1), false)).await;
     let held = send(&node, part(&node, younger, add("z", 1), false)).await;
@@ -243,7 +243,7 @@ async fn of_two_parts_that_block_each_other_only_the_younger_waits() {
 
 #[tokio::test(start_paused = true)]
 async fn a_bad_request_is_refused_and_writes_nothing() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     let start = now(&node).await;
     let with = |steps| one_phase(&node, start, steps);
     let changed = |changes| with(vec![Step { changes, ..add("a", 1) }]);

@@ -1,12 +1,13 @@
 //! Pessimistic transactions: locks, lock waits and deadlocks.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cribwork_proto::kvrpcpb::prewrite_request::{ForUpdateTsConstraint, PessimisticAction};
 use cribwork_proto::kvrpcpb::*;
 use cribwork_testkit::wait_for;
 use cribwork_types::limits::{ANSWER_TOO_LARGE, VALUE_BYTES_MAX};
 use cribwork_types::{Cf, RangeId, Timestamp, WriteBatch, key};
+use tokio::time::Instant;
 
 use crate::concurrency::key_hash::key_hash;
 use crate::testing::{HIGH, LOW, Node};
@@ -81,7 +82,7 @@ async fn waits(node: &Node, count: u64) {
     wait_for("a request that waits", begun).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lock_returns_the_newest_value_and_lasts_until_the_commit() {
     let node = Node::single().await;
     write(&node, 10, 11, "a", "1").await;
@@ -105,7 +106,7 @@ async fn a_lock_returns_the_newest_value_and_lasts_until_the_commit() {
     assert_eq!(node.call(lock(&node, 19, 23, &["a"])).await.values, ["2"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn locks_whose_values_exceed_one_response_are_not_taken() {
     let node = Node::single().await;
     let large: &'static str = "x".repeat(VALUE_BYTES_MAX).leak();
@@ -131,7 +132,7 @@ async fn locks_whose_values_exceed_one_response_are_not_taken() {
     assert_eq!(node.call(without).await, PessimisticLockResponse::default());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lock_request_may_skip_absent_keys_or_return_only_existence() {
     let node = Node::single().await;
     write(&node, 10, 11, "a", "1").await;
@@ -157,7 +158,7 @@ async fn a_lock_request_may_skip_absent_keys_or_return_only_existence() {
     assert_eq!(node.call(existence).await, found);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_forced_lock_reports_the_newer_commit_and_a_prewrite_identifies_its_lock() {
     let node = Node::single().await;
     write(&node, 10, 11, "a", "1").await;
@@ -205,7 +206,7 @@ async fn lock_and_release(node: &Node, start: u64) -> Instant {
     at
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn locks_are_granted_to_the_oldest_waiter_first() {
     let node = Node::single().await;
     take(&node, 10, "a").await;
@@ -218,7 +219,7 @@ async fn locks_are_granted_to_the_oldest_waiter_first() {
     assert!(first < second && second < third);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_during_a_release_does_not_overtake_waiters() {
     let node = Node::single().await;
     take(&node, 10, "a").await;
@@ -232,7 +233,7 @@ async fn a_request_during_a_release_does_not_overtake_waiters() {
     assert!(first < second);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_no_wait_request_does_not_overtake_waiters() {
     let node = Node::single().await;
     take(&node, 10, "a").await;
@@ -248,7 +249,7 @@ async fn a_no_wait_request_does_not_overtake_waiters() {
     assert!(refused.errors[0].locked.is_some(), "{refused:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_no_wait_request_gets_the_lock_of_the_next_waiter_as_its_error() {
     let node = Node::single().await;
     let queues = &node.service.scheduler.lock_waits;
@@ -278,7 +279,7 @@ async fn a_no_wait_request_gets_the_lock_of_the_next_waiter_as_its_error() {
 }
 
 /// After a lost lock, the client would lock the key again and overwrite what was committed since its read.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lock_that_is_not_forced_is_never_granted_by_the_leader_alone() {
     let (nodes, network) = Node::three(Duration::from_millis(250)).await;
     let node = &nodes[0];
@@ -292,7 +293,7 @@ async fn a_lock_that_is_not_forced_is_never_granted_by_the_leader_alone() {
     assert!(response.region_error.is_some() || !response.errors.is_empty(), "{response:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_pipelined_lock_precedes_replication_and_prewrite_detects_its_loss() {
     let (nodes, network) = Node::three(Duration::from_secs(5)).await;
     let node = &nodes[0];
@@ -331,7 +332,7 @@ async fn a_pipelined_lock_precedes_replication_and_prewrite_detects_its_loss() {
 }
 
 /// client-go caches any other action as the status of the whole transaction.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_status_for_a_pessimistic_lock_applies_to_no_other_lock() {
     let node = Node::single().await;
     let short = PessimisticLockRequest { lock_ttl: 1, ..lock(&node, 10, 10, &["a"]) };
@@ -358,7 +359,7 @@ async fn the_status_for_a_pessimistic_lock_applies_to_no_other_lock() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_commit_wakes_all_waiters() {
     let node = Node::single().await;
     take(&node, 10, "a").await;
@@ -401,7 +402,7 @@ async fn cross(younger_waits_first: bool) -> PessimisticLockResponse {
     refused
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_deadlock_aborts_the_younger_transaction_at_once() {
     for younger_waits_first in [false, true] {
         let refused = cross(younger_waits_first).await;
@@ -417,7 +418,7 @@ async fn a_deadlock_aborts_the_younger_transaction_at_once() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_split_or_leader_change_fails_waiters_with_a_region_error() {
     let (nodes, _network) = Node::three(Duration::from_secs(5)).await;
     let node = &nodes[0];

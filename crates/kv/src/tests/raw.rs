@@ -45,7 +45,7 @@ async fn scanned(node: &Node, request: RawScanRequest) -> Vec<String> {
     response.kvs.iter().map(text).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn values_are_put_read_and_deleted() {
     let node = Node::single().await;
     put(&node, "a", "1", 0).await;
@@ -64,7 +64,7 @@ async fn values_are_put_read_and_deleted() {
     assert!(node.call(other).await.not_found, "each cf is a key space of its own");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn batches_deletes_and_scans_are_clipped_to_the_range() {
     let node = Node::single().await;
     let pairs = ["a", "b", "c", "d"].map(|key| KvPair { key: key.into(), ..Default::default() });
@@ -109,7 +109,7 @@ async fn batches_deletes_and_scans_are_clipped_to_the_range() {
     assert_eq!(scanned(&node, scan(&node, "", "", false)).await, ["a", "d"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_long_scan_is_complete_in_either_direction() {
     let node = Node::single().await;
     let pairs: Vec<_> = (0..3000_u32)
@@ -124,18 +124,36 @@ async fn a_long_scan_is_complete_in_either_direction() {
     assert_eq!(scanned(&node, long(true)).await, keys);
 }
 
-#[tokio::test]
+async fn ttl(node: &Node, key: &'static str) -> Option<u64> {
+    let context = node.context(LOW);
+    let request = RawGetKeyTtlRequest { context, key: key.into(), ..Default::default() };
+    let response = node.call(request).await;
+    (!response.not_found && response.region_error.is_none()).then_some(response.ttl)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_reports_no_more_than_the_ttl_that_was_set() {
+    let (nodes, _network) = Node::three(std::time::Duration::from_secs(5)).await;
+    // Only the first leader knows that the oracle is ahead, and its own clock is a little further.
+    let oracle_ms = nodes[0].clock.now_ms() + 3_000;
+    nodes[0].advance_oracle(Timestamp::new(oracle_ms, 0).get());
+    nodes[0].clock.observe(Timestamp::new(oracle_ms + 400, 0));
+    put(&nodes[0], "a", "1", 1000).await;
+    nodes[0].transfer_leader(LOW, 2).await;
+    let left =
+        cribwork_testkit::wait_for("the new leader", async || ttl(&nodes[1], "a").await).await;
+    assert_eq!(left, 1000, "a TTL grew with a change of leader");
+    nodes[1].clock.observe(Timestamp::new(oracle_ms + 1_000_399, 0));
+    assert_eq!(ttl(&nodes[1], "a").await, Some(1), "zero would mean that it never expires");
+}
+
+#[tokio::test(start_paused = true)]
 async fn values_expire_by_the_hybrid_clock() {
     let node = Node::single().await;
     put(&node, "a", "1", 100).await;
     put(&node, "b", "2", 0).await;
-    let ttl = async |key: &'static str| {
-        let context = node.context(LOW);
-        let request = RawGetKeyTtlRequest { context, key: key.into(), ..Default::default() };
-        let response = node.call(request).await;
-        (!response.not_found).then_some(response.ttl)
-    };
-    assert!(matches!(ttl("a").await, Some(90..=100)));
+    let ttl = async |key| ttl(&node, key).await;
+    assert_eq!(ttl("a").await, Some(100));
     assert_eq!(ttl("b").await, Some(0), "no time to live");
     assert_eq!(ttl("c").await, None);
     node.clock.observe(Timestamp::new(node.clock.now_ms() + 101_000, 0));
@@ -144,7 +162,7 @@ async fn values_expire_by_the_hybrid_clock() {
     assert_eq!(ttl("b").await, Some(0));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn compare_and_swap_returns_the_previous_value() {
     let node = Node::single().await;
     let swap = async |from: Option<&'static str>, to: &'static str| {
@@ -168,7 +186,7 @@ async fn compare_and_swap_returns_the_previous_value() {
     assert_eq!(get(&node, "a").await.as_deref(), Some("2"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn concurrent_swaps_of_one_key_all_count() {
     let node = std::sync::Arc::new(Node::single().await);
     put(&node, "a", "0", 0).await;
@@ -196,7 +214,7 @@ async fn concurrent_swaps_of_one_key_all_count() {
     assert_eq!(get(&node, "a").await.as_deref(), Some("200"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn checksums_of_parts_add_up() {
     let node = Node::single().await;
     for key in ["a", "b", "c"] {
@@ -217,7 +235,7 @@ async fn checksums_of_parts_add_up() {
     assert_ne!(sum(&[("b", "")]).await.checksum, whole.checksum);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn limits_are_named() {
     let node = Node::single().await;
     let long_key = vec![b'a'; KEY_BYTES_MAX + 1];
@@ -260,7 +278,7 @@ async fn limits_are_named() {
     assert!(error.raft_entry_too_large.unwrap().entry_size > 9 << 20);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unsupported_rpcs_and_keys_outside_the_range_are_errors() {
     let node = Node::single().await;
     let copr = RawCoprocessorRequest::default();

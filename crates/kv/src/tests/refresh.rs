@@ -73,7 +73,7 @@ fn conflict(response: &RefreshResponse) -> Option<u64> {
 
 #[tokio::test(start_paused = true)]
 async fn a_later_commit_by_another_transaction_is_a_conflict() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     write(&node, ts(10), ts(20), &["b"]).await;
     write(&node, ts(11), ts(21), &["x"]).await;
     for (to, span, changed) in [
@@ -101,7 +101,7 @@ async fn a_later_commit_by_another_transaction_is_a_conflict() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lock_blocks_a_refresh_until_it_is_pushed() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     assert_eq!(node.call(prewrite(&node, ts(30), &["b"])).await.errors, []);
     let mut asked = request(&node, ts(40), vec![between("a", "c", ts(20)), key("b", ts(20))]);
     let locked = node.call(asked.clone()).await;
@@ -133,7 +133,7 @@ async fn a_lock_blocks_a_refresh_until_it_is_pushed() {
 
 #[tokio::test(start_paused = true)]
 async fn later_async_commits_are_above_a_refresh() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     let to = ts(2000);
     let asked = request(&node, to, vec![key("a", ts(5)), between("b", "d", ts(5))]);
     assert_eq!(node.call(asked.clone()).await, RefreshResponse::default());
@@ -155,7 +155,7 @@ async fn later_async_commits_are_above_a_refresh() {
 
 #[tokio::test(start_paused = true)]
 async fn a_refresh_waits_for_in_memory_locks() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     let memory_lock =
         node.service.scheduler.max_ts.lock_keys(LOW, &["b".into()], Timestamp(ts(100)));
     // Other keys and earlier timestamps do not wait.
@@ -175,7 +175,7 @@ async fn a_refresh_waits_for_in_memory_locks() {
 
 #[tokio::test(start_paused = true)]
 async fn a_refresh_holds_across_a_leader_change() {
-    let (nodes, _network) = Node::three_in_virtual_time(Duration::from_secs(5)).await;
+    let (nodes, _network) = Node::three(Duration::from_secs(5)).await;
     let to = nodes[0].service.scheduler.ranges.tso(1).await.unwrap();
     assert!(to > TIMESTAMPS);
     let asked = refresh(&nodes[0], to.get(), vec![key("a", ts(5))]).await;
@@ -194,7 +194,7 @@ async fn a_refresh_holds_across_a_leader_change() {
 
 #[tokio::test(start_paused = true)]
 async fn a_refresh_from_below_the_safe_point_is_refused() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     let replica = node.multi.replica(LOW).unwrap();
     let token = replica.token().await.unwrap();
     replica.raise_safe_point(&token, Timestamp(ts(50))).await.unwrap();
@@ -207,7 +207,7 @@ async fn a_refresh_from_below_the_safe_point_is_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn a_refresh_of_many_keys_checks_them_all() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     let keys: Vec<&'static str> = (0..600).map(|number| &*format!("k{number:04}").leak()).collect();
     let single = |from| keys.iter().map(|name| key(name, from)).collect::<Vec<_>>();
     assert_eq!(node.call(prewrite(&node, ts(10), &keys)).await.errors, []);
@@ -225,7 +225,7 @@ async fn a_refresh_of_many_keys_checks_them_all() {
 
 #[tokio::test(start_paused = true)]
 async fn an_invalid_refresh_is_refused() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     let outside = async |spans: Vec<ReadSpan>| {
         let error = refresh(&node, ts(30), spans).await.region_error.unwrap();
         error.key_not_in_region.unwrap().key

@@ -73,7 +73,7 @@ fn get(node: &Node, key: &'static str) -> GetRequest {
 
 #[tokio::test(start_paused = true)]
 async fn a_lock_names_only_keys_that_its_user_may_write() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     let (scheduler, own) = (&node.service.scheduler, prewrite(&node, "a", "a"));
     let with_secondary =
         PrewriteRequest { use_async_commit: true, secondaries: vec!["c".into()], ..own.clone() };
@@ -86,7 +86,7 @@ async fn a_lock_names_only_keys_that_its_user_may_write() {
 
 #[tokio::test(start_paused = true)]
 async fn an_inline_read_needs_its_right() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     let put = PrewriteRequest { try_one_pc: true, ..prewrite(&node, "c", "c") };
     assert!(node.call(put).await.one_pc_commit_ts > 0);
     let read_inline = |origin| {
@@ -105,7 +105,7 @@ async fn an_inline_read_needs_its_right() {
 
 #[tokio::test(start_paused = true)]
 async fn a_user_cannot_decide_a_foreign_lock() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     let foreign = prewrite(&node, "a", "c");
     let (context, start_version) = (node.context(LOW), foreign.start_version);
     assert_eq!(node.call(foreign).await, PrewriteResponse::default());
@@ -119,7 +119,7 @@ async fn a_user_cannot_decide_a_foreign_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn a_one_shot_transaction_needs_its_right_on_every_key() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     let serve = |request| node.service.scheduler.serve(OneShotRequest(request), alice());
     let foreign = prewrite(&node, "a2", "c");
     let with = |step| one_phase(&node, foreign.start_version, vec![add("a", 1), step]);

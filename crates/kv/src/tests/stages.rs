@@ -50,7 +50,7 @@ fn lock(node: &Node, start_version: u64) -> PessimisticLockRequest {
 
 /// A node that has served one write, and has logged nothing.
 async fn serving(threshold: Duration) -> Node {
-    let node = Node::single().await;
+    let node = Node::single_in_real_time().await;
     node.service.tracer().set_slow_threshold(Duration::ZERO);
     assert_eq!(node.call(put(&node)).await, RawPutResponse::default());
     node.service.tracer().set_slow_threshold(threshold);
@@ -70,7 +70,7 @@ fn held_in(node: &Node, stage: Stage) -> RequestTrace {
 
 #[tokio::test]
 async fn flow_control_is_admission() {
-    let node = Node::single().await;
+    let node = Node::single_in_real_time().await;
     let scheduler = &node.service.scheduler;
     node.service.tracer().set_slow_threshold(HOLD);
     // At this pressure, the first write uses up almost a second.

@@ -79,7 +79,7 @@ fn get(node: &Node, key: &str) -> Option<Cmd> {
     Some(Cmd::RawGet(RawGetRequest { context, key, ..Default::default() }))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn responses_carry_the_ids_of_their_requests() {
     let node = Node::single().await;
     let mut client = Client::connect(&node);
@@ -96,7 +96,7 @@ async fn responses_carry_the_ids_of_their_requests() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn probes_and_unknown_or_unsupported_commands_get_responses() {
     let node = Node::single().await;
     let mut client = Client::connect(&node);
@@ -117,7 +117,7 @@ async fn probes_and_unknown_or_unsupported_commands_get_responses() {
     assert!(client.responses.next().await.is_none());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_waiting_command_blocks_no_other_and_outlives_its_client() {
     let node = Node::single().await;
     let held = node.hold_raw_latch(b"slow").await;
@@ -140,7 +140,7 @@ async fn a_waiting_command_blocks_no_other_and_outlives_its_client() {
     wait_for("the write", is_written).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_over_a_limit_get_server_is_busy() {
     let limits = KvLimits { stream_commands_max: 2, latch_waiters_max: 1, ..Default::default() };
     let node = Node::single_with(limits).await;
@@ -168,7 +168,7 @@ fn large_put(node: &Node, value_bytes: usize) -> RawPutRequest {
     RawPutRequest { context, key: "large".into(), value, for_cas: true, ..Default::default() }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn bytes_in_flight_are_limited() {
     const MIB: usize = 1 << 20;
     let limits = KvLimits { bytes_in_flight_max: 4 * MIB, ..Default::default() };
@@ -193,7 +193,7 @@ async fn bytes_in_flight_are_limited() {
     assert_eq!(scheduler.in_flight.bytes(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_cancelled_command_releases_its_permit() {
     let node = Node::single().await;
     let scheduler = &node.service.scheduler;
@@ -212,7 +212,7 @@ async fn a_cancelled_command_releases_its_permit() {
     wait_for("its end", async || (scheduler.in_flight.bytes() == 0).then_some(())).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn commands_run_in_process() {
     let node = Node::single().await;
     let response = node.service.execute(put(&node, "a", true).unwrap()).await;
@@ -223,7 +223,7 @@ async fn commands_run_in_process() {
     assert_eq!(response.value, "a");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn client_go_gets_no_key_error_for_a_commit_whose_outcome_is_unknown() {
     let (nodes, network) = Node::three(Duration::from_millis(250)).await;
     let (node, context) = (&nodes[0], nodes[0].context(LOW));
@@ -246,7 +246,7 @@ async fn client_go_gets_no_key_error_for_a_commit_whose_outcome_is_unknown() {
     assert_eq!(node.service.scheduler.metrics.undetermined.get(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_failed_input_ends_the_stream_with_its_status_after_the_responses() {
     let node = Node::single().await;
     let mut client = Client::connect(&node);
@@ -256,7 +256,7 @@ async fn a_failed_input_ends_the_stream_with_its_status_after_the_responses() {
     assert_eq!(client.responses.next().await.unwrap().unwrap_err().message(), "too large");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn large_scans_take_turns_within_the_response_budget() {
     const MIB: usize = 1 << 20;
     let limits = MessageLimits {
@@ -313,7 +313,7 @@ async fn large_scans_take_turns_within_the_response_budget() {
 /// The runtime has one worker thread, so a disk read on that thread would block all other commands.
 #[tokio::test]
 async fn commands_that_wait_for_the_disk_do_not_delay_the_others() {
-    let node = Node::single().await;
+    let node = Node::single_in_real_time().await;
     let mut client = Client::connect(&node);
     client.send(vec![(1, put(&node, "cold", false))]).await;
     client.collect(1).await;

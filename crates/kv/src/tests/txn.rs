@@ -47,7 +47,7 @@ async fn write(node: &Node, key: &'static str, value: &'static str, start: u64, 
     assert_eq!(response, CommitResponse { commit_version: end, ..Default::default() });
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_is_committed_is_read_at_and_after_its_timestamp() {
     let node = Node::single().await;
     write(&node, "a", "1", ts(10), ts(20)).await;
@@ -66,7 +66,7 @@ async fn what_is_committed_is_read_at_and_after_its_timestamp() {
     assert_eq!(node.call(request).await.pairs.len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn locks_block_readers_and_conflicts_refuse_writers() {
     let node = Node::single().await;
     write(&node, "a", "1", ts(10), ts(20)).await;
@@ -101,7 +101,7 @@ async fn locks_block_readers_and_conflicts_refuse_writers() {
     assert_eq!(node.call(reading).await.value, "3");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn locks_are_found_and_resolved() {
     let node = Node::single().await;
     // More locks than one proposal resolves.
@@ -142,7 +142,7 @@ async fn locks_are_found_and_resolved() {
     assert!(node.call(get(&node, "a", ts(30))).await.error.unwrap().locked.is_some());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn locks_of_several_transactions_are_resolved_by_one_request() {
     let node = Node::single().await;
     for (start, key) in [(10, "a"), (11, "b"), (12, "c")] {
@@ -175,7 +175,7 @@ fn status(node: &Node, lock_ts: u64, current_ts: u64) -> CheckTxnStatusRequest {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_transaction_is_alive_committed_or_rolled_back() {
     let node = Node::single().await;
     let missing = node.call(status(&node, ts(10), ts(10))).await;
@@ -201,7 +201,7 @@ async fn a_transaction_is_alive_committed_or_rolled_back() {
     assert_eq!((committed.commit_version, committed.lock_ttl), (ts(6001), 0));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_rollback_outruns_its_prewrite() {
     let node = Node::single().await;
     let rollback = BatchRollbackRequest {
@@ -223,7 +223,7 @@ async fn a_rollback_outruns_its_prewrite() {
     assert_eq!(node.call(cleanup).await.commit_version, ts(30));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_deleted_span_is_gone_with_its_locks() {
     let node = Node::single().await;
     write(&node, "a", "1", ts(10), ts(20)).await;
@@ -246,7 +246,7 @@ async fn a_deleted_span_is_gone_with_its_locks() {
     assert_eq!(proposals.get(), before, "nothing is left to delete");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unsupported_features_are_named_in_the_error() {
     let node = Node::single().await;
     let base = prewrite(&node, ts(10), vec![mutation(Op::Put, "a", "1")]);
@@ -277,7 +277,7 @@ async fn unsupported_features_are_named_in_the_error() {
     assert!(node.call(get(&node, "a", ts(20))).await.not_found);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn reads_return_the_commit_timestamp_on_request() {
     let node = Node::single().await;
     write(&node, "a", "1", ts(10), ts(20)).await;
@@ -303,7 +303,7 @@ async fn reads_return_the_commit_timestamp_on_request() {
     assert!(node.call(many).await.pairs[0].error.as_ref().unwrap().locked.is_some());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_sampled_scan_returns_every_nth_row() {
     let node = Node::single().await;
     for (number, key) in ["a", "b", "c", "d", "e", "f", "g"].into_iter().enumerate() {
@@ -324,7 +324,7 @@ async fn a_sampled_scan_returns_every_nth_row() {
     assert_eq!(keys(3, 1).await, "abc");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_oversized_response_is_refused_and_not_truncated() {
     let node = Node::single().await;
     let large: &'static str = "x".repeat(VALUE_BYTES_MAX).leak();
@@ -355,7 +355,7 @@ async fn an_oversized_response_is_refused_and_not_truncated() {
     assert_eq!(node.call(get(&["b", "c"])).await.pairs.len(), 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn no_request_commits_in_the_future() {
     let node = Node::single().await;
     let locked = node.call(prewrite(&node, ts(10), vec![mutation(Op::Put, "a", "x")])).await;
@@ -383,7 +383,7 @@ fn oracle_at_the_clock(node: &Node) -> u64 {
 
 #[tokio::test(start_paused = true)]
 async fn a_read_just_ahead_of_the_oracle_waits_for_it() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     let now = oracle_at_the_clock(&node);
     let read = node.call(get(&node, "a", now + ts(500)));
     let write = async {
@@ -398,7 +398,7 @@ async fn a_read_just_ahead_of_the_oracle_waits_for_it() {
 
 #[tokio::test(start_paused = true)]
 async fn a_prewrite_cannot_ask_for_a_commit_in_the_future() {
-    let node = Node::single_in_virtual_time().await;
+    let node = Node::single().await;
     let now = oracle_at_the_clock(&node);
     let put = prewrite(&node, now, vec![mutation(Op::Put, "a", "x")]);
     let (put, later) = (PrewriteRequest { try_one_pc: true, ..put }, now + ts(5_000));
@@ -412,7 +412,7 @@ async fn a_prewrite_cannot_ask_for_a_commit_in_the_future() {
 }
 
 /// As after a restart, in a cluster whose clocks were once two hours ahead.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_issued_timestamp_passes_however_far_the_clock_is_behind() {
     let node = Node::single().await;
     let start = ts(node.clock.now_ms() + 7_200_000);
@@ -429,7 +429,7 @@ async fn an_issued_timestamp_passes_however_far_the_clock_is_behind() {
     assert!(refused.abort.contains("ahead of the cluster's clock"), "{refused:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lock_ends_within_an_hour_of_the_last_request() {
     let node = Node::single().await;
     // A TTL counts from the start timestamp, so it includes the transaction's age.
@@ -439,7 +439,7 @@ async fn a_lock_ends_within_an_hour_of_the_last_request() {
     assert!(ttls.len() == 2 && ttls.iter().all(|ttl| allowed.contains(ttl)), "{ttls:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_clock_that_is_behind_does_not_shorten_a_new_lock() {
     let node = Node::single().await;
     let start = ts(node.clock.now_ms() + 7_200_000);

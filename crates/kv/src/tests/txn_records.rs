@@ -11,7 +11,7 @@ fn request(node: &Node) -> TracesRequest {
     TracesRequest { context: node.context(LOW), start_ts: START, ..Default::default() }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_record_is_listed_once_in_responses_of_bounded_size() {
     let node = Node::single().await;
     let keys: Vec<Vec<u8>> =
@@ -52,7 +52,7 @@ async fn every_record_is_listed_once_in_responses_of_bounded_size() {
     assert!((2..20).contains(&responses), "{responses}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_start_key_in_another_range_is_refused() {
     let node = Node::single().await;
     let elsewhere = TracesRequest { context: node.context(HIGH), ..request(&node) };

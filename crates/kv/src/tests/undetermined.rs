@@ -14,7 +14,7 @@ use crate::testing::{LOW, Node};
 /// Here a compare-and-swap would find the old value, succeed, and then overwrite the earlier write.
 #[tokio::test(start_paused = true)]
 async fn latches_of_an_undetermined_write_are_held_until_its_outcome_is_known() {
-    let (nodes, network) = Node::three_in_virtual_time(Duration::from_millis(250)).await;
+    let (nodes, network) = Node::three(Duration::from_millis(250)).await;
     let node = &nodes[0];
     let pair = |key: &'static str, value: &'static str| KvPair {
         key: key.into(),

@@ -34,6 +34,9 @@ impl Names {
                 [package, "tests", file] if file.ends_with(".rs") => {
                     (package, file.strip_suffix(".rs"))
                 }
+                ["tests", "clients", "rust", "tests", target, "main.rs"] => {
+                    ("client-tests", Some(target))
+                }
                 _ => continue,
             };
             let mut prefix = vec![format!("cribwork-{package}")];

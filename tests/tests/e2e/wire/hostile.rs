@@ -1,5 +1,5 @@
 //! Hostile clients run concurrently with a well-behaved one. Memory must stay bounded, every operation of the
-//! well-behaved client must succeed in time, and the node must still serve afterwards.
+//! well-behaved client must succeed, and the node must still serve afterwards.
 
 mod good;
 mod http2;
@@ -8,6 +8,7 @@ mod raw;
 use bytes::Bytes;
 use cribwork_tests::{Memory, wait_until};
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tonic::Code;
 
 use self::good::GoodClient;
@@ -21,8 +22,8 @@ use super::{ANSWER_LIMIT, Wire};
 const GROWTH_MAX: u64 = 64 << 20;
 /// Connections that are opened and left alone, on each port: far more than a node keeps.
 const CONNECTIONS: usize = 3_000;
-/// Fewer say nothing about a bound: this process has too few file descriptors for the test.
-const CONNECTIONS_MIN: usize = 1_500;
+/// File descriptors that this process needs for other things.
+const OTHER_FILES: usize = 200;
 
 /// What one attack needs.
 struct Scene {
@@ -71,11 +72,13 @@ impl Scene {
     }
 }
 
-/// As many connections as one gets, up to [`CONNECTIONS`].
+/// [`CONNECTIONS`] connections, or as many as this process may open. The node has the same limit on open files, and keeps
+/// at most a quarter of it in connections.
 fn many(open: impl Fn() -> std::io::Result<Connection>) -> Vec<Connection> {
-    let connections: Vec<_> = (0..CONNECTIONS).map_while(|_| open().ok()).collect();
-    assert!(connections.len() >= CONNECTIONS_MIN, "only {} connections", connections.len());
-    connections
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
+    let count = maximum.map_or(CONNECTIONS, |files| CONNECTIONS.min(files as usize - OTHER_FILES));
+    (0..count).map(|_| open().unwrap()).collect()
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Store heartbeats and their effects.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_placement::InconsistentReplica;
@@ -135,10 +135,10 @@ fn third(node: &TestNode, store: u64) -> Vec<(RangeDescriptor, u64)> {
 
 #[test]
 fn balanced_leaders_stay() {
-    let node = TestNode::first(16);
-    // Several periods of the scheduler.
-    let until = Instant::now() + Duration::from_millis(1_600);
-    while Instant::now() < until {
+    let node = TestNode::paused(16, 1);
+    // Many periods of the scheduler.
+    for _ in 0..100 {
+        node.run_for(Duration::from_millis(250));
         for store in 1..=3 {
             assert!(transfers(&node.heartbeat(store, true, &third(&node, store))).is_empty());
         }

@@ -23,7 +23,9 @@ type Node struct {
 
 // Start starts the process and waits until it listens.
 func (n *Node) Start() error {
-	cmd, err := command("start", "--data-dir", n.dataDir, "--listen", n.Address, "--http", n.http, "--join", n.join)
+	// Real machines run several workers, which is not the default below four cores.
+	cmd, err := command("start", "--workers", "3",
+		"--data-dir", n.dataDir, "--listen", n.Address, "--http", n.http, "--join", n.join)
 	if err != nil {
 		return err
 	}

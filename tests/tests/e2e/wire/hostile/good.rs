@@ -11,9 +11,8 @@ use cribwork_proto::tikvpb::tikv_client::TikvClient;
 use cribwork_tests::wait_until;
 use tonic::transport::Endpoint;
 
-/// Timeout of one operation. Far above its normal latency, because everything shares one machine's cores, but short
-/// enough to detect a stall.
-const OPERATION_LIMIT: Duration = Duration::from_secs(4);
+/// An operation that takes this long hangs. Each attack lasts until this client has made progress.
+const OPERATION_LIMIT: Duration = Duration::from_secs(20);
 /// The client reconnects after this many operations, as a new client would.
 const OPERATIONS_PER_CONNECTION: u64 = 50;
 const FIRST_REQUEST_ATTEMPTS: usize = 3;

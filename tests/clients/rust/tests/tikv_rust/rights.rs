@@ -6,13 +6,12 @@ use std::time::Duration;
 use cribwork_proto::kvrpcpb::{self, Context};
 use cribwork_proto::metapb;
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
+use cribwork_tests::Rig;
 use serde_json::Value;
 use tikv_client::{
     CheckLevel, Config, Key, KvPair, RawClient, Snapshot, TimestampExt, TransactionClient,
     TransactionOptions,
 };
-
-use super::Rig;
 
 /// More rows than any scan finds.
 const ROWS_MAX: u32 = 100;
@@ -248,4 +247,29 @@ fn the_rust_client_of_tikv_keeps_to_its_rights() {
     for prefix in ["own/", "visible/"] {
         read_past_hidden_primaries(&rig, &root, &alice, prefix);
     }
+}
+
+#[test]
+fn the_rust_client_of_tikv_needs_a_certificate() {
+    let rig = Rig::cluster(1, "required");
+    let (alice, endpoints) = (rig.certs.user("alice"), vec![rig.address(0).to_owned()]);
+    let plain = Config::default().with_timeout(Duration::from_secs(10));
+    let secure = plain.clone().with_security(alice.ca, alice.certificate.unwrap(), alice.key);
+    rig.wait(async {
+        let raw = RawClient::new_with_config(endpoints.clone(), secure.clone()).await.unwrap();
+        raw.put(b"k".to_vec(), "raw").await.unwrap();
+        assert_eq!(raw.get(b"k".to_vec()).await.unwrap(), Some(b"raw".to_vec()));
+
+        let client = TransactionClient::new_with_config(endpoints.clone(), secure).await.unwrap();
+        let mut writer = client.begin_optimistic().await.unwrap();
+        writer.put(b"k".to_vec(), "txn").await.unwrap();
+        writer.commit().await.unwrap();
+        let mut reader = client.begin_optimistic().await.unwrap();
+        let read = reader.get(b"k".to_vec()).await;
+        reader.rollback().await.unwrap();
+        assert_eq!(read.unwrap(), Some(b"txn".to_vec()));
+
+        assert!(RawClient::new_with_config(endpoints.clone(), plain.clone()).await.is_err());
+        assert!(TransactionClient::new_with_config(endpoints, plain).await.is_err());
+    });
 }

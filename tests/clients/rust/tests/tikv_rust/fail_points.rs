@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_client::{Client, ClientOptions};
-use cribwork_server::TokioRuntime;
+use cribwork_runtime::TokioRuntime;
 use cribwork_tests::{Cluster, Load, wait_until_async};
 use fail::FailScenario;
 use tikv_client::transaction::HeartbeatOption;

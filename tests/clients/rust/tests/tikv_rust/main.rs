@@ -1,5 +1,11 @@
 //! The Rust client of TiKV (`tikv-client`), as it is published, against our nodes.
 
+#![allow(
+    clippy::unwrap_used,
+    clippy::disallowed_methods,
+    reason = "this is test code over real processes: it may panic, and it has only the real clock"
+)]
+
 use std::time::Duration;
 
 use cribwork_tests::{Cluster, Load};
@@ -13,6 +19,8 @@ mod garbage;
 mod keyspaces;
 mod load;
 mod pessimistic;
+mod prefix;
+mod rights;
 
 /// The client gives up an attempt after 2 s by default and makes another while the first may still
 /// take effect; a busy machine must not bring that about.

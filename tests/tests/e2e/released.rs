@@ -1,16 +1,9 @@
 //! The stores and backups that each released commit wrote (`tests/upgrade`) still hold what was written to them.
 
-#![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "test code, on the real clock")]
-
-#[path = "released/backups.rs"]
 mod backups;
-#[path = "released/cursors.rs"]
 mod cursors;
-#[path = "released/etcd.rs"]
 mod etcd;
-#[path = "released/rights.rs"]
 mod rights;
-#[path = "released/tenants.rs"]
 mod tenants;
 
 use std::collections::BTreeMap;

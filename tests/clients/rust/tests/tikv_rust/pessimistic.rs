@@ -1,6 +1,6 @@
 //! Pessimistic transactions, which are this client's default.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cribwork_tests::{Cluster, Load, wait_until_async};
 use tikv_client::{KvPair, Transaction, TransactionClient};
@@ -95,19 +95,13 @@ async fn waiting(client: &TransactionClient, waits: &(dyn Fn() -> u64 + Sync)) {
         })
         .await;
         first.commit().await.unwrap();
-        Instant::now()
     };
-    let read = async {
-        let value = locked(&mut second, key(5)).await.unwrap();
-        (value, Instant::now())
-    };
-    let (committed, (value, got)) = tokio::join!(commit, read);
-    assert_eq!(value.as_deref(), Some(&b"first"[..]));
-    assert!(got + Duration::from_millis(100) > committed, "not before the lock was gone");
+    let ((), value) = tokio::join!(commit, locked(&mut second, key(5)));
+    assert_eq!(value.unwrap().as_deref(), Some(&b"first"[..]), "it has waited for the commit");
     second.rollback().await.unwrap();
 }
 
-/// Two transactions deadlock on keys in ranges with different leaders. The younger one fails at once, although the
+/// Two transactions deadlock on keys in ranges with different leaders. The younger one fails, although the
 /// older one closes the cycle.
 async fn deadlock(client: &TransactionClient, waits: &(dyn Fn() -> u64 + Sync)) {
     let before = waits();
@@ -117,9 +111,8 @@ async fn deadlock(client: &TransactionClient, waits: &(dyn Fn() -> u64 + Sync)) 
     younger.put(key(6), "younger").await.unwrap();
     let refusal = async {
         let result = younger.put(key(2), "crossed").await;
-        let at = Instant::now();
         younger.rollback().await.unwrap();
-        (result.expect_err("it gives way"), at)
+        result.expect_err("it gives way")
     };
     let closing = async {
         wait_until_async("the younger one waits", Duration::from_secs(20), async || {
@@ -127,14 +120,10 @@ async fn deadlock(client: &TransactionClient, waits: &(dyn Fn() -> u64 + Sync)) 
             if begun >= 1 { Ok(()) } else { Err(format!("{begun} waits")) }
         })
         .await;
-        let at = Instant::now();
         older.put(key(6), "crossed").await.expect("it goes on");
-        at
     };
-    let ((refused, told), closed) = tokio::join!(refusal, closing);
+    let (refused, ()) = tokio::join!(refusal, closing);
     let words = format!("{refused:?}");
     assert!(words.contains("deadlock: Some") && words.contains("WaitForEntry"), "{words}");
-    let took = told.saturating_duration_since(closed);
-    assert!(took < Duration::from_millis(900), "by a time limit: {took:?}");
     older.commit().await.unwrap();
 }

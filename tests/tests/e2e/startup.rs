@@ -1,7 +1,5 @@
 //! How a node starts: `cribwork dev`, its first log lines, and logs in JSON.
 
-#![allow(clippy::unwrap_used, reason = "this is test code")]
-
 use std::path::Path;
 use std::time::Duration;
 

@@ -1,0 +1,148 @@
+//! Runs the tests of all executables side by side, and prints one line of totals (decision 0104).
+//!
+//! Each test has a process of its own, so tests share neither a limit on open files nor global state. A test that
+//! fails is never run again.
+
+use std::collections::VecDeque;
+use std::path::Path;
+use std::process::Command;
+use std::sync::Mutex;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+
+use crate::{cargo, process};
+
+/// Only a test that hangs runs for so long.
+const RUN_LIMIT: Duration = Duration::from_secs(900);
+/// The tests of real processes. They mostly wait for timers, while the others mostly compute.
+const PROCESS_TESTS: &str = "cribwork-tests::";
+/// The tests of `make test-sim`, which run only if a filter selects them.
+const SIMULATED_RUNS: &str = "cribwork-sim::runs::";
+/// The targets in `benches/` that have tests, which `make test` does not build.
+const BENCH_TARGETS: &[&str] = &["--lib", "--bin=ab", "--bin=etcd-load", "--test=ab"];
+const BENCH_PACKAGES: [&str; 2] = ["cribwork-benches::", "cribwork-peers::"];
+
+struct Test {
+    name: String,
+    command: Command,
+}
+
+/// Runs the tests whose names contain one of `filters`, or those of `make test`. Returns true if all have passed.
+///
+/// # Errors
+/// When the tests cannot be built, or no name matches.
+pub fn test_repository(root: &Path, filters: &[String]) -> anyhow::Result<bool> {
+    let mut tests = list(&cargo::build_tests(root)?)?;
+    // Only doctests have a file in their names. `--doc` would also build the libraries that have none.
+    let mut doctests = cargo::command();
+    doctests.args(["test", "--locked", "--workspace", "--", ".rs - "]).current_dir(root);
+    tests.push(Test { name: "doctests".to_owned(), command: doctests });
+    let (mut examples, own) =
+        (Command::new(root.join("examples/run.sh")), std::env::current_exe()?);
+    examples.args([own.with_file_name("cribwork"), own.with_file_name("")]);
+    tests.push(Test { name: "examples".to_owned(), command: examples });
+    tests.retain(|test| match filters {
+        [] => !test.name.starts_with(SIMULATED_RUNS),
+        _ => filters.iter().any(|it| test.name.contains(it)),
+    });
+    run_and_report(tests)
+}
+
+/// Runs the tests of the benchmarks. Returns true if all have passed.
+///
+/// # Errors
+/// When the tests cannot be built.
+pub fn test_benches(root: &Path) -> anyhow::Result<bool> {
+    let mut executables = cargo::build_tests_of(root, BENCH_TARGETS)?;
+    executables.retain(|it| BENCH_PACKAGES.iter().any(|package| it.prefix.starts_with(package)));
+    run_and_report(list(&executables)?)
+}
+
+fn list(executables: &[cargo::TestExecutable]) -> anyhow::Result<Vec<Test>> {
+    let mut tests = Vec::new();
+    for executable in executables {
+        tests.extend(executable.list()?.iter().map(|path| Test {
+            name: format!("{}{path}", executable.prefix),
+            command: executable.command(path),
+        }));
+    }
+    Ok(tests)
+}
+
+fn run_and_report(tests: Vec<Test>) -> anyhow::Result<bool> {
+    ensure!(
+        !tests.is_empty(),
+        "no test has such a name; a name looks like cribwork-kv::tests::raw"
+    );
+    let count = tests.len();
+    let failures = run_all(tests);
+    failures.iter().for_each(|(name, output)| println!("\n---- {name} ----\n{output}"));
+    failures.iter().for_each(|(name, _)| println!("failed: {name}"));
+    println!("{} passed, {} failed", count - failures.len(), failures.len());
+    Ok(failures.is_empty())
+}
+
+/// Returns the name and the output of each test that fails.
+///
+/// The process tests are at the front of one queue, and workers take tests from both ends. So the other tests use the
+/// CPU time that process tests leave.
+fn run_all(mut tests: Vec<Test>) -> Vec<(String, String)> {
+    tests.sort_by_cached_key(|test| (!test.name.starts_with(PROCESS_TESTS), test.name.clone()));
+    let queue = Mutex::new(VecDeque::from(tests));
+    let work = |take: fn(&mut VecDeque<Test>) -> Option<Test>| -> Vec<_> {
+        let next = || take(&mut queue.lock().expect("no worker panics"));
+        std::iter::from_fn(next).filter_map(run).collect()
+    };
+    let cores = thread::available_parallelism().map_or(1, usize::from);
+    thread::scope(|scope| {
+        let front = (0..cores / 2 + 2).map(|_| scope.spawn(|| work(VecDeque::pop_front)));
+        let back = (0..cores.div_ceil(2)).map(|_| scope.spawn(|| work(VecDeque::pop_back)));
+        let workers: Vec<_> = front.chain(back).collect();
+        workers.into_iter().flat_map(|it| it.join().expect("no worker panics")).collect()
+    })
+}
+
+/// Returns the test's name and output if it fails.
+#[expect(clippy::disallowed_methods, reason = "it times real processes")]
+fn run(Test { name, command }: Test) -> Option<(String, String)> {
+    let begun = Instant::now();
+    let failure = match process::run(command, RUN_LIMIT) {
+        Ok(finished) => (!finished.succeeded).then_some(finished.output),
+        Err(error) => Some(format!("{error:#}")),
+    };
+    let verdict = if failure.is_some() { "FAILED" } else { "ok" };
+    println!("{verdict:6} {:6.1} s  {name}", begun.elapsed().as_secs_f64());
+    Some((name, failure?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shell(script: &str) -> Test {
+        let mut command = Command::new("sh");
+        command.args(["-c", script]);
+        Test { name: script.to_owned(), command }
+    }
+
+    #[test]
+    fn every_failure_and_crash_is_reported_with_its_output() {
+        let (fails, crashes) = ("echo out; echo err >&2; exit 1", "kill -KILL $$");
+        let mut failures = run_all(["true", fails, "true", crashes].map(shell).into());
+        failures.sort();
+        assert_eq!(
+            failures,
+            [(fails.into(), "out\nerr\n".into()), (crashes.into(), String::new())]
+        );
+        assert!(!run_and_report(vec![shell("true"), shell("false")]).unwrap());
+    }
+
+    #[test]
+    fn a_run_without_tests_and_a_test_that_hangs_are_errors() {
+        assert!(run_and_report(Vec::new()).is_err());
+        let hangs = shell("exec tail -f /dev/null").command;
+        assert!(process::run(hangs, Duration::from_millis(10)).is_err());
+    }
+}
