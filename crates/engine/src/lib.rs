@@ -16,7 +16,7 @@
 //! Modules, lowest first:
 //! - `summary/`: sizes and searches from the summaries of table files;
 //! - `error`, `options`, `metrics`, `statistics`, `scratch`, `incoming`, `api`, `bounds`, `cache_only`, `identity`,
-//!   `mutants`: the traits and shared types;
+//!   `mutants`, `sync`: the traits and shared types;
 //! - `data_dir/`: the directory's lock, format version and corruption marker;
 //! - `memory/` and `rocks/`: the two engines;
 //! - `watched`, `write_back/`, `log_writer` and [`testing`]: layers over any engine.
@@ -43,6 +43,7 @@ mod scratch;
 mod statistics;
 #[doc(hidden)]
 pub mod summary;
+mod sync;
 pub mod testing;
 mod watched;
 mod write_back;

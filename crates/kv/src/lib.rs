@@ -9,6 +9,7 @@
 //!
 //! The modules, lowest first. Each imports only from those before it.
 //!
+//! * `sync`: locks and atomics that tests can schedule.
 //! * `request/`: validation of requests, and error encoding in responses.
 //! * `concurrency/`: latches, `max_ts`, in-memory locks and lock wait queues.
 //! * `latency`, `metrics`, `parts`: the metrics, dependencies and limits of the service.
@@ -42,6 +43,7 @@ mod metrics;
 mod parts;
 mod request;
 mod scheduler;
+mod sync;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]

@@ -16,7 +16,7 @@
 //!
 //! # Folders
 //!
-//! Each folder imports only from those listed before it, and from `error`, `options`, `metrics` and `observer`.
+//! Each folder imports only from those listed before it, and from `error`, `options`, `metrics`, `observer` and `sync`.
 //!
 //! 1. `format`: keys, records, commands and messages as bytes.
 //! 2. `machine`: the deterministic effect of a committed entry, and checksums.
@@ -51,6 +51,7 @@ mod registry;
 mod replica;
 mod snapshot;
 mod store;
+mod sync;
 #[doc(hidden)]
 pub mod testing;
 

@@ -8,11 +8,11 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use cribwork_types::{Cf, Mutation, WriteBatch};
-use parking_lot::{Mutex, RwLock};
 
 use super::state::State;
 use crate::EngineError;
 use crate::incoming::{Incoming, missing};
+use crate::sync::{Mutex, RwLock};
 
 /// Rows in a file. Few, so that small snapshots have several files.
 const FILE_ROWS: usize = 16;

@@ -12,13 +12,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cribwork_types::{Cf, KeyRange, WriteBatch};
-use parking_lot::RwLock;
 
 use self::incoming::MemoryIncoming;
 use self::state::State;
 use crate::api::{check_keys, unversioned};
 use crate::bounds::{Bounds, bounds, ending_at, starting_at};
 use crate::incoming::Incoming;
+use crate::sync::RwLock;
 use crate::{Cursor, DiskSpace, Engine, EngineError, EngineSnapshot};
 
 /// An in-memory engine that behaves like [`crate::RocksEngine`] and can simulate a crash.

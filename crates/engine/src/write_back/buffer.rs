@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cribwork_types::{Cf, KeyRange, Mutation, WriteBatch, mutant};
-use parking_lot::RwLock;
 
 use crate::bounds::{Bounds, bounds, within};
+use crate::sync::RwLock;
 
 /// A buffer is full at this much memory.
 pub(super) const BYTES_MAX: usize = 1 << 20;

@@ -61,12 +61,13 @@ impl Cached {
         if !matches!(cf, Cf::Lock | Cf::Write) || mutant!("caches-miss-ingestion") {
             return ingest();
         }
+        let clear = || if cf == Cf::Lock { self.locks.clear() } else { self.versions.clear() };
+        if mutant!("caches-cleared-before-change") {
+            clear();
+            return self.generations.change(ingest);
+        }
         self.generations.change(|| {
-            if cf == Cf::Lock {
-                self.locks.clear();
-            } else {
-                self.versions.clear();
-            }
+            clear();
             ingest()
         })
     }
@@ -77,8 +78,10 @@ impl Cached {
     }
 
     pub(super) fn snapshot(self: &Arc<Self>) -> CachedSnapshot {
+        let early = mutant!("snapshot-before-generation").then(|| self.engine.snapshot());
         let generation = self.generations.current();
-        CachedSnapshot { engine: self.engine.snapshot(), generation, cached: self.clone() }
+        let engine = early.unwrap_or_else(|| self.engine.snapshot());
+        CachedSnapshot { engine, generation, cached: self.clone() }
     }
 }
 

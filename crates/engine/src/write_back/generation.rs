@@ -3,9 +3,11 @@
 //! This is a sequence lock. A snapshot notes the generation before it is taken. It consults a cache first, and checks
 //! the generation afterwards.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 use cribwork_types::mutant;
+
+use crate::sync::AtomicU64;
 
 /// The bits below this one count the changes in progress, and the others the completed ones.
 const COMPLETED: u64 = 1 << 16;

@@ -7,10 +7,10 @@
 use std::collections::HashSet;
 
 use cribwork_types::{Cf, KeyRange, Mutation, WriteBatch, mutant, quirk};
-use parking_lot::RwLock;
 
 use super::generation::Generations;
-use crate::{Engine, EngineError};
+use crate::sync::RwLock;
+use crate::{Engine, EngineError, EngineSnapshot};
 
 /// With more locks than fit into this much memory, the index keeps none until a later scan finds fewer.
 pub(super) const BYTES_MAX: usize = 1 << 20;
@@ -105,6 +105,7 @@ impl LockIndex {
     /// Builds the index from a scan of `engine`, while writes go on. It stays incomplete if the engine is changing at
     /// the start, or has too many locks. Only one scan may run at a time.
     pub(super) fn scan(&self, engine: &dyn Engine, generations: &Generations) {
+        let early = mutant!("locks-scanned-before-recording").then(|| engine.snapshot());
         {
             let mut keys = self.0.write();
             if generations.current().is_none() {
@@ -113,7 +114,7 @@ impl LockIndex {
             // From here on, a lock is either in the scan's snapshot or recorded.
             *keys = Keys { knows: Knowledge::Recent, ..Keys::default() };
         }
-        let scanned = self.add_stored(engine);
+        let scanned = self.add_stored(&*early.unwrap_or_else(|| engine.snapshot()));
         let mut keys = self.0.write();
         match scanned.is_ok() && keys.knows == Knowledge::Recent {
             true => keys.knows = Knowledge::Complete,
@@ -121,8 +122,7 @@ impl LockIndex {
         }
     }
 
-    fn add_stored(&self, engine: &dyn Engine) -> Result<(), EngineError> {
-        let snapshot = engine.snapshot();
+    fn add_stored(&self, snapshot: &dyn EngineSnapshot) -> Result<(), EngineError> {
         let mut locks = snapshot.uncached_cursor(Cf::Lock, &KeyRange::all());
         let mut more = locks.seek_to_first()?;
         while more && self.0.read().knows == Knowledge::Recent {

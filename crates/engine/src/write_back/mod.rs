@@ -37,13 +37,13 @@ use bytes::Bytes;
 use cribwork_types::{
     BoxFuture, Cf, FeatureLevel, KeyRange, Mutation, Runtime, RuntimeExt, WriteBatch, mutant, quirk,
 };
-use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
 use self::buffer::{Buffer, View};
 use self::cached::{Cached, is_transactional};
 use self::snapshot::WriteBackSnapshot;
 use crate::incoming::{Incoming, RangeEnds};
+use crate::sync::{Mutex, RwLock};
 use crate::{DiskSpace, Engine, EngineError, EngineSnapshot, EngineStatistics, check_keys};
 
 /// How long a change waits in a buffer that does not fill up. Many times the life of a lock.
@@ -174,6 +174,9 @@ impl Shared {
         }
         let mut batch = buffer.net_changes();
         self.cached.locks.drop_needless_deletions(&mut batch);
+        if mutant!("buffer-replaced-before-write") {
+            *self.buffer.write() = Arc::default();
+        }
         self.cached.write(&batch)?;
         *self.buffer.write() = Arc::default();
         Ok(())

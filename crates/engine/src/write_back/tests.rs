@@ -1,5 +1,7 @@
 //! The write-back cache against a plain engine, and the work that it saves.
 
+mod threads;
+
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use cribwork_testkit::{TestRuntime, wait_until};

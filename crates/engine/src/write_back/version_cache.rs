@@ -8,9 +8,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use cribwork_types::{Cf, Mutation, WriteBatch, mutant, quirk};
-use parking_lot::Mutex;
 
 use crate::api::unversioned;
+use crate::sync::Mutex;
 
 /// A full shard is emptied, so this is also the fraction of the cache that is evicted at once.
 const SHARDS: usize = 64;
@@ -98,9 +98,10 @@ impl VersionCache {
     }
 
     /// Adds what a snapshot has read, if that `is_current`. A write that begins after the check finds the entry.
-    pub(super) fn fill(&self, encoded: &[u8], newest: Newest, is_current: impl FnOnce() -> bool) {
+    pub(super) fn fill(&self, encoded: &[u8], newest: Newest, is_current: impl Fn() -> bool) {
+        let early = mutant!("fill-checked-before-lock").then(&is_current);
         let mut shard = self.shard(encoded).lock();
-        if is_current() {
+        if early.unwrap_or_else(is_current) {
             shard.insert(encoded, newest, self.shard_bytes_max);
         }
     }

@@ -13,11 +13,12 @@ use std::collections::hash_map::{DefaultHasher, Entry};
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hasher;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 
 use cribwork_types::Cf;
-use parking_lot::Mutex;
 use tokio::sync::oneshot;
+
+use crate::sync::{AtomicU64, AtomicUsize, Mutex};
 
 /// Independently locked parts of the table.
 const SHARDS: usize = 64;

@@ -26,17 +26,18 @@
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_multiraft::Observer;
 use cribwork_mvcc::LockInfo;
 use cribwork_types::{
-    Cf, Mutation, RangeDescriptor, RangeId, ReplicaDescriptor, Timestamp, WriteBatch, key,
+    Cf, Mutation, RangeDescriptor, RangeId, ReplicaDescriptor, Timestamp, WriteBatch, key, mutant,
 };
-use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
+
+use crate::sync::{AtomicU64, AtomicUsize, Mutex};
 
 /// Maximum number of waiting requests. Further requests get the lock error at once.
 const WAITERS_MAX: usize = 4096;
@@ -316,8 +317,13 @@ impl LockWaits {
         };
         queue.wake_up = Some((position, next.lock));
         drop(queues);
-        self.count.fetch_add(1, Ordering::SeqCst);
         let wake_up = WakeUp(Some(WaiterId { waits: self.clone(), range, key, position }));
+        if mutant!("wake-up-sent-before-count") {
+            drop(next.wake_up.send(wake_up));
+            self.count.fetch_add(1, Ordering::SeqCst);
+            return;
+        }
+        self.count.fetch_add(1, Ordering::SeqCst);
         // If the waiter is gone, the wake-up is dropped here, which wakes the next one.
         drop(next.wake_up.send(wake_up));
     }

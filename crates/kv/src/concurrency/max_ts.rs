@@ -20,7 +20,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,8 +29,10 @@ use cribwork_mvcc::KeySpan;
 use cribwork_types::mutant;
 use cribwork_types::{RangeId, Runtime, RuntimeExt, Timestamp, key};
 use dashmap::DashMap;
-use parking_lot::Mutex;
+use parking_lot::MutexGuard;
 use tokio::sync::oneshot;
+
+use crate::sync::{AtomicU64, AtomicUsize, Mutex};
 
 /// How long a reader waits for a commit in flight. A commit that takes longer has lost its quorum.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -130,6 +132,15 @@ impl MaxTs {
         self.synced.retain(|range, _| keep(*range));
     }
 
+    /// Counts a new [`MemoryLock`] and locks the table, and only then reads `max_ts`. A reader that raises it later waits
+    /// for the table.
+    fn begin_lock(&self) -> (MutexGuard<'_, Locks>, Timestamp) {
+        let newest = || Timestamp(self.newest.load(Ordering::SeqCst));
+        let early = mutant!("max-ts-read-before-lock").then(newest);
+        self.count.fetch_add(1, Ordering::SeqCst);
+        (self.locks.lock(), early.unwrap_or_else(newest))
+    }
+
     /// Takes in-memory locks on `keys` (plain, latched), with a commit timestamp above `max_ts` and not below
     /// `at_least`.
     pub(crate) fn lock_keys(
@@ -141,9 +152,7 @@ impl MaxTs {
         // Read before `newest`, so that `newest` includes the timestamp of that sync.
         let term_version = self.synced.get(&range).map(|term_version| *term_version);
         let keys: Vec<Vec<u8>> = keys.iter().map(|key| key::encode(key)).collect();
-        self.count.fetch_add(1, Ordering::SeqCst);
-        let mut locks = self.locks.lock();
-        let newest = Timestamp(self.newest.load(Ordering::SeqCst));
+        let (mut locks, newest) = self.begin_lock();
         let newest = if mutant!(CommitBelowReaders) { Timestamp::ZERO } else { newest };
         let commit_ts = newest.next().max(at_least);
         for key in &keys {
@@ -161,9 +170,8 @@ impl MaxTs {
         at_least: Timestamp,
     ) -> MemoryLock {
         let term_version = self.synced.get(&range).map(|term_version| *term_version);
-        self.count.fetch_add(1, Ordering::SeqCst);
-        let mut locks = self.locks.lock();
-        let commit_ts = Timestamp(self.newest.load(Ordering::SeqCst)).next().max(at_least);
+        let (mut locks, newest) = self.begin_lock();
+        let commit_ts = newest.next().max(at_least);
         locks.spans.insert(range, (span, LockedKey { commit_ts, readers: Vec::new() }));
         drop(locks);
         let (max_ts, span_of) = (self.clone(), Some(range));
@@ -256,6 +264,7 @@ impl Drop for MemoryLock {
 mod tests {
     use std::slice::from_ref;
 
+    use cribwork_testkit::threads::{explore, join};
     use cribwork_types::KeyRange;
     use futures::FutureExt;
 
@@ -341,5 +350,23 @@ mod tests {
             (memory_lock.term_version, memory_lock.commit_ts),
             (Some((1, 1)), Timestamp(51))
         );
+    }
+
+    #[test]
+    fn a_read_on_another_thread_is_below_the_commit_or_waits_for_it() {
+        for locks_span in [false, true] {
+            explore(move || {
+                let (max_ts, keys, ts) = (Arc::new(MaxTs::default()), keys(&["a"]), Timestamp(10));
+                let read = || {
+                    max_ts.raise(ts);
+                    max_ts.is_blocked(ReadSet::Keys(&keys), ts)
+                };
+                let (waits, lock) = join(read, || match locks_span {
+                    true => max_ts.lock_span(RANGE, KeySpan::of(&KeyRange::all()), Timestamp(1)),
+                    false => max_ts.lock_keys(RANGE, &keys, Timestamp(1)),
+                });
+                assert!(waits || lock.commit_ts > ts, "a read missed a commit in its snapshot");
+            });
+        }
     }
 }

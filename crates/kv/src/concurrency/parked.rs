@@ -19,17 +19,17 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use cribwork_multiraft::{ReadHandle, WriteToken};
 use cribwork_types::{Cf, KeyRange, Mutation, RangeId, WriteBatch, key, mutant, quirk};
-use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use crate::concurrency::latches::slot;
 use crate::concurrency::max_ts::{TermVersion, term_version};
 use crate::request::overlay::Overlay;
+use crate::sync::{AtomicBool, AtomicUsize, Mutex};
 
 /// Maximum bytes of parked rows on a store. Further writes are proposed at once.
 const BYTES_MAX: usize = 8 << 20;
@@ -257,7 +257,11 @@ impl Taken {
 impl Drop for Taken {
     fn drop(&mut self) {
         if let Some(table) = self.table.as_ref().filter(|_| self.is_shown) {
-            let entries = std::mem::take(&mut self.entries);
+            let mut entries = std::mem::take(&mut self.entries);
+            if mutant!("owner-checked-before-lock") {
+                entries.retain(|_, entry| entry.has_owner());
+                return table.slots.lock().extend(entries);
+            }
             // An owner that ends after this check finds the entry in the table.
             let mut parked = table.slots.lock();
             parked.extend(entries.into_iter().filter(|(_, entry)| entry.has_owner()));

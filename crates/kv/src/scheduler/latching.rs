@@ -61,6 +61,14 @@ pub(super) struct LatchGuard {
     pub(super) release: Option<Release>,
 }
 
+impl Drop for LatchGuard {
+    fn drop(&mut self) {
+        if mutant!("latches-freed-first") {
+            self.keys = None;
+        }
+    }
+}
+
 impl LatchGuard {
     /// True if the write holds neither latches nor the span lock.
     pub(super) fn is_empty(&self) -> bool {
@@ -183,3 +191,6 @@ impl Scheduler {
         exclusive.map_err(|_| self.busy("other writes are in flight"))
     }
 }
+
+#[cfg(test)]
+mod tests;

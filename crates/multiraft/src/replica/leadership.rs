@@ -45,7 +45,7 @@ impl Replica {
     /// Handles a vote that this replica has saved.
     pub(crate) fn vote_changed(self: &Arc<Self>, vote: HardState) {
         let leader = vote.committed.then_some(vote.candidate);
-        if !self.leadership.observe_vote(vote, &self.context) {
+        if !self.leadership.observe_vote(vote, self.context.now_ms()) {
             return;
         }
         if leader.is_none() {

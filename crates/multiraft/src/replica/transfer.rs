@@ -140,7 +140,9 @@ impl Replica {
             Ok(()) => self.build(false).await,
             Err(error) => Err(error),
         };
-        self.leadership.abort_transfer(term, &self.context);
+        if self.leadership.abort_transfer(term) {
+            self.context.note_leader_change();
+        }
         match restarted {
             Ok(active) => active.raft.campaign().await,
             Err(error) => error.log(self.range_id(), "cannot restart"),

@@ -1,6 +1,7 @@
 //! The order in which lock waiters are woken.
 
 use cribwork_mvcc::LockKind;
+use cribwork_testkit::threads::{block_on, explore, join};
 
 use super::*;
 
@@ -182,4 +183,23 @@ fn blocked_requests_are_listed_longest_first_until_their_wait_ends() {
     assert_eq!(listed(), [(10, HOLDER.get())]);
     drop(late);
     assert!(listed().is_empty());
+}
+
+#[test]
+fn no_waiter_is_forgotten_while_other_threads_wake_up_and_leave() {
+    explore(|| {
+        let waits = Arc::new(LockWaits::default());
+        let [leaving, woken] = [1, 2].map(|ts| enqueue(&waits, "a", ts));
+        let mut last = enqueue(&waits, "b", 3);
+        let release = |key: &[u8]| drop(waits.released(RANGE, &removal(key)));
+        let retry_and_commit = || {
+            drop(block_on(woken.wake_up()));
+            release(b"b");
+        };
+        join(retry_and_commit, || join(|| release(b"a"), || drop(leaving)));
+        assert!(take_wake_up(&mut last).is_some(), "a request waits for a lock that is gone");
+        drop(last);
+        assert_eq!(waits.count.load(Ordering::SeqCst), 0);
+        assert!(waits.queues.lock().is_empty());
+    });
 }

@@ -9,11 +9,14 @@ use std::mem::take;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
+use cribwork_types::mutant;
 use openraft::OptionalSend;
 use openraft::async_runtime::{
     Mpsc, MpscReceiver, MpscSender, MpscWeakSender, SendError, TryRecvError,
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::MutexGuard;
+
+use crate::sync::Mutex;
 
 /// An empty queue frees a buffer with more slots than this.
 const IDLE_SLOTS_MAX: usize = 64;
@@ -80,6 +83,11 @@ impl<T: OptionalSend> MpscSender<Channel, T> for Sender<T> {
             let message = message.take().expect("a completed send is not polled again");
             if !state.is_received {
                 return Poll::Ready(Err(SendError(message)));
+            }
+            if mutant!("receiver-woken-before-message") {
+                wake_receiver(state);
+                self.0.lock().queue.push_back(message);
+                return Poll::Ready(Ok(()));
             }
             state.queue.push_back(message);
             wake_receiver(state);
@@ -177,6 +185,7 @@ impl<T> Drop for Receiver<T> {
 
 #[cfg(test)]
 mod tests {
+    use cribwork_testkit::threads::{block_on, explore, join};
     use futures::FutureExt;
     use futures::future::join_all;
 
@@ -222,5 +231,24 @@ mod tests {
             tokio::join!(biased; sender.send(Arc::new(())), async { drop(receiver) });
         assert!(blocked.is_err());
         assert_eq!(Arc::strong_count(&message), 1);
+    }
+
+    #[test]
+    fn no_wake_up_is_lost_between_threads() {
+        explore(|| {
+            let (sender, mut receiver) = Channel::channel(1);
+            let send = |number| assert!(block_on(sender.send(number)).is_ok());
+            let ((), first) = join(|| send(1), || receiver.recv().now_or_never().flatten());
+            let is_asleep = sender.0.lock().receiver.is_some();
+            assert!(!is_asleep, "the receiver sleeps although a message is queued");
+            assert_eq!(first.or_else(|| receiver.try_recv().ok()), Some(1));
+        });
+        // The sender waits for room, and then closes the channel. A lost wake-up is a deadlock.
+        explore(|| {
+            let (sender, mut receiver) = Channel::channel(1);
+            let send = move || (0..3).all(|number| block_on(sender.send(number)).is_ok());
+            let receive = || std::iter::from_fn(|| block_on(receiver.recv())).collect();
+            assert_eq!(join(send, receive), (true, vec![0, 1, 2]));
+        });
     }
 }

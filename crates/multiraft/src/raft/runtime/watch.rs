@@ -4,9 +4,12 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use cribwork_types::mutant;
 use openraft::async_runtime::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};
 use openraft::{OptionalSend, OptionalSync};
-use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
+use parking_lot::{MappedRwLockReadGuard, RwLockReadGuard};
+
+use crate::sync::RwLock;
 
 pub(crate) struct Channel;
 
@@ -68,6 +71,12 @@ impl<T: OptionalSend + OptionalSync> WatchSender<Channel, T> for Sender<T> {
         let mut state = self.0.write();
         if state.receivers == 0 {
             return Err(SendError(value));
+        }
+        if mutant!("change-noted-before-value") {
+            state.note_change();
+            drop(state);
+            self.0.write().value = value;
+            return Ok(());
         }
         state.value = value;
         state.note_change();
@@ -167,6 +176,7 @@ impl<T> Drop for Receiver<T> {
 
 #[cfg(test)]
 mod tests {
+    use cribwork_testkit::threads::{block_on, explore, join};
     use futures::FutureExt;
 
     use super::*;
@@ -190,5 +200,22 @@ mod tests {
         assert!(receiver.changed().await.is_ok());
         assert!(receiver.changed().await.is_err());
         assert_eq!(*receiver.borrow_watched(), 7);
+    }
+
+    #[test]
+    fn receivers_on_other_threads_see_the_last_value() {
+        explore(|| {
+            let (sender, receiver) = Channel::channel(0);
+            let follow = || {
+                let (mut receiver, mut last) = (receiver.clone(), 0);
+                while block_on(receiver.changed()).is_ok() {
+                    last = *receiver.borrow_and_update();
+                }
+                last
+            };
+            let send = move || (1..=2).all(|value| sender.send(value).is_ok());
+            let seen = join(send, || join(follow, follow));
+            assert_eq!(seen, (true, (2, 2)), "a receiver missed the last value");
+        });
     }
 }

@@ -8,11 +8,10 @@
 //!    A reader that sees the end of the term or of the transfer never finds this replica serving.
 //! 3. [`Leadership::may_serve`] reads `serving_term` last, which is the reverse of that order.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 use cribwork_types::mutant;
 use cribwork_types::{ReplicaId, StoreId};
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
@@ -22,6 +21,7 @@ use crate::lease::fortification::Fortification;
 use crate::lease::liveness::Liveness;
 use crate::lease::quorum::QuorumTracker;
 use crate::replica::state::lifecycle::Lifecycle;
+use crate::sync::{AtomicBool, AtomicU32, AtomicU64, Mutex};
 
 /// A copy of what a replica knows about its leader: the last committed vote or leader hint.
 #[derive(Clone, Copy, Debug, Default)]
@@ -177,7 +177,7 @@ impl Leadership {
     }
 
     /// Records a saved vote, and ends serving and any transfer. Returns false if the vote is stale or already known.
-    pub(crate) fn observe_vote(&self, vote: HardState, context: &StoreContext) -> bool {
+    pub(crate) fn observe_vote(&self, vote: HardState, now_ms: u64) -> bool {
         let (leader, term) = (vote.committed.then_some(vote.candidate), vote.term);
         {
             let mut known = self.known.lock();
@@ -186,7 +186,7 @@ impl Leadership {
                 return false;
             }
             // A vote for a candidate starts no vote lease.
-            let last_message_ms = if leader.is_some() { context.now_ms() } else { 0 };
+            let last_message_ms = if leader.is_some() { now_ms } else { 0 };
             *known = KnownLeader {
                 leader,
                 term,
@@ -194,6 +194,9 @@ impl Leadership {
                 last_message_ms,
                 ..KnownLeader::default()
             };
+            if mutant!("transfer-ended-before-term") {
+                self.transfer_target.store(0, Ordering::SeqCst);
+            }
             self.serving_term.store(0, Ordering::SeqCst);
         }
         self.transfer_target.store(0, Ordering::SeqCst);
@@ -329,12 +332,17 @@ impl Leadership {
     }
 
     /// Ends a failed transfer after the instance was closed. The range has no leader in `term` from then on.
-    pub(crate) fn abort_transfer(&self, term: u64, context: &StoreContext) {
-        if self.known.lock().term == term {
-            self.known.lock().leader = None;
-            context.note_leader_change();
+    /// Returns false if a later term is known, whose leader stays.
+    pub(crate) fn abort_transfer(&self, term: u64) -> bool {
+        let early = mutant!("aborted-term-checked-before-lock").then(|| self.known().term);
+        let mut known = self.known.lock();
+        let is_current = early.unwrap_or(known.term) == term;
+        if is_current {
+            known.leader = None;
         }
+        drop(known);
         self.end_transfer();
+        is_current
     }
 
     /// Clears the transfer target. This is safe only once the replica has stopped serving in the transfer's term.
@@ -401,5 +409,52 @@ impl Leadership {
         self.known.lock().leader = Some(leader);
         self.note_leader_message(store, leader, context);
         self.known.lock().last_message_ms -= ago_ms;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cribwork_testkit::threads::{explore, join};
+
+    use super::*;
+
+    /// Records that replica `term` has won that term.
+    fn elect(leadership: &Leadership, term: u64) {
+        let vote = HardState { term, candidate: ReplicaId(term), committed: true };
+        assert!(leadership.observe_vote(vote, 0));
+    }
+
+    /// The leader of term 1, which has begun a transfer to the next one.
+    fn transferring() -> Leadership {
+        let leadership = Leadership::new(ReplicaId(1));
+        elect(&leadership, 1);
+        assert!(leadership.start_serving(1) && leadership.may_serve(1, || true));
+        assert!(leadership.begin_transfer(StoreId(2)));
+        leadership
+    }
+
+    #[test]
+    fn no_thread_serves_a_read_while_a_transfer_completes() {
+        explore(|| {
+            let leadership = transferring();
+            let may_serve = || leadership.may_serve(1, || true);
+            let changes = || join(|| leadership.start_serving(1), || elect(&leadership, 2));
+            let (served, _) = join(may_serve, changes);
+            assert!(!served && !may_serve(), "a deposed leader served a read");
+        });
+    }
+
+    #[test]
+    fn a_transfer_that_is_aborted_as_it_completes_keeps_the_new_leader() {
+        explore(|| {
+            let leadership = transferring();
+            leadership.stop_serving();
+            join(|| leadership.abort_transfer(1), || elect(&leadership, 2));
+            assert_eq!(
+                leadership.known().leader,
+                Some(ReplicaId(2)),
+                "the new leader was forgotten"
+            );
+        });
     }
 }

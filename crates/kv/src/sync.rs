@@ -1,0 +1,9 @@
+//! The locks and atomics of the structures whose tests run threads in many orders (`cribwork_testkit::threads`).
+
+#[cfg(not(test))]
+pub(crate) use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+
+#[cfg(test)]
+pub(crate) use cribwork_testkit::threads::{AtomicBool, AtomicU64, AtomicUsize, Mutex};
+#[cfg(not(test))]
+pub(crate) use parking_lot::Mutex;
