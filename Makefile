@@ -100,9 +100,10 @@ test: test-build ## the Rust tests: units, real processes and the examples (ARGS
 	@$(XTASK) test $(ARGS)
 
 # All tests share one build. Cargo unifies the features of what it builds together, so these debug binaries contain the
-# mutants, which are inactive unless CRIBWORK_MUTANT names one.
+# mutants, which are inactive unless CRIBWORK_MUTANT names one. TARGETS selects further targets, with cargo's flags.
 test-build: setup
 	cargo build --locked --workspace --tests --examples $(addprefix --bin ,cribwork xtask raw bank embedded ledger)
+	$(if $(TARGETS),cargo build --locked --workspace $(TARGETS))
 
 test-sim: test-build ## test the simulator: a few seeds of each kind, and its checkers
 	@$(XTASK) test cribwork-sim::runs::

@@ -51,7 +51,8 @@ provide() {
 
 check_rust() {
   local wanted found
-  wanted=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' "$(dirname "$0")/../Cargo.toml")
+  # The image's build runs this script before it has the sources.
+  wanted=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' "$(dirname "$0")/../Cargo.toml" 2>/dev/null)
   found=$(cargo --version 2>/dev/null | cut -d ' ' -f 2) || true
   printf '%s\n' "$wanted" "$found" | sort --version-sort --check=quiet && return
   echo "setup: missing: Rust $wanted or newer${found:+ (cargo is $found)}; install it with:" >&2

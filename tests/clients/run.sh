@@ -43,7 +43,7 @@ isolated() {
 run_suite() {
   case ${1%%/*} in
     rust)
-      # Naming the workspace selects the features of `make test`, whose build is then reused.
+      # Naming the workspace selects the features of `make test`, so that CI reuses that build.
       CRIBWORK_TEST_BINARY=$CRIBWORK cargo test --locked --workspace --test tikv_rust | sed '/^$/d; s/ passed; / passed, /'
       ;;
     go) go/run.sh "$CRIBWORK" ;;

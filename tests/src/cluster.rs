@@ -34,7 +34,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts nodes that are not yet a cluster, once no other test runs one.
+    /// Starts nodes that are not yet a cluster, once a [`Turn`] is free.
     pub fn start(count: usize) -> Self {
         Self::configured(count, "")
     }
@@ -54,9 +54,13 @@ impl Cluster {
         let cluster = Self::start_in(Arc::new(Turn::take()), zones, "");
         cluster.init(ranges).ok();
         cluster.wait_ready();
-        // Other tests' writes can slow one node's syncs. It would then get no leaders for a minute.
-        cluster.run(&["config", "set", "slow_sync", "0s"]).ok();
+        cluster.ignore_slow_disks();
         cluster
+    }
+
+    /// Other tests' writes can slow one node's syncs. It would then get no leaders for a minute.
+    pub fn ignore_slow_disks(&self) {
+        self.run(&["config", "set", "slow_sync", "0s"]).ok();
     }
 
     /// Starts a second set of nodes that runs concurrently with this cluster and shares its turn.
@@ -137,6 +141,15 @@ impl Cluster {
     pub fn wait_ready(&self) {
         wait_until("all nodes are ready", READY_LIMIT, || {
             self.nodes.iter().filter(|node| node.process_runs()).try_for_each(Node::is_ready)
+        });
+    }
+
+    /// Waits until every range has a leader.
+    #[track_caller]
+    pub fn wait_for_leaders(&self) {
+        wait_until("every range has a leader", READY_LIMIT, || match self.json(&["status"]) {
+            status if status["leaderless"] == 0 => Ok(()),
+            status => Err(status.to_string()),
         });
     }
 

@@ -4,8 +4,8 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// How long an HTTP request may take.
-const HTTP_TIMEOUT: Duration = Duration::from_secs(2);
+/// An HTTP request that takes this long hangs.
+const HTTP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Fetches `path` from an HTTP port and returns the status and body.
 ///

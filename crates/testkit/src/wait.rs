@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 
 /// The default timeout of a wait.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Real time also passes while other tests have the CPU.
+const BLOCKING_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Polls until `condition` holds.
@@ -48,10 +50,10 @@ pub async fn wait_for<T>(what: &str, mut probe: impl AsyncFnMut() -> Option<T>) 
 /// Like [`wait_until`], but blocks the thread and uses real time.
 ///
 /// # Panics
-/// After [`WAIT_TIMEOUT`], naming `what`.
+/// After a minute, naming `what`.
 #[track_caller]
 pub fn wait_until_blocking(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let deadline = Instant::now() + BLOCKING_TIMEOUT;
     while !condition() {
         assert!(Instant::now() < deadline, "timed out waiting for: {what}");
         std::thread::sleep(POLL_INTERVAL);

@@ -28,6 +28,8 @@ pub(crate) fn run(mut command: Command, limit: Duration) -> anyhow::Result<Finis
         sender.send(reader.read_to_end(&mut output).map(|_| output))
     })?;
     let Ok(output) = printed.recv_timeout(limit) else {
+        // Its nodes and workloads would slow all later tests. In a process group of its own, it would miss Ctrl-C.
+        let _ = Command::new("pkill").args(["-KILL", "-P", &process.id().to_string()]).status();
         process.kill()?;
         process.wait()?;
         bail!("it did not end within {limit:?}");

@@ -23,6 +23,7 @@ const SIMULATED_RUNS: &str = "cribwork-sim::runs::";
 /// The targets in `benches/` that have tests, which `make test` does not build.
 const BENCH_TARGETS: &[&str] = &["--lib", "--bin=ab", "--bin=etcd-load", "--test=ab"];
 const BENCH_PACKAGES: [&str; 2] = ["cribwork-benches::", "cribwork-peers::"];
+const DOCTESTS: &str = "doctests";
 
 struct Test {
     name: String,
@@ -38,7 +39,7 @@ pub fn test_repository(root: &Path, filters: &[String]) -> anyhow::Result<bool> 
     // Only doctests have a file in their names. `--doc` would also build the libraries that have none.
     let mut doctests = cargo::command();
     doctests.args(["test", "--locked", "--workspace", "--", ".rs - "]).current_dir(root);
-    tests.push(Test { name: "doctests".to_owned(), command: doctests });
+    tests.push(Test { name: DOCTESTS.to_owned(), command: doctests });
     let (mut examples, own) =
         (Command::new(root.join("examples/run.sh")), std::env::current_exe()?);
     examples.args([own.with_file_name("cribwork"), own.with_file_name("")]);
@@ -77,7 +78,9 @@ fn run_and_report(tests: Vec<Test>) -> anyhow::Result<bool> {
         "no test has such a name; a name looks like cribwork-kv::tests::raw"
     );
     let count = tests.len();
-    let failures = run_all(tests);
+    // Cargo may link the executables again, so it must not run beside them.
+    let (doctests, others) = tests.into_iter().partition(|test| test.name == DOCTESTS);
+    let failures = [run_all(doctests), run_all(others)].concat();
     failures.iter().for_each(|(name, output)| println!("\n---- {name} ----\n{output}"));
     failures.iter().for_each(|(name, _)| println!("failed: {name}"));
     println!("{} passed, {} failed", count - failures.len(), failures.len());

@@ -17,7 +17,7 @@ from console.browser import Tab, chromium, new_tab
 from console.schema import Api
 from console.web import web_of
 from harness import rpc
-from harness.cluster import CommandFailed
+from harness.cluster import NODE_SETTINGS, CommandFailed
 from harness.etcd import EtcdCluster, Gateway, encode
 from harness.process import Process
 from harness.wait import wait_for
@@ -32,7 +32,7 @@ class Dev(EtcdCluster):
     def start(self, store: int, binary: str | None = None, flags: Sequence[str] = ()) -> None:
         command = [binary or self._binary, "dev", "--data-dir", str(self.history.parent), "--listen", self.endpoints]
         command += ["--http", self.http_address(store), "--etcd-listen", self.etcd_addresses[store], *flags]
-        self.nodes[store] = Process(command, self.directory / "node1.log")
+        self.nodes[store] = Process(command, self.directory / "node1.log", NODE_SETTINGS)
         self.wait_until_ready()
         self.wait_until_serving()
 

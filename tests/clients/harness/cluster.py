@@ -44,7 +44,8 @@ class Cluster:
             self.addresses[store], self._http[store] = free_address(), free_address()
         command = [binary or self._binary, "start", "--data-dir", str(self.directory / f"node{store}"), *flags]
         command += ["--join", self.endpoints, "--listen", self.addresses[store], "--http", self._http[store]]
-        self.nodes[store] = Process(command, self.directory / f"node{store}.log", NODE_SETTINGS, group=self.group(store))
+        log = self.directory / f"node{store}.log"
+        self.nodes[store] = Process(command, log, NODE_SETTINGS, group=self.group(store))
         self.nodes[store].wait_until_listening(self.addresses[store])
 
     def group(self, store: int) -> int | None:

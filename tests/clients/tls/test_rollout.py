@@ -66,6 +66,8 @@ def distribute(cluster: SecureCluster, source: Path, trusted: Sequence[Path]) ->
     install(cluster, CLIENT, source, trusted)
     for store in STORES:
         reload(cluster, store, source, trusted)
+        # A new client can connect at every step.
+        cluster.ask("whoami")
 
 
 def wait_for_mode(cluster: SecureCluster, mode: str) -> None:

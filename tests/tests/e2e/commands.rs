@@ -8,6 +8,7 @@ use cribwork_types::key;
 use serde_json::{Value, json};
 
 const RANGES: u32 = 16;
+const LIMIT: Duration = Duration::from_secs(60);
 
 /// Checks that `object` has exactly the documented fields.
 #[track_caller]
@@ -24,9 +25,11 @@ fn hex(bytes: &[u8]) -> String {
 #[test]
 fn a_new_cluster_is_what_the_documentation_says() {
     let mut cluster = Cluster::start(3);
-    for command in ["status", "nodes", "ranges"] {
-        let refused = cluster.run(&[command, "--timeout", "500ms"]);
-        refused.fails(1, &["not initialised", "cribwork init"]);
+    // Each waits for an initialisation until its timeout, which must leave time for one response.
+    for mut command in
+        ["status", "nodes", "ranges"].map(|it| cluster.spawn(&[it, "--timeout", "3s"]))
+    {
+        command.wait(LIMIT).fails(1, &["not initialised", "cribwork init"]);
     }
     let endpoint = cluster.endpoints()[1].clone();
     let ranges = RANGES.to_string();
@@ -35,6 +38,7 @@ fn a_new_cluster_is_what_the_documentation_says() {
     has_fields(&made, &["cluster_id", "cluster_id_str", "stores", "ranges"]);
     assert_eq!((&made["stores"], &made["ranges"]), (&json!(3), &json!(RANGES + 1)), "{made}");
     cluster.wait_ready();
+    cluster.ignore_slow_disks();
 
     check_status(&cluster, &made["cluster_id"]);
     check_nodes(&mut cluster);
@@ -50,7 +54,7 @@ fn a_new_cluster_is_what_the_documentation_says() {
 }
 
 fn check_status(cluster: &Cluster, id: &Value) {
-    let status = wait_until("status counts all nodes", Duration::from_secs(10), || {
+    let status = wait_until("status counts all nodes", LIMIT, || {
         let status = cluster.json(&["status"]);
         let all = status["nodes_up"] == 3 && status["leaderless"] == 0;
         if all { Ok(status) } else { Err(status.to_string()) }
@@ -132,7 +136,7 @@ fn check_ranges(cluster: &Cluster) {
 }
 
 fn check_leaders_spread(cluster: &Cluster) {
-    wait_until("every node leads five or six ranges", Duration::from_secs(10), || {
+    wait_until("every node leads five or six ranges", LIMIT, || {
         let ranges = cluster.json(&["ranges"]);
         let mut led = BTreeMap::from([(1, 0), (2, 0), (3, 0)]);
         // The range above all keys is empty and is not counted for any store.

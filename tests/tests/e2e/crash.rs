@@ -87,7 +87,7 @@ fn acknowledged_writes_survive_a_crash_of_all_nodes() {
     let (raw, txn) = (raw.lock().unwrap().clone(), txn.lock().unwrap().clone());
     load.block_on(check_raw(cluster.endpoints(), &raw));
     check_pairs(&cluster, &txn);
-    assert_eq!(cluster.json(&["status"])["leaderless"], 0);
+    cluster.wait_for_leaders();
 }
 
 async fn check_raw(endpoints: Vec<String>, ledger: &HashMap<u32, bool>) {

@@ -33,11 +33,7 @@ fn a_range_that_grows_is_split_while_it_is_written_to() {
     });
     let report = load.finish();
     assert_eq!(report["errors"], 0, "{report}");
-    // Ranges may still be splitting.
-    wait_until("every range to have a leader", LIMIT, || match cluster.json(&["status"]) {
-        status if status["leaderless"] == 0 => Ok(()),
-        status => Err(status.to_string()),
-    });
+    cluster.wait_for_leaders();
 }
 
 #[test]

@@ -161,7 +161,7 @@ fn an_initialisation_without_one_of_its_nodes_writes_nothing() {
     let init = ["init", "--endpoints", &flags.listen, "--ranges", "1"];
     // As long as the node waits for the others, and a little.
     run(&init, Duration::from_secs(90)).fails(1, &[&absent, "hint", "CW-SERVER-INIT"]);
-    let status = ["status", "--endpoints", &flags.listen, "--timeout", "500ms"];
+    let status = ["status", "--endpoints", &flags.listen, "--timeout", "3s"];
     run(&status, REFUSAL).fails(1, &["not initialised"]);
     node.kill9();
 

@@ -27,7 +27,13 @@ use crate::output::print_fields;
 pub(crate) async fn workload(context: &Context, workload: Workload) -> Result<(), Failure> {
     let stop = LoadStop::default();
     let interrupted = stop.clone();
-    on_interrupt(move || interrupted.end_load())?;
+    on_interrupt(move || {
+        let was_running = interrupted.end_load();
+        if was_running {
+            eprintln!("ending the load early; press Ctrl-C again to exit without a report");
+        }
+        was_running
+    })?;
     stop.control(Box::pin(run(context, workload))).await
 }
 

@@ -133,7 +133,9 @@ async fn a_planned_stop_fails_no_write_and_says_that_streams_ended_cleanly() {
     while !stopping.is_finished() {
         pace.tick().await;
         for key in [0x10_u8, 0x80, 0xF0] {
+            let begun = tokio::time::Instant::now();
             client.raw().put(vec![key], "value").await.unwrap();
+            assert!(begun.elapsed() < Duration::from_millis(1500), "a planned stop paused writes");
         }
     }
     stopping.await.unwrap().unwrap();

@@ -103,7 +103,7 @@ impl Prewritten {
 }
 
 #[test]
-fn a_long_transaction_delays_a_feed_by_seconds() {
+fn a_feed_passes_a_long_transaction_without_aborting_it() {
     let rig = Rig::start(1);
     let start = Position::at(rig.now());
     let options = TransactionOptions { mode: Mode::Pessimistic, ..Default::default() };

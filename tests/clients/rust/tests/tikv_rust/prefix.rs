@@ -9,6 +9,8 @@ use cribwork_types::SplitMix64;
 use cribwork_types::key_shape::LONG_PREFIX;
 use tikv_client::{CheckLevel, KvPair, RawClient, TransactionClient, TransactionOptions};
 
+use super::config;
+
 const LIMIT: Duration = Duration::from_secs(120);
 const KEYS: u64 = 60;
 
@@ -60,9 +62,10 @@ fn part(rows: &Rows, start: &str, end: &str) -> Vec<(String, String)> {
 }
 
 async fn follow_the_model(endpoints: Vec<String>, pulse: Pulse) {
-    let connect = || RawClient::new(endpoints.clone());
+    let connect = || RawClient::new_with_config(endpoints.clone(), config());
     let warm = retried(connect).await;
-    let transactions = retried(|| TransactionClient::new(endpoints.clone())).await;
+    let transactions =
+        retried(|| TransactionClient::new_with_config(endpoints.clone(), config())).await;
     let (mut raw, mut committed, mut random) = (Rows::new(), Rows::new(), SplitMix64::new(1));
     while pulse.goes_on() {
         let value = random.next_u64().to_string();
