@@ -11,6 +11,9 @@ use tempfile::TempDir;
 use crate::exact::count_exact_integers;
 use crate::poll::wait_until;
 
+/// How long the threads of a process may take to stop. Each first finishes the disk write that it waits for.
+const PAUSE_LIMIT: Duration = Duration::from_secs(60);
+
 /// Where cargo puts the binaries of this profile: the tests of a profile run the nodes of the same.
 pub(crate) fn build_directory() -> PathBuf {
     let own = std::env::current_exe().unwrap();
@@ -88,10 +91,24 @@ impl Process {
     }
 
     /// Sends a signal: `INT` is what Ctrl-C sends, `TERM` what service managers send.
+    ///
+    /// After `STOP` it waits until every thread has stopped. The kernel wakes one thread to handle that signal, and the
+    /// others keep serving requests until that thread has run.
     pub fn signal(&self, name: &str) {
         let pid = self.child.id().to_string();
         let sent = Command::new("sh").args(["-c", "kill -s \"$0\" \"$1\"", name, &pid]).status();
         assert!(sent.unwrap().success(), "cannot send {name} to {}", self.command);
+        if name == "STOP" {
+            wait_until("all threads have stopped", PAUSE_LIMIT, || self.check_stopped());
+        }
+    }
+
+    fn check_stopped(&self) -> Result<(), String> {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap();
+        // A thread that has ended meanwhile has no file.
+        let mut states =
+            threads.filter_map(|it| std::fs::read_to_string(it.ok()?.path().join("stat")).ok());
+        states.find(|state| !state.contains(") T ")).map_or(Ok(()), Err)
     }
 
     /// Its memory, as the system counts it.

@@ -75,7 +75,11 @@ class Process:
         wait_for(f"{self.log.stem} to listen on {address}", listens)
 
     def send(self, number: signal.Signals) -> None:
+        """Send a signal. After SIGSTOP, wait until the program has stopped, because until then its threads run on."""
         self._child.send_signal(number)
+        if number == signal.SIGSTOP:
+            flags = os.WSTOPPED | os.WNOWAIT | os.WNOHANG
+            wait_for(f"{self.log.stem} to stop", lambda: os.waitid(os.P_PID, self.pid, flags), interval=0.005)
 
     def stop(self, number: signal.Signals) -> None:
         self.send(number)

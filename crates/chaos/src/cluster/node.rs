@@ -88,6 +88,10 @@ impl Node {
         self.running()?.signal(name)
     }
 
+    pub(crate) fn pause(&mut self, stop: &Stop) -> anyhow::Result<()> {
+        self.running()?.pause(stop)
+    }
+
     /// Kills the process, if it is running.
     pub(crate) fn kill9(&mut self) {
         if let Some(mut process) = self.process.take() {

@@ -210,7 +210,7 @@ fn kill(cluster: &mut Cluster, fault: &Fault, numbers: &[usize]) -> anyhow::Resu
 /// real power cut, no process could act on that result.
 pub(crate) fn cut(cluster: &mut Cluster, hold: Duration, numbers: &[usize]) -> anyhow::Result<()> {
     for number in numbers {
-        cluster.nodes[*number].signal("STOP")?;
+        cluster.nodes[*number].pause(&cluster.stop)?;
     }
     for number in numbers {
         cluster.nodes[*number].disk.as_ref().context("no disk")?.cut()?;
@@ -234,7 +234,7 @@ fn power_cut(cluster: &mut Cluster, hold: Duration, numbers: &[usize]) -> anyhow
 }
 
 fn pause(cluster: &mut Cluster, fault: &Fault, one: usize) -> anyhow::Result<Target> {
-    cluster.nodes[one].signal("STOP")?;
+    cluster.nodes[one].pause(&cluster.stop)?;
     let slept = cluster.stop.sleep(fault.hold);
     cluster.nodes[one].signal("CONT")?;
     slept?;

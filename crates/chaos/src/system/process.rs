@@ -4,10 +4,14 @@ use std::fs::OpenOptions;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 
 use crate::system::shell;
+use crate::system::stop::Stop;
+
+const PAUSE_LIMIT: Duration = Duration::from_secs(60);
 
 /// A child process.
 #[derive(Debug)]
@@ -49,7 +53,19 @@ impl Process {
         Ok(self.child.try_wait()?)
     }
 
-    /// Sends a signal: `KILL`, `STOP`, `CONT` or `TERM`.
+    /// Sends SIGSTOP, and waits until it has taken effect. The process keeps running until the thread that the kernel
+    /// woke for the signal is scheduled. Other threads are not awaited, because a faulty disk may block them.
+    pub(crate) fn pause(&self, stop: &Stop) -> anyhow::Result<()> {
+        self.signal("STOP")?;
+        stop.wait("the process stops", PAUSE_LIMIT, || {
+            let state = std::fs::read_to_string(format!("/proc/{}/stat", self.pid()))?;
+            // The run reports a process that has exited when it checks the nodes.
+            ensure!(state.contains(") T ") || state.contains(") Z "), "it still runs");
+            Ok(())
+        })
+    }
+
+    /// Sends a signal: `KILL`, `CONT` or `TERM`.
     pub(crate) fn signal(&self, name: &str) -> anyhow::Result<()> {
         let pid = self.pid().to_string();
         shell::run_args(&["sh", "-c", "kill -s \"$0\" \"$1\"", name, &pid], "").map(|_| ())
