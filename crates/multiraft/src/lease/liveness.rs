@@ -100,7 +100,6 @@ impl Liveness {
     pub(crate) fn reset(&self, peer: StoreId, led: Duration) {
         if let Some(mut entry) = self.peers.get_mut(&peer) {
             entry.last_message = entry.last_message.or(Some(entry.received_at.max(led)));
-            entry.received_at = self.clock.now().saturating_sub(self.timeout);
         }
     }
 
@@ -161,6 +160,30 @@ impl Liveness {
         }
         let peer = *self.peers.get(&store)?;
         let silent = self.clock.now().saturating_sub(peer.received_at);
-        (silent < self.timeout).then_some(peer.incarnation)
+        let is_reset = peer.last_message.is_some();
+        (silent < self.timeout && !is_reset).then_some(peer.incarnation)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lease::support::tests::store;
+
+    #[test]
+    fn a_peer_whose_connection_was_reset_is_dead_until_its_next_heartbeat() {
+        let ((support, clock), peer) = (store(1), StoreId(2));
+        let timeout = Duration::from_secs(30);
+        let liveness = Liveness::new(StoreId(1), 1, timeout, clock.clone());
+        let heartbeat = liveness.heartbeat(support.heartbeat(peer));
+        let receive = || liveness.receive(&support, peer, heartbeat.clone(), Duration::ZERO);
+        receive().unwrap();
+        assert!(liveness.is_live(peer));
+
+        liveness.reset(peer, Duration::ZERO);
+        assert!(!liveness.is_live(peer), "the node has run for less than the timeout");
+        liveness.discount_pause(timeout, Duration::from_millis(100));
+        assert!(!liveness.is_live(peer), "a pause of this node revives no peer");
+        assert!(receive().unwrap() && liveness.is_live(peer));
     }
 }
