@@ -1,50 +1,19 @@
 //! Keyspaces beside V1 keys.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
-use cribwork_client::feed::{CursorOptions, Feed, FeedEvent, FeedOptions};
-use cribwork_client::{Client, ClientError, ClientOptions, Dial, GrpcConnector, OneShot};
+use cribwork_client::feed::{CursorOptions, FeedOptions};
+use cribwork_client::{Client, ClientError, OneShot};
 use cribwork_proto::keyspacepb::KeyspaceState;
 use cribwork_proto::kvrpcpb::{ApiVersion, BatchGetRequest, Context, ScanRequest};
-use cribwork_testkit::TestRuntime;
-use cribwork_transport::Connector;
+use cribwork_types::KeyRange;
 use cribwork_types::keyspace::{KeyspaceId, Mode};
-use cribwork_types::{BoxFuture, FeatureLevel, KeyRange};
-use tempfile::TempDir;
-use tonic::transport::{Channel, Endpoint};
 
 use super::client::Client as Wire;
-use super::harness::TestNode;
+use super::sdk::{next_key, start};
 
 /// V1 keys that lie next to the prefixes of `DEFAULT`, plain or encoded.
 const NEIGHBOURS: [&str; 8] = ["a", "r", "r\0\0", "r\0\0\x01", "x", "x\0\0", "x\0\0\x01", "z"];
 const NONE: [&str; 0] = [];
-
-struct NodeDial(Arc<dyn Connector>);
-
-impl Dial for NodeDial {
-    fn dial(&self, endpoint: Endpoint) -> BoxFuture<Result<Channel, tonic::transport::Error>> {
-        let channel = self.0.connect(endpoint.uri().authority().unwrap().as_str());
-        Box::pin(async { Ok(channel.await.unwrap()) })
-    }
-}
-
-/// A node with one range, and a V1 client.
-fn start() -> (TempDir, TestNode, Client) {
-    let dir = tempfile::tempdir().unwrap();
-    let node = TestNode::paused(dir.path(), 1);
-    let level = || node.node().multi().unwrap().features();
-    node.wait_until("the feature level", || level() == Some(FeatureLevel::OWN));
-    let client = node.wait(async {
-        let (options, runtime) =
-            (ClientOptions::new([node.node().advertised()]), TestRuntime::new());
-        let grpc = GrpcConnector::new(runtime.clone(), options.connect_timeout, options.timeout);
-        let grpc = grpc.with_dial(Arc::new(NodeDial(node.node().state().connector.clone())));
-        Client::connect_with(options, Arc::new(grpc), runtime).await.unwrap()
-    });
-    (dir, node, client)
-}
 
 async fn create(client: &Client, name: &str) -> Client {
     assert!(client.create_keyspace(name).await.unwrap());
@@ -83,14 +52,6 @@ fn code<T>(result: Result<T, ClientError>) -> String {
     match result {
         Err(ClientError::Refused { server_code, .. }) => server_code,
         other => format!("{:?}", other.err()),
-    }
-}
-
-async fn next_key(feed: &mut Feed) -> Result<Bytes, ClientError> {
-    loop {
-        if let FeedEvent::Change(change) = feed.next().await? {
-            return Ok(change.key);
-        }
     }
 }
 
