@@ -7,6 +7,8 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, ensure};
 use cargo_metadata::{Message, MetadataCommand};
 
+const PROPTEST_SEED: &str = "PROPTEST_RNG_SEED";
+
 /// A built executable with tests.
 pub(crate) struct TestExecutable {
     /// What documents write before the path of one of its tests: `PACKAGE::`, or `PACKAGE::TARGET::`.
@@ -31,6 +33,10 @@ impl TestExecutable {
         let mut command = Command::new(&self.path);
         command.args(["--exact", test]).current_dir(&self.directory);
         command.env("CARGO_MANIFEST_DIR", &self.directory);
+        // Property tests try the same cases in every run, unless the caller names a seed.
+        if env::var_os(PROPTEST_SEED).is_none() {
+            command.env(PROPTEST_SEED, "1");
+        }
         command
     }
 }
