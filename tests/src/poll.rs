@@ -3,8 +3,14 @@
 
 use std::time::{Duration, Instant};
 
-/// Polling interval.
-const PAUSE: Duration = Duration::from_millis(20);
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+
+/// The pause before the next poll. It grows with the wait, because many conditions start a process, and a test that
+/// waits for a timer should leave the CPU to the others.
+fn pause(begun: Instant) -> Duration {
+    (begun.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX)
+}
 
 /// Polls `look` until it returns a value. Its error describes what is still missing.
 ///
@@ -16,14 +22,14 @@ pub fn wait_until<T>(
     deadline: Duration,
     mut look: impl FnMut() -> Result<T, String>,
 ) -> T {
-    let end = Instant::now() + deadline;
+    let begun = Instant::now();
     loop {
         match look() {
             Ok(value) => return value,
-            Err(missing) if Instant::now() >= end => {
+            Err(missing) if begun.elapsed() >= deadline => {
                 panic!("{what}: not within {deadline:?}: {missing}")
             }
-            Err(_) => std::thread::sleep(PAUSE),
+            Err(_) => std::thread::sleep(pause(begun)),
         }
     }
 }
@@ -40,14 +46,14 @@ pub async fn wait_until_async<T, F>(
 where
     F: Future<Output = Result<T, String>>,
 {
-    let end = Instant::now() + deadline;
+    let begun = Instant::now();
     loop {
         match look().await {
             Ok(value) => return value,
-            Err(missing) if Instant::now() >= end => {
+            Err(missing) if begun.elapsed() >= deadline => {
                 panic!("{what}: not within {deadline:?}: {missing}")
             }
-            Err(_) => tokio::time::sleep(PAUSE).await,
+            Err(_) => tokio::time::sleep(pause(begun)).await,
         }
     }
 }
