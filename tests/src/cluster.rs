@@ -51,11 +51,22 @@ impl Cluster {
 
     /// As [`Cluster::with_ranges`], with a node in each of `zones`; an empty one is none.
     pub fn in_zones(zones: &[&str], ranges: u32) -> Self {
-        let cluster = Self::start_in(Arc::new(Turn::take()), zones, "");
-        cluster.init(ranges).ok();
-        cluster.wait_ready();
-        cluster.ignore_slow_disks();
-        cluster
+        Self::start_in(Arc::new(Turn::take()), zones, "").initialised(ranges)
+    }
+
+    /// As [`Cluster::with_ranges`], for a test that expects no election unless it kills or stops a node. By default, a
+    /// node counts as dead if a busy machine stalls it for half a second.
+    pub fn without_elections(count: usize, ranges: u32) -> Self {
+        Self::configured(count, "raft.liveness-timeout = '30s'").initialised(ranges)
+    }
+
+    /// Makes a cluster of the nodes, and waits until all of it serves.
+    #[must_use]
+    pub fn initialised(self, ranges: u32) -> Self {
+        self.init(ranges).ok();
+        self.wait_ready();
+        self.ignore_slow_disks();
+        self
     }
 
     /// Other tests' writes can slow one node's syncs. It would then get no leaders for a minute.

@@ -207,15 +207,15 @@ fn process() -> tokio::runtime::Runtime {
 async fn reconnects_to_a_peer_that_restarts() {
     let book = Arc::new(AddressBook::default());
     let a = Node::new(1, &book);
-    let mut address: SocketAddr = "127.0.0.1:0".parse().unwrap();
+    let address: SocketAddr = cribwork_testkit::free_address().parse().unwrap();
     for incarnation in 1..=3 {
         let (process, inner) = (process(), Arc::clone(&book));
         let start = async move {
             let node = Node::new(2, &inner);
-            (node.listen(address).await, node)
+            node.listen(address).await;
+            node
         };
-        let (bound, b) = process.spawn(start).await.unwrap();
-        address = bound;
+        let b = process.spawn(start).await.unwrap();
         book.set(2, address);
         a.transport.connect(TWO).unwrap();
         a.until("connected", |log| log.connects == incarnation).await;

@@ -15,10 +15,7 @@ use tempfile::TempDir;
 const LIMIT: Duration = Duration::from_secs(60);
 
 fn new_target(source: &Cluster) -> Cluster {
-    let target = source.beside(1);
-    target.init(1).ok();
-    target.wait_ready();
-    target
+    source.beside(1).initialised(1)
 }
 
 /// Imports `count` transactional keys with values of 1,000 bytes, under the prefixes `0/` and `z/`.

@@ -79,9 +79,7 @@ fn transfers_survive_a_crash_on_nodes_with_one_worker() {
 }
 
 fn one_shot_transfers_survive_a_crash(settings: &str) {
-    let mut cluster = Cluster::configured(3, settings);
-    cluster.init(1).ok();
-    cluster.wait_ready();
+    let mut cluster = Cluster::configured(3, settings).initialised(1);
     // Transfers between these accounts take both paths: within one range, and across two.
     let bank = Workload::start(&cluster, "bank --mode one-shot --accounts 6 --ranges 3".split(' '));
     let busiest = (0..3).max_by_key(|number| cluster.led_by(*number as u64 + 1)).unwrap();

@@ -10,7 +10,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_stopped_node_hands_its_ranges_over() {
-    let mut cluster = Cluster::with_ranges(3, 1);
+    let mut cluster = Cluster::without_elections(3, 1);
     let load = Workload::start(&cluster, ["kv", "--workers", "8"]);
     wait_until("the node leads something", LIMIT, || match cluster.led_by(2) {
         0 => Err("nothing".to_owned()),
@@ -31,7 +31,7 @@ fn a_stopped_node_hands_its_ranges_over() {
 
 #[test]
 fn a_rolling_restart_fails_no_request() {
-    let mut cluster = Cluster::with_ranges(3, 1);
+    let mut cluster = Cluster::without_elections(3, 1);
     let bank = Workload::start(&cluster, ["bank", "--workers", "8"]);
     for (number, store) in ["1", "2", "3"].into_iter().enumerate() {
         cluster.run(&["drain", store]).ok();

@@ -19,7 +19,7 @@ use cribwork_proto::kvrpcpb::{Context, RawGetRequest, RawPutRequest};
 use cribwork_proto::pdpb::pd_client::PdClient;
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
 use cribwork_proto::{metapb, pdpb};
-use cribwork_tests::{Cluster, http_get, wait_until_async};
+use cribwork_tests::{Cluster, http_get, wait_until, wait_until_async};
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
 use tokio::runtime::Runtime;
 use tonic::transport::{Channel, Endpoint};
@@ -36,7 +36,10 @@ struct Wire {
 
 impl Wire {
     fn start(nodes: usize, ranges: u32) -> Self {
-        let cluster = Cluster::with_ranges(nodes, ranges);
+        Self::of(Cluster::without_elections(nodes, ranges))
+    }
+
+    fn of(cluster: Cluster) -> Self {
         let cluster_id = cluster.json(&["status"])["cluster_id"].as_u64().unwrap();
         Self { cluster, runtime: Runtime::new().unwrap(), cluster_id }
     }
@@ -117,21 +120,27 @@ impl Wire {
         self.tikv(self.range_of(key).1.store_id)
     }
 
-    /// Puts a key and reads it back, with valid requests.
+    /// Puts a key and reads it back, with valid requests. Like any client, it looks the leader up again after a range
+    /// error.
     fn put_and_get(&self, key: &[u8], value: &[u8]) {
         let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
-        let mut tikv = self.leader(&key);
-        let context = Some(self.context(&key));
-        let put = RawPutRequest {
-            context: context.clone(),
-            key: key.clone(),
-            value: value.clone(),
-            ..Default::default()
-        };
-        let answer = self.ask(tikv.raw_put(put)).unwrap().into_inner();
-        assert!(answer.region_error.is_none() && answer.error.is_empty(), "{answer:?}");
-        let get = RawGetRequest { context, key, ..Default::default() };
-        let answer = self.ask(tikv.raw_get(get)).unwrap().into_inner();
+        let answer = wait_until("the leader serves", ANSWER_LIMIT, || {
+            let (mut tikv, context) = (self.leader(&key), Some(self.context(&key)));
+            let put = RawPutRequest {
+                context: context.clone(),
+                key: key.clone(),
+                value: value.clone(),
+                ..Default::default()
+            };
+            let written = self.ask(tikv.raw_put(put)).unwrap().into_inner();
+            assert!(written.error.is_empty(), "{written:?}");
+            let get = RawGetRequest { context, key: key.clone(), ..Default::default() };
+            let answer = self.ask(tikv.raw_get(get)).unwrap().into_inner();
+            match written.region_error.as_ref().or(answer.region_error.as_ref()) {
+                None => Ok(answer),
+                Some(error) => Err(format!("{error:?}")),
+            }
+        });
         assert!(answer.value == value && !answer.not_found, "{answer:?}");
     }
 

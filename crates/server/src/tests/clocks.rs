@@ -10,7 +10,7 @@ use crate::Config;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 fn timestamp_ms(node: &TestNode) -> u64 {
-    node.wait(node.node().place().unwrap().tso(1)).unwrap().physical_ms()
+    node.timestamp().physical_ms()
 }
 
 /// The first node is the placement leader from `init` on.

@@ -173,7 +173,7 @@ fn a_placement_leader_whose_clock_jumps_transfers_leadership_and_timestamps_stay
     let node = &cluster.nodes[leader];
     let right = cluster.nodes[(leader + 1) % 3].node().state().runtime.clone();
     let check_time = || {
-        let ts = node.wait(node.node().place().unwrap().tso(1)).unwrap();
+        let ts = node.timestamp();
         assert!(ts.physical_ms().abs_diff(right.wall_ms()) < 60_000, "{ts}");
     };
     node.set_clock_ahead(Duration::from_secs(24 * 60 * 60));

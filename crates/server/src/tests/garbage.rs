@@ -121,7 +121,7 @@ fn a_live_transaction_holds_back_gc() {
 #[test]
 fn expired_values_leave_the_disk_and_what_replaced_them_stays() {
     let dir = tempfile::tempdir().unwrap();
-    let node = TestNode::alone(dir.path(), 1);
+    let node = TestNode::paused(dir.path(), 1);
     let mut client = Client::of(&node);
     for (key, ttl) in [("a", 1), ("b", 0), ("c", 1), ("d", 600), ("c", 0)] {
         let request = RawPutRequest {
@@ -135,7 +135,7 @@ fn expired_values_leave_the_disk_and_what_replaced_them_stays() {
         assert_eq!(answer, RawPutResponse::default());
     }
     assert_eq!(client.rows(Cf::Raw), 4);
-    wait_until_blocking("the expired value is gone", || client.rows(Cf::Raw) == 3);
+    node.wait_until("the expired value is gone", || client.rows(Cf::Raw) == 3);
     drop(client);
     node.shutdown();
 }
@@ -166,7 +166,7 @@ fn a_destroyed_interval_is_gone_in_all_ranges() {
 #[test]
 fn destroying_continues_past_a_busy_range_and_after_a_client_timeout() {
     let dir = tempfile::tempdir().unwrap();
-    let node = TestNode::alone(dir.path(), 8);
+    let node = TestNode::paused(dir.path(), 8);
     let mut client = Client::of(&node);
     for key in ["A", "a", "b"] {
         client.put(key, "v");
@@ -185,10 +185,10 @@ fn destroying_continues_past_a_busy_range_and_after_a_client_timeout() {
     });
     request.set_timeout(Duration::from_millis(200));
     node.wait(client.tikv.unsafe_destroy_range(request)).unwrap_err();
-    wait_until_blocking("the other range is empty", || client.rows(Cf::Write) == 1);
+    node.wait_until("the other range is empty", || client.rows(Cf::Write) == 1);
     node.wait(busy.rollback_merge(merge, planned)).unwrap();
     drop(busy);
-    wait_until_blocking("so is this one", || client.rows(Cf::Write) == 0);
+    node.wait_until("so is this one", || client.rows(Cf::Write) == 0);
     drop(client);
     node.shutdown();
 }

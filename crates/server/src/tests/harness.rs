@@ -9,7 +9,10 @@ use std::time::Duration;
 use cribwork_engine::{Engine, EngineOptions, MemoryEngine};
 use cribwork_rpc::ServerError;
 use cribwork_runtime::{TokioRuntime, tokio_runtime};
-use cribwork_testkit::{ClockOverride, TestRuntime, wait_until_blocking, wait_until_within};
+use cribwork_testkit::{
+    ClockOverride, TestRuntime, wait_for, wait_until_blocking, wait_until_within,
+};
+use cribwork_types::Timestamp;
 use tokio::runtime::Builder;
 
 use super::loopback::Loopback;
@@ -17,6 +20,10 @@ use crate::{Config, Node, NodeOptions, RunningNode};
 
 /// Sleeps at least this long are pauses of background workers, not timeouts.
 const LONG_PAUSE: Duration = Duration::from_secs(45);
+/// Only a test that hangs waits so long in real time, which also passes while other tests have the CPU and the disk.
+const HANG_LIMIT: Duration = Duration::from_secs(60);
+/// A busy machine can stall a node for seconds. On a real clock, that must not start an election or abort a transfer.
+const STALL_MAX: Duration = Duration::from_secs(5);
 
 /// A node and the threads that run it.
 pub(crate) struct TestNode {
@@ -109,8 +116,9 @@ impl TestNode {
         let workers = TokioRuntime::new(runtime.handle().clone());
         let clock = ClockOverride::new(workers.clone());
         clock.set_wall_offset_ms(ahead.as_millis() as i64);
-        let options =
-            NodeOptions { engine, runtime: clock.clone(), ..NodeOptions::new(config.clone()) };
+        let mut config = config.clone();
+        (config.raft.liveness_timeout, config.raft.transfer_timeout) = (STALL_MAX, STALL_MAX);
+        let options = NodeOptions { engine, runtime: clock.clone(), ..NodeOptions::new(config) };
         let node = Some(runtime.block_on(Node::start(options))?);
         Ok(Self { runtime, workers, clock: Some(clock), node })
     }
@@ -129,17 +137,21 @@ impl TestNode {
         self.node.as_ref().unwrap()
     }
 
-    /// Runs `future` on the node's runtime, with a timeout of 10 seconds.
+    /// The limit of a wait that may take `seconds` on a paused clock.
+    fn limit(&self, seconds: u64) -> Duration {
+        if self.clock.is_some() { HANG_LIMIT } else { Duration::from_secs(seconds) }
+    }
+
+    /// Runs `future` on the node's runtime, with a timeout.
     pub(crate) fn wait<T>(&self, future: impl Future<Output = T>) -> T {
-        let limited = self
-            .runtime
-            .block_on(async { tokio::time::timeout(Duration::from_secs(10), future).await });
+        let limited =
+            self.runtime.block_on(async { tokio::time::timeout(self.limit(10), future).await });
         limited.unwrap_or_else(|_| panic!("too slow: {:?}", self.node().readiness()))
     }
 
-    /// Polls until `condition` holds, for at most 30 seconds of the node's time.
+    /// Polls until `condition` holds, with a timeout.
     pub(crate) fn wait_until(&self, what: &str, condition: impl FnMut() -> bool) {
-        self.runtime.block_on(wait_until_within(Duration::from_secs(30), what, condition));
+        self.runtime.block_on(wait_until_within(self.limit(30), what, condition));
     }
 
     pub(crate) fn init(&self, ranges: u32) -> Result<u32, ServerError> {
@@ -150,12 +162,18 @@ impl TestNode {
         self.wait(self.node().wait_ready());
     }
 
+    /// The first timestamp that the node gets. A call fails if a change of the placement leader takes too long.
+    pub(crate) fn timestamp(&self) -> Timestamp {
+        let place = self.node().place().unwrap();
+        self.wait(wait_for("a timestamp", async || place.tso(1).await.ok()))
+    }
+
     /// Stops the node, and waits until its store is closed: RocksDB aborts a process that exits earlier.
     pub(crate) fn shutdown(self) {
         let node = self.node.unwrap();
         let stopped = self.runtime.block_on(node.shutdown());
         drop(self.runtime);
-        assert!(self.workers.join_workers(Duration::from_secs(10)), "a worker is still running");
+        assert!(self.workers.join_workers(HANG_LIMIT), "a worker is still running");
         stopped.unwrap();
     }
 

@@ -129,6 +129,7 @@ fn a_fresh_node_serves_health_identity_and_init_only() {
         let strange = peers.identify(IdentifyRequest { cluster_id: 7 }).await.unwrap_err();
         assert_eq!(strange.code(), Code::FailedPrecondition);
         assert_eq!(strange.metadata().get(CODE_METADATA).unwrap(), "CW-SERVER-WRONG-CLUSTER");
+        node.node().wait_ready().await;
         pd.get_members(GetMembersRequest::default()).await.unwrap();
         etcd.member_list(MemberListRequest {}).await.unwrap();
         let key = "/tidb/store/gcworker/saved_safe_point".into();

@@ -54,6 +54,9 @@ fn a_client_behind_a_tunnel_leaves_the_cluster_at_the_advertised_address_alone()
         assert_eq!(server_code, WRONG_CLUSTER);
     }
     assert_eq!(theirs.get("owner", theirs.now()).value, "near");
+    drop(theirs);
+    near.shutdown();
+    far.shutdown();
 }
 
 #[test]

@@ -23,10 +23,7 @@ const DEFAULT_PORT: &str = "etcd.listen = '127.0.0.1:0'\n";
 
 /// Starts a cluster whose nodes have `settings`, and waits until it serves.
 fn cluster_with(nodes: usize, settings: &str) -> Cluster {
-    let cluster = Cluster::configured(nodes, settings);
-    cluster.init(1).ok();
-    cluster.wait_ready();
-    cluster
+    Cluster::configured(nodes, settings).initialised(1)
 }
 
 /// Starts a cluster that serves `default`, and connects to its first node.

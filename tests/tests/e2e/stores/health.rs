@@ -57,6 +57,7 @@ fn status_is_right_after_init_and_without_a_quorum() {
     let figures =
         ["nodes_up", "nodes_down", "leaderless", "under_replicated"].map(|it| &status[it]);
     assert_eq!(json!(figures), json!([3, 0, 0, 0]), "{status}");
+    cluster.ignore_slow_disks();
     wait_healthy(&cluster);
     assert!(cluster.run(&["status"]).ok().starts_with("healthy: 3 nodes, 5 ranges\n"));
     wait_for_metric(&mut cluster, "cribwork_cluster_healthy 1");

@@ -26,7 +26,7 @@ fn wait_for_line(cluster: &mut Cluster, words: &str) {
 
 #[test]
 fn routine_work_logs_no_warning() {
-    let mut cluster = Cluster::with_ranges(3, 4);
+    let mut cluster = Cluster::without_elections(3, 4);
     cluster.run(&["kv", "put", "k", "v"]).ok();
     cluster.grow(1);
     wait_healthy(&cluster);
@@ -54,7 +54,7 @@ fn the_demo_logs_no_warning() {
 
 #[test]
 fn a_crash_is_one_warning_on_each_other_node() {
-    let mut cluster = Cluster::with_ranges(3, 6);
+    let mut cluster = Cluster::without_elections(3, 6);
     wait_healthy(&cluster);
     // On a busy machine, the first elections may leave a store without leaders until they are balanced.
     wait_until("store 2 leads a range", LIMIT, || match cluster.led_by(2) {

@@ -9,7 +9,7 @@ use cribwork_proto::kvrpcpb::*;
 use cribwork_proto::pdpb;
 use cribwork_proto::pdpb::pd_client::PdClient;
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
-use cribwork_tests::{Load, Pulse, http_get, wait_until_async};
+use cribwork_tests::{Cluster, Load, Pulse, http_get, wait_until_async};
 use cribwork_types::key;
 use tonic::transport::Channel;
 
@@ -187,7 +187,7 @@ fn follower_reads(wire: &mut Wire) -> u64 {
 
 #[test]
 fn followers_serve_while_leaders_move_and_ranges_split() {
-    let mut wire = Wire::start(3, 4);
+    let mut wire = Wire::of(Cluster::with_ranges(3, 4));
     let (nodes, raw, txn) = (Nodes::of(&wire), Known::default(), Known::default());
     let mut load = Load::new();
     for at in 0..KEYS {

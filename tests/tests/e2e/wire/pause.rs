@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use cribwork_proto::kvrpcpb::RawGetRequest;
 use cribwork_proto::pdpb;
+use cribwork_tests::Cluster;
 
 use super::Wire;
 
@@ -27,7 +28,7 @@ fn lead_from_store_1(wire: &Wire, key: &[u8]) {
 
 #[test]
 fn a_paused_leader_serves_nothing_stale_when_it_wakes() {
-    let mut wire = Wire::start(3, 1);
+    let mut wire = Wire::of(Cluster::with_ranges(3, 1));
     lead_from_store_1(&wire, b"k");
     // The connections must be there before the pause, and the lease fresh when it begins.
     let (tikv, pd) = (wire.tikv(1), wire.pd());

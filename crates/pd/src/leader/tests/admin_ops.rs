@@ -25,9 +25,11 @@ fn four_stores(ranges: u32) -> TestNode {
     node
 }
 
-/// Sends heartbeats from all stores. Store 1 leads all ranges.
+/// Sends heartbeats from all stores. Store 1 leads all ranges but the top one. With one other range, the leader
+/// balancer then has no work that could race with a request.
 fn heartbeat_all(node: &TestNode) {
-    let led: Vec<_> = node.plan.ranges.iter().map(|range| (range.clone(), 1)).collect();
+    let (_, ranges) = node.plan.ranges.split_last().unwrap();
+    let led: Vec<_> = ranges.iter().map(|range| (range.clone(), 1)).collect();
     node.heartbeat(1, true, &led);
     for store in [2, 3] {
         node.heartbeat(store, true, &[]);
@@ -95,11 +97,11 @@ fn ranges_are_scattered_on_request_and_balancing_waits() {
     let explained = node.driver.explain_range(RangeId(1)).unwrap();
     assert!(says(&explained.decisions, "the balance schedulers skip it"), "{explained:?}");
 
-    // Store 1 reports last, so that its leaders have live targets.
-    node.heartbeat(2, true, &[]);
-    node.heartbeat(3, true, &[]);
     let led: Vec<_> = node.plan.ranges.iter().map(|range| (range.clone(), 1)).collect();
     wait_until_blocking("a leadership transfer", || {
+        // Store 1 reports last, so that its leaders have live targets.
+        node.heartbeat(2, true, &[]);
+        node.heartbeat(3, true, &[]);
         node.heartbeat(1, true, &led);
         let explained = node.driver.explain_range(RangeId(1)).unwrap();
         let mut decisions = explained.decisions.iter();
@@ -184,7 +186,7 @@ fn the_administrative_state_of_a_store_persists() {
     let node = four_stores(4);
     heartbeat_all(&node);
     let drained = node.wait(node.driver.drain(StoreId(1), false)).unwrap();
-    assert!(!drained.done && drained.text.contains("leads 5 ranges"), "{drained:?}");
+    assert!(!drained.done && drained.text.contains("leads 4 ranges"), "{drained:?}");
     let mute = node.wait(node.driver.drain(StoreId(2), false)).unwrap();
     assert!(mute.done, "it leads no ranges: {mute:?}");
     heartbeat_all(&node);

@@ -142,6 +142,16 @@ impl TestNode {
         self.wait(async { self.driver.parts().runtime.sleep(time).await });
     }
 
+    /// Lets a node on a paused clock run until `condition` holds, for a minute at most.
+    #[track_caller]
+    pub(crate) fn run_until(&self, what: &str, mut condition: impl FnMut() -> bool) {
+        let holds = (0..600).any(|_| {
+            self.run_for(Duration::from_millis(100));
+            condition()
+        });
+        assert!(holds, "timed out waiting for: {what}");
+    }
+
     /// As [`Self::run_for`], while all stores send heartbeats.
     pub(crate) fn run_with_heartbeats(&self, seconds: u64) {
         for _ in 0..seconds {

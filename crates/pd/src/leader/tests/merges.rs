@@ -1,7 +1,6 @@
 //! A merge outlives the placement leader that started it. The stores never respond, so no range prepares.
 
 use cribwork_proto::cribwork::admin::MergeRequest;
-use cribwork_testkit::wait_until_blocking;
 
 use super::harness::TestNode;
 use crate::leader::meta_storage::MergeState;
@@ -23,25 +22,25 @@ fn states(node: &TestNode) -> Vec<MergeState> {
 
 #[test]
 fn a_merge_that_was_begun_is_driven_by_the_next_leader() {
-    let node = TestNode::first(2);
+    let node = TestNode::paused(2, 1);
     heartbeat_all(&node);
     let begun = node.driver.merge(&MergeRequest { range: 1, watched: 0 }).unwrap();
     assert!(!begun.done && begun.other_range == 2, "{begun:?}");
-    wait_until_blocking("its row", || {
+    node.run_until("its row", || {
         heartbeat_all(&node);
         states(&node) == [MergeState::Preparing]
     });
     // The row was applied, so it survives a power failure.
     let node = node.crash();
-    wait_until_blocking("the row again", || {
+    node.run_until("the row again", || {
         heartbeat_all(&node);
         !states(&node).is_empty()
     });
     // The next leader gets no response either, and rolls the merge back.
-    wait_until_blocking("the decision", || {
+    node.run_until("the decision", || {
         heartbeat_all(&node);
         states(&node) == [MergeState::Abandoned]
     });
     let node = node.crash();
-    wait_until_blocking("the decision once more", || states(&node) == [MergeState::Abandoned]);
+    node.run_until("the decision once more", || states(&node) == [MergeState::Abandoned]);
 }

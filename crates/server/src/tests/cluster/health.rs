@@ -69,6 +69,8 @@ fn a_replica_that_takes_no_entries_is_not_healthy_although_its_store_is_up() {
     wait_until_blocking("it has caught up", || {
         judge(&cluster.survey()).verdict == Verdict::Healthy
     });
+    drop(replica);
+    cluster.shutdown();
 }
 
 #[test]
@@ -88,4 +90,5 @@ fn checks_and_scrapes_wake_no_quiesced_replica() {
     assert_eq!(cluster.gauges("cribwork_node_leaderless_ranges"), ["0"; 3]);
     wait_until_blocking("caught up", || cluster.nodes[0].http("/ready?caught-up").0 == 200);
     assert_eq!(live(), 0);
+    cluster.shutdown();
 }
