@@ -6,5 +6,5 @@ here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../../tests/clients/env.sh"
 
 "$clients/install.sh" go
-go -C "$here/relay" test ./...
+go -C "$here/relay" test -vet=off ./...
 PYTHONPATH=$here:$PYTHONPATH python -m pytest --quiet -p no:cacheprovider "$here/compare"

@@ -32,3 +32,4 @@ for module in */go.mod etcd/*/go.mod ../../benches/peers/{dragonboat,etcd,relay}
     exit 1
   fi
 done
+go -C go vet -modfile v207.mod -tags v207 ./...

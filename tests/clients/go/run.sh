@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Lints this module and runs its tests against BINARY, with both versions of client-go (see README.md).
+# Runs the tests of this module against BINARY, with both versions of client-go (see README.md).
 #   run.sh BINARY [FLAG OF GO TEST...]
 set -euo pipefail
 
@@ -19,12 +19,6 @@ export CRIBWORK_BINARY CGO_ENABLED=0 TEST_TELEMETRY_DIR=$scratch/telemetry
 mkdir "$TEST_TELEMETRY_DIR"
 echo off >"$TEST_TELEMETRY_DIR/mode"
 
-unformatted=$(gofmt -l .)
-if [[ -n $unformatted ]]; then
-  echo "run gofmt on: $unformatted" >&2
-  exit 1
-fi
-
 status=0
 for version in ${CRIBWORK_GO_VERSIONS:-2026 v207}; do
   case $version in
@@ -33,9 +27,8 @@ for version in ${CRIBWORK_GO_VERSIONS:-2026 v207}; do
     *) echo "CRIBWORK_GO_VERSIONS: there is no version '$version'" >&2 && exit 64 ;;
   esac
   echo "== client-go $(go list "${select[@]}" -m -f '{{.Version}}' github.com/tikv/client-go/v2)"
-  go vet "${select[@]}" ./...
   # The tests mostly wait for faults and for locks to expire, so more of them than cores run at once.
-  go test "${select[@]}" -v -count 1 -p 1 -parallel 4 -timeout 1h ./... "$@" |
+  go test "${select[@]}" -vet=off -v -count 1 -p 1 -parallel 4 -timeout 1h ./... "$@" |
     tee -a "$scratch/output" | sed -u '/^=== \(RUN\|PAUSE\|CONT\)/d' || status=1
 done
 
