@@ -100,7 +100,7 @@ install_ycsb() {
 }
 
 install_java() {
-  local jars=$CLIENTS_CACHE/jars classes=$CLIENTS_CACHE/classes
+  local jars=$CLIENTS_CACHE/jars classes=$CLIENTS_CACHE/classes sources
   provide java "JDK 17 or newer with Maven" "openjdk=17 maven=3.9.9" "default-jdk-headless maven"
   if ! cmp --silent "$clients/java/pom.xml" "$jars/pom.xml"; then
     rm -rf "$jars"
@@ -108,14 +108,17 @@ install_java() {
       -Dmaven.repo.local="$CLIENTS_CACHE/maven" -DoutputDirectory="$jars" dependency:copy-dependencies >&2
     cp "$clients/java/pom.xml" "$jars/"
   fi
+  # Another suite may be running the classes, so they are replaced only if their sources have changed.
+  sources=$(cat "$clients"/java/*.java "$clients/java/pom.xml" | sha256sum)
+  [[ $(cat "$classes/sources" 2>/dev/null) != "$sources" ]] || return 0
   rm -rf "$classes"
   javac --release 17 -Xlint:all -Werror -cp "$jars/*" -d "$classes" "$clients"/java/*.java
+  echo "$sources" >"$classes/sources"
 }
 
 install_prefix() {
   install_go
-  # Another suite may be running the Java classes.
-  [[ $CLIENTS_CACHE/classes/Driver.class -nt $clients/java/Driver.java ]] || install_java
+  install_java
   go -C "$clients/go" build -o "$CLIENTS_CACHE/bin/driver-go-2026" ./driver
   go -C "$clients/go" build -modfile v207.mod -tags v207 -o "$CLIENTS_CACHE/bin/driver-go-v207" ./driver
 }

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from harness.cluster import Cluster, CommandFailed
+from harness.cluster import STEADY, Cluster, CommandFailed
 from harness.etcd import (
     CURRENT_ETCD,
     DEBIAN_ETCD,
@@ -77,7 +77,7 @@ def namespace(cluster: Cluster, name: str = "default") -> Any:
 def test_backups_under_load_and_compaction_restore_their_revisions(tmp_path: Path) -> None:
     location, stop = str(tmp_path / "backup"), Event()
     states: dict[int, list[Any]] = {}
-    with running_etcd_cluster(tmp_path) as source, ThreadPoolExecutor() as pool:
+    with running_etcd_cluster(tmp_path, flags=STEADY) as source, ThreadPoolExecutor() as pool:
         gateway = Gateway(source.etcd())
         fill(gateway)
 

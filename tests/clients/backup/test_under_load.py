@@ -86,10 +86,10 @@ def test_the_bank_keeps_its_total(cluster: Cluster, tmp_path: Path) -> None:
         wait_for("transfers", lambda: len({row["value"] for row in balances(cluster)}) > 10)
         total, keys = sum(int(row["value"]) for row in balances(cluster)), [row["key_hex"] for row in balances(cluster)]
         size = sum(len(key) // 2 + 4 for key in keys)
-        for number in range(int(os.environ.get("BACKUPS", "2"))):
+        for number, bound in enumerate(random.sample(keys, int(os.environ.get("BACKUPS", "2")))):
             create = [*command, "backup", "create", url, "--no-cursor", "--rate-limit", str(size // 3)]
             with Process(create, tmp_path / "backup.log") as backup:
-                cluster.split(bytes.fromhex(random.choice(keys)))
+                cluster.split(bytes.fromhex(bound))
                 # The range may be busy, or the last one.
                 with suppress(CommandFailed):
                     cluster.ask("merge", cluster.ask("txn", "locate", f"0x{random.choice(keys)}")["id"])

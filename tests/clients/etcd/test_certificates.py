@@ -199,7 +199,7 @@ def test_files_are_reread_and_their_expiry_is_reported(pki: Path) -> None:
         with pytest.raises((http.client.IncompleteRead, ConnectionError, ssl.SSLError)):
             watch.read()
         assert (is_served(port), is_served(port.as_user("new"))) == (False, True)
-        assert "port of etcd namespace default on store 1 expires in" in str(node.ask("health")["warnings"])
+        assert "port of etcd namespace default on store 1 expires in" in str(node.ask("health", "--wait")["warnings"])
 
 
 @pytest.mark.parametrize("binary", [DEBIAN_ETCD, CURRENT_ETCD])

@@ -4,6 +4,7 @@ import os
 import subprocess
 from pathlib import Path
 
+from harness.cluster import STEADY
 from harness.etcd import running_etcd, running_etcd_cluster
 from harness.process import installed
 
@@ -19,7 +20,7 @@ def test_the_checks_reject_wrong_answers_and_histories() -> None:
 def test_answers_and_events_equal_those_of_etcd(tmp_path: Path) -> None:
     with (
         running_etcd(tmp_path, [f"--watch-progress-notify-interval={PROGRESS_INTERVAL}", "--unsafe-no-fsync"]) as etcd,
-        running_etcd_cluster(tmp_path, flags=["--etcd-progress-interval", PROGRESS_INTERVAL]) as cluster,
+        running_etcd_cluster(tmp_path, flags=["--etcd-progress-interval", PROGRESS_INTERVAL, *STEADY]) as cluster,
     ):
         # Most of the history then lies in segments.
         cluster.ask("config", "set", "split_size", "1MiB")

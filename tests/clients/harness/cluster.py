@@ -17,6 +17,8 @@ from harness.wait import PATIENCE, wait_for
 STORES = (1, 2, 3)
 # run.sh sets the variable. Benchmarks do not, so they measure the default.
 NODE_SETTINGS = {"CRIBWORK_WORKERS": os.environ["NODE_WORKERS"]} if "NODE_WORKERS" in os.environ else {}
+# The flags of a node that keeps its leaderships through a stall of some seconds.
+STEADY = ("--config", str(Path(__file__).with_name("steady.toml")))
 
 
 class CommandFailed(RuntimeError):
@@ -88,6 +90,10 @@ class Cluster:
         wait_for("the nodes to be ready", lambda: all(map(self._is_ready, self.nodes)))
         wait_for("every range to have a leader", lambda: self.ask("status")["leaderless"] == 0)
 
+    def ignore_slow_disks(self) -> None:
+        """Other tests' writes can slow one node's syncs. It would then get no leaders for a minute."""
+        self.ask("config", "set", "slow_sync", "0s")
+
     def wait_until_leading(self, store: int) -> None:
         """Wait until a store leads a range, which takes several seconds after a restart."""
         wait_for(f"store {store} to lead", lambda: any(it["leader_store"] == store for it in self.ask("ranges")))
@@ -120,9 +126,9 @@ class Cluster:
 
 
 @contextmanager
-def running_cluster(directory: Path, ranges: int = 1) -> Iterator[Cluster]:
+def running_cluster(directory: Path, ranges: int = 1, flags: Sequence[str] = ()) -> Iterator[Cluster]:
     """Start and initialise a cluster. Fail at the end if a node has exited by itself or has panicked."""
-    with started(Cluster(directory), ranges) as cluster:
+    with started(Cluster(directory), ranges, flags) as cluster:
         yield cluster
 
 

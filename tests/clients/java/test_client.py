@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from harness.cluster import Cluster, running_cluster
+from harness.cluster import STEADY, Cluster, running_cluster
 from harness.ports import free_address
 from harness.prefix import KEY_PREFIX, reshaped
 from harness.process import Process, java, run
@@ -40,7 +40,8 @@ def wait_for_rounds(writer: Process) -> None:
 
 @pytest.mark.skipif(bool(KEY_PREFIX), reason="it needs the 16 ranges of `init`")
 def test_forwarding_reaches_a_leader_that_the_client_cannot(tmp_path: Path) -> None:
-    with running_cluster(tmp_path, ranges=16) as cluster:
+    with running_cluster(tmp_path, ranges=16, flags=STEADY) as cluster:
+        cluster.ignore_slow_disks()
         (cut_off, *_) = cluster.nodes.keys() - {cluster.placement_leader()}
 
         def led_ranges() -> set[int]:
@@ -57,6 +58,7 @@ def test_forwarding_reaches_a_leader_that_the_client_cannot(tmp_path: Path) -> N
 
 
 def test_failover(cluster: Cluster) -> None:
+    cluster.ignore_slow_disks()
     with Process(java("Failover", cluster.endpoints), cluster.directory / "failover.log") as writer:
         wait_for_rounds(writer)
         # The placement leader is also the client's PD leader.

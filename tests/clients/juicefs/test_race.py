@@ -97,6 +97,7 @@ def check_stored(reader: WebDav, played: Round) -> None:
 
 @pytest.mark.parametrize("storage", ["file", "tikv"])
 def test_two_clients_race_through_the_loss_of_a_node(cluster: Cluster, storage: Storage) -> None:
+    cluster.ignore_slow_disks()
     volume = Volume(cluster)
     volume.format(storage)
     volume.split_metadata(inode_ranges=8)

@@ -7,7 +7,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from threading import Event
 
-from harness.cluster import STORES
+from harness.cluster import STEADY, STORES
 from harness.etcd import Endpoints, Gateway, encode
 from harness.ports import free_address
 from harness.wait import wait_for
@@ -26,7 +26,7 @@ class ClusterWithEtcd(SecureCluster):
         self.etcd_addresses = {store: free_address() for store in STORES}
 
     def start(self, store: int, binary: str | None = None, flags: Sequence[str] = ()) -> None:
-        super().start(store, binary, ["--etcd-listen", self.etcd_addresses[store], *flags])
+        super().start(store, binary, ["--etcd-listen", self.etcd_addresses[store], *STEADY, *flags])
 
 
 def _write(gateway: Gateway, done: Event) -> None:

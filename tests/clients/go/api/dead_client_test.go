@@ -24,8 +24,17 @@ func (s space) dyingClient(drops func(*tikvrpc.Request) bool) *txnkv.Client {
 		if slices.Contains(cleanup, call.Request.Type) || drops != nil && drops(call.Request) {
 			return nil, context.Canceled
 		}
-		return call.Send()
+		return withoutFallback(call)
 	})
+}
+
+// withoutFallback gives an async or one-phase commit a minute before it falls back to two phases. client-go allows 2 s,
+// which a busy machine can exceed.
+func withoutFallback(call client.Call) (*tikvrpc.Response, error) {
+	if call.Request.Type == tikvrpc.CmdPrewrite && call.Request.Prewrite().MaxCommitTs != 0 {
+		call.Request.Prewrite().MaxCommitTs += 60_000 << 18
+	}
+	return call.Send()
 }
 
 func isCommit(request *tikvrpc.Request) bool { return request.Type == tikvrpc.CmdCommit }

@@ -78,7 +78,7 @@ func (s space) commitChanges(store *txnkv.Client, locking client.Locking, protoc
 
 func TestFeedEqualsWhatWasCommitted(t *testing.T) {
 	s := sharedSpace(t, "m")
-	store := s.txnClient(nil)
+	store := s.txnClient(withoutFallback)
 	// A timestamp counts milliseconds above its 18 low bits.
 	const liveSpan = 3000 << 18
 	start := s.timestamp(store)

@@ -3,12 +3,14 @@ package api_test
 import (
 	"errors"
 	"strconv"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	tikverr "github.com/tikv/client-go/v2/error"
 	"github.com/tikv/client-go/v2/kv"
+	"github.com/tikv/client-go/v2/tikvrpc"
 	"golang.org/x/sync/errgroup"
 
 	"cribwork/tests/clients/go/internal/client"
@@ -178,9 +180,27 @@ func TestPessimisticInsertFailsAtTheLock(t *testing.T) {
 
 func TestHeartbeatsKeepALockBeyondItsTimeToLive(t *testing.T) {
 	s := sharedSpace(t)
-	store := s.txnClient(nil)
+	// The first heartbeat extends the lock beyond the end of the test, so a busy machine may delay the others.
+	var extended atomic.Bool
+	store := s.txnClient(func(call client.Call) (*tikvrpc.Response, error) {
+		if call.Request.Type != tikvrpc.CmdTxnHeartBeat {
+			return call.Send()
+		}
+		call.Request.TxnHeartBeat().AdviseLockTtl += 60_000
+		response, err := call.Send()
+		if served(response, err) {
+			extended.Store(true)
+		}
+		return response, err
+	})
 	holder, other := s.begin(store, client.Pessimistic, client.TwoPhase), s.begin(store, client.Pessimistic, client.TwoPhase)
 	s.update(holder, values{"k": "holder"})
+	s.waitUntil("a heartbeat is served", func() error {
+		if !extended.Load() {
+			return errors.New("none yet")
+		}
+		return nil
+	})
 	other.LockWait = client.LockTTL + 2*time.Second
 	_, err := other.GetForUpdate(s.key("k"))
 	require.ErrorIs(t, err, tikverr.ErrLockWaitTimeout)

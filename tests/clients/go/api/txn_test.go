@@ -42,7 +42,7 @@ func splitsFor(protocol client.Protocol) []string {
 func TestCommitIsAtomicAtItsTimestamp(t *testing.T) {
 	forEachMode(t, func(t *testing.T, locking client.Locking, protocol client.Protocol) {
 		s := sharedSpace(t, splitsFor(protocol)...)
-		store := s.txnClient(nil)
+		store := s.txnClient(withoutFallback)
 		before := values{"a": "old", "deleted": "old", "z": "old"}
 		s.write(store, before)
 		s.waitForNoLocks(store)
@@ -117,7 +117,7 @@ func TestInsertNeedsAnAbsentKey(t *testing.T) {
 func TestCheckNotExistsWritesNothing(t *testing.T) {
 	forEachProtocol(t, func(t *testing.T, protocol client.Protocol) {
 		s := sharedSpace(t, splitsFor(protocol)...)
-		store := s.txnClient(nil)
+		store := s.txnClient(withoutFallback)
 		writeUnlessZExists := func(value string) (*client.Txn, error) {
 			txn := s.begin(store, client.Optimistic, protocol)
 			require.NoError(t, txn.Put(s.key("a"), value))

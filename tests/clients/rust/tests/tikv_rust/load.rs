@@ -257,7 +257,7 @@ fn disturb(cluster: &Cluster, round: usize, choices: &mut Choices) -> bool {
 
 #[test]
 fn clients_notice_neither_moving_leaders_nor_splits() {
-    let cluster = Cluster::with_ranges(3, 4);
+    let cluster = Cluster::without_elections(3, 4);
     let mut load = Load::new();
     load.block_on(open_accounts(cluster.endpoints()));
     let swapped = Swapped::default();
