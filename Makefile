@@ -130,7 +130,7 @@ checkers: setup ## check that each of the simulator's checkers finds its mutant 
 
 nightly: setup ## thousands of seeds, every mutant, the long feed, etcd, backup, network and package tests and the audit: hours; exit code 2 if anything is wrong (ARGS="--jobs 8")
 	cargo run --profile sim -p cribwork-sim -- nightly $(ARGS)
-	PROPTEST_RNG_SEED=$$(date +%s) $(MAKE) --no-print-directory test
+	PROPTEST_RNG_SEED=$(shell date +%s) $(MAKE) --no-print-directory test ARGS=
 	FEED_SECONDS=300 RESTORES=20 $(MAKE) --no-print-directory clients ARGS=feed/test_bank.py
 	NIGHTLY=1 $(MAKE) --no-print-directory clients lint ARGS="etcd backup docs guides network soak"
 	$(FOR_RELEASE) NIGHTLY=1 $(MAKE) --no-print-directory clients ARGS=packages ROCKSDB=bundled
