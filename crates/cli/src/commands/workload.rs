@@ -112,15 +112,24 @@ async fn run_recorded(
     check_verdict(report.verdict, &report.evidence)
 }
 
-/// Creates the history file. This happens before the load, so that a mistyped path fails immediately.
+/// Opens the history file. This happens before the load, so that a mistyped path fails immediately. An earlier history
+/// stays until there is a new one.
 fn create(path: &Path) -> Result<File, Failure> {
-    File::create(path).map_err(|error| Failure::system(&path.display().to_string(), &error))
+    File::options()
+        .create(true)
+        .append(true)
+        .open(path)
+        .map_err(|error| Failure::system(&path.display().to_string(), &error))
 }
 
 fn save(file: File, history: &History) -> Result<(), Failure> {
-    let mut file = BufWriter::new(file);
     let hint = "check the disk; the run itself was not affected";
     let failed = |why: String| Failure::new("CW-CLI-SYSTEM", format!("history: {why}"), hint);
+    // A pipe or a device cannot be truncated.
+    if file.metadata().is_ok_and(|it| it.is_file()) {
+        file.set_len(0).map_err(|error| failed(error.to_string()))?;
+    }
+    let mut file = BufWriter::new(file);
     history.write(&mut file).map_err(|error| failed(error.to_string()))?;
     file.flush().map_err(|error| failed(error.to_string()))
 }
@@ -166,6 +175,17 @@ mod tests {
         assert_eq!(violated.exit, exit::VIOLATED);
         assert!(violated.message.contains("account 3 is gone"));
         assert_eq!(check_verdict(Verdict::Unchecked, &evidence).unwrap_err().exit, exit::FAILED);
+    }
+
+    #[test]
+    fn only_a_new_history_replaces_an_earlier_one() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let content = || std::fs::read_to_string(file.path()).unwrap();
+        std::fs::write(file.path(), "earlier").unwrap();
+        let opened = create(file.path()).unwrap();
+        assert_eq!(content(), "earlier");
+        save(opened, &History::default()).unwrap();
+        assert_eq!(content(), "");
     }
 
     #[test]

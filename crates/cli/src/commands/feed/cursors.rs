@@ -93,7 +93,9 @@ pub(super) async fn plan(
             let cursors = context.connect().await?.cursors().await?;
             if let Some(found) = cursors.into_iter().find(|it| it.name == name) {
                 let time = format_time(found.position.complete_ts());
-                plan.delete(format!("cursor {name}, which keeps the changes since {time}"), None);
+                let keys = describe_spans(&found.spans);
+                let what = format!("cursor {name} ({keys}), which keeps the changes since {time}");
+                plan.delete(what, None);
             }
         }
         Some(name) => plan.delete(format!("the position of cursor {name}"), None),
