@@ -28,4 +28,4 @@ pub use traits::{
     AdminChannel, ChannelError, Command, CommandResponse, Connector, Members, PdChannel,
     RangeLocation, StoreAddress, StoreChannel, UnaryRequest, UnaryResponse,
 };
-pub(crate) use traits::{DENIED, is_connection_code};
+pub(crate) use traits::{DENIED, FOREIGN_POSITION, is_connection_code};

@@ -21,6 +21,8 @@ use crate::channel::{FeedChannel, KeyspaceChannel, NamespaceChannel};
 pub(crate) const DENIED: &str = "CW-AUTH-DENIED";
 /// The code of a server that does not serve the store's protocol to this client.
 pub(crate) const NOT_SERVED: &str = "CW-CLIENT-CONNECT";
+/// How a node begins its refusal of a feed that another cluster has served so far. The code is that of lost history.
+pub(crate) const FOREIGN_POSITION: &str = "the position is from cluster";
 
 /// A request that is sent on a store's batch stream.
 pub type Command = tikvpb::batch_commands_request::request::Cmd;
@@ -57,6 +59,11 @@ impl ChannelError {
     /// True if a node of another cluster has refused the call.
     pub(crate) fn is_wrong_cluster(&self) -> bool {
         matches!(self, ChannelError::Refused { code, .. } if code == WRONG_CLUSTER)
+    }
+
+    /// True if a node of another cluster has refused to continue a feed.
+    pub(crate) fn is_foreign_position(&self) -> bool {
+        matches!(self, ChannelError::Refused { message, .. } if message.contains(FOREIGN_POSITION))
     }
 
     /// Builds a non-retryable rejection without an error code.

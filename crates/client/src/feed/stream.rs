@@ -9,7 +9,7 @@ use futures_util::{Stream, StreamExt, stream};
 
 use super::nodes::Nodes;
 use super::wire_spans;
-use crate::channel::{ChannelError, FollowStream};
+use crate::channel::{ChannelError, FOREIGN_POSITION, FollowStream};
 use crate::routing::call::{Call, RetryDelay, RetryReason};
 use crate::routing::request::Effect;
 use crate::{Bytes, Client, ClientError};
@@ -130,7 +130,7 @@ impl Client {
         }
         let refusal = ChannelError::Refused {
             code: DESTROYED_CODE.to_owned(),
-            message: format!("the position is from cluster {theirs}, but this is cluster {ours}"),
+            message: format!("{FOREIGN_POSITION} {theirs}, but this is cluster {ours}"),
             hint:
                 "check the endpoints; after a restore or a recovery, rebuild the copy from a new \
                    snapshot, then start again there"
@@ -282,8 +282,34 @@ fn ended() -> ChannelError {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+    use crate::routing::nodes::Failover;
     use crate::testing::{Cluster, bytes};
+
+    #[tokio::test(start_paused = true)]
+    async fn only_an_endpoint_can_tell_a_feed_that_its_cluster_is_gone() {
+        let client = Cluster::new(&[]).client().await;
+        let endpoints = client.core().options.endpoints.clone();
+        let mut nodes = Failover::with(client.core().clone(), Duration::MAX, |_, address| {
+            Box::pin(async { Ok(address) })
+        });
+        for _ in &endpoints {
+            nodes.fail_over().await;
+        }
+        let refuse = |address: String, ()| async move {
+            Err::<(), _>(ChannelError::Refused {
+                code: DESTROYED_CODE.to_owned(),
+                message: format!("the position is from cluster 7, but this is cluster {address}"),
+                hint: String::new(),
+                retryable: false,
+            })
+        };
+        let error = nodes.call(WHAT, Effect::Read, (), refuse).await.unwrap_err().to_string();
+        let said = format!("this is cluster {}", endpoints[0]);
+        assert!(error.contains(&said), "a stranger ended the feed: {error}");
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_feed_resumes_between_the_changes_of_one_transaction() {

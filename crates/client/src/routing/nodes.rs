@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cribwork_types::{BoxFuture, RuntimeExt};
+use cribwork_types::{BoxFuture, RuntimeExt, mutant};
 
 use crate::ClientError;
 use crate::channel::{ChannelError, Connector};
@@ -91,6 +91,14 @@ impl<C: Clone + Send + Sync> Failover<C> {
                 // Another cluster may have taken over the address of one store.
                 Ok(Err(error))
                     if error.is_wrong_cluster() && self.addresses.len() > call.turn + 1 =>
+                {
+                    error.to_string()
+                }
+                // Only at an endpoint does another cluster mean that the feed's own has been replaced.
+                Ok(Err(error))
+                    if error.is_foreign_position()
+                        && self.current >= self.core.options.endpoints.len()
+                        && !mutant!("stranger-ends-feed") =>
                 {
                     error.to_string()
                 }

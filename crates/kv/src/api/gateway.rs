@@ -10,13 +10,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use cribwork_auth::{Caller, ON_BEHALF_HEADER};
+use cribwork_proto::addressee::CLUSTER_METADATA;
 use cribwork_proto::tikvpb::tikv_server::TikvServer;
 use cribwork_rpc::connection_limiter::ConnectionPermit;
 use cribwork_rpc::dialect::Dialect;
 use cribwork_rpc::{AddressBook, PeerClients};
 use cribwork_transport::Connector;
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
-use cribwork_types::{BoxFuture, Runtime};
+use cribwork_types::{BoxFuture, Runtime, mutant};
 use http::header::{CONTENT_TYPE, USER_AGENT};
 use http::{HeaderValue, Request, Response};
 use tonic::Status;
@@ -128,6 +129,11 @@ impl Service<Request<Body>> for Gateway {
         // Without the header the next store serves the request itself, so it makes one hop at most.
         if let Some(host) = request.headers_mut().remove(FORWARDED_HOST).filter(|it| !it.is_empty())
         {
+            // Another cluster may listen at the store's address, and TiKV's clients need not name theirs.
+            if !mutant!("forwarded-to-stranger") {
+                let cluster = self.kv.scheduler.cluster.get();
+                request.headers_mut().entry(CLUSTER_METADATA).or_insert(cluster.into());
+            }
             let forwarder = self.forwarder.clone();
             return Box::pin(async move {
                 Ok(forwarder.forward(&host, request).await.unwrap_or_else(Status::into_http))

@@ -4,9 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_client::{Client as Sdk, ClientError, ClientOptions, Dial, GrpcConnector};
+use cribwork_kv::gateway::{FORWARDED_HOST, Forwarder, Gateway};
 use cribwork_proto::addressee::{Addressee, WRONG_CLUSTER};
+use cribwork_proto::kvrpcpb::RawPutRequest;
 use cribwork_proto::pdpb::GetMembersRequest;
+use cribwork_proto::tikvpb::tikv_client::TikvClient;
 use cribwork_types::{BoxFuture, ClusterId, KeyRange, StoreId};
+use tonic::Request;
 use tonic::transport::{Channel, Endpoint, Error};
 
 use super::client::Client;
@@ -55,6 +59,28 @@ fn a_client_behind_a_tunnel_leaves_the_cluster_at_the_advertised_address_alone()
     }
     assert_eq!(theirs.get("owner", theirs.now()).value, "near");
     drop(theirs);
+    near.shutdown();
+    far.shutdown();
+}
+
+#[test]
+fn a_forwarded_request_is_refused_by_another_cluster() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [far, near] = dirs.each_ref().map(|dir| TestNode::alone(dir.path(), 1));
+    // The far node believes that one of its stores is at the near node's address.
+    let (addresses, state) = (near.node().state().addresses.clone(), far.node().state());
+    let forwarder = Forwarder::new(addresses, state.connector.clone(), state.runtime.clone());
+    let mut tikv = TikvClient::new(Gateway::new(far.node().kv().unwrap(), forwarder));
+    let context = Client::of(&near).context("k");
+    let put = RawPutRequest { context, key: "k".into(), value: "v".into(), ..Default::default() };
+    let mut request = Request::new(put);
+    request.metadata_mut().insert(FORWARDED_HOST, near.node().advertised().parse().unwrap());
+    let refusal = far.wait(tikv.raw_put(request)).err();
+    assert!(
+        refusal.is_some_and(|it| it.message().contains("cluster mismatch")),
+        "another cluster served a forwarded request"
+    );
+    drop(tikv);
     near.shutdown();
     far.shutdown();
 }
