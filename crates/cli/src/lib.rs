@@ -11,6 +11,8 @@
 //! - `run`: parses the arguments and dispatches the command.
 
 #![forbid(unsafe_code)]
+// The print macros panic if the reader has gone. `output` has functions that do not.
+#![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may unwrap"))]
 
 mod args;

@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use crate::context::Context;
 use crate::output::failure::{Failure, exit};
-use crate::output::{print, table};
+use crate::output::{print, stderr_line, table};
 
 /// Number of ranges checked concurrently.
 const CONCURRENCY: usize = 4;
@@ -139,13 +139,13 @@ pub(crate) async fn verify(context: &Context, only: Option<u64>) -> Result<(), F
         rows
     })?;
     for it in &verdict.differing {
-        eprintln!(
+        stderr_line(&format!(
             "range {} is inconsistent on stores {:?} at index {}",
             it.range, it.stores, it.index
-        );
+        ));
     }
     for it in &verdict.missing {
-        eprintln!("range {}, store {}: not compared: {}", it.range, it.store, it.why);
+        stderr_line(&format!("range {}, store {}: not compared: {}", it.range, it.store, it.why));
     }
     verdict.result()
 }

@@ -22,7 +22,7 @@ use crate::args::{Format, Workload};
 use crate::context::Context;
 use crate::context::signals::on_interrupt;
 use crate::output::failure::{Failure, exit};
-use crate::output::print_fields;
+use crate::output::{print_fields, stderr_line};
 
 pub(crate) async fn workload(context: &Context, workload: Workload) -> Result<(), Failure> {
     let stop = LoadStop::default();
@@ -30,7 +30,7 @@ pub(crate) async fn workload(context: &Context, workload: Workload) -> Result<()
     on_interrupt(move || {
         let was_running = interrupted.end_load();
         if was_running {
-            eprintln!("ending the load early; press Ctrl-C again to exit without a report");
+            stderr_line("ending the load early; press Ctrl-C again to exit without a report");
         }
         was_running
     })?;

@@ -10,8 +10,7 @@ use cribwork_workload::WorkloadError;
 use serde::Serialize;
 
 use crate::args::Format;
-use crate::output::escaped_lines;
-use crate::output::{hex, shorten};
+use crate::output::{escaped_lines, hex, shorten, stderr_line};
 
 /// Exit statuses other than 0.
 pub(crate) mod exit {
@@ -130,14 +129,15 @@ impl Failure {
         if format == Format::Json
             && let Ok(json) = super::print::json(&short)
         {
-            eprintln!("{json}");
+            stderr_line(&json);
             return;
         }
-        eprintln!("error: {}", escaped_lines(&short.message));
-        if !self.hint.is_empty() {
-            eprintln!(" hint: {}", escaped_lines(&self.hint));
-        }
-        eprintln!(" code: {}", self.code);
+        let hint = match self.hint.is_empty() {
+            true => String::new(),
+            false => format!(" hint: {}\n", escaped_lines(&self.hint)),
+        };
+        let message = escaped_lines(&short.message);
+        stderr_line(&format!("error: {message}\n{hint} code: {}", self.code));
     }
 }
 

@@ -1,12 +1,15 @@
 //! Logging setup and status lines, on stderr.
+//!
+//! Every line goes through [`process_log`]. A command waits for its reader, and a node does not: see [`start_queue`].
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{IsTerminal, Write};
 use std::panic::PanicHookInfo;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use cribwork_server::{Config, record_log_event};
+use cribwork_server::{Config, process_log, record_log_event};
 use cribwork_types::json::with_strings;
+use serde_json::{Value, json};
 use tracing::{Event, Subscriber};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
@@ -14,11 +17,12 @@ use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
+use super::stderr::LogOutput;
 use crate::args::LogStyle;
 use crate::output::failure::Failure;
 
-/// The target of JSON lines that no level filters out: status lines, panics and the final error. In the human format
-/// these are plain text.
+/// The target of JSON lines that no level filters out: status lines, panics, notices of dropped lines and the final
+/// error. In the human format these are plain text.
 const ALWAYS: &str = "cribwork::process";
 
 /// The openraft filter that is added to a plain log level. openraft logs every step of every group at `info`, and
@@ -35,12 +39,39 @@ struct RecentLines;
 
 impl<S: Subscriber> Layer<S> for RecentLines {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        record_log_event(event, || {
-            let mut time = String::new();
-            // Writing to a string cannot fail.
-            let _ = SystemTime.format_time(&mut Writer::new(&mut time));
-            time
-        });
+        record_log_event(event, now);
+    }
+}
+
+/// The time, as the log prints it.
+fn now() -> String {
+    let mut time = String::new();
+    // Writing to a string cannot fail.
+    let _ = SystemTime.format_time(&mut Writer::new(&mut time));
+    time
+}
+
+/// Passes on log lines, each of which arrives in one write. It never fails, because tracing would report a failure with
+/// `eprintln!`, which panics.
+struct Stderr;
+
+impl Write for Stderr {
+    fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
+        process_log::write(String::from_utf8_lossy(line).into_owned());
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Flushes the log's queue when the program returns or unwinds from `main`.
+pub(crate) struct FlushOnDrop;
+
+impl Drop for FlushOnDrop {
+    fn drop(&mut self) {
+        process_log::flush();
     }
 }
 
@@ -79,12 +110,12 @@ pub(crate) fn start(level: &str, style: LogStyle) -> Result<(), Failure> {
     })?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(std::io::stderr)
+        .with_writer(|| Stderr)
         .with_ansi(style == LogStyle::Human && std::io::stderr().is_terminal());
     let started = match style {
         LogStyle::Human => builder.finish().with(RecentLines).try_init(),
         LogStyle::Json => {
-            let builder = builder.with_writer(|| JsonLines(std::io::stderr()));
+            let builder = builder.with_writer(|| JsonLines(Stderr));
             builder.json().finish().with(RecentLines).try_init()
         }
     };
@@ -99,11 +130,22 @@ pub(crate) fn start(level: &str, style: LogStyle) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Moves the writing of stderr to a thread, for a process that runs nodes. From then on, lines are dropped if the
+/// reader does not keep up.
+pub(crate) fn start_queue() -> Result<(), Failure> {
+    let mut output = LogOutput::new(std::io::stderr(), dropped_notice);
+    process_log::start(move |text, dropped| output.write(text, dropped))
+        .map_err(|error| Failure::system("the log's thread", &error))?;
+    // The default hook would wait for the reader.
+    std::panic::set_hook(Box::new(log_panic));
+    Ok(())
+}
+
 /// Prints a status line, regardless of the log level.
 pub(crate) fn status(line: &str) {
     match IS_JSON.load(Ordering::Relaxed) {
         true => tracing::info!(target: ALWAYS, "{line}"),
-        false => eprintln!("{line}"),
+        false => super::stderr_line(line),
     }
 }
 
@@ -115,22 +157,57 @@ pub(crate) fn failure_as_json(failure: &Failure) {
     tracing::error!(target: ALWAYS, code, hint, "{}", super::shorten::message(message));
 }
 
+/// A line in the form of tracing's JSON, for code that must not call tracing.
+fn json_line(level: &str, fields: Value) -> String {
+    let line = json!({ "timestamp": now(), "level": level, "fields": fields, "target": ALWAYS });
+    format!("{line}\n")
+}
+
+fn dropped_notice(count: u64) -> String {
+    let message = "dropped log lines, because stderr was stalled, closed or full";
+    match IS_JSON.load(Ordering::Relaxed) {
+        true => json_line("WARN", json!({ "message": message, "count": count })),
+        false => format!("{}  WARN {ALWAYS}: {message} count={count}\n", now()),
+    }
+}
+
+/// The panic hook. It bypasses tracing, whose locks the panicking thread may hold, and waits a moment for its line,
+/// because an abort may follow.
 fn log_panic(panic: &PanicHookInfo<'_>) {
     let location = panic.location().map(ToString::to_string).unwrap_or_default();
-    let backtrace = Backtrace::capture();
-    let is_captured = backtrace.status() == BacktraceStatus::Captured;
-    tracing::error!(
-        target: ALWAYS,
-        thread = std::thread::current().name(),
-        backtrace = is_captured.then(|| backtrace.to_string()),
-        "panicked at {location}: {}",
-        panic.payload_as_str().unwrap_or("no message")
-    );
+    let why = panic.payload_as_str().unwrap_or("no message");
+    let message = format!("panicked at {location}: {why}");
+    let (thread, backtrace) = (std::thread::current(), Backtrace::capture());
+    let backtrace =
+        (backtrace.status() == BacktraceStatus::Captured).then(|| backtrace.to_string());
+    process_log::write_now(if IS_JSON.load(Ordering::Relaxed) {
+        let mut fields = json!({ "message": message });
+        for (name, value) in [("thread", thread.name()), ("backtrace", backtrace.as_deref())] {
+            if let Some(value) = value {
+                fields[name] = value.into();
+            }
+        }
+        json_line("ERROR", fields)
+    } else {
+        let thread = thread.name().unwrap_or("<unnamed>");
+        format!("thread '{thread}' {message}\n{}", backtrace.unwrap_or_default())
+    });
 }
 
 #[cfg(test)]
 mod tests {
+    use std::process::{Command, Stdio};
+
     use super::*;
+
+    /// Set in a child process. The queue and the panic hook are global, so their tests run in one.
+    const IS_CHILD: &str = "LOGGING_TEST_CHILD";
+
+    fn child(test: &str) -> Command {
+        let mut child = Command::new(std::env::current_exe().unwrap());
+        child.args([test, "--nocapture"]).env(IS_CHILD, "1").env("RUST_BACKTRACE", "0");
+        child
+    }
 
     #[test]
     fn a_json_line_gets_the_strings_of_its_timestamps() {
@@ -168,21 +245,45 @@ mod tests {
         assert!(lines.len() == 1 && !lines[0].contains("secret"), "{lines:?}");
     }
 
-    /// The panic hook is global, so the test panics in a child process.
     #[test]
     fn a_panic_is_one_json_line() {
-        const IS_CHILD: &str = "PANIC_AS_JSON";
         if std::env::var_os(IS_CHILD).is_some() {
             start("off", LogStyle::Json).unwrap();
             assert!(std::panic::catch_unwind(|| panic!("two\nlines")).is_err());
             return;
         }
-        let mut child = std::process::Command::new(std::env::current_exe().unwrap());
-        child.args(["a_panic_is_one_json_line", "--nocapture"]);
-        let ended = child.env(IS_CHILD, "1").env("RUST_BACKTRACE", "1").output().unwrap();
-        let line: serde_json::Value = serde_json::from_slice(&ended.stderr).unwrap();
+        let ended = child("a_panic_is_one_json_line").env("RUST_BACKTRACE", "1").output().unwrap();
+        let line: Value = serde_json::from_slice(&ended.stderr).unwrap();
         let message = line["fields"]["message"].as_str().unwrap();
         assert!(message.contains("logging.rs") && message.ends_with("two\nlines"), "{line}");
         assert!(line["level"] == "ERROR" && line["fields"]["backtrace"].is_string(), "{line}");
+    }
+
+    #[test]
+    fn a_node_panics_and_exits_whether_or_not_its_log_is_read() {
+        if std::env::var_os(IS_CHILD).is_some() {
+            start("error", LogStyle::Human).unwrap();
+            start_queue().unwrap();
+            // It is more than a pipe holds.
+            tracing::error!("{}", "x".repeat(2 << 20));
+            assert!(std::panic::catch_unwind(|| panic!("planted")).is_err());
+            tracing::error!("the last line");
+            process_log::exit(70);
+        }
+        let mut child = child("a_node_panics_and_exits_whether_or_not_its_log_is_read");
+        let read = child.output().unwrap();
+        let log = String::from_utf8(read.stderr).unwrap();
+        let lines: Vec<_> = log.lines().skip(1).collect();
+        assert!(lines[0].contains("panicked at") && lines[0].ends_with("planted"), "{lines:?}");
+        assert!(lines[1].ends_with("the last line") && read.status.code() == Some(70), "{lines:?}");
+
+        child.stdout(Stdio::null()).stderr(Stdio::piped());
+        for is_closed in [false, true] {
+            let mut unread = child.spawn().unwrap();
+            if is_closed {
+                drop(unread.stderr.take());
+            }
+            assert_eq!(unread.wait().unwrap().code(), Some(70));
+        }
     }
 }

@@ -3,6 +3,7 @@
 //! - `failure`: the error type of all commands.
 //! - `print`: tables and JSON on stdout, notes and warnings on stderr.
 //! - `logging`: the log and status lines.
+//! - `stderr`: the destination of a node's queued log lines.
 //! - `shapes`: the JSON documents and tables that several commands share.
 
 pub(crate) mod failure;
@@ -10,9 +11,10 @@ pub(crate) mod logging;
 mod print;
 pub(crate) mod shapes;
 pub(crate) mod shorten;
+mod stderr;
 
 pub(crate) use cribwork_console::shapes::{as_argument, escaped, escaped_lines, hex, is_control};
 
 pub(crate) use self::print::{
-    Pages, bytes, json_file, line, note, print, print_fields, render, table, warn,
+    Pages, bytes, json_file, line, note, print, print_fields, render, stderr_line, table, warn,
 };

@@ -7,6 +7,7 @@ use std::io::{ErrorKind, Write};
 
 use comfy_table::{Row, Table, presets};
 use cribwork_console::shapes::escaped;
+use cribwork_server::process_log;
 use cribwork_types::json::with_strings;
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -119,8 +120,12 @@ fn print_message(global: &Global, label: &str, level: &str, text: &str) {
         true => serde_json::json!({ "level": level, "message": text }).to_string(),
         false => format!("{label}: {}", escaped(text)),
     };
-    // A closed stderr must not fail the command.
-    let _ = writeln!(std::io::stderr(), "{line}");
+    stderr_line(&line);
+}
+
+/// Prints text and a newline on stderr, in order with the log. A closed or full stderr does not fail the command.
+pub(crate) fn stderr_line(text: &str) {
+    process_log::write_now(format!("{text}\n"));
 }
 
 /// Renders a table, escaping the control characters in its cells.

@@ -1,5 +1,7 @@
 //! The audit log: one JSON object per line. Logins, refusals and range deletes that repeat are counted, so that a
 //! client cannot quickly rotate older lines away.
+//!
+//! A call waits a bounded time for its line. If the line is late, a call that depends on it fails, and others run.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,12 +11,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use cribwork_auth::audit::{AuditFailed, Auditor, Event, Identity, Outcome};
-use cribwork_types::Runtime;
+use cribwork_auth::{AuditedCall, Caller};
+use cribwork_types::{Runtime, RuntimeExt, mutant};
 use parking_lot::Mutex;
 use serde_json::json;
+use tokio::sync::Semaphore;
 
-use super::audit_file::{AuditFile, FILE_BYTES_MAX};
+use super::audit_file::{AuditWriter, STALLED};
 use super::metrics::AuthMetrics;
+use crate::log_queue::{LONG_WAIT, SHORT_WAIT, Unwritten};
 
 /// The log's name in the data directory.
 const DEFAULT_NAME: &str = "audit.log";
@@ -26,6 +31,8 @@ const REPEATED_MAX: usize = 1024;
 const DELETES_LISTED_MAX: u64 = 64;
 /// A longer target is cut.
 const TARGET_CHARS_MAX: usize = 1024;
+/// Calls that sync the log at one time, so that a stalled disk leaves the rest of the blocking pool to reads.
+const SYNCS_MAX: usize = 8;
 
 /// An event without its time, and without the client's port.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,7 +52,8 @@ fn listed_max(outcome: Outcome) -> u64 {
 
 /// Writes a node's audit log.
 pub(super) struct AuditLog {
-    file: Option<Mutex<AuditFile>>,
+    file: Option<AuditWriter>,
+    syncs: Arc<Semaphore>,
     /// The file was named, so it is written even while `auth` is off.
     is_always_on: bool,
     auth_is_on: AtomicBool,
@@ -66,9 +74,11 @@ impl AuditLog {
     ) -> Self {
         let is_always_on = named.is_some();
         let path = named.or(data_dir.map(|dir| dir.join(DEFAULT_NAME)));
-        let file = path.map(|path| Mutex::new(AuditFile::new(path, FILE_BYTES_MAX)));
-        let (auth_is_on, repeats, is_failing, metrics) = Default::default();
-        Self { file, is_always_on, auth_is_on, repeats, is_failing, runtime, metrics }
+        let metrics = AuthMetrics::default();
+        let file = path.map(|path| AuditWriter::start(path, metrics.audit_failures.clone()));
+        let syncs = Arc::new(Semaphore::new(SYNCS_MAX));
+        let (auth_is_on, repeats, is_failing) = Default::default();
+        Self { file, syncs, is_always_on, auth_is_on, repeats, is_failing, runtime, metrics }
     }
 
     pub(super) fn set_auth(&self, is_on: bool) {
@@ -81,38 +91,76 @@ impl AuditLog {
 
     /// Opens a named file again, which shows at once whether its path is usable.
     pub(super) fn reopen(&self) -> io::Result<()> {
-        let Some(mut file) = self.file.as_ref().map(Mutex::lock) else { return Ok(()) };
+        let Some(file) = &self.file else { return Ok(()) };
         file.close();
-        if self.is_always_on { file.open().map(drop) } else { Ok(()) }
+        if self.is_always_on { file.open() } else { Ok(()) }
     }
 
-    /// Makes the lines so far durable. It blocks.
-    pub(super) fn sync(&self) -> Result<(), AuditFailed> {
+    /// Records durably that `caller` starts a call. It waits on the blocking pool.
+    pub(super) async fn start_call(
+        self: Arc<Self>,
+        caller: Caller,
+        call: String,
+        target: String,
+    ) -> Result<AuditedCall, AuditFailed> {
+        let (permit, runtime) = (self.syncs.clone().acquire_owned().await, self.runtime.clone());
+        let start = move || -> Result<AuditedCall, AuditFailed> {
+            let _permit = permit;
+            let audited = AuditedCall::start(&caller, &call, &target)?;
+            if let Err(failed) = self.sync() {
+                audited.end(Outcome::Failed);
+                return Err(failed);
+            }
+            Ok(audited)
+        };
+        runtime.blocking(start).await
+    }
+
+    /// Makes the written lines durable. It blocks.
+    fn sync(&self) -> Result<(), AuditFailed> {
         let Some(file) = self.file.as_ref().filter(|_| self.is_active()) else { return Ok(()) };
-        let opened = file.lock().open();
-        self.checked(opened.and_then(|file| match file.metadata()?.is_file() {
-            true => file.sync_data(),
-            false => Ok(()),
+        self.checked(file.sync().map_err(|error| {
+            self.metrics.audit_failures.inc();
+            error.to_string()
         }))
     }
 
-    fn checked(&self, written: io::Result<()>) -> Result<(), AuditFailed> {
+    /// Logs the first of a series of failures.
+    fn checked(&self, written: Result<(), String>) -> Result<(), AuditFailed> {
         let was_failing = self.is_failing.swap(written.is_err(), Ordering::Relaxed);
         written.map_err(|error| {
-            self.metrics.audit_failures.inc();
             if !was_failing {
                 tracing::error!(%error, "cannot write the audit log; refusing calls that need operate or admin");
             }
-            AuditFailed(error.to_string())
+            AuditFailed(error)
         })
     }
 
-    fn write(&self, event: Event<'_>, count: u64) -> Result<(), AuditFailed> {
+    /// Queues the line of `event`, and waits for it.
+    fn write(&self, event: Event<'_>) -> Result<(), AuditFailed> {
+        let (Some(file), Some(line)) = (&self.file, self.push(event, 1)) else { return Ok(()) };
+        let is_needed = event.outcome == Outcome::Started;
+        match file.queue.wait(line, if is_needed { LONG_WAIT } else { SHORT_WAIT }) {
+            Ok(()) => self.checked(Ok(())),
+            // The queue has counted it.
+            Err(Unwritten::Dropped(why)) => self.checked(Err(why)),
+            Err(Unwritten::Late) if !is_needed || mutant!("audit-line-assumed") => Ok(()),
+            Err(Unwritten::Late) => {
+                // The line may still be written, and alone it would say that the call has run.
+                self.push(Event { outcome: Outcome::Failed, ..event }, 1);
+                self.metrics.audit_failures.inc();
+                self.checked(Err(STALLED.to_owned()))
+            }
+        }
+    }
+
+    /// Queues the line of `count` such events, and returns its number if there is a file.
+    fn push(&self, event: Event<'_>, count: u64) -> Option<u64> {
         let Event { identity: Identity { user, serial, address }, call, target, outcome } = event;
         if outcome == Outcome::WouldRefuse {
             tracing::warn!(?user, call, why = target, count, "auth would refuse a call");
         }
-        let Some(file) = &self.file else { return Ok(()) };
+        let file = self.file.as_ref()?;
         let time = UNIX_EPOCH + Duration::from_millis(self.runtime.wall_ms());
         let line = json!({
             "time": humantime::format_rfc3339_millis(time).to_string(),
@@ -124,8 +172,7 @@ impl AuditLog {
             "outcome": outcome.name(),
             "count": count,
         });
-        let written = file.lock().append(&line.to_string());
-        self.checked(written)
+        Some(file.queue.push(line.to_string()))
     }
 
     /// Counts `event`, and returns true if it is to be written at once.
@@ -144,7 +191,7 @@ impl AuditLog {
         *count <= listed_max(outcome)
     }
 
-    /// Writes the counts whose period is over, or with `all` every count.
+    /// Queues the counts whose period is over. With `all`, it queues every count and waits for the queue.
     pub(super) fn flush_repeats(&self, all: bool) {
         let now = self.runtime.now();
         let is_over =
@@ -154,8 +201,10 @@ impl AuditLog {
             let count @ 1.. = count.saturating_sub(listed_max(event.outcome)) else { continue };
             let Repeated { user, serial, host, call, target, outcome } = event;
             let identity = &Identity { user, serial, address: host };
-            // A failure is logged and counted.
-            _ = self.write(Event { identity, call: &call, target: &target, outcome }, count);
+            self.push(Event { identity, call: &call, target: &target, outcome }, count);
+        }
+        if all && let Some(file) = &self.file {
+            file.queue.flush(LONG_WAIT);
         }
     }
 }
@@ -171,7 +220,7 @@ impl Auditor for AuditLog {
         }
         let may_repeat =
             is_refusal || matches!(event.outcome, Outcome::Allowed | Outcome::Deleting);
-        if !may_repeat || self.count(event) { self.write(event, 1) } else { Ok(()) }
+        if !may_repeat || self.count(event) { self.write(event) } else { Ok(()) }
     }
 
     fn count_throttled(&self) {
@@ -181,9 +230,42 @@ impl Auditor for AuditLog {
 
 #[cfg(test)]
 mod tests {
+    use std::io::BufRead;
+
     use cribwork_runtime::TokioRuntime;
 
     use super::*;
+
+    /// Writes every count, however slow the machine is.
+    fn flush(log: &AuditLog) {
+        log.flush_repeats(true);
+        log.file.as_ref().unwrap().queue.flush(Duration::from_secs(3600));
+    }
+
+    #[tokio::test]
+    async fn a_stalled_log_refuses_only_the_calls_that_depend_on_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let pipe = dir.path().join("pipe");
+        assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+        let runtime = Arc::new(TokioRuntime::new(tokio::runtime::Handle::current()));
+        let log = AuditLog::new(Some(pipe.clone()), None, runtime);
+        let identity = &Identity::default();
+        let record = |outcome| log.record(Event { identity, call: "call", target: "", outcome });
+        // Opening a pipe blocks until it has a reader.
+        log.reopen().unwrap();
+        record(Outcome::Allowed).unwrap();
+        assert!(record(Outcome::Started).is_err(), "a call ran before its audit line was written");
+        assert_eq!(log.metrics.audit_failures.get(), 1);
+
+        let reader = io::BufReader::new(std::fs::File::open(&pipe).unwrap());
+        flush(&log);
+        record(Outcome::Started).unwrap();
+        let mut lines = reader.lines();
+        for outcome in ["allowed", "started", "failed", "started"] {
+            let line = lines.next().unwrap().unwrap();
+            assert!(line.contains(&format!(r#""outcome":"{outcome}""#)), "{outcome}: {line}");
+        }
+    }
 
     #[tokio::test]
     async fn every_refusal_is_counted_in_a_bounded_number_of_lines() {
@@ -199,7 +281,7 @@ mod tests {
         log.set_auth(true);
         (0..100).for_each(|port| refuse(0, port).unwrap());
         (1..3 * REPEATED_MAX).for_each(|host| refuse(host, 0).unwrap());
-        log.flush_repeats(true);
+        flush(&log);
         let text = std::fs::read_to_string(dir.path().join(DEFAULT_NAME)).unwrap();
         let count =
             |line| serde_json::from_str::<serde_json::Value>(line).unwrap()["count"].as_u64();
@@ -214,7 +296,7 @@ mod tests {
             log.record(Event { identity, call: "raw_delete_range", target: &target, outcome })
                 .unwrap();
         }
-        log.flush_repeats(true);
+        flush(&log);
         let deletes =
             &std::fs::read_to_string(dir.path().join(DEFAULT_NAME)).unwrap()[text.len()..];
         assert_eq!(deletes.lines().count() as u64, DELETES_LISTED_MAX + 1);

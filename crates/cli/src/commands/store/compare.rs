@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::open::{OpenedStore, check_same_cluster, name};
 use crate::args::Format;
 use crate::output::failure::{Failure, exit};
-use crate::output::{print, table};
+use crate::output::{print, stderr_line, table};
 
 /// Maximum number of differences in the error message. stdout lists all of them.
 const EVIDENCE_MAX: usize = 3;
@@ -147,10 +147,10 @@ pub(super) fn compare_all(format: Format, dirs: &[PathBuf]) -> Result<(), Failur
     compared.check()?;
     let replayed: u64 =
         compared.ranges.iter().flat_map(|it| &it.replicas).map(|it| it.replayed).sum();
-    eprintln!(
+    stderr_line(&format!(
         "{} ranges are equal on all stores ({replayed} log entries replayed in memory)",
         compared.equal
-    );
+    ));
     Ok(())
 }
 

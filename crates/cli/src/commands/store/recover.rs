@@ -16,7 +16,7 @@ use crate::args::{Consent, Global};
 use crate::context::consent::Plan;
 use crate::output::failure::Failure;
 use crate::output::hex;
-use crate::output::{print, render, table};
+use crate::output::{print, render, stderr_line, table};
 
 /// A surviving store.
 struct Survivor {
@@ -46,7 +46,7 @@ pub(crate) fn recover(global: &Global, dirs: &[PathBuf], consent: Consent) -> Re
     let asks = consent.asks();
     if asks {
         let planned = run(dirs, false)?;
-        eprintln!("{}", render(&recovered_table(&planned)));
+        stderr_line(&render(&recovered_table(&planned)));
         let names: Vec<_> = dirs.iter().map(|dir| dir.display().to_string()).collect();
         let (mut plan, id) = (Plan::new(names.join(", ")), planned.cluster_id);
         plan.replace(
@@ -61,7 +61,7 @@ pub(crate) fn recover(global: &Global, dirs: &[PathBuf], consent: Consent) -> Re
     // A script writes only with --yes.
     let recovered = run(dirs, asks || (consent.yes && !consent.dry_run))?;
     print(global.output, &recovered, recovered_table)?;
-    eprintln!("{}", recovered.advice());
+    stderr_line(&recovered.advice());
     Ok(())
 }
 

@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::open::{OpenedStore, dir_failure, name};
 use crate::args::Format;
 use crate::output::failure::Failure;
-use crate::output::{hex, print, table};
+use crate::output::{hex, print, stderr_line, table};
 
 /// The output of `store show`.
 #[derive(Debug, Serialize)]
@@ -98,7 +98,7 @@ pub(super) fn show(format: Format, dir: &Path) -> Result<(), Failure> {
         ranges: checksums.into_iter().map(ShownRange::from).collect(),
     };
     let (store, cluster) = (identity.store, identity.cluster);
-    eprintln!("store {store} of cluster {cluster}: all rows read, all checksums valid");
+    stderr_line(&format!("store {store} of cluster {cluster}: all rows read, all checksums valid"));
     print(format, &shown, shown_table)
 }
 
