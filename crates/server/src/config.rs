@@ -20,7 +20,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use cribwork_engine::EngineOptions;
+use cribwork_engine::{DiskSpace, EngineOptions};
 use cribwork_kv::KvLimits;
 use cribwork_multiraft::MultiRaftOptions;
 use cribwork_rpc::ServerError;
@@ -49,6 +49,10 @@ const BACKGROUND_WRITES_MIN: u64 = 16 << 20;
 
 /// The smallest memtable that RocksDB uses. A smaller cache or log size almost certainly lacks its unit.
 const ENGINE_SIZE_MIN: u64 = 64 << 10;
+
+/// The commands in flight take at most the volume divided by this. They are past the check for a full disk, so the
+/// reserve must hold them, in the Raft log and as data.
+const IN_FLIGHT_DIVISOR: u64 = 100;
 
 /// The settings of a node that are not in [`Config`]. Programs build that type by literals, so it cannot gain fields.
 #[derive(Clone, Debug, Default)]
@@ -369,6 +373,17 @@ impl LimitsConfig {
             busy_backoff_ms: self.busy_backoff.as_millis() as u64,
         }
     }
+
+    /// As [`Self::options`], for a store on `disk`.
+    pub(crate) fn options_within(&self, disk: DiskSpace) -> KvLimits {
+        let mut limits = self.options();
+        if disk.capacity_bytes > 0 {
+            let message_bytes = *network_limits::LARGE_MESSAGE_BYTES.start();
+            let bytes = (disk.capacity_bytes / IN_FLIGHT_DIVISOR).max(message_bytes);
+            limits.bytes_in_flight_max = limits.bytes_in_flight_max.min(bytes as usize);
+        }
+        limits
+    }
 }
 
 /// Logging to stderr.
@@ -534,6 +549,15 @@ mod tests {
             let refusal = message(&format!("\n{line}"));
             assert!(refusal.contains("line 2") && refusal.contains(line), "{refusal}");
         }
+    }
+
+    #[test]
+    fn a_small_volume_limits_the_bytes_in_flight() {
+        let mib = |capacity_mib: u64| {
+            let disk = DiskSpace { capacity_bytes: capacity_mib << 20, available_bytes: 0 };
+            LimitsConfig::default().options_within(disk).bytes_in_flight_max >> 20
+        };
+        assert_eq!([1000, 10_000, 100_000, 0].map(mib), [16, 100, 512, 512]);
     }
 
     #[test]

@@ -83,7 +83,8 @@ impl Deletions {
         self.cleared.lock()[cf as usize].iter().any(|span| span.overlaps(range))
     }
 
-    fn add(&self, cf: Cf, start: &[u8], end: Bytes) {
+    /// Records the span from `start` to `end`.
+    pub(crate) fn add(&self, cf: Cf, start: &[u8], end: Bytes) {
         push(&mut self.spans.lock()[cf as usize], start, end);
     }
 }

@@ -9,6 +9,7 @@
 //! - `dead_rows`: whether a span can hold much deleted data.
 //! - `old_files`: rewrites files without table properties.
 //! - `pressure`: how far flushes and compactions are behind.
+//! - `space`: keeps flushes and compactions within the disk.
 //! - `statistics`: the figures behind the metrics.
 //! - `reclaim`: gradual freeing of deleted files.
 //! - `database`: the open database.
@@ -31,6 +32,7 @@ mod options;
 mod pressure;
 mod properties;
 mod reclaim;
+mod space;
 mod statistics;
 pub(crate) mod stopped;
 mod summaries;
@@ -51,6 +53,7 @@ use self::incoming::RocksIncoming;
 use self::log_check::check_logs;
 use self::old_files::OldFiles;
 use self::reclaim::Reclaimer;
+use self::space::SpaceGuard;
 use crate::api::check_keys;
 use crate::data_dir::format::DataDir;
 use crate::incoming::Incoming;
@@ -80,6 +83,7 @@ pub struct RocksEngine {
     failure: OnceLock<EngineError>,
     deletions: Deletions,
     old_files: OldFiles,
+    guard: SpaceGuard,
     incoming: Arc<RocksIncoming>,
     _reclaimer: Reclaimer,
 }
@@ -102,6 +106,8 @@ impl RocksEngine {
         for cf in Cf::DATA.into_iter().chain([Cf::Meta]) {
             alignment.install(&mut families[cf as usize]);
         }
+        let (used_bytes, disk) = (bytes_in(&dir.database()), space::volume(dir.path()));
+        let guard = SpaceGuard::new(&options, &mut families, used_bytes, disk);
         let db = DB::open_cf_descriptors(&db_options, dir.database(), options::named(&families))
             .map_err(|error| EngineError::from_rocks("open database", error))?;
         if dir.is_new() {
@@ -117,11 +123,13 @@ impl RocksEngine {
         let files =
             db.live_files().map_err(|error| EngineError::from_rocks("list files", error))?;
         let database = Arc::new(Database::new(db, dir));
+        guard.fit(&database, space::volume(database.dir.path()));
         let file_bytes = options::incoming_file_bytes(&options);
         let incoming = RocksIncoming::new(database.clone(), families, file_bytes, alignment);
         Ok(Arc::new(RocksEngine {
             deletions: Deletions::in_files(&files),
             old_files: OldFiles::among(&files),
+            guard,
             incoming: Arc::new(incoming),
             _reclaimer: Reclaimer::start(database.directory()),
             database,
@@ -176,6 +184,57 @@ impl RocksEngine {
         }
         bytes
     }
+
+    /// True if the live rows of `range` take at most `bytes_max`, uncompressed. Reads no more than that.
+    fn are_live_rows_within(
+        &self,
+        cf: Cf,
+        range: &KeyRange,
+        bytes_max: u64,
+    ) -> Result<bool, EngineError> {
+        let mut options = within(range);
+        options.fill_cache(false);
+        let mut rows = self.database.db.raw_iterator_cf_opt(&self.database.family(cf), options);
+        rows.seek_to_first();
+        let mut live = 0;
+        while let Some((key, value)) = rows.item() {
+            live += (key.len() + value.len() + RECORD_OVERHEAD_BYTES) as u64;
+            if live > bytes_max {
+                return Ok(false);
+            }
+            rows.next();
+        }
+        rows.status().map_err(|error| EngineError::from_rocks("read", error))?;
+        Ok(true)
+    }
+
+    /// Compacts `range` if the output is sure to fit into `disk`: it is no larger than the input, nor than the family's
+    /// live rows. Otherwise the range counts as deleted again, so that the store tries later.
+    fn compact_within(&self, cf: Cf, range: &KeyRange, disk: DiskSpace) -> Result<(), EngineError> {
+        self.check_failure()?;
+        if range.is_empty() {
+            return Ok(());
+        }
+        let room = self.guard.room(&self.database, disk);
+        if space::level0_compaction_bytes(&self.database, cf) > room
+            && !self.are_live_rows_within(cf, &KeyRange::all(), room)?
+        {
+            self.deletions.add(cf, &range.start, range.end.clone());
+            return Ok(());
+        }
+        let mut options = CompactOptions::default();
+        // Let automatic compactions run concurrently.
+        options.set_exclusive_manual_compaction(false);
+        let (family, end) = (self.database.family(cf), bound(&range.end));
+        self.database.db.compact_range_cf_opt(&family, Some(&range.start[..]), end, &options);
+        Ok(())
+    }
+}
+
+/// The total size of the files in `dir`.
+fn bytes_in(dir: &Path) -> u64 {
+    let files = fs::read_dir(dir).into_iter().flatten().flatten();
+    files.flat_map(|entry| entry.metadata()).map(|metadata| metadata.len()).sum()
 }
 
 /// Options for an iterator over `range`.
@@ -241,34 +300,26 @@ impl Engine for RocksEngine {
     }
 
     fn used_bytes(&self) -> u64 {
-        let files = fs::read_dir(self.database.dir.database());
-        let lengths = files.into_iter().flatten().flatten().flat_map(|entry| entry.metadata());
-        lengths.map(|metadata| metadata.len()).sum()
+        bytes_in(&self.database.directory())
     }
 
     fn disk_space(&self) -> DiskSpace {
-        let system = rustix::fs::statvfs(self.database.dir.path());
-        system.map_or(DiskSpace::default(), |system| DiskSpace {
-            capacity_bytes: system.f_blocks.saturating_mul(system.f_frsize),
-            available_bytes: system.f_bavail.saturating_mul(system.f_frsize),
-        })
+        space::volume(self.database.dir.path())
+    }
+
+    fn fit_compactions(&self) -> u64 {
+        self.guard.fit(&self.database, self.disk_space())
     }
 
     fn compact(&self, cf: Cf, range: &KeyRange) -> Result<(), EngineError> {
-        self.check_failure()?;
-        if range.is_empty() {
-            return Ok(());
-        }
-        let mut options = CompactOptions::default();
-        // Let automatic compactions run concurrently.
-        options.set_exclusive_manual_compaction(false);
-        let (family, end) = (self.database.family(cf), bound(&range.end));
-        self.database.db.compact_range_cf_opt(&family, Some(&range.start[..]), end, &options);
-        Ok(())
+        self.compact_within(cf, range, self.disk_space())
     }
 
     fn rewrite_old_file(&self) -> Result<Option<KeyRange>, EngineError> {
         self.check_failure()?;
+        if self.guard.is_any_paused() {
+            return Ok(None);
+        }
         Ok(self.old_files.rewrite_one(&self.database))
     }
 
@@ -289,20 +340,7 @@ impl Engine for RocksEngine {
         {
             return Ok(false);
         }
-        let mut options = within(range);
-        options.fill_cache(false);
-        let mut rows = self.database.db.raw_iterator_cf_opt(&self.database.family(cf), options);
-        rows.seek_to_first();
-        let mut live = 0;
-        while let Some((key, value)) = rows.item() {
-            live += (key.len() + value.len() + RECORD_OVERHEAD_BYTES) as u64;
-            if live > live_max {
-                return Ok(false);
-            }
-            rows.next();
-        }
-        rows.status().map_err(|error| EngineError::from_rocks("read", error))?;
-        Ok(true)
+        self.are_live_rows_within(cf, range, live_max)
     }
 
     fn write_pressure(&self) -> f64 {

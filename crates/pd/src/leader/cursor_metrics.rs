@@ -5,18 +5,20 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use parking_lot::Mutex;
+use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 type ByCursor = Family<[(&'static str, String); 1], Gauge<f64, AtomicU64>>;
 
-/// One series of each metric per cursor.
+/// One series of each gauge per cursor.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CursorMetrics {
     lag: ByCursor,
     max_lag: ByCursor,
     expired: ByCursor,
+    pub(super) evictions: Counter,
     names: Arc<Mutex<BTreeSet<String>>>,
 }
 
@@ -28,6 +30,8 @@ impl CursorMetrics {
         registry.register("cribwork_cursor_max_lag_seconds", help, self.max_lag.clone());
         let help = "1 once the GC safe point has passed the cursor";
         registry.register("cribwork_cursor_expired", help, self.expired.clone());
+        let help = "Cursors that were made to expire because a disk was nearly full";
+        registry.register("cribwork_cursor_evictions", help, self.evictions.clone());
     }
 
     /// Replaces all series. Each cursor comes with its lag and its limit in milliseconds, and whether it has expired.

@@ -2,6 +2,7 @@
 //!
 //! A cursor holds the safe point only while its lag is within its limit, because a hold keeps garbage in the whole
 //! cluster. It has *expired* once the safe point has passed it. Both follow from the row, so expiry writes nothing.
+//! While a disk is nearly full, the safe point also passes cursors within their limit (`cursor_eviction`).
 //!
 //! A restore from another cluster expires the cursors of its keys that were opened before it. From then on, and after a
 //! recovery, a missing cursor may be a lost one, so it is created only by a reset or at a later position.

@@ -84,6 +84,23 @@ fn due_target(state: &mut LeaderState, life_time_ms: u64, now_ms: u64) -> Option
     (raised(state, to, now_ms).get() > state.safe_point).then_some(to)
 }
 
+/// The oldest cursor's timestamp, if only the cursors there keep the safe point from passing it.
+pub(super) fn blocking_cursor_ts(
+    state: &LeaderState,
+    life_time_ms: u64,
+    now_ms: u64,
+) -> Option<Timestamp> {
+    let ts = state.cursor_hold(now_ms)?;
+    let mut services = state.services.iter().filter(|point| point.expires_ms > now_ms);
+    let is_blocking = life_time_ms > 0
+        && ts.physical_ms() < kept_from_ms(state, life_time_ms, now_ms)
+        && ts < state.tso.floor().prev()
+        && state.outage_ms(now_ms).is_none()
+        && (services.all(|point| point.safe_point > ts.get())
+            || mutant!("eviction-passes-service"));
+    is_blocking.then_some(ts)
+}
+
 impl PlacementDriver {
     /// Advances the safe point with time, and checks how far the ranges have resolved their locks and been swept.
     pub(super) async fn advance_gc(&self) {
@@ -92,6 +109,9 @@ impl PlacementDriver {
             false
         });
         let (now, now_ms) = (self.parts().runtime.now(), self.time_ms());
+        if serves && let Err(error) = self.evict_oldest_cursor().await {
+            tracing::debug!(%error, "cannot evict a cursor yet");
+        }
         let due = self.with_state(|state| {
             state.resolved.advance(state.directory.map());
             state.swept.advance(state.directory.map());

@@ -89,7 +89,18 @@ pub(crate) async fn open(
     runtime: &dyn Runtime,
 ) -> Result<Arc<dyn Engine>, ServerError> {
     let dir = &config.data_dir;
-    let open = || RocksEngine::open(dir, engine_options(config, open_files_max()));
+    let wanted = engine_options(config, open_files_max());
+    let options = wanted.clone().within_volume_of(dir);
+    if options != wanted {
+        tracing::info!(
+            data_memtable = options.data_memtable_bytes,
+            raft_memtable = options.raft_memtable_bytes,
+            memtables_max = options.memtables_bytes_max,
+            wal_max = options.wal_bytes_max,
+            "the volume is small: using smaller memtables and a smaller write-ahead log"
+        );
+    }
+    let open = || RocksEngine::open(dir, options.clone());
     let noted = noted_damage(dir)?;
     if !config.rebuild_damaged {
         if let Some(why) = noted {

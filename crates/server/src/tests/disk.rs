@@ -1,7 +1,7 @@
 //! A node whose disk fills up and is then freed.
 
 use cribwork_engine::testing::HookedEngine;
-use cribwork_engine::{DiskSpace, MemoryEngine};
+use cribwork_engine::{DiskSpace, EngineOptions, MemoryEngine, RocksEngine};
 use cribwork_proto::errorpb;
 use cribwork_proto::kvrpcpb::{Context, RawDeleteRequest, RawGetRequest, RawPutRequest};
 use cribwork_proto::tikvpb::batch_commands_request::request::Cmd;
@@ -70,5 +70,22 @@ fn a_disk_that_fills_up_stops_new_data_and_nothing_else() {
 
     disk.set_disk_space(space(2 << 30));
     wait_until_blocking("there is room again", || put(&node).is_none());
+    node.shutdown();
+}
+
+#[test]
+fn new_data_is_refused_above_the_reserve_if_the_engine_needs_the_space() {
+    let (dir, store) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let disk = HookedEngine::new(RocksEngine::open(store.path(), EngineOptions::small()).unwrap());
+    disk.set_disk_space(space(50 << 30));
+    let node = TestNode::start_over(&config(dir.path()), disk.clone());
+    node.init(1).unwrap();
+    node.wait_ready();
+    assert_eq!(put(&node), None);
+
+    // The reserve of this disk is 8 MiB.
+    disk.set_disk_space(DiskSpace { capacity_bytes: 32 << 20, available_bytes: 16 << 20 });
+    let refused = || put(&node).and_then(|error| error.disk_full).is_some();
+    wait_until_blocking("new data is refused", refused);
     node.shutdown();
 }

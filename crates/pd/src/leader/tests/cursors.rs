@@ -1,5 +1,8 @@
 //! Named cursors.
 
+use std::time::Duration;
+
+use cribwork_proto::cribwork::admin::HeartbeatRequest;
 use cribwork_proto::cribwork::feed::{CommitRequest, Cursor, OpenRequest};
 use cribwork_rpc::ServerError;
 use cribwork_types::feed::{FENCED_CODE, NO_CURSOR_CODE, Position, TOO_OLD_CODE, UNSUPPORTED_CODE};
@@ -7,6 +10,7 @@ use cribwork_types::{FeatureLevel, KeyRange, Timestamp};
 use tonic::Code;
 
 use super::harness::TestNode;
+use crate::leader::state::LeaderState;
 
 pub(super) fn upgraded() -> TestNode {
     let node = TestNode::paused(1, 1);
@@ -103,7 +107,7 @@ fn a_change_applies_only_to_the_cursor_that_was_checked() {
 fn a_cursor_holds_the_safe_point_only_within_its_lag_limit() {
     let node = upgraded();
     let at = now(&node);
-    node.run_for(std::time::Duration::from_secs(5));
+    node.run_for(Duration::from_secs(5));
     let raise = || node.wait(node.driver.raise_safe_point(now(&node).get())).unwrap();
     open(&node, OpenRequest { after: Some(Position::at(at).into()), ..named("a") }).unwrap();
     assert_eq!(raise(), at.get(), "the GC safe point passed a cursor");
@@ -113,4 +117,53 @@ fn a_cursor_holds_the_safe_point_only_within_its_lag_limit() {
     assert!(node.wait(node.driver.list_cursors()).unwrap()[0].expired);
     assert_eq!(code(open(&node, named("a"))), TOO_OLD_CODE);
     assert!(!open(&node, OpenRequest { reset: true, ..named("a") }).unwrap().expired);
+}
+
+/// A cluster with a GC life time of 10 s, and the cursors `a` and, a second later, `b`.
+fn with_two_cursors() -> TestNode {
+    let node = upgraded();
+    let set = |state: &mut LeaderState| {
+        state.settings = state.settings.with("gc_life_time", "10s").unwrap();
+    };
+    node.driver.with_state(set).unwrap();
+    for name in ["a", "b"] {
+        open(&node, named(name)).unwrap();
+        node.run_with_heartbeats(1);
+    }
+    node
+}
+
+/// Runs for `seconds`, in which store 2 is short of disk space. Returns whether each cursor has expired.
+fn expired_after_low_disk(node: &TestNode, seconds: u64) -> Vec<bool> {
+    for _ in 0..seconds {
+        for store in 1..=3 {
+            let usual = node.heartbeat_request(store, &[]);
+            let request = HeartbeatRequest { full: true, disk_low: store == 2, ..usual };
+            node.wait(node.driver.heartbeat(request)).unwrap();
+        }
+        node.run_for(Duration::from_secs(1));
+    }
+    node.wait(node.driver.list_cursors()).unwrap().iter().map(|cursor| cursor.expired).collect()
+}
+
+#[test]
+fn a_lasting_lack_of_disk_space_evicts_the_oldest_cursor_first() {
+    let node = with_two_cursors();
+    for _ in 0..2 {
+        node.run_with_heartbeats(15);
+        assert_eq!(expired_after_low_disk(&node, 8), [false, false], "it was brief");
+    }
+    assert_eq!(expired_after_low_disk(&node, 30), [true, false]);
+    assert_eq!(code(open(&node, named("a"))), TOO_OLD_CODE);
+    assert_eq!(expired_after_low_disk(&node, 40), [true, true]);
+    assert_eq!(node.driver.parts().metrics.cursors.evictions.get(), 2);
+}
+
+#[test]
+fn no_cursor_is_evicted_while_a_service_needs_its_history_too() {
+    let node = with_two_cursors();
+    let safe_point = node.driver.gc_status().unwrap().holds[0].ts;
+    node.wait(node.driver.service_safe_point("scan".into(), 3600, safe_point)).unwrap();
+    let expired = expired_after_low_disk(&node, 30);
+    assert_eq!(expired, [false, false], "the GC safe point passed a service safe point");
 }

@@ -2,7 +2,7 @@
 //! row, and RocksDB does not compact key spans that receive no writes.
 //!
 //! Two things trigger a compaction: many deleted rows in a range, which slow down scans, and deleted values that take a
-//! large share of its space ([`space`](super::space)).
+//! large share of its space ([`space`](super::space)). While the disk is full, any deleted value does.
 //!
 //! The same thread rewrites the table files of older releases, once. They have no properties, so every sweep, increment
 //! and feed would have to scan them.
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_engine::{Engine, EngineError};
-use cribwork_multiraft::{MultiRaft, Replica};
+use cribwork_multiraft::{DiskUsage, MultiRaft, Replica};
 use cribwork_types::{Cf, KeyRange, RangeId, Runtime, namespace};
 use tokio_util::sync::CancellationToken;
 
@@ -22,6 +22,8 @@ use crate::workers::range_sizes::RangeSizes;
 
 /// Interval between checks.
 const PERIOD: Duration = Duration::from_secs(5);
+/// The same while the disk is full.
+const FULL_PERIOD: Duration = Duration::from_secs(1);
 /// Rows deleted in a range before it is worth a compaction.
 const ROWS_MIN: u64 = 16_384;
 /// Deletions count as finished this long after the last one. A busy machine may stall a sweep for seconds, and rows
@@ -43,6 +45,8 @@ const ROUND_MAX: Duration = Duration::from_secs(10);
 const REWRITE_SPACE_MIN: u64 = 4 << 30;
 /// Minimum interval between compactions of the logs.
 const LOGS_INTERVAL_MIN: Duration = Duration::from_secs(60);
+/// The same while the disk is full.
+const FULL_LOGS_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
 /// The deletions in one local range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -89,11 +93,14 @@ impl Compaction {
 
     async fn work(&self) {
         let (mut deletions, mut unchecked) = (BTreeMap::new(), Unchecked::default());
-        // Whether user data was compacted since the logs last were, and the earliest time for the next compaction of
-        // the logs.
-        let (mut logs_due, mut logs_at) = (false, Duration::ZERO);
+        // Whether the logs may hold garbage, and when they were last compacted.
+        let (mut logs_due, mut logs_at) = (false, None::<Duration>);
         loop {
-            self.runtime.sleep(PERIOD).await;
+            self.runtime.sleep(if unchecked.is_urgent { FULL_PERIOD } else { PERIOD }).await;
+            let is_full = self.multi.own_disk_usage() != DiskUsage::Enough;
+            // Once writes have stopped, nothing else would free the logs.
+            logs_due |= is_full && !unchecked.is_urgent;
+            unchecked.is_urgent = is_full;
             for replica in self.due(&mut deletions) {
                 let span = replica.descriptor().span.clone();
                 self.paced(|| self.compact(namespace::data_spans(&span))).await;
@@ -106,7 +113,7 @@ impl Compaction {
                     let size = |cf, span: &KeyRange| self.engine.approximate_size_bytes(cf, span);
                     let group = unchecked.take_due(begun, size);
                     any_due = group.is_some();
-                    group.map_or(Ok(false), |group| self.reclaim(&group))
+                    group.map_or(Ok(false), |group| self.reclaim(&group, is_full))
                 };
                 logs_due |= self.paced(reclaim).await;
             }
@@ -114,8 +121,9 @@ impl Compaction {
             while any_left && self.runtime.now() < begun + ROUND_MAX {
                 any_left = self.paced(|| self.rewrite_old_file()).await;
             }
-            if logs_due && self.runtime.now() >= logs_at {
-                (logs_due, logs_at) = (false, self.runtime.now() + LOGS_INTERVAL_MIN);
+            let interval = if is_full { FULL_LOGS_INTERVAL_MIN } else { LOGS_INTERVAL_MIN };
+            if logs_due && logs_at.is_none_or(|at| self.runtime.now() >= at + interval) {
+                (logs_due, logs_at) = (false, Some(self.runtime.now()));
                 self.paced(|| self.shrink_logs()).await;
             }
         }
@@ -134,7 +142,10 @@ impl Compaction {
     }
 
     /// Compacts the whole group if it holds enough garbage, or else each part that does. True if it compacted.
-    fn reclaim(&self, group: &Group) -> Result<bool, EngineError> {
+    fn reclaim(&self, group: &Group, is_full: bool) -> Result<bool, EngineError> {
+        if is_full {
+            return self.compact([(group.cf, group.span.clone())]);
+        }
         let reclaim = |span: &KeyRange| match self.engine.is_worth_compacting(group.cf, span)? {
             true => self.compact([(group.cf, span.clone())]),
             false => Ok(false),

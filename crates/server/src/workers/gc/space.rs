@@ -14,6 +14,8 @@ use cribwork_types::{Cf, KeyRange};
 const QUIET: Duration = Duration::from_secs(10);
 /// If deletions go on, it is checked this long after the first one.
 const WAIT_MAX: Duration = Duration::from_secs(300);
+/// Both times are divided by this while the disk is full, because writes are waiting for the space.
+const URGENT_DIVISOR: u32 = 10;
 /// A part below this size can be a quarter garbage and still miss the 1 MiB that a compaction needs, so it is
 /// checked together with its small neighbours.
 const SMALL_BYTES: u64 = 4 << 20;
@@ -28,6 +30,8 @@ pub(super) struct Unchecked {
     parts: BTreeMap<(Cf, Bytes), Part>,
     /// Whether the last group was chosen for having the latest deletion.
     took_latest: bool,
+    /// Whether the disk is full.
+    pub(super) is_urgent: bool,
 }
 
 /// Adjacent parts of one family that are checked together.
@@ -46,8 +50,9 @@ struct Part {
 }
 
 impl Part {
-    fn is_due(&self, now: Duration) -> bool {
-        now >= self.last + QUIET || now >= self.first + WAIT_MAX
+    fn is_due(&self, now: Duration, is_urgent: bool) -> bool {
+        let divisor = if is_urgent { URGENT_DIVISOR } else { 1 };
+        now >= self.last + QUIET / divisor || now >= self.first + WAIT_MAX / divisor
     }
 }
 
@@ -95,7 +100,7 @@ impl Unchecked {
         now: Duration,
         size: impl Fn(Cf, &KeyRange) -> u64,
     ) -> Option<Group> {
-        let due = self.parts.iter().filter(|(_, part)| part.is_due(now));
+        let due = self.parts.iter().filter(|(_, part)| part.is_due(now, self.is_urgent));
         let ((cf, start), part) = match self.took_latest {
             true => due.min_by_key(|(_, part)| part.last),
             false => due.min_by_key(|(_, part)| Reverse(part.last)),
@@ -111,7 +116,7 @@ impl Unchecked {
                 && bytes < GROUP_BYTES_MAX
                 && group.parts.len() < GROUP_PARTS_MAX
                 && let Some((start, part)) = side(self, &group)
-                && part.is_due(now)
+                && part.is_due(now, self.is_urgent)
             {
                 let span = KeyRange { start: start.clone(), end: part.end.clone() };
                 let more = size(cf, &span);
@@ -201,6 +206,16 @@ mod tests {
         let parts = [span("b", "d"), span("f", "m"), span("m", "p"), span("p", "")];
         assert_eq!(all_due(&mut unchecked, at(10)), parts.map(|part| (Cf::Raw, part)));
         assert_eq!(all_due(&mut unchecked, at(999)), []);
+    }
+
+    #[test]
+    fn a_full_disk_shortens_the_wait() {
+        let mut unchecked = Unchecked::default();
+        let starts = part_starts([span("a", "z")].into_iter());
+        unchecked.note(Cf::Raw, &[span("b", "c")], &starts, at(0));
+        assert_eq!(all_due(&mut unchecked, at(1)), []);
+        unchecked.is_urgent = true;
+        assert_eq!(all_due(&mut unchecked, at(1)), [(Cf::Raw, span("a", "z"))]);
     }
 
     #[test]
