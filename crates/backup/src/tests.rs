@@ -10,6 +10,7 @@ mod namespaces;
 mod node;
 mod records;
 mod resumption;
+mod slow_link;
 
 use std::num::NonZeroUsize;
 use std::path::Path;

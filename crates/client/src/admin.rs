@@ -12,12 +12,16 @@ use parking_lot::Mutex;
 use crate::channel::endpoints::{Survey, is_tls_code};
 use crate::channel::{AdminChannel, ChannelError, Connector};
 use crate::routing::backoff::Backoff;
+use crate::routing::call::grown;
 use crate::routing::request::Effect;
 use crate::validate::checked_key;
 use crate::{ClientError, ClientOptions, GrpcConnector, Probed};
 
 /// Ranges in one page.
 const PAGE: u32 = 1024;
+/// How long a read waits for one endpoint before it tries the next. A node retries for up to three seconds while it
+/// finds no placement leader.
+const READ_TIMEOUT: Duration = Duration::from_secs(4);
 /// The name of the call that initialises a cluster.
 const INIT: &str = "init";
 
@@ -431,7 +435,7 @@ impl AdminClient {
         let deadline = self.call_deadline();
         let mut backoff = Backoff::default();
         let (mut lost, mut why) = (false, "no endpoint responded".to_owned());
-        loop {
+        for round in 0..u32::MAX {
             let endpoints = self.endpoints(deadline).await;
             let mut endpoints =
                 endpoints.map_err(|error| ClientError::from_channel(what, error))?;
@@ -444,7 +448,8 @@ impl AdminClient {
                 if self.runtime.now() >= deadline {
                     break;
                 }
-                let error = match self.call_one(endpoint, deadline, &call).await {
+                let until = self.attempt_deadline(effect, round).min(deadline);
+                let error = match self.call_one(endpoint, until, &call).await {
                     Ok(response) => {
                         self.preferred.lock().clone_from(endpoint);
                         return Ok(response);
@@ -491,6 +496,14 @@ impl AdminClient {
     fn call_deadline(&self) -> Duration {
         let own = self.runtime.now().saturating_add(self.options.timeout);
         self.deadline.map_or(own, |deadline| deadline.min(own))
+    }
+
+    /// Returns when to leave an endpoint that does not respond. A change may take long, and is not sent elsewhere.
+    fn attempt_deadline(&self, effect: Effect, round: u32) -> Duration {
+        match effect == Effect::Read && self.options.endpoints.len() > 1 {
+            true => self.runtime.now().saturating_add(grown(READ_TIMEOUT, round)),
+            false => Duration::MAX,
+        }
     }
 
     /// Returns the endpoints, known members first. Probes all of them until one is a known member.

@@ -297,7 +297,7 @@ impl CodedError for ClientError {
         match self {
             ClientError::Connect { .. } => "check the endpoints and that the nodes are running",
             ClientError::Timeout { .. } => {
-                "a range may have lost its quorum: check `cribwork status`, or increase the timeout"
+                "run `cribwork health` to find the cause, or increase the timeout"
             }
             ClientError::Unknown { .. } => {
                 "the write may or may not have taken effect: read before writing it again"

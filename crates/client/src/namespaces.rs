@@ -51,7 +51,9 @@ impl Client {
         let connect: Connect<Arc<dyn NamespaceChannel>> = |connector, address| {
             Box::pin(async move { connector.connect_namespaces(&address).await })
         };
-        let nodes = Failover::with(self.core().clone(), ATTEMPT_TIMEOUT, connect);
+        let nodes = Failover::with(self.core().clone(), ATTEMPT_TIMEOUT, connect, |node| {
+            node.received_bytes()
+        });
         NamespaceClient { nodes: Mutex::new(nodes) }
     }
 }

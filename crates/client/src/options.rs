@@ -8,10 +8,11 @@ pub struct ClientOptions {
     /// gRPC addresses (`host:port`) of one or more nodes of the cluster.
     pub endpoints: Vec<String>,
     /// Timeout of one call, including retries. Committing a transaction is one call: tens of megabytes may need more
-    /// than the default.
+    /// than the default. Time that a request spends behind data on a slow link does not count.
     pub timeout: Duration,
     /// Timeout of one request to one store. After it, the client treats the store as failed and tries another replica.
-    /// Requests that are safe to retry move on after 0.6 s if the store does not respond to a health probe either.
+    /// Requests that are safe to retry move on after 0.6 s if the store sends nothing at all. Once two attempts of a
+    /// call have timed out, each further one gets twice as long. Time behind data on a slow link does not count.
     pub attempt_timeout: Duration,
     /// Timeout for opening one connection. Capped by `timeout`.
     pub connect_timeout: Duration,

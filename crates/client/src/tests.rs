@@ -18,6 +18,7 @@ mod raw;
 mod records;
 mod retries;
 mod serializable;
+mod stalls;
 mod transact;
 mod tso;
 mod txn;

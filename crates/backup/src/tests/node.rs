@@ -21,10 +21,17 @@ use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
 use tonic::transport::{Channel, Endpoint, Uri};
 
+use super::slow_link::Link;
+
 const ADDRESS: &str = "127.0.0.1:20160";
 
 /// Starts and initialises a node with one range, and connects to it.
 pub(super) async fn start() -> (RunningNode, Client) {
+    start_behind(None).await
+}
+
+/// As [`start`]. The client's connections pass through `link`, if there is one.
+pub(super) async fn start_behind(link: Option<Arc<Link>>) -> (RunningNode, Client) {
     let uptime = Duration::from_secs(1);
     let runtime = TestRuntime::with_options(TestRuntimeOptions { uptime, ..Default::default() });
     let pipes = Arc::new(Pipes::default());
@@ -39,7 +46,7 @@ pub(super) async fn start() -> (RunningNode, Client) {
     let options = ClientOptions::new([ADDRESS]);
     let grpc =
         GrpcConnector::new(runtime.clone(), options.connect_timeout, options.attempt_timeout);
-    let grpc = Arc::new(grpc.with_dial(pipes));
+    let grpc = Arc::new(grpc.with_dial(Arc::new(Pipes { link, ..Pipes::clone(&pipes) })));
     let admin = AdminClient::with_connector(options.clone(), grpc.clone(), runtime.clone());
     admin.init(1).await.unwrap();
     let client = Client::connect_with(options, grpc, runtime).await.unwrap();
@@ -49,13 +56,17 @@ pub(super) async fn start() -> (RunningNode, Client) {
 
 /// Connections in memory, to the listener of each port.
 #[derive(Clone, Default)]
-struct Pipes(Arc<Mutex<HashMap<u16, mpsc::Sender<DuplexStream>>>>);
+struct Pipes {
+    listeners: Arc<Mutex<HashMap<u16, mpsc::Sender<DuplexStream>>>>,
+    link: Option<Arc<Link>>,
+}
 
 impl Dial for Pipes {
     fn dial(&self, endpoint: Endpoint) -> BoxFuture<Result<Channel, tonic::transport::Error>> {
-        let listeners = self.0.clone();
+        let Self { listeners, link } = self.clone();
         let connect = tower::service_fn(move |uri: Uri| {
-            let (near, far) = tokio::io::duplex(1 << 16);
+            let (near, far) =
+                link.as_ref().map_or_else(|| tokio::io::duplex(1 << 16), Link::connect);
             let sent = listeners.lock()[&uri.port_u16().unwrap()].try_send(far);
             ready(sent.map(|()| TokioIo::new(near)).map_err(io::Error::other))
         });
@@ -74,7 +85,7 @@ impl Network for Pipes {
     fn listen(&self, address: &str) -> BoxFuture<io::Result<Box<dyn Listener>>> {
         let (backlog, connections) = mpsc::channel(64);
         let port = Port { address: address.parse().unwrap(), connections };
-        self.0.lock().insert(port.address.port(), backlog);
+        self.listeners.lock().insert(port.address.port(), backlog);
         Box::pin(ready(Ok(Box::new(port) as Box<dyn Listener>)))
     }
 

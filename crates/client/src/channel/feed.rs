@@ -14,6 +14,12 @@ pub type FollowStream = BoxStream<'static, Result<feed::FollowResponse, ChannelE
 #[async_trait]
 #[allow(clippy::missing_errors_doc, reason = "stated once, on the trait")]
 pub trait FeedChannel: Send + Sync + 'static {
+    /// The bytes of responses so far, including incomplete ones; 0 if the channel does not count them.
+    #[doc(hidden)]
+    fn received_bytes(&self) -> u64 {
+        0
+    }
+
     /// Opens a feed.
     async fn follow(&self, request: feed::FollowRequest) -> Result<FollowStream, ChannelError>;
 

@@ -6,7 +6,7 @@
 //! * `keyspace/`: channels that work inside one keyspace.
 //! * `region`: converts the regions that servers send.
 //! * `endpoints`: checks that all endpoints belong to one cluster.
-//! * `health_probe`: tells a slow response from an unresponsive server.
+//! * `health_probe`: tells a slow response from an unresponsive server, and both from a slow link.
 //! * `grpc/`: the gRPC implementation of the traits.
 
 pub(crate) mod endpoints;

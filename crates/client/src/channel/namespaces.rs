@@ -14,6 +14,12 @@ pub(crate) const NO_REVISION: &str = "CW-NAMESPACE-REVISION";
 #[async_trait]
 #[allow(clippy::missing_errors_doc, reason = "stated once, on the trait")]
 pub trait NamespaceChannel: Send + Sync + 'static {
+    /// The bytes of responses so far, including incomplete ones; 0 if the channel does not count them.
+    #[doc(hidden)]
+    fn received_bytes(&self) -> u64 {
+        0
+    }
+
     /// Lists the namespaces.
     async fn list(&self) -> Result<wire::ListResponse, ChannelError>;
 

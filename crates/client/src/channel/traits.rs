@@ -134,6 +134,12 @@ pub enum UnaryResponse {
 /// A channel to one store.
 #[async_trait]
 pub trait StoreChannel: Send + Sync + 'static {
+    /// The bytes of responses so far, including incomplete ones; 0 if the channel does not count them.
+    #[doc(hidden)]
+    fn received_bytes(&self) -> u64 {
+        0
+    }
+
     /// Sends one command and returns the response of the same name.
     ///
     /// # Errors

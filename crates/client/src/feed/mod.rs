@@ -15,6 +15,7 @@
 //! ```
 //!
 //! * `nodes`: the nodes that serve the requests.
+//! * `silence`: how long a feed waits for a node that sends nothing.
 //! * `stream`: [`Feed`], which resumes at another node after a failure.
 //! * `cursor`: [`Cursor`], a position that the cluster stores.
 //! * `backups`: the cluster's records of backups.
@@ -22,6 +23,7 @@
 mod backups;
 mod cursor;
 mod nodes;
+mod silence;
 mod stream;
 
 use cribwork_proto::cribwork::feed as wire;

@@ -1,15 +1,17 @@
 //! [`Feed`]: a stream of changes that survives the failure of the node that serves it.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use cribwork_proto::cribwork::feed as wire;
 use cribwork_types::feed::{DESTROYED_CODE, Position};
-use cribwork_types::{ClusterId, KeyRange, Timestamp, mutant};
+use cribwork_types::{ClusterId, KeyRange, RuntimeExt, Timestamp, mutant};
 use futures_util::{Stream, StreamExt, stream};
 
 use super::nodes::Nodes;
+use super::silence::Silence;
 use super::wire_spans;
-use crate::channel::{ChannelError, FOREIGN_POSITION, FollowStream};
+use crate::channel::{ChannelError, FOREIGN_POSITION, FeedChannel, FollowStream};
 use crate::routing::call::{Call, RetryDelay, RetryReason};
 use crate::routing::request::Effect;
 use crate::{Bytes, Client, ClientError};
@@ -81,9 +83,27 @@ pub struct Feed {
     position: Position,
     /// The rest of the last response.
     pending: VecDeque<FeedEvent>,
-    stream: Option<FollowStream>,
+    source: Option<Source>,
+    silence: Silence,
     /// The backoff and deadline since the first failure after the last event.
     outage: Option<Call>,
+}
+
+/// An open stream, and the node that serves it.
+struct Source {
+    node: Arc<dyn FeedChannel>,
+    stream: FollowStream,
+}
+
+impl Source {
+    /// Opens a stream at the current node, or at a later one if that fails.
+    async fn open(nodes: &mut Nodes, request: wire::FollowRequest) -> Result<Self, ClientError> {
+        let opened = nodes.call(WHAT, Effect::Read, request, |node, request| async move {
+            let stream = node.follow(request).await?;
+            Ok(Source { node, stream })
+        });
+        opened.await
+    }
 }
 
 impl Client {
@@ -160,13 +180,14 @@ impl Client {
             },
             position: Position::at(Timestamp::ZERO),
             pending: VecDeque::new(),
-            stream: None,
+            source: None,
+            silence: Silence::default(),
             outage: None,
         };
         match options.after {
             Some(after) => {
                 feed.position = after;
-                feed.stream = Some(feed.resume().await?);
+                feed.resume().await?;
             }
             None => feed.start_now().await?,
         }
@@ -186,7 +207,8 @@ impl Feed {
         &self.position
     }
 
-    /// Waits for the next event. If the node fails, the feed resumes at another one. Cancelling this call loses nothing.
+    /// Waits for the next event. If the node fails or stays silent, the feed resumes at another one. Cancelling this
+    /// call loses nothing.
     ///
     /// # Errors
     /// [`ClientError::Timeout`] if no node could serve the feed within the client's timeout; the next call tries again.
@@ -197,18 +219,46 @@ impl Feed {
                 self.advance(&event);
                 return Ok(event);
             }
-            let received = match &mut self.stream {
-                Some(stream) => stream.next().await,
-                None => {
-                    self.stream = Some(self.resume().await?);
-                    continue;
-                }
-            };
-            match received.unwrap_or_else(|| Err(ended())) {
-                Ok(response) => self.queue(response),
-                Err(error) => self.recover(error).await?,
+            if self.source.is_none() {
+                self.resume().await?;
+            }
+            match self.receive().await {
+                Some(Ok(response)) => self.queue(response),
+                Some(Err(error)) => self.recover(error).await?,
+                None => {}
             }
         }
+    }
+
+    /// Waits for the next response; `None` if there is none yet. After a long silence, it opens a stream at another
+    /// node. It keeps the old stream until that has succeeded, because the cause may be an outage of the whole cluster.
+    async fn receive(&mut self) -> Option<Result<wire::FollowResponse, ChannelError>> {
+        let runtime = self.nodes.core.runtime.clone();
+        let Source { node, stream } = self.source.as_mut()?;
+        let received = node.received_bytes();
+        let left = self.silence.left(&*runtime, self.position.ts, received);
+        let waited = runtime.timeout(left, stream.next()).await;
+        let (response, replacement) = match waited {
+            Ok(response) => (Some(response), None),
+            Err(_) if node.received_bytes() != received => return None,
+            Err(_) => {
+                let (nodes, request) = (&mut self.nodes, resumed(&self.request, &self.position));
+                let replacing = Box::pin(async move {
+                    nodes.fail_over().await;
+                    Source::open(nodes, request).await
+                });
+                tokio::select! {
+                    biased;
+                    response = stream.next() => (Some(response), None),
+                    opened = replacing => (None, opened.ok()),
+                }
+            }
+        };
+        self.silence.end(runtime.now());
+        if replacement.is_some() {
+            self.source = replacement;
+        }
+        response.map(|response| response.unwrap_or_else(|| Err(ended())))
     }
 
     /// The results of [`Self::next`], as a stream that never ends.
@@ -241,29 +291,22 @@ impl Feed {
             self.nodes.call(WHAT, Effect::Read, self.request.clone(), |node, request| async move {
                 let mut stream = node.follow(request).await?;
                 let first = stream.next().await.unwrap_or_else(|| Err(ended()))?;
-                Ok((Timestamp(first.checkpoint), stream))
+                Ok((Timestamp(first.checkpoint), Source { node, stream }))
             });
-        let (start, stream) = opened.await?;
-        (self.position, self.stream) = (Position::at(start), Some(stream));
+        let (start, source) = opened.await?;
+        (self.position, self.source) = (Position::at(start), Some(source));
         Ok(())
     }
 
-    async fn resume(&mut self) -> Result<FollowStream, ClientError> {
-        let after = Some(self.position.clone().into());
-        let request = wire::FollowRequest { after, ..self.request.clone() };
-        self.nodes
-            .call(
-                WHAT,
-                Effect::Read,
-                request,
-                |node, request| async move { node.follow(request).await },
-            )
-            .await
+    async fn resume(&mut self) -> Result<(), ClientError> {
+        let request = resumed(&self.request, &self.position);
+        self.source = Some(Source::open(&mut self.nodes, request).await?);
+        Ok(())
     }
 
     /// Drops the failed stream, and pauses before the next attempt.
     async fn recover(&mut self, error: ChannelError) -> Result<(), ClientError> {
-        self.stream = None;
+        self.source = None;
         if let ChannelError::Refused { retryable: false, .. } = error {
             return Err(ClientError::from_channel(WHAT, error));
         }
@@ -276,6 +319,11 @@ impl Feed {
     }
 }
 
+/// `request`, for the changes after `position`.
+fn resumed(request: &wire::FollowRequest, position: &Position) -> wire::FollowRequest {
+    wire::FollowRequest { after: Some(position.clone().into()), ..request.clone() }
+}
+
 fn ended() -> ChannelError {
     ChannelError::Unknown("the node ended the stream".to_owned())
 }
@@ -284,17 +332,97 @@ fn ended() -> ChannelError {
 mod tests {
     use std::time::Duration;
 
+    use async_trait::async_trait;
+    use cribwork_types::Runtime;
+
     use super::*;
-    use crate::routing::nodes::Failover;
+    use crate::feed::silence::SILENCE_MIN;
+    use crate::routing::nodes::{Connect, Failover};
     use crate::testing::{Cluster, bytes};
+
+    /// A node whose feed has one checkpoint, just after the position. At the endpoint, it has none.
+    struct Node(String);
+
+    fn unused<T>() -> Result<T, ChannelError> {
+        Err(ChannelError::refused("not here"))
+    }
+
+    #[async_trait]
+    impl FeedChannel for Node {
+        async fn follow(&self, request: wire::FollowRequest) -> Result<FollowStream, ChannelError> {
+            let checkpoint = Position::from(request.after.unwrap()).ts.get() + 1;
+            let response = wire::FollowResponse { checkpoint, ..Default::default() };
+            Ok(stream::iter((self.0 != "fake").then_some(Ok(response)))
+                .chain(stream::pending())
+                .boxed())
+        }
+
+        async fn status(
+            &self,
+            _: wire::StatusRequest,
+        ) -> Result<wire::StatusResponse, ChannelError> {
+            unused()
+        }
+
+        async fn open_cursor(&self, _: wire::OpenRequest) -> Result<wire::Cursor, ChannelError> {
+            unused()
+        }
+
+        async fn commit_cursor(
+            &self,
+            _: wire::CommitRequest,
+        ) -> Result<wire::Cursor, ChannelError> {
+            unused()
+        }
+
+        async fn cursors(&self) -> Result<wire::ListResponse, ChannelError> {
+            unused()
+        }
+
+        async fn delete_cursor(
+            &self,
+            _: wire::DeleteRequest,
+        ) -> Result<wire::DeleteResponse, ChannelError> {
+            unused()
+        }
+    }
+
+    /// A feed that has no stream yet.
+    fn feed_at(client: &Client, position: Timestamp) -> Feed {
+        let connect: Connect<Arc<dyn FeedChannel>> =
+            |_, address| Box::pin(async { Ok(Arc::new(Node(address)) as Arc<dyn FeedChannel>) });
+        Feed {
+            nodes: Failover::with(client.core().clone(), SILENCE_MIN, connect, |_| 0),
+            request: wire::FollowRequest::default(),
+            position: Position::at(position),
+            pending: VecDeque::new(),
+            source: None,
+            silence: Silence::default(),
+            outage: None,
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_feed_leaves_a_silent_node_even_if_its_calls_are_cancelled() {
+        let cluster = Cluster::new(&[]);
+        let (runtime, now) = (&cluster.runtime, Timestamp::new(cluster.runtime.wall_ms(), 0));
+        let mut feed = feed_at(&cluster.client().await, now);
+        let event = loop {
+            match runtime.timeout(SILENCE_MIN / 8, feed.next()).await {
+                Ok(event) => break event,
+                Err(_) => assert!(runtime.now() < SILENCE_MIN * 2, "it stays at the silent node"),
+            }
+        };
+        assert_eq!(event, Ok(FeedEvent::Checkpoint(Timestamp(now.get() + 1))));
+        assert!(runtime.now() >= SILENCE_MIN, "{:?}", runtime.now());
+    }
 
     #[tokio::test(start_paused = true)]
     async fn only_an_endpoint_can_tell_a_feed_that_its_cluster_is_gone() {
         let client = Cluster::new(&[]).client().await;
         let endpoints = client.core().options.endpoints.clone();
-        let mut nodes = Failover::with(client.core().clone(), Duration::MAX, |_, address| {
-            Box::pin(async { Ok(address) })
-        });
+        let connect: Connect<String> = |_, address| Box::pin(async { Ok(address) });
+        let mut nodes = Failover::with(client.core().clone(), Duration::MAX, connect, |_| 0);
         for _ in &endpoints {
             nodes.fail_over().await;
         }
@@ -320,14 +448,9 @@ mod tests {
             ..Default::default()
         };
         let response = wire::FollowResponse { changes: vec![change("a")], ..Default::default() };
-        let mut feed = Feed {
-            nodes: Nodes::new(Cluster::new(&[]).client().await.core().clone()),
-            request: wire::FollowRequest::default(),
-            position: Position::at(Timestamp::ZERO),
-            pending: VecDeque::new(),
-            stream: Some(stream::iter([Ok(response)]).boxed()),
-            outage: None,
-        };
+        let mut feed = feed_at(&Cluster::new(&[]).client().await, Timestamp::ZERO);
+        let (node, stream) = (Arc::new(Node(String::new())), stream::iter([Ok(response)]).boxed());
+        feed.source = Some(Source { node, stream });
         assert_eq!(feed.next().await, Ok(FeedEvent::Change(change("a").into())));
         let after = |key| Change::from(change(key)).position();
         assert!(*feed.position() < after("b"), "the feed would resume after an undelivered change");

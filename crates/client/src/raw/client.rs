@@ -319,12 +319,9 @@ impl RawClient {
                 self.scan_request(rest.intersection(range), asked, pages.is_reverse());
             request.key_only = pages.keys_only;
             source.clone_into(&mut request.context.get_or_insert_default().request_source);
-            let response = match self.core.attempt(call, &route, request).await? {
-                Ok(response) => response,
-                Err(reason) => {
-                    call.pause(&*self.core.runtime, vec![reason]).await?;
-                    continue;
-                }
+            let Some(response) = pages.request(&self.core, call, &route, asked, request).await?
+            else {
+                continue;
             };
             let stamps = response.kvs.iter().map(|pair| pair.commit_ts).collect();
             match take_rows(response.kvs) {

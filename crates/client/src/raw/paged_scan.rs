@@ -60,7 +60,7 @@ impl RawPagedScan {
         let before = self.pages.clone();
         let rows = self.page_with_ttl().await;
         if rows.is_err() {
-            self.pages = before;
+            self.pages.rewind(before);
         }
         rows
     }

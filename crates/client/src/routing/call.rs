@@ -1,6 +1,7 @@
 //! The retry state of one API call: its deadline, its backoff, and whether an attempt may have taken effect.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cribwork_types::{Runtime, StoreId};
@@ -12,6 +13,12 @@ use crate::{ChannelError, ClientError};
 /// Longest backoff before a lock is checked again. The client is not notified when a lock is released, which usually
 /// takes one or two round trips.
 const LOCK_PAUSE_MAX: Duration = Duration::from_millis(50);
+
+/// Returns the timeout of an attempt after `timeouts` earlier ones have timed out. The first two get `base`, so that
+/// the client soon leaves a stuck node. Each further one gets twice as long, so that a slow request can finish.
+pub(crate) fn grown(base: Duration, timeouts: u32) -> Duration {
+    base.saturating_mul(2_u32.saturating_pow(timeouts.saturating_sub(1)))
+}
 
 /// How long to wait before the next attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +40,8 @@ pub(crate) struct RetryReason {
     pub(crate) why: String,
     /// True if the attempt may have taken effect.
     pub(crate) lost: bool,
+    /// True if the attempt has timed out.
+    pub(crate) is_overdue: bool,
     /// The store, if it and this client do not accept each other.
     pub(crate) refused_by: Option<StoreId>,
 }
@@ -40,7 +49,7 @@ pub(crate) struct RetryReason {
 impl RetryReason {
     /// For an attempt that is known to have had no effect.
     pub(crate) fn new(pause: RetryDelay, why: impl Into<String>) -> Self {
-        Self { pause, why: why.into(), lost: false, refused_by: None }
+        Self { pause, why: why.into(), lost: false, is_overdue: false, refused_by: None }
     }
 }
 
@@ -48,8 +57,14 @@ impl RetryReason {
 #[derive(Debug)]
 pub(crate) struct Call {
     pub(crate) what: &'static str,
-    /// On the clock of [`Runtime::now`].
+    /// On the clock of [`Runtime::now`], without the transfer time.
     pub(crate) deadline: Duration,
+    /// Transfer time postpones the deadline up to this instant.
+    latest: Duration,
+    /// The transfer time of the attempts so far, in microseconds.
+    transfer_us: AtomicU64,
+    /// Number of rounds in which an attempt has timed out.
+    timeouts: u32,
     /// Number of attempts so far. Selects the next replica when the leader is unknown.
     pub(crate) turn: usize,
     /// True if some attempt may have taken effect.
@@ -70,6 +85,9 @@ impl Call {
         Self {
             what,
             deadline: runtime.now().saturating_add(limit),
+            latest: Duration::ZERO,
+            transfer_us: AtomicU64::new(0),
+            timeouts: 0,
             turn: 0,
             lost: false,
             refused_by: BTreeSet::new(),
@@ -78,9 +96,35 @@ impl Call {
         }
     }
 
+    /// Lets [transfer time](crate::channel::health_probe) postpone the deadline, but not beyond `latest`.
+    pub(crate) fn extensible(self, latest: Option<Duration>) -> Self {
+        Self { latest: latest.unwrap_or(Duration::MAX), ..self }
+    }
+
+    /// Returns the instant at which the call ends even during a transfer.
+    pub(crate) fn latest(&self) -> Duration {
+        self.latest.max(self.deadline)
+    }
+
+    /// Returns the transfer time so far.
+    pub(crate) fn transfer(&self) -> Duration {
+        Duration::from_micros(self.transfer_us.load(Ordering::Relaxed))
+    }
+
+    /// Raises the transfer time to `total`. The times of concurrent attempts overlap, so they are not added up.
+    pub(crate) fn raise_transfer(&self, total: Duration) {
+        self.transfer_us.fetch_max(total.as_micros() as u64, Ordering::Relaxed);
+    }
+
     /// Returns the time left.
     pub(crate) fn remaining(&self, runtime: &dyn Runtime) -> Duration {
-        self.deadline.saturating_sub(runtime.now())
+        let deadline = self.deadline.saturating_add(self.transfer()).min(self.latest());
+        deadline.saturating_sub(runtime.now())
+    }
+
+    /// Returns the timeout of the next attempt, if that of the first is `base`.
+    pub(crate) fn attempt_limit(&self, runtime: &dyn Runtime, base: Duration) -> Duration {
+        grown(base, self.timeouts).min(self.remaining(runtime))
     }
 
     /// Sleeps for the longest backoff that `reasons` require.
@@ -94,23 +138,24 @@ impl Call {
         reasons: Vec<RetryReason>,
     ) -> Result<(), ClientError> {
         self.turn += 1;
+        self.timeouts += u32::from(reasons.iter().any(|reason| reason.is_overdue));
         let mut pause = Duration::ZERO;
-        let (mut grown, mut why) = (false, String::new());
+        let (mut has_grown, mut why) = (false, String::new());
         for reason in reasons {
             self.lost |= reason.lost;
             self.refused_by.extend(reason.refused_by);
             let wanted = match reason.pause {
                 RetryDelay::None => self.backoff.next_immediate(runtime),
-                RetryDelay::Grow if grown => Duration::ZERO,
+                RetryDelay::Grow if has_grown => Duration::ZERO,
                 RetryDelay::Grow => self.backoff.next(runtime),
                 RetryDelay::Lock => self.backoff.next_within(runtime, LOCK_PAUSE_MAX),
                 RetryDelay::AtLeast(least) => self.backoff.next(runtime).max(least),
             };
-            grown |= reason.pause == RetryDelay::Grow;
+            has_grown |= reason.pause == RetryDelay::Grow;
             pause = pause.max(wanted);
             why = reason.why;
         }
-        if runtime.now() + pause >= self.deadline {
+        if pause >= self.remaining(runtime) {
             return Err(self.timeout_error(why));
         }
         if !pause.is_zero() {
@@ -123,6 +168,7 @@ impl Call {
     /// Resets the backoff after one part of the call has succeeded.
     pub(crate) fn progressed(&mut self) {
         self.turn = 0;
+        self.timeouts = 0;
         self.backoff = Backoff::default();
     }
 

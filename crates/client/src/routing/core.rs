@@ -170,6 +170,7 @@ impl Core {
     /// Starts a call with the client's timeout.
     pub(crate) fn call(&self, what: &'static str, effect: Effect) -> Call {
         Call::new(&*self.runtime, what, effect, self.before_deadline(self.options.timeout))
+            .extensible(self.deadline())
     }
 
     pub(crate) fn set_deadline(&self, deadline: Option<Duration>) {
@@ -229,9 +230,7 @@ impl Core {
                 }
                 Err(_) => {
                     call.lost |= writes;
-                    if self.is_cut_short(call) {
-                        self.probe_pd();
-                    }
+                    self.probe_pd();
                     let why = "the placement driver did not respond".to_owned();
                     return Err(call.timeout_error(why));
                 }
@@ -243,7 +242,11 @@ impl Core {
     /// Returns a timestamp greater than all allocated so far.
     pub(crate) async fn timestamp(&self, call: &Call) -> Result<Timestamp, ClientError> {
         let left = call.remaining(&*self.runtime);
-        match self.runtime.timeout(left, self.tso.timestamp()).await {
+        let outcome = self.runtime.timeout(left, self.tso.timestamp()).await;
+        if outcome.is_err() {
+            self.probe_pd();
+        }
+        match outcome {
             Ok(Ok(ts)) => {
                 self.newest_timestamp.fetch_max(ts.get(), Ordering::Relaxed);
                 Ok(ts)
@@ -328,8 +331,10 @@ impl Core {
                 Err(_) => Err(ChannelError::Unsent(format!("store {store} is unresponsive"))),
             }
         };
-        // Twice the timeout: once for the address lookup, once for the connection.
-        let limit = self.options.connect_timeout.saturating_mul(2);
+        // The address lookup may need a connection too. It must be able to time out by itself, or its channel would
+        // never leave a stuck node.
+        let connections = self.options.connect_timeout.saturating_mul(2);
+        let limit = connections.saturating_add(self.options.attempt_timeout);
         match self.runtime.timeout(limit, slot.channel.get_or_init(|| open)).await {
             Ok(outcome) => outcome.as_ref().map_err(Clone::clone),
             Err(timed_out) => Err(ChannelError::Unsent(format!("store {store}: {timed_out}"))),
@@ -373,7 +378,7 @@ impl Core {
 
     /// Returns the timeout for one attempt of `call`.
     pub(crate) fn attempt_limit(&self, call: &Call) -> Duration {
-        self.options.attempt_timeout.min(call.remaining(&*self.runtime))
+        call.attempt_limit(&*self.runtime, self.options.attempt_timeout)
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cribwork_types::{RuntimeExt, StoreId};
+use cribwork_types::{RangeId, RuntimeExt, StoreId};
 
 use crate::channel::health_probe::PROBE_DELAY;
 use crate::channel::{ChannelError, Command};
@@ -35,14 +35,21 @@ impl Core {
         self.own_deadline.is_some() && call.remaining(&*self.runtime).is_zero()
     }
 
-    /// Marks `store` as failed unless it responds to a probe. At most one probe of a store runs at a time.
-    pub(super) fn probe_store(&self, store: StoreId, slot: &Arc<Slot>) {
+    /// Marks `store` as failed unless it responds to a probe. If it does, looks up the leader of `range`, because a
+    /// stuck store answers probes after it has lost its leaderships. At most one probe of a store runs at a time.
+    pub(super) fn probe_store(&self, store: StoreId, slot: &Arc<Slot>, range: RangeId) {
         if slot.is_probing.swap(true, Ordering::Relaxed) {
             return;
         }
         let (core, slot) = (self.with_deadline(None), slot.clone());
         self.runtime.spawn(Box::pin(async move {
-            if !core.responds(store, &slot).await {
+            if core.responds(store, &slot).await {
+                let lookup = core.pd.get_region_by_id(range);
+                let found = core.runtime.timeout(core.probe_limit(), lookup).await;
+                if let Ok(Ok(Some(location))) = found {
+                    core.cache_route(location);
+                }
+            } else {
                 core.store_failed(store, &slot);
             }
             slot.is_probing.store(false, Ordering::Relaxed);
@@ -59,14 +66,20 @@ impl Core {
         )
     }
 
-    /// Sends one request to the placement driver with the full timeout, so that its channel can leave a failed node.
+    /// Long enough for the channel to the placement driver to time out by itself.
+    fn probe_limit(&self) -> Duration {
+        self.options.timeout.max(self.options.attempt_timeout.saturating_mul(2))
+    }
+
+    /// Sends one request that needs the placement leader, and does not cancel it early, so that the channel can leave a
+    /// failed or stuck node.
     pub(super) fn probe_pd(&self) {
         if self.is_probing_pd.swap(true, Ordering::Relaxed) {
             return;
         }
         let core = self.with_deadline(None);
         self.runtime.spawn(Box::pin(async move {
-            drop(core.runtime.timeout(core.options.timeout, core.pd.members()).await);
+            drop(core.runtime.timeout(core.probe_limit(), core.pd.tso(1)).await);
             core.is_probing_pd.store(false, Ordering::Relaxed);
         }));
     }

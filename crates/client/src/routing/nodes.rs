@@ -1,6 +1,6 @@
 //! Sends requests that any node serves to one node, and moves on to the next when it fails.
 
-use std::future::Future;
+use std::future::{Future, pending};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -8,10 +8,15 @@ use std::time::Duration;
 use cribwork_types::{BoxFuture, RuntimeExt, mutant};
 
 use crate::ClientError;
+use crate::channel::health_probe::ResponseWait;
 use crate::channel::{ChannelError, Connector};
-use crate::routing::call::{RetryDelay, RetryReason};
+use crate::routing::call::{Call, RetryDelay, RetryReason};
 use crate::routing::core::Core;
 use crate::routing::request::Effect;
+
+/// A transfer is under way while a channel receives steps of this many bytes. These services have no probe, and the
+/// small responses of other calls must not keep a stuck one waiting.
+const TRANSFER_STEP_BYTES: u64 = 16 << 10;
 
 /// Opens a channel to the node at an address.
 pub(crate) type Connect<C> = fn(Arc<dyn Connector>, String) -> BoxFuture<Result<C, ChannelError>>;
@@ -22,6 +27,8 @@ pub(crate) struct Failover<C> {
     pub(crate) core: Arc<Core>,
     attempt_timeout: Duration,
     open: Connect<C>,
+    /// Returns the bytes that a channel has received.
+    received: fn(&C) -> u64,
     /// The endpoints, and after the first failure also the other stores.
     addresses: Vec<String>,
     current: usize,
@@ -29,10 +36,15 @@ pub(crate) struct Failover<C> {
 }
 
 impl<C: Clone + Send + Sync> Failover<C> {
-    pub(crate) fn with(core: Arc<Core>, attempt_timeout: Duration, open: Connect<C>) -> Self {
+    pub(crate) fn with(
+        core: Arc<Core>,
+        attempt_timeout: Duration,
+        open: Connect<C>,
+        received: fn(&C) -> u64,
+    ) -> Self {
         let addresses = core.options.endpoints.clone();
         let current = core.last_endpoint.load(Ordering::Relaxed);
-        Self { core, attempt_timeout, open, addresses, current, channel: None }
+        Self { core, attempt_timeout, open, received, addresses, current, channel: None }
     }
 
     /// Makes the next request go to another node.
@@ -44,7 +56,11 @@ impl<C: Clone + Send + Sync> Failover<C> {
         }
         let core = &self.core;
         let stores = core.runtime.timeout(core.options.attempt_timeout, core.pd.get_all_stores());
-        if let Ok(Ok(stores)) = stores.await {
+        let stores = stores.await;
+        if stores.is_err() {
+            core.probe_pd();
+        }
+        if let Ok(Ok(stores)) = stores {
             let stores = stores.into_iter().map(|store| store.address);
             let others = stores.filter(|address| !core.options.endpoints.contains(address));
             self.addresses = core.options.endpoints.iter().cloned().chain(others).collect();
@@ -63,6 +79,35 @@ impl<C: Clone + Send + Sync> Failover<C> {
         Ok(self.channel.insert(channel).clone())
     }
 
+    /// Sends a request to the current node; `None` if that times out.
+    async fn attempt<Q, T, F>(
+        &mut self,
+        call: &Call,
+        request: Q,
+        send: &(impl Fn(C, Q) -> F + Sync),
+    ) -> Option<Result<T, ChannelError>>
+    where
+        Q: Send,
+        T: Send,
+        F: Future<Output = Result<T, ChannelError>> + Send,
+    {
+        let (runtime, received) = (self.core.runtime.clone(), self.received);
+        let limit = call.attempt_limit(&*runtime, self.attempt_timeout);
+        let mut wait = ResponseWait::new(&*runtime, limit, Duration::ZERO)
+            .ending_by(call.latest())
+            .failing_fast(false);
+        let channel = match runtime.timeout(limit, self.connect()).await.ok()? {
+            Ok(channel) => channel,
+            Err(error) => return Some(Err(error)),
+        };
+        let (response, probe) =
+            (send(channel.clone(), request), pending::<Result<(), ChannelError>>);
+        let steps = || received(&channel) / TRANSFER_STEP_BYTES;
+        let outcome = wait.run(String::new, response, probe, steps).await;
+        call.raise_transfer(call.transfer() + wait.transfer());
+        (outcome.is_ok() || !wait.is_overdue()).then_some(outcome)
+    }
+
     /// Sends a request that is safe to repeat, and retries until the client's timeout.
     pub(crate) async fn call<Q, T, F>(
         &mut self,
@@ -79,43 +124,44 @@ impl<C: Clone + Send + Sync> Failover<C> {
         let runtime = self.core.runtime.clone();
         let mut call = self.core.call(what, effect);
         loop {
-            let limit = call.remaining(&*runtime).min(self.attempt_timeout);
-            let attempt = async { send(self.connect().await?, request.clone()).await };
-            let why = match runtime.timeout(limit, attempt).await {
-                Ok(Ok(response)) => {
+            let mut is_overdue = false;
+            let why = match self.attempt(&call, request.clone(), &send).await {
+                Some(Ok(response)) => {
                     if self.current < self.core.options.endpoints.len() {
                         self.core.last_endpoint.store(self.current, Ordering::Relaxed);
                     }
                     return Ok(response);
                 }
                 // Another cluster may have taken over the address of one store.
-                Ok(Err(error))
+                Some(Err(error))
                     if error.is_wrong_cluster() && self.addresses.len() > call.turn + 1 =>
                 {
                     error.to_string()
                 }
                 // Only at an endpoint does another cluster mean that the feed's own has been replaced.
-                Ok(Err(error))
+                Some(Err(error))
                     if error.is_foreign_position()
                         && self.current >= self.core.options.endpoints.len()
                         && !mutant!("stranger-ends-feed") =>
                 {
                     error.to_string()
                 }
-                Ok(Err(error @ ChannelError::Refused { retryable: false, .. })) => {
+                Some(Err(error @ ChannelError::Refused { retryable: false, .. })) => {
                     return Err(call.refusal_error(error));
                 }
-                Ok(Err(error)) => {
+                Some(Err(error)) => {
                     call.lost |= matches!(error, ChannelError::Unknown(_));
                     error.to_string()
                 }
-                Err(_) => {
+                None => {
+                    is_overdue = true;
                     call.lost |= self.channel.is_some();
                     "the node did not respond".to_owned()
                 }
             };
             self.fail_over().await;
-            call.pause(&*runtime, vec![RetryReason::new(RetryDelay::Grow, why)]).await?;
+            let reason = RetryReason { is_overdue, ..RetryReason::new(RetryDelay::Grow, why) };
+            call.pause(&*runtime, vec![reason]).await?;
         }
     }
 }

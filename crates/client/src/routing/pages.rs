@@ -3,6 +3,8 @@
 //! A store rejects a response that is too large. It never truncates one, because clients take a short response to mean
 //! the end of the data. So a scan estimates from earlier rows how many will fit, and halves that number after a
 //! rejection. A batch get cannot estimate value sizes from keys, so it starts with all keys.
+//!
+//! A page whose request times out may have taken the store too long to read, so the scan asks for fewer rows.
 
 use bytes::Bytes;
 use cribwork_router::Route;
@@ -12,6 +14,7 @@ use cribwork_types::limits::SCAN_LIMIT_MAX;
 use crate::ClientError;
 use crate::routing::call::Call;
 use crate::routing::core::Core;
+use crate::routing::request::RangeRequest;
 use crate::routing::send::{Item, REQUEST_BYTES_MAX};
 
 /// Rows in the first page, when their size is still unknown.
@@ -54,6 +57,8 @@ pub(crate) struct Pages {
     rows_max: u32,
     /// True if `rows_max` doubles after each full page.
     grows: bool,
+    /// Most rows that a store reads in time. It falls after a timeout, and rises slowly with each page.
+    rows_in_time: u32,
     rows: u32,
 }
 
@@ -68,6 +73,7 @@ impl Pages {
             keys_only: false,
             rows_max: SCAN_LIMIT_MAX,
             grows: false,
+            rows_in_time: SCAN_LIMIT_MAX,
             rows,
         }
     }
@@ -124,7 +130,7 @@ impl Pages {
 
     /// Returns how many rows to request if the caller wants `wanted`.
     pub(crate) fn rows(&self, wanted: u32) -> u32 {
-        self.rows.min(self.rows_max).min(wanted)
+        self.rows.min(self.rows_max).min(self.rows_in_time).min(wanted)
     }
 
     /// Returns the range that contains the next rows. `encode` turns a user key into a route key.
@@ -141,6 +147,32 @@ impl Pages {
         }
     }
 
+    /// Sends a request for `asked` rows once. Returns `None` if the caller must build another one.
+    pub(crate) async fn request<R: RangeRequest>(
+        &mut self,
+        core: &Core,
+        call: &mut Call,
+        route: &Route,
+        asked: u32,
+        request: R,
+    ) -> Result<Option<R::Response>, ClientError> {
+        let reason = match core.attempt(call, route, request).await {
+            Ok(Ok(response)) => return Ok(Some(response)),
+            Ok(Err(reason)) => reason,
+            // TiKV sends a response of any size, which this client may refuse.
+            Err(error) => return self.halve(asked, error).map(|()| None),
+        };
+        if reason.is_overdue {
+            self.rows_in_time = (asked / 4).max(1);
+        }
+        call.pause(&*core.runtime, vec![reason]).await.map(|()| None)
+    }
+
+    /// Returns to the position of `earlier`, but keeps the page size.
+    pub(crate) fn rewind(&mut self, earlier: Self) {
+        (self.rest, self.done) = (earlier.rest, earlier.done);
+    }
+
     /// Advances past `found`, the result of requesting `asked` rows from the part of the remaining span inside `range`
     /// (user keys).
     pub(crate) fn advance(&mut self, asked: u32, found: &[KvPair], range: &KeyRange) {
@@ -148,6 +180,7 @@ impl Pages {
         if self.grows && last.is_some() {
             self.rows_max = self.rows_max.max(asked.saturating_mul(2));
         }
+        self.rows_in_time = (self.rows_in_time + self.rows_in_time / 8 + 1).min(SCAN_LIMIT_MAX);
         let bound = match (last, self.reverse) {
             (Some((key, _)), false) => successor(key),
             (Some((key, _)), true) => key.clone(),

@@ -18,7 +18,7 @@ use futures_util::StreamExt;
 
 use crate::ClientError;
 use crate::channel::DENIED;
-use crate::channel::health_probe::await_with_probe;
+use crate::channel::health_probe::ResponseWait;
 use crate::channel::{ChannelError, Command, StoreChannel, region};
 use crate::routing::call::{Call, RetryDelay, RetryReason};
 use crate::routing::core::Core;
@@ -252,38 +252,39 @@ impl Core {
         set_target(context, call, range, replica, limit);
         context.cluster_id = self.cluster.get();
         set_scope(context, self.scope);
-        let slot = self.stores.slot(replica.store);
+        let (store, slot) = (replica.store, self.stores.slot(replica.store));
         let opened = match slot.channel.get() {
             Some(Ok(channel)) => Ok(channel),
             _ => {
-                let Some(opened) = Box::pin(self.open_for(call, replica.store, &slot)).await else {
-                    return retry(format!("connecting to store {} timed out", replica.store));
+                let Some(opened) = Box::pin(self.open_for(call, store, &slot, range.id)).await
+                else {
+                    return retry(format!("connecting to store {store} timed out"));
                 };
                 limit = self.attempt_limit(call);
                 opened
             }
         };
-        let outcome = match opened {
-            Err(error) if error.is_of_connection() => Err(error),
+        let (outcome, is_overdue) = match opened {
+            Err(error) if error.is_of_connection() => (Err(error), false),
             Err(ChannelError::Unsent(why) | ChannelError::Unknown(why)) => {
-                Err(ChannelError::Unsent(why))
+                (Err(ChannelError::Unsent(why)), false)
             }
             Err(pd_error) => {
-                self.stores.forget(replica.store, &slot);
-                Err(pd_error)
+                self.stores.forget(store, &slot);
+                (Err(pd_error), false)
             }
             // With no time left to wait for the response, a write would have an unknown outcome.
             _ if limit.is_zero() => {
-                return retry(format!("no time was left to send to store {}", replica.store));
+                return retry(format!("no time was left to send to store {store}"));
             }
             Ok(channel) => {
                 let sent = request.into_wire().send(&**channel);
-                self.await_response(&**channel, &slot, replica.store, R::EFFECT, limit, sent).await
+                self.await_response(call, &**channel, &slot, store, R::EFFECT, limit, sent).await
             }
         };
         match outcome {
             Err(error) if error.is_of_connection() => {
-                self.on_refused_connection(call, range, replica.store, &slot, error)
+                self.on_refused_connection(call, range, store, &slot, error)
             }
             Ok(response) => {
                 let response = self.on_response::<R>(call, route, replica, response)?;
@@ -293,7 +294,11 @@ impl Core {
                 }
                 Ok(response)
             }
-            Err(error) => self.on_channel_error(call, R::EFFECT, replica.store, &slot, error),
+            Err(error) => {
+                let attempt =
+                    self.on_channel_error(call, R::EFFECT, range.id, store, &slot, error)?;
+                Ok(attempt.map_err(|reason| RetryReason { is_overdue, ..reason }))
+            }
         }
     }
 
@@ -322,11 +327,12 @@ impl Core {
         call: &Call,
         store: StoreId,
         slot: &'s Arc<Slot>,
+        range: RangeId,
     ) -> Option<Result<&'s Arc<dyn StoreChannel>, ChannelError>> {
         let left = call.remaining(&*self.runtime);
         let opened = self.runtime.timeout(left, self.open(store, slot)).await.ok();
         if opened.is_none() && self.is_cut_short(call) {
-            self.probe_store(store, slot);
+            self.probe_store(store, slot, range);
         }
         opened
     }
@@ -336,6 +342,7 @@ impl Core {
         &self,
         call: &Call,
         effect: Effect,
+        range: RangeId,
         store: StoreId,
         slot: &Arc<Slot>,
         error: ChannelError,
@@ -352,7 +359,7 @@ impl Core {
             }
             ChannelError::Unknown(why) => {
                 match self.is_cut_short(call) {
-                    true => self.probe_store(store, slot),
+                    true => self.probe_store(store, slot, range),
                     false => self.store_failed(store, slot),
                 }
                 lost(call, effect, why)
@@ -360,26 +367,30 @@ impl Core {
         }
     }
 
-    /// Waits for a store's response. A request that is safe to retry fails as soon as a health probe fails. Any other
-    /// request waits for the full `limit`, because giving up makes its outcome unknown.
+    /// Waits for a store's response, and also returns whether its time is up. A request that is safe to retry fails as
+    /// soon as a health probe fails. Any other request waits for the full `limit`, because giving up makes its outcome
+    /// unknown.
     async fn await_response(
         &self,
+        call: &Call,
         channel: &dyn StoreChannel,
         slot: &Slot,
         store: StoreId,
         effect: Effect,
         limit: Duration,
         sent: impl Future<Output = Result<WireResponse, ChannelError>> + Send,
-    ) -> Result<WireResponse, ChannelError> {
-        let probe = || async move {
-            match effect {
-                Effect::Once => Ok(()),
-                _ => channel.call(Command::Empty(Default::default())).await.map(drop),
-            }
-        };
+    ) -> (Result<WireResponse, ChannelError>, bool) {
+        let probe =
+            || async move { channel.call(Command::Empty(Default::default())).await.map(drop) };
         let round_trip = slot.round_trip.get().copied().unwrap_or_default();
-        let server = || format!("store {store}");
-        await_with_probe(&*self.runtime, server, limit, round_trip, sent, probe).await
+        let mut wait = ResponseWait::new(&*self.runtime, limit, round_trip)
+            .ending_by(call.latest())
+            .failing_fast(effect != Effect::Once);
+        let (server, before) = (|| format!("store {store}"), call.transfer());
+        let outcome = wait.run(server, sent, probe, || channel.received_bytes()).await;
+        call.raise_transfer(before + wait.transfer());
+        let is_overdue = outcome.is_err() && wait.is_overdue();
+        (outcome, is_overdue)
     }
 
     /// Picks the leader, or the voters in turn if the leader is unknown or has just failed. The first attempt of a

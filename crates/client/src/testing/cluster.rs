@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cribwork_proto::cribwork::txn::{ReadSpan, RefreshResponse, TracesResponse};
 use cribwork_proto::{errorpb, kvrpcpb as kv};
-use cribwork_types::limits::SPLIT_KEYS_MAX;
+use cribwork_types::limits::{ANSWER_TOO_LARGE, SPLIT_KEYS_MAX};
 use cribwork_types::{
     ClusterId, KeyRange, RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor, ReplicaId,
     ReplicaRole, Runtime, RuntimeExt, StoreId, Timestamp, key,
@@ -37,6 +37,8 @@ pub(crate) enum Fault {
     LostResponse,
     /// The user lacks the right.
     Denied,
+    /// The response exceeds the client's limit.
+    TooLarge,
     /// The request hangs forever.
     Hang,
     /// No fault: the next one applies to the following request.
@@ -60,6 +62,10 @@ pub(crate) struct Cluster {
     pub(crate) refusals: AtomicU64,
     /// Stores that are paused or partitioned: requests to them hang.
     pub(crate) silent: Mutex<Vec<u64>>,
+    /// Stores that answer only probes.
+    pub(crate) stuck: Mutex<Vec<u64>>,
+    /// How long a store takes for each row that a raw scan asks for, in milliseconds.
+    pub(crate) row_delay_ms: AtomicU64,
     pub(crate) tso: AtomicU64,
     pub(crate) tso_requests: AtomicU64,
     /// The round trip of a timestamp request, in milliseconds.
@@ -112,6 +118,8 @@ impl Cluster {
             untrusted: Mutex::default(),
             refusals: AtomicU64::new(0),
             silent: Mutex::default(),
+            stuck: Mutex::default(),
+            row_delay_ms: AtomicU64::new(0),
             tso: AtomicU64::new(Timestamp::new(1_700_000_000_000, 0).get()),
             tso_requests: AtomicU64::new(0),
             tso_delay_ms: AtomicU64::new(0),
@@ -285,7 +293,10 @@ impl Cluster {
         if self.dead.lock().contains(&store) {
             return Err(ChannelError::Unsent("dead".into()));
         }
-        let fault = self.take_fault(name).filter(|fault| !matches!(fault, Fault::Skip));
+        let fault = match self.stuck.lock().contains(&store) {
+            true => Some(Fault::Hang),
+            false => self.take_fault(name).filter(|fault| !matches!(fault, Fault::Skip)),
+        };
         if !matches!(fault, Some(Fault::Unsent)) {
             self.log.lock().push((store, name));
             self.changed.notify_waiters();
@@ -295,6 +306,7 @@ impl Cluster {
             Some(Fault::Unsent) => return Err(ChannelError::Unsent("scripted".into())),
             Some(Fault::LostRequest) => return Err(unknown()),
             Some(Fault::Denied) => return Err(denial()),
+            Some(Fault::TooLarge) => return Err(ChannelError::refused(ANSWER_TOO_LARGE)),
             Some(Fault::Hang) => std::future::pending().await,
             Some(Fault::LostResponse | Fault::Skip) | None => {}
         }
@@ -380,6 +392,11 @@ impl StoreChannel for Link {
     async fn call(&self, command: Command) -> Result<CommandResponse, ChannelError> {
         if self.cluster.silent.lock().contains(&self.store) {
             std::future::pending::<()>().await;
+        }
+        if let Command::RawScan(scan) = &command
+            && let row_ms @ 1.. = self.cluster.row_delay_ms.load(Ordering::Relaxed)
+        {
+            self.cluster.runtime.sleep(Duration::from_millis(row_ms) * scan.limit).await;
         }
         let response = serve! { self, command, Command => CommandResponse:
             RawGet(RawGetResponse) raw_get;

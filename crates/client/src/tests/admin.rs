@@ -16,7 +16,8 @@ use crate::{
     Probed, StoreChannel,
 };
 
-/// The endpoint `down` refuses connections, `mute` loses responses, `hung` never responds, and the others work.
+/// The endpoint `down` refuses connections, `mute` loses responses, `hung` never responds, `stuck` accepts a request
+/// for the status and never responds, and the others work.
 struct Nodes;
 
 struct Node(String);
@@ -75,6 +76,9 @@ impl AdminChannel for Node {
     }
 
     async fn status(&self) -> Result<admin::StatusResponse, ChannelError> {
+        if self.0 == "stuck" {
+            std::future::pending::<()>().await;
+        }
         self.respond(admin::StatusResponse { nodes_up: 3, ..Default::default() })
     }
 
@@ -159,7 +163,7 @@ fn client(endpoints: &[&str]) -> AdminClient {
 
 #[tokio::test(start_paused = true)]
 async fn reads_go_on_to_the_next_endpoint() {
-    let status = client(&["down", "mute", "up"]).status().await.unwrap();
+    let status = client(&["down", "mute", "stuck", "up"]).status().await.unwrap();
     assert_eq!(status.nodes_up, 3);
     assert!(matches!(client(&["down"]).status().await, Err(ClientError::Timeout { .. })));
 }

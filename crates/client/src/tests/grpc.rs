@@ -37,6 +37,10 @@ type Streamed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 struct Node {
     address: String,
     data: Arc<Mutex<BTreeMap<Bytes, Bytes>>>,
+    /// The placement leader that it reports, if that is not itself.
+    leader: Option<String>,
+    /// It never responds to a request for timestamps.
+    is_stuck: bool,
 }
 
 /// Implements a service: methods with a body return its result, the others return `Unimplemented`.
@@ -87,7 +91,7 @@ impl Node {
     }
 
     fn member(&self) -> pd::Member {
-        let client_urls = vec![format!("http://{}", self.address)];
+        let client_urls = vec![format!("http://{}", self.leader.as_ref().unwrap_or(&self.address))];
         pd::Member { client_urls, ..Default::default() }
     }
 
@@ -107,9 +111,13 @@ impl Node {
     }
 
     async fn serve() -> String {
+        Node::default().listen().await
+    }
+
+    async fn listen(self) -> String {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let node = Node { address: address.clone(), ..Default::default() };
+        let node = Node { address: address.clone(), ..self };
         let server = Server::builder()
             .add_service(TikvServer::new(node.clone()))
             .add_service(PdServer::new(node.clone()))
@@ -213,6 +221,9 @@ impl Pd for Node {
     {
         let mut requests = request.into_inner();
         Box::pin(async move {
+            if self.is_stuck {
+                std::future::pending::<()>().await;
+            }
             // Like some servers, send nothing before the first request, not even headers.
             let first = requests.next().await.ok_or_else(|| Status::internal("no request"))?;
             let mut last = 0;
@@ -383,6 +394,16 @@ async fn timestamps_come_in_order() {
     let stamps = futures::future::try_join_all((0..50).map(|_| client.timestamp())).await.unwrap();
     assert!(stamps.iter().all(|ts| *ts > first));
     assert_eq!(stamps.iter().max(), Some(&Timestamp::new(5, 51)));
+}
+
+#[tokio::test]
+async fn a_stuck_placement_leader_is_left_while_it_is_still_reported() {
+    let stuck = Node { is_stuck: true, ..Default::default() }.listen().await;
+    let follower = Node { leader: Some(stuck.clone()), ..Default::default() }.listen().await;
+    let attempt_timeout = Duration::from_secs(1);
+    let options = ClientOptions { attempt_timeout, ..ClientOptions::new([stuck, follower]) };
+    let client = Client::connect(options, TestRuntime::new()).await.unwrap();
+    client.timestamp().await.unwrap();
 }
 
 #[tokio::test]

@@ -46,7 +46,9 @@ impl Limits {
         };
         let limit =
             self.latest.map_or(limit, |at| limit.min(at.saturating_sub(core.runtime.now())));
+        let latest = [self.until, self.latest, core.deadline()].into_iter().flatten().min();
         Call::new(&*core.runtime, what, Effect::Idempotent, core.before_deadline(limit))
+            .extensible(latest)
     }
 
     /// Returns when to stop waiting for a lock first encountered at `since`; `None` when the call times out.

@@ -252,12 +252,9 @@ impl Snapshot {
             let range = user_span(&route.descriptor.span).intersection(part);
             let asked = pages.rows(limit);
             let request = self.scan_request(rest.intersection(&range), asked, pages);
-            let response = match self.core.attempt(call, &route, request).await? {
-                Ok(response) => response,
-                Err(reason) => {
-                    call.pause(&*self.core.runtime, vec![reason]).await?;
-                    continue;
-                }
+            let Some(response) = pages.request(&self.core, call, &route, asked, request).await?
+            else {
+                continue;
             };
             match response.error.map(|error| key_failure(*error)) {
                 None => {}

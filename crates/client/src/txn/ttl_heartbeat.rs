@@ -37,7 +37,8 @@ impl Core {
             ..Default::default()
         };
         let limit = self.heartbeat_period();
-        let mut call = Call::new(&*self.runtime, "heartbeat", Effect::Idempotent, limit);
+        let mut call = Call::new(&*self.runtime, "heartbeat", Effect::Idempotent, limit)
+            .extensible(self.deadline());
         if let Err(error) = self.send_key(&mut call, &txn_route_key(primary), &request).await {
             tracing::debug!(%start_ts, %error, "heartbeat failed");
         }

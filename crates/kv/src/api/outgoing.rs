@@ -38,6 +38,8 @@ pub(crate) struct Outgoing {
     /// Everything before the rows, until it is sent.
     head: Vec<u8>,
     rows: std::vec::IntoIter<KvPair>,
+    /// What is encoded and not yet sent.
+    encoded: Bytes,
     charge: Charge,
 }
 
@@ -77,10 +79,14 @@ fn response_start(number: u32, response: &mut impl KvResponse) -> (Vec<u8>, Vec<
 }
 
 impl Outgoing {
+    fn new(head: Vec<u8>, rows: Vec<KvPair>, charge: Charge) -> Self {
+        Self { head, rows: rows.into_iter(), encoded: Bytes::new(), charge }
+    }
+
     /// The response of a unary call.
     pub(crate) fn unary(mut response: impl KvResponse, charge: Charge) -> Self {
         let (rows, rows_length) = take_rows(&mut response);
-        Self { head: begin(&response, rows_length), rows: rows.into_iter(), charge }
+        Self::new(begin(&response, rows_length), rows, charge)
     }
 
     /// A message of a batch stream. A large response is always the only one in its message.
@@ -95,16 +101,29 @@ impl Outgoing {
             Some(Reply::RawBatchGet(response)) => response_start(14, response),
             Some(Reply::RawScan(response)) => response_start(19, response),
             Some(Reply::RawBatchScan(response)) => response_start(21, response),
-            _ => return Self { head: begin(&message, 0), rows: Vec::new().into_iter(), charge },
+            _ => return Self::new(begin(&message, 0), Vec::new(), charge),
         };
         // Protobuf allows fields in any order, so the response follows the request id.
         message.responses.clear();
         let mut head = begin(&message, start.len() + rows_length);
         head.extend(start);
-        Self { head, rows: rows.into_iter(), charge }
+        Self::new(head, rows, charge)
     }
 
     fn next_frame(&mut self) -> Bytes {
+        if self.encoded.is_empty() {
+            self.encoded = self.encode_more();
+        }
+        if self.encoded.len() <= 2 * FRAME_BYTES {
+            return std::mem::take(&mut self.encoded);
+        }
+        // A large value stays charged until its end is sent. Each piece releases a byte, which shows the budget that a
+        // slow client is still reading.
+        let (bytes, _charge) = (self.encoded.split_to(FRAME_BYTES), self.charge.split(1));
+        Bytes::from_owner(ChargedFrame { bytes, _charge })
+    }
+
+    fn encode_more(&mut self) -> Bytes {
         let mut bytes = std::mem::take(&mut self.head);
         let (mut count, mut length) = (0, 0);
         for row in self.rows.as_slice() {
@@ -118,16 +137,16 @@ impl Outgoing {
             encoding::message::encode(ROWS_FIELD, &row, &mut bytes);
         }
         let _charge = self.charge.split(bytes.len());
-        Bytes::from_owner(ChargedFrame { bytes, _charge })
+        Bytes::from_owner(ChargedFrame { bytes: bytes.into(), _charge })
     }
 
     fn is_sent(&self) -> bool {
-        self.head.is_empty() && self.rows.as_slice().is_empty()
+        self.head.is_empty() && self.encoded.is_empty() && self.rows.as_slice().is_empty()
     }
 }
 
 struct ChargedFrame {
-    bytes: Vec<u8>,
+    bytes: Bytes,
     _charge: Charge,
 }
 
@@ -257,6 +276,22 @@ mod tests {
             assert!(frames.iter().all(|frame| frame.len() < FRAME_BYTES + 11_000));
             assert!(decode::<BatchCommandsResponse>(&frames) == message);
         }
+    }
+
+    #[tokio::test]
+    async fn each_piece_of_a_large_value_shows_progress() {
+        let budget = budget();
+        let response = RawGetResponse { value: vec![7; 3 << 20].into(), ..Default::default() };
+        let charge = budget.recipient(Box::new(|| ())).charge(3 << 20);
+        let mut frames = frames(Outgoing::unary(response.clone(), charge));
+        assert!(frames.len() > 10 && decode::<RawGetResponse>(&frames) == response);
+        while !frames.is_empty() {
+            let used = budget.used();
+            assert!(used > 3 << 20, "the value is still in memory");
+            frames.remove(0);
+            assert!(budget.used() < used);
+        }
+        assert_eq!(budget.used(), 0);
     }
 
     #[tokio::test]

@@ -78,7 +78,7 @@ fn describe(status: &FeedStatus) -> Vec<String> {
             false => format!("ranges {}", ids.join(", ")),
         };
         sentences.push(format!("no leader responds for {ranges}, so the feed cannot advance"));
-        sentences.push("run `cribwork status` to find the cause".to_owned());
+        sentences.push("run `cribwork health` to find the cause".to_owned());
     }
     if let Some(blocker) = &status.blocker {
         let (start_ts, key, range) = (blocker.start_ts, blocker.key.escape_ascii(), blocker.range);

@@ -27,9 +27,9 @@ use crate::channel::{ChannelError, Command, CommandResponse};
 
 /// Most requests in one message.
 const BATCH_MAX: usize = 256;
-/// A message is sent once it reaches this size in bytes. The last request may exceed it, but the message stays below a
-/// node's decoding limit.
-const BATCH_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// A message is sent once it reaches this size in bytes. The last request may exceed it. A store responds only to
+/// complete messages, so on a slow link large ones would look like silence.
+const BATCH_BYTES_MAX: usize = 256 * 1024;
 /// How long background commits wait to share a message with another request.
 const LINGER: Duration = Duration::from_millis(3);
 /// Most requests waiting to be batched.
@@ -141,8 +141,10 @@ impl Receiver {
     pub(super) fn deliver(&self, batch: BatchCommandsResponse) {
         let mut pending = self.pending.lock();
         for (id, response) in batch.request_ids.into_iter().zip(batch.responses) {
+            // A probe without a response would count as a transfer for as long as other responses arrive.
+            let is_probe = matches!(response.cmd, Some(CommandResponse::Empty(_)));
             if let Some(waiter) = pending.waiters.remove(&id)
-                && !strikes(Quirk::LoseAnswer)
+                && (is_probe || !strikes(Quirk::LoseAnswer))
             {
                 let response = response.cmd.ok_or_else(|| {
                     ChannelError::refused("the store does not support this command")

@@ -9,22 +9,28 @@ use cribwork_proto::cribwork::{backups, feed};
 use futures_util::{StreamExt, TryStreamExt};
 use tonic::{Code, Response, Status};
 
+use super::metered::Metered;
 use super::{RESPONSE_BYTES_MAX, repeatable_error};
 use crate::channel::feed::unsupported;
 use crate::channel::{ChannelError, FeedChannel, FollowStream};
 
 pub(super) struct GrpcFeed {
-    feed: FeedClient<Addressed>,
-    cursors: CursorsClient<Addressed>,
-    backups: BackupsClient<Addressed>,
+    /// The connection of the three clients.
+    channel: Metered,
+    feed: FeedClient<Metered>,
+    cursors: CursorsClient<Metered>,
+    backups: BackupsClient<Metered>,
 }
 
 impl GrpcFeed {
     pub(super) fn new(channel: Addressed) -> Self {
+        let channel = Metered::new(channel);
         Self {
             feed: FeedClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
             backups: BackupsClient::new(channel.clone()),
-            cursors: CursorsClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX),
+            cursors: CursorsClient::new(channel.clone())
+                .max_decoding_message_size(RESPONSE_BYTES_MAX),
+            channel,
         }
     }
 }
@@ -48,6 +54,10 @@ fn recorded<T>(what: &str, response: Result<Response<T>, Status>) -> Result<T, C
 
 #[async_trait]
 impl FeedChannel for GrpcFeed {
+    fn received_bytes(&self) -> u64 {
+        self.channel.received_bytes()
+    }
+
     async fn follow(&self, request: feed::FollowRequest) -> Result<FollowStream, ChannelError> {
         let stream = into_result(self.feed.clone().follow(request).await)?;
         Ok(stream.map_err(repeatable_error).boxed())

@@ -5,12 +5,14 @@
 //! * `admin`: one node's admin service.
 //! * `feed`: one node's change feed and cursors.
 //! * `namespaces`: one node's `Namespaces` service.
+//! * `metered`: counts the bytes of responses as they arrive.
 //! * `permanent`: the failures of a batch stream that are not worth a retry.
 //! * `probe`: finds out what runs at an endpoint.
 
 mod admin;
 mod batch;
 mod feed;
+mod metered;
 mod namespaces;
 mod pd;
 mod permanent;

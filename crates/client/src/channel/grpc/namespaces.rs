@@ -6,15 +6,22 @@ use cribwork_proto::cribwork::namespaces as wire;
 use cribwork_proto::cribwork::namespaces::namespaces_client::NamespacesClient;
 use tonic::{Code, Response, Status};
 
+use super::metered::Metered;
 use super::{RESPONSE_BYTES_MAX, channel_error};
 use crate::channel::namespaces::{NO_REVISION, UNSUPPORTED};
 use crate::channel::{ChannelError, DENIED, NamespaceChannel};
 
-pub(super) struct GrpcNamespaces(NamespacesClient<Addressed>);
+pub(super) struct GrpcNamespaces {
+    /// The connection of `client`.
+    channel: Metered,
+    client: NamespacesClient<Metered>,
+}
 
 impl GrpcNamespaces {
     pub(super) fn new(channel: Addressed) -> Self {
-        Self(NamespacesClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX))
+        let channel = Metered::new(channel);
+        let client = NamespacesClient::new(channel.clone());
+        Self { channel, client: client.max_decoding_message_size(RESPONSE_BYTES_MAX) }
     }
 }
 
@@ -39,44 +46,48 @@ fn into_result<T>(response: Result<Response<T>, Status>) -> Result<T, ChannelErr
 
 #[async_trait]
 impl NamespaceChannel for GrpcNamespaces {
+    fn received_bytes(&self) -> u64 {
+        self.channel.received_bytes()
+    }
+
     async fn list(&self) -> Result<wire::ListResponse, ChannelError> {
-        into_result(self.0.clone().list(wire::ListRequest {}).await)
+        into_result(self.client.clone().list(wire::ListRequest {}).await)
     }
 
     async fn hold(&self, request: wire::HoldRequest) -> Result<wire::Summary, ChannelError> {
-        into_result(self.0.clone().hold(request).await)
+        into_result(self.client.clone().hold(request).await)
     }
 
     async fn export(
         &self,
         request: wire::ExportRequest,
     ) -> Result<wire::ExportResponse, ChannelError> {
-        into_result(self.0.clone().export(request).await)
+        into_result(self.client.clone().export(request).await)
     }
 
     async fn history(
         &self,
         request: wire::HistoryRequest,
     ) -> Result<wire::HistoryResponse, ChannelError> {
-        into_result(self.0.clone().history(request).await)
+        into_result(self.client.clone().history(request).await)
     }
 
     async fn leases(
         &self,
         request: wire::LeasesRequest,
     ) -> Result<wire::LeasesResponse, ChannelError> {
-        into_result(self.0.clone().leases(request).await)
+        into_result(self.client.clone().leases(request).await)
     }
 
     async fn users(
         &self,
         request: wire::UsersRequest,
     ) -> Result<wire::UsersResponse, ChannelError> {
-        into_result(self.0.clone().users(request).await)
+        into_result(self.client.clone().users(request).await)
     }
 
     async fn import(&self, request: wire::ImportRequest) -> Result<wire::Summary, ChannelError> {
-        into_result(self.0.clone().import(request).await)
+        into_result(self.client.clone().import(request).await)
     }
 }
 

@@ -3,6 +3,7 @@
 
 mod keyspaces;
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +24,7 @@ use tonic::{Response, Status, Streaming};
 
 use super::{GrpcConnector, RESPONSE_BYTES_MAX, repeatable_error};
 use crate::channel::endpoints::Survey;
-use crate::channel::health_probe::{PROBE_DELAY, await_with_probe};
+use crate::channel::health_probe::{PROBE_DELAY, ResponseWait};
 use crate::channel::region::descriptor;
 use crate::channel::{
     ChannelError, KeyspaceChannel, Members, PdChannel, RangeLocation, StoreAddress,
@@ -35,6 +36,9 @@ const TSO_QUEUE_MAX: usize = 4;
 const LEADER_HOP: Duration = Duration::from_millis(600);
 /// Round trips that it may take in addition: for TCP, TLS and the first call.
 const HOP_ROUND_TRIPS: u32 = 4;
+/// How long the client avoids a node that has let a request time out. A stuck node still answers probes, and is
+/// reported as leader until the others have elected a new one.
+const AVOID_FOR: Duration = Duration::from_secs(5);
 
 type Client = PdClient<Addressed>;
 
@@ -66,6 +70,8 @@ pub(super) struct GrpcPd {
     link: RwLock<Option<Arc<Link>>>,
     /// The node that failed last. The next search tries it last.
     failed: RwLock<Option<String>>,
+    /// Until when each node is avoided, on the runtime's clock; at most one entry for each node.
+    avoided: RwLock<BTreeMap<String, Duration>>,
     /// Held while searching for a node.
     searching: Mutex<()>,
 }
@@ -84,6 +90,7 @@ impl GrpcPd {
             cluster: survey.cluster().unwrap_or(ClusterId(0)),
             link: RwLock::new(None),
             failed: RwLock::new(None),
+            avoided: RwLock::default(),
             searching: Mutex::default(),
         };
         let (link, members) = pd.find_node(&survey).await?;
@@ -144,14 +151,15 @@ impl GrpcPd {
         let start = self.connector.runtime.random_u64() as usize % addresses.len().max(1);
         addresses.rotate_left(start);
         let failed = self.failed.write().take();
-        addresses
-            .sort_by_key(|address| (Some(address) == failed.as_ref(), !survey.is_member(address)));
+        addresses.sort_by_cached_key(|address| {
+            (self.is_avoided(address), Some(address) == failed.as_ref(), !survey.is_member(address))
+        });
         let mut last = ChannelError::Unsent("no endpoints".to_owned());
         for address in addresses {
             match self.try_node(&address).await {
                 Ok(found) => {
                     let leader = found.1.leader.clone().filter(|leader| *leader != address);
-                    let Some(leader) = leader else {
+                    let Some(leader) = leader.filter(|leader| !self.is_avoided(leader)) else {
                         return Ok(found);
                     };
                     // A leader that has just failed is still reported for a while. Fall back to this node, which
@@ -173,6 +181,16 @@ impl GrpcPd {
             }
         }
         Err(last)
+    }
+
+    fn is_avoided(&self, address: &str) -> bool {
+        self.avoided.read().get(address).is_some_and(|until| self.connector.runtime.now() < *until)
+    }
+
+    fn avoid(&self, address: &str) {
+        let (now, mut avoided) = (self.connector.runtime.now(), self.avoided.write());
+        avoided.retain(|_, until| now < *until);
+        avoided.insert(address.to_owned(), now + AVOID_FOR);
     }
 
     async fn link(&self) -> Result<Arc<Link>, ChannelError> {
@@ -216,9 +234,12 @@ impl GrpcPd {
             }
         };
         let who = || format!("the placement driver at {}", link.address);
-        let runtime = &*self.connector.runtime;
-        let outcome =
-            await_with_probe(runtime, who, limit, link.round_trip, run(link.clone()), probe).await;
+        let mut wait = ResponseWait::new(&*self.connector.runtime, limit, link.round_trip);
+        // The responses are small, and none holds up a probe.
+        let outcome = wait.run(who, run(link.clone()), probe, || 0).await;
+        if outcome.is_err() && wait.is_overdue() {
+            self.avoid(&link.address);
+        }
         let outcome = outcome.map_err(|error| match error.is_wrong_cluster() {
             true => ChannelError::Unsent(format!("{}: {error}", link.address)),
             false => error,

@@ -11,6 +11,7 @@ use cribwork_types::Runtime;
 use parking_lot::RwLock;
 
 use super::batch::{BatchStream, Batcher, Receiver};
+use super::metered::Metered;
 use super::permanent::{is_too_large, stream_refusal};
 use super::{RESPONSE_BYTES_MAX, chain, channel_error};
 use crate::channel::{
@@ -18,19 +19,21 @@ use crate::channel::{
 };
 
 pub(super) struct GrpcStore {
-    client: TikvClient<Addressed>,
-    /// Shares the connection of `client`.
-    txn: TxnClient<Addressed>,
+    /// The connection of `client` and `txn`.
+    channel: Metered,
+    client: TikvClient<Metered>,
+    txn: TxnClient<Metered>,
     runtime: Arc<dyn Runtime>,
     stream: RwLock<Option<Arc<BatchStream>>>,
 }
 
 impl GrpcStore {
     pub(super) fn new(channel: Addressed, runtime: Arc<dyn Runtime>) -> Self {
+        let channel = Metered::new(channel);
         let txn = TxnClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
         #[allow(clippy::disallowed_methods, reason = "a channel passes on whole responses")]
-        let client = TikvClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
-        Self { client, txn, runtime, stream: RwLock::default() }
+        let client = TikvClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
+        Self { channel, client, txn, runtime, stream: RwLock::default() }
     }
 
     /// Accepts responses that the store has compressed with one of `encodings`.
@@ -56,7 +59,7 @@ impl GrpcStore {
 
 /// Drives the stream until it ends. Callers do not wait for the stream to open, because some servers send no headers
 /// before the first request.
-async fn run(mut client: TikvClient<Addressed>, batcher: Batcher, receiver: Receiver) {
+async fn run(mut client: TikvClient<Metered>, batcher: Batcher, receiver: Receiver) {
     let mut responses = match client.batch_commands(batcher).await {
         Err(status) if let Some(refusal) = stream_refusal(&status) => {
             return receiver.refuse(refusal);
@@ -82,6 +85,10 @@ async fn run(mut client: TikvClient<Addressed>, batcher: Batcher, receiver: Rece
 
 #[async_trait]
 impl StoreChannel for GrpcStore {
+    fn received_bytes(&self) -> u64 {
+        self.channel.received_bytes()
+    }
+
     async fn call(&self, command: Command) -> Result<CommandResponse, ChannelError> {
         self.stream().call(command).await
     }

@@ -48,6 +48,10 @@ impl InKeyspace<dyn FeedChannel> {
 
 #[async_trait]
 impl FeedChannel for InKeyspace<dyn FeedChannel> {
+    fn received_bytes(&self) -> u64 {
+        self.inner.received_bytes()
+    }
+
     async fn follow(&self, request: feed::FollowRequest) -> Result<FollowStream, ChannelError> {
         let (spans, after) = (self.outer_spans(request.spans), self.outer_position(request.after));
         let (prefix, scope) = (self.prefix, Scope::Keyspace.into());

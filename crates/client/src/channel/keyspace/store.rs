@@ -110,6 +110,10 @@ conversions! {
 
 #[async_trait]
 impl StoreChannel for InKeyspace<dyn StoreChannel> {
+    fn received_bytes(&self) -> u64 {
+        self.inner.received_bytes()
+    }
+
     async fn call(&self, mut command: Command) -> Result<CommandResponse, ChannelError> {
         if !add_to_command(&mut command, self.prefix) && !matches!(command, Command::Empty(_)) {
             return Err(ChannelError::refused("this command does not work in a keyspace"));

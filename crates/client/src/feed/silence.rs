@@ -1,0 +1,69 @@
+//! How long a feed waits for a node that sends nothing.
+//!
+//! A stuck node may still answer pings, so only its silence shows the fault. But a healthy feed is silent too while it
+//! scans or waits for a transaction, and another node would have to repeat that work. So the limit grows with the work
+//! that may be lost.
+
+use std::time::Duration;
+
+use cribwork_types::{Runtime, Timestamp};
+
+/// The shortest limit. An idle feed has a checkpoint about once a second.
+pub(super) const SILENCE_MIN: Duration = Duration::from_secs(4);
+
+/// The silence of one feed.
+#[derive(Default)]
+pub(super) struct Silence {
+    /// When it began on the runtime's clock, and its limit.
+    current: Option<(Duration, Duration)>,
+    /// The count of received bytes when it began.
+    received: u64,
+    /// How long the previous one lasted.
+    last: Duration,
+}
+
+impl Silence {
+    /// Returns how much longer to wait. The limit is the longest of [`SILENCE_MIN`], the age of `position`, and twice
+    /// the previous silence. It starts again when `received` has changed.
+    pub(super) fn left(
+        &mut self,
+        runtime: &dyn Runtime,
+        position: Timestamp,
+        received: u64,
+    ) -> Duration {
+        if std::mem::replace(&mut self.received, received) != received {
+            self.current = None;
+        }
+        let now = runtime.now();
+        let lag = Duration::from_millis(runtime.wall_ms().saturating_sub(position.physical_ms()));
+        let limit = SILENCE_MIN.max(lag).max(self.last.saturating_mul(2));
+        let (since, limit) = *self.current.get_or_insert((now, limit));
+        since.saturating_add(limit).saturating_sub(now)
+    }
+
+    /// Records a response, or an attempt to move to another node.
+    pub(super) fn end(&mut self, now: Duration) {
+        self.last = self.current.take().map_or(Duration::ZERO, |it| now.saturating_sub(it.0));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::TestRuntime;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_limit_grows_with_the_lag_and_the_last_silence() {
+        let (runtime, mut silence) = (TestRuntime::new(), Silence::default());
+        let ago = |ms: u64| Timestamp::new(runtime.wall_ms() - ms, 0);
+        assert_eq!(silence.left(&*runtime, ago(0), 0), SILENCE_MIN);
+        runtime.sleep(SILENCE_MIN).await;
+        assert_eq!(silence.left(&*runtime, ago(0), 0), Duration::ZERO);
+        assert_eq!(silence.left(&*runtime, ago(0), 1), SILENCE_MIN, "a byte has arrived");
+        runtime.sleep(SILENCE_MIN).await;
+        silence.end(runtime.now());
+        assert_eq!(silence.left(&*runtime, ago(0), 1), SILENCE_MIN * 2);
+        silence.end(runtime.now());
+        assert_eq!(silence.left(&*runtime, ago(60_000), 1), Duration::from_secs(60));
+    }
+}
