@@ -50,12 +50,29 @@ impl Lane {
 pub struct SendProgress {
     queued: [u64; 3],
     left: [u64; 3],
+    is_backlogged: bool,
 }
 
 impl SendProgress {
     /// The progress of a link that has only one queue.
     pub fn of_one_queue(queued: u64, left: u64) -> Self {
-        Self { queued: [queued; 3], left: [left; 3] }
+        Self { queued: [queued; 3], left: [left; 3], is_backlogged: false }
+    }
+
+    /// Sets [`Self::is_backlogged`].
+    #[must_use]
+    pub fn with_backlog(self, is_backlogged: bool) -> Self {
+        Self { is_backlogged, ..self }
+    }
+
+    /// True if enough bulk is queued to keep the link busy. More would only wait.
+    pub fn is_backlogged(&self) -> bool {
+        self.is_backlogged
+    }
+
+    /// Counts only those messages as sent that had left at the time of `earlier`.
+    pub(crate) fn left_as_of(self, earlier: &Self) -> Self {
+        Self { left: earlier.left, ..self }
     }
 
     /// True if all messages that were queued at the time of `earlier` have been sent or dropped.
@@ -166,8 +183,13 @@ impl Lanes {
         })
     }
 
+    pub(crate) fn bytes(&self, class: Class) -> usize {
+        self.0[class as usize].bytes
+    }
+
     pub(crate) fn progress(&self) -> SendProgress {
         SendProgress {
+            is_backlogged: false,
             queued: self.0.each_ref().map(|lane| lane.queued),
             left: self.0.each_ref().map(|lane| lane.queued - lane.messages.len() as u64),
         }
@@ -256,6 +278,6 @@ mod tests {
             assert_eq!(batch.fragments, [(1, fragment::flags(Class::Data, is_last))]);
         }
         assert!(lanes.progress().has_sent(&queued));
-        assert_eq!(lanes.0[Class::Data as usize].bytes, 0);
+        assert_eq!(lanes.bytes(Class::Data), 0);
     }
 }

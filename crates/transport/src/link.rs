@@ -4,7 +4,7 @@
 //! capacity, and it takes what the window allows. The dialer feeds acks back. There is no extra task between the queue
 //! and the network, and HTTP/2 never buffers more than the window.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use cribwork_proto::cribwork::peer::Frame;
@@ -31,6 +31,8 @@ struct Session {
 struct State {
     lanes: Lanes,
     window: Window,
+    /// For each frame of the window, the progress of the lanes before it was taken.
+    before_frames: VecDeque<SendProgress>,
     session: Option<Session>,
     /// The link's task has exited, so the lanes would never be drained.
     ended: bool,
@@ -114,6 +116,7 @@ impl Link {
         let mut state = self.state.lock();
         if accepts_fragments {
             state.window = Window::adaptive();
+            state.before_frames.clear();
         }
         if let Some(session) = &mut state.session {
             session.open = true;
@@ -121,8 +124,15 @@ impl Link {
         }
     }
 
+    /// Messages that may still wait in socket buffers and routers do not count as sent.
     pub(crate) fn progress(&self) -> SendProgress {
-        self.state.lock().lanes.progress()
+        let state = self.state.lock();
+        let is_backlogged = state.lanes.bytes(Class::Bulk) >= state.window.backlog_bytes();
+        let progress = state.lanes.progress().with_backlog(is_backlogged);
+        match state.before_frames.front() {
+            Some(before) if state.window.expects_prompt_ack() => progress.left_as_of(before),
+            _ => progress,
+        }
     }
 
     /// Processes an ack of the open session.
@@ -130,6 +140,7 @@ impl Link {
         let mut state = self.state.lock();
         let (sent_at, now) = (state.window.sent_at(sequence), shared.runtime.now());
         let frames = state.window.acked(sequence, now)?;
+        state.before_frames.drain(..frames);
         shared.metrics.frames_in_flight.dec_by(frames as i64);
         if let Some(session) = &state.session
             && state.lanes.has_work(state.window.allows(&shared.options))
@@ -160,6 +171,7 @@ impl Link {
         }
         shared.metrics.dropped_on_disconnect(counts.iter().sum());
         let window = std::mem::take(&mut state.window);
+        state.before_frames.clear();
         shared.metrics.frames_in_flight.dec_by(window.len() as i64);
         if let Some(session) = state.session.take() {
             session.work.notify_one();
@@ -184,10 +196,12 @@ impl Link {
         state.session(work)?;
         let allowed = state.window.allows(&shared.options);
         let fragment_bytes = state.window.fragment_bytes();
+        let before = state.lanes.progress();
         let batch = state.lanes.take(allowed, fragment_bytes, &shared.options);
         if batch.messages.is_empty() {
             return None;
         }
+        state.before_frames.push_back(before);
         let sequence = state.window.sent(batch.bytes, batch.bulk_bytes, shared.runtime.now());
         drop(state);
         let metrics = &shared.metrics;

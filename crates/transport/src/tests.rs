@@ -371,6 +371,39 @@ async fn a_silent_peer_fills_the_window_and_control_passes_it() {
     assert_eq!(a.metrics.queue_depth[Class::Control as usize].get(), 0);
 }
 
+#[tokio::test]
+async fn a_large_message_counts_as_sent_once_it_is_acknowledged() {
+    let book = Arc::new(AddressBook::default());
+    scripted(&book, vec![]).await;
+    let _third = Node::listening(3, &book).await;
+    let options = TransportOptions { stall_limit: Duration::from_secs(3600), ..patient() };
+    let a = Node::with(1, CLUSTER, &book, Arc::new(TcpConnector), options);
+    let progress = |peer| a.transport.progress(peer).unwrap();
+    let send = |peer| {
+        a.transport.send(peer, Class::Data, message(1, 1, 100_000)).unwrap();
+        progress(peer)
+    };
+    let queued = send(TWO);
+    a.poll_until("it has left the queue", || a.metrics.frames_in_flight.get() == 1).await;
+    assert!(!progress(TWO).has_sent(&queued));
+    let queued = send(StoreId(3));
+    a.poll_until("it counts as sent", || progress(StoreId(3)).has_sent(&queued)).await;
+}
+
+#[tokio::test]
+async fn a_link_reports_a_backlog_of_bulk_long_before_its_lane_is_full() {
+    let book = Arc::new(AddressBook::default());
+    let _b = Node::listening(2, &book).await;
+    let (a, gate) = gated(&book, patient());
+    let is_backlogged = || a.transport.progress(TWO).unwrap().is_backlogged();
+    a.transport.send(TWO, Class::Data, message(1, 1, BULK_BYTES_MAX)).unwrap();
+    assert!(!is_backlogged());
+    a.transport.send(TWO, Class::Bulk, message(1, 2, BULK_BYTES_MAX)).unwrap();
+    assert!(is_backlogged());
+    gate.add_permits(1);
+    a.poll_until("the backlog is sent", || !is_backlogged()).await;
+}
+
 /// Opens a raw stream and sends `frames`. Returns the acks, or the error that ended the stream.
 async fn send_by_hand(address: &str, attempt: u64, frames: Vec<Frame>) -> Result<Vec<u64>, Status> {
     let mut client = PeerClient::new(TcpConnector.connect(address).await.unwrap());

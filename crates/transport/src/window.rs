@@ -4,12 +4,15 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::congestion::CongestionWindow;
+use crate::options::ACK_BYTES_MAX;
 use crate::{Class, TransportError, TransportOptions};
 
 /// A window holds this many fragments.
 const FRAGMENTS_PER_WINDOW: usize = 4;
 /// A little more than the usual append of a follower that catches up, so that a fast link need not copy it again.
 const FRAGMENT_BYTES_MAX: usize = 2 << 20;
+/// So much bulk may wait on any link. It lasts a fast link until the senders look again.
+const BACKLOG_BYTES_MIN: usize = 512 << 10;
 
 struct InFlight {
     bytes: usize,
@@ -42,6 +45,16 @@ impl Window {
     pub(crate) fn fragment_bytes(&self) -> usize {
         let share = |it: &CongestionWindow| it.bytes() / FRAGMENTS_PER_WINDOW;
         self.congestion.as_ref().map_or(usize::MAX, |it| share(it).min(FRAGMENT_BYTES_MAX))
+    }
+
+    /// How many bytes of queued bulk keep the link busy: one more window.
+    pub(crate) fn backlog_bytes(&self) -> usize {
+        self.congestion.as_ref().map_or(0, CongestionWindow::bytes).max(BACKLOG_BYTES_MIN)
+    }
+
+    /// True if so much is in flight that the receiver does not delay its ack. Without one, the data has not arrived.
+    pub(crate) fn expects_prompt_ack(&self) -> bool {
+        self.bytes >= ACK_BYTES_MAX
     }
 
     /// Which classes may enter the next frame.
@@ -159,6 +172,20 @@ mod tests {
         window.acked(1, NOW * 9).unwrap();
         let times = [1, 2, 3, 4].map(|sequence| window.sent_at(sequence));
         assert_eq!(times, [None, Some(NOW * 2), Some(NOW * 3), None]);
+    }
+
+    #[test]
+    fn the_backlog_grows_only_on_a_fast_link() {
+        for (bytes_per_second, grows) in [(1_250_000, false), (1_250_000_000, true)] {
+            let (mut window, mut now) = (Window::adaptive(), NOW);
+            for _ in 0..8 {
+                let bytes = window.fragment_bytes() * FRAGMENTS_PER_WINDOW;
+                let sequence = window.sent(bytes, bytes, now);
+                now += Duration::from_secs(bytes as u64) / bytes_per_second;
+                window.acked(sequence, now).unwrap();
+            }
+            assert_eq!(window.backlog_bytes() > BACKLOG_BYTES_MIN, grows);
+        }
     }
 
     #[test]

@@ -6,6 +6,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use cribwork_types::StoreId;
+
+use crate::context::StoreContext;
+
 /// Above this, a range has only one append in flight. It is twice the transport's largest window.
 const BYTES_MAX: usize = 8 << 20;
 
@@ -30,5 +34,12 @@ pub(crate) struct Charge(AppendBudget, usize);
 impl Drop for Charge {
     fn drop(&mut self) {
         self.0.0.fetch_sub(self.1, Ordering::Relaxed);
+    }
+}
+
+impl StoreContext {
+    /// True if the budget of `peer` is spent. A range's entries may then wait long behind those of others.
+    pub(crate) fn is_saturated(&self, peer: StoreId) -> bool {
+        self.append_budgets.get(&peer).is_some_and(|budget| budget.is_spent())
     }
 }

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 use crate::context::StoreContext;
 
-/// How long after an RPC has left the queue the ticker fails it. The shared timeout saves a timer per RPC.
+/// How long after an RPC has been sent the ticker fails it. The shared timeout saves a timer per RPC.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 struct Call {
@@ -89,9 +89,14 @@ impl PendingRpcs {
 }
 
 impl StoreContext {
+    /// How far the queues to `peer` have advanced; `None` if messages do not queue.
+    pub(crate) fn send_progress(&self, peer: StoreId) -> Option<SendProgress> {
+        self.sender.get()?.progress(peer)
+    }
+
     /// Fails the RPCs that have timed out.
     pub(crate) fn expire_rpcs(&self) {
-        let progress = |peer| Some((peer, self.sender.get()?.progress(peer)?));
+        let progress = |peer| Some((peer, self.send_progress(peer)?));
         let links = self.peers().into_iter().filter_map(progress).collect();
         self.rpcs.expire(self.runtime.now(), self.timeout_for(CALL_TIMEOUT, 1), &links);
     }

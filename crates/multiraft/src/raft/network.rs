@@ -6,6 +6,7 @@ mod tests;
 use std::future::Future;
 use std::marker::PhantomData;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -66,6 +67,7 @@ impl<A> NetworkFactory<A> {
             target: ReplicaId(target),
             store: node.0,
             match_probe: Mutex::new(MatchProbe::Untried),
+            has_failed: AtomicBool::new(false),
             resumption: self
                 .resumption
                 .and_then(|it| it.for_member(&self.replica, ReplicaId(target))),
@@ -94,6 +96,8 @@ pub(super) struct Network<A> {
     pub(super) target: ReplicaId,
     pub(super) store: StoreId,
     pub(super) match_probe: Mutex<MatchProbe>,
+    /// True if the last append got no response.
+    pub(super) has_failed: AtomicBool,
     /// What the member had acknowledged when this leader quiesced.
     pub(super) resumption: Option<Resumption>,
     /// Serves openraft's heartbeat worker: single appends that must not wait behind data.

@@ -19,6 +19,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_engine::{Engine, EngineError, Incoming};
@@ -26,6 +27,7 @@ use cribwork_types::codec::put_bytes;
 use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, hold_up};
 use cribwork_types::{Cf, CodecError, RangeDescriptor, RangeId, RuntimeExt, WriteBatch};
+use tokio::sync::MutexGuard;
 
 use crate::context::StoreContext;
 use crate::error::RaftError;
@@ -37,6 +39,12 @@ use crate::snapshot::staging::Files;
 
 /// The most files of one ingestion. They may all go to level 0, where too many would make the engine block writes.
 const FILES_AT_ONCE: u32 = 4;
+/// A learner ingests nothing at this write pressure or above. At full pressure, the store's other ranges would stop.
+const LEARNER_PRESSURE_MAX: f64 = 0.5;
+/// How long a learner's installation keeps to that. Its sender waits twice as long.
+const LEARNER_PATIENCE: Duration = Duration::from_secs(30);
+/// The pause between two checks of the write pressure.
+const PRESSURE_PAUSE: Duration = Duration::from_millis(50);
 
 /// Where the rows of a snapshot are.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,13 +99,14 @@ impl Installation {
         if !mutant!("ingested-before-record") {
             context.writer.barrier().await?;
         }
+        // A quorum may be waiting for a voter.
+        let votes = self.record.descriptor.replica(self.record.id).is_none_or(|it| it.role.votes());
+        let patient_until = if votes { Duration::ZERO } else { runtime.now() + LEARNER_PATIENCE };
         for (turn, (cf, numbers)) in ingestions(files).into_iter().enumerate() {
-            // A node that stops does not give up, so that it leaves no installation for an older release to find.
-            if !context.is_stopping() {
-                context.writer.wait_for_compaction().await;
-            }
+            let only_one = wait_to_ingest(context, patient_until).await;
             let (incoming, set) = (incoming.clone(), files.set);
             runtime.blocking(move || incoming.ingest(set, cf, numbers)).await?;
+            drop(only_one);
             if turn == 0 {
                 hold_up(Quirk::StagedSnapshots, &**runtime).await;
             }
@@ -183,6 +192,26 @@ impl Installation {
         }
         reader.finish()?;
         Ok(Self { source: Source::Files(Files { set: id, counts }), record, applied })
+    }
+}
+
+/// Waits until the engine has room for one more ingestion, which must run under the returned lock. Otherwise all
+/// installations that have waited would ingest at once, and add enough files to make the engine block writes.
+async fn wait_to_ingest(context: &StoreContext, patient_until: Duration) -> MutexGuard<'_, ()> {
+    let runtime = &context.runtime;
+    loop {
+        let only_one = context.installations.ingestion.lock().await;
+        // The log writer's reading may be from before the last ingestion.
+        let engine = context.engine.clone();
+        let pressure = runtime.blocking(move || engine.write_pressure()).await;
+        let pressure_max = if runtime.now() < patient_until { LEARNER_PRESSURE_MAX } else { 1.0 };
+        // A node that stops does not give up, so that it leaves no installation for an older release to find.
+        if pressure < pressure_max || context.is_stopping() || context.writer.check_open().is_err()
+        {
+            return only_one;
+        }
+        drop(only_one);
+        runtime.sleep(PRESSURE_PAUSE).await;
     }
 }
 

@@ -7,6 +7,7 @@
 //!
 //! * [`chunk`]: the wire format.
 //! * [`send`], [`receive`]: the two ends of a transfer.
+//! * [`recipient`]: whether the receiver can get a snapshot, and how long the sender waits for it.
 //! * [`staging`]: writing the table files.
 //! * [`installation`]: ingesting them, and the recovery after a crash.
 //! * [`staged_rows`]: installations that an older release began.
@@ -16,6 +17,7 @@ pub(crate) mod chunk;
 pub(crate) mod fuzz;
 pub(crate) mod installation;
 pub(crate) mod receive;
+mod recipient;
 pub(crate) mod send;
 mod staged_rows;
 pub(crate) mod staging;
@@ -74,6 +76,11 @@ pub(crate) struct SnapshotManager {
     small_permits: Semaphore,
     /// Permits to send a large one. It may take hours, and must not block the small ones.
     large_permits: Semaphore,
+    /// Permits for a snapshot without which its range has no quorum. It must not wait behind repairs.
+    urgent_permits: Semaphore,
+    /// For each receiving store, the lock under which a sender waits for room on the link. It is fair, so the
+    /// snapshots to one store take turns.
+    links: Mutex<HashMap<StoreId, Arc<tokio::sync::Mutex<()>>>>,
     rate_limiter: RateLimiter,
 }
 
@@ -85,6 +92,8 @@ impl SnapshotManager {
             received_max: AtomicUsize::new(SNAPSHOTS_RECEIVED_MAX),
             small_permits: Semaphore::new(SNAPSHOTS_SENT_MAX),
             large_permits: Semaphore::new(SNAPSHOTS_SENT_MAX),
+            urgent_permits: Semaphore::new(SNAPSHOTS_SENT_MAX),
+            links: Mutex::default(),
             rate_limiter: RateLimiter::new(options.snapshot_bytes_per_second),
         })
     }
@@ -92,7 +101,7 @@ impl SnapshotManager {
     /// Replaces the default limits. No snapshot may have been sent yet.
     pub(crate) fn set_limits(&self, sent_max: usize, received_max: usize) {
         self.received_max.store(received_max, Ordering::Relaxed);
-        for permits in [&self.small_permits, &self.large_permits] {
+        for permits in [&self.small_permits, &self.large_permits, &self.urgent_permits] {
             permits.forget_permits(permits.available_permits());
             permits.add_permits(sent_max);
         }

@@ -22,8 +22,11 @@ use crate::snapshot::chunk::{ASK, Head, LARGE, LAST, MORE, OFFER, decode_chunk, 
 use crate::snapshot::staging::Staging;
 use crate::snapshot::{RangeSnapshot, SnapshotData, SnapshotManager, has_space};
 
-/// The receiver drops a snapshot after this long without a chunk.
-const IDLE_MAX: Duration = Duration::from_secs(10);
+/// The receiver drops a snapshot after this long without a chunk of any snapshot from the same store. They all share
+/// one queue, so a snapshot's own chunks may wait there for longer.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// It also drops one after this long without a chunk of its own: the sender has given up only this one.
+const IDLE_MAX: Duration = Duration::from_secs(120);
 /// The receiver keeps as much disk space free as it has received, up to this, for the compactions that may follow.
 const SPARE_BYTES_MAX: usize = 256 << 20;
 /// Why a replica refuses a second snapshot.
@@ -45,8 +48,10 @@ pub(crate) struct Arriving {
     bytes: usize,
     /// Where the rows go once they are too many for one batch.
     staging: Option<Staging>,
-    /// When the last part arrived, by the runtime clock.
+    /// When the last part arrived or was written, by the runtime clock.
     touched: Duration,
+    /// The same, or when a chunk of another snapshot arrived from the same store.
+    heard: Duration,
 }
 
 /// A whole snapshot, ready to be installed.
@@ -107,13 +112,20 @@ impl SnapshotManager {
         self.arriving.lock().clear();
     }
 
-    /// Drops idle snapshots, whose sender was deposed, has died or has aborted.
+    /// Drops the snapshots whose sender was deposed, has died or has aborted.
     pub(crate) fn expire(&self, context: &StoreContext) {
+        // The ticker must not wait: the lock is held while the file system reports its free space.
+        let Some(mut arriving) = self.arriving.try_lock() else { return };
         let now = context.runtime.now();
-        let mut arriving = self.arriving.lock();
-        // The sender waits while this node is still writing earlier chunks.
-        let is_busy = |state: &Arriving| state.staging.as_ref().is_some_and(Staging::is_busy);
-        arriving.retain(|_, state| now.saturating_sub(state.touched) < IDLE_MAX || is_busy(state));
+        arriving.retain(|_, state| {
+            // The sender waits while this node is still writing earlier chunks.
+            if state.staging.as_ref().is_some_and(Staging::is_busy) {
+                (state.touched, state.heard) = (now, now);
+            }
+            let heard =
+                if mutant!("queued-snapshot-dropped") { state.touched } else { state.heard };
+            now < heard + SILENCE_MAX && now < state.touched + IDLE_MAX
+        });
         context.metrics.snapshots_receiving.set(arriving.len() as i64);
     }
 
@@ -126,6 +138,7 @@ impl SnapshotManager {
     ) -> Result<Taken, &'static str> {
         let decoded = decode_chunk(message.payload.clone());
         let (number, flags, part) = decoded.map_err(|_| "a damaged chunk")?;
+        let now = replica.context().runtime.now();
         if flags & OFFER != 0 {
             let is_large = flags & LARGE != 0;
             let others = arriving.iter().filter(|(other, _)| **other != key);
@@ -139,8 +152,12 @@ impl SnapshotManager {
                 return Err(STILL_INSTALLING);
             }
             self.registry.check_overlap(&head.descriptor)?;
-            arriving.insert(key, Arriving::new(head, is_large, replica.context().runtime.now()));
+            arriving.insert(key, Arriving::new(head, is_large, now));
             return Ok(Taken::Accepted);
+        }
+        // Offers do not count. Those that are refused for lack of a slot would keep the slots taken.
+        for (_, state) in arriving.iter_mut().filter(|(other, _)| other.0 == key.0) {
+            state.heard = now;
         }
         let state = arriving.get_mut(&key).ok_or("a chunk without a head")?;
         let missing = state.next != number && !mutant!(SnapshotWithAHole);
@@ -149,7 +166,7 @@ impl SnapshotManager {
             return Err("a chunk is missing");
         }
         state.next = number + 1;
-        state.touched = replica.context().runtime.now();
+        state.touched = now;
         if asks {
             return Ok(Taken::Asked(state.staging.as_ref().map(Staging::written)));
         }
@@ -169,11 +186,22 @@ impl SnapshotManager {
 }
 
 impl Arriving {
-    fn new(head: Head, is_large: bool, touched: Duration) -> Self {
+    fn new(head: Head, is_large: bool, now: Duration) -> Self {
         let spans = data_spans(&head.descriptor).into_iter();
         let spans = spans.map(|(cf, span)| (cf, span, None)).collect();
         let (parts, batch) = (BytesMut::new(), WriteBatch::new());
-        Self { is_large, next: 1, head, parts, spans, batch, bytes: 0, staging: None, touched }
+        Self {
+            is_large,
+            next: 1,
+            head,
+            parts,
+            spans,
+            batch,
+            bytes: 0,
+            staging: None,
+            touched: now,
+            heard: now,
+        }
     }
 
     /// Handles a complete body.

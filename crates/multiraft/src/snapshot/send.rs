@@ -12,9 +12,11 @@ use cribwork_types::quirk::{Quirk, strikes};
 use cribwork_types::{
     Cf, Feature, KeyRange, RangeDescriptor, RangeId, ReplicaId, RuntimeExt, StoreId, WriteBatch,
 };
-use tokio::sync::oneshot;
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::sync::{Mutex, SemaphorePermit, oneshot};
 
 use crate::context::StoreContext;
+use crate::context::pending_rpcs::CALL_TIMEOUT;
 use crate::context::rate_limiter::RateLimiter;
 use crate::error::RaftError;
 use crate::format::keys::data_spans;
@@ -25,15 +27,20 @@ use crate::options::{
 };
 use crate::replica::Replica;
 use crate::snapshot::chunk::{ASK, Head, LARGE, LAST, MORE, OFFER, encode_chunk, encode_head};
+use crate::snapshot::recipient::{Recipient, While};
 use crate::snapshot::{Counted, RangeSnapshot, SnapshotData, SnapshotManager};
 
 /// How long a snapshot's receiver may take to respond. Installing a large snapshot gets extra time.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Pause while the transport's bulk queue is full.
+/// Pause while the link has no room for a chunk.
 const FULL_PAUSE: Duration = Duration::from_millis(5);
 
-/// Sends `snapshot` to `target` and returns the response.
+/// Why a snapshot is not offered.
+const NOT_READY: &str = "the receiver is down, or one of the two stores has withdrawn";
+
+/// Sends `snapshot` to `target` and returns the response. If the target is not ready, waits until it is, and then
+/// fails, so that Raft takes a newer snapshot.
 pub(crate) async fn send(
     manager: &SnapshotManager,
     replica: &Arc<Replica>,
@@ -45,16 +52,19 @@ pub(crate) async fn send(
 ) -> Result<Bytes, RaftError> {
     let context = replica.context();
     let refused = |why: &str| RaftError::Refused { range: replica.range_id(), why: why.into() };
+    let to = Recipient { leader: replica, id: target, store };
+    if !to.is_ready() {
+        // It would keep the engine from dropping old versions.
+        drop(snapshot);
+        to.until_ready().await;
+        return Err(refused(NOT_READY));
+    }
     let _held = LogHeld::of(replica, target);
-    let size = |(cf, span): &(Cf, KeyRange)| context.engine.approximate_size_bytes(*cf, span);
-    let total_bytes = data_spans(&snapshot.descriptor).iter().map(size).sum::<u64>();
+    let total_bytes = estimate_size(context, &snapshot.descriptor).await;
     // Do this before waiting for a permit, which may take long.
     replica.retention().raise_allowance(total_bytes);
-    let (turns, size) = match total_bytes > SNAPSHOT_LARGE_BYTES {
-        true => (&manager.large_permits, LARGE),
-        false => (&manager.small_permits, 0),
-    };
-    let _permit = turns.acquire().await.map_err(|_| RaftError::Shutdown)?;
+    let is_large = total_bytes > SNAPSHOT_LARGE_BYTES;
+    let _permit = permit(manager, to, is_large).await.ok_or_else(|| refused(NOT_READY))?;
     let _counted = Counted::one_more(&context.metrics.snapshots_sending);
     let SnapshotData::Local(engine_snapshot) = snapshot.data else {
         return Err(refused("a received snapshot cannot be forwarded"));
@@ -71,13 +81,14 @@ pub(crate) async fn send(
     let head =
         encode_head(&Head { call, header, applied, descriptor: snapshot.descriptor.clone() });
     // Send the offer alone first, so that no data goes to a member that is down or refuses.
-    let (offer, accepted) = context.rpcs.open(store, context.runtime.now());
+    let (offer, accepted) = context.rpcs.open_slow(store);
+    let _offered = OpenCall { context, call: offer };
     let asks_at = context.options.snapshot_unasked(context.has(Feature::StagedSnapshots));
+    let link = manager.links.lock().entry(store).or_default().clone();
     let mut outbox = Outbox {
         rate_limiter: &manager.rate_limiter,
-        replica,
-        target,
-        store,
+        link,
+        to,
         call: offer,
         number: 0,
         bytes: 0,
@@ -85,8 +96,8 @@ pub(crate) async fn send(
         asked: None,
         answer,
     };
-    outbox.send_part(OFFER | size, &head).await?;
-    if !accepted.await.is_ok_and(|answer| !answer.is_empty()) {
+    outbox.send_part(if is_large { OFFER | LARGE } else { OFFER }, &head).await?;
+    if to.response(While::Ready, CALL_TIMEOUT, accepted).await.is_none() {
         return Err(refused("the snapshot was not accepted"));
     }
     outbox.call = call;
@@ -94,11 +105,38 @@ pub(crate) async fn send(
     outbox.send_data(&engine_snapshot, &snapshot.descriptor).await?;
     outbox.send_part(LAST, &[]).await?;
     context.metrics.snapshots_sent.inc();
-    let installs = Duration::from_secs(outbox.bytes / SNAPSHOT_INSTALLED_BYTES_MIN);
-    match context.runtime.timeout(ANSWER_TIMEOUT + installs, &mut outbox.answer).await {
-        Ok(Ok(bytes)) => Ok(bytes),
-        _ => Err(refused("the receiver did not respond to the snapshot")),
-    }
+    let limit = ANSWER_TIMEOUT + Duration::from_secs(outbox.bytes / SNAPSHOT_INSTALLED_BYTES_MIN);
+    // A receiver that has withdrawn still installs what it has. Giving up would send it all again.
+    let response = to.response(While::Heard, limit, &mut outbox.answer).await;
+    response.ok_or_else(|| refused("the receiver did not install the snapshot"))
+}
+
+/// The stored size of a range. The engine walks its memtables for that, and may read the indexes of its files.
+async fn estimate_size(context: &StoreContext, descriptor: &RangeDescriptor) -> u64 {
+    let (engine, spans) = (context.engine.clone(), data_spans(descriptor));
+    let size = move || {
+        spans.iter().map(|(cf, span)| engine.approximate_size_bytes(*cf, span)).sum::<u64>()
+    };
+    context.runtime.blocking(size).await
+}
+
+/// Waits for a permit to send. Returns `None` if the receiver is no longer ready.
+async fn permit<'a>(
+    manager: &'a SnapshotManager,
+    to: Recipient<'_>,
+    is_large: bool,
+) -> Option<SemaphorePermit<'a>> {
+    let permits = if is_large { &manager.large_permits } else { &manager.small_permits };
+    let urgent = async {
+        to.until_needed().await;
+        manager.urgent_permits.acquire().await
+    };
+    let permit = tokio::select! {
+        biased;
+        permit = to.watch(While::Ready, permits.acquire()) => permit?,
+        permit = urgent => permit,
+    };
+    permit.ok().filter(|_| to.is_ready())
 }
 
 /// Holds back log compaction, and tracks progress, while a snapshot is sent to a member.
@@ -131,9 +169,9 @@ impl Drop for OpenCall<'_> {
 
 struct Outbox<'a> {
     rate_limiter: &'a RateLimiter,
-    replica: &'a Arc<Replica>,
-    target: ReplicaId,
-    store: StoreId,
+    /// Held while a part waits for room on the link.
+    link: Arc<Mutex<()>>,
+    to: Recipient<'a>,
     call: u64,
     number: u32,
     /// Bytes sent so far.
@@ -163,7 +201,7 @@ impl Outbox<'_> {
             while let Some(from) = next {
                 let (snapshot, span) = (snapshot.clone(), span.clone());
                 let read = move || read_chunk(&*snapshot, &span, cf, &from);
-                let (chunk, resume) = self.replica.context().runtime.blocking(read).await?;
+                let (chunk, resume) = self.to.leader.context().runtime.blocking(read).await?;
                 next = resume;
                 if !chunk.is_empty() {
                     let mut body = BytesMut::new();
@@ -192,32 +230,26 @@ impl Outbox<'_> {
             return Ok(());
         }
         self.asks_at = self.bytes + SNAPSHOT_ASKED_BYTES;
-        let replica = self.replica;
-        let context = replica.context();
-        let (call, answer) = context.rpcs.open_slow(self.store);
+        let to = self.to;
+        let context = to.leader.context();
+        let (call, answer) = context.rpcs.open_slow(to.store);
         let previous = self.asked.replace((OpenCall { context, call }, answer));
         let whole = std::mem::replace(&mut self.call, call);
         let asked = self.send_part(ASK, &[]).await;
         self.call = whole;
         asked?;
         let Some((_open, answer)) = previous else { return Ok(()) };
-        match context.runtime.timeout(ANSWER_TIMEOUT, answer).await {
-            Ok(Ok(yes)) if !yes.is_empty() => Ok(()),
-            _ => {
-                let (range, why) = (replica.range_id(), "the receiver cannot keep up".to_owned());
-                Err(RaftError::Refused { range, why })
-            }
+        match to.response(While::Ready, ANSWER_TIMEOUT, answer).await {
+            Some(_) => Ok(()),
+            None => Err(self.refused("the receiver cannot keep up")),
         }
     }
 
     async fn send_part(&mut self, flags: u8, part: &[u8]) -> Result<(), RaftError> {
-        let context = self.replica.context();
-        let given_up = !matches!(self.answer.try_recv(), Err(oneshot::error::TryRecvError::Empty));
-        if given_up || strikes(Quirk::StopSnapshot) {
-            // A response before the last part means that the receiver has aborted.
-            let (range, why) =
-                (self.replica.range_id(), "the receiver aborted the snapshot".to_owned());
-            return Err(RaftError::Refused { range, why });
+        let to = self.to;
+        let context = to.leader.context();
+        if strikes(Quirk::StopSnapshot) {
+            return Err(self.refused("the simulator stopped the snapshot"));
         }
         let wait = self.rate_limiter.take(context.runtime.now(), part.len());
         if !wait.is_zero() {
@@ -229,26 +261,36 @@ impl Outbox<'_> {
         if strikes(Quirk::LosePart) {
             return Ok(());
         }
-        loop {
-            let message = Message {
-                range: self.replica.range_id(),
-                from: self.replica.replica_id(),
-                to: self.target,
-                kind: kind::SNAPSHOT,
-                call: self.call,
-                payload: payload.clone(),
-            };
-            if context.send(self.store, Class::Bulk, message) {
-                context.metrics.snapshot_bytes_sent.inc_by(part.len() as u64);
-                self.replica.retention().note_snapshot_sent(self.target, part.len() as u64);
+        let (range, from) = (to.leader.range_id(), to.leader.replica_id());
+        let message =
+            Message { range, from, to: to.id, kind: kind::SNAPSHOT, call: self.call, payload };
+        let queued = to.watch(While::Heard, self.queue(message)).await;
+        queued.unwrap_or(Err("the receiver is down")).map_err(|why| self.refused(why))?;
+        context.metrics.snapshot_bytes_sent.inc_by(part.len() as u64);
+        to.leader.retention().note_snapshot_sent(to.id, part.len() as u64);
+        Ok(())
+    }
+
+    /// Queues `message` once the link has room for it. A longer queue would delay the chunks of other snapshots, and
+    /// would still be sent after the receiver has given up.
+    async fn queue(&mut self, message: Message) -> Result<(), &'static str> {
+        let to = self.to;
+        let context = to.leader.context();
+        let _turn = self.link.lock().await;
+        // A response before the last part means that the receiver has given up, and an error that the link broke.
+        while matches!(self.answer.try_recv(), Err(TryRecvError::Empty)) {
+            let must_wait = context.send_progress(to.store).is_some_and(|it| it.is_backlogged())
+                && !mutant!("snapshot-fills-queue");
+            if !must_wait && context.send(to.store, Class::Bulk, message.clone()) {
                 return Ok(());
-            }
-            if !context.liveness.is_live(self.store) || context.is_stopping() {
-                let (range, why) = (self.replica.range_id(), "the receiver is down".to_owned());
-                return Err(RaftError::Refused { range, why });
             }
             context.runtime.sleep(FULL_PAUSE).await;
         }
+        Err("the receiver aborted the snapshot")
+    }
+
+    fn refused(&self, why: &str) -> RaftError {
+        RaftError::Refused { range: self.to.leader.range_id(), why: why.to_owned() }
     }
 }
 

@@ -2,16 +2,21 @@
 
 #![allow(clippy::unwrap_used, reason = "tests unwrap")]
 
+use std::pin::pin;
+use std::time::Duration;
+
 use bytes::Bytes;
 use cribwork_transport::Message;
 use cribwork_types::{Cf, ReplicaId};
+use futures::FutureExt;
+use tokio::time::advance;
 
 use super::*;
 use crate::apply::tests::{apply, row};
 use crate::format::command::Body;
 use crate::format::kind;
 use crate::options::SNAPSHOTS_RECEIVED_MAX;
-use crate::snapshot::chunk::{Head, LARGE, LAST, OFFER, encode_chunk, encode_head};
+use crate::snapshot::chunk::{ASK, Head, LARGE, LAST, OFFER, encode_chunk, encode_head};
 use crate::snapshot::receive::Taken;
 use crate::store::MultiRaft;
 use crate::store::tests::{RANGE, follower, range_on, sent_by, store_with};
@@ -52,8 +57,8 @@ async fn the_limits_can_be_set() {
     let (replica, manager) = (multi.replica(RANGE).unwrap(), &multi.node.snapshots);
     let takes = |from| manager.take(StoreId(from), &offer(&replica, 0), &replica).is_ok();
     assert_eq!([1, 2, 3].map(takes), [true, true, false]);
-    let permits = [&manager.small_permits, &manager.large_permits];
-    assert_eq!(permits.map(Semaphore::available_permits), [1, 1]);
+    let permits = [&manager.small_permits, &manager.large_permits, &manager.urgent_permits];
+    assert_eq!(permits.map(Semaphore::available_permits), [1, 1, 1]);
 }
 
 #[tokio::test]
@@ -120,6 +125,83 @@ async fn a_snapshot_that_has_lost_a_chunk_is_refused() {
     );
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_is_kept_while_its_sender_sends_others() {
+    let (multi, replica, _) = store_with(range_on(3), 2).await;
+    let (manager, other) = (&multi.node.snapshots, RangeId(8));
+    let take = |from, message| assert!(manager.take(StoreId(from), &message, &replica).is_ok());
+    take(2, offer(&replica, 0));
+    take(2, Message { range: other, ..offer(&replica, 0) });
+    take(3, offer(&replica, 0));
+    let is_kept = |from| manager.arriving.lock().contains_key(&(StoreId(from), RANGE));
+    for second in 1..=130 {
+        advance(Duration::from_secs(1)).await;
+        take(2, Message { range: other, ..part(second, ASK, &[]) });
+        manager.expire(replica.context());
+        assert!(is_kept(2) || second >= 120, "a snapshot was dropped while its chunks waited");
+        assert_eq!(is_kept(3), second < 10, "store 3 is silent");
+    }
+    assert!(!is_kept(2), "an abandoned snapshot keeps its slot");
+}
+
+/// Delivers a liveness heartbeat from `store`.
+fn hear(multi: &MultiRaft, store: u64) {
+    let (payload, none) = (multi.node.context.liveness_heartbeat(StoreId(store)), ReplicaId(0));
+    let (range, kind) = (RangeId::PLACEMENT, kind::LIVENESS);
+    let heartbeat = Message { range, from: none, to: none, kind, call: 0, payload };
+    multi.handler().on_message(StoreId(store), heartbeat);
+}
+
+/// Sends a snapshot of [`RANGE`] to its member on store 3.
+async fn send_to_store_3(multi: &MultiRaft) -> Result<Bytes, RaftError> {
+    let (manager, replica) = (&multi.node.snapshots, multi.replica(RANGE).unwrap());
+    let (applied, snapshot) = RangeSnapshot::take(&replica).unwrap().unwrap();
+    send::send(manager, &replica, ReplicaId(73), StoreId(3), Bytes::new(), &applied, snapshot).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_for_a_dead_store_waits_without_a_permit() {
+    let (multi, replica, _) = store_with(range_on(3), 2).await;
+    let (mut sent, mut sending) = (sent_by(&multi), pin!(send_to_store_3(&multi)));
+    for _ in 0..10 {
+        assert!((&mut sending).now_or_never().is_none());
+        let free = multi.node.snapshots.small_permits.available_permits();
+        assert_eq!(free, SNAPSHOTS_SENT_MAX, "a snapshot for a dead store took a permit");
+        assert!(replica.retention().is_idle() && sent.try_recv().is_err());
+        advance(Duration::from_secs(1)).await;
+    }
+    hear(&multi, 3);
+    assert!(sending.await.is_err(), "the snapshot is old by now");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_that_a_quorum_needs_does_not_wait_for_others() {
+    let (multi, _replica, _) = store_with(range_on(3), 2).await;
+    multi.node.snapshots.small_permits.forget_permits(SNAPSHOTS_SENT_MAX);
+    let (mut sent, mut sending) = (sent_by(&multi), pin!(send_to_store_3(&multi)));
+    for (live, is_offered) in [([2, 3], false), ([3, 3], true)] {
+        for _ in 0..15 {
+            live.into_iter().for_each(|store| hear(&multi, store));
+            assert!((&mut sending).now_or_never().is_none());
+            advance(Duration::from_millis(100)).await;
+        }
+        assert_eq!(sent.try_recv().is_ok(), is_offered);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sender_frees_its_permit_soon_after_its_receiver_has_died() {
+    let (multi, replica, _) = store_with(range_on(3), 2).await;
+    let (context, mut sent) = (replica.context(), sent_by(&multi));
+    let begun = context.runtime.now();
+    hear(&multi, 3);
+    let accept =
+        async { context.rpcs.answer(StoreId(3), sent.recv().await.unwrap().call, "yes".into()) };
+    let (result, ()) = futures::future::join(send_to_store_3(&multi), accept).await;
+    assert!(result.is_err() && context.metrics.snapshots_sent.get() == 1);
+    assert!(context.runtime.now() - begun < Duration::from_secs(10));
+}
+
 /// Sends a snapshot, and receives it on the same store. Returns the applied index and the rows that arrive.
 async fn transfer(
     multi: &MultiRaft,
@@ -127,6 +209,7 @@ async fn transfer(
 ) -> (u64, WriteBatch) {
     let (manager, peer, mut sent) = (&multi.node.snapshots, StoreId(3), sent_by(multi));
     let replica = multi.replica(snapshot.descriptor.id).unwrap();
+    hear(multi, peer.get());
     let receiving = async {
         loop {
             let message = sent.recv().await.unwrap();

@@ -14,6 +14,8 @@ use crate::store::MultiRaft;
 
 /// Most messages in flight from one store to another. Further ones are lost.
 const IN_FLIGHT_MAX: usize = 1 << 20;
+/// A link with a limited bandwidth reports a backlog if its queue lasts longer than this.
+const BACKLOG: Duration = Duration::from_millis(400);
 
 /// A sender and a receiver.
 type Link = (StoreId, StoreId);
@@ -193,6 +195,7 @@ impl Sender for Port {
         let (state, now) = (self.network.state.lock(), self.network.runtime.now());
         let departures = state.departures.get(&(self.store, to))?;
         let left = departures.partition_point(|at| *at <= now);
-        Some(SendProgress::of_one_queue(departures.len() as u64, left as u64))
+        let progress = SendProgress::of_one_queue(departures.len() as u64, left as u64);
+        Some(progress.with_backlog(departures.last().is_some_and(|at| *at > now + BACKLOG)))
     }
 }

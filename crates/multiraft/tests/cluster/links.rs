@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
+use cribwork_engine::MemoryEngine;
+use cribwork_multiraft::ReplicaChange;
 use cribwork_testkit::wait_until_within;
-use cribwork_types::StoreId;
+use cribwork_types::{ReplicaId, StoreId};
 
+use crate::conf_change::change_range;
 use crate::harness::{Cluster, RANGE, eventually, pass};
 
 const ROUND_TRIP: Duration = Duration::from_millis(300);
@@ -85,6 +88,64 @@ async fn a_follower_behind_a_slow_link_is_sent_each_entry_once() {
         })
         .await;
     }
+}
+
+const FOURTH: StoreId = StoreId(4);
+const LEARNER: ReplicaId = ReplicaId(300);
+/// 10 Mbit/s.
+const SLOW: u32 = 1_250_000;
+
+/// Writes `bytes` under different keys, and waits until all members that are up have them.
+async fn fill(cluster: &Cluster, bytes: usize) {
+    for number in 0..bytes >> 17 {
+        cluster.put(RANGE, &number.to_string(), &"v".repeat(1 << 17)).await;
+    }
+    cluster.settle(RANGE).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_on_a_slow_link_is_sent_once_and_keeps_the_queue_short() {
+    const BYTES: usize = 16 << 20;
+    let mut cluster = Cluster::start().await;
+    fill(&cluster, BYTES).await;
+    cluster.boot(FOURTH, MemoryEngine::new());
+    cluster.wire.set_bandwidth(SLOW);
+    let before = cluster.wire.delivered_bytes();
+    change_range(&cluster, RANGE, ReplicaChange::AddLearner { id: LEARNER, store: FOURTH }).await;
+    let snapshots = |what: &str| cluster.counted(&format!("cribwork_raft_{what}_total"));
+    for second in 0..25 {
+        // The receiver's heartbeats, which are of kind 14, pause for a while.
+        cluster.wire.drop_if(move |(from, _), _, message| {
+            from == FOURTH && message.kind == 14 && (5..7).contains(&second)
+        });
+        pass(Duration::from_secs(1)).await;
+        let arrived = snapshots("snapshot_bytes_received");
+        let queued = snapshots("snapshot_bytes_sent").saturating_sub(arrived);
+        assert!(queued < 1 << 20, "a snapshot filled the queue of a slow link: {queued} bytes");
+    }
+    assert_eq!(snapshots("snapshots_installed"), 1);
+    let sent = cluster.wire.delivered_bytes() - before;
+    assert!(sent < BYTES * 11 / 10, "{sent} bytes");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_learner_that_catches_up_from_the_log_makes_progress() {
+    let mut cluster = Cluster::start().await;
+    cluster.put(RANGE, "a", "1").await;
+    cluster.boot(FOURTH, MemoryEngine::new());
+    change_range(&cluster, RANGE, ReplicaChange::AddLearner { id: LEARNER, store: FOURTH }).await;
+    let has_data = || cluster.replica(FOURTH, RANGE).is_some_and(|it| it.applied_index() > 0);
+    assert!(eventually(has_data).await);
+    cluster.settle(RANGE).await;
+    let engine = cluster.kill_keeping(FOURTH, usize::MAX);
+    fill(&cluster, 12 << 20).await;
+    let leader = cluster.leader(RANGE).await;
+    let promote = || ReplicaChange::Members { promote: vec![LEARNER], remove: vec![] };
+    assert!(!leader.change_replicas(promote()).await.unwrap_err().is_catching_up(), "it is down");
+    cluster.wire.set_bandwidth(SLOW);
+    cluster.boot(FOURTH, engine);
+    assert!(leader.change_replicas(promote()).await.unwrap_err().is_catching_up());
+    change_range(&cluster, RANGE, promote()).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -23,7 +23,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of a replica change. Shorter than the time after which a learner without an operator is removed, so that a
 /// learner is never removed just before its promotion.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(90);
-/// Timeout of a replica change whose new replica keeps receiving a snapshot.
+/// Timeout of a replica change whose new replica keeps receiving data, but whose snapshot gets no further: it waits for
+/// its turn, or starts over again and again.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(4 * 60 * 60);
 /// Timeout of one step, which may have to wait for a learner to catch up.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -67,6 +68,7 @@ impl RunningOperator {
             scheduler,
             deadline: now + limit,
             deadline_max: now + SNAPSHOT_TIMEOUT,
+            snapshot_bytes: 0,
             replica: None,
             step_in_flight: false,
             failures: 0,
@@ -87,14 +89,20 @@ impl RunningOperator {
         }
     }
 
-    /// Records that the last step succeeded, or is waiting for the new replica's snapshot. Waiting is not a failure,
-    /// and extends the deadline up to [`SNAPSHOT_TIMEOUT`].
+    /// Records that the last step succeeded, or is waiting for the new replica's data. Waiting is not a failure, and
+    /// extends the deadline up to [`SNAPSHOT_TIMEOUT`] after the snapshot last got further.
     fn on_progress(&mut self, snapshot: Option<&SnapshotOnItsWay>, now: Duration) {
         self.snapshot_progress.clear();
-        if let Some(SnapshotOnItsWay { sent_bytes, total_bytes }) = snapshot {
+        if let Some(&SnapshotOnItsWay { sent_bytes, total_bytes }) = snapshot {
             let (sent, total) = (sent_bytes >> 20, total_bytes >> 20);
-            self.snapshot_progress =
-                format!("; sending a snapshot: {sent} MiB of about {total} MiB");
+            self.snapshot_progress = match sent_bytes {
+                // Its snapshot waits for its turn, or it catches up from the log.
+                0 => "; waiting for the replica's data".to_owned(),
+                _ => format!("; sending a snapshot: {sent} MiB of about {total} MiB"),
+            };
+            if sent_bytes > self.snapshot_bytes {
+                (self.snapshot_bytes, self.deadline_max) = (sent_bytes, now + SNAPSHOT_TIMEOUT);
+            }
             self.failures = 0;
             self.deadline = (now + CHANGE_TIMEOUT).min(self.deadline_max);
         }
@@ -376,12 +384,14 @@ mod tests {
             running.on_progress(Some(&snapshot), now);
             assert_eq!(running.failures, 0);
         }
-        assert_eq!(now, SNAPSHOT_TIMEOUT, "but no longer than this");
+        assert_eq!(now, STEP_TIMEOUT + SNAPSHOT_TIMEOUT, "but no longer than this");
         assert!(
             running.snapshot_progress.contains("3 MiB of about 9 MiB"),
             "{}",
             running.snapshot_progress
         );
+        running.on_progress(Some(&SnapshotOnItsWay { sent_bytes: 4 << 20, ..snapshot }), now);
+        assert_eq!(running.deadline, now + CHANGE_TIMEOUT, "unless it gets further");
         running.on_progress(None, now);
         assert_eq!(running.snapshot_progress, "");
     }

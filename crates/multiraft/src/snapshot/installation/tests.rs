@@ -2,10 +2,13 @@
 
 #![allow(clippy::unwrap_used, reason = "tests unwrap")]
 
+use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use cribwork_engine::testing::{HookedEngine, Operation};
 use cribwork_engine::{IncomingStep, MemoryEngine};
 use cribwork_testkit::{TestRuntime, wait_until};
-use cribwork_types::{KeyRange, Mutation, ReplicaId, StoreId, Timestamp};
+use cribwork_types::{KeyRange, Mutation, ReplicaId, ReplicaRole, StoreId, Timestamp};
 use parking_lot::Mutex;
 
 use super::*;
@@ -205,4 +208,49 @@ async fn an_installation_that_fails_keeps_its_files_for_the_next_start() {
     assert!(multi.node.context.installations.is_stalled(RANGE));
     assert_eq!(resume(&*disk).unwrap().damaged.len(), 1);
     assert!(start(&*engine, &engine, &old_rows()));
+}
+
+/// A store under write `pressure`, and an installation there for a replica with this `role`.
+async fn pressed(pressure: f64, role: ReplicaRole) -> (Arc<HookedEngine>, MultiRaft, Installation) {
+    let disk = HookedEngine::new(store(&Vec::new()));
+    let multi = open_store(StoreId(1), disk.clone(), TestRuntime::new());
+    let RangeSnapshot { mut descriptor, data, .. } = staged(&multi).await;
+    let SnapshotData::Staged(staging) = data else { panic!("it is staged") };
+    descriptor.replicas[0].role = role;
+    let record = ReplicaRecord { id: ReplicaId(71), initialised: true, descriptor };
+    let source = Source::Files(staging.take().unwrap());
+    disk.set_write_pressure(pressure);
+    (disk, multi, Installation { source, record, applied: applied(90) })
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_learner_waits_for_a_low_write_pressure_and_not_forever() {
+    for (role, waits) in [(ReplicaRole::Voter, false), (ReplicaRole::Learner, true)] {
+        let (_disk, multi, installation) = pressed(LEARNER_PRESSURE_MAX, role).await;
+        let context = &multi.node.context;
+        let begun = context.runtime.now();
+        installation.put_in_place(context).await.unwrap();
+        assert_eq!(context.runtime.now() >= begun + LEARNER_PATIENCE, waits, "{role:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn installations_that_have_waited_do_not_all_ingest_at_once() {
+    let (disk, multi, installation) = pressed(1.0, ReplicaRole::Voter).await;
+    let (context, ingested) = (&multi.node.context, Arc::new(AtomicUsize::new(0)));
+    let (weak, count) = (Arc::downgrade(&disk), ingested.clone());
+    disk.set_hook(move |operation| {
+        if matches!(operation, Operation::Incoming(IncomingStep::Ingest)) {
+            count.fetch_add(1, Ordering::Relaxed);
+            weak.upgrade().unwrap().set_write_pressure(1.0);
+        }
+        Ok(())
+    });
+    let all = (0..3).map(|_| installation.put_in_place(context));
+    let mut all = pin!(futures::future::join_all(all));
+    for expected in 0..3 {
+        assert!(context.runtime.timeout(LEARNER_PATIENCE, &mut all).await.is_err());
+        assert_eq!(ingested.load(Ordering::Relaxed), expected, "each adds enough files");
+        disk.set_write_pressure(0.0);
+    }
 }
