@@ -136,11 +136,11 @@ nightly: setup ## thousands of seeds, every mutant, the long feed, etcd, backup,
 	$(FOR_RELEASE) NIGHTLY=1 $(MAKE) --no-print-directory clients ARGS=packages ROCKSDB=bundled
 	$(MAKE) --no-print-directory audit ARGS=--if-reachable
 
-chaos: setup ## faults on real processes under load, as root (ARGS="--duration 3m --kinds ..."; docs/contributing/chaos.md)
+chaos: setup ## faults on real processes under load, as root (ARGS="--duration 3m" or "sick" BIN=path; docs/contributing/chaos.md)
 	@deploy/setup.sh chaos
-	cargo build --release -p cribwork-cli
+	$(if $(BIN),,cargo build --release -p cribwork-cli)
 	cargo build --release -p cribwork-chaos
-	$(CARGO_TARGET_DIR)/release/cribwork-chaos $(ARGS)
+	$(CARGO_TARGET_DIR)/release/cribwork-chaos $(ARGS) $(if $(BIN),--binary "$(BIN)")
 
 figures: build ## measure the figures of docs/performance.md, some hours (ARGS="kill drain"; tests/figures)
 	cargo build --release -p cribwork-checker --example second_opinion

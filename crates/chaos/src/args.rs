@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::kind::Kind;
+use crate::sickness::{Role, Sickness};
 
 /// Inject faults into a real cluster under load, and check that its guarantees hold.
 #[derive(Debug, Parser)]
@@ -32,6 +33,7 @@ Examples:
   cribwork-chaos --duration 5m --seed 7
   cribwork-chaos --kinds kill-all,power-cut-all --duration 2m --output json
   cribwork-chaos power-cuts --count 10
+  cribwork-chaos sick --faults syncs-hang,panic --roles placement-leader
 
 Exit status: 0 all checks pass, 2 a violation was found, 1 the run failed or is inconclusive.";
 
@@ -46,6 +48,8 @@ pub(crate) enum Command {
     },
     /// Cut the power of all nodes repeatedly, and check for lost bank transfers each time
     PowerCuts(PowerCuts),
+    /// Make one node of three hang or slow down, in each of its roles, and check that the cluster serves on
+    Sick(Sick),
 }
 
 /// Options of the chaos test.
@@ -64,6 +68,8 @@ pub(crate) struct Run {
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub(crate) workers: u32,
     #[command(flatten)]
+    pub(crate) size: Size,
+    #[command(flatten)]
     pub(crate) common: Common,
 }
 
@@ -77,7 +83,39 @@ pub(crate) struct PowerCuts {
     #[arg(long)]
     pub(crate) lying_disk: bool,
     #[command(flatten)]
+    pub(crate) size: Size,
+    #[command(flatten)]
     pub(crate) common: Common,
+}
+
+/// Options of `sick`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Sick {
+    /// Faults [default: all]
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "FAULT,...")]
+    pub(crate) faults: Vec<Sickness>,
+    /// Roles of the sick node [default: all]
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "ROLE,...")]
+    pub(crate) roles: Vec<Role>,
+    /// Duration of each fault that affects all nodes
+    #[arg(long, default_value = "5m", value_parser = humantime::parse_duration)]
+    pub(crate) duration: Duration,
+    /// Operations per second that each load offers; 0 means no limit
+    #[arg(long, default_value_t = 10)]
+    pub(crate) rate: u32,
+    #[command(flatten)]
+    pub(crate) common: Common,
+}
+
+/// The size of a cluster.
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct Size {
+    /// Number of nodes
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9))]
+    pub(crate) nodes: u32,
+    /// Initial number of ranges
+    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=4096))]
+    pub(crate) ranges: u32,
 }
 
 /// Options of every command that starts nodes.
@@ -86,13 +124,10 @@ pub(crate) struct Common {
     /// The `cribwork` binary to test [default: the one in this program's directory]
     #[arg(long, value_name = "FILE")]
     pub(crate) binary: Option<PathBuf>,
-    /// Number of nodes
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9))]
-    pub(crate) nodes: u32,
-    /// Initial number of ranges
-    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=4096))]
-    pub(crate) ranges: u32,
-    /// Seed of the fault schedule [default: random]
+    /// gRPC port of the first node; the nodes use this one and the next ones, ten for each node
+    #[arg(long, default_value_t = 26_000, value_parser = clap::value_parser!(u16).range(1..=65_000))]
+    pub(crate) port: u16,
+    /// Seed of the fault schedule and the workloads [default: random]
     #[arg(long)]
     pub(crate) seed: Option<u64>,
     /// Directory for the report, logs, histories and data; must not exist [default: cribwork-chaos-TIME in the
@@ -131,5 +166,8 @@ mod tests {
         assert!(Cli::try_parse_from(["x", "--kinds", "flood"]).is_err());
         let cli = Cli::try_parse_from(["x", "power-cuts", "--count", "3", "--nodes", "5"]).unwrap();
         assert!(matches!(cli.command, Some(Command::PowerCuts(PowerCuts { count: 3, .. }))));
+        let cli = Cli::try_parse_from(["x", "sick", "--faults", "panic,no-files"]).unwrap();
+        let Some(Command::Sick(sick)) = cli.command else { panic!("another command") };
+        assert_eq!(sick.faults, [Sickness::Panic, Sickness::NoFiles]);
     }
 }

@@ -54,8 +54,15 @@ impl Feed {
         Ok(feed)
     }
 
-    /// Checks the whole feed, and that it has every row of the bank. The bank must have finished.
-    pub(crate) fn finish(mut self, cluster: &Cluster) -> anyhow::Result<()> {
+    /// Checks what has arrived. Returns the last checkpoint, and the number of transfers so far.
+    pub(crate) fn poll(&mut self) -> anyhow::Result<(u64, u64)> {
+        self.read_available(u64::MAX)?;
+        Ok((self.ledger.checkpoint, self.ledger.receipts.len() as u64))
+    }
+
+    /// Checks the whole feed, and that it has every row of the bank, which must have finished. Returns the number of
+    /// transfers.
+    pub(crate) fn finish(mut self, cluster: &Cluster) -> anyhow::Result<usize> {
         let now = cluster.command(&["feed", "status", "--timeout", "60s"])?["now"].as_u64();
         self.read_until(cluster, now.context("`feed status` has no time")?)?;
         let count = ["txn", "scan", "--prefix", PREFIX, "--count", "--timeout", "120s"];
@@ -65,8 +72,7 @@ impl Feed {
             (accounts + receipts) as u64 == stored,
             "it has {accounts} accounts and {receipts} receipts, but the cluster has {stored} rows"
         );
-        eprintln!("the feed has all {receipts} transfers, and the right total at every checkpoint");
-        Ok(())
+        Ok(receipts)
     }
 
     fn read_until(&mut self, cluster: &Cluster, ts: u64) -> anyhow::Result<()> {

@@ -16,6 +16,7 @@
 //! | `cluster` | the nodes under test, and their stores |
 //! | `nemesis` | the fault schedule, fault injection, and the health check |
 //! | `report` | availability figures, `report.json` and `report.html` |
+//! | `sick` | the matrix of nodes that run but do not work, each case on a new cluster |
 //!
 //! Invariant: however a run ends (success, failure, Ctrl-C), no process, mount, loop device, cgroup or namespace is
 //! left. Each has an owner that removes it when dropped.
@@ -36,6 +37,8 @@ mod power_cuts;
 mod report;
 mod run;
 mod setup;
+mod sick;
+mod sickness;
 mod system;
 mod verdict;
 

@@ -35,6 +35,33 @@ pub(crate) struct LoadResult {
     pub(crate) message: String,
 }
 
+/// How far a load has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Progress {
+    pub(crate) seconds: f64,
+    /// Operations that have succeeded.
+    pub(crate) ops: u64,
+}
+
+impl Progress {
+    /// Parses a workload's stderr, which has a line like `bank 3 s of 10 s: 90 ops, 30/s, 0 errors` for each second.
+    fn parse(stderr: &str) -> Self {
+        let mut progress = Self::default();
+        for (head, _) in stderr.lines().filter_map(|line| line.split_once(PROGRESS)) {
+            if let Some(ops) = head.rsplit(' ').next().and_then(|ops| ops.parse().ok()) {
+                progress = Self { seconds: progress.seconds + 1.0, ops };
+            }
+        }
+        progress
+    }
+
+    /// Operations per second since `earlier`.
+    pub(crate) fn rate_since(self, earlier: Self) -> f64 {
+        let seconds = self.seconds - earlier.seconds;
+        if seconds > 0.0 { self.ops.saturating_sub(earlier.ops) as f64 / seconds } else { 0.0 }
+    }
+}
+
 impl Load {
     /// Starts `workload NAME` with `more` options.
     pub(crate) fn start(
@@ -65,6 +92,16 @@ impl Load {
             }
         });
         begun?.map_err(|how| anyhow::anyhow!("workload {} exited during set-up: {how}", self.name))
+    }
+
+    /// Its progress, which is up to a second old.
+    pub(crate) fn progress(&self) -> Progress {
+        Progress::parse(&self.process.stderr())
+    }
+
+    /// Ends the load early. The workload then checks its history as usual.
+    pub(crate) fn end_load(&mut self) -> anyhow::Result<()> {
+        if self.is_running() { self.process.signal("INT") } else { Ok(()) }
     }
 
     /// Whether it is still running.
@@ -111,4 +148,19 @@ pub(crate) fn options(duration: Duration, workers: u32, seed: u64) -> Vec<String
 /// The file to which a workload writes its history.
 pub(crate) fn history_path(directory: &Path, name: &str) -> PathBuf {
     directory.join(format!("{name}.jsonl"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_comes_from_the_progress_lines() {
+        let first = "bank 1 s of 9 s: 30 ops, 30/s, 0 errors\n";
+        let more = "WARN an operation failed\nbank 2 s of 9 s: 30 ops, 0/s, 1 errors\n\
+                    bank 3 s of 9 s: 40 ops, 10/s, 1 errors\nbank 4 s of 9 s: 5";
+        let (early, late) = (Progress::parse(first), Progress::parse(&format!("{first}{more}")));
+        assert_eq!(late.rate_since(early), 5.0);
+        assert_eq!(late.rate_since(late), 0.0);
+    }
 }

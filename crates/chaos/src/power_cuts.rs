@@ -69,7 +69,7 @@ struct Summary {
 
 /// Cuts the power the requested number of times, or until a check fails.
 pub(crate) fn run(args: &PowerCuts, stop: &Stop) -> anyhow::Result<Verdict> {
-    let (out, spec) = spec(&args.common)?;
+    let (out, spec) = spec(&args.common, args.size)?;
     let mut needed = vec![Kind::PowerCutAll];
     if args.lying_disk {
         // The lying disk uses the same library.

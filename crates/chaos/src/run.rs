@@ -22,6 +22,7 @@ use crate::report::gaps::Timings;
 use crate::report::html;
 use crate::report::{Findings, Report};
 use crate::setup::{keep_logs, probe_kinds, spec};
+use crate::sick;
 use crate::system::probe::Capabilities;
 use crate::system::stop::Stop;
 use crate::verdict::Verdict;
@@ -48,6 +49,7 @@ pub fn main() -> ExitCode {
         None => run(&cli.run, &stop),
         Some(Command::List { output }) => list(output).map(|()| Verdict::Holds),
         Some(Command::PowerCuts(options)) => power_cuts::run(&options, &stop),
+        Some(Command::Sick(options)) => sick::run(&options, &stop),
     });
     match ended {
         Ok(Verdict::Holds) => ExitCode::SUCCESS,
@@ -102,7 +104,7 @@ impl Drop for Scratch {
 fn run(options: &Run, stop: &Stop) -> anyhow::Result<Verdict> {
     let duration = options.duration;
     ensure!(duration >= DURATION_MIN, "--duration must be at least {DURATION_MIN:?}");
-    let (out, spec) = spec(&options.common)?;
+    let (out, spec) = spec(&options.common, options.size)?;
     let kinds = if options.kinds.is_empty() { KINDS.to_vec() } else { options.kinds.clone() };
     let (capabilities, kinds, skipped) = probe_kinds(&kinds, &spec.directory);
     ensure!(!kinds.is_empty(), "none of the kinds is possible on this machine");
@@ -128,8 +130,9 @@ fn run(options: &Run, stop: &Stop) -> anyhow::Result<Verdict> {
     let ended: anyhow::Result<Vec<LoadResult>> =
         loads.into_iter().map(|load| load.finish(stop, limit)).collect();
     findings.loads = ended?;
-    if let Err(error) = feed.finish(&cluster) {
-        findings.problems.push(format!("the feed: {error:#}"));
+    match feed.finish(&cluster) {
+        Ok(count) => eprintln!("the feed has all {count} transfers, and always the right total"),
+        Err(error) => findings.problems.push(format!("the feed: {error:#}")),
     }
     findings.problems.extend(cluster.terminate());
     stop.check()?;

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-use crate::args::Common;
-use crate::cluster::{ClusterSpec, default_binary};
+use crate::args::{Common, Size};
+use crate::cluster::{ClusterSpec, Extras, default_binary};
 use crate::kind::Kind;
 use crate::nemesis::unix_ms;
 use crate::report::Skipped;
@@ -31,7 +31,7 @@ pub(crate) fn probe_kinds(
 }
 
 /// Creates the run's directory with `data` in it. Returns it, and the cluster's parameters.
-pub(crate) fn spec(common: &Common) -> anyhow::Result<(PathBuf, ClusterSpec)> {
+pub(crate) fn spec(common: &Common, size: Size) -> anyhow::Result<(PathBuf, ClusterSpec)> {
     let binary = common.binary.clone().map_or_else(default_binary, Ok)?;
     let binary = binary.canonicalize().with_context(|| format!("{}", binary.display()))?;
     let name = format!("cribwork-chaos-{}", unix_ms() as u64 / 1000);
@@ -40,8 +40,8 @@ pub(crate) fn spec(common: &Common) -> anyhow::Result<(PathBuf, ClusterSpec)> {
     let out = out.canonicalize()?;
     let directory = out.join("data");
     std::fs::create_dir(&directory)?;
-    let nodes = common.nodes as usize;
-    Ok((out, ClusterSpec { binary, directory, nodes, ranges: common.ranges }))
+    let (nodes, ranges, port) = (size.nodes as usize, size.ranges, usize::from(common.port));
+    Ok((out, ClusterSpec { binary, directory, nodes, ranges, port, extras: Extras::default() }))
 }
 
 /// Moves the nodes' logs out of the data directory.

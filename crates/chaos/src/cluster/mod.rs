@@ -20,11 +20,10 @@ use crate::system::disk::Disk;
 use crate::system::eio::{self, FailingDisk};
 use crate::system::network::Network;
 use crate::system::probe::Capabilities;
+use crate::system::sick::SickCalls;
 use crate::system::stop::Stop;
 
-/// Ports of nodes in namespaces. Without namespaces, each node's ports are `PORT_STEP` above the previous node's.
-const GRPC_PORT: usize = 26_000;
-const HTTP_PORT: usize = 26_001;
+/// Without namespaces, each node's ports are this much above the previous node's.
 const PORT_STEP: usize = 10;
 /// Size of each node's file system. Sparse.
 const DISK_MIB: u32 = 1024;
@@ -41,6 +40,21 @@ pub(crate) struct ClusterSpec {
     pub(crate) directory: PathBuf,
     pub(crate) nodes: usize,
     pub(crate) ranges: u32,
+    /// The first node's gRPC port. Its HTTP port and its etcd port follow.
+    pub(crate) port: usize,
+    pub(crate) extras: Extras,
+}
+
+/// What only some tests give each node.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Extras {
+    /// The library from [`crate::system::sick::compile`].
+    pub(crate) sick_library: Option<PathBuf>,
+    pub(crate) serves_etcd: bool,
+    /// Whether its stderr is a pipe that another process reads.
+    pub(crate) has_log_reader: bool,
+    /// More flags of `start`.
+    pub(crate) flags: Vec<String>,
 }
 
 /// Nodes with numbers from 0; node `i` holds store `i + 1`.
@@ -77,17 +91,12 @@ impl Cluster {
         Ok(cluster)
     }
 
-    fn addresses(&self, number: usize) -> (String, String) {
-        match &self.network {
-            Some(network) => {
-                let ip = network.address(number);
-                (format!("{ip}:{GRPC_PORT}"), format!("{ip}:{HTTP_PORT}"))
-            }
-            None => {
-                let port = |first| first + number * PORT_STEP;
-                (format!("127.0.0.1:{}", port(GRPC_PORT)), format!("127.0.0.1:{}", port(HTTP_PORT)))
-            }
-        }
+    /// A node's gRPC, HTTP and etcd addresses.
+    fn addresses(&self, spec: &ClusterSpec, number: usize) -> [String; 3] {
+        [0, 1, 2].map(|offset| match &self.network {
+            Some(network) => format!("{}:{}", network.address(number), spec.port + offset),
+            None => format!("127.0.0.1:{}", spec.port + number * PORT_STEP + offset),
+        })
     }
 
     fn prepare(
@@ -102,8 +111,9 @@ impl Cluster {
             capabilities.has(Capability::Disk).then(|| Disk::new(&directory, &name, DISK_MIB));
         let disk = disk.transpose()?;
         let home = disk.as_ref().map_or_else(|| directory.join(&name), |disk| disk.path().into());
-        let join: Vec<_> = (0..spec.nodes).map(|node| self.addresses(node).0).collect();
-        let (listen, http) = self.addresses(number);
+        let join: Vec<_> =
+            (0..spec.nodes).map(|node| self.addresses(spec, node)[0].clone()).collect();
+        let [listen, http, etcd] = self.addresses(spec, number);
         let enter = self.network.as_ref().map(|network| network.enter(number).to_vec());
         let mut node = Node::new(Setup {
             binary: spec.binary.clone(),
@@ -114,12 +124,19 @@ impl Cluster {
             join: join.join(","),
             enter: enter.unwrap_or_default(),
             preload: Vec::new(),
+            etcd: spec.extras.serves_etcd.then_some(etcd),
+            flags: spec.extras.flags.clone(),
+            has_log_reader: spec.extras.has_log_reader,
             directory,
         });
         std::fs::create_dir_all(&home)?;
         node.disk = disk;
         let control = |what: &str| node.setup.directory.join(format!("{name}.{what}"));
-        let (clock_file, eio_file) = (control("clock"), control("eio"));
+        let (clock_file, eio_file, sick_file) = (control("clock"), control("eio"), control("sick"));
+        if let Some(library) = &spec.extras.sick_library {
+            node.setup.preload.push(library.display().to_string());
+            node.sick = Some(SickCalls::new(sick_file, node.setup.data.clone())?);
+        }
         if capabilities.has(Capability::Eio) {
             let library = eio::compile(&node.setup.directory)?;
             node.setup.preload.push(library.display().to_string());

@@ -1,7 +1,5 @@
 //! One node: its process, and its own disk and clock.
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
@@ -11,18 +9,24 @@ use anyhow::{Context, bail};
 use crate::system::clock::Clock;
 use crate::system::disk::Disk;
 use crate::system::eio::FailingDisk;
+use crate::system::http;
 use crate::system::process::{Process, describe_status};
+use crate::system::sick::SickCalls;
 use crate::system::stop::Stop;
 
 const HTTP_LIMIT: Duration = Duration::from_millis(500);
+const METRICS_LIMIT: Duration = Duration::from_secs(3);
 
 /// A node, running or not. `process` comes first, so that it is killed before its resources are dropped.
 #[derive(Debug)]
 pub(crate) struct Node {
     process: Option<Process>,
+    /// The process that reads its stderr, if that is a pipe.
+    pub(crate) log_reader: Option<Process>,
     pub(crate) disk: Option<Disk>,
     pub(crate) clock: Option<Clock>,
     pub(crate) failing: Option<FailingDisk>,
+    pub(crate) sick: Option<SickCalls>,
     pub(crate) setup: Setup,
 }
 
@@ -41,12 +45,25 @@ pub(crate) struct Setup {
     pub(crate) enter: Vec<String>,
     /// Libraries to preload.
     pub(crate) preload: Vec<String>,
+    /// The address of its etcd port, if it has one.
+    pub(crate) etcd: Option<String>,
+    /// More flags of `start`.
+    pub(crate) flags: Vec<String>,
+    pub(crate) has_log_reader: bool,
 }
 
 impl Node {
     /// A node that has not been started.
     pub(crate) fn new(setup: Setup) -> Self {
-        Self { process: None, disk: None, clock: None, failing: None, setup }
+        Self {
+            process: None,
+            log_reader: None,
+            disk: None,
+            clock: None,
+            failing: None,
+            sick: None,
+            setup,
+        }
     }
 
     /// Starts the process. It may exit immediately.
@@ -60,7 +77,10 @@ impl Node {
         }
         let clock = self.clock.iter().flat_map(Clock::environment);
         let failing = self.failing.iter().map(FailingDisk::environment);
-        variables.extend(clock.chain(failing).map(|(name, value)| format!("{name}={value}")));
+        let sick = self.sick.iter().flat_map(SickCalls::environment);
+        variables.extend(
+            clock.chain(failing).chain(sick).map(|(name, value)| format!("{name}={value}")),
+        );
         // Uses `env`, so that the libraries are not preloaded into the prefix command.
         line.push("env".to_owned());
         line.extend(variables);
@@ -69,9 +89,17 @@ impl Node {
         let flags = ["start", "--workers", "3", "--data-dir", &data, "--listen", &setup.listen];
         line.extend(flags.map(str::to_owned));
         line.extend(["--http", &setup.http, "--join", &setup.join].map(str::to_owned));
+        line.extend(setup.etcd.iter().map(|address| format!("--etcd-listen={address}")));
+        line.extend_from_slice(&setup.flags);
         let mut command = Command::new(&line[0]);
         command.args(&line[1..]);
-        self.process = Some(Process::start(command, &setup.directory, &setup.name)?);
+        if setup.has_log_reader {
+            let (node, reader) =
+                Process::start_with_reader(command, &setup.directory, &setup.name)?;
+            (self.process, self.log_reader) = (Some(node), Some(reader));
+        } else {
+            self.process = Some(Process::start(command, &setup.directory, &setup.name)?);
+        }
         Ok(())
     }
 
@@ -141,21 +169,13 @@ impl Node {
         if let Some(how) = self.ended()? {
             bail!("{name} has exited: {how}");
         }
-        let message = http_get(&self.setup.http, "/ready").with_context(|| name.clone())?;
-        match message.split_whitespace().nth(1) {
-            Some("200") => Ok(()),
-            _ => bail!("{name}: {}", message.lines().last().unwrap_or_default()),
-        }
+        http::get(&self.setup.http, "/ready", HTTP_LIMIT).context(name).map(drop)
     }
-}
 
-/// Returns the whole HTTP response.
-fn http_get(address: &str, path: &str) -> anyhow::Result<String> {
-    let address: SocketAddr = address.parse()?;
-    let mut stream = TcpStream::connect_timeout(&address, HTTP_LIMIT)?;
-    stream.set_read_timeout(Some(HTTP_LIMIT))?;
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
-    let mut message = String::new();
-    stream.read_to_string(&mut message)?;
-    Ok(message)
+    /// The value of a metric without labels.
+    pub(crate) fn metric(&self, name: &str) -> anyhow::Result<f64> {
+        let text = http::get(&self.setup.http, "/metrics", METRICS_LIMIT)?;
+        let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        Ok(value.with_context(|| format!("{} has no metric {name}", self.setup.name))?.parse()?)
+    }
 }

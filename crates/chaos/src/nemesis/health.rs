@@ -19,8 +19,6 @@ const FAIL_WITHIN_MS: f64 = 5_000.0;
 const PASS_WITHIN_MS: f64 = 10_000.0;
 /// How long to wait for a pass, so that the report can say how late it was.
 const PASS_LIMIT: Duration = Duration::from_secs(30);
-/// Pause between two runs of the command.
-const PAUSE: Duration = Duration::from_millis(200);
 
 /// One run of the command. Times are Unix milliseconds.
 #[derive(Clone, Debug)]
@@ -29,6 +27,8 @@ pub(crate) struct Probe {
     ended_ms: f64,
     /// The summary if it failed, `None` if it passed.
     failure: Option<String>,
+    /// The problems that it listed.
+    problems: Vec<Value>,
 }
 
 /// A thread that runs the command until this is dropped.
@@ -38,7 +38,8 @@ pub(crate) struct Probes {
 }
 
 impl Probes {
-    pub(crate) fn start(cluster: &Cluster) -> anyhow::Result<Self> {
+    /// Starts the thread, which waits for `pause` between two runs.
+    pub(crate) fn start(cluster: &Cluster, pause: Duration) -> anyhow::Result<Self> {
         let mut command = Command::new(cluster.binary());
         command.args(["health", "--output", "json", "--endpoints", &cluster.endpoints()]);
         command.stdin(Stdio::null());
@@ -48,10 +49,22 @@ impl Probes {
             while !ended.load(Ordering::Relaxed) {
                 let probe = run(&mut command);
                 seen.lock().unwrap_or_else(PoisonError::into_inner).push(probe);
-                std::thread::sleep(PAUSE);
+                std::thread::sleep(pause);
             }
         })?;
         Ok(probes)
+    }
+
+    /// The end of the first run that listed a problem for which `is_wanted` holds.
+    pub(crate) fn first_listing(&self, is_wanted: impl Fn(&Value) -> bool) -> Option<f64> {
+        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        seen.iter().find(|probe| probe.problems.iter().any(&is_wanted)).map(|probe| probe.ended_ms)
+    }
+
+    /// The problems that the latest run listed.
+    pub(crate) fn last_problems(&self) -> Vec<Value> {
+        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        seen.last().map(|probe| probe.problems.clone()).unwrap_or_default()
     }
 
     /// Waits for a pass after the fault was healed, and returns all runs.
@@ -73,16 +86,18 @@ impl Drop for Probes {
 
 fn run(command: &mut Command) -> Probe {
     let begun_ms = unix_ms();
+    let mut problems = Vec::new();
     let failure = match command.output() {
         Ok(output) if output.status.success() => None,
         Ok(output) => {
             let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+            problems = report["problems"].as_array().cloned().unwrap_or_default();
             let message = || String::from_utf8_lossy(&output.stderr).trim().to_owned();
             Some(report["summary"].as_str().map_or_else(message, str::to_owned))
         }
         Err(error) => Some(error.to_string()),
     };
-    Probe { begun_ms, ended_ms: unix_ms(), failure }
+    Probe { begun_ms, ended_ms: unix_ms(), failure, problems }
 }
 
 /// The end of the first passing run that began after `healed_ms`.
@@ -106,7 +121,7 @@ pub(crate) struct Timing {
     /// Time from the start of the degradation until the command failed; null if it did not.
     fail_ms: Option<f64>,
     /// Time from the end of the fault until the command passed; null if it did not.
-    pass_ms: Option<f64>,
+    pub(crate) pass_ms: Option<f64>,
     /// Runs that passed although the cluster had been degraded for 5 s, and still was.
     wrong_passes: usize,
     /// The summary of the first failure.
@@ -114,7 +129,7 @@ pub(crate) struct Timing {
     message: Option<String>,
     /// The summary of the last failure.
     #[serde(rename = "said_last")]
-    last_message: Option<String>,
+    pub(crate) last_message: Option<String>,
 }
 
 impl Timing {
@@ -193,6 +208,7 @@ mod tests {
             begun_ms: f64::from(second) * 1e3,
             ended_ms: f64::from(second) * 1e3 + 100.0,
             failure: fails.iter().any(|it| it.contains(&second)).then(|| "down".to_owned()),
+            problems: Vec::new(),
         };
         let to_ms = f64::from(lasts) * 1e3;
         let window = degrades.then_some(Window { from_ms: 0.0, to_ms });

@@ -24,6 +24,8 @@ use crate::system::nft::Rule;
 use crate::system::process::Process;
 use crate::system::throttle::Throttle;
 
+/// Pause between two runs of `cribwork health`.
+const HEALTH_PAUSE: Duration = Duration::from_millis(200);
 /// Packet loss, percent.
 const LOSS_PERCENT: u32 = 30;
 /// Interval between admin commands.
@@ -62,7 +64,7 @@ pub(crate) struct FaultRecord {
 /// # Errors
 /// If the harness itself fails or is interrupted. The fault may then still be active.
 pub(crate) fn run_fault(cluster: &mut Cluster, fault: &Fault) -> anyhow::Result<FaultRecord> {
-    let probes = Probes::start(cluster)?;
+    let probes = Probes::start(cluster, HEALTH_PAUSE)?;
     let (kind, begun_ms) = (fault.kind, unix_ms());
     let target =
         inject_and_heal(cluster, fault).with_context(|| format!("fault {}", kind.name()))?;
@@ -279,7 +281,7 @@ fn clock_jump(cluster: &mut Cluster, fault: &Fault, one: usize) -> anyhow::Resul
 
 fn slow_disk(cluster: &mut Cluster, fault: &Fault, one: usize) -> anyhow::Result<Target> {
     let node = &mut cluster.nodes[one];
-    let throttle = Throttle::new(&node.disk.as_ref().context("no disk")?.number()?)?;
+    let throttle = Throttle::disk(&node.disk.as_ref().context("no disk")?.number()?)?;
     throttle.take(node.pid()?)?;
     cluster.stop.sleep(fault.hold)?;
     drop(throttle);

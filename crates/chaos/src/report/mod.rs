@@ -224,7 +224,8 @@ fn verdict(loads: &[LoadResult], problems: &[String]) -> Verdict {
     }
 }
 
-fn round(value: f64, digits: i32) -> f64 {
+/// Rounds to `digits` decimal places.
+pub(crate) fn round(value: f64, digits: i32) -> f64 {
     let scale = 10_f64.powi(digits);
     (value * scale).round() / scale
 }

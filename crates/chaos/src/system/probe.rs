@@ -104,5 +104,5 @@ fn power_cut(directory: &Path) -> anyhow::Result<()> {
 fn throttle(directory: &Path) -> anyhow::Result<()> {
     root()?;
     let disk = Disk::new(directory, "probe", PROBE_MIB)?;
-    Throttle::new(&disk.number()?).map(|_| ())
+    Throttle::disk(&disk.number()?).map(|_| ())
 }

@@ -23,15 +23,47 @@ pub(crate) struct Process {
 
 impl Process {
     /// Starts `command`; its output is appended to `NAME.out` and `NAME.err` in `directory`.
-    pub(crate) fn start(
+    pub(crate) fn start(command: Command, directory: &Path, name: &str) -> anyhow::Result<Self> {
+        Self::spawn(command, directory, name, Stdio::null(), None)
+    }
+
+    /// Starts a shell script, which gets `argument` as `$0`.
+    pub(crate) fn script(
+        script: &str,
+        argument: &str,
+        directory: &Path,
+        name: &str,
+    ) -> anyhow::Result<Self> {
+        let mut command = Command::new("sh");
+        command.args(["-c", script, argument]);
+        Self::start(command, directory, name)
+    }
+
+    /// As [`Self::start`], but stderr is a pipe. Returns the process, and the one that copies the pipe to the file.
+    pub(crate) fn start_with_reader(
+        command: Command,
+        directory: &Path,
+        name: &str,
+    ) -> anyhow::Result<(Self, Self)> {
+        let (output, input) = std::io::pipe()?;
+        let mut copy = Command::new("sh");
+        copy.args(["-c", "exec cat >&2"]);
+        let reader = Self::spawn(copy, directory, name, output.into(), None)?;
+        Ok((Self::spawn(command, directory, name, Stdio::null(), Some(input.into()))?, reader))
+    }
+
+    fn spawn(
         mut command: Command,
         directory: &Path,
         name: &str,
+        stdin: Stdio,
+        stderr_pipe: Option<Stdio>,
     ) -> anyhow::Result<Self> {
         let (stdout, stderr) =
             (directory.join(format!("{name}.out")), directory.join(format!("{name}.err")));
         let append = |path: &Path| OpenOptions::new().create(true).append(true).open(path);
-        command.stdin(Stdio::null()).stdout(append(&stdout)?).stderr(append(&stderr)?);
+        let errors = stderr_pipe.unwrap_or(Stdio::from(append(&stderr)?));
+        command.stdin(stdin).stdout(append(&stdout)?).stderr(errors);
         // Its own process group keeps Ctrl-C from it: the harness stops its children in its own order.
         command.process_group(0);
         // The user's settings must not affect the run.
@@ -65,7 +97,7 @@ impl Process {
         })
     }
 
-    /// Sends a signal: `KILL`, `CONT` or `TERM`.
+    /// Sends a signal: `KILL`, `CONT`, `INT` or `TERM`.
     pub(crate) fn signal(&self, name: &str) -> anyhow::Result<()> {
         let pid = self.pid().to_string();
         shell::run_args(&["sh", "-c", "kill -s \"$0\" \"$1\"", name, &pid], "").map(|_| ())

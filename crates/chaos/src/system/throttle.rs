@@ -1,4 +1,4 @@
-//! Limits a process's write rate on one device, with the `blkio` controller of cgroup v1 or `io` of v2.
+//! Limits a process's write rate on one device, or its CPU time, with cgroup v1 or v2.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,56 +9,77 @@ use anyhow::{Context, bail};
 const BYTES_PER_SECOND: u64 = 256 * 1024;
 /// Low enough that every sync takes longer than the default of the setting `slow_sync`.
 const WRITES_PER_SECOND: u64 = 4;
+/// The CPU time that a throttled process gets in each period, microseconds.
+const CPU_QUOTA_US: u64 = 10_000;
+const CPU_PERIOD_US: u64 = 100_000;
 
-const V1: &str = "/sys/fs/cgroup/blkio";
-const V2: &str = "/sys/fs/cgroup";
+/// The root of cgroup v2, and the parent of the roots of v1.
+const ROOT: &str = "/sys/fs/cgroup";
 
-/// A cgroup for one process. Dropping it releases its processes and removes it.
+/// A cgroup. Dropping it releases its processes and removes it.
 #[derive(Debug)]
 pub(crate) struct Throttle {
-    root: &'static Path,
+    root: PathBuf,
     group: PathBuf,
-    device: String,
 }
 
 impl Throttle {
     /// Creates a cgroup that throttles writes to `device` (`MAJOR:MINOR`).
-    pub(crate) fn new(device: &str) -> anyhow::Result<Self> {
-        let root = if Path::new(V1).join("cgroup.procs").exists() {
-            Path::new(V1)
-        } else if fs::read_to_string(format!("{V2}/cgroup.controllers"))
-            .is_ok_and(|controllers| controllers.split_whitespace().any(|name| name == "io"))
-        {
-            fs::write(format!("{V2}/cgroup.subtree_control"), "+io").context("cgroup v2")?;
-            Path::new(V2)
+    pub(crate) fn disk(device: &str) -> anyhow::Result<Self> {
+        let throttle = Self::create("blkio", "io", &device[2..])?;
+        if throttle.is_v2() {
+            let limits = format!("{device} wbps={BYTES_PER_SECOND} wiops={WRITES_PER_SECOND}");
+            throttle.set("io.max", &limits)?;
         } else {
-            bail!("there is neither cgroup v1 with blkio nor v2 with io");
-        };
-        let group = root.join(format!("cribwork-chaos-{}-{}", std::process::id(), &device[2..]));
-        fs::create_dir_all(&group).with_context(|| format!("cannot create {}", group.display()))?;
-        let throttle = Self { root, group, device: device.to_owned() };
-        throttle.limit()?;
+            let (bytes, writes) =
+                (format!("{device} {BYTES_PER_SECOND}"), format!("{device} {WRITES_PER_SECOND}"));
+            throttle.set("blkio.throttle.write_bps_device", &bytes)?;
+            throttle.set("blkio.throttle.write_iops_device", &writes)?;
+        }
         Ok(throttle)
     }
 
-    fn limit(&self) -> anyhow::Result<()> {
-        let device = &self.device;
-        let set = |file: &str, line: String| {
-            fs::write(self.group.join(file), line).with_context(|| format!("cannot write {file}"))
-        };
-        if self.root == Path::new(V2) {
-            return set(
-                "io.max",
-                format!("{device} wbps={BYTES_PER_SECOND} wiops={WRITES_PER_SECOND}"),
-            );
+    /// Creates a cgroup whose processes share a tenth of one CPU.
+    pub(crate) fn cpu() -> anyhow::Result<Self> {
+        let throttle = Self::create("cpu", "cpu", "cpu")?;
+        if throttle.is_v2() {
+            throttle.set("cpu.max", &format!("{CPU_QUOTA_US} {CPU_PERIOD_US}"))?;
+        } else {
+            throttle.set("cpu.cfs_period_us", &CPU_PERIOD_US.to_string())?;
+            throttle.set("cpu.cfs_quota_us", &CPU_QUOTA_US.to_string())?;
         }
-        set("blkio.throttle.write_bps_device", format!("{device} {BYTES_PER_SECOND}"))?;
-        set("blkio.throttle.write_iops_device", format!("{device} {WRITES_PER_SECOND}"))
+        Ok(throttle)
+    }
+
+    /// Creates a cgroup with the controller that the two versions call `v1` and `v2`.
+    fn create(v1: &str, v2: &str, name: &str) -> anyhow::Result<Self> {
+        let top = Path::new(ROOT);
+        let root = if top.join(v1).join("cgroup.procs").exists() {
+            top.join(v1)
+        } else if fs::read_to_string(top.join("cgroup.controllers"))
+            .is_ok_and(|controllers| controllers.split_whitespace().any(|it| it == v2))
+        {
+            fs::write(top.join("cgroup.subtree_control"), format!("+{v2}")).context("cgroup v2")?;
+            top.to_owned()
+        } else {
+            bail!("there is neither cgroup v1 with {v1} nor v2 with {v2}");
+        };
+        let group = root.join(format!("cribwork-chaos-{}-{name}", std::process::id()));
+        fs::create_dir_all(&group).with_context(|| format!("cannot create {}", group.display()))?;
+        Ok(Self { root, group })
+    }
+
+    fn is_v2(&self) -> bool {
+        self.root == Path::new(ROOT)
+    }
+
+    fn set(&self, file: &str, line: &str) -> anyhow::Result<()> {
+        fs::write(self.group.join(file), line).with_context(|| format!("cannot write {file}"))
     }
 
     /// Moves a process into the cgroup.
     pub(crate) fn take(&self, pid: u32) -> anyhow::Result<()> {
-        Ok(fs::write(self.group.join("cgroup.procs"), pid.to_string())?)
+        self.set("cgroup.procs", &pid.to_string())
     }
 }
 
