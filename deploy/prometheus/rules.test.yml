@@ -201,6 +201,23 @@ tests:
               runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkunderreplicated
       - { alertname: CribworkUnderReplicated, eval_time: 23m, exp_alerts: [] }
 
+  - name: two peers report a stuck store
+    interval: 1m
+    input_series:
+      - series: cribwork_stall_seconds{job="cribwork", instance="a", store="3", stage="log", state="stuck"}
+        values: "_x2 4+60x3"
+      - series: cribwork_stall_seconds{job="cribwork", instance="b", store="3", stage="log", state="stuck"}
+        values: "_x2 4+60x3"
+    alert_rule_test:
+      - { alertname: CribworkNodeStalled, eval_time: 2m, exp_alerts: [] }
+      - alertname: CribworkNodeStalled
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: cribwork, store: "3", stage: log }
+            exp_annotations:
+              summary: Store 3 of cribwork is slow or stuck in the stage log.
+              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworknodestalled
+
   - name: a tenth of the syncs become slow
     interval: 1m
     input_series:

@@ -97,6 +97,15 @@ groups:
           summary: "Some ranges of {{ $labels.job }} have too few working replicas."
           runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkunderreplicated
 
+      - alert: CribworkNodeStalled
+        expr: max by (job, store, stage) (cribwork_stall_seconds) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Store {{ $labels.store }} of {{ $labels.job }} is slow or stuck in the stage {{ $labels.stage }}."
+          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworknodestalled
+
       - alert: CribworkSlowSyncs
         expr: histogram_quantile(0.99, rate(cribwork_log_fsync_seconds_bucket[5m])) > 0.1
         for: 10m

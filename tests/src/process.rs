@@ -47,21 +47,32 @@ impl Process {
 
     /// As [`Process::start`], with `input` on its stdin.
     pub fn start_with_input(args: &[&str], input: &[u8]) -> Self {
+        Self::start_with(args, input, |_| {})
+    }
+
+    /// As [`Process::start_with_input`], after `adjust` has changed the command, for example to redirect its output.
+    pub fn start_with(args: &[&str], input: &[u8], adjust: impl FnOnce(&mut Command)) -> Self {
         let directory = TempDir::new().unwrap();
         let path = |name| directory.path().join(name);
         std::fs::write(path("stdin"), input).unwrap();
         let stdin = File::open(path("stdin")).unwrap();
-        let mut process = Self::spawn(stdin.into(), path("stdout"), path("stderr"), args);
+        let mut process = Self::spawn(stdin.into(), path("stdout"), path("stderr"), args, adjust);
         process._directory = Some(directory);
         process
     }
 
     /// Starts `cribwork` with `args`; its output is appended to the given files.
     pub(crate) fn start_into(stdout: PathBuf, stderr: PathBuf, args: &[&str]) -> Self {
-        Self::spawn(Stdio::null(), stdout, stderr, args)
+        Self::spawn(Stdio::null(), stdout, stderr, args, |_| {})
     }
 
-    fn spawn(stdin: Stdio, stdout: PathBuf, stderr: PathBuf, args: &[&str]) -> Self {
+    fn spawn(
+        stdin: Stdio,
+        stdout: PathBuf,
+        stderr: PathBuf,
+        args: &[&str],
+        adjust: impl FnOnce(&mut Command),
+    ) -> Self {
         let append = |path: &Path| -> File {
             OpenOptions::new().create(true).append(true).open(path).unwrap()
         };
@@ -74,6 +85,7 @@ impl Process {
                 command.env_remove(name);
             }
         }
+        adjust(&mut command);
         let child = command.spawn().unwrap();
         let command = format!("cribwork {}", args.join(" "));
         Self { child, command, stdout, stderr, _directory: None }

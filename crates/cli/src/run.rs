@@ -19,10 +19,11 @@ use crate::commands::{
 use crate::context::deadline::{Kind, within};
 use crate::context::{Context, preflight, tls};
 use crate::output::failure::{Failure, exit};
-use crate::output::{logging, shorten, warn};
+use crate::output::{logging, shorten, stderr_line, warn};
 
 /// Runs the command line of this process and returns its exit status.
 pub fn main() -> ExitCode {
+    let _flush = logging::FlushOnDrop;
     match execute(std::env::args_os()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(early) => {
@@ -56,7 +57,7 @@ impl EarlyExit {
                 if error.use_stderr()
                     && shorten::message(&error.to_string()) != error.to_string() =>
             {
-                eprint!("{}", shorten::message(&error.to_string()));
+                stderr_line(shorten::message(&error.to_string()).trim_end());
             }
             // Printing fails if the reader has closed the pipe, which is not worth reporting.
             EarlyExit::Arguments(error) => drop(error.print()),
@@ -86,6 +87,7 @@ fn run(Cli { global, command }: Cli) -> Result<(), Failure> {
         Command::Serve(command) => start::run(&global, command),
         Command::Demo(flags) => {
             log(&global, "warn")?;
+            logging::start_queue()?;
             demo::demo(&global, &flags)
         }
         Command::Store(command) => {

@@ -91,7 +91,15 @@ pub trait Engine: Send + Sync + 'static {
     /// Capacity and free space of the store's file system. One cheap system call.
     fn disk_space(&self) -> DiskSpace;
 
-    /// Compacts `range` to reclaim the space of deleted rows. Blocks until done, which may take seconds.
+    /// Pauses the automatic compactions that may not fit into the free space, and resumes the others. Returns the free
+    /// space that the pending flushes and the largest compaction need. Call it periodically; it may wait for the disk.
+    #[doc(hidden)]
+    fn fit_compactions(&self) -> u64 {
+        0
+    }
+
+    /// Compacts `range` to reclaim the space of deleted rows. Blocks until done, which may take seconds. If the output
+    /// may not fit on the disk, it does nothing, and [`Engine::take_deleted_spans`] returns the range again.
     ///
     /// # Errors
     /// [`EngineError`] once the store has failed.
@@ -107,7 +115,7 @@ pub trait Engine: Send + Sync + 'static {
     }
 
     /// Rewrites one table file that has no summary because an older release wrote it. Returns its span, or `None` once
-    /// no such file is left. Blocks until done, which may take seconds.
+    /// no such file is left, and while compactions wait for space. Blocks until done, which may take seconds.
     ///
     /// # Errors
     /// [`EngineError`] once the store has failed.
@@ -129,6 +137,12 @@ pub trait Engine: Send + Sync + 'static {
     /// Takes some tens of microseconds, so do not call it per request.
     fn write_pressure(&self) -> f64 {
         0.0
+    }
+
+    /// Reads a few bytes from the disk, past all caches. Returns false if the process can open no more files.
+    #[doc(hidden)]
+    fn probe(&self) -> bool {
+        true
     }
 
     /// The engine's memory, files and background work, for metrics; `None` if it has no such figures. Reads no file,

@@ -16,7 +16,7 @@
 //! Modules, lowest first:
 //! - `summary/`: sizes and searches from the summaries of table files;
 //! - `error`, `options`, `metrics`, `statistics`, `scratch`, `incoming`, `api`, `bounds`, `cache_only`, `identity`,
-//!   `mutants`, `sync`: the traits and shared types;
+//!   `mutants`, `progress`, `sync`: the traits and shared types;
 //! - `data_dir/`: the directory's lock, format version and corruption marker;
 //! - `memory/` and `rocks/`: the two engines;
 //! - `watched`, `write_back/`, `log_writer` and [`testing`]: layers over any engine.
@@ -38,6 +38,7 @@ mod memory;
 mod metrics;
 mod mutants;
 mod options;
+mod progress;
 mod rocks;
 mod scratch;
 mod statistics;
@@ -62,6 +63,8 @@ pub use log_writer::{LogCallback, LogWrite, LogWriter, LogWriterOptions};
 pub use memory::MemoryEngine;
 pub use metrics::LogWriterMetrics;
 pub use options::EngineOptions;
+#[doc(hidden)]
+pub use progress::{Progress, ProgressSample};
 pub use rocks::RocksEngine;
 pub use rocks::stopped::{StoppedStore, TableFile};
 #[doc(hidden)]

@@ -37,7 +37,7 @@ use prometheus_client::registry::Registry;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::metrics::LogWriterTimes;
-use crate::{Engine, EngineError, LogWriterMetrics, mutants};
+use crate::{Engine, EngineError, LogWriterMetrics, Progress, ProgressSample, mutants};
 use sync_times::SyncTimes;
 use throttle::{PressureGauge, SAMPLE_PERIOD, Throttle};
 
@@ -110,6 +110,7 @@ struct Shared {
     ended: AtomicBool,
     failure: OnceLock<EngineError>,
     syncs: SyncTimes,
+    batches: Progress,
     runtime: Arc<dyn Runtime>,
     pressure: PressureGauge,
     times: LogWriterTimes,
@@ -148,6 +149,7 @@ impl LogWriter {
             ended: AtomicBool::new(false),
             failure: OnceLock::new(),
             syncs: SyncTimes::default(),
+            batches: Progress::default(),
             runtime: Arc::clone(&runtime),
             pressure: PressureGauge::new(&engine),
             times: LogWriterTimes::default(),
@@ -251,6 +253,30 @@ impl LogWriter {
     /// Like [`Self::sync_time`], for three of the last five seconds. For health checks, which must react quickly.
     pub fn recent_sync_time(&self, now: Duration) -> Option<Duration> {
         self.handle.shared.syncs.recent(now)
+    }
+
+    /// Samples the writer's batches. A queued append counts as unfinished work.
+    #[doc(hidden)]
+    pub fn progress(&self) -> ProgressSample {
+        let shared = &self.handle.shared;
+        let sample = shared.batches.sample();
+        ProgressSample { is_busy: sample.is_busy || !shared.queue.is_empty(), ..sample }
+    }
+
+    /// Makes the worker sync, even if the node's tasks do not run. Does not wait.
+    #[doc(hidden)]
+    pub fn probe(&self) {
+        let shared = &self.handle.shared;
+        if shared.queue.is_empty() {
+            let done: LogCallback = Box::new(|_| ());
+            // It fails only if the writer is closed, or has other work by now.
+            let _ = shared.try_append(&mut Some(LogWrite {
+                batch: WriteBatch::new(),
+                sync: true,
+                done,
+            }));
+        }
+        shared.work.notify_one();
     }
 
     /// Rejects further appends, and completes when all earlier ones are written and their callbacks have run.
@@ -458,7 +484,10 @@ impl Worker {
                 self.runtime.sleep(SLOW_LOG).await;
             }
             let Some(first) = shared.pop() else { continue };
+            let begun = self.runtime.now();
+            shared.batches.begin();
             let batch = self.commit(first);
+            shared.batches.end(self.runtime.now().saturating_sub(begun));
             let bytes = batch.bytes;
             if let Err(unsent) = self.done.send(batch).await {
                 // The node's runtime is gone, or a callback has panicked.

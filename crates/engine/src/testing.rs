@@ -171,6 +171,10 @@ impl Engine for HookedEngine {
         self.inner.used_bytes()
     }
 
+    fn fit_compactions(&self) -> u64 {
+        self.inner.fit_compactions()
+    }
+
     fn disk_space(&self) -> DiskSpace {
         self.disk_space.lock().unwrap_or_else(|| self.inner.disk_space())
     }
@@ -189,6 +193,10 @@ impl Engine for HookedEngine {
 
     fn write_pressure(&self) -> f64 {
         self.write_pressure.lock().unwrap_or_else(|| self.inner.write_pressure())
+    }
+
+    fn probe(&self) -> bool {
+        self.inner.probe()
     }
 
     fn statistics(&self) -> Option<EngineStatistics> {

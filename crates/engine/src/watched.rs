@@ -95,6 +95,10 @@ impl Engine for Watched {
         self.engine.used_bytes()
     }
 
+    fn fit_compactions(&self) -> u64 {
+        self.engine.fit_compactions()
+    }
+
     fn disk_space(&self) -> DiskSpace {
         self.engine.disk_space()
     }
@@ -117,6 +121,10 @@ impl Engine for Watched {
 
     fn write_pressure(&self) -> f64 {
         self.engine.write_pressure()
+    }
+
+    fn probe(&self) -> bool {
+        self.engine.probe()
     }
 
     fn statistics(&self) -> Option<EngineStatistics> {

@@ -150,4 +150,10 @@ impl EtcdParts {
         let task = self.stop.clone().run_until_cancelled_owned(task);
         self.runtime.spawn(Box::pin(async move { task.await.unwrap_or(()) }));
     }
+
+    /// As [`Self::spawn`], for a task that evaluates requests. A panic in it does not stop the node.
+    pub(crate) fn spawn_request(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let task = self.stop.clone().run_until_cancelled_owned(task);
+        self.runtime.spawn_request(Box::pin(async move { task.await.unwrap_or(()) }));
+    }
 }

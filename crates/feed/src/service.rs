@@ -104,7 +104,7 @@ impl Feed for FeedService {
         let after = request.after.map(Position::from);
         let (responses, receiver) = mpsc::channel(1);
         let follower = Follower::new(rounds, request.unordered, responses.clone()).checking(check);
-        parts.runtime.clone().spawn(Box::pin(async move {
+        parts.runtime.clone().spawn_request(Box::pin(async move {
             parts.metrics.open.inc();
             let denied = async {
                 let Some(caller) = &caller else { return pending().await };

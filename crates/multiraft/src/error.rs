@@ -149,7 +149,16 @@ impl From<EngineError> for RaftError {
     }
 }
 
+/// Why a conf change fails while its learner is behind, but receives entries.
+pub(crate) const CATCHING_UP: &str = "the new member is behind, and is catching up";
+
 impl RaftError {
+    /// True if a conf change only needs more time, because its learner is receiving entries.
+    #[doc(hidden)]
+    pub fn is_catching_up(&self) -> bool {
+        matches!(self, RaftError::ChangeFailed { why, .. } if *why == CATCHING_UP)
+    }
+
     /// Logs a failure of background work: at debug level if the node is stopping or the replica has moved, and
     /// otherwise as a warning.
     pub(crate) fn log(&self, range: RangeId, what: &str) {

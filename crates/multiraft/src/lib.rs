@@ -22,15 +22,16 @@
 //! 2. `machine`: the deterministic effect of a committed entry, and checksums.
 //! 3. `offline`: comparison and recovery of stopped stores.
 //! 4. `log`: the Raft log and its entry cache.
-//! 5. `lease`: store liveness, support, leader fortification and the quorum tracker.
-//! 6. `context`: the services that all replicas of a store share.
-//! 7. `replica`: one replica, its state and its operations.
-//! 8. `registry`: the replicas of a store, by id and by key.
-//! 9. `snapshot`: sending, receiving and ingesting snapshots.
-//! 10. `apply`: the apply task, which also installs snapshots and creates and destroys replicas.
-//! 11. `raft`: the openraft adapter.
-//! 12. `store`: [`MultiRaft`], the ticker and inbound messages.
-//! 13. `testing`: stores and an in-memory network, for the tests and benchmarks of all crates.
+//! 5. `stall`: whether a store is well, slow or stuck.
+//! 6. `lease`: store liveness, support, leader fortification and the quorum tracker.
+//! 7. `context`: the services that all replicas of a store share.
+//! 8. `replica`: one replica, its state and its operations.
+//! 9. `registry`: the replicas of a store, by id and by key.
+//! 10. `snapshot`: sending, receiving and ingesting snapshots.
+//! 11. `apply`: the apply task, which also installs snapshots and creates and destroys replicas.
+//! 12. `raft`: the openraft adapter.
+//! 13. `store`: [`MultiRaft`], the ticker, the watchdog and inbound messages.
+//! 14. `testing`: stores and an in-memory network, for the tests and benchmarks of all crates.
 
 #![forbid(unsafe_code)]
 
@@ -50,6 +51,7 @@ mod raft;
 mod registry;
 mod replica;
 mod snapshot;
+mod stall;
 mod store;
 mod sync;
 #[doc(hidden)]
@@ -91,6 +93,8 @@ pub use replica::split::NewRange;
 pub use replica::state::history::History;
 pub use replica::state::retention::SnapshotProgress;
 pub use replica::{Replica, ReplicaState, SavedVote};
+#[doc(hidden)]
+pub use stall::condition::{Stage, Stall};
 pub use store::MultiRaft;
 pub use store::inspection::{FollowerProgress, Inspection};
 pub use store::replication::Replication;

@@ -408,7 +408,7 @@ impl CodedError for ServerError {
             }
             ServerError::Busy { .. } => "back off and retry",
             ServerError::Timeout { .. } => {
-                "check that the nodes are running and can reach each other, then retry"
+                "retry; if the error persists, `cribwork health` looks for the cause"
             }
             ServerError::Remote { .. } => "check the log of the node that responded",
             ServerError::Shutdown => "retry at another node",

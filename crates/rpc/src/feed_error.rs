@@ -116,7 +116,8 @@ impl CodedError for FeedError {
         match self {
             Self::TooOld { .. } => {
                 "start again from a new snapshot, and reset the cursor if there is one; a cursor \
-                 keeps the history while its consumer is away"
+                 keeps the history while its consumer is away, up to its --max-lag, unless a \
+                 disk is nearly full"
             }
             Self::Destroyed { .. } | Self::Recovered(_) => {
                 "start again from a new snapshot, and reset the cursor if there is one"

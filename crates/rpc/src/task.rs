@@ -14,7 +14,7 @@ pub async fn detached<T: Send + 'static>(
     work: BoxFuture<Result<T, ServerError>>,
 ) -> Result<T, ServerError> {
     let (sender, receiver) = oneshot::channel();
-    runtime.spawn(Box::pin(async move {
+    runtime.spawn_request(Box::pin(async move {
         let result = work.await;
         // The send fails if the caller was cancelled.
         drop(sender.send(result));

@@ -87,6 +87,17 @@ impl Runtime for TokioRuntime {
         }
     }
 
+    /// tokio publishes a worker's counters when it parks or wakes, and after every few dozen polls.
+    fn worker_steps(&self) -> Vec<Option<u64>> {
+        let metrics = self.handle.metrics();
+        let step = |worker| {
+            let wake_ups = metrics.worker_park_unpark_count(worker);
+            let busy_ns = metrics.worker_total_busy_duration(worker).as_nanos() as u64;
+            wake_ups.is_multiple_of(2).then_some(wake_ups.wrapping_add(busy_ns))
+        };
+        (0..metrics.num_workers()).map(step).collect()
+    }
+
     fn sleep(&self, duration: Duration) -> BoxFuture<()> {
         // The timer is created inside the block, so it belongs to the runtime that polls it, not the caller's.
         Box::pin(async move { tokio::time::sleep(duration).await })
@@ -139,6 +150,32 @@ mod tests {
         runtime.spawn(Box::pin(async move { sender.send(7).unwrap() }));
         let job = async { runtime.blocking(move || receiver.blocking_recv()).await };
         assert_eq!(tokio.block_on(job), Ok(7));
+    }
+
+    #[test]
+    fn a_blocked_worker_stays_at_one_step_while_the_others_are_idle() {
+        let tokio = tokio_runtime(3).unwrap();
+        let runtime = TokioRuntime::new(tokio.handle().clone());
+        let busy = || runtime.worker_steps().into_iter().flatten().collect::<Vec<_>>();
+        let wait_for = |count| {
+            (0..10_000).any(|_| {
+                std::thread::sleep(JOIN_POLL);
+                busy().len() == count
+            })
+        };
+        let ((release, released), (block, blocked)) =
+            (std::sync::mpsc::channel(), oneshot::channel());
+        runtime.spawn(Box::pin(async move {
+            block.send(()).unwrap();
+            released.recv().unwrap()
+        }));
+        blocked.blocking_recv().unwrap();
+        assert!(wait_for(1), "{:?}", runtime.worker_steps());
+        let step = busy()[0];
+        tokio.block_on(tokio.spawn(async {})).unwrap();
+        assert!(busy().contains(&step));
+        release.send(()).unwrap();
+        assert!(wait_for(0), "{:?}", runtime.worker_steps());
     }
 
     #[test]

@@ -9,6 +9,7 @@
 //! | module | role |
 //! | --- | --- |
 //! | `config`, `identity`, `process_metrics`, `mutants` | settings, persisted node metadata, process usage, mutant logic |
+//! | `log_queue`, `process_log` | the bounded queue of a log, and the one in front of stderr |
 //! | `scan` | visits of all replicas, off the workers |
 //! | `security` | certificates, the security policy, which calls they admit, and the audit log |
 //! | `net` | sockets and their limits |
@@ -33,10 +34,13 @@ pub mod health;
 mod identity;
 mod inspect;
 mod lineage;
+mod log_queue;
 mod monitor;
 mod mutants;
 mod net;
 mod node;
+#[doc(hidden)]
+pub mod process_log;
 mod process_metrics;
 mod scan;
 mod security;

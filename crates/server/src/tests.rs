@@ -13,6 +13,7 @@ mod keyspaces;
 mod lineage;
 mod links;
 mod loopback;
+mod panics;
 mod range_sizes;
 mod raw_bounds;
 mod sdk;

@@ -43,6 +43,8 @@ pub use ids::{ClusterId, RangeId, ReplicaId, StoreId};
 pub use key_range::KeyRange;
 pub use mutation::{Cf, Mutation, WriteBatch};
 pub use random::SplitMix64;
+#[doc(hidden)]
+pub use runtime::on_panic;
 pub use runtime::{BoxFuture, Runtime, RuntimeExt, TimedOut};
 pub use span_set::SpanSet;
 pub use timestamp::Timestamp;

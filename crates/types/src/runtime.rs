@@ -21,8 +21,25 @@ pub trait Runtime: Send + Sync + 'static {
     /// A random number; seeded in the simulator.
     fn random_u64(&self) -> u64;
 
-    /// Starts a task. It ends with the runtime.
+    /// Starts a task. It ends with the runtime. If a task that a node has started panics, the node stops.
     fn spawn(&self, task: BoxFuture<()>);
+
+    /// Starts a task that serves one request or connection. A panic in it fails only that.
+    #[doc(hidden)]
+    fn spawn_request(&self, task: BoxFuture<()>) {
+        self.spawn(task);
+    }
+
+    /// Reports the panic of a `task` that a library has started by itself.
+    #[doc(hidden)]
+    fn report_panic(&self, _task: &str) {}
+
+    /// For each thread that runs tasks: `None` while it is idle, and otherwise a number that changes as it works. Empty
+    /// if the runtime cannot tell.
+    #[doc(hidden)]
+    fn worker_steps(&self) -> Vec<Option<u64>> {
+        Vec::new()
+    }
 
     /// Starts a long-lived worker that may block: its own OS thread in production, a task in a
     /// simulator. `name` shows up in thread lists (at most 15 bytes on Linux).
@@ -37,6 +54,23 @@ pub trait Runtime: Send + Sync + 'static {
         job();
         Box::pin(std::future::ready(()))
     }
+}
+
+/// Runs `task`, and calls `report` if it panics. The panic then goes on.
+#[doc(hidden)]
+pub async fn on_panic<F: Future>(task: F, report: impl Fn()) -> F::Output {
+    struct Guard<R: Fn()>(R);
+
+    impl<R: Fn()> Drop for Guard<R> {
+        fn drop(&mut self) {
+            if std::thread::panicking() {
+                (self.0)();
+            }
+        }
+    }
+
+    let _guard = Guard(report);
+    task.await
 }
 
 /// A future did not complete in time.

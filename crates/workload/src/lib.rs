@@ -19,6 +19,8 @@
 //! Time and tasks come from the caller's [`cribwork_types::Runtime`], and random choices from a seed.
 
 #![forbid(unsafe_code)]
+// The print macros panic if the reader has gone.
+#![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may unwrap"))]
 
 mod compat;

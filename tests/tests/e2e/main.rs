@@ -28,6 +28,7 @@ mod large_txn;
 mod merges;
 mod moves;
 mod one_shot_locks;
+mod output;
 mod placement_group;
 mod prefix;
 mod quorum_loss;

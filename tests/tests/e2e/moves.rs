@@ -99,7 +99,10 @@ fn replicas_move_and_nodes_leave_while_money_moves() {
         Err(why) if why.contains("decommissioned") => Ok(()),
         other => Err(format!("{other:?}")),
     });
-    assert!(left.log().contains("start it with an empty data directory"), "{}", left.log());
+    wait_until("the node logs what to do", MOVE_LIMIT, || match left.log() {
+        log if log.contains("start it with an empty data directory") => Ok(()),
+        log => Err(log),
+    });
     let last = left.stop("TERM");
     assert_eq!(last.code, Some(0), "{last:?}");
 

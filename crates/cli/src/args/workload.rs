@@ -1,5 +1,6 @@
 //! The arguments of `workload`.
 
+use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -117,16 +118,24 @@ Examples:
 impl Workload {
     /// How the keys begin.
     pub(crate) fn layout(&self) -> Result<KeyLayout, WorkloadError> {
+        let Some(load) = self.load() else { return Ok(KeyLayout::default()) };
+        KeyLayout::new(load.key_prefix.clone().unwrap_or_default(), load.key_shape)
+    }
+
+    /// The most operations per second, if there is a limit.
+    pub(crate) fn rate(&self) -> Option<NonZeroU32> {
+        self.load()?.rate
+    }
+
+    fn load(&self) -> Option<&LoadFlags> {
         match self {
             Workload::Bank(Bank { load, .. })
             | Workload::Register(History { load, .. })
             | Workload::Append(Append { history: History { load, .. }, .. })
             | Workload::Skew(Skew { load, .. })
             | Workload::Kv(Kv { load, .. })
-            | Workload::Ycsb(Ycsb { load, .. }) => {
-                KeyLayout::new(load.key_prefix.clone().unwrap_or_default(), load.key_shape)
-            }
-            Workload::Feed(_) | Workload::Check(_) => Ok(KeyLayout::default()),
+            | Workload::Ycsb(Ycsb { load, .. }) => Some(load),
+            Workload::Feed(_) | Workload::Check(_) => None,
         }
     }
 
@@ -177,6 +186,9 @@ pub(crate) struct LoadFlags {
     /// Number of concurrent operations
     #[arg(long, default_value_t = 16)]
     workers: u32,
+    /// Maximum number of operations per second, shared evenly by the workers [default: no limit]
+    #[arg(long)]
+    rate: Option<NonZeroU32>,
     /// How long to run the load, excluding setup and checking; Ctrl-C ends it early
     #[arg(long, default_value = "10s", value_parser = parse::duration)]
     duration: Duration,

@@ -19,6 +19,8 @@ use crate::output::logging;
 
 /// How long to wait for a stopped node's threads to exit; one may still be compacting.
 const WORKER_EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The exit status after a panic in a task of the node: `EX_SOFTWARE`, as after a disk failure.
+const TASK_PANICKED: i32 = 70;
 
 /// How a node with an empty store gets into a cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,7 +48,7 @@ pub(crate) fn run(global: &Global, command: Serve) -> Result<(), Failure> {
         // The caller would print plain text into a JSON log. With `--output json` it prints a JSON object itself.
         Err(failure) if style == Some(LogStyle::Json) && global.output != Format::Json => {
             logging::failure_as_json(&failure);
-            std::process::exit(failure.exit.into())
+            cribwork_server::process_log::exit(failure.exit.into())
         }
         ended => ended,
     }
@@ -54,10 +56,8 @@ pub(crate) fn run(global: &Global, command: Serve) -> Result<(), Failure> {
 
 /// Prints the settings as a configuration file, or as a JSON object of the same keys and TOML values.
 fn print(settings: &Settings, format: Format) -> Result<(), Failure> {
-    use std::io::Write;
-
     let settings = settings.listed().into_iter();
-    let text = match format {
+    let text: String = match format {
         Format::Table => settings.map(|(key, value)| format!("{key} = {value}\n")).collect(),
         Format::Json => {
             // These TOML values are valid JSON as well.
@@ -66,7 +66,7 @@ fn print(settings: &Settings, format: Format) -> Result<(), Failure> {
             format!("{{{}}}\n", fields.join(","))
         }
     };
-    std::io::stdout().write_all(text.as_bytes()).map_err(|error| Failure::system("stdout", &error))
+    crate::output::bytes(text.as_bytes())
 }
 
 /// Runs a node until it receives a shutdown signal.
@@ -77,6 +77,7 @@ fn start(global: &Global, mut settings: Settings, bootstrap: Bootstrap) -> Resul
         dev::serve_etcd(&mut settings.extra.etcd);
     }
     logging::start(&config.log.level, config.log.format.into())?;
+    logging::start_queue()?;
     log_settings(&settings);
     raise_open_file_limit();
     let tokio =
@@ -164,14 +165,17 @@ async fn serve(
     };
     let served = tokio::select! {
         Err(failure) = prepare => Err(failure),
+        () = node.failed() => cribwork_server::process_log::exit(TASK_PANICKED),
         () = reload => Ok(()),
         () = traces::export(&node, exporter.as_mut()) => Ok(()),
         () = signals.next() => Ok(()),
     };
     logging::status("stopping: transferring leaderships; press Ctrl-C again to exit immediately");
+    let failed = node.failed();
     tokio::select! {
+        () = failed => cribwork_server::process_log::exit(TASK_PANICKED),
         stopped = node.shutdown() => served.and(stopped.map_err(Failure::from)),
-        () = signals.next() => std::process::exit(INTERRUPTED),
+        () = signals.next() => cribwork_server::process_log::exit(INTERRUPTED),
     }
 }
 

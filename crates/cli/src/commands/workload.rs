@@ -25,7 +25,7 @@ use crate::output::failure::{Failure, exit};
 use crate::output::{print_fields, stderr_line};
 
 pub(crate) async fn workload(context: &Context, workload: Workload) -> Result<(), Failure> {
-    let stop = LoadStop::default();
+    let stop = LoadStop::paced(workload.rate());
     let interrupted = stop.clone();
     on_interrupt(move || {
         let was_running = interrupted.end_load();

@@ -45,7 +45,7 @@ pub(crate) fn on_interrupt(handle: impl Fn() -> bool + Send + 'static) -> Result
         tokio_runtime(1)?.block_on(async {
             let mut interrupts = signal(SignalKind::interrupt())?;
             while interrupts.recv().await.is_some() && handle() {}
-            std::process::exit(INTERRUPTED)
+            cribwork_server::process_log::exit(INTERRUPTED)
         })
     };
     // If the thread cannot install its handler, the signal terminates the process as usual.

@@ -364,7 +364,7 @@ impl Core {
     /// Runs work in the background regardless of the limit. For callers that cannot wait, such as `Drop`.
     pub(crate) fn spawn_background(&self, work: impl Future<Output = ()> + Send + 'static) {
         let noted = self.background.subscribe();
-        self.runtime.spawn(Box::pin(async move {
+        self.runtime.spawn_request(Box::pin(async move {
             work.await;
             drop(noted);
         }));

@@ -30,6 +30,7 @@ mod log_check;
 mod old_files;
 mod options;
 mod pressure;
+mod probe;
 mod properties;
 mod reclaim;
 mod space;
@@ -345,6 +346,10 @@ impl Engine for RocksEngine {
 
     fn write_pressure(&self) -> f64 {
         pressure::of(&self.database)
+    }
+
+    fn probe(&self) -> bool {
+        probe::read(&self.database.directory())
     }
 
     fn statistics(&self) -> Option<EngineStatistics> {

@@ -93,10 +93,11 @@ impl WriteBack {
                 buffered.notified().await;
                 runtime.sleep(DRAIN_DELAY).await;
                 let Some(shared) = shared.upgrade() else { return };
+                let draining = shared.clone();
                 if shared.cached.engine.write_pressure() >= 1.0 {
-                    // A write might block this thread.
+                    // A write might block, and the apply task would wait for it.
                     buffered.notify_one();
-                } else if shared.drain().is_err() {
+                } else if runtime.blocking(move || draining.drain()).await.is_err() {
                     return;
                 } else if !shared.cached.locks.is_complete() && runtime.now() >= next_scan {
                     runtime.blocking(move || shared.cached.scan_locks()).await;
@@ -251,6 +252,10 @@ impl Engine for WriteBack {
         self.engine().used_bytes()
     }
 
+    fn fit_compactions(&self) -> u64 {
+        self.engine().fit_compactions()
+    }
+
     fn disk_space(&self) -> DiskSpace {
         self.engine().disk_space()
     }
@@ -275,6 +280,10 @@ impl Engine for WriteBack {
 
     fn write_pressure(&self) -> f64 {
         self.engine().write_pressure()
+    }
+
+    fn probe(&self) -> bool {
+        self.engine().probe()
     }
 
     fn statistics(&self) -> Option<EngineStatistics> {

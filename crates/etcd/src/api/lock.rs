@@ -103,7 +103,7 @@ impl Drop for Waiting {
             // The call may have failed for its user's rate or rights, which must not keep the key in the queue.
             (client.caller, client.credentials) = (None, None);
             // If this fails, the key goes with its lease.
-            client.parts().clone().spawn(async move { drop(client.leave(&place).await) });
+            client.parts().clone().spawn_request(async move { drop(client.leave(&place).await) });
         }
     }
 }

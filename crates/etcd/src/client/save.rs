@@ -56,7 +56,7 @@ impl Client {
         let (done, outcome) = oneshot::channel();
         let hold = format!("snapshot/{:016x}", self.parts().runtime.random_u64());
         let mut save = Save { client: self.clone(), hold, revision: 0, output };
-        self.parts().spawn(async move {
+        self.parts().spawn_request(async move {
             let outcome = save.run(accounts).await;
             if let Err(failure) = save.set_hold(Duration::ZERO).await {
                 tracing::debug!(%failure, "the hold of a snapshot stays until it expires");

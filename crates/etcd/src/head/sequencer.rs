@@ -37,6 +37,9 @@ const PACED_BYTES: usize = 256 << 10;
 /// The longest pause for which the sequencer waits for compactions.
 const PACE_MAX: Duration = Duration::from_secs(1);
 
+/// How long a namespace has no sequencer after a panic. Its leases do not expire meanwhile.
+const PANIC_PAUSE: Duration = Duration::from_secs(1);
+
 /// The sequencers of a store.
 pub(super) struct Sequencers {
     context: Arc<Context>,
@@ -76,8 +79,25 @@ impl Sequencers {
             state: Mutex::default(),
         });
         running.insert(name.clone(), sequencer.clone());
-        self.context.parts.spawn(self.clone().drive(sequencer.clone()));
+        let (all, failed) = (self.clone(), sequencer.clone());
+        let driving = Box::pin(self.clone().drive(sequencer.clone()));
+        self.context
+            .parts
+            .spawn_request(cribwork_types::on_panic(driving, move || all.discard(&failed)));
         sequencer
+    }
+
+    /// Removes a sequencer that has panicked, perhaps because of one request. A new one starts after a pause, or for the next request.
+    fn discard(&self, sequencer: &Sequencer) {
+        self.running.lock().remove(&sequencer.name);
+        sequencer.leases.clear();
+        sequencer.queue.refuse_all(&no_leader("its sequencer has failed"), true);
+        let Some(head) = self.context.head(&sequencer.name).map(|it| it.range_id()) else { return };
+        let parts = self.context.parts.clone();
+        self.context.parts.spawn(async move {
+            parts.runtime.sleep(PANIC_PAUSE).await;
+            parts.elections.won(head);
+        });
     }
 
     async fn drive(self: Arc<Self>, sequencer: Arc<Sequencer>) {

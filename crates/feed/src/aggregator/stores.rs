@@ -52,7 +52,7 @@ impl Stores {
         request: wire::ResolveRequest,
     ) -> BoxFuture<(StoreId, Result<wire::ResolveResponse, ServerError>)> {
         let ((done, outcome), stores) = (oneshot::channel(), self.clone());
-        self.parts().runtime.spawn(Box::pin(async move {
+        self.parts().runtime.spawn_request(Box::pin(async move {
             let response =
                 match store == stores.parts().store {
                     true => stores.0.resolve(request).await,
@@ -77,7 +77,7 @@ impl Stores {
         limit: Duration,
     ) -> BoxFuture<Result<wire::ScanResponse, ServerError>> {
         let ((done, outcome), stores) = (oneshot::channel(), self.clone());
-        self.parts().runtime.spawn(Box::pin(async move {
+        self.parts().runtime.spawn_request(Box::pin(async move {
             let runtime = &stores.parts().runtime;
             let deadline = runtime.now() + limit;
             let page = loop {

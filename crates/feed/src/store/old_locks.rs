@@ -122,7 +122,7 @@ impl OldLocks {
             let push =
                 is_pushable(lock) && held >= interval && between(tracked.floor, to) >= interval;
             let lock = lock.info(key::decode(encoded).unwrap_or_default());
-            self.parts.runtime.spawn(Box::pin(self.clone().run_check(lock, push)));
+            self.parts.runtime.spawn_request(Box::pin(self.clone().run_check(lock, push)));
         }
         match tracked.floor {
             _ if !is_pushable(lock) => Timestamp::ZERO,

@@ -2,14 +2,19 @@
 //!
 //! client-go packs up to 128 commands into a message, whatever their size. tonic would keep a buffer of the largest
 //! message for the lifetime of the stream. Here each message has its own buffer, which is freed with its commands.
+//!
+//! A client cannot see how far a message has come on a slow link, so the node can report that it is still arriving.
 
 use std::io::Read;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use cribwork_proto::decode_bounded;
 use cribwork_proto::tikvpb::BatchCommandsRequest;
+use cribwork_types::Runtime;
 use flate2::read::GzDecoder;
 use futures::Stream;
 use http_body::Body as _;
@@ -21,6 +26,8 @@ use crate::api::outgoing::PREFIX_BYTES;
 /// Most bytes that a compressed message may inflate to. Inflating blocks the thread, and is cheap for the sender to
 /// cause.
 const INFLATED_BYTES_MAX: usize = 64 << 20;
+/// The interval of the reports that a message is still arriving. `cribwork-client` waits for three of them.
+const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The messages of one stream. After an error it must not be polled again.
 pub(crate) struct BatchMessages {
@@ -34,6 +41,9 @@ pub(crate) struct BatchMessages {
     partial: BytesMut,
     /// The length of the current message and whether it is compressed, once its prefix is read.
     announced: Option<(usize, bool)>,
+    /// The clock of the reports, if the client wants them.
+    clock: Option<Arc<dyn Runtime>>,
+    report_due: Duration,
 }
 
 impl BatchMessages {
@@ -45,7 +55,28 @@ impl BatchMessages {
             unread: Bytes::new(),
             partial: BytesMut::new(),
             announced: None,
+            clock: None,
+            report_due: Duration::ZERO,
         }
+    }
+
+    /// With a `clock`, yields an empty message now and then while another one is arriving. The stream's task responds to
+    /// it.
+    pub(crate) fn reporting(self, clock: Option<Arc<dyn Runtime>>) -> Self {
+        Self { clock, ..self }
+    }
+
+    /// True if a part of a message has arrived, and the client has not had a report lately.
+    fn takes_report(&mut self) -> bool {
+        let Some(clock) = self.clock.as_ref().filter(|_| !self.partial.is_empty()) else {
+            return false;
+        };
+        let now = clock.now();
+        let is_due = now >= self.report_due;
+        if is_due {
+            self.report_due = now + REPORT_INTERVAL;
+        }
+        is_due
     }
 
     /// The next `length` bytes, once all of them have arrived.
@@ -109,8 +140,12 @@ impl Stream for BatchMessages {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
+            let has_new_bytes = !self.unread.is_empty();
             if let Some(message) = self.next_message() {
                 return Poll::Ready(Some(message));
+            }
+            if has_new_bytes && self.takes_report() {
+                return Poll::Ready(Some(Ok(BatchCommandsRequest::default())));
             }
             match ready!(Pin::new(&mut self.body).poll_frame(context)) {
                 Some(Ok(frame)) => self.unread = frame.into_data().unwrap_or_default(),

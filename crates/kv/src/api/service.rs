@@ -122,7 +122,7 @@ impl KvService {
         let recipient = self.scheduler.responses.recipient(disconnect);
         let task =
             StreamTask::new(self.scheduler.clone(), dialect, caller, input, output, &recipient);
-        self.scheduler.runtime.spawn(Box::pin(task.run()));
+        self.scheduler.runtime.spawn_request(Box::pin(task.run()));
         responses
     }
 }

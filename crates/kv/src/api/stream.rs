@@ -183,6 +183,10 @@ where
             let why = "a message must have as many request ids as requests";
             return self.fail(Status::invalid_argument(why));
         }
+        if message.requests.is_empty() && !self.dialect.is_tikv() {
+            // An empty response shows the client that the node is reading.
+            return self.ready.close();
+        }
         let room = self.scheduler.limits.stream_commands_max.saturating_sub(self.running.len());
         let cmds = message.requests.iter().filter_map(|request| request.cmd.as_ref());
         let origin = Origin::new(self.dialect, self.caller.as_ref());

@@ -108,7 +108,7 @@ pub(crate) fn recover_if_expired(scheduler: &Arc<Scheduler>, primary: &kvrpcpb::
         return;
     }
     let (owned, primary) = (scheduler.clone(), primary.clone());
-    scheduler.runtime.spawn(Box::pin(async move {
+    scheduler.runtime.spawn_request(Box::pin(async move {
         if let Err(error) = owned.ranges.finish(primary).await {
             tracing::warn!(%start_ts, %error, "cannot finish an abandoned async commit yet");
         }

@@ -233,7 +233,7 @@ fn replicate_later(
     delay: Duration,
 ) {
     let (owned, context) = (scheduler.clone(), context.cloned());
-    scheduler.runtime.spawn(Box::pin(async move {
+    scheduler.runtime.spawn_request(Box::pin(async move {
         match owned.write_parked(context.as_ref(), parked, delay).await {
             Ok(true) => return,
             Ok(false) => {}

@@ -143,8 +143,10 @@ impl Scheduler {
         let (done, outcome) = oneshot::channel();
         let scheduler = self.clone();
         let run = async move { drop(done.send(scheduler.serve(command, origin).await)) };
-        self.runtime.spawn(Box::pin(run));
-        let lost = |_| Failure::Undetermined("the node is shutting down".into());
+        self.runtime.spawn_request(Box::pin(run));
+        let lost = |_| {
+            Failure::Undetermined("the node is shutting down, or the command has failed".into())
+        };
         outcome.await.map_err(lost).flatten()
     }
 

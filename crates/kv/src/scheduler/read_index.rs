@@ -64,7 +64,9 @@ impl Scheduler {
         let deadline = self.runtime.now() + self.multi.timeout_for(READ_TIMEOUT, 2);
         loop {
             let leader = match target.replica.read().await {
-                Err(RaftError::NotLeader { leader: Some(leader), .. }) if target.follower_read => {
+                Err(RaftError::NotLeader { leader: Some(leader), .. })
+                    if target.follower_read && !target.replica.is_withdrawn() =>
+                {
                     leader
                 }
                 Err(RaftError::NotLeader { .. }) if target.stale_read => {

@@ -43,7 +43,8 @@ impl Scheduler {
         dialect: Dialect,
     ) -> Option<ReplicaDescriptor> {
         let retry = context.filter(|context| dialect == Dialect::Go && context.is_retry_request)?;
-        let leader = self.target(Some(retry)).ok()?.replica.leader().leader?;
+        let replica = self.target(Some(retry)).ok()?.replica;
+        let leader = replica.leader().leader.filter(|_| !replica.is_withdrawn())?;
         (leader.store != self.store && self.multi.store_is_live(leader.store)).then_some(leader)
     }
 

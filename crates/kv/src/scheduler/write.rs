@@ -219,10 +219,7 @@ async fn hold_until_decided(
     loop {
         let decided = match replica.propose(&token, WriteBatch::new()).await {
             Ok(_) => true,
-            Err(RaftError::NotLeader { .. }) => {
-                let view = replica.leader();
-                !view.is_self || view.term != token.term()
-            }
+            Err(RaftError::NotLeader { .. }) => !replica.holds_term(token.term()),
             Err(
                 RaftError::EpochChanged { .. }
                 | RaftError::RangeNotFound { .. }

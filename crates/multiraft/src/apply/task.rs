@@ -8,7 +8,9 @@
 //! * Applying reads no clock, randomness or configuration: the same log gives the same bytes.
 //! * A command takes effect only under the epoch and the leader that it was evaluated under.
 
+use std::collections::VecDeque;
 use std::mem::take;
+use std::pin::pin;
 use std::sync::Arc;
 
 use cribwork_engine::Engine;
@@ -30,7 +32,7 @@ use crate::format::{conditional_delete, keys, tombstone};
 use crate::machine::effect::{Effect, RangeState, SplitEffect};
 use crate::machine::invariants::{check_bounds, check_order};
 use crate::machine::outcome::{Applied, ProposalOutcome};
-use crate::options::APPLY_BATCH_BYTES_MAX;
+use crate::options::{APPLY_BATCH_BYTES_MAX, APPLY_QUEUE_MAX};
 use crate::replica::Replica;
 
 /// The initial capacity of an apply batch, in mutations.
@@ -66,17 +68,23 @@ struct Child {
 
 /// Runs until [`Job::Stop`].
 pub(crate) async fn run(applier: Arc<Applier>, mut jobs: mpsc::Receiver<Job>) {
-    let mut group = Vec::new();
-    while let Some(first) = jobs.recv().await {
+    // `waiting` is the front of the queue.
+    let (mut waiting, mut group) = (VecDeque::new(), Vec::new());
+    loop {
+        if waiting.is_empty() {
+            let Some(first) = jobs.recv().await else { return };
+            waiting.push_back(first);
+        }
         // Yield once, so that other groups can submit their entries: fewer, larger writes.
         tokio::task::yield_now().await;
-        applier.context.writer.wait_for_compaction().await;
+        wait_for_compaction(&applier, &mut jobs, &mut waiting).await;
         let begun = applier.context.runtime.now();
-        group.push(first);
+        applier.context.stages.apply.begin();
+        group.extend(waiting.pop_front());
         let mut bytes = 0;
         while bytes < APPLY_BATCH_BYTES_MAX
             && !strikes(Quirk::SmallApplyRound)
-            && let Ok(job) = jobs.try_recv()
+            && let Some(job) = waiting.pop_front().or_else(|| jobs.try_recv().ok())
         {
             bytes += size_bytes(&job);
             group.push(job);
@@ -84,12 +92,46 @@ pub(crate) async fn run(applier: Arc<Applier>, mut jobs: mpsc::Receiver<Job>) {
         let stop = group.iter().any(|job| matches!(job, Job::Stop));
         apply_batch(&applier, group.drain(..));
         let took = applier.context.runtime.now().saturating_sub(begun);
+        applier.context.stages.apply.end(took);
         applier.context.metrics.apply_busy_seconds.inc_by(took.as_secs_f64());
         applier.context.metrics.apply_seconds.0.observe(took.as_secs_f64());
         if stop {
             return;
         }
     }
+}
+
+/// Waits while compaction is far behind, and moves the jobs that arrive to `waiting`. The placement group's entries are
+/// applied meanwhile: they are small, and all timestamps depend on them.
+async fn wait_for_compaction(
+    applier: &Arc<Applier>,
+    jobs: &mut mpsc::Receiver<Job>,
+    waiting: &mut VecDeque<Job>,
+) {
+    let context = &applier.context;
+    let mut caught_up = pin!(context.writer.wait_for_compaction());
+    if futures::poll!(&mut caught_up).is_ready() {
+        return;
+    }
+    let begun = context.runtime.now();
+    context.stages.compaction.begin();
+    let sort = |job: Job, waiting: &mut VecDeque<Job>| match &job {
+        Job::Entries { replica, .. }
+            if replica.range_id() == RangeId::PLACEMENT && !mutant!("timestamps-wait-for-data") =>
+        {
+            apply_batch(applier, std::iter::once(job));
+        }
+        _ => waiting.push_back(job),
+    };
+    take(waiting).into_iter().for_each(|job| sort(job, waiting));
+    loop {
+        tokio::select! {
+            biased;
+            () = &mut caught_up => break,
+            Some(job) = jobs.recv(), if waiting.len() < APPLY_QUEUE_MAX => sort(job, waiting),
+        }
+    }
+    context.stages.compaction.end(context.runtime.now().saturating_sub(begun));
 }
 
 fn size_bytes(job: &Job) -> usize {

@@ -6,6 +6,7 @@
 //! * [`group_commit`]: starts the proposal batches of all ranges together, as often as [`near_peers`] allows.
 //! * [`election_limiter`], [`rate_limiter`]: limits on concurrent elections and on snapshot bandwidth.
 //! * [`disk_usage`]: which stores have full disks.
+//! * [`stages`]: the progress of the store's own work, and its condition.
 //! * [`journal`]: recent commits and current locks, for change feeds.
 //! * [`events`]: recent elections, splits and other events, for the console.
 //! * [`range_sets`]: snapshot installations in flight, and inconsistent replicas.
@@ -26,6 +27,7 @@ pub(crate) mod range_sets;
 pub(crate) mod rate_limiter;
 pub(crate) mod round_trips;
 pub(crate) mod scan;
+pub(crate) mod stages;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -52,6 +54,7 @@ use crate::context::pending_rpcs::PendingRpcs;
 use crate::context::quiesce_policy::QuiescePolicy;
 use crate::context::range_sets::{InconsistentReplicas, Installations};
 use crate::context::round_trips::RoundTrips;
+use crate::context::stages::Stages;
 use crate::lease::liveness::Liveness;
 use crate::lease::support::Support;
 use crate::log::EntryCaches;
@@ -78,6 +81,7 @@ pub(crate) struct StoreContext {
     pub(crate) group_commit: Arc<GroupCommit>,
     pub(crate) elections: ElectionLimiter,
     pub(crate) disks: DiskUsages,
+    pub(crate) stages: Stages,
     pub(crate) installations: Installations,
     pub(crate) events: Events,
     pub(crate) journal: Journal,
@@ -128,6 +132,7 @@ impl StoreContext {
             round_trips: RoundTrips::default(),
             lease_extension: LeaseExtension::default(),
             disks: DiskUsages::default(),
+            stages: Stages::default(),
             installations: Installations::default(),
             inconsistent: InconsistentReplicas::default(),
             incarnation,
@@ -152,9 +157,10 @@ impl StoreContext {
         self.sender.set(sender).is_ok()
     }
 
-    /// Stops the ticker and prevents new Raft instances.
+    /// Stops the ticker and the watchdog, and prevents new Raft instances.
     pub(crate) fn stop(&self) {
         self.stopping.store(true, Ordering::Release);
+        self.stages.stopped.notify_one();
     }
 
     /// Makes [`Self::next_number`] return only numbers above `number`.

@@ -12,6 +12,8 @@ pub(crate) struct Installations {
     running: Mutex<BTreeMap<RangeId, RangeDescriptor>>,
     /// The subset of `running` that cannot continue until the process restarts.
     stalled: Mutex<BTreeSet<RangeId>>,
+    /// Held from the check of the write pressure until the ingestion that it allows has ended.
+    pub(crate) ingestion: tokio::sync::Mutex<()>,
 }
 
 impl Installations {

@@ -345,10 +345,11 @@ fn liveness_messages() {
     let lease = Duration::from_millis(300);
     let support = Support::new(77, lease, lease, clock);
     let first = liveness.heartbeat(support.heartbeat(StoreId(2)));
-    liveness.receive(&support, StoreId(2), first.clone(), lease).unwrap();
+    liveness.receive(&support, StoreId(2), (first.clone(), 0), lease).unwrap();
     let seeds = [first, liveness.heartbeat(support.heartbeat(StoreId(2)))];
     target("liveness_messages").seeds(seeds).run(|bytes| {
-        let received = liveness.receive(&support, StoreId(2), Bytes::copy_from_slice(bytes), lease);
+        let received =
+            liveness.receive(&support, StoreId(2), (Bytes::copy_from_slice(bytes), 0), lease);
         assert!(received.is_err() || liveness.is_live(StoreId(2)));
         Shape::decoded(&received, |news| usize::from(*news))
     });

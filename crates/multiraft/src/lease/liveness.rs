@@ -1,15 +1,18 @@
 //! Store liveness: one small heartbeat per pair of stores and period, which replaces the heartbeats of thousands of
-//! idle groups.
+//! idle groups. It also carries the sender's [`Condition`]. A store that has withdrawn is *heard*, but not live.
 
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_types::codec::Reader;
-use cribwork_types::{CodecError, StoreId};
+use cribwork_types::{CodecError, StoreId, mutant};
 use dashmap::DashMap;
+use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
 
 use crate::lease::support::{Support, SupportHeartbeat};
+use crate::stall::condition::Condition;
 
 /// Version 1 has no support fields.
 const VERSION: u8 = 2;
@@ -26,6 +29,8 @@ struct Peer {
     incarnation: u64,
     /// When the first heartbeat of this incarnation arrived, if an earlier incarnation was known.
     restarted_at: Option<Duration>,
+    /// Its encoded [`Condition`].
+    condition: u64,
 }
 
 /// This store's view of which peers are live.
@@ -38,6 +43,7 @@ pub(crate) struct Liveness {
     peers: DashMap<StoreId, Peer>,
     /// The incarnation of each store that last announced its stop.
     stopping: DashMap<StoreId, u64>,
+    changed: Notify,
     clock: std::sync::Arc<dyn cribwork_types::Runtime>,
 }
 
@@ -55,6 +61,7 @@ impl Liveness {
             timeout,
             peers: DashMap::new(),
             stopping: DashMap::new(),
+            changed: Notify::new(),
             clock,
         }
     }
@@ -68,13 +75,13 @@ impl Liveness {
         out.freeze()
     }
 
-    /// Handles a peer's heartbeat, which earns support for one lease plus `extension`. Returns true if the peer was not
-    /// live, or has restarted.
+    /// Handles a peer's heartbeat, which earns support for one lease plus `extension`, unless its encoded `condition`
+    /// says that the peer has withdrawn. Returns true if the peer has become live, or has restarted.
     pub(crate) fn receive(
         &self,
         support: &Support,
         from: StoreId,
-        payload: Bytes,
+        (payload, condition): (Bytes, u64),
         extension: Duration,
     ) -> Result<bool, CodecError> {
         let mut reader = Reader::new("liveness", payload);
@@ -82,17 +89,33 @@ impl Liveness {
         let incarnation = reader.u64()?;
         let heartbeat = SupportHeartbeat::decode(&mut reader)?;
         reader.finish()?;
-        support.receive(from, incarnation, heartbeat, extension);
-        let was = self.incarnation(from);
+        match Condition::is_withdrawn_in(condition) && !mutant!("stuck-store-supported") {
+            true => support.receive_grant(from, incarnation, heartbeat),
+            false => support.receive(from, incarnation, heartbeat, extension),
+        }
+        let (was, was_heard) = (self.incarnation(from), self.is_heard(from));
         let received_at = self.clock.now();
         let restarted_at =
             self.peers.get(&from).and_then(|known| match known.incarnation == incarnation {
                 true => known.restarted_at,
                 false => Some(received_at),
             });
-        self.peers
-            .insert(from, Peer { received_at, last_message: None, incarnation, restarted_at });
-        Ok(was != Some(incarnation))
+        let peer = Peer { received_at, last_message: None, incarnation, restarted_at, condition };
+        self.peers.insert(from, peer);
+        let is_back = was != Some(incarnation) && !Condition::is_withdrawn_in(condition);
+        if is_back || !was_heard {
+            self.notify();
+        }
+        Ok(is_back)
+    }
+
+    /// Completes when a store returns. Call it before checking the condition.
+    pub(crate) fn changed(&self) -> Notified<'_> {
+        self.changed.notified()
+    }
+
+    pub(crate) fn notify(&self) {
+        self.changed.notify_waiters();
     }
 
     /// Marks a peer as dead until its next heartbeat, because its connection was reset and its process has probably
@@ -148,7 +171,7 @@ impl Liveness {
         }
     }
 
-    /// True if a heartbeat from `store` arrived recently. This store is always live.
+    /// True if a heartbeat from `store` arrived recently, and it has not withdrawn. This store is always live.
     pub(crate) fn is_live(&self, store: StoreId) -> bool {
         self.incarnation(store).is_some()
     }
@@ -158,10 +181,46 @@ impl Liveness {
         if store == self.store {
             return Some(self.incarnation);
         }
+        let peer = self.heard(store)?;
+        (!Condition::is_withdrawn_in(peer.condition)).then_some(peer.incarnation)
+    }
+
+    /// True if a heartbeat from the peer `store` arrived recently.
+    pub(crate) fn is_heard(&self, store: StoreId) -> bool {
+        self.heard(store).is_some()
+    }
+
+    /// True if the peer `store` is heard, and has withdrawn.
+    pub(crate) fn is_withdrawn(&self, store: StoreId) -> bool {
+        let has_withdrawn =
+            self.peers.get(&store).is_some_and(|it| Condition::is_withdrawn_in(it.condition));
+        has_withdrawn && self.is_heard(store)
+    }
+
+    /// The condition of the peer `store`, if it is heard and its build sends one.
+    pub(crate) fn condition(&self, store: StoreId) -> Option<Condition> {
+        Condition::decode(self.heard(store)?.condition)
+    }
+
+    /// True unless the last heartbeat of the peer `store` had a condition.
+    pub(crate) fn is_older_build(&self, store: StoreId) -> bool {
+        self.peers.get(&store).is_none_or(|peer| peer.condition == 0)
+    }
+
+    /// For each peer that is heard, in no order: its condition, if its build sends one.
+    pub(crate) fn conditions(&self) -> Vec<Option<Condition>> {
+        let heard = self.peers.iter().filter(|peer| self.is_recent(peer));
+        heard.map(|peer| Condition::decode(peer.condition)).collect()
+    }
+
+    fn heard(&self, store: StoreId) -> Option<Peer> {
         let peer = *self.peers.get(&store)?;
-        let silent = self.clock.now().saturating_sub(peer.received_at);
+        self.is_recent(&peer).then_some(peer)
+    }
+
+    fn is_recent(&self, peer: &Peer) -> bool {
         let is_reset = peer.last_message.is_some();
-        (silent < self.timeout && !is_reset).then_some(peer.incarnation)
+        self.clock.now().saturating_sub(peer.received_at) < self.timeout && !is_reset
     }
 }
 
@@ -176,7 +235,7 @@ mod tests {
         let timeout = Duration::from_secs(30);
         let liveness = Liveness::new(StoreId(1), 1, timeout, clock.clone());
         let heartbeat = liveness.heartbeat(support.heartbeat(peer));
-        let receive = || liveness.receive(&support, peer, heartbeat.clone(), Duration::ZERO);
+        let receive = || liveness.receive(&support, peer, (heartbeat.clone(), 0), Duration::ZERO);
         receive().unwrap();
         assert!(liveness.is_live(peer));
 

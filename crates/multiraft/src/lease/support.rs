@@ -171,6 +171,16 @@ impl Support {
         extension: Duration,
     ) {
         self.give(peer, incarnation, heartbeat.sent, extension);
+        self.receive_grant(peer, incarnation, heartbeat);
+    }
+
+    /// Handles a heartbeat of a peer that asks for no support, but may still give it.
+    pub(crate) fn receive_grant(
+        &self,
+        peer: StoreId,
+        incarnation: u64,
+        heartbeat: SupportHeartbeat,
+    ) {
         if let Some(grant) = heartbeat.grant.filter(|it| it.incarnation == self.incarnation) {
             let epoch_id = SupportEpoch { incarnation, epoch: grant.epoch };
             self.take(peer, epoch_id, grant.peer_sent, grant.extension);

@@ -23,6 +23,7 @@ use super::inbound::{self, InboundAppends};
 use super::log_store::LogStore;
 use super::network::NetworkFactory;
 use super::resumption::Resumption;
+use super::runtime::supervised;
 use super::state_machine::{RaftSnapshot, StateMachine, stored_membership};
 use super::types::{Commands, CommittedLeaderId, OnStore, Types};
 use super::vote_lease::{self, OPENRAFT_LEASE};
@@ -130,7 +131,8 @@ where
         let services = self.services.clone();
         Box::pin(async move {
             let resumption = Resumption::of(&replica, &log);
-            let raft = open::<A>(&services, &replica, &log, restore, resumption).await?;
+            let opening = Box::pin(open::<A>(&services, &replica, &log, restore, resumption));
+            let raft = supervised(replica.context().runtime.clone(), opening).await?;
             if let Some(resumption) = resumption {
                 resumption.finish(&replica, &raft).await;
             }

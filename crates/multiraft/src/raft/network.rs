@@ -137,6 +137,10 @@ impl<A: AsyncRuntime> Network<A> {
         request: AppendEntriesRequest<Types<A>>,
         limit: Duration,
     ) -> Result<StreamAppendResult<Types<A>>, RPCError<Types<A>>> {
+        // Each heartbeat would renew the vote leases that keep the other members from electing a leader.
+        if self.replica.is_withdrawn() {
+            return Err(unreachable("this store has withdrawn"));
+        }
         let asked = self.asking(request.vote.leader_id.term);
         let payload = codec::encode_append(&request);
         let bytes = self.call(Class::Control, kind::HEARTBEAT, payload, limit).await?;

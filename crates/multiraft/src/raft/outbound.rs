@@ -11,13 +11,17 @@
 //!
 //! *Deferred append*: a follower that commits do not need ([`crate::replica::deferred_follower`]) gets new entries only
 //! when the backlog is flushed or has grown old, with everything written until then.
+//!
+//! *Absent members*: reading the input reads the log. So a stream to a store that is down or has withdrawn reads
+//! nothing until that store is back.
 
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_transport::Class;
-use cribwork_types::{BoxFuture, mutant};
+use cribwork_types::{BoxFuture, RangeId, RuntimeExt, mutant};
 use futures::stream::BoxStream;
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::AsyncRuntime;
@@ -60,6 +64,13 @@ const UNSENT: &str = "the peer is unreachable or too far behind the log, or the 
 /// The error for a stream whose leader has been deposed.
 const DEPOSED: &str = "the commit index is from a later term than the vote";
 
+/// The error for a stream that has waited for its member in vain.
+const ABSENT: &str = "the peer is down, or one of the two stores has withdrawn";
+
+/// How long a stream waits for its member. openraft compacts no log below an open stream.
+const ABSENCE_MAX: Duration = Duration::from_secs(3);
+/// The placement group's requests of up to this many bytes overtake the entries of other ranges.
+const URGENT_BYTES_MAX: usize = 4 << 10;
 /// The first request of a stream may be a guess. Above this many bytes, the follower is asked before it is sent.
 const UNASKED_BYTES_MAX: usize = 64 << 10;
 /// Requests above this many bytes are not deferred: they gain nothing from batching.
@@ -115,6 +126,7 @@ struct InFlight {
     answer: oneshot::Receiver<Bytes>,
     asked: Asked,
     has_entries: bool,
+    is_urgent: bool,
     _charge: Charge,
 }
 
@@ -172,6 +184,30 @@ async fn answer_unsent<A: AsyncRuntime>(
     }
 }
 
+/// True if a new stream could send nothing now. A member whose store is not heard gets one attempt, because the first
+/// heartbeat of a new peer may come later.
+fn is_absent<A: AsyncRuntime>(network: &Network<A>) -> bool {
+    let Network { replica, store, has_failed, .. } = network;
+    let is_down =
+        has_failed.load(Ordering::Relaxed) && !replica.context().liveness.is_heard(*store);
+    is_down || replica.withholds_entries(*store)
+}
+
+/// Waits until the member is no longer absent. Returns false after [`ABSENCE_MAX`].
+async fn wait_for_member<A: AsyncRuntime>(network: &Network<A>) -> bool {
+    let context = network.replica.context();
+    let is_back = async {
+        loop {
+            let changed = context.liveness.changed();
+            if !is_absent(network) {
+                return;
+            }
+            changed.await;
+        }
+    };
+    context.runtime.timeout(ABSENCE_MAX, is_back).await.is_ok()
+}
+
 /// Sends the requests of `input` as one numbered stream, and yields the responses.
 pub(super) fn pipeline<'s, A, S>(network: &'s Network<A>, input: S) -> BoxStream<'s, Answer<A>>
 where
@@ -206,6 +242,16 @@ where
     S: Stream<Item = AppendEntriesRequest<Types<A>>> + Send + Unpin + 'static,
 {
     async fn next_answer(&mut self) -> Option<Answer<A>> {
+        let is_new = !self.sent_any && !self.failed && !self.input_ended;
+        if is_new && is_absent(self.network) && !Box::pin(wait_for_member(self.network)).await {
+            return Some(self.fail(ABSENT));
+        }
+        let answer = self.exchange().await?;
+        self.network.has_failed.store(answer.is_err(), Ordering::Relaxed);
+        Some(answer)
+    }
+
+    async fn exchange(&mut self) -> Option<Answer<A>> {
         loop {
             let waits = self.held.is_some() || self.parked.is_some();
             if self.failed || (self.input_ended && self.in_flight.is_empty() && !waits) {
@@ -404,20 +450,28 @@ where
     }
 
     fn send(&mut self, request: &AppendEntriesRequest<Types<A>>) -> bool {
-        let context = self.network.replica.context();
+        let (replica, context) = (&self.network.replica, self.network.replica.context());
+        if replica.withholds_entries(self.network.store) {
+            return false;
+        }
         let payload = self.id.prefix(&codec::encode_append(request));
         let _charge = self.budget.charge(payload.len());
         let asked = self.network.asking(request.vote.leader_id.term);
         let (call, answer) = context.rpcs.open(self.network.store, asked.sent);
+        // Timestamps depend on these entries. They must not overtake an earlier request of their own stream.
+        let is_urgent = replica.range_id() == RangeId::PLACEMENT
+            && payload.len() <= URGENT_BYTES_MAX
+            && self.in_flight.iter().all(|earlier| earlier.is_urgent);
+        let class = if is_urgent { Class::Control } else { Class::Data };
         let message = self.network.message(kind::APPEND, call, payload);
-        if !context.send(self.network.store, Class::Data, message) {
+        if !context.send(self.network.store, class, message) {
             context.rpcs.drop_call(call);
             return false;
         }
         self.sent_any = true;
         self.announced.note(request.leader_commit, entry_bytes(request), asked.sent);
         let has_entries = !request.entries.is_empty();
-        self.in_flight.push_back(InFlight { answer, asked, has_entries, _charge });
+        self.in_flight.push_back(InFlight { answer, asked, has_entries, is_urgent, _charge });
         true
     }
 

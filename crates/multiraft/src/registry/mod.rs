@@ -186,7 +186,8 @@ impl Registry {
                     error.log(replica.range_id(), "cannot start as leader");
                 }
             })),
-            InitialRole::Follow(_) | InitialRole::Wait => {}
+            InitialRole::Follow(_) | InitialRole::Wait if replica.has_live_leader() => {}
+            InitialRole::Follow(_) | InitialRole::Wait => self.context.note_leader_change(),
         }
     }
 }

@@ -27,6 +27,9 @@ const RETRY_MS: u64 = 150;
 /// The same delay if no quorum of voters appears to be live.
 const NO_QUORUM_RETRY_MS: u64 = 1000;
 
+/// The further delay on a store that has resigned. It campaigns at all because it may have the only complete log.
+const RESIGNED_DELAY_MS: u64 = 2000;
+
 /// How much later a request usually reaches the Raft instance than its store. The vote lease starts only then.
 pub(crate) const VOTE_LEASE_SLACK_MS: u64 = 10;
 
@@ -58,7 +61,7 @@ pub(crate) fn campaign_time(replica: &Arc<Replica>) -> Option<CampaignTime> {
     if strikes(Quirk::Campaign) && votes(replica) && !context.within_first_lease() {
         return Some(CampaignTime::Now(UNUSED, replica.now_ms()));
     }
-    if !is_leaderless(replica) || context.within_first_lease() {
+    if !is_leaderless(replica) || context.within_first_lease() || replica.is_withdrawn() {
         timer.cancel();
         return None;
     }
@@ -169,13 +172,18 @@ fn delay_ms(replica: &Arc<Replica>) -> u64 {
     let (Rank::ByLog(place) | Rank::ByTurn(place)) = rank(replica);
     place * (RANK_STEP_MS + election_ms(replica))
         + replica.context().runtime.random_u64() % JITTER_MS
+        + resigned_delay_ms(replica)
+}
+
+fn resigned_delay_ms(replica: &Replica) -> u64 {
+    if replica.context().stages.resigned_for().is_zero() { 0 } else { RESIGNED_DELAY_MS }
 }
 
 /// The delay of the first attempt. The first successor of a dead store campaigns for all its busy ranges at once. Those
 /// elections share frames and fsyncs, and end before the clients return with their load.
 fn first_delay_ms(replica: &Arc<Replica>) -> u64 {
     match rank(replica) {
-        Rank::ByLog(0) => 0,
+        Rank::ByLog(0) => resigned_delay_ms(replica),
         _ => delay_ms(replica),
     }
 }

@@ -23,7 +23,7 @@ use cribwork_types::{
     RangeDescriptor, ReplicaDescriptor, ReplicaId, ReplicaRole, RuntimeExt, StoreId,
 };
 
-use crate::error::RaftError;
+use crate::error::{CATCHING_UP, RaftError};
 use crate::format::kind;
 
 use crate::options::READ_INDEX_ATTEMPT;
@@ -224,13 +224,18 @@ impl Replica {
         let runtime = self.context.runtime.clone();
         let deadline = runtime.now() + CATCH_UP_TIMEOUT;
         let active = self.instance().await?;
-        let wanted = self.applied_index();
+        let (wanted, before) = (self.applied_index(), active.raft.matched(learner));
         while active.raft.matched(learner).is_none_or(|index| index < wanted) {
             if !self.still_leads(term, Duration::MAX) {
                 return Err(self.not_leader());
             }
             if runtime.now() >= deadline {
-                return Err(RaftError::ChangeFailed { range, why: "the new member is behind" });
+                // On a slow link, its entries may wait behind those of other ranges.
+                let store = self.descriptor().replica(learner).map(|member| member.store);
+                let is_queued = store.is_some_and(|store| self.context.is_saturated(store));
+                let advances = is_queued || active.raft.matched(learner) > before;
+                let why = if advances { CATCHING_UP } else { "the new member is behind" };
+                return Err(RaftError::ChangeFailed { range, why });
             }
             runtime.sleep(CATCH_UP_PAUSE).await;
         }
@@ -278,7 +283,7 @@ impl Replica {
         loop {
             let active = self.instance().await?;
             let left = deadline.saturating_sub(runtime.now());
-            let late = RaftError::ChangeFailed { range, why: "timed out waiting for a quorum" };
+            let late = RaftError::ChangeFailed { range, why: "timed out waiting for the commit" };
             let stay = match strikes(Quirk::LeaveJoint) {
                 true => Duration::from_millis(runtime.random_u64() % STAY_MAX_MS),
                 false => left,

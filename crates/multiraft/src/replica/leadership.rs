@@ -26,6 +26,9 @@ impl Replica {
     /// The known leader. Takes one short lock and does not call the Raft instance.
     pub fn leader(&self) -> LeaderView {
         let (known, is_self) = self.leadership.view();
+        if known.leader == Some(self.replica_id()) && self.is_withdrawn() {
+            return LeaderView { leader: None, is_self: false, term: known.term };
+        }
         let leader = known.leader.and_then(|id| self.member(id, known.store));
         LeaderView { leader, is_self, term: known.term }
     }
@@ -154,6 +157,6 @@ impl Replica {
     /// Same as [`LeaderView::is_self`](crate::LeaderView::is_self). Most replicas are followers, and answer without
     /// taking a lock.
     pub fn leads(&self) -> bool {
-        self.leadership.is_serving()
+        self.leadership.is_serving() && !self.is_withdrawn()
     }
 }

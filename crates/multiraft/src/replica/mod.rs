@@ -3,7 +3,8 @@
 //! * Raft instance: [`instance`] (the traits), [`lifecycle`], [`quiesce`].
 //! * Writes: [`propose`], [`pending`], [`deferred_follower`], [`disk_usage`].
 //! * Reads: [`read`] (lease reads and ReadIndex), [`leader_lease`], [`follower_read`], [`fence`].
-//! * Leadership: [`leadership`], [`campaign`], [`quiesced_election`], [`leader_discovery`], [`transfer`].
+//! * Leadership: [`leadership`], [`campaign`], [`quiesced_election`], [`leader_discovery`], [`transfer`],
+//!   [`withdrawal`].
 //! * Range changes: [`split`], [`merge`], [`conf_change`].
 //! * Upkeep: [`compaction`], [`consistency_check`], [`load`].
 //! * Simulator only: [`mutants`].
@@ -34,6 +35,7 @@ pub(crate) mod state;
 #[cfg(test)]
 mod tests;
 pub(crate) mod transfer;
+mod withdrawal;
 
 use std::sync::Arc;
 use std::time::Duration;

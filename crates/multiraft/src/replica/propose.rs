@@ -381,7 +381,7 @@ impl Replica {
                 None => {
                     return self.proposals.pending().decide_all(
                         id.number,
-                        ProposalOutcome::Lost("timed out waiting for a quorum"),
+                        ProposalOutcome::Lost(context.stages.timeout_cause()),
                     );
                 }
             }

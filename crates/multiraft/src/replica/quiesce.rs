@@ -1,8 +1,9 @@
 //! Quiescence (hibernation): an idle replica closes its Raft instance and costs only a descriptor.
 //!
 //! A quiesced *follower* remembers its leader, the incarnation of that leader's store, and its vote lease. A quiesced
-//! *leader* still leads. It has applied its whole log and all members have that log. Another leader can only be elected
-//! by a quorum, which then rejects this leader's next message. So it keeps its term, and its next instance resumes that
+//! *leader* still leads. It has applied its whole log, all live members have that log, and it wakes when another member
+//! returns. Another leader can only be elected by a quorum, which then rejects this leader's next message.
+//! So it keeps its term, and its next instance resumes that
 //! term. This is safe only within one incarnation of the process, with the log unchanged. After a restart a replica
 //! always starts as a follower (docs/decisions/0011).
 //!
@@ -16,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_types::mutant;
-use cribwork_types::{RangeId, ReplicaRole};
+use cribwork_types::{RangeId, ReplicaDescriptor, ReplicaRole, StoreId};
 
 use crate::context::quiesce_policy::rest_after;
 use crate::error::RaftError;
@@ -27,11 +28,12 @@ use crate::replica::state::activity::Event;
 use crate::replica::state::lifecycle::BuildLock;
 
 /// What must be unchanged after closing for the next instance to resume the term.
-#[derive(Clone, Copy, PartialEq, Eq)]
 struct QuiescedState {
     vote: HardState,
     last: LogId,
     leads: bool,
+    /// The stores of a leader's members that lack entries. None of them is live.
+    behind: Vec<StoreId>,
 }
 
 impl Replica {
@@ -43,9 +45,12 @@ impl Replica {
         else {
             return;
         };
-        if !self.is_idle(after) || self.settled_state(active).is_none() {
-            return;
+        if self.is_idle(after) && self.settled_state(active).is_some() {
+            self.start_quiescing(after);
         }
+    }
+
+    fn start_quiescing(self: &Arc<Self>, after: Duration) {
         let replica = self.clone();
         self.context.runtime.spawn(Box::pin(async move {
             if let Err(error) = replica.quiesce(after).await {
@@ -55,11 +60,19 @@ impl Replica {
     }
 
     /// Lets the instance rest if the replica has been idle for long, and is settled.
-    pub(crate) fn rest_if_idle(&self, active: &ActiveInstance) {
+    pub(crate) fn rest_if_idle(self: &Arc<Self>, active: &ActiveInstance) {
         let rest_after = rest_after(&self.context);
         let closes_after = self.context.quiesce.after(&self.context, self.activity.is_unwritten());
         let stays = closes_after.is_none_or(|after| after > rest_after);
-        if !stays || !self.is_idle(rest_after) || self.settled_state(active).is_none() {
+        if !stays || !self.is_idle(rest_after) {
+            return;
+        }
+        let Some(settled) = self.settled_state(active) else { return };
+        if !settled.behind.is_empty() {
+            // An open instance would keep trying to reach those members.
+            if closes_after.is_some() {
+                self.start_quiescing(rest_after);
+            }
             return;
         }
         let Some(lock) = self.lifecycle.try_lock() else { return };
@@ -108,17 +121,23 @@ impl Replica {
         let (vote, (_, last)) = (active.log.vote()?, active.log.bounds());
         let (known, last) = (self.leadership.known(), last?);
         let leads = known.leader == Some(self.replica_id());
-        let settled = QuiescedState { vote, last, leads };
+        let mut settled = QuiescedState { vote, last, leads, behind: Vec::new() };
         if mutant!(ColdMidWork) && leads {
             return Some(settled);
         }
         let is_led = match leads {
             true => {
                 let (term, candidate) = (known.term, self.replica_id());
-                let has_all = |id| id == candidate || active.raft.matched(id) == Some(last.index);
+                let lacks_entries = |it: &&ReplicaDescriptor| {
+                    it.id != candidate && active.raft.matched(it.id) != Some(last.index)
+                };
+                let descriptor = self.descriptor();
+                settled
+                    .behind
+                    .extend(descriptor.replicas.iter().filter(lacks_entries).map(|it| it.store));
                 vote == HardState { term, candidate, committed: true }
                     && self.leadership.serving_term() == term
-                    && self.descriptor().replicas.iter().all(|it| has_all(it.id))
+                    && !settled.behind.iter().any(|store| self.context.liveness.is_live(*store))
             }
             // The winner of a quiesced election has sent no append that would store its vote here.
             false => vote.term <= known.term && known.contacted && self.has_live_leader(),
@@ -188,7 +207,13 @@ impl Replica {
         let (vote, (_, last)) = (active.log.vote(), active.log.bounds());
         let unchanged = vote == Some(settled.vote) && last == Some(settled.last);
         match unchanged || mutant!(ColdMidWork) {
-            true => self.lifecycle.note_quiesced(lock, settled.leads, settled.last),
+            true => {
+                self.lifecycle.note_quiesced(lock, settled.leads, settled.last);
+                if !settled.behind.is_empty() && !mutant!("absent-member-forgotten") {
+                    self.lifecycle.forget_replicated();
+                    self.lifecycle.note_uninformed(lock, settled.behind.into_iter());
+                }
+            }
             false => {
                 // The instance accepted a vote or entries from another replica just before it stopped.
                 vote.into_iter().for_each(|vote| self.vote_changed(vote));

@@ -219,7 +219,7 @@ impl Replica {
         self.descriptor().voters().filter(|voter| voter.id != self.replica_id()).collect()
     }
 
-    /// Sends the request to those of `others` whose stores are live.
+    /// Sends the request to those of `others` whose stores run.
     fn vote_round(
         &self,
         kind: u8,
@@ -236,7 +236,7 @@ impl Replica {
                 (store, answer.ok().and_then(|bytes| Ballot::decode(bytes).ok()))
             })
         };
-        let alive = others.iter().filter(|voter| self.context.liveness.is_live(voter.store));
+        let alive = others.iter().filter(|voter| self.context.liveness.is_heard(voter.store));
         VoteRound { candidacy, answers: alive.map(ask).collect(), needed: others.len().div_ceil(2) }
     }
 
@@ -256,7 +256,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Wakes the winner of a quiesced election if a live member has neither voted for it nor asked for the leader. That
+    /// Wakes a quiesced leader if a member is back that has missed its last entries or its quiesced election. That
     /// member may lack entries or still consider itself leader, and an instance replicates to it until it has caught
     /// up. Returns true if there is such a member.
     pub(crate) fn wake_for_uninformed(self: &Arc<Self>) -> bool {

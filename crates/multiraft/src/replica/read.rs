@@ -177,7 +177,7 @@ impl Replica {
     pub async fn token(self: &Arc<Self>) -> Result<WriteToken, RaftError> {
         let term = self.leadership.serving_term();
         let transferring = self.leadership.is_transferring();
-        let term = match term != 0 && !transferring && !self.is_frozen() {
+        let term = match term != 0 && !transferring && !self.is_frozen() && !self.is_withdrawn() {
             true => term,
             false => {
                 let now = self.context.runtime.now();
@@ -224,7 +224,7 @@ impl Replica {
     }
 
     /// Waits until this replica serves, and returns the term. It waits during an election, a transfer or a freeze, and
-    /// fails at once if another live replica leads.
+    /// fails at once if another live replica leads, or this store has withdrawn.
     async fn serving(self: &Arc<Self>, deadline: Duration) -> Result<u64, RaftError> {
         loop {
             let changed = self.leadership.changed();
@@ -238,7 +238,7 @@ impl Replica {
                 return Ok(view.term);
             }
             let elsewhere = view.leader.is_some_and(|leader| leader.id != self.replica_id());
-            if elsewhere && self.has_live_leader() {
+            if elsewhere && self.has_live_leader() || self.is_withdrawn() {
                 return Err(self.not_leader());
             }
             // The next leader is unknown, even during a transfer. A client sent to the target would be sent back, and

@@ -32,6 +32,9 @@ impl Replica {
         if !matches!(target.role, ReplicaRole::Voter | ReplicaRole::Incoming) {
             return Err(failed("its replica is not a voter, or is being removed"));
         }
+        if self.context.liveness.condition(store).is_some_and(|it| it.is_resigned) {
+            return Err(failed("it is slow or stuck, or has been lately"));
+        }
         if !self.context.liveness.is_live(store) {
             return Err(failed("it is not reachable"));
         }

@@ -94,7 +94,12 @@ impl Inbound {
     fn liveness(&self, from: StoreId, message: Message) {
         let context = &self.node.context;
         let extension = context.lease_extension_for(from);
-        match context.liveness.receive(&context.support, from, message.payload, extension) {
+        match context.liveness.receive(
+            &context.support,
+            from,
+            (message.payload, message.call),
+            extension,
+        ) {
             Ok(_) => context.note_peer(from),
             Err(_) => drop(context.metrics.malformed_messages.inc()),
         }
@@ -137,7 +142,9 @@ impl Inbound {
                 return self.append_without_log(from, &replica, &message);
             }
         }
-        if replica.refuses_data() && brings_data(&message) {
+        // Waking reads the disk on a worker, and that read may hang.
+        let stays_quiesced = replica.is_withdrawn() && replica.active().is_none();
+        if stays_quiesced || replica.refuses_data() && brings_data(&message) {
             return node.context.refuse(from, &message);
         }
         if matches!(message.kind, kind::VOTE | kind::PRE_VOTE) {

@@ -44,8 +44,8 @@ impl Node {
             };
             let Some(hint) = replica.hint_for(from, lost) else { continue };
             let leads = hint.leader.is_some();
-            if leads && lost.applied > 0 {
-                // The peer has data and knows that it does not lead. It gets any missing entries below.
+            if leads && lost.applied > 0 && lost.applied >= replica.applied_index() {
+                // The peer has the data, and now knows that it does not lead.
                 replica.lifecycle().note_informed(from);
             }
             if leads && all {

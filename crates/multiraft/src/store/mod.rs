@@ -5,6 +5,7 @@
 //! * [`inspection`]: the state of a replica and recent events, for the console.
 //! * [`journal`]: recent commits, for change feeds.
 //! * [`ticker`], [`campaign_queue`]: periodic work for all replicas.
+//! * [`watchdog`]: notices when the store is slow or stuck.
 //! * [`removal`], [`consistency_check`], [`replication`]: stale replicas, checksums and replication progress.
 
 pub(crate) mod campaign_queue;
@@ -21,6 +22,7 @@ pub(crate) mod start;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod ticker;
+mod watchdog;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -105,7 +107,7 @@ impl MultiRaft {
         self.node.context.metrics.snapshots_installed.get()
     }
 
-    /// True if a liveness heartbeat from `store` arrived recently.
+    /// True if a liveness heartbeat from `store` arrived recently, and did not say that the store is stuck.
     pub fn store_is_live(&self, store: StoreId) -> bool {
         self.node.context.liveness.is_live(store)
     }

@@ -20,8 +20,8 @@ pub struct Replication {
 impl MultiRaft {
     /// The progress of every range with an active leader on this store, sorted by range id.
     ///
-    /// Replicas that are quiesced or have long been idle are neither visited nor woken. All their members have the
-    /// whole log.
+    /// Replicas that are quiesced or have long been idle are neither visited nor woken. Their members have the whole
+    /// log, unless they were down at the time.
     pub fn replication(&self) -> Vec<Replication> {
         let leaders =
             self.node.registry.active_replicas().into_iter().filter(|replica| replica.leads());
@@ -32,6 +32,27 @@ impl MultiRaft {
             let voters = others.map(|it| (it.store, active.raft.matched(it.id).unwrap_or(0)));
             let (range, term) = (replica.range_id(), replica.leader().term);
             Some(Replication { range, term, applied, voters: voters.collect() })
+        });
+        progress.collect()
+    }
+
+    /// The quiesced ranges led here whose member on `store` was down when they quiesced, and may lack entries.
+    #[doc(hidden)]
+    pub fn quiesced_without(&self, store: StoreId) -> Vec<Replication> {
+        let replicas = self.replicas();
+        let missed = replicas.iter().filter(|replica| {
+            replica.leads() && replica.lifecycle().any_uninformed(|other| *other == store)
+        });
+        let progress = missed.map(|replica| Replication {
+            range: replica.range_id(),
+            term: replica.leader().term,
+            applied: replica.applied_index(),
+            voters: replica
+                .descriptor()
+                .voters()
+                .filter(|it| it.store == store)
+                .map(|_| (store, 0))
+                .collect(),
         });
         progress.collect()
     }

@@ -45,6 +45,12 @@ impl MultiRaft {
         self.node.context.disks.set_own(self.node.context.options.store, usage);
     }
 
+    /// How full this store's disk is, as last set.
+    #[doc(hidden)]
+    pub fn own_disk_usage(&self) -> DiskUsage {
+        self.node.context.disks.own()
+    }
+
     /// Sets the stores with full disks, as reported by the placement driver.
     pub fn set_full_stores(&self, full: BTreeSet<StoreId>) {
         self.node.context.disks.set_others(self.node.context.options.store, full);

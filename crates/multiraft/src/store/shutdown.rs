@@ -65,7 +65,8 @@ impl MultiRaft {
         }
     }
 
-    async fn transfer_leaderships(&self) {
+    /// Transfers the leaderships of active ranges, the placement group's first, and of some quiesced ones.
+    pub(super) async fn transfer_leaderships(&self) {
         let mut leading = self.replicas().to_vec();
         leading.retain(|replica| replica.leader().is_self);
         leading.iter().for_each(Replica::flush_proposals);

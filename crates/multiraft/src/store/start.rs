@@ -16,7 +16,7 @@ use crate::raft::{OpenraftFactory, RaftRuntime, Services};
 use crate::registry::Registry;
 use crate::replica::Replica;
 use crate::snapshot::{SnapshotManager, installation};
-use crate::store::{MultiRaft, Node, ticker};
+use crate::store::{MultiRaft, Node, ticker, watchdog};
 
 /// Fills the registry. Returns the replicas that are no longer members of their ranges.
 fn load(node: &Arc<Node>) -> Result<Vec<Arc<Replica>>, RaftError> {
@@ -89,7 +89,7 @@ impl MultiRaft {
         Ok(multi)
     }
 
-    /// Connects the groups to the other nodes and starts the ticker.
+    /// Connects the groups to the other nodes and starts the ticker and the watchdog.
     pub fn start(&self, sender: Arc<dyn Sender>) {
         if !self.node.context.connect(sender) {
             return;
@@ -97,6 +97,7 @@ impl MultiRaft {
         // The ticker has its own thread in production, so that a busy node keeps sending heartbeats.
         let ticker = ticker::run(self.node.clone());
         self.node.context.runtime.spawn_worker("liveness", Box::pin(ticker));
+        self.node.context.runtime.spawn_worker("watchdog", Box::pin(watchdog::run(self.clone())));
     }
 
     /// Creates this store's replica of a new range whose first leader is `leader`. The replica starts quiesced, even as

@@ -18,8 +18,9 @@ use crate::context::scan::scan_interval;
 use crate::format::kind;
 use crate::replica::Replica;
 use crate::replica::leader_lease::renew_lease;
-use crate::store::Node;
+use crate::stall::condition::Condition;
 use crate::store::campaign_queue::{CHECK_PAUSE, CampaignQueue, campaigns};
+use crate::store::{Node, watchdog};
 
 /// Ticks between two scans of all replicas while nothing changes. With many replicas, [`scan_interval`] stretches this.
 const QUIET_TICKS: u32 = 10;
@@ -53,9 +54,12 @@ pub(crate) async fn run(node: Arc<Node>) {
         send_heartbeats(&node);
         let before = std::mem::replace(&mut peers, incarnations(&node));
         let quiet = before == peers
-            && peers.iter().all(|(_, incarnation)| incarnation.is_some())
+            && (queue.all_led || peers.iter().all(|(_, incarnation)| incarnation.is_some()))
             && !node.context.within_first_lease();
         ask_for_leaders(&node, &before, &peers);
+        if before != peers {
+            review_withdrawals(&node);
+        }
         let changed = node.context.take_leader_change();
         let quiet_period = node.context.options.liveness_period * QUIET_TICKS;
         let rest = match queue.all_led {
@@ -86,13 +90,18 @@ pub(crate) async fn run(node: Arc<Node>) {
 }
 
 fn send_heartbeats(node: &Node) {
+    let condition = node.context.stages.encoded();
     for store in node.context.peers() {
+        // An older build ignores the condition, and gives support for any heartbeat.
+        if Condition::is_withdrawn_in(condition) && node.context.liveness.is_older_build(store) {
+            continue;
+        }
         let message = Message {
             range: RangeId::PLACEMENT,
             from: ReplicaId(0),
             to: ReplicaId(0),
             kind: kind::LIVENESS,
-            call: 0,
+            call: condition,
             payload: node.context.liveness_heartbeat(store),
         };
         node.context.send(store, Class::Control, message);
@@ -109,6 +118,15 @@ fn ask_for_leaders(
         if incarnation.is_some() && !before.contains(&(*store, *incarnation)) {
             node.query_leaders(*store);
         }
+    }
+}
+
+/// A range that has lost a member may now need a withdrawn store: this one, or a peer whose streams wait.
+fn review_withdrawals(node: &Arc<Node>) {
+    node.context.liveness.notify();
+    if node.context.stages.is_withdrawn() {
+        let resumed = node.clone();
+        node.context.runtime.spawn(Box::pin(async move { watchdog::resume(&resumed) }));
     }
 }
 

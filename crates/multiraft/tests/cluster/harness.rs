@@ -91,7 +91,7 @@ impl Cluster {
         cluster
     }
 
-    fn empty(tune: fn(&mut MultiRaftOptions)) -> Self {
+    pub fn empty(tune: fn(&mut MultiRaftOptions)) -> Self {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
         let options = TestRuntimeOptions { seed: Some(0), ..Default::default() };

@@ -23,5 +23,6 @@ mod recovery;
 mod rounds;
 mod safe_points;
 mod splits;
+mod stalls;
 mod waking;
 mod writes;

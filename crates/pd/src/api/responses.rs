@@ -68,7 +68,10 @@ pub(super) fn members<T>(
         })
     };
     let mut stores = driver.members();
-    let is_live = |store: &StoreId| *store == parts.store || parts.multi.store_is_live(*store);
+    let is_live = |store: &StoreId| match *store == parts.store {
+        true => !parts.multi.is_withdrawn() || driver.serves(),
+        false => parts.multi.store_is_live(*store),
+    };
     let leading = driver.leader_store().filter(is_live);
     // The leader may have become a member only just now.
     stores.extend(leading.filter(|leader| !stores.contains(leader)));

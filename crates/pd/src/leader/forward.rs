@@ -112,6 +112,10 @@ impl PlacementDriver {
         if let Err(ServerError::Transport(_) | ServerError::Timeout { .. }) = &result {
             self.parts().peers.forget(&address);
         }
+        // A withdrawn store sends no heartbeats, whose responses would name the leader.
+        if result.is_ok() && self.parts().multi.is_withdrawn() {
+            self.observe_leader(store, Vec::new());
+        }
         result
     }
 

@@ -30,7 +30,7 @@
 //! | `outages` | The pause of garbage collection after an outage |
 //! | `watermark` | A timestamp that every range has reached |
 //! | `sizes` | The sizes of ranges, which may be unknown |
-//! | `cursors`, `cursor_metrics` | The change feed's named cursors |
+//! | `cursors`, `cursor_eviction`, `cursor_metrics` | The change feed's named cursors |
 //! | `backups` | What backup commands have reported |
 //! | `risks` | Zones, holds and cursors about which the health check warns |
 //! | `restores` | When keys were restored from another cluster, for the change feed |
@@ -42,6 +42,7 @@
 
 mod admin_ops;
 mod backups;
+mod cursor_eviction;
 mod cursor_metrics;
 mod cursors;
 mod deadlock;
@@ -243,7 +244,7 @@ impl PlacementDriver {
     }
 
     /// True if the local replica is the Raft leader of the placement group.
-    fn serves(&self) -> bool {
+    pub(crate) fn serves(&self) -> bool {
         self.replica().is_some_and(|replica| replica.leads())
     }
 

@@ -211,7 +211,9 @@ impl PlacementDriver {
                 state.schedule_at = state.schedule_at.min(now + PERIOD);
             }
             let metrics = &self.parts().metrics;
-            metrics.slow_disks.set(state.slow_disks.count(now) as i64);
+            metrics
+                .slow_disks
+                .set(view.stores.iter().filter(|it| it.slow_for_ms > 0).count() as i64);
             metrics.differing_replaced.inc_by(std::mem::take(&mut state.replacements));
             let mut decommissioned = view.decommissioned_stores();
             let group = state.group.as_ref();

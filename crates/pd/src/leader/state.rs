@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cribwork_multiraft::ReadHandle;
 use cribwork_placement::{
-    Decision, Directory, IdAllocator, InconsistentReplica, Operator, RangeView, SlowDisks, Tso,
+    Decision, Directory, IdAllocator, InconsistentReplica, Operator, RangeView, Tso,
 };
 use cribwork_proto::cribwork::backups::Chain;
 use cribwork_proto::cribwork::security::Policy;
@@ -41,8 +41,12 @@ pub(super) struct StoreStats {
     pub(super) capacity_bytes: u64,
     /// The store rejects new data.
     pub(super) disk_full: bool,
+    /// While its disk is low: when that calls for the eviction of a cursor, by the runtime clock.
+    pub(super) evict_at: Option<Duration>,
     /// Recent duration of a disk sync.
     pub(super) sync_ms: Option<u64>,
+    /// For how much longer the store wanted no leaders.
+    pub(super) resigned_for_ms: u64,
     /// The store considers its wall clock wrong.
     pub(super) wrong_clock: bool,
     /// The feature level that its build supports.
@@ -85,6 +89,8 @@ pub(super) struct RunningOperator {
     pub(super) deadline: Duration,
     /// How far `deadline` can be extended while its new replica is receiving a snapshot.
     pub(super) deadline_max: Duration,
+    /// The most bytes that an attempt to send that snapshot has sent.
+    pub(super) snapshot_bytes: u64,
     /// The store and id of its new replica, once the id is allocated.
     pub(super) replica: Option<(StoreId, ReplicaId)>,
     /// A step was requested and has no response yet.
@@ -131,8 +137,6 @@ pub(super) struct LeaderState {
     pub(super) store_stats: BTreeMap<StoreId, StoreStats>,
     /// The results of the last poll of the stores.
     pub(super) findings: PollFindings,
-    /// The stores whose leaders are evicted because their disks are slow.
-    pub(super) slow_disks: SlowDisks,
     pub(super) directory: Directory,
     /// The plain bytes and the rows of each range whose size is known.
     pub(super) sizes: BTreeMap<RangeId, u64>,
@@ -213,7 +217,6 @@ impl LeaderState {
             registered_at: BTreeMap::new(),
             store_stats: BTreeMap::new(),
             findings: PollFindings::default(),
-            slow_disks: SlowDisks::default(),
             directory,
             sizes: BTreeMap::new(),
             rows: BTreeMap::new(),
@@ -275,7 +278,8 @@ impl PlacementDriver {
 
     /// The placement leader, according to the local replica. A store without one returns the last reported leader.
     pub fn leader_store(&self) -> Option<StoreId> {
-        match self.group_replica() {
+        // A withdrawn replica learns of no election.
+        match self.group_replica().filter(|replica| !replica.is_withdrawn()) {
             Some(group_replica) => group_replica.leader().leader.map(|leader| leader.store),
             None => {
                 let reported =

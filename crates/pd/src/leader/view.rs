@@ -73,7 +73,7 @@ impl LeaderState {
             capacity_bytes: stats.capacity_bytes,
             disk_full: stats.disk_full,
             sync_ms: stats.sync_ms,
-            slow_for_ms: 0,
+            slow_for_ms: stats.resigned_for_ms.saturating_sub(age_ms),
             wrong_clock: stats.wrong_clock,
         }
     }
@@ -110,9 +110,7 @@ impl LeaderState {
 
     /// Updates all of `view` but its ranges.
     pub(super) fn update_view(&mut self, view: &mut IndexedView, now: Duration) {
-        let policy = self.policy();
         view.stores = self.stores.values().map(|info| self.store_view(info, now)).collect();
-        self.slow_disks.update(&mut view.stores, &policy, now);
         view.operators = self.operators.iter().map(|running| running.operator).collect();
         view.recently_moved = self.recently_moved(now);
         view.differing =

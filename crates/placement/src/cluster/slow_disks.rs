@@ -2,6 +2,8 @@
 //! fast for a while.
 //!
 //! Stores on one machine share its disk, and are slow together. Moving leaders would not help then, so none move.
+//!
+//! This is a released type for programs that run the schedulers themselves. A node judges its own stages instead.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -9,8 +9,8 @@ use crate::{Operator, PlacementPolicy};
 
 /// The reason why a store gets no new replicas and no leaders.
 pub(crate) const DISK_FULL: &str = "has a full disk";
-/// The reason why a store's leaders are evicted until its disk recovers.
-pub(crate) const DISK_SLOW: &str = "has a slow disk";
+/// The reason why a store's leaders are evicted until it has recovered.
+pub(crate) const DISK_SLOW: &str = "is or was slow";
 
 /// A store's lifecycle state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -69,8 +69,8 @@ pub struct StoreView {
     pub disk_full: bool,
     /// Recent duration of a disk sync in milliseconds, if reported.
     pub sync_ms: Option<u64>,
-    /// For how many more milliseconds it gets no leaders because of a slow disk, assuming that the disk is fast from
-    /// now on; 0 if it may lead. Set by [`SlowDisks`](crate::SlowDisks).
+    /// For how many more milliseconds it gets no leaders because it is or was slow, assuming that it is well from
+    /// now on; 0 if it may lead.
     pub slow_for_ms: u64,
     /// Its wall clock is wrong and is not used.
     pub wrong_clock: bool,

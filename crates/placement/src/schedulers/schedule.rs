@@ -188,7 +188,7 @@ fn describe_drain(store: &StoreView, held: u64, led: u64) -> String {
             let took = store.sync_ms.map_or_else(String::new, |ms| format!(" ({ms} ms per sync)"));
             format!(
                 "store {id}: {DISK_SLOW}{took}, {led} leaders are left; it gets leaders again once \
-                 its disk has been fast for {}",
+                 it has been well for {}",
                 seconds(store.slow_for_ms)
             )
         }

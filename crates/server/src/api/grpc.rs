@@ -53,6 +53,9 @@ pub(super) const HEADER_BYTES_MAX: u32 = 16 * 1024;
 /// Streams that a client may reset before the server has accepted them. Exceeding the limit closes the connection, and
 /// clients that cancel at a deadline quickly exceed the small default.
 pub(super) const CANCELLED_STREAMS_MAX: usize = 1024;
+/// How long the node waits for the response to a ping. The ping queues behind the responses in the socket's buffer, which
+/// a slow link needs long to carry.
+const PING_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long requests in flight may take to finish after the stop signal.
 pub(super) const GRACE: Duration = Duration::from_millis(500);
 
@@ -96,6 +99,7 @@ pub(crate) async fn serve<H: Health>(
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .http2_max_pending_accept_reset_streams(Some(CANCELLED_STREAMS_MAX))
         .http2_max_header_list_size(HEADER_BYTES_MAX)
+        .http2_keepalive_timeout(Some(PING_TIMEOUT))
         .accept_http1(true)
         .layer(layer_fn(PdHttp))
         .layer(layer_fn(move |inner| Draining { inner, drain: drain.clone() }))
@@ -138,6 +142,7 @@ pub(crate) async fn serve<H: Health>(
     tokio::select! {
         served = serving => if let Err(error) = served {
             tracing::error!(%address, %error, "the gRPC server failed");
+            runtime.report_panic("grpc");
         },
         () = limit => {}
     }

@@ -45,7 +45,9 @@ impl Monitor for MonitorService {
     ) -> Result<Response<BacklogResponse>, Status> {
         let (node, request) = (self.node()?, request.into_inner());
         node.check_cluster(request.cluster_id)?;
-        let ranges = backlog(&node.running()?.multi.replication(), StoreId(request.store));
+        let (multi, store) = (&node.running()?.multi, StoreId(request.store));
+        // In this order, a range that wakes meanwhile is not missed.
+        let ranges = backlog(&[multi.quiesced_without(store), multi.replication()].concat(), store);
         Ok(Response::new(BacklogResponse { ranges }))
     }
 

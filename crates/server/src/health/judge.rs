@@ -6,10 +6,11 @@
 mod links;
 mod outlook;
 mod ports;
+mod stalls;
 
 use std::collections::BTreeSet;
 
-use cribwork_placement::{SLOW_SYNC_MS, StoreState};
+use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::admin::NodeInfo;
 use cribwork_proto::cribwork::monitor::NodeReport;
 
@@ -17,8 +18,6 @@ use super::UNREACHABLE;
 use super::survey::{Contact, NoAnswer, Survey, store_of};
 use super::verdict::{Health, Problem, ProblemKind as Kind, Verdict};
 
-/// A disk is slow only if its syncs take this many times as long as those of the others, as for the schedulers.
-const TIMES_SLOWER: u64 = 5;
 /// Maximum number of ids in one message.
 const LISTED_MAX: usize = 8;
 
@@ -26,6 +25,9 @@ const CHECK_NETWORK: &str =
     "check the network between the nodes; `cribwork nodes` lists their addresses";
 const RESTORE_QUORUM: &str =
     "start the stopped nodes; if they are permanently lost, see `cribwork store recover --help`";
+
+const CHECK_SILENT: &str = "check the machines and logs of the nodes that time out: they may be paused, \
+     cut off or blocked by their disks; only if they are permanently lost, see `cribwork store recover --help`";
 
 /// Says whether the surveyed cluster can serve, and what is wrong with it.
 pub fn judge(survey: &Survey) -> Health {
@@ -37,7 +39,9 @@ pub fn judge(survey: &Survey) -> Health {
         judge.no_cluster();
         return judge.conclude();
     }
-    let stores = judge.stores.clone();
+    judge.stalls(true);
+    let mut stores = judge.stores.clone();
+    stores.retain(|node| !judge.concerns(node.store));
     stores.iter().for_each(|node| judge.address(node));
     // The stores that have passed so far: only their reports, and only reports about them, add anything.
     let present = stores.iter().map(|node| node.store).filter(|store| !judge.concerns(*store));
@@ -48,15 +52,17 @@ pub fn judge(survey: &Survey) -> Health {
         if connected.contains(&store_of(report)) {
             judge.network(report, &connected);
         }
-        judge.machine(report, &reports);
+        judge.machine(report);
         judge.replicas(report);
     }
+    judge.stalls(false);
     judge.links(&reports);
     judge.placement();
     judge.ranges();
     reports.iter().for_each(|report| judge.readiness(report));
     survey.contacts.iter().filter(|it| it.is_endpoint).for_each(|it| judge.endpoint(it));
     judge.add_notes();
+    judge.note_resigned();
     judge.outlook(&reports);
     judge.conclude()
 }
@@ -163,6 +169,10 @@ impl Judge<'_> {
         }
         let hint = match node.state == StoreState::Decommissioning.name() {
             true => format!("`cribwork decommission {id}` waits until its replicas are replaced"),
+            false if matches!(answer, Some(Err(NoAnswer::TimedOut))) => format!(
+                "check its machine, and read its log: it may be paused, cut off or blocked by its disk; \
+                 if it is permanently lost, run `cribwork decommission {id}`"
+            ),
             false => {
                 format!(
                     "start its node; if it is permanently lost, run `cribwork decommission {id}`"
@@ -224,27 +234,13 @@ impl Judge<'_> {
     }
 
     /// Checks a store's disk and clock.
-    fn machine(&mut self, report: &NodeReport, all: &[&NodeReport]) {
+    fn machine(&mut self, report: &NodeReport) {
         let id = store_of(report);
         // An older build does not report this itself, so the placement leader's list counts too.
         if report.node.iter().chain(&self.stores).any(|node| node.store == id && node.disk_full) {
             let message = format!("the disk of store {id} is full");
             let hint = "free space there, delete keys or add a node; `cribwork nodes` shows usage";
             self.add(Kind::DiskFull, Some(id), message, hint);
-        }
-        let limit_ms = self.survey.figures().map_or(SLOW_SYNC_MS, |it| it.slow_sync_ms);
-        let others = all.iter().filter(|other| store_of(other) != id);
-        let mut others: Vec<u64> = others.filter_map(|other| other.sync_ms).collect();
-        others.sort_unstable();
-        if let (Some(took), Some(usual)) = (report.sync_ms, others.get(others.len() / 2))
-            && limit_ms != 0
-            && took > limit_ms.max(usual.saturating_mul(TIMES_SLOWER))
-        {
-            let message = format!(
-                "the disk of store {id} is slow: a sync takes {took} ms, elsewhere {usual} ms"
-            );
-            let hint = format!("check that disk; `cribwork drain {id}` moves its leaderships away");
-            self.add(Kind::SlowDisk, Some(id), message, hint);
         }
         if report.wrong_clock {
             let message = format!("the wall clock of store {id} is wrong");
@@ -389,10 +385,24 @@ impl Judge<'_> {
     fn conclude(mut self) -> Health {
         // Decommissioning needs a quorum.
         if self.problems.iter().any(|problem| problem.kind == Kind::NoQuorum) {
-            let down = self.problems.iter_mut().filter(|problem| problem.kind == Kind::Down);
-            down.for_each(|problem| problem.hint = RESTORE_QUORUM.to_owned());
+            let timed_out = |it: &Contact| it.answer == Err(NoAnswer::TimedOut);
+            let hint = if self.survey.contacts.iter().any(timed_out) {
+                CHECK_SILENT
+            } else {
+                RESTORE_QUORUM
+            };
+            let down = self
+                .problems
+                .iter_mut()
+                .filter(|it| matches!(it.kind, Kind::Down | Kind::NoQuorum));
+            down.for_each(|problem| problem.hint = hint.to_owned());
         }
-        self.problems.sort_by_key(|problem| (problem.kind, problem.store));
+        if let Some(stalled) = self.problems.iter().find(|it| it.kind == Kind::Stalled).cloned() {
+            let leaderless =
+                self.problems.iter_mut().filter(|it| it.kind == Kind::NoPlacementLeader);
+            leaderless.for_each(|it| it.hint = format!("{}: {}", stalled.message, stalled.hint));
+        }
+        self.problems.sort_by_key(|problem| (problem.kind.rank(), problem.store));
         self.warnings.sort_by_key(|warning| (warning.kind, warning.store));
         let none_answers = !self.stores.iter().any(|node| self.survey.answers_at_its_address(node));
         let (verdict, summary) = match &self.problems[..] {
@@ -408,7 +418,7 @@ impl Judge<'_> {
                         format!("{}, and {}", worst.message, count(more as u64, "more problem"))
                     }
                 };
-                match worst.kind.stops_service() || none_answers {
+                match worst.kind.stops_service() || none_answers || self.are_most_stuck() {
                     true => (Verdict::Unavailable, summary),
                     false => (Verdict::Degraded, summary),
                 }

@@ -56,7 +56,7 @@ pub enum ProblemKind {
     UnstableNetwork,
     /// A store's disk is full, so it accepts no new data.
     DiskFull,
-    /// A store's syncs take far longer than those of the others.
+    /// A store's disk takes far longer to write or to read than those of the others.
     SlowDisk,
     /// A store does not trust its wall clock.
     WrongClock,
@@ -94,6 +94,8 @@ pub enum ProblemKind {
     PlaintextPasswords,
     /// A warning: an etcd namespace requires authentication, and another port admits anyone.
     OpenPort,
+    /// A stage of a store is stuck, or is slow for another reason than its disk.
+    Stalled,
 }
 
 impl ProblemKind {
@@ -148,6 +150,7 @@ impl ProblemKind {
             ProblemKind::LongRoundTrip => "long_round_trip",
             ProblemKind::PlaintextPasswords => "plaintext_passwords",
             ProblemKind::OpenPort => "open_port",
+            ProblemKind::Stalled => "stalled",
         }
     }
 
@@ -160,6 +163,11 @@ impl ProblemKind {
                 | ProblemKind::Disconnected
                 | ProblemKind::NotReady
         )
+    }
+
+    /// The key by which problems are listed. New kinds are declared last, so that the released ones keep their numbers.
+    pub(super) fn rank(self) -> Self {
+        if self == Self::Stalled { Self::Down } else { self }
     }
 
     pub(super) fn stops_service(self) -> bool {
@@ -179,7 +187,7 @@ pub struct Problem {
     pub kind: ProblemKind,
     /// The store that has it, if it concerns one.
     pub store: Option<u64>,
-    /// The name of the namespace, certificate, zone or hold that it concerns, if any.
+    /// The name of the namespace, certificate, zone, hold or stage that it concerns, if any.
     #[doc(hidden)]
     pub subject: Option<String>,
     /// What is wrong.

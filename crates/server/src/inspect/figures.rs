@@ -88,7 +88,7 @@ pub(crate) fn summary(node: &NodeState) -> SummaryResponse {
         connections: node.inspect.connections.upgrade().map_or(0, |it| it.usage().open as u64),
         figures,
         disk_free_bytes: disk.and_then(DiskMonitor::free_bytes),
-        disk_reserve_bytes: disk.map(|it| it.reserve_bytes(it.space())),
+        disk_reserve_bytes: disk.map(DiskMonitor::reserve_bytes),
         namespace_ports: ports.collect(),
         led_namespaces: running.map(|it| it.etcd.led_namespaces()).unwrap_or_default(),
     }

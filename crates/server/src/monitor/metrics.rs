@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Weak;
 
 use cribwork_proto::cribwork::admin::NodeInfo;
-use cribwork_proto::cribwork::monitor::{NamespaceUsage, NodeReport};
+use cribwork_proto::cribwork::monitor::{NamespaceUsage, NodeReport, Stall};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
@@ -22,6 +22,7 @@ impl Collector for HealthMetrics {
         let Some(node) = self.0.upgrade() else { return Ok(()) };
         let report = report(&node);
         encode_node(&mut encoder, &report)?;
+        encode_stalls(&mut encoder, &report.stalls)?;
         encode_namespaces(&mut encoder, &report.namespaces)?;
         if let Some(store) = &report.node {
             encode_store(&mut encoder, store)?;
@@ -83,6 +84,17 @@ fn encode_node(encoder: &mut DescriptorEncoder<'_>, it: &NodeReport) -> fmt::Res
     let (name, help) = ("cribwork_node_build", "Always 1; the label names the build");
     let mut build = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
     build.encode_family(&[("version", it.version.as_str())])?.encode_gauge(&1_i64)
+}
+
+/// Peers export a stall too, because the stalled node may answer no scrape.
+fn encode_stalls(encoder: &mut DescriptorEncoder<'_>, all: &[Stall]) -> fmt::Result {
+    let (name, help) = ("cribwork_stall_seconds", "Delay of a store's slow or stuck stage");
+    let mut gauge = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+    all.iter().try_for_each(|it| {
+        let (store, state) = (it.store.to_string(), if it.stuck { "stuck" } else { "slow" });
+        let labels = [("store", store.as_str()), ("stage", it.stage.as_str()), ("state", state)];
+        gauge.encode_family(&labels)?.encode_gauge(&(it.delay_ms as f64 / 1e3))
+    })
 }
 
 /// The label is not `namespace`, which Prometheus sets on Kubernetes.

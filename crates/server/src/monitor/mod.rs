@@ -87,7 +87,10 @@ fn check_peers(node: &NodeState, running: &RunningStore) {
         events::record_peer(node, running.store(), store, &change);
         let address = node.addresses.get(store).map(|it| it.address).unwrap_or_default();
         match change {
-            PeerChange::Down => tracing::warn!(address, "store {store} is down"),
+            PeerChange::Down => match running.multi.stall_of(store) {
+                Some(stall) => tracing::warn!(address, "store {store} is {stall}"),
+                None => tracing::warn!(address, "store {store} is down"),
+            },
             PeerChange::Stopped => tracing::info!(address, "store {store} is down: it was stopped"),
             PeerChange::Back => tracing::info!(address, "store {store} is back"),
             PeerChange::Restarted => tracing::info!(address, "store {store} is back: it restarted"),

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::admin::NodeInfo;
 use cribwork_proto::cribwork::monitor::{
-    LaggingReplica, Link, NamespaceUsage, NodeReport, NodeSetting, PortAccess,
+    LaggingReplica, Link, NamespaceUsage, NodeReport, NodeSetting, PortAccess, Stall,
 };
 use cribwork_proto::cribwork::namespaces::Summary;
 use cribwork_proto::cribwork::security::{AuthMode, TlsLevel};
@@ -87,6 +87,8 @@ fn add_cluster(report: &mut NodeReport, node: &NodeState, running: &RunningStore
     let silent = expected_peers(node, running).into_iter().filter(|(_, process)| process.is_none());
     report.silent_peers = silent.map(|(store, _)| store.get()).collect();
     report.links = links(node, running);
+    report.stalls = stalls(running);
+    report.resigned_for_ms = running.multi.resigned_for().as_millis() as u64;
     let leader = pd.leader_store().map(StoreId::get);
     report.placement_leader = leader.filter(|it| !report.silent_peers.contains(it)).unwrap_or(0);
     let now = node.runtime.now();
@@ -98,6 +100,23 @@ fn add_cluster(report: &mut NodeReport, node: &NodeState, running: &RunningStore
     report.lagging = monitor.lag.lock().lagging().iter().take(LAGGING_MAX).map(replica).collect();
     report.placement = pd.figures().ok();
     pd.report_risks(report);
+}
+
+/// The stalls of this store and of its peers.
+fn stalls(running: &RunningStore) -> Vec<Stall> {
+    let multi = &running.multi;
+    let peers = multi.peers().into_iter().map(|(store, _)| (store, multi.stall_of(store)));
+    let stalls = peers.chain([(running.store(), multi.stall())]).filter_map(|(store, stall)| {
+        let stall = stall?;
+        Some(Stall {
+            store: store.get(),
+            stage: stall.stage.name().to_owned(),
+            stuck: stall.is_stuck,
+            delay_ms: stall.delay.as_millis() as u64,
+            description: stall.to_string(),
+        })
+    });
+    stalls.collect()
 }
 
 /// The links to the peers, and to any other store that this node reaches through a tunnel.

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cribwork_engine::Engine;
@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tonic_health::pb::health_server::{Health, HealthServer};
 
 use super::bootstrap::Bootstrapper;
+use super::supervisor::Supervisor;
 use super::{join, open_store};
 use crate::api::etcd::Port;
 use crate::api::grpc::{self, NodeServices};
@@ -53,7 +54,7 @@ pub struct NodeOptions {
     /// The storage engine. `None` opens RocksDB in the configured data directory.
     pub engine: Option<Arc<dyn Engine>>,
     /// Called when the storage engine fails. `None` exits the process, because a store that has failed must not serve
-    /// another request.
+    /// another request. Also called if a task of the node panics; the node then stops, and the process goes on.
     pub on_fatal: Option<FatalHook>,
 }
 
@@ -87,6 +88,25 @@ impl Node {
     pub async fn start_with(
         options: NodeOptions,
         extra: ExtraConfig,
+    ) -> Result<RunningNode, ServerError> {
+        let (unsupervised, failed) = (options.runtime.clone(), CancellationToken::new());
+        let runtime =
+            Supervisor::wrap(unsupervised.clone(), failed.clone(), options.on_fatal.clone());
+        let node =
+            Self::open(NodeOptions { runtime, ..options }, extra, (unsupervised, failed)).await?;
+        node.stop_on_panic();
+        if let Err(error) = node.enter_cluster().await {
+            node.stop_serving().await;
+            return Err(error);
+        }
+        Ok(node)
+    }
+
+    /// Opens the store and the ports.
+    async fn open(
+        options: NodeOptions,
+        extra: ExtraConfig,
+        supervision: Supervision,
     ) -> Result<RunningNode, ServerError> {
         let NodeOptions { config, runtime, network, .. } = options;
         extra.check(&config)?;
@@ -147,18 +167,17 @@ impl Node {
             commit,
         });
         start_guard(&state)?;
-        let node = start_servers(&state, grpc, http, ports, health_service);
-        if let Err(error) = node.enter_cluster().await {
-            node.stop_serving().await;
-            return Err(error);
-        }
-        Ok(node)
+        Ok(start_servers(&state, grpc, http, ports, health_service, supervision))
     }
 }
+
+/// The runtime that the caller has passed, and the token that a panic in one of the node's tasks cancels.
+type Supervision = (Arc<dyn Runtime>, CancellationToken);
 
 fn new_registry() -> Arc<Mutex<Registry>> {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(ProcessMetrics));
+    crate::process_log::register(&mut registry);
     Arc::new(Mutex::new(registry))
 }
 
@@ -185,6 +204,7 @@ fn start_servers(
     http: Incoming,
     etcd: Vec<Port>,
     health: HealthServer<impl Health>,
+    (unsupervised, failed): Supervision,
 ) -> RunningNode {
     let (grpc_address, http_address) = (grpc.address(), http.address());
     let etcd_addresses = etcd.iter().map(|port| (port.name.clone(), port.address())).collect();
@@ -225,6 +245,8 @@ fn start_servers(
         grpc_drain,
         etcd_drain,
         servers,
+        unsupervised,
+        failed,
     }
 }
 
@@ -261,9 +283,34 @@ pub struct RunningNode {
     etcd_drain: Drain,
     /// Each channel closes when its server has exited.
     servers: Vec<oneshot::Receiver<()>>,
+    unsupervised: Arc<dyn Runtime>,
+    failed: CancellationToken,
 }
 
 impl RunningNode {
+    /// Stops the node as [`Self::halt`] does, once one of its tasks has panicked.
+    fn stop_on_panic(&self) {
+        let (state, stop, failed) =
+            (Arc::downgrade(&self.state), self.state.stop.clone(), self.failed());
+        self.unsupervised.spawn(Box::pin(async move {
+            let Some(state) = stop.run_until_cancelled(failed).await.and(state.upgrade()) else {
+                return;
+            };
+            state.stopping.store(true, Ordering::Release);
+            stop.cancel();
+            if let Some(running) = state.running.get() {
+                running.disconnect();
+                running.multi.halt().await;
+                running.writer.close().await;
+            }
+        }));
+    }
+
+    /// Completes if one of the node's tasks panics. The node then stops by itself, as after [`Self::halt`].
+    pub fn failed(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.failed.clone().cancelled_owned()
+    }
+
     async fn enter_cluster(&self) -> Result<(), ServerError> {
         let state = self.state.clone();
         if let Some(identity) = state.records.identity()? {
@@ -309,7 +356,7 @@ impl RunningNode {
 
     /// The runtime that the node was started with.
     pub fn runtime(&self) -> Arc<dyn Runtime> {
-        self.state.runtime.clone()
+        self.unsupervised.clone()
     }
 
     /// The cluster id and store id, once the node is a member.

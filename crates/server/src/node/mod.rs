@@ -5,6 +5,7 @@
 //! - `bootstrap`: initialises a new cluster.
 //! - `join`: joins an existing cluster, or finds it again after a restart.
 //! - `start_store`: starts the Raft groups, the services and the workers, once the node is a member.
+//! - `supervisor`: stops the node when one of its tasks panics.
 //! - `recovery`: offline loss-of-quorum recovery.
 
 mod bootstrap;
@@ -14,6 +15,7 @@ mod open_store;
 mod rebuild_check;
 mod recovery;
 mod start_store;
+mod supervisor;
 
 pub use lifecycle::{Node, NodeOptions, RunningNode};
 pub use recovery::ClusterRecovery;

@@ -147,7 +147,7 @@ pub(crate) fn exit_on_failure(config: &Config, runtime: &Arc<dyn Runtime>) -> Fa
     Arc::new(move |error: EngineError| {
         if let EngineError::Io { what: STALE_CODE, detail } = &error {
             tracing::error!(code = STALE_CODE, hint = STALE_HINT, "stopping: {detail}");
-            std::process::exit(EXIT_DISK_FAILED);
+            crate::process_log::exit(EXIT_DISK_FAILED);
         }
         let (code, hint) = (error.code(), error.hint());
         tracing::error!(%error, code, hint, "disk error: stopping, because stored data may be lost or corrupt");
@@ -168,7 +168,7 @@ pub(crate) fn exit_on_failure(config: &Config, runtime: &Arc<dyn Runtime>) -> Fa
             // Exit whether or not the marker was written.
             let _ = is_noted.recv_timeout(MARKER_TIMEOUT);
         }
-        std::process::exit(EXIT_DISK_FAILED);
+        crate::process_log::exit(EXIT_DISK_FAILED);
     })
 }
 

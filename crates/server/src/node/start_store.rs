@@ -107,7 +107,7 @@ pub(crate) async fn start(
         clock: node.clock.clone(),
         ranges: ranges.clone(),
         lock_waits,
-        limits: node.config.limits.options(),
+        limits: node.config.limits.options_within(node.engine.disk_space()),
         metrics: KvMetrics::register(&mut node.registry.lock()),
     };
     let kv = KvService::with_message_limits(kv, node.limits.messages());

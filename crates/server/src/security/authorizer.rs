@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use cribwork_auth::audit::{AuditFailed, Outcome};
+use cribwork_auth::audit::AuditFailed;
 use cribwork_auth::rules::Rule;
 use cribwork_auth::{
     ANONYMOUS, AuditedCall, AuthMode, Authority, Caller, Denied, Need, Right, Rights, Tenant,
@@ -11,7 +11,7 @@ use cribwork_auth::{
 };
 use cribwork_proto::cribwork::security::Policy;
 use cribwork_rpc::ServerError;
-use cribwork_types::{Runtime, RuntimeExt, redact};
+use cribwork_types::{Runtime, redact};
 use prometheus_client::registry::Registry;
 
 use super::audit_log::AuditLog;
@@ -44,7 +44,6 @@ pub(super) fn admit_tenant(tenant: &Tenant, rule: Rule, call: &str) -> Result<()
 pub(crate) struct Authorizer {
     pub(crate) authority: Arc<Authority>,
     log: Arc<AuditLog>,
-    runtime: Arc<dyn Runtime>,
     /// Redaction is on exactly while `auth` is not off.
     redacts_with_auth: bool,
 }
@@ -56,11 +55,11 @@ impl Authorizer {
         data_dir: Option<&Path>,
         runtime: Arc<dyn Runtime>,
     ) -> Self {
-        let log = Arc::new(AuditLog::new(config.audit_log.clone(), data_dir, runtime.clone()));
+        let log = Arc::new(AuditLog::new(config.audit_log.clone(), data_dir, runtime));
         config.redact.into_iter().for_each(redact::set_enabled);
         // Redaction is process-wide, so a node that cannot have `auth` must not turn it off for the others.
         let redacts_with_auth = config.redact.is_none() && matches!(config.paths(), Ok(Some(_)));
-        Self { authority: Authority::new(log.clone()), log, runtime, redacts_with_auth }
+        Self { authority: Authority::new(log.clone()), log, redacts_with_auth }
     }
 
     pub(super) fn register(&self, registry: &mut Registry) {
@@ -135,13 +134,7 @@ impl Authorizer {
         call: &str,
         target: &str,
     ) -> Result<AuditedCall, AuditFailed> {
-        let audited = AuditedCall::start(caller, call, target)?;
-        let log = self.log.clone();
-        if let Err(failed) = self.runtime.blocking(move || log.sync()).await {
-            audited.end(Outcome::Failed);
-            return Err(failed);
-        }
-        Ok(audited)
+        self.log.clone().start_call(caller.clone(), call.to_owned(), target.to_owned()).await
     }
 
     /// Writes the counts of repeated events whose period is over, or with `all` every count.

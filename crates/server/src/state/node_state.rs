@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use cribwork_engine::{Engine, EngineError};
 use cribwork_multiraft::Replica;
@@ -30,8 +31,11 @@ use crate::workers::heartbeat::DECOMMISSIONED;
 /// Services whose status gRPC health checks can request by name.
 const MEMBER_SERVICES: [&str; 3] = ["tikvpb.Tikv", "pdpb.PD", "cribwork.admin.Admin"];
 
+/// How long a store must be stuck before its liveness probes fail.
+const STALL_MAX: Duration = Duration::from_secs(60);
+
 /// Called on the first failure of the storage engine. It must end the process, because the store's contents are unknown
-/// from then on.
+/// from then on. Also called when the node stops because one of its tasks has panicked.
 pub type FatalHook = Arc<dyn Fn(EngineError) + Send + Sync>;
 
 /// The state of one node.
@@ -139,8 +143,18 @@ impl NodeState {
         }
     }
 
-    /// `Ok` if every local voter has a leader, the placement leader responds, and the cluster's feature level is known;
-    /// otherwise the reason.
+    /// `Ok` unless a restart might help: the store has long been stuck, and a majority of the others is not. A fault
+    /// that all nodes share must not restart the whole cluster.
+    pub(crate) fn liveness(&self) -> Result<(), String> {
+        let Ok(RunningStore { multi, identity, .. }) = self.running() else { return Ok(()) };
+        match multi.stall().filter(|stall| stall.delay >= STALL_MAX && multi.is_withdrawn()) {
+            Some(stall) => Err(format!("store {} is {stall}", identity.store)),
+            None => Ok(()),
+        }
+    }
+
+    /// `Ok` if the store is not stuck, every local voter has a leader, the placement leader responds, and the cluster's
+    /// feature level is known; otherwise the reason.
     pub(crate) fn readiness(&self) -> Result<(), String> {
         if self.stopping.load(Ordering::Acquire) {
             return Err("stopping".to_owned());
@@ -148,6 +162,9 @@ impl NodeState {
         let running = self.running().map_err(|error| error.to_string())?;
         if running.heartbeat.is_decommissioned() {
             return Err(format!("store {} {DECOMMISSIONED}", running.store()));
+        }
+        if let Some(stall) = running.multi.stall().filter(|stall| stall.is_stuck) {
+            return Err(format!("store {} is {stall}", running.store()));
         }
         let replicas = running.multi.replicas();
         // A non-voter's range may have lost all its voters, while this node serves all other keys.

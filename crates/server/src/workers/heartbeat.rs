@@ -206,6 +206,11 @@ impl HeartbeatSender {
             let mut full = true;
             let mut failures = 0u64;
             loop {
+                // A stuck store is down for the placement driver too, which replaces its replicas if that lasts.
+                let multi = &self.parts.multi;
+                while multi.is_withdrawn() && !multi.replicas().iter().any(|it| it.leads()) {
+                    self.parts.runtime.sleep(RETRY).await;
+                }
                 match self.send_heartbeat(full).await {
                     Ok(want_full) => {
                         full = want_full;
@@ -293,7 +298,9 @@ impl HeartbeatSender {
             used_bytes: parts.sizes.used_bytes(),
             capacity_bytes: parts.disk.space().capacity_bytes,
             disk_full: parts.disk.is_full(),
+            disk_low: parts.disk.is_low(),
             sync_ms: sync_time.map(|took| took.as_millis() as u64),
+            resigned_for_ms: parts.multi.resigned_for().as_millis() as u64,
             wrong_clock: parts.pd.has_wrong_clock(),
             feature_level: FeatureLevel::OWN.0,
             full,
@@ -425,6 +432,9 @@ impl HeartbeatSender {
         self.parts.multi.set_full_stores(response.full_stores.into_iter().map(StoreId).collect());
         if let Some(after) = response.cold_after_ms {
             self.parts.multi.set_quiesce_after(Duration::from_millis(after));
+        }
+        if let Some(slow) = response.slow_sync_ms {
+            self.parts.multi.set_slow_limit(Duration::from_millis(slow));
         }
         if let Some(slow) = response.slow_request_ms {
             self.parts.tracer.set_slow_threshold(Duration::from_millis(slow));

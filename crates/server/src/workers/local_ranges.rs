@@ -126,6 +126,10 @@ impl LocalRanges {
             (Err(RaftError::ChangeFailed { .. }), Some(progress)) => {
                 Ok((replica.descriptor(), Some(progress)))
             }
+            // It catches up from the log, which is progress without a snapshot's bytes.
+            (Err(error), None) if error.is_catching_up() => {
+                Ok((replica.descriptor(), Some(SnapshotProgress::default())))
+            }
             (changed, _) => Ok((changed?, None)),
         }
     }

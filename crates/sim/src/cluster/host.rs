@@ -131,7 +131,7 @@ impl Host {
                 authenticates: self.has_tenants,
                 network: SimNetwork::new(&self.name, self.links.clone()),
             }),
-            engine: Some(DiskEngine::new(self.disk.clone())),
+            engine: Some(DiskEngine::new(self.disk.clone(), Some(self.clock.clone()))),
             on_fatal: Some(Arc::new(move |error| {
                 host.incarnation.lock().fatal.get_or_insert_with(|| error.to_string());
             })),

@@ -24,6 +24,32 @@ pub(crate) fn true_wall_ms(since: Duration) -> u64 {
     EPOCH_MS as u64 + since.as_millis() as u64
 }
 
+/// A part of a node that stops making progress, while the rest of it runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stall {
+    /// The log writer, as if a sync hung.
+    Log,
+    /// Flushes and compactions, and so the apply task.
+    Compaction,
+    /// The probe of the disk. Requests find their data in memory.
+    Reads,
+    /// One worker thread, whose task nothing depends on.
+    Worker,
+}
+
+impl Stall {
+    pub(crate) const ALL: [Self; 4] = [Self::Log, Self::Compaction, Self::Reads, Self::Worker];
+
+    /// The stall that stops the worker of this name.
+    fn of_worker(name: &str) -> Option<Self> {
+        match name {
+            "log-writer" => Some(Self::Log),
+            "disk-probe" => Some(Self::Reads),
+            _ => None,
+        }
+    }
+}
+
 /// One host's clock, which faults can skew and pause.
 pub(crate) struct HostClock {
     /// Nanoseconds since the simulation began, as of the last step.
@@ -35,7 +61,8 @@ pub(crate) struct HostClock {
     /// Clock rate in parts per million; one million is exact.
     rate: u64,
     paused: AtomicBool,
-    /// Tasks that were polled while the host was paused.
+    stall: Mutex<Option<Stall>>,
+    /// Tasks that were polled while the host was paused, or while they were stalled.
     stopped: Mutex<Vec<Waker>>,
     /// The number of tasks spawned during [`Self::count_spawns`]; `None` at other times.
     spawned: Mutex<Option<usize>>,
@@ -51,6 +78,7 @@ impl HostClock {
             wall_off_ms: AtomicI64::new(0),
             rate: MILLION.saturating_add_signed(drift),
             paused: AtomicBool::new(false),
+            stall: Mutex::default(),
             stopped: Mutex::default(),
             spawned: Mutex::default(),
         })
@@ -72,6 +100,20 @@ impl HostClock {
 
     pub(crate) fn resume(&self) {
         self.paused.store(false, Ordering::Relaxed);
+        self.wake_stopped();
+    }
+
+    /// Begins or ends a stall.
+    pub(crate) fn set_stall(&self, stall: Option<Stall>) {
+        *self.stall.lock() = stall;
+        self.wake_stopped();
+    }
+
+    pub(crate) fn has_stall(&self, stall: Stall) -> bool {
+        *self.stall.lock() == Some(stall)
+    }
+
+    fn wake_stopped(&self) {
         let stopped = std::mem::take(&mut *self.stopped.lock());
         stopped.into_iter().for_each(Waker::wake);
     }
@@ -115,6 +157,14 @@ impl SimRuntime {
     pub(crate) fn new(clock: Arc<HostClock>, seed: Random) -> Arc<Self> {
         Arc::new(Self { clock, random: Mutex::new(seed) })
     }
+
+    fn start(&self, task: BoxFuture<()>, stalled_by: Option<Stall>) {
+        if let Some(count) = &mut *self.clock.spawned.lock() {
+            *count += 1;
+            return;
+        }
+        tokio::spawn(Pausable { task, clock: self.clock.clone(), stalled_by });
+    }
 }
 
 impl Runtime for SimRuntime {
@@ -134,15 +184,15 @@ impl Runtime for SimRuntime {
     }
 
     fn spawn(&self, task: BoxFuture<()>) {
-        if let Some(count) = &mut *self.clock.spawned.lock() {
-            *count += 1;
-            return;
-        }
-        tokio::spawn(Pausable { task, clock: self.clock.clone() });
+        self.start(task, None);
     }
 
-    fn spawn_worker(&self, _name: &str, worker: BoxFuture<()>) {
-        self.spawn(worker);
+    fn spawn_worker(&self, name: &str, worker: BoxFuture<()>) {
+        self.start(worker, Stall::of_worker(name));
+    }
+
+    fn worker_steps(&self) -> Vec<Option<u64>> {
+        vec![self.clock.has_stall(Stall::Worker).then_some(0)]
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<()> {
@@ -155,13 +205,14 @@ impl Runtime for SimRuntime {
 struct Pausable {
     task: BoxFuture<()>,
     clock: Arc<HostClock>,
+    stalled_by: Option<Stall>,
 }
 
 impl Future for Pausable {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        if self.clock.paused.load(Ordering::Relaxed) {
+        if self.clock.is_paused() || self.stalled_by.is_some_and(|it| self.clock.has_stall(it)) {
             self.clock.stopped.lock().push(context.waker().clone());
             return Poll::Pending;
         }

@@ -15,6 +15,7 @@ use cribwork_types::quirk::{Quirk, strikes};
 use cribwork_types::{Cf, KeyRange, Mutation, SplitMix64, WriteBatch};
 use parking_lot::Mutex;
 
+use crate::env::clock::{HostClock, Stall};
 use crate::env::store::{Store, StoreKind};
 use crate::random::Random;
 
@@ -201,12 +202,14 @@ fn is_archived(cf: Cf, row: &[u8]) -> bool {
 pub(crate) struct DiskEngine {
     disk: Arc<SimDisk>,
     engine: Arc<dyn Engine>,
+    /// The host whose compactions may stall.
+    host: Option<Arc<HostClock>>,
 }
 
 impl DiskEngine {
-    pub(crate) fn new(disk: Arc<SimDisk>) -> Arc<Self> {
+    pub(crate) fn new(disk: Arc<SimDisk>, host: Option<Arc<HostClock>>) -> Arc<Self> {
         let engine = disk.engine();
-        Arc::new(Self { disk, engine })
+        Arc::new(Self { disk, engine, host })
     }
 }
 
@@ -251,6 +254,14 @@ impl Engine for DiskEngine {
 
     fn used_bytes(&self) -> u64 {
         self.engine.used_bytes()
+    }
+
+    fn write_pressure(&self) -> f64 {
+        if self.host.as_ref().is_some_and(|host| host.has_stall(Stall::Compaction)) {
+            1.0
+        } else {
+            0.0
+        }
     }
 
     fn disk_space(&self) -> DiskSpace {
@@ -396,7 +407,7 @@ mod tests {
         batch.delete(Cf::Write, "k");
         batch.put(Cf::Write, "k", rollback.encode());
         let disk = SimDisk::new(StoreKind::Memory)?;
-        DiskEngine::new(disk.clone()).write(&batch)?;
+        DiskEngine::new(disk.clone(), None).write(&batch)?;
         assert_eq!(Vec::from_iter(disk.archive.lock().values()), [&commit.encode()]);
         Ok(())
     }

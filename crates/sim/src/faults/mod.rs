@@ -16,6 +16,7 @@ use std::time::Duration;
 use cribwork_types::namespace::Name;
 
 use crate::cluster::Cluster;
+use crate::env::clock::Stall;
 use crate::env::disk::DiskFault;
 use crate::faults::disk_loss::dispensable;
 use crate::faults::operator_errors::{OperatorErrors, Restarts};
@@ -44,6 +45,7 @@ enum Action {
     },
     ResetLatency(Vec<(String, String)>),
     Resume(usize),
+    EndStall(usize),
     ResetWallClock(usize),
     RepairDisk(usize),
 }
@@ -168,6 +170,7 @@ impl Faults {
         cluster.heal_network();
         for host in 0..cluster.hosts.len() {
             cluster.hosts[host].clock.resume();
+            cluster.hosts[host].clock.set_stall(None);
             cluster.hosts[host].clock.set_wall(0);
             cluster.hosts[host].disk.repair();
             cluster.restart(host);
@@ -505,6 +508,7 @@ impl Faults {
                     cluster.sim.set_link_max_message_latency(a.as_str(), b.as_str(), latency);
                 }
                 self.scheduled.push((end, Action::ResetLatency(links)));
+                self.stall(cluster, host, now);
             }
             FaultKind::Flap => {
                 let link = self.random.pick(&links).clone();
@@ -515,6 +519,14 @@ impl Faults {
                 let heal = self.shuffled(&links);
                 self.scheduled.push((now, Action::Swizzle { cut: links, heal }));
             }
+        }
+    }
+
+    /// Sometimes stalls a stage of `host`, for about as long as the node needs to notice it.
+    fn stall(&mut self, cluster: &Cluster<'_>, host: usize, now: Duration) {
+        if self.random.chance(50) {
+            cluster.hosts[host].clock.set_stall(Some(*self.random.pick(&Stall::ALL)));
+            self.scheduled.push((now + self.random.millis(2800..6000), Action::EndStall(host)));
         }
     }
 
@@ -563,6 +575,7 @@ impl Faults {
             Action::HealLinks(links) => links.iter().for_each(|link| heal_link(cluster, link)),
             Action::ResetLatency(links) => self.reset_latency(cluster, &links),
             Action::Resume(host) => cluster.hosts[host].clock.resume(),
+            Action::EndStall(host) => cluster.hosts[host].clock.set_stall(None),
             Action::ResetWallClock(host) => cluster.hosts[host].clock.set_wall(0),
             Action::RepairDisk(host) => cluster.hosts[host].disk.repair(),
             Action::Swizzle { mut cut, mut heal } => {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::outage::{Outage, Stop};
 use crate::cluster::Cluster;
+use crate::env::clock::Stall;
 use crate::env::links::{Links, transfer_time};
 use crate::env::network::{CLIENTS, name};
 use crate::plan::{NetworkFault, Plan, ROUND_TRIP_MAX_MS};
@@ -104,6 +105,10 @@ impl NetworkFaults {
                 let delay = self.random.millis(LOOKUP_MS);
                 *self.links.lookup_delay.lock() = delay;
                 (Stop::Crash(self.random.millis(100..3000)), delay)
+            }
+            NetworkFault::Stalls => {
+                let lasts = PROGRESS_MAX + self.random.millis(2000..4000);
+                (Stop::Stall(*self.random.pick(&Stall::ALL), lasts), Duration::ZERO)
             }
             NetworkFault::PlannedRestarts => {
                 (Stop::Planned(self.random.millis(100..2000)), Duration::ZERO)

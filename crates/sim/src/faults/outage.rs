@@ -7,6 +7,7 @@ use cribwork_types::RangeId;
 
 use crate::cluster::Cluster;
 use crate::cluster::host::Host;
+use crate::env::clock::Stall;
 use crate::progress::PROGRESS_MAX;
 use crate::traffic::Shared;
 
@@ -16,6 +17,8 @@ pub(super) enum Stop {
     None,
     Crash(Duration),
     Planned(Duration),
+    /// It stays up, and is stuck.
+    Stall(Stall, Duration),
 }
 
 enum Stage {
@@ -54,6 +57,11 @@ impl Outage {
                 cluster.crash(host, None);
                 Stage::FallingBehind { until: now + downtime }
             }
+            Stop::Stall(stall, lasts) => {
+                tracing::info!(?now, node, ?stall, "a node stalls");
+                cluster.hosts[host].clock.set_stall(Some(stall));
+                Stage::FallingBehind { until: now + lasts }
+            }
             Stop::Planned(downtime) => {
                 cluster.hosts[host].request_shutdown();
                 shared.progress.lock().begin(("shutdown", node), now, PROGRESS_MAX);
@@ -76,6 +84,7 @@ impl Outage {
                 if now >= *until && shared.probes.lock().bulk_bytes == 0 =>
             {
                 tracing::info!(?now, node = host.number, "a node begins to catch up");
+                host.clock.set_stall(None);
                 cluster.restart(self.host);
                 shared.progress.lock().begin(("catch-up", host.number), now, self.catch_up_max);
                 self.stage = Stage::CatchingUp(applied_indexes(cluster));
@@ -95,6 +104,7 @@ impl Outage {
 
     pub(super) fn abort(self, cluster: &mut Cluster<'_>, shared: &Shared) {
         *shared.probes.lock() = Default::default();
+        cluster.hosts[self.host].clock.set_stall(None);
         if matches!(self.stage, Stage::ShuttingDown { .. }) {
             cluster.crash(self.host, None);
         }

@@ -69,7 +69,7 @@ pub enum FaultKind {
     Flap,
     /// The packets of one link are held, then delivered all at once.
     Hold,
-    /// One node's links have high latency.
+    /// One node's links have high latency. In half of the cases one of its stages is also stuck for some seconds.
     Slow,
     /// One node is paused, possibly for longer than leases and lock TTLs.
     Pause,

@@ -20,6 +20,8 @@ pub(crate) enum NetworkFault {
     SlowLookups,
     /// One node at a time shuts down and starts again.
     PlannedRestarts,
+    /// One node at a time is stuck in one of its stages.
+    Stalls,
 }
 
 impl NetworkFault {

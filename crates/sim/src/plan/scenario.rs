@@ -301,6 +301,7 @@ static NETWORK: &[Scenario] = {
         scenario("cut-links", &[], &[], 1000, probes).under(Cuts),
         scenario("slow-lookups", &[], &[], 1000, probes).under(SlowLookups),
         scenario("planned-restarts", &[], &[], 1000, probes).under(PlannedRestarts),
+        scenario("stuck-nodes", &[], &[], 1000, probes).under(Stalls),
     ]
 };
 

@@ -223,6 +223,14 @@ fn every_kind_of_call_goes_on_while_a_link_is_cut() {
 }
 
 #[test]
+fn every_kind_of_call_goes_on_while_a_node_is_stuck() {
+    let checked = &clean("stuck-nodes", "18s", &[])["checked"];
+    for kind in ["raw", "transaction", "timestamp", "feed", "backup", "etcd", "connect"] {
+        assert!(checked[format!("progress-{kind}")].as_u64() > Some(1), "no {kind}: {checked}");
+    }
+}
+
+#[test]
 fn a_bug_is_found_and_the_exit_code_says_so() {
     let args = [
         "run",

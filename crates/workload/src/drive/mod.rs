@@ -72,6 +72,7 @@ pub(crate) async fn drive<W: Worker>(
     let gaps = Arc::new(Gaps::new(slots, started));
     let counters = Arc::new(Counters::default());
     let stop = LoadStop::begin_load();
+    let period = stop.period(workers.len());
     let handles = workers.into_iter().map(|worker| {
         let (result_tx, handle) = oneshot::channel();
         let task = WorkerTask {
@@ -79,6 +80,7 @@ pub(crate) async fn drive<W: Worker>(
             gaps: gaps.clone(),
             counters: counters.clone(),
             stop: stop.clone(),
+            period,
         };
         runtime.spawn(Box::pin(async move {
             // The send fails only if the run was cancelled.
@@ -119,6 +121,8 @@ struct WorkerTask {
     gaps: Arc<Gaps>,
     counters: Arc<Counters>,
     stop: LoadStop,
+    /// The shortest time between the starts of two operations. Lost time is not made up for.
+    period: Option<Duration>,
 }
 
 impl WorkerTask {
@@ -146,6 +150,10 @@ impl WorkerTask {
                     self.counters.errors.fetch_add(1, Ordering::Relaxed);
                     self.runtime.sleep(ERROR_DELAY).await;
                 }
+            }
+            if let Some(period) = self.period {
+                let next = until.min(started + period);
+                self.runtime.sleep(next.saturating_sub(self.runtime.now())).await;
             }
         }
     }

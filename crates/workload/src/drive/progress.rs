@@ -1,6 +1,6 @@
 //! Shows a run's progress on stderr: a spinner on a terminal, otherwise one line per second.
 
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -46,9 +46,14 @@ impl Progress {
                 bar.set_message(message);
                 bar.tick();
             }
-            None => eprintln!("{} {message}", self.name),
+            None => print_line(&format!("{} {message}", self.name)),
         }
     }
+}
+
+/// Prints a line on stderr. Unlike `eprintln!`, it does not panic if stderr is closed or full.
+pub(crate) fn print_line(line: &str) {
+    _ = writeln!(std::io::stderr(), "{line}");
 }
 
 /// A progress bar for the preload, shown only on a terminal.

@@ -70,6 +70,16 @@ async fn a_stopped_load_finishes_its_operations_and_reports_them() {
     assert_eq!((outcome.unwrap().1.ops, ended), (3, [true, false]));
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_workers_share_a_rate() {
+    let runtime: Arc<dyn Runtime> = TestRuntime::new();
+    let options = CommonOptions { duration: Duration::from_secs(2), ..Default::default() };
+    let workers = vec![fake(&runtime, 10, 0), fake(&runtime, 500, 0)];
+    let load = drive("fake", &runtime, &options, 1, workers);
+    let (workers, _) = LoadStop::paced(std::num::NonZeroU32::new(10)).control(load).await.unwrap();
+    assert_eq!(workers.iter().map(|worker| worker.count).collect::<Vec<_>>(), [10, 4]);
+}
+
 /// A worker that panics is reported, not waited for.
 #[tokio::test(start_paused = true)]
 async fn a_lost_worker_ends_the_run() {

@@ -21,6 +21,7 @@ use serde::Serialize;
 pub(crate) use self::worker::Mix;
 use self::worker::{KvWorker, preload};
 use crate::drive::drive;
+use crate::drive::progress::print_line;
 use crate::keyspace::{KeyLayout, KeySpace, scramble, spread_evenly};
 use crate::options::check_bounds;
 use crate::setup::prepare;
@@ -204,7 +205,7 @@ pub(crate) async fn run_mix(
     let seed = options.common.seed.unwrap_or_else(|| runtime.random_u64());
     tracing::info!(seed, name, "starting the workload");
     if mix != Mix::default() {
-        eprintln!("{name}: writing {} keys", options.keys);
+        print_line(&format!("{name}: writing {} keys", options.keys));
         preload(client, &table, options, seed).await?;
     }
     let zipfian = match options.distribution {

@@ -121,7 +121,7 @@ fn exit_on_failure(stopping: Arc<AtomicBool>, format: Format) -> FatalHook {
         // During shutdown, the directories are removed while the last writes are in flight.
         if !stopping.load(Ordering::Relaxed) {
             Failure::new("CW-CLI-DEMO-DISK", error.to_string(), "check the disk").report(format);
-            std::process::exit(1);
+            cribwork_server::process_log::exit(1);
         }
     })
 }

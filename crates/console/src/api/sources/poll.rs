@@ -142,7 +142,7 @@ impl<K: Ord + Clone, V: Send + Sync + 'static> Poll<K, V> {
         let patience = PATIENCE.max(PATIENCE_ROUND_TRIPS * round_trip);
         if slot.send_if_modified(|it| it.begin(started, patience)) {
             let (clock, lifetime) = (runtime.clone(), self.lifetime);
-            runtime.spawn(Box::pin(async move {
+            runtime.spawn_request(Box::pin(async move {
                 let result = clock.timeout(FETCH_TIMEOUT, fetch).await.unwrap_or(Err(TIMED_OUT));
                 slot.send_modify(|it| match result {
                     Ok(value) => it.succeed(lifetime(&value), value, clock.now()),

@@ -51,7 +51,7 @@ pub(crate) struct Lifecycle {
     resting: AtomicBool,
     /// The last vote that this replica cast without an instance.
     quiesced_vote: Mutex<Option<HardState>>,
-    /// Stores whose members may not know that this replica won a quiesced election.
+    /// Stores whose members were down when this leader quiesced or won a quiesced election.
     uninformed: Mutex<Vec<StoreId>>,
     /// True once the replica is removed, merged away or half installed. No instance is built then.
     retired: AtomicBool,
@@ -211,7 +211,7 @@ impl Lifecycle {
         *self.quiesced_vote.lock() = Some(vote);
     }
 
-    /// Records the stores that missed a quiesced election, unless an instance exists and replicates to them anyway.
+    /// Records the stores that have missed entries or an election, unless an instance exists and replicates to them anyway.
     pub(crate) fn note_uninformed(&self, _: &BuildLock<'_>, stores: impl Iterator<Item = StoreId>) {
         if self.instance().is_none() {
             *self.uninformed.lock() = stores.collect();

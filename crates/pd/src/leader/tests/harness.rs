@@ -184,18 +184,19 @@ impl TestNode {
         full: bool,
         led: &[(RangeDescriptor, u64)],
     ) -> HeartbeatResponse {
-        self.heartbeat_with_sync(store, full, led, None)
+        self.heartbeat_resigned(store, full, led, 0)
     }
 
-    /// Sends a heartbeat that also reports a disk sync time.
-    pub(crate) fn heartbeat_with_sync(
+    /// Sends a heartbeat that also says for how long the store wants no leaders.
+    pub(crate) fn heartbeat_resigned(
         &self,
         store: u64,
         full: bool,
         led: &[(RangeDescriptor, u64)],
-        sync_ms: Option<u64>,
+        resigned_for_ms: u64,
     ) -> HeartbeatResponse {
-        let request = HeartbeatRequest { full, sync_ms, ..self.heartbeat_request(store, led) };
+        let request =
+            HeartbeatRequest { full, resigned_for_ms, ..self.heartbeat_request(store, led) };
         self.wait(self.driver.heartbeat(request)).unwrap()
     }
 

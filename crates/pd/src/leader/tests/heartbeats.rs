@@ -149,16 +149,16 @@ fn balanced_leaders_stay() {
 fn a_store_with_a_slow_disk_transfers_all_its_leaders() {
     let node = TestNode::first(16);
     let heartbeat =
-        |store, ms| node.heartbeat_with_sync(store, true, &third(&node, store), Some(ms)).operators;
+        |store, ms| node.heartbeat_resigned(store, true, &third(&node, store), ms).operators;
     let mut reported = 0;
     wait_until_blocking("operators", || {
-        assert!(heartbeat(2, 4).is_empty() && heartbeat(3, 4).is_empty());
-        reported = heartbeat(1, 400).len();
+        assert!(heartbeat(2, 0).is_empty() && heartbeat(3, 0).is_empty());
+        reported = heartbeat(1, 60_000).len();
         reported > 0
     });
     assert_eq!(reported, third(&node, 1).len());
     let explained = node.driver.explain_store(StoreId(1)).unwrap().decisions;
-    let says_why = |it: &DecisionInfo| it.summary.contains("has a slow disk (400 ms per sync)");
+    let says_why = |it: &DecisionInfo| it.summary.contains("store 1: is or was slow");
     assert!(explained.iter().any(says_why), "{explained:?}");
 }
 

@@ -126,7 +126,7 @@ async fn listen(mut incoming: Incoming, purpose: Purpose, services: Arc<Services
     let connections = TaskTracker::new();
     while let Some((connection, _)) = drain.begun.run_until_cancelled(incoming.next()).await {
         let serving = serve_connection(services.clone(), purpose, connection, drain.clone());
-        services.runtime.spawn(Box::pin(connections.track_future(serving)));
+        services.runtime.spawn_request(Box::pin(connections.track_future(serving)));
     }
     drop(incoming);
     connections.close();

@@ -55,7 +55,7 @@ pub(super) async fn serve(
     let connections = TaskTracker::new();
     while let Some((connection, _)) = stop.run_until_cancelled(incoming.next()).await {
         let serving = serve_connection(connection, respond.clone(), runtime.clone());
-        runtime.spawn(Box::pin(connections.track_future(serving)));
+        runtime.spawn_request(Box::pin(connections.track_future(serving)));
     }
     drop(incoming);
     connections.close();

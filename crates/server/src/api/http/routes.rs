@@ -123,8 +123,16 @@ async fn index(Extension(visitor): Extension<Visitor>, headers: HeaderMap) -> An
     Ok(Json(body).into_response())
 }
 
-async fn health() -> Response {
-    Json(json!({ "status": "ok" })).into_response()
+async fn health(Extension(visitor): Extension<Visitor>) -> Response {
+    let stuck = node_of(&visitor).ok().and_then(|node| Some((node.liveness().err()?, node)));
+    let Some((reason, node)) = stuck else {
+        return Json(json!({ "status": "ok" })).into_response();
+    };
+    let body = Json(match node.guard.shows_details(&visitor.session) {
+        true => json!({ "status": "stuck", "reason": reason }),
+        false => json!({ "status": "stuck" }),
+    });
+    (StatusCode::SERVICE_UNAVAILABLE, body).into_response()
 }
 
 fn has_parameter(uri: &Uri, name: &str) -> bool {

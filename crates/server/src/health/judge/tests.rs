@@ -165,7 +165,7 @@ fn what_a_node_reports_of_itself_degrades_the_cluster() {
         (Kind::Disconnected, |it| it.silent_peers.push(3)),
         (Kind::UnstableNetwork, |it| it.unstable_peers.push(1)),
         (Kind::DiskFull, |it| it.node.as_mut().unwrap().disk_full = true),
-        (Kind::SlowDisk, |it| it.sync_ms = Some(101)),
+        (Kind::SlowDisk, |it| it.stalls.push(stall(2, "log", false))),
         (Kind::WrongClock, |it| it.wrong_clock = true),
         (Kind::Differing, |it| it.differing = 1),
         (Kind::NotReady, |it| it.not_ready = "no".into()),
@@ -217,14 +217,38 @@ fn a_long_round_trip_is_a_warning_if_both_ends_measure_it() {
 }
 
 #[test]
-fn disks_that_are_slow_together_are_not_a_problem() {
-    let all = after(|survey| (1..=3).for_each(|it| report(survey, it).sync_ms = Some(400)));
-    assert_eq!(all.0, Verdict::Healthy);
-    let switched_off = after(|survey| {
-        report(survey, 2).sync_ms = Some(400);
-        report(survey, 1).placement.as_mut().unwrap().slow_sync_ms = 0;
-    });
-    assert_eq!(switched_off.0, Verdict::Healthy);
+fn a_stuck_store_is_named_with_its_stage_even_if_it_accepts_no_connection() {
+    let mut survey = healthy(3);
+    kill(&mut survey, 2);
+    report(&mut survey, 3).stalls.push(stall(2, "files", true));
+    assert_eq!(found(&survey), degraded(Kind::Stalled, 2));
+    let problem = judge(&survey).problems.remove(0);
+    assert_eq!(
+        (&*problem.message, problem.subject),
+        ("store 2 is stuck: why", Some("files".into()))
+    );
+    assert!(problem.hint.contains("open files"), "{}", problem.hint);
+}
+
+#[test]
+fn a_cluster_whose_only_store_is_stuck_is_unavailable() {
+    let mut survey = healthy(1);
+    report(&mut survey, 1).stalls.push(stall(1, "log", true));
+    assert_eq!(found(&survey), (Verdict::Unavailable, vec![(Kind::Stalled, Some(1))]));
+}
+
+#[test]
+fn a_store_that_has_recovered_is_only_a_note() {
+    let mut survey = healthy(3);
+    report(&mut survey, 1).stalls.push(stall(2, "log", true));
+    report(&mut survey, 2).resigned_for_ms = 41_200;
+    assert_eq!(found(&survey).0, Verdict::Healthy, "the store knows better than its peer");
+    assert_eq!(judge(&survey).notes, ["store 2 was slow or stuck, and leads again in 42 s"]);
+}
+
+fn stall(store: u64, stage: &str, stuck: bool) -> cribwork_proto::cribwork::monitor::Stall {
+    let (stage, description) = (stage.to_owned(), "stuck: why".to_owned());
+    cribwork_proto::cribwork::monitor::Stall { store, stage, stuck, delay_ms: 4000, description }
 }
 
 #[test]

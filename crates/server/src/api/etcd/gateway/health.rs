@@ -119,7 +119,9 @@ impl Probe<'_> {
         let result = match (check, self.api()) {
             (Check::Alive, Err(_)) => Ok(()),
             (_, Err(reason)) => Err(reason),
-            (Check::Alive | Check::LocalRead, Ok(api)) => api.check_local_read(),
+            (Check::Alive | Check::LocalRead, Ok(api)) => {
+                self.node.liveness().and_then(|()| api.check_local_read())
+            }
             (Check::LeaderRead, _) if self.node.stopping.load(Ordering::Acquire) => {
                 Err(STOPPING.to_owned())
             }

@@ -60,7 +60,7 @@ pub(super) fn accept(
         headers.insert(AUTHORIZATION, token);
     }
     let (runtime, closing) = (services.runtime.clone(), session.permit.closing().clone());
-    runtime.spawn(Box::pin(async move {
+    runtime.spawn_request(Box::pin(async move {
         let serving = serve(services, session, method, headers, upgrade);
         if let Some(Err(error)) = closing.run_until_cancelled(serving).await {
             tracing::debug!(%error, "a WebSocket failed");

@@ -1,0 +1,130 @@
+//! Stores that run, but make no progress, and stores that are down.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cribwork_engine::MemoryEngine;
+use cribwork_engine::testing::HookedEngine;
+use cribwork_multiraft::{RaftError, ReplicaState, Stage};
+use cribwork_testkit::wait_until;
+use cribwork_types::{KeyRange, RangeDescriptor, RangeId, StoreId};
+
+use crate::harness::{Cluster, RANGE, descriptor, descriptor_on, eventually, pass, put, stores};
+
+const FIRST: StoreId = StoreId(1);
+
+/// Three stores whose compactions the test can stop. The first leads all `ranges`.
+async fn start(ranges: &[RangeDescriptor]) -> (Cluster, [Arc<HookedEngine>; 3]) {
+    let mut cluster = Cluster::empty(|_| {});
+    let disks = stores().map(|store| {
+        let engine = MemoryEngine::new();
+        let disk = HookedEngine::new(engine.clone());
+        cluster.boot_behind(store, engine, disk.clone());
+        disk
+    });
+    for (store, node) in &cluster.nodes {
+        let own = ranges.iter().filter(|range| range.replica_on(*store).is_some());
+        node.multi
+            .create_ranges(own.map(|it| (it.clone(), it.replicas[0])).collect())
+            .await
+            .unwrap();
+        stores().into_iter().for_each(|peer| node.multi.add_peer(peer));
+    }
+    for range in ranges {
+        cluster.put(range.id, "k", "before").await;
+    }
+    (cluster, disks)
+}
+
+/// Stops the compactions of `disks`, and gives their stores an entry to apply.
+async fn stall(cluster: &Cluster, disks: &[Arc<HookedEngine>]) {
+    disks.iter().for_each(|disk| disk.set_write_pressure(1.0));
+    // The pressure is sampled.
+    pass(Duration::from_millis(100)).await;
+    let leader = cluster.leader(RANGE).await;
+    let outcome = put(&leader, "k", "unknown").await;
+    assert!(matches!(outcome, Err(RaftError::Undetermined { .. })), "{outcome:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stuck_leader_is_replaced_and_leads_nothing_until_it_has_recovered() {
+    let (cluster, disks) = start(&[descriptor()]).await;
+    let stuck = cluster.replica(FIRST, RANGE).unwrap();
+    stall(&cluster, &disks[..1]).await;
+    // Reads make a leader renew its lease.
+    let is_replaced = || {
+        let is_led = stores()[1..].iter().any(|it| cluster.replica(*it, RANGE).unwrap().leads());
+        assert!(!(stuck.try_read().is_some() && is_led), "a replaced leader served a read");
+        is_led
+    };
+    assert!(eventually(is_replaced).await, "a stuck store kept its leadership");
+    cluster.put(RANGE, "k", "after").await;
+    assert!(matches!(stuck.token().await, Err(RaftError::NotLeader { .. })));
+    let heard = cluster.nodes[&StoreId(2)].multi.stall_of(FIRST).unwrap();
+    assert_eq!((heard.stage, heard.is_stuck), (Stage::Compaction, true));
+
+    disks[0].set_write_pressure(0.0);
+    cluster.settle(RANGE).await;
+    let (leader, multi) = (cluster.leader(RANGE).await, &cluster.nodes[&FIRST].multi);
+    wait_until("the recovery", || multi.stall().is_none()).await;
+    let refused = leader.transfer_leader(FIRST).await.unwrap_err();
+    assert!(refused.to_string().contains("slow"), "{refused}");
+    pass(multi.resigned_for() + Duration::from_secs(1)).await;
+    leader.transfer_leader(FIRST).await.unwrap();
+}
+
+/// The key-value service holds the latches of an undetermined write until the term ends.
+#[tokio::test(start_paused = true)]
+async fn a_withdrawal_does_not_end_a_term() {
+    let (cluster, disks) = start(&[descriptor()]).await;
+    let stuck = cluster.replica(FIRST, RANGE).unwrap();
+    stall(&cluster, &disks[..1]).await;
+    wait_until("the withdrawal", || !stuck.leads()).await;
+    assert!(stuck.holds_term(1), "a term counted as over while its entries may yet be applied");
+}
+
+#[tokio::test(start_paused = true)]
+async fn stores_that_are_stuck_together_keep_their_leaders_and_their_timestamps() {
+    let span = KeyRange::default();
+    let placement = RangeDescriptor { id: RangeId::PLACEMENT, span, ..descriptor() };
+    let (cluster, disks) = start(&[descriptor(), placement]).await;
+    stall(&cluster, &disks).await;
+    let leader = cluster.replica(FIRST, RangeId::PLACEMENT).unwrap();
+    for _ in 0..10 {
+        let token = leader.token().await.unwrap();
+        let written = leader.propose(&token, Default::default()).await;
+        assert!(written.is_ok(), "the placement group waited for other ranges: {written:?}");
+        pass(Duration::from_secs(1)).await;
+    }
+    assert!(
+        cluster.nodes.values().all(|it| it.multi.stall().is_some() && !it.multi.is_withdrawn())
+    );
+    assert_eq!(cluster.counted("cribwork_raft_campaigns_total"), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_withdrawn_store_still_leads_a_range_that_has_no_other_voter() {
+    let (cluster, disks) = start(&[descriptor_on(&[FIRST])]).await;
+    stall(&cluster, &disks[..1]).await;
+    wait_until("the withdrawal", || cluster.nodes[&FIRST].multi.is_withdrawn()).await;
+    let read = cluster.replica(FIRST, RANGE).unwrap().read().await;
+    assert!(read.is_ok(), "the only voter stopped serving");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_range_quiesces_without_a_dead_member_and_wakes_when_it_returns() {
+    let (mut cluster, absent) = (Cluster::start().await, StoreId(3));
+    cluster.put(RANGE, "k", "before").await;
+    cluster.settle(RANGE).await;
+    let engine = cluster.kill_keeping(absent, usize::MAX);
+    cluster.put(RANGE, "k", "after").await;
+    let leader = cluster.leader(RANGE).await;
+    pass(Duration::from_secs(40)).await;
+    assert_eq!(leader.state(), ReplicaState::Cold);
+    let missed = cluster.nodes[&FIRST].multi.quiesced_without(absent);
+    assert_eq!(missed.len(), 1, "the leader forgot that a member lacks entries");
+
+    cluster.boot(absent, engine);
+    cluster.settle(RANGE).await;
+    assert_eq!(cluster.nodes[&FIRST].multi.quiesced_without(absent), []);
+}
