@@ -435,7 +435,8 @@ impl AdminClient {
         let deadline = self.call_deadline();
         let mut backoff = Backoff::default();
         let (mut lost, mut why) = (false, "no endpoint responded".to_owned());
-        for round in 0..u32::MAX {
+        let mut timeouts = 0;
+        loop {
             let endpoints = self.endpoints(deadline).await;
             let mut endpoints =
                 endpoints.map_err(|error| ClientError::from_channel(what, error))?;
@@ -448,7 +449,7 @@ impl AdminClient {
                 if self.runtime.now() >= deadline {
                     break;
                 }
-                let until = self.attempt_deadline(effect, round).min(deadline);
+                let until = self.attempt_deadline(effect, timeouts).min(deadline);
                 let error = match self.call_one(endpoint, until, &call).await {
                     Ok(response) => {
                         self.preferred.lock().clone_from(endpoint);
@@ -456,6 +457,7 @@ impl AdminClient {
                     }
                     Err(error) => error,
                 };
+                timeouts += u32::from(self.runtime.now() >= until);
                 why = format!("{endpoint}: {error}");
                 match error {
                     ChannelError::Unknown(_) if effect == Effect::Once => {
@@ -499,9 +501,11 @@ impl AdminClient {
     }
 
     /// Returns when to leave an endpoint that does not respond. A change may take long, and is not sent elsewhere.
-    fn attempt_deadline(&self, effect: Effect, round: u32) -> Duration {
+    fn attempt_deadline(&self, effect: Effect, timeouts: u32) -> Duration {
         match effect == Effect::Read && self.options.endpoints.len() > 1 {
-            true => self.runtime.now().saturating_add(grown(READ_TIMEOUT, round)),
+            true => {
+                self.runtime.now().saturating_add(grown(READ_TIMEOUT, timeouts.saturating_mul(2)))
+            }
             false => Duration::MAX,
         }
     }

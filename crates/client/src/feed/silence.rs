@@ -20,6 +20,8 @@ pub(super) struct Silence {
     received: u64,
     /// How long the previous one lasted.
     last: Duration,
+    /// The feed's position, and when it got there. This bounds its age even if the wall clock is behind.
+    reached: (Timestamp, Duration),
 }
 
 impl Silence {
@@ -36,6 +38,10 @@ impl Silence {
         }
         let now = runtime.now();
         let lag = Duration::from_millis(runtime.wall_ms().saturating_sub(position.physical_ms()));
+        if self.reached.0 != position {
+            self.reached = (position, now);
+        }
+        let lag = lag.max(now.saturating_sub(self.reached.1));
         let limit = SILENCE_MIN.max(lag).max(self.last.saturating_mul(2));
         let (since, limit) = *self.current.get_or_insert((now, limit));
         since.saturating_add(limit).saturating_sub(now)

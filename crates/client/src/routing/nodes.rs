@@ -50,24 +50,21 @@ impl<C: Clone + Send + Sync> Failover<C> {
     /// Makes the next request go to another node.
     pub(crate) async fn fail_over(&mut self) {
         self.channel = None;
-        self.current += 1;
-        if self.current < self.addresses.len() {
+        let next = self.current + 1;
+        // This comes first, and so does the probe, because the caller may cancel the lookup.
+        self.current = next % self.addresses.len().max(1);
+        if next < self.addresses.len() {
             return;
         }
         let core = &self.core;
+        core.probe_pd();
         let stores = core.runtime.timeout(core.options.attempt_timeout, core.pd.get_all_stores());
-        let stores = stores.await;
-        if stores.is_err() {
-            core.probe_pd();
-        }
-        if let Ok(Ok(stores)) = stores {
+        if let Ok(Ok(stores)) = stores.await {
             let stores = stores.into_iter().map(|store| store.address);
             let others = stores.filter(|address| !core.options.endpoints.contains(address));
             self.addresses = core.options.endpoints.iter().cloned().chain(others).collect();
         }
-        if self.current >= self.addresses.len() {
-            self.current = 0;
-        }
+        self.current = if next < self.addresses.len() { next } else { 0 };
     }
 
     async fn connect(&mut self) -> Result<C, ChannelError> {

@@ -184,8 +184,11 @@ where
             return self.fail(Status::invalid_argument(why));
         }
         if message.requests.is_empty() && !self.dialect.is_tikv() {
-            // An empty response shows the client that the node is reading.
-            return self.ready.close();
+            // An empty response shows the client that the node is reading. So does any other.
+            if self.ready.is_empty() {
+                self.ready.close();
+            }
+            return;
         }
         let room = self.scheduler.limits.stream_commands_max.saturating_sub(self.running.len());
         let cmds = message.requests.iter().filter_map(|request| request.cmd.as_ref());

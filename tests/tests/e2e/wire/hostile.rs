@@ -256,9 +256,9 @@ fn messages_that_would_grow_are_refused() {
         ("/pdpb.PD/BatchScanRegions", 0x1A),
     ] {
         let answer = scene.wire.ask(raw::call(channel.clone(), path, elements(tag), &[]));
-        // Empty lists of request ids add up to an empty batch, which has no answer.
+        // Empty lists of request ids add up to an empty batch, whose answer is empty too.
         let is_empty_batch = path.ends_with("BatchCommands") && tag == 0x12;
-        let expected = if is_empty_batch { Ok(None) } else { Err(Code::OutOfRange) };
+        let expected = if is_empty_batch { Ok(Some(Bytes::new())) } else { Err(Code::OutOfRange) };
         assert_eq!(answer.map_err(|status| status.code()), expected, "{path}");
         scene.holds(path);
     }

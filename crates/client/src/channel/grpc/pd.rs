@@ -5,7 +5,7 @@ mod keyspaces;
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -50,6 +50,8 @@ struct Link {
     channel: Addressed,
     /// How long the first call took.
     round_trip: Duration,
+    /// Set if the leader was avoided: when to look for it again, on the runtime's clock.
+    detour_until: OnceLock<Duration>,
     /// The idle timestamp streams, at most as many as the client has had requests in flight. A request takes one out,
     /// so that a cancelled request does not leave a stream with an unread response.
     tso: parking_lot::Mutex<Vec<TsoStream>>,
@@ -136,7 +138,17 @@ impl GrpcPd {
         let client = Client::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let round_trip = self.connector.runtime.now().saturating_sub(begun).min(PROBE_DELAY * 2);
         let (address, tso) = (address.to_owned(), parking_lot::Mutex::default());
-        Ok((Arc::new(Link { address, client, channel, round_trip, tso }), members))
+        Ok((
+            Arc::new(Link {
+                address,
+                client,
+                channel,
+                round_trip,
+                detour_until: OnceLock::new(),
+                tso,
+            }),
+            members,
+        ))
     }
 
     /// Finds a responsive node, preferably the leader. Starts with the members that `survey` found.
@@ -159,9 +171,14 @@ impl GrpcPd {
             match self.try_node(&address).await {
                 Ok(found) => {
                     let leader = found.1.leader.clone().filter(|leader| *leader != address);
-                    let Some(leader) = leader.filter(|leader| !self.is_avoided(leader)) else {
+                    let Some(leader) = leader else { return Ok(found) };
+                    if self.is_avoided(&leader) {
+                        found
+                            .0
+                            .detour_until
+                            .get_or_init(|| self.connector.runtime.now() + AVOID_FOR);
                         return Ok(found);
-                    };
+                    }
                     // A leader that has just failed is still reported for a while. Fall back to this node, which
                     // forwards.
                     let limit = LEADER_HOP + found.0.round_trip * HOP_ROUND_TRIPS;
@@ -244,7 +261,10 @@ impl GrpcPd {
             true => ChannelError::Unsent(format!("{}: {error}", link.address)),
             false => error,
         });
-        if matches!(outcome, Err(ChannelError::Unsent(_) | ChannelError::Unknown(_))) {
+        let now = || self.connector.runtime.now();
+        let ends_detour = link.detour_until.get().is_some_and(|until| now() >= *until);
+        if ends_detour || matches!(outcome, Err(ChannelError::Unsent(_) | ChannelError::Unknown(_)))
+        {
             self.drop_link(&link);
         }
         outcome
