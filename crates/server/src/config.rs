@@ -380,7 +380,10 @@ impl LimitsConfig {
         if disk.capacity_bytes > 0 {
             let message_bytes = *network_limits::LARGE_MESSAGE_BYTES.start();
             let bytes = (disk.capacity_bytes / IN_FLIGHT_DIVISOR).max(message_bytes);
-            limits.bytes_in_flight_max = limits.bytes_in_flight_max.min(bytes as usize);
+            if (bytes as usize) < limits.bytes_in_flight_max {
+                tracing::info!(bytes, "lowered `limits.bytes-in-flight-max` to fit the volume");
+                limits.bytes_in_flight_max = bytes as usize;
+            }
         }
         limits
     }

@@ -78,9 +78,12 @@ def test_a_change_is_audited_under_the_user_of_the_session(secure: AccountsClust
     web = web_of(secure)
     web.log_in(secure.link("otto"))
     assert web.post("/api/v1/nodes/1/drain", {"undo": True}).status == 200
-    lines = map(json.loads, (secure.directory / "node1/audit.log").read_text().splitlines())
-    outcomes = [line["outcome"] for line in lines if line["user"] == "otto" and line["call"].endswith("/Drain")]
-    assert outcomes == ["started", "finished"]
+
+    def outcomes() -> list[str]:
+        lines = map(json.loads, (secure.directory / "node1/audit.log").read_text().split("\n")[:-1])
+        return [line["outcome"] for line in lines if line["user"] == "otto" and line["call"].endswith("/Drain")]
+
+    wait_for("the audit lines", lambda: outcomes() == ["started", "finished"])
 
 
 def test_an_idle_scraper_does_not_use_up_the_connection_quota(secure: AccountsCluster) -> None:

@@ -179,6 +179,7 @@ def test_a_slow_request_is_logged_and_exported_without_its_key(tmp_path: Path, r
         assert attributes(request)["cribwork.start_ts"] == str(holder + 1)
         assert all(attributes(span)["cribwork.slow"] for span in receiver.spans(kind=request.kind))
 
+        wait_for("the log line", lambda: f'"start_ts":"{holder + 1}"' in node.nodes[1].output())
         log = node.nodes[1].output()
         line = [json.loads(line)["fields"] for line in log.splitlines() if '"slow request"' in line][-1]
         assert (line["call"], line["outcome"], line["start_ts"]) == ("kv_pessimistic_lock", "locked", str(holder + 1))

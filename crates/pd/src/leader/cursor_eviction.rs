@@ -38,6 +38,10 @@ impl LeaderState {
     }
 
     fn due_eviction(&self, now: Duration, now_ms: u64) -> Option<Eviction> {
+        // Garbage collection waits for a range, so a higher safe point would free nothing.
+        if self.resolved.ts().get() < self.safe_point {
+            return None;
+        }
         let (store, _) = self.store_stats.iter().find(|(store, stats)| {
             stats.evict_at.is_some_and(|at| at <= stats.at) && self.store_is_live(**store, now)
         })?;

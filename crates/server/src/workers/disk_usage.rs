@@ -183,6 +183,12 @@ impl DiskMonitor {
         seen.is_full_after(seen.reserve_bytes)
     }
 
+    /// As [`Self::is_low`], but a store of only `used_bytes` counts as low only if as much again would fill the disk.
+    pub(crate) fn is_threatened_by(&self, used_bytes: u64) -> bool {
+        let seen = self.seen.lock();
+        seen.is_full_after(seen.reserve_bytes.min(used_bytes))
+    }
+
     /// The free space, if the file system tells its size.
     pub(crate) fn free_bytes(&self) -> Option<u64> {
         let space = self.space();

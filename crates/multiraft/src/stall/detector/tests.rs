@@ -1,3 +1,5 @@
+//! The verdicts of a store, by its delays and those of its peers.
+
 use super::*;
 
 const LIMITS: Limits = Limits { stuck: Duration::from_secs(3), slow: Duration::from_millis(100) };
@@ -79,7 +81,7 @@ fn a_store_withdraws_only_if_a_majority_is_in_better_shape() {
         assert_eq!(condition.is_resigned, condition.is_withdrawn);
         condition.is_withdrawn
     };
-    let (ok, bad) = (Some(well()), delayed(Stage::Apply, 2000));
+    let (ok, bad) = (Some(well()), delayed(Stage::Log, 2000));
     assert!(!withdraws(&[bad, bad]), "a store withdrew although all are stuck");
     assert!(!withdraws(&[]) && !withdraws(&[ok]) && !withdraws(&[ok, bad]));
     assert!(!withdraws(&[ok, ok, bad, bad]) && withdraws(&[ok, ok, ok, bad]));

@@ -135,9 +135,12 @@ fn with_two_cursors() -> TestNode {
 
 /// Runs for `seconds`, in which store 2 is short of disk space. Returns whether each cursor has expired.
 fn expired_after_low_disk(node: &TestNode, seconds: u64) -> Vec<bool> {
+    let ranges: Vec<_> = node.plan.ranges.iter().map(|range| (range.clone(), 1)).collect();
     for _ in 0..seconds {
         for store in 1..=3 {
-            let usual = node.heartbeat_request(store, &[]);
+            let mut usual = node.heartbeat_request(store, if store == 1 { &ranges } else { &[] });
+            let unlocked_ts = node.driver.with_state(|state| state.safe_point).unwrap();
+            usual.ranges.iter_mut().for_each(|report| report.unlocked_ts = unlocked_ts);
             let request = HeartbeatRequest { full: true, disk_low: store == 2, ..usual };
             node.wait(node.driver.heartbeat(request)).unwrap();
         }

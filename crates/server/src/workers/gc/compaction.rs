@@ -197,7 +197,10 @@ impl Compaction {
     /// Deleted values also passed through the Raft logs and the write-ahead log. Both are bounded, but an idle
     /// store never reaches their bounds.
     fn shrink_logs(&self) -> Result<bool, EngineError> {
-        self.engine.flush()?;
+        // A flush adds a file to level 0, which a family that lacks space cannot compact.
+        if self.engine.write_pressure() <= 0.0 {
+            self.engine.flush()?;
+        }
         if self.engine.is_worth_compacting(Cf::Raft, &KeyRange::all())? {
             self.engine.compact(Cf::Raft, &KeyRange::all())?;
         }
