@@ -30,6 +30,8 @@ async fn start(ranges: &[RangeDescriptor]) -> (Cluster, [Arc<HookedEngine>; 3]) 
             .unwrap();
         stores().into_iter().for_each(|peer| node.multi.add_peer(peer));
     }
+    // Followers fortify a leader only once they support its store.
+    pass(Duration::from_secs(1)).await;
     for range in ranges {
         cluster.put(range.id, "k", "before").await;
     }
@@ -107,8 +109,11 @@ async fn a_withdrawn_store_still_leads_a_range_that_has_no_other_voter() {
     let (cluster, disks) = start(&[descriptor_on(&[FIRST])]).await;
     stall(&cluster, &disks[..1]).await;
     wait_until("the withdrawal", || cluster.nodes[&FIRST].multi.is_withdrawn()).await;
-    let read = cluster.replica(FIRST, RANGE).unwrap().read().await;
-    assert!(read.is_ok(), "the only voter stopped serving");
+    let voter = cluster.replica(FIRST, RANGE).unwrap();
+    assert!(
+        voter.token().await.is_ok() && voter.read().await.is_ok(),
+        "the only voter stopped serving"
+    );
 }
 
 #[tokio::test(start_paused = true)]

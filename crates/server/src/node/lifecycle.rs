@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cribwork_engine::Engine;
+use cribwork_engine::{Engine, EngineError};
 use cribwork_kv::KvService;
 use cribwork_multiraft::MultiRaft;
 use cribwork_pd::{InitHook, PlacementDriver};
@@ -90,11 +90,11 @@ impl Node {
         extra: ExtraConfig,
     ) -> Result<RunningNode, ServerError> {
         let (unsupervised, failed) = (options.runtime.clone(), CancellationToken::new());
-        let runtime =
-            Supervisor::wrap(unsupervised.clone(), failed.clone(), options.on_fatal.clone());
+        let runtime = Supervisor::wrap(unsupervised.clone(), failed.clone());
+        let on_fatal = options.on_fatal.clone();
         let node =
             Self::open(NodeOptions { runtime, ..options }, extra, (unsupervised, failed)).await?;
-        node.stop_on_panic();
+        node.stop_on_panic(on_fatal);
         if let Err(error) = node.enter_cluster().await {
             node.stop_serving().await;
             return Err(error);
@@ -288,8 +288,8 @@ pub struct RunningNode {
 }
 
 impl RunningNode {
-    /// Stops the node as [`Self::halt`] does, once one of its tasks has panicked.
-    fn stop_on_panic(&self) {
+    /// Stops the node as [`Self::halt`] does, once one of its tasks has panicked, and calls `on_fatal`.
+    fn stop_on_panic(&self, on_fatal: Option<FatalHook>) {
         let (state, stop, failed) =
             (Arc::downgrade(&self.state), self.state.stop.clone(), self.failed());
         self.unsupervised.spawn(Box::pin(async move {
@@ -298,6 +298,11 @@ impl RunningNode {
             };
             state.stopping.store(true, Ordering::Release);
             stop.cancel();
+            if let Some(on_fatal) = on_fatal {
+                on_fatal(EngineError::Stopped {
+                    first: "a task of the node has panicked".to_owned(),
+                });
+            }
             if let Some(running) = state.running.get() {
                 running.disconnect();
                 running.multi.halt().await;

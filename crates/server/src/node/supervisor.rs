@@ -6,17 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_engine::EngineError;
 use cribwork_types::{BoxFuture, Runtime, mutant, on_panic};
 use tokio_util::sync::CancellationToken;
 
-use crate::state::FatalHook;
-
-/// Reports the first panic.
+/// Reports the first panic. It runs while a thread unwinds, and also if the program that embeds the node panics and
+/// drops its runtime. So it calls no hook, and leaves all else to the task that waits for `failed`.
 struct Alarm {
     failed: CancellationToken,
-    /// The hook of the program that embeds the node, if it has set one.
-    on_fatal: Option<FatalHook>,
 }
 
 impl Alarm {
@@ -27,9 +23,6 @@ impl Alarm {
         let hint = "start the node again, and report the error above as a bug";
         tracing::error!(task, hint, "stopping: a task of the node has failed");
         self.failed.cancel();
-        if let Some(on_fatal) = &self.on_fatal {
-            on_fatal(EngineError::Stopped { first: "a task of the node has panicked".to_owned() });
-        }
     }
 }
 
@@ -39,13 +32,9 @@ pub(super) struct Supervisor {
 }
 
 impl Supervisor {
-    /// Wraps `runtime`. A panic cancels `failed`, and calls `on_fatal`.
-    pub(super) fn wrap(
-        runtime: Arc<dyn Runtime>,
-        failed: CancellationToken,
-        on_fatal: Option<FatalHook>,
-    ) -> Arc<dyn Runtime> {
-        Arc::new(Self { runtime, alarm: Arc::new(Alarm { failed, on_fatal }) })
+    /// Wraps `runtime`. A panic cancels `failed`.
+    pub(super) fn wrap(runtime: Arc<dyn Runtime>, failed: CancellationToken) -> Arc<dyn Runtime> {
+        Arc::new(Self { runtime, alarm: Arc::new(Alarm { failed }) })
     }
 }
 

@@ -36,17 +36,32 @@ fn configs(dir: PathBuf, count: usize) -> Vec<Config> {
 impl Cluster {
     /// Fresh nodes that know each other.
     fn fresh(count: usize) -> Self {
+        Self::fresh_with(count, |_| {})
+    }
+
+    fn fresh_with(count: usize, adjust: fn(&mut Config)) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let configs = configs(dir.path().to_owned(), count);
+        let mut configs = configs(dir.path().to_owned(), count);
+        configs.iter_mut().for_each(adjust);
         let nodes = configs.iter().map(TestNode::start).collect();
         Self { _dir: dir, configs, nodes }
     }
 
     fn ready(count: usize, ranges: u32) -> Self {
-        let cluster = Self::fresh(count);
-        cluster.nodes[0].init(ranges).unwrap();
-        cluster.nodes.iter().for_each(TestNode::wait_ready);
-        cluster
+        Self::fresh(count).initialised(ranges)
+    }
+
+    /// A slow disk, which other tests can cause, moves no leader.
+    fn initialised(self, ranges: u32) -> Self {
+        self.nodes[0].init(ranges).unwrap();
+        self.nodes.iter().for_each(TestNode::wait_ready);
+        let is_set = |node: &TestNode| {
+            node.wait(node.node().place().unwrap().config("slow_sync", Some("0s"))).is_ok()
+        };
+        wait_until_blocking("the placement leader has the setting", || {
+            self.nodes.iter().any(is_set)
+        });
+        self
     }
 
     fn store(&self, at: usize) -> StoreId {

@@ -75,7 +75,10 @@ fn a_replica_that_takes_no_entries_is_not_healthy_although_its_store_is_up() {
 
 #[test]
 fn checks_and_scrapes_wake_no_quiesced_replica() {
-    let cluster = Cluster::ready(3, 30);
+    // A store campaigns one lease after it starts, for the ranges of peers that have not started yet. The leaders are
+    // then balanced, and a range whose leader has moved stays active for minutes.
+    let cluster =
+        Cluster::fresh_with(3, |it| it.raft.lease = Duration::from_secs(4)).initialised(30);
     let live = || -> usize {
         let replicas = cluster.nodes.iter().map(|node| node.node().multi().unwrap().replicas());
         let is_live = |it: &&std::sync::Arc<cribwork_multiraft::Replica>| {
