@@ -29,6 +29,8 @@ async fn start(ranges: &[RangeDescriptor]) -> (Cluster, [Arc<HookedEngine>; 3]) 
             .await
             .unwrap();
         stores().into_iter().for_each(|peer| node.multi.add_peer(peer));
+        // A store that counts as slow first would transfer its leaderships before it is stuck.
+        node.multi.set_slow_limit(Duration::from_secs(3600));
     }
     // Followers fortify a leader only once they support its store.
     pass(Duration::from_secs(1)).await;
@@ -73,6 +75,27 @@ async fn a_stuck_leader_is_replaced_and_leads_nothing_until_it_has_recovered() {
     assert!(refused.to_string().contains("slow"), "{refused}");
     pass(multi.resigned_for() + Duration::from_secs(1)).await;
     leader.transfer_leader(FIRST).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_leader_transfers_its_leadership() {
+    let (cluster, disks) = start(&[descriptor()]).await;
+    let multi = &cluster.nodes[&FIRST].multi;
+    multi.set_slow_limit(Duration::from_millis(10));
+    let slow = cluster.replica(FIRST, RANGE).unwrap();
+    for _ in 0..10 {
+        disks[0].set_write_pressure(1.0);
+        pass(Duration::from_millis(100)).await;
+        let catch_up = async {
+            pass(Duration::from_millis(500)).await;
+            disks[0].set_write_pressure(0.0);
+        };
+        let _ = tokio::join!(put(&slow, "k", "v"), catch_up);
+        assert!(!multi.is_withdrawn());
+    }
+    assert!(eventually(|| !slow.leads()).await && !multi.resigned_for().is_zero());
+    cluster.put(RANGE, "k", "after").await;
+    assert_eq!(cluster.counted("cribwork_raft_campaigns_total"), 0);
 }
 
 /// The key-value service holds the latches of an undetermined write until the term ends.

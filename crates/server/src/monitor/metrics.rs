@@ -22,10 +22,10 @@ impl Collector for HealthMetrics {
         let Some(node) = self.0.upgrade() else { return Ok(()) };
         let report = report(&node);
         encode_node(&mut encoder, &report)?;
-        encode_stalls(&mut encoder, &report.stalls)?;
         encode_namespaces(&mut encoder, &report.namespaces)?;
         if let Some(store) = &report.node {
             encode_store(&mut encoder, store)?;
+            encode_stalls(&mut encoder, store.store, &report.stalls)?;
         }
         // A former placement leader must not keep publishing its last figures.
         let cluster = node.monitor.cluster.lock().clone().filter(|_| report.placement.is_some());
@@ -87,9 +87,15 @@ fn encode_node(encoder: &mut DescriptorEncoder<'_>, it: &NodeReport) -> fmt::Res
 }
 
 /// Peers export a stall too, because the stalled node may answer no scrape.
-fn encode_stalls(encoder: &mut DescriptorEncoder<'_>, all: &[Stall]) -> fmt::Result {
+fn encode_stalls(encoder: &mut DescriptorEncoder<'_>, own: u64, all: &[Stall]) -> fmt::Result {
     let (name, help) = ("cribwork_stall_seconds", "Delay of a store's slow or stuck stage");
     let mut gauge = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+    // A quiet alert can then be told from one that has no data.
+    if all.iter().all(|it| it.store != own) {
+        let store = own.to_string();
+        let labels = [("store", store.as_str()), ("stage", "none"), ("state", "well")];
+        gauge.encode_family(&labels)?.encode_gauge(&0.0)?;
+    }
     all.iter().try_for_each(|it| {
         let (store, state) = (it.store.to_string(), if it.stuck { "stuck" } else { "slow" });
         let labels = [("store", store.as_str()), ("stage", it.stage.as_str()), ("state", state)];
