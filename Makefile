@@ -24,7 +24,7 @@ RELEASE :=
 
 # Goals whose binaries stay on this machine share the RocksDB that is quickest to get (decision 0054). Measurements need
 # an optimised one.
-MEASURING_GOALS := ab ab-baseline
+MEASURING_GOALS := ab ab-baseline overload
 DEVELOPMENT_GOALS := $(MEASURING_GOALS) checkers demo fix fuzz mutants sim test test-benches test-build test-sim verify
 ifeq ($(ROCKSDB)$(RELEASE)$(filter-out $(DEVELOPMENT_GOALS),$(or $(MAKECMDGOALS),help)),)
 WITHOUT_CONDA := $(if $(filter $(MEASURING_GOALS),$(MAKECMDGOALS)),bundled,unity)
@@ -59,7 +59,7 @@ FOR_RELEASE := env -u ROCKSDB_LIB_DIR -u ROCKSDB_STATIC \
 ARGS ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build quick demo dist dist-release test test-build test-sim test-benches test-peers clients upgrade chaos verify audit lint fix bench ab ab-baseline ab-build peers sim mutants checkers nightly fuzz figures
+.PHONY: help setup build quick demo dist dist-release test test-build test-sim test-benches test-peers clients upgrade chaos verify audit lint fix bench ab ab-baseline ab-build overload peers sim mutants checkers nightly fuzz figures
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -192,6 +192,10 @@ ab-baseline: ab-build ## save this tree's build as the baseline of `make ab`
 
 ab: ab-build ## compare this tree's speed and work with the baseline (CASE="get put,ranges=1000"; benches/README.md)
 	$(AB) compare $(AB_BASELINE) $(CASE)
+
+overload: $(if $(BIN),setup,build) ## flood three nodes with callers, and report their goodput (ARGS="large-puts logins" BIN=path; benches/README.md)
+	cargo build --profile bench -p cribwork-benches --bin overload
+	$(CARGO_TARGET_DIR)/release/overload --binary "$(or $(BIN),$(CARGO_TARGET_DIR)/release/cribwork)" $(ARGS)
 
 # `run` and `bank` are scripts that take their cases from CASES. BIN=path measures that binary, and compiles no Rust.
 peers: export CRIBWORK := $(or $(abspath $(BIN)),$(CRIBWORK),$(CARGO_TARGET_DIR)/release/cribwork)
