@@ -7,8 +7,10 @@ use cribwork_proto::errorpb;
 use cribwork_types::limits::{ONE_SHOT_BYTES_MAX, ONE_SHOT_KEYS_MAX, ONE_SHOT_OPERATIONS_MAX};
 use cribwork_types::{Runtime, Timestamp};
 use futures::FutureExt;
+use futures::future::join_all;
 
 use super::txn::{abandon, get, put, setup, unlocked};
+use crate::routing::key_queues::RUNNING_MAX;
 use crate::testing::{Cluster, Fault, bytes};
 use crate::{Applied, Client, ClientError, Database, OneShot};
 
@@ -254,6 +256,41 @@ async fn a_waiting_transaction_holds_up_no_reader_and_times_out_cleanly() {
         client.wait_for_cleanup().await;
         assert_eq!(cluster.data.lock().locks.keys().collect::<Vec<_>>(), [held]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_that_are_never_free_together_are_taken_one_at_a_time() {
+    let (cluster, client) = setup().await;
+    abandon(&cluster, &client, &["a"]).await;
+    let other = abandon(&cluster, &client, &["b"]).await;
+    let take_turns = async {
+        cluster.until_sent("CheckTxnStatus").await;
+        cluster.data.lock().locks.remove(&bytes("a"));
+        let is_locked = |key| cluster.data.lock().locks.contains_key(&bytes(key));
+        assert!(cluster.until(|| is_locked("a")).await, "it waits for both keys at once");
+        assert_eq!(cluster.data.lock().locks[&bytes("b")].0.lock_version, other.get());
+        cluster.data.lock().locks.remove(&bytes("b"));
+    };
+    let one_shot = add_to(["a", "b"]);
+    tokio::join!(applied(&client, &one_shot), take_turns);
+    assert_added_once(&cluster, &client, ["a", "b"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_that_wait_for_their_turn_send_nothing() {
+    let (cluster, client) = setup().await;
+    abandon(&cluster, &client, &["a"]).await;
+    let calls: Vec<_> = (0..4 * RUNNING_MAX)
+        .map(|at| OneShot::new().add("a", 1).receipt(format!("r{at}")))
+        .collect();
+    let release = async {
+        cluster.until_sent("CheckTxnStatus").await;
+        assert!(cluster.sent("Prewrite") < 2 * calls.len(), "every call has sent its two parts");
+        cluster.data.lock().locks.remove(&bytes("a"));
+    };
+    let all = join_all(calls.iter().map(|call| applied(&client, call)));
+    let (done, ()) = tokio::join!(all, release);
+    assert_eq!(done.iter().filter_map(|it| it.integer("a")).max(), Some(calls.len() as i64));
 }
 
 #[tokio::test(start_paused = true)]

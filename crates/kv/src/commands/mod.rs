@@ -16,7 +16,7 @@ mod commit;
 pub(crate) mod decided_locks;
 mod destroy;
 mod foreign_locks;
-mod one_shot;
+pub(crate) mod one_shot;
 mod pessimistic;
 mod raw_read;
 mod raw_relay;

@@ -3,10 +3,14 @@
 //! A request takes all its keys or none, so it holds no lock in this range while it waits. A 1PC holds none elsewhere
 //! either, and may wait for anybody. An async commit may do so only if it takes its ranges in key order. Otherwise it
 //! waits briefly, and only for older transactions.
+//!
+//! A request stays in a key's queue while that moves. So the client learns of a lock only if its holder keeps it for
+//! long, or if the request finds one key after another locked.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use cribwork_mvcc::one_shot::{OneShot, Outcome, Protocol};
 use cribwork_mvcc::{Conflict, ConflictReason, KeyError, LockInfo, MvccError};
 use cribwork_proto::kvrpcpb::PrewriteResponse;
@@ -21,7 +25,7 @@ use crate::request::one_shot::{OneShotRequest, failed, passed};
 use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
 use crate::scheduler::command::Command;
-use crate::scheduler::lock_wait::LockWait;
+use crate::scheduler::lock_wait::{LockWait, queue_too_long};
 use crate::scheduler::one_shot::{Answer, Part};
 use crate::scheduler::snapshot::RangeSnapshot;
 
@@ -29,18 +33,26 @@ use crate::scheduler::snapshot::RangeSnapshot;
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// Maximum wait of a request that is not in key order. It ends a cycle with requests that are.
 const UNORDERED_WAIT_MAX: Duration = Duration::from_millis(20);
-/// A woken 1PC lets the next waiter retry at once, so that all waiters can form one group. After waiting this long, it
-/// keeps its turn until it has checked its keys, so that younger transactions cannot starve it.
-const KEEPS_TURN_AFTER: Duration = Duration::from_millis(50);
+/// An async commit is refused at once if this many requests are ahead of it. Each handover updates all that wait.
+pub(crate) const AHEAD_MAX: usize = 128;
 
-/// How a request may wait.
+/// How a request may wait. Instants are on the runtime's clock.
 struct Patience {
-    /// When it arrived, and when its waits end, by the runtime's clock.
+    /// When it arrived.
     since: Duration,
+    /// The end of its wait for one holder, and of its moves from one key's queue to another's.
     until: Duration,
+    /// The end of its wait in a queue that moves.
+    stays_until: Option<Duration>,
     only_for_older: bool,
     /// False if the transaction has no lock in any range, and so cannot be part of a deadlock.
     holds_locks: bool,
+}
+
+/// How long the client waits for the response, if it says so.
+fn time_limit(request: &OneShotRequest) -> Option<Duration> {
+    let limit_ms = request.0.context.as_ref()?.max_execution_duration_ms;
+    (limit_ms > 0).then_some(Duration::from_millis(limit_ms))
 }
 
 impl Patience {
@@ -48,12 +60,19 @@ impl Patience {
         let part = request.0.one_shot.as_ref();
         let wanted = Duration::from_millis(part.map_or(0, |part| part.wait_ms.into()));
         let only_for_older = !request.0.try_one_pc && !part.is_some_and(|part| part.in_key_order);
-        let limit = if only_for_older { UNORDERED_WAIT_MAX } else { WAIT_MAX };
+        let most = if only_for_older { UNORDERED_WAIT_MAX } else { WAIT_MAX };
+        // A tenth of the client's time is left for the response.
+        let limit = time_limit(request).map_or(most, |it| (it - it / 10).min(most));
         // The primary is the lowest key, so in key order its part comes first.
         let mut steps = part.into_iter().flat_map(|part| &part.steps);
         let is_first = request.0.try_one_pc || steps.any(|step| step.key == request.0.primary_lock);
-        let holds_locks = only_for_older || !is_first;
-        Self { since, until: since + wanted.min(limit), only_for_older, holds_locks }
+        Self {
+            since,
+            until: since + wanted.min(limit),
+            stays_until: (!only_for_older).then_some(since + limit),
+            only_for_older,
+            holds_locks: only_for_older || !is_first,
+        }
     }
 
     /// True if `txn` may wait for `lock`. An expired lock goes to the client, which can resolve it.
@@ -109,6 +128,7 @@ async fn decide(
     patience: Patience,
 ) -> Result<PrewriteResponse, Failure> {
     let (txn, mut wake_up) = (&part.txn, None);
+    let mut queued_for: Option<Bytes> = None;
     loop {
         let Answer { outcome, waiter } = scheduler.one_shot(part, wake_up.take()).await?;
         let locks = match outcome {
@@ -136,15 +156,21 @@ async fn decide(
         let now_ms = scheduler.clock.now_ms();
         let may_wait = locks.iter().all(|lock| patience.allows(txn, lock, now_ms));
         let Some(first) = locks.first().filter(|_| may_wait) else { return Ok(locked(locks)) };
-        let Patience { since, until, holds_locks, .. } = patience;
-        let wait =
-            LockWait { start_ts: txn.start_ts, key: first.key.clone(), holds_locks, since, until };
-        let Some(woken) = scheduler.wait_for_lock(waiter, wait).await? else {
-            return Ok(locked(locks));
-        };
-        let keeps_turn = txn.protocol != Protocol::OnePhase
-            || scheduler.runtime.now() >= since + KEEPS_TURN_AFTER;
-        wake_up = keeps_turn.then_some(woken);
+        let Patience { since, until, stays_until, holds_locks, .. } = patience;
+        let locks_in_order = txn.protocol != Protocol::OnePhase && !patience.only_for_older;
+        if locks_in_order && waiter.as_ref().is_some_and(|it| it.is_behind(AHEAD_MAX)) {
+            return Err(queue_too_long());
+        }
+        // If it was woken and finds the same key locked, that queue moves.
+        let key = first.key.clone();
+        let has_moved = queued_for.replace(key.clone()).is_some_and(|last| last == key);
+        let extended = stays_until.filter(|_| has_moved);
+        let until = extended.unwrap_or(until);
+        let wait = LockWait { start_ts: txn.start_ts, key, holds_locks, since, until, stays_until };
+        wake_up = scheduler.wait_for_lock(waiter, wait).await?;
+        if wake_up.is_none() {
+            return if extended.is_some() { Err(queue_too_long()) } else { Ok(locked(locks)) };
+        }
     }
 }
 
@@ -159,6 +185,7 @@ impl Command for OneShotRequest {
         origin: &Origin,
     ) -> Result<PrewriteResponse, Failure> {
         let (patience, bytes) = (Patience::of(&self, scheduler.runtime.now()), self.weight());
+        let deadline = time_limit(&self).map(|limit| patience.since.saturating_add(limit));
         let mut txn = self.take_transaction()?;
         let unknown =
             || scheduler.busy("the store has not learned the cluster's feature level yet");
@@ -170,7 +197,8 @@ impl Command for OneShotRequest {
         }
         let context = self.0.context.take();
         scheduler.sync_max_ts(context.as_ref()).await?;
-        let part = Arc::new(Part { txn, context, origin: origin.clone(), lock_rule, bytes });
+        let part =
+            Arc::new(Part { txn, context, origin: origin.clone(), lock_rule, bytes, deadline });
         decide(scheduler, &part, patience).await
     }
 }

@@ -274,7 +274,7 @@ async fn acquire(
             (Attempt::Locked(lock, Some(waiter)), _) if scheduler.runtime.now() < until => {
                 let since = *waits_since.get_or_insert(scheduler.runtime.now());
                 let (start_ts, key) = (params.start_ts, lock.key.clone());
-                let wait = LockWait { start_ts, key, holds_locks, since, until };
+                let wait = LockWait { start_ts, key, holds_locks, since, until, stays_until: None };
                 wake_up = scheduler.wait_for_lock(waiter, wait).await?;
             }
             (Attempt::Locked(lock, _), _) => {

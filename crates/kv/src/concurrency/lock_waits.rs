@@ -11,6 +11,7 @@
 //! order of their transactions' start timestamps. Each passes the [`WakeUp`] on once it has checked the key. It holds
 //! the latch at that moment, so the next request sees its effect. If that one finds the key locked again, all ready
 //! requests go back to waiting, without a retry. So a release costs two retries, however long the queue is.
+//! Requests that take no lock share one wake-up, so that they can retry as one group.
 //!
 //! Latches are granted in FIFO order, so a new request may reach the key before the ready ones and find it free. If a
 //! ready request is older, the new one yields and becomes ready itself. If it may not wait, its response reports the
@@ -54,6 +55,8 @@ struct QueuedRequest {
     holder: watch::Sender<Option<Timestamp>>,
     /// When it began to wait, by the runtime clock.
     since: Option<Duration>,
+    /// True if it leaves its key free.
+    shares_turn: bool,
 }
 
 /// A request that waits for another transaction's lock.
@@ -113,10 +116,15 @@ pub(crate) struct Waiter {
     holder: watch::Receiver<Option<Timestamp>>,
 }
 
-/// The right to retry a key whose lock was released. Dropping it wakes the next oldest request. It is empty if all
-/// waiters of a range were woken at once.
-#[derive(Default)]
-pub(crate) struct WakeUp(Option<WaiterId>);
+/// The right to retry a key whose lock was released. Dropping its last clone wakes the next oldest request. It is
+/// empty if all waiters of a range were woken at once.
+#[derive(Clone, Default)]
+pub(crate) struct WakeUp {
+    _turn: Option<Arc<Turn>>,
+}
+
+/// What the clones of a [`WakeUp`] share.
+struct Turn(WaiterId);
 
 /// Held by a write that removes locks. Dropping it wakes the first waiter of each key.
 pub(crate) struct Release {
@@ -151,6 +159,14 @@ impl KeyQueue {
             request.holder.send_replace(None);
         }
         self.ready.append(&mut self.waiting);
+    }
+
+    /// Removes the ready requests that share a turn.
+    fn take_sharing(&mut self) -> Queue {
+        let (sharing, others): (Queue, Queue) =
+            std::mem::take(&mut self.ready).into_iter().partition(|(_, it)| it.shares_turn);
+        self.ready = others;
+        sharing
     }
 
     fn is_empty(&self) -> bool {
@@ -269,7 +285,8 @@ impl LockWaits {
         let (sender, wake_up) = oneshot::channel();
         let id = WaiterId { waits: self.clone(), range, key, position };
         let (holder, watched) = watch::channel(None);
-        let request = QueuedRequest { lock, wake_up: sender, holder, since: None };
+        let request =
+            QueuedRequest { lock, wake_up: sender, holder, since: None, shares_turn: false };
         (Waiter { id, wake_up, holder: watched }, request)
     }
 
@@ -316,15 +333,20 @@ impl LockWaits {
             return remove_if_empty(&mut queues, range, &key);
         };
         queue.wake_up = Some((position, next.lock));
+        let sharing = if next.shares_turn { queue.take_sharing() } else { Queue::new() };
         drop(queues);
-        let wake_up = WakeUp(Some(WaiterId { waits: self.clone(), range, key, position }));
+        let turn = Turn(WaiterId { waits: self.clone(), range, key, position });
+        let wake_up = WakeUp { _turn: Some(Arc::new(turn)) };
         if mutant!("wake-up-sent-before-count") {
             drop(next.wake_up.send(wake_up));
             self.count.fetch_add(1, Ordering::SeqCst);
             return;
         }
         self.count.fetch_add(1, Ordering::SeqCst);
-        // If the waiter is gone, the wake-up is dropped here, which wakes the next one.
+        for request in sharing.into_values() {
+            drop(request.wake_up.send(wake_up.clone()));
+        }
+        // If the waiters are gone, the wake-up is dropped here, which wakes the next one.
         drop(next.wake_up.send(wake_up));
     }
 
@@ -366,11 +388,29 @@ impl Waiter {
 
     /// Records when the request began to wait.
     pub(crate) fn note_start(&self, since: Duration) {
+        self.update(|request| request.since = Some(since));
+    }
+
+    /// Records that the request takes no lock, so that it is woken together with the others that take none.
+    pub(crate) fn share_turn(&self) {
+        self.update(|request| request.shares_turn = true);
+    }
+
+    /// True if at least `count` requests are ahead of this one.
+    pub(crate) fn is_behind(&self, count: usize) -> bool {
+        let WaiterId { waits, range, key, position } = &self.id;
+        let queues = waits.queues.lock();
+        let Some(queue) = queues.get(range).and_then(|keys| keys.get(key)) else { return false };
+        let ahead = queue.waiting.range(..*position).chain(queue.ready.range(..*position));
+        ahead.take(count).count() == count
+    }
+
+    fn update(&self, change: impl FnOnce(&mut QueuedRequest)) {
         let WaiterId { waits, range, key, position } = &self.id;
         let mut queues = waits.queues.lock();
         let Some(queue) = queues.get_mut(range).and_then(|keys| keys.get_mut(key)) else { return };
         if let Some(request) = queue.waiting.get_mut(position).or(queue.ready.get_mut(position)) {
-            request.since = Some(since);
+            change(request);
         }
     }
 
@@ -394,12 +434,11 @@ impl Drop for Waiter {
     }
 }
 
-impl Drop for WakeUp {
+impl Drop for Turn {
     fn drop(&mut self) {
-        if let Some(WaiterId { waits, range, key, position }) = self.0.take() {
-            waits.count.fetch_sub(1, Ordering::SeqCst);
-            waits.wake_next(range, key, Some(position));
-        }
+        let WaiterId { waits, range, key, position } = &self.0;
+        waits.count.fetch_sub(1, Ordering::SeqCst);
+        waits.wake_next(*range, key.clone(), Some(*position));
     }
 }
 

@@ -11,13 +11,13 @@ use bytes::Bytes;
 use cribwork_placement::Wait;
 use cribwork_proto::deadlock::WaitForEntry;
 use cribwork_proto::kvrpcpb::{self, Deadlock};
-use cribwork_types::{RuntimeExt, Timestamp};
+use cribwork_types::Timestamp;
 use tokio::sync::watch;
 
 use crate::concurrency::contention::ConflictKind;
 use crate::concurrency::key_hash::key_hash;
 use crate::concurrency::lock_waits::{Waiter, WakeUp};
-use crate::request::failure::Failure;
+use crate::request::failure::{self, Failure};
 use crate::scheduler::Scheduler;
 use crate::trace::Stage;
 
@@ -26,6 +26,14 @@ pub(crate) const REPORT_AFTER: Duration = Duration::from_millis(20);
 /// For this long after a deadlock, a store reports waits at once. If deadlocks are frequent, each delay would stall
 /// all transactions that queue behind the cycle.
 const ALERT_FOR: Duration = Duration::from_secs(2);
+/// The backoff of a request that a key's queue has no time or room for.
+const QUEUE_BACKOFF_MS: u64 = 100;
+
+/// The refusal of a request that a key's queue has no time or room for. Queues are ordered by start timestamp, so a
+/// repeat returns to its place.
+pub(crate) fn queue_too_long() -> Failure {
+    failure::busy("older transactions wait for the key", QUEUE_BACKOFF_MS)
+}
 
 /// A request's wait for the lock on one key. Instants are on the runtime's clock.
 pub(crate) struct LockWait {
@@ -37,11 +45,13 @@ pub(crate) struct LockWait {
     /// When the request began to wait.
     pub(crate) since: Duration,
     pub(crate) until: Duration,
+    /// If the key has changed hands by `until`, the request stays in the queue until then, and is refused as busy.
+    pub(crate) stays_until: Option<Duration>,
 }
 
 impl Scheduler {
     /// Waits for the request's turn to retry. Returns `None` if it may not wait any longer, or has no `waiter`. Fails if
-    /// the deadlock detector picks this wait.
+    /// the deadlock detector picks this wait, or at [`LockWait::stays_until`].
     pub(crate) async fn wait_for_lock(
         &self,
         waiter: impl Into<Option<Waiter>>,
@@ -51,23 +61,30 @@ impl Scheduler {
         let Some(waiter) = waiter.into().filter(|_| !limit.is_zero()) else { return Ok(None) };
         let (range, holder) = (waiter.range(), waiter.holder());
         waiter.note_start(wait.since);
-        if holder.borrow().is_some() {
+        let (first, current) = (*holder.borrow(), holder.clone());
+        if first.is_some() {
             self.metrics.conflict(range, ConflictKind::Wait);
         }
-        let wake_up_or_deadlock = async {
+        let expiry = async {
+            self.runtime.sleep(limit).await;
+            let has_moved = *current.borrow() != first;
+            let Some(end) = wait.stays_until.filter(|_| has_moved) else { return Ok(None) };
+            self.runtime.sleep(end.saturating_sub(self.runtime.now())).await;
+            Err(queue_too_long())
+        };
+        let waited = async {
             tokio::select! {
                 biased;
                 wake_up = waiter.wake_up() => Ok(Some(wake_up)),
-                deadlock = self.detect(holder, &wait) => Err(deadlock),
+                deadlock = self.detect(holder, &wait) => {
+                    self.metrics.conflict(range, ConflictKind::Deadlock);
+                    self.lock_waits.stay_alert(self.runtime.now() + ALERT_FOR);
+                    Err(deadlock)
+                }
+                expired = expiry => expired,
             }
         };
-        let waited =
-            Stage::LockWait.wait(pin!(self.runtime.timeout(limit, wake_up_or_deadlock))).await;
-        if let Ok(Err(_)) = &waited {
-            self.metrics.conflict(range, ConflictKind::Deadlock);
-            self.lock_waits.stay_alert(self.runtime.now() + ALERT_FOR);
-        }
-        waited.unwrap_or(Ok(None))
+        Stage::LockWait.wait(pin!(waited)).await
     }
 
     /// Keeps the detector informed of the transaction that blocks `wait`. Completes only with a deadlock.
@@ -96,7 +113,7 @@ impl Scheduler {
             self.runtime.sleep(REPORT_AFTER).await;
         }
         self.metrics.reported_lock_waits.inc();
-        let limit = wait.until.saturating_sub(self.runtime.now());
+        let limit = wait.stays_until.unwrap_or(wait.until).saturating_sub(self.runtime.now());
         let edge = Wait { waiter: wait.start_ts, holder, key: wait.key.clone() };
         match self.ranges.begin_wait(edge.clone(), limit).await {
             Ok(cycle) if !cycle.is_empty() => deadlock(edge, cycle),

@@ -15,6 +15,7 @@ use cribwork_types::limits::{
 use cribwork_types::{Cf, Timestamp, key};
 use futures::future::{join, join_all};
 
+use crate::commands::one_shot::AHEAD_MAX;
 use crate::concurrency::latches::slot;
 use crate::request::failure::Failure;
 use crate::request::one_shot::OneShotRequest;
@@ -219,6 +220,73 @@ async fn it_waits_for_a_lock_and_then_sees_its_commit() {
     let mut left: Vec<i64> = join(waiters, release).await.0.iter().map(integer).collect();
     left.sort_unstable();
     assert_eq!(left, (0..10).collect::<Vec<_>>());
+}
+
+fn is_busy(response: &PrewriteResponse) -> bool {
+    response.region_error.as_ref().is_some_and(|error| error.server_is_busy.is_some())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_part_stays_in_a_queue_that_moves_and_returns_to_its_place() {
+    let node = Node::single().await;
+    let (mut starts, waits) = ([0; 5], &node.service.scheduler.metrics.lock_waits);
+    for start in &mut starts {
+        *start = now(&node).await;
+    }
+    let request = |at: usize, wait_ms| {
+        let mut request = part(&node, starts[at], add("a", 1), true);
+        request.one_shot.as_mut().unwrap().wait_ms = wait_ms;
+        send(&node, request)
+    };
+    let release = async |at: usize, held: &PrewriteResponse, count: u64| {
+        wait_for("the waiters", async || (waits.get() >= count).then_some(())).await;
+        commit(&node, "a", starts[at], held.min_commit_ts).await;
+    };
+    let held = request(0, 0).await;
+    let begun = node.service.scheduler.runtime.now();
+    let waiters = join_all([1, 2, 3].map(|at| request(at, 500)));
+    let (responses, ()) = join(waiters, release(0, &held, 3)).await;
+    assert_eq!(integer(&responses[0]), 2);
+    assert!(responses[1..].iter().all(is_busy), "{responses:?}");
+    assert!(node.service.scheduler.runtime.now() >= begun + Duration::from_secs(1));
+    let waiters = join(request(4, 500), request(2, 500));
+    let ((younger, repeat), ()) = join(waiters, release(1, &responses[0], waits.get() + 2)).await;
+    assert!(is_busy(&younger) && integer(&repeat) == 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_part_behind_too_many_others_is_refused() {
+    let node = Node::single().await;
+    let mut requests = Vec::new();
+    for _ in 0..AHEAD_MAX + 2 {
+        requests.push(part(&node, now(&node).await, add("a", 1), true));
+    }
+    let last = requests.pop().unwrap();
+    send(&node, requests.remove(0)).await;
+    let refused = async {
+        let blocked = || node.service.scheduler.lock_waits.blocked().len();
+        wait_for("the waiters", async || (blocked() == AHEAD_MAX).then_some(())).await;
+        send(&node, last).await
+    };
+    let (waited, refused) =
+        join(join_all(requests.into_iter().map(|it| send(&node, it))), refused).await;
+    assert!(is_busy(&refused) && !waited.iter().any(is_busy));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_is_not_evaluated_after_its_deadline() {
+    let node = Node::single().await;
+    apply(&node, vec![add("a", 1)]).await;
+    let scheduler = &node.service.scheduler;
+    let mut request = one_phase(&node, now(&node).await, vec![add("a", 1)]);
+    request.context.as_mut().unwrap().max_execution_duration_ms = 50;
+    let held = scheduler.latches.acquire(vec![slot(Cf::Lock, b"a")], || ()).await.unwrap();
+    let release = async {
+        scheduler.runtime.sleep(Duration::from_millis(60)).await;
+        drop(held);
+    };
+    assert!(is_busy(&join(send(&node, request), release).await.0));
+    assert_eq!(get(&node, "a", now(&node).await).await.value, "1");
 }
 
 #[tokio::test(start_paused = true)]

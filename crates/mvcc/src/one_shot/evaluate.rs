@@ -322,9 +322,7 @@ impl<'v> Evaluator<'v> {
             let key = &self.keys[place];
             let Some(record) = key.rollback_of(txn.start_ts) else { continue };
             rolled_back = index;
-            let Some(ts) = record.last_change().filter(|_| !record.overlapped_rollback) else {
-                continue;
-            };
+            let Some(ts) = record.failed_on() else { continue };
             let version = version_at(&mut self.versions, &key.encoded, ts)?;
             let unmet = step.check(self.view, &key.encoded, &version)?;
             let reason = unmet.or_else(|| step.change(&version.value).err());

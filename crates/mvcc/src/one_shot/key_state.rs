@@ -11,6 +11,9 @@ use super::step::{Value, Version};
 use crate::reader::versions::{Versions, load_lock, versioned};
 use crate::{Lock, LockKind, MvccError, ReadView, WriteKind, WriteRecord};
 
+/// A prewrite adds a note of the key's last change once the search for that has passed this many records without one.
+const NOTE_AFTER_RECORDS: usize = 4;
+
 /// A write record, and whether the group has to write it.
 struct Row {
     record: WriteRecord,
@@ -28,6 +31,8 @@ pub(super) struct KeyState {
     commits: BTreeMap<Timestamp, Timestamp>,
     /// The records that the group writes, and those that have a timestamp at which it may write.
     rows: BTreeMap<Timestamp, Row>,
+    /// A stored record with a new note of the last change, which a prewrite writes back.
+    noted: Option<(Timestamp, WriteRecord)>,
 }
 
 impl KeyState {
@@ -44,6 +49,7 @@ impl KeyState {
         let oldest = starts.first().copied().unwrap_or_default();
         let (mut commits, mut rows) = (BTreeMap::new(), BTreeMap::new());
         let (mut version, mut used_ts) = (None, Timestamp::ZERO);
+        let (mut unnoted, mut passed) = (None, 0);
         let mut more = versions.seek(&encoded, Timestamp::MAX)?;
         while more {
             let (ts, record) = versions.record()?;
@@ -58,6 +64,12 @@ impl KeyState {
                 rows.insert(ts, Row { record: record.to_record(), is_new: false });
             }
             version = version.or_else(|| Version::of(ts, &record));
+            // The prewrite raises `max_ts` to its start, so no later commit lies below an older record.
+            let is_settled = ts < oldest || mutant!("one-shot-note-above-start");
+            if version.is_none() && is_settled && record.last_change().is_none() {
+                unnoted = unnoted.or_else(|| Some((ts, record.to_record())));
+                passed += 1;
+            }
             // A transaction's own records are at or above its start.
             more = match (ts > oldest, &version) {
                 (true, _) => versions.older()?,
@@ -65,7 +77,10 @@ impl KeyState {
                 (false, Some(_)) => false,
             };
         }
-        Ok(Self { encoded, lock, version: version.unwrap_or_default(), used_ts, commits, rows })
+        let version: Version = version.unwrap_or_default();
+        let noted = unnoted.filter(|_| passed >= NOTE_AFTER_RECORDS);
+        let noted = noted.map(|(ts, record)| (ts, record.with_last_change(version.commit_ts)));
+        Ok(Self { encoded, lock, version, used_ts, commits, rows, noted })
     }
 
     /// The commit timestamp of `start_ts`, if an earlier command has committed it on this key.
@@ -117,6 +132,9 @@ impl KeyState {
     }
 
     /// Writes `lock` with `value`, or with `None` as a lock that changes nothing.
+    ///
+    /// The lock's own record cannot name the last change: another range may choose its commit timestamp, and a later
+    /// write may commit below that. So an older record gets the note.
     pub(super) fn prewrite(
         &mut self,
         batch: &mut WriteBatch,
@@ -130,6 +148,9 @@ impl KeyState {
         };
         batch.put(Cf::Lock, self.encoded.clone(), lock.encode());
         self.lock = Some(lock);
+        if let Some((ts, record)) = self.noted.take() {
+            self.rows.insert(ts, Row { record, is_new: true });
+        }
     }
 
     /// Rolls `start_ts` back, which has not prewritten the key. The record names the version that it has read, unless a

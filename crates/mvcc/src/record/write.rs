@@ -5,8 +5,9 @@
 //! timestamp was rolled back, and its record would need the same key. That happens only when commit timestamps do not
 //! come from the timestamp oracle.
 //!
-//! A one-shot transaction gives its lock and rollback records a value of 8 bytes: the commit timestamp of the version
-//! that it read. Older releases ignore it.
+//! A one-shot transaction gives lock and rollback records a value of 8 bytes: the commit timestamp of the key's last
+//! change. In a rollback record that also means that a step has failed on that version, unless a ninth byte follows.
+//! Releases that do not know a length ignore the value.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_types::{CodecError, Timestamp};
@@ -14,6 +15,7 @@ use cribwork_types::{CodecError, Timestamp};
 const VERSION: u8 = 1;
 const WHAT: &str = "write record";
 const HEADER_BYTES: usize = 11;
+const NOTE_BYTES: usize = 8;
 const OVERLAPPED_ROLLBACK: u8 = 1;
 const SHORT_VALUE: u8 = 1 << 1;
 
@@ -67,9 +69,20 @@ impl WriteRecord {
         Bytes::copy_from_slice(&commit_ts.get().to_be_bytes())
     }
 
-    /// The timestamp in a [`Self::last_change_note`].
-    pub(crate) fn last_change(&self) -> Option<Timestamp> {
-        last_change(self.kind, self.short_value.as_deref())
+    /// Adds a [`Self::last_change_note`] to another transaction's lock or rollback record.
+    pub(crate) fn with_last_change(self, commit_ts: Timestamp) -> Self {
+        let mut note = Self::last_change_note(commit_ts).to_vec();
+        if self.kind == WriteKind::Rollback {
+            note.push(0);
+        }
+        Self { short_value: Some(note.into()), ..self }
+    }
+
+    /// For the rollback record of a failed step, the commit timestamp of the version on which it has failed.
+    pub(crate) fn failed_on(&self) -> Option<Timestamp> {
+        let note = self.short_value.as_deref();
+        let own = note.filter(|it| it.len() == NOTE_BYTES && !self.overlapped_rollback);
+        last_change(self.kind, own)
     }
 
     /// The bytes on disk.
@@ -89,7 +102,8 @@ impl WriteRecord {
 
 fn last_change(kind: WriteKind, value: Option<&[u8]>) -> Option<Timestamp> {
     let note = value.filter(|_| matches!(kind, WriteKind::Lock | WriteKind::Rollback))?;
-    Some(Timestamp(u64::from_be_bytes(note.try_into().ok()?)))
+    let (ts, rest) = note.split_first_chunk::<NOTE_BYTES>()?;
+    matches!(rest, [] | [0]).then_some(Timestamp(u64::from_be_bytes(*ts)))
 }
 
 /// A write record that borrows its value from the stored bytes.
@@ -141,7 +155,7 @@ impl<'b> WriteRef<'b> {
         })
     }
 
-    /// See [`WriteRecord::last_change`].
+    /// The timestamp in a [`WriteRecord::last_change_note`].
     pub(crate) fn last_change(&self) -> Option<Timestamp> {
         last_change(self.kind, self.short_value)
     }

@@ -7,11 +7,11 @@ use cribwork_mvcc::memory_view::MemoryView;
 use cribwork_mvcc::one_shot::{Change, Condition, evaluate};
 use cribwork_mvcc::{
     KeySpan, ReadItem, ReadOptions, ReadSpan, ReadView, Reader, RefreshOutcome, RefreshParams,
-    ScanOptions, ViewCursor, ViewError, WriteKind, WriteRecord, refresh,
+    ScanOptions, ViewCursor, ViewError, WriteKind, WriteRecord, commit, refresh, rollback,
 };
 use cribwork_types::{Cf, KeyRange, Timestamp, WriteBatch, key};
 
-use crate::one_shot::{one_phase, run_group, step};
+use crate::one_shot::{one_phase, part, run_group, step};
 
 const VERSIONS: u64 = 1000;
 const KEYS: [&str; 3] = ["a", "b", "c"];
@@ -165,5 +165,27 @@ fn reads_skip_the_records_of_one_shot_transactions_that_changed_nothing() {
             assert_eq!(items[1], ReadItem::Pair("b".into(), "1000".into()));
             assert!(view.moves.take() < 80);
         }
+    }
+}
+
+#[test]
+fn a_key_that_transactions_across_ranges_only_check_stays_cheap() {
+    let (keys, steps) = ([Bytes::from("b")], [step("b", &[Condition::AtLeast(0)], &[])]);
+    for commits in [true, false] {
+        let mut view = many_versions();
+        for start in (2000..2500).step_by(2).map(Timestamp) {
+            let txn = part(start.get(), &steps);
+            let locks = evaluate(&view, &[&txn], Timestamp(1)).unwrap().batch;
+            assert!(view.moves.take() < 10, "at {start}");
+            view.view.apply(&locks);
+            let end = match commits {
+                true => commit(&view.view, &keys, start, start.next()).unwrap().batch,
+                false => rollback(&view.view, &keys, start).unwrap(),
+            };
+            view.view.apply(&end);
+        }
+        let value = Reader::new(&view).get(b"b", Timestamp(3000), &ReadOptions::default());
+        assert_eq!(value.unwrap().unwrap(), "1000");
+        assert!(view.moves.take() < 10);
     }
 }

@@ -28,7 +28,7 @@ pub(crate) fn one_phase(start: u64, steps: &[Step]) -> OneShot {
 }
 
 /// A part of an async commit of the keys `a` and `b`.
-fn part(start: u64, steps: &[Step]) -> OneShot {
+pub(crate) fn part(start: u64, steps: &[Step]) -> OneShot {
     let secondaries = vec!["b".into()];
     let protocol = Protocol::Async { primary: "a".into(), secondaries, ttl_ms: 1000 };
     OneShot { protocol, ..one_phase(start, steps) }
@@ -232,6 +232,23 @@ fn parts_are_an_ordinary_async_commit() {
         );
     }
     assert_eq!((get(view, "a", 31), get(view, "a", 32)), (None, Some(long())));
+}
+
+#[test]
+fn a_note_on_another_record_hides_no_commit_and_reports_no_failure() {
+    let (keys, add) = ([Bytes::from("a")], [step("a", &[], &[Add(1)])]);
+    for start in [10, 200] {
+        let view = &mut MemoryView::new();
+        set(view, 1, "a", "5");
+        for other in 100..110 {
+            view.apply(&rollback(view, &keys, Timestamp(other)).unwrap());
+        }
+        run(view, &part(start, &add));
+        view.apply(&commit(view, &keys, Timestamp(start), Timestamp(start + 1)).unwrap().batch);
+        assert_eq!(get(view, "a", 300).unwrap(), "6", "a note hid a commit");
+        assert_eq!(get(view, "a", start).unwrap(), "5");
+        assert_eq!(run(view, &part(109, &add)), Outcome::RolledBack(0));
+    }
 }
 
 #[test]

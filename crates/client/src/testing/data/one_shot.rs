@@ -73,9 +73,11 @@ impl Data {
             let conflict = Some(kv::WriteConflict { reason, ..Default::default() });
             return refuse(kv::KeyError { conflict, ..Default::default() });
         }
-        let mut locks = part.steps.iter().filter_map(|step| self.locks.get(&step.key));
-        if let Some((lock, _)) = locks.find(|(lock, _)| lock.lock_version != start) {
-            return refuse(locked(lock));
+        let locks = part.steps.iter().filter_map(|step| self.locks.get(&step.key));
+        let others = locks.filter(|(lock, _)| lock.lock_version != start);
+        let errors: Vec<_> = others.map(|(lock, _)| locked(lock)).collect();
+        if !errors.is_empty() {
+            return kv::PrewriteResponse { errors, ..Default::default() };
         }
         let (mut states, mut values, mut least) = (Vec::new(), Vec::new(), self.max_ts.max(start));
         for (at, step) in (0..).zip(&part.steps) {

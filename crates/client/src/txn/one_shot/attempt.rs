@@ -7,8 +7,10 @@
 //!
 //! A repeated part finds its own lock or record, so a lost response only means that the part is sent again. The parts
 //! are first sent together. Once one has met a lock they are sent one at a time in key order, so that one-shot
-//! transactions never wait for each other in a cycle.
+//! transactions never wait for each other in a cycle. A part waits in the queue of one key, so it includes at most one
+//! key that is known to be busy.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +40,7 @@ use crate::txn::limits::RESPONSE_MARGIN;
 use crate::txn::prewrite::DEADLOCK_WAIT;
 use crate::txn::resolve::{Waiter, key_failure};
 
-/// The longest wait of one request in a leader's lock queue.
+/// The longest wait of one request for one holder of a lock.
 const PATIENCE_MAX: Duration = Duration::from_secs(1);
 
 /// A step whose evaluation failed. The transaction can never commit.
@@ -57,13 +59,24 @@ pub(super) struct Waits {
     /// The start of the first attempt. The lock TTL counts from here, so it grows with each restart.
     pub(super) begun: Duration,
     in_key_order: bool,
-    /// How long the next request waits at the leader, before the client checks whether the holder is alive.
+    /// How long the next request waits for one holder, before the client checks whether that is alive.
     patience: Duration,
+    /// Keys that different transactions have held. They may never be free at the same time.
+    busy: BTreeSet<Bytes>,
 }
 
 impl Waits {
     pub(super) fn new(begun: Duration) -> Self {
-        Self { begun, in_key_order: fires("one-shot-in-key-order", 8), patience: DEADLOCK_WAIT }
+        let in_key_order = fires("one-shot-in-key-order", 8);
+        Self { begun, in_key_order, patience: DEADLOCK_WAIT, busy: BTreeSet::new() }
+    }
+
+    /// Notes one busy key for each holder of `locks`. Returns true if that may divide a part.
+    fn note_busy(&mut self, locks: &[LockInfo]) -> bool {
+        let (known, mut holders) = (self.busy.len(), BTreeSet::new());
+        let firsts = locks.iter().filter(|lock| holders.insert(lock.lock_version));
+        self.busy.extend(firsts.map(|lock| lock.key.clone()));
+        self.busy.len() > known.max(1)
     }
 }
 
@@ -174,9 +187,14 @@ impl<'a> Attempt<'a> {
     /// Groups the steps that are left by range, and returns the groups to send now.
     async fn next_parts(&self, call: &mut Call) -> Result<Vec<(Route, Range<usize>)>, ClientError> {
         let mut parts: Vec<(Route, Range<usize>)> = Vec::new();
+        let mut has_busy_key = false;
         for (at, step) in self.steps.iter().enumerate() {
             if self.accepted[at].is_some() {
                 continue;
+            }
+            // Busy keys are known only once the parts are sent one at a time.
+            if self.waits.busy.contains(&step.key) && std::mem::replace(&mut has_busy_key, true) {
+                break;
             }
             let key = txn_route_key(&step.key);
             match parts.last_mut() {
@@ -272,8 +290,11 @@ impl<'a> Attempt<'a> {
                 false => Ok(()),
             };
         }
+        if self.waits.note_busy(&locks) {
+            return Ok(());
+        }
         // A holder of another kind may be waiting to read a key that this attempt has locked, and no deadlock detector
-        // sees that. So an attempt that holds locks waits only once.
+        // sees that. So an attempt that holds locks waits only once for a holder that keeps its lock.
         if self.holds_locks() {
             self.releases_at.get_or_insert(sent_at + self.waits.patience);
         }

@@ -17,7 +17,9 @@ use super::outcome::{Applied, KeyState, Unmet, level_too_low, not_evaluated};
 use super::request::OneShot;
 use crate::routing::call::{Call, RetryDelay, RetryReason};
 use crate::routing::core::Core;
+use crate::routing::key_queues::Turn;
 use crate::routing::request::Effect;
+use crate::routing::send::txn_route_key;
 use crate::txn::detached_commit::DetachedCommit;
 use crate::txn::limits::Limits;
 use crate::{ClientError, TransactionOptions};
@@ -48,8 +50,28 @@ pub(crate) async fn apply(
     DetachedCommit::new(core.clone(), Box::pin(async move { plan.run(&shared).await })).await
 }
 
+/// Waits for the turn of a transaction across ranges. One in a single range needs none, because its leader runs many
+/// of those as one command.
+async fn take_turn<'c>(
+    core: &'c Core,
+    call: &mut Call,
+    steps: &[Step],
+) -> Result<Option<Turn<'c>>, ClientError> {
+    let [first, .., last] = steps else { return Ok(None) };
+    let route = core.route(call, &txn_route_key(&first.key)).await?;
+    if route.descriptor.span.contains(&txn_route_key(&last.key)) {
+        return Ok(None);
+    }
+    let keys = steps.iter().map(|step| step.key.clone()).collect();
+    match core.key_queues.enter(&*core.runtime, keys, call.remaining(&*core.runtime)).await {
+        Some(turn) => Ok(Some(turn)),
+        None => Err(call.timeout_error("other calls of this client wait for its keys".to_owned())),
+    }
+}
+
 /// The coordinator retries the transaction until it commits, or ends with a failure that a retry cannot change.
 async fn decide(core: &Arc<Core>, call: &mut Call, steps: &[Step]) -> Result<Verdict, ClientError> {
+    let _turn = take_turn(core, call, steps).await?;
     let mut waits = Waits::new(core.runtime.now());
     loop {
         // Requests under an earlier start timestamp can have no effect.

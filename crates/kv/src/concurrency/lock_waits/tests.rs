@@ -59,6 +59,22 @@ fn waiters_are_woken_oldest_first_one_at_a_time() {
 }
 
 #[test]
+fn requests_that_take_no_lock_share_a_turn() {
+    let waits = Arc::new(LockWaits::default());
+    let [mut first, mut locker, mut last] = [1, 2, 3].map(|ts| enqueue(&waits, "a", ts));
+    first.share_turn();
+    last.share_turn();
+    drop(waits.released(RANGE, &removal(b"a")));
+    for wake_up in [&mut first, &mut last].map(|it| take_wake_up(it).unwrap()) {
+        assert!(take_wake_up(&mut locker).is_none());
+        drop(wake_up);
+    }
+    assert!(take_wake_up(&mut locker).is_some());
+    drop((first, locker, last));
+    assert_eq!(waits.count.load(Ordering::SeqCst), 0);
+}
+
+#[test]
 fn a_dropped_waiter_does_not_block_the_others() {
     let waits = Arc::new(LockWaits::default());
     let [first, second, third] = [1, 2, 3].map(|ts| enqueue(&waits, "a", ts));
