@@ -12,6 +12,7 @@ mod limits;
 mod locality;
 mod long;
 mod one_shot;
+mod overload;
 mod pages;
 mod pessimistic;
 mod raw;

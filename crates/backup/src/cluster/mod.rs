@@ -43,6 +43,7 @@ use crate::error::BackupError;
 const SNAPSHOT_ATTEMPTS_MAX: u32 = 5;
 
 /// A client whose requests are retried for longer than one call's timeout, because a failure discards hours of work.
+/// They have a low priority.
 pub(crate) struct Cluster {
     pub(crate) client: Client,
     pub(crate) admin: AdminClient,
@@ -51,7 +52,7 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn new(client: &Client, runtime: &Arc<dyn Runtime>) -> Self {
-        Self { client: client.clone(), admin: client.admin(), runtime: runtime.clone() }
+        Self { client: client.with_low_priority(), admin: client.admin(), runtime: runtime.clone() }
     }
 
     /// Runs an idempotent request, and repeats it after transient errors.

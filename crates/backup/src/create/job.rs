@@ -87,7 +87,8 @@ impl<'j> Job<'j> {
         }
         let cluster_id = cluster.retry(|| client.cluster_id()).await?.get();
         let has_keyspaces = keyspaces::are_included(&cluster, &spans).await?;
-        let cluster = Cluster { client: client.with_all_keyspaces(has_keyspaces)?, ..cluster };
+        let cluster =
+            Cluster { client: cluster.client.with_all_keyspaces(has_keyspaces)?, ..cluster };
         let rate_limit = RateLimit::new(repository.runtime.clone(), options.bytes_per_second);
         let namespaces = namespaces(client, &repository.runtime);
         Ok(Self {

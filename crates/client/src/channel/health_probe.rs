@@ -54,6 +54,11 @@ impl<'r> ResponseWait<'r> {
         Self { latest, ..self }
     }
 
+    /// Waits this long before each probe, and for any byte after it.
+    pub(crate) fn probing_after(self, patience: Duration) -> Self {
+        Self { patience, ..self }
+    }
+
     /// Sets whether a failed probe ends the wait, as it does by default.
     pub(crate) fn failing_fast(self, fails_fast: bool) -> Self {
         Self { fails_fast, ..self }
@@ -69,7 +74,8 @@ impl<'r> ResponseWait<'r> {
         self.left().is_zero()
     }
 
-    fn left(&self) -> Duration {
+    /// The time until the timeout.
+    pub(crate) fn left(&self) -> Duration {
         let due = self.begun.saturating_add(self.limit).saturating_add(self.transfer);
         due.min(self.latest).saturating_sub(self.runtime.now())
     }

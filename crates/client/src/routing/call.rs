@@ -1,18 +1,27 @@
 //! The retry state of one API call: its deadline, its backoff, and whether an attempt may have taken effect.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cribwork_types::{Runtime, StoreId};
 
 use crate::routing::backoff::Backoff;
+use crate::routing::budget::RetryBudget;
 use crate::routing::request::Effect;
 use crate::{ChannelError, ClientError};
 
 /// Longest backoff before a lock is checked again. The client is not notified when a lock is released, which usually
 /// takes one or two round trips.
 const LOCK_PAUSE_MAX: Duration = Duration::from_millis(50);
+/// Shortest pause of a retry that waits for the retry budget.
+const BUDGET_PAUSE_MIN: Duration = Duration::from_millis(100);
+/// A busy store gets no retry with less time left, or less than half the pause before it. The response would be too
+/// late, and the outcome of a write unknown.
+const RETRY_TIME_MIN: Duration = Duration::from_millis(50);
+/// How long one call of a long job goes on while the stores are busy.
+pub(crate) const OVERLOAD_MAX: Duration = Duration::from_secs(600);
 
 /// Returns the timeout of an attempt after `timeouts` earlier ones have timed out. The first two get `base`, so that
 /// the client soon leaves a stuck node. Each further one gets twice as long, so that a slow request can finish.
@@ -29,8 +38,10 @@ pub(crate) enum RetryDelay {
     Grow,
     /// Exponential backoff with a lower cap, for another transaction's lock.
     Lock,
-    /// At least the backoff that the server requested.
+    /// At least the backoff that a busy server requested.
     AtLeast(Duration),
+    /// Too little time is left: the call times out, unless its timeout is renewed.
+    Never,
 }
 
 /// Why an attempt must be retried.
@@ -44,12 +55,24 @@ pub(crate) struct RetryReason {
     pub(crate) is_overdue: bool,
     /// The store, if it and this client do not accept each other.
     pub(crate) refused_by: Option<StoreId>,
+    /// Set if the retry needs a token.
+    pub(crate) budget: Option<Arc<RetryBudget>>,
+    /// Set if the call gets this timeout anew.
+    pub(crate) renewal: Option<Duration>,
 }
 
 impl RetryReason {
     /// For an attempt that is known to have had no effect.
     pub(crate) fn new(pause: RetryDelay, why: impl Into<String>) -> Self {
-        Self { pause, why: why.into(), lost: false, is_overdue: false, refused_by: None }
+        Self {
+            pause,
+            why: why.into(),
+            lost: false,
+            is_overdue: false,
+            refused_by: None,
+            budget: None,
+            renewal: None,
+        }
     }
 }
 
@@ -71,6 +94,10 @@ pub(crate) struct Call {
     pub(crate) lost: bool,
     /// The stores that do not accept this client, or the reverse.
     pub(crate) refused_by: BTreeSet<StoreId>,
+    /// True if the last retry needed a token of the retry budget.
+    pub(super) is_throttled: bool,
+    /// No renewal postpones the deadline beyond this instant. The first one sets it.
+    renewable_until: Option<Duration>,
     effect: Effect,
     backoff: Backoff,
 }
@@ -91,6 +118,8 @@ impl Call {
             turn: 0,
             lost: false,
             refused_by: BTreeSet::new(),
+            is_throttled: false,
+            renewable_until: None,
             effect,
             backoff: Backoff::default(),
         }
@@ -127,7 +156,7 @@ impl Call {
         grown(base, self.timeouts).min(self.remaining(runtime))
     }
 
-    /// Sleeps for the longest backoff that `reasons` require.
+    /// Sleeps for the longest backoff that `reasons` require, and then until the retry budget allows the retry.
     ///
     /// # Errors
     /// [`ClientError::Timeout`] if the backoff would pass the deadline, or [`ClientError::Unknown`] if an earlier
@@ -140,35 +169,66 @@ impl Call {
         self.turn += 1;
         self.timeouts += u32::from(reasons.iter().any(|reason| reason.is_overdue));
         let mut pause = Duration::ZERO;
-        let (mut has_grown, mut why) = (false, String::new());
+        let (mut has_grown, mut why, mut budget) = (false, String::new(), None);
         for reason in reasons {
             self.lost |= reason.lost;
             self.refused_by.extend(reason.refused_by);
+            let is_renewed = reason.renewal.is_some_and(|limit| self.renew(runtime.now(), limit));
             let wanted = match reason.pause {
                 RetryDelay::None => self.backoff.next_immediate(runtime),
                 RetryDelay::Grow if has_grown => Duration::ZERO,
                 RetryDelay::Grow => self.backoff.next(runtime),
                 RetryDelay::Lock => self.backoff.next_within(runtime, LOCK_PAUSE_MAX),
-                RetryDelay::AtLeast(least) => self.backoff.next(runtime).max(least),
+                RetryDelay::AtLeast(least) => {
+                    self.backoff.next(runtime).max(self.jittered(runtime, least))
+                }
+                RetryDelay::Never if is_renewed => Duration::ZERO,
+                RetryDelay::Never => Duration::MAX,
             };
             has_grown |= reason.pause == RetryDelay::Grow;
             pause = pause.max(wanted);
             why = reason.why;
+            budget = reason.budget.or(budget);
         }
-        if pause >= self.remaining(runtime) {
-            return Err(self.timeout_error(why));
+        self.is_throttled = budget.is_some();
+        loop {
+            let needed =
+                if self.is_throttled { (pause / 2).min(RETRY_TIME_MIN) } else { Duration::ZERO };
+            if pause >= self.remaining(runtime).saturating_sub(needed) {
+                return Err(self.timeout_error(why));
+            }
+            if !pause.is_zero() {
+                tracing::debug!(call = self.what, ?pause, why, "retrying");
+                runtime.sleep(pause).await;
+            }
+            if budget.as_ref().is_none_or(|budget| budget.try_take(runtime.now())) {
+                return Ok(());
+            }
+            pause = self.backoff.next(runtime).max(BUDGET_PAUSE_MIN);
         }
-        if !pause.is_zero() {
-            tracing::debug!(call = self.what, ?pause, why, "retrying");
-            runtime.sleep(pause).await;
-        }
-        Ok(())
+    }
+
+    /// Adds up to half to a server's backoff, so that the callers that it refused together do not return together.
+    fn jittered(&self, runtime: &dyn Runtime, least: Duration) -> Duration {
+        let spread = least.min(self.remaining(runtime).saturating_sub(least)) / 2;
+        let jitter_us = runtime.random_u64() % (spread.as_micros() as u64).saturating_add(1);
+        least.saturating_add(Duration::from_micros(jitter_us))
+    }
+
+    /// Postpones the deadline to `limit` from now. Returns false if the call must end before that.
+    fn renew(&mut self, now: Duration, limit: Duration) -> bool {
+        let end = self.latest.min(*self.renewable_until.get_or_insert(now + OVERLOAD_MAX));
+        let wanted = now.saturating_add(limit);
+        self.deadline = self.deadline.max(wanted.min(end));
+        wanted <= end
     }
 
     /// Resets the backoff after one part of the call has succeeded.
     pub(crate) fn progressed(&mut self) {
         self.turn = 0;
         self.timeouts = 0;
+        self.is_throttled = false;
+        self.renewable_until = None;
         self.backoff = Backoff::default();
     }
 

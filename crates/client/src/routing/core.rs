@@ -18,6 +18,7 @@ use crate::channel::health_probe::PROBE_DELAY;
 use crate::channel::keyspace::InKeyspace;
 use crate::channel::{ChannelError, Command, Connector, PdChannel, RangeLocation, StoreChannel};
 use crate::routing::backoff::Backoff;
+use crate::routing::budget::RetryBudget;
 use crate::routing::call::{Call, RetryDelay, RetryReason};
 use crate::routing::locality::Locality;
 use crate::routing::request::Effect;
@@ -37,6 +38,8 @@ pub(crate) struct Core {
     pub(crate) own_deadline: Option<Duration>,
     /// [`Scope::All`] for a backup. In a keyspace, the channels replace it.
     pub(crate) scope: Scope,
+    /// True for a long job, which yields to other work and outlasts an overload.
+    pub(super) is_low_priority: bool,
 }
 
 impl Deref for Core {
@@ -59,6 +62,7 @@ pub(crate) struct Shared {
     pub(crate) stores: Stores,
     pub(crate) statuses: StatusCache,
     pub(crate) locality: Locality,
+    pub(super) retry_budget: Arc<RetryBudget>,
     /// The index of the endpoint that last served a call that any node can serve.
     pub(crate) last_endpoint: AtomicUsize,
     /// The largest commit timestamp of this client's transactions.
@@ -97,6 +101,7 @@ impl Shared {
             stores: Stores::default(),
             statuses: StatusCache::default(),
             locality: Locality::default(),
+            retry_budget: Arc::default(),
             last_endpoint: AtomicUsize::new(0),
             newest_commit: AtomicU64::new(0),
             newest_timestamp: AtomicU64::new(0),
@@ -124,11 +129,11 @@ impl Core {
         let connector = connector.for_cluster(cluster).unwrap_or(connector);
         let tso = TsoBatcher::start(runtime.clone(), pd.clone(), options.timeout);
         let shared = Arc::new(Shared::new(runtime, options, cluster, connector, pd, tso));
-        Ok(Self { shared, own_deadline: None, scope: Scope::V1 })
+        Ok(Self { shared, own_deadline: None, scope: Scope::V1, is_low_priority: false })
     }
 
-    /// The state for the keyspace `id`. It has its own routes and store channels, and shares timestamps, the deadline
-    /// and background work with this one.
+    /// The state for the keyspace `id`. It has its own routes and store channels, and shares timestamps, the deadline,
+    /// the retry budget and background work with this one.
     pub(crate) fn in_keyspace(&self, id: KeyspaceId) -> Self {
         let outside = self.outside.as_ref().unwrap_or(&self.shared);
         let part = |mode, raw| {
@@ -138,6 +143,7 @@ impl Core {
             Arc::new(Shared {
                 deadline_us: self.deadline_us.clone(),
                 background: self.background.clone(),
+                retry_budget: self.retry_budget.clone(),
                 outside: Some(outside.clone()),
                 raw,
                 ..Shared::new(
@@ -160,6 +166,11 @@ impl Core {
     /// The same state, for requests that see the keys of `scope`.
     pub(crate) fn in_scope(&self, scope: Scope) -> Self {
         Self { shared: self.shared.clone(), scope, ..*self }
+    }
+
+    /// The same state, for the requests of a long job.
+    pub(crate) fn with_low_priority(&self) -> Self {
+        Self { shared: self.shared.clone(), is_low_priority: true, ..*self }
     }
 
     /// The state that routes raw keys.

@@ -19,7 +19,7 @@ use crate::routing::stores::Slot;
 impl Core {
     /// The same client with another own deadline. Background work has none, because it outlives its call.
     pub(crate) fn with_deadline(&self, own_deadline: Option<Duration>) -> Self {
-        Self { shared: self.shared.clone(), own_deadline, scope: self.scope }
+        Self { shared: self.shared.clone(), own_deadline, ..*self }
     }
 
     /// The same client with an own deadline of `limit` from now, if there is a limit.
@@ -30,9 +30,10 @@ impl Core {
         }
     }
 
-    /// True if `call` has timed out under an own deadline.
+    /// True if `call` has timed out under an own deadline, or after an overload has used up its time.
     pub(super) fn is_cut_short(&self, call: &Call) -> bool {
-        self.own_deadline.is_some() && call.remaining(&*self.runtime).is_zero()
+        (self.own_deadline.is_some() || call.is_throttled)
+            && call.remaining(&*self.runtime).is_zero()
     }
 
     /// Marks `store` as failed unless it responds to a probe. If it does, looks up the leader of `range`, because a
@@ -59,11 +60,15 @@ impl Core {
     async fn responds(&self, store: StoreId, slot: &Slot) -> bool {
         let Ok(channel) = self.open(store, slot).await else { return false };
         let limit = PROBE_DELAY + slot.round_trip.get().copied().unwrap_or_default() * 2;
+        let received = channel.received_bytes();
         let probed = self.runtime.timeout(limit, channel.call(Command::Empty(Default::default())));
-        matches!(
-            probed.await,
-            Ok(Ok(_) | Err(ChannelError::Refused { .. } | ChannelError::Full(_)))
-        )
+        match probed.await {
+            Ok(probed) => {
+                !matches!(probed, Err(ChannelError::Unsent(_) | ChannelError::Unknown(_)))
+            }
+            // The probe may be waiting behind other requests.
+            Err(_) => channel.received_bytes() != received,
+        }
     }
 
     /// Long enough for the channel to the placement driver to time out by itself.

@@ -1,8 +1,10 @@
 //! Routing and retries: delivers a request to the right replica of its range. Shared by the raw and transactional APIs.
 //!
 //! * `backoff`: exponential backoff.
+//! * `budget`: the retry budget.
 //! * `request`: the common interface of range requests, and which are safe to retry.
 //! * `call`: the deadline and retry state of one API call.
+//! * `window`: bounds and orders the requests to one store.
 //! * `stores`: the channels to stores, and which stores failed recently.
 //! * `tso`: timestamp batching.
 //! * `status_cache`: the statuses of finished transactions.
@@ -11,15 +13,18 @@
 //! * `locality`: the nearest replica, and timestamps for stale reads.
 //! * `nodes`: failover for requests that any node serves.
 //! * `send`: route lookup, grouping by range, and region errors.
+//! * `overload`: how an attempt behaves towards a busy store.
 //! * `refusals`: stores that do not accept this client.
 //! * `pages`: paged scans and split batch gets.
 
 pub(crate) mod backoff;
+pub(crate) mod budget;
 pub(crate) mod call;
 pub(crate) mod core;
 mod deadline;
 mod locality;
 pub(crate) mod nodes;
+pub(crate) mod overload;
 pub(crate) mod pages;
 mod refusals;
 pub(crate) mod request;
@@ -27,3 +32,4 @@ pub(crate) mod send;
 pub(crate) mod status_cache;
 mod stores;
 mod tso;
+pub(crate) mod window;

@@ -21,6 +21,36 @@ pub(crate) enum Effect {
     Once,
 }
 
+/// How a request is treated under overload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Class {
+    /// New work.
+    Ordinary,
+    /// It may wait in the store for a lock. Only its bytes count in the window, or waiters could keep out the holder.
+    MayWait,
+    /// Its transaction holds locks, so it is the first to enter the window.
+    HoldsLocks,
+    /// It finishes a transaction, keeps one alive or splits a range. It bypasses the window and the retry budget, and
+    /// has no deadline in the store.
+    Exempt,
+}
+
+fn exempt<R>(_: &R) -> Class {
+    Class::Exempt
+}
+
+fn may_wait<R>(_: &R) -> Class {
+    Class::MayWait
+}
+
+fn prewrite_class(request: &kvrpcpb::PrewriteRequest) -> Class {
+    match (request.one_shot.is_some(), request.for_update_ts) {
+        (true, _) => Class::MayWait,
+        (false, 0) => Class::Ordinary,
+        (false, _) => Class::HoldsLocks,
+    }
+}
+
 /// A request in the form that a channel accepts.
 pub(crate) enum Wire {
     Command(Command),
@@ -51,7 +81,7 @@ impl Wire {
 }
 
 /// A request to one range.
-pub(crate) trait RangeRequest: Clone + Send + Sync + 'static {
+pub(crate) trait RangeRequest: prost::Message + Clone + Send + Sync + 'static {
     type Response: Send + 'static;
     const EFFECT: Effect;
 
@@ -64,11 +94,14 @@ pub(crate) trait RangeRequest: Clone + Send + Sync + 'static {
     fn undetermined_reason(_: &Self::Response) -> Option<String> {
         None
     }
+    fn class(&self) -> Class {
+        Class::Ordinary
+    }
 }
 
 macro_rules! range_requests {
     ($wire:ident($commands:ident, $responses:ident) of $package:ident:
-     $($effect:ident $name:ident: $request:ident => $response:ident $(($errors:ident))?;)*) => {$(
+     $($effect:ident $name:ident: $request:ident => $response:ident $(($errors:ident))? $(as $class:ident)?;)*) => {$(
         impl RangeRequest for $package::$request {
             type Response = $package::$response;
             const EFFECT: Effect = Effect::$effect;
@@ -95,6 +128,10 @@ macro_rules! range_requests {
             $(fn undetermined_reason(response: &Self::Response) -> Option<String> {
                 response.$errors.iter().find_map(|error| undetermined_key_error(error))
             })?
+
+            $(fn class(&self) -> Class {
+                $class(self)
+            })?
         }
     )*};
 }
@@ -103,15 +140,15 @@ range_requests! { Command(Command, CommandResponse) of kvrpcpb:
     Read Get: GetRequest => GetResponse;
     Read BatchGet: BatchGetRequest => BatchGetResponse;
     Read Scan: ScanRequest => ScanResponse;
-    Idempotent Prewrite: PrewriteRequest => PrewriteResponse(errors);
-    Idempotent PessimisticLock: PessimisticLockRequest => PessimisticLockResponse(errors);
-    Idempotent PessimisticRollback: PessimisticRollbackRequest => PessimisticRollbackResponse(errors);
-    Idempotent Commit: CommitRequest => CommitResponse(error);
-    Idempotent BatchRollback: BatchRollbackRequest => BatchRollbackResponse(error);
-    Idempotent CheckTxnStatus: CheckTxnStatusRequest => CheckTxnStatusResponse(error);
-    Idempotent CheckSecondaryLocks: CheckSecondaryLocksRequest => CheckSecondaryLocksResponse(error);
-    Idempotent ResolveLock: ResolveLockRequest => ResolveLockResponse(error);
-    Idempotent TxnHeartBeat: TxnHeartBeatRequest => TxnHeartBeatResponse(error);
+    Idempotent Prewrite: PrewriteRequest => PrewriteResponse(errors) as prewrite_class;
+    Idempotent PessimisticLock: PessimisticLockRequest => PessimisticLockResponse(errors) as may_wait;
+    Idempotent PessimisticRollback: PessimisticRollbackRequest => PessimisticRollbackResponse(errors) as exempt;
+    Idempotent Commit: CommitRequest => CommitResponse(error) as exempt;
+    Idempotent BatchRollback: BatchRollbackRequest => BatchRollbackResponse(error) as exempt;
+    Idempotent CheckTxnStatus: CheckTxnStatusRequest => CheckTxnStatusResponse(error) as exempt;
+    Idempotent CheckSecondaryLocks: CheckSecondaryLocksRequest => CheckSecondaryLocksResponse(error) as exempt;
+    Idempotent ResolveLock: ResolveLockRequest => ResolveLockResponse(error) as exempt;
+    Idempotent TxnHeartBeat: TxnHeartBeatRequest => TxnHeartBeatResponse(error) as exempt;
     Read RawGet: RawGetRequest => RawGetResponse;
     Read RawBatchGet: RawBatchGetRequest => RawBatchGetResponse;
     Read RawScan: RawScanRequest => RawScanResponse;
@@ -126,10 +163,10 @@ range_requests! { Unary(UnaryRequest, UnaryResponse) of kvrpcpb:
     Once RawCompareAndSwap: RawCasRequest => RawCasResponse;
     Read RawGetKeyTtl: RawGetKeyTtlRequest => RawGetKeyTtlResponse;
     Read RawChecksum: RawChecksumRequest => RawChecksumResponse;
-    Idempotent SplitRegion: SplitRegionRequest => SplitRegionResponse(errors);
+    Idempotent SplitRegion: SplitRegionRequest => SplitRegionResponse(errors) as exempt;
 }
 
 range_requests! { Unary(UnaryRequest, UnaryResponse) of txn:
-    Read Refresh: RefreshRequest => RefreshResponse;
+    Read Refresh: RefreshRequest => RefreshResponse as exempt;
     Read Traces: TracesRequest => TracesResponse;
 }

@@ -19,9 +19,10 @@ use futures_util::StreamExt;
 use crate::ClientError;
 use crate::channel::DENIED;
 use crate::channel::health_probe::ResponseWait;
-use crate::channel::{ChannelError, Command, StoreChannel, region};
+use crate::channel::{ChannelError, StoreChannel, region};
 use crate::routing::call::{Call, RetryDelay, RetryReason};
 use crate::routing::core::Core;
+use crate::routing::overload::{load_of, reserve};
 use crate::routing::request::{Effect, RangeRequest, WireResponse};
 use crate::routing::stores::Slot;
 
@@ -242,64 +243,65 @@ impl Core {
     ) -> Result<Attempt<R::Response>, ClientError> {
         hold_up(Quirk::HeldRequest, &*self.runtime).await;
         let retry = |why: String| Ok(Err(RetryReason::new(RetryDelay::Grow, why)));
-        let (range, mut limit) = (&route.descriptor, self.attempt_limit(call));
+        let (range, class, load) = (&route.descriptor, request.class(), load_of(&request));
         let context = request.context().get_or_insert_default();
         let anywhere = context.replica_read || context.stale_read;
         let Some(replica) = self.pick(call, route, anywhere) else {
             self.cache.write().on_gone(range.id);
             return retry(format!("range {} has no voters", range.id));
         };
-        set_target(context, call, range, replica, limit);
+        set_target(context, call, range, replica);
         context.cluster_id = self.cluster.get();
         set_scope(context, self.scope);
         let (store, slot) = (replica.store, self.stores.slot(replica.store));
-        let opened = match slot.channel.get() {
-            Some(Ok(channel)) => Ok(channel),
-            _ => {
-                let Some(opened) = Box::pin(self.open_for(call, store, &slot, range.id)).await
-                else {
-                    return retry(format!("connecting to store {store} timed out"));
-                };
-                limit = self.attempt_limit(call);
-                opened
-            }
+        let channel: &dyn StoreChannel = match slot.channel.get() {
+            Some(Ok(channel)) => &**channel,
+            _ => match Box::pin(self.open_for(call, store, &slot, range.id)).await {
+                Some(Ok(channel)) => &**channel,
+                Some(Err(error)) => return self.on_open_error(call, range, store, &slot, error),
+                None => return retry(format!("connecting to store {store} timed out")),
+            },
         };
-        let (outcome, is_overdue) = match opened {
-            Err(error) if error.is_of_connection() => (Err(error), false),
-            Err(ChannelError::Unsent(why) | ChannelError::Unknown(why)) => {
-                (Err(ChannelError::Unsent(why)), false)
-            }
-            Err(pd_error) => {
-                self.stores.forget(store, &slot);
-                (Err(pd_error), false)
-            }
-            // With no time left to wait for the response, a write would have an unknown outcome.
-            _ if limit.is_zero() => {
-                return retry(format!("no time was left to send to store {store}"));
-            }
-            Ok(channel) => {
-                let sent = request.into_wire().send(&**channel);
-                self.await_response(call, &**channel, &slot, store, R::EFFECT, limit, sent).await
-            }
-        };
-        match outcome {
-            Err(error) if error.is_of_connection() => {
-                self.on_refused_connection(call, range, store, &slot, error)
-            }
-            Ok(response) => {
-                let response = self.on_response::<R>(call, route, replica, response)?;
-                if response.is_ok() && !anywhere && route.leader != Some(replica) {
-                    // Cache the guessed leader. Otherwise the next guess might be the failed store.
-                    self.cache.write().on_not_leader(range.id, range.epoch, Some(replica));
-                }
-                Ok(response)
-            }
-            Err(error) => {
-                let attempt =
-                    self.on_channel_error(call, R::EFFECT, range.id, store, &slot, error)?;
-                Ok(attempt.map_err(|reason| RetryReason { is_overdue, ..reason }))
+        // The permit outlasts the handling of an error, so that no waiting request is sent to a store that has failed.
+        let mut permit = load.and_then(|load| slot.window.try_enter(&*self.runtime, load));
+        if let Some(load) = load.filter(|_| permit.is_none()) {
+            match Box::pin(self.wait_for_room(call, channel, &slot, store, class, load)).await {
+                Ok(entered) => permit = Some(entered),
+                Err(reason) => return Ok(Err(self.throttle(class, reason))),
             }
         }
+        let limit = self.attempt_limit(call);
+        // With no time left to wait for the response, a write would have an unknown outcome.
+        if limit.is_zero() {
+            return retry(format!("no time was left to send to store {store}"));
+        }
+        self.set_urgency(context, class, limit);
+        let sent = request.into_wire().send(channel);
+        let (outcome, wait) =
+            self.await_response(call, channel, &slot, store, R::EFFECT, limit, sent).await;
+        if let Some(permit) = &mut permit {
+            permit.is_answered = outcome.is_ok();
+        }
+        let is_overdue = outcome.is_err() && wait.is_overdue();
+        let attempt = match outcome {
+            Ok(response) => self.on_response::<R>(call, route, replica, response)?,
+            Err(error) => {
+                self.on_channel_error(call, R::EFFECT, range, store, &slot, error, is_overdue)?
+            }
+        };
+        if attempt.is_ok() {
+            self.retry_budget.on_served(call.is_throttled);
+            if !anywhere && route.leader != Some(replica) {
+                // Cache the guessed leader. Otherwise the next guess might be the failed store.
+                self.cache.write().on_not_leader(range.id, range.epoch, Some(replica));
+            }
+        }
+        Ok(attempt.map_err(|reason| {
+            // A refusal at the deadline takes the place of a timeout: the request may need more time, or fewer rows.
+            let is_late =
+                matches!(reason.pause, RetryDelay::AtLeast(_)) && wait.left() <= reserve(limit);
+            self.throttle(class, RetryReason { is_overdue: is_overdue || is_late, ..reason })
+        }))
     }
 
     /// Decodes the response of `replica`, and decides whether to retry.
@@ -337,16 +339,40 @@ impl Core {
         opened
     }
 
+    /// Handles a failure to open a channel, after which the request has not been sent.
+    fn on_open_error<T>(
+        &self,
+        call: &Call,
+        range: &RangeDescriptor,
+        store: StoreId,
+        slot: &Arc<Slot>,
+        error: ChannelError,
+    ) -> Result<Attempt<T>, ClientError> {
+        let error = match error {
+            ChannelError::Unsent(why) | ChannelError::Unknown(why) => ChannelError::Unsent(why),
+            error if error.is_of_connection() => error,
+            pd_error => {
+                self.stores.forget(store, slot);
+                pd_error
+            }
+        };
+        self.on_channel_error(call, Effect::Read, range, store, slot, error, false)
+    }
+
     /// Handles a channel error and decides whether to retry.
     fn on_channel_error<T>(
         &self,
         call: &Call,
         effect: Effect,
-        range: RangeId,
+        range: &RangeDescriptor,
         store: StoreId,
         slot: &Arc<Slot>,
         error: ChannelError,
+        is_overdue: bool,
     ) -> Result<Attempt<T>, ClientError> {
+        if error.is_of_connection() {
+            return self.on_refused_connection(call, range, store, slot, error);
+        }
         match error {
             ChannelError::Full(_) => Ok(Err(RetryReason::new(RetryDelay::Grow, error.to_string()))),
             ChannelError::Refused { message, retryable: true, .. } => {
@@ -358,8 +384,10 @@ impl Core {
                 Ok(Err(RetryReason::new(RetryDelay::Grow, why)))
             }
             ChannelError::Unknown(why) => {
-                match self.is_cut_short(call) {
-                    true => self.probe_store(store, slot, range),
+                // Dropping the channel and routes of a store that is only busy would add to its load.
+                let is_busy = is_overdue && slot.window.is_busy(self.runtime.now());
+                match is_busy || self.is_cut_short(call) {
+                    true => self.probe_store(store, slot, range.id),
                     false => self.store_failed(store, slot),
                 }
                 lost(call, effect, why)
@@ -367,9 +395,9 @@ impl Core {
         }
     }
 
-    /// Waits for a store's response, and also returns whether its time is up. A request that is safe to retry fails as
-    /// soon as a health probe fails. Any other request waits for the full `limit`, because giving up makes its outcome
-    /// unknown.
+    /// Waits for a store's response, and also returns the state of the wait. A request that is safe to retry fails
+    /// as soon as a health probe fails. Any other request waits for the full `limit`, because giving up makes its
+    /// outcome unknown.
     async fn await_response(
         &self,
         call: &Call,
@@ -379,9 +407,8 @@ impl Core {
         effect: Effect,
         limit: Duration,
         sent: impl Future<Output = Result<WireResponse, ChannelError>> + Send,
-    ) -> (Result<WireResponse, ChannelError>, bool) {
-        let probe =
-            || async move { channel.call(Command::Empty(Default::default())).await.map(drop) };
+    ) -> (Result<WireResponse, ChannelError>, ResponseWait<'_>) {
+        let probe = move || self.probe(channel, slot);
         let round_trip = slot.round_trip.get().copied().unwrap_or_default();
         let mut wait = ResponseWait::new(&*self.runtime, limit, round_trip)
             .ending_by(call.latest())
@@ -389,8 +416,7 @@ impl Core {
         let (server, before) = (|| format!("store {store}"), call.transfer());
         let outcome = wait.run(server, sent, probe, || channel.received_bytes()).await;
         call.raise_transfer(before + wait.transfer());
-        let is_overdue = outcome.is_err() && wait.is_overdue();
-        (outcome, is_overdue)
+        (outcome, wait)
     }
 
     /// Picks the leader, or the voters in turn if the leader is unknown or has just failed. The first attempt of a
@@ -505,12 +531,10 @@ fn set_target(
     call: &Call,
     range: &RangeDescriptor,
     replica: ReplicaDescriptor,
-    limit: Duration,
 ) {
     context.region_id = range.id.get();
     context.region_epoch = Some(range.epoch.into());
     context.peer = Some(replica.into());
-    context.max_execution_duration_ms = limit.as_millis() as u64;
     context.is_retry_request = call.turn > 0;
     BoundsView::of_own_client().mark(context);
 }

@@ -1,6 +1,6 @@
 //! The channels to stores: opened once, shared by all callers, dropped when they fail.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use dashmap::DashMap;
 use tokio::sync::OnceCell;
 
 use crate::channel::{ChannelError, StoreChannel};
+use crate::routing::window::Window;
 
 /// How long a failed store is avoided in favour of other replicas. Followers keep reporting a dead leader until they
 /// have elected a new one.
@@ -27,6 +28,9 @@ pub(crate) struct Slot {
     pub(crate) round_trip: OnceLock<Duration>,
     /// True while a background task probes the store.
     pub(crate) is_probing: AtomicBool,
+    /// Until this instant, in microseconds, the response to a recent probe makes another one unnecessary.
+    pub(super) alive_until_us: AtomicU64,
+    pub(super) window: Window,
 }
 
 /// Channels by store; at most one entry per store of the cluster.
@@ -47,6 +51,7 @@ impl Stores {
 
     /// Drops a slot, so that the next caller opens a new channel. Returns false if it was already dropped.
     pub(crate) fn forget(&self, store: StoreId, slot: &Arc<Slot>) -> bool {
+        slot.window.close();
         self.slots.remove_if(&store, |_, current| Arc::ptr_eq(current, slot)).is_some()
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -53,6 +53,8 @@ pub(crate) struct Cluster {
     faults: Mutex<VecDeque<(&'static str, Fault)>>,
     /// Store and name of every request that was sent.
     pub(crate) log: Mutex<Vec<(u64, &'static str)>>,
+    /// The context of the last request of each name.
+    pub(crate) contexts: Mutex<BTreeMap<&'static str, kv::Context>>,
     /// Notified when the log grows or a service safe point changes.
     changed: Notify,
     pub(crate) dead: Mutex<Vec<u64>>,
@@ -66,6 +68,12 @@ pub(crate) struct Cluster {
     pub(crate) stuck: Mutex<Vec<u64>>,
     /// How long a store takes for each row that a raw scan asks for, in milliseconds.
     pub(crate) row_delay_ms: AtomicU64,
+    /// True while the stores refuse every request as busy.
+    pub(crate) is_busy: AtomicBool,
+    /// How long a raw put takes, in milliseconds. Puts run one at a time, even if their callers have left.
+    pub(crate) put_ms: AtomicU64,
+    /// When the puts that have arrived so far are done.
+    puts_done_at: Mutex<Duration>,
     pub(crate) tso: AtomicU64,
     pub(crate) tso_requests: AtomicU64,
     /// The round trip of a timestamp request, in milliseconds.
@@ -113,6 +121,7 @@ impl Cluster {
             data: Mutex::default(),
             faults: Mutex::default(),
             log: Mutex::default(),
+            contexts: Mutex::default(),
             changed: Notify::new(),
             dead: Mutex::default(),
             untrusted: Mutex::default(),
@@ -120,6 +129,9 @@ impl Cluster {
             silent: Mutex::default(),
             stuck: Mutex::default(),
             row_delay_ms: AtomicU64::new(0),
+            is_busy: AtomicBool::new(false),
+            put_ms: AtomicU64::new(0),
+            puts_done_at: Mutex::default(),
             tso: AtomicU64::new(Timestamp::new(1_700_000_000_000, 0).get()),
             tso_requests: AtomicU64::new(0),
             tso_delay_ms: AtomicU64::new(0),
@@ -299,7 +311,20 @@ impl Cluster {
         };
         if !matches!(fault, Some(Fault::Unsent)) {
             self.log.lock().push((store, name));
+            self.contexts.lock().insert(name, context.clone());
             self.changed.notify_waiters();
+        }
+        if self.is_busy.load(Ordering::Relaxed) {
+            let busy = errorpb::ServerIsBusy { backoff_ms: 100, ..Default::default() };
+            return Ok(refuse(errorpb::Error { server_is_busy: Some(busy), ..Default::default() }));
+        }
+        if name == "RawPut"
+            && let put_ms @ 1.. = self.put_ms.load(Ordering::Relaxed)
+        {
+            let now = self.runtime.now();
+            let done_at = now.max(*self.puts_done_at.lock()) + Duration::from_millis(put_ms);
+            *self.puts_done_at.lock() = done_at;
+            self.runtime.sleep(done_at - now).await;
         }
         match fault {
             Some(Fault::Region(error)) => return Ok(refuse(*error)),

@@ -1,6 +1,6 @@
 //! The prewrite phase: locks every key. With 1PC or async commit it also commits the transaction.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -142,16 +142,23 @@ impl Committer {
         let (mut pending, mut later) = primary_first(self.mutations.to_vec(), &self.primary);
         let (mut tally, mut met_locks_at) = (Tally::default(), None);
         let request = |group: &[Mutation]| self.prewrite_request(group);
+        let has_response = AtomicBool::new(false);
         let count = |group: &[Mutation], response: &PrewriteResponse| {
+            has_response.store(true, Ordering::Relaxed);
             self.progress.written(group, &response.errors);
         };
         loop {
             let sent = std::mem::take(&mut pending);
-            let responses = self
-                .core
-                .send_locking(call, sent, &self.primary, request, count)
-                .await
-                .map_err(|error| (error, Vec::new()))?;
+            let responses =
+                self.core.send_locking(call, sent, &self.primary, request, count).await.map_err(
+                    |error| match error {
+                        // Every request was refused or never sent. A rollback would only add writes to an overload.
+                        ClientError::Timeout { .. } if !has_response.load(Ordering::Relaxed) => {
+                            (error, self.mutations.to_vec())
+                        }
+                        error => (error, Vec::new()),
+                    },
+                )?;
             let (mut locks, mut failure) = (Vec::new(), None);
             for (group, response) in responses {
                 if response.errors.is_empty() {

@@ -1,0 +1,205 @@
+//! The send window of one store: it bounds the requests in flight, and orders those that wait for room.
+//!
+//! Under lasting overload, strict arrival order would send each request just before its caller gives up. So a waiting
+//! request becomes *stale* after a while. Fresh requests go in the order in which they would become stale. Stale ones
+//! go only if no fresh one waits, the newest first.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cribwork_types::Runtime;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+/// Most requests in flight to one store.
+pub(crate) const WINDOW_REQUESTS_MAX: usize = 1024;
+/// No request is sent while this many bytes are in flight. Its own size is ignored, so that a large one cannot starve.
+const WINDOW_BYTES_MAX: usize = 4 << 20;
+/// Most requests that wait for room. Further ones back off.
+const WAITING_MAX: usize = 64 * 1024;
+/// A store counts as busy for this long after it has responded while requests were waiting.
+const BUSY_FOR: Duration = Duration::from_secs(1);
+
+/// What a request takes of a window.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Load {
+    /// 1, or 0 if only its bytes count.
+    pub(super) requests: usize,
+    pub(super) bytes: usize,
+}
+
+/// When a waiting request becomes stale (`None` if it goes before all others), and the number of its arrival.
+type Place = (Option<Duration>, u64);
+
+#[derive(Default)]
+struct State {
+    used: Load,
+    waiting: BTreeMap<Place, (Load, oneshot::Sender<()>)>,
+    arrivals: u64,
+    busy_until: Duration,
+    is_closed: bool,
+}
+
+impl State {
+    fn try_add(&mut self, load: Load) -> bool {
+        let has_room = self.used.bytes < WINDOW_BYTES_MAX
+            && self.used.requests + load.requests <= WINDOW_REQUESTS_MAX;
+        if has_room {
+            self.used.requests += load.requests;
+            self.used.bytes += load.bytes;
+        }
+        has_room
+    }
+
+    fn next_in_line(&self, now: Duration) -> Option<(Place, Load)> {
+        let first = self.waiting.first_key_value().filter(|(place, _)| place.0.is_none());
+        let fresh = || self.waiting.range((Some(now), u64::MAX)..).next();
+        let (place, (load, _)) = first.or_else(fresh).or_else(|| self.waiting.last_key_value())?;
+        Some((*place, *load))
+    }
+
+    fn admit_waiting(&mut self, now: Duration) {
+        while let Some((place, load)) = self.next_in_line(now)
+            && self.try_add(load)
+            && let Some((_, turn)) = self.waiting.remove(&place)
+        {
+            // If the caller is just leaving, its permit returns the room.
+            let _ = turn.send(());
+        }
+    }
+}
+
+/// The requests that are in flight to one store, and those that wait.
+#[derive(Default)]
+pub(super) struct Window {
+    state: Mutex<State>,
+}
+
+/// One request's room in a window, or its place in the queue. Dropping it frees either.
+pub(super) struct Permit<'w> {
+    window: &'w Window,
+    runtime: &'w dyn Runtime,
+    load: Load,
+    place: Option<Place>,
+    /// True once the store has responded.
+    pub(super) is_answered: bool,
+}
+
+impl Window {
+    /// Takes room if that needs no wait.
+    pub(super) fn try_enter<'w>(
+        &'w self,
+        runtime: &'w dyn Runtime,
+        load: Load,
+    ) -> Option<Permit<'w>> {
+        let mut state = self.state.lock();
+        if state.is_closed || !state.try_add(load) {
+            return None;
+        }
+        Some(Permit { window: self, runtime, load, place: None, is_answered: false })
+    }
+
+    /// Waits for room. A request that is never stale goes before all others. Returns `None` if too many wait, or if the
+    /// window is closed.
+    pub(super) async fn enter<'w>(
+        &'w self,
+        runtime: &'w dyn Runtime,
+        load: Load,
+        stale_at: Option<Duration>,
+    ) -> Option<Permit<'w>> {
+        let (turn, admitted) = oneshot::channel();
+        let place = {
+            let mut state = self.state.lock();
+            if state.is_closed || state.waiting.len() >= WAITING_MAX {
+                return None;
+            }
+            state.arrivals += 1;
+            let place = (stale_at, state.arrivals);
+            state.waiting.insert(place, (load, turn));
+            state.admit_waiting(runtime.now());
+            place
+        };
+        let permit = Permit { window: self, runtime, load, place: Some(place), is_answered: false };
+        admitted.await.ok()?;
+        let is_open = !self.state.lock().is_closed;
+        is_open.then_some(permit)
+    }
+
+    /// Ends every wait, because the channel has failed.
+    pub(super) fn close(&self) {
+        let mut state = self.state.lock();
+        state.is_closed = true;
+        state.waiting.clear();
+    }
+
+    /// True if the store is working through a backlog of this client's requests.
+    pub(super) fn is_busy(&self, now: Duration) -> bool {
+        now < self.state.lock().busy_until
+    }
+}
+
+impl Drop for Permit<'_> {
+    fn drop(&mut self) {
+        let mut state = self.window.state.lock();
+        if state.is_closed || self.place.is_some_and(|it| state.waiting.remove(&it).is_some()) {
+            return;
+        }
+        state.used.requests -= self.load.requests;
+        state.used.bytes -= self.load.bytes;
+        if state.waiting.is_empty() {
+            return;
+        }
+        let now = self.runtime.now();
+        if self.is_answered {
+            state.busy_until = now + BUSY_FOR;
+        }
+        state.admit_waiting(now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::testing::TestRuntime;
+
+    const ALL: Load = Load { requests: 1, bytes: WINDOW_BYTES_MAX };
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[tokio::test(start_paused = true)]
+    async fn fresh_requests_go_oldest_first_and_then_stale_ones_newest_first() {
+        let (runtime, window) = (TestRuntime::new(), Window::default());
+        let (runtime, window, order) = (&*runtime, &window, &Mutex::new(Vec::new()));
+        let full = window.try_enter(runtime, ALL).unwrap();
+        let waits =
+            [Some(1), Some(2), Some(4), Some(5), None].map(|stale_s: Option<u64>| async move {
+                let _permit = window.enter(runtime, ALL, stale_s.map(Duration::from_secs)).await;
+                order.lock().push(stale_s);
+            });
+        let release = async move {
+            runtime.sleep(3 * SECOND).await;
+            drop(full);
+        };
+        futures::join!(futures::future::join_all(waits), release);
+        assert_eq!(*order.lock(), [None, Some(4), Some(5), Some(2), Some(1)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_caller_that_leaves_keeps_no_room_and_closing_ends_every_wait() {
+        let (runtime, window) = (TestRuntime::new(), Window::default());
+        let full = window.try_enter(&*runtime, ALL).unwrap();
+        assert!(window.enter(&*runtime, ALL, None).now_or_never().is_none());
+        let mut admitted = Box::pin(window.enter(&*runtime, ALL, None));
+        assert!(admitted.as_mut().now_or_never().is_none());
+        drop(full);
+        assert!(window.try_enter(&*runtime, ALL).is_none());
+        drop(admitted);
+
+        let _full = window.try_enter(&*runtime, ALL).unwrap();
+        let mut waiting = Box::pin(window.enter(&*runtime, ALL, None));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        window.close();
+        assert!(waiting.await.is_none());
+    }
+}
