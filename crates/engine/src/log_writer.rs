@@ -255,6 +255,12 @@ impl LogWriter {
         self.handle.shared.syncs.recent(now)
     }
 
+    /// The bytes of keys and values in the queue.
+    #[doc(hidden)]
+    pub fn queued_bytes(&self) -> usize {
+        self.handle.shared.queue_bytes.load(Ordering::Relaxed)
+    }
+
     /// Samples the writer's batches. A queued append counts as unfinished work.
     #[doc(hidden)]
     pub fn progress(&self) -> ProgressSample {

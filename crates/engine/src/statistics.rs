@@ -10,6 +10,9 @@ pub struct EngineStatistics {
     pub block_cache_bytes: u64,
     /// The block cache's limit.
     pub block_cache_capacity_bytes: u64,
+    /// Memory of a [`WriteBack`](crate::WriteBack): its buffer, lock index and version cache.
+    #[doc(hidden)]
+    pub write_back_bytes: u64,
     /// Compactions in progress.
     pub running_compactions: u64,
     /// True while the engine delays or blocks writes.

@@ -84,6 +84,8 @@ pub use offline::recover::{
 pub use options::MultiRaftOptions;
 #[doc(hidden)]
 pub use options::{SNAPSHOTS_RECEIVED_MAX, SNAPSHOTS_SENT_MAX};
+#[doc(hidden)]
+pub use raft::is_building_instance;
 pub use replica::conf_change::ReplicaChange;
 pub use replica::leadership::LeaderView;
 pub use replica::load::{LoadMeter, REQUEST_BYTES};
@@ -97,4 +99,6 @@ pub use replica::{Replica, ReplicaState, SavedVote};
 pub use stall::condition::{Stage, Stall};
 pub use store::MultiRaft;
 pub use store::inspection::{FollowerProgress, Inspection};
+#[doc(hidden)]
+pub use store::memory::RaftMemory;
 pub use store::replication::Replication;

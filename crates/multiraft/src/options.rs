@@ -152,7 +152,9 @@ pub(crate) const ENTRIES_IN_FLIGHT_MAX: usize = 16;
 pub(crate) const ENTRY_BYTES_IN_FLIGHT_MAX: usize = 2 * ENTRY_BYTES_TARGET;
 /// Bytes of commands that the batcher puts into one entry (a larger command gets its own).
 pub(crate) const ENTRY_BYTES_TARGET: usize = 1 << 20;
-/// Bytes in the entry caches of all ranges together, excluding entries in flight to the disk.
+/// The memory of a new Raft instance.
+pub(crate) const INSTANCE_BYTES: usize = 128 << 10;
+/// Bytes in the entry caches of all ranges together by default, excluding entries in flight to the disk.
 pub(crate) const ENTRY_CACHES_BYTES_MAX: usize = 128 << 20;
 /// Bytes of entries that one read of the log returns.
 pub(crate) const LOG_READ_BYTES_MAX: usize = 1 << 20;

@@ -187,6 +187,10 @@ impl Lanes {
         self.0[class as usize].bytes
     }
 
+    pub(crate) fn all_bytes(&self) -> usize {
+        self.0.iter().map(|lane| lane.bytes).sum()
+    }
+
     pub(crate) fn progress(&self) -> SendProgress {
         SendProgress {
             is_backlogged: false,

@@ -6,6 +6,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use cribwork_proto::cribwork::peer::Frame;
 use cribwork_types::StoreId;
@@ -13,11 +14,11 @@ use futures::Stream;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
-use crate::lanes::{Lanes, SendProgress};
+use crate::lanes::{Lanes, SendProgress, cost};
 use crate::metrics::LinkMetrics;
 use crate::shared::Shared;
 use crate::window::Window;
-use crate::{Class, Message, SendError, TransportError, frame};
+use crate::{Class, LaneLimit, Message, SendError, TransportError, frame};
 
 /// The state of one stream. Only a link's newest session takes messages.
 struct Session {
@@ -69,6 +70,7 @@ impl Link {
         &self,
         class: Class,
         message: Message,
+        limit: LaneLimit,
         shared: &Shared,
     ) -> Result<(), SendError> {
         let mut state = self.state.lock();
@@ -78,10 +80,11 @@ impl Link {
                 false => SendError::UnknownStore { store: self.peer },
             });
         }
-        let limit = shared.options.lanes[class as usize];
+        let bytes = cost(&message);
         let Some(was_empty) = state.lanes.push(class, message, limit) else {
             return Err(SendError::Full { store: self.peer, class: class.name() });
         };
+        shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         shared.metrics.queue_depth[class as usize].inc();
         match &state.session {
             // If the lane was not empty, the source is already awake or is waiting for an ack.
@@ -165,6 +168,7 @@ impl Link {
     pub(crate) fn end_session(&self, shared: &Shared, ended: bool) {
         let mut state = self.state.lock();
         state.ended |= ended;
+        shared.queued_bytes.fetch_sub(state.lanes.all_bytes(), Ordering::Relaxed);
         let counts = state.lanes.clear();
         for (gauge, count) in shared.metrics.queue_depth.iter().zip(counts) {
             gauge.dec_by(count as i64);
@@ -196,8 +200,9 @@ impl Link {
         state.session(work)?;
         let allowed = state.window.allows(&shared.options);
         let fragment_bytes = state.window.fragment_bytes();
-        let before = state.lanes.progress();
+        let (before, bytes) = (state.lanes.progress(), state.lanes.all_bytes());
         let batch = state.lanes.take(allowed, fragment_bytes, &shared.options);
+        shared.queued_bytes.fetch_sub(bytes - state.lanes.all_bytes(), Ordering::Relaxed);
         if batch.messages.is_empty() {
             return None;
         }

@@ -1,7 +1,7 @@
 //! The state shared by a transport's links, their tasks and its service.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use cribwork_types::Runtime;
@@ -28,6 +28,9 @@ pub(crate) struct Shared {
     pub(crate) options: TransportOptions,
     pub(crate) metrics: TransportMetrics,
     pub(crate) inbound: Inbound,
+    /// The bytes in the lanes of all links, and their limit.
+    pub(crate) queued_bytes: AtomicUsize,
+    pub(crate) queued_bytes_max: AtomicUsize,
     /// True from [`crate::Transport::shutdown`] on.
     pub(crate) shutdown: watch::Sender<bool>,
     pub(crate) attempts: AtomicU64,

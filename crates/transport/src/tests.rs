@@ -133,6 +133,25 @@ async fn a_full_lane_is_a_typed_error_and_other_lanes_stay_open() {
 }
 
 #[tokio::test]
+async fn a_slow_peer_leaves_the_others_their_share_of_the_queues() {
+    let book = Arc::new(AddressBook::default());
+    let (a, gate) = gated(&book, patient());
+    let (b, c) = (Node::listening(2, &book).await, Node::listening(3, &book).await);
+    let transport = a.transport.clone().with_queue_limit(8000);
+    let fill = |store| {
+        let one = || message(1, 0, 1000 - crate::MESSAGE_OVERHEAD_BYTES);
+        (0..100).filter(|_| transport.send(StoreId(store), Class::Data, one()).is_ok()).count()
+    };
+    assert_eq!([2, 3].map(fill), [8, 4]);
+    assert_eq!(transport.queued_bytes(), 12_000);
+    transport.send(TWO, Class::Control, message(1, 0, 0)).unwrap();
+    gate.add_permits(2);
+    drop(b.until("all arrived", |log| log.messages.len() == 9).await);
+    drop(c.until("all arrived", |log| log.messages.len() == 4).await);
+    assert_eq!(transport.queued_bytes(), 0);
+}
+
+#[tokio::test]
 async fn refuses_what_it_cannot_send() {
     let book = Arc::new(AddressBook::default());
     let (a, b) = (Node::listening(1, &book).await, Node::listening(2, &book).await);

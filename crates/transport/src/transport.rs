@@ -1,6 +1,6 @@
 //! The public handle, which creates links on demand.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use cribwork_proto::cribwork::peer::peer_server::PeerServer;
@@ -12,8 +12,9 @@ use crate::inbound::Inbound;
 use crate::link::{Link, Links};
 use crate::shared::Shared;
 use crate::{
-    AddressResolver, Admission, Class, Connector, FRAME_BYTES_MAX, Message, MessageHandler,
-    PeerIdentity, PeerService, SendError, SendProgress, TransportMetrics, TransportOptions, dialer,
+    AddressResolver, Admission, Class, Connector, FRAME_BYTES_MAX, LaneLimit, Message,
+    MessageHandler, PeerIdentity, PeerService, SendError, SendProgress, TransportMetrics,
+    TransportOptions, dialer,
 };
 
 /// Sends messages to other stores and receives theirs. Clones share all state.
@@ -48,6 +49,8 @@ impl Transport {
             options,
             metrics,
             inbound: Inbound::default(),
+            queued_bytes: AtomicUsize::new(0),
+            queued_bytes_max: AtomicUsize::new(usize::MAX),
             shutdown: watch::Sender::new(false),
             attempts: AtomicU64::new(1),
             refusal_logged: Mutex::default(),
@@ -63,6 +66,21 @@ impl Transport {
         self
     }
 
+    /// Limits the bytes that are queued for all peers together. Once they reach `bytes`, a link accepts log entries
+    /// only up to an equal share of it, so that a slow peer does not take the room of the others.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_queue_limit(self, bytes: usize) -> Self {
+        self.shared.queued_bytes_max.store(bytes, Ordering::Relaxed);
+        self
+    }
+
+    /// The bytes that are queued for all peers together.
+    #[doc(hidden)]
+    pub fn queued_bytes(&self) -> usize {
+        self.shared.queued_bytes.load(Ordering::Relaxed)
+    }
+
     /// Queues a message for `to` without blocking. `Ok` guarantees only ordering within a range and class: a broken
     /// stream drops what was queued or in flight.
     ///
@@ -73,7 +91,8 @@ impl Transport {
         let result = if bytes > max {
             Err(SendError::TooLarge { class: class.name(), bytes, max })
         } else {
-            self.link(to).and_then(|link| link.send(class, message, &self.shared))
+            self.link(to)
+                .and_then(|link| link.send(class, message, self.limit(class), &self.shared))
         };
         result.inspect_err(|error| self.shared.metrics.send_failed(error))
     }
@@ -105,6 +124,17 @@ impl Transport {
         self.shared.shutdown.send_replace(true);
         drop(links);
         self.shared.inbound.close();
+    }
+
+    /// Control messages are small, and the senders of bulk wait for the link. So only data has a shared limit.
+    fn limit(&self, class: Class) -> LaneLimit {
+        let mut limit = self.shared.options.lanes[class as usize];
+        let all_max = self.shared.queued_bytes_max.load(Ordering::Relaxed);
+        if class == Class::Data && self.queued_bytes() >= all_max {
+            let links = self.links.by_store.read().len().max(1);
+            limit.bytes_max = limit.bytes_max.min(all_max / links);
+        }
+        limit
     }
 
     fn link(&self, to: StoreId) -> Result<Arc<Link>, SendError> {

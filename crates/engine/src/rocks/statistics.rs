@@ -18,6 +18,7 @@ pub(super) fn of(database: &Database) -> EngineStatistics {
     EngineStatistics {
         block_cache_bytes: shared(properties::BLOCK_CACHE_USAGE),
         block_cache_capacity_bytes: shared(properties::BLOCK_CACHE_CAPACITY),
+        write_back_bytes: 0,
         running_compactions: shared(properties::NUM_RUNNING_COMPACTIONS),
         is_stalled: shared(properties::IS_WRITE_STOPPED) > 0
             || shared(properties::ACTUAL_DELAYED_WRITE_RATE) > 0,

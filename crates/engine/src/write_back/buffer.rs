@@ -50,6 +50,10 @@ impl Buffer {
         self.0.read().versions.is_empty()
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.0.read().bytes
+    }
+
     pub(super) fn is_full(&self) -> bool {
         let changes = self.0.read();
         let keys: usize = changes.last.iter().map(BTreeMap::len).sum();

@@ -39,6 +39,11 @@ impl Cached {
         Self { engine, locks, versions: VersionCache::new(cache_bytes), generations }
     }
 
+    /// The memory of the lock index and the version cache.
+    pub(super) fn bytes(&self) -> usize {
+        self.locks.bytes() + self.versions.bytes()
+    }
+
     /// Writes `batch` to the engine. The caller serialises writes, so that the caches see them in the engine's order.
     pub(super) fn write(&self, batch: &WriteBatch) -> Result<(), EngineError> {
         if !batch.mutations.iter().any(is_transactional) {

@@ -64,6 +64,10 @@ impl Keys {
 pub(super) struct LockIndex(RwLock<Keys>);
 
 impl LockIndex {
+    pub(super) fn bytes(&self) -> usize {
+        self.0.read().bytes
+    }
+
     /// True if the engine certainly has no lock on `key`.
     pub(super) fn excludes(&self, key: &[u8]) -> bool {
         self.0.read().excludes(key)

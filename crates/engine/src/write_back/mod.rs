@@ -287,7 +287,9 @@ impl Engine for WriteBack {
     }
 
     fn statistics(&self) -> Option<EngineStatistics> {
-        self.engine().statistics()
+        let buffered = self.shared.buffer.read().bytes();
+        let write_back_bytes = (buffered + self.shared.cached.bytes()) as u64;
+        Some(EngineStatistics { write_back_bytes, ..self.engine().statistics()? })
     }
 
     fn incoming(&self) -> Option<Arc<dyn Incoming>> {

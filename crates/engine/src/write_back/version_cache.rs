@@ -87,6 +87,10 @@ impl VersionCache {
         Self { shards, shard_bytes_max: bytes_max / SHARDS }
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.shards.iter().map(|shard| shard.lock().bytes).sum()
+    }
+
     /// The hash has no random seed, so that the simulator's runs evict the same entries each time.
     fn shard(&self, encoded: &[u8]) -> &Mutex<Shard> {
         &self.shards[crc32c::crc32c(encoded) as usize % SHARDS]

@@ -141,7 +141,7 @@ fn size_bytes(job: &Job) -> usize {
     }
 }
 
-fn commands_bytes(entries: &[Committed]) -> usize {
+pub(crate) fn commands_bytes(entries: &[Committed]) -> usize {
     let bytes = |entry: &Committed| match &entry.payload {
         Payload::Commands(bytes) => bytes.len(),
         _ => 0,

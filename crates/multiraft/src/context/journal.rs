@@ -13,6 +13,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,10 +26,12 @@ use tokio::sync::oneshot;
 use self::locks::Locks;
 pub use self::locks::{JOURNAL_LOCKS_MAX, LockScan};
 
-/// The memory of all commit records. The oldest are dropped first.
+/// The memory of all commit records and locks by default. The oldest records are dropped first.
 const BYTES_MAX: usize = 64 << 20;
-/// The same, under [`Quirk::SmallJournal`].
+/// The memory of the commit records under [`Quirk::SmallJournal`].
 const SMALL_BYTES_MAX: usize = 2048;
+/// The locks take at most the limit divided by this.
+const LOCKS_DIVISOR: usize = 4;
 /// The memory of a record besides its key and value.
 const ROW_OVERHEAD: usize = 160;
 /// Recording stops this long after the last use.
@@ -90,6 +93,9 @@ pub(crate) struct Journal {
     engine: Arc<dyn Engine>,
     runtime: Arc<dyn Runtime>,
     state: Mutex<State>,
+    bytes_max: AtomicUsize,
+    /// The memory after the last write. A scrape must not wait for the lock.
+    bytes: AtomicUsize,
 }
 
 #[derive(Default)]
@@ -121,7 +127,16 @@ struct Waiter {
 
 impl Journal {
     pub(crate) fn new(engine: Arc<dyn Engine>, runtime: Arc<dyn Runtime>) -> Self {
-        Self { engine, runtime, state: Mutex::default() }
+        let (bytes_max, bytes) = (AtomicUsize::new(BYTES_MAX), AtomicUsize::new(0));
+        Self { engine, runtime, state: Mutex::default(), bytes_max, bytes }
+    }
+
+    pub(crate) fn set_limit(&self, bytes_max: usize) {
+        self.bytes_max.store(bytes_max, Ordering::Relaxed);
+    }
+
+    pub(crate) fn used(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
     }
 
     /// Writes an apply batch to the engine, and records it. If `may_buffer`, the next sync need not make it durable.
@@ -132,9 +147,12 @@ impl Journal {
         let Some(recording) = &mut state.recording else { return Ok(()) };
         if self.runtime.now().saturating_sub(recording.used_at) > IDLE_MAX {
             state.recording = None;
+            self.bytes.store(0, Ordering::Relaxed);
             return Ok(());
         }
         recording.record(batch);
+        recording.trim(self.bytes_max.load(Ordering::Relaxed));
+        self.bytes.store(recording.bytes + recording.locks.bytes(), Ordering::Relaxed);
         let removes = |it: &Mutation| matches!(it, Mutation::DeleteRange { cf: Cf::Lock, .. });
         if batch.mutations.iter().any(removes) {
             state.invalidate();
@@ -249,7 +267,15 @@ impl Recording {
                 _ => {}
             }
         }
-        let bytes_max = if at_work(Quirk::SmallJournal) { SMALL_BYTES_MAX } else { BYTES_MAX };
+    }
+
+    /// Drops the oldest records, and the locks if they are too large, until the rest fits into `bytes_max`.
+    fn trim(&mut self, bytes_max: usize) {
+        if self.locks.bytes() > bytes_max / LOCKS_DIVISOR {
+            self.locks = Locks::default();
+        }
+        let rest = bytes_max - self.locks.bytes();
+        let bytes_max = if at_work(Quirk::SmallJournal) { SMALL_BYTES_MAX } else { rest };
         while self.bytes > bytes_max
             && let Some(((ts, key), value)) = self.commits.pop_first()
         {

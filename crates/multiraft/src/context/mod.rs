@@ -2,6 +2,7 @@
 //!
 //! * [`parts`]: what the server provides.
 //! * [`pending_rpcs`]: requests that await a response. [`append_budget`]: their bytes, for each peer.
+//! * [`budget`]: counts bytes against a limit.
 //! * [`round_trips`], [`lease_extension`]: the distance to each peer, and the timeouts and leases that follow it.
 //! * [`group_commit`]: starts the proposal batches of all ranges together, as often as [`near_peers`] allows.
 //! * [`election_limiter`], [`rate_limiter`]: limits on concurrent elections and on snapshot bandwidth.
@@ -13,6 +14,7 @@
 //! * [`quiesce_policy`], [`scan`]: when replicas quiesce, and how often all of them are scanned.
 
 pub(crate) mod append_budget;
+pub(crate) mod budget;
 pub(crate) mod disk_usage;
 pub(crate) mod election_limiter;
 pub(crate) mod events;
@@ -42,7 +44,7 @@ use cribwork_types::{Feature, FeatureLevel, RangeId, ReplicaId, Runtime, StoreId
 use dashmap::DashMap;
 use parking_lot::Mutex;
 
-use crate::context::append_budget::AppendBudget;
+use crate::context::budget::Budget;
 use crate::context::disk_usage::DiskUsages;
 use crate::context::election_limiter::ElectionLimiter;
 use crate::context::events::Events;
@@ -75,7 +77,15 @@ pub(crate) struct StoreContext {
     pub(crate) support: Support,
     pub(crate) quiesce: QuiescePolicy,
     pub(crate) rpcs: PendingRpcs,
-    pub(crate) append_budgets: DashMap<StoreId, AppendBudget>,
+    append_budgets: DashMap<StoreId, Budget>,
+    /// [`crate::RaftMemory`] describes these three.
+    pub(crate) instances: Budget,
+    pub(crate) incoming_entries: Budget,
+    pub(crate) apply_backlog: Budget,
+    /// Rows of incoming snapshots that wait to be written. Flow control limits them, for each snapshot.
+    pub(crate) staged_snapshots: Budget,
+    /// True while grown instances are being replaced.
+    pub(crate) is_replacing: AtomicBool,
     pub(crate) round_trips: RoundTrips,
     pub(crate) lease_extension: LeaseExtension,
     pub(crate) group_commit: Arc<GroupCommit>,
@@ -129,6 +139,11 @@ impl StoreContext {
             quiesce: QuiescePolicy::default(),
             rpcs: PendingRpcs::new(incarnation),
             append_budgets: DashMap::new(),
+            instances: Budget::default(),
+            incoming_entries: Budget::default(),
+            apply_backlog: Budget::default(),
+            staged_snapshots: Budget::default(),
+            is_replacing: AtomicBool::new(false),
             round_trips: RoundTrips::default(),
             lease_extension: LeaseExtension::default(),
             disks: DiskUsages::default(),

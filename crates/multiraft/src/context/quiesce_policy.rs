@@ -6,15 +6,13 @@ use std::time::Duration;
 use cribwork_types::quirk::{Quirk, at_work, fires};
 
 use crate::context::StoreContext;
+use crate::options::INSTANCE_BYTES;
 
 /// The default time that a replica must be idle before it quiesces, while the store's instances fit their budget.
 pub const QUIESCE_AFTER: Duration = Duration::from_secs(5 * 60);
 
 /// After this long, an idle instance rests if it fits the budget, and is closed by default if it does not.
 const REST_AFTER: Duration = Duration::from_secs(30);
-
-/// The memory of one instance, for the budget.
-const INSTANCE_BYTES: u64 = 128 << 10;
 
 /// With more instances than this, most ranges are written too rarely for a commit index to meet the next entry.
 const MANY_INSTANCES: usize = 256;
@@ -45,7 +43,7 @@ impl QuiescePolicy {
     }
 
     pub(crate) fn set_budget(&self, bytes: u64) {
-        let instances = usize::try_from(bytes / INSTANCE_BYTES).unwrap_or(usize::MAX);
+        let instances = usize::try_from(bytes / INSTANCE_BYTES as u64).unwrap_or(usize::MAX);
         self.instances_max.store(instances, Ordering::Relaxed);
     }
 
@@ -57,7 +55,8 @@ impl QuiescePolicy {
         }
         let after = Duration::from_millis(self.after_ms.load(Ordering::Relaxed));
         let active = instances(context);
-        let fits = active <= self.instances_max.load(Ordering::Relaxed);
+        let fits =
+            active <= self.instances_max.load(Ordering::Relaxed) && !context.instances.is_spent();
         // Any other value is the operator's choice.
         let after = if after == QUIESCE_AFTER && !fits { REST_AFTER } else { after };
         let after = if is_unwritten { after.min(least) } else { after };

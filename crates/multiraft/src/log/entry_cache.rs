@@ -18,14 +18,14 @@ use super::Inner;
 pub(crate) struct EntryCaches {
     /// The limit for one log, in bytes.
     pub(super) each_max: usize,
-    /// The limit for all logs together.
-    all_max: usize,
     held: Mutex<Held>,
 }
 
 #[derive(Default)]
 struct Held {
     bytes: usize,
+    /// The limit for all logs together.
+    bytes_max: usize,
     /// Counts appends.
     turn: u64,
     caches: BTreeMap<RangeId, CacheSize>,
@@ -40,7 +40,17 @@ struct CacheSize {
 
 impl EntryCaches {
     pub(crate) fn new(each_max: usize, all_max: usize) -> Self {
-        Self { each_max, all_max, held: Mutex::default() }
+        Self { each_max, held: Mutex::new(Held { bytes_max: all_max, ..Held::default() }) }
+    }
+
+    /// Sets the limit for all logs together. It applies from the next append.
+    pub(crate) fn set_limit(&self, all_max: usize) {
+        self.held.lock().bytes_max = all_max;
+    }
+
+    /// The sum of what each log cached after its last append.
+    pub(crate) fn used(&self) -> usize {
+        self.held.lock().bytes
     }
 
     /// Records that the log of `range` caches `bytes` after an append. Returns the logs that must drop their caches.
@@ -57,9 +67,10 @@ impl EntryCaches {
         held.take(range);
         held.bytes += bytes;
         held.caches.insert(range, tail);
-        match held.bytes > self.all_max {
+        let all_max = held.bytes_max;
+        match held.bytes > all_max {
             // Evict a little extra, so that not every append has to search.
-            true => held.take_oldest(self.all_max / 8 * 7),
+            true => held.take_oldest(all_max / 8 * 7),
             false => Vec::new(),
         }
     }

@@ -1,15 +1,16 @@
 //! The receiving end of AppendEntries: passes requests to openraft in arrival order, and responds to each.
 //!
 //! Every request gets a response. If too many are in flight or the instance has stopped, the response is empty, so that
-//! the leader starts over without waiting for a timeout.
+//! the leader starts over without waiting for a timeout. So it is for entries while those of all ranges that are not
+//! durable yet exceed their limit. Heartbeats and the placement group are exempt from that.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use cribwork_transport::{Class, Message};
-use cribwork_types::StoreId;
 use cribwork_types::quirk::{Quirk, hold_up};
+use cribwork_types::{RangeId, StoreId};
 use futures::FutureExt;
 use openraft::AsyncRuntime;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError};
@@ -48,14 +49,20 @@ impl InboundAppends {
         RaftOf<A>: Send + Sync,
     {
         let context = replica.context();
+        let is_limited = !request.entries.is_empty() && message.range != RangeId::PLACEMENT;
+        if is_limited && context.incoming_entries.is_spent() {
+            return context.refuse(store, &message);
+        }
         if self.in_flight.fetch_add(1, Ordering::Relaxed) >= INBOUND_APPENDS_MAX {
             self.in_flight.fetch_sub(1, Ordering::Relaxed);
             return context.refuse(store, &message);
         }
+        let charge = is_limited.then(|| context.incoming_entries.charge(message.payload.len()));
         let Message { range, from, to, kind, call, .. } = message;
         let (replica, raft, in_flight) = (replica.clone(), raft.clone(), self.in_flight.clone());
         let mut serve = Box::pin(async move {
             let payload = append(&replica, &raft, store, request).await.unwrap_or_default();
+            drop(charge);
             hold_up(Quirk::HeldAck, &*replica.context().runtime).await;
             in_flight.fetch_sub(1, Ordering::Relaxed);
             let response = Message { range, from: to, to: from, kind: kind + 1, call, payload };

@@ -20,6 +20,7 @@ use openraft::{
 use tokio::sync::Semaphore;
 
 use super::inbound::{self, InboundAppends};
+use super::instance_memory::{InstanceMemory, building};
 use super::log_store::LogStore;
 use super::network::NetworkFactory;
 use super::resumption::Resumption;
@@ -132,12 +133,13 @@ where
         Box::pin(async move {
             let resumption = Resumption::of(&replica, &log);
             let opening = Box::pin(open::<A>(&services, &replica, &log, restore, resumption));
-            let raft = supervised(replica.context().runtime.clone(), opening).await?;
+            let raft = supervised(replica.context().runtime.clone(), building(opening)).await?;
             if let Some(resumption) = resumption {
                 resumption.finish(&replica, &raft).await;
             }
             let instance = Arc::new(OpenraftInstance {
                 snapshots: services.snapshots,
+                memory: InstanceMemory::new(&replica.context().instances),
                 raft,
                 replica,
                 log,
@@ -153,6 +155,7 @@ where
 
 struct OpenraftInstance<A: AsyncRuntime> {
     snapshots: Arc<SnapshotManager>,
+    memory: InstanceMemory,
     raft: RaftOf<A>,
     replica: Arc<Replica>,
     log: Arc<RangeLog>,
@@ -212,6 +215,7 @@ where
             context.metrics.malformed_messages.inc();
             return context.refuse(from, &message);
         };
+        self.memory.count_request();
         self.appends.push(&self.replica, &self.raft, (from, message), request);
     }
 
@@ -416,6 +420,7 @@ where
         if self.replica.has_lost_quorum(term) {
             return Box::pin(async { Err(WriteError::LeaseExpired) });
         }
+        self.memory.count_request();
         let raft = self.raft.clone();
         Box::pin(async move {
             let (responder, answer) =
@@ -436,6 +441,7 @@ where
     }
 
     fn read_index(&self, limit: Duration) -> BoxFuture<Result<u64, WriteError>> {
+        self.memory.count_request();
         let raft = self.raft.clone();
         Box::pin(async move {
             let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(limit);
@@ -480,6 +486,7 @@ where
     }
 
     fn heartbeat(&self) -> BoxFuture<()> {
+        self.memory.count_request();
         let raft = self.raft.clone();
         Box::pin(async move {
             let _ = raft.trigger().heartbeat().await;
@@ -576,6 +583,10 @@ where
         Box::pin(async move {
             let _ = raft.trigger().reset_backoff([member.get()]).await;
         })
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.memory.bytes()
     }
 
     fn fatal(&self) -> Option<String> {

@@ -6,6 +6,7 @@ use std::marker::PhantomData;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::Arc;
 
+use futures::{Stream, TryStreamExt, stream};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{AsyncRuntime, LogState, OptionalSend, RaftLogReader};
 
@@ -34,6 +35,15 @@ impl<A> LogStore<A> {
         Self { hidden, ..self }
     }
 
+    /// Like [`Self::read`], but an error if a range that is not empty has no entry.
+    fn read_some(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        let entries = self.read(start, end)?;
+        if entries.is_empty() && start < end {
+            return Err(io::Error::other(format!("no entry at {start} in a log read up to {end}")));
+        }
+        Ok(entries)
+    }
+
     fn read(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let entries = self.log.read(start, end)?;
         entries
@@ -46,21 +56,27 @@ impl<A> LogStore<A> {
     }
 }
 
+/// The first index of `range`, and the one after its last.
+fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
+    let start = match range.start_bound() {
+        Bound::Included(start) => *start,
+        Bound::Excluded(start) => start + 1,
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(end) => end + 1,
+        Bound::Excluded(end) => *end,
+        Bound::Unbounded => u64::MAX,
+    };
+    (start, end)
+}
+
 impl<A: AsyncRuntime> RaftLogReader<Types<A>> for LogStore<A> {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
     ) -> io::Result<Vec<Entry>> {
-        let start = match range.start_bound() {
-            Bound::Included(start) => *start,
-            Bound::Excluded(start) => start + 1,
-            Bound::Unbounded => 0,
-        };
-        let end = match range.end_bound() {
-            Bound::Included(end) => end + 1,
-            Bound::Excluded(end) => *end,
-            Bound::Unbounded => u64::MAX,
-        };
+        let (start, end) = bounds(&range);
         let mut entries = Vec::new();
         // This call must return the whole range, but the log returns bounded pieces.
         let mut next = start;
@@ -76,11 +92,33 @@ impl<A: AsyncRuntime> RaftLogReader<Types<A>> for LogStore<A> {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        let entries = self.read(start, end)?;
-        if entries.is_empty() && start < end {
-            return Err(io::Error::other(format!("no entry at {start} in a log read up to {end}")));
-        }
-        Ok(entries)
+        self.read_some(start, end)
+    }
+
+    /// Reads committed entries for the state machine, one bounded piece at a time. The stream is pending between two
+    /// pieces, which tells the state machine to apply what it has. openraft purges only below a finished snapshot, so
+    /// the later pieces stay in the log.
+    async fn entries_stream<RB>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let (store, (start, end)) = (&*self, bounds(&range));
+        let pieces = stream::try_unfold(start, move |next| async move {
+            if next >= end {
+                return Ok(None);
+            }
+            if next > start {
+                tokio::task::yield_now().await;
+            }
+            let piece = store.read_some(next, end)?;
+            let after = next + piece.len() as u64;
+            let entries = stream::iter(piece.into_iter().map(Ok::<Entry, io::Error>));
+            Ok::<_, io::Error>(Some((entries, after)))
+        });
+        pieces.try_flatten()
     }
 
     async fn get_key_log_ids(

@@ -1,7 +1,7 @@
 //! The openraft adapter. It is generic over openraft's async runtime, and implements the traits of
 //! [`crate::replica::instance`].
 //!
-//! * [`instance`]: builds and drives one openraft instance.
+//! * [`instance`]: builds and drives one openraft instance. [`instance_memory`]: what it takes.
 //! * [`types`], [`codec`]: openraft's type parameters, and its messages as bytes.
 //! * [`log_store`], [`state_machine`], [`network`]: openraft's storage and network traits.
 //! * [`runtime`]: openraft's async runtime.
@@ -13,6 +13,7 @@
 mod codec;
 mod inbound;
 mod instance;
+mod instance_memory;
 mod log_store;
 mod match_probe;
 mod network;
@@ -30,6 +31,7 @@ use crate::snapshot::SnapshotManager;
 
 pub(crate) use codec::{brings_entries, stream_append, without_log};
 pub(crate) use instance::OpenraftFactory;
+pub use instance_memory::is_building_instance;
 pub(crate) use runtime::RaftRuntime;
 
 /// The store's services that the openraft adapters call.

@@ -32,7 +32,7 @@ use tokio::sync::oneshot;
 use super::codec::{self, StreamId};
 use super::network::{Network, unreachable};
 use super::types::{self, RaftLogId, RaftPayload, Types};
-use crate::context::append_budget::{AppendBudget, Charge};
+use crate::context::budget::{Budget, Charge};
 use crate::format::kind;
 use crate::lease::quorum::Asked;
 use crate::options::{APPEND_ENTRIES_MAX, LOG_READ_BYTES_MAX, PIPELINE_MAX};
@@ -48,7 +48,7 @@ struct Pipeline<'s, A: AsyncRuntime, S> {
     sent_any: bool,
     failed: bool,
     in_flight: VecDeque<InFlight>,
-    budget: AppendBudget,
+    budget: Budget,
     held: Option<Held<A>>,
     /// Deferred entries that wait for the next flush. No further input is read meanwhile.
     parked: Option<Held<A>>,
@@ -223,7 +223,7 @@ where
         sent_any: false,
         failed: false,
         in_flight: VecDeque::new(),
-        budget: context.append_budgets.entry(network.store).or_default().clone(),
+        budget: context.append_budget(network.store),
         held: None,
         parked: None,
         flushes: 0,

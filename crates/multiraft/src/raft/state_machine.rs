@@ -1,12 +1,16 @@
 //! The apply task as openraft's state machine. It forwards committed entries, so that one engine write serves all
 //! groups.
+//!
+//! A range's backlog is applied in pieces, and the pieces of all ranges share a budget. A range waits for room before
+//! it reads a piece, and holds none while it waits. So the apply task alone frees the budget, and no wait is circular.
 
 use std::io;
 use std::marker::PhantomData;
 use std::sync::Arc;
+use std::task::Poll;
 
-use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, hold_up};
+use cribwork_types::{RangeId, mutant};
 use futures::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{AsyncRuntime, OptionalSend, RaftSnapshotBuilder};
@@ -15,6 +19,7 @@ use super::types;
 use super::types::{
     CommittedLeaderId, Nothing, OnStore, RaftLogId, RaftSnapshotMeta, RaftStoredMembership, Types,
 };
+use crate::apply::task::commands_bytes;
 use crate::apply::{Applier, Committed};
 use crate::format::records::AppliedRecord;
 use crate::log::RangeLog;
@@ -96,25 +101,36 @@ impl<A: AsyncRuntime> RaftStateMachine<Types<A>> for StateMachine<A> {
     where
         Strm: Stream<Item = io::Result<EntryResponder<Types<A>>>> + Unpin + OptionalSend,
     {
-        let (mut committed, mut responders) = (Vec::new(), Vec::new());
-        while let Some(next) = entries.next().await {
-            let (entry, responder) = next?;
-            committed.push(Committed {
-                position: types::position(&entry.log_id),
-                payload: types::payload(&entry.payload),
-            });
-            responders.extend(responder);
-        }
-        hold_up(Quirk::HeldApply, &*self.replica.context().runtime).await;
-        match self.applier.apply(&self.replica, self.log.clone(), committed).await {
-            // openraft's core has stopped and is only draining its queue. The next instance applies these entries and
-            // reports their outcomes.
-            Err(_) if self.log.is_closed() => return Ok(()),
-            applied => applied.map_err(io::Error::other)?,
-        }
-        self.log.note_applied(self.replica.applied_index());
-        for responder in responders {
-            responder.send(Nothing);
+        let context = self.replica.context();
+        let mut has_more = true;
+        while has_more {
+            if self.replica.range_id() != RangeId::PLACEMENT {
+                context.apply_backlog.wait_for_room().await;
+            }
+            let (mut committed, mut responders) = (Vec::new(), Vec::new());
+            let mut next = Poll::Ready(entries.next().await);
+            while let Poll::Ready(Some(item)) = next {
+                let (entry, responder) = item?;
+                committed.push(Committed {
+                    position: types::position(&entry.log_id),
+                    payload: types::payload(&entry.payload),
+                });
+                responders.extend(responder);
+                next = futures::poll!(entries.next());
+            }
+            has_more = next.is_pending();
+            let _charge = context.apply_backlog.charge(commands_bytes(&committed));
+            hold_up(Quirk::HeldApply, &*context.runtime).await;
+            match self.applier.apply(&self.replica, self.log.clone(), committed).await {
+                // openraft's core has stopped and is only draining its queue. The next instance applies these entries
+                // and reports their outcomes. openraft expects the stream to be read to its end.
+                Err(_) if self.log.is_closed() => continue,
+                applied => applied.map_err(io::Error::other)?,
+            }
+            self.log.note_applied(self.replica.applied_index());
+            for responder in responders {
+                responder.send(Nothing);
+            }
         }
         Ok(())
     }
@@ -147,12 +163,16 @@ impl<A: AsyncRuntime> RaftStateMachine<Types<A>> for StateMachine<A> {
 
 #[cfg(test)]
 mod tests {
-    use futures::stream;
+    use cribwork_types::{Cf, WriteBatch};
+    use futures::{TryStreamExt, stream};
+    use openraft::RaftLogReader;
     use openraft_rt_tokio::TokioRuntime;
 
     use super::*;
+    use crate::format::command::{Body, Command, Evaluated, ProposalId, encode_payload};
     use crate::format::log_id::LogId;
-    use crate::format::records::Payload;
+    use crate::format::records::{Payload, encode_entry};
+    use crate::raft::log_store::LogStore;
     use crate::store::tests::{RANGE, follower};
 
     /// openraft's state machine task outlives its core, and may still have queued entries that a later instance has
@@ -184,5 +204,34 @@ mod tests {
         machine(&new).apply(stream::iter([entry(2), entry(3)])).await.unwrap();
         machine(&old).apply(stream::iter([entry(2)])).await.unwrap();
         assert_eq!((replica.applied_index(), applied()), (3, 3));
+    }
+
+    #[tokio::test]
+    async fn a_backlog_waits_for_room_and_is_applied_in_pieces() {
+        let multi = follower(true);
+        let replica = multi.replica(RANGE).unwrap();
+        let (context, log) = (replica.context(), replica.open_log().unwrap());
+        let mut batch = WriteBatch::new();
+        batch.put(Cf::Raw, "key", vec![0_u8; 400 << 10]);
+        let evaluated = Evaluated { term: 5, epoch: replica.descriptor().epoch };
+        let command = Command { evaluated, body: Body::Write(batch) }.encode();
+        let payload = encode_payload(ProposalId { incarnation: 1, number: 1 }, &[command]);
+        let encoded = encode_entry(5, &Payload::Commands(payload));
+        let entries = (0..=6).map(|index| (LogId { term: 5, index }, encoded.clone())).collect();
+        log.append(entries, Box::new(|_| {})).await.unwrap();
+
+        let mut reader = LogStore::<TokioRuntime>::new(replica.clone(), log.clone());
+        let backlog = reader.entries_stream(1..7_u64).await.map_ok(|entry| (entry, None));
+        let applier = multi.node.applier.clone();
+        let mut machine = StateMachine::<TokioRuntime>::new(applier, replica.clone(), log);
+        context.apply_backlog.set_limit(1);
+        let other_range = context.apply_backlog.charge(1);
+        let mut applying = Box::pin(machine.apply(Box::pin(backlog)));
+        assert!(futures::poll!(&mut applying).is_pending());
+        assert_eq!(context.apply_backlog.used(), 1, "entries were read without room");
+        drop(other_range);
+        applying.await.unwrap();
+        assert_eq!((replica.applied_index(), context.metrics.apply_rounds.get()), (6, 3));
+        assert_eq!(context.apply_backlog.used(), 0);
     }
 }

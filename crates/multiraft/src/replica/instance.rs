@@ -115,6 +115,9 @@ pub(crate) trait Instance: Send + Sync + 'static {
     /// Retries an unreachable member at once.
     fn reset_backoff(&self, member: ReplicaId) -> BoxFuture<()>;
 
+    /// An estimate of the instance's memory, which grows with its use.
+    fn memory_bytes(&self) -> usize;
+
     /// Why the instance stopped, if it did.
     fn fatal(&self) -> Option<String>;
 

@@ -1,6 +1,6 @@
 //! [`Replica`]: one member of a range. Its fields live in [`state`], and the other files implement its operations.
 //!
-//! * Raft instance: [`instance`] (the traits), [`lifecycle`], [`quiesce`].
+//! * Raft instance: [`instance`] (the traits), [`lifecycle`], [`quiesce`], [`replace`].
 //! * Writes: [`propose`], [`pending`], [`deferred_follower`], [`disk_usage`].
 //! * Reads: [`read`] (lease reads and ReadIndex), [`leader_lease`], [`follower_read`], [`fence`].
 //! * Leadership: [`leadership`], [`campaign`], [`quiesced_election`], [`leader_discovery`], [`transfer`],
@@ -30,6 +30,7 @@ pub(crate) mod propose;
 pub(crate) mod quiesce;
 pub(crate) mod quiesced_election;
 pub(crate) mod read;
+pub(crate) mod replace;
 pub(crate) mod split;
 pub(crate) mod state;
 #[cfg(test)]

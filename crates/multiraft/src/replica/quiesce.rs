@@ -28,7 +28,7 @@ use crate::replica::state::activity::Event;
 use crate::replica::state::lifecycle::BuildLock;
 
 /// What must be unchanged after closing for the next instance to resume the term.
-struct QuiescedState {
+pub(super) struct QuiescedState {
     vote: HardState,
     last: LogId,
     leads: bool,
@@ -53,7 +53,7 @@ impl Replica {
     fn start_quiescing(self: &Arc<Self>, after: Duration) {
         let replica = self.clone();
         self.context.runtime.spawn(Box::pin(async move {
-            if let Err(error) = replica.quiesce(after).await {
+            if let Err(error) = replica.quiesce(|| replica.is_idle(after)).await {
                 error.log(replica.range_id(), "cannot quiesce the replica");
             }
         }));
@@ -117,7 +117,7 @@ impl Replica {
 
     /// The replica's vote and log end, if it is settled: nothing is in flight, everything is applied, and the leader is
     /// known and live.
-    fn settled_state(&self, active: &ActiveInstance) -> Option<QuiescedState> {
+    pub(super) fn settled_state(&self, active: &ActiveInstance) -> Option<QuiescedState> {
         let (vote, (_, last)) = (active.log.vote()?, active.log.bounds());
         let (known, last) = (self.leadership.known(), last?);
         let leads = known.leader == Some(self.replica_id());
@@ -156,7 +156,7 @@ impl Replica {
     }
 
     /// True if nothing that needs a Raft instance is in flight.
-    fn has_nothing_in_flight(&self) -> bool {
+    pub(super) fn has_nothing_in_flight(&self) -> bool {
         self.is_initialised()
             && self.range_id() != RangeId::PLACEMENT
             && !self.lifecycle.is_retired()
@@ -169,10 +169,13 @@ impl Replica {
             && !self.descriptor().is_joint()
     }
 
-    /// Closes the instance, unless new work arrives first.
-    async fn quiesce(self: &Arc<Self>, after: Duration) -> Result<(), RaftError> {
+    /// Closes the instance, unless new work arrives first. No message arrives while `is_due` is checked.
+    pub(super) async fn quiesce(
+        self: &Arc<Self>,
+        is_due: impl FnOnce() -> bool + Send,
+    ) -> Result<(), RaftError> {
         let Some(lock) = self.lifecycle.try_lock() else { return Ok(()) };
-        if !self.lifecycle.hold_messages(|| self.is_idle(after)) {
+        if !self.lifecycle.hold_messages(is_due) {
             return Ok(());
         }
         // The instance stays if another task still holds it, or if the replica is not settled.

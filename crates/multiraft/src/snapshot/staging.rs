@@ -9,6 +9,7 @@ use cribwork_types::{Cf, Runtime, RuntimeExt, WriteBatch};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::context::StoreContext;
+use crate::context::budget::{Budget, Charge};
 use crate::options::SNAPSHOT_BODIES_QUEUED_MAX;
 
 /// The complete and synced table files of a snapshot.
@@ -23,7 +24,7 @@ pub(crate) struct Files {
 /// A job for the staging task. Staging has its own task, because the message handler must not wait for the disk.
 enum Work {
     /// Puts to be written.
-    Rows(WriteBatch),
+    Rows(WriteBatch, Charge),
     /// A barrier: completes once all earlier rows are written.
     Tell(oneshot::Sender<()>),
     /// The last job: completes once the files are complete and synced.
@@ -41,6 +42,7 @@ struct Outcome {
 /// One snapshot that is being staged. Dropping it deletes the files, unless they were taken.
 pub(crate) struct Staging {
     work: mpsc::Sender<Work>,
+    queued: Budget,
     outcome: Arc<Outcome>,
 }
 
@@ -52,7 +54,7 @@ impl Staging {
         let (runtime, outcome) = (context.runtime.clone(), Arc::<Outcome>::default());
         let writer = Writer { runtime, incoming, set, outcome: outcome.clone() };
         context.runtime.spawn(Box::pin(writer.run(jobs)));
-        Some(Self { work, outcome })
+        Some(Self { work, queued: context.staged_snapshots.clone(), outcome })
     }
 
     /// Queues puts, whose keys must ascend within each column family.
@@ -60,8 +62,9 @@ impl Staging {
     /// # Errors
     /// The queue is full, or the engine has failed.
     pub(crate) fn push(&self, rows: WriteBatch) -> Result<(), &'static str> {
+        let charge = self.queued.charge(rows.size_bytes());
         self.work
-            .try_send(Work::Rows(rows))
+            .try_send(Work::Rows(rows, charge))
             .map_err(|_| "it arrives faster than the disk can write it")
     }
 
@@ -121,7 +124,7 @@ impl Writer {
         while let Some(work) = jobs.recv().await {
             let (incoming, set) = (self.incoming.clone(), self.set);
             let tell = match work {
-                Work::Rows(rows) => {
+                Work::Rows(rows, _charge) => {
                     self.runtime.blocking(move || incoming.append(set, &rows)).await?;
                     continue;
                 }

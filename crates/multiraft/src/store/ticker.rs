@@ -1,7 +1,7 @@
 //! The ticker: one periodic tick for the whole store, instead of one per Raft group.
 //!
 //! It sends store liveness heartbeats, renews the leases of leaders that serve reads but append nothing, starts
-//! campaigns for replicas without a live leader, compacts logs, and restarts failed instances.
+//! campaigns for replicas without a live leader, compacts logs, and replaces failed or grown instances.
 //!
 //! The ticker is level-triggered: it acts on the current state, so a lost event delays work by at most a second, or ten
 //! seconds on a node with ten thousand replicas. While nothing changes, most ticks scan nothing, so idle ranges cost
@@ -20,7 +20,7 @@ use crate::replica::Replica;
 use crate::replica::leader_lease::renew_lease;
 use crate::stall::condition::Condition;
 use crate::store::campaign_queue::{CHECK_PAUSE, CampaignQueue, campaigns};
-use crate::store::{Node, watchdog};
+use crate::store::{Node, memory, watchdog};
 
 /// Ticks between two scans of all replicas while nothing changes. With many replicas, [`scan_interval`] stretches this.
 const QUIET_TICKS: u32 = 10;
@@ -71,6 +71,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             scanned = now;
         }
         tick(&node, ticks);
+        memory::replace_grown_instances(&node);
         ticks += 1;
         renewals.check(&node);
         let next = now + node.context.options.liveness_period;

@@ -14,6 +14,7 @@ mod inspection;
 mod installs;
 mod leadership;
 mod links;
+mod memory;
 mod merges;
 mod namespaces;
 mod quiesce;

@@ -185,7 +185,7 @@ async fn only_the_default_delay_depends_on_the_memory_budget() {
 }
 
 /// `count` adjacent ranges on the three stores.
-fn ranges(count: u64) -> Vec<RangeDescriptor> {
+pub fn ranges(count: u64) -> Vec<RangeDescriptor> {
     let range = |number: u64| {
         let mut range = RangeDescriptor { id: RangeId(number + 1), ..descriptor() };
         let key = |number: u64| bound(&format!("k{number:03}"));

@@ -109,6 +109,7 @@ fn of_limits(limits: &LimitsConfig, network: &NetworkLimits) -> Listed {
         connections_max,
         snapshots_sent_max,
         snapshots_received_max,
+        node_memory: _,
     } = *network;
     vec![
         ("limits.commands-in-flight-max", commands_in_flight_max.to_string()),

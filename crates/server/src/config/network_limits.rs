@@ -40,6 +40,13 @@ pub struct NetworkLimits {
     #[doc(hidden)]
     #[serde(deserialize_with = "field::count")]
     pub snapshots_received_max: usize,
+    /// The memory that the node was sized for. The limits that have no setting follow it.
+    #[serde(skip, default = "default_memory")]
+    pub(crate) node_memory: u64,
+}
+
+fn default_memory() -> u64 {
+    super::sizing::DEFAULT_MEMORY
 }
 
 impl Default for NetworkLimits {
@@ -53,6 +60,7 @@ impl Default for NetworkLimits {
             connections_max: 8192,
             snapshots_sent_max: SNAPSHOTS_SENT_MAX,
             snapshots_received_max: SNAPSHOTS_RECEIVED_MAX,
+            node_memory: default_memory(),
         }
     }
 }

@@ -1,6 +1,9 @@
 //! Sizes caches and budgets for the memory that a node may use, and its threads for its cores.
 
-use cribwork_engine::WriteBack;
+use std::ops::RangeInclusive;
+
+use cribwork_engine::{LogWriterOptions, WriteBack};
+use cribwork_multiraft::RaftMemory;
 use cribwork_rpc::ServerError;
 use cribwork_rpc::units::format_size;
 
@@ -11,6 +14,8 @@ const MIB: u64 = 1 << 20;
 
 /// The defaults apply from this much memory on. They are tuned for a 4 GiB machine, of which the kernel keeps a part.
 const FULL_SIZE_FROM: u64 = 3584 * MIB;
+/// A node whose memory is unknown is sized for this much.
+pub(super) const DEFAULT_MEMORY: u64 = 4096 * MIB;
 /// Memory beyond this makes the engine's sizes grow.
 const GROWTH_FROM: u64 = 4096 * MIB;
 /// The block cache gets the memory over [`GROWTH_FROM`] divided by this. The rest is left to the page cache, which
@@ -25,6 +30,59 @@ const MEMTABLE_STEPS_MAX: u64 = 3;
 const OPEN_FILES_MIN: u64 = 512;
 const OPEN_FILES_MAX: u64 = 32_768;
 
+/// A part of the memory for a limit that has no setting: the memory divided by `divisor`, within `bytes`.
+struct Share {
+    divisor: u64,
+    bytes: RangeInclusive<u64>,
+}
+
+const INSTANCES: Share = Share { divisor: 8, bytes: 0..=u64::MAX };
+const ENTRY_CACHES: Share = Share { divisor: 64, bytes: 0..=128 * MIB };
+const JOURNAL: Share = Share { divisor: 64, bytes: 0..=64 * MIB };
+const APPLY_BACKLOG: Share = Share { divisor: 128, bytes: 0..=64 * MIB };
+/// Entries on their way to the disk, and to other nodes. The smallest size holds what one peer normally has in flight.
+const LOG_QUEUE: Share = Share { divisor: 32, bytes: 8 * MIB..=256 * MIB };
+const PEER_LANES: Share = Share { divisor: 32, bytes: 8 * MIB..=1024 * MIB };
+/// An incoming snapshot holds at most this much. The limit on their number applies to small and to large ones.
+const SNAPSHOT_BYTES: u64 = 8 * MIB;
+
+impl NetworkLimits {
+    fn share(&self, share: &Share) -> usize {
+        let bytes = self.node_memory / share.divisor;
+        bytes.clamp(*share.bytes.start(), *share.bytes.end()) as usize
+    }
+
+    /// The limits of the node's Raft groups.
+    pub(crate) fn raft_memory(&self) -> RaftMemory {
+        let mut limits = RaftMemory::default();
+        limits.instances = self.share(&INSTANCES);
+        limits.entry_caches = self.share(&ENTRY_CACHES);
+        // These are the entries that wait in the log queue, or for room in it.
+        limits.incoming_entries = self.share(&LOG_QUEUE);
+        limits.apply_backlog = self.share(&APPLY_BACKLOG);
+        limits.journal = self.share(&JOURNAL);
+        limits
+    }
+
+    pub(crate) fn log_writer(&self) -> LogWriterOptions {
+        let options = LogWriterOptions::default();
+        let queue_bytes_max = options.queue_bytes_max.min(self.share(&LOG_QUEUE));
+        LogWriterOptions { queue_bytes_max, ..options }
+    }
+
+    /// The limit on the messages that are queued for all peers together.
+    pub(crate) fn peer_lanes_bytes(&self) -> usize {
+        self.share(&PEER_LANES)
+    }
+
+    /// The most memory that replication takes.
+    fn replication_bytes(&self) -> u64 {
+        let shares = [INSTANCES, ENTRY_CACHES, JOURNAL, APPLY_BACKLOG, LOG_QUEUE, PEER_LANES];
+        let snapshots = SNAPSHOT_BYTES.saturating_mul(2 * self.snapshots_received_max as u64);
+        shares.iter().map(|share| self.share(share) as u64).fold(snapshots, u64::saturating_add)
+    }
+}
+
 /// Below this many cores a node has one worker. Several cost a fifth more CPU per operation, and the log writer and
 /// compactions need cores too.
 const WORKER_POOL_CORES_MIN: usize = 4;
@@ -37,7 +95,7 @@ const CORES_PER_BACKGROUND_JOB: usize = 2;
 const DEFAULT_BACKGROUND_JOBS_MAX: usize = 16;
 
 impl Config {
-    /// The bytes that all configurable caches and budgets take if they are full at the same time.
+    /// The bytes that all caches, queues and budgets take if they are full at the same time.
     pub fn memory_budget(&self, limits: &NetworkLimits) -> u64 {
         let engine = &self.engine;
         let budgets = [
@@ -47,6 +105,7 @@ impl Config {
             self.limits.bytes_in_flight_max,
             limits.answer_memory_max,
             limits.batch_bytes_max,
+            limits.replication_bytes(),
         ];
         budgets.into_iter().fold(0, u64::saturating_add)
     }
@@ -82,6 +141,7 @@ pub(super) fn fit(
         }
     }
     grow(engine, memory, |key| given("engine", key));
+    fit_replication(limits, memory, |key| given("limits", key));
     // The budget must hold two responses. If the file sets only one of the two limits, the other is adjusted.
     if !given("limits", "answer-memory-max") {
         let two_answers = limits.answer_bytes_max.saturating_mul(2);
@@ -94,6 +154,21 @@ pub(super) fn fit(
     match caches.iter().any(|key| given("engine", key)) {
         true => check_caches(config, memory),
         false => Ok(()),
+    }
+}
+
+/// Sizes the limits that have no setting, and the numbers of snapshots.
+fn fit_replication(limits: &mut NetworkLimits, memory: u64, given: impl Fn(&str) -> bool) {
+    limits.node_memory = memory;
+    let gib = memory.div_ceil(1024 * MIB).clamp(1, DEFAULT_MEMORY >> 30) as usize;
+    let counts = [
+        ("snapshots-sent-max", &mut limits.snapshots_sent_max),
+        ("snapshots-received-max", &mut limits.snapshots_received_max),
+    ];
+    for (key, count) in counts {
+        if !given(key) {
+            *count = *count * gib / (DEFAULT_MEMORY >> 30) as usize;
+        }
     }
 }
 
@@ -169,8 +244,9 @@ mod tests {
 
     #[test]
     fn enough_memory_keeps_the_defaults() {
-        assert_eq!(sized("", 3800 * MIB).unwrap(), Default::default());
-        assert_eq!(sized("", 36 * GIB).unwrap().1, NetworkLimits::default());
+        let limits = |node_memory| NetworkLimits { node_memory, ..NetworkLimits::default() };
+        assert_eq!(sized("", 3800 * MIB).unwrap(), (Config::default(), limits(3800 * MIB)));
+        assert_eq!(sized("", 36 * GIB).unwrap().1, limits(36 * GIB));
     }
 
     #[test]
@@ -203,18 +279,40 @@ mod tests {
     #[test]
     fn little_memory_shrinks_every_budget() {
         let (half, limits) = sized("", 1792 * MIB).unwrap();
-        let full = Config::default().memory_budget(&NetworkLimits::default());
         let fixed = WriteBack::memory_bytes(0) as u64;
-        assert_eq!(half.memory_budget(&limits) - fixed, (full - fixed) / 2);
+        let settings = |config: &Config, limits: &NetworkLimits| {
+            config.memory_budget(limits) - limits.replication_bytes() - fixed
+        };
+        let full = settings(&Config::default(), &NetworkLimits::default());
+        assert_eq!(settings(&half, &limits), full / 2);
         assert_eq!((half.engine.data_memtable, limits.answer_bytes_max), (8 * MIB, 160 * MIB));
-        for memory in (256..8192).step_by(37).map(|mib| mib * MIB + 1) {
+        for memory in (512..8192).step_by(32).flat_map(|mib| [mib * MIB, mib * MIB + 1]) {
             let (config, limits) = sized("", memory).unwrap();
             let budget = config.memory_budget(&limits);
-            assert!(budget <= memory / 4 * 3, "{budget} of {memory}");
+            assert!(budget <= memory, "{budget} of {memory}");
         }
         for memory in [0, u64::MAX] {
             assert!(sized("", memory).is_ok(), "the result is valid for {memory}");
         }
+    }
+
+    #[test]
+    fn replication_follows_the_memory() {
+        let mib = |memory| {
+            let limits = sized("", memory).unwrap().1;
+            let (raft, log) = (limits.raft_memory(), limits.log_writer().queue_bytes_max);
+            let lanes = limits.peer_lanes_bytes();
+            [raft.instances, raft.entry_caches, raft.journal, raft.apply_backlog, log, lanes]
+                .map(|bytes| bytes >> 20)
+        };
+        assert_eq!(mib(GIB), [128, 16, 16, 8, 32, 32]);
+        assert_eq!(mib(64 * GIB), [8192, 128, 64, 64, 64, 1024]);
+        let snapshots = |text: &str, memory| {
+            let limits = sized(text, memory).unwrap().1;
+            (limits.snapshots_sent_max, limits.snapshots_received_max)
+        };
+        assert_eq!([GIB, 2 * GIB, 9 * GIB].map(|it| snapshots("", it)), [(1, 2), (2, 4), (4, 8)]);
+        assert_eq!(snapshots("limits.snapshots-received-max = 8", GIB), (1, 8));
     }
 
     #[test]

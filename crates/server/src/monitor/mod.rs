@@ -6,6 +6,7 @@
 //! - `routes`: finds cut links, and the tunnels around them.
 //! - `metrics`: the report and the poll as gauges.
 //! - `engine_metrics`, `connection_metrics`: the metrics of RocksDB and of the ports.
+//! - `memory_metrics`: what each part of the node holds in memory.
 //! - `catch_up`: whether the local replicas have caught up with their leaders.
 //!
 //! Invariant: nothing here wakes a quiesced replica, or writes to the store.
@@ -13,6 +14,7 @@
 mod catch_up;
 mod connection_metrics;
 mod engine_metrics;
+mod memory_metrics;
 mod metrics;
 mod poll;
 mod report;
@@ -57,6 +59,7 @@ pub(crate) fn start(node: &Arc<NodeState>) {
     let (weak, stop) = (Arc::downgrade(node), node.stop.clone());
     node.registry.lock().register_collector(Box::new(metrics::HealthMetrics(weak.clone())));
     node.registry.lock().register_collector(Box::new(engine_metrics::EngineMetrics(weak.clone())));
+    node.registry.lock().register_collector(Box::new(memory_metrics::MemoryMetrics(weak.clone())));
     node.runtime.spawn(Box::pin(async move {
         saved::load(&weak).await;
         let work = join4(watch(&weak), poll::run(&weak), routes::run(&weak), saved::run(&weak));

@@ -34,6 +34,10 @@ pub(super) struct Locks {
 }
 
 impl Locks {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(super) fn put(&mut self, key: &[u8], value: &[u8]) {
         if self.knows == Knowledge::Nothing {
             return;

@@ -119,3 +119,14 @@ fn a_waiter_wakes_for_commits_in_its_spans_only() {
     assert!(journal.changed(span("a", "b"), Timestamp(19)).now_or_never().is_some());
     assert!(journal.changed(span("a", "b"), Timestamp(20)).now_or_never().is_none());
 }
+
+#[test]
+fn it_keeps_the_newest_records_that_fit_its_limit() {
+    let ((journal, _), all) = (journal(), span("", ""));
+    journal.set_limit(1000);
+    now(journal.start());
+    (1..=100).for_each(|ts| commit_one(&journal, "a", ts));
+    assert!((500..=1000).contains(&journal.used()), "{}", journal.used());
+    assert_eq!(timestamps(&journal, &all, 50, 100), None);
+    assert_eq!(timestamps(&journal, &all, 98, 100), Some(vec![99, 100]));
+}
