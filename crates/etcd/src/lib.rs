@@ -8,6 +8,7 @@
 //!
 //! Modules, lowest first:
 //! * `metrics`, `parts`, `errors`: the metrics, the dependencies, and conversions of errors.
+//! * `admission`, `reply_memory`: the lanes, deadlines and memory of calls.
 //! * `traffic`: the metrics of one namespace.
 //! * `intervals`: a map of intervals that finds those that contain a key.
 //! * `account_cache`: this node's copy of a namespace's users.
@@ -23,6 +24,7 @@
 #![forbid(unsafe_code)]
 
 mod account_cache;
+mod admission;
 mod api;
 mod client;
 mod errors;
@@ -33,6 +35,7 @@ mod log;
 mod members;
 mod metrics;
 mod parts;
+mod reply_memory;
 mod route;
 mod service;
 #[cfg(test)]

@@ -8,6 +8,7 @@ use cribwork_kv::trace::Tracer;
 use cribwork_proto::cribwork::namespaces::Summary;
 use cribwork_proto::cribwork::namespaces::namespaces_server::NamespacesServer;
 use cribwork_proto::etcd::cribwork::relay::relay_server::RelayServer;
+use cribwork_rpc::admission::Admission;
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
 use cribwork_types::namespace::Name;
 use prometheus_client::registry::Registry;
@@ -33,7 +34,18 @@ impl EtcdService {
     /// As [`EtcdService::start`], with other settings than the defaults.
     #[doc(hidden)]
     pub fn start_with(parts: EtcdParts, member: MemberSettings) -> Self {
-        let log = Log { router: Arc::new(Router::new(Arc::new(parts))) };
+        let admission = Admission::new(Default::default(), parts.runtime.clone());
+        Self::start_admitted(parts, member, admission)
+    }
+
+    /// As [`EtcdService::start_with`], under the admission control of the node's other services.
+    #[doc(hidden)]
+    pub fn start_admitted(
+        parts: EtcdParts,
+        member: MemberSettings,
+        admission: Arc<Admission>,
+    ) -> Self {
+        let log = Log { router: Arc::new(Router::new(Arc::new(parts), admission)) };
         Self(Arc::new(Heads::start(Context::new(log, member))))
     }
 

@@ -19,6 +19,23 @@ use crate::{Change, Failure, FailureKind, Position, State, Version};
 /// What the row of a lease takes, and that of the state.
 const LEASE_BYTES: u64 = 64;
 const STATE_BYTES: u64 = 128;
+/// A reply asks its budget whenever it has grown by this much.
+const CHARGE_STEP_BYTES: usize = 16 << 10;
+/// An evaluation checks whether it is still wanted after this many rows.
+const PAGE_ROWS: usize = 1024;
+
+/// Grants the memory of a reply while it is built.
+#[doc(hidden)]
+pub trait ReplyBudget: Send + Sync {
+    /// The evaluation is about to hold `bytes`, and its reply lacks values of `missing` bytes.
+    ///
+    /// # Errors
+    /// The failure of the request, which then changes nothing.
+    fn grow(&self, bytes: usize, missing: usize) -> Result<(), Failure>;
+}
+
+/// Fails if an evaluation must stop.
+type StopCheck = Box<dyn Fn() -> Result<(), Failure> + Send>;
 
 /// What an evaluation depends on, besides rows and the request.
 #[derive(Clone, Copy, Debug)]
@@ -85,7 +102,11 @@ impl<E: Into<Failure>> From<E> for Stop {
 #[derive(Default)]
 pub(crate) struct ReplyPairs {
     count: u32,
+    /// Their size without values, and that of the values.
     bytes: usize,
+    missing_bytes: usize,
+    /// The size for which the budget was last asked.
+    charged: Cell<usize>,
     pub(crate) missing: Vec<ValueRef>,
 }
 
@@ -115,6 +136,8 @@ pub struct Draft {
     /// The read cost of the requests before it.
     pub(crate) earlier_cost: usize,
     rows_left: Cell<usize>,
+    budget: Option<Arc<dyn ReplyBudget>>,
+    stop_check: Option<StopCheck>,
 }
 
 /// The part of the index that the quota counts.
@@ -169,6 +192,8 @@ impl Draft {
             rewritten_bytes: 0,
             earlier_cost: 0,
             rows_left: Cell::new(usize::MAX),
+            budget: None,
+            stop_check: None,
         })
     }
 
@@ -195,6 +220,18 @@ impl Draft {
     /// Limits the rows that further requests may scan together.
     pub fn limit_rows(&mut self, rows: usize) {
         self.rows_left.set(rows);
+    }
+
+    /// Charges the replies of further requests to `budget`.
+    #[doc(hidden)]
+    pub fn charge_to(&mut self, budget: Option<Arc<dyn ReplyBudget>>) {
+        self.budget = budget;
+    }
+
+    /// Calls `check` between pages of scanned rows. If it fails, so does the request in progress.
+    #[doc(hidden)]
+    pub fn stop_on(&mut self, check: impl Fn() -> Result<(), Failure> + Send + 'static) {
+        self.stop_check = Some(Box::new(check));
     }
 
     /// Runs one request. If it changes a key, it takes one revision. If it fails, it changes nothing.
@@ -243,8 +280,12 @@ impl Draft {
 
     /// Counts one scanned row.
     pub(crate) fn count_row(&self) -> Result<(), Stop> {
-        self.rows_left.set(self.rows_left.get().checked_sub(1).ok_or(Stop::TooLong)?);
-        Ok(())
+        let left = self.rows_left.get().checked_sub(1).ok_or(Stop::TooLong)?;
+        self.rows_left.set(left);
+        match &self.stop_check {
+            Some(check) if left.is_multiple_of(PAGE_ROWS) => check().map_err(Stop::Failed),
+            _ => Ok(()),
+        }
     }
 
     pub(crate) fn scan(&self, span: KeyRange) -> Result<Scan<'_>, EngineError> {
@@ -309,8 +350,30 @@ impl Draft {
         self.other_writes.push(mutation);
     }
 
-    /// Refuses a reply, or a list for one, of this size.
+    /// Refuses a list of this size, for the reply or for a comparison, if it is too large or the budget has no room.
     pub(crate) fn check_reply_size(&self, bytes: usize) -> Result<(), Stop> {
+        self.check_pairs_size(bytes, 0)
+    }
+
+    /// The same for pairs that will join the reply with values of `missing` bytes.
+    pub(crate) fn check_pairs_size(&self, bytes: usize, missing: usize) -> Result<(), Stop> {
+        self.check_reply_limit(bytes + missing)?;
+        self.charge(bytes, missing)
+    }
+
+    /// Asks the budget for the reply so far, and this much more.
+    fn charge(&self, bytes: usize, missing: usize) -> Result<(), Stop> {
+        let (bytes, missing) = (self.reply.bytes + bytes, self.reply.missing_bytes + missing);
+        if let Some(budget) = &self.budget
+            && bytes + missing > self.reply.charged.get() + CHARGE_STEP_BYTES
+        {
+            budget.grow(bytes, missing)?;
+            self.reply.charged.set(bytes + missing);
+        }
+        Ok(())
+    }
+
+    fn check_reply_limit(&self, bytes: usize) -> Result<(), Stop> {
         let max = self.conditions.reply_bytes_max;
         if bytes <= max {
             return Ok(());
@@ -332,8 +395,10 @@ impl Draft {
             self.reply.missing.push(ValueRef { pair, position, bytes });
         }
         self.reply.count += 1;
-        self.reply.bytes += PAIR_OVERHEAD_BYTES + key.len() + bytes as usize;
-        self.check_reply_size(self.reply.bytes)
+        self.reply.bytes += PAIR_OVERHEAD_BYTES + key.len();
+        self.reply.missing_bytes += bytes as usize;
+        self.check_reply_limit(self.reply.bytes + self.reply.missing_bytes)?;
+        self.charge(0, 0)
     }
 }
 

@@ -49,7 +49,7 @@ pub use cribwork_proto::etcd::cribwork::rows::{Change, Position, State, Version}
 pub use deletion::unpack;
 pub use draft::{Conditions, Draft, Inputs, LeaseEvent, Stop};
 #[doc(hidden)]
-pub use draft::{counted_bytes, stored_bytes, stored_state, used_bytes};
+pub use draft::{ReplyBudget, counted_bytes, stored_bytes, stored_state, used_bytes};
 #[doc(hidden)]
 pub use evaluate::is_serializable;
 pub use evaluate::{grows, writes};

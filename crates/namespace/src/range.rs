@@ -178,12 +178,19 @@ impl Draft {
         let counts_rest =
             count.is_none() && !request.range_end.is_empty() && self.is_current(revision);
         let mut uncounted = None;
-        let (mut found, mut seen, mut bytes) = (Vec::new(), 0, 0);
+        // If the first keys are those of the reply, their values count at once, so that a refusal is cheap.
+        let counts_values = !request.keys_only && is_plain(request);
+        let (mut found, mut seen, mut bytes, mut missing) = (Vec::new(), 0, 0, 0);
         self.each_named((&request.key, &request.range_end), revision, |key, version| {
             seen += 1;
             if found.len() < wanted && passes_filters(request, &version) {
                 bytes += PAIR_OVERHEAD_BYTES + key.len();
-                self.check_reply_size(bytes)?;
+                if found.len() < limit {
+                    missing += if counts_values { version.value_bytes as usize } else { 0 };
+                    self.check_pairs_size(bytes, missing)?;
+                } else {
+                    self.check_reply_size(bytes)?;
+                }
                 found.push((Bytes::copy_from_slice(key), version));
             }
             if counts_rest && found.len() == wanted {
@@ -273,6 +280,11 @@ fn reads_all(request: &RangeRequest) -> bool {
     !is_key_order || bounds(request).as_flattened() != [0; 4]
 }
 
+/// True if the reply has the first keys in key order, without filters.
+fn is_plain(request: &RangeRequest) -> bool {
+    !reads_all(request) && request.sort_target() == SortTarget::Key
+}
+
 /// The lowest and highest modification revision, and likewise the creation revision. 0 is no bound.
 fn bounds(request: &RangeRequest) -> [[i64; 2]; 2] {
     [
@@ -289,8 +301,7 @@ fn passes_filters(request: &RangeRequest, version: &Version) -> bool {
 
 /// The keys that remain after a page, and how many they are. Only for a page in key order, without filters.
 pub(crate) fn remainder(request: &RangeRequest, page: &RangeResponse) -> Option<(KeyRange, i64)> {
-    let is_plain = !reads_all(request) && request.sort_target() == SortTarget::Key;
-    let last = page.kvs.last().filter(|_| page.more && is_plain)?;
+    let last = page.kvs.last().filter(|_| page.more && is_plain(request))?;
     let end = interval(&request.key, &request.range_end).end;
     Some((KeyRange { start: successor(&last.key), end }, page.count - page.kvs.len() as i64))
 }

@@ -537,3 +537,17 @@ fn a_full_disk_accepts_the_put_that_frees_the_last_deletion() {
     assert_eq!(store.draft().state().data_bytes, 1);
     assert_eq!(store.refusal(empty()), FailureKind::NoSpace);
 }
+
+#[test]
+fn a_scan_that_is_no_longer_wanted_stops_within_a_page() {
+    let mut draft = Store::new().draft();
+    for key in 0..5000 {
+        let put = PutRequest { key: format!("{key}").into(), ..Default::default() };
+        draft.evaluate(&Request::Put(put), &Inputs::default()).unwrap();
+    }
+    let (before, kind) = (draft.read_cost(), FailureKind::TooManyRequests);
+    draft.stop_on(move || Err(kind.into()));
+    let result = draft.evaluate(&Request::Range(all(0)), &Inputs::default());
+    assert_eq!(result, Err(Stop::Failed(kind.into())));
+    assert!(draft.read_cost() - before <= 1024);
+}

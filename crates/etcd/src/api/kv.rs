@@ -15,11 +15,14 @@ use crate::errors::{status, unexpected};
 /// Declares a method of [`Client`] that runs one kind of request, and gives its reply a header.
 macro_rules! typed_call {
     ($method:ident, $variant:ident, $request:ty, $response:ident) => {
-        pub(super) async fn $method(&self, request: $request) -> Result<$response, Failure> {
-            let answer = self.call(Call::$variant(request)).await?;
+        pub(super) async fn $method(
+            &self,
+            request: $request,
+        ) -> Result<Response<$response>, Failure> {
+            let (answer, memory) = self.call_counted(Call::$variant(request)).await?;
             match answer.reply {
                 Some(Reply::$variant(reply)) => {
-                    Ok($response { header: self.header(answer.revision), ..reply })
+                    Ok(memory.respond($response { header: self.header(answer.revision), ..reply }))
                 }
                 _ => Err(unexpected()),
             }
@@ -44,22 +47,22 @@ impl Kv for EtcdApi {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
-        respond(self.client.on_behalf(&request).range(request.into_inner()).await)
+        self.client.on_behalf(&request).range(request.into_inner()).await.map_err(status)
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        respond(self.client.on_behalf(&request).put(request.into_inner()).await)
+        self.client.on_behalf(&request).put(request.into_inner()).await.map_err(status)
     }
 
     async fn delete_range(
         &self,
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
-        respond(self.client.on_behalf(&request).delete(request.into_inner()).await)
+        self.client.on_behalf(&request).delete(request.into_inner()).await.map_err(status)
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        respond(self.client.on_behalf(&request).txn(request.into_inner()).await)
+        self.client.on_behalf(&request).txn(request.into_inner()).await.map_err(status)
     }
 
     async fn compact(

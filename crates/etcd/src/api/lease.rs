@@ -96,12 +96,11 @@ impl Lease for EtcdApi {
         request: Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
         let client = self.client.on_behalf(&request);
-        let answer = client.call(Call::TimeToLive(request.into_inner())).await.map_err(status)?;
+        let call = client.call_counted(Call::TimeToLive(request.into_inner()));
+        let (answer, memory) = call.await.map_err(status)?;
         let Some(Reply::TimeToLive(lease)) = answer.reply else { return Err(status(unexpected())) };
-        Ok(Response::new(LeaseTimeToLiveResponse {
-            header: client.header(answer.revision),
-            ..lease
-        }))
+        Ok(memory
+            .respond(LeaseTimeToLiveResponse { header: client.header(answer.revision), ..lease }))
     }
 
     async fn lease_leases(

@@ -102,6 +102,7 @@ impl Drop for Waiting {
         if let Some((mut client, place)) = self.0.take() {
             // The call may have failed for its user's rate or rights, which must not keep the key in the queue.
             (client.caller, client.credentials) = (None, None);
+            let client = client.without_deadline();
             // If this fails, the key goes with its lease.
             client.parts().clone().spawn_request(async move { drop(client.leave(&place).await) });
         }
@@ -140,8 +141,11 @@ impl Client {
         let put =
             PutRequest { key: key.clone(), value: value.clone(), lease, ..Default::default() };
         let get = Op::RequestRange(RangeRequest { key: key.clone(), ..Default::default() });
-        let joined =
-            self.txn(if_created(&key, 0, Op::RequestPut(put), Some(get))).await.map_err(failed)?;
+        let joined = self
+            .txn(if_created(&key, 0, Op::RequestPut(put), Some(get)))
+            .await
+            .map_err(failed)?
+            .into_inner();
         let rev = first_pair(&joined).map_or(revision(joined.header), |own| own.create_revision);
         let place = LeaderKey { name, key, rev, lease };
         // A place from an earlier call may hold the lock, so it is not given up before it is seen to wait.
@@ -152,8 +156,10 @@ impl Client {
         let last = end_of_queue(&place.name, SortOrder::Descend);
         let ahead = RangeRequest { max_create_revision: rev - 1, keys_only: true, ..last };
         let look = if_created(&place.key, rev, Op::RequestRange(ahead), None);
+        // A refusal would cost the caller its place.
+        let ending = self.clone().ending();
         loop {
-            let seen = self.txn(look.clone()).await.map_err(failed)?;
+            let seen = ending.txn(look.clone()).await.map_err(failed)?.into_inner();
             if !seen.succeeded {
                 return Err(Status::unknown("mutex: session is expired"));
             }
@@ -169,21 +175,23 @@ impl Client {
 
     async fn leave(&self, place: &LeaderKey) -> Result<TxnResponse, Failure> {
         let delete = DeleteRangeRequest { key: place.key.clone(), ..Default::default() };
-        self.txn(if_created(&place.key, place.rev, Op::RequestDeleteRange(delete), None)).await
+        let txn = if_created(&place.key, place.rev, Op::RequestDeleteRange(delete), None);
+        self.clone().ending().txn(txn).await.map(Response::into_inner)
     }
 
     async fn proclaim(&self, place: &LeaderKey, value: Bytes) -> Result<TxnResponse, Status> {
         let put =
             PutRequest { key: place.key.clone(), value, lease: place.lease, ..Default::default() };
         match self.txn(if_created(&place.key, place.rev, Op::RequestPut(put), None)).await {
-            Ok(response) if response.succeeded => Ok(response),
+            Ok(response) if response.get_ref().succeeded => Ok(response.into_inner()),
             Ok(_) => Err(Status::unknown("election: not leader")),
             Err(failure) => Err(failed(failure)),
         }
     }
 
     async fn leader(&self, name: &[u8]) -> Result<LeaderResponse, Status> {
-        let mut first = self.range(end_of_queue(name, SortOrder::Ascend)).await.map_err(failed)?;
+        let first = self.range(end_of_queue(name, SortOrder::Ascend)).await;
+        let mut first = first.map_err(failed)?.into_inner();
         Ok(LeaderResponse { header: first.header, kv: first.kvs.pop() })
     }
 }
@@ -232,10 +240,10 @@ impl Lock for EtcdApi {
         &self,
         request: Request<UnlockRequest>,
     ) -> Result<Response<UnlockResponse>, Status> {
-        let client = self.client.on_behalf(&request);
+        let client = self.client.on_behalf(&request).ending();
         let delete = DeleteRangeRequest { key: request.into_inner().key, ..Default::default() };
         Ok(Response::new(UnlockResponse {
-            header: client.delete(delete).await.map_err(failed)?.header,
+            header: client.delete(delete).await.map_err(failed)?.into_inner().header,
         }))
     }
 }

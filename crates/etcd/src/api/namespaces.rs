@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_auth::{Access, Caller, Space};
+use cribwork_namespace::limits::page_bytes;
 use cribwork_namespace::{
     Change, Failure, FailureKind, Position, Reply, Request as Call, State, counted_bytes,
     next_page, used_bytes,
@@ -29,6 +30,7 @@ use super::HEALTH_TIMEOUT;
 use crate::client::{Client, Users, split_status};
 use crate::errors::{invalid, no_leader, status, unexpected};
 use crate::head::Heads;
+use crate::reply_memory::{COPIES, ReplyMemory};
 
 /// The delay of a response to an import that waits for the purge. It paces the caller, which asks again at once.
 const PURGE_PAUSE: Duration = Duration::from_millis(200);
@@ -38,13 +40,17 @@ const PURGE_PAUSE: Duration = Duration::from_millis(200);
 pub struct NamespacesApi(pub(crate) Arc<Heads>);
 
 /// As the etcd port responds, except that limits which no retry passes are told from overload.
-fn respond<T>(result: Result<T, Failure>) -> Result<Response<T>, Status> {
-    super::kv::respond(result.map_err(|failure| match failure.kind {
+fn failed(failure: Failure) -> Status {
+    status(match failure.kind {
         FailureKind::NoSpace | FailureKind::OverLimit => {
             Failure { kind: FailureKind::Precondition, ..failure }
         }
         _ => failure,
-    }))
+    })
+}
+
+fn respond<T>(result: Result<T, Failure>) -> Result<Response<T>, Status> {
+    result.map(Response::new).map_err(failed)
 }
 
 /// False for a namespace that has never been written to.
@@ -218,7 +224,10 @@ impl NamespacesApi {
     }
 }
 
-async fn history(client: Client, request: &HistoryRequest) -> Result<HistoryResponse, Failure> {
+async fn history(
+    client: Client,
+    request: &HistoryRequest,
+) -> Result<Response<HistoryResponse>, Failure> {
     let HistoryRequest { after, until, page, .. } = request;
     let from = match page.is_empty() {
         true => Position { revision: after.saturating_add(1), sequence: 0 },
@@ -229,11 +238,14 @@ async fn history(client: Client, request: &HistoryRequest) -> Result<HistoryResp
         return Err(FailureKind::FutureRevision.into());
     }
     if from.revision > *until {
-        return Ok(HistoryResponse::default());
+        return Ok(Response::new(HistoryResponse::default()));
     }
     if from.revision < 1 {
         return Err(FailureKind::Compacted.into());
     }
+    let (memory, mut requester) = (ReplyMemory::new(client.admission()), client.requester());
+    requester.is_background = true;
+    memory.reserve(&requester, COPIES * page_bytes()).await?;
     let page = client.log().read(&client.name, from, *until, &[KeyRange::all()]).await?;
     // The revision at which an import has opened the namespace has no changes that would explain its pairs.
     if client.state().await?.floor > from.revision - i64::from(from.sequence == 0) {
@@ -241,7 +253,8 @@ async fn history(client: Client, request: &HistoryRequest) -> Result<HistoryResp
     }
     let next = page.next.filter(|next| next.revision <= *until);
     let next = next.map_or(Bytes::new(), |next| next.encode_to_vec().into());
-    Ok(HistoryResponse { changes: page.changes.into_iter().map(change).collect(), next })
+    Ok(memory
+        .respond(HistoryResponse { changes: page.changes.into_iter().map(change).collect(), next }))
 }
 
 #[tonic::async_trait]
@@ -265,20 +278,22 @@ impl Namespaces for NamespacesApi {
     ) -> Result<Response<ExportResponse>, Status> {
         let page = async {
             let client = self.existing(&request, &request.get_ref().namespace).await?;
-            match client.call(Call::Export(request.get_ref().clone())).await?.reply {
-                Some(Reply::Export(page)) => Ok(page),
+            let (answer, memory) =
+                client.call_counted(Call::Export(request.get_ref().clone())).await?;
+            match answer.reply {
+                Some(Reply::Export(page)) => Ok(memory.respond(page)),
                 _ => Err(unexpected()),
             }
         };
-        respond(page.await)
+        page.await.map_err(failed)
     }
 
     async fn history(
         &self,
         request: Request<HistoryRequest>,
     ) -> Result<Response<HistoryResponse>, Status> {
-        let client = self.existing(&request, &request.get_ref().namespace).await;
-        respond(async { history(client?, request.get_ref()).await }.await)
+        let client = self.existing(&request, &request.get_ref().namespace).await.map_err(failed)?;
+        history(client, request.get_ref()).await.map_err(failed)
     }
 
     async fn leases(

@@ -9,15 +9,18 @@ use cribwork_proto::etcd::cribwork::relay::{
     AnswerResponse, AnswersResponse, Call, CallBatch, DescribeRequest, DescribeResponse,
     TailRequest, TailResponse, answer_response,
 };
+use cribwork_rpc::admission::{Admission, Requester};
 use cribwork_types::RuntimeExt;
 use cribwork_types::namespace::Name;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, future};
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::admission::{Allowance, refused, relayed_lane_of};
 use crate::errors::{invalid, no_leader, status};
 use crate::head::Heads;
 use crate::hub::Hub;
+use crate::reply_memory::{ReplyMemory, answer_bytes};
 use crate::route::Operation;
 
 /// Maximum number of calls of one stream that are in flight.
@@ -39,25 +42,42 @@ impl RelayApi {
         name.parse().map_err(invalid)
     }
 
-    async fn serve(&self, call: Call) -> Result<Answer, Failure> {
+    fn admission(&self) -> &Arc<Admission> {
+        &self.0.context.log.router.admission
+    }
+
+    async fn serve(
+        &self,
+        requester: &Requester,
+        call: Call,
+        memory: Arc<ReplyMemory>,
+    ) -> Result<Answer, Failure> {
         let name = self.namespace(call.cluster_id, &call.namespace)?;
         let request =
             call.request.ok_or_else(|| invalid("the leader does not know this request"))?;
         // The node that received the request has checked it against its own settings.
         RequestLimits::HIGHEST.validate(&request)?;
         let lease_keys = call.lease_keys.map(|it| it.intervals.iter().map(from_wire).collect());
-        self.0
-            .serve(&Operation { name, request, lease_keys, accounts: call.accounts_version })
-            .await
+        let lane = relayed_lane_of(&request);
+        let permit = self.admission().admit(requester, lane, request.encoded_len()).await;
+        let _permit = permit.map_err(refused)?;
+        let runtime = &self.0.context.parts.runtime;
+        let deadline =
+            call.timeout_ms.map(|ms| runtime.now().saturating_add(Duration::from_millis(ms)));
+        let (accounts, allowance) =
+            (call.accounts_version, Allowance { deadline, memory: Some(memory) });
+        self.0.serve(&Operation { name, request, lease_keys, accounts, allowance }).await
     }
 
-    async fn answer(self, call: Call) -> AnswerResponse {
-        let id = call.id;
-        let answer = match self.serve(call).await {
+    async fn answer(self, requester: Requester, call: Call) -> (AnswerResponse, Arc<ReplyMemory>) {
+        let (id, memory) = (call.id, ReplyMemory::relayed(self.admission(), call.reply_bytes_max));
+        let result = self.serve(&requester, call, memory.clone()).await;
+        memory.settle(result.as_ref().map_or(0, answer_bytes));
+        let answer = match result {
             Ok(answer) => answer_response::Answer::Done(answer),
             Err(failure) => answer_response::Answer::Failed(failure.into()),
         };
-        AnswerResponse { id, answer: Some(answer) }
+        (AnswerResponse { id, answer: Some(answer) }, memory)
     }
 }
 
@@ -104,16 +124,18 @@ impl Relay for RelayApi {
         &self,
         request: Request<Streaming<CallBatch>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
-        let relay = self.clone();
+        let (relay, requester) = (self.clone(), self.admission().requester(request.extensions()));
         let failure = Arc::new(OnceLock::new());
         let first_failure = failure.clone();
         let answers = (request.into_inner())
             .map(move |batch| batch.map_err(|status| drop(first_failure.set(status))))
             .take_while(|batch| future::ready(batch.is_ok()))
             .flat_map(|batch| stream::iter(batch.unwrap_or_default().calls))
-            .map(move |call| relay.clone().answer(call))
+            .map(move |call| relay.clone().answer(requester.clone(), call))
             .buffer_unordered(CALLS_MAX)
             .ready_chunks(ANSWERS_MAX)
+            // The port charges the message in place of the answers.
+            .map(|counted| counted.into_iter().map(|(answer, _)| answer).collect::<Vec<_>>())
             .map(|answers| Ok(AnswersResponse { answers }));
         // It follows the last answer, so the caller knows that its other calls were never read.
         let failure = stream::once(async move { stream::iter(failure.get().cloned().map(Err)) });
@@ -121,7 +143,9 @@ impl Relay for RelayApi {
     }
 
     async fn ask(&self, request: Request<Call>) -> Result<Response<AnswerResponse>, Status> {
-        Ok(Response::new(self.clone().answer(request.into_inner()).await))
+        let requester = self.admission().requester(request.extensions());
+        let (answer, memory) = self.clone().answer(requester, request.into_inner()).await;
+        Ok(memory.respond(answer))
     }
 
     async fn tail(

@@ -16,7 +16,7 @@ use tonic::Status;
 
 use super::permissions::{ATTEMPTS_MAX, NamespaceUser};
 use super::rights::{USERS_CALL, denied};
-use super::{Client, split_status};
+use super::{Client, Source, split_status};
 use crate::errors::{no_leader, status, unexpected};
 use crate::route::Operation;
 
@@ -72,7 +72,7 @@ impl Client {
         let request = Operation::new(&self.name, Request::Status(true));
         let answer = match freshness {
             Freshness::Current => self.ask(&request).await?,
-            Freshness::Available => self.ask_leader_or_replica(&request).await?,
+            Freshness::Available => self.ask_from(Source::LeaderOrReplica, &request).await?,
         };
         self.reach_accounts(split_status(answer)?.0.accounts_version).await?;
         Ok(self.hub.accounts.table())

@@ -86,7 +86,8 @@ impl Client {
     /// A CRC-32C of all pairs at `revision`, or at the newest one for 0. It covers this store's own copy of all rows
     /// that it has.
     pub(crate) async fn hash(&self, revision: i64) -> Result<HashKvResponse, Failure> {
-        let (_, leader) = split_status(self.ask_leader_or_replica(&self.urgent_status()).await?)?;
+        let (_, leader) =
+            split_status(self.ask_from(Source::LeaderOrReplica, &self.urgent_status()).await?)?;
         let head = self.context().head(&self.name);
         if let Some(head) = &head {
             // A replica that stays behind reports an older revision.

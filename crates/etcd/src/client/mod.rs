@@ -1,5 +1,6 @@
 //! [`Client`]: a namespace as one caller on this node uses it.
 //!
+//! * `admit`: taking permits.
 //! * `observe`: measuring requests.
 //! * `rights`: what a request needs.
 //! * `accounts`, `permissions`: the namespace's own users, and what a request needs of them.
@@ -8,6 +9,7 @@
 //! * `tail`: following the leader's changes while the node has watchers.
 
 mod accounts;
+mod admit;
 mod maintenance;
 mod observe;
 mod outage;
@@ -21,12 +23,13 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use cribwork_auth::{Access, Caller, Work};
-use cribwork_kv::trace::TraceParent;
+use cribwork_kv::trace::{Stage, TraceParent};
 use cribwork_namespace::{
     Answer, Failure, FailureKind, Reply, Request, State, fill, is_serializable, writes,
 };
 use cribwork_proto::etcd::cribwork::relay::HeadStatus;
 use cribwork_proto::etcd::etcdserverpb::ResponseHeader;
+use cribwork_rpc::admission::{Permit, Requester};
 use cribwork_types::namespace::Name;
 use cribwork_types::{KeyRange, mutant};
 
@@ -35,17 +38,22 @@ pub(crate) use self::maintenance::alarms;
 pub(crate) use self::outage::Source;
 pub use self::permissions::{Credentials, NamespaceUser};
 pub(crate) use self::save::SNAPSHOT;
+use crate::admission::Allowance;
 use crate::errors::{invalid, undetermined, unexpected};
 use crate::head::{Context, Heads};
 use crate::hub::{Hub, Subscription, WatcherSlot};
 use crate::log::Log;
 use crate::parts::EtcdParts;
+use crate::reply_memory::{ReplyMemory, is_no_room};
 use crate::route::Operation;
 
 /// How often a read is repeated if a purge removes its values before they are fetched.
 const READ_ATTEMPTS: usize = 3;
 /// Maximum number of watchers that a restricted user has on one node.
 const USER_WATCHERS_MAX: usize = 64 * 1024;
+
+/// An answer with all its values, and their memory.
+pub(crate) type Counted = (Answer, Arc<ReplyMemory>);
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -62,6 +70,10 @@ pub(crate) struct Client {
     /// The caller wants an error rather than a wait if there is no leader.
     pub(crate) requires_leader: bool,
     source: Source,
+    /// `None` for the node itself.
+    requester: Option<Requester>,
+    /// See [`Client::ending`].
+    is_ending: bool,
 }
 
 impl Client {
@@ -77,6 +89,8 @@ impl Client {
             credentials: Some(Credentials::default()),
             requires_leader: false,
             source: Source::Leader,
+            requester: None,
+            is_ending: false,
         }
     }
 
@@ -91,6 +105,8 @@ impl Client {
             credentials: None,
             requires_leader: false,
             source: Source::Leader,
+            requester: None,
+            is_ending: false,
         }
     }
 
@@ -103,7 +119,9 @@ impl Client {
 
     pub(crate) fn with_sender(self, extensions: &tonic::Extensions) -> Self {
         let given = |_| extensions.get::<Credentials>().cloned().unwrap_or_default();
-        Self { caller: extensions.get().cloned(), credentials: self.credentials.map(given), ..self }
+        let (caller, requester) =
+            (extensions.get().cloned(), Some(self.admission().requester(extensions)));
+        Self { caller, requester, credentials: self.credentials.map(given), ..self }
     }
 
     pub(crate) fn parts(&self) -> &Arc<EtcdParts> {
@@ -124,7 +142,7 @@ impl Client {
     }
 
     /// Checks and runs a request. The reply has all its values.
-    async fn run(&self, request: Request) -> Result<Answer, Failure> {
+    async fn run(&self, request: Request) -> Result<Counted, Failure> {
         self.context().limits.validate(&request)?;
         if self.requires_leader && self.is_cut_off() && Box::pin(self.stays_without_leader()).await
         {
@@ -147,7 +165,7 @@ impl Client {
         result
     }
 
-    async fn run_operation(&self, operation: &mut Operation) -> Result<Answer, Failure> {
+    async fn run_operation(&self, operation: &mut Operation) -> Result<Counted, Failure> {
         let tenant = self.caller.as_ref().and_then(Caller::tenant);
         if let Some(tenant) = &tenant {
             rights::admit(tenant, operation, self.parts().runtime.now())?;
@@ -155,10 +173,23 @@ impl Client {
         let metrics = &self.parts().metrics;
         let is_write = writes(&operation.request);
         if is_write { &metrics.writes } else { &metrics.reads }.inc();
+        let requester = self.requester_of(&operation.request);
+        let mut permit = self.admit(&requester, &operation.request).await?;
+        let memory = ReplyMemory::new(self.admission());
+        operation.allowance =
+            Allowance { deadline: requester.deadline, memory: Some(memory.clone()) };
         for _ in 0..READ_ATTEMPTS {
-            let mut answer = self.ask_as_user(operation).await?;
+            let mut answer = loop {
+                let asked = self.ask_as_user(operation, &mut permit).await;
+                match asked.and_then(|answer| memory.fit(&answer, is_write).map(|()| answer)) {
+                    Err(failure) if is_no_room(&failure) && !memory.is_reserved() => {}
+                    result => break result?,
+                }
+                permit.leave_window();
+                Stage::Admission.wait(Box::pin(memory.reserve(&requester, usize::MAX))).await?;
+            };
             if !answer.missing.is_empty() {
-                match Box::pin(self.fetch_values(&mut answer)).await {
+                match Box::pin(self.fetch_values(&mut answer, &operation.allowance)).await {
                     Ok(true) => {}
                     Ok(false) | Err(_) if is_write => {
                         return Err(undetermined("the request ran, but its values cannot be read"));
@@ -170,7 +201,8 @@ impl Client {
             if let Some(tenant) = &tenant {
                 rights::charge_answer(tenant, &answer, self.parts().runtime.now());
             }
-            return Ok(answer);
+            permit.finish();
+            return Ok((answer, memory));
         }
         if self.hub.has_lost_leader.load(Ordering::Relaxed) {
             return Err(Failure::new(
@@ -181,22 +213,33 @@ impl Client {
         Err(Failure::new(FailureKind::Storage, "a value is missing from the log"))
     }
 
-    async fn ask(&self, operation: &Operation) -> Result<Answer, Failure> {
-        if self.source == Source::Replica {
+    /// The only way to the head, so that no call starts without a permit.
+    async fn dispatch(
+        &self,
+        source: Source,
+        operation: &Operation,
+        permit: &mut Permit,
+    ) -> Result<Answer, Failure> {
+        if source == Source::Replica {
             return Box::pin(self.heads.serve_locally(operation)).await;
         }
-        if self.source == Source::LeaderOrReplica
+        if source == Source::LeaderOrReplica
             || is_serializable(&operation.request)
             || (mutant!("etcd-any-read-is-local") && !writes(&operation.request))
         {
-            return Box::pin(self.ask_leader_or_replica(operation)).await;
+            return Box::pin(self.ask_leader_or_replica(operation, permit)).await;
         }
-        self.ask_leader(operation).await
+        self.ask_leader(operation, permit).await
     }
 
-    async fn ask_leader(&self, operation: &Operation) -> Result<Answer, Failure> {
-        let answer =
-            self.log().router.call(operation, self.name.start(), || self.heads.serve(operation));
+    async fn ask_leader(
+        &self,
+        operation: &Operation,
+        permit: &mut Permit,
+    ) -> Result<Answer, Failure> {
+        let (router, local) = (&self.log().router, || self.heads.serve(operation));
+        // A head without a leader must not fill the window, which all ranges of the node share.
+        let answer = router.call(operation, self.name.start(), local, || permit.leave_window());
         let answer = answer.await;
         match &answer {
             Ok(answer) => self.hub.observe(answer.revision, answer.term),
@@ -208,9 +251,13 @@ impl Client {
     }
 
     /// Returns false if some have been purged.
-    async fn fetch_values(&self, answer: &mut Answer) -> Result<bool, Failure> {
+    async fn fetch_values(
+        &self,
+        answer: &mut Answer,
+        allowance: &Allowance,
+    ) -> Result<bool, Failure> {
         let positions = answer.missing.iter().filter_map(|it| it.position).collect();
-        let values = self.log().values(&self.name, positions).await?;
+        let values = self.log().values(&self.name, positions, allowance).await?;
         fill(answer, |wanted| values.get(&wanted.position?.sequence).cloned());
         Ok(answer.missing.is_empty())
     }

@@ -12,12 +12,17 @@ use cribwork_proto::etcd::etcdserverpb::TxnRequest;
 use cribwork_proto::etcd::etcdserverpb::request_op::Request as Step;
 use cribwork_types::RangeId;
 
-use super::Client;
+use super::{Client, Counted};
 use crate::traffic::Kind;
 
 impl Client {
-    /// Checks, runs and measures a request. The reply has all its values.
+    /// As [`Client::call_counted`], for a reply that is small or not sent.
     pub(crate) async fn call(&self, request: Request) -> Result<Answer, Failure> {
+        Ok(self.call_counted(request).await?.0)
+    }
+
+    /// Checks, admits, runs and measures a request. The reply has all its values.
+    pub(crate) async fn call_counted(&self, request: Request) -> Result<Counted, Failure> {
         let observed = Kind::of(&request).map(|kind| Observed::start(self, kind, &request));
         let mut running = pin!(self.run(request));
         let Some(mut observed) = observed else { return running.await };
@@ -74,7 +79,7 @@ impl<'c> Observed<'c> {
         tracer.publish(trace, &self.key);
     }
 
-    /// A write has one wait, for the sequencer. If that runs on this node, the times of its batch divide the wait.
+    /// An admitted write has one wait, for the sequencer. If that runs on this node, its batch's times divide the wait.
     fn stages(&mut self, took: Duration) -> StageTimes {
         let (batch, ended) =
             (self.client.hub.traffic.last_evaluation.lock().clone(), self.started + took);
@@ -83,7 +88,10 @@ impl<'c> Observed<'c> {
             return self.stopwatch.waits();
         }
         let mut stages = StageTimes::default();
-        stages.record(Stage::Latches, batch.start - self.started);
+        let (queued, admission) =
+            (batch.start - self.started, self.stopwatch.waits().get(Stage::Admission));
+        stages.record(Stage::Admission, admission);
+        stages.record(Stage::Latches, queued.saturating_sub(admission));
         stages.record(Stage::Replication, ended - batch.end);
         stages
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use cribwork_multiraft::Replica;
 use cribwork_namespace::{Answer, Failure, FailureKind, Request, State};
 use cribwork_proto::etcd::cribwork::relay::HeadStatus;
+use cribwork_rpc::admission::Permit;
 use cribwork_types::RuntimeExt;
 
 use super::{Client, split_status};
@@ -84,6 +85,7 @@ impl Client {
     pub(super) async fn ask_leader_or_replica(
         &self,
         operation: &Operation,
+        permit: &mut Permit,
     ) -> Result<Answer, Failure> {
         let leader_is_lost = async {
             while !self.stays_without_leader().await {
@@ -92,7 +94,7 @@ impl Client {
         };
         tokio::select! {
             biased;
-            answer = self.ask_leader(operation) => {
+            answer = self.ask_leader(operation, permit) => {
                 if !answer.as_ref().is_err_and(is_unanswered) {
                     return answer;
                 }
@@ -108,7 +110,7 @@ impl Client {
     /// has applied: nothing, if it has none.
     pub(crate) async fn member_status(&self) -> Result<(State, HeadStatus), Failure> {
         let (operation, parts) = (Operation::new(&self.name, Request::Status(true)), self.parts());
-        let asked = Box::pin(self.ask_leader_or_replica(&operation));
+        let asked = Box::pin(self.ask_from(Source::LeaderOrReplica, &operation));
         let answer = if self.context().head(&self.name).is_some() {
             asked.await
         } else {

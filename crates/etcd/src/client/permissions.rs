@@ -12,6 +12,7 @@ use cribwork_auth::{ANONYMOUS, Access, Caller, Need, Rights};
 use cribwork_namespace::{Answer, Failure, FailureKind, Request, interval, is_serializable};
 use cribwork_proto::etcd::etcdserverpb::TxnRequest;
 use cribwork_proto::etcd::etcdserverpb::request_op::Request as Op;
+use cribwork_rpc::admission::Permit;
 use cribwork_types::{KeyRange, mutant};
 
 use super::{Client, Freshness, rights};
@@ -215,7 +216,11 @@ impl Client {
     }
 
     /// Checks a request against this node's copy of the accounts, and runs it unless the head has a later one.
-    pub(super) async fn ask_as_user(&self, operation: &mut Operation) -> Result<Answer, Failure> {
+    pub(super) async fn ask_as_user(
+        &self,
+        operation: &mut Operation,
+        permit: &mut Permit,
+    ) -> Result<Answer, Failure> {
         let (by_cluster, mut is_refreshed) = (operation.lease_keys.take(), false);
         for _ in 0..ATTEMPTS_MAX {
             let (table, request) = (self.hub.accounts.table(), &operation.request);
@@ -230,6 +235,7 @@ impl Client {
                         true => Freshness::Available,
                         false => Freshness::Current,
                     };
+                    permit.leave_window();
                     Box::pin(self.refresh_accounts(freshness)).await?;
                     is_refreshed = true;
                     continue;
@@ -239,7 +245,7 @@ impl Client {
                 rights::audit(outsider, &self.name, request);
             }
             operation.accounts = self.credentials.is_some().then_some(version);
-            match self.ask(operation).await {
+            match self.dispatch(self.source, operation, permit).await {
                 Err(failure) if failure.kind == FailureKind::StaleAccounts => {}
                 answer => return answer,
             }

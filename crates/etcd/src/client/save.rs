@@ -19,7 +19,9 @@ use futures::stream::{self, BoxStream, StreamExt};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Client, split_status};
+use crate::admission::Allowance;
 use crate::errors::unexpected;
+use crate::reply_memory::ReplyMemory;
 use crate::route::Operation;
 
 /// The path of the call.
@@ -32,7 +34,7 @@ const STALL_MAX: Duration = Duration::from_secs(300);
 /// The hold outlasts a crash of this node by at most this time.
 const HOLD_TTL: Duration = Duration::from_secs(300);
 const RENEWAL_PERIOD: Duration = Duration::from_secs(60);
-/// How often a save checks whether its user's rate allows more.
+/// How often a save checks whether its user's rate, or the node's load, allows more.
 const RATE_PAUSE: Duration = Duration::from_millis(100);
 
 fn failed(kind: FailureKind, why: impl std::fmt::Display) -> Failure {
@@ -55,7 +57,7 @@ impl Client {
         let (output, mut pieces) = mpsc::channel(QUEUED_PIECES_MAX);
         let (done, outcome) = oneshot::channel();
         let hold = format!("snapshot/{:016x}", self.parts().runtime.random_u64());
-        let mut save = Save { client: self.clone(), hold, revision: 0, output };
+        let mut save = Save { client: self.clone().without_deadline(), hold, revision: 0, output };
         self.parts().spawn_request(async move {
             let outcome = save.run(accounts).await;
             if let Err(failure) = save.set_hold(Duration::ZERO).await {
@@ -124,8 +126,16 @@ impl Save {
         outcome.map_err(|it| if it.kind == FailureKind::Compacted { purged() } else { it })
     }
 
+    /// Repeats a request that overload has refused, because the client could only start over.
     async fn ask(&self, request: Request) -> Result<Answer, Failure> {
-        self.client.ask(&Operation::new(&self.client.name, request)).await
+        let operation = Operation::new(&self.client.name, request);
+        loop {
+            match self.client.ask(&operation).await {
+                Err(it) if it.kind == FailureKind::TooManyRequests && !self.output.is_closed() => {}
+                result => return result,
+            }
+            self.client.parts().runtime.sleep(RATE_PAUSE).await;
+        }
     }
 
     async fn set_hold(&self, ttl: Duration) -> Result<Answer, Failure> {
@@ -230,7 +240,8 @@ impl Save {
     }
 
     async fn send_file(&self, mut encoder: Encoder) -> Result<SnapshotResponse, Failure> {
-        let (mut left, mut batch) = (encoder.size(), Vec::new());
+        let (mut left, mut batch) = (encoder.size(), Vec::<Entry>::new());
+        let memory = ReplyMemory::new(self.client.admission());
         loop {
             let step = move || Ok((encoder.encode(batch), encoder.next_batch()?, encoder));
             let bytes;
@@ -241,13 +252,17 @@ impl Save {
                 self.send(rest, &mut left).await?;
                 return Ok(self.response(checksum.to_vec().into(), 0));
             }
+            // There are few saves, and each has one batch at a time, so they need not wait for memory.
+            let missing = batch.iter().filter_map(|it| it.missing).map(|it| it.bytes as usize);
+            memory.settle(missing.sum());
             self.insert_values(&mut batch).await?;
         }
     }
 
     async fn insert_values(&self, batch: &mut [Entry]) -> Result<(), Failure> {
         let positions = batch.iter().filter_map(|it| it.missing?.position).collect();
-        let mut values = self.client.log().values(&self.client.name, positions).await?;
+        let (client, allowance) = (&self.client, Allowance::default());
+        let mut values = client.log().values(&client.name, positions, &allowance).await?;
         for Entry { pair, missing } in batch {
             if let Some(position) = missing.and_then(|it| it.position) {
                 pair.value = values.remove(&position.sequence).ok_or_else(purged)?;

@@ -88,6 +88,7 @@ impl Batch {
                 self.left.push_front(job);
                 break;
             }
+            self.draft.charge_to(job.allowance.budget());
             match attempt(&mut self.draft, &job.work) {
                 None | Some(Err(Stop::TooLong)) => {
                     self.left.push_front(job);

@@ -58,6 +58,11 @@ impl Counts {
         counts.remove(at?)
     }
 
+    /// Returns a count after a failure, so that the request finds it again when it is repeated.
+    pub(super) fn put_back(&self, Count { name, keys, revision, count }: Count) {
+        self.add(&name, &keys, revision, count);
+    }
+
     pub(super) fn note(&self, name: &Name, request: &RangeRequest, page: &RangeResponse) {
         if let Some((revision, keys, count)) = Inputs::next_count(request, page) {
             self.add(name, &keys, revision, count);

@@ -65,7 +65,7 @@ impl Heads {
     /// Answers a call, or fails with `NoLeader` if this store does not lead its range.
     pub(crate) async fn serve(&self, operation: &Operation) -> Result<Answer, Failure> {
         if segment::is_about_log(&operation.request) {
-            return Box::pin(segment::serve(&self.context.parts, operation)).await;
+            return Box::pin(segment::serve(&self.context.log.router, operation)).await;
         }
         let replica = match self.context.head(&operation.name) {
             Some(replica) => replica,
@@ -113,7 +113,8 @@ impl Heads {
         let view = replica.follower_read(0, Duration::ZERO).await.map_err(no_leader)?;
         let mut answer = self.evaluate_in(&replica, Some(&view), operation).await?;
         if is_for_hash {
-            answer = context.log.fill_stored(name, view.snapshot, answer).await?;
+            answer =
+                context.log.fill_stored(name, view.snapshot, answer, &operation.allowance).await?;
         }
         if let Some(Reply::Status(status)) = &mut answer.reply {
             (status.range, status.applied_index) =
@@ -177,7 +178,8 @@ impl Heads {
             if needed.iter().any(|position| purged.contains(position)) {
                 return Err(Failure::new(FailureKind::Storage, "a value is missing from the log"));
             }
-            let fetched = Box::pin(self.context.log.values(&operation.name, needed.clone())).await;
+            let Operation { name, allowance, .. } = operation;
+            let fetched = Box::pin(self.context.log.values(name, needed.clone(), allowance)).await;
             // The request has not run, whatever became of the fetch.
             inputs.fetched.extend(fetched.map_err(no_leader)?);
             purged = needed;
@@ -194,7 +196,8 @@ impl Heads {
     ) -> Result<Answer, Stop> {
         replica.token().await.map_err(of_raft)?;
         let work = Work::Request(operation.request.clone(), inputs, operation.accounts);
-        let mut answer = self.sequencers.of(&operation.name).queue.run(work).await?;
+        let allowance = operation.allowance.clone();
+        let mut answer = self.sequencers.of(&operation.name).queue.run(work, allowance).await?;
         if strikes(Quirk::LoseAnswer) {
             return Err(undetermined("the answer was lost").into());
         }

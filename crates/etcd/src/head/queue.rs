@@ -1,18 +1,19 @@
-//! The work that waits for a sequencer.
+//! The work that waits for a sequencer. Each waiting request has a permit, so admission control bounds the queue.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_namespace::{Answer, Failure, FailureKind, Inputs, Purge, Request, Stop};
+use cribwork_namespace::{Answer, Failure, Inputs, Purge, Request, Stop};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use super::leases::Due;
+use crate::admission::Allowance;
 use crate::errors::{no_leader, undetermined};
 
-/// Maximum number of waiting requests, and their size together.
-const JOBS_MAX: usize = 16 * 1024;
-const BYTES_MAX: usize = 128 << 20;
+/// The jobs whose callers have given up hold no permit. They are removed whenever this much has been queued.
+const PRUNE_BYTES: usize = 8 << 20;
 /// Maximum number of requests that one batch takes, and their size together.
 const BATCH_JOBS_MAX: usize = 1024;
 const BATCH_BYTES: usize = 1 << 20;
@@ -37,12 +38,17 @@ pub(super) struct Job {
     pub(super) work: Work,
     /// Absent for the sequencer's own work.
     pub(super) done: Option<oneshot::Sender<Result<Answer, Stop>>>,
+    pub(super) allowance: Allowance,
     bytes: usize,
 }
 
 impl Job {
     pub(super) fn own(work: Work) -> Self {
-        Self { work, done: None, bytes: 0 }
+        Self { work, done: None, allowance: Allowance::default(), bytes: 0 }
+    }
+
+    fn is_awaited(&self) -> bool {
+        self.done.as_ref().is_some_and(|done| !done.is_closed())
     }
 
     pub(super) fn finish(self, result: Result<Answer, Stop>) {
@@ -56,7 +62,7 @@ impl Job {
 #[derive(Default)]
 struct Jobs {
     waiting: VecDeque<Job>,
-    bytes: usize,
+    unpruned_bytes: usize,
     is_closed: bool,
 }
 
@@ -70,7 +76,7 @@ pub(super) struct Queue {
 
 impl Queue {
     /// Queues `work`, and waits for its result.
-    pub(super) async fn run(&self, work: Work) -> Result<Answer, Stop> {
+    pub(super) async fn run(&self, work: Work, allowance: Allowance) -> Result<Answer, Stop> {
         let bytes = if let Work::Request(request, ..) = &work { request.encoded_len() } else { 0 };
         let (done, result) = oneshot::channel();
         {
@@ -78,12 +84,12 @@ impl Queue {
             if jobs.is_closed {
                 return Err(no_leader("this store no longer leads the head").into());
             }
-            if jobs.waiting.len() >= JOBS_MAX || jobs.bytes >= BYTES_MAX {
-                let hint = "too many writes wait for the namespace: back off and retry";
-                return Err(Failure::new(FailureKind::TooManyRequests, hint).into());
+            jobs.unpruned_bytes += size_of::<Job>() + bytes;
+            if jobs.unpruned_bytes >= PRUNE_BYTES {
+                jobs.unpruned_bytes = 0;
+                jobs.waiting.retain(Job::is_awaited);
             }
-            jobs.bytes += bytes;
-            jobs.waiting.push_back(Job { work, done: Some(done), bytes });
+            jobs.waiting.push_back(Job { work, done: Some(done), allowance, bytes });
         }
         self.filled.notify_one();
         result.await.unwrap_or_else(|_| Err(undetermined("the sequencer has stopped").into()))
@@ -93,16 +99,19 @@ impl Queue {
         self.jobs.lock().waiting.is_empty()
     }
 
-    /// Moves a batch of jobs to `into`, except those whose callers have given up.
-    pub(super) fn take(&self, into: &mut VecDeque<Job>) {
+    /// Moves a batch of jobs to `into`, except those whose callers have given up or whose deadlines have passed.
+    pub(super) fn take(&self, into: &mut VecDeque<Job>, now: Duration) {
         let (mut jobs, mut bytes) = (self.jobs.lock(), 0);
         while into.len() < BATCH_JOBS_MAX
             && bytes < BATCH_BYTES
             && let Some(job) = jobs.waiting.pop_front()
         {
-            bytes += job.bytes;
-            jobs.bytes -= job.bytes;
-            into.extend(job.done.as_ref().is_some_and(|done| !done.is_closed()).then_some(job));
+            if let Err(expired) = job.allowance.check_deadline(|| now) {
+                job.finish(Err(expired.into()));
+            } else if job.is_awaited() {
+                bytes += job.bytes;
+                into.push_back(job);
+            }
         }
     }
 
@@ -110,7 +119,6 @@ impl Queue {
     pub(super) fn put_back(&self, unused: VecDeque<Job>) {
         let mut jobs = self.jobs.lock();
         for job in unused.into_iter().rev().filter(|job| job.done.is_some()) {
-            jobs.bytes += job.bytes;
             jobs.waiting.push_front(job);
         }
     }

@@ -253,8 +253,8 @@ impl Sequencer {
             (follows_outage && !mutant!("etcd-outage-ends-holds")).then_some(Work::ExtendHolds);
         let due = self.leases.take_due().into_iter().map(Work::Lease);
         batch.left.extend(extension.into_iter().chain(due).map(Job::own));
-        self.queue.take(&mut batch.left);
         let taken = context.now();
+        self.queue.take(&mut batch.left, taken);
         let Batch { draft, left, results } = batch.evaluate(context).await;
         self.queue.put_back(left);
         let (bytes, mut commit) = (draft.written_bytes(), draft.commit());

@@ -89,7 +89,8 @@ impl Upkeep<'_> {
             let period = Some(history / EXPIRIES_PER_HISTORY).filter(|it| !it.is_zero());
             if self.context.now() >= last + period.unwrap_or(Duration::MAX).min(EXPIRY_PERIOD_MAX) {
                 last = self.context.now();
-                let expired = self.queue.run(Work::ExpireHistory(history.as_millis() as u64)).await;
+                let work = Work::ExpireHistory(history.as_millis() as u64);
+                let expired = self.queue.run(work, Default::default()).await;
                 self.report("compact", expired.map(drop).map_err(of_stop));
             }
         }
@@ -105,7 +106,8 @@ impl Upkeep<'_> {
             let is_too_much =
                 self.context.settings().is_some_and(|it| held_bytes > it.index_bytes_max);
             if floor < compacted && (is_disk_low || is_too_much) {
-                let shed = self.queue.run(Work::ShedHolds { is_disk_low }).await;
+                let shed =
+                    self.queue.run(Work::ShedHolds { is_disk_low }, Default::default()).await;
                 self.report("end holds", shed.map(drop).map_err(of_stop));
                 if self.state.lock().floor > floor {
                     let why = if is_disk_low {
@@ -149,7 +151,7 @@ impl Upkeep<'_> {
             let (count, is_last) = (garbage.rows.len() as u64, garbage.next.is_none());
             if count > 0 || is_last {
                 let forget = Work::Forget(garbage.rows, is_last.then_some(purge));
-                self.queue.run(forget).await.map_err(of_stop)?;
+                self.queue.run(forget, Default::default()).await.map_err(of_stop)?;
                 context.parts.metrics.purged_versions.inc_by(count);
             }
             if is_last {

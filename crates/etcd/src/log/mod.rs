@@ -16,17 +16,20 @@ use cribwork_namespace::{
     Answer, Failure, Position, Reply, Request, fill, keys, read_value, read_values, to_wire,
 };
 use cribwork_proto::etcd::cribwork::relay::{LogPage, Positions, ReadLog};
+use cribwork_types::KeyRange;
 use cribwork_types::namespace::Name;
 use cribwork_types::quirk::{Quirk, hold_up};
-use cribwork_types::{KeyRange, RuntimeExt};
 
+use crate::admission::{Allowance, ReadJob};
 use crate::errors::unexpected;
 use crate::parts::EtcdParts;
+use crate::reply_memory::INLINE_BYTES_MAX;
 use crate::route::{Operation, Router};
 
-/// The values that an answer gets on the thread that serves it: at most this many, of this size together.
+/// Maximum number of values that an answer gets on the thread that serves it. Reading more is a long read.
 const INLINE_VALUES_MAX: usize = 256;
-const INLINE_BYTES_MAX: usize = 256 << 10;
+/// A read checks whether it is still wanted after this many values.
+const PAGE_VALUES: usize = 1024;
 /// Maximum number of positions in one call.
 const POSITIONS_MAX: usize = 8192;
 
@@ -77,9 +80,10 @@ impl Log {
         name: &Name,
         snapshot: Arc<dyn EngineSnapshot>,
         mut answer: Answer,
+        allowance: &Allowance,
     ) -> Result<Answer, Failure> {
         let name = name.clone();
-        let read = move || {
+        let read = move |_: &ReadJob| -> Result<Answer, Failure> {
             let positions =
                 newest_first(answer.missing.iter().filter_map(|it| it.position).collect());
             let mut values = Values::new();
@@ -90,7 +94,7 @@ impl Log {
             fill(&mut answer, |wanted| values.get(&wanted.position?.sequence).cloned());
             Ok(answer)
         };
-        self.router.parts.runtime.blocking(read).await
+        self.router.pool.run(true, allowance, read).await
     }
 
     /// Reads values that are not empty. Those that were purged are left out.
@@ -98,13 +102,16 @@ impl Log {
         &self,
         name: &Name,
         positions: Vec<Position>,
+        allowance: &Allowance,
     ) -> Result<Values, Failure> {
+        let is_long = positions.len() > INLINE_VALUES_MAX;
         let (parts, own_name) = (self.router.parts.clone(), name.clone());
-        let read = move || {
+        let read = move |job: &ReadJob| {
             let (snapshot, positions) = (parts.engine.snapshot(), newest_first(positions));
             let (mut values, mut absent) = (Vec::with_capacity(positions.len()), Vec::new());
             let mut left = &positions[..];
             while let Some(first) = left.first() {
+                job.check()?;
                 let replica = parts.multi.replica_for_key(&keys::log(&own_name, *first));
                 let range = replica.filter(|it| !it.is_inconsistent()).map(|it| it.descriptor());
                 let Some(range) = range else {
@@ -113,7 +120,8 @@ impl Log {
                 };
                 let count =
                     left.partition_point(|it| range.span.contains(&keys::log(&own_name, *it)));
-                read_values(&own_name, &*snapshot, take(&mut left, count.max(1))?, |at, value| {
+                let page = take(&mut left, count.clamp(1, PAGE_VALUES))?;
+                read_values(&own_name, &*snapshot, page, |at, value| {
                     match value {
                         Some(value) => values.push((at.sequence, value)),
                         None => absent.push(at),
@@ -123,7 +131,7 @@ impl Log {
             }
             Ok::<_, Failure>((Values::from_iter(values), absent))
         };
-        let (mut values, absent) = self.router.parts.runtime.blocking(read).await?;
+        let (mut values, absent) = self.router.pool.run(is_long, allowance, read).await?;
         let mut absent = &absent[..];
         while !absent.is_empty() {
             let Reply::Values(found) = self.call(name, absent, Request::Fetch).await? else {
@@ -177,8 +185,8 @@ impl Log {
         let key = keys::log(name, positions[0]);
         let positions = positions[..positions.len().min(POSITIONS_MAX)].to_vec();
         let operation = Operation::new(name, request(Positions { positions }));
-        let answer =
-            self.router.call(&operation, &key, || segment::serve(&self.router.parts, &operation));
+        let local = || segment::serve(&self.router, &operation);
+        let answer = self.router.call(&operation, &key, local, || {});
         answer.await?.reply.ok_or_else(unexpected)
     }
 }

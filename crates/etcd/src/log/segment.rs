@@ -7,29 +7,34 @@ use cribwork_namespace::limits::page_bytes;
 use cribwork_namespace::{Answer, Failure, Position, Reply, Request, keys, read_log, read_values};
 use cribwork_proto::etcd::cribwork::relay::Values;
 use cribwork_types::namespace::Name;
-use cribwork_types::{Cf, RuntimeExt, WriteBatch};
+use cribwork_types::{Cf, WriteBatch};
 
+use super::INLINE_VALUES_MAX;
+use crate::admission::ReadJob;
 use crate::errors::{invalid, no_leader, of_raft};
 use crate::parts::EtcdParts;
-use crate::route::Operation;
+use crate::route::{Operation, Router};
 
 /// True for the requests that [`serve`] answers.
 pub(crate) fn is_about_log(request: &Request) -> bool {
     matches!(request, Request::Fetch(_) | Request::Erase(_) | Request::ReadLog(_))
 }
 
-pub(crate) async fn serve(parts: &EtcdParts, operation: &Operation) -> Result<Answer, Failure> {
-    let name = operation.name.clone();
+pub(crate) async fn serve(router: &Router, operation: &Operation) -> Result<Answer, Failure> {
+    let (parts, name, allowance) = (&*router.parts, operation.name.clone(), &operation.allowance);
     let reply = match operation.request.clone() {
         Request::Fetch(wanted) => {
             let (_, view) = open(parts, &name, wanted.positions.first()).await?;
-            let fetch = move || fetch(&name, &view, &wanted.positions);
-            Reply::Values(parts.runtime.blocking(fetch).await?)
+            let is_long = wanted.positions.len() > INLINE_VALUES_MAX;
+            let fetch = move |_: &ReadJob| fetch(&name, &view, &wanted.positions);
+            Reply::Values(router.pool.run(is_long, allowance, fetch).await?)
         }
         Request::ReadLog(request) => {
             let (_, view) = open(parts, &name, request.from.as_ref()).await?;
-            let read = move || read_log(&name, &*view.snapshot, &view.descriptor.span, &request);
-            Reply::Log(parts.runtime.blocking(read).await?)
+            let read = move |_: &ReadJob| {
+                read_log(&name, &*view.snapshot, &view.descriptor.span, &request)
+            };
+            Reply::Log(router.pool.run(true, allowance, read).await?)
         }
         Request::Erase(garbage) => {
             let (replica, view) = open(parts, &name, garbage.positions.first()).await?;

@@ -33,13 +33,16 @@ type Done = oneshot::Sender<Result<Answer, Failure>>;
 type Pending = Arc<Mutex<Option<BTreeMap<u64, Done>>>>;
 
 pub(super) fn encode(parts: &EtcdParts, operation: &Operation) -> Call {
-    let lease_keys = operation.lease_keys.as_ref();
+    let (lease_keys, allowance) = (operation.lease_keys.as_ref(), &operation.allowance);
+    let time_left = allowance.deadline.map(|it| it.saturating_sub(parts.runtime.now()));
     Call {
         id: 0,
         cluster_id: parts.cluster.get(),
         namespace: operation.name.as_str().to_owned(),
         request: Some(operation.request.clone()),
         accounts_version: operation.accounts,
+        reply_bytes_max: allowance.memory.as_ref().and_then(|it| it.room()),
+        timeout_ms: time_left.map(|it| it.as_micros().div_ceil(1000) as u64),
         lease_keys: lease_keys.map(|it| Intervals { intervals: it.iter().map(to_wire).collect() }),
     }
 }

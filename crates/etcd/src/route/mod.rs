@@ -16,6 +16,7 @@ use bytes::Bytes;
 use cribwork_namespace::{Answer, Failure, FailureKind, Request, writes};
 use cribwork_proto::etcd::cribwork::relay::Call;
 use cribwork_proto::etcd::cribwork::relay::relay_client::RelayClient;
+use cribwork_rpc::admission::Admission;
 use cribwork_types::namespace::Name;
 use cribwork_types::{KeyRange, RuntimeExt, StoreId, mutant};
 use parking_lot::Mutex;
@@ -23,6 +24,7 @@ use tonic::transport::Channel;
 
 use self::leaders::Leaders;
 use self::link::Link;
+use crate::admission::{Allowance, ReadPool};
 use crate::errors::{no_leader, undetermined};
 use crate::parts::EtcdParts;
 
@@ -42,11 +44,13 @@ pub(crate) struct Operation {
     pub(crate) lease_keys: Option<Vec<KeyRange>>,
     /// The version of the namespace's accounts that has allowed it; `None` if it needs none of their users.
     pub(crate) accounts: Option<u64>,
+    pub(crate) allowance: Allowance,
 }
 
 impl Operation {
     pub(crate) fn new(name: &Name, request: Request) -> Self {
-        Self { name: name.clone(), request, lease_keys: None, accounts: None }
+        let (name, allowance) = (name.clone(), Allowance::default());
+        Self { name, request, lease_keys: None, accounts: None, allowance }
     }
 
     /// True if it does no harm to run it twice.
@@ -73,27 +77,33 @@ impl Operation {
 
 pub(crate) struct Router {
     pub(crate) parts: Arc<EtcdParts>,
+    pub(crate) admission: Arc<Admission>,
+    pub(crate) pool: ReadPool,
     pub(crate) leaders: Leaders,
     links: Mutex<BTreeMap<StoreId, Link>>,
 }
 
 impl Router {
-    pub(crate) fn new(parts: Arc<EtcdParts>) -> Self {
-        Self { leaders: Leaders::new(parts.clone()), parts, links: Mutex::default() }
+    pub(crate) fn new(parts: Arc<EtcdParts>, admission: Arc<Admission>) -> Self {
+        let (pool, leaders) = (ReadPool::new(parts.runtime.clone()), Leaders::new(parts.clone()));
+        Self { parts, admission, pool, leaders, links: Mutex::default() }
     }
 
     /// Has the leader of the range with the stored key `key` answer `operation`. If that is this store, `local` does.
+    /// `before_retry` runs when the call begins to wait for another leader.
     pub(crate) async fn call<F>(
         &self,
         operation: &Operation,
         key: &Bytes,
         local: impl Fn() -> F + Send + Sync,
+        mut before_retry: impl FnMut() + Send,
     ) -> Result<Answer, Failure>
     where
         F: Future<Output = Result<Answer, Failure>> + Send,
     {
         let runtime = &self.parts.runtime;
         let (deadline, mut backoff) = (runtime.now() + CALL_TIMEOUT, BACKOFF_MIN);
+        let mut may_have_written = false;
         for attempt in 0_u32.. {
             let result = match self.leaders.find(key, attempt).await {
                 Ok(store) => {
@@ -112,14 +122,21 @@ impl Router {
                 Err(it) if matches!(it.kind, FailureKind::NoLeader | FailureKind::Undetermined) => {
                     it
                 }
+                // A refusal would say that the earlier attempt has had no effect either.
+                Err(it) if it.kind == FailureKind::TooManyRequests && may_have_written => {
+                    return Err(undetermined(it.detail));
+                }
                 result => return result,
             };
+            may_have_written |=
+                failure.kind == FailureKind::Undetermined && writes(&operation.request);
             self.leaders.forget(key);
             let is_final = failure.kind == FailureKind::Undetermined && !operation.is_repeatable();
             if is_final || runtime.now() + backoff >= deadline {
                 self.parts.metrics.unavailable.inc();
                 return Err(failure);
             }
+            before_retry();
             runtime.sleep(backoff).await;
             backoff = BACKOFF_MAX.min(2 * backoff);
         }

@@ -12,6 +12,7 @@ use cribwork_pd::{InternalKvClient, PlacementDriver, PlacementDriverParts, Place
 use cribwork_placement::{BootstrapPlan, PlannedStore};
 use cribwork_proto::etcd::etcdserverpb::{PutRequest, RangeRequest};
 use cribwork_proto::etcd::mvccpb::KeyValue;
+use cribwork_rpc::admission::Admission;
 use cribwork_rpc::{HybridClock, PeerClients, ServerError};
 use cribwork_testkit::{TestRuntime, wait_for, wait_until};
 use cribwork_transport::{Connector, TransportError};
@@ -35,6 +36,7 @@ pub(super) struct Cluster {
     pub(super) network: Arc<MemoryNetwork>,
     /// One for each store. The first store leads at the start.
     pub(super) clients: Vec<Client>,
+    pub(super) heads: Vec<Arc<Heads>>,
 }
 
 impl Cluster {
@@ -45,20 +47,19 @@ impl Cluster {
     /// Starts with the engine `first` in the first store.
     pub(super) async fn start_over(first: Arc<dyn Engine>) -> Self {
         let (runtime, name): (_, Name) = (TestRuntime::new(), "test".parse().unwrap());
-        let (network, mut clients) = (MemoryNetwork::new(runtime.clone()), Vec::new());
+        let (network, mut heads) = (MemoryNetwork::new(runtime.clone()), Vec::new());
         let range = descriptor(HEAD, KeyRange::new(name.start().clone(), ""), 3);
         for (store, engine) in (1..).zip([first, MemoryEngine::new(), MemoryEngine::new()]) {
             let parts = parts(StoreId(store), engine, runtime.clone());
             parts.multi.create_range(range.clone(), range.replicas[0]).await.unwrap();
-            let log = Log { router: Arc::new(Router::new(Arc::new(parts))) };
-            clients.push(Client::new(
-                &Arc::new(Heads::start(Context::new(log, Default::default()))),
-                &name,
-            ));
+            let admission = Admission::new(Default::default(), parts.runtime.clone());
+            let log = Log { router: Arc::new(Router::new(Arc::new(parts), admission)) };
+            heads.push(Arc::new(Heads::start(Context::new(log, Default::default()))));
         }
+        let clients: Vec<_> = heads.iter().map(|it| Client::new(it, &name)).collect();
         clients.iter().for_each(|it| network.attach(it.parts().store, &it.parts().multi));
         clients[0].state().await.unwrap();
-        Self { network, clients }
+        Self { network, clients, heads }
     }
 
     /// Isolates the first store, which does not notice, and returns the client of the next leader.

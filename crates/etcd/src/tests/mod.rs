@@ -3,6 +3,7 @@
 mod harness;
 mod maintenance;
 mod outages;
+mod overload;
 mod reads;
 mod saves;
 mod users;

@@ -8,10 +8,12 @@ use cribwork_types::{KeyRange, mutant};
 
 use super::turn::Turn;
 use super::watcher::{Watcher, predecessor};
+use crate::admission::Allowance;
 use crate::client::Client;
 use crate::errors::unexpected;
 use crate::hub::Page;
 use crate::log::Values;
+use crate::reply_memory::ReplyMemory;
 
 /// With more intervals than this, the log is read without a filter.
 pub(super) const FILTERS_MAX: usize = 64;
@@ -20,6 +22,7 @@ pub(super) const FILTERS_MAX: usize = 64;
 /// Returns the compacted revision instead if it has passed the first of them.
 pub(super) async fn from_log(
     client: &Client,
+    memory: &ReplyMemory,
     watchers: &[&Watcher],
     after: i64,
     until: i64,
@@ -30,9 +33,12 @@ pub(super) async fn from_log(
     };
     let (mut from, mut until) = (Position { revision: after + 1, sequence: 0 }, until);
     let mut changes: Vec<Change> = Vec::new();
+    let mut loaded = 0;
     while from.revision <= until {
+        memory.grow_to(loaded + page_bytes())?;
         let page = client.log().read(&client.name, from, until, &filters).await?;
         client.parts().metrics.log_pages.inc();
+        loaded += page.changes.iter().map(change_bytes).sum::<usize>();
         changes.extend(page.changes);
         from = page.next.ok_or_else(unexpected)?;
         // A revision that has begun is read again with the next page, unless it is the first.
@@ -101,13 +107,19 @@ pub(super) async fn divide(
 }
 
 /// The previous values that `watchers` want with the changes of `page`. Returns the compacted revision instead if some
-/// have been purged.
+/// have been purged. `memory` then holds the values that the hub lacks, and the page if it is from the log.
 pub(super) async fn previous_values(
     client: &Client,
+    memory: &Arc<ReplyMemory>,
     watchers: &[&Watcher],
     page: &Page,
+    is_from_log: bool,
 ) -> Result<Result<Values, i64>, Failure> {
     let (mut values, mut needed, mut bytes) = (Values::new(), Vec::new(), 0);
+    let mut own_bytes: usize = match is_from_log {
+        true => page.changes.iter().map(|it| change_bytes(it)).sum(),
+        false => 0,
+    };
     for at in wanted_with_previous(watchers, page).await {
         if let Some(previous) = predecessor(&page.changes, at).filter(|it| it.value_bytes > 0)
             && let Some(position) = previous.position
@@ -115,11 +127,15 @@ pub(super) async fn previous_values(
             bytes += previous.value_bytes as usize;
             match client.hub.value(position) {
                 Some(value) => drop(values.insert(position.sequence, value)),
-                None => needed.push((position, revision_of(&page.changes[at]))),
+                None => {
+                    own_bytes += previous.value_bytes as usize;
+                    needed.push((position, revision_of(&page.changes[at])));
+                }
             }
         }
     }
     if needed.is_empty() {
+        memory.settle(own_bytes);
         return Ok(Ok(values));
     }
     let max = client.parts().response_bytes_max;
@@ -128,8 +144,11 @@ pub(super) async fn previous_values(
             format!("the previous values of one revision exceed {max} bytes: list the keys again");
         return Err(Failure::new(FailureKind::OverLimit, why));
     }
-    let mut read =
-        client.log().values(&client.name, needed.iter().map(|it| it.0).collect()).await?;
+    memory.grow_to(own_bytes)?;
+    memory.settle(own_bytes);
+    let allowance = Allowance { deadline: None, memory: Some(memory.clone()) };
+    let positions = needed.iter().map(|it| it.0).collect();
+    let mut read = client.log().values(&client.name, positions, &allowance).await?;
     needed.retain(|it| !read.contains_key(&it.0.sequence));
     values.append(&mut read);
     let Some(((_, first), (_, last))) = needed.first().zip(needed.last()) else {

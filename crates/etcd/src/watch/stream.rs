@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::future::pending;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_auth::Caller;
@@ -24,11 +25,12 @@ use crate::client::Client;
 use crate::errors::{invalid, status};
 use crate::hub::{Page, Polled, Subscription};
 use crate::log::Values;
+use crate::reply_memory::{ReplyMemory, is_no_room};
 
 /// Maximum number of watchers on one stream, and on one node.
 const STREAM_WATCHERS_MAX: usize = 16 * 1024;
 const NODE_WATCHERS_MAX: i64 = 256 * 1024;
-/// The pause before the stream tries again to create a watcher that its user's rate has delayed.
+/// The pause before the stream tries again what its user's rate, or the node's load, has delayed.
 const RATE_PAUSE: Duration = Duration::from_millis(100);
 /// The id of a refused watcher, and of a response for all watchers.
 const NO_ID: i64 = -1;
@@ -44,6 +46,7 @@ pub(crate) fn open(client: Client, requests: Requests, requires_leader: bool) ->
         subscription: client.subscribe(),
         notify_at: client.parts().runtime.now() + client.parts().progress_interval,
         policy_changes: client.caller.as_ref().map(Caller::policy_changes),
+        memory: ReplyMemory::new(client.admission()),
         client,
         requests: requests.chain(stream::pending()).boxed(),
         request: None,
@@ -89,6 +92,8 @@ struct WatchStream {
     /// Responses that are built: the fragments of one, or at most one for each watcher.
     outbox: VecDeque<WatchResponse>,
     delivery: Option<Delivery>,
+    /// That of the page that is being loaded or sent.
+    memory: Arc<ReplyMemory>,
     /// A progress request waits until all watchers have reached this revision.
     progress_due: Option<i64>,
     /// When the period of progress notifications ends.
@@ -138,7 +143,11 @@ impl WatchStream {
                 self.request = self.requests.next().now_or_never().flatten().transpose()?;
             }
             let had_request = self.request.is_some();
-            match self.work().await {
+            let worked = self.work().await;
+            if self.delivery.is_none() {
+                self.memory.settle(0);
+            }
+            match worked {
                 Ok(true) => {}
                 Ok(false) if (had_request && self.request.is_none()) || !self.outbox.is_empty() => {
                 }
@@ -146,8 +155,19 @@ impl WatchStream {
                 // Nothing has changed, and the call has paused already.
                 Err(it) if matches!(it.kind, FailureKind::NoLeader | FailureKind::Undetermined) => {
                 }
+                // Clients do not resume a stream that has ended with this error.
+                Err(it) if it.kind == FailureKind::TooManyRequests => self.back_off(it).await,
                 Err(failure) => return Err(status(failure)),
             }
+        }
+    }
+
+    /// Waits for the memory that a page has lacked, or pauses after another refusal.
+    async fn back_off(&mut self, refusal: Failure) {
+        // The page may be larger than was known, and each refusal makes it start over.
+        let (requester, bytes) = (self.client.requester(), 2 * self.memory.refused_bytes());
+        if !is_no_room(&refusal) || self.memory.reserve(&requester, bytes).await.is_err() {
+            self.client.parts().runtime.sleep(RATE_PAUSE).await;
         }
     }
 
@@ -383,7 +403,8 @@ impl WatchStream {
                 // One more than the limit shows that the log is to be read without a filter.
                 let some = self.watchers.behind(first..=last).take(pages::FILTERS_MAX + 1);
                 let some: Vec<&Watcher> = some.map(|(_, watcher)| watcher).collect();
-                Box::pin(pages::from_log(&self.client, &some, first - 1, last)).await?
+                Box::pin(pages::from_log(&self.client, &self.memory, &some, first - 1, last))
+                    .await?
             }
             false => Ok(self.client.hub.page(first - 1)),
         };
@@ -423,14 +444,18 @@ impl WatchStream {
         }
         let mut ids = self.ids_behind(revisions);
         let watchers = self.with_ids(&ids);
-        let previous = match pages::previous_values(&self.client, &watchers, &page).await {
+        let is_from_log = self.read_log_last;
+        let previous =
+            pages::previous_values(&self.client, &self.memory, &watchers, &page, is_from_log).await;
+        let previous = match previous {
             Err(failure) if failure.kind == FailureKind::OverLimit => {
                 let max = self.client.parts().response_bytes_max;
                 let (fitting, oversized) = pages::divide(&ids, &watchers, &page, max).await;
                 oversized.into_iter().for_each(|id| self.cancel(id, &failure.text()));
                 ids = fitting;
                 let watchers = self.with_ids(&ids);
-                pages::previous_values(&self.client, &watchers, &page).await?
+                pages::previous_values(&self.client, &self.memory, &watchers, &page, is_from_log)
+                    .await?
             }
             previous => previous?,
         };
@@ -444,7 +469,10 @@ impl WatchStream {
     /// Builds the responses of one watcher for the loaded page. Returns false if there is no page.
     fn deliver_to_next(&mut self) -> bool {
         let Some(mut delivery) = self.delivery.take() else { return false };
-        let Some(id) = delivery.ids.pop() else { return true };
+        let Some(id) = delivery.ids.pop() else {
+            self.memory.settle(0);
+            return true;
+        };
         let Delivery { page, previous, .. } = &delivery;
         self.turn.count(page.changes.len());
         let events = self.watchers.get(id).map(|it| it.events(&page.changes, previous));

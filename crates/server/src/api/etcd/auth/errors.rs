@@ -104,6 +104,7 @@ pub(super) fn status(error: ServerError) -> Status {
     let is_known =
         matches!(&error, ServerError::Remote { message, .. } if message.starts_with(PREFIX));
     let message = match hint {
+        _ if matches!(error, ServerError::Busy { .. }) => format!("{PREFIX}too many requests"),
         Some(hint) if !is_known && !matches!(error, ServerError::Invalid(_)) => {
             format!("{}; {hint}", plain.message())
         }
