@@ -26,6 +26,7 @@ use super::handshake::{Certificates, Negotiated};
 use super::http1_limit::Http1Limit;
 use super::inbound_quota::ConnectionInfo;
 use super::network::{Io, Listener, Network};
+use super::stream_windows::Windowed;
 use crate::security::{Authenticator, Guard, PortCertificates, Session};
 
 /// Backoff after a failed `accept`. The usual cause is a lack of file descriptors, so an immediate retry would fail
@@ -112,7 +113,7 @@ impl Incoming {
                     let peer = accepted.peer;
                     let user = self.authenticator.as_ref().map(|user_at| user_at(peer));
                     let session = Session::new(permit, peer, user);
-                    let io = match self.tls.clone() {
+                    let io: Box<dyn Io> = match self.tls.clone() {
                         None => accepted.io,
                         Some((guard, tls)) => {
                             // Only a node with certificates sweeps its sessions.
@@ -123,6 +124,7 @@ impl Incoming {
                             Box::new(Negotiated::start(accepted, tls, guard, session, runtime))
                         }
                     };
+                    let io = Windowed::new(io, session.windows.clone());
                     let (filter, http1_limit) = (AuthorityFilter::new(), None);
                     return (Connection { io, filter, peer, session, closing, http1_limit }, peer);
                 }
@@ -150,7 +152,7 @@ impl Incoming {
 
 /// An accepted connection.
 pub(crate) struct Connection {
-    io: Box<dyn Io>,
+    io: Windowed<Box<dyn Io>>,
     filter: AuthorityFilter,
     peer: SocketAddr,
     session: Arc<Session>,

@@ -2,7 +2,8 @@
 //!
 //! - `network`: the traits for listening and connecting, and their TCP implementation.
 //! - `intercept`: connections to peers, through the network's interceptor.
-//! - `inbound_quota`: the memory quota for partly received gRPC messages.
+//! - `inbound_quota`: the memory quota for partly received messages.
+//! - `stream_windows`: the HTTP/2 window of each stream, which holds back a message that waits for that quota.
 //! - `preface`: lets the server speak first after a TLS handshake for HTTP/2.
 //! - `handshake`: detects TLS on a new connection, and runs its handshake.
 //! - `authority`: makes the `:authority` of every HTTP/2 request valid.
@@ -20,12 +21,16 @@ mod incoming;
 mod intercept;
 mod network;
 mod preface;
+mod stream_windows;
 pub(crate) mod tunnel;
 
 pub(crate) use dial::NodeDial;
 pub(crate) use drain::{Drain, Draining};
-pub(crate) use inbound_quota::{ConnectionInfo, InboundQuota, QuotaShare, message_too_large};
+pub(crate) use inbound_quota::{
+    ConnectionInfo, InboundBytes, InboundQuota, Meter, is_peer_call, message_too_large,
+};
 pub(crate) use incoming::{Connection, Incoming};
 pub(crate) use intercept::Outbound;
 pub use network::{Accepted, Accepting, Dialing, Interceptor, Io, Listener, Network, TcpNetwork};
+pub(crate) use stream_windows::StreamWindows;
 pub(crate) use tunnel::Tunnels;

@@ -204,7 +204,7 @@ fn requests_that_never_end_are_bounded() {
     scene.holds("streams that are opened and left alone");
     drop(open);
 
-    // Each within the windows that the node grants: 8 MiB a connection, 160 MiB in all.
+    // 8 MiB a connection and 160 MiB in all, which is more than the windows of the waiting streams allow.
     let mut half: Vec<Connection> = Vec::new();
     for _ in 0..20 {
         let mut connection = Connection::open(&scene.grpc).unwrap();

@@ -100,6 +100,24 @@ fn large_messages_are_served_up_to_their_settings() {
 }
 
 #[test]
+fn large_messages_that_arrive_together_wait_for_each_other() {
+    let wire = Wire::start(1, 1);
+    let (context, value) = (Some(wire.context(b"row")), Bytes::from(vec![7; 256 << 10]));
+    let put = RawPutRequest { context, key: "row".into(), value, ..Default::default() };
+    let mut calls = tokio::task::JoinSet::new();
+    for connection in [client(&wire), client(&wire)] {
+        for _ in 0..200 {
+            let (mut connection, put) = (connection.clone(), put.clone());
+            calls.spawn_on(async move { connection.raw_put(put).await }, wire.runtime.handle());
+        }
+    }
+    while let Some(call) = wire.ask(calls.join_next()) {
+        // The store may be too busy for a put, but it has received each one.
+        assert!(call.unwrap().unwrap().into_inner().error.is_empty());
+    }
+}
+
+#[test]
 fn a_client_that_does_not_read_is_disconnected_when_others_need_the_memory() {
     let (mut wire, scan) = loaded();
     let unread = send(&wire, vec![Cmd::RawScan(scan.clone()); 3]);

@@ -2,7 +2,9 @@
 
 use std::convert::Infallible;
 use std::future::{pending, poll_fn, ready};
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes};
 use cribwork_rpc::connection_limiter::OpenRequest;
@@ -20,7 +22,7 @@ use super::super::services::Services;
 use super::methods::{AUTHENTICATE, Method, WATCH};
 use super::splitter::Splitter;
 use super::{json, response};
-use crate::net::{QuotaShare, message_too_large};
+use crate::net::{Meter, message_too_large};
 use crate::security::Session;
 
 /// A larger message is converted on the blocking pool, so that it delays no other request.
@@ -75,7 +77,7 @@ async fn start(
     services: Arc<Services>,
     session: Arc<Session>,
     method: &'static Method,
-    headers: HeaderMap,
+    mut headers: HeaderMap,
     body: Body,
 ) -> Result<Responses, Status> {
     let too_many = || Status::resource_exhausted("too many open requests on this connection");
@@ -87,7 +89,7 @@ async fn start(
         splitter: Splitter::new(services.message_bytes_max),
         message_bytes_max: services.message_bytes_max,
         has_sent: false,
-        share: services.quota.share(),
+        meter: services.quota.share(&session, &mut headers),
         open: Some(session.permit.open_request().ok_or_else(too_many)?),
         runtime: services.runtime.clone(),
     };
@@ -137,7 +139,7 @@ struct Requests {
     splitter: Splitter,
     message_bytes_max: usize,
     has_sent: bool,
-    share: QuotaShare,
+    meter: Meter,
     /// `None` once the body has ended.
     open: Option<OpenRequest>,
     runtime: Arc<dyn Runtime>,
@@ -177,8 +179,10 @@ impl Requests {
         let (descriptor, bytes) = (self.method.descriptor.input(), text.len());
         check_login_size(self.method.path, bytes)?;
         let encode = move || json::to_protobuf(descriptor, &text);
-        let conversion = convert_request(self.runtime.clone(), bytes, encode);
-        let message = within_quota(&mut self.share, bytes, conversion).await?;
+        // Requests can arrive faster than the blocking pool converts them, so one counts until it is converted.
+        self.meter.complete();
+        let message = convert_request(self.runtime.clone(), bytes, encode).await?;
+        self.meter.release();
         if message.len() > self.message_bytes_max {
             return Err(message_too_large(message.len(), self.message_bytes_max));
         }
@@ -192,22 +196,24 @@ impl Requests {
                 self.unread.clear();
             }
             let text = self.splitter.next(&mut self.unread)?;
-            self.share.set(self.splitter.held());
             if text.is_some() {
                 return Ok(text);
             }
-            let (body, share) = (&mut self.body, &mut self.share);
-            let frame = tokio::select! {
-                biased;
-                status = share.evicted() => return Err(status),
-                frame = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)) => frame,
-            };
-            match frame {
-                Some(frame) => self.unread = frame?.into_data().unwrap_or_default(),
-                None => self.open = None,
-            }
+            poll_fn(|context| self.poll_piece(context)).await?;
         }
         self.splitter.finish().map(|()| None)
+    }
+
+    /// Reads the body's next piece, once the quota allows it.
+    fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        let length = self.splitter.length_max(self.body.size_hint().upper());
+        std::task::ready!(self.meter.poll_readable(context, self.splitter.held(), length))?;
+        match std::task::ready!(Pin::new(&mut self.body).poll_frame(context)) {
+            Some(frame) => self.unread = frame?.into_data().unwrap_or_default(),
+            None => self.open = None,
+        }
+        self.meter.count(self.unread.len());
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -279,23 +285,6 @@ async fn convert_request(
     convert(runtime, bytes, permitted).await
 }
 
-/// Counts a request of `bytes` bytes until its `conversion` ends. Requests can arrive faster than the blocking pool
-/// converts them, and nothing else bounds those that wait.
-async fn within_quota(
-    share: &mut QuotaShare,
-    bytes: usize,
-    conversion: impl Future<Output = Result<Vec<u8>, Status>>,
-) -> Result<Vec<u8>, Status> {
-    share.set(bytes);
-    let converted = tokio::select! {
-        biased;
-        converted = conversion => converted,
-        status = share.evicted() => Err(status),
-    };
-    share.set(0);
-    converted
-}
-
 /// Returns each gRPC message as its bytes.
 struct Undecoded;
 
@@ -311,10 +300,8 @@ impl Decoder for Undecoded {
 #[cfg(test)]
 mod tests {
     use cribwork_runtime::TokioRuntime;
-    use futures::FutureExt;
 
     use super::*;
-    use crate::net::InboundQuota;
 
     #[tokio::test]
     async fn only_a_large_request_takes_a_parser() {
@@ -324,17 +311,6 @@ mod tests {
             let job = || Ok(vec![(PARSERS_MAX - PARSERS.available_permits()) as u8]);
             assert_eq!(convert_request(runtime.clone(), bytes, job).await.unwrap(), [taken]);
         }
-    }
-
-    #[tokio::test]
-    async fn a_request_that_awaits_its_conversion_counts_against_the_quota() {
-        let (quota, bytes) = (InboundQuota::new(0), 16 << 20);
-        let (mut older, mut newer) = (quota.share(), quota.share());
-        let mut waiting = Box::pin(within_quota(&mut older, bytes, pending()));
-        assert!(waiting.as_mut().now_or_never().is_none());
-        assert!(within_quota(&mut newer, bytes, ready(Ok(Vec::new()))).await.is_ok());
-        let refusal = waiting.now_or_never().unwrap().unwrap_err();
-        assert_eq!(refusal.code(), Code::ResourceExhausted);
     }
 
     #[test]

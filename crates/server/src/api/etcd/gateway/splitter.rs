@@ -72,6 +72,12 @@ impl Splitter {
         self.held.len()
     }
 
+    /// The most that the incomplete request can grow to, if the body has at most `left` more bytes.
+    pub(super) fn length_max(&self, left: Option<u64>) -> usize {
+        let length = left.unwrap_or(u64::MAX).saturating_add(self.held.len() as u64);
+        length.min(self.bytes_max as u64) as usize
+    }
+
     /// Checks that the stream may end here.
     pub(super) fn finish(&self) -> Result<(), Status> {
         match self.held.is_empty() {
