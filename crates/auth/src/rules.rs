@@ -44,6 +44,7 @@ pub const CONSOLE_ROUTES: &[(&str, &str, Rule)] = &[
     ("GET", "/api/v1/ranges/{id}/log", Rule::Cluster(Right::Monitor)),
     ("GET", "/api/v1/explain", Rule::Cluster(Right::Monitor)),
     ("GET", "/api/v1/heatmap", Rule::Cluster(Right::Monitor)),
+    ("GET", "/api/v1/load", Rule::Cluster(Right::Monitor)),
     ("GET", "/api/v1/series", Rule::Cluster(Right::Monitor)),
     ("GET", "/api/v1/events", Rule::Cluster(Right::Monitor)),
     ("GET", "/api/v1/txns", Rule::Cluster(Right::Monitor)),
@@ -237,10 +238,9 @@ fn of_keyspaces(service: &str, method: &str) -> Option<Rule> {
 
 fn of_inspect(method: &str) -> Option<Rule> {
     Some(Rule::Cluster(match method {
-        "Replica" | "Replicas" | "Events" | "Series" | "Summary" | "HeatMap" | "Transactions" => {
-            Right::Monitor
-        }
-        "Diagnostics" => Right::Admin,
+        "Replica" | "Replicas" | "Events" | "Series" | "Summary" => Right::Monitor,
+        "HeatMap" | "Transactions" | "Load" => Right::Monitor,
+        "Diagnostics" | "AbortTransaction" => Right::Admin,
         _ => return None,
     }))
 }

@@ -267,6 +267,7 @@ mod tests {
             "etcd delete",
             "keyspace create a/b",
             "status --keyspace shop",
+            "txn abort 1 --keyspace shop",
             "backup create a --keyspace shop --prefix b",
             "role grant app admin --keyspace shop",
             "backup list gcs://bucket",

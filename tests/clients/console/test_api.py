@@ -6,6 +6,7 @@ import re
 import signal
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from threading import Event
 from typing import Any
 from urllib.parse import quote
 
@@ -26,6 +27,7 @@ OVERVIEWS = (
     "status",
     "nodes",
     "heatmap",
+    "load",
     "series",
     "events",
     "txns",
@@ -127,6 +129,41 @@ def test_writes_appear_in_the_log_and_the_history(plain: Cluster) -> None:
     assert api.complete("series?window=day")["step_ms"] == 60_000
     heat = api.until("heatmap", lambda it: it["columns"])
     assert heat["bounds"][heat["columns"][0]["starts"][0]] == "-inf"
+
+
+def test_a_hot_key_is_named_on_the_command_line_and_hashed_in_an_open_console(plain: Cluster) -> None:
+    api, key = api_of(plain), b"hot\x1b[2J"
+
+    def read_key() -> None:
+        found = plain.range_of(key)
+        if found["leader_store"]:
+            request = rpc.kvrpcpb.RawGetRequest(context=rpc.context(found), key=key)
+            with rpc.connect(plain.addresses[found["leader_store"]]) as channel:
+                while not done.is_set():
+                    reply = rpc.unary(channel, "/tikvpb.Tikv/RawGet", request, rpc.kvrpcpb.RawGetResponse)
+                    if reply.HasField("region_error"):
+                        return
+
+    def keep_reading() -> None:
+        while not done.is_set():
+            read_key()
+
+    def top_names_the_key() -> bool:
+        top = plain.ask("top")
+        row = {"key": r"hot\x1b[2J", "key_hex": key.hex(), "space": "raw"}
+        has_client = any(it["name"].startswith("127.") and it["requests"] for it in top["senders"])
+        return has_client and any(row.items() <= it.items() for it in top["keys"])
+
+    done = Event()
+    with ThreadPoolExecutor(1) as pool:
+        reading = pool.submit(keep_reading)
+        try:
+            wait_for("the hot key", top_names_the_key)
+            load = api.until("load", lambda it: it["senders"] and it["keys"])
+        finally:
+            done.set()
+        reading.result()
+    assert all(it["key"].startswith("<") and it["key_hex"] is None for it in load["keys"])
 
 
 def test_a_lock_wait_names_both_transactions(plain: Cluster) -> None:

@@ -18,7 +18,7 @@ ROUTES = {
         ("nothing", "POST", "login logout"),
         ("user", "GET", "keys keys/value txns/{ts}"),
         ("monitor", "GET", "status nodes ranges ranges/{id} ranges/{id}/log explain heatmap series events txns config"),
-        ("monitor", "GET", "namespaces"),
+        ("monitor", "GET", "namespaces load"),
         ("hold", "GET", "feeds backups"),
         ("operate", "POST", "nodes/{id}/drain ranges/{id}/transfer-leader"),
         ("admin", "GET", "users"),

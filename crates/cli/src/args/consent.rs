@@ -32,14 +32,14 @@ mod tests {
     /// The commands that ask. `tests/clients/data/test_consent.py` runs each of them on a terminal.
     const DESTRUCTIVE: &str = "backup prune, etcd delete, etcd import, etcd users, feed delete-cursor, \
         feed follow, keyspace delete, kv delete, kv import, restore, role delete, store recover, tikv export, \
-        tikv import, txn delete, txn import, user delete";
+        tikv import, txn abort, txn delete, txn import, user delete";
     /// Commands that change nothing, or only add something.
     const HARMLESS: &str = "backup create, backup follow, backup keygen, backup list, backup verify, can-stop, \
         cert check, cert init, cert list, completion, config get, console, debug bundle, demo, dev, etcd list, \
         explain range, explain store, feed cursors, feed status, health, init, keyspace create, keyspace list, \
         kv get, kv locate, kv scan, kv ttl, node-config, nodes, range, ranges, role create, role list, rule list, \
-        start, status, store compare, store show, timestamp, txn get, txn locate, txn scan, txn show, user create, \
-        user list, verify, version, whoami, workload check";
+        start, status, store compare, store show, timestamp, top, txn get, txn locate, txn scan, txn show, \
+        user create, user list, verify, version, whoami, workload check";
     /// Commands that move data, and lose none.
     const MOVING: &str =
         "decommission, drain, merge, move-replica, scatter, split, transfer-leader";

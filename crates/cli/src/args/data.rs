@@ -41,6 +41,13 @@ Examples:
   cribwork txn show 462872921866502146
   cribwork txn show 462872921866502146 --key user/1 --output json";
 
+const ABORT_HELP: &str = "\
+The transaction's client gets an error when it commits. If the transaction has already committed,
+the command changes nothing and fails.
+
+Examples:
+  cribwork txn abort 462872921866502146";
+
 const APPLY_HELP: &str = "\
 Operations:
   put KEY VALUE      write a key
@@ -151,6 +158,14 @@ pub(crate) enum Txn {
     /// Show the status of a transaction, with its locks and its commit and rollback records
     #[command(after_help = SHOW_HELP)]
     Show(Show),
+    /// Roll back an open transaction and release its locks
+    #[command(after_help = ABORT_HELP)]
+    Abort {
+        /// Start timestamp of the transaction, as listed by `cribwork top`
+        ts: u64,
+        #[command(flatten)]
+        consent: Consent,
+    },
 }
 
 /// Subcommands that `kv` and `txn` share.

@@ -23,6 +23,13 @@ pub(crate) enum Inspect {
     CanStop(CanStop),
     /// List the nodes with their store IDs, states, replica counts and leader counts
     Nodes,
+    /// Show the busiest users or clients, ranges and keys, and the transactions that block others
+    #[command(after_help = TOP_HELP)]
+    Top {
+        /// Maximum number of rows in each list
+        #[arg(long, value_name = "COUNT", default_value_t = 10)]
+        limit: usize,
+    },
     /// Show the effective configuration of a running node
     NodeConfig {
         /// The node's store ID, as listed by `cribwork nodes` [default: the first endpoint that responds]
@@ -65,3 +72,12 @@ Examples:
 const STATUS_HELP: &str = "\
 Each problem comes with a suggested command. Without a quorum, the output has one line for each
 endpoint. In scripts, use `cribwork health`.";
+
+const TOP_HELP: &str = "\
+Rates cover the last few seconds. A key appears as a hash if you may not read it, or if its node
+redacts keys. A transaction is listed if a request waits for it, or if it has locks and is at least
+a second old.
+
+Examples:
+  cribwork top
+  cribwork top --limit 3 --output json";

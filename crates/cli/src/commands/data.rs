@@ -12,6 +12,7 @@ mod progress;
 mod read;
 mod script;
 pub(super) mod span;
+mod txn_abort;
 mod txn_show;
 mod write;
 
@@ -47,6 +48,7 @@ pub(crate) async fn txn(context: &Context, command: Txn) -> Result<(), Failure> 
         Txn::Put(put) => write::put(context, Api::Txn, put, None).await,
         Txn::Apply(apply) => apply::apply(context, apply).await,
         Txn::Show(args) => within(context, Kind::BulkRead, txn_show::show(context, args)).await,
+        Txn::Abort { ts, consent } => txn_abort::abort(context, ts, consent).await,
         Txn::Data(data) => shared(context, Api::Txn, data).await,
     }
 }

@@ -1,10 +1,11 @@
-//! `status`, `health`, `can-stop`, `nodes`, `node-config` and `version`. They query the nodes directly, so they also
-//! work without a quorum.
+//! `status`, `health`, `can-stop`, `nodes`, `top`, `node-config` and `version`. They query the nodes directly, so they
+//! also work without a quorum.
 
 mod can_stop;
 mod check;
 mod node_config;
 mod report;
+mod top;
 mod version;
 
 use cribwork_server::health::{ProblemKind, Survey, Verdict};
@@ -15,6 +16,7 @@ use self::report::Report;
 use crate::args::{Format, Inspect};
 use crate::commands::backup;
 use crate::context::Context;
+use crate::context::deadline::{Kind, within};
 use crate::output::failure::Failure;
 use crate::output::shapes::{Node, Status, nodes_table};
 use crate::output::{line, print, print_fields, warn};
@@ -34,6 +36,9 @@ pub(crate) async fn inspect(context: &Context, command: Inspect) -> Result<(), F
         Inspect::Health { wait } => health(context, wait).await,
         Inspect::CanStop(args) => can_stop::can_stop(context, args).await,
         Inspect::Nodes => nodes(context).await,
+        Inspect::Top { limit } => {
+            within(context, Kind::Read, Box::pin(top::top(context, limit))).await
+        }
         Inspect::NodeConfig { node } => node_config::node_config(context, node).await,
         Inspect::Version => version::version(context).await,
     }

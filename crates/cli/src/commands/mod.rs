@@ -1,7 +1,7 @@
 //! The commands. Each prints its result and returns a `Failure` if it did not succeed.
 //!
 //! - `start`, `demo`, `init`: run nodes and create a cluster.
-//! - `inspect`: `status`, `health`, `nodes`, `node-config` and `version`.
+//! - `inspect`: `status`, `health`, `nodes`, `top`, `node-config` and `version`.
 //! - `ranges`: `ranges`, `range`, `split` and `transfer-leader`.
 //! - `operators`: `move-replica`, `merge`, `scatter`, `drain` and `decommission`.
 //! - `data`: `kv` and `txn`.

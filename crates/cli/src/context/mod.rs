@@ -4,6 +4,7 @@
 //! - `preflight`: checks that the endpoints lead to a cluster, and diagnoses setup mistakes.
 //! - `deadline`: runs a command within `--timeout`.
 //! - `consent`: the question before a command deletes or replaces data.
+//! - `nodes`: calls all nodes at once.
 //! - `clock`: compares the times in arguments with the cluster's clock.
 //! - `signals`: SIGINT, SIGTERM and SIGHUP.
 //! - `tls`: the certificates with which a command connects.
@@ -11,6 +12,7 @@
 mod clock;
 pub(crate) mod consent;
 pub(crate) mod deadline;
+pub(crate) mod nodes;
 pub(crate) mod preflight;
 pub(crate) mod signals;
 pub(crate) mod tls;

@@ -45,6 +45,7 @@ fn table() -> Vec<Route> {
         post("/api/v1/ranges/{id}/transfer-leader", changes::transfer_leader),
         get("/api/v1/explain", ranges::explain),
         get("/api/v1/heatmap", heat_map::heat_map),
+        get("/api/v1/load", heat_map::load),
         get("/api/v1/series", series::series),
         get("/api/v1/events", events::list),
         get("/api/v1/txns", txns::overview),

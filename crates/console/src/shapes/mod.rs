@@ -9,6 +9,8 @@ mod explain;
 mod feed;
 mod id;
 mod keys;
+mod load;
+mod open_txns;
 mod rights;
 mod txn;
 
@@ -18,5 +20,7 @@ pub use explain::{Candidate, Decision, Explanation};
 pub use feed::cursor_state;
 pub use id::Id;
 pub use keys::{only_key, parse_bound, plain, plain_bound, with_prefix};
+pub use load::{Busiest, BusyRangeRow, HotKeyRow, SenderRow};
+pub use open_txns::OpenTxn;
 pub use rights::{RightRow, RoleRow, UserRow, auth_name};
 pub use txn::{LockRow, RecordRow, TxnReport, TxnScan, seconds};

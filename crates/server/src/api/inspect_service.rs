@@ -2,21 +2,23 @@
 
 use std::sync::{Arc, Weak};
 
-use cribwork_auth::{Caller, Right};
+use cribwork_auth::{Caller, Right, Tenant};
+use cribwork_pd::InternalKvClient;
 use cribwork_proto::cribwork::inspect::inspect_server::Inspect;
 use cribwork_proto::cribwork::inspect::{
-    DiagnosticsRequest, DiagnosticsResponse, EventsRequest, EventsResponse, HeatMapRequest,
-    HeatMapResponse, ReplicaRequest, ReplicaResponse, ReplicasRequest, ReplicasResponse,
-    SeriesRequest, SeriesResponse, SummaryRequest, SummaryResponse, TransactionsRequest,
-    TransactionsResponse,
+    AbortTransactionRequest, AbortTransactionResponse, DiagnosticsRequest, DiagnosticsResponse,
+    EventsRequest, EventsResponse, HeatMapRequest, HeatMapResponse, LoadRequest, LoadResponse,
+    ReplicaRequest, ReplicaResponse, ReplicasRequest, ReplicasResponse, SeriesRequest,
+    SeriesResponse, SummaryRequest, SummaryResponse, TransactionsRequest, TransactionsResponse,
 };
 use cribwork_rpc::ServerError;
-use cribwork_types::{RangeId, RuntimeExt};
+use cribwork_types::{RangeId, RuntimeExt, Timestamp};
 use prometheus_client::encoding::text::encode;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
-use crate::inspect::{events, figures, logs, open_transactions, replicas};
+use crate::inspect::abort::HeldLocks;
+use crate::inspect::{events, figures, load, logs, open_transactions, replicas};
 use crate::monitor::settings;
 use crate::state::NodeState;
 
@@ -109,6 +111,23 @@ impl Inspect for InspectService {
             response.open = Some(open.await?.into_inner());
         }
         Ok(Response::new(response))
+    }
+
+    async fn load(&self, request: Request<LoadRequest>) -> Reply<LoadResponse> {
+        let (node, caller) = (self.node()?, request.extensions().get::<Caller>());
+        let tenant = caller.and_then(Caller::tenant);
+        let rights = tenant.as_ref().and_then(Tenant::restriction);
+        Ok(Response::new(load::report(&node, node.running()?, rights)))
+    }
+
+    async fn abort_transaction(
+        &self,
+        request: Request<AbortTransactionRequest>,
+    ) -> Reply<AbortTransactionResponse> {
+        let start_ts = Timestamp(request.into_inner().start_ts);
+        let client = InternalKvClient::new(self.node()?.running()?.pd.clone());
+        let locks = self.blocking(move |node| HeldLocks::find(node, start_ts)).await?.into_inner();
+        Ok(Response::new(locks.abort(&client).await?))
     }
 
     async fn diagnostics(&self, _: Request<DiagnosticsRequest>) -> Reply<DiagnosticsResponse> {

@@ -13,13 +13,16 @@ use crate::workers::disk_usage::DiskMonitor;
 const WAITS_MAX: usize = 256;
 const CONTENDED_MAX: usize = 32;
 
-/// Adds a point to the time series if one is due. It visits no replica, so its cost does not grow with their number.
+/// Adds a point to the time series if one is due, and updates the senders' rates. It visits no replica, so its cost
+/// does not grow with their number.
 pub(crate) fn sample(node: &NodeState, running: &RunningStore) {
     let wall_ms = node.runtime.wall_ms();
     if !node.inspect.history.lock().is_due(wall_ms) {
         return;
     }
     let (at, kv) = (node.runtime.now(), running.kv.latencies());
+    let usage = node.admission.usage();
+    node.inspect.senders.lock().update(at, usage);
     let (etcd_reads, etcd_writes) = running.etcd.request_counts();
     let (cpu_seconds, memory_bytes) = process_metrics::usage().unzip();
     let (leaders, replicas) = running.heartbeat.replica_counts();

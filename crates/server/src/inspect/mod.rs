@@ -4,14 +4,17 @@
 //! - `events`: the events of ranges, peers and slow requests as one list.
 //! - `figures`: samples for the time series, the node's summary, and its transactions.
 //! - `policy_events`: changes of users and roles, in words.
-//! - `open_transactions`: the transactions that hold locks.
+//! - `open_transactions`: the transactions that hold locks. `abort`: ends one of them.
+//! - `load`: the busiest senders, ranges and keys, also as metrics.
 //! - `saved`: keeps series and events across restarts.
 //! - `logs`: the process's recent log lines, without keys.
 //!
-//! Invariant: nothing here wakes a quiesced replica, writes to the store or calls another node.
+//! Invariant: nothing here but `abort` wakes a quiesced replica, writes to the store or calls another node.
 
+pub(crate) mod abort;
 pub(crate) mod events;
 pub(crate) mod figures;
+pub(crate) mod load;
 pub(crate) mod logs;
 pub(crate) mod open_transactions;
 mod policy_events;

@@ -3,7 +3,7 @@
 
 use cribwork_types::keyspace::{KeyspaceId, Mode};
 
-use crate::args::{Backup, Command, Keys, RoleCommand, SpaceName};
+use crate::args::{Backup, Command, Keys, RoleCommand, SpaceName, Txn};
 use crate::commands::rights::granted_keys;
 use crate::context::Context;
 use crate::context::deadline::{Kind, within};
@@ -37,6 +37,9 @@ pub(crate) fn check(command: &Command) -> Result<(), Failure> {
             matches!(flags.space, Some(SpaceName::Raw | SpaceName::Txn)),
             "a keyspace has the rights read and write, with --space raw or --space txn",
         ),
+        Command::Txn(Txn::Abort { .. }) => {
+            (false, "omit it: the timestamp identifies the transaction")
+        }
         command => (works_inside(command), "omit it: this command concerns the whole cluster"),
     };
     if fits { Ok(()) } else { Err(Failure::usage("--keyspace does not apply here", hint)) }

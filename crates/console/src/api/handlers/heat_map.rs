@@ -1,4 +1,4 @@
-//! `heatmap`: load by key and time, from the placement leader.
+//! `heatmap`: load by key and time, from the placement leader. `load`: the busiest senders, ranges and keys now.
 
 use cribwork_proto::cribwork::inspect::HeatMapResponse;
 use serde::{Deserialize, Serialize};
@@ -6,7 +6,11 @@ use serde::{Deserialize, Serialize};
 use super::answer::{Answer, Meta};
 use crate::api::sources::Cluster;
 use crate::extract::Query;
-use crate::shapes::{Id, plain_bound};
+use crate::shapes::{Busiest, Id, plain_bound};
+use crate::viewer::Viewer;
+
+/// Rows in each list of `load`.
+const BUSIEST_MAX: usize = 10;
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -59,6 +63,14 @@ pub(crate) async fn heat_map(cluster: Cluster, Query(query): Query<HeatQuery>) -
     }
     let map = meta.of_placement(&reading).map(|map| since(map, query.since_ms));
     meta.with(map.unwrap_or_default())
+}
+
+pub(crate) async fn load(cluster: Cluster, viewer: Viewer) -> Answer {
+    let readings = cluster.each(cluster.targets(), Cluster::load).await;
+    let readings: Vec<_> = readings.into_iter().map(|(at, it)| (at, it.only_current())).collect();
+    let mut meta = Meta::new(&cluster);
+    let nodes: Vec<_> = readings.iter().filter_map(|(at, it)| meta.of_node(at, it)).collect();
+    meta.with(Busiest::<Id>::new(&nodes, BUSIEST_MAX, |space, key| viewer.may_read(space, key)))
 }
 
 #[cfg(test)]

@@ -10,7 +10,6 @@ pub(super) mod heat_map;
 pub(super) mod keys;
 pub(super) mod log;
 pub(super) mod namespaces;
-mod open_txns;
 mod params;
 pub(super) mod ranges;
 pub(super) mod series;

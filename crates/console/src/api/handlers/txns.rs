@@ -12,11 +12,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::answer::{Answer, Extended, Meta, shown};
-use super::open_txns::open;
 use super::params::Key;
 use crate::api::sources::{Cluster, DataReader, granted, read_failure};
 use crate::extract::{Path, Query};
-use crate::shapes::{Id, TxnReport, TxnScan, only_key};
+use crate::shapes::{Id, OpenTxn, TxnReport, TxnScan, only_key};
 use crate::viewer::Viewer;
 
 const WAITS_MAX: usize = 256;
@@ -36,7 +35,7 @@ pub(crate) async fn overview(cluster: Cluster) -> Answer {
     // A deposed leader may still report, but not a later target.
     let status = nodes.iter().filter_map(|it| it.gc.as_ref()).max_by_key(|it| it.target_ts);
     let (waits, contended) = (waits(&nodes), contended(&nodes));
-    let (open, is_complete) = open(&nodes, cluster.wall_ms());
+    let (open, is_complete) = OpenTxn::<Id>::list(&nodes, cluster.wall_ms());
     meta.with(json!({
         "open": open,
         "open_complete": is_complete && nodes.len() == readings.len(),

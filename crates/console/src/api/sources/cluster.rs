@@ -97,6 +97,7 @@ struct Polls {
     series: Poll<(u64, bool, String), inspect::SeriesResponse>,
     events: Poll<(u64, u64, String), inspect::EventsResponse>,
     transactions: Poll<(u64, bool), inspect::TransactionsResponse>,
+    loads: Poll<u64, inspect::LoadResponse>,
     heat: Poll<bool, inspect::HeatMapResponse>,
     placement: Poll<(), PlacementView>,
     small_pages: Poll<PageKey, Option<Selected>>,
@@ -122,6 +123,7 @@ impl Polls {
             }),
             events: Poll::new(2 * LARGE_VALUES_MAX, |_| PAGE_LIFETIME),
             transactions: Poll::new(SMALL_VALUES_MAX, |_| PAGE_LIFETIME),
+            loads: Poll::new(LARGE_VALUES_MAX, |_| PAGE_LIFETIME),
             heat: Poll::new(2, |_| 4 * PAGE_LIFETIME),
             placement: Poll::new(1, |it: &PlacementView| lifetime_for(it.status.ranges / 2)),
             small_pages: Poll::new(LARGE_VALUES_MAX, page_lifetime),
@@ -334,6 +336,13 @@ impl Cluster {
         let call =
             self.inspect(target, move |mut it| async move { it.transactions(request).await });
         self.read(&self.polls.transactions, (target.store, with_open), call)
+    }
+
+    /// A node's busiest senders, ranges and keys. The caller must hide the keys that its viewer may not read.
+    pub(crate) fn load(&self, target: &Target) -> Pending<inspect::LoadResponse> {
+        let call =
+            self.inspect(target, |mut it| async move { it.load(inspect::LoadRequest {}).await });
+        self.read(&self.polls.loads, target.store, call)
     }
 
     /// The placement leader, if this node knows a live one.

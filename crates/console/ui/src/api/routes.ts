@@ -58,6 +58,7 @@ export const api = {
   explain: (query: Query) => read("explain", query),
   series,
   heatMap,
+  load: () => read("load"),
   rangeMap: (offset: number, limit: number) => read("ranges", { form: "compact", offset, limit }),
   events: (query: Query) => read("events", query),
   transactions: () => read("txns"),

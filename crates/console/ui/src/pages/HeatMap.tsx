@@ -13,6 +13,7 @@ import { usePoll } from "../hooks/poll";
 import { navigate } from "../hooks/route";
 import { token } from "../hooks/theme";
 import { useWidth } from "../hooks/width";
+import { Busiest } from "../panels/Busiest";
 
 const HEIGHT = 512;
 const AXIS_HEIGHT = 24;
@@ -142,6 +143,7 @@ export function HeatMap(): JSX.Element {
         <Choice name="Period" options={PERIODS} value={period} onChange={setPeriod} />
       </PageHead>
       <Load key={period} {...SCALES[period]} />
+      <Busiest />
     </>
   );
 }

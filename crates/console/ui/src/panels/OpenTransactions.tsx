@@ -21,6 +21,7 @@ export function OpenTransactions({ source }: { source: Polled<Schemas["Transacti
             empty="No transaction holds a lock."
             columns={[
               ["Transaction", (txn) => <TxnLink id={txn.start_ts} />],
+              ["Owner", (txn) => txn.owner ?? "Unknown", "prose"],
               ["State", (txn) => <State state={txn.state} />],
               ["Age", (txn) => duration(txn.age_ms), "number"],
               ["Locks", (txn) => count(txn.locks), "number"],
@@ -39,8 +40,8 @@ export function OpenTransactions({ source }: { source: Polled<Schemas["Transacti
             ]}
           />
           <small class="muted">
-            A transaction appears with its first lock.
-            {open.length > LISTED_MAX && ` These are the oldest ${LISTED_MAX} of ${count(open.length)}.`}
+            A transaction appears with its first lock. An administrator can end one with <code>cribwork txn abort</code>
+            .{open.length > LISTED_MAX && ` These are the oldest ${LISTED_MAX} of ${count(open.length)}.`}
             {!open_complete && " There may be more: a node has not listed all of its locks."}
           </small>
         </>
