@@ -103,8 +103,7 @@ impl Client {
         Self { core: self.core.within(limit) }
     }
 
-    /// Returns a handle for a long job, such as a backup or an import. Busy stores serve other requests first, and its
-    /// calls do not time out for ten minutes while they do. A deadline still holds.
+    /// Returns a handle for a long job, such as a backup or an import. Busy stores serve other requests first.
     #[doc(hidden)]
     pub fn with_low_priority(&self) -> Self {
         Self::of(self.core.with_low_priority())

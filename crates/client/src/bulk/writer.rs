@@ -9,8 +9,6 @@ use super::Retry;
 use super::raw::{self, Change};
 use crate::channel::is_connection_code;
 use crate::raw::seconds;
-use crate::routing::call::OVERLOAD_MAX;
-use crate::routing::overload::BUSY;
 use crate::{Client, ClientError, Isolation, TransactOptions, Transaction, TransactionOptions};
 
 /// When a raw key expires.
@@ -86,7 +84,7 @@ impl BulkWriter {
         Self { guard: key_and_value, ..self }
     }
 
-    /// Limits the time for all attempts at one batch. While the stores are busy, it starts anew for up to ten minutes.
+    /// Limits the time for all attempts at one batch.
     pub fn within(self, timeout: Duration) -> Self {
         Self { timeout: Some(timeout), ..self }
     }
@@ -100,26 +98,13 @@ impl BulkWriter {
     /// [`BulkError`].
     pub async fn write(&self, rows: &[BulkRow]) -> Result<(), BulkError> {
         let (mut done, mut rows_max) = (0, rows.len());
-        let core = self.client.core();
-        let overload_end = self.client.now() + core.before_deadline(OVERLOAD_MAX);
-        let mut overload = Retry::until(&*core.runtime, overload_end);
         while done < rows.len() {
             let part = &rows[done..rows.len().min(done + rows_max)];
             let client = self.client.within(self.timeout);
             let retry = Retry::before(&*client.core().runtime, client.core().deadline());
-            // An overload uses up no attempt, and not the batch's time either.
-            let attempt = || async {
-                match self.attempt(&client, part).await {
-                    Err(error) if is_overload(&error) => Ok(Err(error)),
-                    outcome => outcome.map(Ok),
-                }
-            };
-            match retry.run(attempt).await.flatten() {
+            match retry.run(|| self.attempt(&client, part)).await {
                 Ok(true) => done += part.len(),
                 Ok(false) => return Err(BulkError::Superseded),
-                Err(error) if is_overload(&error) => {
-                    overload.wait(error).await.map_err(BulkError::Failed)?;
-                }
                 Err(error) if !is_refusal(&error) => return Err(BulkError::Failed(error)),
                 Err(_) if part.len() > 1 => rows_max = part.len().div_ceil(2),
                 Err(error) => {
@@ -194,11 +179,6 @@ fn raw_changes(rows: &[BulkRow], now: Duration) -> BTreeMap<(&'static str, bool)
         changes.entry((row.family, change.put.is_some())).or_default().push(change);
     }
     changes
-}
-
-/// True if the time ran out because a store was busy.
-fn is_overload(error: &ClientError) -> bool {
-    matches!(error, ClientError::Timeout { why, .. } if why.contains(BUSY))
 }
 
 /// True if a row may be the cause. A store that does not accept the connection has seen none.

@@ -74,8 +74,12 @@ impl<'r> ResponseWait<'r> {
         self.left().is_zero()
     }
 
-    /// The time until the timeout.
-    pub(crate) fn left(&self) -> Duration {
+    /// True if the wait has taken at least `time`. As on a server's clock, transfer time counts.
+    pub(crate) fn lasted(&self, time: Duration) -> bool {
+        self.runtime.now().saturating_sub(self.begun) >= time
+    }
+
+    fn left(&self) -> Duration {
         let due = self.begun.saturating_add(self.limit).saturating_add(self.transfer);
         due.min(self.latest).saturating_sub(self.runtime.now())
     }

@@ -20,8 +20,6 @@ const BUDGET_PAUSE_MIN: Duration = Duration::from_millis(100);
 /// A busy store gets no retry with less time left, or less than half the pause before it. The response would be too
 /// late, and the outcome of a write unknown.
 const RETRY_TIME_MIN: Duration = Duration::from_millis(50);
-/// How long one call of a long job goes on while the stores are busy.
-pub(crate) const OVERLOAD_MAX: Duration = Duration::from_secs(600);
 
 /// Returns the timeout of an attempt after `timeouts` earlier ones have timed out. The first two get `base`, so that
 /// the client soon leaves a stuck node. Each further one gets twice as long, so that a slow request can finish.
@@ -40,7 +38,7 @@ pub(crate) enum RetryDelay {
     Lock,
     /// At least the backoff that a busy server requested.
     AtLeast(Duration),
-    /// Too little time is left: the call times out, unless its timeout is renewed.
+    /// Too little time is left: the call times out.
     Never,
 }
 
@@ -57,8 +55,6 @@ pub(crate) struct RetryReason {
     pub(crate) refused_by: Option<StoreId>,
     /// Set if the retry needs a token.
     pub(crate) budget: Option<Arc<RetryBudget>>,
-    /// Set if the call gets this timeout anew.
-    pub(crate) renewal: Option<Duration>,
 }
 
 impl RetryReason {
@@ -71,7 +67,6 @@ impl RetryReason {
             is_overdue: false,
             refused_by: None,
             budget: None,
-            renewal: None,
         }
     }
 }
@@ -96,8 +91,6 @@ pub(crate) struct Call {
     pub(crate) refused_by: BTreeSet<StoreId>,
     /// True if the last retry needed a token of the retry budget.
     pub(super) is_throttled: bool,
-    /// No renewal postpones the deadline beyond this instant. The first one sets it.
-    renewable_until: Option<Duration>,
     effect: Effect,
     backoff: Backoff,
 }
@@ -119,7 +112,6 @@ impl Call {
             lost: false,
             refused_by: BTreeSet::new(),
             is_throttled: false,
-            renewable_until: None,
             effect,
             backoff: Backoff::default(),
         }
@@ -173,7 +165,6 @@ impl Call {
         for reason in reasons {
             self.lost |= reason.lost;
             self.refused_by.extend(reason.refused_by);
-            let is_renewed = reason.renewal.is_some_and(|limit| self.renew(runtime.now(), limit));
             let wanted = match reason.pause {
                 RetryDelay::None => self.backoff.next_immediate(runtime),
                 RetryDelay::Grow if has_grown => Duration::ZERO,
@@ -182,7 +173,6 @@ impl Call {
                 RetryDelay::AtLeast(least) => {
                     self.backoff.next(runtime).max(self.jittered(runtime, least))
                 }
-                RetryDelay::Never if is_renewed => Duration::ZERO,
                 RetryDelay::Never => Duration::MAX,
             };
             has_grown |= reason.pause == RetryDelay::Grow;
@@ -215,20 +205,11 @@ impl Call {
         least.saturating_add(Duration::from_micros(jitter_us))
     }
 
-    /// Postpones the deadline to `limit` from now. Returns false if the call must end before that.
-    fn renew(&mut self, now: Duration, limit: Duration) -> bool {
-        let end = self.latest.min(*self.renewable_until.get_or_insert(now + OVERLOAD_MAX));
-        let wanted = now.saturating_add(limit);
-        self.deadline = self.deadline.max(wanted.min(end));
-        wanted <= end
-    }
-
     /// Resets the backoff after one part of the call has succeeded.
     pub(crate) fn progressed(&mut self) {
         self.turn = 0;
         self.timeouts = 0;
         self.is_throttled = false;
-        self.renewable_until = None;
         self.backoff = Backoff::default();
     }
 

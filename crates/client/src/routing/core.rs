@@ -20,6 +20,7 @@ use crate::channel::{ChannelError, Command, Connector, PdChannel, RangeLocation,
 use crate::routing::backoff::Backoff;
 use crate::routing::budget::RetryBudget;
 use crate::routing::call::{Call, RetryDelay, RetryReason};
+use crate::routing::key_queues::KeyQueues;
 use crate::routing::locality::Locality;
 use crate::routing::request::Effect;
 use crate::routing::status_cache::StatusCache;
@@ -38,7 +39,7 @@ pub(crate) struct Core {
     pub(crate) own_deadline: Option<Duration>,
     /// [`Scope::All`] for a backup. In a keyspace, the channels replace it.
     pub(crate) scope: Scope,
-    /// True for a long job, which yields to other work and outlasts an overload.
+    /// True for a long job, which yields to other work.
     pub(super) is_low_priority: bool,
 }
 
@@ -61,6 +62,7 @@ pub(crate) struct Shared {
     pub(crate) cache: RwLock<ClientCache>,
     pub(crate) stores: Stores,
     pub(crate) statuses: StatusCache,
+    pub(crate) key_queues: KeyQueues,
     pub(crate) locality: Locality,
     pub(super) retry_budget: Arc<RetryBudget>,
     /// The index of the endpoint that last served a call that any node can serve.
@@ -100,6 +102,7 @@ impl Shared {
             cache: RwLock::default(),
             stores: Stores::default(),
             statuses: StatusCache::default(),
+            key_queues: KeyQueues::default(),
             locality: Locality::default(),
             retry_budget: Arc::default(),
             last_endpoint: AtomicUsize::new(0),

@@ -8,6 +8,7 @@
 //! * `stores`: the channels to stores, and which stores failed recently.
 //! * `tso`: timestamp batching.
 //! * `status_cache`: the statuses of finished transactions.
+//! * `key_queues`: queues for the calls that lock the same key.
 //! * `core`: the state that all handles of one client share.
 //! * `deadline`: the deadline of one call or transaction.
 //! * `locality`: the nearest replica, and timestamps for stale reads.
@@ -22,6 +23,7 @@ pub(crate) mod budget;
 pub(crate) mod call;
 pub(crate) mod core;
 mod deadline;
+pub(crate) mod key_queues;
 mod locality;
 pub(crate) mod nodes;
 pub(crate) mod overload;

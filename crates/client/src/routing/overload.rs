@@ -12,13 +12,11 @@ use crate::channel::health_probe::{PROBE_DELAY, ResponseWait};
 use crate::channel::{ChannelError, Command, StoreChannel};
 use crate::routing::call::{Call, RetryDelay, RetryReason};
 use crate::routing::core::Core;
-use crate::routing::request::{Class, RangeRequest};
+use crate::routing::request::{Class, Effect, RangeRequest};
 use crate::routing::send::Attempt;
 use crate::routing::stores::Slot;
 use crate::routing::window::{Load, Permit};
 
-/// Part of the reason of every timeout that a busy store has caused.
-pub(crate) const BUSY: &str = ": busy: ";
 /// A request that has waited this long for room lets newer ones go first.
 const STALE_AFTER: Duration = Duration::from_millis(250);
 /// The most time that is reserved for serving a request and for its response.
@@ -27,8 +25,16 @@ const RESERVE_MAX: Duration = Duration::from_millis(500);
 const WAITING_PROBE_DELAY: Duration = Duration::from_secs(1);
 
 /// Returns the last part of `left`, in which work that starts would probably finish too late.
-pub(super) fn reserve(left: Duration) -> Duration {
+fn reserve(left: Duration) -> Duration {
     (left / 4).min(RESERVE_MAX)
+}
+
+/// Returns how long a store may take for a request that times out after `limit`. The refusal of a write should arrive
+/// before the timeout, which would leave its outcome unknown. A read may use all of its time.
+pub(super) fn store_limit(effect: Effect, limit: Duration) -> Duration {
+    let time = if effect == Effect::Read { limit } else { limit - reserve(limit) };
+    // The store counts whole milliseconds, and zero would mean no limit.
+    Duration::from_millis((time.as_millis() as u64).max(1))
 }
 
 /// Returns what `request` takes of a window; `None` if it bypasses it.
@@ -72,7 +78,7 @@ impl Core {
                 let limit = call.remaining(runtime).saturating_sub(reserved);
                 if limit.is_zero() {
                     let why =
-                        format!("store {store}{BUSY}not sent, because too many requests wait");
+                        format!("store {store}: busy: not sent, because too many requests wait");
                     return Err(RetryReason::new(RetryDelay::Never, why));
                 }
                 let mut wait = ResponseWait::new(runtime, limit, Duration::ZERO)
@@ -114,14 +120,12 @@ impl Core {
         Ok(())
     }
 
-    /// Tells the store the priority of a request that times out after `limit`, and when to refuse it. The refusal
-    /// should arrive before the timeout, which would leave the outcome of a write unknown.
+    /// Tells the store the priority of a request, and to refuse it after `limit`.
     pub(super) fn set_urgency(&self, context: &mut Context, class: Class, limit: Duration) {
         if class == Class::Exempt {
             return;
         }
-        // Zero would mean no limit.
-        context.max_execution_duration_ms = ((limit - reserve(limit)).as_millis() as u64).max(1);
+        context.max_execution_duration_ms = limit.as_millis() as u64;
         if self.is_low_priority {
             context.priority = CommandPri::Low.into();
         }
@@ -134,7 +138,6 @@ impl Core {
         }
         let is_busy = matches!(reason.pause, RetryDelay::AtLeast(_) | RetryDelay::Never);
         reason.budget = (is_busy || reason.is_overdue).then(|| self.retry_budget.clone());
-        reason.renewal = (is_busy && self.is_low_priority).then_some(self.options.timeout);
         reason
     }
 }

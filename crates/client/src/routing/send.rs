@@ -22,7 +22,7 @@ use crate::channel::health_probe::ResponseWait;
 use crate::channel::{ChannelError, StoreChannel, region};
 use crate::routing::call::{Call, RetryDelay, RetryReason};
 use crate::routing::core::Core;
-use crate::routing::overload::{load_of, reserve};
+use crate::routing::overload::{load_of, store_limit};
 use crate::routing::request::{Effect, RangeRequest, WireResponse};
 use crate::routing::stores::Slot;
 
@@ -275,7 +275,8 @@ impl Core {
         if limit.is_zero() {
             return retry(format!("no time was left to send to store {store}"));
         }
-        self.set_urgency(context, class, limit);
+        let granted = store_limit(R::EFFECT, limit);
+        self.set_urgency(context, class, granted);
         let sent = request.into_wire().send(channel);
         let (outcome, wait) =
             self.await_response(call, channel, &slot, store, R::EFFECT, limit, sent).await;
@@ -298,8 +299,7 @@ impl Core {
         }
         Ok(attempt.map_err(|reason| {
             // A refusal at the deadline takes the place of a timeout: the request may need more time, or fewer rows.
-            let is_late =
-                matches!(reason.pause, RetryDelay::AtLeast(_)) && wait.left() <= reserve(limit);
+            let is_late = matches!(reason.pause, RetryDelay::AtLeast(_)) && wait.lasted(granted);
             self.throttle(class, RetryReason { is_overdue: is_overdue || is_late, ..reason })
         }))
     }

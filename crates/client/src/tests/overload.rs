@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_proto::kvrpcpb::CommandPri;
-use cribwork_types::{Runtime, RuntimeExt, StoreId};
+use cribwork_types::{Runtime, StoreId};
 use futures::future::join_all;
 use futures::join;
 
-use crate::bulk::{BulkRow, BulkWriter};
+use crate::bulk::{BulkError, BulkRow, BulkWriter};
 use crate::routing::budget::RETRY_TOKENS_MAX;
-use crate::routing::call::OVERLOAD_MAX;
 use crate::routing::window::WINDOW_REQUESTS_MAX;
 use crate::testing::{Cluster, Fault, bytes};
 use crate::{Client, ClientError};
@@ -128,9 +127,11 @@ async fn only_new_work_has_a_deadline_and_a_low_priority() {
         let context = cluster.contexts.lock()[name].clone();
         (context.max_execution_duration_ms, context.priority())
     };
-    assert_eq!(last("RawGet"), (2500, CommandPri::Normal));
+    assert_eq!(last("RawGet"), (3000, CommandPri::Normal));
     client.within(Some(SECOND)).with_low_priority().raw().get("a").await.unwrap();
-    assert_eq!(last("RawGet"), (750, CommandPri::Low));
+    assert_eq!(last("RawGet"), (1000, CommandPri::Low));
+    client.within(Some(SECOND)).raw().put("b", "1").await.unwrap();
+    assert_eq!(last("RawPut"), (750, CommandPri::Normal));
 
     // So many keys need two phases.
     let row =
@@ -148,22 +149,20 @@ async fn only_new_work_has_a_deadline_and_a_low_priority() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn long_jobs_outlast_an_overload_that_ends() {
+async fn a_long_job_repeats_a_refused_batch_but_keeps_its_timeouts() {
     let (cluster, client) = connected(&[]).await;
-    let (raw, job) = (client.raw(), client.with_low_priority().raw());
-    let writer = BulkWriter::new(&client, true).within(10 * SECOND);
+    let timeout = client.core().options.timeout;
     let rows = [BulkRow { key: bytes("b"), value: Some(bytes("1")), ..Default::default() }];
-    let ((), ordinary, read, written) = join!(
-        busy_for(&cluster, OVERLOAD_MAX / 2),
-        raw.get("a"),
+    let job = client.with_low_priority().raw();
+    let writer = BulkWriter::new(&client, true);
+    let hurried = BulkWriter::new(&client, true).within(timeout);
+    let ((), read, written, late) = join!(
+        busy_for(&cluster, 2 * timeout),
         job.get("a"),
-        writer.write(&rows)
+        writer.write(&rows),
+        hurried.write(&rows)
     );
-    assert!(matches!(ordinary, Err(ClientError::Timeout { .. })), "{ordinary:?}");
-    assert_eq!((read, written), (Ok(None), Ok(())));
-
-    cluster.is_busy.store(true, Ordering::Relaxed);
-    let both = async { join!(job.get("a"), writer.write(&rows)) };
-    let (read, written) = cluster.runtime.timeout(2 * OVERLOAD_MAX, both).await.unwrap();
-    assert!(read.is_err() && written.is_err());
+    assert!(matches!(read, Err(ClientError::Timeout { .. })), "{read:?}");
+    assert!(written.is_ok(), "{written:?}");
+    assert!(matches!(late, Err(BulkError::Failed(ClientError::Timeout { .. }))), "{late:?}");
 }
