@@ -84,8 +84,6 @@ pub use offline::recover::{
 pub use options::MultiRaftOptions;
 #[doc(hidden)]
 pub use options::{SNAPSHOTS_RECEIVED_MAX, SNAPSHOTS_SENT_MAX};
-#[doc(hidden)]
-pub use raft::is_building_instance;
 pub use replica::conf_change::ReplicaChange;
 pub use replica::leadership::LeaderView;
 pub use replica::load::{LoadMeter, REQUEST_BYTES};

@@ -17,6 +17,10 @@ use crate::{
     TransportOptions, dialer,
 };
 
+/// A link's part of the shared queue limit is at least this, or half of that limit. Raft keeps this much in flight to one
+/// peer, and sends all of it again after a refusal.
+const LANE_SHARE_MIN: usize = 8 << 20;
+
 /// Sends messages to other stores and receives theirs. Clones share all state.
 ///
 /// Each destination costs one task and one connection, from its first message until [`Self::shutdown`] or until its
@@ -132,7 +136,8 @@ impl Transport {
         let all_max = self.shared.queued_bytes_max.load(Ordering::Relaxed);
         if class == Class::Data && self.queued_bytes() >= all_max {
             let links = self.links.by_store.read().len().max(1);
-            limit.bytes_max = limit.bytes_max.min(all_max / links);
+            let least = LANE_SHARE_MIN.min(all_max / 2);
+            limit.bytes_max = limit.bytes_max.min((all_max / links).max(least));
         }
         limit
     }

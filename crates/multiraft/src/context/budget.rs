@@ -65,11 +65,20 @@ impl Budget {
             return;
         }
         shared.waiting.fetch_add(1, Ordering::Relaxed);
+        let _waiting = Waiting(&shared.waiting);
         let _turn = shared.turn.lock().await;
         while self.is_spent() {
             shared.freed.notified().await;
         }
-        shared.waiting.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Ends the count of a waiting task, also if that task is cancelled.
+struct Waiting<'a>(&'a AtomicUsize);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

@@ -114,6 +114,11 @@ impl Fortification {
         }
     }
 
+    /// Only a mutant calls this.
+    pub(crate) fn forget_promises(&self) {
+        *self.to.lock() = Promises::default();
+    }
+
     /// If a candidate on `store` must be refused: the fortified leader's store, and the earliest end of its support by
     /// the runtime clock.
     pub(crate) fn blocks_vote(

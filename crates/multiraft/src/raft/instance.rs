@@ -20,7 +20,7 @@ use openraft::{
 use tokio::sync::Semaphore;
 
 use super::inbound::{self, InboundAppends};
-use super::instance_memory::{InstanceMemory, building};
+use super::instance_memory::InstanceMemory;
 use super::log_store::LogStore;
 use super::network::NetworkFactory;
 use super::resumption::Resumption;
@@ -133,7 +133,7 @@ where
         Box::pin(async move {
             let resumption = Resumption::of(&replica, &log);
             let opening = Box::pin(open::<A>(&services, &replica, &log, restore, resumption));
-            let raft = supervised(replica.context().runtime.clone(), building(opening)).await?;
+            let raft = supervised(replica.context().runtime.clone(), opening).await?;
             if let Some(resumption) = resumption {
                 resumption.finish(&replica, &raft).await;
             }
@@ -583,6 +583,10 @@ where
         Box::pin(async move {
             let _ = raft.trigger().reset_backoff([member.get()]).await;
         })
+    }
+
+    fn is_answering(&self) -> bool {
+        !self.appends.is_empty() || self.installing.available_permits() == 0
     }
 
     fn memory_bytes(&self) -> usize {

@@ -4,9 +4,6 @@
 //! hold a few items at a time. But they are rings, so the items move through all slots, and every page of a queue
 //! becomes resident in time. Only closing the instance frees them ([`crate::replica::replace`]).
 
-use std::cell::Cell;
-use std::future::poll_fn;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::context::budget::{Budget, Charge};
@@ -42,28 +39,6 @@ impl InstanceMemory {
             self.charge.add(REQUESTS_PER_UPDATE * REQUEST_BYTES);
         }
     }
-}
-
-thread_local! {
-    static IS_BUILDING: Cell<bool> = const { Cell::new(false) };
-}
-
-/// True while this thread builds a Raft instance. Its large allocations are queues that stay mostly unused, so an
-/// allocator should not give them pages that are already resident. This function does not allocate.
-#[doc(hidden)]
-pub fn is_building_instance() -> bool {
-    IS_BUILDING.get()
-}
-
-/// Runs `work` with [`is_building_instance`] true.
-pub(super) async fn building<F: Future + Unpin>(mut work: F) -> F::Output {
-    poll_fn(move |context| {
-        IS_BUILDING.set(true);
-        let polled = Pin::new(&mut work).poll(context);
-        IS_BUILDING.set(false);
-        polled
-    })
-    .await
 }
 
 #[cfg(test)]

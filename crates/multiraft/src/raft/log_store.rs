@@ -6,6 +6,7 @@ use std::marker::PhantomData;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::Arc;
 
+use cribwork_types::quirk::fires;
 use futures::{Stream, TryStreamExt, stream};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{AsyncRuntime, LogState, OptionalSend, RaftLogReader};
@@ -113,7 +114,8 @@ impl<A: AsyncRuntime> RaftLogReader<Types<A>> for LogStore<A> {
             if next > start {
                 tokio::task::yield_now().await;
             }
-            let piece = store.read_some(next, end)?;
+            let until = if fires("small-apply-pieces", 4) { next + 1 } else { end };
+            let piece = store.read_some(next, until)?;
             let after = next + piece.len() as u64;
             let entries = stream::iter(piece.into_iter().map(Ok::<Entry, io::Error>));
             Ok::<_, io::Error>(Some((entries, after)))

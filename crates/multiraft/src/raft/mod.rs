@@ -31,7 +31,6 @@ use crate::snapshot::SnapshotManager;
 
 pub(crate) use codec::{brings_entries, stream_append, without_log};
 pub(crate) use instance::OpenraftFactory;
-pub use instance_memory::is_building_instance;
 pub(crate) use runtime::RaftRuntime;
 
 /// The store's services that the openraft adapters call.

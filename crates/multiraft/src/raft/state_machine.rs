@@ -119,8 +119,8 @@ impl<A: AsyncRuntime> RaftStateMachine<Types<A>> for StateMachine<A> {
                 next = futures::poll!(entries.next());
             }
             has_more = next.is_pending();
-            let _charge = context.apply_backlog.charge(commands_bytes(&committed));
             hold_up(Quirk::HeldApply, &*context.runtime).await;
+            let _charge = context.apply_backlog.charge(commands_bytes(&committed));
             match self.applier.apply(&self.replica, self.log.clone(), committed).await {
                 // openraft's core has stopped and is only draining its queue. The next instance applies these entries
                 // and reports their outcomes. openraft expects the stream to be read to its end.

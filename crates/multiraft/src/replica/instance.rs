@@ -115,6 +115,9 @@ pub(crate) trait Instance: Send + Sync + 'static {
     /// Retries an unreachable member at once.
     fn reset_backoff(&self, member: ReplicaId) -> BoxFuture<()>;
 
+    /// True while an append, a heartbeat or a complete snapshot waits for its response.
+    fn is_answering(&self) -> bool;
+
     /// An estimate of the instance's memory, which grows with its use.
     fn memory_bytes(&self) -> usize;
 

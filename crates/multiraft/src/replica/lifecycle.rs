@@ -125,6 +125,9 @@ impl Replica {
         };
         // Also after a storage error: the instance refers to this replica, and would keep the engine open.
         self.lifecycle.deactivate(&lock);
+        if mutant!("promise-ends-with-instance") {
+            self.leadership.forget_promises();
+        }
         self.leadership.step_down(self.context());
         self.leadership.notify();
         finished

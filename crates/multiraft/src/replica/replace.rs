@@ -9,31 +9,35 @@ use std::time::Duration;
 
 use crate::options::INSTANCE_BYTES;
 use crate::replica::Replica;
+use crate::replica::instance::ActiveInstance;
 use crate::replica::state::activity::Event;
 
 /// An instance is kept until it has grown by this much, so that building it is a small part of its work.
 const GROWTH_MIN: usize = 64 << 10;
 /// It is also kept for this long.
 const AGE_MIN: Duration = Duration::from_secs(5);
-/// A follower without a message for this long has probably answered the last one. Otherwise its leader repeats it.
+/// A follower is replaced only after this long without a message, so that none is on its way to the instance.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 
 impl Replica {
-    /// The memory of the instance, if it exceeds `share` and can be replaced now. A leader stops deferring entries and
-    /// commit indexes, so that a later call can succeed.
-    pub(crate) fn prepare_replacement(&self, share: usize) -> Option<usize> {
-        let active = self.active()?;
-        let bytes = active.raft.memory_bytes();
+    /// True if the instance takes at least `share`, and has been used for long enough to be worth replacing.
+    pub(crate) fn has_grown(&self, share: usize) -> bool {
+        let least = share.max(INSTANCE_BYTES + GROWTH_MIN);
         let age_ms = self.now_ms().saturating_sub(self.lifecycle.active_since_ms());
-        let is_due = bytes >= share.max(INSTANCE_BYTES + GROWTH_MIN)
-            && Duration::from_millis(age_ms) >= AGE_MIN
-            && !self.is_withdrawn()
-            && self.has_nothing_in_flight();
-        if !is_due {
+        Duration::from_millis(age_ms) >= AGE_MIN
+            && self.active().is_some_and(|active| active.raft.memory_bytes() >= least)
+    }
+
+    /// The memory of the instance, if it can be replaced now. A leader stops deferring entries and commit indexes, so
+    /// that a later call can succeed.
+    pub(crate) fn prepare_replacement(&self) -> Option<usize> {
+        let active = self.active()?;
+        if self.is_withdrawn() || !self.has_nothing_in_flight() {
             return None;
         }
+        let bytes = active.raft.memory_bytes();
         if !self.leadership.is_elected() {
-            return self.is_paused_follower().then_some(bytes);
+            return self.is_paused_follower(&active).then_some(bytes);
         }
         self.flush_followers();
         (self.is_paused_leader() && self.settled_state(&active).is_some()).then_some(bytes)
@@ -44,8 +48,10 @@ impl Replica {
         self.leadership.is_elected() && !self.backlog.holds_commit(self.now_ms())
     }
 
-    fn is_paused_follower(&self) -> bool {
+    /// Closing the instance would fail the requests that wait for a slow disk, and the leader would send them again.
+    fn is_paused_follower(&self, active: &ActiveInstance) -> bool {
         !self.leadership.is_elected()
+            && !active.raft.is_answering()
             && !self.within(Event::Message, PAUSE_MIN)
             && self.has_live_leader()
     }
@@ -60,7 +66,7 @@ impl Replica {
             if let Err(error) = self.quiesce(|| self.is_paused_leader()).await {
                 error.log(self.range_id(), "cannot replace the Raft instance");
             }
-        } else if self.is_paused_follower() && self.lifecycle.hold_messages(|| true) {
+        } else if self.lifecycle.hold_messages(|| self.is_paused_follower(&old)) {
             self.restart(&old).await;
             self.build_and_deliver();
         }

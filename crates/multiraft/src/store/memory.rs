@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use cribwork_types::quirk::fires;
 use futures::future::join_all;
 
 use crate::replica::Replica;
@@ -37,7 +38,8 @@ impl MultiRaft {
         context.instances.set_limit(limits.instances);
         context.caches.set_limit(limits.entry_caches);
         context.incoming_entries.set_limit(limits.incoming_entries);
-        context.apply_backlog.set_limit(limits.apply_backlog);
+        let backlog = if fires("full-apply-backlog", 1) { 0 } else { limits.apply_backlog };
+        context.apply_backlog.set_limit(backlog);
         context.journal.set_limit(limits.journal);
     }
 
@@ -64,14 +66,22 @@ impl MultiRaft {
 /// While the instances exceed their limit, replaces the largest of those that take more than an equal share.
 pub(super) fn replace_grown_instances(node: &Node) {
     let context = &node.context;
+    let is_injected = fires("grown-instances", 16);
+    let is_due = is_injected || context.instances.is_spent();
     // Closing waits for the log and the apply task. If they stall, no further replica stops to wait with them.
-    if !context.instances.is_spent() || context.is_replacing.load(Ordering::Acquire) {
+    if !is_due || context.is_replacing.load(Ordering::Acquire) {
         return;
     }
     let count = context.metrics.live_replicas.get().max(1) as usize;
     let share = context.instances.limit() / count;
-    let prepare = |it: &Arc<Replica>| Some((it.prepare_replacement(share)?, it.clone()));
-    let mut grown: Vec<_> = node.registry.replicas().iter().filter_map(prepare).collect();
+    // A replica that is not written any more must come to quiesce, also in the simulator.
+    let has_grown = |it: &Arc<Replica>| match is_injected {
+        true => !it.activity().is_unwritten(),
+        false => it.has_grown(share),
+    };
+    let prepare = |it: Arc<Replica>| it.prepare_replacement().map(|bytes| (bytes, it));
+    let active = node.registry.active_replicas();
+    let mut grown: Vec<_> = active.into_iter().filter(has_grown).filter_map(prepare).collect();
     if grown.is_empty() {
         return;
     }

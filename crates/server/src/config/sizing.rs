@@ -43,8 +43,6 @@ const APPLY_BACKLOG: Share = Share { divisor: 128, bytes: 0..=64 * MIB };
 /// Entries on their way to the disk, and to other nodes. The smallest size holds what one peer normally has in flight.
 const LOG_QUEUE: Share = Share { divisor: 32, bytes: 8 * MIB..=256 * MIB };
 const PEER_LANES: Share = Share { divisor: 32, bytes: 8 * MIB..=1024 * MIB };
-/// An incoming snapshot holds at most this much. The limit on their number applies to small and to large ones.
-const SNAPSHOT_BYTES: u64 = 8 * MIB;
 
 impl NetworkLimits {
     fn share(&self, share: &Share) -> usize {
@@ -75,11 +73,10 @@ impl NetworkLimits {
         self.share(&PEER_LANES)
     }
 
-    /// The most memory that replication takes.
+    /// The most memory that replication takes, apart from snapshots.
     fn replication_bytes(&self) -> u64 {
         let shares = [INSTANCES, ENTRY_CACHES, JOURNAL, APPLY_BACKLOG, LOG_QUEUE, PEER_LANES];
-        let snapshots = SNAPSHOT_BYTES.saturating_mul(2 * self.snapshots_received_max as u64);
-        shares.iter().map(|share| self.share(share) as u64).fold(snapshots, u64::saturating_add)
+        shares.iter().map(|share| self.share(share) as u64).sum()
     }
 }
 
@@ -141,7 +138,7 @@ pub(super) fn fit(
         }
     }
     grow(engine, memory, |key| given("engine", key));
-    fit_replication(limits, memory, |key| given("limits", key));
+    limits.node_memory = memory;
     // The budget must hold two responses. If the file sets only one of the two limits, the other is adjusted.
     if !given("limits", "answer-memory-max") {
         let two_answers = limits.answer_bytes_max.saturating_mul(2);
@@ -154,21 +151,6 @@ pub(super) fn fit(
     match caches.iter().any(|key| given("engine", key)) {
         true => check_caches(config, memory),
         false => Ok(()),
-    }
-}
-
-/// Sizes the limits that have no setting, and the numbers of snapshots.
-fn fit_replication(limits: &mut NetworkLimits, memory: u64, given: impl Fn(&str) -> bool) {
-    limits.node_memory = memory;
-    let gib = memory.div_ceil(1024 * MIB).clamp(1, DEFAULT_MEMORY >> 30) as usize;
-    let counts = [
-        ("snapshots-sent-max", &mut limits.snapshots_sent_max),
-        ("snapshots-received-max", &mut limits.snapshots_received_max),
-    ];
-    for (key, count) in counts {
-        if !given(key) {
-            *count = *count * gib / (DEFAULT_MEMORY >> 30) as usize;
-        }
     }
 }
 
@@ -286,7 +268,7 @@ mod tests {
         let full = settings(&Config::default(), &NetworkLimits::default());
         assert_eq!(settings(&half, &limits), full / 2);
         assert_eq!((half.engine.data_memtable, limits.answer_bytes_max), (8 * MIB, 160 * MIB));
-        for memory in (512..8192).step_by(32).flat_map(|mib| [mib * MIB, mib * MIB + 1]) {
+        for memory in (256..8192).step_by(37).map(|mib| mib * MIB + 1) {
             let (config, limits) = sized("", memory).unwrap();
             let budget = config.memory_budget(&limits);
             assert!(budget <= memory, "{budget} of {memory}");
@@ -307,12 +289,6 @@ mod tests {
         };
         assert_eq!(mib(GIB), [128, 16, 16, 8, 32, 32]);
         assert_eq!(mib(64 * GIB), [8192, 128, 64, 64, 64, 1024]);
-        let snapshots = |text: &str, memory| {
-            let limits = sized(text, memory).unwrap().1;
-            (limits.snapshots_sent_max, limits.snapshots_received_max)
-        };
-        assert_eq!([GIB, 2 * GIB, 9 * GIB].map(|it| snapshots("", it)), [(1, 2), (2, 4), (4, 8)]);
-        assert_eq!(snapshots("limits.snapshots-received-max = 8", GIB), (1, 8));
     }
 
     #[test]

@@ -82,6 +82,16 @@ async fn a_purge_interrupted_after_an_installation_is_redone() {
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_votes_only_after_its_vote_lease() {
+    check_vote_lease(false).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_vote_lease_outlasts_the_instance() {
+    check_vote_lease(true).await;
+}
+
+/// A follower acknowledges a heartbeat, and gets a new instance if `is_replaced`. Then another member asks for its vote.
+async fn check_vote_lease(is_replaced: bool) {
     let (multi, replica, _) = store_with(range_on(3), 2).await;
     let (mut sent, lease) = (sent_by(&multi), replica.context().options.lease);
     let mut call = async |store: u64, kind, payload| {
@@ -100,6 +110,9 @@ async fn a_follower_votes_only_after_its_vote_lease() {
         leader_commit: None,
     });
     call(2, kind::HEARTBEAT, heartbeat).await;
+    if is_replaced {
+        replica.restart(&replica.active().unwrap()).await;
+    }
 
     let vote = HardState { term: 2, candidate: ReplicaId(73), committed: false };
     let request = Candidacy { vote, last, transfer: false };

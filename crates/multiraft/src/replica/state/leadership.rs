@@ -246,6 +246,12 @@ impl Leadership {
         }
     }
 
+    /// Only a mutant calls this: a promise not to vote must outlast the Raft instance.
+    pub(crate) fn forget_promises(&self) {
+        self.known.lock().last_message_ms = 0;
+        self.fortification.forget_promises();
+    }
+
     /// Takes the last leader from a stored vote, with its incarnation unknown. This replica does not lead, even if the
     /// vote names it.
     pub(crate) fn recall_leader(&self, vote: HardState) {
