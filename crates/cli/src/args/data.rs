@@ -42,8 +42,7 @@ Examples:
   cribwork txn show 462872921866502146 --key user/1 --output json";
 
 const ABORT_HELP: &str = "\
-The transaction's client gets an error when it commits. If the transaction has already committed,
-the command changes nothing and fails.
+The transaction's client gets an error when it commits. The command never undoes a commit.
 
 Examples:
   cribwork txn abort 462872921866502146";

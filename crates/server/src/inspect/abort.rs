@@ -11,7 +11,7 @@ use cribwork_mvcc::LockKind;
 use cribwork_pd::InternalKvClient;
 use cribwork_proto::cribwork::inspect::AbortTransactionResponse;
 use cribwork_proto::kvrpcpb::{
-    CheckSecondaryLocksRequest, CheckTxnStatusRequest, Context, PessimisticRollbackRequest,
+    CheckSecondaryLocksRequest, CheckTxnStatusRequest, Context, Op, PessimisticRollbackRequest,
     ResolveLockRequest,
 };
 use cribwork_proto::txn_status::{AsyncCommitStatus, PrimaryStatus, SecondaryLocks};
@@ -55,9 +55,12 @@ impl HeldLocks {
                     response.commit_ts = commit_ts.get();
                     continue;
                 }
-                PrimaryStatus::RolledBack => response.aborted = true,
-                // The transaction has abandoned this primary, so the locks are stale.
-                PrimaryStatus::NotPrimary(_) if is_pessimistic => {}
+                // Only a prewritten lock is sure to name the final primary. The transaction may have abandoned another
+                // one, and committed.
+                PrimaryStatus::RolledBack => response.aborted |= !is_pessimistic,
+                // These locks can never commit. Garbage collection removes them by the same rule.
+                PrimaryStatus::NotPrimary(Some(found))
+                    if is_pessimistic || found.lock_type() != Op::PessimisticLock => {}
                 // A stale lock covers the primary. It is in another group, perhaps on another node.
                 _ => {
                     response.truncated = true;
@@ -66,9 +69,6 @@ impl HeldLocks {
             }
             release(client, start_version, &keys, is_pessimistic).await?;
             response.released += keys.len() as u64;
-        }
-        if response.truncated && !response.aborted && response.commit_ts == 0 {
-            return Err(ServerError::NotFound("the transaction's outcome".to_owned()));
         }
         Ok(response)
     }

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use cribwork_proto::cribwork::inspect::inspect_client::InspectClient;
 use cribwork_proto::cribwork::inspect::{AbortTransactionRequest, AbortTransactionResponse};
-use cribwork_proto::kvrpcpb::{CommitRequest, Mutation, PrewriteRequest};
+use cribwork_proto::kvrpcpb::{
+    CommitRequest, Mutation, Op, PessimisticLockRequest, PrewriteRequest,
+};
 use cribwork_types::Cf;
 
 use super::client::Client;
@@ -86,6 +88,48 @@ fn a_committed_transaction_is_left_alone() {
     let response = abort(&node, start_ts);
     assert!(!response.aborted && response.commit_ts > 0, "an async commit was rolled back");
     assert_eq!(client.rows(Cf::Lock), 2);
+    drop(client);
+    node.shutdown();
+}
+
+#[test]
+fn a_stale_pessimistic_lock_does_not_prove_a_rollback() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = TestNode::paused(dir.path(), 4);
+    let mut client = Client::of(&node);
+    let (start_version, op) = (client.now(), Op::PessimisticLock.into());
+    let request = PessimisticLockRequest {
+        context: client.context(SECONDARY),
+        mutations: vec![Mutation { op, key: SECONDARY.into(), ..Default::default() }],
+        primary_lock: SECONDARY.into(),
+        start_version,
+        for_update_ts: start_version,
+        lock_ttl: 600_000,
+        ..PessimisticLockRequest::default()
+    };
+    let response = node.wait(client.tikv.kv_pessimistic_lock(request)).unwrap().into_inner();
+    assert!(response.errors.is_empty() && response.region_error.is_none(), "{response:?}");
+    // The client has missed that response, and commits with another primary.
+    assert_eq!(client.prewrite(start_version, PRIMARY, "new", PRIMARY).errors, []);
+    let commit_ts = client.commit(start_version, PRIMARY);
+
+    let released = AbortTransactionResponse { released: 1, ..Default::default() };
+    assert_eq!(abort(&node, start_version), released);
+    assert_eq!(client.rows(Cf::Lock), 0);
+    assert_eq!(client.get(PRIMARY, commit_ts).value, "new");
+    drop(client);
+    node.shutdown();
+}
+
+#[test]
+fn locks_that_name_each_other_are_released() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = TestNode::paused(dir.path(), 4);
+    let mut client = Client::of(&node);
+    let start_ts = client.now();
+    assert_eq!(client.prewrite(start_ts, PRIMARY, "new", SECONDARY).errors, []);
+    assert_eq!(client.prewrite(start_ts, SECONDARY, "new", PRIMARY).errors, []);
+    assert_eq!((abort(&node, start_ts).released, client.rows(Cf::Lock)), (2, 0));
     drop(client);
     node.shutdown();
 }

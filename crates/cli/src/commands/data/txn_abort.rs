@@ -9,11 +9,21 @@ use crate::context::consent::{Plan, counted};
 use crate::context::deadline::Kind;
 use crate::context::nodes::{Answers, Nodes};
 use crate::output::failure::Failure;
-use crate::output::{print_fields, warn};
+use crate::output::{note, print_fields, warn};
+
+/// What the abort has proved about the transaction.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum State {
+    RolledBack,
+    /// No lock is sure to have named its final primary.
+    Unknown,
+}
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct Aborted {
     start_ts: u64,
+    state: State,
     released_locks: u64,
     /// False if locks may remain.
     complete: bool,
@@ -51,20 +61,34 @@ async fn run(context: &Context, start_ts: u64) -> Result<(), Failure> {
     if answers.responses.iter().any(|it| it.truncated) {
         warn(&context.global, "the transaction has more locks; run the command again");
     }
+    if aborted.state == State::Unknown {
+        let text = format!(
+            "the transaction cannot commit if it still needs the released locks, but it may have \
+             committed without them; `cribwork txn show {start_ts}` shows its status"
+        );
+        note(&context.global, &text);
+    }
     print_fields(context.global.output, &aborted)
 }
 
 fn outcome(start_ts: u64, answers: &Answers<AbortTransactionResponse>) -> Result<Aborted, Failure> {
     let Answers { responses, failures } = answers;
     let hint = format!("`cribwork txn show {start_ts}` shows its status");
+    let released_locks: u64 = responses.iter().map(|it| it.released).sum();
+    let is_truncated = responses.iter().any(|it| it.truncated);
     if let Some(it) = responses.iter().find(|it| it.commit_ts != 0) {
-        let message = format!("transaction {start_ts} has committed at {}", it.commit_ts);
+        let mut message = format!("transaction {start_ts} has committed at {}", it.commit_ts);
+        if released_locks > 0 {
+            let locks = counted(released_locks, "lock");
+            message += &format!("; released {locks} that named another primary key");
+        }
         return Err(Failure::new("CW-CLI-COMMITTED", message, &hint));
     }
-    if responses.iter().any(|it| it.aborted) {
-        let complete = failures.is_empty() && responses.iter().all(|it| !it.truncated);
-        let released_locks = responses.iter().map(|it| it.released).sum();
-        return Ok(Aborted { start_ts, released_locks, complete });
+    if released_locks > 0 || is_truncated {
+        let is_rolled_back = responses.iter().any(|it| it.aborted);
+        let state = if is_rolled_back { State::RolledBack } else { State::Unknown };
+        let complete = failures.is_empty() && !is_truncated;
+        return Ok(Aborted { start_ts, state, released_locks, complete });
     }
     // A node that has failed may hold the locks.
     Err(match failures.first() {
@@ -91,9 +115,15 @@ mod tests {
                 (0..failed).map(|store| (store, Failure::new("failed", "", ""))).collect();
             outcome(1, &Answers { responses, failures }).map_err(|failure| failure.code)
         };
-        let done = |released_locks, complete| Ok(Aborted { start_ts: 1, released_locks, complete });
-        assert_eq!(with(vec![aborted, nothing, aborted], 0), done(4, true));
-        assert_eq!(with(vec![aborted], 1), done(2, false));
+        let done = |state, released_locks, complete| {
+            Ok(Aborted { start_ts: 1, state, released_locks, complete })
+        };
+        assert_eq!(with(vec![aborted, nothing, aborted], 0), done(State::RolledBack, 4, true));
+        assert_eq!(with(vec![aborted], 1), done(State::RolledBack, 2, false));
+        let released = AbortTransactionResponse { released: 1, ..nothing };
+        assert_eq!(with(vec![released, nothing], 0), done(State::Unknown, 1, true));
+        let undecided = AbortTransactionResponse { truncated: true, ..nothing };
+        assert_eq!(with(vec![undecided], 0), done(State::Unknown, 0, false));
         assert_eq!(with(vec![aborted, committed], 1).unwrap_err(), "CW-CLI-COMMITTED");
         assert_eq!(with(vec![nothing], 1).unwrap_err(), "failed");
         assert_eq!(with(vec![nothing], 0).unwrap_err(), "CW-CLI-NOT-FOUND");
