@@ -6,7 +6,7 @@ use std::time::Duration;
 use cribwork_namespace::{Failure, FailureKind, ReplyBudget, Request, visit_keys, writes};
 use cribwork_rpc::admission::{Lane, Refusal};
 use cribwork_types::{Runtime, RuntimeExt};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 
 use crate::reply_memory::ReplyMemory;
 
@@ -50,6 +50,25 @@ pub(crate) fn is_scan(request: &Request) -> bool {
 /// The error with which etcd sheds load. The request has had no effect.
 pub(crate) fn refused(refusal: Refusal) -> Failure {
     Failure::new(FailureKind::TooManyRequests, refusal.to_string())
+}
+
+/// Runs `work` in a task of its own, until it ends or this future is dropped. A port does not poll a stream whose
+/// client reads nothing, and the work must not keep a permit or a turn for that long.
+pub(crate) async fn in_task<T: Send + 'static, E: From<Failure> + Send + 'static>(
+    runtime: Arc<dyn Runtime>,
+    work: impl Future<Output = Result<T, E>> + Send + 'static,
+) -> Result<T, E> {
+    let (mut done, result) = oneshot::channel::<Result<T, E>>();
+    runtime.spawn_request(Box::pin(async move {
+        let outcome = tokio::select! {
+            biased;
+            () = done.closed() => return,
+            outcome = work => outcome,
+        };
+        drop(done.send(outcome));
+    }));
+    let stopped = || Failure::new(FailureKind::Storage, "the request's task has stopped");
+    result.await.unwrap_or_else(|_| Err(stopped().into()))
 }
 
 /// The time and the memory that a call may use. The node's own calls have no such bounds.
@@ -110,15 +129,25 @@ impl ReadPool {
         allowance: &Allowance,
         read: impl FnOnce(&ReadJob) -> Result<T, E> + Send + 'static,
     ) -> Result<T, E> {
-        let slot = if is_long { self.long_reads.clone().acquire_owned().await.ok() } else { None };
         let (waiting, runtime) = (Arc::new(()), self.runtime.clone());
         let caller = Arc::downgrade(&waiting);
         let job = ReadJob { runtime, allowance: allowance.clone(), caller };
         let run = move || -> Result<T, E> {
-            let _slot = slot;
             job.check()?;
             read(&job)
         };
-        self.runtime.blocking(run).await
+        if !is_long {
+            return self.runtime.blocking(run).await;
+        }
+        let (runtime, slots) = (self.runtime.clone(), self.long_reads.clone());
+        let work = async move {
+            let slot = slots.acquire_owned().await;
+            let run_in_slot = move || {
+                let _slot = slot;
+                run()
+            };
+            runtime.blocking(run_in_slot).await
+        };
+        in_task(self.runtime.clone(), work).await
     }
 }

@@ -14,6 +14,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::EtcdApi;
 use super::kv::respond;
+use crate::admission::in_task;
 use crate::client::{Client, Source};
 use crate::errors::{status, unexpected};
 
@@ -83,10 +84,10 @@ impl Lease for EtcdApi {
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let client = self.client.on_behalf(&request);
+        let client = self.client.on_behalf(&request).without_deadline();
         let answer = move |request: Result<LeaseKeepAliveRequest, Status>| {
-            let client = client.clone();
-            async move { client.keep_alive(request?.id).await.map_err(status) }
+            let (runtime, client) = (client.parts().runtime.clone(), client.clone());
+            async move { in_task(runtime, client.keep_alive(request?.id)).await.map_err(status) }
         };
         Ok(Response::new(request.into_inner().map(answer).buffered(KEEP_ALIVES_MAX).boxed()))
     }

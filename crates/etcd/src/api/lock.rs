@@ -284,7 +284,8 @@ impl Election for EtcdApi {
         &self,
         request: Request<LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
-        let (client, name) = (self.client.on_behalf(&request), request.into_inner().name);
+        let client = self.client.on_behalf(&request).without_deadline();
+        let name = request.into_inner().name;
         let next =
             |mut observer: Observer| async move { Ok(Some((observer.next().await?, observer))) };
         Ok(Response::new(stream::try_unfold(Observer { client, name, events: None }, next).boxed()))

@@ -16,7 +16,7 @@ impl Watch for EtcdApi {
         &self,
         request: Request<Streaming<WatchRequest>>,
     ) -> Result<Response<Responses>, Status> {
-        let client = self.client.on_behalf(&request);
+        let client = self.client.on_behalf(&request).without_deadline();
         let requires_leader = client.requires_leader;
         let requests: Requests = request.into_inner().boxed();
         Ok(Response::new(open(client, requests, requires_leader)))

@@ -8,7 +8,8 @@ use cribwork_namespace::{Answer, Failure, Request};
 use cribwork_rpc::admission::{Admission, Lane, Permit, Requester, SenderName};
 
 use super::{Client, Source};
-use crate::admission::{lane_of, refused};
+use crate::admission::{in_task, lane_of, refused};
+use crate::reply_memory::ReplyMemory;
 use crate::route::Operation;
 
 impl Client {
@@ -21,7 +22,7 @@ impl Client {
         Self { is_ending: true, ..self }
     }
 
-    /// For work that must also be done after the caller has left.
+    /// For a stream, which ends with its client, and for work that must also be done after the caller has left.
     pub(crate) fn without_deadline(mut self) -> Self {
         if let Some(requester) = &mut self.requester {
             requester.deadline = None;
@@ -56,6 +57,18 @@ impl Client {
         let lane = if self.is_ending { Lane::Ending } else { lane_of(request) };
         let admitted = pin!(self.admission().admit(requester, lane, request.encoded_len()));
         Stage::Admission.wait(admitted).await.map_err(refused)
+    }
+
+    /// As [`ReplyMemory::reserve`], for a caller that may be a stream.
+    pub(crate) async fn reserve(
+        &self,
+        memory: &Arc<ReplyMemory>,
+        requester: Requester,
+        bytes: usize,
+    ) -> Result<(), Failure> {
+        let memory = memory.clone();
+        let work = async move { memory.reserve(&requester, bytes).await };
+        in_task(self.parts().runtime.clone(), work).await
     }
 
     /// Runs a request without checking rights. The answer may lack values.

@@ -186,7 +186,8 @@ impl Client {
                     result => break result?,
                 }
                 permit.leave_window();
-                Stage::Admission.wait(Box::pin(memory.reserve(&requester, usize::MAX))).await?;
+                let reserved = Box::pin(self.reserve(&memory, requester.clone(), usize::MAX));
+                Stage::Admission.wait(reserved).await?;
             };
             if !answer.missing.is_empty() {
                 match Box::pin(self.fetch_values(&mut answer, &operation.allowance)).await {

@@ -95,6 +95,18 @@ async fn a_deletion_without_memory_for_its_reply_has_no_effect_until_it_gets_som
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stream_that_is_not_read_does_not_keep_its_turn_for_memory() {
+    let cluster = Cluster::start().await;
+    let client = &cluster.clients[0];
+    let [paused, next] = [(); 2].map(|()| ReplyMemory::new(client.admission()));
+    let full = exhaust(client);
+    let mut unread = pin!(client.reserve(&paused, client.requester(), 4 * MIB));
+    assert!(client.parts().runtime.timeout(WHILE, unread.as_mut()).await.is_err());
+    drop(full);
+    assert_eq!(client.reserve(&next, client.requester(), 4 * MIB).await, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_reply_of_a_write_that_has_run_always_fits() {
     let cluster = Cluster::start().await;
     let client = &cluster.clients[0];

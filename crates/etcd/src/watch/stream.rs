@@ -166,7 +166,9 @@ impl WatchStream {
     async fn back_off(&mut self, refusal: Failure) {
         // The page may be larger than was known, and each refusal makes it start over.
         let (requester, bytes) = (self.client.requester(), 2 * self.memory.refused_bytes());
-        if !is_no_room(&refusal) || self.memory.reserve(&requester, bytes).await.is_err() {
+        if !is_no_room(&refusal)
+            || self.client.reserve(&self.memory, requester, bytes).await.is_err()
+        {
             self.client.parts().runtime.sleep(RATE_PAUSE).await;
         }
     }
