@@ -34,7 +34,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use self::pool::{Place, Pool};
-use super::stream_windows::{NARROW_BYTES, Pause, StreamWindows};
+use super::stream_windows::{NARROW_BYTES, Pause, RENEWED_BYTES_MAX, StreamWindows};
 use crate::security::Session;
 use crate::security::policy::Credentials;
 
@@ -233,6 +233,12 @@ impl Meter {
         match self.place.as_mut().map(|place| place.poll_turn(context)) {
             Some(Poll::Pending) if self.narrow.is_none() => return Poll::Pending,
             Some(Poll::Pending) if self.received <= NARROW_BYTES => return Poll::Ready(Ok(())),
+            Some(Poll::Pending) if self.received <= RENEWED_BYTES_MAX => {
+                if let Some(place) = &self.place {
+                    place.set_window(RENEWED_BYTES_MAX);
+                }
+                return Poll::Ready(Ok(()));
+            }
             Some(Poll::Pending) => {
                 return Poll::Ready(Err(Status::resource_exhausted(WINDOW_EXCEEDED)));
             }

@@ -8,7 +8,7 @@
 //! - It sends the difference between the two windows as a `WINDOW_UPDATE`, on [`StreamWindows::widen`].
 //!
 //! Invariant: a client's window is never larger than `h2` believes. Whoever reads a request's body must widen its
-//! stream, or it ends after [`NARROW_BYTES`]: `h2` sends no update of its own that early.
+//! stream, or it stalls after [`NARROW_BYTES`]: `h2` sends no update of its own that early.
 
 use std::io;
 use std::pin::Pin;
@@ -25,6 +25,9 @@ use super::preface::PREFACE;
 
 /// HTTP/2's default window, which a client may use before it has the server's settings.
 pub(super) const NARROW_BYTES: usize = 65_535;
+/// The most that a client may send on a narrow stream. Until it has acknowledged the settings, `h2` assumes the default
+/// window, and renews what has been read of it. The connection's window limits that to one narrow window.
+pub(super) const RENEWED_BYTES_MAX: usize = 2 * NARROW_BYTES;
 /// Size limit of the updates that wait to be written. Only a client that reads nothing reaches it, and loses the rest.
 const UPDATES_BYTES_MAX: usize = 128 << 10;
 
@@ -41,9 +44,9 @@ const PADDED: u8 = 0x8;
 const SETTING_BYTES: usize = 6;
 const INITIAL_WINDOW_SIZE: [u8; 2] = [0, 0x4];
 
-/// The header that has a narrow stream's id, in eight hexadecimal digits.
+/// The header that has the connection's key and a narrow stream's id, each in eight hexadecimal digits.
 const ID_HEADER: &str = "cribwork-stream";
-const ID_DIGITS: usize = 8;
+const ID_DIGITS: usize = 16;
 /// Its size as a literal field that enters no header table.
 const ID_FIELD_BYTES: usize = 3 + ID_HEADER.len() + ID_DIGITS;
 
@@ -52,6 +55,9 @@ const ID_FIELD_BYTES: usize = 3 + ID_HEADER.len() + ID_DIGITS;
 pub(crate) struct StreamWindows {
     /// The window of a widened stream; 0 unless the connection speaks HTTP/2.
     wide_bytes: AtomicU32,
+    /// A random number that marks the ids of [`Windowed`]. An update for an id that a client has chosen could close a
+    /// connection that a proxy shares with other clients.
+    key: AtomicU32,
     has_paused_stream: AtomicBool,
     updates: Mutex<Updates>,
 }
@@ -70,9 +76,14 @@ impl StreamWindows {
     /// Takes the id of a narrow stream out of its request's `headers`. Without one, the request needs no widening.
     pub(super) fn take_narrow(&self, headers: &mut HeaderMap) -> Option<u32> {
         let digits = headers.get_all(ID_HEADER).iter().next_back()?.to_str().ok()?;
-        let stream = u32::from_str_radix(digits, 16).ok();
+        let marked = u64::from_str_radix(digits, 16).ok();
         headers.remove(ID_HEADER);
-        stream.filter(|_| self.wide_bytes() > 0)
+        let marked = marked.filter(|it| self.wide_bytes() > 0 && *it == self.mark(*it as u32))?;
+        Some(marked as u32)
+    }
+
+    fn mark(&self, stream: u32) -> u64 {
+        (u64::from(self.key.load(Ordering::Relaxed)) << 32) | u64::from(stream)
     }
 
     /// Gives `stream` the wide window. It must be called at most once for a stream.
@@ -171,6 +182,7 @@ impl<S> Windowed<S> {
             return None;
         }
         value.copy_from_slice(&(NARROW_BYTES as u32).to_be_bytes());
+        self.windows.key.store(getrandom::u32().unwrap_or(u32::MAX), Ordering::Relaxed);
         self.windows.wide_bytes.store(wide, Ordering::Relaxed);
         (self.mode, self.unwritten) = (Mode::Narrowing, Bytes::from(frame));
         Some(size)
@@ -224,7 +236,7 @@ impl<S> Windowed<S> {
             changed.extend([0, ID_HEADER.len() as u8]);
             changed.extend_from_slice(ID_HEADER.as_bytes());
             changed.push(ID_DIGITS as u8);
-            changed.extend_from_slice(format!("{stream:08x}").as_bytes());
+            changed.extend_from_slice(format!("{:016x}", self.windows.mark(stream)).as_bytes());
             copied = end;
         }
         changed.extend_from_slice(&read[copied..]);
@@ -334,6 +346,7 @@ mod tests {
     use super::*;
 
     const WIDE_BYTES: u32 = 1 << 20;
+    const KEY: u32 = 0x1234_5678;
 
     fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
         let length = (payload.len() as u32).to_be_bytes();
@@ -349,6 +362,7 @@ mod tests {
         let io = tokio::io::join(AsyncReadExt::chain(first, second), Vec::<u8>::new());
         let mut server = Windowed::new(io, Arc::default());
         server.write_all(&settings(WIDE_BYTES)).await.unwrap();
+        server.windows.key.store(KEY, Ordering::Relaxed);
         let (mut read, mut piece) = (Vec::new(), [0; 64]);
         while let count @ 1.. = server.read(&mut piece).await.unwrap() {
             read.extend_from_slice(&piece[..count]);
@@ -369,9 +383,21 @@ mod tests {
         for cut in 1..sent.len() {
             let expected = match cut.saturating_sub(PREFACE.len()) {
                 1..FRAME_HEADER_BYTES => (request(b"block"), widened.clone()),
-                _ => (request(b"block\x00\x0fcribwork-stream\x080000000b"), narrow.clone()),
+                _ => (request(b"block\x00\x0fcribwork-stream\x10123456780000000b"), narrow.clone()),
             };
             assert_eq!(exchange(&sent[..cut], &sent[cut..]).await, expected, "cut at {cut}");
+        }
+    }
+
+    #[test]
+    fn an_id_without_the_key_is_ignored() {
+        let (wide_bytes, key) = (AtomicU32::new(WIDE_BYTES), AtomicU32::new(KEY));
+        let windows = StreamWindows { wide_bytes, key, ..StreamWindows::default() };
+        for (id, expected) in [("123456780000000b", Some(11)), ("0000000b", None), ("x", None)] {
+            let mut headers = HeaderMap::new();
+            headers.insert(ID_HEADER, http::HeaderValue::from_static(id));
+            assert_eq!(windows.take_narrow(&mut headers), expected, "{id}");
+            assert!(headers.is_empty());
         }
     }
 

@@ -114,8 +114,7 @@ pub(super) async fn respond(
             websocket::accept(services, session, method, request)
         }
         (_, Some(method)) if verb == Method::POST => {
-            let (head, body) = request.into_parts();
-            call::call(services, session, method, head.headers, body).await
+            call::post(services, session, method, request).await
         }
         _ => response::error(&Status::unimplemented("Method Not Allowed")),
     };

@@ -332,6 +332,17 @@ impl Place {
         Poll::Pending
     }
 
+    /// Records that the sender may send `window` bytes unasked, if the message still waits.
+    pub(super) fn set_window(&self, window: usize) {
+        let key = self.key;
+        self.pool.change(|state| {
+            if state.message(key).is_some_and(|message| message.stage == Stage::Waiting) {
+                state.set(key, Stage::Waiting, Held { reserved: 0, unreserved: window });
+                state.evict_excess(key);
+            }
+        });
+    }
+
     /// Records that the message has arrived. It keeps its memory, and is not evicted.
     pub(super) fn complete(&mut self) {
         let key = self.key;

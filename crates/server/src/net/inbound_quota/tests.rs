@@ -195,6 +195,18 @@ async fn a_connection_with_too_many_messages_keeps_no_other_out() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_waiting_message_may_use_the_window_that_a_new_connection_renews() {
+    let port = Port::new();
+    let [_first, mut waiter] = [16 * MIB; 2].map(|length| port.begin_alone(length));
+    waiter.narrow = Some(1);
+    waiter.count(RENEWED_BYTES_MAX);
+    assert_eq!(state(&mut waiter), State::Arriving);
+    assert_eq!(port.quota.bytes(), 16 * MIB + RENEWED_BYTES_MAX);
+    waiter.count(1);
+    assert_eq!(state(&mut waiter), State::Evicted);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_message_over_the_limit_is_refused_at_its_prefix() {
     let port = Port::new();
     for (length, expected) in [(16 * MIB, None), (16 * MIB + 1, Some(Code::ResourceExhausted))] {

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes};
+use cribwork_rpc::ServerError;
+use cribwork_rpc::admission::ResponseBudget;
 use cribwork_rpc::connection_limiter::OpenRequest;
 use cribwork_types::{Runtime, RuntimeExt};
 use futures::{StreamExt, stream};
@@ -36,7 +38,24 @@ const PARSERS_MAX: usize = 2;
 
 static PARSERS: Semaphore = Semaphore::const_new(PARSERS_MAX);
 
-/// Calls `method` with the JSON requests in `body`. The responses of a stream are lines of a chunked body.
+/// As [`call`], and charges the JSON to the response budget until the connection has written it.
+pub(super) async fn post(
+    services: Arc<Services>,
+    session: Arc<Session>,
+    method: &'static Method,
+    mut request: Request<Body>,
+) -> Response<Body> {
+    let to =
+        services.node.upgrade().map(|it| session.attach_requester(&it.admission, &mut request));
+    let (head, body) = request.into_parts();
+    let response = call(services, session, method, head.headers, body).await;
+    let Some(to) = to else { return response };
+    let Ok(response) = to.charging(ready(Ok::<_, Infallible>(response))).await;
+    response
+}
+
+/// Calls `method` with the JSON requests in `body`. The responses of a stream are lines of a chunked body. An
+/// `Arc<Held>` among the extensions counts the first response.
 pub(super) async fn call(
     services: Arc<Services>,
     session: Arc<Session>,
@@ -56,11 +75,20 @@ pub(super) async fn call(
         Ok(None) => return response::json(StatusCode::OK, ""),
         Err(status) => return failed(&status),
     };
-    if !is_stream {
+    let held = Arc::new(responses.budget.hold(first.len()));
+    let mut response = if is_stream {
+        response::json(StatusCode::OK, lines(first, responses))
+    } else {
         // The call counts as cancelled until its status has been read.
         drop(responses.next().await);
-        return response::json(StatusCode::OK, first);
-    }
+        response::json(StatusCode::OK, first)
+    };
+    response.extensions_mut().insert(held);
+    response
+}
+
+/// The body of a stream: its `first` response, and then the other `responses`.
+fn lines(first: Vec<u8>, responses: Responses) -> axum::body::Body {
     let rest = stream::unfold(Some(responses), |responses: Option<Responses>| async move {
         let mut responses = responses?;
         match responses.next().await {
@@ -69,7 +97,7 @@ pub(super) async fn call(
         }
     });
     let lines = stream::once(ready(first)).chain(rest).map(Ok::<Vec<u8>, Infallible>);
-    response::json(StatusCode::OK, axum::body::Body::from_stream(lines))
+    axum::body::Body::from_stream(lines)
 }
 
 /// Starts the call. The body is read only once the call is admitted.
@@ -110,7 +138,9 @@ async fn start(
     }
     let (status, limit) = (response.status(), Some(usize::MAX));
     let messages = Streaming::new_response(Undecoded, response.into_body(), status, None, limit);
-    Ok(Responses { method, messages, failure, runtime: services.runtime.clone() })
+    let budget =
+        services.node.upgrade().ok_or(ServerError::Shutdown)?.admission.responses().clone();
+    Ok(Responses { method, messages, failure, budget, runtime: services.runtime.clone() })
 }
 
 /// The gRPC headers for a request with the HTTP `headers`.
@@ -223,6 +253,7 @@ struct Responses {
     messages: Streaming<Bytes>,
     /// The error in the request's body, if there is one.
     failure: mpsc::Receiver<Status>,
+    budget: Arc<ResponseBudget>,
     runtime: Arc<dyn Runtime>,
 }
 
@@ -236,6 +267,8 @@ impl Responses {
         };
         let Some(message) = message else { return Ok(None) };
         let (method, bytes) = (self.method, message.len());
+        // The message is a copy of its frames, whose charges have ended.
+        let _held = self.budget.hold(bytes);
         let (before, after) = match method.descriptor.is_server_streaming() {
             true => ("{\"result\":", "}\n"),
             false => ("", ""),

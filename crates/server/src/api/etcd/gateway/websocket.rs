@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cribwork_rpc::admission::disconnect;
 use futures::{SinkExt, StreamExt, stream};
 use http::header::{AUTHORIZATION, COOKIE, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
 use http::{HeaderMap, HeaderValue, Request, Response};
@@ -96,10 +97,13 @@ async fn serve(
         }
         Ok::<(), Error>(())
     };
+    let close = disconnect(Some(session.permit.clone()));
+    let recipient = services.node.upgrade().map(|it| it.admission.responses().recipient(close));
     let writing = async {
         let response = call::call(services, session, method, headers, body).await;
         let mut lines = axum::body::Body::new(response.into_body()).into_data_stream();
         while let Some(Ok(line)) = lines.next().await {
+            let _charge = recipient.as_ref().map(|it| it.charge(line.len()));
             output.send(Message::text(String::from_utf8_lossy(&line).trim_end())).await?;
         }
         output.close().await
