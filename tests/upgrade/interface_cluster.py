@@ -155,6 +155,9 @@ def _read_and_write(cluster: Observed) -> None:
     data.leave_locks("i")
     for start, _ in data.expected.locks:
         cluster.ask("txn", "show", start)
+    if "cribwork top" in cluster.commands:
+        cluster.ask("top")
+        cluster.status_of("txn", "abort", data.expected.locks[-1][0])
     held = f"{PREFIXES[0]}held"
     data.hold_lock(held)
     # On a busy machine the command may time out before it reports the lock.

@@ -13,11 +13,13 @@ use cribwork_mvcc::{KeySpan, MvccError};
 use cribwork_proto::keyspace::ALL_KEYSPACES;
 use cribwork_proto::kvrpcpb::{Context, ResolveLockRequest};
 use cribwork_rpc::ServerError;
+use cribwork_rpc::admission::{Lane, Refusal, Requester};
 use cribwork_types::{KeyRange, RangeDescriptor, RangeId, Timestamp, WriteBatch};
 
 use crate::api::service::KvService;
 pub use crate::commands::decided_locks::DECIDED;
 use crate::concurrency::max_ts::ReadSet;
+use crate::request::call::list;
 use crate::request::context;
 use crate::request::failure::{self, Failure};
 pub use crate::request::load::key_form;
@@ -109,16 +111,22 @@ impl Maintenance {
     }
 
     /// Proposes `batch`, which deletes old versions of `keys` (plain), under the latches of these keys. A command that
-    /// is already writing a record of one of them is therefore applied before the deletion.
+    /// is already writing a record of one of them is therefore applied before the deletion. It is background work.
     ///
     /// # Errors
-    /// If the range no longer matches `context`, or the write fails.
+    /// If the range no longer matches `context`, the node is overloaded, or the write fails.
     pub async fn delete_versions(
         &self,
         context: &Context,
         keys: &[Bytes],
         batch: WriteBatch,
     ) -> Result<(), MaintenanceError> {
+        let mut collector = Requester::default();
+        collector.is_background = true;
+        let admitted =
+            self.scheduler.admission.admit(&collector, Lane::Write, list(keys, Bytes::len));
+        let refused = |refusal: Refusal| MaintenanceError(self.scheduler.busy(refusal.reason()));
+        let _permit = admitted.await.map_err(refused)?;
         let write =
             self.scheduler.write(Some(context), txn_keys(keys.iter()), |_| Ok((batch.clone(), ())));
         write.await.map_err(MaintenanceError)

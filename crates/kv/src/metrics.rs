@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_proto::errorpb;
+use cribwork_rpc::admission::ResponseMetrics;
 use cribwork_types::RangeId;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use crate::concurrency::contention::{ConflictKind, Contention};
@@ -54,9 +54,7 @@ pub struct KvMetrics {
     pub(crate) offloaded_reads: Counter,
     pub(crate) follower_reads: Counter,
     pub(crate) index_questions: Counter,
-    pub(crate) answer_bytes: Gauge,
-    pub(crate) answer_waits: Counter,
-    pub(crate) stalled_clients: Counter,
+    pub(crate) responses: ResponseMetrics,
     pub(crate) relayed_writes: Counter,
     pub(crate) covering_relays: Counter,
     pub(crate) slow_requests: Counter,
@@ -67,6 +65,12 @@ pub struct KvMetrics {
 impl KvMetrics {
     /// Creates the metrics and registers them in `registry`.
     pub fn register(registry: &mut Registry) -> Self {
+        Self::register_with(registry, ResponseMetrics::default())
+    }
+
+    /// As [`Self::register`], with the metrics of the node's response budget.
+    #[doc(hidden)]
+    pub fn register_with(registry: &mut Registry, responses: ResponseMetrics) -> Self {
         let requests = Family::<KindLabel, Counter>::default();
         let seconds = Family::<KindLabel, LatencyHistogram>::default();
         let kinds = Kind::NAMES
@@ -100,9 +104,7 @@ impl KvMetrics {
             offloaded_reads: Counter::default(),
             follower_reads: Counter::default(),
             index_questions: Counter::default(),
-            answer_bytes: Gauge::default(),
-            answer_waits: Counter::default(),
-            stalled_clients: Counter::default(),
+            responses,
             relayed_writes: Counter::default(),
             covering_relays: Counter::default(),
             slow_requests: Counter::default(),
@@ -140,7 +142,7 @@ impl KvMetrics {
     /// Registers the metrics that have no label.
     fn register_totals(&self, registry: &mut Registry) {
         let help = "Memory held by responses that are being built or sent";
-        registry.register("cribwork_kv_answer_bytes", help, self.answer_bytes.clone());
+        registry.register("cribwork_kv_answer_bytes", help, self.responses.bytes.clone());
         let help = "Request traces that the collector accepted";
         registry.register("cribwork_traces_exported", help, self.traces_exported.clone());
         let help = "Request traces dropped because the queue was full or the collector failed";
@@ -189,11 +191,11 @@ impl KvMetrics {
             "Raw requests that this store relayed to raw-only ranges",
             &self.covering_relays,
         );
-        counter("answer_waits", "Reads that waited for response memory", &self.answer_waits);
+        counter("answer_waits", "Reads that waited for response memory", &self.responses.waits);
         counter(
             "stalled_clients",
             "Connections closed because the client did not read its responses",
-            &self.stalled_clients,
+            &self.responses.stalled_clients,
         );
     }
 

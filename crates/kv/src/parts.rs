@@ -14,6 +14,7 @@ use cribwork_proto::kvrpcpb::{
 };
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
 use cribwork_router::Route;
+use cribwork_rpc::admission::Limits;
 use cribwork_rpc::keyspace_error::KeyspaceError;
 use cribwork_rpc::{HybridClock, ServerError};
 use cribwork_types::limits::ENTRY_BYTES_MAX;
@@ -155,12 +156,26 @@ pub struct KvLimits {
 
 impl Default for KvLimits {
     fn default() -> Self {
+        let node = Limits::default();
         Self {
-            commands_in_flight_max: 16_384,
-            bytes_in_flight_max: 512 << 20,
+            commands_in_flight_max: node.requests_max,
+            bytes_in_flight_max: node.request_bytes_max,
             stream_commands_max: 4096,
             latch_waiters_max: 8192,
             busy_backoff_ms: 100,
+        }
+    }
+}
+
+impl KvLimits {
+    /// The limits of the node's admission control.
+    #[doc(hidden)]
+    pub fn admission(&self, messages: MessageLimits) -> Limits {
+        Limits {
+            requests_max: self.commands_in_flight_max,
+            request_bytes_max: self.bytes_in_flight_max,
+            response_bytes_max: messages.answer_bytes_max,
+            response_memory_max: messages.answer_memory_max,
         }
     }
 }
@@ -180,10 +195,10 @@ pub struct MessageLimits {
 
 impl Default for MessageLimits {
     fn default() -> Self {
+        let node = Limits::default();
         Self {
-            // The largest `split_size` and a quarter more.
-            answer_bytes_max: 320 << 20,
-            answer_memory_max: 640 << 20,
+            answer_bytes_max: node.response_bytes_max,
+            answer_memory_max: node.response_memory_max,
             // client-go packs up to 128 commands, and each may be as large as a log entry.
             batch_bytes_max: 128 * ENTRY_BYTES_MAX,
         }

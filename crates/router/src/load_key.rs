@@ -52,6 +52,12 @@ impl LoadSample {
         Some(Self { first: copy(first), last: copy(last), form })
     }
 
+    /// The lowest and the highest key, as stored but without a version, and their form.
+    #[doc(hidden)]
+    pub fn ends(&self) -> ([&Bytes; 2], KeyForm) {
+        ([&self.first, &self.last], self.form)
+    }
+
     /// Makes `separator` keep both ends of this sample on their sides.
     pub fn keep_in(&self, separator: &mut Separator) {
         separator.keep(&self.first, self.form);

@@ -10,6 +10,7 @@
 //! - [`dialect`]: which kind of client sent a request.
 //! - `clock`: [`HybridClock`], the node's wall clock, checked against its peers.
 //! - [`connection_limiter`]: limits on the connections and open requests of a port.
+//! - `admission`: which requests run, wait or are refused, and the memory of their responses.
 //! - `addresses`: the [`AddressBook`] of all stores.
 //! - `peer_clients`: [`PeerClients`], the connections to them.
 
@@ -17,6 +18,8 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests unwrap and run on real time"))]
 
 mod addresses;
+#[doc(hidden)]
+pub mod admission;
 mod auth_error;
 mod clock;
 pub mod connection_limiter;

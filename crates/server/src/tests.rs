@@ -1,5 +1,6 @@
 //! Tests of whole nodes in one process, with one tokio runtime per node. Most have real stores and real ports.
 
+mod abort;
 mod async_commit;
 mod client;
 mod clocks;

@@ -21,7 +21,8 @@ const PROCESS_TESTS: &str = "cribwork-tests::";
 /// The tests of `make test-sim`, which run only if a filter selects them.
 const SIMULATED_RUNS: &str = "cribwork-sim::runs::";
 /// The targets in `benches/` that have tests, which `make test` does not build.
-const BENCH_TARGETS: &[&str] = &["--lib", "--bin=ab", "--bin=etcd-load", "--test=ab"];
+const BENCH_TARGETS: &[&str] =
+    &["--lib", "--bin=ab", "--bin=overload", "--bin=etcd-load", "--test=ab"];
 const BENCH_PACKAGES: [&str; 2] = ["cribwork-benches::", "cribwork-peers::"];
 const DOCTESTS: &str = "doctests";
 

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from data.commands import Cli
+from harness import rpc
 from harness.cluster import running_cluster
 from harness.etcd import EtcdCluster, Etcdctl, Gateway, running_etcd_cluster
 from harness.process import Process
@@ -67,6 +68,23 @@ def delete_keys(line: str, ours: Site, _theirs: Site, _work: Path) -> Case:
     api = line.split()[0]
     ours.hold(api, ROWS)
     return Case(["a/"], r"delete 2 \w+ keys in \[a/, a0\)", lambda: ours.cli.pairs(api) == ROWS)
+
+
+def abort_transaction(_line: str, ours: Site, _theirs: Site, _work: Path) -> Case:
+    address, key = ours.node.addresses[1], b"held"
+    ts = rpc.timestamp(address, ours.cli.json("status")["cluster_id"])
+    request = rpc.kvrpcpb.PessimisticLockRequest(
+        mutations=[{"op": "PessimisticLock", "key": key}], primary_lock=key, start_version=ts, for_update_ts=ts
+    )
+    request.lock_ttl = 600_000
+    request.context.CopyFrom(rpc.kvrpcpb.Context(**rpc.context(ours.node.range_of(key))))
+    with rpc.connect(address) as channel:
+        rpc.unary(channel, "/tikvpb.Tikv/KvPessimisticLock", request, rpc.kvrpcpb.PessimisticLockResponse)
+    return Case(
+        [str(ts)],
+        rf"transaction {ts} \(1 lock, owner: 127\.",
+        lambda: ours.cli.json("txn", "show", str(ts), "--key=held")["locked"],
+    )
 
 
 def import_keys(line: str, ours: Site, _theirs: Site, work: Path) -> Case:
@@ -166,6 +184,7 @@ def prune(_line: str, ours: Site, _theirs: Site, work: Path) -> Case:
 CASES = {
     "kv delete --prefix": delete_keys,
     "txn delete --prefix": delete_keys,
+    "txn abort": abort_transaction,
     "kv import": import_keys,
     "txn import": import_keys,
     "tikv import --txn --replace --from": copy_keys,

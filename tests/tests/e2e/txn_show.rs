@@ -1,4 +1,4 @@
-//! `cribwork txn show`: a transaction's status, while it runs and afterwards.
+//! `cribwork txn show`: a transaction's status, while it runs and afterwards. `top` and `txn abort`: its owner and end.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,6 +70,20 @@ fn a_transaction_can_be_looked_up_by_its_start() {
         (&rolled_back["state"], &rolled_back["rolled_back"]),
         (&json!("rolled_back"), &json!(2))
     );
+
+    let blocker = clients.block_on(begin(&client));
+    let start_ts = blocker.start_ts().get();
+    wait_until("its owner is listed", LIMIT, || {
+        let top = cluster.json(&["top"]);
+        let is_listed = |it: &Value| it["start_ts"] == start_ts && it["owner"].is_string();
+        let found = top["transactions"].as_array().expect("a list").iter().any(is_listed);
+        if found { Ok(()) } else { Err(top.to_string()) }
+    });
+    let aborted = cluster.json(&["txn", "abort", &start_ts.to_string()]);
+    assert_eq!((&aborted["state"], &aborted["complete"]), (&json!("unknown"), &json!(true)));
+    assert_eq!(ends(&cluster, &blocker)["state"], "rolled_back");
+    assert!(clients.block_on(blocker.commit()).is_err(), "an aborted transaction committed");
+
     let reader = clients.block_on(client.begin()).unwrap();
     assert_eq!(show(&cluster, &reader, &[])["state"], "unknown");
 }

@@ -19,6 +19,7 @@ use cribwork_proto::kvrpcpb::{GetHealthFeedbackResponse, HealthFeedback};
 use cribwork_proto::tikvpb::BatchCommandsEmptyResponse;
 use cribwork_proto::tikvpb::batch_commands_request::request::Cmd;
 use cribwork_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
+use cribwork_rpc::admission::Lane;
 use cribwork_rpc::dialect::Dialect;
 use cribwork_types::quirk::{Quirk, at_work};
 use cribwork_types::{BoxFuture, RangeId, Timestamp, mutant};
@@ -32,6 +33,7 @@ use crate::request::one_shot::OneShotRequest;
 use crate::request::origin::Origin;
 use crate::request::response::{KvResponse, failed_in_batch, memory};
 use crate::scheduler::Scheduler;
+use crate::scheduler::admission::lane_of;
 use crate::scheduler::authorization::{charge, conclude};
 use crate::scheduler::command::{Command, PointRead};
 use crate::scheduler::disk_reads::StepKind;
@@ -117,6 +119,8 @@ pub(crate) struct Dispatcher<'c> {
     inline_bytes: usize,
     /// Commands that may still be started. Inline reads do not count.
     room: usize,
+    /// Commands that end transactions and may still be started when there is no room.
+    ending_room: usize,
     /// The caller may drop a command's future before it completes.
     detached: bool,
     /// Timestamps at which reads cannot be served inline, because of an in-memory lock or because the timestamp has to
@@ -153,6 +157,7 @@ impl<'c> Dispatcher<'c> {
             snapshots,
             inline_bytes: 0,
             room,
+            ending_room: scheduler.limits.stream_commands_max,
             detached: false,
             blocked,
             commits,
@@ -196,7 +201,8 @@ impl<'c> Dispatcher<'c> {
                 if let Ok(step) = &step {
                     let bytes = step.response.weight();
                     self.inline_bytes += bytes;
-                    if step.next.is_some() || !scheduler.responses.admits(bytes, bytes) {
+                    if step.next.is_some() || !scheduler.admission.responses().admits(bytes, bytes)
+                    {
                         return None;
                     }
                 }
@@ -223,6 +229,7 @@ impl<'c> Dispatcher<'c> {
             charge(request, tenant, started);
             conclude(&mut outcome, tenant, started);
         }
+        self.origin.requester.sender.count(1, outcome.as_ref().map_or(0, KvResponse::weight));
         scheduler.metrics.inline_reads.inc();
         scheduler.metrics.observe(R::KIND, took, outcome.as_ref().err());
         if scheduler.tracer.wants(started, took, request.txn_ts(), None) {
@@ -261,13 +268,15 @@ impl<'c> Dispatcher<'c> {
         wrap: fn(C::Response) -> Reply,
         done: impl FnOnce(SizedReply),
     ) -> Option<Run> {
-        if self.room == 0 {
+        let is_extra = self.room == 0 && lane_of(&command) == Lane::Ending;
+        let room = if is_extra { &mut self.ending_room } else { &mut self.room };
+        if *room == 0 {
             let failure = self.scheduler.busy("too many commands are in flight on this stream");
             self.scheduler.metrics.observe(C::KIND, Duration::ZERO, Some(&failure));
             done(sized_reply::<C>(Err(failure), self.origin.dialect, wrap));
             return None;
         }
-        self.room -= 1;
+        *room -= 1;
         let (scheduler, detached) = (self.scheduler.clone(), self.detached);
         let (dialect, origin) = (self.origin.dialect, self.origin.clone());
         Some(Box::pin(async move {

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use cribwork_rpc::admission::{Disconnect, disconnect};
 use cribwork_rpc::connection_limiter::ConnectionPermit;
 use parking_lot::Mutex;
 
 use crate::api::outgoing::Outgoing;
-use crate::scheduler::budget::Disconnect;
 
 /// A request extension that marks a request as received by the gateway, and names its connection.
 #[derive(Clone)]
@@ -15,11 +15,7 @@ pub(crate) struct Via(pub(super) Option<Arc<ConnectionPermit>>);
 impl Via {
     /// Returns a function that closes the connection.
     pub(crate) fn disconnect(self) -> Disconnect {
-        Box::new(move || {
-            if let Some(connection) = &self.0 {
-                connection.close("the client does not read its responses");
-            }
-        })
+        disconnect(self.0)
     }
 }
 

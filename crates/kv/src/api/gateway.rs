@@ -103,11 +103,11 @@ impl Gateway {
         let (dialect, gzip) =
             (Dialect::of(header(USER_AGENT.as_str())), header("grpc-encoding") == b"gzip");
         let wants_reports = header(USER_AGENT.as_str()).starts_with(b"cribwork-client/");
-        let caller = request.extensions().get().cloned();
+        let (head, body) = request.into_parts();
         let scheduler = &self.kv.scheduler;
-        let input = BatchMessages::new(request.into_body(), scheduler.batch_bytes_max, gzip)
+        let input = BatchMessages::new(body, scheduler.batch_bytes_max, gzip)
             .reporting(wants_reports.then(|| scheduler.runtime.clone()));
-        let responses = self.kv.spawn_stream(input, dialect, caller, via.disconnect());
+        let responses = self.kv.spawn_stream(input, dialect, &head.extensions, via.disconnect());
         let mut response = Response::new(Body::new(ResponseBody::stream(responses)));
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         response

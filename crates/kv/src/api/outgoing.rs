@@ -11,6 +11,7 @@ use bytes::Bytes;
 use cribwork_proto::kvrpcpb::KvPair;
 use cribwork_proto::tikvpb::BatchCommandsResponse;
 use cribwork_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
+use cribwork_rpc::admission::Charge;
 use http::HeaderMap;
 use http_body::Frame;
 use prost::Message;
@@ -19,7 +20,6 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::request::response::KvResponse;
-use crate::scheduler::budget::Charge;
 
 /// Bytes of rows after which a frame is full.
 const FRAME_BYTES: usize = 256 << 10;
@@ -119,8 +119,7 @@ impl Outgoing {
         }
         // A large value stays charged until its end is sent. Each piece releases a byte, which shows the budget that a
         // slow client is still reading.
-        let (bytes, _charge) = (self.encoded.split_to(FRAME_BYTES), self.charge.split(1));
-        Bytes::from_owner(ChargedFrame { bytes, _charge })
+        self.charge.split(1).attach(self.encoded.split_to(FRAME_BYTES))
     }
 
     fn encode_more(&mut self) -> Bytes {
@@ -136,23 +135,11 @@ impl Outgoing {
         for row in self.rows.by_ref().take(count) {
             encoding::message::encode(ROWS_FIELD, &row, &mut bytes);
         }
-        let _charge = self.charge.split(bytes.len());
-        Bytes::from_owner(ChargedFrame { bytes: bytes.into(), _charge })
+        self.charge.split(bytes.len()).attach(bytes.into())
     }
 
     fn is_sent(&self) -> bool {
         self.head.is_empty() && self.encoded.is_empty() && self.rows.as_slice().is_empty()
-    }
-}
-
-struct ChargedFrame {
-    bytes: Bytes,
-    _charge: Charge,
-}
-
-impl AsRef<[u8]> for ChargedFrame {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
     }
 }
 
@@ -221,21 +208,14 @@ mod tests {
 
     use cribwork_proto::kvrpcpb::*;
     use cribwork_proto::tikvpb::batch_commands_response::Response;
-    use prometheus_client::registry::Registry;
+    use cribwork_rpc::admission::{Admission, Limits, ResponseBudget};
 
     use super::*;
-    use crate::scheduler::budget::ResponseBudget;
-    use crate::{KvMetrics, MessageLimits};
 
     fn budget() -> Arc<ResponseBudget> {
         let runtime =
             Arc::new(cribwork_runtime::TokioRuntime::new(tokio::runtime::Handle::current()));
-        ResponseBudget::new(
-            MessageLimits::default(),
-            100,
-            runtime,
-            KvMetrics::register(&mut Registry::default()),
-        )
+        Admission::new(Limits::default(), runtime).responses().clone()
     }
 
     fn rows() -> Vec<KvPair> {

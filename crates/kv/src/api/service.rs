@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use cribwork_auth::Caller;
 use cribwork_proto::cribwork::txn::txn_server::Txn;
 use cribwork_proto::cribwork::txn::{
     RefreshRequest, RefreshResponse, TracesRequest, TracesResponse,
@@ -12,6 +11,7 @@ use cribwork_proto::tikvpb::batch_commands_request::request::Cmd;
 use cribwork_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
 use cribwork_proto::tikvpb::tikv_server::Tikv;
 use cribwork_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
+use cribwork_rpc::admission::{Admission, Disconnect, UNCHARGED_BYTES};
 use cribwork_rpc::dialect::{Dialect, accepts_raw_bounds};
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -30,13 +30,9 @@ use crate::request::failure::Failure;
 use crate::request::origin::Origin;
 use crate::request::response::{KvResponse, failed, memory};
 use crate::scheduler::Scheduler;
-use crate::scheduler::budget::Disconnect;
 use crate::scheduler::command::Command;
 use crate::scheduler::relay::is_relayed;
 use crate::trace::Tracer;
-
-/// A unary response up to this size is not charged to the response budget: its HTTP/2 stream takes more memory.
-const UNCHARGED_BYTES: usize = 4 << 10;
 
 /// `tikvpb.Tikv` and `cribwork.txn.Txn` over the local replicas. Cheap to clone.
 #[derive(Clone)]
@@ -52,7 +48,19 @@ impl KvService {
 
     /// As [`KvService::new`], with other limits on messages.
     pub fn with_message_limits(parts: KvParts, limits: MessageLimits) -> Self {
-        Self { scheduler: Scheduler::new(parts, limits) }
+        let (runtime, metrics) = (parts.runtime.clone(), parts.metrics.responses.clone());
+        let admission = Admission::with_metrics(parts.limits.admission(limits), runtime, metrics);
+        Self::with_admission(parts, limits, admission)
+    }
+
+    /// As [`KvService::with_message_limits`], under the admission control that a node's services share.
+    #[doc(hidden)]
+    pub fn with_admission(
+        parts: KvParts,
+        limits: MessageLimits,
+        admission: Arc<Admission>,
+    ) -> Self {
+        Self { scheduler: Scheduler::new(parts, limits, admission) }
     }
 
     /// Serves one batch stream command in process. A command that holds latches runs to completion even if the returned
@@ -92,6 +100,7 @@ impl KvService {
             dialect => dialect,
         };
         let mut origin = Origin::new(dialect, extensions.get());
+        origin.requester = extensions.remove().unwrap_or_default();
         origin.accepts_raw_bounds = accepts_raw_bounds(&metadata);
         origin.parent = self.scheduler.tracer.parent_of(&metadata);
         let outcome = self.scheduler.serve_detached(command, origin).await;
@@ -101,7 +110,7 @@ impl KvService {
         let Some(via) = extensions.remove::<Via>().filter(|_| bytes > UNCHARGED_BYTES) else {
             return Ok(Response::new(response));
         };
-        let charge = self.scheduler.responses.recipient(via.disconnect()).charge(bytes);
+        let charge = self.scheduler.admission.responses().recipient(via.disconnect()).charge(bytes);
         let mut wrapper = Response::new(C::Response::default());
         wrapper.extensions_mut().insert(Prepared::new(Outgoing::unary(response, charge)));
         Ok(wrapper)
@@ -112,16 +121,16 @@ impl KvService {
         &self,
         input: S,
         dialect: Dialect,
-        caller: Option<Caller>,
+        extensions: &tonic::Extensions,
         disconnect: Disconnect,
     ) -> mpsc::Receiver<Result<Charged, Status>>
     where
         S: futures::Stream<Item = Result<BatchCommandsRequest, Status>> + Send + Unpin + 'static,
     {
         let (output, responses) = mpsc::channel(MESSAGES_QUEUED_MAX);
-        let recipient = self.scheduler.responses.recipient(disconnect);
+        let recipient = self.scheduler.admission.responses().recipient(disconnect);
         let task =
-            StreamTask::new(self.scheduler.clone(), dialect, caller, input, output, &recipient);
+            StreamTask::new(self.scheduler.clone(), dialect, extensions, input, output, &recipient);
         self.scheduler.runtime.spawn_request(Box::pin(task.run()));
         responses
     }
@@ -232,8 +241,8 @@ tikv! {
         request: Request<Streaming<BatchCommandsRequest>>,
     ) -> Result<Response<Self::BatchCommandsStream>, Status> {
         let dialect = Dialect::of_call(request.metadata());
-        let caller = request.extensions().get().cloned();
-        let responses = self.spawn_stream(request.into_inner(), dialect, caller, Box::new(|| ()));
+        let (_, extensions, input) = request.into_parts();
+        let responses = self.spawn_stream(input, dialect, &extensions, Box::new(|| ()));
         let messages = ReceiverStream::new(responses).map(|next| next.map(|(message, _)| message));
         Ok(Response::new(messages.boxed()))
     }

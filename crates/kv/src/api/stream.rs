@@ -1,7 +1,7 @@
 //! The task that serves one `BatchCommands` stream. Responses may be sent in any order.
 //!
 //! The task dispatches the commands of each message, and batches the finished responses into messages to the client.
-//! After the client has disconnected it runs every command to completion, because some hold latches.
+//! After the client has disconnected it runs every admitted command to completion, because some hold latches.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -10,6 +10,7 @@ use std::sync::Arc;
 use cribwork_auth::Caller;
 use cribwork_proto::tikvpb::batch_commands_response::Response;
 use cribwork_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
+use cribwork_rpc::admission::{Charge, Presence, Recipient, Requester};
 use cribwork_rpc::dialect::Dialect;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, Stream, StreamExt};
@@ -21,7 +22,6 @@ use crate::api::batch::{Dispatcher, SizedReply};
 use crate::api::outgoing::Charged;
 use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
-use crate::scheduler::budget::{Charge, Recipient};
 
 /// Response messages that may be queued for the connection.
 pub(crate) const MESSAGES_QUEUED_MAX: usize = 4;
@@ -98,6 +98,9 @@ pub(crate) struct StreamTask<S> {
     dialect: Dialect,
     /// Its rights are looked up for each message, so that a change applies to an open stream.
     caller: Option<Caller>,
+    requester: Requester,
+    /// `None` once the client has disconnected.
+    presence: Option<Presence>,
     input: S,
     output: Output,
     running: Running,
@@ -115,17 +118,22 @@ where
     pub(crate) fn new(
         scheduler: Arc<Scheduler>,
         dialect: Dialect,
-        caller: Option<Caller>,
+        extensions: &tonic::Extensions,
         input: S,
         output: Output,
         recipient: &Arc<Recipient>,
     ) -> Self {
         let (message, full) = Default::default();
         let ready = Ready { message, charge: recipient.charge(0), full };
+        let mut requester = scheduler.admission.requester(extensions);
+        // A client may go on using a stream after its timeout. Each command has its own deadline.
+        requester.deadline = None;
         Self {
             scheduler,
             dialect,
-            caller,
+            caller: extensions.get().cloned(),
+            presence: Some(requester.track_presence()),
+            requester,
             input,
             output,
             running: Running::new(),
@@ -192,7 +200,8 @@ where
         }
         let room = self.scheduler.limits.stream_commands_max.saturating_sub(self.running.len());
         let cmds = message.requests.iter().filter_map(|request| request.cmd.as_ref());
-        let origin = Origin::new(self.dialect, self.caller.as_ref());
+        let requester = self.requester.clone();
+        let origin = Origin { requester, ..Origin::new(self.dialect, self.caller.as_ref()) };
         let mut dispatcher = Dispatcher::new(&self.scheduler, origin, room, cmds);
         for (id, request) in message.request_ids.into_iter().zip(message.requests) {
             let ready = &mut self.ready;
@@ -246,7 +255,7 @@ where
 
     /// Discards the queued responses, because the client has disconnected.
     fn leave(&mut self) {
-        self.open = false;
+        (self.open, self.presence) = (false, None);
         self.ready.clear();
     }
 }

@@ -101,6 +101,7 @@ impl Command for CommitRequest {
             if committed.wrote {
                 scheduler.metrics.commits.inc();
             }
+            scheduler.owners.forget(Timestamp(self.start_version));
             let commit_version = committed.commit_ts.get();
             return Ok(CommitResponse { commit_version, ..Default::default() });
         }

@@ -305,7 +305,11 @@ impl Command for PessimisticLockRequest {
         // After the checks, which may have advanced the clock.
         params.lock_ttl_ms = scheduler.capped_ttl_ms(params.start_ts, params.lock_ttl_ms);
         match acquire(scheduler, context.as_ref(), &params, origin, holds_locks, until).await {
-            Ok(keys) => Ok(lock_response(&params, keys)),
+            Ok(keys) => {
+                let sender = origin.requester.sender.name();
+                scheduler.owners.record(params.start_ts, params.lock_ttl_ms, sender);
+                Ok(lock_response(&params, keys))
+            }
             Err(Failure::Key(error)) if params.with_conflict && origin.dialect.is_tikv() => {
                 Ok(forced_failure(&params, *error))
             }

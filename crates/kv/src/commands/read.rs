@@ -4,7 +4,6 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use cribwork_proto::kvrpcpb;
-use cribwork_rpc::dialect::Dialect;
 
 use crate::concurrency::max_ts::ReadSet;
 use crate::request::call::Call;
@@ -33,10 +32,10 @@ pub(crate) trait Read: Call {
 async fn within_budget<R: Read>(
     scheduler: &Scheduler,
     request: &R,
-    dialect: Dialect,
+    origin: &Origin,
 ) -> Result<R::Response, Failure> {
     {
-        let mut allowance = scheduler.responses.allowance(dialect);
+        let mut allowance = Allowance::new(scheduler, origin);
         let outcome = request.collect(scheduler, &mut allowance).await;
         if !allowance.is_exhausted() {
             return outcome;
@@ -44,7 +43,7 @@ async fn within_budget<R: Read>(
     }
     Box::pin(async move {
         let mut allowance =
-            Stage::Admission.wait(pin!(scheduler.responses.reserve(dialect))).await?;
+            Stage::Admission.wait(pin!(Allowance::reserve(scheduler, origin))).await?;
         request.collect(scheduler, &mut allowance).await
     })
     .await
@@ -105,7 +104,7 @@ macro_rules! reads {
             const COVERING: Option<Covering<Self>> = $covering;
 
             async fn run(self, scheduler: &Arc<Scheduler>, origin: &Origin) -> Result<Self::Response, Failure> {
-                within_budget(scheduler, &self, origin.dialect).await
+                within_budget(scheduler, &self, origin).await
             }
         }
     )*};
@@ -126,6 +125,6 @@ impl Command for kvrpcpb::RawGetKeyTtlRequest {
         origin: &Origin,
     ) -> Result<Self::Response, Failure> {
         scheduler.sync_clock(self.context()).await;
-        within_budget(scheduler, &self, origin.dialect).await
+        within_budget(scheduler, &self, origin).await
     }
 }

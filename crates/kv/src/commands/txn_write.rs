@@ -216,6 +216,10 @@ impl Command for PrewriteRequest {
         }
         if commits {
             scheduler.metrics.commits.inc();
+            scheduler.owners.forget(params.start_ts);
+        } else if response.errors.is_empty() {
+            let sender = origin.requester.sender.name();
+            scheduler.owners.record(params.start_ts, params.lock_ttl_ms, sender);
         }
         Ok(response)
     }
@@ -239,6 +243,7 @@ impl Command for BatchRollbackRequest {
                 all_inside(snapshot.range, &self.keys)?;
                 refuse_foreign(snapshot, origin, Kind::BatchRollback, &self.keys, start_ts)?;
                 let batch = rollback(&snapshot.view, &self.keys, start_ts)?;
+                scheduler.owners.forget(start_ts);
                 Ok((batch, BatchRollbackResponse::default()))
             });
         write.await
@@ -264,6 +269,7 @@ impl Command for TxnHeartBeatRequest {
             refuse_foreign(snapshot, origin, Kind::TxnHeartBeat, [&self.primary_lock], start_ts)?;
             let outcome = heartbeat(&snapshot.view, &self.primary_lock, start_ts, ttl_ms)?;
             let lock_ttl = outcome.ttl_ms;
+            scheduler.owners.record(start_ts, lock_ttl, origin.requester.sender.name());
             Ok((outcome.batch, TxnHeartBeatResponse { lock_ttl, ..Default::default() }))
         });
         write.await

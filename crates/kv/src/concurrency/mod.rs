@@ -6,7 +6,7 @@
 //! * `max_ts`: the highest read timestamp and the in-memory locks, for async commit and 1PC.
 //! * `lock_waits`: wait queues for pessimistic locks; `key_hash`: the key hash in deadlock errors.
 //! * `parked`: rows that wait to be proposed with the next write of their key.
-//! * `contention`: conflict counts by range, for metrics.
+//! * `contention`: conflict counts by range, for metrics. `owners`: who has each open transaction.
 
 pub(crate) mod contention;
 pub(crate) mod groups;
@@ -14,5 +14,6 @@ pub(crate) mod key_hash;
 pub(crate) mod latches;
 pub(crate) mod lock_waits;
 pub(crate) mod max_ts;
+pub(crate) mod owners;
 pub(crate) mod parked;
 pub(crate) mod span_locks;

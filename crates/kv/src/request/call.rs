@@ -38,6 +38,11 @@ pub(crate) trait Call: Keyed + Needs + Subject + Sized + Send + Sync + 'static {
     fn weight(&self) -> usize {
         0
     }
+
+    /// True if its transaction is known to hold locks already.
+    fn holds_locks(&self) -> bool {
+        false
+    }
 }
 
 /// Bytes of a list, including what its elements own. For small elements, the list itself is the larger part.
@@ -58,7 +63,7 @@ fn span(span: &kvrpcpb::KeyRange) -> usize {
 }
 
 macro_rules! calls {
-    ($($kind:ident: $request:ident => $response:ident $([$relay:ident])? $(= $weight:expr)?;)*) => {$(
+    ($($kind:ident: $request:ident => $response:ident $([$relay:ident])? $(= $weight:expr $(, holds locks if $holds:expr)?)?;)*) => {$(
         impl Call for kvrpcpb::$request {
             type Response = kvrpcpb::$response;
             const KIND: Kind = Kind::$kind;
@@ -77,7 +82,12 @@ macro_rules! calls {
             $(fn weight(&self) -> usize {
                 let weigh: fn(&Self) -> usize = $weight;
                 weigh(self)
-            })?
+            }
+
+            $(fn holds_locks(&self) -> bool {
+                let holds: fn(&Self) -> bool = $holds;
+                holds(self)
+            })?)?
         }
     )*};
 }
@@ -88,7 +98,7 @@ calls! {
     Scan: ScanRequest => ScanResponse;
     Prewrite: PrewriteRequest => PrewriteResponse[kv_prewrite] = |it| {
         list(&it.mutations, mutation) + list(&it.secondaries, Bytes::len)
-    };
+    }, holds locks if |it| it.for_update_ts > 0;
     PessimisticLock: PessimisticLockRequest
         => PessimisticLockResponse[kv_pessimistic_lock] = |it| {
         list(&it.mutations, mutation)

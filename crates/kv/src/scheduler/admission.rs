@@ -1,58 +1,43 @@
-//! Admission control: the entry point of every command that is not served inline.
+//! The entry point of every command that is not served inline. It passes the node's admission control.
 
 use std::future::poll_fn;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
+use cribwork_auth::Work;
 use cribwork_proto::bounds::BoundsView;
 use cribwork_proto::keyspace::{Scope, scope_of};
+use cribwork_rpc::admission::{Lane, Permit, Refusal, Requester};
 use cribwork_types::BoxFuture;
 use cribwork_types::quirk::{Quirk, strikes};
 use tokio::sync::oneshot;
 
+use crate::request::call::Call;
 use crate::request::failure::{self, Failure};
 use crate::request::keyspace::{confine, show};
+use crate::request::kind::Kind;
 use crate::request::origin::Origin;
+use crate::request::response::KvResponse;
 use crate::scheduler::Scheduler;
-use crate::scheduler::authorization::{charge, conclude};
+use crate::scheduler::authorization::{charge, conclude, work_of};
 use crate::scheduler::command::Command;
 use crate::scheduler::keyspaces::needs_no_list;
 use crate::trace::{Begun, Stage, Stopwatch};
 
-/// The number of commands in flight, and the bytes of their requests.
-#[derive(Default)]
-pub(crate) struct InFlight {
-    commands: AtomicUsize,
-    bytes: AtomicUsize,
-}
-
-/// Counts one command as in flight until it is dropped.
-pub(super) struct AdmissionPermit<'s> {
-    in_flight: &'s InFlight,
-    bytes: usize,
-}
-
-impl InFlight {
-    /// Bytes of the requests in flight.
-    pub(crate) fn bytes(&self) -> usize {
-        self.bytes.load(Ordering::Relaxed)
-    }
-}
-
-impl<'s> AdmissionPermit<'s> {
-    /// Counts a command of `bytes`, without checking the limits.
-    pub(super) fn take(in_flight: &'s InFlight, bytes: usize) -> Self {
-        in_flight.commands.fetch_add(1, Ordering::Relaxed);
-        in_flight.bytes.fetch_add(bytes, Ordering::Relaxed);
-        Self { in_flight, bytes }
-    }
-}
-
-impl Drop for AdmissionPermit<'_> {
-    fn drop(&mut self) {
-        self.in_flight.commands.fetch_sub(1, Ordering::Relaxed);
-        self.in_flight.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+/// The lane in which `command` waits for admission.
+pub(crate) fn lane_of<C: Call>(command: &C) -> Lane {
+    match C::KIND {
+        kind if work_of(kind) == Work::Ending => Lane::Ending,
+        // Other transactions may be waiting for its locks.
+        _ if command.holds_locks() => Lane::Point,
+        Kind::Scan | Kind::ScanLock | Kind::RawScan | Kind::RawBatchScan | Kind::RawChecksum => {
+            Lane::Scan
+        }
+        Kind::DeleteRange | Kind::RawDeleteRange | Kind::UnsafeDestroyRange | Kind::SplitRegion => {
+            Lane::Point
+        }
+        kind if kind.is_read() => Lane::Point,
+        _ => Lane::Write,
     }
 }
 
@@ -65,10 +50,10 @@ impl Scheduler {
     ) -> Result<C::Response, Failure> {
         let started = self.runtime.now();
         origin.set_scope(command.context());
+        origin.set_urgency(command.context(), started);
         // Open spans get their ends before the rights are checked. `run_in_scope` reports a failure.
         let is_v2 = scope_of(command.context()) == Scope::Keyspace;
         let prefix = if is_v2 { confine(&mut command).unwrap_or_default() } else { None };
-        let bytes = command.weight();
         let (tenant, view) = (origin.tenant.clone(), BoundsView::of_context(command.context()));
         let begun = Begun::of(&command, &origin);
         let mut stopwatch = Stopwatch::new(&*self.runtime, &self.multi, begun.range);
@@ -76,16 +61,31 @@ impl Scheduler {
             self.authorize(&command, tenant, started)
                 .inspect(|()| charge(&command, tenant, started))
         });
-        let admitted = authorized.and_then(|()| self.check_in_flight());
-        let mut outcome = match admitted.and_then(|()| self.pace(C::KIND, bytes, started)) {
-            Ok(wait) => {
-                let _permit = AdmissionPermit::take(&self.in_flight, bytes);
-                if let Some(wait) = wait {
-                    let mut pause = pin!(Stage::Admission.wait(self.runtime.sleep(wait)));
-                    poll_fn(|context| stopwatch.poll(pause.as_mut(), context)).await;
-                }
-                let mut work = pin!(self.disk.host(self.start(command, origin)));
-                poll_fn(|context| stopwatch.poll(work.as_mut(), context)).await
+        let admitted = match authorized {
+            Ok(()) => {
+                let admit = pin!(self.admit(&command, &origin.requester));
+                let mut admit = Stage::Admission.wait(admit);
+                poll_fn(|context| stopwatch.poll(Pin::new(&mut admit), context)).await
+            }
+            Err(failure) => Err(failure),
+        };
+        let mut outcome = match admitted {
+            Ok(mut permit) => {
+                let sender = C::KIND.is_read().then(|| origin.requester.sender.clone());
+                let mut work = pin!(self.disk.host(self.start(command, origin, &mut permit)));
+                let outcome = poll_fn(|context| {
+                    let polled = stopwatch.poll(work.as_mut(), context);
+                    if stopwatch.stage() == Some(Stage::LockWait) {
+                        permit.leave_window();
+                    }
+                    polled
+                });
+                outcome.await.inspect(|response| {
+                    permit.finish();
+                    if let Some(sender) = sender {
+                        sender.count(0, response.weight());
+                    }
+                })
             }
             Err(failure) => Err(failure),
         };
@@ -106,15 +106,18 @@ impl Scheduler {
         outcome
     }
 
-    /// The future that runs an admitted command, on this store or through others.
+    /// The future that runs an admitted command, on this store or through others. Those admit it again, so it
+    /// leaves this store's window.
     fn start<C: Command>(
         self: &Arc<Self>,
         mut command: C,
         origin: Origin,
+        permit: &mut Permit,
     ) -> BoxFuture<Result<C::Response, Failure>> {
         if let Some(raw) = C::COVERING
             && let Some(range) = self.covering_range(&command, raw.reaches)
         {
+            permit.leave_window();
             let may_redirect = !(raw.is_reverse)(&command);
             return match may_redirect.then(|| self.redirect(&range, &origin)).flatten() {
                 Some(failure) => Box::pin(std::future::ready(Err(failure))),
@@ -124,6 +127,7 @@ impl Scheduler {
         let (scheduler, is_plain) = (self.clone(), needs_no_list(&mut command));
         match self.ignored_leader(command.context(), origin.dialect) {
             Some(leader) => {
+                permit.leave_window();
                 Box::pin(async move { scheduler.serve_for(leader, command, &origin).await })
             }
             None if is_plain => Box::pin(async move { command.run(&scheduler, &origin).await }),
@@ -135,13 +139,13 @@ impl Scheduler {
     pub(crate) async fn serve_detached<C: Command>(
         self: &Arc<Self>,
         command: C,
-        origin: Origin,
+        mut origin: Origin,
     ) -> Result<C::Response, Failure> {
         if !command.must_finish() {
             return self.serve(command, origin).await;
         }
         let (done, outcome) = oneshot::channel();
-        let scheduler = self.clone();
+        let (scheduler, _presence) = (self.clone(), origin.requester.track_presence());
         let run = async move { drop(done.send(scheduler.serve(command, origin).await)) };
         self.runtime.spawn_request(Box::pin(run));
         let lost = |_| {
@@ -150,18 +154,21 @@ impl Scheduler {
         outcome.await.map_err(lost).flatten()
     }
 
-    /// Checks that one more command may start. Its own size is ignored, because small commands would otherwise starve
-    /// large ones.
-    fn check_in_flight(&self) -> Result<(), Failure> {
-        let (in_flight, limits) = (&self.in_flight, &self.limits);
-        let count = in_flight.commands.load(Ordering::Relaxed);
-        if count >= limits.commands_in_flight_max || strikes(Quirk::RefuseBusy) {
-            return Err(self.busy("too many commands are in flight"));
+    /// Waits until `command` may start: for admission, and then for flow control.
+    async fn admit<C: Call>(&self, command: &C, requester: &Requester) -> Result<Permit, Failure> {
+        let (bytes, refused) = (command.weight(), |it: Refusal| self.busy(it.reason()));
+        if strikes(Quirk::RefuseBusy) {
+            return Err(refused(Refusal::Full));
         }
-        match in_flight.bytes() >= limits.bytes_in_flight_max {
-            true => Err(self.busy("the commands in flight hold too many bytes")),
-            false => self.responses.check_overdraft(),
+        let permit = self.admission.admit(requester, lane_of(command), bytes).await;
+        let permit = permit.map_err(refused)?;
+        if let Some(wait) = self.pace(C::KIND, bytes)? {
+            self.runtime.sleep(wait).await;
+            if requester.has_given_up(self.runtime.now()) {
+                return Err(refused(Refusal::Expired));
+            }
         }
+        Ok(permit)
     }
 
     /// A `server_is_busy` error with the configured backoff.

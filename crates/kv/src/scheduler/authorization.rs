@@ -16,7 +16,7 @@ use crate::scheduler::Scheduler;
 /// The longest backoff that a throttled client is asked for, so that it notices a raised quota.
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-fn work_of(kind: Kind) -> Work {
+pub(super) fn work_of(kind: Kind) -> Work {
     match kind {
         Kind::Commit
         | Kind::BatchRollback

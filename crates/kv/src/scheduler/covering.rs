@@ -184,7 +184,7 @@ impl Relay {
     /// Waits for a turn to read many rows. Returns it, with the allowance for the whole response.
     pub(crate) async fn begin_rows(&self) -> (Option<SemaphorePermit<'_>>, Allowance<'_>) {
         let turn = self.scheduler.relays.row_reads.acquire().await.ok();
-        (turn, self.scheduler.responses.allowance(self.origin.dialect))
+        (turn, Allowance::new(&self.scheduler, &self.origin))
     }
 
     /// Charges the user for `bytes` that ranges have read and the response does not hold.
@@ -282,7 +282,8 @@ impl Relay {
             request_source: source.unwrap_or_else(|| self.context.request_source.clone()),
             ..self.context.clone()
         });
-        let bytes_max = scheduler.responses.response_bytes_max().saturating_add(HEADROOM_BYTES);
+        let bytes_max =
+            scheduler.admission.responses().response_bytes_max().saturating_add(HEADROOM_BYTES);
         let call = (P::SEND)(client.max_decoding_message_size(bytes_max), Request::new(part));
         let why = match scheduler.runtime.timeout(CALL_LIMIT, call).await {
             Ok(Ok(response)) => return self.checked(range, response.into_inner()),

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! * `command`: the traits that commands implement.
-//! * `admission`: the entry point, and the limits on commands in flight. `budget`: the limit on response memory.
+//! * `admission`: the entry point. `budget`: the memory of a response.
 //! * `authorization`: a user's rights and rate.
 //! * `flow_control`: paces writes while compaction is behind.
 //! * `relay`: serves client-go at a follower when it ignores the leader hint.
@@ -51,12 +51,11 @@ use cribwork_multiraft::{MultiRaft, Replica};
 use cribwork_mvcc::raw::expiry_ms;
 use cribwork_proto::kvrpcpb::{Context, DiskFullOpt};
 use cribwork_rpc::HybridClock;
+use cribwork_rpc::admission::Admission;
 use cribwork_types::mutant;
 use cribwork_types::{ClusterId, RangeDescriptor, RangeId, Runtime, StoreId, Timestamp};
 use parking_lot::Mutex;
 
-use self::admission::InFlight;
-use self::budget::ResponseBudget;
 use self::covering::RelayState;
 use self::disk_reads::DiskReads;
 use self::flow_control::FlowControl;
@@ -67,6 +66,7 @@ use self::timestamps::SharedOracle;
 use crate::concurrency::latches::Latches;
 use crate::concurrency::lock_waits::LockWaits;
 use crate::concurrency::max_ts::MaxTs;
+use crate::concurrency::owners::Owners;
 use crate::concurrency::parked::ParkedRows;
 use crate::concurrency::span_locks::SpanLocks;
 use crate::metrics::KvMetrics;
@@ -91,13 +91,15 @@ pub(crate) struct Scheduler {
     pub(crate) lock_waits: Arc<LockWaits>,
     pub(crate) latches: Arc<Latches>,
     pub(crate) parked: Arc<ParkedRows>,
+    pub(crate) owners: Owners,
     spans: SpanLocks,
     one_shots: Arc<OneShotGroups>,
-    pub(crate) in_flight: InFlight,
+    pub(crate) admission: Arc<Admission>,
     flow_control: FlowControl,
     relays: RelayState,
     pub(crate) keyspaces: KnownKeyspaces,
-    pub(crate) responses: Arc<ResponseBudget>,
+    /// Held by the long read that takes the next step.
+    read_turn: tokio::sync::Mutex<()>,
     pub(crate) disk: DiskReads,
     ttl_values_written: AtomicU64,
     rows_written: AtomicU64,
@@ -109,15 +111,13 @@ pub(crate) struct Scheduler {
 }
 
 impl Scheduler {
-    pub(crate) fn new(parts: KvParts, messages: MessageLimits) -> Arc<Self> {
+    pub(crate) fn new(
+        parts: KvParts,
+        messages: MessageLimits,
+        admission: Arc<Admission>,
+    ) -> Arc<Self> {
         let (ranges, runtime) = (parts.ranges.clone(), parts.runtime.clone());
         Arc::new(Self {
-            responses: ResponseBudget::new(
-                messages,
-                parts.limits.busy_backoff_ms,
-                runtime.clone(),
-                parts.metrics.clone(),
-            ),
             tracer: Tracer::new(parts.store, runtime.clone(), parts.metrics.clone()),
             disk: DiskReads::new(runtime.clone(), parts.metrics.offloaded_reads.clone()),
             read_indexes: ReadIndexBatcher::new(
@@ -139,9 +139,11 @@ impl Scheduler {
             batch_bytes_max: messages.batch_bytes_max,
             metrics: parts.metrics,
             parked: Arc::default(),
+            owners: Owners::default(),
             spans: SpanLocks::default(),
             one_shots: Arc::default(),
-            in_flight: InFlight::default(),
+            admission,
+            read_turn: tokio::sync::Mutex::default(),
             flow_control: FlowControl::default(),
             relays: RelayState::default(),
             keyspaces: KnownKeyspaces::default(),

@@ -15,7 +15,6 @@ use crate::request::context::Target;
 use crate::request::failure::{self, Failure};
 use crate::request::load;
 use crate::scheduler::Scheduler;
-use crate::scheduler::admission::AdmissionPermit;
 use crate::scheduler::disk_reads::StepKind;
 use crate::scheduler::latching::{LatchGuard, Locking};
 use crate::scheduler::snapshot::RangeSnapshot;
@@ -215,7 +214,7 @@ async fn hold_until_decided(
     token: WriteToken,
     guard: LatchGuard,
 ) {
-    let _permit = AdmissionPermit::take(&scheduler.in_flight, 0);
+    let _permit = scheduler.admission.admit_always();
     loop {
         let decided = match replica.propose(&token, WriteBatch::new()).await {
             Ok(_) => true,

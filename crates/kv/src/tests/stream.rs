@@ -38,8 +38,12 @@ impl Client {
 
     fn speaking(node: &Node, dialect: Dialect) -> Self {
         let (requests, input) = mpsc::channel(4);
-        let responses =
-            node.service.spawn_stream(ReceiverStream::new(input), dialect, None, Box::new(|| ()));
+        let responses = node.service.spawn_stream(
+            ReceiverStream::new(input),
+            dialect,
+            &Default::default(),
+            Box::new(|| ()),
+        );
         let responses = ReceiverStream::new(responses).map(|next| next.map(|(message, _)| message));
         Self { requests, responses: responses.boxed() }
     }
@@ -175,7 +179,7 @@ async fn bytes_in_flight_are_limited() {
     let node = Node::single_with(limits).await;
     let scheduler = &node.service.scheduler;
     let largest = node.call(large_put(&node, VALUE_BYTES_MAX)).await;
-    assert_eq!((largest, scheduler.in_flight.bytes()), (RawPutResponse::default(), 0));
+    assert_eq!((largest, scheduler.admission.request_bytes()), (RawPutResponse::default(), 0));
 
     let held = node.hold_raw_latch(b"large").await;
     let mut client = Client::connect(&node);
@@ -190,7 +194,7 @@ async fn bytes_in_flight_are_limited() {
     for (id, reply) in client.collect(4).await {
         assert_eq!(reply, Some(Reply::RawPut(RawPutResponse::default())), "{id}");
     }
-    assert_eq!(scheduler.in_flight.bytes(), 0);
+    assert_eq!(scheduler.admission.request_bytes(), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -200,16 +204,16 @@ async fn a_cancelled_command_releases_its_permit() {
     let held = node.hold_raw_latch(b"large").await;
     let mut dropped = Box::pin(scheduler.serve(large_put(&node, 1000), Origin::local()));
     assert!(futures::poll!(dropped.as_mut()).is_pending());
-    assert_eq!(scheduler.in_flight.bytes(), 1000 + "large".len());
+    assert_eq!(scheduler.admission.request_bytes(), 1000 + "large".len());
     drop(dropped);
-    assert_eq!(scheduler.in_flight.bytes(), 0);
+    assert_eq!(scheduler.admission.request_bytes(), 0);
     // A command that outlives its caller holds its permit until it completes.
     let mut left = Box::pin(scheduler.serve_detached(large_put(&node, 1000), Origin::local()));
     assert!(futures::poll!(left.as_mut()).is_pending());
     drop(left);
-    wait_for("it waits", async || (scheduler.in_flight.bytes() > 0).then_some(())).await;
+    wait_for("it waits", async || (scheduler.admission.request_bytes() > 0).then_some(())).await;
     drop(held);
-    wait_for("its end", async || (scheduler.in_flight.bytes() == 0).then_some(())).await;
+    wait_for("its end", async || (scheduler.admission.request_bytes() == 0).then_some(())).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -282,12 +286,14 @@ async fn large_scans_take_turns_within_the_response_budget() {
         )
         .await;
     let scheduler = &node.service.scheduler;
-    wait_for("reads that wait", async || (scheduler.metrics.answer_waits.get() > 0).then_some(()))
-        .await;
+    wait_for("reads that wait", async || {
+        (scheduler.metrics.responses.waits.get() > 0).then_some(())
+    })
+    .await;
     let Some(Cmd::RawGet(point)) = get(&node, "absent") else { unreachable!() };
     assert!(node.call(point).await.not_found, "a point read does not wait");
     for _ in 0..6 {
-        assert!(scheduler.responses.used() <= 48 * MIB);
+        assert!(scheduler.admission.responses().used() <= 48 * MIB);
         let rows = match client.next().await.remove(0).1 {
             Some(Reply::RawScan(response)) => response.kvs,
             Some(Reply::RawBatchGet(response)) => response.pairs,
@@ -298,7 +304,7 @@ async fn large_scans_take_turns_within_the_response_budget() {
                 && rows.iter().all(|row| row.value.len() == MIB)
         );
     }
-    assert_eq!(scheduler.responses.used(), 0);
+    assert_eq!(scheduler.admission.responses().used(), 0);
 
     let Reply::RawScan(ours) = node.service.execute(scan).await else {
         panic!("unexpected response")

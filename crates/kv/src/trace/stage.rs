@@ -6,7 +6,7 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Stage {
-    /// Waiting for flow control, for response memory, or for the placement driver to check a timestamp.
+    /// Waiting for admission, for flow control, for response memory, or for the placement driver to check a timestamp.
     Admission,
     /// Waiting for other commands on the same keys.
     Latches,

@@ -111,6 +111,11 @@ impl<'s> Stopwatch<'s> {
         polled
     }
 
+    /// The stage in which the request is suspended.
+    pub(crate) fn stage(&self) -> Option<Stage> {
+        self.suspended.map(|(stage, _)| stage)
+    }
+
     /// The time of all waits so far.
     pub fn waits(&mut self) -> StageTimes {
         // A request that was cancelled is still suspended.

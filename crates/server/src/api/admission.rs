@@ -9,6 +9,7 @@ use cribwork_auth::rules::Rule;
 use cribwork_pd::{FORWARDED_METADATA, WrongPort};
 use cribwork_proto::addressee::{CLUSTER_METADATA, STORE_METADATA};
 use cribwork_proto::cribwork::security::TlsLevel;
+use cribwork_rpc::admission::{self, Destination};
 use cribwork_rpc::{OverTls, ServerError};
 use cribwork_types::{BoxFuture, ClusterId, mutant};
 use futures::future::{Either, ready};
@@ -20,15 +21,16 @@ use tower::Service;
 use super::http::NodeHandle;
 use super::privileged::PrivilegedCall;
 use super::wrong_port;
-use crate::net::{ConnectionInfo, InboundQuota};
-use crate::security::Guard;
+use crate::net::{ConnectionInfo, InboundQuota, is_peer_call};
 use crate::security::policy::Credentials;
+use crate::security::{Guard, Session};
 
 #[derive(Clone)]
 pub(super) struct Admission<S> {
     pub(super) inner: S,
     pub(super) node: NodeHandle,
     pub(super) guard: Arc<Guard>,
+    pub(super) admission: Arc<admission::Admission>,
     pub(super) quota: Arc<InboundQuota>,
     pub(super) wrong_port: WrongPort,
 }
@@ -88,6 +90,18 @@ impl<S> Admission<S> {
             rule,
         }))
     }
+
+    /// Names the requester of a client's call. Returns where its response goes, if the port charges that: the key-value
+    /// service charges its own responses, and those of the placement driver are small.
+    fn attach_requester(&self, request: &mut Request<Body>) -> Option<Destination> {
+        let path = request.uri().path();
+        if is_peer_call(path) || path.starts_with("/pdpb.") {
+            return None;
+        }
+        let is_charged = !path.starts_with("/tikvpb.") && !path.starts_with("/cribwork.txn.");
+        let session = request.extensions().get::<Arc<Session>>()?.clone();
+        Some(session.attach_requester(&self.admission, request)).filter(|_| is_charged)
+    }
 }
 
 impl<S> Service<Request<Body>> for Admission<S>
@@ -113,12 +127,19 @@ where
         {
             return Either::Right(Box::pin(ready(Ok(status.into_http()))));
         }
-        match admitted {
-            Ok(None) => Either::Left(self.inner.call(self.quota.meter(request))),
-            Ok(Some(call)) => {
-                Either::Right(Box::pin(call.run(self.inner.clone(), self.quota.meter(request))))
-            }
-            Err(error) => Either::Right(Box::pin(ready(Ok(error.status().into_http())))),
+        let privileged = match admitted {
+            Ok(call) => call,
+            Err(error) => return Either::Right(Box::pin(ready(Ok(error.status().into_http())))),
+        };
+        let destination = self.attach_requester(&mut request);
+        let request = self.quota.meter(request);
+        let response: Self::Future = match privileged {
+            None => Either::Left(self.inner.call(request)),
+            Some(call) => Either::Right(Box::pin(call.run(self.inner.clone(), request))),
+        };
+        match destination {
+            None => response,
+            Some(to) => Either::Right(Box::pin(to.charging(Box::pin(response)))),
         }
     }
 }

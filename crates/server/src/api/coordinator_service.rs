@@ -9,29 +9,28 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cribwork_auth::{Access, Caller, Need, Rights, Space, Tenant, Work};
 use cribwork_client::{
-    Applied, Client, ClientError, ClientOptions, GrpcConnector, KeyState, OneShot, Unmet,
+    Applied, Client, ClientError, ClientOptions, Database, GrpcConnector, KeyState, OneShot, Unmet,
 };
 use cribwork_proto::cribwork::coordinator::apply_response::Outcome;
 use cribwork_proto::cribwork::coordinator::change::Action;
 use cribwork_proto::cribwork::coordinator::condition::Test;
 use cribwork_proto::cribwork::coordinator::coordinator_server::{Coordinator, CoordinatorServer};
 use cribwork_proto::cribwork::coordinator::{self as wire, ApplyRequest, ApplyResponse};
+use cribwork_rpc::admission::{Admission, Lane};
 use cribwork_rpc::{ServerError, detached};
 use cribwork_types::limits::{MESSAGE_BYTES_MAX, ONE_SHOT_KEYS_MAX, ONE_SHOT_OPERATIONS_MAX};
 use cribwork_types::{CodedError, RuntimeExt, Timestamp, mutant};
 use parking_lot::Mutex;
 use prost::Message;
-use tokio::sync::{OnceCell, Semaphore};
+use tokio::sync::OnceCell;
 use tonic::{Code, Request, Response, Status};
 
 use super::http::NodeHandle;
 
 /// The name of the call in the audit log.
 const CALL: &str = "/cribwork.coordinator.Coordinator/Apply";
-/// The total size of the requests in progress.
-const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
-/// A smaller request counts with this size, so at most 4,096 are in progress.
-const REQUEST_BYTES_MIN: usize = 16 << 10;
+/// The memory of a call besides its request.
+const CALL_BYTES: usize = 12 << 10;
 /// A key that a request reads counts with this size, because its value is held until the response is sent.
 const GET_BYTES: usize = 128 << 10;
 /// This many bytes count as one more request against a quota, as in the key-value service.
@@ -41,13 +40,12 @@ pub(super) struct CoordinatorService {
     node: NodeHandle,
     /// The client, which the first call connects, and the generation of the node's connector at that time.
     client: Mutex<(u64, Arc<OnceCell<Client>>)>,
-    in_flight_bytes: Arc<Semaphore>,
+    admission: Arc<Admission>,
 }
 
 impl CoordinatorService {
-    pub(super) fn server(node: NodeHandle) -> CoordinatorServer<Self> {
-        let in_flight_bytes = Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX));
-        CoordinatorServer::new(Self { node, client: Mutex::default(), in_flight_bytes })
+    pub(super) fn server(node: NodeHandle, admission: Arc<Admission>) -> CoordinatorServer<Self> {
+        CoordinatorServer::new(Self { node, client: Mutex::default(), admission })
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
@@ -91,21 +89,25 @@ impl Coordinator for CoordinatorService {
         request: Request<ApplyRequest>,
     ) -> Result<Response<ApplyResponse>, Status> {
         let tenant = request.extensions().get::<Caller>().and_then(Caller::tenant);
+        let requester = self.admission.requester(request.extensions());
         let request = request.into_inner();
         self.node.identity()?;
         if let Some(tenant) = &tenant {
             self.authorize(tenant, &request)?;
         }
-        let permit = self.in_flight_bytes.clone().try_acquire_many_owned(counted_bytes(&request));
-        let permit = permit.map_err(|_| ServerError::Busy { what: "the coordinator's queue" })?;
-        let one_shot = one_shot_of(request)?;
+        let (bytes, one_shot) = (counted_bytes(&request), one_shot_of(request)?);
         let (client, runtime) = (self.client().await?, self.node.runtime());
-        // The transaction outlives a cancelled call, and counts against the limit until it ends.
-        let work = Box::pin(async move {
-            let outcome = client.apply(&one_shot).await;
-            drop(permit);
-            Ok(outcome)
-        });
+        let permit = self.admission.admit(&requester, Lane::Coordinator, bytes).await;
+        let permit = permit.map_err(ServerError::from)?;
+        let mut database = Database::from(client);
+        if let Some(deadline) = requester.deadline {
+            database = database.with_timeout(deadline.saturating_sub(runtime.now()));
+        }
+        // The transaction outlives a cancelled call, and keeps its permit until it ends.
+        let work =
+            Box::pin(
+                async move { Ok(database.apply(&one_shot).await.inspect(|_| permit.finish())) },
+            );
         let stopped = |error: ServerError| {
             Err(ClientError::Unknown { what: "apply", why: error.to_string() })
         };
@@ -120,10 +122,9 @@ impl Coordinator for CoordinatorService {
     }
 }
 
-/// The share of [`IN_FLIGHT_BYTES_MAX`] that a request takes.
-fn counted_bytes(request: &ApplyRequest) -> u32 {
-    let read = request.gets.len().min(ONE_SHOT_KEYS_MAX) * GET_BYTES;
-    (request.encoded_len() + read).clamp(REQUEST_BYTES_MIN, IN_FLIGHT_BYTES_MAX) as u32
+/// The memory that a request counts with.
+fn counted_bytes(request: &ApplyRequest) -> usize {
+    CALL_BYTES + request.encoded_len() + request.gets.len().min(ONE_SHOT_KEYS_MAX) * GET_BYTES
 }
 
 /// Checks that the caller may write every key, because even a key that is only read gets a lock.
@@ -222,8 +223,8 @@ mod tests {
     #[test]
     fn gets_count_against_the_memory_limit_and_are_limited() {
         let reading = |count| ApplyRequest { gets: vec!["k".into(); count], ..Default::default() };
-        let at_once = |count| IN_FLIGHT_BYTES_MAX / counted_bytes(&reading(count)) as usize;
-        assert_eq!([0, 1, 256, 100_000].map(at_once), [4096, 511, 1, 1]);
+        let kib = |count| counted_bytes(&reading(count)) >> 10;
+        assert_eq!([0, 1, 256].map(kib), [12, 140, 32_780]);
         let refusal = one_shot_of(reading(100_000)).err().map(|error| error.to_string());
         assert!(refusal.is_some_and(|text| text.contains("100000 gets")));
     }

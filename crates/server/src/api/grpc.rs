@@ -13,6 +13,7 @@ use cribwork_proto::cribwork::monitor::monitor_server::MonitorServer;
 use cribwork_proto::cribwork::peer::tunnels_server::TunnelsServer;
 use cribwork_proto::cribwork::security::policies_server::PoliciesServer;
 use cribwork_proto::cribwork::security::security_server::SecurityServer;
+use cribwork_rpc::admission;
 use cribwork_rpc::connection_limiter::ConnectionLimits;
 use cribwork_transport::tune_server;
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
@@ -72,6 +73,7 @@ pub(crate) struct NodeServices {
     pub(crate) node: Weak<NodeState>,
     pub(crate) bootstrap: Arc<dyn BootstrapHook>,
     pub(crate) guard: Arc<Guard>,
+    pub(crate) admission: Arc<admission::Admission>,
     pub(crate) handle: NodeHandle,
     pub(crate) drain: Drain,
     pub(crate) wrong_port: cribwork_pd::WrongPort,
@@ -87,7 +89,7 @@ pub(crate) async fn serve<H: Health>(
     runtime: Arc<dyn Runtime>,
     stop: CancellationToken,
 ) {
-    let NodeServices { node, bootstrap, guard, handle, drain, wrong_port } = services;
+    let NodeServices { node, bootstrap, guard, admission, handle, drain, wrong_port } = services;
     let (address, connections) = (incoming.address(), incoming.into_stream(drain.begun.clone()));
     let security = SecurityService(node.clone());
     let init = AdminServer::new(InitService::new(node.clone(), bootstrap.clone()));
@@ -95,6 +97,7 @@ pub(crate) async fn serve<H: Health>(
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let (quota, addressee) = (Arc::new(quota), handle.clone());
+    let coordinator = CoordinatorService::server(handle.clone(), admission.clone());
     let router = tune_server(Server::builder())
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .http2_max_pending_accept_reset_streams(Some(CANCELLED_STREAMS_MAX))
@@ -107,12 +110,13 @@ pub(crate) async fn serve<H: Health>(
             inner,
             node: addressee.clone(),
             guard: guard.clone(),
+            admission: admission.clone(),
             quota: quota.clone(),
             wrong_port: wrong_port.clone(),
         }))
         .add_service(gates.tikv)
         .add_service(gates.txn)
-        .add_service(CoordinatorService::server(handle.clone()))
+        .add_service(coordinator)
         .add_service(gates.feed)
         .add_service(gates.changes)
         .add_service(gates.cursors)

@@ -14,7 +14,7 @@ use cribwork_proto::cribwork::security::change_request::Change;
 use cribwork_proto::cribwork::security::{
     ChangeRequest, ImportPolicyRequest, RoleGrant, SetPasswordRequest,
 };
-use cribwork_proto::cribwork::{admin, keyspaces};
+use cribwork_proto::cribwork::{admin, inspect, keyspaces};
 use cribwork_proto::{decode_bounded, keyspacepb, pdpb};
 use cribwork_rpc::ServerError;
 use cribwork_types::KeyRange;
@@ -155,6 +155,7 @@ pub(crate) fn target(path: &str, body: &Bytes) -> Option<String> {
         "MoveReplica" => fields::<admin::MoveReplicaRequest>(body),
         "Drain" => fields::<admin::DrainRequest>(body),
         "Decommission" => fields::<admin::DecommissionRequest>(body),
+        "AbortTransaction" => fields::<inspect::AbortTransactionRequest>(body),
         "VerifyRange" => fields::<admin::VerifyRangeRequest>(body),
         "Create" => fields::<keyspaces::CreateRequest>(body),
         "SetState" => fields::<keyspaces::SetStateRequest>(body),

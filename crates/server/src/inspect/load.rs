@@ -17,7 +17,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 
 use crate::state::{NodeState, RunningStore};
-use crate::workers::busiest_ranges::{RangeReport, StoredKey};
+use crate::workers::busiest_ranges::{BusiestRange, StoredKey};
 
 /// The number of senders, and of ranges, that the metrics have.
 const EXPORTED_MAX: usize = 10;
@@ -29,7 +29,7 @@ pub(crate) fn report(
     rights: Option<&Rights>,
 ) -> LoadResponse {
     let shown = |(key, load): (StoredKey, u64)| hot_key(key, load, rights, redact::is_enabled());
-    let range = |it: RangeReport| BusyRange {
+    let range = |it: BusiestRange| BusyRange {
         range: it.range.get(),
         load: it.load,
         keys: it.keys.into_iter().map(shown).collect(),
@@ -79,7 +79,7 @@ impl Collector for LoadMetrics {
         let ranges = running.heartbeat.busiest_ranges();
         let rows = ranges.iter().map(|it| (it.range.get().to_string(), it.load)).collect();
         gauge("range_requests", "Requests of the busiest ranges", "range", rows)?;
-        let hottest = |it: &RangeReport| it.keys.first().map_or(0, |(_, load)| *load);
+        let hottest = |it: &BusiestRange| it.keys.first().map_or(0, |(_, load)| *load);
         let rows = ranges.iter().map(|it| (it.range.get().to_string(), hottest(it))).collect();
         gauge("hot_key_requests", "Requests for the busiest key of those ranges", "range", rows)
     }

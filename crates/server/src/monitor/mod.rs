@@ -31,7 +31,7 @@ use cribwork_types::{RuntimeExt, StoreId};
 use futures::future::{join_all, join4};
 
 use crate::health::count;
-use crate::inspect::{events, figures, saved};
+use crate::inspect::{events, figures, load, saved};
 use crate::state::{NodeState, PeerChange, RunningStore};
 pub(crate) use catch_up::{backlog, caught_up};
 pub(crate) use connection_metrics::ConnectionMetrics;
@@ -58,6 +58,7 @@ fn expected_peers(node: &NodeState, running: &RunningStore) -> Vec<(StoreId, Opt
 pub(crate) fn start(node: &Arc<NodeState>) {
     let (weak, stop) = (Arc::downgrade(node), node.stop.clone());
     node.registry.lock().register_collector(Box::new(metrics::HealthMetrics(weak.clone())));
+    node.registry.lock().register_collector(Box::new(load::LoadMetrics(weak.clone())));
     node.registry.lock().register_collector(Box::new(engine_metrics::EngineMetrics(weak.clone())));
     node.registry.lock().register_collector(Box::new(memory_metrics::MemoryMetrics(weak.clone())));
     node.runtime.spawn(Box::pin(async move {

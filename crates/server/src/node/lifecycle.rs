@@ -10,6 +10,7 @@ use cribwork_kv::KvService;
 use cribwork_multiraft::MultiRaft;
 use cribwork_pd::{InitHook, PlacementDriver};
 use cribwork_proto::cribwork::admin::InitResponse;
+use cribwork_rpc::admission::Admission;
 use cribwork_rpc::{AddressBook, HybridClock, ServerError};
 use cribwork_runtime::TokioRuntime;
 use cribwork_tls::Protocol;
@@ -33,7 +34,7 @@ use crate::identity::NodeRecords;
 use crate::inspect::saved;
 use crate::monitor;
 use crate::monitor::ConnectionMetrics;
-use crate::net::{Drain, InboundQuota, Incoming, Network, Outbound, TcpNetwork};
+use crate::net::{Drain, InboundBytes, InboundQuota, Incoming, Network, Outbound, TcpNetwork};
 use crate::process_metrics::ProcessMetrics;
 use crate::security::Guard;
 use crate::state::{FatalHook, Gates, InspectState, NodeState};
@@ -112,8 +113,10 @@ impl Node {
         extra.check(&config)?;
         let ExtraConfig { limits, security, etcd, commit, .. } = extra;
         let data_dir = options.engine.is_none().then_some(&*config.data_dir);
-        let guard =
-            Guard::new(security, data_dir, network.authenticator().is_some(), runtime.clone())?;
+        let admission =
+            Admission::new(config.limits.options().admission(limits.messages()), runtime.clone());
+        let trusts_network = network.authenticator().is_some();
+        let guard = Guard::new(security, data_dir, trusts_network, &admission, runtime.clone())?;
         let Outbound { connector, tunnels, peers, direct_peers } =
             Outbound::new(&network, &guard, &runtime);
         let engine: Arc<dyn Engine> = match options.engine {
@@ -137,7 +140,8 @@ impl Node {
         let state = Arc::new(NodeState {
             records: Arc::new(NodeRecords::new(engine.clone())),
             engine: engine.clone(),
-            registry: new_registry(),
+            registry: new_registry(&admission),
+            admission,
             clock: Arc::new(HybridClock::new(runtime.clone())),
             addresses: Arc::new(AddressBook::new()),
             peers,
@@ -145,6 +149,7 @@ impl Node {
             connector,
             tunnels,
             guard,
+            inbound_bytes: InboundBytes::default(),
             gates: Gates::default(),
             health,
             monitor: Arc::default(),
@@ -174,8 +179,9 @@ impl Node {
 /// The runtime that the caller has passed, and the token that a panic in one of the node's tasks cancels.
 type Supervision = (Arc<dyn Runtime>, CancellationToken);
 
-fn new_registry() -> Arc<Mutex<Registry>> {
+fn new_registry(admission: &Arc<Admission>) -> Arc<Mutex<Registry>> {
     let mut registry = Registry::default();
+    admission.register(&mut registry);
     registry.register_collector(Box::new(ProcessMetrics));
     crate::process_log::register(&mut registry);
     Arc::new(Mutex::new(registry))
@@ -224,10 +230,12 @@ fn start_servers(
         node: node.clone(),
         bootstrap: Arc::new(Bootstrapper(node.clone())),
         guard: state.guard.clone(),
+        admission: state.admission.clone(),
     };
     let grpc = grpc.with_tls(&state.guard, Protocol::Any);
     let http = http.with_tls(&state.guard, Protocol::Http);
-    let quota = InboundQuota::new(state.limits.batch_bytes_max as usize);
+    let quota =
+        InboundQuota::new(state.limits.batch_bytes_max as usize, runtime, &state.inbound_bytes);
     let gates = state.gates.clone();
     let serving = grpc::serve(grpc, gates, quota, services, health, runtime.clone(), stop.clone());
     let http = http::serve(http, handle.clone(), grpc_drain.requests.clone(), stop.clone());

@@ -188,7 +188,10 @@ mod tests {
         let runtime: Arc<dyn Runtime> =
             Arc::new(TokioRuntime::new(tokio::runtime::Handle::current()));
         let peers = PeerClients::new(Arc::new(TcpConnector), runtime.clone());
-        let guard = Guard::new(Default::default(), None, false, runtime.clone()).unwrap();
+        let admission =
+            cribwork_rpc::admission::Admission::new(Default::default(), runtime.clone());
+        let guard =
+            Guard::new(Default::default(), None, false, &admission, runtime.clone()).unwrap();
         drop(open(&config, &guard, &peers, &*runtime).await.unwrap());
         let found = EngineError::Corruption { what: "block", detail: "x".into() };
         note_damage(dir.path(), &found).unwrap();

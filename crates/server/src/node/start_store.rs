@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cribwork_engine::{LogWriter, LogWriterMetrics, LogWriterOptions, StoreIdentity};
+use cribwork_engine::{LogWriter, LogWriterMetrics, StoreIdentity};
 use cribwork_etcd::{Elections, EtcdMetrics, EtcdParts, EtcdService, Splitter};
 use cribwork_feed::{FeedMetrics, FeedParts, FeedService};
 use cribwork_kv::gateway::Forwarder;
@@ -108,9 +108,13 @@ pub(crate) async fn start(
         ranges: ranges.clone(),
         lock_waits,
         limits: node.config.limits.options_within(node.engine.disk_space()),
-        metrics: KvMetrics::register(&mut node.registry.lock()),
+        metrics: KvMetrics::register_with(
+            &mut node.registry.lock(),
+            node.admission.responses().metrics().clone(),
+        ),
     };
-    let kv = KvService::with_message_limits(kv, node.limits.messages());
+    node.admission.limit_request_bytes(kv.limits.bytes_in_flight_max);
+    let kv = KvService::with_admission(kv, node.limits.messages(), node.admission.clone());
     open_gates(node, &kv, &pd);
     let parts = Started { multi, pd, ranges, queue, kv: kv.clone(), writer };
     start_feed(node, &identity, &parts);
@@ -235,7 +239,8 @@ fn start_etcd(
         stop: node.stop.clone(),
         metrics: EtcdMetrics::register(&mut node.registry.lock()),
     };
-    let etcd = EtcdService::start_with(etcd_parts, node.etcd_config.member());
+    let member = node.etcd_config.member();
+    let etcd = EtcdService::start_admitted(etcd_parts, member, node.admission.clone());
     if node.config.data_dir.is_dir() {
         etcd.set_data_dir(node.config.data_dir.clone());
     }
@@ -411,7 +416,8 @@ fn connect_groups(
         TransportOptions::default(),
         metrics,
     )
-    .with_admission(ledger.clone());
+    .with_admission(ledger.clone())
+    .with_queue_limit(node.limits.peer_lanes_bytes());
     let sender = DetachableSender::new(transport.clone());
     node.gates.peer.open(transport.service());
     let witness = Arc::downgrade(node);
@@ -430,7 +436,7 @@ fn open_groups(
     let writer = LogWriter::start(
         node.engine.clone(),
         node.runtime.clone(),
-        LogWriterOptions::default(),
+        node.limits.log_writer(),
         log_metrics.clone(),
         node.on_fatal.clone(),
     );
@@ -451,6 +457,7 @@ fn open_groups(
     }
     let multi = MultiRaft::open(node.config.raft.options(store), parts)?;
     multi.set_snapshot_limits(node.limits.snapshots_sent_max, node.limits.snapshots_received_max);
+    multi.set_memory_limits(node.limits.raft_memory());
     // The block cache's size follows the node's memory.
     multi.set_instance_budget(node.config.engine.block_cache);
     Ok((multi, writer))

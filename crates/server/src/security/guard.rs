@@ -15,6 +15,7 @@ use cribwork_auth::{AuthMode, Caller, Denied};
 use cribwork_proto::cribwork::monitor::NodeReport;
 use cribwork_proto::cribwork::security::{NodeSecurity, Password, Policy, TlsLevel};
 use cribwork_rpc::ServerError;
+use cribwork_rpc::admission::Admission;
 use cribwork_tls::{CertificateInfo, NodeTls, Paths, SHARED_AUTHORITY_HINT, TlsError};
 use cribwork_types::{CodedError, Runtime, RuntimeExt};
 use parking_lot::Mutex;
@@ -89,12 +90,13 @@ impl Guard {
         config: SecurityConfig,
         data_dir: Option<&Path>,
         trusts_network: bool,
+        admission: &Arc<Admission>,
         runtime: Arc<dyn Runtime>,
     ) -> Result<Arc<Self>, ServerError> {
         let guard = Self {
             paths: config.paths()?,
             authorizer: Authorizer::new(&config, data_dir, runtime.clone()),
-            passwords: Passwords::new(runtime.clone()),
+            passwords: Passwords::new(admission.clone(), runtime.clone()),
             trusts_network,
             config,
             runtime,

@@ -15,10 +15,10 @@ use bytes::Bytes;
 use cribwork_auth::token;
 use cribwork_proto::cribwork::security::Password;
 use cribwork_rpc::ServerError;
+use cribwork_rpc::admission::{Admission, Lane, Permit, Requester, SenderName};
 use cribwork_types::{Runtime, RuntimeExt};
 use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
-use tokio::sync::Mutex as AsyncMutex;
 
 /// Length limit of a password.
 const PASSWORD_BYTES_MAX: usize = 1024;
@@ -35,9 +35,6 @@ const HASH_BYTES: usize = 32;
 const BCRYPT_COST: u32 = 10;
 /// Each step doubles the time for which a hash occupies the worker.
 const BCRYPT_COST_MAX: u32 = 14;
-/// Requests that wait for the worker: in all, and from one host.
-const WAITING_MAX: usize = 1024;
-const WAITING_PER_HOST_MAX: usize = 256;
 /// Wrong passwords in a row that cause no pause.
 const FREE_FAILURES: u32 = 3;
 /// The pause doubles with each further failure.
@@ -86,10 +83,7 @@ impl Failures {
 /// A node's password worker.
 pub(crate) struct Passwords {
     runtime: Arc<dyn Runtime>,
-    /// Held while a hash is computed.
-    worker: Arc<AsyncMutex<()>>,
-    /// Each waiting request holds a reference to its host's turn. Only the request that has the turn waits for the worker.
-    turns: Mutex<BTreeMap<IpAddr, Arc<AsyncMutex<()>>>>,
+    admission: Arc<Admission>,
     failures: Mutex<Failures>,
 }
 
@@ -141,32 +135,24 @@ fn argon2id(text: &str, like: &Password) -> Result<Vec<u8>, argon2::Error> {
 }
 
 impl Passwords {
-    pub(super) fn new(runtime: Arc<dyn Runtime>) -> Self {
-        let (worker, turns, failures) = Default::default();
-        Self { runtime, worker, turns, failures }
+    pub(super) fn new(admission: Arc<Admission>, runtime: Arc<dyn Runtime>) -> Self {
+        Self { runtime, admission, failures: Mutex::default() }
     }
 
-    /// Takes a place in the queue of `host`.
-    fn enqueue(&self, host: IpAddr) -> Result<Arc<AsyncMutex<()>>, ServerError> {
-        let waiting = |turn: &Arc<AsyncMutex<()>>| Arc::strong_count(turn) - 1;
-        let mut turns = self.turns.lock();
-        turns.retain(|_, turn| waiting(turn) > 0);
-        if turns.values().map(waiting).sum::<usize>() >= WAITING_MAX
-            || turns.get(&host).map_or(0, waiting) >= WAITING_PER_HOST_MAX
-        {
-            return Err(ServerError::Busy { what: "the queue of passwords to check" });
-        }
-        Ok(turns.entry(host).or_default().clone())
+    /// Waits until no other hash is computed, and `host` has its turn for `text`.
+    async fn turn(&self, host: IpAddr, text: &str) -> Result<Arc<Permit>, ServerError> {
+        let requester = Requester::new(self.admission.sender(SenderName::Host(host)));
+        Ok(Arc::new(self.admission.admit(&requester, Lane::Password, text.len()).await?))
     }
 
     async fn compute<T: Send + 'static, E: Display + Send + 'static>(
         &self,
+        turn: Arc<Permit>,
         hash: impl FnOnce() -> Result<T, E> + Send + 'static,
     ) -> Result<T, ServerError> {
-        let working = self.worker.clone().lock_owned().await;
-        // The job holds the lock, because it continues if the request is cancelled.
+        // The job holds the turn, because it continues if the request is cancelled.
         let job = move || {
-            let _working = working;
+            let _turn = turn;
             hash()
         };
         let hashed = self.runtime.blocking(job).await;
@@ -179,13 +165,12 @@ impl Passwords {
             let why = format!("a password has at most {PASSWORD_BYTES_MAX} bytes");
             return Err(ServerError::Invalid(why));
         }
-        let turn = self.enqueue(host)?;
-        let _turn = turn.lock().await;
+        let turn = self.turn(host, &text).await?;
         let (like, token_key) = (with_salt(secret(SALT_BYTES)?), secret(token::KEY_BYTES)?);
         let hash = move || {
             argon2id(&text, &like).map(|it| Password { hash: it.into(), token_key, ..like })
         };
-        self.compute(hash).await
+        self.compute(turn, hash).await
     }
 
     /// The stored form of a new password of a namespace's user.
@@ -194,9 +179,8 @@ impl Passwords {
         host: IpAddr,
         text: String,
     ) -> Result<Bytes, ServerError> {
-        let turn = self.enqueue(host)?;
-        let _turn = turn.lock().await;
-        let parts = self.compute(move || bcrypt::hash_with_result(text, BCRYPT_COST)).await?;
+        let turn = self.turn(host, &text).await?;
+        let parts = self.compute(turn, move || bcrypt::hash_with_result(text, BCRYPT_COST)).await?;
         Ok(parts.format_for_version(bcrypt::Version::TwoA).into())
     }
 
@@ -211,9 +195,8 @@ impl Passwords {
         if stored.is_empty() {
             return self.hash_bcrypt(host, text).await.map(|_| false);
         }
-        let (stored, turn) = (checked_bcrypt(stored)?.to_owned(), self.enqueue(host)?);
-        let _turn = turn.lock().await;
-        self.compute(move || bcrypt::verify(text, &stored)).await
+        let (stored, turn) = (checked_bcrypt(stored)?.to_owned(), self.turn(host, &text).await?);
+        self.compute(turn, move || bcrypt::verify(text, &stored)).await
     }
 
     /// Checks `text` against the `stored` password of `user`. Without one it takes as long, so that the response does
@@ -228,14 +211,13 @@ impl Passwords {
         if text.len() > PASSWORD_BYTES_MAX || user.len() > NAME_BYTES_MAX {
             return Ok(Verdict::Wrong);
         }
-        let (turn, attempt) = (self.enqueue(host)?, (host, user.to_owned()));
-        let _turn = turn.lock().await;
+        let (turn, attempt) = (self.turn(host, &text).await?, (host, user.to_owned()));
         let pause = self.failures.lock().pause(&attempt, self.runtime.now());
         if let Some(pause) = pause {
             return Ok(Verdict::TooSoon(pause));
         }
         let like = stored.cloned().unwrap_or_else(|| with_salt(vec![0; SALT_BYTES].into()));
-        let hash = self.compute(move || argon2id(&text, &like)).await?;
+        let hash = self.compute(turn.clone(), move || argon2id(&text, &like)).await?;
         let mut failures = self.failures.lock();
         if stored.is_some_and(|stored| bool::from(hash[..].ct_eq(&stored.hash[..]))) {
             failures.0.remove(&attempt);
@@ -257,7 +239,8 @@ mod tests {
     }
 
     fn passwords() -> Passwords {
-        Passwords::new(Arc::new(TokioRuntime::new(tokio::runtime::Handle::current())))
+        let runtime = Arc::new(TokioRuntime::new(tokio::runtime::Handle::current()));
+        Passwords::new(Admission::new(Default::default(), runtime.clone()), runtime)
     }
 
     #[tokio::test]
@@ -294,21 +277,5 @@ mod tests {
         assert_eq!(failures.pause(&attempt, now), Some(PAUSE_MAX), "other names do not evict it");
         failures.add(attempt.clone(), now + FAILURES_KEPT);
         assert_eq!((failures.0.len(), failures.pause(&attempt, now + FAILURES_KEPT)), (1, None));
-    }
-
-    #[tokio::test]
-    async fn the_queue_is_bounded_for_each_host_and_for_all() {
-        let passwords = passwords();
-        let fill = |number| {
-            std::iter::repeat_with(|| passwords.enqueue(host(number)).ok())
-                .map_while(|it| it)
-                .collect::<Vec<_>>()
-        };
-        let waiting: Vec<_> = (0..9).map(fill).collect();
-        assert_eq!(waiting[0].len(), WAITING_PER_HOST_MAX);
-        assert_eq!(waiting.iter().map(Vec::len).sum::<usize>(), WAITING_MAX);
-        drop(waiting);
-        assert!(passwords.enqueue(host(0)).is_ok());
-        assert_eq!(passwords.turns.lock().len(), 1);
     }
 }

@@ -11,11 +11,14 @@ use cribwork_auth::rules::Rule;
 use cribwork_auth::{ANONYMOUS, Authority, Caller, NODE};
 use cribwork_proto::cribwork::security::{Password, Policy};
 use cribwork_rpc::ServerError;
+use cribwork_rpc::admission::{Admission, Destination, Requester, Sender, SenderName};
 use cribwork_rpc::connection_limiter::ConnectionPermit;
 use cribwork_tls::PeerCertificate;
+use http::Request;
 use parking_lot::Mutex;
 
 use super::policy::Credentials;
+use crate::net::StreamWindows;
 
 /// Users whose tokens one connection may carry.
 const LOGINS_MAX: usize = 64;
@@ -51,11 +54,14 @@ struct Login {
 /// One inbound connection. It is plaintext unless a handshake completes before its first request.
 pub(crate) struct Session {
     pub(crate) permit: Arc<ConnectionPermit>,
+    pub(crate) windows: Arc<StreamWindows>,
     address: SocketAddr,
     /// The user that the network's [`Authenticator`] has named.
     authenticated: Option<String>,
     handshake: OnceLock<Handshake>,
     caller: OnceLock<Caller>,
+    /// The sender of its calls that have no user.
+    sender: OnceLock<Sender>,
     logins: Mutex<Vec<Login>>,
     /// It has made a client's call.
     is_client: AtomicBool,
@@ -81,14 +87,16 @@ impl Session {
         address: SocketAddr,
         authenticated: Option<String>,
     ) -> Arc<Self> {
-        let (handshake, caller, logins) = Default::default();
+        let (handshake, caller, sender, logins) = Default::default();
         let (is_client, is_user, is_unknown_user, is_node, is_peer_stream) = Default::default();
         Arc::new(Self {
             permit,
+            windows: Arc::default(),
             address,
             authenticated,
             handshake,
             caller,
+            sender,
             logins,
             is_client,
             is_user,
@@ -141,6 +149,32 @@ impl Session {
     pub(crate) fn identity(&self, user: &str) -> Identity {
         let serial = self.certificate().map(|it| it.info.serial.clone()).unwrap_or_default();
         Identity { user: user.to_owned(), serial, address: self.address.to_string() }
+    }
+
+    /// Attaches to a call, whose caller is known, the share of the node that it uses and its deadline. Returns where its
+    /// response goes.
+    pub(crate) fn attach_requester<B>(
+        &self,
+        admission: &Admission,
+        request: &mut Request<B>,
+    ) -> Destination {
+        let caller = request.extensions().get::<Caller>();
+        let sender = match caller.map(|it| &it.identity().user).filter(|user| *user != ANONYMOUS) {
+            Some(user) => admission.sender(SenderName::User(user.clone())),
+            None => {
+                let register =
+                    || admission.sender(SenderName::Connection(self.address.to_string()));
+                self.sender.get_or_init(register).clone()
+            }
+        };
+        let mut requester = Requester::new(sender.clone());
+        requester.deadline = admission.deadline_of(request.headers());
+        request.extensions_mut().insert(requester);
+        Destination {
+            budget: admission.responses().clone(),
+            sender,
+            connection: self.permit.clone(),
+        }
     }
 
     pub(crate) fn host(&self) -> IpAddr {

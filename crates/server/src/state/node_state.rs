@@ -9,6 +9,7 @@ use cribwork_engine::{Engine, EngineError};
 use cribwork_multiraft::Replica;
 use cribwork_proto::cribwork::admin::IdentifyResponse;
 use cribwork_proto::cribwork::lineage::{RecallRequest, RecallResponse};
+use cribwork_rpc::admission::Admission;
 use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError, StoreInfo};
 use cribwork_transport::Connector;
 use cribwork_types::namespace::Name;
@@ -24,7 +25,7 @@ use super::{Gates, InspectState, MonitorState, RunningStore};
 use crate::config::{Config, EtcdConfig, NetworkLimits};
 use crate::identity::NodeRecords;
 use crate::lineage::Witness;
-use crate::net::Tunnels;
+use crate::net::{InboundBytes, Tunnels};
 use crate::security::Guard;
 use crate::workers::heartbeat::DECOMMISSIONED;
 
@@ -57,6 +58,8 @@ pub(crate) struct NodeState {
     pub(crate) connector: Arc<dyn Connector>,
     pub(crate) tunnels: Arc<Tunnels>,
     pub(crate) guard: Arc<Guard>,
+    pub(crate) admission: Arc<Admission>,
+    pub(crate) inbound_bytes: InboundBytes,
     pub(crate) gates: Gates,
     pub(crate) health: HealthReporter,
     pub(crate) monitor: Arc<MonitorState>,

@@ -22,7 +22,7 @@ pub(crate) type StoredKey = (Bytes, KeyForm);
 
 /// A range and its hot keys, each with its requests per second.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct RangeReport {
+pub(crate) struct BusiestRange {
     pub(crate) range: RangeId,
     pub(crate) load: u64,
     /// Busiest first.
@@ -81,10 +81,10 @@ impl BusiestRanges {
     }
 
     /// The tracked ranges, busiest first.
-    pub(super) fn report(&self) -> Vec<RangeReport> {
+    pub(super) fn report(&self) -> Vec<BusiestRange> {
         let mut all = Vec::new();
         for (range, it) in &self.0 {
-            all.push(RangeReport { range: *range, load: it.load, keys: it.hot_keys() });
+            all.push(BusiestRange { range: *range, load: it.load, keys: it.hot_keys() });
         }
         all.sort_by_key(|it| Reverse(it.load));
         all
@@ -114,7 +114,7 @@ mod tests {
         assert!(busiest.select(loads).is_empty());
         let (report, keys) = (busiest.report(), vec![((Bytes::from("hot"), KeyForm::Plain), 400)]);
         assert_eq!(report.len(), RANGES_MAX);
-        assert_eq!(report[0], RangeReport { range, load: 800, keys });
+        assert_eq!(report[0], BusiestRange { range, load: 800, keys });
         assert!(busiest.select(Vec::new()).contains(&range) && !busiest.tracks(range));
     }
 }

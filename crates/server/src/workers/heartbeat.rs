@@ -30,6 +30,7 @@ use cribwork_types::{
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
+use super::busiest_ranges::BusiestRange;
 use super::disk_usage::DiskMonitor;
 use super::first_level::FirstLevel;
 use super::gc::Collector;
@@ -166,6 +167,11 @@ impl HeartbeatSender {
         node.used_bytes = self.parts.sizes.used_bytes();
         node.capacity_bytes = self.parts.disk.space().capacity_bytes;
         node.disk_full = self.parts.disk.is_full();
+    }
+
+    /// The busiest ranges that this store leads, busiest first.
+    pub(crate) fn busiest_ranges(&self) -> Vec<BusiestRange> {
+        self.parts.load_splitter.busiest()
     }
 
     pub(crate) fn disk(&self) -> &DiskMonitor {

@@ -4,6 +4,8 @@
 //! the limit. If the range stays over the limit for [`BUSY_CHECKS`] checks, the samples yield a split key, or show that
 //! no split would help ([`load_bounds_or_raw`]). Both halves are then measured again. The placement driver decides where their
 //! leaders go. The ranges of etcd namespaces are measured, but never split here.
+//!
+//! The store also samples its busiest ranges below the limit, to report their hot keys.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -25,6 +27,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
+use super::busiest_ranges::{BusiestRange, BusiestRanges};
 use super::local_ranges::LocalRanges;
 use super::range_loads::{LoadSamples, RangeLoads};
 use super::split_check::{allows_raw_bounds, divides, separator};
@@ -88,6 +91,7 @@ pub(crate) struct LoadSplitter {
     /// The load above which a range is split; 0 disables splitting.
     limit: AtomicU64,
     busy: Mutex<BTreeMap<RangeId, Busy>>,
+    busiest: Mutex<BusiestRanges>,
     /// Ranges that the next heartbeat must report.
     changed: Mutex<BTreeSet<RangeId>>,
 }
@@ -109,6 +113,7 @@ impl LoadSplitter {
             loads: RangeLoads::default(),
             limit: AtomicU64::new(SPLIT_LOAD),
             busy: Mutex::default(),
+            busiest: Mutex::default(),
             changed: Mutex::default(),
         })
     }
@@ -134,6 +139,11 @@ impl LoadSplitter {
     /// The requests that each range has served since the last call.
     pub(crate) fn take_served(&self) -> Vec<ServedRequests> {
         self.loads.take_served()
+    }
+
+    /// The busiest ranges at the last check, with their hot keys.
+    pub(crate) fn busiest(&self) -> Vec<BusiestRange> {
+        self.busiest.lock().report()
     }
 
     /// Why the busy `range` is not split, if it is unsplittable.
@@ -174,12 +184,31 @@ impl LoadSplitter {
         let mut busy = self.busy.lock();
         let mut before = std::mem::take(&mut *busy);
         let mut due = Vec::new();
+        let mut busiest = self.busiest.lock();
+        let loads = served.iter().map(|(replica, load)| (replica.range_id(), *load)).collect();
+        for range in busiest.select(loads) {
+            if !before.contains_key(&range)
+                && let Some(replica) = self.multi.replica(range)
+            {
+                replica.load().take_samples(0);
+            }
+        }
         for (replica, load) in served {
-            if load <= limit || namespace::is_namespace_range(&replica.descriptor().span) {
+            let is_sampled = load > limit || busiest.tracks(replica.range_id());
+            if !is_sampled || namespace::is_namespace_range(&replica.descriptor().span) {
                 continue;
             }
-            let mut one = before.remove(&replica.range_id()).unwrap_or_default();
-            one.samples.extend(replica.load().take_samples((load / SAMPLES_PER_CHECK).max(1)));
+            let samples = replica.load().take_samples((load / SAMPLES_PER_CHECK).max(1));
+            busiest.add(replica.range_id(), &samples);
+            if load <= limit {
+                continue;
+            }
+            // Samples from before the range was busy were taken at another rate, so the split ignores them.
+            let mut one = Busy::default();
+            if let Some(known) = before.remove(&replica.range_id()) {
+                one = known;
+                one.samples.extend(samples);
+            }
             let surplus = one.samples.len().saturating_sub(SAMPLES_MAX);
             one.samples.drain(..surplus);
             one.checks += 1;

@@ -4,7 +4,7 @@
 //! - `first_level`: the wait for the feature level of a new cluster.
 //! - `stale_replicas`: replica GC; chooses the replicas whose membership a heartbeat checks.
 //! - `range_sizes`, `split_check`: size estimates, and splits by size.
-//! - `range_loads`, `load_split`: request rates, and splits by load.
+//! - `range_loads`, `load_split`: request rates, and splits by load. `busiest_ranges`: hot ranges and keys.
 //! - `disk_usage`: stops new data while the disk is almost full.
 //! - `consistency_check`: compares the checksums of a range's replicas.
 //! - `gc`: garbage collection.
@@ -13,6 +13,7 @@
 //! - `async_commit_recovery`, `destroy_range`: requests of the key-value service that span ranges.
 
 pub(crate) mod async_commit_recovery;
+pub(crate) mod busiest_ranges;
 pub(crate) mod consistency_check;
 mod destroy_range;
 pub(crate) mod disk_usage;

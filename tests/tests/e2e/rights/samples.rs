@@ -64,8 +64,8 @@ const EMPTY: [(Need, &str, &str); 35] = [
     (Need::Hold, "cribwork.namespaces.Namespaces", "Hold"),
     (Need::Monitor, "cribwork.admin.Admin", "Status Nodes Ranges GetRange Explain Config"),
     (Need::Monitor, "cribwork.monitor.Monitor", "Report"),
-    (Need::Monitor, "cribwork.inspect.Inspect", "Replica Replicas Events Series Summary HeatMap Transactions"),
-    (Need::Admin, "cribwork.inspect.Inspect", "Diagnostics"),
+    (Need::Monitor, "cribwork.inspect.Inspect", "Replica Replicas Events Series Summary HeatMap Transactions Load"),
+    (Need::Admin, "cribwork.inspect.Inspect", "Diagnostics AbortTransaction"),
     (
         Need::Operate,
         "pdpb.PD",

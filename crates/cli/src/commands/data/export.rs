@@ -59,7 +59,7 @@ pub(super) async fn export(
     let options = completed(options)?;
     let name = options.file.as_ref().map_or("stdout".to_owned(), |path| path.display().to_string());
     within(context, Kind::Stream, async {
-        let client = context.connect().await?;
+        let client = context.connect().await?.with_low_priority();
         let destination = Destination::open(options.file.as_deref(), options.compress)
             .map_err(|error| Failure::system(&format!("cannot write {name}"), &error))?;
         let signals = destination.is_temporary().then(Signals::take).transpose()?;

@@ -63,6 +63,7 @@ impl Side {
         keyspace: Option<&str>,
         flags: &TikvCopy,
     ) -> Result<Self, Failure> {
+        let client = client.with_low_priority();
         let cluster = client.cluster_id().await.map_err(|it| failure(name, it))?;
         // TiKV's API V2 refuses every name of a column family.
         let family = Some(flags.cf.name()).filter(|it| *it != "default").unwrap_or_default();

@@ -42,7 +42,7 @@ const STREAMS_PER_CONNECTION_MAX: u32 = 4096;
 const OPEN_FILES_DIVISOR: usize = 8;
 /// Connections to a port of `metrics-listen`.
 const MONITORS_MAX: usize = 32;
-/// A message of maximum size needs no window update.
+/// The window of a stream that has been widened. A message of maximum size then needs no further update.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 2 * STREAM_WINDOW_BYTES;
 /// The node pings a silent HTTP/2 client as rarely as etcd does, so that a paused one keeps its watchers. TCP keepalive
@@ -219,7 +219,7 @@ impl Dispatcher {
             return Counted { inner: Either::Right(Box::pin(response.map(Ok))), call: None };
         }
         let request = request.map(|body| Body::new(services.calls.receive(body)));
-        services.respond(session, request.map(|body| services.quota.meter_client(session, body)))
+        services.respond(session, services.quota.meter_client(session, request))
     }
 }
 

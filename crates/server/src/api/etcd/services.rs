@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::{Arc, OnceLock, Weak};
 
 use cribwork_rpc::ServerError;
+use cribwork_rpc::admission::Charging;
 use cribwork_types::namespace::Name;
 use cribwork_types::{BoxFuture, Runtime};
 use futures::future::{Either, ready};
@@ -23,7 +24,7 @@ use crate::state::NodeState;
 
 /// The future response to an admitted call.
 pub(super) type Call = Either<
-    <Routes as Service<Request<Body>>>::Future,
+    Charging<<Routes as Service<Request<Body>>>::Future>,
     BoxFuture<Result<Response<Body>, Infallible>>,
 >;
 
@@ -58,7 +59,11 @@ impl Services {
             node: Arc::downgrade(node),
             runtime: node.runtime.clone(),
             name,
-            quota: Arc::new(InboundQuota::with_message_limit(message_bytes_max)),
+            quota: Arc::new(InboundQuota::with_message_limit(
+                message_bytes_max,
+                &node.runtime,
+                &node.inbound_bytes,
+            )),
             message_bytes_max,
             routes: OnceLock::new(),
         }
@@ -94,14 +99,16 @@ impl Services {
         // The router is reference-counted, and always ready.
         let mut routes = routes.clone();
         if admission == auth::Admission::Admitted {
-            return Ok(Either::Left(routes.call(request)));
+            let to = session.attach_requester(&node.admission, &mut request);
+            return Ok(Either::Left(to.charging(routes.call(request))));
         }
         let (name, session) = (self.name.clone(), session.clone());
         Ok(Either::Right(Box::pin(async move {
             let admitted = auth::admit_after_refresh(&node, &name, &session, &mut request).await;
+            let to = session.attach_requester(&node.admission, &mut request);
             drop(node);
             match admitted {
-                Ok(()) => routes.call(request).await,
+                Ok(()) => to.charging(routes.call(request)).await,
                 Err(status) => Ok(status.into_http()),
             }
         })))

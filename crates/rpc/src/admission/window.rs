@@ -1,0 +1,184 @@
+//! How much work a lane lets run at once. Pure.
+//!
+//! Beyond what keeps a node busy, more running requests only wait for each other, in queues that are neither fair nor
+//! bounded by delay. So the window shrinks while requests take much longer than at a light load, and otherwise grows
+//! while it holds requests back. A slow disk or a long link raises the time at a light load too, and so gets a large
+//! window.
+
+use std::time::Duration;
+
+/// The smallest window, in units of cost. A load that fits into it is light.
+pub(super) const SIZE_MIN: usize = 32;
+pub(super) const SIZE_AT_START: usize = 1024;
+const SIZE_MAX: usize = 1 << 16;
+/// Requests may take this much longer than twice their time at a light load.
+const SLACK: Duration = Duration::from_millis(15);
+/// The shortest time between two changes of the size.
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// A request counts against the window in the period in which it starts, and in the next one. So requests that hang,
+/// or that wait for others in the same lane, cannot close it.
+pub(super) const PERIOD: Duration = Duration::from_secs(1);
+
+/// The part of a window that one request uses.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Share {
+    pub(super) cost: usize,
+    period: u64,
+    started: Duration,
+}
+
+/// What has happened since the size was last reviewed.
+#[derive(Default)]
+struct Interval {
+    end: Duration,
+    finished: u32,
+    service_time: Duration,
+    peak: usize,
+    was_full: bool,
+}
+
+pub(super) struct Window {
+    size: usize,
+    /// One request runs at a time, for however long.
+    is_exclusive: bool,
+    period: u64,
+    /// The cost of the running requests, by the parity of the period in which they started.
+    used: [usize; 2],
+    /// The average service time at a light load.
+    light_time: Duration,
+    interval: Interval,
+}
+
+impl Window {
+    pub(super) fn new(is_exclusive: bool) -> Self {
+        Self {
+            size: if is_exclusive { 1 } else { SIZE_AT_START },
+            is_exclusive,
+            period: 0,
+            used: [0; 2],
+            light_time: Duration::ZERO,
+            interval: Interval::default(),
+        }
+    }
+
+    pub(super) fn size(&self) -> usize {
+        self.size
+    }
+
+    pub(super) fn used(&self) -> usize {
+        self.used[0] + self.used[1]
+    }
+
+    /// Stops counting the requests that started before the previous period.
+    pub(super) fn advance(&mut self, now: Duration) {
+        let period = if self.is_exclusive { 0 } else { now.as_secs() / PERIOD.as_secs() };
+        match period.saturating_sub(self.period) {
+            0 => return,
+            1 => self.used[(period % 2) as usize] = 0,
+            _ => self.used = [0; 2],
+        }
+        self.period = period;
+    }
+
+    /// True if another request may start. Its own cost is ignored, or small requests would starve large ones.
+    pub(super) fn has_room(&mut self) -> bool {
+        let is_full = self.used() >= self.size;
+        self.interval.was_full |= is_full;
+        !is_full
+    }
+
+    /// True if a sender with requests of cost `running` may start one more although the window is full.
+    pub(super) fn has_spare_room_for(&self, running: usize) -> bool {
+        !self.is_exclusive && running < self.size / 8 && self.used() < 2 * self.size
+    }
+
+    /// Starts a request. It takes at most half of the window, so that others pass a large one.
+    pub(super) fn take(&mut self, cost: usize, now: Duration) -> Share {
+        let cost = cost.min(self.size / 2).max(1);
+        self.used[(self.period % 2) as usize] += cost;
+        self.interval.peak = self.interval.peak.max(self.used());
+        Share { cost, period: self.period, started: now }
+    }
+
+    pub(super) fn release(&mut self, share: Share) {
+        if share.period + 1 >= self.period {
+            self.used[(share.period % 2) as usize] -= share.cost;
+        }
+    }
+
+    /// Records that a request has succeeded at `now`, and reviews the size if that is due.
+    pub(super) fn observe(&mut self, share: Share, now: Duration) {
+        self.interval.finished += 1;
+        self.interval.service_time += now.saturating_sub(share.started);
+        if self.is_exclusive || now < self.interval.end {
+            return;
+        }
+        let Interval { finished, service_time, peak, was_full, .. } = self.interval;
+        let (mean, target) = (service_time / finished, 2 * self.light_time + SLACK);
+        let is_light = peak <= SIZE_MIN || self.size == SIZE_MIN;
+        if is_light || mean < self.light_time {
+            // The cap keeps a single stall from opening the window wide.
+            self.light_time = (self.light_time + mean.min(target)) / 2;
+        }
+        if mean > target && !is_light {
+            self.size = (self.size.min(peak) * 3 / 4).max(SIZE_MIN);
+        } else if mean <= target && was_full {
+            self.size = (self.size + self.size / 4).min(SIZE_MAX);
+        }
+        // The next review must see requests that started under the new size.
+        let end = now + mean.clamp(INTERVAL_MIN, PERIOD);
+        self.interval = Interval { end, peak: self.used(), ..Interval::default() };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Keeps the window full for a minute, on a node that takes `fixed_ms` for a round of requests and 0.1 ms for each.
+    /// Returns the requests per second and the longest round of the second half.
+    fn saturate(window: &mut Window, now: &mut Duration, fixed_ms: u64) -> (usize, Duration) {
+        let (half, mut served, mut longest) = (Duration::from_secs(30), 0, Duration::ZERO);
+        let start = *now;
+        while *now < start + 2 * half {
+            window.advance(*now);
+            let shares: Vec<_> =
+                std::iter::from_fn(|| window.has_room().then(|| window.take(1, *now))).collect();
+            let took = Duration::from_micros(1000 * fixed_ms + 100 * shares.len() as u64);
+            *now += took;
+            if *now > start + half {
+                (served, longest) = (served + shares.len(), longest.max(took));
+            }
+            for share in shares {
+                window.release(share);
+                window.observe(share, *now);
+            }
+        }
+        (served / half.as_secs() as usize, longest)
+    }
+
+    #[test]
+    fn the_window_keeps_a_node_busy_and_follows_its_service_time() {
+        let (mut window, mut now) = (Window::new(false), Duration::ZERO);
+        let (rate, longest) = saturate(&mut window, &mut now, 1);
+        assert!(rate > 9000 && longest < Duration::from_millis(40), "{rate} {longest:?}");
+        // The smallest window would serve 310 a second.
+        let (rate, longest) = saturate(&mut window, &mut now, 100);
+        assert!(rate > 4000 && longest < Duration::from_millis(400), "{rate} {longest:?}");
+    }
+
+    #[test]
+    fn a_request_that_hangs_stops_counting_unless_the_window_is_exclusive() {
+        for is_exclusive in [false, true] {
+            let mut window = Window::new(is_exclusive);
+            let hung = window.take(5, Duration::ZERO);
+            window.advance(PERIOD);
+            assert_eq!(window.used(), hung.cost);
+            window.advance(2 * PERIOD);
+            assert_eq!(window.used(), usize::from(is_exclusive));
+            window.take(1, 2 * PERIOD);
+            window.release(hung);
+            assert_eq!(window.used(), 1);
+        }
+    }
+}
