@@ -39,10 +39,14 @@ use crate::snapshot::staging::Files;
 
 /// The most files of one ingestion. They may all go to level 0, where too many would make the engine block writes.
 const FILES_AT_ONCE: u32 = 4;
-/// A learner ingests nothing at this write pressure or above. At full pressure, the store's other ranges would stop.
-const LEARNER_PRESSURE_MAX: f64 = 0.5;
-/// How long a learner's installation keeps to that. Its sender waits twice as long.
-const LEARNER_PATIENCE: Duration = Duration::from_secs(30);
+/// Below this write pressure, one ingestion cannot cause full pressure, at which the store's other ranges would stop.
+const SAFE_PRESSURE_MAX: f64 = 0.75;
+/// A learner ingests nothing at these write pressures or above: at first, and after [`PATIENCE`].
+const LEARNER_PRESSURES_MAX: [f64; 2] = [0.5, SAFE_PRESSURE_MAX];
+/// The same for a voter, which a quorum may be waiting for.
+const VOTER_PRESSURES_MAX: [f64; 2] = [SAFE_PRESSURE_MAX, 1.0];
+/// How long an installation keeps to its first limit. Its sender waits twice as long.
+const PATIENCE: Duration = Duration::from_secs(30);
 /// The pause between two checks of the write pressure.
 const PRESSURE_PAUSE: Duration = Duration::from_millis(50);
 
@@ -99,11 +103,11 @@ impl Installation {
         if !mutant!("ingested-before-record") {
             context.writer.barrier().await?;
         }
-        // A quorum may be waiting for a voter.
         let votes = self.record.descriptor.replica(self.record.id).is_none_or(|it| it.role.votes());
-        let patient_until = if votes { Duration::ZERO } else { runtime.now() + LEARNER_PATIENCE };
+        let pressures_max = if votes { VOTER_PRESSURES_MAX } else { LEARNER_PRESSURES_MAX };
+        let patient_until = runtime.now() + PATIENCE;
         for (turn, (cf, numbers)) in ingestions(files).into_iter().enumerate() {
-            let only_one = wait_to_ingest(context, patient_until).await;
+            let only_one = wait_to_ingest(context, pressures_max, patient_until).await;
             let (incoming, set) = (incoming.clone(), files.set);
             runtime.blocking(move || incoming.ingest(set, cf, numbers)).await?;
             drop(only_one);
@@ -197,14 +201,18 @@ impl Installation {
 
 /// Waits until the engine has room for one more ingestion, which must run under the returned lock. Otherwise all
 /// installations that have waited would ingest at once, and add enough files to make the engine block writes.
-async fn wait_to_ingest(context: &StoreContext, patient_until: Duration) -> MutexGuard<'_, ()> {
+async fn wait_to_ingest(
+    context: &StoreContext,
+    [first_max, later_max]: [f64; 2],
+    patient_until: Duration,
+) -> MutexGuard<'_, ()> {
     let runtime = &context.runtime;
     loop {
         let only_one = context.installations.ingestion.lock().await;
         // The log writer's reading may be from before the last ingestion.
         let engine = context.engine.clone();
         let pressure = runtime.blocking(move || engine.write_pressure()).await;
-        let pressure_max = if runtime.now() < patient_until { LEARNER_PRESSURE_MAX } else { 1.0 };
+        let pressure_max = if runtime.now() < patient_until { first_max } else { later_max };
         // A node that stops does not give up, so that it leaves no installation for an older release to find.
         if pressure < pressure_max || context.is_stopping() || context.writer.check_open().is_err()
         {

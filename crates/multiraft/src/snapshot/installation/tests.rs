@@ -224,13 +224,22 @@ async fn pressed(pressure: f64, role: ReplicaRole) -> (Arc<HookedEngine>, MultiR
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_learner_waits_for_a_low_write_pressure_and_not_forever() {
-    for (role, waits) in [(ReplicaRole::Voter, false), (ReplicaRole::Learner, true)] {
-        let (_disk, multi, installation) = pressed(LEARNER_PRESSURE_MAX, role).await;
-        let context = &multi.node.context;
-        let begun = context.runtime.now();
-        installation.put_in_place(context).await.unwrap();
-        assert_eq!(context.runtime.now() >= begun + LEARNER_PATIENCE, waits, "{role:?}");
+async fn a_learner_never_raises_the_write_pressure_to_full_and_a_voter_only_after_a_wait() {
+    // How many periods of patience pass, or `None` if the installation goes on waiting.
+    for (role, pressure, expected) in [
+        (ReplicaRole::Voter, 0.5, Some(0)),
+        (ReplicaRole::Voter, 0.75, Some(1)),
+        (ReplicaRole::Learner, 0.4, Some(0)),
+        (ReplicaRole::Learner, 0.5, Some(1)),
+        (ReplicaRole::Learner, 0.75, None),
+    ] {
+        let (_disk, multi, installation) = pressed(pressure, role).await;
+        let (context, runtime) = (&multi.node.context, &multi.node.context.runtime);
+        let begun = runtime.now();
+        let ended = runtime.timeout(3 * PATIENCE, installation.put_in_place(context)).await;
+        let periods = (runtime.now() - begun).as_secs() / PATIENCE.as_secs();
+        let waited = ended.ok().map(|result| result.map(|()| periods).unwrap());
+        assert_eq!(waited, expected, "{role:?} at {pressure}");
     }
 }
 
@@ -249,7 +258,7 @@ async fn installations_that_have_waited_do_not_all_ingest_at_once() {
     let all = (0..3).map(|_| installation.put_in_place(context));
     let mut all = pin!(futures::future::join_all(all));
     for expected in 0..3 {
-        assert!(context.runtime.timeout(LEARNER_PATIENCE, &mut all).await.is_err());
+        assert!(context.runtime.timeout(PATIENCE, &mut all).await.is_err());
         assert_eq!(ingested.load(Ordering::Relaxed), expected, "each adds enough files");
         disk.set_write_pressure(0.0);
     }
