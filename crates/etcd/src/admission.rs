@@ -8,6 +8,7 @@ use cribwork_rpc::admission::{Lane, Refusal};
 use cribwork_types::{Runtime, RuntimeExt};
 use tokio::sync::{Semaphore, oneshot};
 
+use crate::errors::refused;
 use crate::reply_memory::ReplyMemory;
 
 /// Maximum number of long reads in the blocking pool. Its other slots stay free for sequencers and short reads.
@@ -45,11 +46,6 @@ pub(crate) fn is_scan(request: &Request) -> bool {
         Request::TimeToLive(lease) => lease.keys,
         request => matches!(request, Request::Leases(_) | Request::Export(_) | Request::ReadLog(_)),
     }
-}
-
-/// The error with which etcd sheds load. The request has had no effect.
-pub(crate) fn refused(refusal: Refusal) -> Failure {
-    Failure::new(FailureKind::TooManyRequests, refusal.to_string())
 }
 
 /// Runs `work` in a task of its own, until it ends or this future is dropped. A port does not poll a stream whose

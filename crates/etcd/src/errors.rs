@@ -5,7 +5,13 @@ use std::fmt::Display;
 use cribwork_multiraft::RaftError;
 use cribwork_namespace::{Failure, FailureKind, Stop};
 use cribwork_rpc::HINT_METADATA;
+use cribwork_rpc::admission::Refusal;
 use tonic::{Code, Status};
+
+/// The error with which etcd sheds load. The request has had no effect.
+pub(crate) fn refused(refusal: Refusal) -> Failure {
+    Failure::new(FailureKind::TooManyRequests, refusal.to_string())
+}
 
 /// The status for a client, with etcd's code and text. Details that the text lacks are in the hint.
 pub(crate) fn status(failure: Failure) -> Status {

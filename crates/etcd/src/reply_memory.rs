@@ -10,13 +10,13 @@ use cribwork_namespace::{Answer, Failure, FailureKind, Reply, ReplyBudget};
 use cribwork_proto::etcd::etcdserverpb::TxnResponse;
 use cribwork_proto::etcd::etcdserverpb::response_op::Response as OpResponse;
 use cribwork_proto::etcd::mvccpb::KeyValue;
-use cribwork_rpc::admission::{Admission, Held, Requester};
+use cribwork_rpc::admission::{Admission, Held, Permit, Requester, Sending};
 use cribwork_types::mutant;
 use parking_lot::Mutex;
 use prost::Message;
 use tonic::Response;
 
-use crate::admission::refused;
+use crate::errors::refused;
 
 /// A reply exists as pairs and as their encoding at the same time.
 pub(crate) const COPIES: usize = 2;
@@ -70,6 +70,7 @@ struct Charge {
     held: Option<Held>,
     /// The charge that was last refused.
     refused: usize,
+    sending: Option<Sending>,
 }
 
 impl Charge {
@@ -178,11 +179,23 @@ impl ReplyMemory {
         Ok(())
     }
 
-    /// A response that hands the memory over to the port.
+    /// Ends a call that has succeeded. A large reply keeps its permit until it is sent.
+    pub(crate) fn finish(&self, permit: Permit) {
+        let mut charge = self.charge.lock();
+        match charge.held {
+            Some(_) => charge.sending = Some(permit.into()),
+            None => permit.finish(),
+        }
+    }
+
+    /// A response that hands the memory and the permit over to the port.
     pub(crate) fn respond<T>(&self, message: T) -> Response<T> {
-        let (mut response, held) = (Response::new(message), self.charge.lock().held.take());
-        if let Some(held) = held {
+        let (mut response, mut charge) = (Response::new(message), self.charge.lock());
+        if let Some(held) = charge.held.take() {
             response.extensions_mut().insert(Arc::new(held));
+        }
+        if let Some(sending) = charge.sending.take() {
+            response.extensions_mut().insert(Arc::new(sending));
         }
         response
     }

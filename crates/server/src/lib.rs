@@ -11,6 +11,7 @@
 //! | `config`, `identity`, `process_metrics`, `mutants` | settings, persisted node metadata, process usage, mutant logic |
 //! | `log_queue`, `process_log` | the bounded queue of a log, and the one in front of stderr |
 //! | `scan` | visits of all replicas, off the workers |
+//! | `stream_windows` | the HTTP/2 window of each stream, which holds back a message that waits for memory |
 //! | `security` | certificates, the security policy, which calls they admit, and the audit log |
 //! | `net` | sockets and their limits |
 //! | [`health`] | cluster health checks, shared with the command line |
@@ -45,6 +46,7 @@ mod process_metrics;
 mod scan;
 mod security;
 mod state;
+mod stream_windows;
 #[cfg(test)]
 mod tests;
 mod workers;

@@ -91,6 +91,8 @@ pub(crate) struct Call {
     pub(crate) refused_by: BTreeSet<StoreId>,
     /// True if the last retry needed a token of the retry budget.
     pub(super) is_throttled: bool,
+    /// True once a store has refused an attempt as busy.
+    pub(crate) has_met_overload: bool,
     effect: Effect,
     backoff: Backoff,
 }
@@ -112,6 +114,7 @@ impl Call {
             lost: false,
             refused_by: BTreeSet::new(),
             is_throttled: false,
+            has_met_overload: false,
             effect,
             backoff: Backoff::default(),
         }
@@ -164,6 +167,7 @@ impl Call {
         let (mut has_grown, mut why, mut budget) = (false, String::new(), None);
         for reason in reasons {
             self.lost |= reason.lost;
+            self.has_met_overload |= matches!(reason.pause, RetryDelay::AtLeast(_));
             self.refused_by.extend(reason.refused_by);
             let wanted = match reason.pause {
                 RetryDelay::None => self.backoff.next_immediate(runtime),

@@ -14,7 +14,7 @@ use crate::bulk::{BulkError, BulkRow, BulkWriter};
 use crate::routing::budget::RETRY_TOKENS_MAX;
 use crate::routing::window::WINDOW_REQUESTS_MAX;
 use crate::testing::{Cluster, Fault, bytes};
-use crate::{Client, ClientError};
+use crate::{Client, ClientError, OneShot};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -51,6 +51,19 @@ async fn a_flood_of_large_puts_keeps_its_goodput_and_every_outcome_is_known() {
     let served: usize = join_all((0..4096).map(|_| caller())).await.into_iter().sum();
     assert!(served >= 5900, "{served}");
     assert_eq!(cluster.sent("RawPut"), served, "the store worked for a caller that had left");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_one_shot_that_times_out_adds_no_commands_to_an_overloaded_key() {
+    let (cluster, client) = connected(&[]).await;
+    let (client, add) = (client.within(Some(2 * SECOND)), OneShot::new().add("a", 1));
+    let refuse_and_hang = async {
+        busy_for(&cluster, SECOND / 2).await;
+        (0..9).for_each(|_| cluster.fail_next("Prewrite", Fault::Hang));
+    };
+    let ((), outcome) = join!(refuse_and_hang, client.apply(&add));
+    assert!(matches!(outcome, Err(ClientError::Unknown { .. })), "{outcome:?}");
+    assert_eq!(cluster.sent("CheckTxnStatus") + cluster.sent("CheckSecondaryLocks"), 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -16,8 +16,8 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, future};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::admission::{Allowance, refused, relayed_lane_of};
-use crate::errors::{invalid, no_leader, status};
+use crate::admission::{Allowance, relayed_lane_of};
+use crate::errors::{invalid, no_leader, refused, status};
 use crate::head::Heads;
 use crate::hub::Hub;
 use crate::reply_memory::{ReplyMemory, answer_bytes};

@@ -8,7 +8,8 @@ use cribwork_namespace::{Answer, Failure, Request};
 use cribwork_rpc::admission::{Admission, Lane, Permit, Requester, SenderName};
 
 use super::{Client, Source};
-use crate::admission::{in_task, lane_of, refused};
+use crate::admission::{in_task, lane_of};
+use crate::errors::refused;
 use crate::reply_memory::ReplyMemory;
 use crate::route::Operation;
 

@@ -202,7 +202,11 @@ impl Client {
             if let Some(tenant) = &tenant {
                 rights::charge_answer(tenant, &answer, self.parts().runtime.now());
             }
-            permit.finish();
+            match is_write {
+                // A client that reads slowly must not shrink the window of writes.
+                true => permit.finish(),
+                false => memory.finish(permit),
+            }
             return Ok((answer, memory));
         }
         if self.hub.has_lost_leader.load(Ordering::Relaxed) {

@@ -1,6 +1,7 @@
 //! The entry point of every command that is not served inline. It passes the node's admission control.
 
 use std::future::poll_fn;
+use std::mem::take;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 
@@ -73,10 +74,13 @@ impl Scheduler {
             Ok(mut permit) => {
                 let sender = C::KIND.is_read().then(|| origin.requester.sender.clone());
                 let mut work = pin!(self.disk.host(self.start(command, origin, &mut permit)));
+                let mut may_batch = C::KIND == Kind::OneShot;
                 let outcome = poll_fn(|context| {
                     let polled = stopwatch.poll(work.as_mut(), context);
-                    if stopwatch.stage() == Some(Stage::LockWait) {
-                        permit.leave_window();
+                    match stopwatch.stage() {
+                        Some(Stage::LockWait) => permit.leave_window(),
+                        Some(Stage::Latches) if take(&mut may_batch) => permit.join_batch(),
+                        _ => {}
                     }
                     polled
                 });

@@ -22,6 +22,8 @@ const RATE_MIN: f64 = (128 << 10) as f64;
 const QUIRK_RATE: f64 = 200.0;
 /// What a request costs the engine besides its keys and values.
 const REQUEST_OVERHEAD_BYTES: usize = 64;
+/// Writes up to this size pass larger ones, as long as they take less than half of the rate.
+const SMALL_BYTES: usize = 4 << 10;
 /// Shorter waits are skipped, because timers cannot measure them. Their bytes still count.
 const WAIT_MIN: Duration = Duration::from_millis(1);
 /// The longest wait, which is well below the request timeouts of clients.
@@ -40,6 +42,8 @@ struct Bucket {
     rate_expires: Duration,
     /// Admitted bytes that `rate` had not yet allowed at `updated`.
     backlog: f64,
+    /// The same for small writes alone, at half of the rate. It is never more than `backlog`.
+    small_backlog: f64,
     updated: Duration,
 }
 
@@ -51,13 +55,18 @@ impl Bucket {
         let elapsed = now.saturating_sub(self.updated);
         self.updated += elapsed;
         let Some(rate) = self.rate else {
-            self.backlog = 0.0;
+            (self.backlog, self.small_backlog) = (0.0, 0.0);
             return Some(Duration::ZERO);
         };
-        self.backlog = (self.backlog - rate * elapsed.as_secs_f64()).max(0.0);
-        let wait = Duration::from_secs_f64(self.backlog / rate);
+        let (allowed, is_small) = (rate * elapsed.as_secs_f64(), bytes <= SMALL_BYTES);
+        self.backlog = (self.backlog - allowed).max(0.0);
+        self.small_backlog = (self.small_backlog - allowed / 2.0).clamp(0.0, self.backlog);
+        let ahead =
+            if is_small { self.backlog.min(2.0 * self.small_backlog) } else { self.backlog };
+        let wait = Duration::from_secs_f64(ahead / rate);
         (wait <= WAIT_MAX).then(|| {
             self.backlog += bytes as f64;
+            self.small_backlog += if is_small { bytes as f64 } else { 0.0 };
             wait
         })
     }
@@ -116,6 +125,16 @@ mod tests {
         let seconds = |file: u32| f64::from(32 << 20) / rate_at(f64::from(file) / 16.0).unwrap();
         assert!((1..=8).map(seconds).sum::<f64>() < 6.0);
         assert!((9..16).map(seconds).sum::<f64>() > 300.0);
+    }
+
+    #[test]
+    fn small_writes_pass_large_ones_at_half_of_the_rate() {
+        let (mut bucket, ms) =
+            (Bucket { rate: Some(1000.0), ..Bucket::default() }, Duration::from_millis);
+        let waits = [9000, 300, 300, 300, 9000].map(|bytes| bucket.admit(ms(0), bytes));
+        assert_eq!(waits, [Some(ms(0)), Some(ms(0)), Some(ms(600)), None, None]);
+        assert_eq!(bucket.admit(ms(1000), 300), Some(ms(200)));
+        assert_eq!(bucket.admit(ms(9400), 9000), Some(ms(500)), "the small ones have counted");
     }
 
     #[test]

@@ -30,7 +30,7 @@ use cribwork_types::{Runtime, RuntimeExt, mutant};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-pub use self::port::{Charging, Destination, UNCHARGED_BYTES};
+pub use self::port::{Charging, Destination, Sending, UNCHARGED_BYTES};
 use self::queue::{FairQueue, FlowId, Ticket, Waiter};
 pub use self::responses::{
     Charge, Disconnect, Held, Recipient, ResponseBudget, ResponseMetrics, SMALL_RESPONSE_BYTES,
@@ -45,6 +45,8 @@ use crate::ServerError;
 const COST_BYTES: usize = 16 << 10;
 /// A request of this size has a flow apart from its sender's smaller ones.
 const LARGE_BYTES: usize = 64 << 10;
+/// This many requests that run as one command take one place in a window.
+const BATCHED_PER_PLACE: usize = 8;
 /// A longer password queues only while the node is far below its limits.
 const PASSWORD_BYTES: usize = 1 << 10;
 /// The longest wait in a lane with an adaptive window. etcd's calls end after 7 s.
@@ -181,6 +183,8 @@ pub struct Admission {
     responses: Arc<ResponseBudget>,
     senders: Mutex<Senders>,
     own: SenderState,
+    /// The calls of [`Permit::join_batch`].
+    batched: AtomicUsize,
     refused: [AtomicU64; Refusal::ALL.len()],
 }
 
@@ -204,7 +208,7 @@ impl Admission {
                 queue: FairQueue::new(),
             })
         };
-        let (requests, bytes, senders, own, refused) = Default::default();
+        let (requests, bytes, senders, own, batched, refused) = Default::default();
         Arc::new(Self {
             responses: ResponseBudget::new(
                 response_bytes_max,
@@ -220,6 +224,7 @@ impl Admission {
             lanes: Lane::QUEUED.map(lane),
             senders,
             own,
+            batched,
             refused,
         })
     }
@@ -504,6 +509,15 @@ impl Permit {
     /// Lets another request start, because this one waits for something other than the node.
     pub fn leave_window(&mut self) {
         self.release(false);
+    }
+
+    /// The request waits to run with others as one command. Most such requests leave the window, because smaller
+    /// batches would be hardly any faster, and would get less done. Call it once.
+    pub fn join_batch(&mut self) {
+        let number = self.admission.batched.fetch_add(1, Ordering::Relaxed);
+        if !number.is_multiple_of(BATCHED_PER_PLACE) {
+            self.leave_window();
+        }
     }
 
     fn start(&mut self, share: Share) {

@@ -6,11 +6,13 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Response};
 use http_body::{Body as _, Frame, SizeHint};
 use tonic::Status;
 use tonic::body::Body;
 
+use super::Permit;
 use super::responses::{Charge, Held, Recipient, ResponseBudget, disconnect};
 use super::sender::Sender;
 use crate::connection_limiter::ConnectionPermit;
@@ -36,6 +38,22 @@ pub(super) fn timeout_of(headers: &HeaderMap) -> Option<Duration> {
     unit.checked_mul(count.parse().ok()?)
 }
 
+/// The permit of a request whose response takes long to send. Its service time ends when this is dropped. Otherwise
+/// the window would admit more than the port can send, and responses would queue until their callers had left.
+pub struct Sending(Permit);
+
+impl From<Permit> for Sending {
+    fn from(permit: Permit) -> Self {
+        Self(permit)
+    }
+}
+
+impl Drop for Sending {
+    fn drop(&mut self) {
+        self.0.release(true);
+    }
+}
+
 /// Where the response to one call goes.
 pub struct Destination {
     /// The node's budget.
@@ -52,12 +70,17 @@ impl Destination {
         Charging { response, to: Some(self) }
     }
 
-    /// An `Arc<Held>` among the extensions of `response` covers the time until its first frame is encoded.
+    /// An `Arc<Held>` among the extensions of `response` covers the time until its first frame is encoded. An
+    /// `Arc<Sending>` is kept until that frame is written.
     pub(super) fn charge(self, mut response: Response<Body>) -> Response<Body> {
-        let held = response.extensions_mut().remove();
+        let extensions = response.extensions_mut();
+        let (held, sending) = (extensions.remove(), extensions.remove());
+        let is_json =
+            response.headers().get(CONTENT_TYPE).is_some_and(|it| it == "application/json");
+        let (to, recipient, rest) = (self, None, None);
         response.map(|body| match body.is_end_stream() {
             true => body,
-            false => Body::new(ChargedBody { body, to: self, held, recipient: None, rest: None }),
+            false => Body::new(ChargedBody { body, to, held, sending, is_json, recipient, rest }),
         })
     }
 }
@@ -84,16 +107,35 @@ struct ChargedBody {
     body: Body,
     to: Destination,
     held: Option<Arc<Held>>,
+    sending: Option<Arc<Sending>>,
+    /// Its frames stay whole, because clients of etcd's gateway parse each HTTP chunk as one message.
+    is_json: bool,
     /// Registered with the first frame that is charged.
     recipient: Option<Arc<Recipient>>,
     /// What is left of a large frame. All its memory stays in use until its last piece is sent.
     rest: Option<(Bytes, Charge)>,
 }
 
+struct LastPiece {
+    bytes: Bytes,
+    _sending: Arc<Sending>,
+}
+
+impl AsRef<[u8]> for LastPiece {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
 impl ChargedBody {
     fn next_piece(&mut self, mut bytes: Bytes, mut charge: Charge) -> Bytes {
-        if bytes.len() <= 2 * PIECE_BYTES {
-            return charge.attach(bytes);
+        if bytes.len() <= 2 * PIECE_BYTES || self.is_json {
+            return match self.sending.take() {
+                Some(_sending) => {
+                    Bytes::from_owner(LastPiece { bytes: charge.attach(bytes), _sending })
+                }
+                None => charge.attach(bytes),
+            };
         }
         let piece = charge.split(1).attach(bytes.split_to(PIECE_BYTES));
         self.rest = Some((bytes, charge));

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use futures::{FutureExt, poll};
 use http_body::Body as _;
 use tokio::runtime::Handle;
-use tokio::time::{Instant, advance, sleep};
+use tokio::time::{Instant, advance};
 
 use super::port::timeout_of;
 use super::window::SIZE_AT_START;
@@ -52,6 +52,19 @@ async fn a_flood_delays_neither_a_light_user_nor_other_lanes() {
     assert!(admit_now(&node, &backup, Lane::Write).is_none());
     running[0].leave_window();
     assert!(matches!(poll!(queued), Poll::Ready(Ok(_))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn batched_requests_share_places_but_still_fill_the_window() {
+    let node = node(1 << 20);
+    let flood = user(&node, "flood");
+    let join = || {
+        let mut permit = admit_now(&node, &flood, Lane::Write)?;
+        permit.join_batch();
+        Some(permit)
+    };
+    let running: Vec<_> = std::iter::from_fn(join).collect();
+    assert_eq!(running.len().div_ceil(BATCHED_PER_PLACE), SIZE_AT_START);
 }
 
 #[tokio::test(start_paused = true)]
@@ -132,10 +145,10 @@ async fn more_callers_get_no_less_done() {
         let caller = user(&node, "caller");
         let call = async || {
             let _permit = node.admit(&caller, Lane::Password, 0).await.unwrap();
-            sleep(Duration::from_millis(100)).await;
+            node.runtime.sleep(Duration::from_millis(100)).await;
         };
         let served = join_all((0..callers).map(async |number| {
-            sleep(Duration::from_millis(2 * number)).await;
+            node.runtime.sleep(Duration::from_millis(2 * number)).await;
             let mut served = 0;
             while Instant::now() < end {
                 served += u32::from(tokio::time::timeout(2 * STALE_AFTER, call()).await.is_ok());
@@ -196,15 +209,19 @@ async fn a_response_stays_charged_until_its_last_piece_is_written() {
     let (budget, text) = (node.responses().clone(), "x".repeat(MIB));
     let mut response = http::Response::new(tonic::body::Body::new(text.clone()));
     response.extensions_mut().insert(Arc::new(budget.hold(3 * MIB)));
+    let caller = user(&node, "caller");
+    let permit = node.admit(&caller, Lane::Scan, 7).await.unwrap();
+    response.extensions_mut().insert(Arc::new(Sending::from(permit)));
     let to = Destination { budget: budget.clone(), sender: Sender::default(), connection };
     let (mut body, mut sent) = (pin!(to.charge(response).into_body()), Vec::new());
     assert_eq!(budget.used(), 3 * MIB);
     while let Some(frame) = std::future::poll_fn(|it| body.as_mut().poll_frame(it)).await {
         let piece = frame.unwrap().into_data().unwrap();
         assert!((MIB - 4..=MIB).contains(&budget.used()) && piece.len() < MIB);
+        assert_eq!(node.request_bytes(), 7, "the permit lasts as long");
         sent.extend_from_slice(&piece);
     }
-    assert!(sent == text.as_bytes() && budget.used() == 0);
+    assert!(sent == text.as_bytes() && budget.used() == 0 && node.request_bytes() == 0);
 }
 
 #[test]

@@ -121,7 +121,9 @@ impl Window {
             self.light_time = (self.light_time + mean.min(target)) / 2;
         }
         if mean > target && !is_light {
-            self.size = (self.size.min(peak) * 3 / 4).max(SIZE_MIN);
+            // Reviews are rare while requests are slow, so the size falls faster then.
+            let quarters = (8 * target.as_micros() / mean.as_micros()).clamp(1, 3) as usize;
+            self.size = (self.size.min(peak) * quarters / 4).max(SIZE_MIN);
         } else if mean <= target && was_full {
             self.size = (self.size + self.size / 4).min(SIZE_MAX);
         }
@@ -165,6 +167,17 @@ mod tests {
         // The smallest window would serve 310 a second.
         let (rate, longest) = saturate(&mut window, &mut now, 100);
         assert!(rate > 4000 && longest < Duration::from_millis(400), "{rate} {longest:?}");
+    }
+
+    #[test]
+    fn a_window_that_is_far_too_large_shrinks_within_three_reviews() {
+        let (mut window, mut now) = (Window::new(false), Duration::ZERO);
+        let shares: Vec<_> = (0..SIZE_AT_START).map(|_| window.take(1, now)).collect();
+        for share in &shares[..3] {
+            now += PERIOD;
+            window.observe(*share, now);
+        }
+        assert_eq!(window.size(), SIZE_MIN);
     }
 
     #[test]

@@ -92,11 +92,9 @@ pub(crate) async fn serve<H: Health>(
     let NodeServices { node, bootstrap, guard, admission, handle, drain, wrong_port } = services;
     let (address, connections) = (incoming.address(), incoming.into_stream(drain.begun.clone()));
     let security = SecurityService(node.clone());
-    let init = AdminServer::new(InitService::new(node.clone(), bootstrap.clone()));
-    let member = NodeServer::new(NodeService::new(node.clone(), bootstrap))
-        .max_decoding_message_size(MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let (quota, addressee) = (Arc::new(quota), handle.clone());
+    let init = AdminServer::new(InitService::new(node.clone(), bootstrap.clone()));
+    let member = member_server(NodeService::new(node.clone(), bootstrap));
     let coordinator = CoordinatorService::server(handle.clone(), admission.clone());
     let router = tune_server(Server::builder())
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
@@ -150,6 +148,12 @@ pub(crate) async fn serve<H: Health>(
         },
         () = limit => {}
     }
+}
+
+fn member_server(service: NodeService) -> NodeServer<NodeService> {
+    NodeServer::new(service)
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 fn with_reflection<L>(router: Router<L>) -> Router<L> {

@@ -113,7 +113,9 @@ impl Security for SecurityService {
         }
         let hash = match password.is_empty() {
             true => None,
-            false => Some(call.node.guard.passwords.hash(call.session.host(), password).await?),
+            false => {
+                Some(call.node.guard.passwords.hash(call.session.host().into(), password).await?)
+            }
         };
         let edit = Edit {
             needs_peers: hash.is_some(),

@@ -161,7 +161,9 @@ mod tests {
             assert!(!settings.iter().any(|(_, value)| value.contains(char::is_control)));
             let lines = settings.iter().map(|(key, value)| format!("{key} = {value}\n"));
             let (read, extra) = Config::parse(&lines.collect::<String>()).unwrap();
-            assert_eq!((read, extra.limits), (config, limits));
+            // The memory is reported apart from the settings.
+            let read_limits = NetworkLimits { node_memory: limits.node_memory, ..extra.limits };
+            assert_eq!((read, read_limits), (config, limits));
         }
     }
 }

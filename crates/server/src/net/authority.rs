@@ -11,7 +11,7 @@
 #[cfg(test)]
 mod tests;
 
-use super::preface::PREFACE;
+use crate::stream_windows::PREFACE;
 
 const FRAME_HEADER_BYTES: usize = 9;
 const HEADERS: u8 = 0x1;

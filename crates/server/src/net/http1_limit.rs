@@ -3,7 +3,7 @@
 
 use std::io;
 
-use super::preface::PREFACE;
+use crate::stream_windows::PREFACE;
 
 /// Size limit of the one request that such a connection carries.
 const HTTP1_BYTES_MAX: usize = 32 << 10;

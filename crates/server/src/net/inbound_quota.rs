@@ -34,9 +34,9 @@ use tonic::Status;
 use tonic::body::Body;
 
 use self::pool::{Place, Pool};
-use super::stream_windows::{NARROW_BYTES, Pause, RENEWED_BYTES_MAX, StreamWindows};
 use crate::security::Session;
 use crate::security::policy::Credentials;
+use crate::stream_windows::{NARROW_BYTES, Pause, RENEWED_BYTES_MAX, StreamWindows};
 
 /// What clients may reserve, and separately peers. It fits one message of maximum size and many of typical size.
 const UNFINISHED_BYTES_MAX: usize = 24 << 20;

@@ -26,8 +26,8 @@ use super::handshake::{Certificates, Negotiated};
 use super::http1_limit::Http1Limit;
 use super::inbound_quota::ConnectionInfo;
 use super::network::{Io, Listener, Network};
-use super::stream_windows::Windowed;
 use crate::security::{Authenticator, Guard, PortCertificates, Session};
+use crate::stream_windows::Windowed;
 
 /// Backoff after a failed `accept`. The usual cause is a lack of file descriptors, so an immediate retry would fail
 /// too.

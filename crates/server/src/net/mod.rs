@@ -3,7 +3,6 @@
 //! - `network`: the traits for listening and connecting, and their TCP implementation.
 //! - `intercept`: connections to peers, through the network's interceptor.
 //! - `inbound_quota`: the memory quota for partly received messages.
-//! - `stream_windows`: the HTTP/2 window of each stream, which holds back a message that waits for that quota.
 //! - `preface`: lets the server speak first after a TLS handshake for HTTP/2.
 //! - `handshake`: detects TLS on a new connection, and runs its handshake.
 //! - `authority`: makes the `:authority` of every HTTP/2 request valid.
@@ -21,7 +20,6 @@ mod incoming;
 mod intercept;
 mod network;
 mod preface;
-mod stream_windows;
 pub(crate) mod tunnel;
 
 pub(crate) use dial::NodeDial;
@@ -32,5 +30,4 @@ pub(crate) use inbound_quota::{
 pub(crate) use incoming::{Connection, Incoming};
 pub(crate) use intercept::Outbound;
 pub use network::{Accepted, Accepting, Dialing, Interceptor, Io, Listener, Network, TcpNetwork};
-pub(crate) use stream_windows::StreamWindows;
 pub(crate) use tunnel::Tunnels;

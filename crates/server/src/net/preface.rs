@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+use crate::stream_windows::PREFACE;
 
 /// Yields the preface at once, and checks and drops the client's when it arrives.
 pub(super) struct EarlyPreface<S> {

@@ -99,6 +99,7 @@ pub(crate) async fn start(
 
     let pd = open_placement(node, &identity, plan, &multi);
     let ranges = LocalRanges::new(store, multi.clone(), pd.clone(), node.runtime.clone());
+    let responses = node.admission.responses().metrics().clone();
     let kv = KvParts {
         store,
         cluster: identity.cluster,
@@ -108,10 +109,7 @@ pub(crate) async fn start(
         ranges: ranges.clone(),
         lock_waits,
         limits: node.config.limits.options_within(node.engine.disk_space()),
-        metrics: KvMetrics::register_with(
-            &mut node.registry.lock(),
-            node.admission.responses().metrics().clone(),
-        ),
+        metrics: KvMetrics::register_with(&mut node.registry.lock(), responses),
     };
     node.admission.limit_request_bytes(kv.limits.bytes_in_flight_max);
     let kv = KvService::with_admission(kv, node.limits.messages(), node.admission.clone());

@@ -27,7 +27,7 @@ use super::authorizer::{Authorizer, admit_tenant};
 use super::expiries::expiries;
 use super::logins::{Login, Logins, Proof};
 use super::metrics::TlsMetrics;
-use super::passwords::{Passwords, Verdict};
+use super::passwords::{Origin, Passwords, Verdict};
 use super::policy::{self, Credentials, id_of, level_name, level_of, mode_name, refusal, revokes};
 use super::port_certificates::PortCertificates;
 use super::session::Session;
@@ -319,14 +319,14 @@ impl Guard {
     /// Checks the password of `user`, and audits the attempt of `caller` as `call`. Returns the stored password too.
     pub(crate) async fn check_password(
         &self,
-        session: &Session,
+        origin: Origin,
         caller: &Caller,
         call: &str,
         user: &str,
         text: String,
     ) -> Result<(Verdict, Option<Password>), ServerError> {
         let stored = password_of(&self.policy(), user).cloned();
-        let verdict = self.passwords.verify(session.host(), user, text, stored.as_ref()).await?;
+        let verdict = self.passwords.verify(origin, user, text, stored.as_ref()).await?;
         // An unknown name may be a password that was typed into the wrong field.
         let target = match stored {
             Some(_) => format!("user {user:?}"),

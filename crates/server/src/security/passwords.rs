@@ -134,14 +134,29 @@ fn argon2id(text: &str, like: &Password) -> Result<Vec<u8>, argon2::Error> {
     Ok(hash)
 }
 
+/// The client that asks for a hash.
+#[derive(Clone, Copy)]
+pub(crate) struct Origin {
+    pub(crate) host: IpAddr,
+    /// When it gives up, by the runtime's clock.
+    pub(crate) deadline: Option<Duration>,
+}
+
+impl From<IpAddr> for Origin {
+    fn from(host: IpAddr) -> Self {
+        Self { host, deadline: None }
+    }
+}
+
 impl Passwords {
     pub(super) fn new(admission: Arc<Admission>, runtime: Arc<dyn Runtime>) -> Self {
         Self { runtime, admission, failures: Mutex::default() }
     }
 
-    /// Waits until no other hash is computed, and `host` has its turn for `text`.
-    async fn turn(&self, host: IpAddr, text: &str) -> Result<Arc<Permit>, ServerError> {
-        let requester = Requester::new(self.admission.sender(SenderName::Host(host)));
+    /// Waits until no other hash is computed, and `origin` has its turn for `text`.
+    async fn turn(&self, origin: Origin, text: &str) -> Result<Arc<Permit>, ServerError> {
+        let mut requester = Requester::new(self.admission.sender(SenderName::Host(origin.host)));
+        requester.deadline = origin.deadline;
         Ok(Arc::new(self.admission.admit(&requester, Lane::Password, text.len()).await?))
     }
 
@@ -160,12 +175,12 @@ impl Passwords {
     }
 
     /// The stored form of a new password, without its user.
-    pub(crate) async fn hash(&self, host: IpAddr, text: String) -> Result<Password, ServerError> {
+    pub(crate) async fn hash(&self, origin: Origin, text: String) -> Result<Password, ServerError> {
         if text.len() > PASSWORD_BYTES_MAX {
             let why = format!("a password has at most {PASSWORD_BYTES_MAX} bytes");
             return Err(ServerError::Invalid(why));
         }
-        let turn = self.turn(host, &text).await?;
+        let turn = self.turn(origin, &text).await?;
         let (like, token_key) = (with_salt(secret(SALT_BYTES)?), secret(token::KEY_BYTES)?);
         let hash = move || {
             argon2id(&text, &like).map(|it| Password { hash: it.into(), token_key, ..like })
@@ -176,10 +191,10 @@ impl Passwords {
     /// The stored form of a new password of a namespace's user.
     pub(crate) async fn hash_bcrypt(
         &self,
-        host: IpAddr,
+        origin: Origin,
         text: String,
     ) -> Result<Bytes, ServerError> {
-        let turn = self.turn(host, &text).await?;
+        let turn = self.turn(origin, &text).await?;
         let parts = self.compute(turn, move || bcrypt::hash_with_result(text, BCRYPT_COST)).await?;
         Ok(parts.format_for_version(bcrypt::Version::TwoA).into())
     }
@@ -188,14 +203,14 @@ impl Passwords {
     /// wrong passwords cause no pause: behind a proxy, all clients have one address.
     pub(crate) async fn verify_bcrypt(
         &self,
-        host: IpAddr,
+        origin: Origin,
         text: String,
         stored: &[u8],
     ) -> Result<bool, ServerError> {
         if stored.is_empty() {
-            return self.hash_bcrypt(host, text).await.map(|_| false);
+            return self.hash_bcrypt(origin, text).await.map(|_| false);
         }
-        let (stored, turn) = (checked_bcrypt(stored)?.to_owned(), self.turn(host, &text).await?);
+        let (stored, turn) = (checked_bcrypt(stored)?.to_owned(), self.turn(origin, &text).await?);
         self.compute(turn, move || bcrypt::verify(text, &stored)).await
     }
 
@@ -203,7 +218,7 @@ impl Passwords {
     /// not tell which users exist.
     pub(crate) async fn verify(
         &self,
-        host: IpAddr,
+        origin: Origin,
         user: &str,
         text: String,
         stored: Option<&Password>,
@@ -211,7 +226,7 @@ impl Passwords {
         if text.len() > PASSWORD_BYTES_MAX || user.len() > NAME_BYTES_MAX {
             return Ok(Verdict::Wrong);
         }
-        let (turn, attempt) = (self.turn(host, &text).await?, (host, user.to_owned()));
+        let (turn, attempt) = (self.turn(origin, &text).await?, (origin.host, user.to_owned()));
         let pause = self.failures.lock().pause(&attempt, self.runtime.now());
         if let Some(pause) = pause {
             return Ok(Verdict::TooSoon(pause));
@@ -246,16 +261,27 @@ mod tests {
     #[tokio::test]
     async fn only_the_right_password_passes() {
         let passwords = passwords();
-        let one = passwords.hash(host(1), "right".into()).await.unwrap();
-        let other = passwords.hash(host(1), "right".into()).await.unwrap();
+        let one = passwords.hash(host(1).into(), "right".into()).await.unwrap();
+        let other = passwords.hash(host(1).into(), "right".into()).await.unwrap();
         assert!(one.hash != other.hash && one.token_key != other.token_key);
         let verify =
-            |text: &str, stored| passwords.verify(host(1), "alice", text.to_owned(), stored);
+            |text: &str, stored| passwords.verify(host(1).into(), "alice", text.to_owned(), stored);
         assert_eq!(verify("wrong", Some(&one)).await.unwrap(), Verdict::Wrong);
         assert_eq!(verify("", None).await.unwrap(), Verdict::Wrong);
         assert_eq!(verify("right", Some(&one)).await.unwrap(), Verdict::Right);
         assert!(passwords.failures.lock().0.is_empty());
-        assert!(passwords.hash(host(1), "x".repeat(PASSWORD_BYTES_MAX + 1)).await.is_err());
+        assert!(passwords.hash(host(1).into(), "x".repeat(PASSWORD_BYTES_MAX + 1)).await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_login_that_cannot_start_is_refused_before_its_deadline() {
+        let passwords = passwords();
+        let _other = passwords.turn(host(1).into(), "").await.unwrap();
+        let deadline = passwords.runtime.now() + Duration::from_secs(2);
+        let origin = Origin { host: host(2), deadline: Some(deadline) };
+        let refused = passwords.verify(origin, "alice", "right".into(), None).await;
+        assert!(matches!(refused, Err(ServerError::Busy { .. })));
+        assert!(passwords.runtime.now() < deadline);
     }
 
     #[test]

@@ -18,7 +18,7 @@ use http::Request;
 use parking_lot::Mutex;
 
 use super::policy::Credentials;
-use crate::net::StreamWindows;
+use crate::stream_windows::StreamWindows;
 
 /// Users whose tokens one connection may carry.
 const LOGINS_MAX: usize = 64;

@@ -139,6 +139,11 @@ impl<'a> Attempt<'a> {
                 self.roll_back(call.lost).await;
                 Ok(Err(failed))
             }
+            // A 1PC leaves no lock. Forcing its outcome would take a whole command on a key that is overloaded, so each
+            // timeout would cause more.
+            Err(error @ ClientError::Unknown { .. }) if call.has_met_overload && !self.is_async => {
+                Err(error)
+            }
             Err(error) if call.lost && !mutant!("one-shot-restarts-unchecked") => {
                 Box::pin(self.force_outcome(error)).await.map(Ok)
             }

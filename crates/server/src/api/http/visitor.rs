@@ -125,12 +125,17 @@ impl Visitor {
         text: String,
     ) -> Result<PasswordCheck, ServerError> {
         let (guard, caller) = (self.node.guard(), self.own_caller());
-        Ok(match guard.check_password(&self.session, &caller, call, user, text).await? {
-            (Verdict::Right, Some(stored)) => PasswordCheck::Right(
-                guard.open_login(user, Proof::Password(TokenUser::of(&stored))),
-            ),
-            (Verdict::TooSoon(pause), _) => PasswordCheck::TooSoon(pause),
-            _ => PasswordCheck::Wrong,
-        })
+        Ok(
+            match guard
+                .check_password(self.session.host().into(), &caller, call, user, text)
+                .await?
+            {
+                (Verdict::Right, Some(stored)) => PasswordCheck::Right(
+                    guard.open_login(user, Proof::Password(TokenUser::of(&stored))),
+                ),
+                (Verdict::TooSoon(pause), _) => PasswordCheck::TooSoon(pause),
+                _ => PasswordCheck::Wrong,
+            },
+        )
     }
 }

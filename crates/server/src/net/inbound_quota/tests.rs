@@ -14,7 +14,7 @@ use tonic::Code;
 
 use super::pool::{CONNECTION_BYTES_MAX, UNRESERVED_BYTES_MAX};
 use super::*;
-use crate::net::stream_windows::Windowed;
+use crate::stream_windows::Windowed;
 
 const MIB: usize = 1 << 20;
 const SECOND: Duration = Duration::from_secs(1);

@@ -24,7 +24,7 @@ use crate::api::policy_change::{PolicyChange, refused};
 use crate::api::security_service::session_of;
 use crate::inspect::events::record_security;
 use crate::security::Session;
-use crate::security::passwords::checked_bcrypt;
+use crate::security::passwords::{Origin, checked_bcrypt};
 use crate::security::policy::TokenUser;
 use crate::state::NodeState;
 
@@ -33,6 +33,7 @@ pub(super) struct Call {
     pub(super) node: Arc<NodeState>,
     pub(super) namespace: Name,
     pub(super) session: Arc<Session>,
+    pub(super) origin: Origin,
     pub(super) caller: Caller,
     pub(super) users: Users,
     pub(super) path: String,
@@ -54,6 +55,10 @@ impl Call {
         let is_outsider = extensions.get::<Credentials>().is_some_and(|it| it.outsider.is_some());
         let (checked, own) = (extensions.get::<Caller>(), node.guard.authorizer.caller(&session));
         Ok(Self {
+            origin: Origin {
+                host: session.host(),
+                deadline: node.admission.requester(extensions).deadline,
+            },
             caller: checked.unwrap_or(own).clone(),
             users: node.running()?.etcd.users(&namespace, extensions),
             path: format!("{AUTH_PATH}{method}"),
@@ -132,7 +137,7 @@ impl Call {
             return Ok(None);
         }
         self.require_tls().map_err(status)?;
-        let hashed = self.node.guard.passwords.hash(self.session.host(), text).await;
+        let hashed = self.node.guard.passwords.hash(self.origin, text).await;
         hashed.map(Some).map_err(status)
     }
 
@@ -148,7 +153,7 @@ impl Call {
         if new.text.is_empty() && matches!(change, Change::SetPassword(..)) {
             return Ok(Bytes::new());
         }
-        self.node.guard.passwords.hash_bcrypt(self.session.host(), new.text.clone()).await
+        self.node.guard.passwords.hash_bcrypt(self.origin, new.text.clone()).await
     }
 
     /// Audits and makes a change, and returns once every node enforces it.

@@ -46,7 +46,7 @@ impl Call {
     ) -> Result<Option<&'t Account>, Status> {
         let account = table.user(user).filter(|it| !it.no_password);
         let hash = account.map_or(&[][..], |it| &it.password[..]);
-        let verified = self.node.guard.passwords.verify_bcrypt(self.session.host(), text, hash);
+        let verified = self.node.guard.passwords.verify_bcrypt(self.origin, text, hash);
         Ok(if verified.await.map_err(status)? { account } else { None })
     }
 
@@ -86,7 +86,7 @@ impl Call {
         }
         self.require_tls()?;
         let (verdict, stored) =
-            guard.check_password(&self.session, &self.caller, &self.path, user, text).await?;
+            guard.check_password(self.origin, &self.caller, &self.path, user, text).await?;
         match verdict {
             Verdict::Right => stored
                 .and_then(|password| token::issue(&password, self.node.runtime.wall_ms()))

@@ -21,13 +21,13 @@ use http::HeaderMap;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::preface::PREFACE;
+pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// HTTP/2's default window, which a client may use before it has the server's settings.
-pub(super) const NARROW_BYTES: usize = 65_535;
+pub(crate) const NARROW_BYTES: usize = 65_535;
 /// The most that a client may send on a narrow stream. Until it has acknowledged the settings, `h2` assumes the default
 /// window, and renews what has been read of it. The connection's window limits that to one narrow window.
-pub(super) const RENEWED_BYTES_MAX: usize = 2 * NARROW_BYTES;
+pub(crate) const RENEWED_BYTES_MAX: usize = 2 * NARROW_BYTES;
 /// Size limit of the updates that wait to be written. Only a client that reads nothing reaches it, and loses the rest.
 const UPDATES_BYTES_MAX: usize = 128 << 10;
 
@@ -69,12 +69,12 @@ struct Updates {
 }
 
 impl StreamWindows {
-    pub(super) fn wide_bytes(&self) -> usize {
+    pub(crate) fn wide_bytes(&self) -> usize {
         self.wide_bytes.load(Ordering::Relaxed) as usize
     }
 
     /// Takes the id of a narrow stream out of its request's `headers`. Without one, the request needs no widening.
-    pub(super) fn take_narrow(&self, headers: &mut HeaderMap) -> Option<u32> {
+    pub(crate) fn take_narrow(&self, headers: &mut HeaderMap) -> Option<u32> {
         let digits = headers.get_all(ID_HEADER).iter().next_back()?.to_str().ok()?;
         let marked = u64::from_str_radix(digits, 16).ok();
         headers.remove(ID_HEADER);
@@ -87,7 +87,7 @@ impl StreamWindows {
     }
 
     /// Gives `stream` the wide window. It must be called at most once for a stream.
-    pub(super) fn widen(&self, stream: u32) {
+    pub(crate) fn widen(&self, stream: u32) {
         let increment = self.wide_bytes().saturating_sub(NARROW_BYTES) as u32;
         let mut updates = self.updates.lock();
         if updates.frames.len() < UPDATES_BYTES_MAX {
@@ -102,13 +102,13 @@ impl StreamWindows {
 
     /// The right to leave a wide stream unread. Only one stream has it at a time: the connection's window is twice a
     /// wide one, so two unread streams would stop all others.
-    pub(super) fn pause(self: &Arc<Self>) -> Option<Pause> {
+    pub(crate) fn pause(self: &Arc<Self>) -> Option<Pause> {
         (!self.has_paused_stream.swap(true, Ordering::Relaxed)).then(|| Pause(self.clone()))
     }
 }
 
 /// See [`StreamWindows::pause`].
-pub(super) struct Pause(Arc<StreamWindows>);
+pub(crate) struct Pause(Arc<StreamWindows>);
 
 impl Drop for Pause {
     fn drop(&mut self) {
@@ -133,7 +133,7 @@ struct Opened {
 }
 
 /// The server's side of a connection. It changes nothing unless the server begins with HTTP/2's `SETTINGS`.
-pub(super) struct Windowed<S> {
+pub(crate) struct Windowed<S> {
     stream: S,
     windows: Arc<StreamWindows>,
     mode: Mode,
@@ -150,7 +150,7 @@ pub(super) struct Windowed<S> {
 }
 
 impl<S> Windowed<S> {
-    pub(super) fn new(stream: S, windows: Arc<StreamWindows>) -> Self {
+    pub(crate) fn new(stream: S, windows: Arc<StreamWindows>) -> Self {
         Self {
             stream,
             windows,
