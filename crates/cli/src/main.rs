@@ -6,6 +6,13 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
+/// jemalloc keeps freed pages in the arena of each thread that has used them. With its defaults of 10 s and four arenas
+/// for each core, large responses would take several times their budget.
+#[cfg(target_os = "linux")]
+#[used]
+#[unsafe(export_name = "malloc_conf")]
+static ALLOCATOR_OPTIONS: &[u8; 30] = b"narenas:4,dirty_decay_ms:1000\0";
+
 fn main() -> ExitCode {
     cribwork_cli::main()
 }
