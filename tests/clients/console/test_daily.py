@@ -175,7 +175,7 @@ def test_a_transaction_is_listed_while_it_holds_locks(tab: Tab, cluster: Dev) ->
     tab.go("transactions")
     with rpc.connect(cluster.endpoints) as channel:
         rpc.unary(channel, "/tikvpb.Tikv/KvPrewrite", prewrite, rpc.kvrpcpb.PrewriteResponse)
-        expect(tab.rows("Open transactions")).to_have_text([re.compile(f"{ts}Committing.*s20Range")])
+        expect(tab.rows("Open transactions")).to_have_text([re.compile(rf"{ts}127.0.0.1:\d+Committing.*s20Range")])
         tab.find("link", str(ts)).click()
         expect(tab.rows("Keys of the transaction")).to_have_count(2)
         tab.screenshot("open-transactions")

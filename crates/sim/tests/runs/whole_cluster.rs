@@ -127,7 +127,8 @@ fn the_one_shot_checker_finds_the_mutants_of_the_leader() {
     for mutant in
         ["one-shot-applied-twice", "one-shot-failure-unrecorded", "one-shot-through-locks"]
     {
-        let is_found = (1..=5).any(|seed| {
+        // About one seed in four finds the second. The search ends at the first seed that does.
+        let is_found = (1..=30).any(|seed| {
             let mut run = Command::new(binary());
             run.args(["run", "--scenario", "one-shots", "--duration", "2s", "--output", "json"]);
             run.args(["--seed", &seed.to_string()]).env("CRIBWORK_MUTANT", mutant);
