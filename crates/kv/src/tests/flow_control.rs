@@ -17,15 +17,16 @@ async fn high_pressure_refuses_only_new_data_and_only_while_it_lasts() {
     // At this pressure, the first write uses up 48 s.
     node.engine.set_write_pressure(0.95);
     assert_eq!(node.call(put(6 << 20)).await, RawPutResponse::default());
-    let refused = node.call(put(1)).await.region_error.and_then(|error| error.server_is_busy);
+    let refused = node.call(put(8 << 10)).await.region_error.and_then(|error| error.server_is_busy);
     assert!(refused.unwrap().reason.contains("compaction"));
     let get = RawGetRequest { context: node.context(LOW), key: "k".into(), ..Default::default() };
     assert_eq!(node.call(get).await.value.len(), 6 << 20);
     let delete =
         RawDeleteRequest { context: node.context(LOW), key: "k".into(), ..Default::default() };
     assert_eq!(node.call(delete).await, RawDeleteResponse::default());
+    assert_eq!(node.call(put(1)).await, RawPutResponse::default(), "a small write passes");
 
     node.engine.set_write_pressure(0.0);
-    let is_accepted = async || node.call(put(1)).await.region_error.is_none().then_some(());
+    let is_accepted = async || node.call(put(8 << 10)).await.region_error.is_none().then_some(());
     wait_for("writes to be accepted", is_accepted).await;
 }

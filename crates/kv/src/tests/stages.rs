@@ -75,9 +75,9 @@ async fn flow_control_is_admission() {
     node.service.tracer().set_slow_threshold(HOLD);
     // At this pressure, the first write uses up almost a second.
     node.engine.set_write_pressure(0.95);
-    let large = RawPutRequest { value: vec![0; 120 << 10].into(), ..put(&node) };
-    let mut first = pin!(scheduler.serve(large, Origin::local()));
-    let mut second = pin!(scheduler.serve(put(&node), Origin::local()));
+    let large = |bytes| RawPutRequest { value: vec![0; bytes].into(), ..put(&node) };
+    let mut first = pin!(scheduler.serve(large(120 << 10), Origin::local()));
+    let mut second = pin!(scheduler.serve(large(8 << 10), Origin::local()));
     assert!(futures::poll!(first.as_mut()).is_pending());
     assert!(futures::poll!(second.as_mut()).is_pending());
     node.engine.set_write_pressure(0.0);
