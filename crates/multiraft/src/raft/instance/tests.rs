@@ -113,6 +113,8 @@ async fn check_vote_lease(is_replaced: bool) {
     if is_replaced {
         replica.restart(&replica.active().unwrap()).await;
     }
+    // openraft itself refuses at the very instant at which it has loaded or renewed a vote.
+    tokio::time::advance(Duration::from_millis(1)).await;
 
     let vote = HardState { term: 2, candidate: ReplicaId(73), committed: false };
     let request = Candidacy { vote, last, transfer: false };
