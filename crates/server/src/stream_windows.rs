@@ -7,8 +7,8 @@
 //! - It adds the stream's id to the headers of a request, because hyper does not tell it to a service.
 //! - It sends the difference between the two windows as a `WINDOW_UPDATE`, on [`StreamWindows::widen`].
 //!
-//! Invariant: a client's window is never larger than `h2` believes. Whoever reads a request's body must widen its
-//! stream, or it stalls after [`NARROW_BYTES`]: `h2` sends no update of its own that early.
+//! Invariant: a client's window is never larger than the one that `h2` records. A service that reads a request's body
+//! must widen its stream, or the stream stalls after [`NARROW_BYTES`]: `h2` sends no update that early.
 
 use std::io;
 use std::pin::Pin;

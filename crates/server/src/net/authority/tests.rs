@@ -36,7 +36,7 @@ fn frames(authority: &[u8]) -> Vec<u8> {
 
 #[test]
 fn only_authorities_change_wherever_the_input_is_cut() {
-    let [sent, expected] = [b"a/b", b"XXX"].map(|it| [PREFACE, &frames(it)].concat());
+    let [sent, expected] = [b"a/b", &[b'X'; 3]].map(|it| [PREFACE, &frames(it)].concat());
     for piece_bytes in 1..=sent.len() {
         assert_eq!(filtered(&sent, piece_bytes), expected, "{piece_bytes}");
     }
