@@ -108,8 +108,11 @@ impl Replica {
         }
         let replica = self.clone();
         self.context.runtime.spawn(Box::pin(async move {
+            let begun = replica.context.runtime.now();
+            // ReadIndex also waits for apply, so it may fail although a quorum has responded.
             if let Ok(active) = replica.instance().await
                 && replica.read_index(&active, CHECK_QUORUM_TIMEOUT).await.is_err()
+                && !replica.acknowledged(term, begun, begun).await
                 && replica.still_leads(term, Duration::MAX)
             {
                 tracing::info!(range = %replica.range_id(), term, "the leader cannot reach a quorum: stepping down");

@@ -127,6 +127,21 @@ async fn stores_that_are_stuck_together_keep_their_leaders_and_their_timestamps(
     assert_eq!(cluster.counted("cribwork_raft_campaigns_total"), 0);
 }
 
+/// Followers with unapplied entries ask their leader whether it still leads. Without a lease, it checks its quorum.
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_reaches_a_quorum_does_not_step_down_while_apply_waits() {
+    let (cluster, disks) = start(&[descriptor()]).await;
+    let leader = cluster.replica(FIRST, RANGE).unwrap();
+    stall(&cluster, &disks).await;
+    // The leader stops renewing its lease. Then its support lapses, but its store stays live.
+    pass(Duration::from_secs(6)).await;
+    cluster.wire.isolate(FIRST);
+    pass(Duration::from_millis(290)).await;
+    cluster.wire.heal(FIRST);
+    pass(Duration::from_secs(10)).await;
+    assert!(leader.holds_term(1), "a leader stepped down although a quorum responded");
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_withdrawn_store_still_leads_a_range_that_has_no_other_voter() {
     let (cluster, disks) = start(&[descriptor_on(&[FIRST])]).await;
