@@ -93,7 +93,10 @@ impl<'r> Run<'r> {
 
     /// Fails if the storage overwrites files, as some S3-compatible stores do.
     pub(super) async fn probe(&self) -> Result<(), BackupError> {
-        let (repository, name) = (self.repository, names::probe(&self.name));
+        let repository = self.repository;
+        // With a shared name, one process could delete the file between the other's two writes.
+        let name =
+            if self.inherited.is_some() { self.next_file() } else { names::probe(&self.name) };
         repository.write(&name, Bytes::from_static(b"1")).await?;
         match repository.storage.create(&name, Bytes::from_static(b"2")).await {
             Ok(()) => return Err(BackupError::Overwrites),

@@ -189,6 +189,21 @@ async fn a_slow_process_deletes_no_file_of_the_one_that_has_resumed_its_run() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_process_that_is_overtaken_during_its_probe_does_not_blame_the_storage() {
+    let (repository, client, _node) = setup().await;
+    let (faster, other, writes) = (repository.clone(), client.clone(), AtomicUsize::new(0));
+    let overtake = Box::pin(async move {
+        assert!(create(&faster, &other).await.0.is_some());
+        Ok(())
+    });
+    let is_second_write =
+        move |name: &str| name.ends_with("/probe") && writes.fetch_add(1, Ordering::Relaxed) == 1;
+    let slower = hooked_if(&repository, Call::Create, is_second_write, overtake);
+    assert_eq!(Box::pin(slower.create(&client, &options())).await, Err(BackupError::Concurrent));
+    assert_eq!(verify_all(&repository).await, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn follow_resumes_its_full_backup() {
     let (repository, client, _node) = setup().await;
     fill(&client).await;
