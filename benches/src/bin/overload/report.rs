@@ -77,12 +77,14 @@ pub(crate) fn heading() -> String {
 pub(crate) fn line(name: &str, steps: &[Step]) -> String {
     let judged = |text: String, is_met: bool| if is_met { text } else { text + "!" };
     let mut cells = vec!["-".to_owned(); 5];
-    if let [few, many, most] = steps {
-        let ratio = most.goodput / many.goodput;
-        cells = vec![format!("{:.1}", many.goodput), format!("{:.1}", most.goodput)];
+    if let [few, before, most, after] = steps {
+        let many = before.goodput.midpoint(after.goodput);
+        let ratio = most.goodput / many;
+        cells = vec![format!("{many:.1}"), format!("{:.1}", most.goodput)];
         cells.push(judged(format!("{ratio:.2}"), ratio.is_finite() && ratio >= 0.85));
         cells.extend([0, 1].map(|kind| {
-            let factor = many.p99_ms[kind].max(most.p99_ms[kind]) / few.p99_ms[kind];
+            let worst = before.p99_ms[kind].max(most.p99_ms[kind]).max(after.p99_ms[kind]);
+            let factor = worst / few.p99_ms[kind];
             judged(format!("{factor:.1}x"), factor <= 5.0)
         }));
     }
@@ -146,10 +148,11 @@ mod tests {
         };
         let steps = [
             step(1.0, [1.0, 2.0], 0.0, 10),
-            step(100.0, [6.0, 2.0], 3.0, 20),
-            step(80.0, [2.0, 10.0], 1.0, 1025),
+            step(110.0, [6.0, 2.0], 3.0, 20),
+            step(80.0, [2.0, 10.0], 1.0, 30),
+            step(90.0, [2.0, 2.0], 1.0, 1025),
         ];
         let cells = line("puts", &steps).split_whitespace().collect::<Vec<_>>().join(" ");
-        assert_eq!(cells, "puts 100.0 80.0 0.80! 6.0x! 5.0x 0 0 3! 3.0 9/1025!");
+        assert_eq!(cells, "puts 100.0 80.0 0.80! 6.0x! 5.0x 0 0 4! 3.0 9/1025!");
     }
 }

@@ -27,7 +27,8 @@ const RECOVERY_LIMIT: Duration = Duration::from_secs(30);
 pub(crate) fn measure(row: Row, options: &Options) -> Vec<Step> {
     let (ranges, steps, duration) = match row {
         Row::Ranges => (1000, vec![512], options.ranges_duration),
-        _ => (16, vec![64, 512, 8192], options.duration),
+        // Later steps meet more data and compaction, so 512 callers run both before and after 8,192.
+        _ => (16, vec![64, 512, 8192, 512], options.duration),
     };
     let mut bench = Bench::start(row, ranges);
     sleep(IDLE);
