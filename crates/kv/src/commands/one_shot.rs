@@ -38,7 +38,7 @@ pub(crate) const AHEAD_MAX: usize = 128;
 
 /// How a request may wait. Instants are on the runtime's clock.
 struct Patience {
-    /// When it arrived.
+    /// When it was admitted.
     since: Duration,
     /// The end of its wait for one holder, and of its moves from one key's queue to another's.
     until: Duration,
@@ -49,20 +49,15 @@ struct Patience {
     holds_locks: bool,
 }
 
-/// How long the client waits for the response, if it says so.
-fn time_limit(request: &OneShotRequest) -> Option<Duration> {
-    let limit_ms = request.0.context.as_ref()?.max_execution_duration_ms;
-    (limit_ms > 0).then_some(Duration::from_millis(limit_ms))
-}
-
 impl Patience {
-    fn of(request: &OneShotRequest, since: Duration) -> Self {
+    fn of(request: &OneShotRequest, origin: &Origin, since: Duration) -> Self {
         let part = request.0.one_shot.as_ref();
         let wanted = Duration::from_millis(part.map_or(0, |part| part.wait_ms.into()));
         let only_for_older = !request.0.try_one_pc && !part.is_some_and(|part| part.in_key_order);
         let most = if only_for_older { UNORDERED_WAIT_MAX } else { WAIT_MAX };
         // A tenth of the client's time is left for the response.
-        let limit = time_limit(request).map_or(most, |it| (it - it / 10).min(most));
+        let left = origin.requester.deadline.map(|deadline| deadline.saturating_sub(since));
+        let limit = left.map_or(most, |it| (it - it / 10).min(most));
         // The primary is the lowest key, so in key order its part comes first.
         let mut steps = part.into_iter().flat_map(|part| &part.steps);
         let is_first = request.0.try_one_pc || steps.any(|step| step.key == request.0.primary_lock);
@@ -184,8 +179,8 @@ impl Command for OneShotRequest {
         scheduler: &Arc<Scheduler>,
         origin: &Origin,
     ) -> Result<PrewriteResponse, Failure> {
-        let (patience, bytes) = (Patience::of(&self, scheduler.runtime.now()), self.weight());
-        let deadline = time_limit(&self).map(|limit| patience.since.saturating_add(limit));
+        let (patience, bytes) =
+            (Patience::of(&self, origin, scheduler.runtime.now()), self.weight());
         let mut txn = self.take_transaction()?;
         let unknown =
             || scheduler.busy("the store has not learned the cluster's feature level yet");
@@ -197,8 +192,7 @@ impl Command for OneShotRequest {
         }
         let context = self.0.context.take();
         scheduler.sync_max_ts(context.as_ref()).await?;
-        let part =
-            Arc::new(Part { txn, context, origin: origin.clone(), lock_rule, bytes, deadline });
+        let part = Arc::new(Part { txn, context, origin: origin.clone(), lock_rule, bytes });
         decide(scheduler, &part, patience).await
     }
 }

@@ -48,8 +48,6 @@ pub(crate) struct Part {
     pub(crate) lock_rule: LockRule,
     /// Bytes of the request.
     pub(crate) bytes: usize,
-    /// When the client stops waiting for the response, by the runtime's clock.
-    pub(crate) deadline: Option<Duration>,
 }
 
 /// One evaluation of a request.
@@ -184,7 +182,7 @@ impl Scheduler {
 
     /// The checks that refuse one request and leave the rest of its group alone.
     fn check_part(&self, snapshot: &RangeSnapshot<'_>, part: &Part) -> Result<(), Failure> {
-        if part.deadline.is_some_and(|deadline| self.runtime.now() > deadline) {
+        if part.origin.requester.deadline.is_some_and(|deadline| self.runtime.now() > deadline) {
             return Err(self.busy("the request's deadline has passed"));
         }
         part.keys().try_for_each(|key| txn_key(snapshot.range, key))?;

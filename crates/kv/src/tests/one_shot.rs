@@ -290,6 +290,20 @@ async fn a_request_is_not_evaluated_after_its_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_lock_wait_takes_only_the_time_that_admission_has_left() {
+    let node = Node::single().await;
+    send(&node, part(&node, now(&node).await, add("a", 1), true)).await;
+    let mut request = one_phase(&node, now(&node).await, vec![add("a", 1)]);
+    request.context.as_mut().unwrap().max_execution_duration_ms = 1500;
+    let (scheduler, mut origin) = (&node.service.scheduler, Origin::local());
+    let deadline = scheduler.runtime.now() + Duration::from_millis(200);
+    origin.requester.give_up_at(deadline);
+    let outcome = scheduler.serve(OneShotRequest(request), origin).await;
+    assert!(outcome.is_ok_and(|response| response.errors[0].locked.is_some()));
+    assert!(scheduler.runtime.now() < deadline, "it responded after its caller had left");
+}
+
+#[tokio::test(start_paused = true)]
 async fn of_two_parts_that_block_each_other_only_the_younger_waits() {
     let node = Node::single().await;
     let (older, younger) = (now(&node).await, now(&node).await);
