@@ -117,6 +117,8 @@ pub(crate) struct Dispatcher<'c> {
     snapshots: Snapshots,
     /// Bytes of the responses that were read inline.
     inline_bytes: usize,
+    /// The reads that were served inline.
+    inline_reads: u64,
     /// Commands that may still be started. Inline reads do not count.
     room: usize,
     /// Commands that end transactions and may still be started when there is no room.
@@ -156,6 +158,7 @@ impl<'c> Dispatcher<'c> {
             origin,
             snapshots,
             inline_bytes: 0,
+            inline_reads: 0,
             room,
             ending_room: scheduler.limits.stream_commands_max,
             detached: false,
@@ -167,6 +170,13 @@ impl<'c> Dispatcher<'c> {
     /// A dispatcher for one command of an in-process client, whose future may be dropped at any time.
     pub(crate) fn detached(scheduler: &'c Arc<Scheduler>, cmd: &Cmd) -> Self {
         Self { detached: true, ..Self::new(scheduler, Origin::local(), 1, std::iter::once(cmd)) }
+    }
+
+    /// Adds the inline reads of the whole message to the usage of its sender.
+    pub(crate) fn finish(self) {
+        if self.inline_reads > 0 {
+            self.origin.requester.sender.count(self.inline_reads, self.inline_bytes);
+        }
     }
 
     /// Serves a read inline. Returns `None` if the read would have to wait.
@@ -229,7 +239,7 @@ impl<'c> Dispatcher<'c> {
             charge(request, tenant, started);
             conclude(&mut outcome, tenant, started);
         }
-        self.origin.requester.sender.count(1, outcome.as_ref().map_or(0, KvResponse::weight));
+        self.inline_reads += 1;
         scheduler.metrics.inline_reads.inc();
         scheduler.metrics.observe(R::KIND, took, outcome.as_ref().err());
         if scheduler.tracer.wants(started, took, request.txn_ts(), None) {

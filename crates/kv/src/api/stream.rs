@@ -214,6 +214,7 @@ where
                 self.running.push(Box::pin(run.map(move |response| (id, response))));
             }
         }
+        dispatcher.finish();
     }
 
     /// Collects all finished responses, and those that finish after one yield. Commands of one proposal batch are

@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::mem::take;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::time::Duration;
 
 use cribwork_auth::Work;
 use cribwork_proto::bounds::BoundsView;
@@ -11,6 +12,7 @@ use cribwork_proto::keyspace::{Scope, scope_of};
 use cribwork_rpc::admission::{Lane, Permit, Refusal, Requester};
 use cribwork_types::BoxFuture;
 use cribwork_types::quirk::{Quirk, strikes};
+use futures::FutureExt;
 use tokio::sync::oneshot;
 
 use crate::request::call::Call;
@@ -64,7 +66,7 @@ impl Scheduler {
         });
         let admitted = match authorized {
             Ok(()) => {
-                let admit = pin!(self.admit(&command, &origin.requester));
+                let admit = pin!(self.admit(&command, &origin.requester, started));
                 let mut admit = Stage::Admission.wait(admit);
                 poll_fn(|context| stopwatch.poll(Pin::new(&mut admit), context)).await
             }
@@ -159,14 +161,23 @@ impl Scheduler {
     }
 
     /// Waits until `command` may start: for admission, and then for flow control.
-    async fn admit<C: Call>(&self, command: &C, requester: &Requester) -> Result<Permit, Failure> {
+    async fn admit<C: Call>(
+        &self,
+        command: &C,
+        requester: &Requester,
+        arrived: Duration,
+    ) -> Result<Permit, Failure> {
         let (bytes, refused) = (command.weight(), |it: Refusal| self.busy(it.reason()));
         if strikes(Quirk::RefuseBusy) {
             return Err(refused(Refusal::Full));
         }
-        let permit = self.admission.admit(requester, lane_of(command), bytes).await;
+        let mut admit = pin!(self.admission.admit(requester, lane_of(command), bytes));
+        let (permit, now) = match admit.as_mut().now_or_never() {
+            Some(permit) => (permit, arrived),
+            None => (admit.await, self.runtime.now()),
+        };
         let permit = permit.map_err(refused)?;
-        if let Some(wait) = self.pace(C::KIND, bytes)? {
+        if let Some(wait) = self.pace(C::KIND, bytes, now)? {
             self.runtime.sleep(wait).await;
             if requester.has_given_up(self.runtime.now()) {
                 return Err(refused(Refusal::Expired));

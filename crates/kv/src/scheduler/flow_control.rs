@@ -81,7 +81,12 @@ pub fn rate_at(pressure: f64) -> Option<f64> {
 
 impl Scheduler {
     /// Returns how long a request must wait before it runs, if at all.
-    pub(super) fn pace(&self, kind: Kind, bytes: usize) -> Result<Option<Duration>, Failure> {
+    pub(super) fn pace(
+        &self,
+        kind: Kind,
+        bytes: usize,
+        now: Duration,
+    ) -> Result<Option<Duration>, Failure> {
         if !matches!(
             kind,
             Kind::Prewrite
@@ -92,7 +97,7 @@ impl Scheduler {
         ) {
             return Ok(None);
         }
-        let (now, mut bucket) = (self.runtime.now(), self.flow_control.0.lock());
+        let mut bucket = self.flow_control.0.lock();
         if now >= bucket.rate_expires {
             bucket.rate_expires = now + SAMPLE_PERIOD;
             bucket.rate = match strikes(Quirk::WritesPaced) {
