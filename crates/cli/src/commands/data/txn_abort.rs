@@ -16,7 +16,9 @@ use crate::output::{note, print_fields, warn};
 #[serde(rename_all = "snake_case")]
 enum State {
     RolledBack,
-    /// No lock is sure to have named its final primary.
+    /// Locks were removed, but none is sure to have named its final primary.
+    Released,
+    /// No lock could be removed yet.
     Unknown,
 }
 
@@ -61,7 +63,7 @@ async fn run(context: &Context, start_ts: u64) -> Result<(), Failure> {
     if answers.responses.iter().any(|it| it.truncated) {
         warn(&context.global, "the transaction has more locks; run the command again");
     }
-    if aborted.state == State::Unknown {
+    if aborted.state == State::Released {
         let text = format!(
             "the transaction cannot commit if it still needs the released locks, but it may have \
              committed without them; `cribwork txn show {start_ts}` shows its status"
@@ -86,7 +88,11 @@ fn outcome(start_ts: u64, answers: &Answers<AbortTransactionResponse>) -> Result
     }
     if released_locks > 0 || is_truncated {
         let is_rolled_back = responses.iter().any(|it| it.aborted);
-        let state = if is_rolled_back { State::RolledBack } else { State::Unknown };
+        let state = match (is_rolled_back, released_locks) {
+            (true, _) => State::RolledBack,
+            (false, 0) => State::Unknown,
+            (false, _) => State::Released,
+        };
         let complete = failures.is_empty() && !is_truncated;
         return Ok(Aborted { start_ts, state, released_locks, complete });
     }
@@ -121,7 +127,7 @@ mod tests {
         assert_eq!(with(vec![aborted, nothing, aborted], 0), done(State::RolledBack, 4, true));
         assert_eq!(with(vec![aborted], 1), done(State::RolledBack, 2, false));
         let released = AbortTransactionResponse { released: 1, ..nothing };
-        assert_eq!(with(vec![released, nothing], 0), done(State::Unknown, 1, true));
+        assert_eq!(with(vec![released, nothing], 0), done(State::Released, 1, true));
         let undecided = AbortTransactionResponse { truncated: true, ..nothing };
         assert_eq!(with(vec![undecided], 0), done(State::Unknown, 0, false));
         assert_eq!(with(vec![aborted, committed], 1).unwrap_err(), "CW-CLI-COMMITTED");
