@@ -43,6 +43,12 @@ const APPLY_BACKLOG: Share = Share { divisor: 128, bytes: 0..=64 * MIB };
 /// Entries on their way to the disk, and to other nodes. The smallest size holds what one peer normally has in flight.
 const LOG_QUEUE: Share = Share { divisor: 32, bytes: 8 * MIB..=256 * MIB };
 const PEER_LANES: Share = Share { divisor: 32, bytes: 8 * MIB..=1024 * MIB };
+/// Data of incomplete messages that have no reservation. The largest size holds the narrow windows of 1,024 streams.
+const UNRESERVED: Share = Share { divisor: 16, bytes: 16 * MIB..=64 * MIB };
+/// A node receives one snapshot at a time for this much memory, of which the snapshots then take an eighth.
+const MEMORY_PER_SNAPSHOT: u64 = 128 * MIB;
+/// With fewer, one slow sender would stop all repairs.
+const SNAPSHOTS_RECEIVED_MIN: u64 = 2;
 
 impl NetworkLimits {
     fn share(&self, share: &Share) -> usize {
@@ -71,6 +77,11 @@ impl NetworkLimits {
     /// The limit on the messages that are queued for all peers together.
     pub(crate) fn peer_lanes_bytes(&self) -> usize {
         self.share(&PEER_LANES)
+    }
+
+    /// The limit on the data that arrives without a reservation, for each pool of incomplete messages.
+    pub(crate) fn unreserved_bytes(&self) -> usize {
+        self.share(&UNRESERVED)
     }
 
     /// The most memory that replication takes, apart from snapshots.
@@ -139,6 +150,10 @@ pub(super) fn fit(
     }
     grow(engine, memory, |key| given("engine", key));
     limits.node_memory = memory;
+    if !given("limits", "snapshots-received-max") {
+        let fitting = (memory / MEMORY_PER_SNAPSHOT).max(SNAPSHOTS_RECEIVED_MIN);
+        limits.snapshots_received_max = fitting.min(limits.snapshots_received_max as u64) as usize;
+    }
     // The budget must hold two responses. If the file sets only one of the two limits, the other is adjusted.
     if !given("limits", "answer-memory-max") {
         let two_answers = limits.answer_bytes_max.saturating_mul(2);
@@ -289,6 +304,17 @@ mod tests {
         };
         assert_eq!(mib(GIB), [128, 16, 16, 8, 32, 32]);
         assert_eq!(mib(64 * GIB), [8192, 128, 64, 64, 64, 1024]);
+    }
+
+    #[test]
+    fn incoming_messages_and_snapshots_follow_the_memory() {
+        let limits = |text, mib: u64| {
+            let limits = sized(text, mib * MIB).unwrap().1;
+            (limits.unreserved_bytes() >> 20, limits.snapshots_received_max)
+        };
+        let by_memory = [128, 512, 1024, 65_536].map(|mib| limits("", mib));
+        assert_eq!(by_memory, [(16, 2), (32, 4), (64, 8), (64, 8)]);
+        assert_eq!(limits("limits.snapshots-received-max = 8", 128), (16, 8));
     }
 
     #[test]

@@ -78,12 +78,20 @@ pub(crate) struct ConnectionInfo {
 }
 
 /// The memory of the incomplete messages on all ports of a node.
-#[derive(Clone, Default)]
-pub(crate) struct InboundBytes(Arc<AtomicUsize>);
+#[derive(Clone)]
+pub(crate) struct InboundBytes {
+    used: Arc<AtomicUsize>,
+    /// Limit on the unreserved bytes of each pool.
+    unreserved_max: usize,
+}
 
 impl InboundBytes {
+    pub(crate) fn new(unreserved_max: usize) -> Self {
+        Self { used: Arc::default(), unreserved_max }
+    }
+
     pub(crate) fn get(&self) -> usize {
-        self.0.load(Ordering::Relaxed)
+        self.used.load(Ordering::Relaxed)
     }
 }
 

@@ -149,7 +149,7 @@ impl Node {
             connector,
             tunnels,
             guard,
-            inbound_bytes: InboundBytes::default(),
+            inbound_bytes: InboundBytes::new(limits.unreserved_bytes()),
             gates: Gates::default(),
             health,
             monitor: Arc::default(),

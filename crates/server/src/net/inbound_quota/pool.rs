@@ -15,8 +15,6 @@ use tonic::Status;
 
 use super::InboundBytes;
 
-/// Limit on the unreserved bytes: the narrow windows of 1,024 waiting messages.
-pub(super) const UNRESERVED_BYTES_MAX: usize = 64 << 20;
 /// What one connection may reserve, unless it is for a single message. It is about a connection's window, so more would
 /// not arrive sooner, and a slow link would keep it from others.
 pub(super) const CONNECTION_BYTES_MAX: usize = 8 << 20;
@@ -44,6 +42,7 @@ pub(super) struct Pool {
 #[derive(Default)]
 struct State {
     reserved_max: usize,
+    unreserved_max: usize,
     held: Held,
     waiting: usize,
     last_number: u64,
@@ -222,7 +221,7 @@ impl State {
 
     /// While there are too many unreserved bytes, evicts the newest message of the connection that has the most.
     fn evict_excess(&mut self, newest: Key) {
-        while self.held.unreserved > UNRESERVED_BYTES_MAX {
+        while self.held.unreserved > self.unreserved_max {
             let candidates = self.connections.iter().filter_map(|(id, connection)| {
                 let mut messages = connection.messages.iter();
                 let (number, _) = messages
@@ -254,7 +253,8 @@ impl Pool {
         runtime: Arc<dyn Runtime>,
         total: InboundBytes,
     ) -> Arc<Self> {
-        let state = Mutex::new(State { reserved_max: bytes_max, ..State::default() });
+        let (reserved_max, unreserved_max) = (bytes_max, total.unreserved_max);
+        let state = Mutex::new(State { reserved_max, unreserved_max, ..State::default() });
         Arc::new(Self { runtime, total, state })
     }
 
@@ -268,7 +268,7 @@ impl Pool {
         let result = change(&mut state);
         let growth = state.held.bytes().wrapping_sub(before);
         if growth != 0 {
-            self.total.0.fetch_add(growth, Ordering::Relaxed);
+            self.total.used.fetch_add(growth, Ordering::Relaxed);
         }
         result
     }
@@ -282,7 +282,7 @@ impl Pool {
     ) -> Place {
         let key = self.change(|state| {
             let key = state.add(connection, length, window);
-            if state.held.unreserved > UNRESERVED_BYTES_MAX {
+            if state.held.unreserved > state.unreserved_max {
                 state.evict_stalled(connection, self.runtime.now());
                 state.evict_excess(key);
             }

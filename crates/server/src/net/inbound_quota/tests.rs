@@ -12,11 +12,12 @@ use http::Response;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tonic::Code;
 
-use super::pool::{CONNECTION_BYTES_MAX, UNRESERVED_BYTES_MAX};
+use super::pool::CONNECTION_BYTES_MAX;
 use super::*;
 use crate::stream_windows::Windowed;
 
 const MIB: usize = 1 << 20;
+const UNRESERVED_BYTES_MAX: usize = 64 * MIB;
 const SECOND: Duration = Duration::from_secs(1);
 
 fn message(length: usize) -> Vec<u8> {
@@ -67,7 +68,7 @@ impl Port {
     fn new() -> Self {
         let runtime: Arc<dyn Runtime> =
             Arc::new(TokioRuntime::new(tokio::runtime::Handle::current()));
-        let total = InboundBytes::default();
+        let total = InboundBytes::new(UNRESERVED_BYTES_MAX);
         let quota = Arc::new(InboundQuota::with_message_limit(16 * MIB, &runtime, &total));
         Self { quota, runtime, total }
     }
