@@ -236,7 +236,9 @@ impl<S> Windowed<S> {
             changed.extend([0, ID_HEADER.len() as u8]);
             changed.extend_from_slice(ID_HEADER.as_bytes());
             changed.push(ID_DIGITS as u8);
-            changed.extend_from_slice(format!("{:016x}", self.windows.mark(stream)).as_bytes());
+            let mark = self.windows.mark(stream);
+            let digit = |at: usize| b"0123456789abcdef"[((mark >> (4 * at)) & 0xf) as usize];
+            changed.extend((0..ID_DIGITS).rev().map(digit));
             copied = end;
         }
         changed.extend_from_slice(&read[copied..]);

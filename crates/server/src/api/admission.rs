@@ -98,9 +98,14 @@ impl<S> Admission<S> {
         if is_peer_call(path) || path.starts_with("/pdpb.") {
             return None;
         }
-        let is_charged = !path.starts_with("/tikvpb.") && !path.starts_with("/cribwork.txn.");
-        let session = request.extensions().get::<Arc<Session>>()?.clone();
-        Some(session.attach_requester(&self.admission, request)).filter(|_| is_charged)
+        let session = request.extensions().get::<Arc<Session>>()?;
+        if path.starts_with("/tikvpb.") || path.starts_with("/cribwork.txn.") {
+            let requester = session.requester(&self.admission, request);
+            request.extensions_mut().insert(requester);
+            return None;
+        }
+        let session = session.clone();
+        Some(session.attach_requester(&self.admission, request))
     }
 }
 

@@ -151,13 +151,8 @@ impl Session {
         Identity { user: user.to_owned(), serial, address: self.address.to_string() }
     }
 
-    /// Attaches to a call, whose caller is known, the share of the node that it uses and its deadline. Returns where its
-    /// response goes.
-    pub(crate) fn attach_requester<B>(
-        &self,
-        admission: &Admission,
-        request: &mut Request<B>,
-    ) -> Destination {
+    /// The sender and the deadline of a call whose caller is known.
+    pub(crate) fn requester<B>(&self, admission: &Admission, request: &Request<B>) -> Requester {
         let caller = request.extensions().get::<Caller>();
         let sender = match caller.map(|it| &it.identity().user).filter(|user| *user != ANONYMOUS) {
             Some(user) => admission.sender(SenderName::User(user.clone())),
@@ -167,8 +162,19 @@ impl Session {
                 self.sender.get_or_init(register).clone()
             }
         };
-        let mut requester = Requester::new(sender.clone());
+        let mut requester = Requester::new(sender);
         requester.deadline = admission.deadline_of(request.headers());
+        requester
+    }
+
+    /// Attaches [`Self::requester`] to a call. Returns where its response goes.
+    pub(crate) fn attach_requester<B>(
+        &self,
+        admission: &Admission,
+        request: &mut Request<B>,
+    ) -> Destination {
+        let requester = self.requester(admission, request);
+        let sender = requester.sender.clone();
         request.extensions_mut().insert(requester);
         Destination {
             budget: admission.responses().clone(),

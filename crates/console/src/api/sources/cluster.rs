@@ -47,7 +47,8 @@ const LARGE_VALUES_MAX: usize = 64;
 /// Keys of the poll of pages with more than [`SMALL_PAGE_RANGES`] ranges, which take megabytes.
 const HUGE_VALUES_MAX: usize = 8;
 const SMALL_PAGE_RANGES: usize = 250;
-/// Concurrent reads of stored keys. Each may hold one value of the largest size.
+/// Concurrent reads of stored keys. Each has a client with its own connections, and may hold one value of the largest
+/// size. Admission control counts neither, because a store's permit ends with its response.
 const DATA_READS_MAX: usize = 2;
 /// Events in one response.
 pub(crate) const EVENTS_MAX: usize = 500;
