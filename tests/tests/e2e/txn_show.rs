@@ -80,7 +80,7 @@ fn a_transaction_can_be_looked_up_by_its_start() {
         if found { Ok(()) } else { Err(top.to_string()) }
     });
     let aborted = cluster.json(&["txn", "abort", &start_ts.to_string()]);
-    assert_eq!((&aborted["state"], &aborted["complete"]), (&json!("unknown"), &json!(true)));
+    assert_eq!((&aborted["state"], &aborted["complete"]), (&json!("released"), &json!(true)));
     assert_eq!(ends(&cluster, &blocker)["state"], "rolled_back");
     assert!(clients.block_on(blocker.commit()).is_err(), "an aborted transaction committed");
 
