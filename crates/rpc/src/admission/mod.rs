@@ -38,7 +38,7 @@ pub use self::responses::{
 };
 pub use self::sender::{Presence, Requester, Sender, SenderName, Usage};
 use self::sender::{SenderState, Senders};
-use self::window::{PERIOD, Share, Window};
+use self::window::{PERIOD, Share, Sizes, Window};
 use crate::ServerError;
 
 /// A request costs one unit, and one more for each this many bytes.
@@ -85,8 +85,16 @@ impl Lane {
         (Self::Response, "response"),
     ];
 
+    fn sizes(self) -> Sizes {
+        match self {
+            Self::Password | Self::Response => Sizes::EXCLUSIVE,
+            Self::Scan => Sizes::COMPUTING,
+            Self::Write | Self::Coordinator | Self::Point | Self::Ending => Sizes::WAITING,
+        }
+    }
+
     fn is_exclusive(self) -> bool {
-        matches!(self, Self::Password | Self::Response)
+        self.sizes() == Sizes::EXCLUSIVE
     }
 }
 
@@ -203,10 +211,7 @@ impl Admission {
         let Limits { requests_max, request_bytes_max, response_bytes_max, response_memory_max } =
             limits;
         let lane = |(lane, _): (Lane, _)| {
-            Mutex::new(LaneState {
-                window: Window::new(lane.is_exclusive()),
-                queue: FairQueue::new(),
-            })
+            Mutex::new(LaneState { window: Window::new(lane.sizes()), queue: FairQueue::new() })
         };
         let (requests, bytes, senders, own, batched, refused) = Default::default();
         Arc::new(Self {

@@ -11,7 +11,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, advance};
 
 use super::port::timeout_of;
-use super::window::SIZE_AT_START;
+use super::window::Sizes;
 use super::*;
 use crate::connection_limiter::{ConnectionLimiter, ConnectionLimits};
 
@@ -42,7 +42,7 @@ async fn a_flood_delays_neither_a_light_user_nor_other_lanes() {
     let node = node(16_384);
     let (flood, light) = (user(&node, "flood"), user(&node, "light"));
     let mut running = fill(&node, &flood, Lane::Write);
-    assert_eq!(running.len(), SIZE_AT_START);
+    assert_eq!(running.len(), Sizes::WAITING.at_start);
     let mut queued = pin!(node.admit(&flood, Lane::Write, 0));
     assert!(poll!(queued.as_mut()).is_pending());
     assert!(admit_now(&node, &light, Lane::Write).is_some());
@@ -64,7 +64,7 @@ async fn batched_requests_share_places_but_still_fill_the_window() {
         Some(permit)
     };
     let running: Vec<_> = std::iter::from_fn(join).collect();
-    assert_eq!(running.len().div_ceil(BATCHED_PER_PLACE), SIZE_AT_START);
+    assert_eq!(running.len().div_ceil(BATCHED_PER_PLACE), Sizes::WAITING.at_start);
 }
 
 #[tokio::test(start_paused = true)]

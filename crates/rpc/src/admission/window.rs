@@ -7,9 +7,23 @@
 
 use std::time::Duration;
 
-/// The smallest window, in units of cost. A load that fits into it is light.
-pub(super) const SIZE_MIN: usize = 32;
-pub(super) const SIZE_AT_START: usize = 1024;
+/// The sizes of a window, in units of cost.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Sizes {
+    /// A load that fits into this is light.
+    pub(super) min: usize,
+    pub(super) at_start: usize,
+}
+
+impl Sizes {
+    /// For requests that mostly wait for a sync or a quorum.
+    pub(super) const WAITING: Self = Self { min: 32, at_start: 1024 };
+    /// For requests that mostly use the CPU. Each one that runs delays the tasks of Raft and the probes.
+    pub(super) const COMPUTING: Self = Self { min: 4, at_start: 64 };
+    /// One request runs at a time, for however long.
+    pub(super) const EXCLUSIVE: Self = Self { min: 1, at_start: 1 };
+}
+
 const SIZE_MAX: usize = 1 << 16;
 /// Requests may take this much longer than twice their time at a light load.
 const SLACK: Duration = Duration::from_millis(15);
@@ -39,7 +53,7 @@ struct Interval {
 
 pub(super) struct Window {
     size: usize,
-    /// One request runs at a time, for however long.
+    size_min: usize,
     is_exclusive: bool,
     period: u64,
     /// The cost of the running requests, by the parity of the period in which they started.
@@ -50,10 +64,11 @@ pub(super) struct Window {
 }
 
 impl Window {
-    pub(super) fn new(is_exclusive: bool) -> Self {
+    pub(super) fn new(sizes: Sizes) -> Self {
         Self {
-            size: if is_exclusive { 1 } else { SIZE_AT_START },
-            is_exclusive,
+            size: sizes.at_start,
+            size_min: sizes.min,
+            is_exclusive: sizes == Sizes::EXCLUSIVE,
             period: 0,
             used: [0; 2],
             light_time: Duration::ZERO,
@@ -89,7 +104,7 @@ impl Window {
 
     /// True if a sender with requests of cost `running` may start one more although the window is full.
     pub(super) fn has_spare_room_for(&self, running: usize) -> bool {
-        !self.is_exclusive && running < self.size / 8 && self.used() < 2 * self.size
+        !self.is_exclusive && running < self.size.div_ceil(8) && self.used() < 2 * self.size
     }
 
     /// Starts a request. It takes at most half of the window, so that others pass a large one.
@@ -115,7 +130,7 @@ impl Window {
         }
         let Interval { finished, service_time, peak, was_full, .. } = self.interval;
         let (mean, target) = (service_time / finished, 2 * self.light_time + SLACK);
-        let is_light = peak <= SIZE_MIN || self.size == SIZE_MIN;
+        let is_light = peak <= self.size_min || self.size == self.size_min;
         if is_light || mean < self.light_time {
             // The cap keeps a single stall from opening the window wide.
             self.light_time = (self.light_time + mean.min(target)) / 2;
@@ -123,7 +138,7 @@ impl Window {
         if mean > target && !is_light {
             // Reviews are rare while requests are slow, so the size falls faster then.
             let quarters = (8 * target.as_micros() / mean.as_micros()).clamp(1, 3) as usize;
-            self.size = (self.size.min(peak) * quarters / 4).max(SIZE_MIN);
+            self.size = (self.size.min(peak) * quarters / 4).max(self.size_min);
         } else if mean <= target && was_full {
             self.size = (self.size + self.size / 4).min(SIZE_MAX);
         }
@@ -161,7 +176,7 @@ mod tests {
 
     #[test]
     fn the_window_keeps_a_node_busy_and_follows_its_service_time() {
-        let (mut window, mut now) = (Window::new(false), Duration::ZERO);
+        let (mut window, mut now) = (Window::new(Sizes::WAITING), Duration::ZERO);
         let (rate, longest) = saturate(&mut window, &mut now, 1);
         assert!(rate > 9000 && longest < Duration::from_millis(40), "{rate} {longest:?}");
         // The smallest window would serve 310 a second.
@@ -171,19 +186,23 @@ mod tests {
 
     #[test]
     fn a_window_that_is_far_too_large_shrinks_within_three_reviews() {
-        let (mut window, mut now) = (Window::new(false), Duration::ZERO);
-        let shares: Vec<_> = (0..SIZE_AT_START).map(|_| window.take(1, now)).collect();
-        for share in &shares[..3] {
-            now += PERIOD;
-            window.observe(*share, now);
+        for sizes in [Sizes::WAITING, Sizes::COMPUTING] {
+            let (mut window, mut now) = (Window::new(sizes), Duration::ZERO);
+            let shares: Vec<_> = (0..sizes.at_start).map(|_| window.take(1, now)).collect();
+            for share in &shares[..3] {
+                now += PERIOD;
+                window.observe(*share, now);
+            }
+            assert_eq!(window.size(), sizes.min);
+            shares.into_iter().skip(sizes.min).for_each(|share| window.release(share));
+            assert!(!window.has_room() && window.has_spare_room_for(0));
         }
-        assert_eq!(window.size(), SIZE_MIN);
     }
 
     #[test]
     fn a_request_that_hangs_stops_counting_unless_the_window_is_exclusive() {
-        for is_exclusive in [false, true] {
-            let mut window = Window::new(is_exclusive);
+        for (sizes, is_exclusive) in [(Sizes::WAITING, false), (Sizes::EXCLUSIVE, true)] {
+            let mut window = Window::new(sizes);
             let hung = window.take(5, Duration::ZERO);
             window.advance(PERIOD);
             assert_eq!(window.used(), hung.cost);
