@@ -60,13 +60,14 @@ impl MultiRaft {
     pub async fn resign(&self) {
         self.note_stopping(self.node.context.options.store);
         let runtime = &self.node.context.runtime;
-        if runtime.timeout(TRANSFERS_TIMEOUT, self.transfer_leaderships()).await.is_err() {
+        if runtime.timeout(TRANSFERS_TIMEOUT, self.transfer_leaderships(|| true)).await.is_err() {
             tracing::warn!("stopping although some leadership transfers have not finished");
         }
     }
 
-    /// Transfers the leaderships of active ranges, the placement group's first, and of some quiesced ones.
-    pub(super) async fn transfer_leaderships(&self) {
+    /// Transfers the leaderships of active ranges, the placement group's first, and of some quiesced ones. It
+    /// goes on for as long as that `is_wanted`.
+    pub(super) async fn transfer_leaderships(&self, is_wanted: impl Fn() -> bool) {
         let mut leading = self.replicas().to_vec();
         leading.retain(|replica| replica.leader().is_self);
         leading.iter().for_each(Replica::flush_proposals);
@@ -80,7 +81,8 @@ impl MultiRaft {
         let deadline = runtime.now() + QUIESCED_TRANSFERS_MAX;
         let steps = self.round_trip().div_duration_f64(ROUND_TRIP_STEP) as usize;
         for chunk in leading.chunks(TRANSFERS_AT_ONCE * (1 + steps)) {
-            if chunk.iter().all(|replica| is_idle(replica)) && runtime.now() > deadline {
+            let is_late = chunk.iter().all(|replica| is_idle(replica)) && runtime.now() > deadline;
+            if is_late || !is_wanted() {
                 break;
             }
             futures::future::join_all(chunk.iter().map(transfer_away)).await;

@@ -195,9 +195,10 @@ fn act(multi: &MultiRaft, before: &Condition, now: &Condition) {
         if has_returned {
             resume(&multi.node);
         }
-        // The placement driver moves the leaders that this misses.
+        // The placement driver moves the leaders that this misses. A resignation ends at once if the others slow down
+        // too, and further transfers would then only fail.
         if hands_over {
-            multi.transfer_leaderships().await;
+            multi.transfer_leaderships(|| !multi.resigned_for().is_zero()).await;
         }
     }));
 }
