@@ -195,8 +195,14 @@ async fn a_sender_frees_its_permit_soon_after_its_receiver_has_died() {
     let (context, mut sent) = (replica.context(), sent_by(&multi));
     let begun = context.runtime.now();
     hear(&multi, 3);
-    let accept =
-        async { context.rpcs.answer(StoreId(3), sent.recv().await.unwrap().call, "yes".into()) };
+    let accept = async {
+        context.rpcs.answer(
+            StoreId(3),
+            sent.recv().await.unwrap().call,
+            "yes".into(),
+            Duration::default,
+        )
+    };
     let (result, ()) = futures::future::join(send_to_store_3(&multi), accept).await;
     assert!(result.is_err() && context.metrics.snapshots_sent.get() == 1);
     assert!(context.runtime.now() - begun < Duration::from_secs(10));
@@ -213,7 +219,9 @@ async fn transfer(
     let receiving = async {
         loop {
             let message = sent.recv().await.unwrap();
-            let answer = || replica.context().rpcs.answer(peer, message.call, "yes".into());
+            let answer = || {
+                replica.context().rpcs.answer(peer, message.call, "yes".into(), Duration::default)
+            };
             match manager.take(peer, &message, &replica).unwrap() {
                 Taken::Part => {}
                 Taken::Accepted | Taken::Asked(_) => answer(),

@@ -24,7 +24,8 @@ impl MessageHandler for Inbound {
         match message.kind {
             kind::LIVENESS => self.liveness(from, message),
             answer if kind::is_answer(answer) => {
-                node.context.rpcs.answer(from, message.call, message.payload);
+                let now = || node.context.runtime.now();
+                node.context.rpcs.answer(from, message.call, message.payload, now);
             }
             kind::NEEDS_SNAPSHOT => self.needs_snapshot(message),
             kind::DESCRIPTOR_LOOKUP => self.answer_descriptor_lookup(from, &message),

@@ -42,6 +42,21 @@ async fn distant_stores_elect_a_leader_that_keeps_its_lease() {
     }
 }
 
+/// The transport's acks pass the queues in which Raft's messages wait, so it reports no long round trip.
+#[tokio::test(start_paused = true)]
+async fn busy_stores_serve_reads_and_elect_a_leader_although_responses_are_late() {
+    let mut cluster = Cluster::start().await;
+    cluster.put(RANGE, "a", "1").await;
+    let leader = cluster.leader(RANGE).await;
+    cluster.wire.set_round_trip(ROUND_TRIP);
+    pass(Duration::from_secs(1)).await;
+    assert!(leader.read().await.is_ok(), "late responses confirmed no leader");
+    drop(leader);
+    cluster.kill(StoreId(1));
+    let leads = |store| cluster.replica(StoreId(store), RANGE).unwrap().leads();
+    assert!(eventually(|| leads(2) || leads(3)).await, "late responses elected no leader");
+}
+
 #[tokio::test(start_paused = true)]
 async fn restarted_followers_outwait_an_extended_lease() {
     let mut cluster = distant().await;
