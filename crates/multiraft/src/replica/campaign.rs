@@ -67,7 +67,8 @@ pub(crate) fn campaign_time(replica: &Arc<Replica>) -> Option<CampaignTime> {
     }
     let now = replica.now_ms();
     let first = || now.max(earliest_campaign_ms(replica)) + first_delay_ms(replica);
-    let due = timer.due_ms(first, now + RETRY_MS);
+    // The timer does not hold this delay, because the leader's death often ends the resignation a moment later.
+    let due = timer.due_ms(first, now + RETRY_MS) + resigned_delay_ms(replica);
     if now < due {
         return Some(CampaignTime::Later(due));
     }
@@ -172,7 +173,6 @@ fn delay_ms(replica: &Arc<Replica>) -> u64 {
     let (Rank::ByLog(place) | Rank::ByTurn(place)) = rank(replica);
     place * (RANK_STEP_MS + election_ms(replica))
         + replica.context().runtime.random_u64() % JITTER_MS
-        + resigned_delay_ms(replica)
 }
 
 fn resigned_delay_ms(replica: &Replica) -> u64 {
@@ -183,7 +183,7 @@ fn resigned_delay_ms(replica: &Replica) -> u64 {
 /// elections share frames and fsyncs, and end before the clients return with their load.
 fn first_delay_ms(replica: &Arc<Replica>) -> u64 {
     match rank(replica) {
-        Rank::ByLog(0) => resigned_delay_ms(replica),
+        Rank::ByLog(0) => 0,
         _ => delay_ms(replica),
     }
 }

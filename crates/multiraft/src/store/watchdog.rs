@@ -185,6 +185,10 @@ fn log_change(before: &Condition, now: &Condition) {
 
 /// Starts the work that a change of the condition needs. A withdrawal needs none: the next heartbeat announces it.
 fn act(multi: &MultiRaft, before: &Condition, now: &Condition) {
+    if before.is_resigned && !now.is_resigned {
+        // Its campaigns are due sooner now.
+        multi.node.context.note_leader_change();
+    }
     let has_returned = before.is_withdrawn && !now.is_withdrawn;
     let hands_over = now.is_resigned && !now.is_withdrawn && (has_returned || !before.is_resigned);
     if !has_returned && !hands_over {

@@ -98,6 +98,30 @@ async fn a_slow_leader_transfers_its_leadership() {
     assert_eq!(cluster.counted("cribwork_raft_campaigns_total"), 0);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_resigned_store_with_the_longest_log_succeeds_a_dead_leader_without_delay() {
+    // The ticker or the watchdog may notice the death first.
+    for phase_ms in (0..200).step_by(25) {
+        let (mut cluster, disks) = start(&[descriptor()]).await;
+        stall(&cluster, &disks[..1]).await;
+        wait_until("the withdrawal", || cluster.nodes[&FIRST].multi.is_withdrawn()).await;
+        let leads = |store| cluster.replica(StoreId(store), RANGE).unwrap().leads();
+        wait_until("the failover", || leads(2) || leads(3)).await;
+        let [leader, behind] = if leads(2) { [2, 3] } else { [3, 2] }.map(StoreId);
+        disks[0].set_write_pressure(0.0);
+        cluster.settle(RANGE).await;
+        pass(Duration::from_millis(10_000 + phase_ms)).await;
+        assert!(!cluster.nodes[&FIRST].multi.resigned_for().is_zero());
+
+        cluster.wire.isolate(behind);
+        cluster.put(RANGE, "k", "after").await;
+        cluster.kill(leader);
+        cluster.wire.heal(behind);
+        pass(Duration::from_millis(1500)).await;
+        assert!(cluster.replica(FIRST, RANGE).unwrap().leads(), "no leader at phase {phase_ms}");
+    }
+}
+
 /// The key-value service holds the latches of an undetermined write until the term ends.
 #[tokio::test(start_paused = true)]
 async fn a_withdrawal_does_not_end_a_term() {
