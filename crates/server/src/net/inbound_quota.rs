@@ -397,7 +397,14 @@ impl http_body::Body for MeteredBody {
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> NextFrame {
-        let frame = ready!(self.poll_counted(context));
+        // A client may end its stream with an empty frame. A node that forwards the call would send that as a frame
+        // of its own, and `h2` closes a connection after a hundred of those.
+        let frame = loop {
+            match ready!(self.poll_counted(context)) {
+                Some(Ok(frame)) if frame.data_ref().is_some_and(Bytes::is_empty) => {}
+                frame => break frame,
+            }
+        };
         if matches!(frame, Some(Err(_))) {
             self.meter.release();
             self.framing = Framing::default();

@@ -220,6 +220,17 @@ async fn a_message_over_the_limit_is_refused_at_its_prefix() {
     }
 }
 
+#[tokio::test]
+async fn an_empty_frame_is_not_passed_on() {
+    let port = Port::new();
+    let meter = Meter::new(port.quota.clone(), Kind::Batch, Arc::default(), &mut HeaderMap::new());
+    let frames = stream::iter([vec![], message(1), vec![]].map(Ok::<_, Infallible>));
+    let mut body = metered(meter, Body::new(axum::body::Body::from_stream(frames)));
+    let passed = stream::poll_fn(|context| Pin::new(&mut body).poll_frame(context));
+    let passed: Vec<_> = passed.map(|frame| frame.unwrap().into_data().unwrap()).collect().await;
+    assert_eq!(passed, [message(1)], "a forwarded call would count against its connection");
+}
+
 /// Reads `body`, and notes the port's memory in `peak`. The response's status says whether all of it has arrived.
 async fn receive(
     mut body: MeteredBody,
