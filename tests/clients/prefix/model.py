@@ -117,6 +117,9 @@ class Model:
                 time.sleep(0.1)
                 if words[0] == "scan" and self._driver.client.skips_stale_regions:
                     self.connect()
+                # tikv-python keeps a stale route after a failed swap, and tells its caller to read the key.
+                if words[0] == "swap":
+                    self._call("get", words[1])
 
     def _expect(self, wanted: list[str], *words: str) -> None:
         found = self._call(*words)
