@@ -92,7 +92,7 @@ impl CheckerProof {
         named(&["progress"], "timeout-while-queued", "slow-links", 30),
         named(&["progress"], "round-trip-ignored", "long-links", 30),
         named(&["progress"], "no-tunnels", "cut-links", 40),
-        named(&["progress"], "stuck-store-supported", "stuck-nodes", 40),
+        named(&["progress"], "stuck-store-supported", "stuck-nodes", 120),
         proof(&["settle"], Bug::RemovedStays, "conf-changes", 2),
         proof(&["descriptors", "fingerprints"], Bug::UnknownSkipped, "merges", 3),
         proof(&["ranges-tile"], Bug::SplitNotWritten, "quiet", 1),
