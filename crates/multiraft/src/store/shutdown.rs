@@ -66,7 +66,7 @@ impl MultiRaft {
     }
 
     /// Transfers the leaderships of active ranges, the placement group's first, and of some quiesced ones. It
-    /// goes on for as long as that `is_wanted`.
+    /// stops early once `is_wanted` returns false.
     pub(super) async fn transfer_leaderships(&self, is_wanted: impl Fn() -> bool) {
         let mut leading = self.replicas().to_vec();
         leading.retain(|replica| replica.leader().is_self);

@@ -42,7 +42,7 @@ async fn distant_stores_elect_a_leader_that_keeps_its_lease() {
     }
 }
 
-/// The transport's acks pass the queues in which Raft's messages wait, so it reports no long round trip.
+/// The round trip is not reported: on a busy node, Raft's messages wait in queues that the transport's acks bypass.
 #[tokio::test(start_paused = true)]
 async fn busy_stores_serve_reads_and_elect_a_leader_although_responses_are_late() {
     let mut cluster = Cluster::start().await;
