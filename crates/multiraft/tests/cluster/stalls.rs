@@ -9,7 +9,9 @@ use cribwork_multiraft::{RaftError, ReplicaState, Stage};
 use cribwork_testkit::wait_until;
 use cribwork_types::{KeyRange, RangeDescriptor, RangeId, StoreId};
 
-use crate::harness::{Cluster, RANGE, descriptor, descriptor_on, eventually, pass, put, stores};
+use crate::harness::{
+    Cluster, RANGE, bound, descriptor, descriptor_on, eventually, pass, put, stores,
+};
 
 const FIRST: StoreId = StoreId(1);
 
@@ -35,9 +37,23 @@ async fn start(ranges: &[RangeDescriptor]) -> (Cluster, [Arc<HookedEngine>; 3]) 
     // Followers fortify a leader only once they support its store.
     pass(Duration::from_secs(1)).await;
     for range in ranges {
-        cluster.put(range.id, "k", "before").await;
+        cluster.put(range.id, &key_in(range.id), "before").await;
     }
     (cluster, disks)
+}
+
+/// The range of the keys that begin with the two digits of `number`.
+fn numbered_range(number: u64) -> RangeDescriptor {
+    let [start, end] = [number, number + 1].map(|number| bound(&format!("{number:02}")));
+    let mut range = descriptor();
+    (range.id, range.span) = (RangeId(number), KeyRange::new(start, end));
+    range.replicas.iter_mut().for_each(|replica| replica.id.0 += 1000 * number);
+    range
+}
+
+/// A key that lies in the [`numbered_range`] with this id.
+fn key_in(range: RangeId) -> String {
+    format!("{:02}k", range.get())
 }
 
 /// Stops the compactions of `disks`, and gives their stores an entry to apply.
@@ -96,6 +112,40 @@ async fn a_slow_leader_transfers_its_leadership() {
     assert!(eventually(|| !slow.leads()).await && !multi.resigned_for().is_zero());
     cluster.put(RANGE, "k", "after").await;
     assert_eq!(cluster.counted("cribwork_raft_campaigns_total"), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_stops_transferring_leaderships_when_its_resignation_ends() {
+    /// As in `store/shutdown.rs`, for a network that reports no round trip.
+    const TRANSFERS_AT_ONCE: usize = 16;
+    let ranges: Vec<_> = (1..=40).map(numbered_range).collect();
+    let (cluster, disks) = start(&ranges).await;
+    let multi = &cluster.nodes[&FIRST].multi;
+    let lost = || ranges.iter().filter(|it| !multi.replica(it.id).unwrap().holds_term(1)).count();
+    assert_eq!(lost(), 0);
+
+    multi.set_slow_limit(Duration::from_millis(10));
+    disks[0].set_write_pressure(1.0);
+    // The pressure is sampled.
+    pass(Duration::from_millis(100)).await;
+    let resign_briefly = async {
+        pass(Duration::from_millis(100)).await;
+        // A transfer now takes three round trips, which is longer than any pause of the watchdog.
+        cluster.wire.set_round_trip(Duration::from_millis(100));
+        wait_until("the resignation", || !multi.resigned_for().is_zero()).await;
+        assert!(!multi.is_withdrawn());
+        disks[0].set_write_pressure(0.0);
+        // Without a limit, the watchdog ends the resignation at its next sample.
+        multi.set_slow_limit(Duration::ZERO);
+        wait_until("the resignation to end", || multi.resigned_for().is_zero()).await;
+    };
+    let (slow, key) = (cluster.leader(RANGE).await, key_in(RANGE));
+    let _ = tokio::join!(put(&slow, &key, "v"), resign_briefly);
+
+    // This is long enough to transfer all of them.
+    pass(Duration::from_secs(5)).await;
+    assert!(lost() > 0, "a resigned store transferred no leadership");
+    assert!(lost() <= TRANSFERS_AT_ONCE, "transfers outlasted the resignation: {} in all", lost());
 }
 
 #[tokio::test(start_paused = true)]
