@@ -4,7 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use cribwork_engine::cache_only;
 use cribwork_kv::trace::Tracer;
+use cribwork_namespace::stored_state;
 use cribwork_proto::cribwork::namespaces::Summary;
 use cribwork_proto::cribwork::namespaces::namespaces_server::NamespacesServer;
 use cribwork_proto::etcd::cribwork::relay::relay_server::RelayServer;
@@ -62,6 +64,15 @@ impl EtcdService {
     #[doc(hidden)]
     pub fn traffic(&self, name: &Name) -> Traffic {
         self.0.context.hubs.find(name).map(|hub| hub.traffic.read()).unwrap_or_default()
+    }
+
+    /// True if this store's replica of the head shows that the namespace's own authentication is disabled. It does
+    /// not wait for the disk, and returns false if it cannot tell.
+    #[doc(hidden)]
+    pub fn is_auth_disabled(&self, name: &Name) -> bool {
+        let context = &self.0.context;
+        let state = cache_only(|| stored_state(name, &*context.parts.engine.snapshot()));
+        context.head(name).is_some() && matches!(state, Some(Ok(it)) if !it.auth_enabled)
     }
 
     /// The numbers of reads and of writes that this node has received.

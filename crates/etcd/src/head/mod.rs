@@ -5,11 +5,13 @@
 //! * `upkeep`: the leases' clock, automatic compaction, the purge, and splitting segments off.
 //! * `sequencer`: the task that orders all writes.
 //! * `counts`, `read`: reads.
+//! * `load`: the head's load and its sampled keys.
 
 mod batch;
 mod context;
 mod counts;
 mod leases;
+mod load;
 mod queue;
 mod read;
 mod saves;
@@ -174,6 +176,9 @@ impl Heads {
                 }
                 None => read::serve(&self.context, &self.counts, replica, operation, &inputs).await,
             };
+            if let Ok(answer) = &result {
+                load::count(replica.load(), operation, answer);
+            }
             let Err(Stop::Needs(needed)) = result else { return result.map_err(of_stop) };
             if needed.iter().any(|position| purged.contains(position)) {
                 return Err(Failure::new(FailureKind::Storage, "a value is missing from the log"));

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use cribwork_auth::{Caller, Right, Tenant};
+use cribwork_auth::{Caller, Right};
 use cribwork_pd::InternalKvClient;
 use cribwork_proto::cribwork::inspect::inspect_server::Inspect;
 use cribwork_proto::cribwork::inspect::{
@@ -115,9 +115,7 @@ impl Inspect for InspectService {
 
     async fn load(&self, request: Request<LoadRequest>) -> Reply<LoadResponse> {
         let (node, caller) = (self.node()?, request.extensions().get::<Caller>());
-        let tenant = caller.and_then(Caller::tenant);
-        let rights = tenant.as_ref().and_then(Tenant::restriction);
-        Ok(Response::new(load::report(&node, node.running()?, rights)))
+        Ok(Response::new(load::report(&node, node.running()?, caller)))
     }
 
     async fn abort_transaction(

@@ -1,16 +1,17 @@
-//! The node's busiest senders, ranges and keys, as a response and as metrics. It reads only what the workers have
-//! already collected, so it is cheap on an overloaded node too.
+//! The node's busiest senders, ranges and keys, as a response and as metrics. It reads only what is already in
+//! memory, so it is cheap on an overloaded node too.
 
 use std::fmt;
 use std::sync::Weak;
 
 use bytes::Bytes;
-use cribwork_auth::{Access, Rights, Space};
+use cribwork_auth::{ANONYMOUS, Access, AuthMode, Caller, Rights, Space, Tenant};
 use cribwork_proto::cribwork::inspect::{BusyRange, HotKey, LoadResponse};
 use cribwork_proto::keyspace::Scope;
 use cribwork_router::KeyForm;
 use cribwork_types::key;
 use cribwork_types::keyspace::KeyspaceId;
+use cribwork_types::namespace::Name;
 use cribwork_types::redact::{self, Shown};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
@@ -22,17 +23,28 @@ use crate::workers::busiest_ranges::{BusiestRange, StoredKey};
 /// The number of senders, and of ranges, that the metrics have.
 const EXPORTED_MAX: usize = 10;
 
-/// `rights` are those of a caller that may not read all keys.
+/// Hides the keys that `caller` may not read. A node has no `caller`.
 pub(crate) fn report(
     node: &NodeState,
     running: &RunningStore,
-    rights: Option<&Rights>,
+    caller: Option<&Caller>,
 ) -> LoadResponse {
-    let shown = |(key, load): (StoredKey, u64)| hot_key(key, load, rights, redact::is_enabled());
-    let range = |it: BusiestRange| BusyRange {
-        range: it.range.get(),
-        load: it.load,
-        keys: it.keys.into_iter().map(shown).collect(),
+    let (tenant, redacts) = (caller.and_then(Caller::tenant), redact::is_enabled());
+    let rights = tenant.as_ref().and_then(Tenant::restriction);
+    // As on its port, a namespace with its own authentication admits only named users whose rights are enforced.
+    let is_cluster_user = node.guard.authorizer.mode() == AuthMode::On
+        && caller.is_none_or(|it| it.identity().user != ANONYMOUS);
+    let range = |it: BusiestRange| {
+        let hot = it.keys.into_iter();
+        let keys: Vec<HotKey> = match &it.namespace {
+            Some(name) => {
+                let hides = redacts || !(is_cluster_user || running.etcd.is_auth_disabled(name));
+                hot.filter_map(|((key, _), load)| etcd_key(name, key, load, rights, hides))
+                    .collect()
+            }
+            None => hot.map(|(key, load)| hot_key(key, load, rights, redacts)).collect(),
+        };
+        BusyRange { range: it.range.get(), load: it.load, keys }
     };
     let senders = node.inspect.senders.lock().busiest.clone();
     LoadResponse {
@@ -56,6 +68,22 @@ fn hot_key((stored, form): StoredKey, load: u64, rights: Option<&Rights>, redact
     let hash = redact::forced(|| Shown(&plain).to_string());
     let key = if may_read && !redacts { plain } else { Bytes::new() };
     HotKey { key, hash, raw, load }
+}
+
+/// Reports `NAMESPACE/KEY`, or `None` for a key of another API. The hash has the same prefix, by which a client knows
+/// an etcd key.
+fn etcd_key(
+    name: &Name,
+    qualified: Bytes,
+    load: u64,
+    rights: Option<&Rights>,
+    hides: bool,
+) -> Option<HotKey> {
+    let plain = qualified.strip_prefix(name.as_str().as_bytes())?.strip_prefix(b"/")?;
+    let hash = redact::forced(|| format!("{name}/{}", Shown(plain)));
+    let may_read = rights.is_none_or(|it| it.allows(Access::Read, Space::Etcd, &qualified));
+    let key = if may_read && !hides { qualified } else { Bytes::new() };
+    Some(HotKey { key, hash, raw: false, load })
 }
 
 /// Exports the busiest senders and ranges. No label holds a key.
@@ -123,6 +151,29 @@ mod tests {
             hot_key(("mine".into(), KeyForm::Plain), 1, None, true),
         ] {
             assert!(hidden.key.is_empty() && hidden.hash.starts_with('<'), "{hidden:?}");
+        }
+    }
+
+    #[test]
+    fn an_etcd_key_needs_a_grant_in_its_namespace() {
+        let grant = |space: Space| {
+            let (right, space) = (Right::Read.into(), space.into());
+            Rights::of(&[Grant { right, space, start: "a/m".into(), end: "a/n".into() }])
+        };
+        let (etcd, raw) = (grant(Space::Etcd), grant(Space::Raw));
+        let report = |name: &str, key: &str, rights: Option<&Rights>, hides: bool| {
+            let (name, key) = (name.parse::<Name>().unwrap(), format!("{name}/{key}"));
+            etcd_key(&name, key.into(), 1, rights, hides).unwrap()
+        };
+        assert_eq!(report("a", "mine", Some(&etcd), false).key, "a/mine");
+        assert_eq!(report("b", "yours", None, false).key, "b/yours");
+        for (hidden, prefix) in [
+            (report("a", "yours", Some(&etcd), false), "a/<"),
+            (report("b", "mine", Some(&etcd), false), "b/<"),
+            (report("a", "mine", Some(&raw), false), "a/<"),
+            (report("a", "mine", None, true), "a/<"),
+        ] {
+            assert!(hidden.key.is_empty() && hidden.hash.starts_with(prefix), "{hidden:?}");
         }
     }
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use cribwork_router::{KeyForm, LoadSample};
 use cribwork_types::RangeId;
+use cribwork_types::namespace::Name;
 use cribwork_types::ring::Ring;
 
 const RANGES_MAX: usize = 16;
@@ -17,13 +18,15 @@ const HOT_KEYS_MAX: usize = 4;
 /// Longer keys are not kept.
 const KEY_BYTES_MAX: usize = 1024;
 
-/// A key as it is stored, without a version.
+/// A key as it is stored, without a version. That of an etcd namespace is `NAMESPACE/KEY`.
 pub(crate) type StoredKey = (Bytes, KeyForm);
 
 /// A range and its hot keys, each with its requests per second.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct BusiestRange {
     pub(crate) range: RangeId,
+    /// The etcd namespace whose head it is.
+    pub(crate) namespace: Option<Name>,
     pub(crate) load: u64,
     /// Busiest first.
     pub(crate) keys: Vec<(StoredKey, u64)>,
@@ -31,6 +34,7 @@ pub(crate) struct BusiestRange {
 
 #[derive(Default)]
 struct Tracked {
+    namespace: Option<Name>,
     load: u64,
     /// The lowest and the highest key of each sampled request.
     samples: Ring<Vec<StoredKey>, SAMPLES_MAX>,
@@ -58,8 +62,7 @@ impl BusiestRanges {
         loads.sort_by_key(|it| Reverse(it.1));
         let mut before = std::mem::take(&mut self.0);
         for (range, load) in loads.into_iter().take(RANGES_MAX) {
-            let samples = before.remove(&range).unwrap_or_default().samples;
-            self.0.insert(range, Tracked { load, samples });
+            self.0.insert(range, Tracked { load, ..before.remove(&range).unwrap_or_default() });
         }
         before.into_keys().collect()
     }
@@ -68,9 +71,10 @@ impl BusiestRanges {
         self.0.contains_key(&range)
     }
 
-    /// Adds samples of a range, if it is tracked.
-    pub(super) fn add(&mut self, range: RangeId, samples: &[LoadSample]) {
+    /// Adds samples of a range, if it is tracked. `namespace` is the one whose head it is.
+    pub(super) fn add(&mut self, range: RangeId, namespace: Option<Name>, samples: &[LoadSample]) {
         let Some(tracked) = self.0.get_mut(&range) else { return };
+        tracked.namespace = namespace;
         for sample in samples {
             let (ends, form) = sample.ends();
             let short = ends.into_iter().filter(|key| key.len() <= KEY_BYTES_MAX);
@@ -84,7 +88,8 @@ impl BusiestRanges {
     pub(super) fn report(&self) -> Vec<BusiestRange> {
         let mut all = Vec::new();
         for (range, it) in &self.0 {
-            all.push(BusiestRange { range: *range, load: it.load, keys: it.hot_keys() });
+            let (namespace, keys) = (it.namespace.clone(), it.hot_keys());
+            all.push(BusiestRange { range: *range, namespace, load: it.load, keys });
         }
         all.sort_by_key(|it| Reverse(it.load));
         all
@@ -110,11 +115,12 @@ mod tests {
             };
             LoadSample::new(keys.iter().map(|key| (key.as_bytes(), KeyForm::Plain))).unwrap()
         };
-        busiest.add(range, &(0..1000).map(sample).collect::<Vec<_>>());
+        let namespace = Some("test".parse::<Name>().unwrap());
+        busiest.add(range, namespace.clone(), &(0..1000).map(sample).collect::<Vec<_>>());
         assert!(busiest.select(loads).is_empty());
         let (report, keys) = (busiest.report(), vec![((Bytes::from("hot"), KeyForm::Plain), 400)]);
         assert_eq!(report.len(), RANGES_MAX);
-        assert_eq!(report[0], BusiestRange { range, load: 800, keys });
+        assert_eq!(report[0], BusiestRange { range, namespace, load: 800, keys });
         assert!(busiest.select(Vec::new()).contains(&range) && !busiest.tracks(range));
     }
 }

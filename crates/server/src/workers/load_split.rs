@@ -5,7 +5,7 @@
 //! no split would help ([`load_bounds_or_raw`]). Both halves are then measured again. The placement driver decides where their
 //! leaders go. The ranges of etcd namespaces are measured, but never split here.
 //!
-//! The store also samples its busiest ranges below the limit, to report their hot keys.
+//! The store also samples its busiest ranges below the limit, and those of etcd namespaces, to report their hot keys.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -20,6 +20,7 @@ use cribwork_pd::SPLIT_LOAD;
 use cribwork_proto::cribwork::admin::ServedRequests;
 use cribwork_router::{LOAD_SAMPLES_MIN, LoadSample, load_bounds_or_raw};
 use cribwork_types::mutant;
+use cribwork_types::namespace::Name;
 use cribwork_types::quirk::{Quirk, at_work};
 use cribwork_types::{KeyRange, RangeId, Runtime, namespace};
 use parking_lot::Mutex;
@@ -194,13 +195,14 @@ impl LoadSplitter {
             }
         }
         for (replica, load) in served {
-            let is_sampled = load > limit || busiest.tracks(replica.range_id());
-            if !is_sampled || namespace::is_namespace_range(&replica.descriptor().span) {
+            let descriptor = replica.descriptor();
+            let may_split = load > limit && !namespace::is_namespace_range(&descriptor.span);
+            if !may_split && !busiest.tracks(replica.range_id()) {
                 continue;
             }
             let samples = replica.load().take_samples((load / SAMPLES_PER_CHECK).max(1));
-            busiest.add(replica.range_id(), &samples);
-            if load <= limit {
+            busiest.add(replica.range_id(), Name::of_head(&descriptor.span.start), &samples);
+            if !may_split {
                 continue;
             }
             // Samples from before the range was busy were taken at another rate, so the split ignores them.
