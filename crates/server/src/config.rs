@@ -33,6 +33,7 @@ pub use self::etcd::{EtcdConfig, EtcdNamespace};
 pub use self::etcd_port::EtcdPortConfig;
 pub use self::network_limits::NetworkLimits;
 pub use self::security::{SecurityConfig, TlsMode};
+pub(crate) use self::sizing::InboundLimits;
 pub use self::trace::TraceConfig;
 
 /// Maximum number of addresses in a join list.

@@ -45,10 +45,31 @@ const LOG_QUEUE: Share = Share { divisor: 32, bytes: 8 * MIB..=256 * MIB };
 const PEER_LANES: Share = Share { divisor: 32, bytes: 8 * MIB..=1024 * MIB };
 /// Data of incomplete messages that have no reservation. The largest size holds the narrow windows of 1,024 streams.
 const UNRESERVED: Share = Share { divisor: 16, bytes: 16 * MIB..=64 * MIB };
+/// The reservations of clients' incomplete messages, and separately of peers'. The smallest size holds the largest one.
+const RESERVED: Share = Share { divisor: 32, bytes: 16 * MIB..=24 * MIB };
+/// All incomplete messages. Large batches get what the other limits leave of it.
+const INBOUND: Share = Share { divisor: 3, bytes: 0..=u64::MAX };
 /// A node receives one snapshot at a time for this much memory, of which the snapshots then take an eighth.
 const MEMORY_PER_SNAPSHOT: u64 = 128 * MIB;
 /// With fewer, one slow sender would stop all repairs.
 const SNAPSHOTS_RECEIVED_MIN: u64 = 2;
+
+/// The limits of the three pools of incomplete messages: for clients, for their large batches, and for peers.
+#[derive(Clone, Copy)]
+pub(crate) struct InboundLimits {
+    /// What clients may reserve, and separately peers.
+    pub(crate) reserved: usize,
+    /// What large batches may reserve. A single one may be larger.
+    pub(crate) large_batches: usize,
+    /// What may arrive without a reservation, in each pool.
+    pub(crate) unreserved: usize,
+}
+
+impl InboundLimits {
+    fn total(self) -> usize {
+        2 * self.reserved + self.large_batches + 3 * self.unreserved
+    }
+}
 
 impl NetworkLimits {
     fn share(&self, share: &Share) -> usize {
@@ -79,9 +100,13 @@ impl NetworkLimits {
         self.share(&PEER_LANES)
     }
 
-    /// The limit on the data that arrives without a reservation, for each pool of incomplete messages.
-    pub(crate) fn unreserved_bytes(&self) -> usize {
-        self.share(&UNRESERVED)
+    pub(crate) fn inbound(&self) -> InboundLimits {
+        let (reserved, unreserved) = (self.share(&RESERVED), self.share(&UNRESERVED));
+        let others = InboundLimits { reserved, large_batches: 0, unreserved };
+        let left = self.share(&INBOUND).saturating_sub(others.total());
+        let smallest = *LARGE_MESSAGE_BYTES.start() as usize;
+        let large_batches = left.max(smallest).min(self.batch_bytes_max as usize);
+        InboundLimits { large_batches, ..others }
     }
 
     /// The most memory that replication takes, apart from snapshots.
@@ -310,11 +335,24 @@ mod tests {
     fn incoming_messages_and_snapshots_follow_the_memory() {
         let limits = |text, mib: u64| {
             let limits = sized(text, mib * MIB).unwrap().1;
-            (limits.unreserved_bytes() >> 20, limits.snapshots_received_max)
+            (limits.inbound().unreserved >> 20, limits.snapshots_received_max)
         };
         let by_memory = [128, 512, 1024, 65_536].map(|mib| limits("", mib));
         assert_eq!(by_memory, [(16, 2), (32, 4), (64, 8), (64, 8)]);
         assert_eq!(limits("limits.snapshots-received-max = 8", 128), (16, 8));
+    }
+
+    #[test]
+    fn incomplete_messages_fit_into_the_memory_beside_the_other_budgets() {
+        for memory in (384..8192).step_by(37).map(|mib| mib * MIB) {
+            let (config, limits) = sized("", memory).unwrap();
+            let others = config.memory_budget(&limits) - limits.batch_bytes_max;
+            let budget = others + limits.inbound().total() as u64;
+            assert!(budget <= memory, "{budget} of {memory}");
+        }
+        let batches = |text, memory| sized(text, memory).unwrap().1.inbound().large_batches >> 20;
+        assert_eq!([128 * MIB, GIB, 4 * GIB].map(|memory| batches("", memory)), [16, 101, 1024]);
+        assert_eq!(batches("limits.batch-bytes-max = '32MiB'", GIB), 32);
     }
 
     #[test]

@@ -11,8 +11,8 @@
 //! through, so waiting messages take nothing of the connection's window, and the other streams go on. A stream that
 //! already has the wide window, or a body of HTTP/1.1, is not read while its message waits.
 //!
-//! Large `BatchCommands` messages have their own pool, `limits.batch-bytes-max`, so that other requests do not wait for
-//! them. Calls between nodes also have their own, so that they never wait for clients.
+//! All ports share the node's pools. Large `BatchCommands` messages have their own, so that other requests do not wait
+//! for them. Calls between nodes also have their own, so that they never wait for clients.
 
 mod pool;
 #[cfg(test)]
@@ -20,7 +20,6 @@ mod tests;
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes};
@@ -34,12 +33,11 @@ use tonic::Status;
 use tonic::body::Body;
 
 use self::pool::{Place, Pool};
+use crate::config::InboundLimits;
 use crate::security::Session;
 use crate::security::policy::Credentials;
 use crate::stream_windows::{NARROW_BYTES, Pause, RENEWED_BYTES_MAX, StreamWindows};
 
-/// What clients may reserve, and separately peers. It fits one message of maximum size and many of typical size.
-const UNFINISHED_BYTES_MAX: usize = 24 << 20;
 /// Messages up to this size are not counted. Most arrive in one piece, and the limit on open requests bounds the rest.
 const SMALL_BYTES: usize = 4 * 1024;
 /// A `BatchCommands` message over this size counts as large.
@@ -80,26 +78,30 @@ pub(crate) struct ConnectionInfo {
 /// The memory of the incomplete messages on all ports of a node.
 #[derive(Clone)]
 pub(crate) struct InboundBytes {
-    used: Arc<AtomicUsize>,
-    /// Limit on the unreserved bytes of each pool.
-    unreserved_max: usize,
-}
-
-impl InboundBytes {
-    pub(crate) fn new(unreserved_max: usize) -> Self {
-        Self { used: Arc::default(), unreserved_max }
-    }
-
-    pub(crate) fn get(&self) -> usize {
-        self.used.load(Ordering::Relaxed)
-    }
-}
-
-/// The quotas for the incomplete messages of one port.
-pub(crate) struct InboundQuota {
     ordinary: Arc<Pool>,
     large_batches: Arc<Pool>,
     peers: Arc<Pool>,
+}
+
+impl InboundBytes {
+    pub(crate) fn new(limits: InboundLimits, runtime: &Arc<dyn Runtime>) -> Self {
+        let pool = |reserved_max| Pool::new(reserved_max, limits.unreserved, runtime.clone());
+        Self {
+            ordinary: pool(limits.reserved),
+            large_batches: pool(limits.large_batches),
+            peers: pool(limits.reserved),
+        }
+    }
+
+    /// The memory that the messages have now, including the windows of those that wait.
+    pub(crate) fn get(&self) -> usize {
+        self.ordinary.bytes() + self.large_batches.bytes() + self.peers.bytes()
+    }
+}
+
+/// Counts the incomplete messages of one port in the node's pools.
+pub(crate) struct InboundQuota {
+    pools: InboundBytes,
     /// A message that announces more bytes is refused.
     message_bytes_max: usize,
 }
@@ -112,32 +114,14 @@ enum Kind {
 }
 
 impl InboundQuota {
-    pub(crate) fn new(
-        batch_bytes_max: usize,
-        runtime: &Arc<dyn Runtime>,
-        total: &InboundBytes,
-    ) -> Self {
-        let pool = |bytes_max| Pool::new(bytes_max, runtime.clone(), total.clone());
-        Self {
-            ordinary: pool(UNFINISHED_BYTES_MAX),
-            large_batches: pool(batch_bytes_max),
-            peers: pool(UNFINISHED_BYTES_MAX),
-            message_bytes_max: usize::MAX,
-        }
+    /// The quota of a port whose services refuse messages that are too large.
+    pub(crate) fn new(pools: &InboundBytes) -> Self {
+        Self::with_message_limit(usize::MAX, pools)
     }
 
-    /// The quota of a port that has no batches, and refuses larger messages with [`message_too_large`].
-    pub(crate) fn with_message_limit(
-        message_bytes_max: usize,
-        runtime: &Arc<dyn Runtime>,
-        total: &InboundBytes,
-    ) -> Self {
-        Self { message_bytes_max, ..Self::new(0, runtime, total) }
-    }
-
-    /// The memory that the port's messages have now, including the windows of those that wait.
-    pub(crate) fn bytes(&self) -> usize {
-        self.ordinary.bytes() + self.large_batches.bytes() + self.peers.bytes()
+    /// The quota of a port that refuses larger messages with [`message_too_large`].
+    pub(crate) fn with_message_limit(message_bytes_max: usize, pools: &InboundBytes) -> Self {
+        Self { pools: pools.clone(), message_bytes_max }
     }
 
     /// The meter for the body of a client's request with `headers` that is not gRPC.
@@ -251,7 +235,10 @@ impl Meter {
                 return Poll::Ready(Err(Status::resource_exhausted(WINDOW_EXCEEDED)));
             }
             Some(Poll::Ready(Err(status))) => {
-                tracing::debug!(port_bytes = self.quota.bytes(), "evicted an incomplete message");
+                tracing::debug!(
+                    node_bytes = self.quota.pools.get(),
+                    "evicted an incomplete message"
+                );
                 return Poll::Ready(Err(status));
             }
             Some(Poll::Ready(Ok(()))) | None => self.pause = None,
@@ -277,9 +264,9 @@ impl Meter {
             if self.pause.is_some() { wide } else { length }
         };
         let pool = match self.kind {
-            Kind::Peer => &self.quota.peers,
-            Kind::Batch if length >= LARGE_BYTES => &self.quota.large_batches,
-            Kind::Batch | Kind::Client => &self.quota.ordinary,
+            Kind::Peer => &self.quota.pools.peers,
+            Kind::Batch if length >= LARGE_BYTES => &self.quota.pools.large_batches,
+            Kind::Batch | Kind::Client => &self.quota.pools.ordinary,
         };
         self.place = Some(pool.enter(Arc::as_ptr(&self.windows).addr(), length, window));
     }

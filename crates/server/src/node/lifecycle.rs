@@ -149,7 +149,7 @@ impl Node {
             connector,
             tunnels,
             guard,
-            inbound_bytes: InboundBytes::new(limits.unreserved_bytes()),
+            inbound_bytes: InboundBytes::new(limits.inbound(), &runtime),
             gates: Gates::default(),
             health,
             monitor: Arc::default(),
@@ -234,8 +234,7 @@ fn start_servers(
     };
     let grpc = grpc.with_tls(&state.guard, Protocol::Any);
     let http = http.with_tls(&state.guard, Protocol::Http);
-    let quota =
-        InboundQuota::new(state.limits.batch_bytes_max as usize, runtime, &state.inbound_bytes);
+    let quota = InboundQuota::new(&state.inbound_bytes);
     let gates = state.gates.clone();
     let serving = grpc::serve(grpc, gates, quota, services, health, runtime.clone(), stop.clone());
     let http = http::serve(http, handle.clone(), grpc_drain.requests.clone(), stop.clone());

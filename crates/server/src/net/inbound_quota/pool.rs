@@ -1,11 +1,11 @@
 //! The memory that the incomplete messages of one kind share, and the queue for it.
 //!
 //! A message *reserves* its whole length, so that it can always finish. One that does not fit still needs memory for
-//! what its sender may send unasked. That part is *unreserved*, and has a limit of its own.
+//! what its sender may send unasked. That part is *unreserved*, and has a limit of its own. A message that is
+//! larger than the limit on reservations gets one when no other message has one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use cribwork_types::{BoxFuture, Runtime};
 use parking_lot::Mutex;
 use tonic::Status;
 
-use super::InboundBytes;
+use crate::stream_windows::RENEWED_BYTES_MAX;
 
 /// What one connection may reserve, unless it is for a single message. It is about a connection's window, so more would
 /// not arrive sooner, and a slow link would keep it from others.
@@ -35,7 +35,6 @@ type Key = (usize, u64);
 
 pub(super) struct Pool {
     runtime: Arc<dyn Runtime>,
-    total: InboundBytes,
     state: Mutex<State>,
 }
 
@@ -113,6 +112,20 @@ impl Connection {
 }
 
 impl State {
+    fn may_reserve(&self, length: usize) -> bool {
+        self.held.reserved == 0 || self.held.reserved + length <= self.reserved_max
+    }
+
+    /// True if a message of another connection than `connection` waits.
+    fn others_wait(&self, connection: usize) -> bool {
+        self.connections.iter().any(|(id, it)| *id != connection && it.first_waiting().is_some())
+    }
+
+    fn reserve(&mut self, key: Key, length: usize) {
+        self.set(key, Stage::Arriving, Held { reserved: length, unreserved: 0 });
+        self.wake(key);
+    }
+
     /// Moves a message to `stage`, in which it has `held`.
     fn set(&mut self, key: Key, stage: Stage, held: Held) {
         let Some(connection) = self.connections.get_mut(&key.0) else { return };
@@ -137,11 +150,9 @@ impl State {
     }
 
     fn add(&mut self, id: usize, length: usize, window: usize) -> Key {
-        // The service refuses a message that is larger than the pool.
-        let length = length.min(self.reserved_max);
         self.last_number += 1;
         let key = (id, self.last_number);
-        let has_room = self.waiting == 0 && self.held.reserved + length <= self.reserved_max;
+        let has_room = self.waiting == 0 && self.may_reserve(length);
         let (held, progress) = (Held::default(), Progress::default());
         let message = Message { length, stage: Stage::Arriving, held, progress, reader: None };
         let connection = self.connections.entry(id).or_default();
@@ -181,11 +192,10 @@ impl State {
                 connection.may_reserve(message.length).then_some(candidate)
             });
             let Some((_, number, id, length)) = candidates.min() else { return };
-            if self.held.reserved + length > self.reserved_max {
+            if !self.may_reserve(length) {
                 return;
             }
-            self.set((id, number), Stage::Arriving, Held { reserved: length, unreserved: 0 });
-            self.wake((id, number));
+            self.reserve((id, number), length);
         }
     }
 
@@ -195,8 +205,7 @@ impl State {
             return;
         }
         self.check_due = now + CHECK_INTERVAL;
-        let others_wait =
-            self.connections.iter().any(|(id, it)| *id != asker && it.first_waiting().is_some());
+        let others_wait = self.others_wait(asker);
         let mut stalled: Vec<Key> = Vec::new();
         for (id, connection) in &mut self.connections {
             let arriving = connection.messages.values().filter(|it| it.stage == Stage::Arriving);
@@ -219,7 +228,22 @@ impl State {
         self.grant();
     }
 
-    /// While there are too many unreserved bytes, evicts the newest message of the connection that has the most.
+    /// Lets a message that no narrow window holds back reserve beyond its connection's limit, if that delays no other
+    /// connection. True if it has its reservation.
+    fn reserve_spare(&mut self, key: Key) -> bool {
+        let is_wide = |message: &&mut Message| message.held.unreserved > RENEWED_BYTES_MAX;
+        let Some(length) = self.message(key).filter(is_wide).map(|it| it.length) else {
+            return false;
+        };
+        let has_room = self.may_reserve(length) && !self.others_wait(key.0);
+        if has_room {
+            self.reserve(key, length);
+        }
+        has_room
+    }
+
+    /// While there are too many unreserved bytes, evicts the newest message of the connection that has the most, unless
+    /// there is spare memory for it.
     fn evict_excess(&mut self, newest: Key) {
         while self.held.unreserved > self.unreserved_max {
             let candidates = self.connections.iter().filter_map(|(id, connection)| {
@@ -229,7 +253,9 @@ impl State {
                 Some((connection.held.unreserved, *number, *id))
             });
             let victim = candidates.max().map_or(newest, |(_, number, id)| (id, number));
-            self.evict(victim);
+            if !self.reserve_spare(victim) {
+                self.evict(victim);
+            }
             if victim == newest {
                 break;
             }
@@ -247,15 +273,13 @@ impl State {
 }
 
 impl Pool {
-    /// A pool in which messages may reserve `bytes_max`. What they hold also counts in `total`.
     pub(super) fn new(
-        bytes_max: usize,
+        reserved_max: usize,
+        unreserved_max: usize,
         runtime: Arc<dyn Runtime>,
-        total: InboundBytes,
     ) -> Arc<Self> {
-        let (reserved_max, unreserved_max) = (bytes_max, total.unreserved_max);
         let state = Mutex::new(State { reserved_max, unreserved_max, ..State::default() });
-        Arc::new(Self { runtime, total, state })
+        Arc::new(Self { runtime, state })
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -264,13 +288,7 @@ impl Pool {
 
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock();
-        let before = state.held.bytes();
-        let result = change(&mut state);
-        let growth = state.held.bytes().wrapping_sub(before);
-        if growth != 0 {
-            self.total.used.fetch_add(growth, Ordering::Relaxed);
-        }
-        result
+        change(&mut state)
     }
 
     /// Adds a message of `length` bytes, of which `connection` may send `window` unasked.

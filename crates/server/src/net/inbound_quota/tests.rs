@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::future::poll_fn;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use cribwork_runtime::TokioRuntime;
@@ -17,7 +18,8 @@ use super::*;
 use crate::stream_windows::Windowed;
 
 const MIB: usize = 1 << 20;
-const UNRESERVED_BYTES_MAX: usize = 64 * MIB;
+const LIMITS: InboundLimits =
+    InboundLimits { reserved: 24 * MIB, large_batches: 100 * MIB, unreserved: 64 * MIB };
 const SECOND: Duration = Duration::from_secs(1);
 
 fn message(length: usize) -> Vec<u8> {
@@ -68,8 +70,8 @@ impl Port {
     fn new() -> Self {
         let runtime: Arc<dyn Runtime> =
             Arc::new(TokioRuntime::new(tokio::runtime::Handle::current()));
-        let total = InboundBytes::new(UNRESERVED_BYTES_MAX);
-        let quota = Arc::new(InboundQuota::with_message_limit(16 * MIB, &runtime, &total));
+        let total = InboundBytes::new(LIMITS, &runtime);
+        let quota = Arc::new(InboundQuota::with_message_limit(16 * MIB, &total));
         Self { quota, runtime, total }
     }
 
@@ -138,11 +140,11 @@ async fn a_message_that_does_not_fit_waits_and_delays_no_peer_and_no_short_messa
         assert_eq!(state(meter), State::Arriving);
     }
     assert_eq!([state(&mut second), state(&mut third)], [State::Waiting, State::Waiting]);
-    assert_eq!([port.quota.bytes(), port.total.get()], [32 * MIB + 3 * NARROW_BYTES; 2]);
+    assert_eq!(port.total.get(), 32 * MIB + 3 * NARROW_BYTES);
     first.release();
     assert_eq!([state(&mut second), state(&mut third)], [State::Arriving, State::Arriving]);
     drop((second, third, short, peer));
-    assert_eq!([port.quota.bytes(), port.total.get()], [0; 2]);
+    assert_eq!(port.total.get(), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -185,7 +187,7 @@ async fn a_connection_with_too_many_messages_keeps_no_other_out() {
     let (port, connection) = (Port::new(), Arc::default());
     let mut crowd: Vec<_> = (0..2000).map(|_| port.begin(Kind::Client, &connection, MIB)).collect();
     let [mut large, mut waiter] = [16 * MIB, MIB].map(|length| port.begin_alone(length));
-    assert!(port.quota.bytes() <= UNFINISHED_BYTES_MAX + UNRESERVED_BYTES_MAX);
+    assert!(port.total.get() <= LIMITS.reserved + LIMITS.unreserved);
     assert_eq!([state(&mut large), state(&mut waiter)], [State::Arriving, State::Waiting]);
     assert_eq!(
         [state(&mut crowd[1000]), state(&mut crowd[1999])],
@@ -196,13 +198,54 @@ async fn a_connection_with_too_many_messages_keeps_no_other_out() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn all_ports_share_the_memory() {
+    let port = Port::new();
+    let quota = Arc::new(InboundQuota::new(&port.total));
+    let other = Port { quota, runtime: port.runtime.clone(), total: port.total.clone() };
+    let [first, mut second] = [&port, &other].map(|it| it.begin_alone(16 * MIB));
+    assert_eq!(state(&mut second), State::Waiting);
+    drop(first);
+    assert_eq!(state(&mut second), State::Arriving);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_that_is_larger_than_its_pool_arrives_alone() {
+    let port = Port::new();
+    let [first, mut huge, mut last] =
+        [MIB, 300 * MIB, MIB].map(|length| port.begin(Kind::Batch, &Arc::default(), length));
+    assert_eq!(state(&mut huge), State::Waiting);
+    drop(first);
+    assert_eq!([state(&mut huge), state(&mut last)], [State::Arriving, State::Waiting]);
+    assert_eq!(port.total.get(), 300 * MIB + NARROW_BYTES);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wide_stream_is_not_evicted_while_there_is_memory_that_nobody_waits_for() {
+    let port = Port::new();
+    let pool = &port.total.large_batches;
+    // Only one stream of a connection can be left unread, so the others may send their whole message.
+    let wide = |length| pool.enter(1, length, length);
+    let arrives = |place: &mut Place| {
+        matches!(poll_fn(|context| place.poll_turn(context)).now_or_never(), Some(Ok(())))
+    };
+    let mut places = [40 * MIB; 4].map(wide);
+    assert_eq!(places.each_mut().map(arrives), [true, true, true, false]);
+    assert_eq!(pool.bytes(), 120 * MIB);
+    drop(places);
+
+    let _held = [40 * MIB; 2].map(wide);
+    let _waiter = pool.enter(2, 80 * MIB, NARROW_BYTES);
+    assert!(!arrives(&mut wide(40 * MIB)), "it would pass another connection's message");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_waiting_message_may_use_the_window_that_a_new_connection_renews() {
     let port = Port::new();
     let [_first, mut waiter] = [16 * MIB; 2].map(|length| port.begin_alone(length));
     waiter.narrow = Some(1);
     waiter.count(RENEWED_BYTES_MAX);
     assert_eq!(state(&mut waiter), State::Arriving);
-    assert_eq!(port.quota.bytes(), 16 * MIB + RENEWED_BYTES_MAX);
+    assert_eq!(port.total.get(), 16 * MIB + RENEWED_BYTES_MAX);
     waiter.count(1);
     assert_eq!(state(&mut waiter), State::Evicted);
 }
@@ -237,7 +280,7 @@ async fn receive(
     peak: Arc<AtomicUsize>,
 ) -> Result<Response<Body>, Infallible> {
     while let Some(Ok(_)) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
-        peak.fetch_max(body.meter.quota.bytes(), Ordering::Relaxed);
+        peak.fetch_max(body.meter.quota.pools.get(), Ordering::Relaxed);
     }
     let status: u16 = if body.framing.finished == 1 { 200 } else { 429 };
     Ok(Response::builder().status(status).body(Body::empty()).unwrap())
