@@ -15,7 +15,7 @@ use crate::routing::core::Core;
 use crate::routing::request::{Class, Effect, RangeRequest};
 use crate::routing::send::Attempt;
 use crate::routing::stores::Slot;
-use crate::routing::window::{Load, Permit};
+use crate::routing::window::{Feedback, Load, Permit, WRITE_COST};
 
 /// A request that has waited this long for room lets newer ones go first.
 const STALE_AFTER: Duration = Duration::from_millis(250);
@@ -44,7 +44,19 @@ pub(super) fn load_of<R: RangeRequest>(request: &R) -> Option<Load> {
         Class::MayWait => 0,
         Class::Ordinary | Class::HoldsLocks => 1,
     };
-    Some(Load { requests, bytes: request.encoded_len() })
+    let bytes = request.encoded_len();
+    let is_new_write = request.class() == Class::Ordinary && R::EFFECT != Effect::Read;
+    Some(Load { requests, bytes, write_cost: if is_new_write { WRITE_COST + bytes } else { 0 } })
+}
+
+/// Returns what `attempt` has shown about the store's load.
+pub(super) fn feedback_of<T, E>(attempt: &Result<Attempt<T>, E>, is_overdue: bool) -> Feedback {
+    match attempt {
+        Ok(Ok(_)) => Feedback::Served,
+        Ok(Err(RetryReason { pause: RetryDelay::AtLeast(_), .. })) => Feedback::Overloaded,
+        _ if is_overdue => Feedback::Overloaded,
+        _ => Feedback::None,
+    }
 }
 
 impl Core {

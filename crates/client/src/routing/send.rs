@@ -22,7 +22,7 @@ use crate::channel::health_probe::ResponseWait;
 use crate::channel::{ChannelError, StoreChannel, region};
 use crate::routing::call::{Call, RetryDelay, RetryReason};
 use crate::routing::core::Core;
-use crate::routing::overload::{load_of, store_limit};
+use crate::routing::overload::{feedback_of, load_of, store_limit};
 use crate::routing::request::{Effect, RangeRequest, WireResponse};
 use crate::routing::stores::Slot;
 
@@ -280,16 +280,18 @@ impl Core {
         let sent = request.into_wire().send(channel);
         let (outcome, wait) =
             self.await_response(call, channel, &slot, store, R::EFFECT, limit, sent).await;
-        if let Some(permit) = &mut permit {
-            permit.is_answered = outcome.is_ok();
-        }
-        let is_overdue = outcome.is_err() && wait.is_overdue();
+        let (is_answered, is_overdue) = (outcome.is_ok(), outcome.is_err() && wait.is_overdue());
         let attempt = match outcome {
-            Ok(response) => self.on_response::<R>(call, route, replica, response)?,
+            Ok(response) => self.on_response::<R>(call, route, replica, response),
             Err(error) => {
-                self.on_channel_error(call, R::EFFECT, range, store, &slot, error, is_overdue)?
+                self.on_channel_error(call, R::EFFECT, range, store, &slot, error, is_overdue)
             }
         };
+        if let Some(permit) = &mut permit {
+            (permit.is_answered, permit.feedback) =
+                (is_answered, feedback_of(&attempt, is_overdue));
+        }
+        let attempt = attempt?;
         if attempt.is_ok() {
             self.retry_budget.on_served(call.is_throttled);
             if !anywhere && route.leader != Some(replica) {

@@ -3,6 +3,9 @@
 //! Under lasting overload, strict arrival order would send each request just before its caller gives up. So a waiting
 //! request becomes *stale* after a while. Fresh requests go in the order in which they would become stale. Stale ones
 //! go only if no fresh one waits, the newest first.
+//!
+//! New writes also have a limit of their own, which shrinks while the store refuses them or responds too late. The excess
+//! then waits here, where it costs the store nothing and cannot end with an unknown outcome.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,6 +18,15 @@ use tokio::sync::oneshot;
 pub(crate) const WINDOW_REQUESTS_MAX: usize = 1024;
 /// No request is sent while this many bytes are in flight. Its own size is ignored, so that a large one cannot starve.
 const WINDOW_BYTES_MAX: usize = 4 << 20;
+/// A new write costs this, and its bytes.
+pub(super) const WRITE_COST: usize = 4 << 10;
+/// The limit on the cost of new writes in flight. At its largest, the other limits are reached first.
+const WRITES_MIN: usize = 32 * WRITE_COST;
+const WRITES_MAX: usize = WINDOW_REQUESTS_MAX * WRITE_COST + WINDOW_BYTES_MAX;
+/// That limit loses one part in this many for each write that the store could not serve.
+const SHRINK_DIVISOR: usize = 8;
+/// It grows by the cost of each served write divided by this.
+const GROWTH_DIVISOR: usize = 16;
 /// Most requests that wait for room. Further ones back off.
 const WAITING_MAX: usize = 64 * 1024;
 /// A store counts as busy for this long after it has responded while requests were waiting.
@@ -26,6 +38,18 @@ pub(super) struct Load {
     /// 1, or 0 if only its bytes count.
     pub(super) requests: usize,
     pub(super) bytes: usize,
+    /// 0 unless it is a new write.
+    pub(super) write_cost: usize,
+}
+
+/// What an attempt has shown about the store's load.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Feedback {
+    /// Nothing: the attempt has failed for another reason, or its caller has left.
+    None,
+    Served,
+    /// The store has refused the request as busy, or has not responded in time.
+    Overloaded,
 }
 
 /// When a waiting request becomes stale (`None` if it goes before all others), and the number of its arrival.
@@ -34,6 +58,8 @@ type Place = (Option<Duration>, u64);
 #[derive(Default)]
 struct State {
     used: Load,
+    /// How far the limit for new writes is below [`WRITES_MAX`].
+    shrunk_by: usize,
     waiting: BTreeMap<Place, (Load, oneshot::Sender<()>)>,
     arrivals: u64,
     busy_until: Duration,
@@ -43,12 +69,26 @@ struct State {
 impl State {
     fn try_add(&mut self, load: Load) -> bool {
         let has_room = self.used.bytes < WINDOW_BYTES_MAX
-            && self.used.requests + load.requests <= WINDOW_REQUESTS_MAX;
+            && self.used.requests + load.requests <= WINDOW_REQUESTS_MAX
+            && (load.write_cost == 0 || self.used.write_cost < WRITES_MAX - self.shrunk_by);
         if has_room {
             self.used.requests += load.requests;
             self.used.bytes += load.bytes;
+            self.used.write_cost += load.write_cost;
         }
         has_room
+    }
+
+    fn remove(&mut self, load: Load, feedback: Feedback) {
+        self.used.requests -= load.requests;
+        self.used.bytes -= load.bytes;
+        self.used.write_cost -= load.write_cost;
+        if feedback == Feedback::Served {
+            self.shrunk_by = self.shrunk_by.saturating_sub(load.write_cost / GROWTH_DIVISOR);
+        } else if feedback == Feedback::Overloaded && load.write_cost > 0 {
+            let limit = WRITES_MAX - self.shrunk_by;
+            self.shrunk_by = WRITES_MAX - (limit - limit / SHRINK_DIVISOR).max(WRITES_MIN);
+        }
     }
 
     fn next_in_line(&self, now: Duration) -> Option<(Place, Load)> {
@@ -83,6 +123,7 @@ pub(super) struct Permit<'w> {
     place: Option<Place>,
     /// True once the store has responded.
     pub(super) is_answered: bool,
+    pub(super) feedback: Feedback,
 }
 
 impl Window {
@@ -96,7 +137,16 @@ impl Window {
         if state.is_closed || !state.try_add(load) {
             return None;
         }
-        Some(Permit { window: self, runtime, load, place: None, is_answered: false })
+        Some(self.permit(runtime, load, None))
+    }
+
+    fn permit<'w>(
+        &'w self,
+        runtime: &'w dyn Runtime,
+        load: Load,
+        place: Option<Place>,
+    ) -> Permit<'w> {
+        Permit { window: self, runtime, load, place, is_answered: false, feedback: Feedback::None }
     }
 
     /// Waits for room. A request that is never stale goes before all others. Returns `None` if too many wait, or if the
@@ -119,7 +169,7 @@ impl Window {
             state.admit_waiting(runtime.now());
             place
         };
-        let permit = Permit { window: self, runtime, load, place: Some(place), is_answered: false };
+        let permit = self.permit(runtime, load, Some(place));
         admitted.await.ok()?;
         let is_open = !self.state.lock().is_closed;
         is_open.then_some(permit)
@@ -144,8 +194,7 @@ impl Drop for Permit<'_> {
         if state.is_closed || self.place.is_some_and(|it| state.waiting.remove(&it).is_some()) {
             return;
         }
-        state.used.requests -= self.load.requests;
-        state.used.bytes -= self.load.bytes;
+        state.remove(self.load, self.feedback);
         if state.waiting.is_empty() {
             return;
         }
@@ -164,7 +213,7 @@ mod tests {
     use super::*;
     use crate::testing::TestRuntime;
 
-    const ALL: Load = Load { requests: 1, bytes: WINDOW_BYTES_MAX };
+    const ALL: Load = Load { requests: 1, bytes: WINDOW_BYTES_MAX, write_cost: 0 };
     const SECOND: Duration = Duration::from_secs(1);
 
     #[tokio::test(start_paused = true)]
@@ -183,6 +232,27 @@ mod tests {
         };
         futures::join!(futures::future::join_all(waits), release);
         assert_eq!(*order.lock(), [None, Some(4), Some(5), Some(2), Some(1)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_room_for_new_writes_follows_what_the_store_serves() {
+        let (runtime, window) = (TestRuntime::new(), Window::default());
+        let read = Load { requests: 1, bytes: 0, write_cost: 0 };
+        let write = Load { write_cost: WRITE_COST, ..read };
+        // Fills the window, and returns how many requests had room.
+        let round = |load, feedback| {
+            let mut permits =
+                Vec::from_iter(std::iter::from_fn(|| window.try_enter(&*runtime, load)));
+            permits.iter_mut().for_each(|permit| permit.feedback = feedback);
+            permits.len()
+        };
+        assert_eq!(round(read, Feedback::Overloaded), WINDOW_REQUESTS_MAX);
+        assert_eq!(round(write, Feedback::None), WINDOW_REQUESTS_MAX);
+        assert_eq!(round(write, Feedback::Overloaded), WINDOW_REQUESTS_MAX);
+        assert_eq!(round(read, Feedback::Served), WINDOW_REQUESTS_MAX);
+        assert_eq!([(); 3].map(|()| round(write, Feedback::Served)), [32, 34, 37]);
+        (0..60).for_each(|_| _ = round(write, Feedback::Served));
+        assert_eq!(round(write, Feedback::None), WINDOW_REQUESTS_MAX);
     }
 
     #[tokio::test(start_paused = true)]
