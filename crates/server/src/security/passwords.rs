@@ -3,6 +3,9 @@
 //! A hash takes tens of milliseconds and 19 MiB, and any client can ask for one. So a node computes one at a time, and
 //! client hosts take turns. After a few wrong passwords, a host must pause before it tries the same user again. Other
 //! hosts need not, so that an attacker cannot lock a user out.
+//!
+//! Clients that restart together usually share a user, so a node remembers a right password for a minute. It looks that
+//! up only when the login has its turn. Otherwise an attacker could test guesses without waiting for a hash.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -17,7 +20,9 @@ use cribwork_proto::cribwork::security::Password;
 use cribwork_rpc::ServerError;
 use cribwork_rpc::admission::{Admission, Lane, Permit, Requester, SenderName};
 use cribwork_types::{Runtime, RuntimeExt};
+use hmac::{Hmac, KeyInit, Mac};
 use parking_lot::Mutex;
+use sha2::Sha256;
 use subtle::ConstantTimeEq;
 
 /// Length limit of a password.
@@ -44,6 +49,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 const FAILURES_KEPT: Duration = Duration::from_secs(600);
 /// Pairs of host and user whose failures are counted. The pair with the fewest makes room.
 const FAILURES_MAX: usize = 4096;
+/// A right password needs no hash for this long after its last one.
+const VERIFIED_KEPT: Duration = Duration::from_secs(60);
+/// Right passwords that are remembered. A node computes hardly more hashes in that time.
+const VERIFIED_MAX: usize = 1024;
 
 /// The result of an attempt to log in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,11 +89,49 @@ impl Failures {
     }
 }
 
+/// A keyed digest of a stored hash and a password. A new password has a new salt, so no old digest matches it.
+type Digest = [u8; HASH_BYTES];
+
+/// The passwords that were right a short time ago, and when each one is forgotten.
+#[derive(Default)]
+struct Verified {
+    /// Random, and never stored. It is empty until the first login.
+    key: Bytes,
+    until: BTreeMap<Digest, Duration>,
+}
+
+impl Verified {
+    fn digest(&mut self, stored: &[u8], text: &str) -> Result<Digest, ServerError> {
+        if self.key.is_empty() {
+            self.key = secret(HASH_BYTES)?;
+        }
+        let mac = Hmac::<Sha256>::new_from_slice(&self.key).map_err(cannot_hash)?;
+        let mac = mac.chain_update(stored.len().to_be_bytes()).chain_update(stored);
+        Ok(mac.chain_update(text).finalize().into_bytes().into())
+    }
+
+    fn contains(&self, digest: &Digest, now: Duration) -> bool {
+        self.until.get(digest).is_some_and(|until| now < *until)
+    }
+
+    fn add(&mut self, digest: Digest, now: Duration) {
+        self.until.retain(|_, until| now < *until);
+        if self.until.len() < VERIFIED_MAX {
+            self.until.insert(digest, now + VERIFIED_KEPT);
+        }
+    }
+}
+
+fn cannot_hash(error: impl Display) -> ServerError {
+    ServerError::Config(format!("cannot hash a password: {error}"))
+}
+
 /// A node's password worker.
 pub(crate) struct Passwords {
     runtime: Arc<dyn Runtime>,
     admission: Arc<Admission>,
     failures: Mutex<Failures>,
+    verified: Mutex<Verified>,
 }
 
 /// Random bytes from the operating system. Those of [`Runtime`] are not secret.
@@ -150,7 +197,7 @@ impl From<IpAddr> for Origin {
 
 impl Passwords {
     pub(super) fn new(admission: Arc<Admission>, runtime: Arc<dyn Runtime>) -> Self {
-        Self { runtime, admission, failures: Mutex::default() }
+        Self { runtime, admission, failures: Mutex::default(), verified: Mutex::default() }
     }
 
     /// Waits until no other hash is computed, and `origin` has its turn for `text`.
@@ -170,8 +217,26 @@ impl Passwords {
             let _turn = turn;
             hash()
         };
-        let hashed = self.runtime.blocking(job).await;
-        hashed.map_err(|error| ServerError::Config(format!("cannot hash a password: {error}")))
+        self.runtime.blocking(job).await.map_err(cannot_hash)
+    }
+
+    /// True if `text` was right for the `stored` hash a short time ago, or else if `matches` accepts it.
+    async fn check<E: Display + Send + 'static>(
+        &self,
+        turn: &Arc<Permit>,
+        stored: &[u8],
+        text: String,
+        matches: impl FnOnce(&str) -> Result<bool, E> + Send + 'static,
+    ) -> Result<bool, ServerError> {
+        let digest = self.verified.lock().digest(stored, &text)?;
+        if self.verified.lock().contains(&digest, self.runtime.now()) {
+            return Ok(true);
+        }
+        let is_right = self.compute(turn.clone(), move || matches(&text)).await?;
+        if is_right {
+            self.verified.lock().add(digest, self.runtime.now());
+        }
+        Ok(is_right)
     }
 
     /// The stored form of a new password, without its user.
@@ -210,8 +275,8 @@ impl Passwords {
         if stored.is_empty() {
             return self.hash_bcrypt(origin, text).await.map(|_| false);
         }
-        let (stored, turn) = (checked_bcrypt(stored)?.to_owned(), self.turn(origin, &text).await?);
-        self.compute(turn, move || bcrypt::verify(text, &stored)).await
+        let (hash, turn) = (checked_bcrypt(stored)?.to_owned(), self.turn(origin, &text).await?);
+        self.check(&turn, stored, text, move |text| bcrypt::verify(text, &hash)).await
     }
 
     /// Checks `text` against the `stored` password of `user`. Without one it takes as long, so that the response does
@@ -232,9 +297,13 @@ impl Passwords {
             return Ok(Verdict::TooSoon(pause));
         }
         let like = stored.cloned().unwrap_or_else(|| with_salt(vec![0; SALT_BYTES].into()));
-        let hash = self.compute(turn.clone(), move || argon2id(&text, &like)).await?;
+        let hash = like.hash.clone();
+        // Without a stored password, `like.hash` is empty, and equals no hash.
+        let matches =
+            move |text: &str| argon2id(text, &like).map(|it| it[..].ct_eq(&like.hash[..]).into());
+        let is_right = self.check(&turn, &hash, text, matches).await?;
         let mut failures = self.failures.lock();
-        if stored.is_some_and(|stored| bool::from(hash[..].ct_eq(&stored.hash[..]))) {
+        if is_right {
             failures.0.remove(&attempt);
             return Ok(Verdict::Right);
         }
@@ -274,12 +343,33 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn only_a_recent_right_password_needs_no_hash() {
+        let passwords = passwords();
+        let turn = passwords.turn(host(1).into(), "").await.unwrap();
+        let check = async |stored: &str, text: &str, hashed: bool| {
+            let matches = move |_: &str| Ok::<_, String>(hashed);
+            passwords.check(&turn, stored.as_bytes(), text.to_owned(), matches).await.unwrap()
+        };
+        assert!(!check("hash", "one", false).await && !check("hash", "one", false).await);
+        assert!(check("hash", "two", true).await && check("hash", "two", false).await);
+        for (stored, text) in [("hash", "one"), ("new hash", "two"), ("hasht", "wo")] {
+            assert!(!check(stored, text, false).await, "{stored} {text}");
+        }
+        tokio::time::advance(VERIFIED_KEPT).await;
+        assert!(!check("hash", "two", false).await);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_login_that_cannot_start_is_refused_before_its_deadline() {
         let passwords = passwords();
+        // A remembered password waits for its turn too.
+        let stored = passwords.hash(host(2).into(), "right".into()).await.unwrap();
+        let first = passwords.verify(host(2).into(), "alice", "right".into(), Some(&stored)).await;
+        assert_eq!(first.unwrap(), Verdict::Right);
         let _other = passwords.turn(host(1).into(), "").await.unwrap();
         let deadline = passwords.runtime.now() + Duration::from_secs(2);
         let origin = Origin { host: host(2), deadline: Some(deadline) };
-        let refused = passwords.verify(origin, "alice", "right".into(), None).await;
+        let refused = passwords.verify(origin, "alice", "right".into(), Some(&stored)).await;
         assert!(matches!(refused, Err(ServerError::Busy { .. })));
         assert!(passwords.runtime.now() < deadline);
     }
