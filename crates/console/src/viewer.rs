@@ -1,7 +1,7 @@
 //! [`Viewer`]: the user of an admitted request.
 
 use axum::extract::FromRequestParts;
-use cribwork_auth::{Access, AuthMode, Caller, Right, Rights, Space};
+use cribwork_auth::{ANONYMOUS, Access, AuthMode, Caller, Right, Rights, Space};
 use cribwork_proto::keyspace::Scope;
 use cribwork_server::{LocalChannel, NodeHandle};
 use cribwork_types::keyspace::KeyspaceId;
@@ -84,8 +84,12 @@ impl Viewer {
 
     /// True if the console may show `key` to this user. Nothing is audited.
     pub fn may_read(&self, space: Space, key: &[u8]) -> bool {
-        self.may_browse_keys()
-            && self.allows(|rights| rights_at(rights, key).allows(Access::Read, space, key))
+        let is_granted = |rights: &Rights| match space {
+            // A namespace with its own users refuses `anonymous`, and the console does not know which have some.
+            Space::Etcd => self.user() != ANONYMOUS && rights.allows(Access::Read, space, key),
+            _ => rights_at(rights, key).allows(Access::Read, space, key),
+        };
+        self.may_browse_keys() && self.allows(is_granted)
     }
 
     /// True in `cribwork demo`.

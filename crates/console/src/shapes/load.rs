@@ -97,7 +97,12 @@ fn senders(nodes: &[&LoadResponse]) -> Vec<SenderRow> {
 }
 
 fn key_row<I>(it: &HotKey, range: I, may_read: &impl Fn(Space, &[u8]) -> bool) -> HotKeyRow<I> {
-    let (space, name) = if it.raw { (Space::Raw, "raw") } else { (Space::Txn, "txn") };
+    let (space, name) = match it.raw {
+        true => (Space::Raw, "raw"),
+        // The hash of an etcd key starts with `NAMESPACE/`.
+        false if it.hash.contains('/') => (Space::Etcd, "etcd"),
+        false => (Space::Txn, "txn"),
+    };
     let is_shown = !it.key.is_empty() && may_read(space, &it.key[..]);
     let text = if is_shown { plain(&it.key) } else { it.hash.clone() };
     let (key, key_hex) = (escaped(&text).into_owned(), is_shown.then(|| hex(&it.key)));
@@ -130,5 +135,14 @@ mod tests {
         assert_eq!((all.senders[0].name.as_str(), all.senders[0].requests), (r"all\x1b", 6));
         let keys: Vec<_> = all.keys.iter().map(|it| (&*it.key, it.key_hex.is_some())).collect();
         assert_eq!(keys, [(r"mine\n", true), ("<hash>", false), ("<hash>", false)]);
+    }
+
+    #[test]
+    fn an_etcd_key_is_checked_in_its_own_space() {
+        let key = HotKey { key: "a/k".into(), hash: "a/<hash>".to_owned(), raw: false, load: 1 };
+        for (granted, shown) in [(Space::Etcd, "a/k"), (Space::Txn, "a/<hash>")] {
+            let row = key_row(&key, 1_u64, &|space: Space, _: &[u8]| space == granted);
+            assert_eq!((row.key.as_str(), row.space), (shown, "etcd"));
+        }
     }
 }

@@ -61,7 +61,6 @@ impl Services {
             name,
             quota: Arc::new(InboundQuota::with_message_limit(
                 message_bytes_max,
-                &node.runtime,
                 &node.inbound_bytes,
             )),
             message_bytes_max,
