@@ -42,6 +42,13 @@ pub(super) struct Load {
     pub(super) write_cost: usize,
 }
 
+impl Load {
+    /// The index of its queue in [`State::waiting`].
+    fn queue(self) -> usize {
+        usize::from(self.write_cost > 0)
+    }
+}
+
 /// What an attempt has shown about the store's load.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Feedback {
@@ -60,17 +67,26 @@ struct State {
     used: Load,
     /// How far the limit for new writes is below [`WRITES_MAX`].
     shrunk_by: usize,
-    waiting: BTreeMap<Place, (Load, oneshot::Sender<()>)>,
+    /// New writes have the second queue, so that other requests pass them while only their limit is reached.
+    waiting: [BTreeMap<Place, (Load, oneshot::Sender<()>)>; 2],
     arrivals: u64,
     busy_until: Duration,
     is_closed: bool,
 }
 
 impl State {
+    fn waiting_count(&self) -> usize {
+        self.waiting[0].len() + self.waiting[1].len()
+    }
+
+    fn has_room_for_writes(&self) -> bool {
+        self.used.write_cost < WRITES_MAX - self.shrunk_by
+    }
+
     fn try_add(&mut self, load: Load) -> bool {
         let has_room = self.used.bytes < WINDOW_BYTES_MAX
             && self.used.requests + load.requests <= WINDOW_REQUESTS_MAX
-            && (load.write_cost == 0 || self.used.write_cost < WRITES_MAX - self.shrunk_by);
+            && (load.write_cost == 0 || self.has_room_for_writes());
         if has_room {
             self.used.requests += load.requests;
             self.used.bytes += load.bytes;
@@ -92,16 +108,22 @@ impl State {
     }
 
     fn next_in_line(&self, now: Duration) -> Option<(Place, Load)> {
-        let first = self.waiting.first_key_value().filter(|(place, _)| place.0.is_none());
-        let fresh = || self.waiting.range((Some(now), u64::MAX)..).next();
-        let (place, (load, _)) = first.or_else(fresh).or_else(|| self.waiting.last_key_value())?;
+        let queues = &self.waiting[..=usize::from(self.has_room_for_writes())];
+        let first = queues[0].first_key_value().filter(|(place, _)| place.0.is_none());
+        let fresh = || {
+            let heads = queues.iter().filter_map(|it| it.range((Some(now), u64::MAX)..).next());
+            heads.min_by_key(|(place, _)| **place)
+        };
+        let newest =
+            || queues.iter().filter_map(BTreeMap::last_key_value).max_by_key(|(place, _)| **place);
+        let (place, (load, _)) = first.or_else(fresh).or_else(newest)?;
         Some((*place, *load))
     }
 
     fn admit_waiting(&mut self, now: Duration) {
         while let Some((place, load)) = self.next_in_line(now)
             && self.try_add(load)
-            && let Some((_, turn)) = self.waiting.remove(&place)
+            && let Some((_, turn)) = self.waiting[load.queue()].remove(&place)
         {
             // If the caller is just leaving, its permit returns the room.
             let _ = turn.send(());
@@ -160,12 +182,12 @@ impl Window {
         let (turn, admitted) = oneshot::channel();
         let place = {
             let mut state = self.state.lock();
-            if state.is_closed || state.waiting.len() >= WAITING_MAX {
+            if state.is_closed || state.waiting_count() >= WAITING_MAX {
                 return None;
             }
             state.arrivals += 1;
             let place = (stale_at, state.arrivals);
-            state.waiting.insert(place, (load, turn));
+            state.waiting[load.queue()].insert(place, (load, turn));
             state.admit_waiting(runtime.now());
             place
         };
@@ -179,7 +201,7 @@ impl Window {
     pub(super) fn close(&self) {
         let mut state = self.state.lock();
         state.is_closed = true;
-        state.waiting.clear();
+        state.waiting = Default::default();
     }
 
     /// True if the store is working through a backlog of this client's requests.
@@ -191,11 +213,14 @@ impl Window {
 impl Drop for Permit<'_> {
     fn drop(&mut self) {
         let mut state = self.window.state.lock();
-        if state.is_closed || self.place.is_some_and(|it| state.waiting.remove(&it).is_some()) {
+        let queue = self.load.queue();
+        if state.is_closed
+            || self.place.is_some_and(|it| state.waiting[queue].remove(&it).is_some())
+        {
             return;
         }
         state.remove(self.load, self.feedback);
-        if state.waiting.is_empty() {
+        if state.waiting_count() == 0 {
             return;
         }
         let now = self.runtime.now();
@@ -253,6 +278,20 @@ mod tests {
         assert_eq!([(); 3].map(|()| round(write, Feedback::Served)), [32, 34, 37]);
         (0..60).for_each(|_| _ = round(write, Feedback::Served));
         assert_eq!(round(write, Feedback::None), WINDOW_REQUESTS_MAX);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_read_passes_writes_that_wait_only_for_their_own_limit() {
+        let (runtime, window) = (TestRuntime::new(), Window::default());
+        let write = Load { requests: 1, bytes: 0, write_cost: WRITES_MAX };
+        let [first_write, large] = [write, ALL].map(|it| window.try_enter(&*runtime, it).unwrap());
+        let mut write = Box::pin(window.enter(&*runtime, write, Some(SECOND)));
+        let mut read = Box::pin(window.enter(&*runtime, Load::default(), Some(2 * SECOND)));
+        assert!(write.as_mut().now_or_never().is_none() && read.as_mut().now_or_never().is_none());
+        drop(large);
+        assert!(read.now_or_never().is_some() && write.as_mut().now_or_never().is_none());
+        drop(first_write);
+        assert!(write.now_or_never().is_some());
     }
 
     #[tokio::test(start_paused = true)]
