@@ -37,6 +37,8 @@ pub(super) const PERIOD: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Share {
     pub(super) cost: usize,
+    /// True if it started although the window was full.
+    is_spare: bool,
     period: u64,
     started: Duration,
 }
@@ -58,6 +60,8 @@ pub(super) struct Window {
     period: u64,
     /// The cost of the running requests, by the parity of the period in which they started.
     used: [usize; 2],
+    /// The part of that which started although the window was full.
+    spare: [usize; 2],
     /// The average service time at a light load.
     light_time: Duration,
     interval: Interval,
@@ -71,6 +75,7 @@ impl Window {
             is_exclusive: sizes == Sizes::EXCLUSIVE,
             period: 0,
             used: [0; 2],
+            spare: [0; 2],
             light_time: Duration::ZERO,
             interval: Interval::default(),
         }
@@ -87,10 +92,11 @@ impl Window {
     /// Stops counting the requests that started before the previous period.
     pub(super) fn advance(&mut self, now: Duration) {
         let period = if self.is_exclusive { 0 } else { now.as_secs() / PERIOD.as_secs() };
+        let parity = (period % 2) as usize;
         match period.saturating_sub(self.period) {
             0 => return,
-            1 => self.used[(period % 2) as usize] = 0,
-            _ => self.used = [0; 2],
+            1 => (self.used[parity], self.spare[parity]) = (0, 0),
+            _ => (self.used, self.spare) = ([0; 2], [0; 2]),
         }
         self.period = period;
     }
@@ -102,22 +108,26 @@ impl Window {
         !is_full
     }
 
-    /// True if a sender with requests of cost `running` may start one more although the window is full.
+    /// True if a sender with requests of cost `running` may start one more although the window is full. Such starts have
+    /// a limit of their own, because a window that has just shrunk may still hold many times its size.
     pub(super) fn has_spare_room_for(&self, running: usize) -> bool {
-        !self.is_exclusive && running < self.size.div_ceil(8) && self.used() < 2 * self.size
+        let spare = self.spare[0] + self.spare[1];
+        !self.is_exclusive && running < self.size.div_ceil(8) && spare < self.size
     }
 
     /// Starts a request. It takes at most half of the window, so that others pass a large one.
     pub(super) fn take(&mut self, cost: usize, now: Duration) -> Share {
-        let cost = cost.min(self.size / 2).max(1);
+        let (cost, is_spare) = (cost.min(self.size / 2).max(1), self.used() >= self.size);
         self.used[(self.period % 2) as usize] += cost;
+        self.spare[(self.period % 2) as usize] += if is_spare { cost } else { 0 };
         self.interval.peak = self.interval.peak.max(self.used());
-        Share { cost, period: self.period, started: now }
+        Share { cost, is_spare, period: self.period, started: now }
     }
 
     pub(super) fn release(&mut self, share: Share) {
         if share.period + 1 >= self.period {
             self.used[(share.period % 2) as usize] -= share.cost;
+            self.spare[(share.period % 2) as usize] -= if share.is_spare { share.cost } else { 0 };
         }
     }
 
@@ -194,8 +204,12 @@ mod tests {
                 window.observe(*share, now);
             }
             assert_eq!(window.size(), sizes.min);
-            shares.into_iter().skip(sizes.min).for_each(|share| window.release(share));
-            assert!(!window.has_room() && window.has_spare_room_for(0));
+            assert!(!window.has_room() && !window.has_spare_room_for(sizes.min));
+            let spare = || window.has_spare_room_for(0).then(|| window.take(1, now));
+            let spare: Vec<_> = std::iter::from_fn(spare).collect();
+            assert_eq!(spare.len(), sizes.min, "the requests from before keep other senders out");
+            window.release(spare[0]);
+            assert!(window.has_spare_room_for(0));
         }
     }
 
