@@ -53,7 +53,8 @@ impl Sickness {
             Self::CpuLimit => &["cpu"],
             Self::NoFiles => &["files"],
             Self::Panic => &["down"],
-            Self::LogReaderStalls | Self::AllDisksSlow | Self::AllCpusBusy => &[],
+            Self::LogReaderStalls => &["stderr"],
+            Self::AllDisksSlow | Self::AllCpusBusy => &[],
         }
     }
 

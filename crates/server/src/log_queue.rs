@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 use prometheus_client::metrics::counter::Counter;
@@ -52,6 +52,8 @@ struct State {
     last_dropped: Option<(u64, String)>,
     /// The longest wait that has expired since the thread last caught up.
     expired_wait: Duration,
+    /// When the thread began the write that is in progress.
+    writing_since: Option<Instant>,
     is_closed: bool,
 }
 
@@ -124,6 +126,11 @@ impl LogQueue {
         }
     }
 
+    /// How long the write in progress has taken so far, if there is one.
+    pub(crate) fn write_time(&self) -> Option<Duration> {
+        self.0.state.lock().writing_since.map(|since| since.elapsed())
+    }
+
     /// As [`Self::wait`], for all lines so far.
     pub(crate) fn flush(&self, limit: Duration) {
         let newest = self.0.state.lock().pushed;
@@ -148,7 +155,7 @@ impl Shared {
                 state.note_dropped(number, &why);
                 self.dropped.inc();
             }
-            state.finished = number;
+            (state.finished, state.writing_since) = (number, None);
             if state.lines.is_empty() {
                 state.expired_wait = Duration::ZERO;
             }
@@ -157,10 +164,11 @@ impl Shared {
     }
 
     /// Blocks until there is a line. Returns `None` once the queue is closed and empty.
+    #[allow(clippy::disallowed_methods, reason = "this thread runs outside any runtime")]
     fn next_line(&self) -> Option<(u64, String)> {
         let mut state = self.state.lock();
         self.has_work.wait_while(&mut state, |it| it.lines.is_empty() && !it.is_closed);
-        state.pop()
+        state.pop().inspect(|_| state.writing_since = Some(Instant::now()))
     }
 }
 

@@ -3,11 +3,15 @@
 
 use std::io::{self, Write};
 use std::sync::{LazyLock, OnceLock};
+use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 
 use crate::log_queue::{LONG_WAIT, LogQueue, SHORT_WAIT};
+
+/// A write that has taken this long shows that the reader has stalled.
+const STALLED_AFTER: Duration = Duration::from_secs(3);
 
 static QUEUE: OnceLock<LogQueue> = OnceLock::new();
 /// Like the log itself, it is shared by all nodes of the process.
@@ -55,6 +59,11 @@ pub fn flush() {
 pub fn exit(status: i32) -> ! {
     flush();
     std::process::exit(status)
+}
+
+/// For how long the reader has taken nothing, if it has stalled.
+pub(crate) fn stalled_for() -> Option<Duration> {
+    QUEUE.get()?.write_time().filter(|time| *time >= STALLED_AFTER)
 }
 
 pub(crate) fn register(registry: &mut Registry) {

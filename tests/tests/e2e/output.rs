@@ -78,6 +78,11 @@ fn a_node_serves_and_stops_while_its_reader_stalls_and_reports_the_gap() {
     // With this filter, each connection logs hundreds of lines.
     let node = Logger::start(writer.into(), "json", "info,h2=trace");
     let dropped = node.serve_until_lines_are_dropped();
+    wait_until("health names the stalled log", LIMIT, || {
+        let args = ["health", "--output", "json", "--endpoints", node.listen.as_str()];
+        let report = run(&args, LIMIT).stdout;
+        report.contains(r#""subject":"stderr""#).then_some(()).ok_or(report)
+    });
 
     let mut lines = BufReader::new(reader).lines();
     let reading = std::thread::spawn(move || {

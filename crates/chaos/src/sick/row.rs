@@ -200,7 +200,7 @@ mod tests {
             (Sickness::NoFiles, Some(10.0), Verdict::Holds),
             (Sickness::NoFiles, Some(10.1), Verdict::Violated),
             (Sickness::NoFiles, None, Verdict::Violated),
-            (Sickness::LogReaderStalls, None, Verdict::Holds),
+            (Sickness::AllDisksSlow, None, Verdict::Holds),
         ] {
             let found = verdict(fault, |row| {
                 row.named_s = named_s;

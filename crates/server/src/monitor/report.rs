@@ -17,6 +17,7 @@ use cribwork_types::{FeatureLevel, RangeId, StoreId};
 
 use super::expected_peers;
 use crate::config::Config;
+use crate::process_log;
 use crate::scan::scan;
 use crate::security::policy::level_name;
 use crate::state::{NodeState, RunningStore, is_leaderless};
@@ -116,7 +117,15 @@ fn stalls(running: &RunningStore) -> Vec<Stall> {
             description: stall.to_string(),
         })
     });
-    stalls.collect()
+    // The node serves on and keeps its leaderships, so this is no stage of the store, and it is never stuck.
+    let stderr = process_log::stalled_for().map(|time| Stall {
+        store: running.store().get(),
+        stage: "stderr".to_owned(),
+        stuck: false,
+        delay_ms: time.as_millis() as u64,
+        description: format!("unable to log: its stderr has been blocked for {} s", time.as_secs()),
+    });
+    stalls.chain(stderr).collect()
 }
 
 /// The links to the peers, and to any other store that this node reaches through a tunnel.

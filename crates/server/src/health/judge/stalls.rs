@@ -49,6 +49,7 @@ fn problem(stall: &Stall) -> Problem {
         }
         "compaction" => "its disk does not keep up: check it with `iostat -x 1`, or write less",
         "files" => "raise that process's limit on open files, for example with `prlimit`",
+        "stderr" => "restart the program that reads that node's log; the node serves meanwhile",
         "cpu" => "check that node's CPU quota, and the other programs on its machine",
         _ => "read that node's log and check its disk; if this persists, restart the node",
     };
