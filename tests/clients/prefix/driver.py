@@ -36,7 +36,7 @@ class Client(NamedTuple):
     command: Sequence[str | Path]
     calls: frozenset[str]
     # Its raw scan never refreshes a route: it takes a region error for an empty region, and keeps calling a node that
-    # is down (see docs/reference/tikv-clients.md).
+    # is down. Its other calls keep a route if they cannot connect to its node (see docs/reference/tikv-clients.md).
     skips_stale_regions: bool = False
 
 

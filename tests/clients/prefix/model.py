@@ -115,7 +115,9 @@ class Model:
                 if time.monotonic() > deadline:
                     raise
                 time.sleep(0.1)
-                if words[0] == "scan" and self._driver.client.skips_stale_regions:
+                # A node can die between a client's lookup and its first connection.
+                keeps_route = words[0] == "scan" or "gRPC error: transport error" in str(error)
+                if keeps_route and self._driver.client.skips_stale_regions and words[0] != "connect":
                     self.connect()
                 # tikv-python keeps a stale route after a failed swap, and tells its caller to read the key.
                 if words[0] == "swap":

@@ -132,6 +132,11 @@ impl Liveness {
         self.peers.get(&peer)?.last_message
     }
 
+    /// True if the connection of `store` was reset, and no heartbeat has arrived since.
+    pub(crate) fn has_crashed(&self, store: StoreId) -> bool {
+        self.last_message(store).is_some()
+    }
+
     /// Records that an earlier process has served this store.
     pub(crate) fn note_own_restart(&self) {
         self.restarted_at.get_or_init(|| self.clock.now());

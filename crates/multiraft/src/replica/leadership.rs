@@ -40,8 +40,11 @@ impl Replica {
         self.descriptor().replica(id).or(unlisted)
     }
 
+    /// A refusal that names the leader, unless its store has crashed.
     pub(crate) fn not_leader(&self) -> RaftError {
-        let leader = self.leader().leader.filter(|leader| leader.id != self.replica_id());
+        let leader = self.leader().leader.filter(|leader| {
+            leader.id != self.replica_id() && !self.context.liveness.has_crashed(leader.store)
+        });
         RaftError::NotLeader { range: self.range_id(), leader }
     }
 

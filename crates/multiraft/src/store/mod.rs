@@ -114,6 +114,13 @@ impl MultiRaft {
         self.node.context.liveness.is_live(store)
     }
 
+    /// True if the connection of `store` was reset, and no heartbeat has arrived since. Clients must not be sent there:
+    /// TiKV's Rust and Python clients never drop a route to a store that refuses their first connection.
+    #[doc(hidden)]
+    pub fn store_has_crashed(&self, store: StoreId) -> bool {
+        self.node.context.liveness.has_crashed(store)
+    }
+
     /// True if `store` has stopped or restarted so recently that its clients may not have reconnected. Leaders
     /// should not move there yet: after a failed send, client-go reports even a write conflict as undetermined.
     pub fn store_is_restarting(&self, store: StoreId) -> bool {

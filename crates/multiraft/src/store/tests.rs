@@ -305,6 +305,20 @@ async fn a_response_to_an_earlier_incarnation_is_dropped() {
 }
 
 #[tokio::test]
+async fn a_refusal_names_no_leader_that_has_crashed() {
+    let multi = led_in_term_7();
+    let named = || match multi.replica(RANGE).unwrap().not_leader() {
+        RaftError::NotLeader { leader, .. } => leader.map(|it| it.id),
+        other => panic!("{other}"),
+    };
+    assert_eq!(named(), Some(ReplicaId(71)));
+    Inbound { node: multi.node.clone() }.on_disconnected(StoreId(1));
+    assert_eq!((multi.store_has_crashed(StoreId(1)), named()), (true, None));
+    heartbeat_from_store_1(&multi);
+    assert_eq!(named(), Some(ReplicaId(71)), "it was only the connection");
+}
+
+#[tokio::test]
 async fn a_restart_of_its_store_ends_a_leadership() {
     let (multi, store_1) = (led_in_term_7(), open(MemoryEngine::new(), StoreId(1)));
     tell(&multi, kind::LIVENESS, store_1.node.context.liveness_heartbeat(StoreId(2)));

@@ -57,11 +57,11 @@ impl Lookup<'_> {
         found.filter(spans_it).ok_or(ServerError::DirectoryGap)
     }
 
-    /// A range and its leader. Clients need a leader, so a leaderless range names a voter, which campaigns as soon as
-    /// it gets a request.
+    /// A range and its leader.
     fn show(self, row: &RangeSummary) -> Option<pdpb::Region> {
         let region = Some(self.view.show(row.descriptor.as_ref().into())?);
-        let leader = row.leader.or(row.fallback).map(Into::into);
+        let multi = &self.driver.parts().multi;
+        let leader = row.first_contact(|store| multi.store_has_crashed(store)).map(Into::into);
         Some(pdpb::Region { region, leader, ..Default::default() })
     }
 

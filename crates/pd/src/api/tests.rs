@@ -11,6 +11,7 @@ use cribwork_types::key;
 use tokio_stream::StreamExt;
 use tonic::{Code, Request};
 
+use crate::leader::RangeSummary;
 use crate::leader::tests::harness::{CLUSTER, TestNode};
 
 fn header(cluster_id: u64) -> Option<RequestHeader> {
@@ -101,6 +102,22 @@ fn lookups_at_the_bounds() {
     assert_eq!(scan(&none, &none, 2), [1, 2]);
     assert_eq!(scan(&none, &third, -1), [1, 2], "the end is outside");
     assert_eq!(scan(&third, &none, 10), [3, 4, 5]);
+}
+
+#[test]
+fn clients_are_not_sent_to_a_store_that_has_crashed() {
+    let descriptor = std::sync::Arc::new(TestNode::first(1).plan.ranges[0].clone());
+    let voters: Vec<_> = descriptor.voters().collect();
+    let stores: Vec<_> = voters.iter().map(|it| it.store).collect();
+    for (leader, fallback) in [(Some(voters[1]), None), (None, Some(voters[1]))] {
+        let descriptor = descriptor.clone();
+        let row = RangeSummary { descriptor, leader, fallback, size_bytes: 0, missing: 0 };
+        let named = |crashed: &[_]| row.first_contact(|store| crashed.contains(&store));
+        assert_eq!(named(&[]), Some(voters[1]));
+        assert_eq!(named(&stores[1..2]), Some(voters[0]));
+        assert_eq!(named(&stores[..2]), Some(voters[2]));
+        assert_eq!(named(&stores), Some(voters[1]), "client-go fails on a range without a leader");
+    }
 }
 
 /// These ranges have no leaders, so they do not move.

@@ -51,6 +51,17 @@ pub(crate) struct RangeSummary {
 }
 
 impl RangeSummary {
+    /// The replica that clients are told is the leader. They need one, so a range whose leader is missing or has just
+    /// crashed names another voter, which holds their requests until the election ends.
+    pub(crate) fn first_contact(
+        &self,
+        has_crashed: impl Fn(StoreId) -> bool,
+    ) -> Option<ReplicaDescriptor> {
+        let preferred = self.leader.or(self.fallback)?;
+        let mut candidates = std::iter::once(preferred).chain(self.descriptor.voters());
+        candidates.find(|it| !has_crashed(it.store)).or(Some(preferred))
+    }
+
     /// The state as shown by the admin API.
     pub(crate) fn state(&self) -> &'static str {
         match (self.leader, self.missing) {

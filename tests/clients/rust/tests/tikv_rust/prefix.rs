@@ -77,18 +77,19 @@ async fn follow_the_model(endpoints: Vec<String>, pulse: Pulse) {
         retried(|| commit(&transactions, &written)).await;
         committed.extend(written);
 
-        let new = retried(connect).await;
         let spans = [("a", "zzz"), (LONG_PREFIX, "zzz"), ("a", &cut[2]), (&cut[0], &cut[3])];
         let spans = spans.map(|(start, end)| start.to_owned()..end.to_owned());
         for span in spans.into_iter().filter(|span| !span.is_empty()) {
-            for client in [&new, &warm] {
-                let rows = retried(|| raw_scan(client, span.clone())).await;
+            // Each attempt has its own client, because one that cannot connect to a node keeps its route there.
+            let new = retried(|| async { raw_scan(&connect().await?, span.clone()).await }).await;
+            for rows in [new, retried(|| raw_scan(&warm, span.clone())).await] {
                 assert_eq!(listed(rows), part(&raw, &span.start, &span.end), "{span:?}");
             }
             let rows = retried(|| scan(&transactions, span.clone())).await;
             assert_eq!(listed(rows), part(&committed, &span.start, &span.end), "{span:?}");
         }
-        let mut rows = listed(retried(|| new.batch_get((0..=KEYS).map(key))).await);
+        let get_all = || async { connect().await?.batch_get((0..=KEYS).map(key)).await };
+        let mut rows = listed(retried(get_all).await);
         rows.sort();
         assert_eq!(rows, part(&raw, "a", "zzz"));
         pulse.beat();
