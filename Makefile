@@ -101,12 +101,14 @@ test: test-build ## the Rust tests: units, real processes and the examples (ARGS
 
 # All tests share one build. Cargo unifies the features of what it builds together, so these debug binaries contain the
 # mutants, which are inactive unless CRIBWORK_MUTANT names one. TARGETS selects further targets, with cargo's flags.
+# rustc is faster with huge pages. Nodes also read MALLOC_CONF, so it is not exported.
 test-build: setup
-	cargo build --locked --workspace --tests --examples $(addprefix --bin ,cribwork xtask raw bank embedded ledger)
+	MALLOC_CONF=thp:always,metadata_thp:always \
+		cargo build --locked --workspace --tests --examples $(addprefix --bin ,cribwork xtask raw bank embedded ledger)
 	$(if $(TARGETS),cargo build --locked --workspace $(TARGETS))
 
-test-sim: test-build ## test the simulator: a few seeds of each kind, and its checkers
-	@$(XTASK) test cribwork-sim::runs::
+test-sim: test-build ## test the simulator: a few seeds of each kind, and its checkers (ARGS="whole_cluster")
+	@$(XTASK) test-sim $(ARGS)
 
 test-benches: test-build ## test the programs in benches/
 	@$(XTASK) test-benches

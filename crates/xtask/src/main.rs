@@ -13,6 +13,7 @@ const USAGE: &str = "\
 usage: cargo run -p cribwork-xtask -- COMMAND
 
   test         run the tests that `make test-build` has built: test [PART OF A NAME...]
+  test-sim     run the tests of the simulator: test-sim [PART OF A NAME...]
   test-benches run the tests of the benchmarks
   layering     check the dependencies between crates, and between the folders of each
   seeded       check that only the simulator enables mutants
@@ -34,7 +35,9 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let (command, rest) = match arguments.as_slice() {
         [command] => (command, &[][..]),
-        [command, rest @ ..] if ["api", "fuzz", "mutants", "test"].contains(&&**command) => {
+        [command, rest @ ..]
+            if ["api", "fuzz", "mutants", "test", "test-sim"].contains(&&**command) =>
+        {
             (command, rest)
         }
         _ => {
@@ -53,7 +56,8 @@ fn main() -> ExitCode {
     let root = PathBuf::from(own).join("../..");
     let outcome = match command.as_str() {
         "test" => return exit_code(runner::test_repository(&root, rest)),
-        "test-benches" => return exit_code(runner::test_benches(&root)),
+        "test-sim" => return exit_code(runner::test_suite(&root, &runner::SIMULATOR, rest)),
+        "test-benches" => return exit_code(runner::test_suite(&root, &runner::BENCHES, rest)),
         "layering" => layering::check_repository(&root),
         "additions" => api::additions::check_repository(&root),
         "mutants" => mutants::prove_repository(&root, rest),

@@ -18,13 +18,25 @@ use crate::{cargo, process};
 const RUN_LIMIT: Duration = Duration::from_secs(900);
 /// The tests of real processes. They mostly wait for timers, while the others mostly compute.
 const PROCESS_TESTS: &str = "cribwork-tests::";
-/// The tests of `make test-sim`, which run only if a filter selects them.
-const SIMULATED_RUNS: &str = "cribwork-sim::runs::";
-/// The targets in `benches/` that have tests, which `make test` does not build.
-const BENCH_TARGETS: &[&str] =
-    &["--lib", "--bin=ab", "--bin=overload", "--bin=etcd-load", "--test=ab"];
-const BENCH_PACKAGES: [&str; 2] = ["cribwork-benches::", "cribwork-peers::"];
 const DOCTESTS: &str = "doctests";
+
+/// Tests that have a command of their own.
+pub struct Suite {
+    /// Cargo's flags for the targets that have the tests.
+    targets: &'static [&'static str],
+    /// The name of each test starts with one of these.
+    prefixes: &'static [&'static str],
+}
+
+/// The tests of the programs in `benches/`, which `make test` does not build.
+pub const BENCHES: Suite = Suite {
+    targets: &["--lib", "--bin=ab", "--bin=overload", "--bin=etcd-load", "--test=ab"],
+    prefixes: &["cribwork-benches::", "cribwork-peers::"],
+};
+
+/// The tests of the simulator, which `make test` does not build.
+pub const SIMULATOR: Suite =
+    Suite { targets: &["--lib", "--test=runs", "--test=switches"], prefixes: &["cribwork-sim::"] };
 
 struct Test {
     name: String,
@@ -45,21 +57,22 @@ pub fn test_repository(root: &Path, filters: &[String]) -> anyhow::Result<bool> 
         (Command::new(root.join("examples/run.sh")), std::env::current_exe()?);
     examples.args([own.with_file_name("cribwork"), own.with_file_name("")]);
     tests.push(Test { name: "examples".to_owned(), command: examples });
-    tests.retain(|test| match filters {
-        [] => !test.name.starts_with(SIMULATED_RUNS),
-        _ => filters.iter().any(|it| test.name.contains(it)),
-    });
-    run_and_report(tests)
+    run_and_report(matching(tests, filters))
 }
 
-/// Runs the tests of the benchmarks. Returns true if all have passed.
+/// Runs the tests of `suite` whose names contain one of `filters`, or all of them. Returns true if all have passed.
 ///
 /// # Errors
-/// When the tests cannot be built.
-pub fn test_benches(root: &Path) -> anyhow::Result<bool> {
-    let mut executables = cargo::build_tests_of(root, BENCH_TARGETS)?;
-    executables.retain(|it| BENCH_PACKAGES.iter().any(|package| it.prefix.starts_with(package)));
-    run_and_report(list(&executables)?)
+/// When the tests cannot be built, or no name matches.
+pub fn test_suite(root: &Path, suite: &Suite, filters: &[String]) -> anyhow::Result<bool> {
+    let mut executables = cargo::build_tests_of(root, suite.targets)?;
+    executables.retain(|it| suite.prefixes.iter().any(|prefix| it.prefix.starts_with(prefix)));
+    run_and_report(matching(list(&executables)?, filters))
+}
+
+fn matching(mut tests: Vec<Test>, filters: &[String]) -> Vec<Test> {
+    tests.retain(|test| filters.is_empty() || filters.iter().any(|it| test.name.contains(it)));
+    tests
 }
 
 fn list(executables: &[cargo::TestExecutable]) -> anyhow::Result<Vec<Test>> {
@@ -102,7 +115,7 @@ fn run_all(mut tests: Vec<Test>) -> Vec<(String, String)> {
     let cores = thread::available_parallelism().map_or(1, usize::from);
     thread::scope(|scope| {
         let front = (0..cores / 2 + 2).map(|_| scope.spawn(|| work(VecDeque::pop_front)));
-        let back = (0..cores.div_ceil(2)).map(|_| scope.spawn(|| work(VecDeque::pop_back)));
+        let back = (0..cores / 2 + 1).map(|_| scope.spawn(|| work(VecDeque::pop_back)));
         let workers: Vec<_> = front.chain(back).collect();
         workers.into_iter().flat_map(|it| it.join().expect("no worker panics")).collect()
     })

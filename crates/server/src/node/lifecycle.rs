@@ -164,7 +164,7 @@ impl Node {
             stopping: AtomicBool::new(false),
             joining: tokio::sync::Mutex::default(),
             initialising: tokio::sync::Mutex::default(),
-            running: std::sync::OnceLock::new(),
+            running: Default::default(),
             is_member: watch::Sender::new(false),
             runtime: runtime.clone(),
             config,

@@ -1,6 +1,7 @@
 //! Slots for the gRPC services that start only when the node becomes a member of a cluster.
 
 use std::convert::Infallible;
+use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
@@ -37,35 +38,41 @@ use tower::Service;
 use crate::lineage::LineageService;
 
 type GrpcFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+type Handler = dyn Fn(Request<Body>) -> GrpcFuture + Send + Sync;
 
 /// A service that is mounted from the start but only filled in when the node becomes a member.
 pub(crate) struct Gate<S, B = Refuse> {
-    slot: Arc<OnceLock<S>>,
+    /// A trait object, for the same reason as in [`super::RunningSlot`].
+    slot: Arc<OnceLock<Box<Handler>>>,
     before: B,
+    service: PhantomData<fn(S)>,
 }
 
-impl<S: Clone, B: Clone> Clone for Gate<S, B> {
+impl<S, B: Clone> Clone for Gate<S, B> {
     fn clone(&self) -> Self {
-        Self { slot: self.slot.clone(), before: self.before.clone() }
+        Self { slot: self.slot.clone(), before: self.before.clone(), service: PhantomData }
     }
 }
 
 impl<S> Default for Gate<S> {
     /// A closed gate that rejects all requests.
     fn default() -> Self {
-        Self { slot: Arc::default(), before: Refuse }
+        Self { slot: Arc::default(), before: Refuse, service: PhantomData }
     }
 }
 
 impl<S> Gate<S> {
     /// The same gate, except that `before` handles requests while it is closed.
     pub(crate) fn with_fallback<B>(self, before: B) -> Gate<S, B> {
-        Gate { slot: self.slot, before }
+        Gate { slot: self.slot, before, service: PhantomData }
     }
 
     /// Routes all further requests to `service`. Called once.
-    pub(crate) fn open(&self, service: S) {
-        if self.slot.set(service).is_err() {
+    pub(crate) fn open(&self, service: S)
+    where
+        S: Service<Request<Body>, Future = GrpcFuture> + Clone + Send + Sync + 'static,
+    {
+        if self.slot.set(Box::new(move |request| service.clone().call(request))).is_err() {
             tracing::error!("a service was started twice");
         }
     }
@@ -77,8 +84,6 @@ impl<S: NamedService, B> NamedService for Gate<S, B> {
 
 impl<S, B> Service<Request<Body>> for Gate<S, B>
 where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future = GrpcFuture>
-        + Clone,
     B: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future = GrpcFuture>,
 {
     type Response = Response<Body>;
@@ -92,7 +97,7 @@ where
 
     fn call(&mut self, request: Request<Body>) -> GrpcFuture {
         match self.slot.get() {
-            Some(service) => service.clone().call(request),
+            Some(handler) => handler(request),
             None => self.before.call(request),
         }
     }

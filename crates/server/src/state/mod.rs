@@ -20,4 +20,4 @@ pub(crate) use inspect::{CachedInspection, InspectState};
 pub(crate) use monitor::{ClusterFigures, MonitorState, PeerChange};
 pub use node_state::FatalHook;
 pub(crate) use node_state::{NodeState, is_leaderless};
-pub(crate) use running_store::{DetachableSender, RunningStore};
+pub(crate) use running_store::{DetachableSender, RunningSlot, RunningStore};

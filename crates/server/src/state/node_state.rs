@@ -1,8 +1,8 @@
 //! State shared by all services of a node, before and after it becomes a member of a cluster.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cribwork_engine::{Engine, EngineError};
@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-use super::{Gates, InspectState, MonitorState, RunningStore};
+use super::{Gates, InspectState, MonitorState, RunningSlot, RunningStore};
 use crate::config::{Config, EtcdConfig, NetworkLimits};
 use crate::identity::NodeRecords;
 use crate::lineage::Witness;
@@ -81,7 +81,7 @@ pub(crate) struct NodeState {
     pub(crate) joining: tokio::sync::Mutex<()>,
     /// Held while this node coordinates an initialisation.
     pub(crate) initialising: tokio::sync::Mutex<()>,
-    pub(crate) running: OnceLock<RunningStore>,
+    pub(crate) running: RunningSlot,
     pub(crate) is_member: watch::Sender<bool>,
 }
 
@@ -103,7 +103,7 @@ impl NodeState {
     }
 
     pub(crate) async fn set_running(&self, running: RunningStore) {
-        if self.running.set(running).is_err() {
+        if !self.running.fill(running) {
             tracing::error!("became a member twice");
         }
         for service in MEMBER_SERVICES {

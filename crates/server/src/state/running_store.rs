@@ -1,6 +1,7 @@
 //! The components that exist only once the node is a member of a cluster.
 
-use std::sync::Arc;
+use std::borrow::Borrow;
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
 use cribwork_engine::{LogWriter, StoreIdentity};
@@ -45,6 +46,24 @@ impl RunningStore {
     pub(crate) fn disconnect(&self) {
         self.transport.shutdown();
         self.sender.0.store(None);
+    }
+}
+
+/// The running store, once the node is a member.
+///
+/// It is held as a trait object to shorten the build. For each future that refers to the node, rustc would otherwise
+/// prove again that every type inside the store is `Sync`.
+#[derive(Default)]
+pub(crate) struct RunningSlot(OnceLock<Box<dyn Borrow<RunningStore> + Send + Sync>>);
+
+impl RunningSlot {
+    pub(crate) fn get(&self) -> Option<&RunningStore> {
+        self.0.get().map(|running| (**running).borrow())
+    }
+
+    /// Returns false if the slot was already filled.
+    pub(super) fn fill(&self, running: RunningStore) -> bool {
+        self.0.set(Box::new(running)).is_ok()
     }
 }
 
