@@ -5,7 +5,7 @@
 # libraries that they link, and the binaries under test, stay optimised. Cargo's profiles cannot make that distinction.
 if [[ " $* " == *" --test "* && " $* " == *" opt-level=1 "* ]]; then
   set -- "$@" -C opt-level=0
-# Those take a quarter less time to compile with less inlining and LLVM's simpler instruction selection.
+# The test build's optimised crates compile faster with less inlining and LLVM's simpler instruction selection.
 elif [[ " $* " == *" opt-level=1 "* && " $* " == *" debug-assertions=on "* ]]; then
   set -- "$@" -C 'llvm-args=-inline-threshold=20 -inlinehint-threshold=50 -fast-isel'
 fi
