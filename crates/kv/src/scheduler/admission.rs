@@ -177,11 +177,8 @@ impl Scheduler {
             None => (admit.await, self.runtime.now()),
         };
         let permit = permit.map_err(refused)?;
-        if let Some(wait) = self.pace(C::KIND, bytes, now)? {
-            self.runtime.sleep(wait).await;
-            if requester.has_given_up(self.runtime.now()) {
-                return Err(refused(Refusal::Expired));
-            }
+        if self.pace(C::KIND, bytes, now).await? && requester.has_given_up(self.runtime.now()) {
+            return Err(refused(Refusal::Expired));
         }
         Ok(permit)
     }

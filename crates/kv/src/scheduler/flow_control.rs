@@ -45,30 +45,46 @@ struct Bucket {
     /// The same for small writes alone, at half of the rate. It is never more than `backlog`.
     small_backlog: f64,
     updated: Duration,
+    /// All bytes that have left `backlog`.
+    drained: f64,
 }
 
+/// A write's place in the backlog: the value of [`Bucket::drained`] at which it may run.
+#[derive(Clone, Copy)]
+struct Turn(f64);
+
 impl Bucket {
-    /// Returns how long a write must wait; `None` if it is refused. Its own size only delays later writes, because a
-    /// large write would otherwise never be admitted.
-    fn admit(&mut self, now: Duration, bytes: usize) -> Option<Duration> {
+    /// Removes what the rate has allowed until `now` from the backlogs.
+    fn drain(&mut self, now: Duration) {
         // Another thread may have passed a later time already.
         let elapsed = now.saturating_sub(self.updated);
         self.updated += elapsed;
-        let Some(rate) = self.rate else {
-            (self.backlog, self.small_backlog) = (0.0, 0.0);
-            return Some(Duration::ZERO);
-        };
-        let (allowed, is_small) = (rate * elapsed.as_secs_f64(), bytes <= SMALL_BYTES);
+        let allowed = self.rate.map_or(f64::INFINITY, |rate| rate * elapsed.as_secs_f64());
+        self.drained += allowed.min(self.backlog);
         self.backlog = (self.backlog - allowed).max(0.0);
         self.small_backlog = (self.small_backlog - allowed / 2.0).clamp(0.0, self.backlog);
+    }
+
+    /// Gives a write its turn; `None` if it is refused. Its own size only delays later writes, because a large write
+    /// would otherwise never be admitted.
+    fn admit(&mut self, bytes: usize) -> Option<Turn> {
+        let is_small = bytes <= SMALL_BYTES;
         let ahead =
             if is_small { self.backlog.min(2.0 * self.small_backlog) } else { self.backlog };
-        let wait = Duration::from_secs_f64(ahead / rate);
-        (wait <= WAIT_MAX).then(|| {
-            self.backlog += bytes as f64;
-            self.small_backlog += if is_small { bytes as f64 } else { 0.0 };
-            wait
+        let turn = Turn(self.drained + ahead);
+        (self.wait(turn) <= WAIT_MAX).then(|| {
+            if self.rate.is_some() {
+                self.backlog += bytes as f64;
+                self.small_backlog += if is_small { bytes as f64 } else { 0.0 };
+            }
+            turn
         })
+    }
+
+    /// How long it takes until `turn`, at the current rate.
+    fn wait(&self, turn: Turn) -> Duration {
+        let ahead = (turn.0 - self.drained).max(0.0);
+        self.rate.map_or(Duration::ZERO, |rate| Duration::from_secs_f64(ahead / rate))
     }
 }
 
@@ -80,13 +96,13 @@ pub fn rate_at(pressure: f64) -> Option<f64> {
 }
 
 impl Scheduler {
-    /// Returns how long a request must wait before it runs, if at all.
-    pub(super) fn pace(
+    /// Waits until a request that has arrived by `now` may run. Returns whether it had to wait.
+    pub(super) async fn pace(
         &self,
         kind: Kind,
         bytes: usize,
         now: Duration,
-    ) -> Result<Option<Duration>, Failure> {
+    ) -> Result<bool, Failure> {
         if !matches!(
             kind,
             Kind::Prewrite
@@ -95,8 +111,30 @@ impl Scheduler {
                 | Kind::RawBatchPut
                 | Kind::RawCompareAndSwap
         ) {
-            return Ok(None);
+            return Ok(false);
         }
+        let admitted = self.with_bucket(now, |bucket| {
+            bucket.admit(bytes + REQUEST_OVERHEAD_BYTES).map(|turn| (turn, bucket.wait(turn)))
+        });
+        let Some((turn, mut wait)) = admitted else {
+            return Err(self.busy("writes are slowed down until compaction has caught up"));
+        };
+        if wait < WAIT_MIN {
+            return Ok(false);
+        }
+        self.metrics.paced_writes.inc();
+        // The rate often rises during the wait, because a flush or a compaction ends.
+        while wait >= WAIT_MIN {
+            self.runtime.sleep(wait.min(SAMPLE_PERIOD)).await;
+            let woken = self.runtime.now();
+            let left = (now + WAIT_MAX).saturating_sub(woken);
+            wait = self.with_bucket(woken, |bucket| bucket.wait(turn)).min(left);
+        }
+        Ok(true)
+    }
+
+    /// Brings the bucket and its rate up to `now`, and passes it to `work`.
+    fn with_bucket<T>(&self, now: Duration, work: impl FnOnce(&mut Bucket) -> T) -> T {
         let mut bucket = self.flow_control.0.lock();
         if now >= bucket.rate_expires {
             bucket.rate_expires = now + SAMPLE_PERIOD;
@@ -105,20 +143,20 @@ impl Scheduler {
                 false => rate_at(self.multi.write_pressure()),
             };
         }
-        match bucket.admit(now, bytes + REQUEST_OVERHEAD_BYTES) {
-            Some(wait) if wait < WAIT_MIN => Ok(None),
-            Some(wait) => {
-                self.metrics.paced_writes.inc();
-                Ok(Some(wait))
-            }
-            None => Err(self.busy("writes are slowed down until compaction has caught up")),
-        }
+        bucket.drain(now);
+        work(&mut bucket)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The wait of a write that arrives at `now`; `None` if it is refused.
+    fn admit(bucket: &mut Bucket, now: Duration, bytes: usize) -> Option<Duration> {
+        bucket.drain(now);
+        bucket.admit(bytes).map(|turn| bucket.wait(turn))
+    }
 
     #[test]
     fn the_last_level_0_files_take_minutes() {
@@ -136,22 +174,26 @@ mod tests {
     fn small_writes_pass_large_ones_at_half_of_the_rate() {
         let (mut bucket, ms) =
             (Bucket { rate: Some(1000.0), ..Bucket::default() }, Duration::from_millis);
-        let waits = [9000, 300, 300, 300, 9000].map(|bytes| bucket.admit(ms(0), bytes));
+        let waits = [9000, 300, 300, 300, 9000].map(|bytes| admit(&mut bucket, ms(0), bytes));
         assert_eq!(waits, [Some(ms(0)), Some(ms(0)), Some(ms(600)), None, None]);
-        assert_eq!(bucket.admit(ms(1000), 300), Some(ms(200)));
-        assert_eq!(bucket.admit(ms(9400), 9000), Some(ms(500)), "the small ones have counted");
+        assert_eq!(admit(&mut bucket, ms(1000), 300), Some(ms(200)));
+        assert_eq!(
+            admit(&mut bucket, ms(9400), 9000),
+            Some(ms(500)),
+            "the small ones have counted"
+        );
     }
 
     #[test]
     fn writes_wait_for_the_bytes_before_them_and_a_refusal_adds_none() {
         let (mut bucket, ms) =
             (Bucket { rate: Some(1000.0), ..Bucket::default() }, Duration::from_millis);
-        let waits = [500, 1500, 9000].map(|bytes| bucket.admit(ms(0), bytes));
+        let waits = [500, 1500, 9000].map(|bytes| admit(&mut bucket, ms(0), bytes));
         assert_eq!(waits, [Some(ms(0)), Some(ms(500)), None]);
-        assert_eq!(bucket.admit(ms(1750), 9000), Some(ms(250)));
+        assert_eq!(admit(&mut bucket, ms(1750), 9000), Some(ms(250)));
         bucket.rate = None;
-        assert_eq!(bucket.admit(ms(1750), 9000), Some(ms(0)));
+        assert_eq!(admit(&mut bucket, ms(1750), 9000), Some(ms(0)));
         bucket.rate = Some(1000.0);
-        assert_eq!(bucket.admit(ms(1750), 1), Some(ms(0)));
+        assert_eq!(admit(&mut bucket, ms(1750), 1), Some(ms(0)));
     }
 }
