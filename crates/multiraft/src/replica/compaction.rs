@@ -55,24 +55,32 @@ impl Replica {
         self.active().is_some_and(|active| active.log.unpurged_bytes() >= LARGE_LOG_BYTES)
     }
 
-    /// Compacts the log if it exceeds its limits, or, on a `periodic` check, if all members have a large part of it.
+    /// Compacts the log if it exceeds its limits, or if all members have a large part of it.
     ///
     /// Both rules share one request, because openraft ignores a second compaction while the first one runs.
     pub(crate) fn compact_log(&self, active: Arc<ActiveInstance>, periodic: bool) {
-        let replicated = if periodic { self.replicated_prefix(&active) } else { None };
+        let replicated = self.replicated_prefix(&active, periodic);
         let Some(upto) = replicated.max(self.excess_prefix(&active)) else { return };
         self.context.metrics.log_cuts.inc();
         self.context.runtime.spawn(Box::pin(async move { active.raft.compact_log(upto).await }));
     }
 
-    /// The index that was applied at the previous periodic check, a second ago or more, if all members were live then
-    /// and are now. A leader lowers it to what they all have. A follower, which may lead next, relies on the delay.
-    fn replicated_prefix(&self, active: &ActiveInstance) -> Option<u64> {
+    /// On a `periodic` check, the index that was applied at the previous one, a second ago or more, if all members were
+    /// live then and are now. A follower, which may lead next, relies on the delay. A leader lowers the index to what
+    /// all members have, so with a large log it needs no delay.
+    fn replicated_prefix(&self, active: &ActiveInstance, periodic: bool) -> Option<u64> {
+        let leads = self.leadership.is_elected();
+        let is_urgent = leads && active.log.unpurged_bytes() >= LARGE_LOG_BYTES;
+        if !periodic && !is_urgent {
+            return None;
+        }
         let (liveness, range) = (&self.context.liveness, self.descriptor());
         let all_live = range.replicas.iter().all(|member| liveness.is_live(member.store));
-        let upto = active.advance_compactable(if all_live { self.applied_index() } else { 0 });
+        let applied = if all_live { self.applied_index() } else { 0 };
+        let delayed = if periodic { active.advance_compactable(applied) } else { 0 };
+        let upto = if is_urgent { applied } else { delayed };
         let matched = range.replicas.iter().map(|member| active.raft.matched(member.id));
-        let upto = if self.leadership.is_elected() { upto.min(matched.min()??) } else { upto };
+        let upto = if leads { upto.min(matched.min()??) } else { upto };
         let is_due =
             active.log.unpurged_bytes() >= COMPACTED_BYTES_MIN && upto > purged_index(active);
         is_due.then_some(upto)

@@ -174,6 +174,17 @@ async fn replicated_entries_are_compacted_early_and_missing_ones_are_kept() {
     assert_eq!(cluster.counted("cribwork_raft_snapshots_installed_total"), 0);
 }
 
+/// Otherwise the engine would flush most of the entries.
+#[tokio::test(start_paused = true)]
+async fn a_leader_compacts_a_large_log_at_its_next_check() {
+    let cluster = Cluster::start_tuned(|_| {}).await;
+    cluster.put(RANGE, "large", &"x".repeat(2 << 20)).await;
+    cluster.settle(RANGE).await;
+    let begun = tokio::time::Instant::now();
+    cluster.wait_for_cut_log(stores()[0], RANGE).await;
+    assert!(begun.elapsed().as_millis() < 600, "{:?}", begun.elapsed());
+}
+
 /// Otherwise the log would start after the end of the installed snapshot, and another snapshot would be needed.
 #[tokio::test(start_paused = true)]
 async fn the_log_behind_a_snapshot_is_kept_while_it_is_sent() {
