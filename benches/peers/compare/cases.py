@@ -59,6 +59,7 @@ GROUPS = {
     "latency": [f"{case},workers=16,{ETCDS}" for case in ("put,rtt=2", "transfer,rtt=2", "put,rtt=30")],
     "ycsb": [f"{work},keys=20000,peers=etcd" for work in YCSB],
     "sustained": ["sustained,peers=baseline"],
+    "large-values": ["sustained,kib=16,mib=8192,memory=1024", "sustained,kib=1024,mib=4096,nodes=1,workers=16"],
     "presplit": ["presplit,ranges=4096"],
     "api": [f"{case},peers=etcd" for case in (*API_LOADS, "api-failover")],
     "api-spread": [f"{case},spread=1,peers=etcd" for case in API_LOADS],
@@ -88,9 +89,9 @@ class Case:
     spread: int = 0
     # The size of the cluster, for `api-fill` and `sustained`.
     nodes: int = 3
-    # The size of a value, for `api-fill`.
+    # The size of a value, for `api-fill` and `sustained`, which has the default 1.
     kib: int = 16
-    # `--memory` of the nodes that serve the etcd API, in MiB. 0 leaves the default.
+    # `--memory` of the nodes, in MiB. 0 leaves the default.
     memory: int = 0
     accounts: int = 1000
     # Seconds without load before each run of `wake`. With 0, the replicas are made to quiesce at once.
@@ -110,7 +111,7 @@ class Case:
         ranges = f"{self.ranges:,} range{'s' * (self.ranges != 1)}"
         if self.work == "presplit":
             return f"presplit, {ranges}"
-        size = written if self.work == "sustained" else ranges
+        size = f"{written}, {self.kib:,} KiB each" if self.work == "sustained" else ranges
         if self.accounts != Case.accounts:
             size = f"{self.accounts:,} accounts in {ranges}"
         if self.work == WAKE:
@@ -124,7 +125,7 @@ def parse(text: str) -> Case:
     work, *settings = text.split(",")
     if work not in PEERS:
         raise ValueError(f"{work!r} is neither a group ({', '.join(GROUPS)}) nor a workload ({', '.join(PEERS)})")
-    case = replace(Case(work), **dict(map(_setting, settings)))
+    case = replace(Case(work, kib=1) if work == "sustained" else Case(work), **dict(map(_setting, settings)))
     if case.rtt and work in (*API, FILL):
         raise ValueError(f"{work} cannot run with rtt")
     if case.nodes != Case.nodes and work not in (FILL, "sustained"):

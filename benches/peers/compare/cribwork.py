@@ -61,7 +61,7 @@ def _running(binary: str, case: Case, directory: Path) -> Iterator[Nodes]:
     nodes = Nodes(directory, binary, case.nodes)
     with delayed(list(nodes.addresses.values()), case.rtt, directory) as addresses:
         nodes.advertise(addresses)
-        with started(nodes):
+        with started(nodes, flags=["--memory", f"{case.memory}MiB"] if case.memory else []):
             yield nodes
     for store in nodes.addresses:
         shutil.rmtree(directory / f"node{store}")
@@ -120,19 +120,20 @@ def _go_transfers(nodes: Nodes, case: Case) -> Load:
 
 
 def _sustain(nodes: Nodes, case: Case) -> Sample:
-    """Write values of 1 KiB at keys that almost never repeat. The cluster splits by size."""
+    """Write values at keys that almost never repeat. The cluster splits by size."""
     slices: list[Any] = []
     ops, rss_mib = 0, 0.0
-    while ops < case.mib * 1024:
-        report = nodes.workload("kv", replace(case, ranges=1), SLICE_S, "--keys", 10**8, "--value-size", "1KiB")
+    flags = ("--keys", 10**8, "--value-size", f"{case.kib}KiB")
+    while ops * case.kib < case.mib * 1024:
+        report = nodes.workload("kv", replace(case, ranges=1), SLICE_S, *flags)
         slices.append(report)
         ops, rss_mib = ops + report["ops"], max(map(peak_rss_mib, nodes.pids()))
         speed = f"{report['ops_per_s']:,.0f}/s, longest stall {report['max_gap_ms']:,.0f} ms"
-        print(f"  {ops // 1024:,} MiB: {speed}, peak RSS {rss_mib:,.0f} MiB", file=sys.stderr)
-    last = slices[-LAST_SLICES:]
+        print(f"  {ops * case.kib // 1024:,} MiB: {speed}, peak RSS {rss_mib:,.0f} MiB", file=sys.stderr)
+    first, last = slices[:LAST_SLICES], slices[-LAST_SLICES:]
     return Sample(
         ops=ops,
-        ops_per_s=sum(report["ops"] for report in last) / sum(report["duration_s"] for report in last),
+        ops_per_s=_rate(last),
         errors=sum(report["errors"] for report in slices),
         p50_ms=median(report["p50_ms"] for report in last),
         p99_ms=median(report["p99_ms"] for report in last),
@@ -140,8 +141,21 @@ def _sustain(nodes: Nodes, case: Case) -> Sample:
         more={
             "longest stall {:,.0f} ms": max(report["max_gap_ms"] for report in slices),
             "peak RSS {:,.0f} MiB": rss_mib,
+            "{:.2f} of the first rate": _rate(last) / _rate(first),
+            "{:.2f} bytes written for each": sum(map(_written_bytes, nodes.pids()))
+            / (ops * case.kib * 1024 * case.nodes),
         },
     )
+
+
+def _rate(slices: Sequence[Any]) -> float:
+    return float(sum(report["ops"] for report in slices) / sum(report["duration_s"] for report in slices))
+
+
+def _written_bytes(pid: int) -> int:
+    """What a process has written to files."""
+    counts = dict(line.split(": ") for line in Path(f"/proc/{pid}/io").read_text().splitlines())
+    return int(counts["write_bytes"])
 
 
 def _presplit(nodes: Nodes, case: Case) -> Sample:

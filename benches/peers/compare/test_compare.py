@@ -23,7 +23,7 @@ def test_a_case_in_two_groups_runs_once():
 def test_settings_after_a_group_override_those_of_its_cases():
     assert cases.expand(["hot-locks,workers=8,peers=baseline", "sustained,mib=1"]) == [
         Case("pessimistic", workers=8, ranges=8, accounts=10, peers=("baseline",)),
-        Case("sustained", mib=1),
+        Case("sustained", mib=1, kib=1),
     ]
 
 
