@@ -69,8 +69,13 @@ setup: ## check for what the build needs; as root on Debian or Ubuntu, install w
 	$(if $(filter conda,$(ROCKSDB)),@$(INSTALL_CONDA_ROCKSDB))
 	$(if $(filter unity,$(ROCKSDB)),@deploy/unity-rocksdb.sh $(ROCKSDB_LIB_DIR))
 
-build: setup ## build the cribwork binary (release)
-	cargo build --release -p cribwork-cli
+build: setup ## build the cribwork binary (release; PGO=1 builds twice, and the second time with a profile)
+ifeq ($(PGO),1)
+	@deploy/setup.sh pgo
+	deploy/pgo.sh
+else
+	cargo build --release $(LOCKED) -p cribwork-cli
+endif
 	@echo "built $(CARGO_TARGET_DIR)/release/cribwork"
 
 quick: setup
@@ -81,7 +86,7 @@ quick: setup
 demo: $(if $(RELEASE),build,quick) ## a cluster in one process that moves money and checks every cent (ARGS="--stay" RELEASE=1)
 	$(CARGO_TARGET_DIR)/$(if $(RELEASE),release,quick)/cribwork demo $(ARGS)
 
-dist: ## write a tarball, a .deb and their checksums to dist/ (BIN=path packages that binary; docs/install.md)
+dist: ## write a tarball, a .deb and their checksums to dist/ (PGO=1 as for build; BIN=path packages that binary; docs/install.md)
 	@deploy/setup.sh dist
 ifdef BIN
 	deploy/dist.sh "$(BIN)" dist
@@ -89,8 +94,8 @@ else
 	$(FOR_RELEASE) $(MAKE) --no-print-directory dist-release ROCKSDB=bundled
 endif
 
-dist-release: setup
-	cargo build --release --locked -p cribwork-cli
+dist-release: LOCKED := --locked
+dist-release: build
 	deploy/dist.sh $(CARGO_TARGET_DIR)/release/cribwork dist
 
 # The xtask of the test build. `cargo run -p` would choose other features, and compile it again.

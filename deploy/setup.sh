@@ -2,7 +2,8 @@
 # What `make setup` runs: checks for the tools that the build needs, and installs missing ones where it
 # may (root on Debian or Ubuntu). Changes nothing, and takes milliseconds, when all are there.
 #
-# `setup.sh dist` looks instead for what packaging needs, and `setup.sh chaos` for what faults on real processes need.
+# `setup.sh dist` looks instead for what packaging needs, `setup.sh pgo` for what the training of a profile-guided build
+# needs, and `setup.sh chaos` for what faults on real processes need.
 set -euo pipefail
 
 # bindgen loads libclang (which is not libclang-cpp) and reads clang's own C headers.
@@ -78,12 +79,13 @@ case ${1:-build} in
     provide "dpkg-deb dpkg-shlibdeps strip readelf python3" dpkg-dev binutils python3
     provide "node npm" nodejs npm
     ;;
+  pgo) provide "python3 curl" python3 curl ;;
   chaos)
     provide "nft ip xfs_io mkfs.ext4 nsenter fallocate losetup" nftables iproute2 xfsprogs e2fsprogs util-linux mount ||
       echo "setup: kinds of faults that need them are skipped" >&2
     ;;
   *)
-    echo "usage: setup.sh [build|dist|chaos]" >&2
+    echo "usage: setup.sh [build|dist|pgo|chaos]" >&2
     exit 64
     ;;
 esac

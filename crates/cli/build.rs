@@ -1,5 +1,5 @@
 //! Sets `CRIBWORK_COMMIT` to the commit that is being built. It comes from the variable of the same name, from the
-//! file that `git archive` fills in, or from the repository.
+//! file that `git archive` fills in, or from the repository. Also sets `CRIBWORK_BUILD`, which says how a profile is used.
 
 use std::path::Path;
 use std::process::Command;
@@ -39,4 +39,9 @@ fn main() {
         .or_else(|| abbreviate(include_str!("archived-commit").trim()))
         .or_else(|| abbreviate(&from_repository()?));
     println!("cargo::rustc-env={VARIABLE}={}", commit.as_deref().unwrap_or("unknown"));
+    // Cargo runs this script again when the flags change.
+    let flags = std::env::var("CARGO_ENCODED_RUSTFLAGS").unwrap_or_default();
+    let builds = [("profile-use", ", profile-guided"), ("profile-generate", ", instrumented")];
+    let build = builds.iter().find(|(flag, _)| flags.contains(flag));
+    println!("cargo::rustc-env=CRIBWORK_BUILD={}", build.map_or("", |(_, note)| note));
 }

@@ -13,7 +13,7 @@ cd "$clients/../.."
 mapfile -t scripts < <(find tests/clients tests/upgrade benches/peers -name '*.sh' -not -path tests/clients/python/check.sh)
 shellcheck --external-sources "${scripts[@]}" tests/figures/{backup,console,feed,security,stall,scans}.sh .ci/run \
   tests/figures/{increment,memory,nine,prefix,regions,snapshot,spread,sustained,timestamps}.sh \
-  deploy/{conda-rocksdb,deny-test,deny,dist,rustc-wrapper,unity-rocksdb}.sh \
+  deploy/{conda-rocksdb,deny-test,deny,dist,pgo,rustc-wrapper,unity-rocksdb}.sh \
   deploy/debian/{postinst,prerm,postrm} examples/run.sh
 
 cd "$clients"

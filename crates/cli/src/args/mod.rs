@@ -70,7 +70,13 @@ const NODES_MAX: i64 = 16;
 /// The commit of this build, or `unknown`.
 pub(crate) const COMMIT: &str = env!("CRIBWORK_COMMIT");
 /// What `--version` prints after the program's name.
-const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("CRIBWORK_COMMIT"), ")");
+const VERSION: &str = concat!(
+    env!("CARGO_PKG_VERSION"),
+    " (commit ",
+    env!("CRIBWORK_COMMIT"),
+    env!("CRIBWORK_BUILD"),
+    ")"
+);
 
 /// A distributed transactional key-value store, sharded into ranges that are replicated with Raft.
 #[derive(Debug, Parser)]
