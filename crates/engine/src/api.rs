@@ -81,8 +81,8 @@ pub trait Engine: Send + Sync + 'static {
     /// sees.
     fn snapshot(&self) -> Arc<dyn EngineSnapshot>;
 
-    /// Estimated size of `range` in `cf`: compressed bytes in table files plus uncompressed bytes in memtables. Scans
-    /// that part of the memtables, so do not call it per request.
+    /// Estimated size of `range` in `cf`: compressed bytes in table files plus uncompressed bytes in memtables. If
+    /// `cf` has blob files, all bytes count uncompressed. Scans that part of the memtables, so do not call it per request.
     fn approximate_size_bytes(&self, cf: Cf, range: &KeyRange) -> u64;
 
     /// Total size of the store's files. Stats every file, so do not call it per request.
@@ -122,6 +122,16 @@ pub trait Engine: Send + Sync + 'static {
     #[doc(hidden)]
     fn rewrite_old_file(&self) -> Result<Option<KeyRange>, EngineError> {
         Ok(None)
+    }
+
+    /// Starts to keep large values in blob files once the store allows that, and takes one step towards freeing the dead
+    /// values there. Returns false if no step was due. Call it periodically. Blocks until done, which may take seconds.
+    ///
+    /// # Errors
+    /// [`EngineError`] on I/O failure, or once the store has failed.
+    #[doc(hidden)]
+    fn maintain_blob_files(&self, _is_disk_full: bool) -> Result<bool, EngineError> {
+        Ok(false)
     }
 
     /// True if deleted rows take at least a quarter of the space of `range`, and at least 1 MiB. Unless there are too

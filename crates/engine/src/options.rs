@@ -1,5 +1,7 @@
 //! The engine's tunable sizes.
 
+use cribwork_types::Cf;
+
 /// How much memory and disk the engine may take. The defaults suit a node with 2 cores and 4 GiB.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EngineOptions {
@@ -52,6 +54,15 @@ impl EngineOptions {
             background_jobs: 2,
             background_bytes_per_s_max: 1 << 30,
             open_files_max: 256,
+        }
+    }
+
+    /// The size of a memtable of `cf`.
+    pub(crate) fn memtable_bytes(&self, cf: Cf) -> usize {
+        match cf {
+            Cf::Raft => self.raft_memtable_bytes,
+            Cf::Raw | Cf::Default | Cf::Meta => 2 * self.data_memtable_bytes,
+            _ => self.data_memtable_bytes,
         }
     }
 }

@@ -33,7 +33,7 @@ pub struct FamilyStatistics {
     pub files: u64,
     /// Those of them in level 0.
     pub level0_files: u64,
-    /// Size of the live table files.
+    /// Size of the live table files and blob files.
     pub file_bytes: u64,
     /// Estimated bytes that compactions must rewrite to bring every level below its target size.
     pub pending_compaction_bytes: u64,

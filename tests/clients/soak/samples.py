@@ -13,7 +13,7 @@ from soak.cluster import STORES, SoakCluster
 MIB = 1 << 20
 # These files rotate at sizes that one hour does not reach, so they are sampled as `logs` and are no part of `disk`.
 ROTATED = ("LOG", "audit.log", "console.history")
-PARTS = {".sst": "tables", ".log": "wal"}
+PARTS = {".sst": "tables", ".blob": "tables", ".log": "wal"}
 
 
 def disk_use(directory: Path) -> dict[str, float]:

@@ -1,5 +1,6 @@
 //! GC reclaims the space of old versions and deleted values, and keeps the newest versions.
 
+use std::ffi::OsStr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -92,11 +93,11 @@ fn blobs(prefix: u8) -> Vec<(Vec<u8>, Vec<u8>)> {
     (0..24).map(|number| (vec![prefix, number], value())).collect()
 }
 
-/// Bytes of a node's table files and write-ahead log.
+/// Bytes of a node's table files, blob files and write-ahead log.
 fn disk_bytes(data: &Path) -> u64 {
     let files = std::fs::read_dir(data.join("db")).unwrap().flatten();
-    let files =
-        files.filter(|it| it.path().extension().is_some_and(|it| it == "sst" || it == "log"));
+    let holds_data = |kind: &OsStr| ["sst", "blob", "log"].iter().any(|it| kind == *it);
+    let files = files.filter(|it| it.path().extension().is_some_and(holds_data));
     files.flat_map(|file| file.metadata()).map(|metadata| metadata.len()).sum()
 }
 

@@ -143,6 +143,8 @@ pub(crate) fn flip_table(
     let mut files: Vec<_> = files
         .into_iter()
         .filter(|file| data(&file.family) && file.bytes >= TABLE_BYTES_MIN)
+        // A blob file may hold dead values, which nothing reads.
+        .filter(|file| file.path.extension().is_some_and(|it| it == "sst"))
         .collect();
     files.sort_by_key(|file| file.bytes);
     let Some(file) = files.pop() else {

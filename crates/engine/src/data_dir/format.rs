@@ -136,6 +136,11 @@ impl DataDir {
         Ok(())
     }
 
+    /// The feature level below which builds refuse this directory.
+    pub(crate) fn level(&self) -> FeatureLevel {
+        *self.level.lock()
+    }
+
     /// Makes builds below `level` refuse this directory, durably. The stated level never falls.
     pub(crate) fn require_level(&self, level: FeatureLevel) -> Result<(), EngineError> {
         let mut stated = self.level.lock();

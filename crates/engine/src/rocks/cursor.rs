@@ -90,7 +90,7 @@ impl RocksSnapshot {
     /// which the raw families have many, and read a block of it.
     fn cursor_without_files(&self, cf: Cf, range: &KeyRange) -> Option<RocksCursor<'_>> {
         let is_raw = matches!(cf, Cf::Raw | Cf::RawLock | Cf::RawWrite);
-        let has_files = || summaries::has_files(&self.database, cf, range);
+        let has_files = || !summaries::list(&self.database, cf, range).is_empty();
         if !is_raw || cache_only::is_active() || range.is_empty() || has_files() {
             return None;
         }

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use cribwork_types::Cf;
 use parking_lot::Mutex;
-use rocksdb::properties::PropName;
-use rocksdb::{ColumnFamily, DB};
+use rocksdb::{CStrLike, ColumnFamily, DB};
 
+use super::separation::Separation;
 use crate::data_dir::format::DataDir;
 use crate::summary::cache::SummaryCache;
 
@@ -16,11 +16,12 @@ pub(crate) struct Database {
     pub(crate) db: DB,
     pub(crate) dir: DataDir,
     pub(crate) summaries: Mutex<SummaryCache>,
+    pub(super) separation: Separation,
 }
 
 impl Database {
     pub(crate) fn new(db: DB, dir: DataDir) -> Self {
-        Self { db, dir, summaries: Mutex::default() }
+        Self { db, dir, summaries: Mutex::default(), separation: Separation::default() }
     }
 
     pub(crate) fn family(&self, cf: Cf) -> &ColumnFamily {
@@ -28,8 +29,21 @@ impl Database {
     }
 
     /// An integer property of a column family, or 0 if RocksDB does not report it.
-    pub(crate) fn property(&self, cf: Cf, name: &PropName) -> u64 {
+    pub(crate) fn property(&self, cf: Cf, name: impl CStrLike) -> u64 {
         self.db.property_int_value_cf(&self.family(cf), name).ok().flatten().unwrap_or(0)
+    }
+
+    pub(super) fn has_blob_files(&self, cf: Cf) -> bool {
+        self.property(cf, c"rocksdb.num-blob-files") > 0
+    }
+
+    /// Turns an option of a column family on or off.
+    pub(super) fn set_flag(&self, cf: Cf, option: &str, is_on: bool) {
+        let options = [(option, if is_on { "true" } else { "false" })];
+        // The option takes effect even if RocksDB cannot write its copy of the options.
+        if let Err(error) = self.db.set_options_cf(&self.family(cf), &options) {
+            tracing::warn!(%error, family = cf.name(), option, "cannot store RocksDB's options");
+        }
     }
 
     /// The RocksDB directory.

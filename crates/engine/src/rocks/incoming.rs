@@ -129,6 +129,7 @@ fn remove_file(path: &Path) -> Result<(), EngineError> {
 
 impl Incoming for RocksIncoming {
     fn append(&self, set: u64, rows: &WriteBatch) -> Result<(), EngineError> {
+        self.database.separation.observe(&self.database, rows);
         // Other sets must not wait for this one's writes.
         let mut open = self.open.lock().remove(&set).unwrap_or_default();
         for row in &rows.mutations {

@@ -5,9 +5,12 @@
 //! - `properties`: the collector of table properties, and access to single files.
 //! - `alignment`: table files that end where ranges end.
 //! - `log_check`: a check of the log files before they are opened.
+//! - `blob_check`: a check that no blob file is missing.
 //! - `deletions`: the spans in which compaction may reclaim space.
 //! - `dead_rows`: whether a span can hold much deleted data.
 //! - `old_files`: rewrites files without table properties.
+//! - `separation`: whether large values go to blob files.
+//! - `blob_gc`: frees the space of dead values in blob files.
 //! - `pressure`: how far flushes and compactions are behind.
 //! - `space`: keeps flushes and compactions within the disk.
 //! - `statistics`: the figures behind the metrics.
@@ -20,6 +23,8 @@
 //! - `mod.rs`: the engine.
 
 mod alignment;
+mod blob_check;
+mod blob_gc;
 mod checksum;
 mod cursor;
 mod database;
@@ -33,6 +38,7 @@ mod pressure;
 mod probe;
 mod properties;
 mod reclaim;
+mod separation;
 mod space;
 mod statistics;
 pub(crate) mod stopped;
@@ -47,6 +53,7 @@ use cribwork_types::{Cf, FeatureLevel, KeyRange, Mutation, WriteBatch};
 use rocksdb::{CompactOptions, DB, FlushOptions, Range, ReadOptions, ReadTier, WriteOptions};
 
 use self::alignment::Alignment;
+use self::blob_check::check_blob_files;
 use self::cursor::{RocksSnapshot, bound};
 use self::database::Database;
 use self::deletions::Deletions;
@@ -71,6 +78,8 @@ const AFTER_ALL_KEYS: &[u8] = &[0xFF; KEY_STORED_BYTES_MAX + 1];
 const GARBAGE_BYTES_MIN: u64 = 1 << 20;
 /// Garbage below 1/N of a span's size is not worth a compaction either.
 const GARBAGE_PART: u64 = 4;
+/// The same for the blob files of a full disk. Collecting any garbage there could mean copying all values again and again.
+const FULL_DISK_GARBAGE_PART: u64 = 32;
 
 /// A RocksDB store in a data directory.
 ///
@@ -78,6 +87,7 @@ const GARBAGE_PART: u64 = 4;
 /// at the next start.
 pub struct RocksEngine {
     database: Arc<Database>,
+    options: EngineOptions,
     /// For batches without range deletions, and for the others.
     write_options: [WriteOptions; 2],
     /// The first failed write or sync. Set once; from then on only reads are served.
@@ -124,6 +134,7 @@ impl RocksEngine {
         let files =
             db.live_files().map_err(|error| EngineError::from_rocks("list files", error))?;
         let database = Arc::new(Database::new(db, dir));
+        check_blob_files(&database)?;
         guard.fit(&database, space::volume(database.dir.path()));
         let file_bytes = options::incoming_file_bytes(&options);
         let incoming = RocksIncoming::new(database.clone(), families, file_bytes, alignment);
@@ -134,6 +145,7 @@ impl RocksEngine {
             incoming: Arc::new(incoming),
             _reclaimer: Reclaimer::start(database.directory()),
             database,
+            options,
             write_options,
             failure: OnceLock::new(),
         }))
@@ -255,6 +267,7 @@ impl Engine for RocksEngine {
         if batch.is_empty() {
             return Ok(());
         }
+        self.database.separation.observe(&self.database, batch);
         let deletes_ranges =
             batch.mutations.iter().any(|one| matches!(one, Mutation::DeleteRange { .. }));
         let options = &self.write_options[usize::from(deletes_ranges)];
@@ -284,6 +297,12 @@ impl Engine for RocksEngine {
     fn approximate_size_bytes(&self, cf: Cf, range: &KeyRange) -> u64 {
         if range.is_empty() {
             return 0;
+        }
+        // RocksDB does not know which span the values in blob files belong to.
+        if self.database.has_blob_files(cf)
+            && let Ok(sizes) = self.snapshot().sizes(cf, range)
+        {
+            return sizes.total().bytes;
         }
         let end = bound(&range.end).unwrap_or(AFTER_ALL_KEYS);
         let family = self.database.family(cf);
@@ -324,6 +343,25 @@ impl Engine for RocksEngine {
         Ok(self.old_files.rewrite_one(&self.database))
     }
 
+    fn maintain_blob_files(&self, is_disk_full: bool) -> Result<bool, EngineError> {
+        self.check_failure()?;
+        let database = &self.database;
+        if database.separation.is_waiting() && self.incoming.sets()?.is_empty() {
+            database.separation.start(database);
+        }
+        let limits = |cf| {
+            let room = self.guard.room(database, self.disk_space());
+            blob_gc::Limits {
+                divisor: if is_disk_full { FULL_DISK_GARBAGE_PART } else { GARBAGE_PART },
+                pass_bytes: pressure::level0_files(cf).0 * self.options.memtable_bytes(cf) as u64,
+                // The other half is left to the writes and compactions that go on meanwhile.
+                room_bytes: room.saturating_sub(space::level0_compaction_bytes(database, cf)) / 2,
+            }
+        };
+        let steps = separation::FAMILIES.map(|cf| blob_gc::step(database, cf, || limits(cf)));
+        Ok(steps.contains(&true))
+    }
+
     fn take_deleted_spans(&self, cf: Cf) -> Vec<KeyRange> {
         self.deletions.take(cf)
     }
@@ -345,7 +383,7 @@ impl Engine for RocksEngine {
     }
 
     fn write_pressure(&self) -> f64 {
-        pressure::of(&self.database)
+        pressure::of(&self.database, &self.options)
     }
 
     fn probe(&self) -> bool {

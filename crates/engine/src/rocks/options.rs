@@ -6,8 +6,9 @@ use rocksdb::{
     DBRecoveryMode, LogLevel, Options, SliceTransform,
 };
 
-use super::pressure;
+use super::{pressure, separation};
 use crate::api::unversioned;
+use crate::summary::large::LARGE_BYTES_MIN;
 use crate::{EngineError, EngineOptions};
 
 /// Options that the Rust binding has no function for; see [`database`]. The second makes every iterator see all keys in
@@ -27,6 +28,8 @@ const RANGE_DELETIONS: &str = "memtable_max_range_deletions=256";
 /// writes, so without this the cache grows with each compaction until it is full. At 300, RocksDB's planned default,
 /// it stops looking for a file's data blocks once fewer than 5 % of them are found.
 const UNCACHE_DELETED_FILES: &str = "uncache_aggressiveness=300";
+/// The last of RocksDB's levels, with its default number of them.
+pub(super) const LAST_LEVEL: u64 = 6;
 /// Bloom filter bits per key: 1 % false positives.
 const BLOOM_BITS: f64 = 10.0;
 /// Fraction of a memtable used for its bloom filter, if it has one: over 10 bits per row.
@@ -144,11 +147,7 @@ fn family(cf: Cf, mut family: Options, options: &EngineOptions, cache: &Cache) -
         table.set_partition_filters(true);
         table.set_pin_top_level_index_and_filter(true);
     }
-    let memtable_bytes = match cf {
-        Cf::Raft => options.raft_memtable_bytes,
-        Cf::Raw | Cf::Default | Cf::Meta => 2 * options.data_memtable_bytes,
-        _ => options.data_memtable_bytes,
-    };
+    let memtable_bytes = options.memtable_bytes(cf);
     let (level0_files, pressed) = pressure::level0_files(cf);
     family.set_block_based_table_factory(&table);
     family.set_compression_type(DBCompressionType::Lz4);
@@ -185,6 +184,12 @@ fn family(cf: Cf, mut family: Options, options: &EngineOptions, cache: &Cache) -
         // Namespaces read their index by seeks, and their log by keys that exist. Filters in the last level would save
         // few reads, and would take the block cache's space from the index rows.
         family.set_optimize_filters_for_hits(true);
+    }
+    if separation::FAMILIES.contains(&cf) {
+        family.set_min_blob_size(LARGE_BYTES_MIN as u64);
+        // Each flush then writes one blob file, and garbage collection writes files of a similar size.
+        family.set_blob_file_size(2 * memtable_bytes as u64);
+        family.set_blob_cache(cache);
     }
     super::properties::collect(cf, &mut family);
     family

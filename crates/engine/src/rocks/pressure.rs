@@ -9,10 +9,15 @@ use cribwork_types::Cf;
 use rocksdb::properties::{self, PropName};
 
 use super::database::Database;
+use crate::EngineOptions;
 
-/// The memtables that wait to be flushed, between which the pressure rises from 0 to 1. RocksDB stops writes at four.
-const UNFLUSHED_MEMTABLES: Range<u64> = 1..3;
-/// The same for bytes that wait to be compacted. RocksDB delays writes from 64 GiB on.
+/// The memtables that are not flushed, between which the pressure rises from 0 to 1. The active one counts with the part
+/// that is filled, so that the pressure has no steps. RocksDB delays writes at three full ones.
+const UNFLUSHED_MEMTABLES: Range<f64> = 1.5..3.0;
+/// The most that the active memtable counts.
+const FILLED_MAX: f64 = 0.75;
+/// The bytes that wait to be compacted, between which the pressure rises from 0 to 1.
+/// RocksDB delays writes from 64 GiB on.
 const UNCOMPACTED_BYTES: Range<u64> = 16 << 30..60 << 30;
 
 /// The level-0 files of `cf` that start a compaction, and those between which the pressure rises from 0 to 1.
@@ -29,21 +34,34 @@ pub(super) fn level0_files(cf: Cf) -> (u64, Range<u64>) {
 }
 
 /// The highest pressure of any column family.
-pub(super) fn of(database: &Database) -> f64 {
+pub(super) fn of(database: &Database, options: &EngineOptions) -> f64 {
     let level0 = properties::num_files_at_level(0);
     let mut pressure = 0.0;
     for cf in Cf::ALL {
-        let measures: [(&PropName, Range<u64>); 3] = [
+        let measures: [(&PropName, Range<u64>); 2] = [
             (&level0, level0_files(cf).1),
-            (properties::NUM_IMMUTABLE_MEM_TABLE, UNFLUSHED_MEMTABLES),
             (properties::ESTIMATE_PENDING_COMPACTION_BYTES, UNCOMPACTED_BYTES),
         ];
-        for (name, limits) in &measures {
+        for (name, limits) in measures {
             let excess = database.property(cf, name).saturating_sub(limits.start);
             pressure = f64::max(pressure, excess as f64 / (limits.end - limits.start) as f64);
         }
+        let full = database.property(cf, properties::NUM_IMMUTABLE_MEM_TABLE);
+        if full > 0 {
+            let active_bytes = database.property(cf, properties::CUR_SIZE_ACTIVE_MEM_TABLE);
+            let filled = active_bytes as f64 / options.memtable_bytes(cf) as f64;
+            pressure = pressure.max(of_memtables(full, filled));
+        }
     }
     pressure
+}
+
+/// The pressure of `full` memtables and of an active one, of which the fraction `filled` is used.
+fn of_memtables(full: u64, filled: f64) -> f64 {
+    // Only a third full memtable may stop apply. The active one is replaced only by a further write.
+    let unflushed = full as f64 + filled.min(FILLED_MAX);
+    let Range { start, end } = UNFLUSHED_MEMTABLES;
+    ((unflushed - start) / (end - start)).max(0.0)
 }
 
 #[cfg(test)]
@@ -51,7 +69,14 @@ mod tests {
     use cribwork_types::{KeyRange, WriteBatch};
 
     use super::*;
-    use crate::{Engine, EngineOptions, RocksEngine};
+    use crate::{Engine, RocksEngine};
+
+    #[test]
+    fn the_pressure_follows_the_active_memtable_while_flushes_are_behind() {
+        let steps = [(1, 0.5), (1, 0.65), (2, 0.25), (2, 0.7), (2, 1.1), (3, 0.0)];
+        let percents = steps.map(|(full, filled)| (100.0 * of_memtables(full, filled)).round());
+        assert_eq!(percents, [0.0, 10.0, 50.0, 80.0, 83.0, 100.0]);
+    }
 
     #[test]
     fn the_pressure_follows_the_level_0_files() {

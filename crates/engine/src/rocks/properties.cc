@@ -1,5 +1,5 @@
-// What RocksDB offers only in C++: a collector of table properties, the files of a key range, and reads of one file.
-// The logic is in properties.rs, which also declares these functions.
+// What RocksDB offers only in C++: a collector of table properties, the files of a key range, reads of one file,
+// and the blob files. The logic is in properties.rs, which also declares these functions.
 //
 // This file uses only RocksDB's public headers and is compiled without RTTI, so it links with any build of RocksDB.
 
@@ -22,22 +22,38 @@ struct Text {
 
 // A table file as the manifest lists it.
 struct Listed {
-  uint64_t number, file_bytes;
+  uint64_t number, file_bytes, oldest_blob, level;
   Text directory, name, first, last;
+};
+
+// A blob file as the manifest lists it.
+struct ListedBlob {
+  uint64_t number, bytes, garbage_bytes;
+  Text name;
 };
 
 // The properties of a table file.
 struct Described {
-  Text path, summary;
+  Text path, summary, large;
   uint64_t key_bytes, value_bytes, entries, deletions, range_deletions;
+};
+
+// The names of our table properties.
+struct Names {
+  const char *summary, *large;
 };
 
 extern "C" {
 void* cribwork_summary_begin(uint8_t family);
 void cribwork_summary_add(void* builder, Text key, Text value);
+uint64_t cribwork_summary_add_blob(void* builder, Text key, Text pointer);
 Text cribwork_summary_encode(void* builder);
+Text cribwork_summary_encode_large(void* builder);
 void cribwork_summary_end(void* builder);
 }
+
+// The bytes in blob files to which the table file points that this thread is writing. alignment.cc reads it.
+thread_local uint64_t cribwork_separated_bytes = 0;
 
 namespace {
 
@@ -55,12 +71,18 @@ bool IsDeletion(EntryType type) {
 
 class Collector final : public TablePropertiesCollector {
  public:
-  Collector(uint8_t family, const char* property) : builder_(cribwork_summary_begin(family)), property_(property) {}
+  Collector(uint8_t family, Names names) : builder_(cribwork_summary_begin(family)), names_(names) {
+    cribwork_separated_bytes = 0;
+  }
   ~Collector() override { cribwork_summary_end(builder_); }
 
   Status AddUserKey(const Slice& key, const Slice& value, EntryType type, SequenceNumber, uint64_t) override {
     if (type == kEntryPut) {
       cribwork_summary_add(builder_, TextOf(key), TextOf(value));
+    } else if (type == kEntryBlobIndex) {
+      uint64_t bytes = cribwork_summary_add_blob(builder_, TextOf(key), TextOf(value));
+      cribwork_separated_bytes += bytes;
+      if (bytes == 0) is_complete_ = false;
     } else if (!IsDeletion(type)) {
       is_complete_ = false;
     }
@@ -69,7 +91,9 @@ class Collector final : public TablePropertiesCollector {
 
   // A file with a row that the summary lacks gets no summary.
   Status Finish(UserCollectedProperties* properties) override {
-    if (is_complete_) (*properties)[property_] = SliceOf(cribwork_summary_encode(builder_)).ToString();
+    if (!is_complete_) return Status::OK();
+    (*properties)[names_.summary] = SliceOf(cribwork_summary_encode(builder_)).ToString();
+    (*properties)[names_.large] = SliceOf(cribwork_summary_encode_large(builder_)).ToString();
     return Status::OK();
   }
 
@@ -78,27 +102,27 @@ class Collector final : public TablePropertiesCollector {
 
  private:
   void* builder_;
-  const char* property_;
+  Names names_;
   bool is_complete_ = true;
 };
 
 class Factory final : public TablePropertiesCollectorFactory {
  public:
-  Factory(uint8_t family, const char* property) : family_(family), property_(property) {}
-  TablePropertiesCollector* CreateTablePropertiesCollector(Context) override { return new Collector(family_, property_); }
+  Factory(uint8_t family, Names names) : family_(family), names_(names) {}
+  TablePropertiesCollector* CreateTablePropertiesCollector(Context) override { return new Collector(family_, names_); }
   const char* Name() const override { return "CribworkSummary"; }
 
  private:
   uint8_t family_;
-  const char* property_;
+  Names names_;
 };
 
 }  // namespace
 
 extern "C" {
 
-void cribwork_tables_collect(void* options, uint8_t family, const char* property) noexcept {
-  OptionsOf(options).table_properties_collector_factories.push_back(std::make_shared<Factory>(family, property));
+void cribwork_tables_collect(void* options, uint8_t family, Names names) noexcept {
+  OptionsOf(options).table_properties_collector_factories.push_back(std::make_shared<Factory>(family, names));
 }
 
 void cribwork_tables_list(void* db, void* family, Text start, Text end, void* context,
@@ -110,15 +134,16 @@ void cribwork_tables_list(void* db, void* family, Text start, Text end, void* co
   DatabaseOf(db).GetColumnFamilyMetaData(FamilyOf(family), options, &metadata);
   for (const auto& level : metadata.levels) {
     for (const auto& file : level.files) {
-      Listed listed{file.file_number,         file.size,
-                    TextOf(file.directory),   TextOf(file.relative_filename),
+      Listed listed{file.file_number, file.size,
+                    file.oldest_blob_file_number, static_cast<uint64_t>(level.level),
+                    TextOf(file.directory), TextOf(file.relative_filename),
                     TextOf(file.smallestkey), TextOf(file.largestkey)};
       visit(context, &listed);
     }
   }
 }
 
-void cribwork_tables_describe(void* db, void* family, const Text* keys, size_t count, const char* property,
+void cribwork_tables_describe(void* db, void* family, const Text* keys, size_t count, Names names,
                               void* context, void (*visit)(void*, const Described*)) noexcept {
   std::vector<Range> ranges;
   for (size_t at = 0; at < count; at++) ranges.emplace_back(SliceOf(keys[at]), SliceOf(keys[at]));
@@ -126,12 +151,35 @@ void cribwork_tables_describe(void* db, void* family, const Text* keys, size_t c
   // After an error, the caller lacks some files and treats them as unknown.
   DatabaseOf(db).GetPropertiesOfTablesInRange(FamilyOf(family), ranges.data(), count, &tables).PermitUncheckedError();
   for (const auto& [path, table] : tables) {
-    auto found = table->user_collected_properties.find(property);
-    Text summary = found == table->user_collected_properties.end() ? Text{} : TextOf(found->second);
-    Described described{TextOf(path),       summary,              table->raw_key_size,       table->raw_value_size,
-                        table->num_entries, table->num_deletions, table->num_range_deletions};
+    auto find = [&all = table->user_collected_properties](const char* name) {
+      auto found = all.find(name);
+      return found == all.end() ? Text{} : TextOf(found->second);
+    };
+    Described described{TextOf(path),          find(names.summary), find(names.large),    table->raw_key_size,
+                        table->raw_value_size, table->num_entries,  table->num_deletions, table->num_range_deletions};
     visit(context, &described);
   }
+}
+
+void cribwork_blobs_list(void* db, void* family, void* context, void (*visit)(void*, const ListedBlob*)) noexcept {
+  ColumnFamilyMetaData metadata;
+  DatabaseOf(db).GetColumnFamilyMetaData(FamilyOf(family), &metadata);
+  for (const auto& file : metadata.blob_files) {
+    ListedBlob listed{file.blob_file_number, file.blob_file_size, file.garbage_blob_bytes, TextOf(file.blob_file_name)};
+    visit(context, &listed);
+  }
+}
+
+// One key selects one file in each level.
+void cribwork_table_compact(void* db, void* family, Text key, double oldest_fraction) noexcept {
+  CompactRangeOptions options;
+  options.exclusive_manual_compaction = false;
+  options.bottommost_level_compaction = BottommostLevelCompaction::kForceOptimized;
+  options.blob_garbage_collection_policy = BlobGarbageCollectionPolicy::kForce;
+  options.blob_garbage_collection_age_cutoff = oldest_fraction;
+  Slice at = SliceOf(key);
+  // RocksDB fails the next write if the error is serious.
+  DatabaseOf(db).CompactRange(options, FamilyOf(family), &at, &at).PermitUncheckedError();
 }
 
 // The reader shares the database's block cache, where it usually finds the file's index.

@@ -10,6 +10,7 @@ use cribwork_types::{Cf, KeyRange};
 use rocksdb::{AsColumnFamilyRef, AsRawPtr, ColumnFamily, DB, Options};
 
 use crate::summary::codec::{self, FILE_PARTS_MAX, PROPERTY};
+use crate::summary::large::{LARGE_PROPERTY, LargeValues};
 use crate::summary::part::{PartsBuilder, Size};
 use crate::summary::search::Visit;
 
@@ -45,6 +46,8 @@ impl Text {
 struct Listed {
     number: u64,
     file_bytes: u64,
+    oldest_blob: u64,
+    level: u64,
     directory: Text,
     name: Text,
     first: Text,
@@ -52,9 +55,18 @@ struct Listed {
 }
 
 #[repr(C)]
+struct ListedBlob {
+    number: u64,
+    bytes: u64,
+    garbage_bytes: u64,
+    name: Text,
+}
+
+#[repr(C)]
 struct Described {
     path: Text,
     summary: Text,
+    large: Text,
     key_bytes: u64,
     value_bytes: u64,
     entries: u64,
@@ -63,10 +75,20 @@ struct Described {
     range_deletions: u64,
 }
 
+/// The names of our table properties.
+#[repr(C)]
+#[derive(Clone, Copy)]
+struct Names {
+    summary: *const c_char,
+    large: *const c_char,
+}
+
+const NAMES: Names = Names { summary: PROPERTY.as_ptr(), large: LARGE_PROPERTY.as_ptr() };
+
 type Handle = *mut c_void;
 
 unsafe extern "C" {
-    fn cribwork_tables_collect(options: Handle, family: u8, property: *const c_char);
+    fn cribwork_tables_collect(options: Handle, family: u8, names: Names);
     fn cribwork_tables_list(
         db: Handle,
         family: Handle,
@@ -80,10 +102,17 @@ unsafe extern "C" {
         family: Handle,
         keys: *const Text,
         count: usize,
-        property: *const c_char,
+        names: Names,
         context: Handle,
         visit: unsafe extern "C" fn(Handle, &Described),
     );
+    fn cribwork_blobs_list(
+        db: Handle,
+        family: Handle,
+        context: Handle,
+        visit: unsafe extern "C" fn(Handle, &ListedBlob),
+    );
+    fn cribwork_table_compact(db: Handle, family: Handle, key: Text, oldest_fraction: f64);
     fn cribwork_table_open(db: Handle, family: Handle, path: Text) -> Handle;
     fn cribwork_table_read(
         table: Handle,
@@ -97,21 +126,24 @@ unsafe extern "C" {
 /// Gives a summary to every file that is written with `options`, if `cf` holds users' data.
 pub(super) fn collect(cf: Cf, options: &mut Options) {
     if !matches!(cf, Cf::Raft | Cf::State) {
-        // SAFETY: the options are borrowed exclusively, and the name is static.
-        unsafe { cribwork_tables_collect(options.as_raw_ptr().cast(), cf as u8, PROPERTY.as_ptr()) }
+        // SAFETY: the options are borrowed exclusively, and the names are static.
+        unsafe { cribwork_tables_collect(options.as_raw_ptr().cast(), cf as u8, NAMES) }
     }
 }
 
 /// The state of one collector. C++ owns it, and uses it on one thread at a time.
 struct Collecting {
+    cf: Cf,
     builder: PartsBuilder,
+    large: LargeValues,
     encoded: Vec<u8>,
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn cribwork_summary_begin(family: u8) -> Box<Collecting> {
     let cf = Cf::from_number(family).expect("`collect` passed the number of a column family");
-    Box::new(Collecting { builder: PartsBuilder::new(cf, FILE_PARTS_MAX), encoded: Vec::new() })
+    let (large, encoded) = Default::default();
+    Box::new(Collecting { cf, builder: PartsBuilder::new(cf, FILE_PARTS_MAX), large, encoded })
 }
 
 /// # Safety
@@ -119,7 +151,34 @@ extern "C" fn cribwork_summary_begin(family: u8) -> Box<Collecting> {
 #[unsafe(no_mangle)]
 unsafe extern "C" fn cribwork_summary_add(collecting: &mut Collecting, key: Text, value: Text) {
     // SAFETY: the caller guarantees it.
-    unsafe { collecting.builder.add(key.bytes(), value.bytes()) }
+    let (key, value) = unsafe { (key.bytes(), value.bytes()) };
+    collecting.builder.add(key, value);
+    collecting.large.add(LargeValues::of_row(collecting.cf, key, value));
+}
+
+/// Adds a row whose value is in a blob file. Returns the size of the value, or 0 if `pointer` does not show it.
+///
+/// # Safety
+/// `key` and `pointer` must be valid during the call.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn cribwork_summary_add_blob(
+    collecting: &mut Collecting,
+    key: Text,
+    pointer: Text,
+) -> u64 {
+    // SAFETY: the caller guarantees it.
+    let (key, pointer) = unsafe { (key.bytes(), pointer.bytes()) };
+    let bytes = blob_bytes(pointer).unwrap_or(0);
+    collecting.builder.add_separated(key, bytes);
+    collecting.large.bytes += bytes;
+    bytes
+}
+
+/// The size of an uncompressed blob. RocksDB's pointer to it is the type 1, three variable-length numbers for the file,
+/// the offset and the size, and the compression type 0.
+fn blob_bytes(pointer: &[u8]) -> Option<u64> {
+    let mut numbers = pointer.strip_prefix(&[1])?.strip_suffix(&[0])?;
+    std::iter::from_fn(|| codec::take_number(&mut numbers)).nth(2)
 }
 
 /// The result is valid until the next call with `collecting`.
@@ -129,12 +188,20 @@ extern "C" fn cribwork_summary_encode(collecting: &mut Collecting) -> Text {
     Text::of(&collecting.encoded)
 }
 
+/// The result is valid until the next call with `collecting`.
+#[unsafe(no_mangle)]
+extern "C" fn cribwork_summary_encode_large(collecting: &mut Collecting) -> Text {
+    collecting.encoded = collecting.large.encode();
+    Text::of(&collecting.encoded)
+}
+
 #[unsafe(no_mangle)]
 extern "C" fn cribwork_summary_end(collecting: Box<Collecting>) {
     drop(collecting);
 }
 
 /// A table file as the manifest lists it.
+#[derive(Default)]
 pub(super) struct File {
     /// Unique in the database, for all time.
     pub(super) number: u64,
@@ -143,6 +210,25 @@ pub(super) struct File {
     /// Bounds on its keys, both inclusive.
     pub(super) first: Vec<u8>,
     pub(super) last: Vec<u8>,
+    /// The number of the oldest blob file into which it points, or 0.
+    pub(super) oldest_blob: u64,
+    pub(super) level: u64,
+}
+
+impl File {
+    pub(super) fn has_blobs(&self) -> bool {
+        self.oldest_blob != 0
+    }
+}
+
+/// A blob file as the manifest lists it.
+#[derive(Default)]
+pub(super) struct BlobFile {
+    pub(super) number: u64,
+    pub(super) name: String,
+    pub(super) bytes: u64,
+    /// The values to which no table file points any more.
+    pub(super) garbage_bytes: u64,
 }
 
 /// The properties of a table file.
@@ -150,6 +236,7 @@ pub(super) struct File {
 pub(super) struct Properties {
     pub(super) path: Vec<u8>,
     pub(super) summary: Option<Vec<u8>>,
+    pub(super) large: Option<LargeValues>,
     /// From RocksDB's own counts, which every file has.
     pub(super) size: Size,
     pub(super) point_deletions: u64,
@@ -180,6 +267,8 @@ impl<'a> Files<'a> {
                     path: [listed.directory.bytes(), listed.name.bytes()].join(&b'/'),
                     first: listed.first.bytes().to_vec(),
                     last: listed.last.bytes().to_vec(),
+                    oldest_blob: listed.oldest_blob,
+                    level: listed.level,
                 });
             }
         }
@@ -201,6 +290,7 @@ impl<'a> Files<'a> {
                 (*all.cast::<Vec<Properties>>()).push(Properties {
                     path: file.path.bytes().to_vec(),
                     summary: (!file.summary.data.is_null()).then(|| file.summary.bytes().to_vec()),
+                    large: LargeValues::decode(file.large.bytes()),
                     size: Size { bytes: key_bytes + file.value_bytes, rows },
                     point_deletions: file.deletions.saturating_sub(file.range_deletions),
                     range_deletions: file.range_deletions,
@@ -209,12 +299,42 @@ impl<'a> Files<'a> {
         }
         let ((db, family), mut all) = (self.handles(), Vec::<Properties>::new());
         let keys: Vec<Text> = keys.iter().map(|key| Text::of(key)).collect();
-        let (name, context) = (PROPERTY.as_ptr(), (&raw mut all).cast());
+        let context = (&raw mut all).cast();
         // SAFETY: all pointers outlive the call, which keeps none.
         unsafe {
-            cribwork_tables_describe(db, family, keys.as_ptr(), keys.len(), name, context, visit)
+            cribwork_tables_describe(db, family, keys.as_ptr(), keys.len(), NAMES, context, visit)
         };
         all
+    }
+
+    /// False once a compaction has replaced `file`.
+    pub(super) fn is_live(self, file: &File) -> bool {
+        let at_first = KeyRange::new(file.first.clone(), [&file.first[..], &[0]].concat());
+        self.list(&at_first).iter().any(|listed| listed.number == file.number)
+    }
+
+    /// The blob files, oldest first.
+    pub(super) fn list_blobs(self) -> Vec<BlobFile> {
+        unsafe extern "C" fn visit(files: Handle, listed: &ListedBlob) {
+            let ListedBlob { number, bytes, garbage_bytes, name } = *listed;
+            // SAFETY: `list_blobs` passed its vector, and the text is valid during this call.
+            let (files, name) = unsafe { (&mut *files.cast::<Vec<BlobFile>>(), name.bytes()) };
+            let name = String::from_utf8_lossy(name).trim_start_matches('/').to_owned();
+            files.push(BlobFile { number, name, bytes, garbage_bytes });
+        }
+        let ((db, family), mut files) = (self.handles(), Vec::<BlobFile>::new());
+        // SAFETY: all pointers outlive the call, which keeps none.
+        unsafe { cribwork_blobs_list(db, family, (&raw mut files).cast(), visit) };
+        files
+    }
+
+    /// Compacts `file` into the last level, and copies the values that it meets out of the oldest blob files. Returns
+    /// false if the file is still there.
+    pub(super) fn compact(self, file: &File, oldest_fraction: f64) -> bool {
+        let ((db, family), key) = (self.handles(), Text::of(&file.first));
+        // SAFETY: all pointers outlive the call, which keeps none.
+        unsafe { cribwork_table_compact(db, family, key, oldest_fraction.min(1.0)) };
+        !self.is_live(file)
     }
 
     /// Opens `file` by itself. `None` if that fails, as it does after a compaction has deleted the file.
@@ -233,7 +353,8 @@ pub(super) struct FileReader<'a> {
 }
 
 impl FileReader<'_> {
-    /// Visits the file's values from `start` on, whether or not they are deleted. Returns false if a read fails.
+    /// Visits the file's values from `start` on, whether or not they are deleted, except those in blob files.
+    /// Returns false if a read fails.
     pub(super) fn read(&self, start: &[u8], mut visit: Visit<'_>) -> bool {
         unsafe extern "C" fn forward(visit: Handle, key: Text, value: Text) -> bool {
             // SAFETY: `read` passed its visitor, and the texts are valid during this call.

@@ -49,7 +49,7 @@ impl Reclaimer {
 
 struct Files {
     dir: PathBuf,
-    /// By file number, which is unique among RocksDB's tables and logs.
+    /// By file number, which is unique among RocksDB's tables, blob files and logs.
     held: BTreeMap<u64, File>,
     /// Unlinked files, with their remaining sizes.
     waiting: VecDeque<(File, u64)>,
@@ -79,12 +79,12 @@ impl Files {
         system.is_ok_and(|it| it.f_bavail.saturating_mul(it.f_frsize) >= AVAILABLE_BYTES_MIN)
     }
 
-    /// The tables and logs in the directory, by number.
+    /// The tables, blob files and logs in the directory, by number.
     fn list(&self) -> io::Result<BTreeMap<u64, PathBuf>> {
         let mut files = BTreeMap::new();
         for entry in fs::read_dir(&self.dir)? {
             let entry = entry?;
-            if let Some((number, "sst" | "log")) =
+            if let Some((number, "sst" | "blob" | "log")) =
                 entry.file_name().to_string_lossy().split_once('.')
                 && let Ok(number) = number.parse()
             {

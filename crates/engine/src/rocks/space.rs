@@ -107,15 +107,11 @@ impl SpaceGuard {
             if std::mem::replace(&mut paused[cf as usize], pauses) == pauses {
                 continue;
             }
-            let family = cf.name();
             if pauses {
+                let family = cf.name();
                 tracing::warn!(family, bytes, room, "compactions wait for free disk space");
             }
-            let option = [("disable_auto_compactions", if pauses { "true" } else { "false" })];
-            // The option takes effect even if RocksDB cannot write its copy of the options.
-            if let Err(error) = database.db.set_options_cf(&database.family(cf), &option) {
-                tracing::warn!(%error, family, "cannot store the options of compactions");
-            }
+            database.set_flag(cf, "disable_auto_compactions", pauses);
         }
         // What is flushed also adds to the next compaction.
         largest.saturating_add(flush_bytes.saturating_mul(2))

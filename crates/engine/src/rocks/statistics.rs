@@ -5,10 +5,9 @@ use cribwork_types::Cf;
 use rocksdb::properties;
 
 use super::database::Database;
+use super::options::LAST_LEVEL;
 use crate::{EngineStatistics, FamilyStatistics};
 
-/// RocksDB's default number of levels.
-const LEVELS: usize = 7;
 /// A property of the form `Write Stall (count): CAUSE: N, ..., total-delays: N, total-stops: N`.
 const STALLS: &str = "rocksdb.cf-write-stall-stats";
 
@@ -34,8 +33,9 @@ fn of_family(database: &Database, cf: Cf) -> FamilyStatistics {
         cf,
         memtable_bytes: property(properties::CUR_SIZE_ALL_MEM_TABLES),
         level0_files: files_at(0),
-        files: (0..LEVELS).map(files_at).sum(),
-        file_bytes: property(properties::LIVE_SST_FILES_SIZE),
+        files: (0..=LAST_LEVEL as usize).map(files_at).sum(),
+        file_bytes: property(properties::LIVE_SST_FILES_SIZE)
+            + database.property(cf, c"rocksdb.live-blob-file-size"),
         pending_compaction_bytes: property(properties::ESTIMATE_PENDING_COMPACTION_BYTES),
         stalls: stalls.as_deref().map_or(0, total_stalls),
     }

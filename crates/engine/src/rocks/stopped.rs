@@ -10,10 +10,11 @@ use std::sync::Arc;
 use cribwork_types::Cf;
 use rocksdb::DB;
 
+use super::blob_check::check_blob_files;
 use super::cursor::RocksSnapshot;
 use super::database::Database;
 use super::log_check::check_logs;
-use super::options;
+use super::{options, separation, summaries};
 use crate::data_dir::format::DataDir;
 use crate::{EngineError, EngineOptions, EngineSnapshot, IDENTITY_KEY, StoreIdentity};
 
@@ -22,7 +23,7 @@ pub struct StoppedStore {
     database: Arc<Database>,
 }
 
-/// An SST file of a store.
+/// A table file or a blob file of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableFile {
     /// Its column family.
@@ -49,7 +50,9 @@ impl StoppedStore {
         let families = options::named(&options::families(&options)?);
         let db = DB::open_cf_descriptors_read_only(&db_options, dir.database(), families, false)
             .map_err(|error| EngineError::from_rocks("open database", error))?;
-        Ok(StoppedStore { database: Arc::new(Database::new(db, dir)) })
+        let database = Arc::new(Database::new(db, dir));
+        check_blob_files(&database)?;
+        Ok(StoppedStore { database })
     }
 
     /// A snapshot of the store's contents.
@@ -65,7 +68,7 @@ impl StoppedStore {
         self.view().get(Cf::State, IDENTITY_KEY)?.map(StoreIdentity::decode).transpose()
     }
 
-    /// The store's SST files. They do not include writes that are only in the write-ahead log.
+    /// The store's table files, and then its blob files. They do not include writes that are only in the write-ahead log.
     ///
     /// # Errors
     /// [`EngineError`] if RocksDB cannot list them.
@@ -77,7 +80,11 @@ impl StoppedStore {
             let name = file.name.trim_start_matches('/').to_owned();
             Some(TableFile { cf, name, bytes: file.size as u64 })
         });
-        Ok(known.collect())
+        let blobs = separation::FAMILIES.into_iter().flat_map(|cf| {
+            let files = summaries::files_of(&self.database, cf).list_blobs().into_iter();
+            files.map(move |file| TableFile { cf, name: file.name, bytes: file.bytes })
+        });
+        Ok(known.chain(blobs).collect())
     }
 
     /// Bytes of its write-ahead log.

@@ -23,13 +23,13 @@ const CACHE_BYTES_MAX: u64 = 256 << 20;
 /// Files whose properties one call to RocksDB asks for.
 const DESCRIBED_MAX: usize = 64;
 
-fn files_of(database: &Database, cf: Cf) -> Files<'_> {
+pub(super) fn files_of(database: &Database, cf: Cf) -> Files<'_> {
     Files { db: &database.db, family: database.family(cf) }
 }
 
-/// True if a file overlaps `range` now. Opens none.
-pub(super) fn has_files(database: &Database, cf: Cf, range: &KeyRange) -> bool {
-    !files_of(database, cf).list(range).is_empty()
+/// The files that overlap `range` now, upper levels first. Opens none.
+pub(super) fn list(database: &Database, cf: Cf, range: &KeyRange) -> Vec<File> {
+    files_of(database, cf).list(range)
 }
 
 /// The files that overlap `range` now, upper levels first, and their summaries. Reads no data block.
@@ -38,7 +38,14 @@ pub(super) fn in_range(
     cf: Cf,
     range: &KeyRange,
 ) -> (Vec<File>, Vec<Arc<Summary>>) {
-    let (files, cache) = (files_of(database, cf).list(range), &database.summaries);
+    let files = list(database, cf, range);
+    let summaries = of_files(database, cf, &files);
+    (files, summaries)
+}
+
+/// The summaries of listed `files`.
+pub(super) fn of_files(database: &Database, cf: Cf, files: &[File]) -> Vec<Arc<Summary>> {
+    let cache = &database.summaries;
     let mut found: Vec<_> = files.iter().map(|file| cache.lock().get(file.number)).collect();
     let missing: Vec<usize> = (0..files.len()).filter(|at| found[*at].is_none()).collect();
     for batch in missing.chunks(DESCRIBED_MAX) {
@@ -59,10 +66,8 @@ pub(super) fn in_range(
         let size = Size { bytes: file.file_bytes, rows: 1 };
         Arc::new(summary_of(file, &Properties { size, ..Properties::default() }))
     };
-    let summaries = found.into_iter().zip(&files);
-    let summaries =
-        summaries.map(|(found, file)| found.unwrap_or_else(|| vanished(file))).collect();
-    (files, summaries)
+    let summaries = found.into_iter().zip(files);
+    summaries.map(|(found, file)| found.unwrap_or_else(|| vanished(file))).collect()
 }
 
 fn summary_of(file: &File, properties: &Properties) -> Summary {
@@ -71,8 +76,8 @@ fn summary_of(file: &File, properties: &Properties) -> Summary {
         parts: vec![Part::unknown(file.first.clone(), file.last.clone(), properties.size)],
         ..Summary::default()
     });
-    let Properties { point_deletions, range_deletions, .. } = *properties;
-    Summary { point_deletions, range_deletions, ..known }
+    let Properties { large, point_deletions, range_deletions, .. } = *properties;
+    Summary { large, point_deletions, range_deletions, ..known }
 }
 
 /// [`EngineSnapshot::sizes`](crate::EngineSnapshot::sizes), given a cursor over the memtables within `range`.
@@ -84,8 +89,11 @@ pub(super) fn sizes(
 ) -> Result<SizeProfile, EngineError> {
     let (files, summaries) = in_range(database, cf, range);
     let parts = || summaries.iter().flat_map(|summary| &summary.parts);
-    // RocksDB counts compressed bytes.
+    // RocksDB counts compressed bytes, and none in blob files.
     let measure = || {
+        if files.iter().any(File::has_blobs) {
+            return None;
+        }
         let last = files.iter().map(|file| &file.last[..]).max().unwrap_or_default();
         let after_last = [last.max(&range.start[..]), &[0]].concat();
         let end = if range.end.is_empty() { &after_last[..] } else { &range.end[..] };
@@ -94,7 +102,7 @@ pub(super) fn sizes(
             database.db.get_approximate_sizes_cf(&database.family(cf), &span).iter().sum();
         let plain: u64 = parts().map(|part| part.size.bytes).sum();
         let compressed: u64 = files.iter().map(|file| file.file_bytes).sum();
-        (stored as f64 * plain as f64 / compressed.max(1) as f64) as u64
+        Some((stored as f64 * plain as f64 / compressed.max(1) as f64) as u64)
     };
     let mut profile = SizeProfile::of_files(cf, range, parts(), measure);
     let mut recent = PartsBuilder::new(cf, FILE_PARTS_MAX);
@@ -103,7 +111,7 @@ pub(super) fn sizes(
         recent.add(memtables.key(), memtables.value());
         more = memtables.next()?;
     }
-    profile.add(SizeProfile::of_files(cf, range, recent.parts().iter(), || 0));
+    profile.add(SizeProfile::of_files(cf, range, recent.parts().iter(), || None));
     Ok(profile)
 }
 

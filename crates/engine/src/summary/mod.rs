@@ -4,6 +4,7 @@
 //! these with the rows of the memtables. Nothing is stored for a range, so splits, merges and snapshots need no care.
 //!
 //! - `row`: the times in a row. The only place in this crate that knows a format of values.
+//! - `large`: whether large values suit blob files.
 //! - `part`: parts, and the builder that divides rows into them.
 //! - `codec`: the stored form of a summary.
 //! - `cache`: decoded summaries, by file.
@@ -12,6 +13,7 @@
 
 pub(crate) mod cache;
 pub(crate) mod codec;
+pub(crate) mod large;
 pub(crate) mod part;
 pub(crate) mod row;
 pub(crate) mod search;

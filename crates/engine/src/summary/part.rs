@@ -4,6 +4,7 @@ use std::ops::AddAssign;
 
 use cribwork_types::Cf;
 
+use super::large::LargeValues;
 use super::row::{Times, Versions, unversioned};
 
 /// An amount of data.
@@ -86,6 +87,8 @@ pub(crate) struct Summary {
     pub(crate) is_known: bool,
     /// The key and value of the largest row; 0 if unknown.
     pub(crate) row_bytes_max: u64,
+    /// Its large values, in the file or in blob files; `None` if an older release has written it.
+    pub(crate) large: Option<LargeValues>,
     /// RocksDB's own counts of tombstones, which every file has. Parts count only values.
     pub(crate) point_deletions: u64,
     pub(crate) range_deletions: u64,
@@ -110,6 +113,15 @@ impl PartsBuilder {
     }
 
     pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) {
+        self.add_row(key, value, value.len() as u64, Times::of_row(self.cf, key, value));
+    }
+
+    /// Adds a row whose value is in a blob file, and therefore has no expiry.
+    pub(crate) fn add_separated(&mut self, key: &[u8], value_bytes: u64) {
+        self.add_row(key, &[], value_bytes, Times::NONE);
+    }
+
+    fn add_row(&mut self, key: &[u8], value: &[u8], value_bytes: u64, times: Times) {
         let (cf, open) = (self.cf, self.parts.last());
         if open.is_none_or(|part| unversioned(cf, &part.last) != unversioned(cf, key)) {
             self.versions = Versions::default();
@@ -121,7 +133,7 @@ impl PartsBuilder {
             }
         }
         let Some(part) = self.parts.last_mut() else { return };
-        let (times, bytes) = (Times::of_row(cf, key, value), (key.len() + value.len()) as u64);
+        let bytes = key.len() as u64 + value_bytes;
         part.last.clear();
         part.last.extend_from_slice(key);
         part.size += Size { bytes, rows: 1 };

@@ -82,12 +82,12 @@ impl SizeProfile {
     /// The profile of the `parts` of files, which may reach beyond `range`.
     ///
     /// The share of a part that straddles a bound follows from its keys. Where that could be far off, `measure` gives
-    /// the bytes of all parts within the range, from the files' indexes.
+    /// the bytes of all parts within the range, from the files' indexes, if those can tell.
     pub(crate) fn of_files<'a>(
         cf: Cf,
         range: &KeyRange,
         parts: impl Iterator<Item = &'a Part>,
-        measure: impl FnOnce() -> u64,
+        measure: impl FnOnce() -> Option<u64>,
     ) -> Self {
         let overlaps = |part: &&Part| {
             part.last[..] >= range.start[..]
@@ -98,8 +98,9 @@ impl SizeProfile {
             .partition(|part| range.contains(&part.first) && range.contains(&part.last));
         let bytes = |parts: &[&Part]| parts.iter().map(|part| part.size.bytes).sum::<u64>();
         let (sure, unsure) = (bytes(&inside), bytes(&straddling));
-        let measured = (unsure > sure / 2)
-            .then(|| (measure().saturating_sub(sure) as f64 / unsure as f64).min(1.0));
+        let measured = (unsure > sure / 2).then(measure).flatten();
+        let measured =
+            measured.map(|bytes| (bytes.saturating_sub(sure) as f64 / unsure as f64).min(1.0));
         let share = |part: &Part| measured.unwrap_or_else(|| share_by_keys(part, range));
         let inside = inside.iter().map(|part| Sample::of(cf, range, part, 1.0));
         let straddling = straddling.iter().map(|part| Sample::of(cf, range, part, share(part)));

@@ -269,6 +269,10 @@ impl Engine for WriteBack {
         self.engine().rewrite_old_file()
     }
 
+    fn maintain_blob_files(&self, is_disk_full: bool) -> Result<bool, EngineError> {
+        self.engine().maintain_blob_files(is_disk_full)
+    }
+
     fn take_deleted_spans(&self, cf: Cf) -> Vec<KeyRange> {
         self.engine().take_deleted_spans(cf)
     }

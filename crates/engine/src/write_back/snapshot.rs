@@ -49,7 +49,7 @@ impl EngineSnapshot for WriteBackSnapshot {
         let mut profile = self.stored.engine.sizes(cf, range)?;
         let mut buffered = PartsBuilder::new(cf, FILE_PARTS_MAX);
         self.buffered_rows(cf, range).iter().for_each(|(key, value)| buffered.add(key, value));
-        profile.add(SizeProfile::of_files(cf, range, buffered.parts().iter(), || 0));
+        profile.add(SizeProfile::of_files(cf, range, buffered.parts().iter(), || None));
         Ok(profile)
     }
 

@@ -19,7 +19,7 @@ const FAMILY_GAUGES: [FamilyGauge; 5] = [
     ("memtable_bytes", "Memory of the memtables", |it| it.memtable_bytes),
     ("files", "Table files", |it| it.files),
     ("level0_files", "Table files in level 0", |it| it.level0_files),
-    ("file_bytes", "Size of the table files", |it| it.file_bytes),
+    ("file_bytes", "Size of the table files and blob files", |it| it.file_bytes),
     ("pending_compaction_bytes", "Estimated compaction debt", |it| it.pending_compaction_bytes),
 ];
 

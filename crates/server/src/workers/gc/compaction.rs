@@ -5,7 +5,7 @@
 //! large share of its space ([`space`](super::space)). While the disk is full, any deleted value does.
 //!
 //! The same thread rewrites the table files of older releases, once. They have no properties, so every sweep, increment
-//! and feed would have to scan them.
+//! and feed would have to scan them. It also frees the dead values in blob files.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -117,16 +117,20 @@ impl Compaction {
                 };
                 logs_due |= self.paced(reclaim).await;
             }
-            let (begun, mut any_left) = (self.runtime.now(), true);
-            while any_left && self.runtime.now() < begun + ROUND_MAX {
-                any_left = self.paced(|| self.rewrite_old_file()).await;
-            }
+            self.repeat(|| self.rewrite_old_file()).await;
+            self.repeat(|| self.engine.maintain_blob_files(is_full)).await;
             let interval = if is_full { FULL_LOGS_INTERVAL_MIN } else { LOGS_INTERVAL_MIN };
             if logs_due && logs_at.is_none_or(|at| self.runtime.now() >= at + interval) {
                 (logs_due, logs_at) = (false, Some(self.runtime.now()));
                 self.paced(|| self.shrink_logs()).await;
             }
         }
+    }
+
+    /// Repeats `step` until it has nothing to compact, for at most one round.
+    async fn repeat(&self, step: impl Fn() -> Result<bool, EngineError>) {
+        let begun = self.runtime.now();
+        while self.paced(&step).await && self.runtime.now() < begun + ROUND_MAX {}
     }
 
     /// Runs `step`, which says whether it compacted anything, and pauses in proportion to the time it took.
