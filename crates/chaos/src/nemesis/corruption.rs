@@ -140,14 +140,10 @@ pub(crate) fn flip_table(
         }
     };
     let data = |family: &str| !matches!(family, "raft" | "state" | "meta");
-    let mut files: Vec<_> = files
-        .into_iter()
-        .filter(|file| data(&file.family) && file.bytes >= TABLE_BYTES_MIN)
-        // A blob file may hold dead values, which nothing reads.
-        .filter(|file| file.path.extension().is_some_and(|it| it == "sst"))
-        .collect();
-    files.sort_by_key(|file| file.bytes);
-    let Some(file) = files.pop() else {
+    // A blob file may hold dead values, which nothing reads.
+    let tables = files.iter().filter(|file| file.path.extension().is_some_and(|it| it == "sst"));
+    let tables = tables.filter(|file| data(&file.family) && file.bytes >= TABLE_BYTES_MIN);
+    let Some(file) = tables.max_by_key(|file| file.bytes) else {
         target.note("no SST file is large enough: no bit flipped".to_owned());
         node.start()?;
         return Ok(target);

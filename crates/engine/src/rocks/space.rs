@@ -204,7 +204,7 @@ mod tests {
         let database = &engine.database;
         let level0_files = || {
             database.db.wait_for_compact(&WaitForCompactOptions::default()).unwrap();
-            database.property(Cf::Write, &properties::num_files_at_level(0))
+            database.property(Cf::Write, properties::num_files_at_level(0))
         };
         for _ in 0..5 {
             fill(&engine, Cf::Write);
@@ -235,7 +235,7 @@ mod tests {
         fill(&engine, Cf::Raw);
         engine.flush().unwrap();
         engine.compact_within(Cf::Raw, &all, tight).unwrap();
-        assert_eq!(engine.database.property(Cf::Raw, &properties::num_files_at_level(0)), 1);
+        assert_eq!(engine.database.property(Cf::Raw, properties::num_files_at_level(0)), 1);
         assert_eq!(engine.take_deleted_spans(Cf::Raw), [KeyRange::all()], "it is tried again");
 
         let mut batch = WriteBatch::new();

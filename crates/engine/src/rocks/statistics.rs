@@ -27,7 +27,7 @@ pub(super) fn of(database: &Database) -> EngineStatistics {
 
 fn of_family(database: &Database, cf: Cf) -> FamilyStatistics {
     let property = |name| database.property(cf, name);
-    let files_at = |level: usize| database.property(cf, &properties::num_files_at_level(level));
+    let files_at = |level: usize| database.property(cf, properties::num_files_at_level(level));
     let stalls = database.db.property_value_cf(&database.family(cf), STALLS).ok().flatten();
     FamilyStatistics {
         cf,
