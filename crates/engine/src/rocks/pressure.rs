@@ -12,7 +12,7 @@ use super::database::Database;
 use crate::EngineOptions;
 
 /// The memtables that are not flushed, between which the pressure rises from 0 to 1. The active one counts with the part
-/// that is filled, so that the pressure has no steps. RocksDB delays writes at three full ones.
+/// that is filled, so that the steps are small. RocksDB delays writes at three full ones.
 const UNFLUSHED_MEMTABLES: Range<f64> = 1.5..3.0;
 /// The most that the active memtable counts.
 const FILLED_MAX: f64 = 0.75;
