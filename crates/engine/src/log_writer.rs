@@ -31,6 +31,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cribwork_types::quirk::{Quirk, strikes};
+use cribwork_types::timing::PRESSURE_PERIOD;
 use cribwork_types::{BoxFuture, Runtime, WriteBatch, mutant};
 use crossbeam::queue::ArrayQueue;
 use prometheus_client::registry::Registry;
@@ -39,7 +40,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use crate::metrics::LogWriterTimes;
 use crate::{Engine, EngineError, LogWriterMetrics, Progress, ProgressSample, mutants};
 use sync_times::SyncTimes;
-use throttle::{PressureGauge, SAMPLE_PERIOD, Throttle};
+use throttle::{PressureGauge, Throttle};
 
 /// Name of the worker in thread lists.
 const WORKER_NAME: &str = "log-writer";
@@ -226,7 +227,7 @@ impl LogWriter {
     pub async fn wait_for_compaction(&self) {
         let shared = &self.handle.shared;
         while shared.pressure.read(&*shared.runtime) >= 1.0 && shared.check_open().is_ok() {
-            shared.runtime.sleep(SAMPLE_PERIOD / 4).await;
+            shared.runtime.sleep(PRESSURE_PERIOD / 4).await;
         }
     }
 

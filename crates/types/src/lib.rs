@@ -34,6 +34,8 @@ mod runtime;
 pub mod seeded;
 mod span_set;
 mod timestamp;
+#[doc(hidden)]
+pub mod timing;
 
 pub use descriptor::{RangeDescriptor, ReplicaDescriptor, ReplicaRole};
 pub use epoch::RangeEpoch;

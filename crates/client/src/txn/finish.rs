@@ -12,7 +12,7 @@ use crate::routing::request::Effect;
 use crate::routing::send::TxnKey;
 
 /// Writes the commit records of `keys`. Set `urgent` if other transactions are likely to be waiting for the locks.
-/// Otherwise the requests may linger to share a batch.
+/// Otherwise the stores treat the requests as background work.
 pub(super) async fn commit(
     core: &Arc<Core>,
     start_ts: Timestamp,

@@ -8,23 +8,19 @@ use std::time::Duration;
 
 use cribwork_types::Runtime;
 use cribwork_types::quirk::{Quirk, strikes};
+use cribwork_types::timing::{LOG_PAUSE_MAX, PRESSURE_PERIOD};
 use parking_lot::Mutex;
 
 use crate::Engine;
 
-/// How long a reading of the write pressure is reused.
-pub(super) const SAMPLE_PERIOD: Duration = Duration::from_millis(50);
 /// The write rate at a pressure of one half, in bytes per second.
 const HALF_PRESSURE_RATE: f64 = (64 << 20) as f64;
 /// The rate at full pressure. Votes and log compactions must still get through.
 const RATE_MIN: f64 = (1 << 20) as f64;
 /// Shorter pauses are added up, because timers cannot measure them.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
-/// The longest pause: less than the timeout of a heartbeat or a vote, which may wait for the log writer. Large
-/// batches are therefore slowed less than the rates say.
-const PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// The engine's write pressure, read at most once per [`SAMPLE_PERIOD`].
+/// The engine's write pressure, read at most once per [`PRESSURE_PERIOD`].
 pub(super) struct PressureGauge {
     /// Weak, so that the engine closes when the worker exits.
     engine: std::sync::Weak<dyn Engine>,
@@ -42,7 +38,7 @@ impl PressureGauge {
         if now >= last.1 {
             let real = self.engine.upgrade().map_or(0.0, |engine| engine.write_pressure());
             let pressure = if strikes(Quirk::CompactionBehind) { 1.0 } else { real };
-            *last = (pressure, now + SAMPLE_PERIOD);
+            *last = (pressure, now + PRESSURE_PERIOD);
         }
         last.0
     }
@@ -55,14 +51,15 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
-    /// How long to pause after `bytes` were written under `pressure`, if at all.
+    /// How long to pause after `bytes` were written under `pressure`, if at all. A pause is limited, so large batches
+    /// are slowed less than the rates say.
     pub(super) fn pause(&mut self, bytes: usize, pressure: f64) -> Option<Duration> {
         if pressure <= 0.0 {
             return None;
         }
         let rate = (HALF_PRESSURE_RATE * (1.0 - pressure) / pressure).max(RATE_MIN);
         self.owed += Duration::from_secs_f64(bytes as f64 / rate);
-        (self.owed >= PAUSE_MIN).then(|| std::mem::take(&mut self.owed).min(PAUSE_MAX))
+        (self.owed >= PAUSE_MIN).then(|| std::mem::take(&mut self.owed).min(LOG_PAUSE_MAX))
     }
 }
 
@@ -84,6 +81,6 @@ mod tests {
 
     #[test]
     fn a_large_batch_causes_no_long_pause() {
-        assert_eq!(Throttle::default().pause(64 << 20, 1.0), Some(PAUSE_MAX));
+        assert_eq!(Throttle::default().pause(64 << 20, 1.0), Some(LOG_PAUSE_MAX));
     }
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cribwork_mvcc::{Lock, commit_observed};
 use cribwork_proto::kvrpcpb::{CommitRequest, CommitResponse};
+use cribwork_types::timing::PARK_LONG;
 use cribwork_types::{Timestamp, mutant};
 
 use crate::commands::foreign_locks::refuse_foreign;
@@ -21,7 +22,7 @@ use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
 use crate::scheduler::command::Command;
 use crate::scheduler::latching::txn_keys;
-use crate::scheduler::parking::{PARK_LONG, Plan};
+use crate::scheduler::parking::Plan;
 use crate::scheduler::relay::is_relayed;
 use crate::scheduler::snapshot::RangeSnapshot;
 use crate::scheduler::write::Urgency;

@@ -18,6 +18,7 @@ use cribwork_proto::kvrpcpb::{
     PessimisticLockRequest, PessimisticLockResponse, PessimisticLockWakeUpMode,
     PessimisticRollbackRequest, PessimisticRollbackResponse,
 };
+use cribwork_types::timing::{PARK_LONG, PARK_SHORT};
 use cribwork_types::{RangeId, Timestamp, WriteBatch};
 
 use crate::commands::foreign_locks::{partition, refuse_foreign, resolve_finished};
@@ -35,7 +36,7 @@ use crate::scheduler::command::Command;
 use crate::scheduler::latching::txn_keys;
 use crate::scheduler::lock_wait::LockWait;
 use crate::scheduler::paged_scan::value_bytes_max;
-use crate::scheduler::parking::{PARK_LONG, PARK_SHORT, Plan};
+use crate::scheduler::parking::Plan;
 use crate::scheduler::snapshot::RangeSnapshot;
 use crate::scheduler::write::Urgency;
 

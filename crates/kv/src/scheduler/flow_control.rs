@@ -6,14 +6,13 @@
 use std::time::Duration;
 
 use cribwork_types::quirk::{Quirk, strikes};
+use cribwork_types::timing::{PACING_WAIT_MAX, PRESSURE_PERIOD};
 use parking_lot::Mutex;
 
 use crate::request::failure::Failure;
 use crate::request::kind::Kind;
 use crate::scheduler::Scheduler;
 
-/// How long a reading of the write pressure is reused.
-const SAMPLE_PERIOD: Duration = Duration::from_millis(50);
 /// The write rate at a pressure of one half, in bytes per second.
 const HALF_PRESSURE_RATE: f64 = (16 << 20) as f64;
 /// The lowest rate. At this rate, one more level-0 file takes minutes: longer than a large compaction.
@@ -26,8 +25,6 @@ const REQUEST_OVERHEAD_BYTES: usize = 64;
 const SMALL_BYTES: usize = 4 << 10;
 /// Shorter waits are skipped, because timers cannot measure them. Their bytes still count.
 const WAIT_MIN: Duration = Duration::from_millis(1);
-/// The longest wait, which is well below the request timeouts of clients.
-const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The state of one store's flow control.
 #[derive(Default)]
@@ -72,7 +69,7 @@ impl Bucket {
         let ahead =
             if is_small { self.backlog.min(2.0 * self.small_backlog) } else { self.backlog };
         let turn = Turn(self.drained + ahead);
-        (self.wait(turn) <= WAIT_MAX).then(|| {
+        (self.wait(turn) <= PACING_WAIT_MAX).then(|| {
             if self.rate.is_some() {
                 self.backlog += bytes as f64;
                 self.small_backlog += if is_small { bytes as f64 } else { 0.0 };
@@ -125,9 +122,9 @@ impl Scheduler {
         self.metrics.paced_writes.inc();
         // The rate often rises during the wait, because a flush or a compaction ends.
         while wait >= WAIT_MIN {
-            self.runtime.sleep(wait.min(SAMPLE_PERIOD)).await;
+            self.runtime.sleep(wait.min(PRESSURE_PERIOD)).await;
             let woken = self.runtime.now();
-            let left = (now + WAIT_MAX).saturating_sub(woken);
+            let left = (now + PACING_WAIT_MAX).saturating_sub(woken);
             wait = self.with_bucket(woken, |bucket| bucket.wait(turn)).min(left);
         }
         Ok(true)
@@ -137,7 +134,7 @@ impl Scheduler {
     fn with_bucket<T>(&self, now: Duration, work: impl FnOnce(&mut Bucket) -> T) -> T {
         let mut bucket = self.flow_control.0.lock();
         if now >= bucket.rate_expires {
-            bucket.rate_expires = now + SAMPLE_PERIOD;
+            bucket.rate_expires = now + PRESSURE_PERIOD;
             bucket.rate = match strikes(Quirk::WritesPaced) {
                 true => Some(QUIRK_RATE),
                 false => rate_at(self.multi.write_pressure()),

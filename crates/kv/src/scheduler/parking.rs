@@ -15,13 +15,6 @@ use crate::scheduler::snapshot::RangeSnapshot;
 use crate::scheduler::write::{Evaluated, Urgency};
 use crate::trace::Stage;
 
-/// How long the rows of a commit or of a contended lock wait for the next write of their key. The lock's holder may
-/// first have to wait for its other keys.
-pub(crate) const PARK_LONG: Duration = Duration::from_millis(20);
-/// How long an uncontended lock waits for its prewrite: a few round trips within a data centre. A new leader or a split
-/// loses the lock meanwhile.
-pub(crate) const PARK_SHORT: Duration = Duration::from_millis(2);
-
 /// What becomes of an evaluated batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Plan {

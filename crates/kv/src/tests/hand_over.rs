@@ -10,6 +10,7 @@ use cribwork_mvcc::{Find, PessimisticLockParams, pessimistic_lock};
 use cribwork_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use cribwork_proto::kvrpcpb::*;
 use cribwork_testkit::wait_for;
+use cribwork_types::timing::PARK_LONG;
 use cribwork_types::{KeyRange, RuntimeExt, Timestamp, WriteBatch};
 use futures::future::{Either, select};
 
@@ -17,7 +18,7 @@ use crate::concurrency::parked::Parked;
 use crate::metrics::KvMetrics;
 use crate::scheduler::latching::txn_keys;
 use crate::scheduler::lock_wait::REPORT_AFTER;
-use crate::scheduler::parking::{PARK_LONG, Plan};
+use crate::scheduler::parking::Plan;
 use crate::testing::{LOW, Node};
 
 /// In the other range, so that a commit of "a" does not decide its transaction.

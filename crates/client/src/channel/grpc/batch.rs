@@ -2,23 +2,19 @@
 //!
 //! Requests wait in a bounded queue. [`Batcher`] takes the first one, yields once so that other ready tasks can add
 //! theirs, and sends everything queued by then as one message. A lone request is therefore not delayed, and a busy
-//! client sends few messages. Only background commits linger briefly, to share a message with the next request.
-//! Responses arrive in any order and are matched by id.
+//! client sends few messages. Responses arrive in any order and are matched by id.
 
 use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
-use cribwork_proto::kvrpcpb::CommandPri;
 use cribwork_proto::tikvpb::{
     BatchCommandsRequest, BatchCommandsResponse, batch_commands_request::Request,
 };
 use cribwork_types::limits::ANSWER_TOO_LARGE;
 use cribwork_types::quirk::{Quirk, strikes};
-use cribwork_types::{BoxFuture, Runtime};
-use futures_util::{FutureExt, Stream};
+use futures_util::Stream;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
@@ -30,8 +26,6 @@ const BATCH_MAX: usize = 256;
 /// A message is sent once it reaches this size in bytes. The last request may exceed it. A store responds only to
 /// complete messages, so on a slow link large ones would look like silence.
 const BATCH_BYTES_MAX: usize = 256 * 1024;
-/// How long background commits wait to share a message with another request.
-const LINGER: Duration = Duration::from_millis(3);
 /// Most requests waiting to be batched.
 const QUEUE_MAX: usize = 1024;
 /// Most requests awaiting a response. Further ones are rejected.
@@ -74,7 +68,7 @@ impl Drop for PendingGuard<'_> {
 
 impl BatchStream {
     /// Returns the handle and the stream of messages to send.
-    pub(super) fn new(runtime: Arc<dyn Runtime>) -> (Self, Batcher) {
+    pub(super) fn new() -> (Self, Batcher) {
         let (queue, commands) = mpsc::channel(QUEUE_MAX);
         let pending = Shared::default();
         let batcher = Batcher {
@@ -83,9 +77,6 @@ impl BatchStream {
             batch: BatchCommandsRequest::default(),
             bytes: 0,
             yielded: false,
-            urgent: false,
-            linger: None,
-            runtime,
         };
         (Self { queue, pending }, batcher)
     }
@@ -205,17 +196,6 @@ pub(super) struct Batcher {
     batch: BatchCommandsRequest,
     bytes: usize,
     yielded: bool,
-    /// True if a caller is waiting for a request in the batch.
-    urgent: bool,
-    /// Fires when a batch of only background commits must be sent.
-    linger: Option<BoxFuture<()>>,
-    runtime: Arc<dyn Runtime>,
-}
-
-/// True for a background commit: its transaction has already been reported as committed.
-fn may_linger(command: &Command) -> bool {
-    let Command::Commit(request) = command else { return false };
-    request.context.as_ref().is_some_and(|context| context.priority() == CommandPri::Low)
 }
 
 impl Batcher {
@@ -224,7 +204,6 @@ impl Batcher {
     }
 
     fn push(&mut self, id: u64, command: Command) {
-        self.urgent |= !may_linger(&command);
         let request = Request { cmd: Some(command) };
         self.bytes += request.encoded_len();
         self.batch.requests.push(request);
@@ -235,8 +214,6 @@ impl Batcher {
     fn take(&mut self) -> Option<BatchCommandsRequest> {
         self.bytes = 0;
         self.yielded = false;
-        self.urgent = false;
-        self.linger = None;
         let mut batch = std::mem::take(&mut self.batch);
         let mut pending = self.pending.lock();
         let mut keep = batch.request_ids.iter().map(|id| match pending.waiters.get_mut(id) {
@@ -268,14 +245,6 @@ impl Stream for Batcher {
                 }
                 Poll::Ready(None) => true,
                 Poll::Pending if this.batch.request_ids.is_empty() => return Poll::Pending,
-                Poll::Pending if !this.urgent => {
-                    let runtime = &this.runtime;
-                    let linger = this.linger.get_or_insert_with(|| runtime.sleep(LINGER));
-                    if linger.poll_unpin(context).is_pending() {
-                        return Poll::Pending;
-                    }
-                    false
-                }
                 Poll::Pending if !this.yielded => {
                     this.yielded = true;
                     context.waker().wake_by_ref();

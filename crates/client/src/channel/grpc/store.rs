@@ -51,7 +51,7 @@ impl GrpcStore {
         if let Some(stream) = slot.clone().filter(is_open) {
             return stream;
         }
-        let (stream, batcher) = BatchStream::new(self.runtime.clone());
+        let (stream, batcher) = BatchStream::new();
         self.runtime.spawn(Box::pin(run(self.client.clone(), batcher, stream.receiver())));
         slot.insert(Arc::new(stream)).clone()
     }

@@ -6,7 +6,6 @@ use cribwork_proto::tikvpb::batch_commands_response::Response;
 use futures::{FutureExt, StreamExt, join};
 
 use super::*;
-use crate::testing::TestRuntime;
 
 fn get(key: &'static str) -> Command {
     let key = Bytes::from_static(key.as_bytes());
@@ -20,7 +19,7 @@ fn value(value: &'static str) -> Option<CommandResponse> {
 
 #[tokio::test]
 async fn queued_requests_share_a_message_and_responses_arrive_in_any_order() {
-    let (stream, mut batcher) = BatchStream::new(TestRuntime::new());
+    let (stream, mut batcher) = BatchStream::new();
     let receiver = stream.receiver();
     let server = async {
         let batch = batcher.next().await.unwrap();
@@ -39,7 +38,7 @@ async fn queued_requests_share_a_message_and_responses_arrive_in_any_order() {
 
 #[tokio::test]
 async fn closing_distinguishes_sent_from_unsent_requests() {
-    let (stream, mut batcher) = BatchStream::new(TestRuntime::new());
+    let (stream, mut batcher) = BatchStream::new();
     let mut first = Box::pin(stream.call(get("a")));
     assert!(first.as_mut().now_or_never().is_none());
     assert_eq!(batcher.next().await.unwrap().request_ids, [1]);
@@ -53,7 +52,7 @@ async fn closing_distinguishes_sent_from_unsent_requests() {
 
 #[tokio::test]
 async fn a_request_cancelled_while_queued_is_not_sent() {
-    let (stream, mut batcher) = BatchStream::new(TestRuntime::new());
+    let (stream, mut batcher) = BatchStream::new();
     let mut first = Box::pin(stream.call(get("a")));
     assert!(first.as_mut().now_or_never().is_none());
     drop(first);
@@ -65,7 +64,7 @@ async fn a_request_cancelled_while_queued_is_not_sent() {
 
 #[tokio::test]
 async fn large_requests_do_not_share_a_message() {
-    let (stream, mut batcher) = BatchStream::new(TestRuntime::new());
+    let (stream, mut batcher) = BatchStream::new();
     let put = || {
         let value = Bytes::from(vec![0; BATCH_BYTES_MAX]);
         Command::RawPut(kvrpcpb::RawPutRequest { value, ..Default::default() })
@@ -82,7 +81,7 @@ async fn large_requests_do_not_share_a_message() {
 async fn too_many_pending_requests_are_refused() {
     // Tokio's budget would make queues look full to a task that never waits.
     tokio::task::unconstrained(async {
-        let (stream, mut batcher) = BatchStream::new(TestRuntime::new());
+        let (stream, mut batcher) = BatchStream::new();
         let mut calls = Vec::new();
         while calls.len() < PENDING_MAX {
             let mut call = Box::pin(stream.call(get("a")));
@@ -99,39 +98,23 @@ async fn too_many_pending_requests_are_refused() {
 
 #[tokio::test]
 async fn the_stream_ends_with_its_handle() {
-    let (stream, mut batcher) = BatchStream::new(TestRuntime::new());
+    let (stream, mut batcher) = BatchStream::new();
     drop(stream);
     assert!(batcher.next().await.is_none());
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_background_commit_is_sent_with_the_next_request() {
-    let (stream, mut batcher) = BatchStream::new(TestRuntime::new());
-    let commit = |priority: CommandPri| {
-        let context = kvrpcpb::Context { priority: priority.into(), ..Default::default() };
-        Command::Commit(kvrpcpb::CommitRequest { context: Some(context), ..Default::default() })
-    };
-    let mut first = Box::pin(stream.call(commit(CommandPri::Low)));
-    assert!(first.as_mut().now_or_never().is_none());
-    assert!(batcher.next().now_or_never().is_none(), "the commit lingers");
-    let mut second = Box::pin(stream.call(get("a")));
-    assert!(second.as_mut().now_or_never().is_none());
-    assert_eq!(batcher.next().await.unwrap().request_ids, [1, 2], "in the order of the calls");
-
-    let mut third = Box::pin(stream.call(commit(CommandPri::Low)));
-    assert!(third.as_mut().now_or_never().is_none());
-    assert!(batcher.next().now_or_never().is_none());
-    assert_eq!(batcher.next().await.unwrap().request_ids, [3], "alone after a moment");
-
-    let mut fourth = Box::pin(stream.call(commit(CommandPri::Normal)));
-    assert!(fourth.as_mut().now_or_never().is_none());
+#[tokio::test]
+async fn a_lone_request_is_sent_after_one_yield() {
+    let (stream, mut batcher) = BatchStream::new();
+    let mut call = Box::pin(stream.call(get("a")));
+    assert!(call.as_mut().now_or_never().is_none());
     assert!(batcher.next().now_or_never().is_none(), "others may be about to join it");
-    assert_eq!(batcher.next().now_or_never().flatten().unwrap().request_ids, [4]);
+    assert_eq!(batcher.next().now_or_never().flatten().unwrap().request_ids, [1]);
 }
 
 #[tokio::test]
 async fn after_a_response_that_is_too_large_only_scans_are_refused() {
-    let (stream, mut batcher) = BatchStream::new(TestRuntime::new());
+    let (stream, mut batcher) = BatchStream::new();
     let scan = Command::RawScan(kvrpcpb::RawScanRequest { limit: 2, ..Default::default() });
     let server = async {
         assert_eq!(batcher.next().await.unwrap().request_ids, [1, 2]);
