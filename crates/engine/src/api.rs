@@ -64,6 +64,16 @@ pub trait Engine: Send + Sync + 'static {
         self.write(batch)
     }
 
+    /// As [`Self::write_buffered`], for a batch of parts that change different keys. `ends` are the ascending positions
+    /// at which they end. Only each part is atomic, so readers and a crash may see any of them without the others.
+    ///
+    /// # Errors
+    /// As [`Self::write`].
+    #[doc(hidden)]
+    fn write_parts(&self, batch: &WriteBatch, _ends: &[usize]) -> Result<(), EngineError> {
+        self.write_buffered(batch)
+    }
+
     /// Makes every write that returned before this call durable (`fdatasync` of the log).
     ///
     /// # Errors
@@ -80,6 +90,12 @@ pub trait Engine: Send + Sync + 'static {
     /// A point-in-time view of all column families. Cheap, but keeps compaction from dropping the versions that it
     /// sees.
     fn snapshot(&self) -> Arc<dyn EngineSnapshot>;
+
+    /// As [`Self::snapshot`], but it may lack the newest rows of [`Cf::Raft`], and is cheaper for that.
+    #[doc(hidden)]
+    fn data_snapshot(&self) -> Arc<dyn EngineSnapshot> {
+        self.snapshot()
+    }
 
     /// Estimated size of `range` in `cf`: compressed bytes in table files plus uncompressed bytes in memtables. If
     /// `cf` has blob files, all bytes count uncompressed. Scans that part of the memtables, so do not call it per request.

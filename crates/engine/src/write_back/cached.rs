@@ -44,7 +44,8 @@ impl Cached {
         self.locks.bytes() + self.versions.bytes()
     }
 
-    /// Writes `batch` to the engine. The caller serialises writes, so that the caches see them in the engine's order.
+    /// Writes `batch` to the engine. The caller serialises writes of the same key, so that the caches see them in the
+    /// engine's order.
     pub(super) fn write(&self, batch: &WriteBatch) -> Result<(), EngineError> {
         if !batch.mutations.iter().any(is_transactional) {
             return self.engine.write(batch);

@@ -17,13 +17,16 @@
 //! Modules, lowest first:
 //! - `buffer`, `merged`: the changes that the engine does not have yet, and a cursor over both;
 //! - `generation`, `lock_index`, `version_cache`, `cached`: what is known about the engine's rows;
-//! - `snapshot`: reads through all of them.
+//! - `snapshot`, `layers`: reads through all of them;
+//! - `parallel`: large writes on several threads.
 
 mod buffer;
 mod cached;
 mod generation;
+mod layers;
 mod lock_index;
 mod merged;
+mod parallel;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -34,6 +37,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cribwork_types::timing::DRAIN_DELAY;
 use cribwork_types::{
     BoxFuture, Cf, FeatureLevel, KeyRange, Mutation, Runtime, RuntimeExt, WriteBatch, mutant, quirk,
 };
@@ -41,13 +45,12 @@ use tokio::sync::Notify;
 
 use self::buffer::{Buffer, View};
 use self::cached::{Cached, is_transactional};
-use self::snapshot::WriteBackSnapshot;
+use self::layers::CurrentLayers;
+use self::parallel::Helpers;
 use crate::incoming::{Incoming, RangeEnds};
-use crate::sync::{Mutex, RwLock};
+use crate::sync::Mutex;
 use crate::{DiskSpace, Engine, EngineError, EngineSnapshot, EngineStatistics, check_keys};
 
-/// How long a change waits in a buffer that does not fill up. Many times the life of a lock.
-const DRAIN_DELAY: Duration = Duration::from_millis(250);
 /// The shortest time between two scans for the lock index.
 const SCAN_PAUSE: Duration = Duration::from_secs(5);
 /// The version cache takes the size of the block cache divided by this, and at most the second limit.
@@ -62,8 +65,8 @@ pub struct WriteBack {
 
 struct Shared {
     cached: Arc<Cached>,
-    /// Replaced by an empty one once the engine has its changes.
-    buffer: RwLock<Arc<Buffer>>,
+    layers: CurrentLayers,
+    helpers: Helpers,
     /// Serialises all writes except those that may overtake the buffer. Holds the first failure.
     writer: Mutex<Option<EngineError>>,
     /// Notified when a buffer gets its first change.
@@ -74,8 +77,14 @@ impl WriteBack {
     /// Wraps `engine`, whose block cache has `block_cache_bytes`. The caller must run [`Self::maintain`].
     pub fn new(engine: Arc<dyn Engine>, block_cache_bytes: usize) -> Arc<Self> {
         let cached = Arc::new(Cached::new(engine, cache_bytes(block_cache_bytes)));
-        let (buffer, writer, buffered) = Default::default();
-        Arc::new(Self { shared: Arc::new(Shared { cached, buffer, writer, buffered }) })
+        let (layers, helpers, writer, buffered) = Default::default();
+        Arc::new(Self { shared: Arc::new(Shared { cached, layers, helpers, writer, buffered }) })
+    }
+
+    /// Lets [`Engine::write_parts`] use as many threads as suits a node with this many `workers`.
+    #[doc(hidden)]
+    pub fn start_threads(&self, workers: usize) {
+        self.shared.helpers.start(workers);
     }
 
     /// The most memory that it takes beside a block cache of `block_cache_bytes`. A snapshot may keep an older buffer.
@@ -112,7 +121,7 @@ impl WriteBack {
     }
 
     fn buffer_view(&self) -> Option<View> {
-        self.shared.buffer.read().view(|| ()).0
+        self.shared.layers.buffer().view()
     }
 }
 
@@ -159,8 +168,7 @@ impl Shared {
         if let Some(first) = &*failure {
             return Err(first.stopped());
         }
-        let buffer = self.buffer.read().clone();
-        write(&buffer).inspect_err(|error| *failure = Some(error.clone()))
+        write(&self.layers.buffer()).inspect_err(|error| *failure = Some(error.clone()))
     }
 
     /// Writes the buffer's changes to the engine.
@@ -176,17 +184,24 @@ impl Shared {
         let mut batch = buffer.net_changes();
         self.cached.locks.drop_needless_deletions(&mut batch);
         if mutant!("buffer-replaced-before-write") {
-            *self.buffer.write() = Arc::default();
+            self.layers.note_drain();
         }
         self.cached.write(&batch)?;
-        *self.buffer.write() = Arc::default();
+        self.layers.note_drain();
         Ok(())
     }
 
-    /// For the only writer: writes the current `buffer`, and then `batch`.
-    fn write_through(&self, buffer: &Buffer, batch: &WriteBatch) -> Result<(), EngineError> {
+    /// For the only writer: writes the current `buffer`, and then `batch`, whose independent parts end at `ends`.
+    fn write_through(
+        &self,
+        buffer: &Buffer,
+        batch: &WriteBatch,
+        ends: &[usize],
+    ) -> Result<(), EngineError> {
         self.store(buffer)?;
-        self.cached.write(batch)
+        self.helpers.write(batch, ends, |share| self.cached.write(share))?;
+        self.layers.note_change();
+        Ok(())
     }
 }
 
@@ -196,15 +211,19 @@ impl Engine for WriteBack {
             return self.engine().write(batch);
         }
         check_keys(batch)?;
-        self.shared.exclusively(|buffer| self.shared.write_through(buffer, batch))
+        self.shared.exclusively(|buffer| self.shared.write_through(buffer, batch, &[]))
     }
 
     fn write_buffered(&self, batch: &WriteBatch) -> Result<(), EngineError> {
+        self.write_parts(batch, &[])
+    }
+
+    fn write_parts(&self, batch: &WriteBatch, ends: &[usize]) -> Result<(), EngineError> {
         check_keys(batch)?;
         let shared = &self.shared;
         shared.exclusively(|buffer| {
             if !is_worth_buffering(batch, buffer) {
-                return shared.write_through(buffer, batch);
+                return shared.write_through(buffer, batch, ends);
             }
             if buffer.is_empty() {
                 shared.buffered.notify_one();
@@ -227,11 +246,11 @@ impl Engine for WriteBack {
     }
 
     fn snapshot(&self) -> Arc<dyn EngineSnapshot> {
-        // The buffer neither grows nor is replaced meanwhile. So the engine has all earlier changes, and no later one.
-        let current = self.shared.buffer.read();
-        let (buffer, stored) = current.view(|| self.shared.cached.snapshot());
-        drop(current);
-        Arc::new(WriteBackSnapshot { buffer, stored })
+        Arc::new(self.shared.layers.snapshot(&self.shared.cached))
+    }
+
+    fn data_snapshot(&self) -> Arc<dyn EngineSnapshot> {
+        Arc::new(self.shared.layers.data_snapshot(&self.shared.cached))
     }
 
     fn approximate_size_bytes(&self, cf: Cf, range: &KeyRange) -> u64 {
@@ -291,7 +310,7 @@ impl Engine for WriteBack {
     }
 
     fn statistics(&self) -> Option<EngineStatistics> {
-        let buffered = self.shared.buffer.read().bytes();
+        let buffered = self.shared.layers.buffer().bytes();
         let write_back_bytes = (buffered + self.shared.cached.bytes()) as u64;
         Some(EngineStatistics { write_back_bytes, ..self.engine().statistics()? })
     }
@@ -324,7 +343,11 @@ impl Incoming for WriteBackIncoming {
 
     fn ingest(&self, set: u64, cf: Cf, files: Range<u32>) -> Result<(), EngineError> {
         self.shared.drain()?;
-        self.shared.cached.ingest(cf, || self.files.ingest(set, cf, files))
+        // RocksDB numbers the ingested rows if any snapshot exists, and may later rewrite their files for that.
+        self.shared.layers.note_change();
+        let ingested = self.shared.cached.ingest(cf, || self.files.ingest(set, cf, files));
+        self.shared.layers.note_change();
+        ingested
     }
 
     fn remove(&self, set: u64) -> Result<(), EngineError> {

@@ -1,5 +1,7 @@
 //! A snapshot of the engine and of the buffer at one instant.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use cribwork_types::{Cf, KeyRange, mutant};
 
@@ -14,7 +16,7 @@ use crate::{Cursor, EngineError, EngineSnapshot};
 pub(super) struct WriteBackSnapshot {
     /// `None` if the buffer was empty. The engine may have these changes too.
     pub(super) buffer: Option<View>,
-    pub(super) stored: CachedSnapshot,
+    pub(super) stored: Arc<CachedSnapshot>,
 }
 
 impl WriteBackSnapshot {

@@ -152,7 +152,7 @@ impl Model {
 
     fn views(&mut self) -> [Arc<dyn EngineSnapshot>; 2] {
         let at = self.below(8) as usize;
-        let now = || [self.cache.snapshot(), self.plain.snapshot()];
+        let now = || [self.cache.data_snapshot(), self.plain.snapshot()];
         self.snapshots.get(at).cloned().unwrap_or_else(now)
     }
 
@@ -337,6 +337,20 @@ fn a_search_finds_buffered_commits_and_the_garbage_that_they_make() {
     assert_eq!(search(Sought::Garbage, 20), (true, true, Some(21)));
     assert_eq!(search(Sought::Garbage, 19), (false, false, Some(20)));
     assert_eq!(snapshot.sizes(Cf::Write, &all).unwrap().total().rows, 2);
+}
+
+#[test]
+fn readers_of_data_share_a_snapshot_until_the_engines_data_changes() {
+    let cache = indexed(MemoryEngine::new());
+    let stored = || cache.shared.layers.data_snapshot(&cache.shared.cached).stored;
+    let (first, put) = (stored(), |cf| batch_of(|batch| batch.put(cf, "key", "value")));
+    cache.write(&put(Cf::Raft)).unwrap();
+    assert!(cache.snapshot().get(Cf::Raft, b"key").unwrap().is_some());
+    cache.write_buffered(&prewrite(1)).unwrap();
+    assert!(Arc::ptr_eq(&first, &stored()));
+    cache.write(&put(Cf::Raw)).unwrap();
+    assert_eq!(Arc::strong_count(&first), 1, "an old snapshot is kept");
+    assert!(cache.data_snapshot().get(Cf::Raw, b"key").unwrap().is_some());
 }
 
 #[test]

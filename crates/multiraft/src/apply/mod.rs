@@ -1,6 +1,6 @@
 //! The apply task: the one task of a store that changes applied state. [`Applier`] submits jobs to it.
 //!
-//! * [`task`]: applies the committed entries of all groups, with one engine write per batch.
+//! * [`task`]: applies the committed entries of all groups, in shared batches.
 //! * [`install`]: installs snapshots.
 //! * [`create`], [`destroy`]: create uninitialised replicas and destroy removed ones.
 //! * [`merge`]: retires the source of a merge.

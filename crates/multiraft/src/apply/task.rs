@@ -1,9 +1,10 @@
-//! The apply loop: takes the committed entries of all groups, and writes them with one engine write per apply batch.
+//! The apply loop: takes the committed entries of all groups, and writes them together as one apply batch.
 //!
 //! Invariants:
 //! * An entry's data, its applied index and the range's new state are in one write, so after a crash a replica is
 //!   exactly at some applied index.
-//! * Only a batch of plain writes may wait in the engine's buffer. Any other is durable after the next sync.
+//! * Only a batch of plain writes may wait in the engine's buffer, or be divided by range among threads. Any other is
+//!   durable after the next sync.
 //! * Entries are applied in log order, each once, and write only inside their range.
 //! * Applying reads no clock, randomness or configuration: the same log gives the same bytes.
 //! * A command takes effect only under the epoch and the leader that it was evaluated under.
@@ -54,6 +55,8 @@ struct Prepared {
     absorbed: Option<Arc<Replica>>,
     /// True if the entries have only written rows of the range.
     only_writes: bool,
+    /// Where its rows end in the apply batch.
+    end: usize,
     /// None if more entries of the same job follow.
     done: Option<Done>,
 }
@@ -260,7 +263,8 @@ fn write(
     }
     applier.context.metrics.apply_rounds.inc();
     let may_buffer = prepared.iter().all(|it| it.only_writes) || mutant!("range-state-buffered");
-    if let Err(error) = applier.context.journal.write(&batch, may_buffer) {
+    let ends: Option<Vec<_>> = may_buffer.then(|| prepared.iter().map(|it| it.end).collect());
+    if let Err(error) = applier.context.journal.write(&batch, ends.as_deref()) {
         tracing::error!(%error, "cannot write applied entries: this node stops serving");
         let failed = RaftError::Engine(error.to_string());
         for ready in prepared {
@@ -409,6 +413,7 @@ fn prepare(
         checksum,
         absorbed,
         only_writes,
+        end: batch.mutations.len(),
         done: None,
     })
 }

@@ -139,10 +139,18 @@ impl Journal {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Writes an apply batch to the engine, and records it. If `may_buffer`, the next sync need not make it durable.
-    pub(crate) fn write(&self, batch: &WriteBatch, may_buffer: bool) -> Result<(), EngineError> {
+    /// Writes an apply batch to the engine, and records it. If it has only plain writes, `ends` says where those of each
+    /// range end. They may then be written concurrently, and the next sync need not make them durable.
+    pub(crate) fn write(
+        &self,
+        batch: &WriteBatch,
+        ends: Option<&[usize]>,
+    ) -> Result<(), EngineError> {
         let mut state = self.state.lock();
-        if may_buffer { self.engine.write_buffered(batch) } else { self.engine.write(batch) }?;
+        match ends {
+            Some(ends) => self.engine.write_parts(batch, ends)?,
+            None => self.engine.write(batch)?,
+        }
         state.newest = state.newest.max(newest_commit(batch).unwrap_or_default());
         let Some(recording) = &mut state.recording else { return Ok(()) };
         if self.runtime.now().saturating_sub(recording.used_at) > IDLE_MAX {

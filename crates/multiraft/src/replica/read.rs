@@ -66,7 +66,7 @@ impl WriteToken {
 /// A view of a range's data.
 #[derive(Clone)]
 pub struct ReadHandle {
-    /// All column families at one instant. Only keys inside the descriptor's span may be read from it.
+    /// The store's data at one instant. Only keys inside the descriptor's span may be read from it.
     pub snapshot: Arc<dyn EngineSnapshot>,
     /// The range at that instant or slightly later. It never covers more than the snapshot holds.
     pub descriptor: Arc<RangeDescriptor>,
@@ -90,7 +90,7 @@ impl Replica {
             return None;
         }
         self.note_read();
-        Some((self.context.engine.snapshot(), term))
+        Some((self.context.engine.data_snapshot(), term))
     }
 
     /// The second half of a lease read: returns the view if the lease holds now.
@@ -145,7 +145,7 @@ impl Replica {
             };
             match confirmed {
                 Ok(confirmed) if confirmed == term && self.may_serve(term) => {
-                    return Ok(self.handle(self.context.engine.snapshot(), term));
+                    return Ok(self.handle(self.context.engine.data_snapshot(), term));
                 }
                 Ok(_) | Err(WriteError::LeaseExpired) => {
                     self.pause_for_change(Duration::from_millis(10)).await;
@@ -163,7 +163,7 @@ impl Replica {
     pub async fn evaluate(self: &Arc<Self>) -> Result<ReadHandle, RaftError> {
         let token = self.token().await?;
         Ok(ReadHandle {
-            snapshot: self.context.engine.snapshot(),
+            snapshot: self.context.engine.data_snapshot(),
             descriptor: self.descriptor(),
             token,
             safe_point: self.safe_point(),

@@ -41,6 +41,7 @@ pub(crate) fn wrap(
 ) -> Arc<dyn Engine> {
     let watched = Watched::new(engine, on_fatal.clone());
     let engine = WriteBack::new(watched, config.engine.block_cache as usize);
+    engine.start_threads(runtime.worker_steps().len());
     let maintain = stop.clone().run_until_cancelled_owned(engine.maintain(runtime.clone()));
     runtime.spawn(Box::pin(async move {
         maintain.await;

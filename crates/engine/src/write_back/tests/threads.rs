@@ -6,7 +6,7 @@ use super::*;
 
 /// Whether key 1 is locked, and the timestamp of its newest commit.
 fn state(cache: &WriteBack) -> (bool, Option<u64>) {
-    let snapshot = cache.snapshot();
+    let snapshot = cache.data_snapshot();
     let is_locked = snapshot.get(Cf::Lock, &lock_key(1)).unwrap().is_some();
     let commit_ts = |row: Row| key::split_versioned(&row.0).unwrap().1.get();
     (is_locked, newest(&*snapshot, 1).map(commit_ts))
@@ -34,6 +34,29 @@ fn a_snapshot_during_a_drain_has_the_buffered_rows() {
         assert!(matches!(during, (true, None) | (false, Some(7))), "a drain hid a buffered row");
         drain();
         assert_eq!(state(&cache), (false, Some(7)));
+    });
+}
+
+#[test]
+fn a_snapshot_has_whole_batches_in_their_order() {
+    let put = |value: &'static str| {
+        batch_of(|batch| [1, 2].into_iter().for_each(|it| batch.put(Cf::Lock, lock_key(it), value)))
+    };
+    let values = |cache: &WriteBack| {
+        let snapshot = cache.data_snapshot();
+        [1, 2].map(|name| snapshot.get(Cf::Lock, &lock_key(name)).unwrap())
+    };
+    explore(move || {
+        let cache = indexed(MemoryEngine::new());
+        cache.write_buffered(&prewrite(1)).unwrap();
+        let write = || {
+            cache.write(&put("second")).unwrap();
+            cache.write_buffered(&put("third")).unwrap();
+        };
+        let ([one, two], ()) = join(|| values(&cache), write);
+        let is_first = one.as_deref() == Some(b"lock") && two.is_none();
+        assert!(is_first || one == two, "a read saw half a batch");
+        assert_eq!(values(&cache), ["third"; 2].map(|it| Some(it.into())));
     });
 }
 

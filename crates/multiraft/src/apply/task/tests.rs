@@ -2,9 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "tests unwrap")]
 
+use cribwork_engine::testing::{HookedEngine, Operation};
 use cribwork_engine::{MemoryEngine, WriteBack};
 use cribwork_testkit::{TestRuntime, wait_for, wait_until};
-use cribwork_types::{KeyRange, StoreId};
+use cribwork_types::{KeyRange, Mutation, StoreId};
 use tokio::sync::oneshot;
 
 use super::*;
@@ -47,6 +48,39 @@ async fn a_barrier_fails_if_the_write_before_it_fails() {
     assert_eq!(apply_then_barrier(vec![rejected()]), [false, false]);
     // A checksum command forces a write before the apply batch ends.
     assert_eq!(apply_then_barrier(vec![rejected(), Body::Checksum]), [false, false]);
+}
+
+#[tokio::test]
+async fn a_round_that_is_divided_among_threads_keeps_each_range_in_one_write() {
+    let engine = HookedEngine::new(MemoryEngine::new());
+    let cache = WriteBack::new(engine.clone(), 0);
+    cache.start_threads(4);
+    let (multi, mut jobs) = (open_store(StoreId(2), cache, TestRuntime::new()), Vec::new());
+    for id in 1..=4_u8 {
+        let bound = |id: u8| cribwork_types::key::encode(&[id]);
+        let range = descriptor(RangeId(id.into()), KeyRange::new(bound(id), bound(id + 1)), 3);
+        multi.create_range(range.clone(), range.replicas[0]).await.unwrap();
+        let replica = multi.replica(range.id).unwrap();
+        let evaluated = Evaluated { term: 5, epoch: range.epoch };
+        let command = Command { evaluated, body: put([bound(id), vec![1]].concat()) }.encode();
+        let payload = encode_payload(ProposalId { incarnation: 0, number: 1 }, &vec![command; 300]);
+        let position = LogId { term: 5, index: replica.applied_index() + 1 };
+        let entries = vec![Committed { position, payload: Payload::Commands(payload) }];
+        let (log, done) = (replica.open_log().unwrap(), oneshot::channel().0);
+        jobs.push(Job::Entries { replica, log, entries, done });
+    }
+    let writes = Arc::new(parking_lot::Mutex::new(Vec::new()));
+    let seen = writes.clone();
+    engine.set_hook(move |operation| {
+        if let Operation::Write(WriteBatch { mutations }) = operation {
+            let is_applied_index =
+                matches!(mutations.last(), Some(Mutation::Put { cf: Cf::State, .. }));
+            seen.lock().push((mutations.len(), is_applied_index));
+        }
+        Ok(())
+    });
+    apply_batch(&multi.node.applier, jobs.into_iter());
+    assert_eq!(*writes.lock(), [(301, true); 4]);
 }
 
 #[tokio::test]

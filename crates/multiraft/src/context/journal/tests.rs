@@ -29,7 +29,7 @@ fn commit(journal: &Journal, rows: impl IntoIterator<Item = (String, u64)>, valu
     for (name, ts) in rows {
         batch.put(Cf::Write, key::encode_versioned(name.as_bytes(), Timestamp(ts)), value.clone());
     }
-    journal.write(&batch, true).unwrap();
+    journal.write(&batch, Some(&[])).unwrap();
 }
 
 fn commit_one(journal: &Journal, name: &str, ts: u64) {
@@ -97,13 +97,13 @@ fn changes_during_a_lock_scan_override_what_it_finds() {
     let mut batch = WriteBatch::new();
     batch.delete(Cf::Lock, "a");
     batch.put(Cf::Lock, "b", "new");
-    journal.write(&batch, true).unwrap();
+    journal.write(&batch, Some(&[])).unwrap();
     now(journal.seed_locks(scan, &[row("a", "old"), row("b", "old"), row("c", "old")]));
     assert_eq!(locks(), Ok(vec![row("b", "new"), row("c", "old")]));
 
     let mut batch = WriteBatch::new();
     (0..JOURNAL_LOCKS_MAX).for_each(|n| batch.put(Cf::Lock, n.to_string(), "lock"));
-    journal.write(&batch, true).unwrap();
+    journal.write(&batch, Some(&[])).unwrap();
     assert!(locks().is_err(), "too many to keep");
 }
 
