@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, at_work};
+use cribwork_types::timing::{self, FollowerDelays};
 use cribwork_types::{StoreId, limits};
 
 /// How a node runs its groups.
@@ -49,7 +50,7 @@ pub struct MultiRaftOptions {
     /// The bytes of a snapshot sent before flow control starts, while older builds may be present. They cannot answer
     /// flow control requests, and accept no snapshot larger than the default.
     pub snapshot_unasked_bytes: u64,
-    /// How long a message that only carries a commit index is deferred, in case a newer one replaces it.
+    /// Deprecated: it has no effect.
     pub lazy_commit: Duration,
     /// How long the commit index is withheld from followers while entries flow and no caller waits for them, so that
     /// they apply in fewer, larger steps. Twice as long if no entries come to carry it. Both times are
@@ -58,8 +59,7 @@ pub struct MultiRaftOptions {
     /// How long an entry may be uncommitted before the deferred followers get it too. Committed entries reach them in
     /// batches, within about twelve times as long.
     pub lazy_append: Duration,
-    /// How long a deferred write waits to share an entry with another write. While near followers respond slowly, it may
-    /// wait for up to 100 ms.
+    /// How long a deferred write waits to share an entry with another write.
     pub lazy_write: Duration,
 }
 
@@ -68,7 +68,7 @@ impl MultiRaftOptions {
     pub fn new(store: StoreId) -> Self {
         Self {
             store,
-            lease: Duration::from_millis(300),
+            lease: timing::LEASE,
             lease_renewal: Duration::from_millis(100),
             read_activity: Duration::from_secs(5),
             liveness_period: Duration::from_millis(100),
@@ -86,9 +86,9 @@ impl MultiRaftOptions {
             snapshot_memory_bytes_max: 1 << 20,
             snapshot_unasked_bytes: 512 << 20,
             lazy_commit: Duration::from_millis(5),
-            lazy_apply: Duration::from_millis(250),
-            lazy_append: Duration::from_millis(40),
-            lazy_write: Duration::from_millis(20),
+            lazy_apply: timing::FOLLOWER_DELAYS.apply,
+            lazy_append: timing::FOLLOWER_DELAYS.append,
+            lazy_write: timing::LAZY_WRITE,
         }
     }
 
@@ -103,14 +103,8 @@ impl MultiRaftOptions {
         self.snapshot_unasked_bytes.min(most)
     }
 
-    /// How long a deferred follower waits at most for a committed entry, apart from the alignment of flushes.
-    pub(crate) fn backlog_age_max(&self) -> Duration {
-        self.lazy_append * BACKLOG_PERIODS
-    }
-
-    /// How long after a write all followers have been sent its entry and a commit index that covers it.
-    pub(crate) fn announcement_max(&self) -> Duration {
-        self.backlog_age_max() + self.lazy_append + self.lazy_apply * 2
+    pub(crate) fn follower_delays(&self) -> FollowerDelays {
+        FollowerDelays { append: self.lazy_append, apply: self.lazy_apply }
     }
 
     /// The timeout of a vote round among near nodes. openraft requires `heartbeat_timeout < vote_timeout`.
@@ -120,7 +114,7 @@ impl MultiRaftOptions {
 
     /// The timeout of one heartbeat among near nodes.
     pub(crate) fn heartbeat_timeout(&self) -> Duration {
-        self.lease * 2 / 5
+        timing::heartbeat_timeout(self.lease)
     }
 
     /// The part of the lease within which a leader reads without a round trip: the whole minus a
@@ -140,8 +134,6 @@ pub(crate) fn less_drift(promised: Duration) -> Duration {
 
 /// How long one ReadIndex round may take among near nodes before it is repeated.
 pub(crate) const READ_INDEX_ATTEMPT: Duration = Duration::from_millis(500);
-/// The age of a backlog at which it is flushed, in periods of `lazy_append`.
-const BACKLOG_PERIODS: u32 = 12;
 /// Commands that may wait in one range's batcher; over it proposals fail with `Busy`.
 pub(crate) const PROPOSALS_QUEUED_MAX: usize = 4096;
 /// Bytes that may wait in one range's batcher.

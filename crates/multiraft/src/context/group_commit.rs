@@ -10,25 +10,17 @@
 //! the next group also waits until the last one has committed.
 //!
 //! Neither safety nor progress depends on this: a range that is slow or has no quorum delays one group, by at most
-//! [`WAIT_MAX`].
+//! [`GROUP_WAIT_MAX`].
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use cribwork_types::timing::{GROUP_WAIT_MAX, linger};
 use cribwork_types::{BoxFuture, Runtime, RuntimeExt, StoreId};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::context::near_peers::NearPeers;
-
-/// How long the next group waits for the previous one. Within a data centre batches take less, even on a busy machine.
-const WAIT_MAX: Duration = Duration::from_millis(16);
-/// After a group of several ranges, the next one lingers so that their callers can submit again. Otherwise they would
-/// just miss it, and groups would be half as large. The linger is the group's duration divided by this, rounded up to a
-/// timer tick (one millisecond).
-const LINGER_DIVISOR: u32 = 3;
-const LINGER_MIN: Duration = Duration::from_micros(1);
-const LINGER_MAX: Duration = Duration::from_millis(2);
 
 /// Returns a future that completes after the next local fsync.
 pub(crate) type NextSync = Box<dyn Fn() -> BoxFuture<()> + Send + Sync>;
@@ -91,7 +83,7 @@ impl GroupCommit {
     /// Runs one group after another, until there are no waiters.
     async fn run(self: Arc<Self>) {
         while let Some(waiters) = self.take_waiters() {
-            let (is_shared, begun) = (waiters.len() > 1, self.runtime.now());
+            let (ranges, begun) = (waiters.len(), self.runtime.now());
             let is_near = self.followers.lock().are_followers_near(begun);
             let ((unfinished, finished), (awaited, committed)) =
                 (oneshot::channel(), oneshot::channel());
@@ -105,9 +97,10 @@ impl GroupCommit {
                 futures::future::select(finished, synced).await;
                 let _ = committed.await;
             };
-            if self.runtime.timeout(WAIT_MAX, over).await.is_ok() && is_shared {
-                let linger = self.runtime.now().saturating_sub(begun) / LINGER_DIVISOR;
-                self.runtime.sleep(linger.clamp(LINGER_MIN, LINGER_MAX)).await;
+            if self.runtime.timeout(GROUP_WAIT_MAX, over).await.is_ok()
+                && let Some(linger) = linger(ranges, self.runtime.now().saturating_sub(begun))
+            {
+                self.runtime.sleep(linger).await;
             }
         }
     }
@@ -183,7 +176,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn with_near_followers_batches_due_during_a_round_start_together() {
-        assert_eq!(starts(NEAR, false, &[(1, 4), (2, 1), (4, 3), (6, 1)]).await, [1, 5, 5, 9]);
+        assert_eq!(starts(NEAR, false, &[(1, 4), (2, 1), (4, 3), (6, 1)]).await, [1, 5, 5, 8]);
     }
 
     /// A store whose follower is `round_trip` away, and has responded after `response_ms`.
@@ -197,9 +190,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_groups_do_not_overlap_if_the_followers_are_near() {
-        let batches = [(1, 12), (1, 12), (2, 1), (9, 1)];
-        assert_eq!(run(&busy(NEAR, 12), false, &batches).await, [1, 1, 15, 15]);
-        assert_eq!(run(&busy(FAR, 12), false, &batches).await, [1, 1, 4, 9]);
+        let batches = [(1, 12), (1, 12), (1, 12), (2, 1), (9, 1)];
+        assert_eq!(run(&busy(NEAR, 12), false, &batches).await, [1, 1, 1, 15, 15]);
+        assert_eq!(run(&busy(FAR, 12), false, &batches).await, [1, 1, 1, 4, 9]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -217,7 +210,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_linger_grows_with_a_slow_group_up_to_a_limit() {
         for (takes, next) in [(3, 5), (6, 9), (15, 18)] {
-            assert_eq!(starts(NEAR, false, &[(1, takes), (1, takes), (2, 1)]).await, [1, 1, next]);
+            let batches = [(1, takes), (1, takes), (1, takes), (2, 1)];
+            assert_eq!(starts(NEAR, false, &batches).await, [1, 1, 1, next]);
         }
     }
 }

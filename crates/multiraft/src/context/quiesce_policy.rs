@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use cribwork_types::quirk::{Quirk, at_work, fires};
+use cribwork_types::timing::MANY_INSTANCES;
 
 use crate::context::StoreContext;
 use crate::options::INSTANCE_BYTES;
@@ -13,11 +14,6 @@ pub const QUIESCE_AFTER: Duration = Duration::from_secs(5 * 60);
 
 /// After this long, an idle instance rests if it fits the budget, and is closed by default if it does not.
 const REST_AFTER: Duration = Duration::from_secs(30);
-
-/// With more instances than this, most ranges are written too rarely for a commit index to meet the next entry.
-const MANY_INSTANCES: usize = 256;
-/// Commit indexes then wait this many times as long.
-const COMMIT_DELAY_FACTOR: u32 = 4;
 
 /// A replica quiesces at least this many leases after its last message, so that its vote lease has expired.
 const LEASES_MIN: u32 = 2;
@@ -80,10 +76,9 @@ pub(crate) fn rest_after(context: &StoreContext) -> Duration {
     if fires("eager-rest", 1) { context.options.lease * LEASES_MIN } else { REST_AFTER }
 }
 
-/// The factor by which this store's leaders defer commit indexes for longer, and its followers wait longer for them.
-pub(crate) fn commit_delay_factor(context: &StoreContext) -> u32 {
-    let is_many = instances(context) > MANY_INSTANCES || fires("many-instances", 1);
-    if is_many { COMMIT_DELAY_FACTOR } else { 1 }
+/// True if this store's leaders defer commit indexes for longer.
+pub(crate) fn has_many_instances(context: &StoreContext) -> bool {
+    instances(context) > MANY_INSTANCES || fires("many-instances", 1)
 }
 
 /// Whatever the setting, [`REST_AFTER`] is halved for each time that the store exceeds its number of instances.

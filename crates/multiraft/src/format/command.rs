@@ -237,16 +237,23 @@ impl Command {
     }
 }
 
+/// The size of the payload that [`put_payload`] writes.
+pub(super) fn payload_bytes(commands: &[Bytes]) -> usize {
+    17 + commands.iter().map(Bytes::len).sum::<usize>()
+}
+
 /// Joins encoded commands into one entry's payload.
-pub(crate) fn encode_payload(id: ProposalId, commands: &[Bytes]) -> Bytes {
-    let size: usize = commands.iter().map(Bytes::len).sum();
-    let mut out = BytesMut::with_capacity(17 + size);
+pub(super) fn put_payload(out: &mut BytesMut, id: ProposalId, commands: &[Bytes]) {
     out.put_u8(VERSION);
     out.put_u64(id.incarnation);
     out.put_u64(id.number);
-    for command in commands {
-        out.put_slice(command);
-    }
+    commands.iter().for_each(|command| out.put_slice(command));
+}
+
+#[cfg(test)]
+pub(crate) fn encode_payload(id: ProposalId, commands: &[Bytes]) -> Bytes {
+    let mut out = BytesMut::new();
+    put_payload(&mut out, id, commands);
     out.freeze()
 }
 

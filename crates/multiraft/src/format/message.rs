@@ -6,7 +6,7 @@ use cribwork_types::codec::Reader;
 
 use crate::format::log_id::{HardState, LogId};
 
-const VERSION: u8 = 1;
+pub(crate) const VERSION: u8 = 1;
 
 pub(crate) fn start(size: usize) -> BytesMut {
     let mut out = BytesMut::with_capacity(size + 1);

@@ -8,7 +8,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_types::codec::{Reader, put_bytes};
 use cribwork_types::{CodecError, RangeDescriptor, RangeId, ReplicaId, StoreId, Timestamp};
 
-use crate::format::command::first_kind;
+use crate::format::command::{ProposalId, first_kind, payload_bytes, put_payload};
 use crate::format::destroyed::{DestroyedSpans, Form};
 use crate::format::log_id::{HardState, LogId};
 
@@ -113,30 +113,34 @@ pub(crate) enum Payload {
     Members(Members),
 }
 
-/// Encodes an entry for the disk: `version, crc, term u64, kind u8, payload`. The index is in the key.
-pub(crate) fn encode_entry(term: u64, payload: &Payload) -> Bytes {
-    let extra = match payload {
-        Payload::Commands(bytes) => bytes.len(),
-        _ => 64,
-    };
-    let mut out = BytesMut::with_capacity(5 + 9 + extra);
+/// The size of an entry before its payload.
+const ENTRY_HEADER_BYTES: usize = 14;
+const BLANK: u8 = 0;
+const COMMANDS: u8 = 1;
+const MEMBERS: u8 = 2;
+
+/// An entry of `kind`, whose payload `write` appends. That takes about `bytes`.
+fn seal_entry(term: u64, kind: u8, bytes: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
+    let mut out = BytesMut::with_capacity(ENTRY_HEADER_BYTES + bytes);
     out.put_u8(VERSION);
     out.put_u32(0);
     out.put_u64(term);
-    match payload {
-        Payload::Blank => out.put_u8(0),
-        Payload::Commands(bytes) => {
-            out.put_u8(1);
-            out.put_slice(bytes);
-        }
-        Payload::Members(members) => {
-            out.put_u8(2);
-            members.encode_into(&mut out);
-        }
-    }
+    out.put_u8(kind);
+    write(&mut out);
     let sum = crc32c::crc32c(&out[5..]);
     out[1..5].copy_from_slice(&sum.to_be_bytes());
     out.freeze()
+}
+
+/// Encodes an entry for the disk: `version, crc, term u64, kind u8, payload`. The index is in the key.
+pub(crate) fn encode_entry(term: u64, payload: &Payload) -> Bytes {
+    match payload {
+        Payload::Blank => seal_entry(term, BLANK, 0, |_| {}),
+        Payload::Commands(bytes) => {
+            seal_entry(term, COMMANDS, bytes.len(), |it| it.put_slice(bytes))
+        }
+        Payload::Members(members) => seal_entry(term, MEMBERS, 64, |it| members.encode_into(it)),
+    }
 }
 
 /// Reads what [`encode_entry`] wrote; commands share the buffer.
@@ -144,22 +148,59 @@ pub(crate) fn decode_entry(bytes: Bytes) -> Result<(u64, Payload), CodecError> {
     let mut reader = open("log entry", bytes)?;
     let term = reader.u64()?;
     let payload = match reader.u8()? {
-        0 => Payload::Blank,
-        1 => return Ok((term, Payload::Commands(reader.rest()))),
-        2 => Payload::Members(Members::decode(&mut reader)?),
+        BLANK => Payload::Blank,
+        COMMANDS => return Ok((term, Payload::Commands(reader.rest()))),
+        MEMBERS => Payload::Members(Members::decode(&mut reader)?),
         _ => return Err(reader.malformed("unknown entry kind")),
     };
     reader.finish()?;
     Ok((term, payload))
 }
 
+/// An entry with commands, as [`encode_entry`] writes it. The proposer encodes it once, and the log, the messages and
+/// apply share that form. Its checksum is verified only when it comes from the disk or the network.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct CommandsEntry(Bytes);
+
+impl CommandsEntry {
+    /// Joins encoded `commands`.
+    pub(crate) fn new(term: u64, id: ProposalId, commands: &[Bytes]) -> Self {
+        let bytes = payload_bytes(commands);
+        Self(seal_entry(term, COMMANDS, bytes, |out| put_payload(out, id, commands)))
+    }
+
+    /// Takes an entry that this process has encoded or verified. Returns it if it is of another kind.
+    pub(crate) fn of_verified(entry: Bytes) -> Result<Self, Bytes> {
+        match entry.get(ENTRY_HEADER_BYTES - 1) {
+            Some(&COMMANDS) => Ok(Self(entry)),
+            _ => Err(entry),
+        }
+    }
+
+    pub(crate) fn payload(&self) -> Bytes {
+        self.0.slice(ENTRY_HEADER_BYTES..)
+    }
+
+    pub(crate) fn size_bytes(&self) -> usize {
+        self.0.len()
+    }
+
+    /// The encoded entry. Raft decides its `term`, which is normally the one that it was proposed in.
+    pub(crate) fn encoded(&self, term: u64) -> Bytes {
+        match peek_entry(&self.0) {
+            Some((own, _)) if own == term => self.0.clone(),
+            _ => encode_entry(term, &Payload::Commands(self.payload())),
+        }
+    }
+}
+
 /// The term of an encoded entry and the name of its kind. Reads only the header, so the checksum is not verified.
 pub(crate) fn peek_entry(bytes: &[u8]) -> Option<(u64, &'static str)> {
     let (term, rest) = bytes.get(5..)?.split_first_chunk::<8>()?;
     let kind = match rest {
-        [0, ..] => "blank",
-        [1, payload @ ..] => first_kind(payload),
-        [2, ..] => "membership",
+        [BLANK, ..] => "blank",
+        [COMMANDS, payload @ ..] => first_kind(payload),
+        [MEMBERS, ..] => "membership",
         _ => "unknown",
     };
     Some((u64::from_be_bytes(*term), kind))
@@ -332,6 +373,19 @@ impl Merging {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_proposed_entry_is_encoded_once_unless_its_term_changes() {
+        let (id, commands) = (ProposalId { incarnation: 1, number: 2 }, ["a".into(), "b".into()]);
+        let entry = CommandsEntry::new(5, id, &commands);
+        let payload = Payload::Commands(crate::format::command::encode_payload(id, &commands));
+        assert_eq!(entry.encoded(5).as_ptr(), entry.encoded(5).as_ptr());
+        for term in [5, 6] {
+            assert_eq!(decode_entry(entry.encoded(term)), Ok((term, payload.clone())));
+        }
+        assert!(CommandsEntry::of_verified(entry.encoded(5)) == Ok(entry));
+        assert!(CommandsEntry::of_verified(encode_entry(5, &Payload::Blank)).is_err());
+    }
 
     fn hex(bytes: &[u8]) -> String {
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()

@@ -64,9 +64,8 @@ impl EntryCaches {
         let mut held = self.held.lock();
         held.turn += 1;
         let tail = CacheSize { bytes, turn: held.turn, log: Arc::downgrade(log) };
-        held.take(range);
-        held.bytes += bytes;
-        held.caches.insert(range, tail);
+        let before = held.caches.insert(range, tail).map_or(0, |before| before.bytes);
+        held.bytes = held.bytes - before + bytes;
         let all_max = held.bytes_max;
         match held.bytes > all_max {
             // Evict a little extra, so that not every append has to search.

@@ -251,8 +251,8 @@ impl RangeLog {
             flushed(Ok(()));
             return Ok(());
         };
-        let mut batch = WriteBatch::new();
-        {
+        let mut batch = WriteBatch { mutations: Vec::with_capacity(entries.len()) };
+        let truncations = {
             let mut inner = self.inner.lock();
             if inner.closed {
                 return Err(closed());
@@ -272,9 +272,9 @@ impl RangeLog {
                 inner.unpurged_bytes += bytes.len() as u64;
                 inner.tail.push_back((position, bytes));
             }
-        }
+            inner.truncations
+        };
         let (range, log, caches) = (self.range, self.inner.clone(), self.caches.clone());
-        let truncations = log.lock().truncations;
         let done = Box::new(move |result: Result<(), EngineError>| {
             if result.is_ok() {
                 let mut inner = log.lock();
@@ -372,7 +372,7 @@ impl RangeLog {
     }
 
     /// Entries from `start` up to, not including, `end`: at least one if there is any, cut short at
-    /// [`LOG_READ_BYTES_MAX`].
+    /// [`LOG_READ_BYTES_MAX`]. Those that come from the disk have been verified.
     pub(crate) fn read(&self, start: u64, end: u64) -> io::Result<Vec<(LogId, Bytes)>> {
         let (cached_from, mut cached) = {
             let inner = self.inner.lock();

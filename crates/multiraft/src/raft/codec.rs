@@ -16,7 +16,7 @@ use openraft::raft::{
 use super::types;
 use super::types::Types;
 use crate::format::log_id::{HardState, LogId};
-use crate::format::message::{Ballot, Candidacy, open, start};
+use crate::format::message::{Ballot, Candidacy, VERSION, open, start};
 use crate::format::records;
 
 /// The size of an empty entry: index, length, version, checksum, term and kind.
@@ -49,15 +49,6 @@ pub(super) struct StreamId {
 
 impl StreamId {
     const BYTES: usize = 16;
-
-    /// Prepends the id to an encoded append.
-    pub(super) fn prefix(self, append: &[u8]) -> Bytes {
-        let mut payload = BytesMut::with_capacity(Self::BYTES + append.len());
-        payload.put_u64(self.incarnation);
-        payload.put_u64(self.number);
-        payload.put_slice(append);
-        payload.freeze()
-    }
 }
 
 /// The append in the payload of a stream's message.
@@ -67,23 +58,28 @@ pub(crate) fn stream_append(payload: &Bytes) -> Option<Bytes> {
 
 /// `vote, prev, commit, count, (index, entry as on disk)*`.
 pub(super) fn encode_append<A: AsyncRuntime>(request: &AppendEntriesRequest<Types<A>>) -> Bytes {
-    let entries: Vec<(u64, Bytes)> = request
-        .entries
-        .iter()
-        .map(|entry| {
-            let term = entry.log_id.leader_id.term;
-            (entry.log_id.index, records::encode_entry(term, &types::payload(&entry.payload)))
-        })
-        .collect();
-    let size: usize = entries.iter().map(|(_, bytes)| bytes.len() + 12).sum();
-    let mut out = start(64 + size);
+    encode_append_in(None, request)
+}
+
+/// As [`encode_append`], after the id of its `stream`, if it has one.
+pub(super) fn encode_append_in<A: AsyncRuntime>(
+    stream: Option<StreamId>,
+    request: &AppendEntriesRequest<Types<A>>,
+) -> Bytes {
+    let size: usize = request.entries.iter().map(|it| types::commands_bytes(it) + 12).sum();
+    let mut out = BytesMut::with_capacity(StreamId::BYTES + 64 + size);
+    if let Some(StreamId { incarnation, number }) = stream {
+        out.put_u64(incarnation);
+        out.put_u64(number);
+    }
+    out.put_u8(VERSION);
     put_vote(&request.vote, &mut out);
     put_log_id(request.prev_log_id.as_ref(), &mut out);
     put_log_id(request.leader_commit.as_ref(), &mut out);
-    out.put_u32(entries.len() as u32);
-    for (index, bytes) in &entries {
-        out.put_u64(*index);
-        put_bytes(&mut out, bytes);
+    out.put_u32(request.entries.len() as u32);
+    for entry in &request.entries {
+        out.put_u64(entry.log_id.index);
+        put_bytes(&mut out, &types::encode_entry(entry));
     }
     out.freeze()
 }
@@ -99,8 +95,10 @@ pub(super) fn decode_append<A: AsyncRuntime>(
     let mut entries = Vec::with_capacity(count);
     for _ in 0..count {
         let index = reader.u64()?;
-        let (term, payload) = records::decode_entry(reader.bytes()?)?;
-        entries.push(types::entry(LogId { term, index }, payload));
+        // A copy, because the entry cache would otherwise keep the whole frame in memory.
+        let encoded = Bytes::copy_from_slice(&reader.bytes()?);
+        let (term, _) = records::decode_entry(encoded.clone())?;
+        entries.push(types::verified_entry(LogId { term, index }, encoded)?);
     }
     reader.finish()?;
     Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })

@@ -20,6 +20,7 @@ use openraft::raft::{AppendEntriesRequest, StreamAppendError};
 
 use super::codec;
 use super::instance::RaftOf;
+use super::runtime::Owner;
 use super::types::Types;
 use crate::context::budget::Budget;
 use crate::format::kind;
@@ -44,9 +45,15 @@ pub(super) struct InboundAppends {
     in_flight: Arc<AtomicUsize>,
     /// The bytes of those that bring entries.
     entries: Budget,
+    /// Runs the tasks that wait for openraft's responses.
+    owner: Owner,
 }
 
 impl InboundAppends {
+    pub(super) fn new(owner: Owner) -> Self {
+        Self { owner, ..Self::default() }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.in_flight.load(Ordering::Relaxed) == 0
     }
@@ -89,7 +96,7 @@ impl InboundAppends {
         });
         // The first poll queues the request in openraft. Spawned tasks may start in any order.
         if serve.as_mut().now_or_never().is_none() {
-            context.runtime.spawn(serve);
+            self.owner.spawn(serve);
         }
     }
 }

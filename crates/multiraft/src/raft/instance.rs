@@ -24,7 +24,7 @@ use super::instance_memory::InstanceMemory;
 use super::log_store::LogStore;
 use super::network::NetworkFactory;
 use super::resumption::Resumption;
-use super::runtime::supervised;
+use super::runtime::Owner;
 use super::state_machine::{RaftSnapshot, StateMachine, stored_membership};
 use super::types::{Commands, CommittedLeaderId, OnStore, Types};
 use super::vote_lease::{self, OPENRAFT_LEASE};
@@ -33,6 +33,7 @@ use crate::context::round_trips::ROUND_TRIP_MAX;
 use crate::error::RaftError;
 use crate::format::kind;
 use crate::format::log_id::{HardState, LogId};
+use crate::format::records::CommandsEntry;
 use crate::log::RangeLog;
 use crate::options::{APPEND_ENTRIES_MAX, MultiRaftOptions};
 use crate::raft::Services;
@@ -133,7 +134,8 @@ where
         Box::pin(async move {
             let resumption = Resumption::of(&replica, &log);
             let opening = Box::pin(open::<A>(&services, &replica, &log, restore, resumption));
-            let raft = supervised(replica.context().runtime.clone(), opening).await?;
+            let owner = Owner::new(replica.context().runtime.clone());
+            let raft = owner.scope(opening).await?;
             if let Some(resumption) = resumption {
                 resumption.finish(&replica, &raft).await;
             }
@@ -143,7 +145,7 @@ where
                 raft,
                 replica,
                 log,
-                appends: InboundAppends::default(),
+                appends: InboundAppends::new(owner),
                 installing: Arc::new(Semaphore::new(1)),
                 resumption,
             });
@@ -416,7 +418,7 @@ where
         self.log.vote().unwrap_or(unvoted)
     }
 
-    fn write(&self, term: u64, payload: Bytes) -> BoxFuture<Result<(), WriteError>> {
+    fn write(&self, term: u64, entry: CommandsEntry) -> BoxFuture<Result<(), WriteError>> {
         if self.replica.has_lost_quorum(term) {
             return Box::pin(async { Err(WriteError::LeaseExpired) });
         }
@@ -425,7 +427,7 @@ where
         Box::pin(async move {
             let (responder, answer) =
                 OneshotResponder::<Types<A>, ClientWriteResult<Types<A>>>::new_pair();
-            let mut write = raft.write(Commands(payload));
+            let mut write = raft.write(Commands(entry));
             if !mutant!(StaleEvaluation) {
                 write = write.with_leader(CommittedLeaderId::new(term));
             }
@@ -538,7 +540,7 @@ where
 
     fn matched(&self, member: ReplicaId) -> Option<u64> {
         use openraft::async_runtime::watch::WatchReceiver;
-        let metrics = self.raft.data_metrics();
+        let metrics = self.raft.metrics();
         let data = metrics.borrow_watched();
         let members = data.replication.as_ref()?;
         let (_, matched) = members.iter().find(|(id, _)| **id == member.get())?;
@@ -547,14 +549,14 @@ where
 
     fn committed(&self) -> Option<LogId> {
         use openraft::async_runtime::watch::WatchReceiver;
-        let metrics = self.raft.data_metrics();
+        let metrics = self.raft.metrics();
         let data = metrics.borrow_watched();
         data.local_committed.as_ref().map(types::position)
     }
 
     fn caught_up(&self, target: ReplicaId) -> bool {
         use openraft::async_runtime::watch::WatchReceiver;
-        let metrics = self.raft.data_metrics();
+        let metrics = self.raft.metrics();
         let data = metrics.borrow_watched();
         let matched = data.replication.as_ref().and_then(|members| {
             members.iter().find(|(id, _)| **id == target.get()).and_then(|(_, matched)| *matched)

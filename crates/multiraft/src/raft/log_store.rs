@@ -15,7 +15,6 @@ use super::types;
 use super::types::{Entry, RaftLogId, Types, Vote};
 use crate::context::events::RangeChange;
 use crate::format::log_id::LogId;
-use crate::format::records;
 use crate::log::RangeLog;
 use crate::replica::Replica;
 
@@ -47,13 +46,8 @@ impl<A> LogStore<A> {
 
     fn read(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let entries = self.log.read(start, end)?;
-        entries
-            .into_iter()
-            .map(|(position, bytes)| {
-                let (_, payload) = records::decode_entry(bytes).map_err(io::Error::other)?;
-                Ok(types::entry(position, payload))
-            })
-            .collect()
+        let entry = |(position, bytes)| types::verified_entry(position, bytes);
+        entries.into_iter().map(entry).collect::<Result<_, _>>().map_err(io::Error::other)
     }
 }
 
@@ -169,14 +163,8 @@ impl<A: AsyncRuntime> RaftLogStorage<Types<A>> for LogStore<A> {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let encoded = entries
-            .into_iter()
-            .map(|entry| {
-                let position = types::position(&entry.log_id);
-                let payload = types::payload(&entry.payload);
-                (position, records::encode_entry(position.term, &payload))
-            })
-            .collect();
+        let encode = |entry: Entry| (types::position(&entry.log_id), types::encode_entry(&entry));
+        let encoded = entries.into_iter().map(encode).collect();
         let flushed = Box::new(move |result: Result<(), cribwork_engine::EngineError>| {
             callback.io_completed(result.map_err(io::Error::other));
         });

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_transport::Class;
+use cribwork_types::timing::FollowerDelays;
 use cribwork_types::{BoxFuture, RangeId, RuntimeExt, mutant};
 use futures::stream::BoxStream;
 use futures::{FutureExt, Stream, StreamExt};
@@ -31,7 +32,7 @@ use tokio::sync::oneshot;
 
 use super::codec::{self, StreamId};
 use super::network::{Network, unreachable};
-use super::types::{self, RaftLogId, RaftPayload, Types};
+use super::types::{self, RaftLogId, Types};
 use crate::context::budget::{Budget, Charge};
 use crate::format::kind;
 use crate::lease::quorum::Asked;
@@ -139,11 +140,7 @@ enum Step<A: AsyncRuntime> {
 }
 
 fn entry_bytes<A: AsyncRuntime>(request: &AppendEntriesRequest<Types<A>>) -> usize {
-    let bytes = |payload: &RaftPayload| match payload {
-        RaftPayload::Normal(commands) => commands.0.len(),
-        _ => 0,
-    };
-    request.entries.iter().map(|entry| bytes(&entry.payload)).sum()
+    request.entries.iter().map(types::commands_bytes).sum()
 }
 
 /// True if the commit index of `request` is from a later term than its vote. openraft checks that it still leads before
@@ -367,8 +364,9 @@ where
             return self.forward(request);
         }
         let context = replica.context();
-        let (now, options) = (context.runtime.now(), &context.options);
-        let flush_at = next_flush(now + options.backlog_age_max(), options.lazy_append);
+        let (now, delays) = (context.runtime.now(), context.options.follower_delays());
+        let flush_at = next_flush(now + delays.backlog_age_max(), delays.append);
+        replica.backlog().note_deferred(flush_at);
         let pause = context.runtime.sleep(flush_at - now);
         // This request carries at least the commit index of the held one.
         self.held = None;
@@ -399,9 +397,8 @@ where
     /// Sends a request, or holds it back if it carries nothing but a commit index.
     fn forward(&mut self, mut request: AppendEntriesRequest<Types<A>>) -> bool {
         let replica = &self.network.replica;
-        let (options, now) = (&replica.context().options, replica.context().runtime.now());
-        let lazy = replica.commit_delay();
-        let (commit, until) = (request.leader_commit, now + options.lazy_commit.max(lazy * 2));
+        let (now, lazy) = (replica.context().runtime.now(), replica.commit_delay());
+        let (commit, until) = (request.leader_commit, now + FollowerDelays::commit_hold(lazy));
         if request.entries.is_empty() && self.sent_any {
             self.hold(request, until);
             return true;
@@ -426,7 +423,7 @@ where
     /// Holds a request without entries, replacing any older one.
     fn hold(&mut self, request: AppendEntriesRequest<Types<A>>, until: Duration) {
         let runtime = &self.network.replica.context().runtime;
-        self.network.replica.backlog().note_held_commit(until.as_millis() as u64);
+        self.network.replica.backlog().note_deferred(until);
         let pause = match self.held.take() {
             Some(held) if held.until <= until => held.pause,
             _ => runtime.sleep(until.saturating_sub(runtime.now())),
@@ -454,7 +451,7 @@ where
         if replica.withholds_entries(self.network.store) {
             return false;
         }
-        let payload = self.id.prefix(&codec::encode_append(request));
+        let payload = codec::encode_append_in(Some(self.id), request);
         let _charge = self.budget.charge(payload.len());
         let asked = self.network.asking(request.vote.leader_id.term);
         let (call, answer) = context.rpcs.open(self.network.store, asked.sent);

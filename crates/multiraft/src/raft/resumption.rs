@@ -13,7 +13,7 @@ use std::io;
 
 use cribwork_types::{ReplicaId, RuntimeExt, mutant};
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::metrics::RaftDataMetrics;
+use openraft::metrics::RaftMetrics;
 use openraft::raft::AppendEntriesRequest;
 use openraft::{AsyncRuntime, Raft};
 
@@ -81,13 +81,13 @@ impl Resumption {
         raft: &Raft<Types<A>, StateMachine<A>>,
     ) {
         let last = Some(types::log_id(self.last));
-        let knows_all = move |metrics: &RaftDataMetrics<Types<A>>| {
+        let knows_all = move |metrics: &RaftMetrics<Types<A>>| {
             metrics
                 .replication
                 .as_ref()
                 .is_some_and(|it| it.values().all(|matched| *matched >= last))
         };
-        let (context, mut metrics) = (replica.context(), raft.data_metrics());
+        let (context, mut metrics) = (replica.context(), raft.metrics());
         // If openraft fails or lags, the first write finds that out.
         let limit = context.options.heartbeat_timeout();
         let _ = context.runtime.timeout(limit, metrics.wait_until(knows_all)).await;

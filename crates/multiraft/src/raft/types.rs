@@ -6,7 +6,7 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use bytes::Bytes;
-use cribwork_types::{ReplicaId, StoreId};
+use cribwork_types::{CodecError, ReplicaId, StoreId};
 use openraft::impls::{Entry as RaftEntry, InlineBatch, OneshotResponder, leader_id_std};
 use openraft::vote::RaftLeaderId;
 use openraft::{
@@ -14,18 +14,18 @@ use openraft::{
 };
 
 use crate::format::log_id::{HardState, LogId};
-use crate::format::records::{Members, Payload};
+use crate::format::records::{self, CommandsEntry, Members, Payload};
 
 /// openraft over an async runtime `A`, which a simulator may replace.
 pub(crate) struct Types<A>(PhantomData<fn() -> A>);
 
-/// The bytes of a batch of commands. They hold keys and values, and openraft logs entries, so only the length is printed.
+/// A batch of commands. They hold keys and values, and openraft logs entries, so only the length is printed.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Commands(pub(crate) Bytes);
+pub(crate) struct Commands(pub(crate) CommandsEntry);
 
 impl fmt::Display for Commands {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} bytes", self.0.len())
+        write!(f, "{} bytes", self.0.size_bytes())
     }
 }
 
@@ -155,16 +155,41 @@ pub(crate) fn members(membership: &RaftMembership) -> Members {
 pub(crate) fn payload(payload: &RaftPayload) -> Payload {
     match payload {
         EntryPayload::Blank => Payload::Blank,
-        EntryPayload::Normal(commands) => Payload::Commands(commands.0.clone()),
+        EntryPayload::Normal(commands) => Payload::Commands(commands.0.payload()),
         EntryPayload::Membership(membership) => Payload::Members(members(membership)),
     }
 }
 
-pub(crate) fn entry(position: LogId, payload: Payload) -> Entry {
-    let payload = match payload {
-        Payload::Blank => EntryPayload::Blank,
-        Payload::Commands(bytes) => EntryPayload::Normal(Commands(bytes)),
-        Payload::Members(members) => EntryPayload::Membership(membership(&members)),
+/// The encoded size of an entry with commands; 0 for any other.
+pub(crate) fn commands_bytes(entry: &Entry) -> usize {
+    match &entry.payload {
+        EntryPayload::Normal(commands) => commands.0.size_bytes(),
+        _ => 0,
+    }
+}
+
+/// An entry as it is stored and sent.
+pub(crate) fn encode_entry(entry: &Entry) -> Bytes {
+    let term = entry.log_id.leader_id.term;
+    match &entry.payload {
+        EntryPayload::Normal(commands) => commands.0.encoded(term),
+        other => records::encode_entry(term, &payload(other)),
+    }
+}
+
+/// The entry at `position`, from an encoding that this process has made or verified.
+pub(crate) fn verified_entry(position: LogId, encoded: Bytes) -> Result<Entry, CodecError> {
+    let payload = match CommandsEntry::of_verified(encoded) {
+        Ok(entry) => EntryPayload::Normal(Commands(entry)),
+        Err(other) => match records::decode_entry(other)?.1 {
+            Payload::Members(members) => EntryPayload::Membership(membership(&members)),
+            Payload::Blank | Payload::Commands(_) => EntryPayload::Blank,
+        },
     };
-    Entry { log_id: log_id(position), payload }
+    Ok(Entry { log_id: log_id(position), payload })
+}
+
+#[cfg(test)]
+pub(crate) fn entry(position: LogId, payload: Payload) -> Entry {
+    verified_entry(position, records::encode_entry(position.term, &payload)).expect("a valid entry")
 }

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use cribwork_types::{RangeId, ReplicaId, StoreId};
 
-use crate::context::quiesce_policy::commit_delay_factor;
+use crate::context::quiesce_policy::has_many_instances;
 use crate::replica::Replica;
 
 /// How much slower than another follower a follower may be and still replace it.
@@ -82,15 +82,12 @@ fn is_deferred(member: ReplicaId, followers: &[Follower], voters: usize) -> bool
 impl Replica {
     /// How long this leader withholds a new commit index from its followers while entries flow.
     pub(crate) fn commit_delay(&self) -> Duration {
-        let delay = self.context.options.lazy_apply;
         if self.flushes_followers() {
-            Duration::ZERO
-        } else if self.activity.is_unwritten() {
-            // The followers quiesce within a second, and a later message would wake them again.
-            delay
-        } else {
-            delay * commit_delay_factor(&self.context)
+            return Duration::ZERO;
         }
+        // The followers of an unwritten range quiesce within a second, and a later message would wake them again.
+        let is_longer = !self.activity.is_unwritten() && has_many_instances(&self.context);
+        self.context.options.follower_delays().commit_period(is_longer)
     }
 
     /// True if `member` may get new entries of this leader later than others.

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use cribwork_transport::Message;
 use cribwork_types::{BoxFuture, RangeDescriptor, RangeId, ReplicaId, StoreId};
 
 use crate::error::RaftError;
 use crate::format::log_id::{HardState, LogId};
+use crate::format::records::CommandsEntry;
 use crate::log::RangeLog;
 use crate::replica::Replica;
 
@@ -66,9 +66,9 @@ pub(crate) trait Instance: Send + Sync + 'static {
     /// The newest vote. If it is committed, it names the leader.
     fn vote(&self) -> HardState;
 
-    /// Appends `payload` if this replica leads in `term`; completes once it is applied here. The first poll queues the
+    /// Appends `entry` if this replica leads in `term`; completes once it is applied here. The first poll queues the
     /// entry or refuses it.
-    fn write(&self, term: u64, payload: Bytes) -> BoxFuture<Result<(), WriteError>>;
+    fn write(&self, term: u64, entry: CommandsEntry) -> BoxFuture<Result<(), WriteError>>;
 
     /// ReadIndex: asks a quorum whether this replica leads, and waits until the commit index is applied. Returns the
     /// term. openraft's proof is not sufficient by itself: see [`crate::lease::quorum`].

@@ -10,19 +10,14 @@
 //! that cannot reach a quorum steps down (CheckQuorum).
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use cribwork_types::StoreId;
 
-use crate::context::quiesce_policy::commit_delay_factor;
 use crate::format::kind;
 use crate::format::leader_hint::{LeaderHint, LeaderQuery, encode_hints, encode_query};
 use crate::replica::Replica;
 use crate::replica::instance::ActiveInstance;
 use crate::replica::state::activity::Event;
-
-/// How long a follower with unapplied entries waits for a message before it asks its leader.
-const BEHIND_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Replica {
     pub(crate) fn lost(&self) -> LeaderQuery {
@@ -53,7 +48,7 @@ impl Replica {
     /// Asks the leader to repeat its commit index, if this follower has unapplied entries and no recent message. The
     /// commit index is the last thing that a leader sends before it is idle, and that message may be lost.
     pub(crate) fn ask_if_behind(&self, active: &ActiveInstance) {
-        let timeout = BEHIND_TIMEOUT * commit_delay_factor(&self.context);
+        let timeout = self.context.options.follower_delays().behind_timeout();
         if self.has_unapplied(active) && !self.within(Event::Message, timeout) {
             self.ask_leader();
         }

@@ -22,9 +22,10 @@ use cribwork_types::{BoxFuture, FeatureLevel, RuntimeExt, Timestamp, WriteBatch}
 use tokio::sync::oneshot;
 
 use crate::error::RaftError;
-use crate::format::command::{Body, Command, Evaluated, ProposalId, encode_payload};
+use crate::format::command::{Body, Command, Evaluated, ProposalId};
 use crate::format::conditional_delete::ConditionalDelete;
 use crate::format::destroyed::Form;
+use crate::format::records::CommandsEntry;
 use crate::machine::invariants::check_bounds;
 use crate::machine::outcome::{Applied, ProposalOutcome};
 use crate::options::READ_INDEX_ATTEMPT;
@@ -332,7 +333,7 @@ impl Replica {
     ) {
         let context = self.context();
         let id = ProposalId { incarnation: context.incarnation, number: context.next_number() };
-        let payload = encode_payload(id, commands);
+        let entry = CommandsEntry::new(term, id, commands);
         self.proposals.pending().register(id.number, term, callers);
         let deadline = context.runtime.now() + context.options.fate_timeout;
         let not_proposed =
@@ -345,7 +346,7 @@ impl Replica {
                 self.append_empty(&active, term);
             }
             let left = deadline.saturating_sub(context.runtime.now());
-            let mut write = active.raft.write(term, payload.clone());
+            let mut write = active.raft.write(term, entry.clone());
             let written = match futures::poll!(&mut write) {
                 Poll::Ready(written) => Some(written),
                 Poll::Pending => {
@@ -409,7 +410,7 @@ impl Replica {
         let context = self.context();
         for _ in 0..=context.runtime.random_u64() % EMPTY_ENTRIES_MAX {
             let id = ProposalId { incarnation: context.incarnation, number: context.next_number() };
-            let write = active.raft.write(term, encode_payload(id, &[]));
+            let write = active.raft.write(term, CommandsEntry::new(term, id, &[]));
             context.runtime.spawn(Box::pin(async move { drop(write.await) }));
         }
     }

@@ -108,9 +108,9 @@ impl Replica {
         let times =
             [Event::Write, Event::LeaderWait, Event::Message].map(|it| self.activity.last_ms(it));
         let last = times.into_iter().fold(self.lifecycle.active_since_ms(), u64::max);
-        // Closing the instance would drop a commit index that is still deferred.
-        let announces = self.within(Event::Write, self.context.options.announcement_max())
-            || self.backlog.holds_commit(self.now_ms());
+        // Closing the instance would drop entries or a commit index that are still deferred, or are being sent.
+        let margin_ms = self.context.options.follower_delays().delivery_margin().as_millis() as u64;
+        let announces = self.backlog.is_deferring(self.now_ms().saturating_sub(margin_ms));
         !is_read && !announces && self.now_ms().saturating_sub(last) > after.as_millis() as u64
             || mutant!(ColdMidWork)
     }

@@ -43,9 +43,9 @@ impl Replica {
         (self.is_paused_leader() && self.settled_state(&active).is_some()).then_some(bytes)
     }
 
-    /// Closing the instance would drop a commit index that is still deferred.
+    /// Closing the instance would drop entries or a commit index that are still deferred.
     fn is_paused_leader(&self) -> bool {
-        self.leadership.is_elected() && !self.backlog.holds_commit(self.now_ms())
+        self.leadership.is_elected() && !self.backlog.is_deferring(self.now_ms())
     }
 
     /// Closing the instance would fail the requests that wait for a slow disk, and the leader would send them again.

@@ -19,7 +19,7 @@ use crate::context::parts::Sender;
 use crate::format::command::{Body, Command, Evaluated, ProposalId, SplitCommand, encode_payload};
 use crate::format::initial_state::{InitialState, put_record};
 use crate::format::log_id::{HardState, LogId};
-use crate::format::records::{Payload, ReplicaRecord, encode_vote};
+use crate::format::records::{CommandsEntry, Payload, ReplicaRecord, encode_vote};
 use crate::format::{keys, kind, tombstone};
 use crate::machine::outcome::ProposalOutcome;
 use crate::replica::instance::WriteError;
@@ -260,7 +260,10 @@ async fn an_uninitialised_replica_without_keys_is_not_taken_for_merged() {
 async fn an_instance_that_has_stopped_takes_no_proposal() {
     let active = follower(true).replica(RANGE).unwrap().instance().await.unwrap();
     active.raft.shutdown().await;
-    let refused = active.raft.write(5, Bytes::new()).await;
+    let refused = active
+        .raft
+        .write(5, CommandsEntry::new(5, ProposalId { incarnation: 1, number: 1 }, &[]))
+        .await;
     assert!(matches!(refused, Err(WriteError::NotLeader)), "{refused:?}");
 }
 

@@ -106,7 +106,7 @@ fn raft_append_results() {
 
 #[test]
 fn appends_without_a_log() {
-    let seed = StreamId { incarnation: 7, number: 8 }.prefix(&unfit_append());
+    let seed = Bytes::from([&[7; StreamId::BYTES][..], &unfit_append()].concat());
     target("appends_without_a_log").seed(seed).run(|bytes| {
         let append = stream_append(&Bytes::copy_from_slice(bytes));
         assert_eq!(append.is_some(), bytes.len() >= 16, "a name, and the append behind it");

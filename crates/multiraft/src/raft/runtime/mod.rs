@@ -1,38 +1,65 @@
-//! openraft's async runtime: tokio's tasks and timers, with smaller channels (docs/decisions/0044).
+//! openraft's async runtime: tokio's timers, with smaller channels and tasks (docs/decisions/0044).
 //!
 //! tokio's channels are built for contention. A `watch` has eight wait lists, and an `mpsc` cycles through blocks of 32
 //! slots. An instance has over a dozen uncontended channels, and with many ranges each round finds them out of the CPU
 //! cache. These channels keep their state behind one lock, and touch few cache lines.
 //!
-//! openraft starts its tasks without a handle, so a task-local value says which node hears of their panics.
+//! openraft starts its tasks without a handle, so a task-local value says which instance they belong to.
 
 mod mpsc;
+mod tasks;
 mod watch;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_types::{Runtime, on_panic};
+use cribwork_types::{BoxFuture, Runtime, on_panic};
+use futures::FutureExt;
 use openraft::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::TokioRuntime as Tokio;
+use tokio::sync::oneshot;
+
+use self::tasks::Tasks;
+
+/// The instance that a task belongs to.
+#[derive(Clone, Default)]
+pub(super) struct Owner {
+    tasks: Tasks,
+    /// The runtime of its node, which is told of a panic.
+    node: Option<Arc<dyn Runtime>>,
+}
 
 tokio::task_local! {
-    /// The runtime of the node that the current task belongs to.
-    static OWNER: Option<Arc<dyn Runtime>>;
+    static OWNER: Owner;
 }
 
-/// Runs `work`. If a task that openraft starts during it panics, or a task started by that one, `owner` is told.
-pub(crate) async fn supervised<F: Future>(owner: Arc<dyn Runtime>, work: F) -> F::Output {
-    OWNER.scope(Some(owner), work).await
+impl Owner {
+    pub(super) fn new(node: Arc<dyn Runtime>) -> Self {
+        Self { tasks: Tasks::default(), node: Some(node) }
+    }
+
+    /// Runs `work`, which builds the instance. The tasks that openraft starts during it join this instance, as do all
+    /// that those start.
+    pub(super) async fn scope<F: Future>(&self, work: F) -> F::Output {
+        OWNER.scope(self.clone(), work).await
+    }
+
+    /// Adds a task to the instance. If it panics, all others end too, and the node is told.
+    pub(super) fn spawn(&self, task: BoxFuture<()>) {
+        let Some(driver) = self.tasks.add(task) else { return };
+        let node = self.node.clone();
+        let report = move || node.iter().for_each(|node| node.report_panic("raft"));
+        drop(Tokio::spawn(OWNER.scope(self.clone(), on_panic(driver, report))));
+    }
 }
 
-/// tokio, with the channels of this module.
+/// tokio, with the channels and tasks of this module.
 #[derive(Debug)]
 pub(crate) struct RaftRuntime(Tokio);
 
 impl AsyncRuntime for RaftRuntime {
-    type JoinError = <Tokio as AsyncRuntime>::JoinError;
-    type JoinHandle<T: OptionalSend + 'static> = <Tokio as AsyncRuntime>::JoinHandle<T>;
+    type JoinError = oneshot::error::RecvError;
+    type JoinHandle<T: OptionalSend + 'static> = oneshot::Receiver<T>;
     type Sleep = <Tokio as AsyncRuntime>::Sleep;
     type Instant = <Tokio as AsyncRuntime>::Instant;
     type TimeoutError = <Tokio as AsyncRuntime>::TimeoutError;
@@ -48,11 +75,10 @@ impl AsyncRuntime for RaftRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        let owner = OWNER.try_with(Clone::clone).ok().flatten();
-        let told = owner.clone();
-        let report = move || told.iter().for_each(|owner| owner.report_panic("raft"));
-        // Unboxed, the wrapper would hold the future twice.
-        Tokio::spawn(OWNER.scope(owner, on_panic(Box::pin(future), report)))
+        let (result, handle) = oneshot::channel();
+        let owner = OWNER.try_with(Clone::clone).unwrap_or_default();
+        owner.spawn(Box::pin(future.map(|output| drop(result.send(output)))));
+        handle
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
@@ -77,8 +103,9 @@ impl AsyncRuntime for RaftRuntime {
         Tokio::timeout_at(deadline, future)
     }
 
-    fn is_panic(error: &Self::JoinError) -> bool {
-        Tokio::is_panic(error)
+    /// A task is otherwise dropped only with the whole runtime, and then no caller is left.
+    fn is_panic(_: &Self::JoinError) -> bool {
+        true
     }
 
     fn thread_rng() -> Self::ThreadLocalRng {
@@ -98,15 +125,13 @@ impl AsyncRuntime for RaftRuntime {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use cribwork_types::BoxFuture;
-
     use super::*;
 
     /// Counts the panics that it is told of.
     #[derive(Default)]
-    struct Owner(AtomicUsize);
+    struct Node(AtomicUsize);
 
-    impl Runtime for Owner {
+    impl Runtime for Node {
         fn now(&self) -> Duration {
             Duration::ZERO
         }
@@ -133,13 +158,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_owner_hears_of_a_panic_in_a_task_of_a_task() {
-        let owner = Arc::new(Owner::default());
-        let core = async { RaftRuntime::spawn(async { panic!("on purpose") }).await.is_err() };
-        let has_panicked =
-            supervised(owner.clone(), async { RaftRuntime::spawn(core).await }).await;
-        assert!(has_panicked.unwrap());
-        assert_eq!(owner.0.load(Ordering::SeqCst), 1);
+    async fn a_panic_in_a_task_of_a_task_ends_the_instance_and_its_node_hears_of_it() {
+        let node = Arc::new(Node::default());
+        let core = async {
+            drop(RaftRuntime::spawn(async { panic!("on purpose") }));
+            std::future::pending::<()>().await
+        };
+        let owner = Owner::new(node.clone());
+        assert!(owner.scope(async { RaftRuntime::spawn(core).await }).await.is_err());
+        assert_eq!(node.0.load(Ordering::SeqCst), 1);
     }
 
     #[test]

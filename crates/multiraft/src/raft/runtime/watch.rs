@@ -1,5 +1,6 @@
 //! A channel that holds one value, and tells its receivers when it changes.
 
+use std::any::type_name;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -66,6 +67,12 @@ fn value_of<T>(state: RwLockReadGuard<'_, State<T>>) -> MappedRwLockReadGuard<'_
     RwLockReadGuard::map(state, |state| &state.value)
 }
 
+/// True for openraft's data metrics. It compares and copies them in every turn of its core, but its full metrics have the
+/// same figures, so nothing reads them. If openraft renames the type, only that saving is lost.
+fn is_unread<T>() -> bool {
+    type_name::<T>().starts_with("openraft::metrics::raft_metrics::RaftDataMetrics<")
+}
+
 impl<T: OptionalSend + OptionalSync> WatchSender<Channel, T> for Sender<T> {
     fn send(&self, value: T) -> Result<(), SendError<T>> {
         let mut state = self.0.write();
@@ -84,6 +91,9 @@ impl<T: OptionalSend + OptionalSync> WatchSender<Channel, T> for Sender<T> {
     }
 
     fn send_if_modified<F: FnOnce(&mut T) -> bool>(&self, modify: F) -> bool {
+        if is_unread::<T>() {
+            return false;
+        }
         let mut state = self.0.write();
         let is_modified = modify(&mut state.value);
         if is_modified {
@@ -180,6 +190,13 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
+
+    #[test]
+    fn only_the_data_metrics_are_left_unchanged() {
+        type Types = crate::raft::types::Types<crate::raft::RaftRuntime>;
+        assert!(is_unread::<openraft::metrics::RaftDataMetrics<Types>>());
+        assert!(!is_unread::<openraft::metrics::RaftMetrics<Types>>());
+    }
 
     #[test]
     fn abandoned_waits_do_not_accumulate() {

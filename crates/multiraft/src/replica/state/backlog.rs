@@ -1,6 +1,7 @@
 //! [`Backlog`]: what a leader has proposed since its deferred followers last got entries.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use tokio::sync::Notify;
 
@@ -16,8 +17,8 @@ pub(crate) struct Backlog {
     bytes: AtomicUsize,
     flushes: AtomicU64,
     flushed: Notify,
-    /// Until when a stream may hold back a commit index, in milliseconds of the runtime clock.
-    commit_held_ms: AtomicU64,
+    /// Until when a stream may hold back entries or a commit index, in milliseconds of the runtime clock. 0 if none has.
+    deferred_until_ms: AtomicU64,
 }
 
 impl Backlog {
@@ -43,14 +44,15 @@ impl Backlog {
         self.flushed.notify_waiters();
     }
 
-    /// Records that a stream holds back a commit index, at most until `until_ms`.
-    pub(crate) fn note_held_commit(&self, until_ms: u64) {
-        self.commit_held_ms.fetch_max(until_ms, Ordering::Relaxed);
+    /// Records that a stream holds back entries or a commit index, at most until `until`.
+    pub(crate) fn note_deferred(&self, until: Duration) {
+        self.deferred_until_ms.fetch_max(until.as_millis() as u64, Ordering::Relaxed);
     }
 
-    /// True if a stream may still hold back a commit index.
-    pub(crate) fn holds_commit(&self, now_ms: u64) -> bool {
-        now_ms <= self.commit_held_ms.load(Ordering::Relaxed)
+    /// True if a stream may still hold back entries or a commit index.
+    pub(crate) fn is_deferring(&self, now_ms: u64) -> bool {
+        let until_ms = self.deferred_until_ms.load(Ordering::Relaxed);
+        until_ms != 0 && now_ms <= until_ms
     }
 
     /// The number of flushes so far.
