@@ -23,7 +23,7 @@ const REFRESH_WAIT_MAX: Duration = Duration::from_millis(100);
 const DISK_EVERY: u64 = 10;
 /// Ranges that each refresh estimates because they have no estimate for their bounds, leaders first.
 const UNKNOWN_MAX: usize = 2048;
-/// Ranges that it estimates because much was written to them, the most written first.
+/// Ranges that it estimates because this store leads them and much was written to them, the most written first.
 const WRITTEN_MAX: usize = 8;
 /// Other changed ranges that it estimates, the oldest estimate first.
 const CHANGED_MAX: usize = 32;
@@ -86,7 +86,7 @@ impl Estimates {
             let is_fresh = self.refreshes < last.refresh + FRESH_REFRESHES;
             let bytes = now.written_bytes.saturating_sub(last.state.written_bytes);
             any_changed |= is_changed;
-            if bytes >= notable_bytes.max(1) {
+            if now.leads && bytes >= notable_bytes.max(1) {
                 written.push((Reverse(bytes), at));
             } else if is_changed
                 && (!is_fresh || last.is_compacted || last.size.bytes < SMALL_BYTES)
@@ -206,7 +206,7 @@ impl RangeSizes {
 
     /// Re-estimates some ranges, at most once per period. After [`REFRESH_WAIT_MAX`] it continues in the background.
     ///
-    /// A range is estimated ahead of its turn once `notable_bytes` have been written to it.
+    /// A range that this store leads is estimated ahead of its turn once `notable_bytes` have been written to it.
     pub(crate) async fn refresh(self: &Arc<Self>, multi: &MultiRaft, notable_bytes: u64) {
         if !self.estimates.lock().begin_refresh(self.runtime.now()) {
             return;
@@ -333,9 +333,10 @@ mod tests {
         assert!((0..20).all(|_| refresh(&mut estimates, &here).len() <= UNCHANGED_MAX));
         assert!(!estimates.due(&here, 1).1);
 
-        (here[9001].1.version, here[9002].1.applied, here[9003].1.written_bytes) = (1, 1, 1 << 20);
-        assert_eq!(refresh(&mut estimates, &here)[..3], [9001, 9003, 9002]);
-        here[9002].1.applied += 1;
+        (here[9001].1.version, here[9002].1.applied, here[9004].1.written_bytes) = (1, 1, 1 << 20);
+        assert_eq!(refresh(&mut estimates, &here)[..3], [9001, 9004, 9002]);
+        // Only a leader would split the range.
+        (here[9002].1.applied, here[9002].1.written_bytes) = (2, 1 << 20);
         assert!(!refresh(&mut estimates, &here).contains(&9002), "its estimate is fresh");
     }
 
