@@ -99,19 +99,32 @@ impl Cluster {
     /// Starts the nodes with `groups` groups of three, whose leaders are spread evenly, and waits until
     /// every group has applied a write.
     pub fn start(groups: u32) -> Self {
+        Self::with_bounds(Self::even_bounds(groups))
+    }
+
+    /// The bounds between the groups of [`Cluster::start`].
+    #[doc(hidden)]
+    pub fn even_bounds(groups: u32) -> Vec<Bytes> {
         let mut bounds = evenly_split_bounds(groups).unwrap();
         bounds.pop();
-        Self::with_bounds(bounds)
+        bounds
     }
 
     /// Like [`Cluster::start`], with these bounds between the groups. [`Leader::prefix`] does not follow them.
     #[doc(hidden)]
     pub fn with_bounds(bounds: Vec<Bytes>) -> Self {
+        Self::with_threads(bounds, 1)
+    }
+
+    /// Like [`Cluster::with_bounds`], where each node runs its tasks on this many threads.
+    #[doc(hidden)]
+    pub fn with_threads(bounds: Vec<Bytes>, threads: usize) -> Self {
         let mut loopback = Loopback::bind(&STORES);
         let ranges = descriptors(bounds);
         let groups = ranges.len() as u32;
         let placement = Arc::new(FixedPlacement::new(&ranges, loopback.addresses()));
-        let nodes = STORES.map(|store| Node::start(store, &mut loopback, placement.clone())).into();
+        let start = |store| Node::start(store, threads, &mut loopback, placement.clone());
+        let nodes = STORES.map(start).into();
         let mut cluster = Self { nodes, leaders: Vec::new(), placement };
         for node in &cluster.nodes {
             let (multi, ranges) = (node.multi.clone(), ranges.clone());
@@ -159,7 +172,10 @@ impl Cluster {
     pub fn work(&self) -> BTreeMap<&'static str, u64> {
         let total = |name| self.nodes.iter().map(|node| metric(&node.registry, name)).sum();
         let counted = WORK.into_iter().map(|(kind, name)| (kind, total(name)));
-        counted.chain([("timestamps", self.placement.timestamps())]).collect()
+        let polls = self.nodes.iter().map(|node| node.host.polls()).sum();
+        counted
+            .chain([("task polls", polls), ("timestamps", self.placement.timestamps())])
+            .collect()
     }
 
     /// Quiesces every replica, so that the next write to a group has to wake it. This takes over a second.
@@ -188,8 +204,13 @@ impl Cluster {
 }
 
 impl Node {
-    fn start(store: StoreId, loopback: &mut Loopback, placement: Arc<FixedPlacement>) -> Self {
-        let (host, directory) = (Host::start(), tempfile::tempdir().unwrap());
+    fn start(
+        store: StoreId,
+        threads: usize,
+        loopback: &mut Loopback,
+        placement: Arc<FixedPlacement>,
+    ) -> Self {
+        let (host, directory) = (Host::with_workers(threads), tempfile::tempdir().unwrap());
         let (runtime, mut registry) = (host.runtime(), Registry::default());
         let entered = host.handle().enter();
         let rocks = RocksEngine::open(directory.path(), EngineOptions::default()).unwrap();
@@ -200,6 +221,7 @@ impl Node {
         };
         let block_cache_bytes = EngineOptions::default().block_cache_bytes;
         let engine = WriteBack::new(counted(rocks, &mut registry), block_cache_bytes);
+        engine.start_threads(threads);
         runtime.spawn(engine.maintain(runtime.clone()));
         let lock_waits = Arc::new(LockWaits::default());
         let multi =

@@ -10,10 +10,7 @@ use cribwork_types::Runtime;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-/// Threads of a node's runtime on a small machine.
-const WORKERS: usize = 1;
-
-/// One thread with the tokio runtime of such a node. It runs between measurements too, so
+/// One thread with the tokio runtime of a node. It runs between measurements too, so
 /// that no lease or connection dies of the benchmark's own pauses. Ends when dropped.
 pub struct Host {
     handle: Handle,
@@ -30,7 +27,12 @@ impl Default for Host {
 impl Host {
     /// Starts the thread.
     pub fn start() -> Self {
-        let tokio = tokio_runtime(WORKERS).unwrap();
+        Self::with_workers(1)
+    }
+
+    /// With more than one worker, the tasks run on a pool of that size.
+    pub(crate) fn with_workers(workers: usize) -> Self {
+        let tokio = tokio_runtime(workers).unwrap();
         let handle = tokio.handle().clone();
         let (stop, stopped) = oneshot::channel::<()>();
         let thread = std::thread::spawn(move || {
@@ -43,6 +45,19 @@ impl Host {
     /// Where to spawn tasks.
     pub fn handle(&self) -> &Handle {
         &self.handle
+    }
+
+    /// How often its threads have polled a task.
+    #[cfg(tokio_unstable)]
+    pub(crate) fn polls(&self) -> u64 {
+        let metrics = self.handle.metrics();
+        (0..metrics.num_workers()).map(|worker| metrics.worker_poll_count(worker)).sum()
+    }
+
+    /// Without that flag, tokio counts no polls.
+    #[cfg(not(tokio_unstable))]
+    pub(crate) fn polls(&self) -> u64 {
+        0
     }
 
     /// What components of a node are given.

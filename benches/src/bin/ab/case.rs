@@ -21,6 +21,8 @@ pub(crate) struct Case {
     pub(crate) ranges: u32,
     /// Operations in flight.
     pub(crate) workers: u32,
+    /// The threads that run the tasks of each node.
+    pub(crate) threads: u32,
     /// Keys or accounts.
     pub(crate) keys: u32,
     /// Pairs of new processes.
@@ -48,7 +50,7 @@ impl FromStr for Case {
             }
         };
         let ranges = if workload == Workload::Wake { 1000 } else { 16 };
-        let mut case = Self { workload, ranges, workers, keys, pairs: 7, shape: None };
+        let mut case = Self { workload, ranges, workers, threads: 1, keys, pairs: 7, shape: None };
         for part in parts {
             let (name, value) = part.split_once('=').unwrap_or((part, ""));
             let (setting, least, most) = match name {
@@ -58,9 +60,12 @@ impl FromStr for Case {
                 }
                 "ranges" => (&mut case.ranges, 1, 65_536),
                 "workers" => (&mut case.workers, 1, 1024),
+                "threads" => (&mut case.threads, 1, 64),
                 "keys" => (&mut case.keys, 2, 10_000_000),
                 "pairs" => (&mut case.pairs, 1, 1000),
-                _ => bail!("no setting {name:?}: use ranges, workers, keys, shape or pairs"),
+                _ => {
+                    bail!("no setting {name:?}: use ranges, workers, threads, keys, shape or pairs")
+                }
             };
             let value = value.parse().ok().filter(|value| (least..=most).contains(value));
             *setting = value.with_context(|| format!("{name} must be from {least} to {most}"))?;

@@ -36,8 +36,8 @@ struct Load {
 
 impl Load {
     fn start(case: Case) -> Self {
-        let cluster =
-            case.bounds().map_or_else(|| Cluster::start(case.ranges), Cluster::with_bounds);
+        let bounds = case.bounds().unwrap_or_else(|| Cluster::even_bounds(case.ranges));
+        let cluster = Cluster::with_threads(bounds, case.threads as usize);
         let host = Host::start();
         let client = cluster.client(&host);
         let load = Self { case, client, host, cluster, operations: 0, elapsed: Duration::ZERO };
