@@ -68,7 +68,7 @@ impl MultiRaftMetrics {
             ("rounds", "Entries proposed by this node's leaders", &m.rounds),
             ("commands", "Commands in the entries proposed by this node's leaders", &m.commands),
             ("applied_entries", "Log entries applied, across all ranges", &m.applied_entries),
-            ("apply_rounds", "Apply batches, each one engine write", &m.apply_rounds),
+            ("apply_rounds", "Apply batches, each for many ranges", &m.apply_rounds),
             ("read_index", "ReadIndex rounds for reads without a leader lease", &m.read_index),
             ("campaigns", "Election campaigns started", &m.campaigns),
             (
