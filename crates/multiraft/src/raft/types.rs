@@ -183,7 +183,13 @@ pub(crate) fn verified_entry(position: LogId, encoded: Bytes) -> Result<Entry, C
         Ok(entry) => EntryPayload::Normal(Commands(entry)),
         Err(other) => match records::decode_entry(other)?.1 {
             Payload::Members(members) => EntryPayload::Membership(membership(&members)),
-            Payload::Blank | Payload::Commands(_) => EntryPayload::Blank,
+            Payload::Blank => EntryPayload::Blank,
+            Payload::Commands(_) => {
+                return Err(CodecError::Malformed {
+                    what: "log entry",
+                    why: "unreadable commands",
+                });
+            }
         },
     };
     Ok(Entry { log_id: log_id(position), payload })
