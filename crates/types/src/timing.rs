@@ -17,8 +17,8 @@ pub const LEASE: Duration = ms(300);
 pub const GROUP_WAIT_MAX: Duration = ms(16);
 /// The longest [`linger`].
 const LINGER_MAX: Duration = ms(2);
-/// A group of fewer ranges may be one transaction, whose next would only be delayed by a linger.
-const LINGER_RANGES_MIN: usize = 3;
+/// A group of this many ranges may be one caller's transaction, whose next would only be delayed by a linger.
+const TRANSACTION_RANGES: usize = 2;
 
 /// How long a write that no client waits for is deferred by default, to share an entry with another.
 pub const LAZY_WRITE: Duration = ms(20);
@@ -50,8 +50,10 @@ pub const PACING_WAIT_MAX: Duration = ms(1000);
 
 /// How long the next group commit waits after one of `ranges` ranges that `took` this long, so that its callers can
 /// submit again. Otherwise they would just miss it, and groups would be half as large. A timer rounds it up to a tick.
-pub fn linger(ranges: usize, took: Duration) -> Option<Duration> {
-    (ranges >= LINGER_RANGES_MIN).then(|| (took / 3).clamp(Duration::from_micros(1), LINGER_MAX))
+/// Ranges that are `waiting` already show that there are several callers.
+pub fn linger(ranges: usize, waiting: usize, took: Duration) -> Option<Duration> {
+    let has_several_callers = ranges > 1 && ranges + waiting > TRANSACTION_RANGES;
+    has_several_callers.then(|| (took / 3).clamp(Duration::from_micros(1), LINGER_MAX))
 }
 
 /// The timeout of one heartbeat among near nodes, with this `lease`.

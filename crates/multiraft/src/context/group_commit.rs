@@ -97,8 +97,11 @@ impl GroupCommit {
                 futures::future::select(finished, synced).await;
                 let _ = committed.await;
             };
-            if self.runtime.timeout(GROUP_WAIT_MAX, over).await.is_ok()
-                && let Some(linger) = linger(ranges, self.runtime.now().saturating_sub(begun))
+            if self.runtime.timeout(GROUP_WAIT_MAX, over).await.is_err() {
+                continue;
+            }
+            let waiting = self.waiting.lock().as_ref().map_or(0, Vec::len);
+            if let Some(linger) = linger(ranges, waiting, self.runtime.now().saturating_sub(begun))
             {
                 self.runtime.sleep(linger).await;
             }
@@ -176,7 +179,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn with_near_followers_batches_due_during_a_round_start_together() {
-        assert_eq!(starts(NEAR, false, &[(1, 4), (2, 1), (4, 3), (6, 1)]).await, [1, 5, 5, 8]);
+        assert_eq!(starts(NEAR, false, &[(1, 4), (2, 1), (4, 3), (6, 1)]).await, [1, 5, 5, 9]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_group_of_two_ranges_lingers_only_if_another_is_waiting() {
+        assert_eq!(starts(NEAR, false, &[(1, 6), (1, 6), (8, 1)]).await, [1, 1, 8]);
+        assert_eq!(starts(NEAR, false, &[(1, 6), (1, 6), (6, 1)]).await, [1, 1, 9]);
     }
 
     /// A store whose follower is `round_trip` away, and has responded after `response_ms`.
