@@ -79,9 +79,13 @@ impl Wire {
 
     /// A new connection to a store, under client-go's user agent.
     fn as_client_go(&self, store: u64) -> Channel {
+        self.as_agent(store, "grpc-go/1.54.0")
+    }
+
+    fn as_agent(&self, store: u64, user_agent: &str) -> Channel {
         let _inside = self.runtime.enter();
         let address = format!("http://{}", self.cluster.endpoints()[store as usize - 1]);
-        Endpoint::from_shared(address).unwrap().user_agent("grpc-go/1.54.0").unwrap().connect_lazy()
+        Endpoint::from_shared(address).unwrap().user_agent(user_agent).unwrap().connect_lazy()
     }
 
     fn header(&self) -> Option<pdpb::RequestHeader> {

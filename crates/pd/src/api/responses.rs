@@ -3,6 +3,7 @@
 use cribwork_placement::{SCATTER, StoreState};
 use cribwork_proto::bounds::range_id;
 use cribwork_proto::{metapb, pdpb};
+use cribwork_rpc::dialect::Dialect;
 use cribwork_rpc::{OverTls, ServerError, StoreInfo};
 use cribwork_types::StoreId;
 
@@ -75,10 +76,14 @@ pub(super) fn members<T>(
     let leading = driver.leader_store().filter(is_live);
     // The leader may have become a member only just now.
     stores.extend(leading.filter(|leader| !stores.contains(leader)));
-    let members: Vec<pdpb::Member> = stores.iter().filter_map(|store| member(*store)).collect();
     // Clients need a leader. If none is known, name any live member, which forwards requests.
-    let live = stores.iter().copied().find(is_live);
-    let leader = leading.or(live).and_then(member).or_else(|| members.first().cloned());
+    let named = leading.or_else(|| stores.iter().copied().find(is_live));
+    // When its leader fails, client-java asks the members in this order, and tries each for twice its timeout.
+    if Dialect::of_call(request.metadata()) == Dialect::Tikv {
+        stores.sort_by_key(|store| (!is_live(store), Some(*store) == named));
+    }
+    let members: Vec<pdpb::Member> = stores.iter().filter_map(|store| member(*store)).collect();
+    let leader = named.and_then(member).or_else(|| members.first().cloned());
     pdpb::GetMembersResponse {
         header: header(driver),
         etcd_leader: leader.clone(),

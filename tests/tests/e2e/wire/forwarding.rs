@@ -97,3 +97,29 @@ fn every_node_answers_for_placement_until_it_is_cut_off() {
         }
     });
 }
+
+#[test]
+fn client_java_is_sent_to_live_followers_first() {
+    let mut wire = Wire::start(3, 1);
+    let members_at = |wire: &Wire, store| {
+        let mut pd = PdClient::new(wire.as_agent(store, "grpc-java-netty/1.48.0"));
+        let found = wire.ask(pd.get_members(GetMembersRequest::default()));
+        let found = found.map_err(|status| status.to_string())?.into_inner();
+        let stores: Vec<u64> = found.members.iter().map(|member| member.member_id).collect();
+        Ok::<_, String>((stores, found.leader.expect("a leader").member_id))
+    };
+    let killed = wait_until("the leader is the last of three members", ANSWER_LIMIT, || {
+        match members_at(&wire, 1)? {
+            (stores, leader) if stores.get(2) == Some(&leader) => Ok(leader),
+            other => Err(format!("{other:?}")),
+        }
+    });
+    wire.cluster.node(killed as usize - 1).kill9();
+    wait_until("the new leader precedes only the dead member", ANSWER_LIMIT, || match members_at(
+        &wire,
+        killed % 3 + 1,
+    )? {
+        (stores, leader) if stores[1..] == [leader, killed] => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+}
