@@ -86,12 +86,12 @@ quick: setup
 demo: $(if $(RELEASE),build,quick) ## a cluster in one process that moves money and checks every cent (ARGS="--stay" RELEASE=1)
 	$(CARGO_TARGET_DIR)/$(if $(RELEASE),release,quick)/cribwork demo $(ARGS)
 
-dist: ## write a tarball, a .deb and their checksums to dist/ (PGO=1 as for build; BIN=path packages that binary; docs/install.md)
+dist: ## write a tarball, a .deb and their checksums to dist/ (PGO=0 builds only once; BIN=path packages that binary; docs/install.md)
 	@deploy/setup.sh dist
 ifdef BIN
 	deploy/dist.sh "$(BIN)" dist
 else
-	$(FOR_RELEASE) $(MAKE) --no-print-directory dist-release ROCKSDB=bundled
+	$(FOR_RELEASE) $(MAKE) --no-print-directory dist-release ROCKSDB=bundled PGO=$(or $(PGO),1)
 endif
 
 dist-release: LOCKED := --locked

@@ -11,6 +11,8 @@ RUN deploy/setup.sh && deploy/setup.sh dist
 COPY . .
 # The context has no .git, so `--version` needs --build-arg CRIBWORK_COMMIT=$(git rev-parse HEAD).
 ARG CRIBWORK_COMMIT
+# --build-arg PGO=0 builds without a profile, in half the time.
+ARG PGO
 # Registry and build output are kept between builds: RocksDB is compiled once.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/root/.cache/cribwork \

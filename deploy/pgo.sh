@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds a release binary with profile-guided optimisation, for `make build PGO=1` (docs/decisions/0108).
+# Builds a release binary with profile-guided optimisation, for `make dist` and `make build PGO=1` (docs/decisions/0108).
 # It compiles an instrumented binary, trains that, and compiles again. The result is release/cribwork in CARGO_TARGET_DIR.
 set -euo pipefail
 cd "$(dirname "$0")/.."

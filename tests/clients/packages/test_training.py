@@ -1,4 +1,4 @@
-"""The training of a profile-guided build. Only `PGO=1` runs it otherwise, after a long build."""
+"""The training of a profile-guided build. Otherwise it runs only after a long build."""
 
 from pathlib import Path
 
