@@ -11,7 +11,7 @@ RUN deploy/setup.sh && deploy/setup.sh dist
 COPY . .
 # The context has no .git, so `--version` needs --build-arg CRIBWORK_COMMIT=$(git rev-parse HEAD).
 ARG CRIBWORK_COMMIT
-# --build-arg PGO=0 builds without a profile, in half the time.
+# --build-arg PGO=0 builds without a profile, and so compiles only once.
 ARG PGO
 # Registry and build output are kept between builds: RocksDB is compiled once.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
