@@ -149,10 +149,10 @@ chaos: setup ## faults on real processes under load, as root (ARGS="--duration 3
 	cargo build --release -p cribwork-chaos
 	$(CARGO_TARGET_DIR)/release/cribwork-chaos $(ARGS) $(if $(BIN),--binary "$(BIN)")
 
-figures: build ## measure the figures of docs/performance.md, some hours (ARGS="kill drain"; tests/figures)
+figures: build ## measure the figures of docs/performance.md, some hours (ARGS="kill drain"; tests/clients/figures)
 	cargo build --release -p cribwork-checker --example second_opinion
 	cargo build --release -p cribwork-examples --bin latency
-	tests/figures/all.sh $(ARGS)
+	tests/clients/figures/run.sh $(ARGS)
 
 # Runs the tests in the `fuzz` modules for longer.
 fuzz: test-build ## fuzz every decoder (ARGS="--duration 10m --target frames --jobs 2")

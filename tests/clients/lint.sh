@@ -9,10 +9,9 @@ set -euo pipefail
 "$clients/install.sh" lint java
 
 cd "$clients/../.."
-# python/check.sh and the other figure scripts are older than this check.
+# python/check.sh is older than this check.
 mapfile -t scripts < <(find tests/clients tests/upgrade benches/peers -name '*.sh' -not -path tests/clients/python/check.sh)
-shellcheck --external-sources "${scripts[@]}" tests/figures/{backup,console,feed,security,stall,scans}.sh .ci/run \
-  tests/figures/{increment,memory,nine,prefix,regions,snapshot,spread,sustained,timestamps}.sh \
+shellcheck --external-sources "${scripts[@]}" .ci/run \
   deploy/{conda-rocksdb,deny-test,deny,dist,pgo,rustc-wrapper,unity-rocksdb}.sh \
   deploy/debian/{postinst,prerm,postrm} examples/run.sh
 

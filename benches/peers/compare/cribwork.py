@@ -18,15 +18,14 @@ from compare.sample import (
     RETRIES,
     Load,
     Sample,
-    cpu_seconds,
     from_report,
     milliseconds,
-    peak_rss_mib,
     report_of,
     with_cpu,
     without_setup_cpu,
 )
 from harness.cluster import Cluster, started
+from harness.usage import cpu_seconds, peak_rss_mib
 
 # `sustained` writes in slices, and reports the rate of the last few.
 SLICE_S = 10

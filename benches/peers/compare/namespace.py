@@ -11,11 +11,12 @@ from pathlib import Path
 
 from compare import api
 from compare.cases import Case
-from compare.sample import Load, Sample, peak_rss_mib
+from compare.sample import Load, Sample
 from compare.table import CRIBWORK, Runs
 from harness.cluster import Cluster, started
 from harness.etcd import Endpoints, Gateway
 from harness.ports import free_address
+from harness.usage import peak_rss_mib
 from harness.wait import PATIENCE, wait_for
 
 MIB = 2**20

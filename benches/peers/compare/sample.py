@@ -1,14 +1,13 @@
 """The result of one run, and how it is taken from a load generator and its servers."""
 
 import json
-import os
 import subprocess
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
-from pathlib import Path
 from typing import Any
 
 from harness.process import environment
+from harness.usage import cpu_seconds
 
 # Seconds after which a load generator counts as hung, including its setup.
 LOAD_TIMEOUT = 1800
@@ -81,31 +80,3 @@ def without_setup_cpu(load: Load) -> Load:
         return replace(sample, cpu_s=sample.cpu_s - setup.cpu_s)
 
     return measured
-
-
-def cpu_seconds(pids: Sequence[int]) -> float:
-    """The CPU time of the processes and their children, including children that have exited."""
-    while True:
-        children = _children(pids)
-        try:
-            ticks = sum(map(_ticks, [*pids, *children]))
-        except (FileNotFoundError, ProcessLookupError):
-            continue
-        # A child that exited meanwhile may have been counted twice.
-        if _children(pids) == children:
-            return ticks / os.sysconf("SC_CLK_TCK")
-
-
-def _children(pids: Sequence[int]) -> list[int]:
-    return [int(child) for pid in pids for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
-
-
-def _ticks(pid: int) -> int:
-    # The command name may contain spaces, so fields count from its closing parenthesis.
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return sum(map(int, fields[11:15]))
-
-
-def peak_rss_mib(pid: int) -> float:
-    status = Path(f"/proc/{pid}/status").read_text()
-    return int(status.partition("VmHWM:")[2].split()[0]) / 1024

@@ -8,7 +8,8 @@ import pytest
 
 from compare import cases, table, ycsb
 from compare.cases import Case
-from compare.sample import RETRIES, Sample, cpu_seconds, from_report
+from compare.sample import RETRIES, Sample, from_report
+from harness.usage import cpu_seconds
 
 
 def test_every_group_parses():

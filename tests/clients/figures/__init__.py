@@ -1,1 +1,1 @@
-"""The measurements behind tests/figures/stall.sh and tests/figures/scans.sh."""
+"""Checks of quantitative targets on real processes (see README.md)."""

@@ -1,8 +1,7 @@
-"""How quickly the console shows an election and many ranges, and what it costs the nodes (see figures/console.sh)."""
+"""How quickly the console shows an election and many ranges, and what it costs the nodes."""
 
 import os
 import re
-import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
@@ -16,7 +15,8 @@ from playwright.sync_api import Browser, expect
 from console.browser import Tab, chromium, new_tab
 from console.web import web_of
 from figures.replay import record, replaying
-from figures.report import Outcome, report, say
+from figures.report import Outcome, figure, say
+from harness import usage
 from harness.cluster import STORES, Cluster, running_cluster
 from harness.process import Process
 from harness.wait import wait_for
@@ -93,13 +93,11 @@ def election(browser: Browser, directory: Path) -> Outcome:
 
 
 def rss_mib(cluster: Cluster, store: int) -> float:
-    pages = int(Path(f"/proc/{cluster.nodes[store].pid}/statm").read_text().split()[1])
-    return pages * os.sysconf("SC_PAGE_SIZE") / 2**20
+    return usage.counter(cluster.nodes[store].pid, "status", "VmRSS") / 1024
 
 
 def cpu_seconds(cluster: Cluster) -> float:
-    stats = (Path(f"/proc/{node.pid}/stat").read_text().rpartition(")")[2].split() for node in cluster.nodes.values())
-    return sum(int(fields[11]) + int(fields[12]) for fields in stats) / os.sysconf("SC_CLK_TCK")
+    return usage.cpu_seconds([node.pid for node in cluster.nodes.values()])
 
 
 def console_store(cluster: Cluster) -> int:
@@ -218,22 +216,20 @@ def cost(browser: Browser, directory: Path) -> Outcome:
 PARTS = {"election": election, "ranges": ranges, "cost": cost}
 
 
-def measure(names: list[str], directory: Path) -> Outcome:
-    outcomes = {}
+@figure(
+    f"a new term within {ELECTION_MAX_MS} ms; the ranges drawn within {DRAW_MAX_MS} ms; "
+    f"{THROUGHPUT_MIN_PERCENT} % of the throughput with replayed requests; {GROWTH_MAX_MIB} MiB on a node",
+    "console",
+)
+def measure(directory: Path) -> Outcome:
+    names, outcomes = os.environ.get("PARTS", "").split() or list(PARTS), {}
+    if not set(names) <= set(PARTS):
+        raise ValueError(f"the parts are {', '.join(PARTS)}")
+    if min(PAIRS, BROWSER_PAIRS) < 2:
+        raise ValueError("PAIRS and BROWSER_PAIRS must be at least 2")
     with chromium() as browser:
         for name in names:
             (directory / name).mkdir()
             outcomes[name] = PARTS[name](browser, directory / name)
             say(f"{name}: {outcomes[name][1]}")
     return all(holds for holds, _ in outcomes.values()), {name: figures for name, (_, figures) in outcomes.items()}
-
-
-if __name__ == "__main__":
-    chosen = os.environ.get("PARTS", "").split() or list(PARTS)
-    if not set(chosen) <= set(PARTS):
-        sys.exit(f"console: the parts are {', '.join(PARTS)}")
-    if min(PAIRS, BROWSER_PAIRS) < 2:
-        sys.exit("console: PAIRS and BROWSER_PAIRS must be at least 2")
-    wanted = f"a new term within {ELECTION_MAX_MS} ms; the ranges drawn within {DRAW_MAX_MS} ms; "
-    wanted += f"{THROUGHPUT_MIN_PERCENT} % of the throughput with replayed requests; {GROWTH_MAX_MIB} MiB on a node"
-    report("console", wanted, partial(measure, chosen))

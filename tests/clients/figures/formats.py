@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from data.commands import Cli
-from figures.report import Outcome, report, say
+from figures.report import Outcome, figure, say
 from harness.cluster import Cluster, started
 from harness.process import environment
 
@@ -75,6 +75,7 @@ def import_once(cluster: Cluster, form: Format, mib: int) -> tuple[float, float]
     return round(kib / 1024, 1), seconds
 
 
+@figure(f"the large import takes at most {RATIO_MAX} times the memory of the small one", "formats")
 def measure(directory: Path) -> Outcome:
     results: dict[str, dict[str, float]] = {}
     for name in os.environ.get("FORMATS", "").split() or FORMATS:
@@ -86,7 +87,3 @@ def measure(directory: Path) -> Outcome:
         say(f"{name}: {results[name]}")
     ratio = max(it["large_rss_mib"] / it["small_rss_mib"] for it in results.values())
     return ratio <= RATIO_MAX, {"input_mib": SIZES_MIB, "ratio": round(ratio, 2), **results}
-
-
-if __name__ == "__main__":
-    report("formats", f"the large import takes at most {RATIO_MAX} times the memory of the small one", measure)

@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 
 from figures.distance import Relays
-from figures.report import Outcome, report, say
+from figures.report import Outcome, figure, say
 from harness.cluster import Cluster, started
 from harness.ports import free_address
 from harness.process import Process
@@ -64,6 +64,7 @@ class World(Cluster):
         return found
 
 
+@figure("nothing lost; leaders return; over 95 % of stale reads stay in their region", "regions")
 def measure(directory: Path) -> Outcome:
     world = World(directory)
     with started(world, ranges=2):
@@ -86,7 +87,3 @@ def measure(directory: Path) -> Outcome:
     local = min(it["local"] for it in [*before.values(), *without.values()])
     measured = {"bank": bank, "interim_leaders": interim, "leaders_returned_s": returned, "local": local}
     return bank["ok"] and interim == ["us"] and local > 0.95, {**measured, "all": before, "without_eu": without}
-
-
-if __name__ == "__main__":
-    report("regions", "nothing lost; leaders return; over 95 % of stale reads stay in their region", measure)

@@ -13,7 +13,7 @@ from pathlib import Path
 from threading import Event
 
 from figures import wire
-from figures.report import Outcome, report, say
+from figures.report import Outcome, figure, say
 from harness import rpc
 from harness.cluster import Cluster, running_cluster
 from harness.wait import wait_for
@@ -118,6 +118,7 @@ def scan_request(cluster: Cluster, api: wire.Api) -> object:
     return rpc.kvrpcpb.ScanRequest(version=now, **fields)
 
 
+@figure(f"{SCANS} concurrent scans of 100 MiB keep a node below 1.5 GiB", "scans")
 def measure(directory: Path) -> Outcome:
     phases: dict[str, dict[str, float]] = {}
     apis: list[wire.Api] = ["raw", "txn"]
@@ -139,7 +140,3 @@ def measure(directory: Path) -> Outcome:
                 say(f"{name}: {phases[name]}")
     peak = max(phase["peak_rss_mib"] for phase in phases.values())
     return peak < RSS_MAX_MIB, {"peak_rss_mib": peak, **phases}
-
-
-if __name__ == "__main__":
-    report("scans", f"{SCANS} concurrent scans of 100 MiB keep a node below 1.5 GiB", measure)

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from threading import Event
 
-from figures.report import Outcome, report, say
+from figures.report import Outcome, figure, say
 from harness.cluster import Cluster, running_cluster
 from harness.wait import wait_for
 from juicefs.volume import Volume
@@ -69,6 +69,7 @@ def restart(cluster: Cluster, volume: Volume, writers: list[Writer], number: sig
     return store
 
 
+@figure(f"no JuiceFS client stalls for more than {STALL_MAX_S:.0f} s", "stall")
 def measure(directory: Path) -> Outcome:
     with running_cluster(directory) as cluster:
         volume = Volume(cluster)
@@ -99,7 +100,3 @@ def measure(directory: Path) -> Outcome:
         "files": sum(len(writer.done_at) - 1 for writer in writers),
         "errors": sum(writer.errors for writer in writers),
     }
-
-
-if __name__ == "__main__":
-    report("stall", f"no JuiceFS client stalls for more than {STALL_MAX_S:.0f} s", measure)

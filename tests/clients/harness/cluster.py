@@ -32,6 +32,10 @@ class CommandFailed(RuntimeError):
 class Cluster:
     """The nodes, by store id. Unless a binary is given, the environment variable CRIBWORK names it."""
 
+    # For every command, and for the wait until the nodes are ready.
+    global_flags: Sequence[str] = ()
+    patience = PATIENCE
+
     def __init__(self, directory: Path, binary: str | None = None, stores: Sequence[int] = STORES) -> None:
         self.directory = directory
         self.addresses = {store: free_address() for store in stores}
@@ -61,10 +65,13 @@ class Cluster:
         self.nodes[store].stop(number)
         del self.nodes[store]
 
+    def command_for(self, *arguments: str | int | Path, binary: str | None = None) -> list[str]:
+        command = [binary or self._binary, "--endpoints", self.endpoints, "--output", "json", *self.global_flags]
+        return [*command, *map(str, arguments)]
+
     def ask(self, *arguments: str | int | Path, binary: str | None = None) -> Any:
         """Run a `cribwork` command and return its JSON answer."""
-        command = [binary or self._binary, "--endpoints", self.endpoints, "--output", "json"]
-        command += ["--timeout", f"{PATIENCE:.0f}s", *map(str, arguments)]
+        command = self.command_for("--timeout", f"{self.patience:.0f}s", *arguments, binary=binary)
         result = subprocess.run(command, capture_output=True, text=True, env=environment(), check=False)
         if result.returncode != 0:
             raise CommandFailed(result)
@@ -87,7 +94,7 @@ class Cluster:
         return int(self.ask("status")["placement_leader"])
 
     def wait_until_ready(self) -> None:
-        wait_for("the nodes to be ready", lambda: all(map(self._is_ready, self.nodes)))
+        wait_for("the nodes to be ready", lambda: all(map(self._is_ready, self.nodes)), timeout=self.patience)
         wait_for("every range to have a leader", lambda: self.ask("status")["leaderless"] == 0)
 
     def ignore_slow_disks(self) -> None:
@@ -115,14 +122,19 @@ class Cluster:
     def has_caught_up(self, store: int) -> bool:
         return self._is_ready(store, "/ready?caught-up")
 
+    def page(self, store: int, path: str) -> tuple[int, str]:
+        """Return the status and the body of a response from a node's HTTP port."""
+        with closing(http.client.HTTPConnection(self._http[store], timeout=PATIENCE)) as connection:
+            connection.request("GET", path)
+            response = connection.getresponse()
+            return response.status, response.read().decode()
+
     def _is_ready(self, store: int, probe: str = "/ready") -> bool:
         self.nodes[store].check_running()
-        with closing(http.client.HTTPConnection(self._http[store], timeout=PATIENCE)) as connection:
-            try:
-                connection.request("GET", probe)
-                return connection.getresponse().status == 200
-            except OSError:
-                return False
+        try:
+            return self.page(store, probe)[0] == 200
+        except (OSError, http.client.IncompleteRead):
+            return False
 
 
 @contextmanager
