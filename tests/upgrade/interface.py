@@ -29,7 +29,7 @@ def from_sources(root: Path) -> Iterator[str]:
             continue
         text = re.split(r"^#\[cfg\(test\)\]\nmod \w+ \{", path.read_text(), flags=re.MULTILINE)[0]
         yield from (f"error {code}" for code in re.findall(r'"(CW-[A-Z0-9-]+)"', text))
-        for name in re.findall(r"process::exit\(([A-Z_]+)\)", text):
+        for name in re.findall(r"process(?:_log)?::exit\(([A-Z_]+)\)", text):
             yield from (f"exit {status}" for status in re.findall(rf"const {name}: i32 = (\d+);", text))
 
 
