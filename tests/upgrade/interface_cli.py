@@ -28,8 +28,9 @@ def has_command(binary: str, word: str) -> bool:
 
 
 def command_line(binary: str, *words: str) -> Iterator[str]:
-    """Yield a command, its flags and its subcommands, as `-h` shows them."""
-    result = run(binary, *words, "-h")
+    """Yield a command, its flags and its subcommands, as the help shows them."""
+    # Only the long help of the program lists everything. That of a command has a layout of several lines per flag.
+    result = run(binary, *words, "-h" if words else "--help")
     if result.returncode != 0:
         return
     command = " ".join(("cribwork", *words))

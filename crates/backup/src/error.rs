@@ -4,7 +4,7 @@ use bytes::Bytes;
 use cribwork_client::ClientError;
 use cribwork_types::{CodedError, KeyRange, Timestamp};
 
-use crate::format::{FORMAT, Keyspace};
+use crate::format::{FORMAT, KeyKind};
 use crate::storage::StorageError;
 
 /// Why an operation on a [`crate::Repository`] failed.
@@ -87,7 +87,7 @@ pub enum BackupError {
     #[error("the target is not empty: it has the {keyspace} key \"{}\"", .key.escape_ascii())]
     NotEmpty {
         /// The key's keyspace.
-        keyspace: Keyspace,
+        keyspace: KeyKind,
         /// The first key that was found.
         key: Bytes,
     },
@@ -101,7 +101,7 @@ pub enum BackupError {
     #[error("the {keyspace} keys in {span} differ from the backup: {why}")]
     Mismatch {
         /// The keyspace.
-        keyspace: Keyspace,
+        keyspace: KeyKind,
         /// The keys that were compared.
         span: KeyRange,
         /// The difference.

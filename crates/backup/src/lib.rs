@@ -14,12 +14,14 @@
 //! * `merge/`: the state at one time, from a full backup and its increments.
 //! * `create/`, `verify`, `prune`, `restore/`: the operations.
 //! * `report`: tells the cluster their results.
+//! * `compat`: the released forms of the operations.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may unwrap"))]
 
 mod chain;
 mod cluster;
+mod compat;
 mod create;
 mod error;
 mod format;
@@ -48,11 +50,11 @@ pub use create::Backup;
 pub use create::{CreateOptions, Created, FollowEvent, FollowOptions, FullReason};
 pub use error::BackupError;
 pub use format::{
-    DataFile, Digest, FORMAT, Increment, Keyspace, LeaseTable, Manifest, NamespaceBackup, Part,
-    Row, describe_spans, describe_ts, format_time,
+    DataFile, Digest, FORMAT, Increment, KeyKind as Keyspace, LeaseTable, Manifest,
+    NamespaceBackup, Part, Row, describe_spans, describe_ts, format_time,
 };
 #[doc(hidden)]
-pub use format::{Details, Keys, NewKey, Omission, OmissionKind, SavedKeyspace};
+pub use format::{Details, KeyKind, Keys, NewKey, Omission, OmissionKind, SavedKeyspace};
 pub use progress::{Progress, Stage};
 pub use prune::{PruneOptions, Pruned};
 #[doc(hidden)]

@@ -49,22 +49,10 @@ struct Known {
 }
 
 impl Repository {
-    /// Deletes backups from the old end of the chain, and the files of abandoned runs.
-    ///
-    /// # Errors
-    /// [`BackupError`]. Nothing is deleted if a backup that would stay has a damaged manifest, lacks a file, or
-    /// does not continue the backup before it.
-    pub async fn prune(&self, options: PruneOptions) -> Result<Pruned, BackupError> {
-        Ok(self.prune_in_detail(options).await?.0)
-    }
-
-    /// Like [`Self::prune`]. Also returns how many of the oldest remaining backups stay only because later ones build
+    /// Implements [`Self::prune`]. Also returns how many of the oldest remaining backups stay only because later ones build
     /// on them.
     #[doc(hidden)]
-    pub async fn prune_in_detail(
-        &self,
-        options: PruneOptions,
-    ) -> Result<(Pruned, usize), BackupError> {
+    pub async fn prune_chain(&self, options: PruneOptions) -> Result<(Pruned, usize), BackupError> {
         // Files are listed first. A run that finishes in between then has its manifest in the chain.
         let mut runs: BTreeMap<String, Vec<FileInfo>> = BTreeMap::new();
         for file in self.list(names::DATA).await? {
@@ -106,7 +94,7 @@ impl Repository {
         });
         let files: Vec<FileInfo> = runs.into_values().flatten().collect();
         if !options.dry_run {
-            if mutant!(PruneFilesFirst) {
+            if mutant!("prune-files-first") {
                 self.delete_all(&files).await?;
             }
             for number in deleted {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_types::Runtime;
-use parking_lot::Mutex;
+use cribwork_types::pacer::Pacer;
 
 /// Unused time that may be made up for later. It bounds the burst after a stall.
 const CREDIT_MAX: Duration = Duration::from_millis(500);
@@ -15,13 +15,14 @@ const REQUESTS_PER_SECOND: u64 = 10;
 pub(crate) struct RateLimit {
     runtime: Arc<dyn Runtime>,
     bytes_per_second: Option<NonZeroU64>,
-    /// When the bytes counted so far are within the limit.
-    due: Mutex<Duration>,
+    pacer: Pacer,
 }
 
 impl RateLimit {
     pub(crate) fn new(runtime: Arc<dyn Runtime>, bytes_per_second: Option<NonZeroU64>) -> Self {
-        Self { due: Mutex::new(runtime.now()), runtime, bytes_per_second }
+        let pacer =
+            Pacer::new(bytes_per_second.map_or(0, NonZeroU64::get), CREDIT_MAX, runtime.now());
+        Self { runtime, bytes_per_second, pacer }
     }
 
     /// The size of a request that keeps the load even; `None` without a limit.
@@ -31,13 +32,9 @@ impl RateLimit {
 
     /// Counts `bytes`, and waits until they are within the limit.
     pub(crate) async fn consume(&self, bytes: u64) {
-        let Some(rate) = self.bytes_per_second else { return };
-        let (now, cost) = (self.runtime.now(), bytes as f64 / rate.get() as f64);
-        let wait = {
-            let mut due = self.due.lock();
-            *due = (*due).max(now.saturating_sub(CREDIT_MAX)) + Duration::from_secs_f64(cost);
-            due.saturating_sub(now)
-        };
+        let now = self.runtime.now();
+        self.pacer.take(now, bytes);
+        let wait = self.pacer.take(now, 0);
         if !wait.is_zero() {
             self.runtime.sleep(wait).await;
         }

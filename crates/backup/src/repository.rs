@@ -328,7 +328,7 @@ impl Repository {
     pub(crate) async fn write(&self, name: &str, content: Bytes) -> Result<(), BackupError> {
         let error = match self.storage.create(name, content.clone()).await {
             Ok(()) => return Ok(()),
-            Err(StorageError::Unknown(_)) if mutant!(BackupPutAssumed) => return Ok(()),
+            Err(StorageError::Unknown(_)) if mutant!("backup-put-assumed") => return Ok(()),
             Err(error @ (StorageError::Exists | StorageError::Unknown(_))) => {
                 match self.storage.read(name, content.len() as u64).await {
                     Ok(found) if found == content => return Ok(()),

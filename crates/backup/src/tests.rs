@@ -77,7 +77,7 @@ async fn uncommitted(repository: &Repository, number: u64) -> Manifest {
     let (file, content) = writer.finish(names::data_file(&run, 0));
     repository.write(&file.name, content).await.unwrap();
     let mut parts =
-        Keyspace::ALL.map(|keyspace| Part { keyspace, span: KeyRange::all(), file: None });
+        KeyKind::ALL.map(|keyspace| Part { keyspace, span: KeyRange::all(), file: None });
     parts[0].file = Some(file);
     let (spans, settings, parts) = (vec![KeyRange::all()], Default::default(), parts.into());
     Manifest {
@@ -117,10 +117,10 @@ async fn format_1_stays_readable() {
         rows.extend(of_part.map(|row| (part.keyspace, row.key, row.value, row.expires_s)));
     }
     let expected = [
-        (Keyspace::Txn, Bytes::from("\0"), Bytes::new(), None),
-        (Keyspace::Txn, "a".into(), "long ".repeat(100).into(), None),
-        (Keyspace::RawDefault, "a".into(), "raw".into(), None),
-        (Keyspace::RawDefault, "b".into(), "expiring".into(), Some(2_000_000_000)),
+        (KeyKind::Txn, Bytes::from("\0"), Bytes::new(), None),
+        (KeyKind::Txn, "a".into(), "long ".repeat(100).into(), None),
+        (KeyKind::RawDefault, "a".into(), "raw".into(), None),
+        (KeyKind::RawDefault, "b".into(), "expiring".into(), Some(2_000_000_000)),
     ];
     assert_eq!(rows, expected);
     assert_eq!(manifest.encode(), content(&repository, FORMAT_1[0]).await);

@@ -7,28 +7,16 @@ use crate::chain::{Selection, Until, Walk};
 use crate::cluster::Cluster;
 use crate::cluster::namespaces::{digest, is_purged, is_unused, namespaces, visible};
 use crate::error::BackupError;
-use crate::format::{Details, Digest, Keyspace, Manifest, Omission, OmissionKind, Stored};
+use crate::format::{Details, Digest, KeyKind, Manifest, Omission, OmissionKind, Stored};
 use crate::merge::Piece;
 use crate::progress::Stage;
 use crate::rate_limit::RateLimit;
 use crate::repository::Repository;
 
 impl Repository {
-    /// Applies [`Self::verify`] to every backup that `selection` needs, and calls `each` with those that pass.
-    ///
-    /// # Errors
-    /// [`BackupError`] for the first file that fails.
-    pub async fn verify_selection(
-        &self,
-        selection: &Selection,
-        mut each: impl FnMut(&Manifest),
-    ) -> Result<(), BackupError> {
-        self.verify_selection_in_detail(selection, |manifest, _| each(manifest)).await
-    }
-
-    /// Like [`Self::verify_selection`], with the details of each backup.
+    /// Implements [`Self::verify_selection`], with the details of each backup.
     #[doc(hidden)]
-    pub async fn verify_selection_in_detail(
+    pub async fn verify_chain(
         &self,
         selection: &Selection,
         mut each: impl FnMut(&Manifest, &Details),
@@ -41,24 +29,9 @@ impl Repository {
         Ok(())
     }
 
-    /// Reads the selected snapshot from the source cluster, and compares its transactional keys and etcd namespaces with
-    /// what a restore would write.
-    ///
-    /// # Errors
-    /// [`BackupError::Mismatch`]; [`BackupError::SnapshotGone`] if the cluster no longer has the snapshot.
-    pub async fn verify_against(
-        &self,
-        selection: &Selection,
-        client: &Client,
-    ) -> Result<(), BackupError> {
-        let unchecked = self.verify_against_in_detail(selection, client).await?;
-        unchecked.iter().for_each(|it| tracing::warn!("the comparison leaves out {it}"));
-        Ok(())
-    }
-
-    /// Like [`Self::verify_against`]. Returns the namespaces that it could not compare, or that the backup lacks.
+    /// Implements [`Self::verify_against`]. Returns the namespaces that it could not compare, or that the backup lacks.
     #[doc(hidden)]
-    pub async fn verify_against_in_detail(
+    pub async fn compare_with(
         &self,
         selection: &Selection,
         client: &Client,
@@ -146,7 +119,7 @@ impl Repository {
         let cluster = &Cluster::new(&keyspaces.client(&cluster.client)?, &self.runtime);
         let merged = self.merge(selection, &keyspaces.spans).await?;
         let mut pieces = merged.pieces();
-        pieces.retain(|piece| piece.part.keyspace == Keyspace::Txn);
+        pieces.retain(|piece| piece.part.keyspace == KeyKind::Txn);
         self.progress.begin(Stage::Compare, Some(pieces.iter().map(Piece::bytes).sum()));
         merged.compare_all(cluster, &pieces, selection.ts).await.map(drop)
     }

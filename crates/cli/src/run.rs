@@ -68,7 +68,7 @@ impl EarlyExit {
 
 /// Runs a command line. The first word is the program name.
 fn execute(words: impl IntoIterator<Item = OsString>) -> Result<(), EarlyExit> {
-    let matches = help::command().try_get_matches_from(words).map_err(EarlyExit::Arguments)?;
+    let matches = help::parse(words.into_iter().collect()).map_err(EarlyExit::Arguments)?;
     let cli = Cli::from_arg_matches(&matches).map_err(EarlyExit::Arguments)?;
     surprises::of_arguments(&matches).iter().for_each(|it| warn(&cli.global, it));
     let format = cli.global.output;

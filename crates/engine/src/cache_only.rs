@@ -39,7 +39,7 @@ impl Drop for Restore {
 pub fn cache_only<T>(read: impl FnOnce() -> T) -> Option<T> {
     let _restore = Restore(MODE.replace(Mode::CacheOnly));
     let result = read();
-    (!has_missed_cache() || mutant!(MissAsAbsence)).then_some(result)
+    (!has_missed_cache() || mutant!("miss-as-absence")).then_some(result)
 }
 
 /// For a snapshot that is about to read from its disk.

@@ -556,7 +556,7 @@ impl Worker {
             self.guard.0.shared.times.writing.inc_by(elapsed.as_secs_f64());
             self.metrics.batches.inc();
         }
-        if sync && !mutant!(AckBeforeFsync) {
+        if sync && !mutant!("ack-before-fsync") {
             let (start, syncs) = (self.runtime.now(), &self.guard.0.shared.syncs);
             syncs.begin(start);
             self.engine.sync()?;

@@ -64,7 +64,7 @@ impl Engine for Watched {
 
     fn sync(&self) -> Result<(), EngineError> {
         let synced = self.engine.sync();
-        if mutant!(FailedSyncIgnored) {
+        if mutant!("failed-sync-ignored") {
             return Ok(());
         }
         self.reporter.check(synced)

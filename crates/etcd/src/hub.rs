@@ -219,7 +219,7 @@ impl Hub {
         if until <= last {
             return;
         }
-        if after > last && !(mutant!(EtcdRingGap) && last > 0) {
+        if after > last && !(mutant!("etcd-ring-gap") && last > 0) {
             inner.skip_to(after);
         }
         changes.retain(|change| revision_of(change) > last);

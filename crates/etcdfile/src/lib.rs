@@ -4,7 +4,7 @@
 //! keys. So both directions sort the keys on disk, and pass the values through.
 //!
 //! Modules, lowest first:
-//! * `error`, `input`, `sort`: errors, reading at offsets, and the sort.
+//! * `error`, `input`: errors, and reading at offsets.
 //! * `bolt/`: pages and trees.
 //! * `schema`, `accounts`: etcd's buckets and rows.
 //! * `read`, `write`: the two directions.
@@ -19,7 +19,6 @@ mod fuzz;
 mod input;
 mod read;
 mod schema;
-mod sort;
 #[cfg(test)]
 mod tests;
 mod write;

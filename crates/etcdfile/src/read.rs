@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use cribwork_proto::cribwork::namespaces::{Accounts, Pair};
 use cribwork_proto::etcd::mvccpb::KeyValue;
+use cribwork_sort::{Record, Records, Sorted, Sorter};
 use cribwork_types::mutant;
 use prost::Message;
 use sha2::{Digest, Sha256};
@@ -15,9 +17,9 @@ use crate::bolt::{Database, Row};
 use crate::error::{FileError, ensure};
 use crate::input::Input;
 use crate::schema::{
-    CHECKSUM_BYTES, COMPACTIONS, KEYS, LEASES, LeaseRow, META, Revision, STORAGE_VERSION,
+    CHECKSUM_BYTES, COMPACTIONS, KEYS, LEASES, LeaseRow, META, Revision, SORT_BYTES,
+    STORAGE_VERSION,
 };
-use crate::sort::{Merge, Sorted, Sorter};
 
 /// Maximum number of leases that are read into memory. A namespace takes no more.
 const LEASES_MAX: usize = 1_000_000;
@@ -50,8 +52,6 @@ pub struct Key {
     /// True if it names a lease that the file lacks. etcd keeps such a key for ever, so its pair has no lease.
     #[prost(bool, tag = "3")]
     pub has_lost_lease: bool,
-    #[prost(bool, tag = "4")]
-    is_deletion: bool,
     #[prost(uint64, tag = "5")]
     offset: u64,
     #[prost(uint64, tag = "6")]
@@ -65,7 +65,7 @@ pub struct SnapshotFile {
     /// What it holds besides its pairs.
     pub contents: Contents,
     database: Database,
-    versions: Sorted<Key>,
+    versions: Arc<Sorted>,
 }
 
 impl SnapshotFile {
@@ -82,7 +82,7 @@ impl SnapshotFile {
         let (sha256, has_checksum) = verify(&database, progress)?;
         let mut revision = compacted_revision(&database)?.max(1);
         let (leases, accounts) = (leases(&database)?, accounts::read(&database)?);
-        let mut sorter = Sorter::new(directory);
+        let (mut sorter, mut rows) = (Sorter::new(Some(directory.to_owned()), SORT_BYTES), 0);
         database.each_row(KEYS, |Row { key, value, offset, .. }| {
             let Revision { main, is_deletion, .. } = Revision::decode(&key)?;
             revision = revision.max(main);
@@ -101,13 +101,13 @@ impl SnapshotFile {
             let has_lost_lease = pair.lease != 0 && !leases.contains_key(&pair.lease);
             // The sorter returns the key by itself.
             let (key, value_bytes) = (Bytes::new(), pair.value.len() as u64);
-            sorter.push(
-                &pair.key,
-                &Key { key, value_bytes, has_lost_lease, is_deletion, offset, bytes, crc },
-            )
+            let put = Key { key, value_bytes, has_lost_lease, offset, bytes, crc }.encode_to_vec();
+            rows += 1;
+            sorter.add(&pair.key, rows, is_put.then_some(&put)).map_err(FileError::Sort)
         })?;
         let contents = Contents { sha256, has_checksum, revision, leases, accounts };
-        Ok(Self { contents, database, versions: sorter.finish()? })
+        let versions = Arc::new(sorter.finish_in_memory_if_small().map_err(FileError::Sort)?);
+        Ok(Self { contents, database, versions })
     }
 
     /// The keys that exist at the last revision, in order.
@@ -115,8 +115,8 @@ impl SnapshotFile {
     /// # Errors
     /// [`FileError::Sort`].
     pub fn keys(&self) -> Result<impl Iterator<Item = Result<Key, FileError>>, FileError> {
-        let mut versions = self.versions.merge()?;
-        Ok(std::iter::from_fn(move || next_key(&mut versions).transpose()))
+        let mut versions = self.versions.records();
+        Ok(std::iter::from_fn(move || next_key(&mut versions).map_err(FileError::Sort).transpose()))
     }
 
     /// Reads the pair of one of [`Self::keys`].
@@ -134,10 +134,10 @@ impl SnapshotFile {
     }
 }
 
-fn next_key(versions: &mut Merge<Key>) -> Result<Option<Key>, FileError> {
-    while let Some((key, version)) = versions.pop()? {
-        if versions.peek_key() != Some(&key) && !version.is_deletion {
-            return Ok(Some(Key { key, ..version }));
+fn next_key(versions: &mut Records) -> std::io::Result<Option<Key>> {
+    while let Some(Record { key, value, .. }) = versions.try_next()? {
+        if let Some(put) = value {
+            return Ok(Some(Key { key, ..Key::decode(put)? }));
         }
     }
     Ok(None)

@@ -18,6 +18,8 @@ pub(crate) const COMPACTIONS: [&str; 2] = ["finishedCompactRev", "scheduledCompa
 /// Since etcd 3.6, such as `3.6.0`.
 pub(crate) const STORAGE_VERSION: &str = "storageVersion";
 
+/// The memory in which keys are sorted.
+pub(crate) const SORT_BYTES: u64 = 8 << 20;
 /// The size of the SHA-256 that ends a snapshot.
 pub(crate) const CHECKSUM_BYTES: usize = 32;
 

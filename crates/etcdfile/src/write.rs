@@ -5,21 +5,23 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use cribwork_proto::cribwork::namespaces::Accounts;
 use cribwork_proto::etcd::cribwork::relay::ValueRef;
 use cribwork_proto::etcd::mvccpb::KeyValue;
+use cribwork_sort::{Records, Sorter};
 use prost::Message;
 use sha2::{Digest, Sha256};
 
 use crate::accounts;
 use crate::bolt::{Builder, Meta};
 use crate::error::{FileError, ensure};
+use crate::schema::SORT_BYTES;
 use crate::schema::{
     CHECKSUM_BYTES, CLUSTER_BUCKETS, COMPACTIONS, KEYS, LEASES, LeaseRow, META, Revision,
 };
-use crate::sort::{Merge, Sorter};
 
 const PAGE_BYTES: usize = 4096;
 /// The memory of the entries of one batch, with their values; or one entry more.
@@ -38,7 +40,8 @@ pub struct Entry {
 
 /// Collects the entries of a snapshot, in any order.
 pub struct Index {
-    sorter: Sorter<Entry>,
+    sorter: Sorter,
+    entries: u64,
     pub(crate) page_bytes: usize,
     tables: Tables,
 }
@@ -54,7 +57,8 @@ impl Index {
     /// Starts a snapshot at `revision`, whose history is compacted. Sorts the keys in `directory`.
     pub fn new(revision: i64, accounts: Accounts, directory: &Path) -> Self {
         let tables = Tables { revision, leases: BTreeMap::new(), accounts };
-        Self { sorter: Sorter::new(directory), page_bytes: PAGE_BYTES, tables }
+        let sorter = Sorter::new(Some(directory.to_owned()), SORT_BYTES);
+        Self { sorter, entries: 0, page_bytes: PAGE_BYTES, tables }
     }
 
     /// Adds a version. The versions of one revision stay in the order in which they are added.
@@ -62,7 +66,11 @@ impl Index {
     /// # Errors
     /// [`FileError::Sort`].
     pub fn add(&mut self, entry: &Entry) -> Result<(), FileError> {
-        self.sorter.push(&entry.pair.mod_revision.to_be_bytes(), entry)
+        self.entries += 1;
+        let key = [entry.pair.mod_revision.to_be_bytes(), self.entries.to_be_bytes()];
+        self.sorter
+            .add(key.as_flattened(), 0, Some(&entry.encode_to_vec()))
+            .map_err(FileError::Sort)
     }
 
     /// Adds or replaces a lease.
@@ -75,10 +83,11 @@ impl Index {
     /// # Errors
     /// [`FileError::Sort`].
     pub fn finish(self) -> Result<Encoder, FileError> {
-        let (sorted, tables) = (self.sorter.finish()?, self.tables);
+        let sorted = self.sorter.finish_in_memory_if_small().map_err(FileError::Sort)?;
+        let (sorted, tables) = (Arc::new(sorted), self.tables);
         let start = || Pass { builder: Builder::new(self.page_bytes), last: Revision::default() };
-        let (mut entries, mut trial) = (sorted.merge()?, start());
-        while let Some((_, Entry { mut pair, missing })) = entries.pop()? {
+        let (mut entries, mut trial) = (sorted.records(), start());
+        while let Some(Entry { mut pair, missing }) = next_entry(&mut entries)? {
             if let Some(missing) = missing {
                 pair.value = vec![0; missing.bytes as usize].into();
             }
@@ -87,13 +96,18 @@ impl Index {
         }
         let (meta, mut pass) = (trial.finish(&tables), start());
         pass.builder.output = meta.first_pages();
-        Ok(Encoder { entries: sorted.merge()?, pass, tables, meta, hasher: Sha256::new() })
+        Ok(Encoder { entries: sorted.records(), pass, tables, meta, hasher: Sha256::new() })
     }
+}
+
+fn next_entry(entries: &mut Records) -> Result<Option<Entry>, FileError> {
+    let encoded = entries.try_next().map_err(FileError::Sort)?.and_then(|record| record.value);
+    encoded.map(Entry::decode).transpose().map_err(|error| FileError::Sort(error.into()))
 }
 
 /// Gives out batches of entries, and turns them into bytes once the caller has inserted their values.
 pub struct Encoder {
-    entries: Merge<Entry>,
+    entries: Records,
     pass: Pass,
     tables: Tables,
     meta: Meta,
@@ -113,7 +127,7 @@ impl Encoder {
     pub fn next_batch(&mut self) -> Result<Vec<Entry>, FileError> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while bytes < BATCH_BYTES
-            && let Some((_, entry)) = self.entries.pop()?
+            && let Some(entry) = next_entry(&mut self.entries)?
         {
             bytes += size_of::<Entry>() + entry.pair.key.len();
             bytes += entry.missing.map_or(entry.pair.value.len(), |it| it.bytes as usize);

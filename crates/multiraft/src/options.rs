@@ -120,7 +120,7 @@ impl MultiRaftOptions {
     /// The part of the lease within which a leader reads without a round trip: the whole minus a
     /// bound on clock drift (5 %) and a margin for the time between the check and its use.
     pub fn safe_lease(&self) -> Duration {
-        if mutant!(LeaseTooLong) {
+        if mutant!("lease-too-long") {
             return self.lease * 3 / 2;
         }
         less_drift(self.lease).saturating_sub(Duration::from_millis(25))

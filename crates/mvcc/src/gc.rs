@@ -142,7 +142,7 @@ impl GcScan {
     fn begin(&mut self, encoded: &[u8]) {
         self.key.clear();
         self.key.extend_from_slice(encoded);
-        (self.hidden, self.deletion, self.kept) = (mutant!(NewestCollected), None, 0);
+        (self.hidden, self.deletion, self.kept) = (mutant!("newest-collected"), None, 0);
     }
 
     fn record(

@@ -270,7 +270,7 @@ impl Draft {
         let mut found = cursor.seek_to_first()?;
         while found && rows < SEARCH_ROWS_MAX && bytes < page_bytes() {
             let version = Version::decode(cursor.value())?;
-            if version.ended < purge.floor + i64::from(mutant!(EtcdPurgesTooMuch))
+            if version.ended < purge.floor + i64::from(mutant!("etcd-purges-too-much"))
                 || (purge.is_defragmenting && is_unused(&version, purge.floor))
             {
                 bytes += PAIR_OVERHEAD_BYTES + cursor.key().len();

@@ -31,7 +31,7 @@ impl Draft {
 
     /// True if the current rows show exactly `revision`.
     fn is_current(&self, revision: i64) -> bool {
-        revision == self.revision() && (!self.state.is_staged || mutant!(EtcdStagedVisible))
+        revision == self.revision() && (!self.state.is_staged || mutant!("etcd-staged-visible"))
     }
 
     pub(crate) fn current(&self, key: &[u8]) -> Result<Option<Version>, Failure> {

@@ -55,7 +55,7 @@ impl Draft {
     pub(crate) fn txn(&mut self, txn: &TxnRequest, inputs: &Inputs) -> Result<TxnResponse, Stop> {
         let plan = self.plan(txn, inputs)?;
         let response = self.execute(txn, plan, inputs)?;
-        self.has_changed |= mutant!(EtcdEmptyRevision) && !response.succeeded;
+        self.has_changed |= mutant!("etcd-empty-revision") && !response.succeeded;
         Ok(TxnResponse { header: self.header(), ..response })
     }
 

@@ -13,6 +13,9 @@
 //! - `admission`: which requests run, wait or are refused, and the memory of their responses.
 //! - `addresses`: the [`AddressBook`] of all stores.
 //! - `peer_clients`: [`PeerClients`], the connections to them.
+//! - `records`: what a node stores about itself and its cluster.
+//! - `stream_windows`: the HTTP/2 window of each stream, which holds back a message that waits for memory.
+//! - `log_queue`, `process_metrics`: the bounded queue of a log, and the process's use of resources.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests unwrap and run on real time"))]
@@ -28,7 +31,15 @@ mod error;
 pub mod feed_error;
 #[doc(hidden)]
 pub mod keyspace_error;
+#[doc(hidden)]
+pub mod log_queue;
 mod peer_clients;
+#[doc(hidden)]
+pub mod process_metrics;
+#[doc(hidden)]
+pub mod records;
+#[doc(hidden)]
+pub mod stream_windows;
 mod task;
 pub mod units;
 

@@ -89,6 +89,15 @@ pub fn format_size(bytes: u64) -> String {
     }
 }
 
+/// Prints a size with one decimal, in the largest unit that gives at least 1.
+#[doc(hidden)]
+pub fn approximate_size(bytes: u64) -> String {
+    match PRINTED_UNITS.iter().find(|(_, bits)| bytes >> bits > 0) {
+        Some((unit, bits)) => format!("{:.1}{unit}", bytes as f64 / (1_u64 << bits) as f64),
+        None => format!("{bytes}B"),
+    }
+}
+
 /// Formats a size so that every released build can parse it. `text` is kept if it already has such a form.
 pub fn portable_size(text: &str, bytes: u64) -> String {
     let unit = text.trim().trim_start_matches(|c: char| c.is_ascii_digit()).trim_start();

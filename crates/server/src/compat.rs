@@ -5,6 +5,16 @@ pub mod admin {
     pub use cribwork_pd::{AdminService, InitHook};
 }
 
+/// Cluster health checks, from `cribwork-health`.
+pub mod health {
+    pub use cribwork_health::{
+        Contact, Health, NoAnswer, PlacementView, Prober, Problem, ProblemKind, Survey,
+        UNREACHABLE, Verdict, judge,
+    };
+    #[doc(hidden)]
+    pub use cribwork_health::{StopRisk, stop_risk};
+}
+
 /// The key-value service, from `cribwork-kv`.
 pub mod kv {
     pub use cribwork_kv::{

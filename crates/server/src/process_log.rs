@@ -5,10 +5,9 @@ use std::io::{self, Write};
 use std::sync::{LazyLock, OnceLock};
 use std::time::Duration;
 
+use cribwork_rpc::log_queue::{LONG_WAIT, LogQueue, SHORT_WAIT};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
-
-use crate::log_queue::{LONG_WAIT, LogQueue, SHORT_WAIT};
 
 /// A write that has taken this long shows that the reader has stalled.
 const STALLED_AFTER: Duration = Duration::from_secs(3);

@@ -29,7 +29,7 @@ fn only_the_chosen_mutant_is_active() {
     for &bug in Bug::ALL {
         put_in(Some(bug));
         assert_eq!(active_mutants(), [bug]);
-        assert_eq!(mutant!(LostVote), bug == Bug::LostVote);
+        assert_eq!(mutant!("lost-vote"), bug == Bug::LostVote);
     }
     put_in(None);
     assert_eq!(active_mutants(), [], "off again");

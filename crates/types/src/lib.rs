@@ -26,6 +26,8 @@ pub mod keyspace;
 pub mod limits;
 mod mutation;
 pub mod namespace;
+#[doc(hidden)]
+pub mod pacer;
 pub mod quirk;
 mod random;
 pub mod redact;
@@ -33,6 +35,8 @@ pub mod ring;
 mod runtime;
 pub mod seeded;
 mod span_set;
+#[doc(hidden)]
+pub mod text;
 mod timestamp;
 #[doc(hidden)]
 pub mod timing;

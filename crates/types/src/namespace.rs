@@ -12,6 +12,9 @@ use bytes::Bytes;
 
 use crate::{Cf, KeyRange, key};
 
+/// In a node's report, the certificate of a port has this before the name of its namespace.
+#[doc(hidden)]
+pub const ETCD_PORT_PREFIX: &str = "etcd/";
 /// What the id of the import that deletes a namespace starts with.
 #[doc(hidden)]
 pub const DELETION_PREFIX: &str = "delete/";

@@ -10,12 +10,11 @@
 
 /// True if this mutant is active; a constant `false` in a build without mutants.
 ///
-/// A new mutant is named by a string, and needs no declaration here, so adding one rebuilds no lower crate. The
-/// released ones are variants of [`Bug`](crate::seeded::Bug).
+/// A mutant is named by a string, and needs no declaration here, so adding one rebuilds no lower crate. Released code
+/// may also pass a variant of [`Bug`](crate::seeded::Bug).
 ///
 /// ```
 /// assert!(!cribwork_types::mutant!("apply-order-unchecked"));
-/// assert!(!cribwork_types::mutant!(SkipConflictCheck));
 /// ```
 #[macro_export]
 macro_rules! mutant {
@@ -420,15 +419,19 @@ pub fn put_in(bug: Option<Bug>) {
 /// Whether `bug` is the active mutant.
 #[cfg(feature = "seeded-bugs")]
 pub fn has(bug: Bug) -> bool {
-    ACTIVE.load(std::sync::atomic::Ordering::Relaxed) == bug as u8 || is_selected(bug.name())
+    is_selected(bug.name())
 }
 
-/// Whether `CRIBWORK_MUTANT` names this mutant.
+/// Whether [`put_in`] or `CRIBWORK_MUTANT` has activated this mutant.
 #[cfg(feature = "seeded-bugs")]
 #[doc(hidden)]
 pub fn is_selected(name: &'static str) -> bool {
     static SELECTED: std::sync::LazyLock<Option<String>> =
         std::sync::LazyLock::new(|| std::env::var("CRIBWORK_MUTANT").ok());
+    let active = usize::from(ACTIVE.load(std::sync::atomic::Ordering::Relaxed));
+    if Bug::ALL.get(active).is_some_and(|bug| bug.name() == name) {
+        return true;
+    }
     let Some(selected) = SELECTED.as_deref() else { return false };
     if selected == name || selected == "list" {
         report_reached(name);
@@ -449,7 +452,7 @@ fn report_reached(name: &'static str) {
     }
 }
 
-/// Whether `CRIBWORK_MUTANT` names this mutant: never in this build.
+/// Whether this mutant is active: never in this build.
 #[cfg(not(feature = "seeded-bugs"))]
 #[doc(hidden)]
 #[inline(always)]

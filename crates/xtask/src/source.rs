@@ -35,12 +35,12 @@ impl Tree {
     /// Parses the crate whose root is the file `root`. Fails if a file is missing or is not Rust.
     pub(crate) fn parse(sources: &Sources, root: &str) -> anyhow::Result<Self> {
         let mut tree = Self { modules: BTreeMap::new() };
-        let items = parse_file(sources, root)?.items;
+        let syn::File { items, attrs, .. } = parse_file(sources, root)?;
         let module = Module {
             file: root.to_owned(),
             items,
             is_public: true,
-            is_hidden: false,
+            is_hidden: is_hidden(&attrs),
             is_test_only: false,
         };
         tree.add(sources, Vec::new(), parent(root), module)?;

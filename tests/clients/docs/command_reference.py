@@ -23,7 +23,7 @@ have in common: the spelling of keys, timeouts, exit statuses and JSON output.""
 
 GLOBAL_SECTIONS = ("Global options", "TLS options")
 # A heading of clap's, and the indented or empty lines under it.
-SECTION = re.compile(r"^(Commands|Arguments|Options|\w+ options):\n((?: .*\n|\n)*)", re.MULTILINE)
+SECTION = re.compile(r"^(Commands|Arguments|Options|\w+ options|\w+ commands):\n((?: .*\n|\n)*)", re.MULTILINE)
 # One command, argument or option. Its description follows on the same line, or on lines that are indented further.
 ENTRY = re.compile(r"^ {2,6}(\S+(?: \S+)*)(.*\n(?: {7,}.*\n|\n)*)", re.MULTILINE)
 BUILT_IN = ("help", "-h, --help")
@@ -61,8 +61,10 @@ def read_help(binary: Path, words: tuple[str, ...]) -> Help:
 
 def walk(binary: Path, *words: str) -> Iterator[Help]:
     yield (command := read_help(binary, words))
-    for word in command.sections.get("Commands", {}):
-        yield from walk(binary, *words, word)
+    for title, entries in command.sections.items():
+        if title.lower().endswith("commands"):
+            for word in entries:
+                yield from walk(binary, *words, word)
 
 
 def markdown(text: str) -> str:
@@ -101,13 +103,15 @@ def blocks(command: Help) -> Iterator[str]:
     yield code(command.usage)
     options: dict[str, str] = {}
     for title, entries in command.sections.items():
-        if title == "Commands":
+        if title.lower().endswith("commands"):
+            if title != "Commands":
+                yield f"{title}:"
             links = (f"[`{word}`](#{'-'.join(path)}-{word}): {markdown(text)}" for word, text in entries.items())
             yield "\n".join(fill(link, "- ") for link in links)
         elif title not in GLOBAL_SECTIONS:
             options |= entries
     if options:
-        if "Commands" in command.sections:
+        if "Commands" in command.sections or not command.words:
             yield "Options:"
         yield option_list(options)
     for indented, prose in re.findall(r"((?:^ .*\n)+)|(.+)", command.notes, re.MULTILINE):

@@ -12,7 +12,7 @@ from packages.commands import ROOT, binary, output
 def test_every_command_has_a_manual_page(tmp_path: Path) -> None:
     pages = tmp_path / "man/man1"
     output(binary(), "man", pages)
-    listing = output(binary(), "--help").split("Commands:\n")[1].split("\n\n")[0]
+    listing = output(binary(), "--help").split("\nOptions:\n")[0]
     commands = set(re.findall(r"^  ([a-z-]+)", listing, re.MULTILINE)) - {"help"}
     assert {"start", "demo", "kv"} <= commands
     assert {f"cribwork-{name}.1" for name in [*commands, "kv-put"]} <= {page.name for page in pages.iterdir()}

@@ -80,21 +80,9 @@ impl Survey {
 }
 
 impl Repository {
-    /// Checks every backup, oldest first, and calls `each` with those that pass. It goes on after an unusable backup.
-    ///
-    /// # Errors
-    /// [`BackupError::Storage`].
-    pub async fn survey(
-        &self,
-        check: Check,
-        mut each: impl FnMut(Entry<'_>),
-    ) -> Result<Survey, BackupError> {
-        self.survey_in_detail(check, |entry, _| each(entry)).await
-    }
-
-    /// Like [`Self::survey`], with the details of each backup.
+    /// Implements [`Self::survey`], with the details of each backup.
     #[doc(hidden)]
-    pub async fn survey_in_detail(
+    pub async fn survey_chain(
         &self,
         check: Check,
         each: impl FnMut(Entry<'_>, &Details),
@@ -102,7 +90,7 @@ impl Repository {
         self.survey_of(self.numbers().await?, check, each).await
     }
 
-    /// Like [`Self::survey`], for some consecutive backups.
+    /// Implements [`Self::survey`], for some consecutive backups.
     pub(crate) async fn survey_of(
         &self,
         numbers: Vec<u64>,

@@ -8,7 +8,7 @@ use cribwork_types::{KeyRange, Timestamp};
 use super::{Cluster, Scan};
 use crate::error::BackupError;
 use crate::format::rows::Totals;
-use crate::format::{Digest, Keyspace, Row};
+use crate::format::{Digest, KeyKind, Row};
 
 /// How far a key's expiry may be off. The clocks of nodes differ, and a TTL counts from when its write arrives.
 const EXPIRY_SLACK_S: u64 = 60;
@@ -72,7 +72,7 @@ impl Cluster {
     /// Reads `span` at `ts`, and fails with [`BackupError::Mismatch`] unless it holds what is `expected`.
     pub(crate) async fn compare(
         &self,
-        keyspace: Keyspace,
+        keyspace: KeyKind,
         span: &KeyRange,
         ts: Timestamp,
         expected: Expected,

@@ -8,7 +8,7 @@ use cribwork_types::limits::KEY_BYTES_MAX;
 use cribwork_types::{KeyRange, StoreId, key};
 
 use super::Cluster;
-use crate::format::{Keyspace, spans};
+use crate::format::{KeyKind, spans};
 
 /// The memory for all files that a backup or a restore has in progress.
 const FILES_MEMORY_MAX: usize = 2 << 30;
@@ -37,7 +37,7 @@ impl Cluster {
     }
 }
 
-impl Keyspace {
+impl KeyKind {
     /// A user key in the form that is compared with range bounds.
     pub(crate) fn route_key(self, user_key: &Bytes) -> Bytes {
         match self {
@@ -54,13 +54,13 @@ impl Layout {
     }
 
     /// Ascending keys of `keyspace` that divide the ranges of the normalized `spans` into groups.
-    pub(crate) fn group_bounds(&self, keyspace: Keyspace, spans: &[KeyRange]) -> Vec<Bytes> {
+    pub(crate) fn group_bounds(&self, keyspace: KeyKind, spans: &[KeyRange]) -> Vec<Bytes> {
         let (mut encoded, mut raw) = (Vec::new(), Vec::new());
         for (start, _) in &self.ranges {
             let (list, key) = match (keyspace, key::is_raw_bound(start)) {
                 // Such a range has no transactional key.
-                (Keyspace::Txn, true) => continue,
-                (Keyspace::Txn, false) => (&mut encoded, key::user_bound(start)),
+                (KeyKind::Txn, true) => continue,
+                (KeyKind::Txn, false) => (&mut encoded, key::user_bound(start)),
                 (_, true) => (&mut raw, start.clone()),
                 (_, false) => (&mut encoded, start.slice(..start.len().min(KEY_BYTES_MAX))),
             };
@@ -78,7 +78,7 @@ impl Layout {
         bounds
     }
 
-    fn store_of(&self, keyspace: Keyspace, user_key: &Bytes) -> Option<StoreId> {
+    fn store_of(&self, keyspace: KeyKind, user_key: &Bytes) -> Option<StoreId> {
         let key = keyspace.route_key(user_key);
         self.ranges[..self.ranges.partition_point(|(start, _)| *start <= key)].last()?.1
     }
@@ -88,7 +88,7 @@ impl Layout {
     pub(crate) fn spread<'i, T>(
         &self,
         items: &'i [T],
-        start: impl Fn(&T) -> (Keyspace, &Bytes),
+        start: impl Fn(&T) -> (KeyKind, &Bytes),
     ) -> Vec<&'i T> {
         let mut by_store = BTreeMap::<_, Vec<&T>>::new();
         for item in items {
@@ -134,19 +134,19 @@ mod tests {
     #[test]
     fn raw_only_ranges_divide_only_raw_keys() {
         let bounds = |keyspace, stores| layout(stores).group_bounds(keyspace, &[KeyRange::all()]);
-        assert_eq!(bounds(Keyspace::Txn, 3), ["session:"]);
-        let raw = bounds(Keyspace::RawDefault, 3);
+        assert_eq!(bounds(KeyKind::Txn, 3), ["session:"]);
+        let raw = bounds(KeyKind::RawDefault, 3);
         assert_eq!((raw.len(), &raw[0]), (16, &session(19)));
-        assert!(bounds(Keyspace::RawDefault, 30).len() >= 3 * 31);
+        assert!(bounds(KeyKind::RawDefault, 30).len() >= 3 * 31);
     }
 
     #[test]
     fn neighbours_in_the_order_are_on_different_stores() {
         let (layout, keys) = (layout(30), (0..3000).map(session).collect::<Vec<_>>());
-        let order = layout.spread(&keys, |key| (Keyspace::RawDefault, key));
+        let order = layout.spread(&keys, |key| (KeyKind::RawDefault, key));
         assert_eq!(order.iter().collect::<BTreeSet<_>>().len(), keys.len());
         for running in order.windows(30) {
-            let stores = running.iter().map(|key| layout.store_of(Keyspace::RawDefault, key));
+            let stores = running.iter().map(|key| layout.store_of(KeyKind::RawDefault, key));
             assert_eq!(stores.collect::<BTreeSet<_>>().len(), 30);
         }
     }
@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn on_one_store_they_are_far_apart() {
         let keys: Vec<_> = (0..7).map(session).collect();
-        let order = layout(1).spread(&keys, |key| (Keyspace::RawDefault, key));
+        let order = layout(1).spread(&keys, |key| (KeyKind::RawDefault, key));
         assert_eq!(order, [0, 2, 4, 6, 1, 3, 5].map(|at| &keys[at]));
     }
 }

@@ -6,7 +6,7 @@ use cribwork_types::{KeyRange, Timestamp};
 
 use super::{Cluster, RESTORE_KEY};
 use crate::error::BackupError;
-use crate::format::{Keyspace, Row};
+use crate::format::{KeyKind, Row};
 
 /// A scan of transactional keys at one timestamp, or of the current raw keys.
 pub(crate) struct Scan<'c> {
@@ -28,7 +28,7 @@ impl Cluster {
     /// keys forever. A span of transactional keys stays as it is.
     pub(crate) async fn occupied_part(
         &self,
-        keyspace: Keyspace,
+        keyspace: KeyKind,
         span: &KeyRange,
     ) -> Result<Option<KeyRange>, ClientError> {
         let Some(family) = keyspace.family() else { return Ok(Some(span.clone())) };
@@ -44,7 +44,7 @@ impl Cluster {
 impl<'c> Scan<'c> {
     pub(crate) fn new(
         cluster: &'c Cluster,
-        keyspace: Keyspace,
+        keyspace: KeyKind,
         span: KeyRange,
         ts: Timestamp,
     ) -> Self {

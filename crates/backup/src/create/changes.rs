@@ -38,7 +38,7 @@ impl ChangeWriter {
     }
 
     pub(super) async fn add(&mut self, run: &Run<'_>, version: Version) -> Result<(), BackupError> {
-        let is_dropped = version.value.is_none() && mutant!(IncrementDropsDeletes);
+        let is_dropped = version.value.is_none() && mutant!("increment-drops-deletes");
         if version.commit_ts <= self.from || version.key == RESTORE_KEY || is_dropped {
             return Ok(());
         }

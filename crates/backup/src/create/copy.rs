@@ -9,7 +9,7 @@ use crate::cluster::{Layout, Scan};
 use crate::error::BackupError;
 use crate::format::journal::Entry;
 use crate::format::rows::FileWriter;
-use crate::format::{Digest, Keyspace, Part, Row, spans};
+use crate::format::{Digest, KeyKind, Part, Row, spans};
 use crate::repository::at_a_time;
 
 /// Copies the job's spans of `keyspaces`, and returns parts that tile them. Transactional keys are read at `ts`. A
@@ -17,7 +17,7 @@ use crate::repository::at_a_time;
 pub(super) async fn copy(
     job: &Job<'_>,
     run: &Run<'_>,
-    keyspaces: &[Keyspace],
+    keyspaces: &[KeyKind],
     ts: Timestamp,
 ) -> Result<Vec<Part>, BackupError> {
     let layout = job.cluster.layout().await?;
@@ -50,7 +50,7 @@ struct Copier<'r> {
 
 impl Copier<'_> {
     /// The parts of earlier processes that are still valid, ascending and disjoint.
-    async fn inherited(&self, keyspace: Keyspace) -> Result<Vec<Part>, BackupError> {
+    async fn inherited(&self, keyspace: KeyKind) -> Result<Vec<Part>, BackupError> {
         let mut parts = Vec::new();
         for entry in self.run.inherited.iter().flatten() {
             match entry {
@@ -72,7 +72,7 @@ impl Copier<'_> {
     /// `None` if the keys of `part` may have changed. Raw keys have no snapshot, so they are read and compared.
     async fn if_current<'p>(&self, part: &'p Part) -> Result<Option<&'p Part>, BackupError> {
         let (cluster, Some(file)) = (&self.job.cluster, &part.file) else { return Ok(None) };
-        if part.keyspace == Keyspace::Txn || mutant!("resumed-raw-keys-stale") {
+        if part.keyspace == KeyKind::Txn || mutant!("resumed-raw-keys-stale") {
             return Ok(Some(part));
         }
         // The digest says nothing about rows that expire.
@@ -93,8 +93,8 @@ impl Copier<'_> {
     }
 
     /// Copies one span into files, and returns parts that tile it.
-    async fn copy(&self, keyspace: Keyspace, span: KeyRange) -> Result<Vec<Part>, BackupError> {
-        let ts = match mutant!(BackupMixesSnapshots) {
+    async fn copy(&self, keyspace: KeyKind, span: KeyRange) -> Result<Vec<Part>, BackupError> {
+        let ts = match mutant!("backup-mixes-snapshots") {
             true => self.job.cluster.timestamp().await?,
             false => self.ts,
         };
@@ -126,7 +126,7 @@ impl Copier<'_> {
 
     async fn store(
         &self,
-        keyspace: Keyspace,
+        keyspace: KeyKind,
         span: KeyRange,
         writer: Option<FileWriter>,
     ) -> Result<Part, BackupError> {

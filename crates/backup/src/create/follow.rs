@@ -56,31 +56,9 @@ pub enum FollowEvent<'e> {
 }
 
 impl Repository {
-    /// Appends increments without raw keys, and a full backup whenever one is needed, until `stop` completes. It then
-    /// writes a last increment, and returns true if that was done in time.
-    ///
-    /// It waits for an unavailable cluster or storage without limit, and continues after the backups of other writers.
-    ///
-    /// # Errors
-    /// [`BackupError`] if trying again cannot help, or the storage keeps refusing.
-    pub async fn follow(
-        &self,
-        client: &Client,
-        options: &FollowOptions,
-        stop: impl Future<Output = ()> + Send,
-        report: impl Fn(FollowEvent<'_>) + Send + Sync,
-    ) -> Result<bool, BackupError> {
-        let report = |outcome: Result<&Backup, &BackupError>| {
-            report(
-                outcome.map_or_else(FollowEvent::Retrying, |it| FollowEvent::Created(&it.created)),
-            );
-        };
-        self.follow_in_detail(client, options, stop, report).await
-    }
-
-    /// Like [`Self::follow`]. It reports each backup, and each failure after which it tries again.
+    /// Implements [`Self::follow`]. It reports each backup, and each failure after which it tries again.
     #[doc(hidden)]
-    pub async fn follow_in_detail(
+    pub async fn append_until(
         &self,
         client: &Client,
         options: &FollowOptions,

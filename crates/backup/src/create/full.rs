@@ -15,7 +15,7 @@ use super::options::{Backup, FullReason, NoIncrement};
 use super::publish::Unpublished;
 use super::run::Run;
 use crate::error::BackupError;
-use crate::format::Keyspace;
+use crate::format::KeyKind;
 use crate::progress::Stage;
 
 /// How long the last check of a backup waits for every range to have a leader.
@@ -64,7 +64,7 @@ impl Job<'_> {
         reason: FullReason,
     ) -> Result<Backup, BackupError> {
         // The hold lasts until the chain's cursor has taken over. The run's own cursor may be refused or deleted.
-        let hold = Some(hold).filter(|_| !mutant!(BackupWithoutHold));
+        let hold = Some(hold).filter(|_| !mutant!("backup-without-hold"));
         let holds = Holds::new(&*self.namespaces, run);
         let write = Box::pin(holds.during(self.write_full(tip, &holds)));
         let published = self.journaled(run, journal, write).await;
@@ -89,7 +89,7 @@ impl Job<'_> {
         self.repository.progress.begin(Stage::BackUp, None);
         // Namespaces come first, so that their revisions are close to the timestamp.
         let omitted = self.add_namespaces(tip, holds, &mut manifest, Leases::Always).await?;
-        manifest.parts = copy(self, run, &Keyspace::ALL, ts).await?;
+        manifest.parts = copy(self, run, &KeyKind::ALL, ts).await?;
         self.refuse_destroyed(ts).await?;
         self.publish(tip, run, manifest, omitted).await
     }

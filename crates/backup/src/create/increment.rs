@@ -18,7 +18,7 @@ use super::run::Run;
 use crate::chain::Link;
 use crate::error::BackupError;
 use crate::format::changes::Version;
-use crate::format::{DataFile, INCREMENT_FORMAT, Increment, Keyspace, Manifest};
+use crate::format::{DataFile, INCREMENT_FORMAT, Increment, KeyKind, Manifest};
 use crate::progress::Stage;
 
 /// How often an increment is read again because another writer, such as `follow`, has extended the chain first.
@@ -168,7 +168,7 @@ impl Job<'_> {
     ) -> Result<Backup, Unpublished> {
         self.repository.progress.begin(Stage::BackUp, None);
         // Raw keys come first, so that they are never newer than the increment's timestamp.
-        let raw = if has_raw { copy(self, run, &Keyspace::RAW, now).await? } else { Vec::new() };
+        let raw = if has_raw { copy(self, run, &KeyKind::RAW, now).await? } else { Vec::new() };
         let mut attempts = 1;
         loop {
             let mut manifest = self.catch_up(tip, run).await?;

@@ -196,7 +196,7 @@ impl<'j> Job<'j> {
         journal: Journal,
     ) -> Result<Option<Position>, BackupError> {
         let start = match journal {
-            Journal::New(start) if !mutant!(BackupWithoutHold) => start,
+            Journal::New(start) if !mutant!("backup-without-hold") => start,
             Journal::Resumed(position) => return Ok(Some(position)),
             Journal::New(_) | Journal::None => return Ok(None),
         };

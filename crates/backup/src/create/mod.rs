@@ -42,23 +42,6 @@ use crate::error::BackupError;
 use crate::repository::Repository;
 
 impl Repository {
-    /// Appends an increment with a copy of the raw keys. If that is impossible, or the options say so, it appends a
-    /// full backup: a snapshot of the transactional keys, and the current raw keys. A backup of all keys includes the
-    /// etcd namespaces, settings and security records that the user may read.
-    ///
-    /// If a full backup was interrupted, it completes that, appends the changes since then, and returns this increment.
-    ///
-    /// # Errors
-    /// [`BackupError`]. Every backup in the chain is then whole. If writing the manifest failed, the new one may be
-    /// among them.
-    pub async fn create(
-        &self,
-        client: &Client,
-        options: &CreateOptions,
-    ) -> Result<Created, BackupError> {
-        Ok(self.create_in_detail(client, options).await?.1.created)
-    }
-
     /// True if the newest full backup is at least `every` old, by the cluster's clock.
     ///
     /// A hundredth of that may be missing. Otherwise a daily job that starts a second earlier than a week ago would
@@ -76,9 +59,9 @@ impl Repository {
         Ok(Duration::from_millis(age_ms) >= every - every / 100)
     }
 
-    /// Like [`Self::create`]. Returns the full backup that it has resumed, if any, and the newest backup.
+    /// Implements [`Self::create`]. Returns the full backup that it has resumed, if any, and the newest backup.
     #[doc(hidden)]
-    pub async fn create_in_detail(
+    pub async fn append(
         &self,
         client: &Client,
         options: &CreateOptions,

@@ -91,7 +91,7 @@ impl Job<'_> {
         let index = self.repository.write_index(&mut manifest, &details).await?;
         let mut cursor = self.cursor_for(tip, &manifest).await.map_err(BackupError::from)?;
         manifest.cursor = cursor.as_ref().map(|cursor| cursor.info().name.clone());
-        if let Some(cursor) = cursor.as_mut().filter(|_| mutant!(CursorBeforeManifest)) {
+        if let Some(cursor) = cursor.as_mut().filter(|_| mutant!("cursor-before-manifest")) {
             move_cursor(cursor, manifest.ts()).await;
         }
         let previous = tip.link.as_ref().and_then(|link| link.cursor.clone());

@@ -26,7 +26,7 @@ const HEADER_BYTES: usize = HASH_PREFIX.len() + 64 + HASH_SUFFIX.len();
 /// One of the independent sets of keys in a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Keyspace {
+pub enum KeyKind {
     /// Transactional keys.
     Txn,
     /// Raw keys in the column family `default`.
@@ -37,7 +37,7 @@ pub enum Keyspace {
     RawWrite,
 }
 
-impl Keyspace {
+impl KeyKind {
     /// All of them, in the order of a manifest.
     pub const ALL: [Self; 4] = [Self::Txn, Self::RawDefault, Self::RawLock, Self::RawWrite];
 
@@ -55,7 +55,7 @@ impl Keyspace {
     }
 }
 
-impl fmt::Display for Keyspace {
+impl fmt::Display for KeyKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.family() {
             None => write!(f, "transactional"),
@@ -118,7 +118,7 @@ pub struct Increment {
 #[serde(deny_unknown_fields)]
 pub struct Part {
     /// The keyspace.
-    pub keyspace: Keyspace,
+    pub keyspace: KeyKind,
     /// The user keys.
     #[serde(with = "spans::one")]
     pub span: KeyRange,
@@ -244,7 +244,7 @@ impl Manifest {
 
     /// The digest of the transactional keys of a full backup. That of an increment is empty.
     pub fn txn_digest(&self) -> Digest {
-        let parts = self.parts.iter().filter(|part| part.keyspace == Keyspace::Txn);
+        let parts = self.parts.iter().filter(|part| part.keyspace == KeyKind::Txn);
         parts.filter_map(|part| Some(part.file.as_ref()?.digest)).sum()
     }
 
@@ -255,7 +255,7 @@ impl Manifest {
 
     /// The number of raw keys.
     pub fn raw_rows(&self) -> u64 {
-        let parts = self.parts.iter().filter(|part| part.keyspace != Keyspace::Txn);
+        let parts = self.parts.iter().filter(|part| part.keyspace != KeyKind::Txn);
         parts.filter_map(|part| Some(part.file.as_ref()?.rows)).sum()
     }
 
@@ -314,9 +314,9 @@ impl Manifest {
         {
             return Err("its interval or its full backup is impossible".to_owned());
         }
-        for keyspace in Keyspace::ALL {
+        for keyspace in KeyKind::ALL {
             let is_copied = match keyspace {
-                Keyspace::Txn => self.increment.is_none(),
+                KeyKind::Txn => self.increment.is_none(),
                 _ => self.has_raw(),
             };
             let parts = self.parts.iter().filter(|part| part.keyspace == keyspace);
@@ -327,7 +327,7 @@ impl Manifest {
         }
         for part in &self.parts {
             let Some(file) = &part.file else { continue };
-            self.validate_file(file, part.keyspace == Keyspace::Txn)?;
+            self.validate_file(file, part.keyspace == KeyKind::Txn)?;
         }
         self.change_files().iter().try_for_each(|file| self.validate_file(file, false))?;
         self.validate_namespaces()

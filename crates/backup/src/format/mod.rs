@@ -28,7 +28,7 @@ pub(crate) use self::keys::DecryptError;
 pub use self::keys::{Keys, NewKey};
 #[cfg(test)]
 pub(crate) use self::manifest::seal;
-pub use self::manifest::{DataFile, Increment, Keyspace, Manifest, Part};
+pub use self::manifest::{DataFile, Increment, KeyKind, Manifest, Part};
 pub(crate) use self::manifest::{
     MANIFEST_BYTES_MAX, MANIFEST_FILE_BYTES_MAX, ManifestError, encoded_bytes,
 };

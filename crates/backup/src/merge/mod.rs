@@ -3,7 +3,6 @@
 //! The changes are sorted in bounded memory, through temporary files. The full backup is read only when a piece of the
 //! state is needed, so the temporary files grow with the changes and not with the backup.
 //!
-//! - `spill`: a temporary file of sorted chunks.
 //! - `sort`: an external sort that keeps the newest version of each key.
 //! - `piece`: divides the state into pieces that fit into memory.
 //! - `namespace`: the state of an etcd namespace, through the same sort.
@@ -11,7 +10,6 @@
 mod namespace;
 mod piece;
 mod sort;
-mod spill;
 
 use cribwork_types::{KeyRange, Timestamp, mutant};
 use futures_util::future::try_join_all;
@@ -24,7 +22,7 @@ use crate::cluster::{Cluster, Expected};
 use crate::error::BackupError;
 use crate::format::changes::{self, Bounds};
 use crate::format::rows::Totals;
-use crate::format::{DataFile, Digest, Keyspace, Row, spans};
+use crate::format::{DataFile, Digest, KeyKind, Row, spans};
 use crate::progress::Stage;
 use crate::repository::{CONCURRENT_FILES, Repository, at_a_time};
 
@@ -79,7 +77,7 @@ impl Repository {
             let versions = changes::decode(&content, file, bounds)
                 .map_err(|why| BackupError::damaged(&file.name, why))?;
             for version in &versions {
-                let is_in_time = version.commit_ts <= ts || mutant!(RestorePastTarget);
+                let is_in_time = version.commit_ts <= ts || mutant!("restore-past-target");
                 if is_in_time && spans::contains(spans, &version.key) {
                     sorter.add(version)?;
                 }
@@ -94,16 +92,14 @@ impl Merged<'_> {
     /// The pieces that tile the spans in each keyspace.
     pub(crate) fn pieces(&self) -> Vec<Piece<'_>> {
         let Selection { full, raw, .. } = self.selection;
-        let txn = full.parts.iter().filter(|part| part.keyspace == Keyspace::Txn);
-        let raw = raw.parts.iter().filter(|part| part.keyspace != Keyspace::Txn);
+        let txn = full.parts.iter().filter(|part| part.keyspace == KeyKind::Txn);
+        let raw = raw.parts.iter().filter(|part| part.keyspace != KeyKind::Txn);
         let mut pieces = Vec::new();
         for part in txn.chain(raw) {
             let spans = self.spans.iter().map(|span| span.intersection(&part.span));
             for span in spans.filter(|span| !span.is_empty()) {
                 match part.keyspace {
-                    Keyspace::Txn => {
-                        pieces.extend(piece::divide(part, span, self.changes.chunks()))
-                    }
+                    KeyKind::Txn => pieces.extend(piece::divide(part, span, self.changes.chunks())),
                     _ => pieces.push(Piece::unchanged(part, span)),
                 }
             }
@@ -136,7 +132,7 @@ impl Merged<'_> {
     /// The digest of a piece; `None` if it has raw keys that the manifest's digest does not describe.
     pub(crate) async fn digest(&self, piece: &Piece<'_>) -> Result<Option<Digest>, BackupError> {
         match piece.listed_digest() {
-            None if piece.part.keyspace == Keyspace::Txn => {
+            None if piece.part.keyspace == KeyKind::Txn => {
                 Ok(Some(Totals::of(&self.rows(piece).await?).digest))
             }
             listed => Ok(listed),
@@ -177,6 +173,6 @@ impl Merged<'_> {
         let (keyspace, digest) = (piece.part.keyspace, expected.digest);
         cluster.compare(keyspace, &piece.span, ts, expected).await?;
         self.repository.progress.advance(piece.bytes());
-        Ok(if keyspace == Keyspace::Txn { digest } else { Digest::default() })
+        Ok(if keyspace == KeyKind::Txn { digest } else { Digest::default() })
     }
 }

@@ -1,10 +1,10 @@
 //! Divides a part of a backup, with the changes of its keys, into pieces that fit into memory.
 
 use bytes::Bytes;
+use cribwork_sort::Chunk;
 use cribwork_types::KeyRange;
 
-use super::spill::Chunk;
-use crate::format::{Digest, Keyspace, Part};
+use crate::format::{Digest, KeyKind, Part};
 
 /// The chunks of changes in a piece. With the size of a data file, this bounds the memory of the piece.
 const CHUNKS_MAX: usize = 4;
@@ -29,7 +29,7 @@ impl<'m> Piece<'m> {
     }
 
     /// Its keyspace, and its first key.
-    pub(crate) fn start(&self) -> (Keyspace, &Bytes) {
+    pub(crate) fn start(&self) -> (KeyKind, &Bytes) {
         (self.part.keyspace, &self.span.start)
     }
 

@@ -13,7 +13,7 @@ use crate::chain::Selection;
 use crate::cluster::{Cluster, RESTORE_KEY, Scan, UnfinishedRestore, unfinished_restore};
 use crate::create::keyspaces;
 use crate::error::BackupError;
-use crate::format::Keyspace;
+use crate::format::KeyKind;
 
 /// How long the check that the target is empty may take. It visits every range, and skips deleted keys.
 const EMPTY_CHECK_TIMEOUT: Duration = Duration::from_secs(60 * 60);
@@ -56,7 +56,7 @@ impl<'c> Claim<'c> {
 
     /// The key and the value without which nothing may be written.
     pub(super) fn guard(&self) -> Option<(Bytes, Bytes)> {
-        (!mutant!(RestoreUnfenced)).then(|| (RESTORE_KEY.into(), self.record.clone()))
+        (!mutant!("restore-unfenced")).then(|| (RESTORE_KEY.into(), self.record.clone()))
     }
 
     /// Fails if this process no longer owns the restore.
@@ -137,8 +137,8 @@ async fn first_key(
     cluster: &Cluster,
     spans: &[KeyRange],
     ts: Timestamp,
-) -> Result<Option<(Keyspace, Bytes)>, BackupError> {
-    for keyspace in Keyspace::ALL {
+) -> Result<Option<(KeyKind, Bytes)>, BackupError> {
+    for keyspace in KeyKind::ALL {
         for span in spans {
             let mut scan = Scan::new(cluster, keyspace, span.clone(), ts).with_page_bytes(Some(1));
             if let Some(row) = scan.next().await?.into_iter().flatten().next() {

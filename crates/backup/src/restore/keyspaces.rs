@@ -9,7 +9,7 @@ use cribwork_types::{KeyRange, SpanSet, mutant};
 use crate::chain::Selection;
 use crate::cluster::Cluster;
 use crate::error::BackupError;
-use crate::format::{Keyspace, SavedKeyspace};
+use crate::format::{KeyKind, SavedKeyspace};
 use crate::repository::Repository;
 
 pub(crate) struct KeyspacePlan {
@@ -79,8 +79,8 @@ impl KeyspacePlan {
     }
 
     /// True if a row of the backup belongs to a keyspace.
-    pub(super) fn owns(&self, family: Keyspace, key: &[u8]) -> bool {
-        let known = if family == Keyspace::Txn { &self.restored } else { &self.with_raw };
+    pub(super) fn owns(&self, family: KeyKind, key: &[u8]) -> bool {
+        let known = if family == KeyKind::Txn { &self.restored } else { &self.with_raw };
         KeyspaceId::of_key(key).is_some_and(|id| known.iter().any(|it| it.id == id.0))
     }
 

@@ -32,7 +32,7 @@ use self::write::Writer;
 use crate::chain::Selection;
 use crate::cluster::{self, Cluster, Expected, Imported, NamespaceImport, Scan};
 use crate::error::BackupError;
-use crate::format::{Digest, Keyspace, Row};
+use crate::format::{Digest, KeyKind, Row};
 use crate::merge::{Merged, Piece};
 use crate::progress::Stage;
 use crate::rate_limit::RateLimit;
@@ -103,7 +103,7 @@ impl Prepared<'_> {
         for (piece, rows) in counts.iter().filter(|(_, rows)| *rows > 0) {
             contents.unmatched.retain(|span| !span.covers(&piece.span));
             match piece.part.keyspace {
-                Keyspace::Txn => contents.txn_rows += rows,
+                KeyKind::Txn => contents.txn_rows += rows,
                 _ => contents.raw_rows += rows,
             }
         }
@@ -349,7 +349,7 @@ async fn is_written(
     digest: Digest,
 ) -> Result<bool, BackupError> {
     let (keyspace, ts) = (piece.part.keyspace, cluster.timestamp().await?);
-    if mutant!(RestoreSkipsPartial) {
+    if mutant!("restore-skips-partial") {
         return Ok(Scan::new(cluster, keyspace, piece.span.clone(), ts).next().await?.is_some());
     }
     match cluster.compare(keyspace, &piece.span, ts, Expected::of_digest(digest)).await {

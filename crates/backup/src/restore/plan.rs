@@ -53,10 +53,10 @@ pub(super) fn split_bounds(pieces: &[Piece<'_>], range_bytes: u64) -> Vec<Bytes>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::{DataFile, Keyspace, Part};
+    use crate::format::{DataFile, KeyKind, Part};
 
-    fn bounds(parts: &[(Keyspace, &'static str, u64)]) -> Vec<Bytes> {
-        let part = |&(keyspace, start, bytes): &(Keyspace, &'static str, u64)| {
+    fn bounds(parts: &[(KeyKind, &'static str, u64)]) -> Vec<Bytes> {
+        let part = |&(keyspace, start, bytes): &(KeyKind, &'static str, u64)| {
             let (name, sha256, digest) = Default::default();
             let file = DataFile { name, size: 0, sha256, rows: 1, bytes, digest };
             Part { keyspace, span: KeyRange::new(start, ""), file: Some(file) }
@@ -68,8 +68,8 @@ mod tests {
 
     #[test]
     fn keyspaces_share_the_ranges() {
-        let txn = [("", 20), ("c", 4), ("e", 4), ("g", 4)].map(|it| (Keyspace::Txn, it.0, it.1));
-        let raw = [("", 1), ("d", 6)].map(|it| (Keyspace::RawDefault, it.0, it.1));
+        let txn = [("", 20), ("c", 4), ("e", 4), ("g", 4)].map(|it| (KeyKind::Txn, it.0, it.1));
+        let raw = [("", 1), ("d", 6)].map(|it| (KeyKind::RawDefault, it.0, it.1));
         assert_eq!(bounds(&[&txn[..], &raw].concat()), [b"c", b"e"].map(|it| key::encode(it)));
     }
 
@@ -77,6 +77,6 @@ mod tests {
     fn only_raw_keys_under_one_prefix_get_raw_bounds() {
         let starts = ["", "0123456789", "session:1", "session:2"];
         let expected = [key::encode(b"01234567"), b"session:1".to_vec(), b"session:2".to_vec()];
-        assert_eq!(bounds(&starts.map(|start| (Keyspace::RawDefault, start, 10))), expected);
+        assert_eq!(bounds(&starts.map(|start| (KeyKind::RawDefault, start, 10))), expected);
     }
 }

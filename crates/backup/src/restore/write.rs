@@ -12,7 +12,7 @@ use super::claim::Claim;
 use super::keyspaces::KeyspacePlan;
 use crate::cluster::Cluster;
 use crate::error::BackupError;
-use crate::format::{Keyspace, Row};
+use crate::format::{KeyKind, Row};
 use crate::progress::Progress;
 use crate::rate_limit::RateLimit;
 
@@ -52,14 +52,14 @@ impl<'r> Writer<'r> {
         self.expired_rows.load(Ordering::Relaxed)
     }
 
-    pub(super) async fn write(&self, keyspace: Keyspace, rows: &[Row]) -> Result<(), BackupError> {
+    pub(super) async fn write(&self, keyspace: KeyKind, rows: &[Row]) -> Result<(), BackupError> {
         let bytes_max = self.rate_limit.request_bytes().unwrap_or(u64::MAX).min(BATCH_BYTES_MAX);
         let batches = batches(rows, bytes_max);
         let tasks = (0..batches.len()).map(|index| self.write_batch(keyspace, batches[index]));
         stream::iter(tasks).buffer_unordered(BATCHES_IN_FLIGHT_MAX).try_collect().await
     }
 
-    async fn write_batch(&self, keyspace: Keyspace, rows: &[Row]) -> Result<(), BackupError> {
+    async fn write_batch(&self, keyspace: KeyKind, rows: &[Row]) -> Result<(), BackupError> {
         let bytes = rows.iter().map(Row::bytes).sum();
         self.rate_limit.consume(bytes).await;
         let alive = self.alive(keyspace, rows).await?;
@@ -81,7 +81,7 @@ impl<'r> Writer<'r> {
     }
 
     /// The rows that have not expired by the cluster's clock.
-    async fn alive(&self, keyspace: Keyspace, rows: &[Row]) -> Result<Vec<BulkRow>, BackupError> {
+    async fn alive(&self, keyspace: KeyKind, rows: &[Row]) -> Result<Vec<BulkRow>, BackupError> {
         let now_s = match rows.iter().any(|row| row.expires_s.is_some()) {
             true => self.cluster.timestamp().await?.physical_ms() / 1000,
             false => 0,

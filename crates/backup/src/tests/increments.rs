@@ -30,7 +30,7 @@ impl Builder {
         let run = names::run(timestamp, number as u32);
         let mut parts = Vec::new();
         if has_raw {
-            parts.extend(Keyspace::RAW.map(|keyspace| Part {
+            parts.extend(KeyKind::RAW.map(|keyspace| Part {
                 keyspace,
                 span: KeyRange::all(),
                 file: None,
@@ -74,7 +74,7 @@ impl Builder {
         let bounds = ["k2", "k5"].map(Bytes::from);
         for (span, index) in spans::divide(&KeyRange::all(), &bounds).into_iter().zip(1..) {
             let file = self.rows(names::data_file(&manifest.run, index), state, &span).await;
-            manifest.parts.push(Part { keyspace: Keyspace::Txn, span, file });
+            manifest.parts.push(Part { keyspace: KeyKind::Txn, span, file });
         }
         self.commit(manifest).await;
     }
@@ -127,7 +127,7 @@ async fn state_at(
     let selection = repository.select(point).await?;
     let merged = repository.merge(&selection, std::slice::from_ref(span)).await?;
     let (pieces, mut states) = (merged.pieces(), [State::new(), State::new()]);
-    let txn = pieces.iter().filter(|piece| piece.part.keyspace == Keyspace::Txn);
+    let txn = pieces.iter().filter(|piece| piece.part.keyspace == KeyKind::Txn);
     assert!(spans::tiles(std::slice::from_ref(span), txn.map(|piece| &piece.span)));
     for piece in &pieces {
         let rows = merged.rows(piece).await?;
@@ -135,7 +135,7 @@ async fn state_at(
         if let Some(digest) = merged.digest(piece).await? {
             assert_eq!(digest, Totals::of(&rows).digest);
         }
-        let state = &mut states[usize::from(piece.part.keyspace != Keyspace::Txn)];
+        let state = &mut states[usize::from(piece.part.keyspace != KeyKind::Txn)];
         state.extend(rows.into_iter().map(|row| (row.key, row.value)));
     }
     Ok(states)

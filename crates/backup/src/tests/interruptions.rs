@@ -249,6 +249,6 @@ async fn follow_catches_up_after_a_publication_that_outlasts_its_interval() {
         assert!(third - second >= 9_000, "the increment covers only {} ms", third - second);
     };
     let options = FollowOptions { create: CreateOptions::default(), interval, full_every: None };
-    let followed = Box::pin(repository.follow_in_detail(&client, &options, stop, report));
+    let followed = Box::pin(repository.append_until(&client, &options, stop, report));
     assert_eq!(followed.await, Ok(true));
 }

@@ -31,7 +31,7 @@ async fn fill(client: &Client, value: &'static str) {
 /// One key in each file.
 async fn create(repository: &Repository, client: &Client) -> Result<Backup, BackupError> {
     let options = CreateOptions { file_bytes: 1, ..CreateOptions::default() };
-    Ok(Box::pin(repository.create_in_detail(client, &options)).await?.1)
+    Ok(Box::pin(repository.append(client, &options)).await?.1)
 }
 
 async fn index_files(repository: &Repository) -> Vec<String> {
@@ -114,7 +114,7 @@ async fn a_backup_exists_only_with_its_root_and_is_pruned_with_its_index_files()
 
     write(&client, &["a"], Some("new")).await;
     let options = CreateOptions { file_bytes: 1, ..CreateOptions::default() };
-    let (resumed, _) = Box::pin(repository.create_in_detail(&client, &options)).await.unwrap();
+    let (resumed, _) = Box::pin(repository.append(&client, &options)).await.unwrap();
     assert!(resumed.unwrap().resumed_bytes > 0);
     assert!(text_at(&repository, RestorePoint::Latest).await.unwrap().starts_with("a=new"));
 
@@ -138,7 +138,7 @@ async fn raw_keys_under_one_prefix_are_copied_in_pieces_and_split_in_advance() {
     wait_for("the splits", async || client.split_raw(bounds).await.ok()).await;
     wait_for("their report", async || (raw_bounds(&client).await == 3).then_some(())).await;
     let manifest = interruptions::create(&repository, &client).await.unwrap();
-    let raw = manifest.parts.iter().filter(|part| part.keyspace == Keyspace::RawDefault);
+    let raw = manifest.parts.iter().filter(|part| part.keyspace == KeyKind::RawDefault);
     let rows: Vec<u64> = raw.filter_map(|part| Some(part.file.as_ref()?.rows)).collect();
     assert_eq!(rows, [10; 4]);
 

@@ -60,7 +60,7 @@ impl Chain {
             files: Vec::new(),
         });
         let parts =
-            Keyspace::ALL.map(|keyspace| Part { keyspace, span: KeyRange::all(), file: None });
+            KeyKind::ALL.map(|keyspace| Part { keyspace, span: KeyRange::all(), file: None });
         let mut manifest = Manifest {
             format: 0,
             number: self.last.as_ref().map_or(1, |(last, _)| last.number + 1),

@@ -202,10 +202,7 @@ async fn follow_writes_an_increment_when_only_the_policy_changes() {
         assert_eq!(next, Ok(Some(true)));
     };
     let options = FollowOptions { create, interval, full_every: None };
-    assert_eq!(
-        Box::pin(repository.follow_in_detail(&client, &options, stop, report)).await,
-        Ok(true)
-    );
+    assert_eq!(Box::pin(repository.append_until(&client, &options, stop, report)).await, Ok(true));
 }
 
 #[tokio::test(start_paused = true)]

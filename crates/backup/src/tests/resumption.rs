@@ -52,7 +52,7 @@ async fn kill_late(repository: &Repository, client: &Client, options: &CreateOpt
 }
 
 async fn create(repository: &Repository, client: &Client) -> (Option<Backup>, Backup) {
-    Box::pin(repository.create_in_detail(client, &options())).await.unwrap()
+    Box::pin(repository.append(client, &options())).await.unwrap()
 }
 
 fn assert_copied_little(backup: &Backup) {
@@ -132,7 +132,7 @@ async fn the_copy_of_a_namespace_resumes() {
     assert_copied_little(&create(&repository, &client).await.0.unwrap());
     let selection = repository.select(RestorePoint::Latest).await.unwrap();
     assert_eq!(selection.full.namespaces[0].rows(), KEYS as u64);
-    assert_eq!(repository.verify_against_in_detail(&selection, &client).await, Ok(Vec::new()));
+    assert_eq!(repository.compare_with(&selection, &client).await, Ok(Vec::new()));
 }
 
 #[tokio::test(start_paused = true)]
@@ -213,10 +213,7 @@ async fn follow_resumes_its_full_backup() {
     let backups = parking_lot::Mutex::new(Vec::new());
     let report = |it: Result<&Backup, &BackupError>| backups.lock().push(it.unwrap().clone());
     let stop = repository.runtime.sleep(Duration::from_secs(5));
-    assert_eq!(
-        Box::pin(repository.follow_in_detail(&client, &follow, stop, report)).await,
-        Ok(true)
-    );
+    assert_eq!(Box::pin(repository.append_until(&client, &follow, stop, report)).await, Ok(true));
     assert_copied_little(&backups.lock()[0]);
 }
 

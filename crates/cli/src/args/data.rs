@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use clap::{ArgGroup, Args, Subcommand};
+use cribwork_transfer::Family;
 
 use crate::args::time::{self, Time};
-use crate::args::transfer::{EXPORT_HELP, ExportOptions, IMPORT_HELP, ImportOptions};
+use crate::args::transfer::{EXPORT_HELP, ExportFlags, IMPORT_HELP, ImportFlags};
 use crate::args::{Consent, parse};
 
 pub(super) const KV_HELP: &str = "\
@@ -100,25 +101,6 @@ pub(crate) struct Kv {
     pub(crate) command: KvCommand,
 }
 
-/// A column family of the raw API.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub(crate) enum Family {
-    #[default]
-    Default,
-    Lock,
-    Write,
-}
-
-impl Family {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Family::Default => "default",
-            Family::Lock => "lock",
-            Family::Write => "write",
-        }
-    }
-}
-
 /// Subcommands of `kv`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum KvCommand {
@@ -199,7 +181,7 @@ pub(crate) enum Data {
         #[command(flatten)]
         snapshot: Snapshot,
         #[command(flatten)]
-        options: ExportOptions,
+        options: ExportFlags,
     },
     /// Import keys from JSON, CSV or TSV
     #[command(after_help = IMPORT_HELP)]
@@ -208,7 +190,7 @@ pub(crate) enum Data {
         #[arg(default_value = "-")]
         file: PathBuf,
         #[command(flatten)]
-        options: ImportOptions,
+        options: ImportFlags,
         /// Do not ask before deleting or replacing data
         #[arg(long)]
         yes: bool,

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use cribwork_transfer::etcd::SourceOptions;
 use cribwork_types::namespace::Name;
 
 use crate::args::{AllowEmpty, Consent};
@@ -102,24 +103,8 @@ pub(crate) struct EtcdImport {
     /// The namespace to import into
     #[arg(long, value_name = "NAME", default_value = Name::DEFAULT)]
     pub(crate) namespace: Name,
-    /// Client URLs of the source's members, separated by commas
-    #[arg(long, value_name = "URL", value_delimiter = ',', required_unless_present_any = ["cancel", "file"])]
-    pub(crate) from: Vec<String>,
-    /// The authority of the source's certificates, in PEM; required for https
-    #[arg(long, value_name = "FILE")]
-    pub(crate) from_cacert: Option<PathBuf>,
-    /// The host that the source's certificate must be for [default: the host of --from]
-    #[arg(long, value_name = "HOST", requires = "from_cacert")]
-    pub(crate) from_server_name: Option<String>,
-    /// The client certificate for the source, in PEM
-    #[arg(long, value_name = "FILE", requires_all = ["from_key", "from_cacert"])]
-    pub(crate) from_cert: Option<PathBuf>,
-    /// The private key of --from-cert, in PEM
-    #[arg(long, value_name = "FILE", requires = "from_cert")]
-    pub(crate) from_key: Option<PathBuf>,
-    /// A user of the source who may read all keys; without PASSWORD, it is read from CRIBWORK_FROM_PASSWORD
-    #[arg(long, value_name = "NAME[:PASSWORD]")]
-    pub(crate) from_user: Option<String>,
+    #[command(flatten)]
+    pub(crate) source: SourceOptions,
     /// Delete the namespace's keys, leases and history first
     #[arg(long, conflicts_with = "cancel")]
     pub(crate) replace: bool,
@@ -148,7 +133,7 @@ impl EtcdImport {
 
     /// The file to import, which --from may name too.
     pub(crate) fn file(&self) -> Option<&Path> {
-        match &self.from[..] {
+        match &self.source.from[..] {
             [from] if Path::new(from).is_file() => Some(Path::new(from)),
             _ => self.file.as_deref(),
         }

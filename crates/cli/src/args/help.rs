@@ -1,12 +1,29 @@
 //! Reflows the help text, so that clap can wrap it to the width of the terminal.
 
-use clap::{Command, CommandFactory};
+use std::ffi::OsString;
 
-use crate::args::{Cli, path};
+use clap::error::ErrorKind::{DisplayHelp, DisplayHelpOnMissingArgumentOrSubcommand};
+use clap::{ArgMatches, Command, CommandFactory};
+
+use crate::args::{Cli, overview, path};
 
 /// The clap command, with each paragraph of help text on one line.
 pub(crate) fn command() -> Command {
     reflow(path::resolve_all(Cli::command()))
+}
+
+/// Parses a command line. The first word is the program's name.
+pub(crate) fn parse(mut words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
+    let root = command();
+    overview::expand_alias(&root, &mut words);
+    root.try_get_matches_from(&words).or_else(|error| match error.kind() {
+        // Laying out the groups would slow down every other command.
+        DisplayHelp | DisplayHelpOnMissingArgumentOrSubcommand => {
+            let is_full = words.iter().any(|word| word == "--help" || word == "help");
+            overview::grouped(command(), is_full).try_get_matches_from(&words)
+        }
+        _ => Err(error),
+    })
 }
 
 fn reflow(command: Command) -> Command {

@@ -8,6 +8,7 @@
 //! - `parse`: parsers for keys, durations and sizes.
 //! - `path`: paths that no shell has expanded.
 //! - `surprises`: warnings about values that are often meant otherwise.
+//! - `overview`: the program's own help, and aliases.
 //! - `transfer`: the arguments of `import` and `export`.
 //! - `time`: the parser of times.
 //! - `spelling`: advice for keys that were copied from tables.
@@ -24,6 +25,7 @@ mod global;
 pub(crate) mod help;
 mod inspect;
 mod keyspace;
+mod overview;
 pub(crate) mod parse;
 pub(crate) mod path;
 mod rights;
@@ -48,7 +50,7 @@ pub(crate) use self::backup::{
 pub(crate) use self::cert::{Cert, Certificates, Revoke, Validity};
 pub(crate) use self::consent::{AllowEmpty, Consent};
 pub(crate) use self::data::{
-    Apply, Cas, Data, Delete, Family, Get, Kv, KvCommand, Listing, Put, Show, Span, Txn,
+    Apply, Cas, Data, Delete, Get, Kv, KvCommand, Listing, Put, Show, Span, Txn,
 };
 pub(crate) use self::debug::DebugCommand;
 pub(crate) use self::etcd::{Etcd, EtcdImport, EtcdUsers};
@@ -60,10 +62,8 @@ pub(crate) use self::rights::{RightName, RoleCommand, RoleRight, SpaceName, User
 pub(crate) use self::rule::{RuleCommand, RuleSet};
 pub(crate) use self::start::{NodeFlags, Serve, Start};
 pub(crate) use self::tikv::{Tikv, TikvCopy};
-pub(crate) use self::transfer::{
-    Compression, ExportOptions, FileFormat, ImportOptions, Spaces, SuspectRows,
-};
 pub(crate) use self::workload::{FeedLatency, Workload};
+pub(crate) use cribwork_transfer::Family;
 
 const NODES_MAX: i64 = 16;
 
@@ -101,7 +101,7 @@ Examples:
   cribwork store compare d1 d2 d3    compare the data of stopped nodes
   cribwork store recover d3          recover from losing d1 and d2
 
-Exit status: 0 success, 1 failure, 2 invariant violated, 64 usage error.";
+Exit status: 0 success, 1 failure, 2 invariant violated, 3 stop is unsafe, 64 usage error, 70 node has failed.";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {

@@ -4,12 +4,10 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_console::shapes::{escaped, parse_bound};
+use cribwork_console::shapes::parse_bound;
 use cribwork_server::{parse_duration, parse_size};
 
 use crate::args::spelling;
-
-const EXCERPT_CHARS_MAX: usize = 40;
 
 /// Parses one bound of a span: a key, or nothing for an open one.
 pub(crate) fn bound(text: &str) -> Result<Bytes, String> {
@@ -39,14 +37,6 @@ pub(crate) fn size(text: &str) -> Result<u32, String> {
 pub(crate) fn rate(text: &str) -> Result<NonZeroU64, String> {
     let bytes = parse_size(text.strip_suffix("/s").unwrap_or(text))?;
     NonZeroU64::new(bytes).ok_or_else(|| "must be above zero; omit it for no limit".to_owned())
-}
-
-/// The start of `text` in quotes, for a message.
-pub(crate) fn excerpt(text: &str) -> String {
-    match text.char_indices().nth(EXCERPT_CHARS_MAX) {
-        Some((end, _)) => format!("\"{}...\"", escaped(&text[..end])),
-        None => format!("\"{}\"", escaped(text)),
-    }
 }
 
 /// Returns `name` for clap's `env`, or `None` if that variable is blank. Templates and service files leave a variable

@@ -5,8 +5,7 @@
 
 use bytes::Bytes;
 use clap::ArgMatches;
-
-use crate::args::parse::excerpt;
+use cribwork_types::text::excerpt;
 
 /// Advice does not spell out longer keys.
 const SPELLED_BYTES_MAX: usize = 128;

@@ -1,11 +1,10 @@
 //! The arguments of `tikv`.
 
-use std::path::PathBuf;
-
 use bytes::Bytes;
-use clap::{ArgGroup, Args, Subcommand};
+use clap::{Args, Subcommand};
+use cribwork_transfer::tikv::CopyOptions;
 
-use crate::args::{AllowEmpty, Consent, Family, parse};
+use crate::args::{AllowEmpty, Consent, parse};
 
 pub(super) const TIKV_HELP: &str = "\
 Transactional keys are copied at one snapshot. Raw keys have no snapshot, so stop their writers first. Each command
@@ -41,44 +40,14 @@ pub(crate) enum Tikv {
 }
 
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("api").required(true))]
 pub(crate) struct TikvCopy {
-    /// Copy the transactional keys
-    #[arg(long, group = "api")]
-    pub(crate) txn: bool,
-    /// Copy the raw keys, with their TTLs
-    #[arg(long, group = "api")]
-    pub(crate) raw: bool,
-    /// The column family of the raw keys
-    #[arg(long, value_enum, default_value_t, conflicts_with = "txn")]
-    pub(crate) cf: Family,
+    #[command(flatten)]
+    pub(crate) options: CopyOptions,
     /// Only keys with this prefix: text, or 0x followed by hexadecimal digits
     #[arg(long, value_parser = parse::key)]
     pub(crate) prefix: Option<Bytes>,
-    /// Start over, and overwrite or delete the keys that the target has; only differences are written
-    #[arg(long)]
-    pub(crate) replace: bool,
     #[command(flatten)]
     pub(crate) consent: Consent,
     #[command(flatten)]
     pub(crate) allow_empty: AllowEmpty,
-    /// The file that records the progress until the command has succeeded
-    #[arg(long, value_name = "FILE", default_value = "cribwork-tikv.json")]
-    pub(crate) state: PathBuf,
-    /// TiKV's keyspace, if it runs with API V2; --keyspace names the one in this cluster
-    #[arg(long, value_name = "NAME")]
-    pub(crate) tikv_keyspace: Option<String>,
-    /// The value of TiKV's setting storage.enable-ttl, used only if TiKV is too old to tell. Make
-    /// sure that it is right: a TiKV without TTLs crashes when it is asked for a key's TTL
-    #[arg(long, value_name = "BOOL", conflicts_with_all = ["txn", "tikv_keyspace"])]
-    pub(crate) tikv_enable_ttl: Option<bool>,
-    /// Connect to TiKV over TLS, and trust this authority
-    #[arg(long, value_name = "FILE")]
-    pub(crate) tikv_cacert: Option<PathBuf>,
-    /// The client certificate for TiKV
-    #[arg(long, value_name = "FILE", requires_all = ["tikv_cacert", "tikv_key"])]
-    pub(crate) tikv_cert: Option<PathBuf>,
-    /// The private key of --tikv-cert
-    #[arg(long, value_name = "FILE", requires = "tikv_cert")]
-    pub(crate) tikv_key: Option<PathBuf>,
 }

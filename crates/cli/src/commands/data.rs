@@ -1,9 +1,7 @@
 //! `kv` and `txn`: commands that read and write keys, through the raw API or in one transaction each.
 
 mod apply;
-mod destination;
 mod export;
-mod formats;
 mod import;
 mod input;
 pub(super) mod loss;
@@ -16,21 +14,13 @@ mod txn_abort;
 mod txn_show;
 mod write;
 
-use cribwork_client::{Client, RawClient};
+use cribwork_transfer::{Api, raw};
 
 pub(crate) use self::read::with_spelling;
-use crate::args::{Data, Family, Get, Kv, KvCommand, Txn};
+use crate::args::{Data, Get, Kv, KvCommand, Txn};
 use crate::context::Context;
 use crate::context::deadline::{Kind, within};
 use crate::output::failure::Failure;
-
-/// The API, and thus the key space, that a command uses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Api {
-    /// The raw API, with the column family from `--cf`.
-    Raw(Option<Family>),
-    Txn,
-}
 
 /// Runs a `kv` command.
 pub(crate) async fn kv(context: &Context, Kv { cf, command }: Kv) -> Result<(), Failure> {
@@ -78,16 +68,12 @@ async fn shared(context: &Context, api: Api, data: Data) -> Result<(), Failure> 
         }
         Data::Locate { key } => read::locate(context, api, key).await,
         Data::Export { span, options, .. } => {
-            export::export(context, api, span::to_read(span)?, at, options).await
+            export::export(context, api, span::to_read(span)?, at, options.into()).await
         }
         Data::Import { file, options, yes } => {
+            let options = options.into();
             loss::confirm_import(context, api, &file, &options, yes).await?;
             import::import(context, api, &file, options).await
         }
     }
-}
-
-/// A raw client for one column family.
-fn raw(client: &Client, family: Option<Family>) -> RawClient {
-    client.raw().with_cf(family.unwrap_or_default().name())
 }

@@ -1,18 +1,11 @@
 //! `demo`: runs a cluster in one process, then the bank workload. Each node has its own directory, thread, runtime and
 //! metrics, and the nodes communicate over real gRPC.
 //!
-//! - `faults`, `network`, `disk`: the faults of `--stay`, and the wrappers that cause them.
-//! - `node`, `cluster`: the nodes' threads and settings.
-//! - `injector`, `routes`, `stay`: the console's fault buttons.
+//! - `cluster`: the settings of the nodes, which `cribwork-demo` runs.
+//! - `stay`: what `--stay` adds.
 //! - `secure`: what `--secure` adds.
 
 mod cluster;
-mod disk;
-mod faults;
-mod injector;
-mod network;
-mod node;
-mod routes;
 mod secure;
 mod stay;
 
@@ -20,14 +13,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_client::Client;
+use cribwork_demo::{Injector, Started};
 use cribwork_server::{SecurityConfig, TokioRuntime, tokio_runtime};
 use cribwork_types::{Runtime, RuntimeExt};
 use cribwork_workload::{BankMethod, BankOptions, CommonOptions, KeyLayout, LiveBank};
 use tempfile::TempDir;
 
 use self::cluster::Cluster;
-use self::injector::Injector;
-use self::node::Started;
 use super::workload;
 use crate::args::{Certificates, Demo, Global};
 use crate::context::signals::Signals;
@@ -81,7 +73,8 @@ async fn run(
         return interruptible(&mut signals, timed_run).await?;
     }
     let live = interruptible(&mut signals, LiveBank::open(&client, runtime, &bank)).await??;
-    let injector = Injector::new(cluster, &nodes, live, runtime.clone());
+    let injector =
+        Injector::new(cluster.controls(), cluster.faults.clone(), &nodes, live, runtime.clone());
     let console = stay::open_console(&injector, flags.secure).await?;
     let until_stopped = async {
         let outcome = interruptible(&mut signals, timed_run).await?;

@@ -3,17 +3,15 @@
 //! - `list`, `import`, `delete`, `users`: the commands.
 //! - `file`: imports a snapshot file.
 //! - `replace`: what a namespace loses when it is emptied.
-//! - `source`: reads a running etcd.
-//! - `dial`: connects to its members.
 
 mod delete;
-pub(super) mod dial;
 mod file;
 mod import;
 mod list;
 pub(super) mod replace;
-mod source;
 mod users;
+
+use cribwork_transfer::etcd::Source;
 
 use crate::args::Etcd;
 use crate::context::Context;
@@ -47,7 +45,7 @@ pub(crate) async fn etcd(context: &Context, command: Etcd) -> Result<(), Failure
             if let Some(path) = flags.file() {
                 return within(context, Kind::Stream, file::import(context, path, &flags)).await;
             }
-            let source = source::Source::new(context, &flags)?;
+            let source = Source::new(&context.runtime, context.global.timeout(), &flags.source)?;
             within(context, Kind::Stream, import::import(context, &source, &flags)).await
         }
     }

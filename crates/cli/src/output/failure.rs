@@ -3,8 +3,10 @@
 use bytes::Bytes;
 use cribwork_backup::{BackupError, LocationError};
 use cribwork_client::ClientError;
+use cribwork_demo::NodeError;
 use cribwork_server::ServerError;
 use cribwork_tls::TlsError;
+use cribwork_transfer::{Cause, TransferError};
 use cribwork_types::{CodedError, Timestamp};
 use cribwork_workload::WorkloadError;
 use serde::Serialize;
@@ -186,6 +188,27 @@ impl From<BackupError> for Failure {
     fn from(error: BackupError) -> Self {
         match error {
             BackupError::Client(error) => error.into(),
+            error => Self::coded(&error),
+        }
+    }
+}
+
+impl From<TransferError> for Failure {
+    fn from(TransferError { cause, message, hint, resume }: TransferError) -> Self {
+        let base = match cause {
+            Cause::Usage => Self::usage("", ""),
+            Cause::Own { code, retryable } => Self { retryable, ..Self::new(code, "", "") },
+            Cause::Cluster(error) => Self::from(*error),
+        };
+        let failure = Self { message, hint: hint.unwrap_or(base.hint), ..base };
+        resume.into_iter().fold(failure, Self::resumable)
+    }
+}
+
+impl From<NodeError> for Failure {
+    fn from(error: NodeError) -> Self {
+        match error {
+            NodeError::Server(error) => error.into(),
             error => Self::coded(&error),
         }
     }

@@ -89,11 +89,39 @@ impl<W: Write> Write for JsonLines<W> {
     }
 }
 
+/// Released log targets below `cribwork_server`, and the crates that have them now.
+const MOVED_TARGETS: [(&str, &str); 6] = [
+    ("config", "config"),
+    ("security", "security"),
+    ("net", "net"),
+    ("health", "health"),
+    ("workers", "workers"),
+    ("api::etcd", "etcdport"),
+];
+
+/// `filter`, after a copy of its directives for each target that has moved. Of two for one target, the later applies.
+fn with_moved_targets(filter: &str) -> String {
+    let mut released: Vec<_> = filter
+        .split(',')
+        .filter(|it| it.starts_with("cribwork_server"))
+        .map(|it| it.split_at(it.find(['=', '[']).unwrap_or(it.len())))
+        .collect();
+    released.sort_by_key(|(target, _)| target.len());
+    let copies = released.into_iter().flat_map(|(target, level)| {
+        MOVED_TARGETS.iter().filter_map(move |(old, new)| {
+            let old = format!("cribwork_server::{old}");
+            let below = if old.starts_with(target) { "" } else { target.strip_prefix(&old)? };
+            Some(format!("cribwork_{new}{below}{level},"))
+        })
+    });
+    copies.chain([filter.to_owned()]).collect()
+}
+
 /// The filter for `level`: a level, or a list of directives such as `info,cribwork_client=debug`.
 fn directives(level: &str) -> Result<String, String> {
     Ok(match Config::parse_log_level(level)?.as_str() {
         plain @ ("info" | "warn" | "error") => format!("{plain},{OPENRAFT_FILTER}"),
-        filter => filter.to_owned(),
+        filter => with_moved_targets(filter),
     })
 }
 
@@ -225,7 +253,12 @@ mod tests {
             ("", "info,openraft=error,openraft::raft::=off,openraft::core::heartbeat=off"),
             ("debug", "debug"),
             ("info, openraft=info,", "info,openraft=info"),
-            ("cribwork_server,openraft", "cribwork_server,openraft"),
+            ("cribwork_kv,openraft", "cribwork_kv,openraft"),
+            (
+                "cribwork_server::api::etcd=debug,cribwork_server::api=warn",
+                "cribwork_etcdport=warn,cribwork_etcdport=debug,cribwork_server::api::etcd=debug,cribwork_server::api=warn",
+            ),
+            ("cribwork_server::workers::gc", "cribwork_workers::gc,cribwork_server::workers::gc"),
         ] {
             assert_eq!(directives(level).as_deref(), Ok(filter));
             assert!(EnvFilter::try_new(filter).is_ok(), "{level}");

@@ -13,7 +13,7 @@ pub(crate) mod shapes;
 pub(crate) mod shorten;
 mod stderr;
 
-pub(crate) use cribwork_console::shapes::{as_argument, escaped, escaped_lines, hex, is_control};
+pub(crate) use cribwork_console::shapes::{as_argument, escaped, escaped_lines, hex};
 
 pub(crate) use self::print::{
     Pages, bytes, json_file, line, note, print, print_fields, render, stderr_line, table, warn,

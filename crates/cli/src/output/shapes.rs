@@ -6,6 +6,7 @@ use comfy_table::Table;
 pub(crate) use cribwork_console::shapes::Setting;
 use cribwork_console::shapes::{self, plain};
 use cribwork_proto::cribwork::admin;
+pub(crate) use cribwork_rpc::units::approximate_size as size;
 use cribwork_server::health::Survey;
 use serde::Serialize;
 
@@ -177,15 +178,6 @@ pub(crate) fn pairs_table(pairs: &Vec<Pair>) -> Table {
         rows.add_row(vec![pair.plain.0.clone(), pair.plain.1.clone()]);
     }
     rows
-}
-
-/// Formats a size in the largest unit that gives a value of at least 1.
-pub(crate) fn size(bytes: u64) -> String {
-    let units = [(1_u64 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
-    match units.into_iter().find(|(unit, _)| bytes >= *unit) {
-        Some((unit, name)) => format!("{:.1}{name}", bytes as f64 / unit as f64),
-        None => format!("{bytes}B"),
-    }
 }
 
 #[cfg(test)]

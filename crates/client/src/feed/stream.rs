@@ -270,7 +270,7 @@ impl Feed {
         match event {
             FeedEvent::Checkpoint(ts) => self.position = Position::at(*ts),
             FeedEvent::Change(_) if self.request.unordered => {}
-            FeedEvent::Change(change) if mutant!(FeedResumesAtTimestamp) => {
+            FeedEvent::Change(change) if mutant!("feed-resumes-at-timestamp") => {
                 self.position = Position::at(change.commit_ts);
             }
             FeedEvent::Change(change) => self.position = change.position(),

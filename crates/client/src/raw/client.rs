@@ -382,7 +382,7 @@ impl RawClient {
                     continue;
                 }
             }
-            match range.span.end.is_empty() || mutant!(IntervalCutShort) {
+            match range.span.end.is_empty() || mutant!("interval-cut-short") {
                 true => return Ok(()),
                 false => start = range.span.end.clone(),
             }

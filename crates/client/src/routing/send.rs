@@ -551,7 +551,7 @@ fn too_large(call: &Call, bytes: u64, message: &str) -> ClientError {
 }
 
 fn lost<T>(call: &Call, effect: Effect, why: String) -> Result<Attempt<T>, ClientError> {
-    if effect == Effect::Once && !mutant!(RepeatUnknown) {
+    if effect == Effect::Once && !mutant!("repeat-unknown") {
         return Err(ClientError::Unknown { what: call.what, why });
     }
     Ok(Err(RetryReason { lost: true, ..RetryReason::new(RetryDelay::Grow, why) }))

@@ -222,7 +222,7 @@ impl Committer {
                 // No commit request is outstanding, so rolling back is safe.
                 Err(error) => return Err(Failed { error, to_roll_back: locked }),
             };
-            if mutant!(CommitSecondariesFirst) {
+            if mutant!("commit-secondaries-first") {
                 let rest = locked.iter().filter(|key| key.0 != self.primary).cloned().collect();
                 finish::commit(&self.core, self.start_ts, commit_ts, rest, true).await;
             }
@@ -259,7 +259,7 @@ impl Committer {
             call.pause(&*self.core.runtime, vec![reason]).await?;
             commit_ts = self.core.timestamp(call).await?;
         }
-        if self.reads.is_empty() || mutant!(RefreshSkipped) {
+        if self.reads.is_empty() || mutant!("refresh-skipped") {
             return Ok(commit_ts);
         }
         if *refreshes >= REFRESHES_MAX {

@@ -254,7 +254,9 @@ impl Tally {
         // Zero means that the store declined async commit.
         self.undecided |= protocol != CommitProtocol::Async || response.min_commit_ts == 0;
         self.min_commit_ts = match self.min_commit_ts {
-            known if known > 0 && mutant!(AsyncCommitTooLow) => known.min(response.min_commit_ts),
+            known if known > 0 && mutant!("async-commit-too-low") => {
+                known.min(response.min_commit_ts)
+            }
             known => known.max(response.min_commit_ts),
         };
         None

@@ -228,7 +228,7 @@ impl Core {
         lock: &LockInfo,
         caller: u64,
     ) -> Result<TxnStatus, ClientError> {
-        if mutant!(RollBackCommitted) {
+        if mutant!("roll-back-committed") {
             return Ok(TxnStatus::RolledBack);
         }
         if let Some(status) = self.statuses.get(&TxnId::of(lock)) {

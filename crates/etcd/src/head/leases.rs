@@ -118,7 +118,8 @@ impl Leases {
     pub(super) fn renew(&self, id: i64, term: u64, now: Duration) -> Option<i64> {
         let mut table = self.0.lock();
         let timer = table.timers.get(&id).filter(|it| table.term == term && !it.is_ending)?;
-        let ttl = (!timer.has_checkpoint || mutant!(EtcdCheckpointKept)).then_some(timer.ttl)?;
+        let ttl =
+            (!timer.has_checkpoint || mutant!("etcd-checkpoint-kept")).then_some(timer.ttl)?;
         table.restart(id, ttl, now);
         Some(ttl)
     }

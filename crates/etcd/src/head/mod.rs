@@ -221,7 +221,7 @@ impl Heads {
         id: i64,
     ) -> Result<Answer, Failure> {
         // A later leader starts the lease after this proof, and so ends it no earlier than this one would.
-        let view = match mutant!(EtcdUnconfirmedKeepAlive) {
+        let view = match mutant!("etcd-unconfirmed-keep-alive") {
             true => replica.evaluate().await,
             false => replica.read().await,
         };

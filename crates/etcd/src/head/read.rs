@@ -23,7 +23,8 @@ pub(super) async fn serve(
     inputs: &Inputs,
 ) -> Result<Answer, Stop> {
     let before = replica.descriptor();
-    let view = if mutant!(EtcdStaleRead) { replica.evaluate().await } else { replica.read().await };
+    let view =
+        if mutant!("etcd-stale-read") { replica.evaluate().await } else { replica.read().await };
     let view = view.map_err(of_raft)?;
     // A view's descriptor may be newer than its snapshot. An empty snapshot would then look like a lost head.
     if view.descriptor.span.end != before.span.end && !mutant!("etcd-read-ignores-split") {

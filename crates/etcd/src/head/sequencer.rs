@@ -177,7 +177,7 @@ impl Sequencer {
             let view = run.view().await?;
             let step = |mut draft: Draft| {
                 let mut leases = Vec::new();
-                if draft.state().is_staged && !mutant!(EtcdStagedKept) {
+                if draft.state().is_staged && !mutant!("etcd-staged-kept") {
                     draft.unstage()?;
                 } else if draft.is_from_former_cluster() {
                     draft.adopt()?;
@@ -267,7 +267,7 @@ impl Sequencer {
                     if result.is_ok() { failure.clone() } else { no_leader(&failure.detail) };
                 job.finish(Err(failure.into()));
             }
-            let is_open = failure.kind == FailureKind::Undetermined && !mutant!(EtcdUnsettled);
+            let is_open = failure.kind == FailureKind::Undetermined && !mutant!("etcd-unsettled");
             if is_open || is_staged {
                 return Err(failure);
             }
@@ -312,7 +312,7 @@ impl Sequencer {
         commit: &mut Commit,
     ) -> Result<(), Failure> {
         let Some(last) = commit.entries.pop() else {
-            if !mutant!(EtcdUnconfirmedBatch) {
+            if !mutant!("etcd-unconfirmed-batch") {
                 run.check(run.replica.read().await.map_err(no_leader)?)?;
             }
             return Ok(());

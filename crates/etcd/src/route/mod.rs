@@ -59,7 +59,7 @@ impl Operation {
             self.request,
             Request::KeepAlive(_) | Request::Hold(_) | Request::Import(_) | Request::Defragment(_)
         ) || !writes(&self.request)
-            || mutant!(EtcdRepeatsWrite)
+            || mutant!("etcd-repeats-write")
     }
 
     /// True if it or its answer is usually large, and would delay the calls on the shared stream.

@@ -53,7 +53,7 @@ pub(super) async fn from_log(
     until = changes.iter().find(overflows).map_or(until, |it| until.min(revision_of(it)));
     changes.retain(|change| revision_of(change) <= until);
     let compacted = client.watchable().await?;
-    if compacted > after + 1 && !mutant!(EtcdLogUnchecked) {
+    if compacted > after + 1 && !mutant!("etcd-log-unchecked") {
         return Ok(Err(compacted));
     }
     Ok(Ok(Page { after, until, changes: changes.into_iter().map(Arc::new).collect() }))

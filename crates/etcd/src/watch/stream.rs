@@ -369,7 +369,7 @@ impl WatchStream {
             let each = all.map(|(_, it)| (it.next - 1, it.start.max(it.next - 1)));
             match each.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1))) {
                 Some((reached, ahead)) if ahead <= known => {
-                    let reached = if mutant!(EtcdEarlyProgress) { known } else { reached };
+                    let reached = if mutant!("etcd-early-progress") { known } else { reached };
                     self.progress_due = Some(due.max(ahead));
                     if reached >= due.max(ahead) {
                         self.outbox.push_back(self.empty(NO_ID, reached));

@@ -117,7 +117,7 @@ impl Watcher {
         empty: WatchResponse,
         outbox: &mut VecDeque<WatchResponse>,
     ) {
-        let is_divided = mutant!(EtcdDividedRevision);
+        let is_divided = mutant!("etcd-divided-revision");
         if !self.allows_fragments && !is_divided {
             outbox.push_back(WatchResponse { events, ..empty });
             return;

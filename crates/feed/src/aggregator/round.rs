@@ -146,7 +146,7 @@ impl Rounds {
                     Err(error) => round.last_error = Some(error),
                 }
             }
-            if mutant!(FeedUntiled) && attempt > 0 {
+            if mutant!("feed-untiled") && attempt > 0 {
                 round.missing = SpanSet::default();
             }
             if round.missing.is_empty() || runtime.now() >= begun + limit {

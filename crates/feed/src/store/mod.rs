@@ -106,11 +106,11 @@ fn wire_change(change: Change) -> wire::Change {
 
 /// Fails unless a range still has every change of `spans` above `from`. They lie within it, and `history` is theirs.
 fn check_history(history: &History, spans: &SpanSet, from: Timestamp) -> Result<(), ServerError> {
-    if from < history.safe_point && !mutant!(FeedBelowSafePoint) {
+    if from < history.safe_point && !mutant!("feed-below-safe-point") {
         return Err(FeedError::TooOld { position: from, safe_point: history.safe_point }.into());
     }
     match history.destroyed.as_deref() {
-        Some(Destroyed { ts, span }) if from < *ts && !mutant!(FeedPassesDestroyed) => {
+        Some(Destroyed { ts, span }) if from < *ts && !mutant!("feed-passes-destroyed") => {
             // The rest of the span may be another user's.
             let span = spans.clip(span).next().unwrap_or_default();
             let [start, end] = [span.start, span.end].map(|it| key::user_bound(&it));

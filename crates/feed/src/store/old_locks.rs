@@ -126,7 +126,7 @@ impl OldLocks {
         }
         match tracked.floor {
             _ if !is_pushable(lock) => Timestamp::ZERO,
-            floor if floor != Timestamp::ZERO && mutant!(FeedPushForever) => Timestamp::MAX,
+            floor if floor != Timestamp::ZERO && mutant!("feed-push-forever") => Timestamp::MAX,
             floor => floor,
         }
     }

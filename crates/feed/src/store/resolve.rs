@@ -131,7 +131,7 @@ impl ChangeSource {
         }
         let all = KeySpan::of(&KeyRange::all());
         let spans: Vec<KeySpan> = spans.spans().iter().map(|span| all.clip(span)).collect();
-        let read_ts = if mutant!(FeedUnnoted) { Timestamp::MAX } else { to };
+        let read_ts = if mutant!("feed-unnoted") { Timestamp::MAX } else { to };
         let prepared = parts.kv.prepare_read(&spans, read_ts).await;
         prepared.map_err(|error| FeedError::Unavailable(error.to_string()))?;
         Ok(parts.multi.journal_generation().await)
@@ -153,7 +153,8 @@ impl ChangeSource {
             if !spans.overlaps(&range.span) {
                 continue;
             }
-            if replica.lease_term().is_some() || (mutant!(FeedWithoutLease) && replica.leads()) {
+            if replica.lease_term().is_some() || (mutant!("feed-without-lease") && replica.leads())
+            {
                 leaders.push((replica.clone(), range));
             } else if confirm {
                 others.push(replica.clone());

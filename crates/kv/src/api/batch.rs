@@ -191,7 +191,7 @@ impl<'c> Dispatcher<'c> {
         let started = self.scheduler.runtime.now();
         let (scheduler, snapshots) = (self.scheduler, &mut self.snapshots);
         let tenant = self.origin.tenant.as_ref();
-        let checked = tenant.filter(|_| !mutant!(InlineReadUnauthorized));
+        let checked = tenant.filter(|_| !mutant!("inline-read-unauthorized"));
         let authorized = checked.map_or(Ok(()), |it| scheduler.authorize(request, it, started));
         let target = authorized.and_then(|()| {
             scheduler.target_among(request.context(), |range| snapshots.replica(scheduler, range))

@@ -77,7 +77,7 @@ impl CommitOptions {
         // locks. So a prewrite that takes no lock must not raise it.
         let only_checks = params.mutations.iter().all(|it| it.op == PrewriteOp::CheckNotExists)
             && self.max_commit_ts != Timestamp::ZERO
-            && !mutant!(CheckedKeyLocked);
+            && !mutant!("checked-key-locked");
         params.min_commit_ts = if only_checks { earliest_commit(params) } else { commit_ts };
         if self.has_all_keys {
             params.mode = CommitMode::OnePhase;

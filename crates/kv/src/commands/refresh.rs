@@ -111,7 +111,7 @@ async fn check_spans(
     mut params: RefreshParams<'_>,
 ) -> Result<RefreshResponse, Failure> {
     let spans: Vec<KeySpan> = params.reads.iter().map(|read| KeySpan::of(&read.keys)).collect();
-    let read_ts = if mutant!(RefreshUnnoted) { Timestamp::MAX } else { params.to };
+    let read_ts = if mutant!("refresh-unnoted") { Timestamp::MAX } else { params.to };
     let handle = scheduler.read_at(target, ReadSet::Spans(&spans), read_ts).await?;
     let snapshot = scheduler.open(target, &handle)?;
     for read in params.reads {

@@ -169,7 +169,7 @@ async fn resolve_keys(
     txns: &Txns,
     keys: &[Bytes],
 ) -> Result<(), Failure> {
-    let rights = origin.restriction().filter(|_| !mutant!(OutcomeBelieved));
+    let rights = origin.restriction().filter(|_| !mutant!("outcome-believed"));
     let is_decided = rights.is_none() && context.is_some_and(|it| it.request_source == DECIDED);
     let write = scheduler.write(context, txn_keys(keys.iter()), |snapshot| {
         all_inside(snapshot.range, keys)?;

@@ -51,7 +51,7 @@ fn check_prewrite(request: &PrewriteRequest) -> Result<(), Failure> {
 /// `SKIP_PESSIMISTIC_CHECK` for every key of an optimistic one.
 fn key_checks(request: &PrewriteRequest) -> Result<Vec<KeyCheck>, Failure> {
     let count = request.mutations.len();
-    let uses_actions = mutant!(OptimisticUnchecked) && !request.pessimistic_actions.is_empty();
+    let uses_actions = mutant!("optimistic-unchecked") && !request.pessimistic_actions.is_empty();
     if request.for_update_ts == 0 && !uses_actions {
         return Ok(vec![KeyCheck::SinceStart; count]);
     }

@@ -153,7 +153,7 @@ impl MaxTs {
         let term_version = self.synced.get(&range).map(|term_version| *term_version);
         let keys: Vec<Vec<u8>> = keys.iter().map(|key| key::encode(key)).collect();
         let (mut locks, newest) = self.begin_lock();
-        let newest = if mutant!(CommitBelowReaders) { Timestamp::ZERO } else { newest };
+        let newest = if mutant!("commit-below-readers") { Timestamp::ZERO } else { newest };
         let commit_ts = newest.next().max(at_least);
         for key in &keys {
             locks.keys.insert(key.clone(), LockedKey { commit_ts, readers: Vec::new() });
@@ -186,7 +186,7 @@ impl MaxTs {
 
     fn blocker(&self, read_set: ReadSet<'_>, ts: Timestamp) -> Option<oneshot::Receiver<()>> {
         let idle = self.count.load(Ordering::SeqCst) == 0;
-        if idle || ts == Timestamp::MAX || mutant!(ReadersPassCommits) {
+        if idle || ts == Timestamp::MAX || mutant!("readers-pass-commits") {
             return None;
         }
         let Locks { keys: locks, spans } = &mut *self.locks.lock();

@@ -97,7 +97,7 @@ impl Target {
         multi: &MultiRaft,
         epoch: RangeEpoch,
     ) -> Result<(), Failure> {
-        match self.epoch.version == epoch.version || mutant!(SkipRequestCheck) {
+        match self.epoch.version == epoch.version || mutant!("skip-request-check") {
             true => Ok(()),
             false => Err(self.epoch_not_match(multi)),
         }
@@ -123,7 +123,7 @@ impl Target {
 
 /// Checks that a raw key lies in the range. Raw keys are compared unencoded.
 pub(crate) fn raw_key(range: &RangeDescriptor, raw: &[u8]) -> Result<(), Failure> {
-    match range.span.contains(raw) || mutant!(SkipRequestCheck) {
+    match range.span.contains(raw) || mutant!("skip-request-check") {
         true => Ok(()),
         false => Err(failure::key_not_in_region(raw, range)),
     }
@@ -131,7 +131,7 @@ pub(crate) fn raw_key(range: &RangeDescriptor, raw: &[u8]) -> Result<(), Failure
 
 /// Checks that a plain transactional key lies in the range. Its encoded form is compared.
 pub(crate) fn txn_key(range: &RangeDescriptor, plain: &[u8]) -> Result<(), Failure> {
-    match range.span.contains(&key::encode(plain)) || mutant!(SkipRequestCheck) {
+    match range.span.contains(&key::encode(plain)) || mutant!("skip-request-check") {
         true => Ok(()),
         false => Err(failure::key_not_in_region(plain, range)),
     }
@@ -148,7 +148,7 @@ pub(crate) fn txn_keys_between(range: &RangeDescriptor, keys: &KeyRange) -> Resu
     let beyond = covered_beyond(&range.span);
     let span = beyond.map(|beyond| KeyRange { start: range.span.start.clone(), end: beyond.end });
     if span.as_ref().unwrap_or(&range.span).covers(KeySpan::of(keys).encoded())
-        || mutant!(SkipRequestCheck)
+        || mutant!("skip-request-check")
     {
         return Ok(());
     }

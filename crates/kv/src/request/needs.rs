@@ -57,7 +57,7 @@ fn new_locks(
     secondaries: &[Bytes],
 ) -> Result<(), Need> {
     rights.check_keys(Write, Txn, mutations.iter().map(|mutation| &mutation.key))?;
-    match mutant!(SecondariesUnauthorized) {
+    match mutant!("secondaries-unauthorized") {
         true => Ok(()),
         false => rights.check_keys(Write, Txn, secondaries.iter().chain([primary])),
     }

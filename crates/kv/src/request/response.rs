@@ -131,7 +131,7 @@ pub(crate) fn failed_in_batch<A: KvResponse>(
     failure: Failure,
 ) -> Option<A> {
     let is_unknown = matches!(failure, Failure::Undetermined(_));
-    match dialect == Dialect::Cribwork || (is_unknown && mutant!(UndeterminedAsAbort)) {
+    match dialect == Dialect::Cribwork || (is_unknown && mutant!("undetermined-as-abort")) {
         true => Some(A::of(for_own_client(kind, failure))),
         false => failed(kind, dialect, failure).ok(),
     }

@@ -127,7 +127,7 @@ impl ReadIndexBatcher {
     async fn fetch(&self, range: RangeId, leader: ReplicaDescriptor) -> Option<(Timestamp, u64)> {
         // Allocated before the ReadIndex, so that every commit after the leader's response is above it.
         let ts = self.ranges.tso(1).await.ok()?;
-        if mutant!(SettledTooSoon) {
+        if mutant!("settled-too-soon") {
             return Some((ts, 0));
         }
         let batch =

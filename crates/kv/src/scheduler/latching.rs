@@ -136,7 +136,7 @@ impl Scheduler {
                 slots
             }
         };
-        let slots = if mutant!(NoLatches) { Vec::new() } else { slots };
+        let slots = if mutant!("no-latches") { Vec::new() } else { slots };
         let held = self.latches.acquire(slots, || self.flush_deferred(range)).await;
         let held = held.map_err(|_| self.busy("too many commands wait for latches"))?;
         if held.waited() {

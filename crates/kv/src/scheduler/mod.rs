@@ -180,7 +180,7 @@ impl Scheduler {
         range: &RangeDescriptor,
         context: Option<&Context>,
     ) -> Result<(), Failure> {
-        if mutant!(FullAfterAll) {
+        if mutant!("full-after-all") {
             return Ok(());
         }
         let refused = DiskFullOpt::NotAllowedOnFull as i32;

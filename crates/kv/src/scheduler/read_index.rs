@@ -100,7 +100,7 @@ impl Scheduler {
     pub(crate) async fn read_index(&self, request: ReadIndexRequest) -> Result<u64, Failure> {
         let target = self.target(request.context.as_ref())?;
         target.replica.flush_followers();
-        let ts = match mutant!(FollowersUnheeded) {
+        let ts = match mutant!("followers-unheeded") {
             true => Timestamp::ZERO,
             false => Timestamp(request.start_ts),
         };

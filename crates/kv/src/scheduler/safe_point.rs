@@ -19,7 +19,7 @@ impl RangeSnapshot<'_> {
 
     /// Refuses a read at `ts` if GC may have deleted versions that it would see.
     pub(crate) fn check_read(&self, ts: Timestamp) -> Result<(), Failure> {
-        match ts >= self.safe_point || mutant!(SafePointUnchecked) {
+        match ts >= self.safe_point || mutant!("safe-point-unchecked") {
             true => Ok(()),
             false => Err(self.too_old(ts)),
         }

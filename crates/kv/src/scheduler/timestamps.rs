@@ -171,7 +171,7 @@ impl Scheduler {
         let term_version =
             term_version(Stage::Replication.wait(pin!(target.replica.token())).await?);
         if !self.max_ts.is_synced(range, term_version) {
-            let fresh = match mutant!(EarlierReadsForgotten) {
+            let fresh = match mutant!("earlier-reads-forgotten") {
                 true => Timestamp::ZERO,
                 // A retryable error: the placement driver may be back for the retry.
                 false => Stage::Admission

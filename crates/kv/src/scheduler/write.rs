@@ -163,7 +163,7 @@ impl Scheduler {
             (None, _) => Stage::Replication.wait(pin!(target.replica.propose(&token, batch))).await,
         };
         match proposed {
-            Ok(_) if mutant!(FullAfterAll) => {
+            Ok(_) if mutant!("full-after-all") => {
                 Ok(self.multi.check_disk_space(target.replica.range_id(), false)?)
             }
             Ok(applied) => {
@@ -175,7 +175,7 @@ impl Scheduler {
             Err(error) => {
                 let failure = Failure::of_proposal(error);
                 let undetermined = matches!(failure, Failure::Undetermined(_));
-                if undetermined && !guard.is_empty() && !mutant!(LatchesLetGo) {
+                if undetermined && !guard.is_empty() && !mutant!("latches-let-go") {
                     let holding =
                         hold_until_decided(self.clone(), target.replica.clone(), token, guard);
                     self.runtime.spawn(Box::pin(holding));
@@ -192,7 +192,7 @@ impl Scheduler {
         target: &Target,
         token: WriteToken,
     ) -> Result<(), Failure> {
-        if mutant!(RefusalUnproven) {
+        if mutant!("refusal-unproven") {
             return Ok(());
         }
         let now = Stage::Replication.wait(pin!(target.replica.read())).await?.token;

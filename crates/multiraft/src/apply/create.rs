@@ -32,7 +32,7 @@ impl Applier {
             return;
         }
         match tombstone::read(self.context.engine.as_ref(), range) {
-            Ok(Some(gone)) if gone >= id && !mutant!(BuriedReturns) => {
+            Ok(Some(gone)) if gone >= id && !mutant!("buried-returns") => {
                 let tombstoned = Message {
                     range,
                     from: id,

@@ -24,7 +24,7 @@ use crate::replica::Replica;
 fn is_removed(replica: &Replica, now: &RangeDescriptor) -> bool {
     let mine = replica.descriptor();
     now.id == mine.id
-        && (now.epoch.conf_ver > mine.epoch.conf_ver || mutant!(GoneByAny))
+        && (now.epoch.conf_ver > mine.epoch.conf_ver || mutant!("gone-by-any"))
         && now.replica(replica.replica_id()).is_none()
 }
 
@@ -41,7 +41,7 @@ pub(crate) fn destroy(applier: &Arc<Applier>, replica: &Arc<Replica>) -> Result<
     }
     let descriptor = replica.descriptor();
     let mut batch = WriteBatch::new();
-    if replica.is_initialised() && !mutant!(RemovalLeavesData) {
+    if replica.is_initialised() && !mutant!("removal-leaves-data") {
         for (cf, span) in data_spans(&descriptor) {
             batch.delete_range(cf, span);
         }
@@ -59,7 +59,7 @@ pub(crate) fn destroy(applier: &Arc<Applier>, replica: &Arc<Replica>) -> Result<
 impl Applier {
     /// Closes and destroys `replica` in the background.
     pub(crate) fn remove(self: &Arc<Self>, replica: &Arc<Replica>) {
-        if mutant!(RemovedStays) || !replica.lifecycle().begin_removal() {
+        if mutant!("removed-stays") || !replica.lifecycle().begin_removal() {
             return;
         }
         let (applier, replica) = (self.clone(), replica.clone());

@@ -77,7 +77,7 @@ fn delete_old(
     inside: bool,
 ) -> WriteBatch {
     let (mut batch, new) = (WriteBatch::new(), data_spans(new));
-    if mutant!(SnapshotOverOldData) {
+    if mutant!("snapshot-over-old-data") {
         return batch;
     }
     for (cf, old) in replaced.iter().flat_map(|range| data_spans(range)) {
@@ -117,7 +117,7 @@ fn replace(
         tombstone::write_tombstone(&mut batch, source.range_id(), source.replica_id());
     }
     let mut applied = AppliedRecord { merging, safe_point, destroyed, ..applied };
-    if mutant!(SnapshotKeepsMembers) && replica.is_initialised() {
+    if mutant!("snapshot-keeps-members") && replica.is_initialised() {
         applied.members = replica.applied_record().members;
     }
     replica.applied().raise_safe_point(applied.safe_point);
@@ -161,7 +161,7 @@ fn replace(
 fn publish(applier: &Arc<Applier>, replica: &Arc<Replica>, installation: Installation) {
     let Installation { record, applied, .. } = installation;
     applier.context.metrics.snapshots_installed.inc();
-    if !mutant!(JournalIgnoresSnapshots) {
+    if !mutant!("journal-ignores-snapshots") {
         replica.history_state().note_arrival(applier.context.journal.invalidate());
     }
     replica.history_state().note_destroyed(&applied.destroyed);

@@ -28,13 +28,13 @@ pub(crate) fn tombstone_source(
             && source.applied_record().is_frozen()
     });
     let Some(source) = source else {
-        if mutant!(MergeUnready) {
+        if mutant!("merge-unready") {
             return Ok(None);
         }
         let why = format!("merge source {} is not frozen on this store", merge_of.id);
         return Err(RaftError::Fatal { range: target, why });
     };
-    if !mutant!(SourceStays) {
+    if !mutant!("source-stays") {
         tombstone::write_tombstone(batch, source.range_id(), source.replica_id());
     }
     Ok(Some(source))
@@ -42,7 +42,7 @@ pub(crate) fn tombstone_source(
 
 /// Takes a merge source out of service, after its tombstone is written.
 pub(crate) fn retire_source(applier: &Applier, source: &Arc<Replica>, target: RangeId) {
-    if mutant!(SourceStays) {
+    if mutant!("source-stays") {
         return;
     }
     source.applied().mark_absorbed(target);

@@ -138,7 +138,7 @@ impl Applier {
         self.submit_apply(job).await?;
         installed.await.map_err(|_| RaftError::Shutdown)??;
         // The response tells the leader that this member has everything up to here, so it must be durable.
-        if !mutant!(SnapshotUnsynced) {
+        if !mutant!("snapshot-unsynced") {
             self.context.writer.barrier().await?;
         }
         if let Some(active) = replica.active() {

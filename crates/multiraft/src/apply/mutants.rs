@@ -17,7 +17,7 @@ pub(super) fn write_applied_apart(
     range: RangeId,
     applied: &AppliedRecord,
 ) -> bool {
-    if !mutant!(AppliedApart) {
+    if !mutant!("applied-apart") {
         return false;
     }
     let mut apart = WriteBatch::new();
@@ -28,19 +28,19 @@ pub(super) fn write_applied_apart(
 
 /// Makes store 1 act like an old build that skips the commands it does not know. Returns their outcome.
 pub(super) fn skip_unknown(store: StoreId, command: &Command) -> Option<ProposalOutcome> {
-    let skips = mutant!(UnknownSkipped) && store.get() == 1 && command.feature().is_some();
+    let skips = mutant!("unknown-skipped") && store.get() == 1 && command.feature().is_some();
     skips.then_some(ProposalOutcome::Refused("this build does not know the command"))
 }
 
 /// Makes each replica skip the writes of one entry in 32, a different one on each replica.
 pub(super) fn skips_write(replica: ReplicaId, position: LogId) -> bool {
-    mutant!(SkipApply) && (position.index + replica.get()).is_multiple_of(32)
+    mutant!("skip-apply") && (position.index + replica.get()).is_multiple_of(32)
 }
 
 /// Leaves a changed descriptor unwritten.
 pub(super) fn skips_descriptor(is_split: bool) -> bool {
     match is_split {
-        true => mutant!(SplitNotWritten),
-        false => mutant!(MembersNotWritten),
+        true => mutant!("split-not-written"),
+        false => mutant!("members-not-written"),
     }
 }

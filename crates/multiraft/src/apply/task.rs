@@ -163,7 +163,7 @@ fn apply_batch(applier: &Arc<Applier>, group: impl Iterator<Item = Job>) {
             // entries and more, or the replica may be gone. Closing waits for a barrier in this queue, so nothing from
             // a closed instance is applied after it.
             Job::Entries { replica, log, done, .. } | Job::Install { replica, log, done, .. }
-                if log.is_closed() && !mutant!(LateApplies) =>
+                if log.is_closed() && !mutant!("late-applies") =>
             {
                 let why = "this instance of the replica is closed".to_owned();
                 let _ = done.send(Err(RaftError::Fatal { range: replica.range_id(), why }));
@@ -218,7 +218,7 @@ fn apply_entries(
         let _ = done.send(Ok(()));
         return Ok(());
     }
-    if mutant!(ApplyOutOfOrder) {
+    if mutant!("apply-out-of-order") {
         entries.reverse();
     }
     replica.activity().note_written(commands_bytes(&entries));
@@ -317,7 +317,7 @@ fn publish(applier: &Arc<Applier>, ready: Prepared) {
     } else {
         replica.publish(applied, None);
     }
-    let skipped = if mutant!(SplitStartsLast) { children.len().saturating_sub(1) } else { 0 };
+    let skipped = if mutant!("split-starts-last") { children.len().saturating_sub(1) } else { 0 };
     for child in children.into_iter().skip(skipped) {
         let Child { seed, applied, leads_in } = child;
         let leads = leads_in.is_some_and(|term| replica.leader().term == term);
@@ -372,7 +372,7 @@ fn prepare(
     };
     let (mut term, mut count) = (0, 0);
     let mark = batch.mutations.len();
-    while (working.checksum.is_none() || mutant!(FingerprintLate))
+    while (working.checksum.is_none() || mutant!("fingerprint-late"))
         && working.absorbed.is_none()
         && let Some(entry) = entries.next()
     {
@@ -481,7 +481,7 @@ impl Working<'_> {
                 self.absorbed = merge::tombstone_source(self.applier, target, &right, batch)?;
                 if let Some(source) = &self.absorbed {
                     self.state.absorb_history(&source.applied_record());
-                    if !mutant!(MergeForgetsCommits) {
+                    if !mutant!("merge-forgets-commits") {
                         self.replica.history_state().inherit(source.history_state());
                     }
                 }

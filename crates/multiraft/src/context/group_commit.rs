@@ -16,11 +16,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_types::timing::{GROUP_WAIT_MAX, linger};
-use cribwork_types::{BoxFuture, Runtime, RuntimeExt, StoreId};
+use cribwork_types::{BoxFuture, Runtime, RuntimeExt};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::context::near_peers::NearPeers;
+/// How long the followers count as near after the last response of a near one.
+const NEAR_FOR: Duration = Duration::from_secs(2);
 
 /// Returns a future that completes after the next local fsync.
 pub(crate) type NextSync = Box<dyn Fn() -> BoxFuture<()> + Send + Sync>;
@@ -43,25 +44,21 @@ impl Ticket {
 pub(crate) struct GroupCommit {
     runtime: Arc<dyn Runtime>,
     next_sync: NextSync,
-    followers: Mutex<NearPeers>,
+    /// Until when the followers count as near.
+    near_until: Mutex<Duration>,
     /// The waiters for the next group, at most one per range. `None` while the group task is not running.
     waiting: Mutex<Option<Vec<oneshot::Sender<Ticket>>>>,
 }
 
 impl GroupCommit {
     pub(crate) fn new(runtime: Arc<dyn Runtime>, next_sync: NextSync) -> Arc<Self> {
-        let (followers, waiting) = Default::default();
-        Arc::new(Self { runtime, next_sync, followers, waiting })
+        let (near_until, waiting) = Default::default();
+        Arc::new(Self { runtime, next_sync, near_until, waiting })
     }
 
-    /// Records a round trip to `peer` that has waited for no disk.
-    pub(crate) fn note_round_trip(&self, peer: StoreId, took: Duration) {
-        self.followers.lock().note_round_trip(peer, took, self.runtime.now());
-    }
-
-    /// Records that a follower on `peer` has just acknowledged entries, `took` after they were sent.
-    pub(crate) fn note_acknowledgement(&self, peer: StoreId, took: Duration) {
-        self.followers.lock().note_response(peer, took, self.runtime.now());
+    /// Records that a near follower has just acknowledged entries.
+    pub(crate) fn note_near_follower(&self) {
+        *self.near_until.lock() = self.runtime.now() + NEAR_FOR;
     }
 
     /// Waits until the next group starts.
@@ -84,7 +81,7 @@ impl GroupCommit {
     async fn run(self: Arc<Self>) {
         while let Some(waiters) = self.take_waiters() {
             let (ranges, begun) = (waiters.len(), self.runtime.now());
-            let is_near = self.followers.lock().are_followers_near(begun);
+            let is_near = begun < *self.near_until.lock();
             let ((unfinished, finished), (awaited, committed)) =
                 (oneshot::channel(), oneshot::channel());
             let awaited = is_near.then_some(Arc::new(awaited));
@@ -121,18 +118,18 @@ mod tests {
     use futures::future::join_all;
 
     use super::*;
-    use crate::context::near_peers::NEAR;
 
     const SYNC_MS: u64 = 2;
-    const FAR: Duration = Duration::from_millis(2);
+    const NEAR: bool = true;
+    const FAR: bool = false;
 
-    const PEER: StoreId = StoreId(2);
-
-    /// The start times of batches with the given due times and durations, all in milliseconds. A follower has last
-    /// responded after `response`. Batches that take over a second are excused if `excuses`.
-    async fn starts(response: Duration, excuses: bool, batches: &[(u64, u64)]) -> Vec<u128> {
+    /// The start times of batches with the given due times and durations, all in milliseconds. Batches
+    /// that take over a second are excused if `excuses`.
+    async fn starts(is_near: bool, excuses: bool, batches: &[(u64, u64)]) -> Vec<u128> {
         let group_commit = group_commit();
-        group_commit.note_acknowledgement(PEER, response);
+        if is_near {
+            group_commit.note_near_follower();
+        }
         run(&group_commit, excuses, batches).await
     }
 
@@ -162,8 +159,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_lone_writer_is_not_delayed() {
-        for response in [NEAR, FAR] {
-            assert_eq!(starts(response, false, &[(1, 2), (3, 2), (9, 2)]).await, [1, 3, 9]);
+        for is_near in [NEAR, FAR] {
+            assert_eq!(starts(is_near, false, &[(1, 2), (3, 2), (9, 2)]).await, [1, 3, 9]);
         }
     }
 
@@ -188,20 +185,11 @@ mod tests {
         assert_eq!(starts(NEAR, false, &[(1, 6), (1, 6), (6, 1)]).await, [1, 1, 9]);
     }
 
-    /// A store whose follower is `round_trip` away, and has responded after `response_ms`.
-    fn busy(round_trip: Duration, response_ms: u64) -> Arc<GroupCommit> {
-        let group_commit = group_commit();
-        group_commit.note_round_trip(PEER, round_trip);
-        let response = Duration::from_millis(response_ms);
-        group_commit.note_acknowledgement(PEER, response);
-        group_commit
-    }
-
     #[tokio::test(start_paused = true)]
     async fn slow_groups_do_not_overlap_if_the_followers_are_near() {
         let batches = [(1, 12), (1, 12), (1, 12), (2, 1), (9, 1)];
-        assert_eq!(run(&busy(NEAR, 12), false, &batches).await, [1, 1, 1, 15, 15]);
-        assert_eq!(run(&busy(FAR, 12), false, &batches).await, [1, 1, 1, 4, 9]);
+        assert_eq!(starts(NEAR, false, &batches).await, [1, 1, 1, 15, 15]);
+        assert_eq!(starts(FAR, false, &batches).await, [1, 1, 1, 4, 9]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -288,7 +288,7 @@ impl Recording {
             && let Some(((ts, key), value)) = self.commits.pop_first()
         {
             self.bytes -= ROW_OVERHEAD + key.len() + value.len();
-            if !mutant!(JournalFloorStays) {
+            if !mutant!("journal-floor-stays") {
                 self.floor = self.floor.max(ts);
             }
         }

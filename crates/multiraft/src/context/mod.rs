@@ -4,8 +4,8 @@
 //! * [`pending_rpcs`]: requests that await a response. [`append_budget`]: their bytes, for each peer.
 //! * [`budget`]: counts bytes against a limit.
 //! * [`round_trips`], [`lease_extension`]: the distance to each peer, and the timeouts and leases that follow it.
-//! * [`group_commit`]: starts the proposal batches of all ranges together, as often as [`near_peers`] allows.
-//! * [`election_limiter`], [`rate_limiter`]: limits on concurrent elections and on snapshot bandwidth.
+//! * [`group_commit`]: starts the proposal batches of all ranges together.
+//! * [`election_limiter`]: the limit on concurrent elections.
 //! * [`disk_usage`]: which stores have full disks.
 //! * [`stages`]: the progress of the store's own work, and its condition.
 //! * [`journal`]: recent commits and current locks, for change feeds.
@@ -21,12 +21,10 @@ pub(crate) mod events;
 pub(crate) mod group_commit;
 pub(crate) mod journal;
 mod lease_extension;
-mod near_peers;
 pub(crate) mod parts;
 pub(crate) mod pending_rpcs;
 pub(crate) mod quiesce_policy;
 pub(crate) mod range_sets;
-pub(crate) mod rate_limiter;
 pub(crate) mod round_trips;
 pub(crate) mod scan;
 pub(crate) mod stages;
@@ -248,7 +246,8 @@ impl StoreContext {
     /// neither votes nor campaigns in that time.
     pub(crate) fn within_first_lease(&self) -> bool {
         let age = self.runtime.now().saturating_sub(self.started_at);
-        age < self.options.lease + self.lease_extension.before_start() && !mutant!(PromiseForgotten)
+        age < self.options.lease + self.lease_extension.before_start()
+            && !mutant!("promise-forgotten")
     }
 
     /// True if every store of the cluster can read what `feature` writes.

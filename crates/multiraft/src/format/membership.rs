@@ -28,7 +28,7 @@ pub(crate) fn with_members(old: &RangeDescriptor, members: &Members) -> RangeDes
         Some(ReplicaDescriptor { id, store, role: role(members, id) })
     };
     let mut new = old.clone();
-    new.epoch.conf_ver += u64::from(!mutant!(ConfVerUnchanged));
+    new.epoch.conf_ver += u64::from(!mutant!("conf-ver-unchanged"));
     new.replicas = ids.into_iter().filter_map(replica).collect();
     new
 }

@@ -65,7 +65,7 @@ pub(crate) fn delete_log(engine: &dyn Engine, range: RangeId) -> Result<(), Raft
 
 /// Deletes the log and records of a replica, but not its data, and writes its tombstone.
 pub(crate) fn write_tombstone(batch: &mut WriteBatch, range: RangeId, id: ReplicaId) {
-    if !mutant!(RemovalLeavesLog) {
+    if !mutant!("removal-leaves-log") {
         batch.delete_range(Cf::Raft, keys::whole_group(range));
     }
     batch.delete(Cf::State, keys::applied(range));

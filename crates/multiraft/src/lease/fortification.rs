@@ -62,7 +62,7 @@ impl Fortification {
     ) -> bool {
         let mut to = self.to.lock();
         let known = self.term.load(Ordering::SeqCst);
-        if term < known && !mutant!(BondComesLate) {
+        if term < known && !mutant!("bond-comes-late") {
             return false;
         }
         self.term.store(term, Ordering::SeqCst);
@@ -70,7 +70,7 @@ impl Fortification {
         // on nothing.
         to.fortified =
             support.given_to(store).map(|(incarnation, _)| FortifiedLeader { store, incarnation });
-        if mutant!(BondForgotten) {
+        if mutant!("bond-forgotten") {
             to.fortified = None;
         }
         // Requests may be acknowledged out of order.
@@ -92,7 +92,7 @@ impl Fortification {
         let is_leased =
             to.vote_lease.is_some_and(|(leader, end)| leader != store && support.now() < end);
         let is_fortified =
-            Self::held(to.fortified, support, store).is_some() && !mutant!(SupportUnchecked);
+            Self::held(to.fortified, support, store).is_some() && !mutant!("support-unchecked");
         if !asked && (is_leased || is_fortified) {
             return false;
         }
@@ -126,7 +126,8 @@ impl Fortification {
         support: &Support,
         store: StoreId,
     ) -> Option<(StoreId, Duration)> {
-        Self::held(self.to.lock().fortified, support, store).filter(|_| !mutant!(SupportUnchecked))
+        Self::held(self.to.lock().fortified, support, store)
+            .filter(|_| !mutant!("support-unchecked"))
     }
 
     fn held(

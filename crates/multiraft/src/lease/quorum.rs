@@ -103,7 +103,8 @@ impl QuorumTracker {
             false => table.acks.iter().find(|ack| ack.member == *member).map(|ack| ack.newest.sent),
         };
         let agreed = |voters: &BTreeSet<ReplicaId>| {
-            let mut times: Vec<Duration> = match mutant!(LeaseOfLearners) && table.term == term {
+            let mut times: Vec<Duration> = match mutant!("lease-of-learners") && table.term == term
+            {
                 true => table.acks.iter().map(|ack| ack.newest.sent).chain([now]).collect(),
                 false => voters.iter().filter_map(of).collect(),
             };

@@ -41,8 +41,9 @@ pub(crate) struct SupportEpoch {
 
 impl SupportEpoch {
     fn is_same(self, other: Self) -> bool {
-        let incarnation = self.incarnation == other.incarnation || mutant!(SupportOfAnotherLife);
-        incarnation && self.epoch == other.epoch || mutant!(SupportEpochIgnored)
+        let incarnation =
+            self.incarnation == other.incarnation || mutant!("support-of-another-life");
+        incarnation && self.epoch == other.epoch || mutant!("support-epoch-ignored")
     }
 }
 
@@ -192,7 +193,7 @@ impl Support {
         let now = self.clock.now();
         let until = now + self.lease + extension;
         let before = given.get(&peer).copied();
-        let lapsed = |it: &Given| now >= it.until && !mutant!(SupportGoesOn);
+        let lapsed = |it: &Given| now >= it.until && !mutant!("support-goes-on");
         let next = match before {
             Some(it) if it.incarnation == incarnation && !lapsed(&it) => {
                 let until = if mutant!("support-shortened") { until } else { until.max(it.until) };
@@ -214,7 +215,7 @@ impl Support {
         extension: Duration,
     ) {
         let now = self.clock.now();
-        let counted_from = if mutant!(SupportFromReceipt) { now } else { peer_sent.min(now) };
+        let counted_from = if mutant!("support-from-receipt") { now } else { peer_sent.min(now) };
         let until = counted_from + self.safe_lease + less_drift(extension);
         let mut taken = self.taken.entry(peer).or_insert(Taken { epoch_id, until });
         if taken.epoch_id == epoch_id {

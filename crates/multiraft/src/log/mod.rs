@@ -155,7 +155,7 @@ impl RangeLog {
             let (term, _) = records::decode_entry(Bytes::copy_from_slice(cursor.value()))
                 .map_err(io::Error::other)?;
             inner.last = inner.last.max(Some(LogId { term, index }));
-            if !mutant!(LogReadWithAHole) {
+            if !mutant!("log-read-with-a-hole") {
                 inner.load_tail(&mut *cursor)?;
             }
         }
@@ -225,7 +225,7 @@ impl RangeLog {
             }
             inner.vote = Some(vote);
         }
-        if mutant!(LostVote) && !vote.committed {
+        if mutant!("lost-vote") && !vote.committed {
             self.inner.lock().saved_vote = Some(vote);
             return Ok(());
         }
@@ -235,7 +235,7 @@ impl RangeLog {
         let done = Box::new(move |result| {
             let _ = sender.send(result);
         });
-        self.submit(batch, !mutant!(VoteUnsynced), done).await?;
+        self.submit(batch, !mutant!("vote-unsynced"), done).await?;
         receiver.await.map_err(|_| closed())?.map_err(io::Error::other)?;
         self.inner.lock().saved_vote = Some(vote);
         Ok(())
@@ -305,7 +305,7 @@ impl RangeLog {
             if inner.closed {
                 return Err(closed());
             }
-            let end = if mutant!(TruncationForgotten) { first } else { inner.next_index() };
+            let end = if mutant!("truncation-forgotten") { first } else { inner.next_index() };
             for index in first..end {
                 batch.delete(Cf::Raft, keys::entry(self.range, index));
             }
@@ -342,7 +342,7 @@ impl RangeLog {
             let [held, kept] =
                 [first, upto.index + 1].map(|from| inner.next_index().saturating_sub(from));
             inner.unpurged_bytes = inner.unpurged_bytes / held.max(1) * kept.min(held);
-            let more = if mutant!(PurgeTooFar) { 8 } else { 0 };
+            let more = if mutant!("purge-too-far") { 8 } else { 0 };
             batch.delete_range(Cf::Raft, keys::entries(self.range, first, upto.index + 1 + more));
             inner.purged = inner.purged.max(Some(upto));
             // Compare by index: a snapshot may replace entries of a later term.
@@ -387,7 +387,7 @@ impl RangeLog {
             (from, tail)
         };
         let mut entries = match start < cached_from {
-            true if mutant!(LogReadWithAHole) => return Ok(cached),
+            true if mutant!("log-read-with-a-hole") => return Ok(cached),
             true => self.read_engine(start, cached_from)?,
             false => Vec::new(),
         };

@@ -98,12 +98,12 @@ impl RangeState {
         command: Command,
     ) -> Result<Effect, ProposalOutcome> {
         let Command { evaluated, body } = command;
-        if evaluated.term != position.term && !mutant!(StaleEvaluation) {
+        if evaluated.term != position.term && !mutant!("stale-evaluation") {
             return Err(ProposalOutcome::StaleLeader);
         }
         let now = self.descriptor.epoch;
         let stale = match &body {
-            Body::Write(_) if mutant!(SkipEpochCheck) => false,
+            Body::Write(_) if mutant!("skip-epoch-check") => false,
             // A write evaluated before a freeze also has the version from before it.
             Body::Write(_)
             | Body::SafePoint(_)
@@ -234,10 +234,10 @@ impl RangeState {
     }
 
     fn split(&mut self, position: LogId, split: &SplitCommand) -> Result<Effect, ProposalOutcome> {
-        if self.applied.merging.is_some() && !mutant!(SplitWhilePinned) {
+        if self.applied.merging.is_some() && !mutant!("split-while-pinned") {
             return Err(ProposalOutcome::Refused("the range is about to be merged"));
         }
-        if self.applied.members.voter_sets.len() != 1 && !mutant!(SplitWhileJoint) {
+        if self.applied.members.voter_sets.len() != 1 && !mutant!("split-while-joint") {
             return Err(ProposalOutcome::Refused("the range has a conf change in progress"));
         }
         let proposer = self.descriptor.replica_on(split.leader);

@@ -226,7 +226,7 @@ where
             self.replica.context().metrics.malformed_messages.inc();
             return;
         };
-        request.leadership_transfer |= mutant!(PromiseBroken);
+        request.leadership_transfer |= mutant!("promise-broken");
         let may_grant = self.replica.may_grant(from, message.from, request.leadership_transfer);
         if !may_grant {
             let response = self.vote_refusal();
@@ -428,7 +428,7 @@ where
             let (responder, answer) =
                 OneshotResponder::<Types<A>, ClientWriteResult<Types<A>>>::new_pair();
             let mut write = raft.write(Commands(entry));
-            if !mutant!(StaleEvaluation) {
+            if !mutant!("stale-evaluation") {
                 write = write.with_leader(CommittedLeaderId::new(term));
             }
             // This fails only if openraft has stopped and never received the request.
@@ -483,7 +483,7 @@ where
         let (raft, log) = (self.raft.clone(), self.log.clone());
         Box::pin(async move {
             vote_lease::release(&log, &raft).await;
-            let _ = raft.trigger().elect(!mutant!(NoPreVote)).await;
+            let _ = raft.trigger().elect(!mutant!("no-pre-vote")).await;
         })
     }
 
@@ -516,7 +516,7 @@ where
         Box::pin(async move {
             let committed_leader_id = CommittedLeaderId::new(term);
             let mut only_if = vec![Precondition::CommittedLeaderId { committed_leader_id }];
-            if !mutant!(StaleConfChange) {
+            if !mutant!("stale-conf-change") {
                 let last_membership_log_id = members_at.map(types::log_id);
                 only_if.push(Precondition::LastMembershipLogId { last_membership_log_id });
             }

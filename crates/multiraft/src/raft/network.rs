@@ -161,7 +161,7 @@ impl<A: AsyncRuntime> Network<A> {
         let mut asked = asked;
         let now = self.replica.context().runtime.now();
         let took = now.saturating_sub(asked.sent);
-        if mutant!(LeaseFromReceipt) {
+        if mutant!("lease-from-receipt") {
             asked.sent = now;
         }
         if answer.promised {

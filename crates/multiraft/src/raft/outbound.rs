@@ -1,10 +1,10 @@
 //! The sending end of a pipelined append stream: many requests in flight, and responses in order.
 //!
-//! *Deferred commit*: when the commit index advances and there is nothing else to send, openraft emits a request
+//! *Held commit index*: when the commit index advances and there is nothing else to send, openraft emits a request
 //! without entries. The stream holds it briefly, and drops it if a newer request follows. That one carries at least the
 //! same commit index, and acknowledgements are cumulative. On a busy range this halves the messages.
 //!
-//! *Deferred apply*: each apply step costs a follower about the same, for one entry or many. So unless a caller waits
+//! *Batched apply*: each apply step costs a follower about the same, for one entry or many. So unless a caller waits
 //! for followers ([`crate::Replica::flush_followers`]), requests repeat the commit index that the follower already has.
 //! A newer one is announced periodically, with entries, or in its own message if no entries come. A follower's commit
 //! index is always only a lower bound, so an old one is as harmless as a late message.
@@ -52,7 +52,7 @@ struct Pipeline<'s, A: AsyncRuntime, S> {
     budget: Budget,
     held: Option<Held<A>>,
     /// Deferred entries that wait for the next flush. No further input is read meanwhile.
-    parked: Option<Held<A>>,
+    deferred: Option<Held<A>>,
     /// The number of backlog flushes that this stream has acted on.
     flushes: u64,
     announced: AnnouncedCommit,
@@ -75,9 +75,9 @@ const URGENT_BYTES_MAX: usize = 4 << 10;
 /// The first request of a stream may be a guess. Above this many bytes, the follower is asked before it is sent.
 const UNASKED_BYTES_MAX: usize = 64 << 10;
 /// Requests above this many bytes are not deferred: they gain nothing from batching.
-const PARKED_BYTES_MAX: usize = LOG_READ_BYTES_MAX / 4;
+const DEFERRED_BYTES_MAX: usize = LOG_READ_BYTES_MAX / 4;
 /// The same limit in entries: more entries are waiting behind a full request.
-const PARKED_ENTRIES_MAX: usize = APPEND_ENTRIES_MAX - 1;
+const DEFERRED_ENTRIES_MAX: usize = APPEND_ENTRIES_MAX - 1;
 /// After this many bytes of entries, the next request announces the commit index. A larger apply step would be no
 /// cheaper, and would delay other work on the follower's node.
 const UNANNOUNCED_BYTES_MAX: usize = LOG_READ_BYTES_MAX / 4;
@@ -135,7 +135,7 @@ enum Step<A: AsyncRuntime> {
     Answer(Result<Bytes, oneshot::error::RecvError>),
     Request(Option<AppendEntriesRequest<Types<A>>>),
     HeldPause,
-    ParkedPause,
+    DeferredPause,
     Flush,
 }
 
@@ -222,7 +222,7 @@ where
         in_flight: VecDeque::new(),
         budget: context.append_budget(network.store),
         held: None,
-        parked: None,
+        deferred: None,
         flushes: 0,
         announced: AnnouncedCommit::default(),
     };
@@ -250,7 +250,7 @@ where
 
     async fn exchange(&mut self) -> Option<Answer<A>> {
         loop {
-            let waits = self.held.is_some() || self.parked.is_some();
+            let waits = self.held.is_some() || self.deferred.is_some();
             if self.failed || (self.input_ended && self.in_flight.is_empty() && !waits) {
                 return None;
             }
@@ -282,9 +282,9 @@ where
                         return Some(self.fail(UNSENT));
                     }
                 }
-                Step::ParkedPause => {
+                Step::DeferredPause => {
                     self.network.replica.backlog().clear();
-                    if !self.send_parked() {
+                    if !self.send_deferred() {
                         return Some(self.fail(UNSENT));
                     }
                 }
@@ -303,14 +303,14 @@ where
     }
 
     async fn step(&mut self) -> Step<A> {
-        let has_parked = self.parked.is_some();
+        let has_deferred = self.deferred.is_some();
         let in_flight_max = if self.budget.is_spent() { 1 } else { PIPELINE_MAX };
-        let may_read = !self.input_ended && !has_parked && self.in_flight.len() < in_flight_max;
+        let may_read = !self.input_ended && !has_deferred && self.in_flight.len() < in_flight_max;
         let has_answer = !self.in_flight.is_empty();
         let has_held = self.held.is_some();
         let head = self.in_flight.front_mut();
         let held = self.held.as_mut();
-        let parked = self.parked.as_mut();
+        let deferred = self.deferred.as_mut();
         let backlog = self.network.replica.backlog();
         tokio::select! {
             biased;
@@ -323,10 +323,10 @@ where
             () = async { (&mut held.expect("guarded by has_held").pause).await }, if has_held => {
                 Step::HeldPause
             }
-            () = async { (&mut parked.expect("guarded by has_parked").pause).await }, if has_parked => {
-                Step::ParkedPause
+            () = async { (&mut deferred.expect("guarded by has_deferred").pause).await }, if has_deferred => {
+                Step::DeferredPause
             }
-            () = backlog.flushed_after(self.flushes), if has_held || has_parked => Step::Flush,
+            () = backlog.flushed_after(self.flushes), if has_held || has_deferred => Step::Flush,
         }
     }
 
@@ -358,9 +358,9 @@ where
         }
         // Read before the decision to defer, so that no later flush is missed.
         self.flushes = replica.backlog().flushes();
-        let may_park = (1..=PARKED_ENTRIES_MAX).contains(&request.entries.len())
-            && entry_bytes(&request) <= PARKED_BYTES_MAX;
-        if !self.sent_any || !may_park || !replica.defers(self.network.target) {
+        let may_defer = (1..=DEFERRED_ENTRIES_MAX).contains(&request.entries.len())
+            && entry_bytes(&request) <= DEFERRED_BYTES_MAX;
+        if !self.sent_any || !may_defer || !replica.defers(self.network.target) {
             return self.forward(request);
         }
         let context = replica.context();
@@ -370,7 +370,7 @@ where
         let pause = context.runtime.sleep(flush_at - now);
         // This request carries at least the commit index of the held one.
         self.held = None;
-        self.parked = Some(Held { request, until: flush_at, pause });
+        self.deferred = Some(Held { request, until: flush_at, pause });
         true
     }
 
@@ -379,12 +379,12 @@ where
         let replica = &self.network.replica;
         self.flushes = replica.backlog().flushes();
         let is_awaited = replica.flushes_followers();
-        self.send_parked() && (!is_awaited || self.send_held())
+        self.send_deferred() && (!is_awaited || self.send_held())
     }
 
     /// Sends the deferred entries, with whatever was written and committed meanwhile.
-    fn send_parked(&mut self) -> bool {
-        let Some(Held { mut request, .. }) = self.parked.take() else { return true };
+    fn send_deferred(&mut self) -> bool {
+        let Some(Held { mut request, .. }) = self.deferred.take() else { return true };
         let more = match self.input.next().now_or_never() {
             Some(Some(more)) if has_foreign_commit(&more) => return false,
             Some(Some(more)) => join(&mut request, more),
@@ -478,8 +478,14 @@ where
                 if let Some(InFlight { asked, has_entries, .. }) = asked {
                     if has_entries && answer.result.is_ok() {
                         let context = self.network.replica.context();
-                        let took = context.runtime.now().saturating_sub(asked.sent);
-                        context.group_commit.note_acknowledgement(self.network.store, took);
+                        let now = context.runtime.now();
+                        if context.round_trips.is_near(
+                            self.network.store,
+                            now.saturating_sub(asked.sent),
+                            now,
+                        ) {
+                            context.group_commit.note_near_follower();
+                        }
                     }
                     self.network.answered(asked, &answer);
                 }

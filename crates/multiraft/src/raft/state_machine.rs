@@ -154,7 +154,7 @@ impl<A: AsyncRuntime> RaftStateMachine<Types<A>> for StateMachine<A> {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
-        if mutant!(SnapshotMissing) {
+        if mutant!("snapshot-missing") {
             return Ok(None);
         }
         self.snapshot()

@@ -26,7 +26,7 @@ const NO_REPLICA: u64 = u64::MAX;
 
 /// Ends openraft's vote lease. A leadership transfer does that on every member, and this one names no successor.
 pub(super) async fn release<A: AsyncRuntime>(log: &RangeLog, raft: &RaftOf<A>) {
-    if let Some(vote) = log.vote().filter(|vote| vote.committed && !mutant!(VoteLeaseKept)) {
+    if let Some(vote) = log.vote().filter(|vote| vote.committed && !mutant!("vote-lease-kept")) {
         let release = TransferLeaderRequest::new(types::vote(vote), NO_REPLICA, None);
         // A stopped instance fails the caller's next request too.
         let _ = raft.handle_transfer_leader(release).await;

@@ -158,7 +158,7 @@ impl Registry {
     ) {
         // This runs before another task can wake the replica.
         let prepare = |replica: &Arc<Replica>| {
-            if let Some(parent) = parent.filter(|_| !mutant!(SplitForgetsCommits)) {
+            if let Some(parent) = parent.filter(|_| !mutant!("split-forgets-commits")) {
                 replica.history_state().inherit(parent.history_state());
             }
             if !seed.keep_vote {

@@ -25,7 +25,7 @@ impl Registry {
         let other = map.scan(&descriptor.span, usize::MAX).any(|entry| {
             entry.descriptor.id != descriptor.id && !covered.contains(&entry.descriptor.id)
         });
-        match other && descriptor.id != RangeId::PLACEMENT && !mutant!(OverlapIgnored) {
+        match other && descriptor.id != RangeId::PLACEMENT && !mutant!("overlap-ignored") {
             true => Err("it overlaps another range on this store"),
             false => Ok(()),
         }
@@ -37,7 +37,7 @@ impl Registry {
     /// A source whose local target has yet to apply the merge is kept, unless `newer` is that target, from after the
     /// merge. Any other replica must be covered completely by `newer`.
     pub(crate) fn merged_into(&self, newer: &RangeDescriptor) -> Vec<Arc<Replica>> {
-        if newer.id == RangeId::PLACEMENT || mutant!(OverlapIgnored) {
+        if newer.id == RangeId::PLACEMENT || mutant!("overlap-ignored") {
             return Vec::new();
         }
         let map = self.map.read();

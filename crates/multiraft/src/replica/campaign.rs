@@ -124,7 +124,7 @@ fn is_leaderless(replica: &Arc<Replica>) -> bool {
 /// find out, because an unapplied entry may have promoted it.
 fn votes(replica: &Arc<Replica>) -> bool {
     let is_member = || replica.descriptor().replica(replica.replica_id()).is_some();
-    let cold = || is_member() && !mutant!(ColdSleepsOn);
+    let cold = || is_member() && !mutant!("cold-sleeps-on");
     // A retired replica gets no instance, and must not keep asking for one.
     let goes = replica.lifecycle.is_retired();
     !goes
@@ -200,7 +200,7 @@ pub(crate) fn campaign(replica: &Arc<Replica>) {
     // Retry less often if the quorum seems to be lost.
     let retry = if has_live_quorum(replica) { RETRY_MS } else { NO_QUORUM_RETRY_MS };
     let again = replica.now_ms() + retry + election_ms(replica) + delay_ms(replica);
-    let again = if mutant!(CampaignOnce) { u64::MAX } else { again };
+    let again = if mutant!("campaign-once") { u64::MAX } else { again };
     replica.leadership.campaign_timer().start(again);
     context.metrics.campaigns.inc();
     let replica = replica.clone();

@@ -78,7 +78,7 @@ impl Replica {
         let term = self.token().await?.term();
         // Check only now: this leader has applied everything from earlier terms, and its own merge steps wait for this
         // change.
-        if self.is_merging() && !mutant!(SplitWhilePinned) {
+        if self.is_merging() && !mutant!("split-while-pinned") {
             return Err(RaftError::ChangeFailed { range, why: "it is about to be merged" });
         }
         if self.descriptor().is_joint() {
@@ -323,7 +323,7 @@ impl Replica {
     /// Leaves a joint membership in the background. The ticker calls this until the membership is no longer joint.
     pub(crate) fn finish_joint(self: &Arc<Self>) {
         let term = self.leadership.serving_term();
-        if term == 0 || !self.descriptor().is_joint() || mutant!(JointLeft) {
+        if term == 0 || !self.descriptor().is_joint() || mutant!("joint-left") {
             return;
         }
         let replica = self.clone();

@@ -48,11 +48,11 @@ impl Replica {
             });
         };
 
-        if applied.is_frozen() && !mutant!(FrozenServes) {
+        if applied.is_frozen() && !mutant!("frozen-serves") {
             return Err(RaftError::Merging { range });
         }
         let reached = applied.position.map_or(0, |at| at.index);
-        if reached < index && !mutant!(FollowerInAHurry) {
+        if reached < index && !mutant!("follower-in-a-hurry") {
             // Another replica of the range has replaced this one.
             return Err(RaftError::Behind { range, index });
         }
@@ -84,7 +84,7 @@ impl Replica {
         let deadline = runtime.now() + limit;
         loop {
             let more = self.applied.advanced();
-            if self.applied_index() >= index || mutant!(FollowerInAHurry) {
+            if self.applied_index() >= index || mutant!("follower-in-a-hurry") {
                 return Ok(());
             }
             if self.lifecycle.is_retired() {

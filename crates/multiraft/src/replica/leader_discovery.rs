@@ -20,7 +20,7 @@ use crate::replica::instance::ActiveInstance;
 use crate::replica::state::activity::Event;
 
 impl Replica {
-    pub(crate) fn lost(&self) -> LeaderQuery {
+    pub(crate) fn leader_query(&self) -> LeaderQuery {
         let (range, replica) = (self.range_id(), self.replica_id());
         LeaderQuery { range, replica, applied: self.applied_index() }
     }
@@ -41,7 +41,7 @@ impl Replica {
 
     /// Asks `store` whether a replica of this range leads there.
     pub(crate) fn ask_whether_leads(&self, store: StoreId) {
-        let question = encode_query(&[self.lost()]);
+        let question = encode_query(&[self.leader_query()]);
         self.context.send_discovery(store, kind::LEADER_CHECK, question);
     }
 

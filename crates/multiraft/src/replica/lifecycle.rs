@@ -20,7 +20,7 @@ impl Replica {
             self.end_rest();
             return Ok(active);
         }
-        Box::pin(self.build(mutant!(SameTermRestore))).await
+        Box::pin(self.build(mutant!("same-term-restore"))).await
     }
 
     /// Builds the Raft instance unless one exists. `restore` lets a leader resume its term, which is safe only for the
@@ -116,7 +116,7 @@ impl Replica {
             return Ok(());
         };
         self.leadership.stop_serving();
-        let finished = if mutant!(GenerationsOverlap) {
+        let finished = if mutant!("generations-overlap") {
             std::mem::forget(active);
             self.context.metrics.live_replicas.dec();
             Ok(())

@@ -146,7 +146,7 @@ impl Replica {
     /// # Errors
     /// [`RaftError::Refused`] if the entry is not applied here. [`RaftError::Engine`] if the sync fails.
     pub async fn check_merge_prepared(&self, merge: u64) -> Result<(), RaftError> {
-        if !mutant!(MergeUnready) {
+        if !mutant!("merge-unready") {
             let prepared = self.applied.record().merging.is_some_and(|it| it.id == merge);
             let is_whole =
                 self.is_initialised() && !self.context.installations.contains(self.range_id());
@@ -193,7 +193,7 @@ impl Replica {
 
     /// True while the range is frozen for a merge, and serves neither reads nor writes.
     pub(crate) fn is_frozen(&self) -> bool {
-        self.applied.is_frozen() && !mutant!(FrozenServes)
+        self.applied.is_frozen() && !mutant!("frozen-serves")
     }
 
     /// True while the range takes part in a merge, on either side.

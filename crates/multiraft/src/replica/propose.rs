@@ -359,7 +359,9 @@ impl Replica {
             active.note_write(term, matches!(written, Some(Ok(()))));
             match written {
                 Some(Ok(())) => return,
-                Some(Err(WriteError::NotLeader)) if mutant!(StaleEvaluation) && !left.is_zero() => {
+                Some(Err(WriteError::NotLeader))
+                    if mutant!("stale-evaluation") && !left.is_zero() =>
+                {
                     context.runtime.sleep(Duration::from_millis(20)).await;
                 }
                 Some(Err(WriteError::NotLeader)) => {
@@ -444,7 +446,7 @@ impl Replica {
     }
 
     async fn retry_noop(self: &Arc<Self>, term: u64) {
-        if mutant!(SkipBarrier) {
+        if mutant!("skip-barrier") {
             return self.serve(term);
         }
         loop {
@@ -468,7 +470,7 @@ impl Replica {
                 RaftError::EpochChanged { range, epoch: now.epoch, current: vec![*now] }
             }
             ProposalOutcome::Refused(why) => RaftError::Refused { range, why: why.into() },
-            ProposalOutcome::Lost(_) if mutant!(UnknownAsRefused) => self.not_leader(),
+            ProposalOutcome::Lost(_) if mutant!("unknown-as-refused") => self.not_leader(),
             ProposalOutcome::Lost(why) => RaftError::Undetermined { range, why },
             ProposalOutcome::StaleLeader
             | ProposalOutcome::NotProposed

@@ -112,7 +112,7 @@ impl Replica {
         let margin_ms = self.context.options.follower_delays().delivery_margin().as_millis() as u64;
         let announces = self.backlog.is_deferring(self.now_ms().saturating_sub(margin_ms));
         !is_read && !announces && self.now_ms().saturating_sub(last) > after.as_millis() as u64
-            || mutant!(ColdMidWork)
+            || mutant!("cold-mid-work")
     }
 
     /// The replica's vote and log end, if it is settled: nothing is in flight, everything is applied, and the leader is
@@ -122,7 +122,7 @@ impl Replica {
         let (known, last) = (self.leadership.known(), last?);
         let leads = known.leader == Some(self.replica_id());
         let mut settled = QuiescedState { vote, last, leads, behind: Vec::new() };
-        if mutant!(ColdMidWork) && leads {
+        if mutant!("cold-mid-work") && leads {
             return Some(settled);
         }
         let is_led = match leads {
@@ -180,7 +180,7 @@ impl Replica {
         }
         // The instance stays if another task still holds it, or if the replica is not settled.
         let taken = self.lifecycle.take_instance_if(&lock, |active| {
-            let alone = Arc::strong_count(active) == 1 || mutant!(ColdMidWork);
+            let alone = Arc::strong_count(active) == 1 || mutant!("cold-mid-work");
             self.settled_state(active).filter(|_| alone)
         });
         let closed = match taken {
@@ -209,7 +209,7 @@ impl Replica {
         self.proposals.pending().clear_commit_times();
         let (vote, (_, last)) = (active.log.vote(), active.log.bounds());
         let unchanged = vote == Some(settled.vote) && last == Some(settled.last);
-        match unchanged || mutant!(ColdMidWork) {
+        match unchanged || mutant!("cold-mid-work") {
             true => {
                 self.lifecycle.note_quiesced(lock, settled.leads, settled.last);
                 if !settled.behind.is_empty() && !mutant!("absent-member-forgotten") {

@@ -71,7 +71,7 @@ impl VoteRound {
         while let Some((store, ballot)) = self.answers.next().await {
             let Some(ballot) = ballot else { continue };
             let is_taken = !ballot.granted && ballot.vote.term >= self.candidacy.vote.term;
-            if is_taken || (ballot.last != self.candidacy.last && !mutant!(ColdVoteBlind)) {
+            if is_taken || (ballot.last != self.candidacy.last && !mutant!("cold-vote-blind")) {
                 return Err(NotElected::NeedsInstance);
             }
             if ballot.granted {
@@ -101,7 +101,7 @@ impl Replica {
         }
         let log = self.open_log().ok()?;
         let (vote, last) = (log.vote()?, log.bounds().1?);
-        let is_applied = self.applied.record().position == Some(last) || mutant!(ColdUnapplied);
+        let is_applied = self.applied.record().position == Some(last) || mutant!("cold-unapplied");
         is_applied.then_some(Stored { log, vote, last, lock })
     }
 
@@ -169,7 +169,7 @@ impl Replica {
         if !self.may_grant(from, request.from, false) {
             return ballot(stored.vote, false);
         }
-        let is_level = asked.last == Some(stored.last) || mutant!(ColdVoteBlind);
+        let is_level = asked.last == Some(stored.last) || mutant!("cold-vote-blind");
         if !is_level || asked.vote.term <= stored.vote.term || asked.vote.committed {
             return None;
         }

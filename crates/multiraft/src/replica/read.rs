@@ -95,7 +95,7 @@ impl Replica {
 
     /// The second half of a lease read: returns the view if the lease holds now.
     pub(super) fn finish_read(&self, (snapshot, term): BegunRead) -> Option<ReadHandle> {
-        let stale = mutant!(StaleLeaseRead) && self.quorum_age(term).is_some();
+        let stale = mutant!("stale-lease-read") && self.quorum_age(term).is_some();
         if !(self.holds_lease(term) || stale) || !self.may_serve(term) {
             return None;
         }
@@ -104,7 +104,7 @@ impl Replica {
 
     async fn read_by_lease(&self) -> Option<ReadHandle> {
         let begun = self.begin_read()?;
-        if mutant!(LeaseBeforeSnapshot) {
+        if mutant!("lease-before-snapshot") {
             return mutants::read_after_lease_check(self, begun).await;
         }
         hold_up(Quirk::HeldRead, &*self.context.runtime).await;
@@ -139,7 +139,7 @@ impl Replica {
             if left.is_zero() {
                 return Err(self.not_leader());
             }
-            let confirmed = match mutant!(SkipReadIndex) {
+            let confirmed = match mutant!("skip-read-index") {
                 true => Ok(term),
                 false => self.read_index(&active, left.min(READ_INDEX_ATTEMPT)).await,
             };
@@ -214,7 +214,7 @@ impl Replica {
     /// left on a minority (Ongaro's thesis, 3.6.2), and a commit would appear below a snapshot read here. Only the
     /// winner of a quiesced election serves before that point.
     fn has_applied_in(&self, term: u64) -> bool {
-        self.applied.record().position.is_some_and(|at| at.term == term) || mutant!(SkipBarrier)
+        self.applied.record().position.is_some_and(|at| at.term == term) || mutant!("skip-barrier")
     }
 
     pub(super) fn handle(&self, snapshot: Arc<dyn EngineSnapshot>, term: u64) -> ReadHandle {

@@ -58,7 +58,7 @@ impl Replica {
         splits: Vec<(Bytes, NewRange)>,
     ) -> Result<Vec<(RangeDescriptor, RangeDescriptor)>, RaftError> {
         let range = self.range_id();
-        if self.is_merging() && !mutant!(SplitWhilePinned) {
+        if self.is_merging() && !mutant!("split-while-pinned") {
             return Err(RaftError::ChangeFailed { range, why: "it is about to be merged" });
         }
         let is_raw = splits.iter().any(|(bound, _)| key::is_raw_bound(bound));

@@ -57,7 +57,7 @@ impl Replica {
             // An error means that the caller was cancelled.
             let _ = result.send(replica.finish_transfer(active, target.id, view.term).await);
         });
-        match mutant!(TransferCancelled) {
+        match mutant!("transfer-cancelled") {
             true => finish.await,
             false => self.context.runtime.spawn(finish),
         }
@@ -85,9 +85,9 @@ impl Replica {
         if self.leader_moved(term, limit).await {
             return true;
         }
-        if mutant!(TransferResumed) {
+        if mutant!("transfer-resumed") {
             self.leadership.end_transfer();
-        } else if !mutant!(TransferStuck) {
+        } else if !mutant!("transfer-stuck") {
             self.recover_from_transfer(term).await;
         }
         false

@@ -140,7 +140,7 @@ impl Installation {
     /// Steps 2 to 4, before the store serves anything.
     fn repeat(&self, engine: &dyn Engine) -> Result<(), RaftError> {
         match &self.source {
-            _ if mutant!(HalfIsWhole) => {}
+            _ if mutant!("half-is-whole") => {}
             Source::Batch => {}
             Source::Rows(id) => staged_rows::move_at_start(engine, *id)?,
             Source::Files(files) => {
@@ -237,7 +237,9 @@ fn ingestions(files: &Files) -> Vec<(Cf, Range<u32>)> {
 fn clear(engine: &dyn Engine, descriptor: &RangeDescriptor) -> Result<(), EngineError> {
     let (snapshot, mut batch) = (engine.snapshot(), WriteBatch::new());
     for (cf, span) in keys::data_spans(descriptor) {
-        if snapshot.uncached_cursor(cf, &span).seek_to_first()? && !mutant!(SnapshotOverOldData) {
+        if snapshot.uncached_cursor(cf, &span).seek_to_first()?
+            && !mutant!("snapshot-over-old-data")
+        {
             batch.delete_range(cf, span);
         }
     }

@@ -27,14 +27,15 @@ pub(crate) mod tests;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use cribwork_engine::{Engine, EngineSnapshot};
+use cribwork_types::pacer::Pacer;
 use cribwork_types::{RangeDescriptor, RangeId, StoreId, Timestamp, WriteBatch};
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::Semaphore;
 
-use crate::context::rate_limiter::RateLimiter;
 use crate::error::RaftError;
 use crate::format::destroyed::DestroyedSpans;
 use crate::format::records::{AppliedRecord, Merging};
@@ -81,7 +82,7 @@ pub(crate) struct SnapshotManager {
     /// For each receiving store, the lock under which a sender waits for room on the link. It is fair, so the
     /// snapshots to one store take turns.
     links: Mutex<HashMap<StoreId, Arc<tokio::sync::Mutex<()>>>>,
-    rate_limiter: RateLimiter,
+    pacer: Pacer,
 }
 
 impl SnapshotManager {
@@ -94,7 +95,7 @@ impl SnapshotManager {
             large_permits: Semaphore::new(SNAPSHOTS_SENT_MAX),
             urgent_permits: Semaphore::new(SNAPSHOTS_SENT_MAX),
             links: Mutex::default(),
-            rate_limiter: RateLimiter::new(options.snapshot_bytes_per_second),
+            pacer: Pacer::new(options.snapshot_bytes_per_second, Duration::ZERO, Duration::ZERO),
         })
     }
 

@@ -160,7 +160,7 @@ impl SnapshotManager {
             state.heard = now;
         }
         let state = arriving.get_mut(&key).ok_or("a chunk without a head")?;
-        let missing = state.next != number && !mutant!(SnapshotWithAHole);
+        let missing = state.next != number && !mutant!("snapshot-with-a-hole");
         let asks = flags & ASK != 0;
         if (state.head.call != message.call && !asks) || missing {
             return Err("a chunk is missing");

@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use cribwork_engine::EngineSnapshot;
 use cribwork_transport::{Class, Message};
-
 use cribwork_types::mutant;
+use cribwork_types::pacer::Pacer;
 use cribwork_types::quirk::{Quirk, strikes};
 use cribwork_types::{
     Cf, Feature, KeyRange, RangeDescriptor, RangeId, ReplicaId, RuntimeExt, StoreId, WriteBatch,
@@ -17,7 +17,6 @@ use tokio::sync::{Mutex, SemaphorePermit, oneshot};
 
 use crate::context::StoreContext;
 use crate::context::pending_rpcs::CALL_TIMEOUT;
-use crate::context::rate_limiter::RateLimiter;
 use crate::error::RaftError;
 use crate::format::keys::data_spans;
 use crate::format::kind;
@@ -69,7 +68,7 @@ pub(crate) async fn send(
     let SnapshotData::Local(engine_snapshot) = snapshot.data else {
         return Err(refused("a received snapshot cannot be forwarded"));
     };
-    let newest = mutant!(SnapshotAhead).then(|| replica.applied_record());
+    let newest = mutant!("snapshot-ahead").then(|| replica.applied_record());
     let applied = newest.as_ref().unwrap_or(applied);
     let (call, answer) = context.rpcs.open_slow(store);
     let _open = OpenCall { context, call };
@@ -86,7 +85,7 @@ pub(crate) async fn send(
     let asks_at = context.options.snapshot_unasked(context.has(Feature::StagedSnapshots));
     let link = manager.links.lock().entry(store).or_default().clone();
     let mut outbox = Outbox {
-        rate_limiter: &manager.rate_limiter,
+        pacer: &manager.pacer,
         link,
         to,
         call: offer,
@@ -168,7 +167,7 @@ impl Drop for OpenCall<'_> {
 }
 
 struct Outbox<'a> {
-    rate_limiter: &'a RateLimiter,
+    pacer: &'a Pacer,
     /// Held while a part waits for room on the link.
     link: Arc<Mutex<()>>,
     to: Recipient<'a>,
@@ -191,10 +190,10 @@ impl Outbox<'_> {
         descriptor: &RangeDescriptor,
     ) -> Result<(), RaftError> {
         for (cf, span) in data_spans(descriptor) {
-            if cf == Cf::Lock && mutant!(SnapshotWithoutLocks) {
+            if cf == Cf::Lock && mutant!("snapshot-without-locks") {
                 continue;
             }
-            if descriptor.id == RangeId::PLACEMENT && mutant!(GroupWithoutTables) {
+            if descriptor.id == RangeId::PLACEMENT && mutant!("group-without-tables") {
                 continue;
             }
             let mut next = Some(span.start.clone());
@@ -251,7 +250,7 @@ impl Outbox<'_> {
         if strikes(Quirk::StopSnapshot) {
             return Err(self.refused("the simulator stopped the snapshot"));
         }
-        let wait = self.rate_limiter.take(context.runtime.now(), part.len());
+        let wait = self.pacer.take(context.runtime.now(), part.len() as u64);
         if !wait.is_zero() {
             context.runtime.sleep(wait).await;
         }

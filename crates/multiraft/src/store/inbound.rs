@@ -62,7 +62,6 @@ impl MessageHandler for Inbound {
 
     fn on_round_trip(&self, peer: StoreId, took: Duration) {
         let context = &self.node.context;
-        context.group_commit.note_round_trip(peer, took);
         context.round_trips.record(peer, took, context.runtime.now());
     }
 

@@ -66,10 +66,10 @@ impl MultiRaft {
         replica: &Arc<Replica>,
         engine: &dyn Engine,
     ) -> Result<Inspection, RaftError> {
-        if mutant!(InspectionWakes) && replica.active().is_none() {
+        if mutant!("inspection-wakes") && replica.active().is_none() {
             replica.wake();
         }
-        if mutant!(InspectionIsActivity) {
+        if mutant!("inspection-is-activity") {
             replica.note(Event::Message);
         }
         let (range, context) = (replica.range_id(), replica.context());

@@ -19,7 +19,7 @@ impl Node {
             .replicas()
             .iter()
             .filter(|it| !it.has_live_leader() && it.descriptor().replica_on(store).is_some())
-            .map(|it| it.lost())
+            .map(|it| it.leader_query())
             .collect();
         for lost in lost.chunks(RANGES_MAX) {
             self.context.send_discovery(store, kind::LEADER_QUERY, encode_query(lost));

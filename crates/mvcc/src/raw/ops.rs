@@ -27,7 +27,7 @@ fn load(
         return Ok(None);
     };
     let value = RawValue::decode(&stored)?;
-    Ok((!value.is_expired(now_ms) || mutant!(ExpiredShown)).then_some(value))
+    Ok((!value.is_expired(now_ms) || mutant!("expired-shown")).then_some(value))
 }
 
 /// The value of `key`.

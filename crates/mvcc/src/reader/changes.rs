@@ -51,7 +51,7 @@ impl Lock {
     /// lock has yet to be prewritten, and its transaction gets its commit timestamp after that.
     pub fn resolved_ts(&self) -> Option<Timestamp> {
         let writes =
-            matches!(self.kind, LockKind::Put | LockKind::Delete) && !mutant!(FeedIgnoresLocks);
+            matches!(self.kind, LockKind::Put | LockKind::Delete) && !mutant!("feed-ignores-locks");
         writes.then(|| self.start_ts.max(self.min_commit_ts.prev()))
     }
 }

@@ -170,7 +170,7 @@ impl Lock {
     pub fn verdict(&self, key: &[u8], ts: Timestamp, options: &ReadOptions) -> LockVerdict {
         let writes = matches!(self.kind, LockKind::Put | LockKind::Delete);
         if !writes
-            || mutant!(ReadThroughLocks)
+            || mutant!("read-through-locks")
             || self.start_ts > ts
             || self.min_commit_ts > ts
             || options.resolved_locks.contains(&self.start_ts)

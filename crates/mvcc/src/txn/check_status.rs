@@ -139,7 +139,7 @@ fn check_lock(
         return Ok(StatusOutcome::new(batch, status, StatusAction::None));
     }
     if lock.is_expired(params.current_ts) {
-        if lock.kind == LockKind::Pessimistic && mutant!(ExpiryWithoutRecord) {
+        if lock.kind == LockKind::Pessimistic && mutant!("expiry-without-record") {
             batch.delete(Cf::Lock, encoded);
         } else {
             rollback_lock(view, &mut batch, encoded, &lock)?;
@@ -152,7 +152,7 @@ fn check_lock(
     let newest = caller == Timestamp::MAX;
     if lock.min_commit_ts != Timestamp::ZERO && !newest && caller >= lock.min_commit_ts {
         lock.min_commit_ts = caller.next().max(params.current_ts);
-        if !mutant!(PushNotWritten) {
+        if !mutant!("push-not-written") {
             batch.put(Cf::Lock, encoded, lock.encode());
         }
     }

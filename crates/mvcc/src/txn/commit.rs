@@ -60,7 +60,7 @@ pub fn commit_observed(
             }
             None => match versions.txn_record(&encoded, start_ts)? {
                 TxnRecord::Committed { commit_ts } => outcome.commit_ts = commit_ts,
-                _ if mutant!(CommitWithoutLock) => {}
+                _ if mutant!("commit-without-lock") => {}
                 TxnRecord::RolledBack | TxnRecord::Missing => {
                     return Err(KeyError::TxnLockNotFound { start_ts, key: key.clone() }.into());
                 }
@@ -86,7 +86,7 @@ pub(crate) fn commit_lock(
         && lock.use_async_commit
         && lock.primary != key
         && commit_ts < lock.min_commit_ts
-        && !mutant!(CheckedKeyLocked);
+        && !mutant!("checked-key-locked");
     if lock.kind != LockKind::Pessimistic && !unlisted {
         put_commit(view, batch, key, &encoded, lock, commit_ts)?;
     }
@@ -108,7 +108,7 @@ pub(crate) fn put_commit(
         let why = format!("commit timestamp {commit_ts} is not above start timestamp {start_ts}");
         return Err(KeyError::Abort(why).into());
     }
-    if commit_ts < lock.min_commit_ts && !mutant!(MinCommitIgnored) {
+    if commit_ts < lock.min_commit_ts && !mutant!("min-commit-ignored") {
         return Err(KeyError::CommitTsExpired {
             start_ts,
             attempted_commit_ts: commit_ts,

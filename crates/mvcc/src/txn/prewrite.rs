@@ -155,8 +155,8 @@ pub fn prewrite_bounded(
     let mut locks = Vec::with_capacity(params.mutations.len());
     let bounded = max_commit_ts != Timestamp::ZERO;
     // The Rust client sets no limit, and lists checked keys among the secondaries.
-    let locks_checked_keys =
-        matches!(params.mode, CommitMode::Async { .. }) && (!bounded || mutant!(CheckedKeyLocked));
+    let locks_checked_keys = matches!(params.mode, CommitMode::Async { .. })
+        && (!bounded || mutant!("checked-key-locked"));
     for mutation in &params.mutations {
         let encoded = key::encode(&mutation.key);
         match prewrite_key(view, &mut versions, params, mutation, &encoded)? {
@@ -209,7 +209,7 @@ type Planned<'p> = (&'p PrewriteMutation, Vec<u8>, Lock, Found);
 /// True if an async or one-phase commit has to become a two-phase commit.
 fn must_fall_back(params: &PrewriteParams, locks: &[Planned], max_commit_ts: Timestamp) -> bool {
     let rules_out = |(_, _, lock, found): &Planned| match found {
-        Found::Own if mutant!(AsyncRepeatFallsBack) => params.min_commit_ts > max_commit_ts,
+        Found::Own if mutant!("async-repeat-falls-back") => params.min_commit_ts > max_commit_ts,
         Found::Own => !lock.use_async_commit,
         Found::Nothing | Found::Held => lock.min_commit_ts > max_commit_ts,
     };
@@ -299,7 +299,7 @@ fn prewrite_key(
     encoded: &[u8],
 ) -> Result<KeyOutcome, MvccError> {
     let lock = load_lock(view, encoded)?;
-    let lock = lock.filter(|lock| lock.start_ts == params.start_ts || !mutant!(SkipLockCheck));
+    let lock = lock.filter(|lock| lock.start_ts == params.start_ts || !mutant!("skip-lock-check"));
     let held = match lock {
         None => None,
         Some(lock) if lock.start_ts != params.start_ts => {
@@ -366,9 +366,9 @@ fn check_history(
     if let Some(ended) = ended(params, mutation, &history.own) {
         return Ok(ended);
     }
-    let protected = unchecked || (by_lock && held.is_some()) || mutant!(SkipConflictCheck);
+    let protected = unchecked || (by_lock && held.is_some()) || mutant!("skip-conflict-check");
     if let Some(winner) = history.conflict.filter(|_| !protected) {
-        if by_lock && !mutant!(LostLockForgotten) {
+        if by_lock && !mutant!("lost-lock-forgotten") {
             return Ok(KeyOutcome::Refused(lock_not_found(params, mutation)));
         } else if !by_lock {
             let error = conflict(params, mutation, winner, ConflictReason::Optimistic);

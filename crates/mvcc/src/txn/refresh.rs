@@ -152,7 +152,7 @@ impl RefreshParams<'_> {
     fn blocking_lock(&self, key: &[u8], lock: &Lock) -> Option<LockInfo> {
         let passes = lock.start_ts == self.start_ts
             || lock.verdict(key, self.to, self.options) == LockVerdict::Pass
-            || mutant!(RefreshThroughLocks);
+            || mutant!("refresh-through-locks");
         (!passes).then(|| lock.info(Bytes::copy_from_slice(key)))
     }
 
@@ -178,6 +178,6 @@ impl RefreshParams<'_> {
             })
             .into());
         }
-        Ok(!mutant!(RefreshNewestOnly))
+        Ok(!mutant!("refresh-newest-only"))
     }
 }

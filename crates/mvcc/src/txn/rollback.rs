@@ -111,7 +111,7 @@ pub(crate) fn put_rollback(
     encoded: &[u8],
     start_ts: Timestamp,
 ) -> Result<(), MvccError> {
-    if mutant!(RollbackWithoutRecord) {
+    if mutant!("rollback-without-record") {
         return Ok(());
     }
     let at = versioned(encoded, start_ts);

@@ -54,7 +54,7 @@ pub fn check_secondary_locks(
                     return Ok(SecondariesOutcome { batch, status });
                 }
                 TxnRecord::RolledBack => {}
-                TxnRecord::Missing if mutant!(SecondariesUnrecorded) => {}
+                TxnRecord::Missing if mutant!("secondaries-unrecorded") => {}
                 TxnRecord::Missing => put_rollback(view, &mut batch, &encoded, start_ts)?,
             },
         }

@@ -62,7 +62,7 @@ impl LeaderState {
     pub(super) fn cursor_holds(&self, now_ms: u64) -> impl Iterator<Item = (&str, Timestamp, u64)> {
         self.cursors.iter().filter_map(move |(name, row)| {
             let left_ms = row.max_lag_ms.checked_sub(row.lag_ms(now_ms))?;
-            let holds = !self.has_expired(name, row) && !mutant!(CursorHoldsNothing);
+            let holds = !self.has_expired(name, row) && !mutant!("cursor-holds-nothing");
             holds.then(|| (name.as_str(), row.position.complete_ts(), left_ms))
         })
     }
@@ -260,7 +260,7 @@ impl PlacementDriver {
         check_position(&position, self.take_timestamps(1).await?)?;
         let moved = |state: &LeaderState| {
             let old = state.cursors.get(&name).ok_or_else(|| FeedError::NoCursor(name.clone()))?;
-            if old.generation != generation && !mutant!(CursorUnfenced) {
+            if old.generation != generation && !mutant!("cursor-unfenced") {
                 return Err(FeedError::Fenced(name.clone()).into());
             }
             state.check_not_restored(&name, old)?;

@@ -139,7 +139,7 @@ fn forward_target(
     mut others: Vec<StoreId>,
 ) -> Option<StoreId> {
     if let Some(leader) = leader
-        && (attempt == 0 || mutant!(OldLeaderAsked))
+        && (attempt == 0 || mutant!("old-leader-asked"))
     {
         return Some(leader);
     }

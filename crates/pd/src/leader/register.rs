@@ -97,7 +97,7 @@ impl LeaderState {
             Some(instance) if *instance == request.instance && *instance != PLANNED => {
                 Ok(Caller::Known(last.clone()))
             }
-            Some(_) if self.is_silent(id, now) => match mutant!(EmptyIsTheOld) {
+            Some(_) if self.is_silent(id, now) => match mutant!("empty-is-the-old") {
                 true => Ok(Caller::Known(last.clone())),
                 false => Ok(Caller::New { replaces: Some(last.clone()) }),
             },

@@ -226,7 +226,9 @@ impl PlacementDriver {
     /// The stores that get no leaders for now, because their clients may not have reconnected.
     pub(super) fn restarting_stores(&self, state: &LeaderState) -> BTreeSet<StoreId> {
         let (stores, multi) = (state.stores.keys().copied(), &self.parts().multi);
-        stores.filter(|it| multi.store_is_restarting(*it) && !mutant!(LeadersReturnEarly)).collect()
+        stores
+            .filter(|it| multi.store_is_restarting(*it) && !mutant!("leaders-return-early"))
+            .collect()
     }
 
     /// The operators in flight, each with the name of its scheduler. Empty unless this node is the placement leader.

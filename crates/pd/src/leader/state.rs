@@ -348,7 +348,7 @@ impl PlacementDriver {
         let load =
             |handle: ReadHandle| runtime.blocking(move || Stored::load(handle.snapshot.as_ref()));
         let mut stored = load(handle).await?;
-        if stored.cluster.is_none() || mutant!(TablesOfInit) {
+        if stored.cluster.is_none() || mutant!("tables-of-init") {
             self.write(term, self.first_rows().await).await?;
             stored = load(replica.read().await?).await?;
         }

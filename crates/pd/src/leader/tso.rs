@@ -75,7 +75,7 @@ impl PlacementDriver {
         let Some(upper) = needed else {
             return Ok(());
         };
-        if mutant!(WindowNotPersisted) {
+        if mutant!("window-not-persisted") {
             return self.with_oracle(|oracle| oracle.window_persisted(upper));
         }
         let needed = |state: &LeaderState| {
@@ -129,7 +129,7 @@ impl PlacementDriver {
     /// Checks that this node is still the leader in `term`, by its leader lease or a ReadIndex. The check happens after
     /// this call began.
     async fn prove_leadership(&self, term: u64) -> Result<(), ServerError> {
-        if mutant!(TsoUnproven) {
+        if mutant!("tso-unproven") {
             return Ok(());
         }
         let replica = self.replica().ok_or_else(|| self.not_leader())?;

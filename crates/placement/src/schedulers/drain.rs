@@ -67,7 +67,7 @@ pub(crate) fn decide(view: &IndexedView, policy: &PlacementPolicy, range: &Range
 /// Why a store's leaders must be evicted, if they must.
 fn eviction_reason(store: &StoreView) -> Option<String> {
     match store.state {
-        StoreState::Draining if mutant!(DrainedLeads) => None,
+        StoreState::Draining if mutant!("drained-leads") => None,
         StoreState::Draining | StoreState::Decommissioning => {
             Some(format!("is {}", store.state.name()))
         }

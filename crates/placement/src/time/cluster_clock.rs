@@ -69,7 +69,7 @@ impl ClusterClock {
 
     /// Records a reading of a peer's clock, in Unix milliseconds, that arrived at `now`.
     pub fn observe_peer(&mut self, peer: StoreId, time_ms: u64, now: Duration) {
-        if mutant!(ClockUnchecked) {
+        if mutant!("clock-unchecked") {
             return;
         }
         let offset = i128::from(time_ms) - now.as_millis() as i128;

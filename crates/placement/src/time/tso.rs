@@ -78,7 +78,7 @@ impl Tso {
     pub fn recover(persisted_window_ms: Option<u64>, now_wall_ms: u64) -> Self {
         let window_ms = persisted_window_ms.unwrap_or(0).min(PHYSICAL_LIMIT_MS);
         let wall_ms = fitting(now_wall_ms);
-        let physical_ms = if mutant!(WindowIgnored) { wall_ms } else { window_ms.max(wall_ms) };
+        let physical_ms = if mutant!("window-ignored") { wall_ms } else { window_ms.max(wall_ms) };
         Self { physical_ms, logical: 0, window_ms }
     }
 
@@ -125,7 +125,7 @@ impl Tso {
     /// up: at half speed within the offset that failovers cause, and at nine tenths beyond it.
     pub fn advance(&mut self, elapsed_ms: u64, now_wall_ms: u64) {
         let ahead_ms = self.physical_ms.saturating_sub(fitting(now_wall_ms));
-        if ahead_ms == 0 || mutant!(TimestampsFrozen) {
+        if ahead_ms == 0 || mutant!("timestamps-frozen") {
             return;
         }
         let slower_by_ms = elapsed_ms / if ahead_ms <= 2 * WINDOW_MS { 2 } else { 10 };

@@ -6,11 +6,14 @@ use std::task::{Context, Poll};
 
 use cribwork_auth::ON_BEHALF_HEADER;
 use cribwork_auth::rules::Rule;
+use cribwork_net::{ConnectionInfo, InboundQuota, is_peer_call};
 use cribwork_pd::{FORWARDED_METADATA, WrongPort};
 use cribwork_proto::addressee::{CLUSTER_METADATA, STORE_METADATA};
 use cribwork_proto::cribwork::security::TlsLevel;
 use cribwork_rpc::admission::{self, Destination};
 use cribwork_rpc::{OverTls, ServerError};
+use cribwork_security::policy::Credentials;
+use cribwork_security::{Guard, Session};
 use cribwork_types::{BoxFuture, ClusterId, mutant};
 use futures::future::{Either, ready};
 use http::{Request, Response};
@@ -21,9 +24,6 @@ use tower::Service;
 use super::http::NodeHandle;
 use super::privileged::PrivilegedCall;
 use super::wrong_port;
-use crate::net::{ConnectionInfo, InboundQuota, is_peer_call};
-use crate::security::policy::Credentials;
-use crate::security::{Guard, Session};
 
 #[derive(Clone)]
 pub(super) struct Admission<S> {

@@ -4,6 +4,9 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use cribwork_net::{
+    CANCELLED_STREAMS_MAX, Drain, Draining, GRACE, HEADER_BYTES_MAX, InboundQuota, Incoming,
+};
 use cribwork_proto::FILE_DESCRIPTOR_SET;
 use cribwork_proto::cribwork::admin::admin_server::AdminServer;
 use cribwork_proto::cribwork::admin::node_server::NodeServer;
@@ -14,7 +17,7 @@ use cribwork_proto::cribwork::peer::tunnels_server::TunnelsServer;
 use cribwork_proto::cribwork::security::policies_server::PoliciesServer;
 use cribwork_proto::cribwork::security::security_server::SecurityServer;
 use cribwork_rpc::admission;
-use cribwork_rpc::connection_limiter::ConnectionLimits;
+use cribwork_security::Guard;
 use cribwork_transport::tune_server;
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
 use cribwork_types::{Runtime, RuntimeExt};
@@ -36,37 +39,14 @@ use super::node_service::NodeService;
 use super::pd_http::PdHttp;
 use super::security_service::SecurityService;
 use super::tunnel_service::TunnelService;
-use crate::net::{Drain, Draining, InboundQuota, Incoming};
-use crate::process_metrics;
-use crate::security::Guard;
 use crate::state::{Gates, NodeState};
 
 /// Concurrent streams per connection; TiKV's default. A client that does not batch commands uses one per request in
 /// flight, and queues the excess itself.
 const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
-/// Connections may use the open-file limit divided by this. The storage engine needs the rest.
-const OPEN_FILES_DIVISOR: usize = 4;
-/// Requests with an unfinished body, per allowed connection; each costs about 7 KiB. A client keeps a `BatchCommands`
-/// or timestamp stream open. A unary request that awaits its response does not count.
-const OPEN_REQUESTS_PER_CONNECTION: usize = 2;
-/// Size limit of a request's headers. Typical requests have a few hundred bytes.
-pub(super) const HEADER_BYTES_MAX: u32 = 16 * 1024;
-/// Streams that a client may reset before the server has accepted them. Exceeding the limit closes the connection, and
-/// clients that cancel at a deadline quickly exceed the small default.
-pub(super) const CANCELLED_STREAMS_MAX: usize = 1024;
 /// How long the node waits for the response to a ping. The ping queues behind the responses in the socket's buffer, which
 /// a slow link needs long to carry.
 const PING_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long requests in flight may take to finish after the stop signal.
-pub(super) const GRACE: Duration = Duration::from_millis(500);
-
-/// The port's limits: `configured` connections, or fewer if the open-file limit is low.
-pub(crate) fn limits(configured: usize) -> ConnectionLimits {
-    let files = process_metrics::open_files_max().unwrap_or(usize::MAX);
-    let connections_max = configured.min(files / OPEN_FILES_DIVISOR).max(1);
-    let open_requests_max = configured.saturating_mul(OPEN_REQUESTS_PER_CONNECTION);
-    ConnectionLimits { connections_max, open_requests_max }
-}
 
 /// Dependencies of the services that respond before the node is a member.
 pub(crate) struct NodeServices {

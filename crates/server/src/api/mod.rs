@@ -10,11 +10,11 @@
 //! - `admission`: the layer that checks every gRPC call. `privileged`: those that need a cluster right.
 //! - `pd_http`: PD's HTTP API, on the gRPC port.
 //! - `http`: the HTTP port.
-//! - `etcd`: the ports of the etcd namespaces.
+//! - `etcd_host`: what the ports of `cribwork-etcdport` need from the node.
 
 mod admission;
 mod coordinator_service;
-pub(crate) mod etcd;
+mod etcd_host;
 pub(crate) mod grpc;
 pub(crate) mod http;
 mod init_service;

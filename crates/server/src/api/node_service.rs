@@ -17,11 +17,11 @@ use cribwork_proto::cribwork::admin::{
 };
 use cribwork_rpc::{ServerError, detached};
 use cribwork_types::{ClusterId, RangeDescriptor, RangeEpoch, RangeId, ReplicaId, StoreId};
+use cribwork_workers::range_sizes;
 use tonic::{Request, Response, Status};
 
 use super::BootstrapHook;
 use crate::state::NodeState;
-use crate::workers::range_sizes;
 
 /// Implements the `Node` service. Holds the node weakly, because connections may outlive it.
 #[derive(Clone)]

@@ -22,15 +22,15 @@ use cribwork_proto::cribwork::security::{
     CertificateId, InstallRequest, NodeSecurity, Policy, TlsLevel,
 };
 use cribwork_rpc::{ServerError, StoreInfo, detached};
+use cribwork_security::policy::{
+    TokenUser, check_growth, id_of, level_of, parse_serial, refusal, revokes,
+};
+use cribwork_security::{Edit, Session, refused};
 use cribwork_types::{FeatureLevel, RuntimeExt};
 use futures::future::join_all;
 use tonic::Code;
 
 use crate::inspect::events::record_policy;
-use crate::security::Session;
-use crate::security::policy::{
-    TokenUser, changed, check_growth, id_of, level_of, parse_serial, refusal, revokes,
-};
 use crate::state::NodeState;
 
 /// Timeout of a call to one node.
@@ -46,40 +46,8 @@ const COMMIT_ATTEMPTS: usize = 8;
 
 type Answers = Vec<(StoreInfo, Result<NodeSecurity, ServerError>)>;
 
-pub(super) fn refused(message: impl Into<String>, hint: &str) -> ServerError {
-    refusal(Code::FailedPrecondition, "CW-SECURITY-REFUSED", message, hint)
-}
-
 fn name(store: &StoreInfo) -> String {
     format!("store {} at {}", store.id, store.address)
-}
-
-/// Computes a policy from the newest one. It runs again if another change intervenes.
-pub(super) type Apply = Box<dyn Fn(&Policy) -> Result<Policy, ServerError> + Send + Sync>;
-
-/// One step from a version of the policy to the next.
-pub(super) struct Edit {
-    pub(super) apply: Apply,
-    /// The result needs the setting `tls` at `peers` or above.
-    pub(super) needs_peers: bool,
-    /// It removes something, and fails with [`Code::NotFound`] if that is gone already.
-    pub(super) is_removal: bool,
-}
-
-impl From<Change> for Edit {
-    fn from(change: Change) -> Self {
-        Self {
-            needs_peers: matches!(change, Change::Auth(mode) if mode != AuthMode::Off as i32),
-            is_removal: matches!(
-                change,
-                Change::DeleteUser(_)
-                    | Change::DeleteRole(_)
-                    | Change::RevokeRight(_)
-                    | Change::RevokeRole(_)
-            ),
-            apply: Box::new(move |policy| changed(policy, &change)),
-        }
-    }
 }
 
 /// One request to change the policy.

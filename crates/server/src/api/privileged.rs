@@ -11,13 +11,11 @@ use cribwork_auth::audit::Outcome;
 use cribwork_auth::rules::Rule;
 use cribwork_auth::{AuditedCall, Caller, Right};
 use cribwork_proto::cribwork::security::change_request::Change;
-use cribwork_proto::cribwork::security::{
-    ChangeRequest, ImportPolicyRequest, RoleGrant, SetPasswordRequest,
-};
+use cribwork_proto::cribwork::security::{ChangeRequest, ImportPolicyRequest, SetPasswordRequest};
 use cribwork_proto::cribwork::{admin, inspect, keyspaces};
 use cribwork_proto::{decode_bounded, keyspacepb, pdpb};
 use cribwork_rpc::ServerError;
-use cribwork_types::KeyRange;
+use cribwork_security::{Guard, role_grant};
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
 use cribwork_types::redact::Shown;
 use http::{Request, Response};
@@ -26,8 +24,6 @@ use prost::{Message, Name};
 use tonic::Status;
 use tonic::body::Body;
 use tower::{Service, ServiceExt};
-
-use crate::security::Guard;
 
 /// Size of gRPC's message prefix: a compression flag and a four-byte length.
 const PREFIX_BYTES: usize = 5;
@@ -121,17 +117,6 @@ fn fields<M: Message + Default + Name + Debug>(body: &Bytes) -> Option<String> {
 
 fn split_keys(keys: &[Bytes]) -> Option<String> {
     Some(format!("{} keys, the first {}", keys.len(), Shown(keys.first()?)))
-}
-
-pub(super) fn role_grant(verb: &str, change: &RoleGrant) -> Option<String> {
-    let (role, grant) = (&change.role, change.grant.as_ref()?);
-    let keys = KeyRange::new(grant.start.clone(), grant.end.clone());
-    Some(match grant.right() {
-        right @ (Right::Read | Right::Write) => {
-            format!("role {role:?}: {verb} {right:?} on {:?} {keys}", grant.space())
-        }
-        right => format!("role {role:?}: {verb} {right:?}"),
-    })
 }
 
 /// What a call acts on. Keys are redacted as in the node's log.

@@ -15,15 +15,15 @@ use cribwork_proto::cribwork::security::{
     WhoAmIResponse,
 };
 use cribwork_rpc::ServerError;
+use cribwork_security::policy::{
+    id_of, level_name, mode_name, parse_level, parse_mode, without_secrets,
+};
+use cribwork_security::{Edit, connect_tls, session_of};
 use cribwork_types::RuntimeExt;
 use futures::future::join_all;
 use tonic::{Extensions, Request, Response, Status};
 
-use super::policy_change::{Edit, PolicyChange};
-use crate::security::policy::{
-    id_of, level_name, mode_name, parse_level, parse_mode, without_secrets,
-};
-use crate::security::{Session, connect_tls};
+use super::policy_change::PolicyChange;
 use crate::state::NodeState;
 
 /// Timeout of the handshakes that an `Install` call requests.
@@ -33,11 +33,6 @@ const AUTH_MEANING: &str = "Whether users need rights: off, trial (calls that la
 
 #[derive(Clone)]
 pub(crate) struct SecurityService(pub(crate) Weak<NodeState>);
-
-pub(super) fn session_of(extensions: &Extensions) -> Result<Arc<Session>, ServerError> {
-    let missing = || ServerError::Invalid("this call must arrive on the gRPC port".to_owned());
-    extensions.get::<Arc<Session>>().cloned().ok_or_else(missing)
-}
 
 impl SecurityService {
     fn node(&self) -> Result<Arc<NodeState>, ServerError> {

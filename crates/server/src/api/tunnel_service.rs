@@ -2,18 +2,18 @@
 
 use std::sync::{Arc, Weak};
 
+use cribwork_net::tunnel::{CLUSTER_KEY, STORE_KEY, chunks, reader};
 use cribwork_proto::cribwork::peer::Chunk;
 use cribwork_proto::cribwork::peer::tunnels_server::Tunnels;
 use cribwork_proto::cribwork::security::TlsLevel;
 use cribwork_rpc::ServerError;
+use cribwork_security::Session;
+use cribwork_security::policy::Credentials;
 use cribwork_types::StoreId;
 use futures::stream::BoxStream;
 use futures::{StreamExt, future, stream};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::net::tunnel::{CLUSTER_KEY, STORE_KEY, chunks, reader};
-use crate::security::Session;
-use crate::security::policy::Credentials;
 use crate::state::NodeState;
 
 pub(super) struct TunnelService(pub(super) Weak<NodeState>);

@@ -4,10 +4,10 @@ use cribwork_kv::{LATENCY_BUCKETS, LatencyCounts};
 use cribwork_proto::cribwork::inspect::{
     LockWait, NamespacePort, SummaryResponse, TransactionsResponse,
 };
+use cribwork_rpc::process_metrics;
+use cribwork_workers::disk_usage::DiskMonitor;
 
-use crate::process_metrics;
 use crate::state::{NodeState, Reading, RunningStore};
-use crate::workers::disk_usage::DiskMonitor;
 
 /// Maximum numbers of lock waits and of contended ranges in a response.
 const WAITS_MAX: usize = 256;

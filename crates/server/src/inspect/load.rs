@@ -13,12 +13,12 @@ use cribwork_types::key;
 use cribwork_types::keyspace::KeyspaceId;
 use cribwork_types::namespace::Name;
 use cribwork_types::redact::{self, Shown};
+use cribwork_workers::busiest_ranges::{BusiestRange, StoredKey};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 
 use crate::state::{NodeState, RunningStore};
-use crate::workers::busiest_ranges::{BusiestRange, StoredKey};
 
 /// The number of senders, and of ranges, that the metrics have.
 const EXPORTED_MAX: usize = 10;

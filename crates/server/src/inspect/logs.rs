@@ -23,7 +23,8 @@ const PLAIN_FIELDS: [&str; 4] = ["address", "peer", "stores", "txns"];
 const BEFORE_KEY: [&str; 7] =
     ["key ", "primary ", "the first ", "TxnLockNotFound: ", "[", "b\"", "0x"];
 /// The command line prints login links, and workloads print their data.
-const OMITTED_TARGETS: [&str; 3] = ["cribwork::", "cribwork_cli", "cribwork_workload"];
+const OMITTED_TARGETS: [&str; 4] =
+    ["cribwork::", "cribwork_cli", "cribwork_demo", "cribwork_workload"];
 
 /// Like the log itself, it is shared by all nodes of the process.
 static LINES: LazyLock<Mutex<Ring<String, LINES_MAX>>> = LazyLock::new(Mutex::default);

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use cribwork_proto::cribwork::security::{AuthMode, Password, Policy, Role, TlsLevel, User};
-
-use crate::security::policy::level_name;
+use cribwork_security::policy::level_name;
 
 /// A restore can change thousands of users at once. The rest are only counted.
 const CHANGES_MAX: usize = 32;

@@ -37,7 +37,7 @@ pub(super) fn check(history: &[Mark], seen: Mark) -> Result<(), Gap> {
         return Ok(());
     }
     let run = history.iter().find(|mark| mark.run == seen.run).ok_or(Gap::Behind)?;
-    if run.incarnation != seen.incarnation && !mutant!(ForkUnnoticed) {
+    if run.incarnation != seen.incarnation && !mutant!("fork-unnoticed") {
         return Err(Gap::Forked);
     }
     if run.step < seen.step { Err(Gap::Behind) } else { Ok(()) }

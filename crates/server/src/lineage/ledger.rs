@@ -73,7 +73,7 @@ impl Ledger {
     pub(crate) async fn open(parts: LedgerParts) -> Result<Arc<Self>, ServerError> {
         let (mut history, saved) = records::load(&*parts.engine)?;
         history::begin_run(&mut history, parts.runtime.random_u64());
-        let holds = saved.cluster_id == parts.identity.cluster.get() && !mutant!(MarksForgotten);
+        let holds = saved.cluster_id == parts.identity.cluster.get() && !mutant!("marks-forgotten");
         let peers = saved.peers.into_iter().filter(|_| holds);
         let peers: BTreeMap<_, _> =
             peers.filter_map(|peer| Some((StoreId(peer.store), peer.mark?))).collect();
@@ -139,7 +139,7 @@ impl Ledger {
             state.peers.retain(|store, _| stays(store));
             state.greeted.retain(stays);
             let current = state.current();
-            Mark { step: current.step + u64::from(!mutant!(StepsUncounted)), ..current }
+            Mark { step: current.step + u64::from(!mutant!("steps-uncounted")), ..current }
         };
         self.save(next).await?;
         drop(saving);
@@ -180,7 +180,7 @@ impl Ledger {
 
     /// Checks this store against what `witness` remembers of it, and stops the node if it is stale.
     fn check_own(&self, witness: StoreId, seen: Option<Mark>) {
-        let Some(seen) = seen.filter(|_| !mutant!(HandshakeUnchecked)) else { return };
+        let Some(seen) = seen.filter(|_| !mutant!("handshake-unchecked")) else { return };
         let Err(gap) = history::check(&self.state.lock().history, seen) else { return };
         if self.is_stale.swap(true, Ordering::AcqRel) {
             return;
@@ -211,7 +211,7 @@ impl Ledger {
             state.greeted.remove(&peer);
             return Ok(None);
         };
-        let seen = state.peers.get(&peer).filter(|_| !mutant!(HandshakeUnchecked));
+        let seen = state.peers.get(&peer).filter(|_| !mutant!("handshake-unchecked"));
         if let Some(seen) = seen
             && let Err(gap) = history::check(&greeting.history, *seen)
         {

@@ -7,11 +7,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use cribwork_config::NodeSettings;
 use cribwork_engine::{Engine, StoreIdentity, identity};
 use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::admin::IdentifyRequest;
 use cribwork_proto::cribwork::lineage::lineage_client::LineageClient;
 use cribwork_proto::cribwork::lineage::{Mark, RecallRequest};
+use cribwork_rpc::records::PersistedNode;
 use cribwork_rpc::{PeerClients, ServerError};
 use cribwork_types::mutant;
 use cribwork_types::{Runtime, RuntimeExt, StoreId};
@@ -20,8 +22,6 @@ use futures::stream::FuturesUnordered;
 
 use super::history::{self, Gap};
 use super::{records, refusal};
-use crate::config::Config;
-use crate::identity::PersistedNode;
 
 /// How long a start waits for peers that neither respond nor refuse the connection. With TLS, a response takes four
 /// round trips, and none has been measured yet.
@@ -33,7 +33,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// If the store cannot be read or written.
 pub(crate) async fn check_before_start(
     engine: &dyn Engine,
-    config: &Config,
+    config: &NodeSettings,
     peers: &PeerClients,
     runtime: &dyn Runtime,
 ) -> Result<Option<ServerError>, ServerError> {
@@ -110,7 +110,7 @@ impl Asker<'_> {
         let mut client = self.peers.node_client(address).await.ok()?;
         let answer = client.identify(IdentifyRequest { cluster_id }).await.ok()?.into_inner();
         let is_same = (answer.cluster_id, answer.store_id) == (cluster_id, store);
-        (is_same && !mutant!(DuplicateUnnoticed))
+        (is_same && !mutant!("duplicate-unnoticed"))
             .then(|| Objection::Running { address: address.to_owned() })
     }
 }

@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use cribwork_health::count;
 use cribwork_multiraft::Replication;
 use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::monitor::monitor_client::MonitorClient;
@@ -18,7 +19,6 @@ use cribwork_types::{RangeId, RuntimeExt, StoreId, mutant};
 use futures::future::join_all;
 use tonic::Code;
 
-use crate::health::count;
 use crate::state::{NodeState, RunningStore};
 
 /// Timeout of the request to one peer.

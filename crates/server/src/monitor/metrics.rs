@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Weak;
 
+use cribwork_health::{Problem, ProblemKind};
 use cribwork_proto::cribwork::admin::NodeInfo;
 use cribwork_proto::cribwork::monitor::{NamespaceUsage, NodeReport, Stall};
 use prometheus_client::collector::Collector;
@@ -11,7 +12,6 @@ use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 
 use super::report::report;
-use crate::health::{Problem, ProblemKind};
 use crate::state::{ClusterFigures, NodeState};
 
 #[derive(Debug)]

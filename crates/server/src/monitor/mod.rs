@@ -1,5 +1,5 @@
 //! Self-monitoring: a node watches its peers and followers, logs what changes, and publishes the results as a report
-//! and as metrics. [`crate::health`] turns the reports of all nodes into a verdict.
+//! and as metrics. `cribwork-health` turns the reports of all nodes into a verdict.
 //!
 //! - `report`: builds the node's report, which the `Monitor` service returns.
 //! - `poll`: the placement leader's poll of all stores.
@@ -24,13 +24,13 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use cribwork_health::count;
 use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::monitor::AnnounceStopRequest;
 use cribwork_proto::cribwork::monitor::monitor_client::MonitorClient;
 use cribwork_types::{RuntimeExt, StoreId};
 use futures::future::{join_all, join4};
 
-use crate::health::count;
 use crate::inspect::{events, figures, load, saved};
 use crate::state::{NodeState, PeerChange, RunningStore};
 pub(crate) use catch_up::{backlog, caught_up};

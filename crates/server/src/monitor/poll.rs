@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use cribwork_health::{Contact, Prober, Survey, judge};
 use cribwork_multiraft::scan_interval;
 use cribwork_pd::{PollFindings, placement_view};
 use cribwork_placement::StoreState;
@@ -14,7 +15,6 @@ use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::{RangeId, StoreId};
 
 use super::report::scanned_report;
-use crate::health::{Contact, Prober, Survey, judge};
 use crate::state::{ClusterFigures, NodeState, RunningStore};
 
 /// Interval between polls. It is longer while a cluster with thousands of ranges is healthy.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use cribwork_config::NodeSettings;
 use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::admin::NodeInfo;
 use cribwork_proto::cribwork::monitor::{
@@ -13,13 +14,12 @@ use cribwork_proto::cribwork::monitor::{
 };
 use cribwork_proto::cribwork::namespaces::Summary;
 use cribwork_proto::cribwork::security::{AuthMode, TlsLevel};
+use cribwork_security::policy::level_name;
 use cribwork_types::{FeatureLevel, RangeId, StoreId};
+use cribwork_workers::scan;
 
 use super::expected_peers;
-use crate::config::Config;
 use crate::process_log;
-use crate::scan::scan;
-use crate::security::policy::level_name;
 use crate::state::{NodeState, RunningStore, is_leaderless};
 pub(crate) use stop_check::stop_check;
 
@@ -28,12 +28,10 @@ const LAGGING_MAX: usize = 16 * 1024;
 
 /// The configuration, with the address that `advertise` defaults to.
 pub(crate) fn settings(node: &NodeState) -> Vec<NodeSetting> {
-    let config = Config { advertise: Some(node.address.clone()), ..node.config.clone() };
+    let config = NodeSettings { advertise: Some(node.address.clone()), ..node.config.clone() };
     let setting = |(key, value): (&str, String)| NodeSetting { key: key.to_owned(), value };
-    let tables =
-        [config.settings(&node.limits), node.guard.config.settings(), node.etcd_config.settings()];
     let site = node.monitor.site_settings.lock().clone();
-    tables.into_iter().flatten().chain(site).map(setting).collect()
+    config.list().into_iter().chain(site).map(setting).collect()
 }
 
 /// As [`report`], without holding up a worker of a node with many replicas.
@@ -54,7 +52,7 @@ pub(crate) fn report(node: &NodeState) -> NodeReport {
     let mut report = NodeReport {
         instance: node.instance,
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        commit: node.commit.to_owned(),
+        commit: node.config.commit.to_owned(),
         feature_level: FeatureLevel::OWN.0,
         not_ready: node.readiness().err().unwrap_or_default(),
         stopping: node.stopping.load(Ordering::Acquire),
@@ -175,7 +173,7 @@ fn ports(node: &NodeState) -> Vec<PortAccess> {
     let takes_plaintext = node.guard.level() < TlsLevel::Required;
     let open = takes_plaintext && node.guard.authorizer.mode() != AuthMode::On;
     let etcd = node.etcd_ports.keys().map(|name| {
-        let port = node.etcd_config.port_of(name);
+        let port = node.config.etcd.port_of(name);
         PortAccess {
             namespace: name.to_string(),
             takes_plaintext: takes_plaintext && port.cert_file.is_none(),

@@ -4,6 +4,7 @@
 use std::sync::Weak;
 use std::time::Duration;
 
+use cribwork_net::tunnel::{self, Route};
 use cribwork_proto::cribwork::admin::IdentifyRequest;
 use cribwork_proto::cribwork::admin::node_client::NodeClient;
 use cribwork_transport::Connector;
@@ -12,7 +13,6 @@ use futures::future::join_all;
 use tonic::transport::Channel;
 
 use super::expected_peers;
-use crate::net::tunnel::{self, Route};
 use crate::state::{NodeState, RunningStore};
 
 /// The pause between two checks.

@@ -22,14 +22,14 @@ use cribwork_placement::{BootstrapPlan, PlannedStore, zones_in_turn};
 use cribwork_proto::cribwork::admin::{
     BootstrapRequest, IdentifyRequest, IdentifyResponse, InitResponse,
 };
+use cribwork_rpc::records::InitProgress;
 use cribwork_rpc::{ServerError, detached};
+use cribwork_security::is_rejection;
 use cribwork_types::{ClusterId, CodedError, RuntimeExt, StoreId};
 use futures::future::join_all;
 
 use super::start_store;
 use crate::api::BootstrapHook;
-use crate::identity::InitProgress;
-use crate::security::is_rejection;
 use crate::state::NodeState;
 
 /// How long an initialisation waits for the nodes of the join list.

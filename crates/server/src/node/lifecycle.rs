@@ -5,14 +5,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use cribwork_config::{Config, ExtraConfig, NodeSettings};
 use cribwork_engine::{Engine, EngineError};
+use cribwork_etcdport::Port;
 use cribwork_kv::KvService;
 use cribwork_multiraft::MultiRaft;
+use cribwork_net::{
+    Drain, InboundBytes, InboundQuota, Incoming, Network, Outbound, TcpNetwork, connection_limits,
+};
 use cribwork_pd::{InitHook, PlacementDriver};
 use cribwork_proto::cribwork::admin::InitResponse;
 use cribwork_rpc::admission::Admission;
+use cribwork_rpc::process_metrics::ProcessMetrics;
+use cribwork_rpc::records::NodeRecords;
 use cribwork_rpc::{AddressBook, HybridClock, ServerError};
 use cribwork_runtime::TokioRuntime;
+use cribwork_security::Guard;
 use cribwork_tls::Protocol;
 use cribwork_types::namespace::Name;
 use cribwork_types::{ClusterId, Runtime, StoreId};
@@ -25,18 +33,12 @@ use tonic_health::pb::health_server::{Health, HealthServer};
 use super::bootstrap::Bootstrapper;
 use super::supervisor::Supervisor;
 use super::{join, open_store};
-use crate::api::etcd::Port;
 use crate::api::grpc::{self, NodeServices};
 use crate::api::http::{self, NodeHandle};
 use crate::api::wrong_port;
-use crate::config::{Config, ExtraConfig};
-use crate::identity::NodeRecords;
 use crate::inspect::saved;
 use crate::monitor;
 use crate::monitor::ConnectionMetrics;
-use crate::net::{Drain, InboundBytes, InboundQuota, Incoming, Network, Outbound, TcpNetwork};
-use crate::process_metrics::ProcessMetrics;
-use crate::security::Guard;
 use crate::state::{FatalHook, Gates, InspectState, NodeState};
 
 /// Interval at which [`RunningNode::wait_ready`] checks readiness.
@@ -110,11 +112,12 @@ impl Node {
         supervision: Supervision,
     ) -> Result<RunningNode, ServerError> {
         let NodeOptions { config, runtime, network, .. } = options;
-        extra.check(&config)?;
-        let ExtraConfig { limits, security, etcd, commit, .. } = extra;
+        let config = NodeSettings::from_parts(config, extra);
+        config.check()?;
+        let (limits, security, etcd) = (config.limits, config.security.clone(), &config.etcd);
         let data_dir = options.engine.is_none().then_some(&*config.data_dir);
         let admission =
-            Admission::new(config.limits.options().admission(limits.messages()), runtime.clone());
+            Admission::new(limits.commands().admission(limits.messages()), runtime.clone());
         let trusts_network = network.authenticator().is_some();
         let guard = Guard::new(security, data_dir, trusts_network, &admission, runtime.clone())?;
         let Outbound { connector, tunnels, peers, direct_peers } =
@@ -130,10 +133,10 @@ impl Node {
         let bind = |address, limits| {
             Incoming::bind(&*network, address, limits, stop.clone(), runtime.clone())
         };
-        let grpc = bind(&config.listen, grpc::limits(limits.connections_max)).await?;
+        let grpc = bind(&config.listen, connection_limits(limits.connections_max)).await?;
         let http = bind(&config.http, http::limits()).await?;
         let ports =
-            Port::bind_all(limits.connections_max, &etcd, &*network, &runtime, &stop).await?;
+            Port::bind_all(limits.connections_max, etcd, &*network, &runtime, &stop).await?;
         let (health, health_service) = tonic_health::server::health_reporter();
         let address = config.advertise.clone().unwrap_or_else(|| grpc.address().to_string());
         let namespaces = ports.iter().map(|it| &it.name);
@@ -158,7 +161,6 @@ impl Node {
             http: reachable_http(&address, http.address()),
             address,
             etcd_ports: ports.iter().map(|it| (it.name.clone(), it.advertised.clone())).collect(),
-            etcd_config: etcd,
             instance: runtime.random_u64(),
             stop: stop.clone(),
             stopping: AtomicBool::new(false),
@@ -168,8 +170,6 @@ impl Node {
             is_member: watch::Sender::new(false),
             runtime: runtime.clone(),
             config,
-            limits,
-            commit,
         });
         start_guard(&state)?;
         Ok(start_servers(&state, grpc, http, ports, health_service, supervision))
@@ -241,7 +241,7 @@ fn start_servers(
     let mut servers = vec![spawn_server(&**runtime, serving), spawn_server(&**runtime, http)];
     servers.extend(
         etcd.into_iter()
-            .map(|port| spawn_server(&**runtime, port.serve(state, etcd_drain.clone()))),
+            .map(|port| spawn_server(&**runtime, port.serve(state.clone(), etcd_drain.clone()))),
     );
     RunningNode {
         state: state.clone(),

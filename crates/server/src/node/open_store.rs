@@ -3,20 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cribwork_config::NodeSettings;
 use cribwork_engine::{
     Engine, EngineError, EngineOptions, RocksEngine, Watched, WriteBack, finish_set_aside,
     has_database, note_damage, noted_damage, set_aside,
 };
+use cribwork_rpc::process_metrics::open_files_max;
+use cribwork_rpc::records::NodeRecords;
 use cribwork_rpc::{PeerClients, STALE_CODE, STALE_HINT, ServerError};
+use cribwork_security::Guard;
 use cribwork_types::{CodedError, Runtime};
 use tokio_util::sync::CancellationToken;
 
 use super::rebuild_check;
-use crate::config::Config;
-use crate::identity::NodeRecords;
 use crate::lineage::check_before_start;
-use crate::process_metrics::open_files_max;
-use crate::security::Guard;
 use crate::state::FatalHook;
 
 /// Exit code of a process whose disk failed (`EX_SOFTWARE` of sysexits).
@@ -25,7 +25,7 @@ const EXIT_DISK_FAILED: i32 = 70;
 const MARKER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The engine's options. Table files may take half of the `files` that the process may open; connections need the rest.
-fn engine_options(config: &Config, files: Option<usize>) -> EngineOptions {
+fn engine_options(config: &NodeSettings, files: Option<usize>) -> EngineOptions {
     let options = config.engine.options();
     let half = files.map_or(i32::MAX, |files| i32::try_from(files / 2).unwrap_or(i32::MAX));
     EngineOptions { open_files_max: options.open_files_max.min(half), ..options }
@@ -34,7 +34,7 @@ fn engine_options(config: &Config, files: Option<usize>) -> EngineOptions {
 /// Makes `engine` report its failures, and adds the write-back cache, whose task runs until `stop`.
 pub(crate) fn wrap(
     engine: Arc<dyn Engine>,
-    config: &Config,
+    config: &NodeSettings,
     on_fatal: &FatalHook,
     runtime: &Arc<dyn Runtime>,
     stop: &CancellationToken,
@@ -52,7 +52,7 @@ pub(crate) fn wrap(
 /// Returns `engine` unless a reachable peer proves that it is an older copy or a duplicate.
 pub(crate) async fn checked(
     engine: Arc<dyn Engine>,
-    config: &Config,
+    config: &NodeSettings,
     guard: &Guard,
     peers: &PeerClients,
     runtime: &dyn Runtime,
@@ -64,7 +64,7 @@ pub(crate) async fn checked(
 /// first.
 async fn objection(
     engine: &Arc<dyn Engine>,
-    config: &Config,
+    config: &NodeSettings,
     guard: &Guard,
     peers: &PeerClients,
     runtime: &dyn Runtime,
@@ -84,7 +84,7 @@ pub(crate) fn stale(refusal: &ServerError) -> EngineError {
 /// # Errors
 /// [`EngineError`] from [`RocksEngine::open`] and [`set_aside`]; [`ServerError::StillNeeded`].
 pub(crate) async fn open(
-    config: &Config,
+    config: &NodeSettings,
     guard: &Guard,
     peers: &PeerClients,
     runtime: &dyn Runtime,
@@ -143,7 +143,7 @@ pub(crate) async fn open(
 
 /// The default [`FatalHook`], which exits the process. A failed fsync may have dropped dirty pages, and a corrupt block
 /// may not be the only one, so further responses could be wrong.
-pub(crate) fn exit_on_failure(config: &Config, runtime: &Arc<dyn Runtime>) -> FatalHook {
+pub(crate) fn exit_on_failure(config: &NodeSettings, runtime: &Arc<dyn Runtime>) -> FatalHook {
     let (dir, runtime) = (config.data_dir.clone(), runtime.clone());
     Arc::new(move |error: EngineError| {
         if let EngineError::Io { what: STALE_CODE, detail } = &error {
@@ -175,17 +175,17 @@ pub(crate) fn exit_on_failure(config: &Config, runtime: &Arc<dyn Runtime>) -> Fa
 
 #[cfg(test)]
 mod tests {
+    use cribwork_runtime::TokioRuntime;
     use cribwork_transport::TcpConnector;
 
     use super::*;
-    use cribwork_runtime::TokioRuntime;
 
     /// A missing database may just be unmounted, so no peer is asked and nothing is moved aside.
     #[tokio::test]
     async fn a_damaged_store_whose_database_is_missing_is_not_replaced() {
         let (dir, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let data_dir = dir.path().to_owned();
-        let config = Config { data_dir, rebuild_damaged: true, ..Config::default() };
+        let config = NodeSettings { data_dir, rebuild_damaged: true, ..NodeSettings::default() };
         let runtime: Arc<dyn Runtime> =
             Arc::new(TokioRuntime::new(tokio::runtime::Handle::current()));
         let peers = PeerClients::new(Arc::new(TcpConnector), runtime.clone());
@@ -204,7 +204,7 @@ mod tests {
 
     #[test]
     fn table_files_leave_half_of_the_open_files() {
-        let tables = |files| engine_options(&Config::default(), files).open_files_max;
+        let tables = |files| engine_options(&NodeSettings::default(), files).open_files_max;
         assert_eq!([Some(1024), Some(1 << 40), None].map(tables), [512, 2048, 2048]);
     }
 }

@@ -3,12 +3,11 @@
 
 use std::time::Duration;
 
+use cribwork_config::NodeSettings;
 use cribwork_proto::cribwork::admin::admin_client::AdminClient;
 use cribwork_proto::cribwork::admin::{NodeInfo, NodesRequest, StatusRequest, StatusResponse};
 use cribwork_rpc::{PeerClients, ServerError};
 use cribwork_types::{Runtime, RuntimeExt};
-
-use crate::config::Config;
 
 /// How long to wait for the check to pass. It exceeds the time that the placement driver takes to mark a store down.
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -22,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// # Errors
 /// [`ServerError::StillNeeded`], with the last reason reported.
 pub(crate) async fn wait_until_safe(
-    config: &Config,
+    config: &NodeSettings,
     peers: &PeerClients,
     runtime: &dyn Runtime,
 ) -> Result<(), ServerError> {

@@ -14,10 +14,9 @@ use std::sync::Arc;
 use cribwork_engine::Engine;
 use cribwork_multiraft::{RecoveredRange, Recovery, RecoveryPlan, StoreView};
 use cribwork_pd::{MetaRecovery, RecoveredCluster};
+use cribwork_rpc::records::{PersistedNode, end_recovery};
 use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::{ClusterId, RangeId, Runtime, StoreId, WriteBatch};
-
-use crate::identity::{PersistedNode, end_recovery};
 
 /// A planned loss-of-quorum recovery: the writes to the surviving stores, and a summary of their effect.
 pub struct ClusterRecovery {
@@ -122,13 +121,13 @@ mod tests {
     use cribwork_engine::{EngineError, MemoryEngine, StoreIdentity};
     use cribwork_multiraft::testing::open_store;
     use cribwork_placement::{BootstrapPlan, PlannedStore};
+    use cribwork_rpc::records::NodeRecords;
     use cribwork_runtime::TokioRuntime;
     use cribwork_types::{
         Cf, KeyRange, RangeDescriptor, RangeEpoch, ReplicaDescriptor, ReplicaId, ReplicaRole, key,
     };
 
     use super::*;
-    use crate::identity::NodeRecords;
 
     /// One row for each range other than the placement group.
     const ROWS: [&str; 3] = ["a", "n", "z"];

@@ -19,21 +19,23 @@ use cribwork_proto::cribwork::lineage::lineage_server::LineageServer;
 use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_transport::{PeerIdentity, Transport, TransportMetrics, TransportOptions};
 use cribwork_types::{RangeDescriptor, RangeId, ReplicaDescriptor, StoreId};
+use cribwork_workers::consistency_check::{
+    ConsistencyChecker, ConsistencyMetrics, ConsistencyParts,
+};
+use cribwork_workers::disk_usage::DiskMonitor;
+use cribwork_workers::gc::{Collector, CollectorParts, Compaction, GcMetrics};
+use cribwork_workers::heartbeat::{HeartbeatParts, HeartbeatSender};
+use cribwork_workers::load_split::{LoadSplitMetrics, LoadSplitter};
+use cribwork_workers::local_ranges::LocalRanges;
+use cribwork_workers::range_sizes::RangeSizes;
+use cribwork_workers::report_queue::ReportQueue;
+use cribwork_workers::split_check::{SplitCheckMetrics, SplitChecker};
 
 use super::bootstrap::Bootstrapper;
 use crate::api::security_service::{PolicySetting, SecurityService};
 use crate::lineage::{Ledger, LedgerParts, LineageService};
 use crate::monitor;
 use crate::state::{DetachableSender, MonitorState, NodeState, RunningStore};
-use crate::workers::consistency_check::{ConsistencyChecker, ConsistencyMetrics, ConsistencyParts};
-use crate::workers::disk_usage::DiskMonitor;
-use crate::workers::gc::{Collector, CollectorParts, Compaction, GcMetrics};
-use crate::workers::heartbeat::{HeartbeatParts, HeartbeatSender};
-use crate::workers::load_split::{LoadSplitMetrics, LoadSplitter};
-use crate::workers::local_ranges::LocalRanges;
-use crate::workers::range_sizes::RangeSizes;
-use crate::workers::report_queue::ReportQueue;
-use crate::workers::split_check::{SplitCheckMetrics, SplitChecker};
 
 /// Fans out changes of local ranges to the components that observe them.
 struct Observers {
@@ -108,11 +110,11 @@ pub(crate) async fn start(
         clock: node.clock.clone(),
         ranges: ranges.clone(),
         lock_waits,
-        limits: node.config.limits.options_within(node.engine.disk_space()),
+        limits: node.config.limits.commands_within(node.engine.disk_space()),
         metrics: KvMetrics::register_with(&mut node.registry.lock(), responses),
     };
     node.admission.limit_request_bytes(kv.limits.bytes_in_flight_max);
-    let kv = KvService::with_admission(kv, node.limits.messages(), node.admission.clone());
+    let kv = KvService::with_admission(kv, node.config.limits.messages(), node.admission.clone());
     open_gates(node, &kv, &pd);
     let parts = Started { multi, pd, ranges, queue, kv: kv.clone(), writer };
     start_feed(node, &identity, &parts);
@@ -230,14 +232,14 @@ fn start_etcd(
         peers: node.peers.clone(),
         generation: Box::new(move || connector.generation()),
         ports: node.etcd_ports.clone(),
-        progress_interval: node.etcd_config.progress_interval,
-        response_bytes_max: node.limits.answer_bytes_max as usize,
+        progress_interval: node.config.etcd.progress_interval,
+        response_bytes_max: node.config.limits.answer_bytes_max as usize,
         clock: node.clock.clone(),
         runtime: node.runtime.clone(),
         stop: node.stop.clone(),
         metrics: EtcdMetrics::register(&mut node.registry.lock()),
     };
-    let member = node.etcd_config.member();
+    let member = node.config.etcd.member();
     let etcd = EtcdService::start_admitted(etcd_parts, member, node.admission.clone());
     if node.config.data_dir.is_dir() {
         etcd.set_data_dir(node.config.data_dir.clone());
@@ -415,7 +417,7 @@ fn connect_groups(
         metrics,
     )
     .with_admission(ledger.clone())
-    .with_queue_limit(node.limits.peer_lanes_bytes());
+    .with_queue_limit(node.config.limits.peer_lanes_bytes());
     let sender = DetachableSender::new(transport.clone());
     node.gates.peer.open(transport.service());
     let witness = Arc::downgrade(node);
@@ -434,7 +436,7 @@ fn open_groups(
     let writer = LogWriter::start(
         node.engine.clone(),
         node.runtime.clone(),
-        node.limits.log_writer(),
+        node.config.limits.log_writer(),
         log_metrics.clone(),
         node.on_fatal.clone(),
     );
@@ -454,8 +456,11 @@ fn open_groups(
         node.monitor.etcd_registry.lock().register(name, help, histogram);
     }
     let multi = MultiRaft::open(node.config.raft.options(store), parts)?;
-    multi.set_snapshot_limits(node.limits.snapshots_sent_max, node.limits.snapshots_received_max);
-    multi.set_memory_limits(node.limits.raft_memory());
+    multi.set_snapshot_limits(
+        node.config.limits.snapshots_sent_max,
+        node.config.limits.snapshots_received_max,
+    );
+    multi.set_memory_limits(node.config.limits.raft_memory());
     // The block cache's size follows the node's memory.
     multi.set_instance_budget(node.config.engine.block_cache);
     Ok((multi, writer))

@@ -7,17 +7,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use cribwork_health::Health;
 use cribwork_multiraft::Observer;
 use cribwork_proto::cribwork::admin::StatusResponse;
 use cribwork_proto::cribwork::monitor::PlacementFigures;
 use cribwork_types::{RangeDescriptor, RangeId, ReplicaDescriptor};
-use parking_lot::Mutex;
-use prometheus_client::registry::Registry;
-
-use crate::health::Health;
 use lag::LagWatch;
+use parking_lot::Mutex;
 pub(crate) use peers::PeerChange;
 use peers::PeerWatch;
+use prometheus_client::registry::Registry;
 
 /// The result of the placement leader's poll of all stores.
 #[derive(Clone)]

@@ -5,15 +5,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use cribwork_config::NodeSettings;
 use cribwork_engine::{Engine, EngineError};
 use cribwork_multiraft::Replica;
+use cribwork_net::{InboundBytes, Tunnels};
 use cribwork_proto::cribwork::admin::IdentifyResponse;
 use cribwork_proto::cribwork::lineage::{RecallRequest, RecallResponse};
 use cribwork_rpc::admission::Admission;
+use cribwork_rpc::records::NodeRecords;
 use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError, StoreInfo};
+use cribwork_security::Guard;
 use cribwork_transport::Connector;
 use cribwork_types::namespace::Name;
 use cribwork_types::{ClusterId, RangeId, Runtime, StoreId};
+use cribwork_workers::heartbeat::DECOMMISSIONED;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::sync::watch;
@@ -22,12 +27,7 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
 use super::{Gates, InspectState, MonitorState, RunningSlot, RunningStore};
-use crate::config::{Config, EtcdConfig, NetworkLimits};
-use crate::identity::NodeRecords;
 use crate::lineage::Witness;
-use crate::net::{InboundBytes, Tunnels};
-use crate::security::Guard;
-use crate::workers::heartbeat::DECOMMISSIONED;
 
 /// Services whose status gRPC health checks can request by name.
 const MEMBER_SERVICES: [&str; 3] = ["tikvpb.Tikv", "pdpb.PD", "cribwork.admin.Admin"];
@@ -41,11 +41,7 @@ pub type FatalHook = Arc<dyn Fn(EngineError) + Send + Sync>;
 
 /// The state of one node.
 pub(crate) struct NodeState {
-    pub(crate) config: Config,
-    pub(crate) limits: NetworkLimits,
-    /// The commit of the build; empty if the program names none.
-    pub(crate) commit: &'static str,
-    pub(crate) etcd_config: EtcdConfig,
+    pub(crate) config: NodeSettings,
     pub(crate) runtime: Arc<dyn Runtime>,
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) records: Arc<NodeRecords>,

@@ -11,11 +11,11 @@ use cribwork_multiraft::{MultiRaft, Sender};
 use cribwork_pd::PlacementDriver;
 use cribwork_transport::{Class, Message, SendError, SendProgress, Transport};
 use cribwork_types::{ClusterId, StoreId};
+use cribwork_workers::consistency_check::ConsistencyChecker;
+use cribwork_workers::heartbeat::HeartbeatSender;
+use cribwork_workers::local_ranges::LocalRanges;
 
 use crate::lineage::Ledger;
-use crate::workers::consistency_check::ConsistencyChecker;
-use crate::workers::heartbeat::HeartbeatSender;
-use crate::workers::local_ranges::LocalRanges;
 
 /// The components of a store that is a member of a cluster.
 pub(crate) struct RunningStore {

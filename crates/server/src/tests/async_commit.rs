@@ -3,10 +3,10 @@
 use cribwork_pd::InternalKvClient;
 use cribwork_proto::kvrpcpb::{Mutation, PrewriteRequest};
 use cribwork_types::{Cf, WriteBatch, key};
+use cribwork_workers::async_commit_recovery::AsyncCommitRecovery;
 
 use super::client::Client;
 use super::harness::TestNode;
-use crate::workers::async_commit_recovery::AsyncCommitRecovery;
 
 /// Keys of different ranges.
 const PRIMARY: &str = "\u{1}primary";

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cribwork_config::NodeSettings;
 use cribwork_engine::{
     Engine, LogWriter, LogWriterMetrics, LogWriterOptions, MemoryEngine, StoreIdentity,
 };
@@ -18,7 +19,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::harness::TestNode;
 use super::loopback::Loopback;
-use crate::Config;
 use crate::lineage::{Ledger, LedgerParts, check_before_start};
 
 const CLUSTER: ClusterId = ClusterId(77);
@@ -129,7 +129,8 @@ fn a_current_copy_does_not_start_beside_its_original() {
     let dir = tempfile::tempdir().unwrap();
     let node = TestNode::paused(dir.path(), 1);
     let state = node.node().state();
-    let config = Config { join: vec![node.node().advertised().to_owned()], ..Config::default() };
+    let config =
+        NodeSettings { join: vec![node.node().advertised().to_owned()], ..NodeSettings::default() };
     let copy = copy_of(&*state.engine);
     let checked = node.wait(check_before_start(&*copy, &config, &state.peers, &*state.runtime));
     let refusal = checked.unwrap().expect("a store was allowed to run twice");

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cribwork_client::{Client, ClientOptions, GrpcConnector};
 use cribwork_engine::MemoryEngine;
+use cribwork_net::NodeDial;
 use cribwork_proto::is_planned_stop;
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
 use cribwork_testkit::{TestRuntime, wait_until_within};
@@ -15,7 +16,6 @@ use tempfile::TempDir;
 
 use super::harness::config;
 use super::loopback::Loopback;
-use crate::net::NodeDial;
 use crate::{Config, Node, NodeOptions, RunningNode};
 
 /// Each node takes two ports.

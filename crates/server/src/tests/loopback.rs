@@ -5,6 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use cribwork_net::{Accepted, Accepting, Dialing, Io, Listener, Network};
 use cribwork_transport::{Connector, TransportError, tuned_endpoint};
 use cribwork_types::BoxFuture;
 use futures::TryFutureExt;
@@ -13,8 +14,6 @@ use parking_lot::Mutex;
 use tokio::io::{DuplexStream, duplex};
 use tokio::sync::mpsc;
 use tonic::transport::Channel;
-
-use crate::net::{Accepted, Accepting, Dialing, Io, Listener, Network};
 
 /// One node's view of the network. For port 0 it chooses a port, counting from 1.
 #[derive(Clone, Default)]

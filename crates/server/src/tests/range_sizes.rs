@@ -6,10 +6,10 @@ use cribwork_engine::{Engine, MemoryEngine};
 use cribwork_runtime::{TokioRuntime, tokio_runtime};
 use cribwork_testkit::wait_until_blocking;
 use cribwork_types::{Cf, RuntimeExt, WriteBatch, key};
+use cribwork_workers::range_sizes::RangeSizes;
 use futures::FutureExt;
 
 use super::harness::TestNode;
-use crate::workers::range_sizes::RangeSizes;
 
 /// More than the blocking pool runs at once.
 const STALLED_JOBS: usize = 100;

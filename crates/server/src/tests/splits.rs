@@ -5,11 +5,11 @@ use std::sync::Arc;
 use cribwork_multiraft::Replica;
 use cribwork_router::{KeyForm, LoadSample};
 use cribwork_types::key;
+use cribwork_workers::range_sizes::RangeSizes;
+use cribwork_workers::split_check::{SplitCheckMetrics, SplitChecker};
 
 use super::client::Client;
 use super::harness::TestNode;
-use crate::workers::range_sizes::RangeSizes;
-use crate::workers::split_check::{SplitCheckMetrics, SplitChecker};
 
 /// Writes some rows into one range. Returns its replica, and their encoded keys.
 fn fill(node: &TestNode) -> (Arc<Replica>, Vec<Vec<u8>>) {

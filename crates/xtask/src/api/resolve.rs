@@ -74,9 +74,9 @@ impl Release {
 
     fn public_paths(&self) -> BTreeMap<Target, Vec<String>> {
         let mut public: BTreeMap<Target, Vec<String>> = BTreeMap::new();
-        let roots = self.modules.keys().filter(|path| path.len() == 1);
+        let roots = self.modules.iter().filter(|(path, it)| path.len() == 1 && it.is_public);
         let mut pending: VecDeque<_> =
-            roots.map(|root| (root[0].clone(), Target::Module(root.clone()))).collect();
+            roots.map(|(root, _)| (root[0].clone(), Target::Module(root.clone()))).collect();
         while let Some((path, target)) = pending.pop_front() {
             if let Target::Module(module) = &target {
                 let exports = self.exports(module).into_iter();

@@ -36,18 +36,9 @@ pub(super) fn check_sites(proofs: &[Proof<'_>], sources: &Sources) -> Vec<String
     unproved.iter().map(|name| format!("{name}: {TABLE} names no test for it")).collect()
 }
 
-/// The name of the mutant whose string or variant begins `argument`.
+/// The name with which `argument` begins. A variant of `Bug` matches no row.
 fn name(argument: &str) -> String {
-    let mut name = String::new();
-    for letter in
-        argument.trim_start().chars().take_while(|it| *it != ')').filter(|it| !" \"".contains(*it))
-    {
-        if letter.is_ascii_uppercase() && !name.is_empty() {
-            name.push('-');
-        }
-        name.push(letter.to_ascii_lowercase());
-    }
-    name
+    argument.split(')').next().unwrap_or_default().trim_matches([' ', '"']).to_owned()
 }
 
 #[cfg(test)]
@@ -57,13 +48,12 @@ mod tests {
 
     #[test]
     fn every_site_needs_a_complete_row() {
-        let code =
-            "// mutant!(Comment)\nf(mutant!(WithAHole), mutant!(\"new-rule\"), mutant!(LostVote))";
+        let code = "// mutant!(Comment)\nf(mutant!(\"with-a-hole\"), mutant!(\"new-rule\"), mutant!(WithAHole))";
         let files =
             sources(&[("crates/a/src/lib.rs", code), (TABLE, "# x\nwith-a-hole | a::b | why")]);
         let findings = check_sites(&parse(&files).unwrap(), &files);
         let names: Vec<_> = findings.iter().filter_map(|it| it.split(':').next()).collect();
-        assert_eq!(names, ["lost-vote", "new-rule"]);
+        assert_eq!(names, ["WithAHole", "new-rule"]);
         assert!(parse(&sources(&[(TABLE, "lost-vote | a::b | ")])).is_err());
     }
 }

@@ -72,7 +72,7 @@ pub(super) async fn create(
         if let Some(every) = full_every {
             options.full = repository.is_full_due(&client, &options, every).await?;
         }
-        let (resumed, newest) = repository.create_in_detail(&client, &options).await?;
+        let (resumed, newest) = repository.append(&client, &options).await?;
         chain.succeeded(&client, &repository, &newest).await;
         bar.clear();
         let backups: Vec<&Backup> = resumed.iter().chain([&newest]).collect();
@@ -125,7 +125,7 @@ pub(super) async fn follow(
                 report(outcome);
                 newest.send_replace(Some(outcome.cloned().map_err(|it| it.clone().into())));
             };
-            repository.follow_in_detail(&client, &options, signals.next(), report).await
+            repository.append_until(&client, &options, signals.next(), report).await
         };
         let is_complete = chain.following(&client, &repository, work).await?;
         bar.clear();

@@ -42,7 +42,7 @@ impl Checked {
         let mut usable = Vec::new();
         let each =
             |entry: Entry<'_>, details: &Details| usable.push(Summary::of_entry(entry, details));
-        let survey = repository.survey_in_detail(check, each).await?;
+        let survey = repository.survey_chain(check, each).await?;
         Ok(Self { usable, covered: survey.covered, problems: survey.problems })
     }
 }
@@ -106,7 +106,7 @@ pub(super) async fn verify(
         Some(point) => {
             let selection = repository.select(point).await?;
             repository
-                .verify_selection_in_detail(&selection, |it, details| {
+                .verify_chain(&selection, |it, details| {
                     checked.usable.push(Summary::new(it, details))
                 })
                 .await?;
@@ -123,7 +123,7 @@ pub(super) async fn verify(
         let selection = repository.select(point).await?;
         let compare = async {
             let client = context.connect().await?;
-            not_compared = repository.verify_against_in_detail(&selection, &client).await?;
+            not_compared = repository.compare_with(&selection, &client).await?;
             Ok(())
         };
         within(context, Kind::Stream, compare).await?;

@@ -32,8 +32,7 @@ pub(super) async fn prune(
     if consent.asks() {
         ask(context, url, repository, options, consent).await?;
     }
-    let (Pruned { deleted, kept, files, bytes }, needed) =
-        repository.prune_in_detail(options).await?;
+    let (Pruned { deleted, kept, files, bytes }, needed) = repository.prune_chain(options).await?;
     let reason = reason(options, &kept, needed);
     let dry_run = options.dry_run;
     if !dry_run && !deleted.is_empty() {

@@ -7,21 +7,16 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 
 use bytes::Bytes;
+pub(super) use cribwork_transfer::input::{BAD_INPUT, LINE_BYTES_MAX, from_hex};
+use cribwork_transfer::input::{BOM, Source};
 use cribwork_types::limits::VALUE_BYTES_MAX;
 
 use crate::args::Put;
 use crate::output::failure::Failure;
 
-/// Maximum line length, excluding the line ending. The largest value fits even as both text and hexadecimal.
-pub(super) const LINE_BYTES_MAX: usize = 32 << 20;
 const BUFFER_BYTES: usize = 256 << 10;
-pub(super) const BOM: &[u8] = b"\xEF\xBB\xBF";
 /// Extra bytes that a line may have: a byte order mark and CRLF.
 const FRAME_BYTES: usize = BOM.len() + 2;
-/// The error code for invalid or unreadable input.
-pub(super) const BAD_INPUT: &str = "CW-CLI-INPUT";
-
-pub(super) type Source = Box<dyn Read + Send>;
 
 /// Opens a file, or stdin for `-`.
 pub(super) fn open(path: &Path) -> Result<Source, Failure> {
@@ -67,18 +62,6 @@ pub(super) fn argument(value: OsString, hex: bool) -> Result<Bytes, Failure> {
             Failure::usage(format!("the value {why}"), "with --hex, use two digits per byte")
         }),
     }
-}
-
-/// Decodes hexadecimal digits, with or without `0x`, ignoring whitespace.
-pub(super) fn from_hex(text: &[u8]) -> Result<Bytes, String> {
-    let text = text.trim_ascii();
-    let digits = text.strip_prefix(b"0x").unwrap_or(text);
-    let mut bytes = vec![0; digits.len() / 2];
-    let decoded = hex::decode_to_slice(digits, &mut bytes).map(|()| bytes).or_else(|_| {
-        let digits = digits.iter().copied().filter(|byte| !byte.is_ascii_whitespace());
-        hex::decode(digits.collect::<Vec<_>>())
-    });
-    decoded.map(Bytes::from).map_err(|error| format!("is not hexadecimal: {error}"))
 }
 
 fn read_all(path: &Path, limit: usize) -> Result<Vec<u8>, Failure> {

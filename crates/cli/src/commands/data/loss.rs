@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
-use clap::ValueEnum;
 use cribwork_client::{Client, ClientError};
+use cribwork_transfer::ImportOptions;
 use cribwork_types::KeyRange;
 
 use super::Api;
 use super::read::Scanner;
 use super::span::{Target, with_prefix};
-use crate::args::{Consent, Family, ImportOptions, Listing};
+use crate::args::{Consent, Listing};
 use crate::context::Context;
 use crate::context::consent::{Plan, counted};
 use crate::context::deadline::{Kind, within};
@@ -17,18 +17,6 @@ use crate::output::failure::Failure;
 
 /// A question stops counting above this many keys, so that it appears soon. A dry run counts all.
 const ASKED_KEYS_MAX: u64 = 100_000;
-
-impl Api {
-    /// This API once for each column family, unless `--cf` names one.
-    pub(super) fn in_all_families(self) -> Vec<Api> {
-        match self {
-            Api::Raw(None) => {
-                Family::value_variants().iter().map(|it| Api::Raw(Some(*it))).collect()
-            }
-            api => vec![api],
-        }
-    }
-}
 
 /// The number of keys in `span`, or `None` if it is above `max`.
 async fn count(

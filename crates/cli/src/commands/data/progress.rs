@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use cribwork_transfer::Observer;
+use cribwork_transfer::input::Source;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-use super::input::Source;
 use crate::context::Context;
-use crate::output::note;
 use crate::output::shapes::size;
+use crate::output::{note, warn};
 
 const WITH_TOTAL: &str = "{wide_bar} {msg}{bytes}/{total_bytes}, {bytes_per_sec}, {eta} left";
 const WITHOUT_TOTAL: &str = "{spinner} {msg}{bytes}, {bytes_per_sec}, {elapsed}";
@@ -38,11 +39,19 @@ impl<'c> Progress<'c> {
         Box::new(self.bar.wrap_read(source))
     }
 
-    pub(super) fn add_bytes(&self, bytes: usize) {
-        self.bar.inc(bytes as u64);
+    pub(super) fn rows(&self) -> u64 {
+        self.rows
     }
 
-    pub(super) fn add_rows(&mut self, rows: u64) {
+    /// Removes the bar, so that something else can be printed.
+    pub(super) fn clear(&self) {
+        self.bar.finish_and_clear();
+    }
+}
+
+impl Observer for Progress<'_> {
+    fn advance(&mut self, rows: u64, bytes: u64) {
+        self.bar.inc(bytes);
         self.rows += rows;
         self.bar.set_message(format!("{} rows, ", self.rows));
         let now = self.context.runtime.now();
@@ -54,13 +63,12 @@ impl<'c> Progress<'c> {
         }
     }
 
-    pub(super) fn rows(&self) -> u64 {
-        self.rows
+    fn note(&mut self, text: &str) {
+        self.bar.suspend(|| note(&self.context.global, text));
     }
 
-    /// Removes the bar, so that something else can be printed.
-    pub(super) fn clear(&self) {
-        self.bar.finish_and_clear();
+    fn warn(&mut self, text: &str) {
+        self.bar.suspend(|| warn(&self.context.global, text));
     }
 }
 

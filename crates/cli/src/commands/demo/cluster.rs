@@ -5,15 +5,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use cribwork_demo::{
+    Faults, FaultyDisk, FaultyNetwork, NodeControl, NodeSpec, NodeThread, Started,
+};
 use cribwork_embedded::LocalNode;
 use cribwork_server::{Config, FatalHook, SecurityConfig};
 use futures::future::try_join_all;
 use tokio::sync::watch;
 
-use super::disk::FaultyDisk;
-use super::faults::Faults;
-use super::network::FaultyNetwork;
-use super::node::{NodeControl, NodeSpec, NodeThread, Started};
 use crate::args::{Demo, Format};
 use crate::output::failure::Failure;
 use crate::output::logging;
@@ -75,7 +74,8 @@ impl Cluster {
                     FaultyNetwork { index, addresses: grpc.to_vec(), faults: faults.subscribe() };
                 spec.faulty = Some((network, FaultyDisk::new(index, faults.subscribe())));
             }
-            nodes.push(NodeThread::spawn(index + 1, spec)?);
+            let thread = NodeThread::spawn(index + 1, spec);
+            nodes.push(thread.map_err(|error| Failure::system("a node's thread", &error))?);
         }
         Ok(Self { nodes, faults, stopping })
     }

@@ -4,12 +4,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cribwork_console::{Console, ConsoleListener};
+use cribwork_demo::{Injector, Started, routes};
 use cribwork_tls::{Paths, ROOT};
 use cribwork_workload::Verdict;
 
-use super::injector::Injector;
-use super::node::Started;
-use super::routes::routes;
 use crate::commands::workload::check_verdict;
 use crate::output::failure::Failure;
 use crate::output::logging;

@@ -1,30 +1,20 @@
 //! `etcd import`.
 
-use std::collections::BTreeMap;
-
 use cribwork_backup::{
     BackupError, Imported, NamespaceImport, Progress, Stage, cancel_import, is_as_imported,
 };
-use cribwork_client::proto::namespaces::{Accounts, Lease, Pair, Summary};
+use cribwork_client::proto::namespaces::{Accounts, Summary};
 use cribwork_namespace::limits::IMPORTED_REVISION_MAX;
-use cribwork_proto::etcd::mvccpb::KeyValue;
-use futures::{StreamExt, TryStreamExt, stream};
+use cribwork_transfer::etcd::{COMPACTED_CODE, Source, copy};
 use serde::Serialize;
 
 use super::replace::{add_contents, confirm_import};
-use super::source::{COMPACTED_CODE, Head, Source};
 use crate::args::{EtcdImport, Format};
 use crate::commands::backup::Bar;
 use crate::context::Context;
 use crate::context::consent::Plan;
 use crate::output::failure::Failure;
 use crate::output::{line, print_fields, warn};
-
-/// Requests for the leases' times to live that are in flight at a time.
-const LEASE_READS_MAX: usize = 32;
-/// The time to live, in seconds, of a lease that has ended since the imported revision. Its keys are deleted soon, as
-/// they were in the source.
-const ENDED_LEASE_TTL: i64 = 2;
 
 /// The output of `etcd import`.
 #[derive(Serialize)]
@@ -104,7 +94,7 @@ pub(super) async fn import(
     let earlier = earlier_revision(&target, current.cluster_id, step, replace);
     let is_finished = earlier.is_some() && target.importing.is_empty();
     let revision = earlier.unwrap_or(current.revision);
-    let (head, revision) = match source.head(revision).await {
+    let (head, revision) = match source.head(revision).await.map_err(Failure::from) {
         Err(failure) if failure.code == COMPACTED_CODE && is_finished => {
             let why = format!("it was imported from revision {revision} of this etcd");
             return Err(BackupError::NamespaceUsed { name: name.to_owned(), why }.into());
@@ -128,7 +118,7 @@ pub(super) async fn import(
         NamespaceImport::begin_with(&client, &context.runtime, name, id, replace).await?;
     let bar = Bar::default();
     if let Err(failure) = copy(source, head, revision, &mut import, &bar).await {
-        let failure = at_revision(failure, revision);
+        let failure = at_revision(failure.into(), revision);
         return Err(if is_finished { failure } else { left_closed(failure, name) });
     }
     bar.begin(Stage::Compare, None);
@@ -149,53 +139,6 @@ fn at_revision(mut failure: Failure, revision: i64) -> Failure {
         failure.message = format!("the source has compacted revision {revision} during its import");
     }
     failure
-}
-
-/// Adds the pairs at `revision`, and the current leases.
-async fn copy(
-    source: &Source,
-    head: Head,
-    revision: i64,
-    import: &mut NamespaceImport,
-    bar: &Bar,
-) -> Result<(), Failure> {
-    let read = |id| async move { source.granted_ttl(id).await.map(|ttl| (id, ttl)) };
-    let reads = stream::iter(source.lease_ids().await?).map(read);
-    let mut ttls: BTreeMap<i64, Option<i64>> =
-        reads.buffer_unordered(LEASE_READS_MAX).try_collect().await?;
-    bar.begin(Stage::Restore, None);
-    let (mut last_key, mut count) = (None, 0);
-    loop {
-        let (pairs, has_more) = source.page(revision, last_key.as_ref()).await?;
-        last_key = pairs.last().map(|pair| pair.key.clone());
-        for KeyValue { key, create_revision, mod_revision, version, value, lease } in pairs {
-            if lease != 0 && !ttls.contains_key(&lease) {
-                // The member that listed the leases may have been behind.
-                let ttl = source.granted_ttl(lease).await?;
-                ttls.insert(lease, ttl);
-            }
-            let lease_ttl = ttls.get(&lease).map_or(0, |ttl| ttl.unwrap_or(ENDED_LEASE_TTL));
-            bar.advance((key.len() + value.len()) as u64);
-            let pair =
-                Pair { key, value, create_revision, mod_revision, version, lease, lease_ttl };
-            import.add_pair(pair).await?;
-            count += 1;
-        }
-        if !has_more || last_key.is_none() {
-            break;
-        }
-    }
-    if count != head.keys {
-        let message = format!("the source has counted {} keys, but has sent {count}", head.keys);
-        let hint = "check that its members agree, with `etcdctl endpoint hashkv`";
-        return Err(Failure::new("CW-IMPORT-SOURCE", message, hint));
-    }
-    for (id, ttl) in ttls {
-        if let Some(ttl) = ttl {
-            import.add_lease(Lease { id, ttl }).await?;
-        }
-    }
-    Ok(())
 }
 
 /// Warns unless the source is still at `revision`.

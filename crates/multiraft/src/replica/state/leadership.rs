@@ -140,10 +140,10 @@ impl Leadership {
     /// state.
     pub(crate) fn may_serve(&self, term: u64, is_readable: impl FnOnce() -> bool) -> bool {
         let transferring = self.transfer_target.load(Ordering::SeqCst) != 0;
-        let fenced = self.fences.load(Ordering::SeqCst) != 0 && !mutant!(FenceForgotten);
+        let fenced = self.fences.load(Ordering::SeqCst) != 0 && !mutant!("fence-forgotten");
         !fenced
             && is_readable()
-            && (!transferring || mutant!(TransferKeepsLease))
+            && (!transferring || mutant!("transfer-keeps-lease"))
             && self.fortification.term() <= term
             && self.serving_term.load(Ordering::SeqCst) == term
     }
@@ -165,7 +165,7 @@ impl Leadership {
         if known.contacted && known.incarnation.is_none() {
             known.incarnation = now;
         }
-        now.is_some() && (known.incarnation == now || mutant!(OldLifeLeads))
+        now.is_some() && (known.incarnation == now || mutant!("old-life-leads"))
     }
 
     /// The leader hint for a peer: this replica and its term if it leads, or else the first term in which it may lead.

@@ -74,7 +74,7 @@ impl Spread {
         from: StoreId,
         to: StoreId,
     ) -> bool {
-        if mutant!(BalanceRestless) {
+        if mutant!("balance-restless") {
             return ledger.held(to) < ledger.held(from);
         }
         self.cost(ledger, to, ledger.held(to) + 1) < self.cost(ledger, from, ledger.held(from))

@@ -9,6 +9,7 @@ use cribwork_auth::Caller;
 use cribwork_auth::rules::{self, Rule};
 use cribwork_proto::cribwork::monitor::monitor_server::MonitorServer;
 use cribwork_rpc::ServerError;
+use cribwork_security::check_rule;
 use cribwork_types::BoxFuture;
 use http::{Request, Response};
 use tonic::body::Body;
@@ -17,7 +18,6 @@ use tower::Service;
 use super::NodeHandle;
 use crate::api::monitor_service::MonitorService;
 use crate::api::privileged::PrivilegedCall;
-use crate::security::check_rule;
 
 type Call = BoxFuture<Result<Response<Body>, Infallible>>;
 

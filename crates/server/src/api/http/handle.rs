@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use cribwork_auth::{AuthMode, Caller, Table};
 use cribwork_client::Dial;
+use cribwork_health::Prober;
+use cribwork_net::NodeDial;
 use cribwork_proto::cribwork::monitor::NodeReport;
 use cribwork_proto::cribwork::security::{Policy, TlsLevel};
 use cribwork_rpc::{AddressBook, PeerClients, ServerError};
+use cribwork_security::policy::without_secrets;
+use cribwork_security::{Guard, Login, Proof};
 use cribwork_transport::Connector;
 use cribwork_types::{ClusterId, Runtime, StoreId};
 
 use super::{LocalChannel, Site};
-use crate::health::Prober;
 use crate::monitor;
-use crate::net::NodeDial;
-use crate::security::policy::without_secrets;
-use crate::security::{Guard, Login, Proof};
 use crate::state::NodeState;
 
 struct Shared {

@@ -9,7 +9,10 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
+use cribwork_net::{Connection, GRACE, Incoming};
 use cribwork_rpc::connection_limiter::ConnectionLimits;
+use cribwork_rpc::process_metrics;
+use cribwork_security::Session;
 use cribwork_types::{BoxFuture, Runtime, RuntimeExt};
 use futures::FutureExt;
 use hyper::server::conn::http1;
@@ -17,11 +20,6 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-
-use crate::api::grpc::GRACE;
-use crate::net::{Connection, Incoming};
-use crate::process_metrics;
-use crate::security::Session;
 
 /// Connection limit of the port; ample for monitoring systems and operators.
 const CONNECTIONS_MAX: usize = 256;

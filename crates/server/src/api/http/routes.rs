@@ -8,6 +8,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use axum::{Extension, Json, Router};
 use cribwork_auth::rules;
+use cribwork_net::Incoming;
 use cribwork_rpc::ServerError;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
@@ -18,7 +19,6 @@ use tower::ServiceExt;
 use super::port::{self, Respond};
 use super::{NodeHandle, Visitor};
 use crate::monitor;
-use crate::net::Incoming;
 use crate::state::NodeState;
 
 const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

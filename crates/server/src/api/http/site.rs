@@ -5,18 +5,18 @@ use std::sync::Arc;
 
 use axum::extract::Request;
 use axum::response::Response;
+use cribwork_net::{Incoming, TcpNetwork};
 use cribwork_proto::cribwork::console::console_server::Console;
 use cribwork_proto::cribwork::console::{LinkRequest, LinkResponse};
 use cribwork_rpc::ServerError;
+use cribwork_security::policy::refusal;
+use cribwork_security::session_of;
 use cribwork_types::BoxFuture;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Code, Status};
 
 use super::port::{self, Respond};
 use super::{NodeHandle, Visitor};
-use crate::api::security_service::session_of;
-use crate::net::{Incoming, TcpNetwork};
-use crate::security::policy::refusal;
 
 /// Serves every path of the HTTP port that the node does not serve itself.
 pub trait Site: Send + Sync + 'static {

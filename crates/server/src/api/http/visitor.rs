@@ -7,11 +7,11 @@ use cribwork_auth::audit::{Identity, Outcome};
 use cribwork_auth::rules::Rule;
 use cribwork_auth::{Caller, Denied};
 use cribwork_rpc::ServerError;
+use cribwork_security::passwords::Verdict;
+use cribwork_security::policy::TokenUser;
+use cribwork_security::{Login, Proof, Session, check_rule};
 
 use super::NodeHandle;
-use crate::security::passwords::Verdict;
-use crate::security::policy::TokenUser;
-use crate::security::{Login, Proof, Session, check_rule};
 
 /// The result of checking a password.
 pub enum PasswordCheck {

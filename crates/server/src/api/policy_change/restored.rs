@@ -7,11 +7,11 @@ use cribwork_proto::cribwork::security::{
     CertificateId, Password, Policy, RoleGrant, TlsLevel, User, UserQuota, UserRole,
 };
 use cribwork_rpc::ServerError;
+use cribwork_security::passwords::adopted;
+use cribwork_security::policy::{apply, level_of, parse_serial};
 use cribwork_types::mutant;
 
 use super::refused;
-use crate::security::passwords::adopted;
-use crate::security::policy::{apply, level_of, parse_serial};
 
 /// Builds the policy again by single changes, so that it obeys all their rules and limits.
 pub(super) fn checked(source: Policy) -> Result<Policy, ServerError> {

@@ -4,10 +4,10 @@ use bytes::Bytes;
 use cribwork_auth::change::uses_etcd;
 use cribwork_proto::cribwork::security::{ImportPolicyRequest, Policy, TlsLevel};
 use cribwork_rpc::{ServerError, detached};
+use cribwork_security::policy::{check_growth, level_of};
 
 use super::restored::{checked, restored};
 use super::{Edit, PolicyChange, refused};
-use crate::security::policy::{check_growth, level_of};
 
 impl PolicyChange {
     /// The stored policy. The keys of tokens are left out, or a reader of the backup could log in as any user.

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use cribwork_proto::cribwork::monitor::{StopCheck, VoterSet};
 use cribwork_types::{RangeDescriptor, ReplicaRole};
+use cribwork_workers::scan;
 
 use crate::monitor::caught_up;
-use crate::scan::scan;
 use crate::state::NodeState;
 
 /// How long a node counts as waiting to stop. The command repeats its announcement with each survey.

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use cribwork_health::{Prober, ProblemKind, Survey, Verdict, judge};
 use cribwork_multiraft::{DiskUsage, ReplicaState};
 use cribwork_testkit::wait_until_blocking;
 use cribwork_types::{Cf, RangeId, WriteBatch};
 
 use super::Cluster;
-use crate::health::{Prober, ProblemKind, Survey, Verdict, judge};
 
 impl Cluster {
     fn survey(&self) -> Survey {

@@ -65,7 +65,7 @@ async fn round(worker: &mut Worker, views: &Views) -> bool {
     tracing::debug!(?options, "a backup begins");
     let (begun, started, lifetime) = (worker.begin(), now(), draw_lifetime(worker, 1500));
     let lifetime = options.bytes_per_second.map_or(lifetime, |_| lifetime.min(SLOW_LIFETIME_MAX));
-    let created = timeout(lifetime, views.faulty.create_in_detail(&worker.client, &options)).await;
+    let created = timeout(lifetime, views.faulty.append(&worker.client, &options)).await;
     let is_hold_certain = now() - started < HOLD_CERTAIN
         && u128::from(worker.shared.wall_off_max_ms) < HOLD_CERTAIN.as_millis();
     let newest = check_chain(worker, &views.exact).await;

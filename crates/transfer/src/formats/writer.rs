@@ -1,0 +1,213 @@
+//! Writes rows in each format, so that the reader gets the same rows back.
+
+use std::io::{Error, ErrorKind, Result, Write};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use cribwork_types::json::EXACT_MAX;
+use cribwork_types::text::is_control;
+use serde::de::IgnoredAny;
+
+use super::json::compact;
+use super::text::BOM;
+use super::{Row, Warnings, shown, spreadsheet};
+use crate::Api;
+use crate::{ExportOptions, Family, FileFormat};
+
+pub(crate) struct Writer<W> {
+    out: W,
+    format: FileFormat,
+    documents: bool,
+    for_spreadsheet: bool,
+    /// Only a table of raw keys has the columns `ttl` and `cf`.
+    is_raw: bool,
+    rows: u64,
+    disarmed: Changed,
+    emptied: Changed,
+}
+
+/// Counts the cells whose text is not the stored data.
+#[derive(Default)]
+struct Changed {
+    cells: u64,
+    first_key: String,
+}
+
+impl Changed {
+    fn add(&mut self, key: &[u8]) {
+        if self.cells == 0 {
+            self.first_key = shown(key);
+        }
+        self.cells += 1;
+    }
+
+    fn warning(&self, what: &str) -> Option<String> {
+        let Self { cells, first_key } = self;
+        let place = match cells {
+            0 => return None,
+            1 => format!("1 cell, at the key {first_key}"),
+            _ => format!("{cells} cells, first at the key {first_key}"),
+        };
+        Some(format!("the export {what} in {place}; key_hex and value_hex have the exact bytes"))
+    }
+}
+
+impl<W: Write> Writer<W> {
+    /// Writes what comes before the first row.
+    pub(crate) fn new(out: W, options: &ExportOptions, api: Api) -> Result<Self> {
+        let format = options.format.unwrap_or(FileFormat::Jsonl);
+        let mut writer = Self {
+            out,
+            format,
+            documents: options.documents,
+            for_spreadsheet: options.spreadsheet,
+            is_raw: api != Api::Txn,
+            rows: 0,
+            disarmed: Changed::default(),
+            emptied: Changed::default(),
+        };
+        if options.spreadsheet {
+            writer.out.write_all(BOM)?;
+        }
+        match format {
+            FileFormat::Jsonl => {}
+            FileFormat::Json => writer.out.write_all(b"[")?,
+            FileFormat::Etcd => writer.out.write_all(br#"{"kvs":["#)?,
+            FileFormat::Csv | FileFormat::Tsv => {
+                writer.cells(["key", "value", "key_hex", "value_hex", "ttl", "cf"])?
+            }
+        }
+        Ok(writer)
+    }
+
+    pub(crate) fn write(&mut self, row: &Row) -> Result<()> {
+        if matches!(self.format, FileFormat::Json | FileFormat::Etcd) {
+            self.out.write_all(if self.rows == 0 { b"\n" } else { b",\n" })?;
+        }
+        self.rows += 1;
+        let ttl = Some(row.ttl.as_secs()).filter(|seconds| *seconds > 0);
+        let cf = row.family.filter(|family| *family != Family::Default).map(Family::name);
+        match self.format {
+            FileFormat::Jsonl => self.object(row, ttl, cf).and_then(|()| self.out.write_all(b"\n")),
+            FileFormat::Json => self.object(row, ttl, cf),
+            FileFormat::Csv | FileFormat::Tsv => {
+                let ((key, key_hex), (value, value_hex)) =
+                    (self.cell(&row.key, &row.key), self.cell(&row.key, &row.value));
+                let ttl = ttl.map(|seconds| seconds.to_string()).unwrap_or_default();
+                self.cells([&key, &value, &key_hex, &value_hex, &ttl, cf.unwrap_or_default()])
+            }
+            FileFormat::Etcd if ttl.is_some() || cf.is_some() => {
+                let why =
+                    format!("row {} has a ttl or cf, which etcd's format cannot hold", self.rows);
+                Err(Error::new(ErrorKind::InvalidData, why))
+            }
+            FileFormat::Etcd => {
+                let [key, value] = [&row.key, &row.value].map(|it| BASE64_STANDARD.encode(it));
+                write!(self.out, r#"{{"key":"{key}","value":"{value}"}}"#)
+            }
+        }
+    }
+
+    /// Says where a program other than `import` would not read the stored data.
+    pub(crate) fn warnings(&self) -> Warnings {
+        let disarmed = self
+            .disarmed
+            .warning("put an apostrophe before what a spreadsheet could run as a formula");
+        disarmed.into_iter().chain(self.emptied.warning("left out binary data")).collect()
+    }
+
+    pub(crate) fn flush(&mut self) -> Result<()> {
+        self.out.flush()
+    }
+
+    /// Writes what comes after the last row.
+    pub(crate) fn finish(mut self) -> Result<W> {
+        match self.format {
+            FileFormat::Json => self.out.write_all(b"\n]\n")?,
+            FileFormat::Etcd => writeln!(self.out, "\n],\"count\":{}}}", self.rows)?,
+            FileFormat::Jsonl | FileFormat::Csv | FileFormat::Tsv => {}
+        }
+        Ok(self.out)
+    }
+
+    fn object(&mut self, row: &Row, ttl: Option<u64>, cf: Option<&str>) -> Result<()> {
+        let out = &mut self.out;
+        for (start, bytes, may_embed) in
+            [("{\"key", &row.key, false), (",\"value", &row.value, self.documents)]
+        {
+            match printable(bytes) {
+                Some(text) if may_embed && is_compact_document(text) => {
+                    write!(out, "{start}\":{text}")?
+                }
+                Some(text) => {
+                    write!(out, "{start}\":")?;
+                    serde_json::to_writer(&mut *out, text)?;
+                }
+                None => write!(out, "{start}_hex\":\"{}\"", to_hex(bytes))?,
+            }
+        }
+        match ttl {
+            Some(ttl) if ttl > EXACT_MAX => write!(out, r#","ttl":{ttl},"ttl_str":"{ttl}""#)?,
+            Some(ttl) => write!(out, r#","ttl":{ttl}"#)?,
+            None => {}
+        }
+        if let Some(cf) = cf {
+            write!(out, r#","cf":"{cf}""#)?;
+        }
+        out.write_all(b"}")
+    }
+
+    fn separator(&self) -> char {
+        if self.format == FileFormat::Tsv { '\t' } else { ',' }
+    }
+
+    /// The text cell and the hexadecimal cell for `bytes`, in the row of `key`. The `0x` keeps the digits from being
+    /// read as a number.
+    fn cell(&mut self, key: &[u8], bytes: &[u8]) -> (String, String) {
+        let exact = || format!("0x{}", to_hex(bytes));
+        let Some(text) = printable(bytes) else {
+            self.emptied.add(key);
+            return (String::new(), exact());
+        };
+        let mut shown = spreadsheet::disarmed(text, self.separator());
+        // `--spreadsheet` asks for apostrophes.
+        if shown != text && !self.for_spreadsheet {
+            self.disarmed.add(key);
+        }
+        let is_fragile = spreadsheet::is_fragile(text);
+        if is_fragile && self.for_spreadsheet && shown == text {
+            shown = format!("'{text}").into();
+        }
+        let is_reliable = shown == text && !is_fragile;
+        (
+            format!("\"{}\"", shown.replace('"', "\"\"")),
+            if is_reliable { String::new() } else { exact() },
+        )
+    }
+
+    fn cells(&mut self, cells: [&str; 6]) -> Result<()> {
+        let (count, separator) = (if self.is_raw { 6 } else { 4 }, self.separator());
+        for cell in &cells[..count - 1] {
+            write!(self.out, "{cell}{separator}")?;
+        }
+        writeln!(self.out, "{}", cells[count - 1])
+    }
+}
+
+fn printable(bytes: &[u8]) -> Option<&str> {
+    let is_binary = |c: char| is_control(c) && !matches!(c, '\n' | '\r' | '\t');
+    std::str::from_utf8(bytes).ok().filter(|text| !text.contains(is_binary))
+}
+
+/// `import` stores documents without whitespace, so any other JSON must stay a string.
+fn is_compact_document(text: &str) -> bool {
+    text.starts_with(['{', '['])
+        && serde_json::from_str::<IgnoredAny>(text).is_ok()
+        && compact(text) == text
+}
+
+/// Like `hex::encode`, but does not append one character at a time, as values can be several MiB.
+fn to_hex(bytes: &[u8]) -> String {
+    let mut digits = vec![0; 2 * bytes.len()];
+    hex::encode_to_slice(bytes, &mut digits).expect("there are two digits for each byte");
+    String::from_utf8(digits).expect("digits are ASCII")
+}
