@@ -5,7 +5,7 @@
 //! - `session`: what is known about the other side of one connection.
 //! - `metrics`: the metrics.
 //! - `audit_file`, `audit_log`: the audit log's files, and which events become its lines.
-//! - `authorizer`: [`Authorizer`], which checks calls against the users' rights.
+//! - `authorizer`: `Authorizer`, which checks calls against the users' rights.
 //! - `passwords`: hashes and verifies passwords, one at a time.
 //! - `logins`: [`Login`], an authenticated user that is not tied to a connection.
 //! - `expiries`: the certificates that expire first, for the health check.

@@ -168,7 +168,7 @@ fn accounts_bytes(policy: &Policy) -> usize {
     accounts.encoded_len()
 }
 
-/// Refuses growth beyond [`ACCOUNTS_BYTES_MAX`]. A change that takes access away never counts as growth.
+/// Refuses growth beyond `ACCOUNTS_BYTES_MAX`. A change that takes access away never counts as growth.
 pub fn check_growth(base: &Policy, next: &Policy) -> Result<(), ServerError> {
     let bytes = accounts_bytes(next);
     if bytes <= ACCOUNTS_BYTES_MAX || bytes <= accounts_bytes(base) {

@@ -37,7 +37,7 @@ impl Record {
     }
 }
 
-/// The place of some records in a [`Spill`].
+/// The place of some records in the temporary file.
 #[derive(Debug)]
 pub struct Chunk {
     pub first_key: Bytes,

@@ -1,7 +1,7 @@
 //! The consistency check. The leader's store has every replica of a range checksum its data at the same log index, and
 //! compares the checksums. It runs on demand, and slowly in the background.
 //!
-//! The background check covers ranges that have changed, and all others once per [`RECHECK_INTERVAL`], because data on
+//! The background check covers ranges that have changed, and all others once per `RECHECK_INTERVAL`, because data on
 //! disk can be corrupted without a write. It includes the placement group. The pace scales with the number of ranges
 //! that the store leads, so that a full round fits into that interval for up to 17,280 ranges. A range that is
 //! unchanged since the node started waits for its [turn](super::turns), so a restart causes no checks.

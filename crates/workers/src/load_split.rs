@@ -1,7 +1,7 @@
 //! Load-based splitting: the leader's store splits a hot range at a key that halves its load.
 //!
 //! Once a second, the store checks the load of each range. It samples the keys that requests touch in each range over
-//! the limit. If the range stays over the limit for [`BUSY_CHECKS`] checks, the samples yield a split key, or show that
+//! the limit. If the range stays over the limit for `BUSY_CHECKS` checks, the samples yield a split key, or show that
 //! no split would help ([`load_bounds_or_raw`]). Both halves are then measured again. The placement driver decides where their
 //! leaders go. The ranges of etcd namespaces are measured, but never split here.
 //!
