@@ -4,7 +4,7 @@
 //! The background check covers ranges that have changed, and all others once per `RECHECK_INTERVAL`, because data on
 //! disk can be corrupted without a write. It includes the placement group. The pace scales with the number of ranges
 //! that the store leads, so that a full round fits into that interval for up to 17,280 ranges. A range that is
-//! unchanged since the node started waits for its [turn](super::turns), so a restart causes no checks.
+//! unchanged since the node started waits for its turn, so a restart causes no checks.
 //!
 //! If a quorum of voters agrees and exactly one voter differs, and a second check confirms it, the store reports the
 //! inconsistent replica to the placement leader. That replica is *quarantined*: it serves no reads until it is replaced
