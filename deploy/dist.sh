@@ -17,7 +17,6 @@ output=$(realpath --canonicalize-missing "$2")
 cd "$(dirname "$0")/.."
 
 architecture=$(dpkg --print-architecture)
-homepage=$(sed -n 's/^repository = "\(.*\)"$/\1/p' Cargo.toml)
 # The field needs a mail address, and the project has none.
 maintainer=${DEB_MAINTAINER:-Cribwork project <packages@cribwork.invalid>}
 # For dpkg, 1.0.0~rc.1 comes before 1.0.0.
@@ -52,7 +51,10 @@ stage() {
   install -Dm644 -t "$share/cribwork" deploy/cribwork.env
   install -Dm644 -t "$share/cribwork/prometheus" deploy/prometheus/{rules,prometheus}.yml
   install -Dm644 -t "$share/cribwork/grafana" deploy/grafana/cribwork.json
-  install -Dm644 -t "$share/doc/cribwork" LICENSE docs/install.md
+  find proto -name '*.proto' -exec install -Dm644 {} "$share/cribwork/{}" \;
+  install -Dm644 -t "$share/doc/cribwork" LICENSE docs/*.md
+  install -Dm644 -t "$share/doc/cribwork/reference" docs/reference/*.md
+  install -Dm644 -t "$share/doc/cribwork/images" docs/images/*
   console_licences | python3 deploy/notices.py >"$share/doc/cribwork/THIRD-PARTY-NOTICES"
 }
 
@@ -70,7 +72,7 @@ build_deb() {
   mkdir -p "$root"/{DEBIAN,etc/cribwork}
   mv "$1" "$root/usr"
   mv "$root"/usr/share/zsh/{site-functions,vendor-completions}
-  sed -i 's|/usr/local/bin/|/usr/bin/|' "$root/usr/lib/systemd/system/cribwork@.service"
+  sed -i 's|/usr/local/|/usr/|' "$root"/usr/{lib/systemd/system/cribwork@.service,share/cribwork/prometheus/rules.yml}
   rm "$doc/LICENSE"
   install -m644 deploy/debian/copyright "$doc"
   install -Dm644 deploy/debian/lintian-overrides "$root/usr/share/lintian/overrides/cribwork"
@@ -90,11 +92,10 @@ Depends: passwd${libraries:+, $libraries}
 Recommends: ca-certificates
 Section: database
 Priority: optional
-Homepage: $homepage
 Description: distributed transactional key-value store
- Cribwork divides an ordered key space into ranges, and replicates each range
- with Raft. It speaks the protocols of TiKV and etcd. One program is the server,
- its web console and the command-line client.
+ Cribwork keeps keys in order, divides them into ranges, and replicates each
+ range with Raft. It speaks the protocols of TiKV and etcd. One program is the
+ server, its web console and the command-line client.
 END
   dpkg-deb --root-owner-group --build "$root" "$work/$deb" >/dev/null
 }

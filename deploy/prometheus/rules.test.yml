@@ -22,7 +22,7 @@ tests:
           - exp_labels: { severity: critical, job: cribwork }
             exp_annotations:
               summary: No node of cribwork reports a placement leader.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworknoplacementleader
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworknoplacementleader
 
   - name: all nodes die beside a healthy cluster
     interval: 1m
@@ -66,7 +66,7 @@ tests:
           - exp_labels: { severity: critical, job: cribwork }
             exp_annotations:
               summary: Some ranges of cribwork have no leader.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkrangesleaderless
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkrangesleaderless
 
   - name: ranges lose their leaders with the placement leader
     interval: 1m
@@ -101,7 +101,7 @@ tests:
           - exp_labels: { severity: critical, job: cribwork }
             exp_annotations:
               summary: Replicas of a range of cribwork hold different data.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkreplicasdiffer
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkreplicasdiffer
 
   - name: a check finds a difference and marks no replica
     interval: 1m
@@ -126,7 +126,7 @@ tests:
           - exp_labels: { severity: critical, job: cribwork, instance: a }
             exp_annotations:
               summary: A replica on a has stopped at a violated invariant.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkreplicastopped
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkreplicastopped
       - { alertname: CribworkReplicaStopped, eval_time: 3m, exp_alerts: [] }
 
   - name: a disk fills up
@@ -142,7 +142,7 @@ tests:
           - exp_labels: { severity: critical, job: cribwork, instance: a }
             exp_annotations:
               summary: The disk of a is full.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkdiskfull
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkdiskfull
 
   - name: the first write is undetermined
     interval: 1m
@@ -157,7 +157,7 @@ tests:
           - exp_labels: { severity: critical, job: cribwork, instance: a }
             exp_annotations:
               summary: Clients of a did not learn the outcome of some writes.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkundeterminedwrites
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkundeterminedwrites
       - { alertname: CribworkUndeterminedWrites, eval_time: 10m, exp_alerts: [] }
 
   - name: a node stays down through a change of placement leader
@@ -174,7 +174,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork }
             exp_annotations:
               summary: A node of cribwork is down or unreachable.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworknodedown
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworknodedown
 
   - name: a node restarts
     interval: 1m
@@ -198,7 +198,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork }
             exp_annotations:
               summary: Some ranges of cribwork have too few working replicas.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkunderreplicated
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkunderreplicated
       - { alertname: CribworkUnderReplicated, eval_time: 23m, exp_alerts: [] }
 
   - name: two peers report a stuck store
@@ -216,7 +216,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, store: "3", stage: log }
             exp_annotations:
               summary: Store 3 of cribwork is slow or stuck in the stage log.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworknodestalled
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworknodestalled
 
   - name: a tenth of the syncs become slow
     interval: 1m
@@ -235,7 +235,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, instance: a }
             exp_annotations:
               summary: The disk of a syncs slowly.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkslowsyncs
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkslowsyncs
 
   - name: the log writer pauses more and more
     interval: 1m
@@ -250,7 +250,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, instance: a }
             exp_annotations:
               summary: Compaction on a does not keep up with the writes.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkwritestalls
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkwritestalls
 
   - name: RocksDB stalls repeatedly
     interval: 1m
@@ -283,7 +283,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, instance: a }
             exp_annotations:
               summary: Less than 15 % of the disk of a is free.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkdiskspacelow
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkdiskspacelow
 
   - name: a clock jumps
     interval: 1m
@@ -298,7 +298,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, instance: a }
             exp_annotations:
               summary: a does not trust its wall clock.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkwrongclock
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkwrongclock
 
   - name: a burst of refusals, then overload
     interval: 1m
@@ -313,7 +313,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, instance: a }
             exp_annotations:
               summary: a keeps refusing requests.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkrequestsrefused
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkrequestsrefused
 
   - name: etcd requests keep failing
     interval: 1m
@@ -338,7 +338,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, instance: a, port: grpc }
             exp_annotations:
               summary: The port grpc of a is near its connection limit.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkconnectionsnearlimit
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkconnectionsnearlimit
 
   - name: an old lock stays while its range changes leader
     interval: 1m
@@ -355,7 +355,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork }
             exp_annotations:
               summary: An old transaction blocks garbage collection in cribwork.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkgcheldback
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkgcheldback
 
   - name: the safe point stands still
     interval: 1m
@@ -372,7 +372,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork }
             exp_annotations:
               summary: The GC safe point of cribwork is hours behind.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworksafepointold
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworksafepointold
 
   - name: garbage collection is off
     interval: 1m
@@ -399,7 +399,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, cursor: indexer }
             exp_annotations:
               summary: The cursor indexer of cribwork may lose its history.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkcursorbehind
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkcursorbehind
 
   - name: a certificate ages and is renewed
     interval: 1m
@@ -414,7 +414,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, instance: a }
             exp_annotations:
               summary: The certificate of a expires within 14 days.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkcertificateexpiring
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkcertificateexpiring
       - { alertname: CribworkCertificateExpiring, eval_time: 10m, exp_alerts: [] }
 
   - name: a namespace is full until it is compacted
@@ -430,7 +430,7 @@ tests:
           - exp_labels: { severity: critical, job: cribwork, etcd_namespace: k8s }
             exp_annotations:
               summary: The etcd namespace k8s of cribwork is at its quota.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworknamespacefull
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworknamespacefull
       - { alertname: CribworkNamespaceFull, eval_time: 7m, exp_alerts: [] }
 
   - name: a namespace fills up, and another has no known quota
@@ -454,7 +454,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, etcd_namespace: k8s }
             exp_annotations:
               summary: The etcd namespace k8s of cribwork has used 80 % of its quota.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworknamespacenearquota
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworknamespacenearquota
       - { alertname: CribworkNamespaceNearQuota, eval_time: 31m, exp_alerts: [] }
 
   - name: a zone holds a quorum while the placement leader changes
@@ -472,7 +472,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, subject: east }
             exp_annotations:
               summary: The loss of zone east would take a quorum in cribwork.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkzoneholdsquorum
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkzoneholdsquorum
 
   - name: a cursor and a transaction block garbage collection
     interval: 1m
@@ -489,7 +489,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, subject: indexer }
             exp_annotations:
               summary: The hold indexer blocks garbage collection in cribwork.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkgcblocked
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkgcblocked
 
   - name: a backup chain stops
     interval: 1m
@@ -506,7 +506,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, subject: backup/1 }
             exp_annotations:
               summary: The backup chain backup/1 of cribwork has stopped.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkbackupstopped
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkbackupstopped
 
   - name: a job connects briefly with an old certificate
     interval: 1m
@@ -523,7 +523,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, subject: user alice }
             exp_annotations:
               summary: The certificate of user alice in cribwork expires within 14 days.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkusercertificateexpiring
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkusercertificateexpiring
       - { alertname: CribworkUserCertificateExpiring, eval_time: 70m, exp_alerts: [] }
 
   - name: two issuers share a root
@@ -539,7 +539,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork }
             exp_annotations:
               summary: The users' authority of cribwork can issue a node's certificate.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworksharedauthority
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworksharedauthority
       - { alertname: CribworkSharedAuthority, eval_time: 10m, exp_alerts: [] }
 
   - name: an audit write fails
@@ -555,7 +555,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, instance: a }
             exp_annotations:
               summary: a cannot write its audit log.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkauditlogfailing
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkauditlogfailing
 
   - name: a node and an unrelated target go down
     interval: 1m
@@ -572,7 +572,7 @@ tests:
           - exp_labels: { severity: warning, job: cribwork, instance: a }
             exp_annotations:
               summary: Prometheus cannot scrape a.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkscrapefailing
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkscrapefailing
 
   - name: service discovery loses all nodes
     interval: 1m
@@ -587,4 +587,4 @@ tests:
           - exp_labels: { severity: warning }
             exp_annotations:
               summary: Prometheus has no Cribwork targets.
-              runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworknotargets
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworknotargets

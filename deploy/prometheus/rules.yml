@@ -1,4 +1,4 @@
-# Alerting rules for Cribwork; docs/reference/alerts.md says what to do about each.
+# Alerting rules for Cribwork. Each links to its runbook, where a package installs it.
 # The targets that share the labels `job` and `namespace` are one cluster. `namespace` may be absent.
 groups:
   - name: cribwork-critical
@@ -14,7 +14,7 @@ groups:
           severity: critical
         annotations:
           summary: "No node of {{ $labels.job }} reports a placement leader."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworknoplacementleader
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworknoplacementleader
 
       # Without a placement leader, the nodes' own counts decide.
       - alert: CribworkRangesLeaderless
@@ -29,7 +29,7 @@ groups:
           severity: critical
         annotations:
           summary: "Some ranges of {{ $labels.job }} have no leader."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkrangesleaderless
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkrangesleaderless
 
       - alert: CribworkReplicasDiffer
         expr: |
@@ -40,7 +40,7 @@ groups:
           severity: critical
         annotations:
           summary: "Replicas of a range of {{ $labels.job }} hold different data."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkreplicasdiffer
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkreplicasdiffer
 
       - alert: CribworkReplicaStopped
         expr: cribwork_raft_invariant_violations_total > 0
@@ -48,7 +48,7 @@ groups:
           severity: critical
         annotations:
           summary: "A replica on {{ $labels.instance }} has stopped at a violated invariant."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkreplicastopped
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkreplicastopped
 
       - alert: CribworkDiskFull
         expr: cribwork_disk_full > 0
@@ -57,7 +57,7 @@ groups:
           severity: critical
         annotations:
           summary: "The disk of {{ $labels.instance }} is full."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkdiskfull
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkdiskfull
 
       - alert: CribworkNamespaceFull
         expr: max by (job, namespace, etcd_namespace) (cribwork_etcd_full) > 0
@@ -66,7 +66,7 @@ groups:
           severity: critical
         annotations:
           summary: "The etcd namespace {{ $labels.etcd_namespace }} of {{ $labels.job }} is at its quota."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworknamespacefull
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworknamespacefull
 
       - alert: CribworkUndeterminedWrites
         expr: increase(cribwork_kv_undetermined_total[5m]) > 0
@@ -74,7 +74,7 @@ groups:
           severity: critical
         annotations:
           summary: "Clients of {{ $labels.instance }} did not learn the outcome of some writes."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkundeterminedwrites
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkundeterminedwrites
 
   - name: cribwork-warning
     rules:
@@ -86,7 +86,7 @@ groups:
           severity: warning
         annotations:
           summary: "A node of {{ $labels.job }} is down or unreachable."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworknodedown
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworknodedown
 
       - alert: CribworkUnderReplicated
         expr: max by (job, namespace) (max_over_time(cribwork_cluster_ranges_under_replicated[1m])) > 0
@@ -95,7 +95,7 @@ groups:
           severity: warning
         annotations:
           summary: "Some ranges of {{ $labels.job }} have too few working replicas."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkunderreplicated
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkunderreplicated
 
       - alert: CribworkNodeStalled
         expr: max by (job, store, stage) (cribwork_stall_seconds) > 0
@@ -104,7 +104,7 @@ groups:
           severity: warning
         annotations:
           summary: "Store {{ $labels.store }} of {{ $labels.job }} is slow or stuck in the stage {{ $labels.stage }}."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworknodestalled
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworknodestalled
 
       - alert: CribworkSlowSyncs
         expr: histogram_quantile(0.99, rate(cribwork_log_fsync_seconds_bucket[5m])) > 0.1
@@ -113,7 +113,7 @@ groups:
           severity: warning
         annotations:
           summary: "The disk of {{ $labels.instance }} syncs slowly."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkslowsyncs
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkslowsyncs
 
       - alert: CribworkWriteStalls
         expr: |
@@ -127,7 +127,7 @@ groups:
           severity: warning
         annotations:
           summary: "Compaction on {{ $labels.instance }} does not keep up with the writes."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkwritestalls
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkwritestalls
 
       - alert: CribworkDiskSpaceLow
         expr: cribwork_disk_available_bytes / cribwork_disk_capacity_bytes < 0.15
@@ -136,7 +136,7 @@ groups:
           severity: warning
         annotations:
           summary: "Less than 15 % of the disk of {{ $labels.instance }} is free."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkdiskspacelow
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkdiskspacelow
 
       - alert: CribworkNamespaceNearQuota
         expr: |
@@ -148,7 +148,7 @@ groups:
           severity: warning
         annotations:
           summary: "The etcd namespace {{ $labels.etcd_namespace }} of {{ $labels.job }} has used 80 % of its quota."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworknamespacenearquota
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworknamespacenearquota
 
       - alert: CribworkZoneHoldsQuorum
         expr: |
@@ -160,7 +160,7 @@ groups:
           severity: warning
         annotations:
           summary: "The loss of zone {{ $labels.subject }} would take a quorum in {{ $labels.job }}."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkzoneholdsquorum
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkzoneholdsquorum
 
       - alert: CribworkWrongClock
         expr: cribwork_node_wrong_clock > 0
@@ -169,7 +169,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} does not trust its wall clock."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkwrongclock
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkwrongclock
 
       - alert: CribworkRequestsRefused
         expr: |
@@ -181,7 +181,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} keeps refusing requests."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkrequestsrefused
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkrequestsrefused
 
       - alert: CribworkConnectionsNearLimit
         expr: cribwork_connections_open / cribwork_connections_max > 0.9
@@ -190,7 +190,7 @@ groups:
           severity: warning
         annotations:
           summary: "The port {{ $labels.port }} of {{ $labels.instance }} is near its connection limit."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkconnectionsnearlimit
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkconnectionsnearlimit
 
       - alert: CribworkGcHeldBack
         expr: max by (job, namespace) (cribwork_gc_held_back) > 0
@@ -199,7 +199,7 @@ groups:
           severity: warning
         annotations:
           summary: "An old transaction blocks garbage collection in {{ $labels.job }}."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkgcheldback
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkgcheldback
 
       # CribworkGcHeldBack covers transactions.
       - alert: CribworkGcBlocked
@@ -212,7 +212,7 @@ groups:
           severity: warning
         annotations:
           summary: "The hold {{ $labels.subject }} blocks garbage collection in {{ $labels.job }}."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkgcblocked
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkgcblocked
 
       # A life time of 0 keeps all versions on purpose.
       - alert: CribworkSafePointOld
@@ -225,7 +225,7 @@ groups:
           severity: warning
         annotations:
           summary: "The GC safe point of {{ $labels.job }} is hours behind."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworksafepointold
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworksafepointold
 
       - alert: CribworkCursorBehind
         expr: max by (job, namespace, cursor) (cribwork_cursor_lag_seconds / cribwork_cursor_max_lag_seconds) > 0.75
@@ -234,7 +234,7 @@ groups:
           severity: warning
         annotations:
           summary: "The cursor {{ $labels.cursor }} of {{ $labels.job }} may lose its history."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkcursorbehind
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkcursorbehind
 
       - alert: CribworkBackupStopped
         expr: |
@@ -246,7 +246,7 @@ groups:
           severity: warning
         annotations:
           summary: "The backup chain {{ $labels.subject }} of {{ $labels.job }} has stopped."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkbackupstopped
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkbackupstopped
 
       - alert: CribworkCertificateExpiring
         expr: cribwork_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
@@ -254,7 +254,7 @@ groups:
           severity: warning
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires within 14 days."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkcertificateexpiring
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkcertificateexpiring
 
       # Nodes see a user's certificate only while it is connected.
       - alert: CribworkUserCertificateExpiring
@@ -266,7 +266,7 @@ groups:
           severity: warning
         annotations:
           summary: "The certificate of {{ $labels.subject }} in {{ $labels.job }} expires within 14 days."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkusercertificateexpiring
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkusercertificateexpiring
 
       - alert: CribworkSharedAuthority
         expr: |
@@ -278,7 +278,7 @@ groups:
           severity: warning
         annotations:
           summary: "The users' authority of {{ $labels.job }} can issue a node's certificate."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworksharedauthority
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworksharedauthority
 
       - alert: CribworkAuditLogFailing
         expr: increase(cribwork_auth_audit_failures_total[10m]) > 0
@@ -286,7 +286,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} cannot write its audit log."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkauditlogfailing
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkauditlogfailing
 
       - alert: CribworkScrapeFailing
         expr: up{job=~".*cribwork.*"} == 0
@@ -295,7 +295,7 @@ groups:
           severity: warning
         annotations:
           summary: "Prometheus cannot scrape {{ $labels.instance }}."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworkscrapefailing
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkscrapefailing
 
       - alert: CribworkNoTargets
         expr: absent(up{job=~".*cribwork.*"})
@@ -304,4 +304,4 @@ groups:
           severity: warning
         annotations:
           summary: "Prometheus has no Cribwork targets."
-          runbook_url: https://github.com/cribwork/cribwork/blob/main/docs/reference/alerts.md#cribworknotargets
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworknotargets

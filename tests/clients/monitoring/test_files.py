@@ -1,7 +1,6 @@
 """Checks of the rules, the dashboard and the manual that need no cluster."""
 
 import re
-import tomllib
 from pathlib import Path
 
 import yaml
@@ -32,11 +31,10 @@ def test_every_alert_has_a_case_that_fires_and_one_that_does_not() -> None:
 
 
 def test_every_alert_links_to_its_section_of_the_manual() -> None:
-    manual = "docs/reference/alerts.md"
-    headings = re.findall(r"^### (.*)$", (REPOSITORY / manual).read_text(), re.MULTILINE)
-    repository = tomllib.loads((REPOSITORY / "Cargo.toml").read_text())["workspace"]["package"]["repository"]
+    page = "reference/alerts.md"
+    headings = re.findall(r"^### (.*)$", (REPOSITORY / "docs" / page).read_text(), re.MULTILINE)
     links = {alert["alert"]: alert["annotations"]["runbook_url"] for alert in alerts()}
-    assert links == {heading: f"{repository}/blob/main/{manual}#{heading.lower()}" for heading in headings}
+    assert links == {heading: f"file:///usr/local/share/doc/cribwork/{page}#{heading.lower()}" for heading in headings}
 
 
 def test_the_page_that_released_rules_link_to_leads_to_the_runbooks() -> None:

@@ -55,6 +55,27 @@ def test_the_tarball_is_complete_and_stripped(unpacked: Path) -> None:
         assert text in (unpacked / path).read_text(), path
 
 
+def test_the_tarball_has_every_proto_file(unpacked: Path) -> None:
+    def files(directory: Path) -> dict[Path, bytes]:
+        return {path.relative_to(directory): path.read_bytes() for path in directory.rglob("*.proto")}
+
+    assert files(unpacked / "share/cribwork/proto") == files(ROOT / "proto") != {}
+
+
+def check_links(prefix: Path, installed_at: str) -> None:
+    """Check that the unit and the alert rules refer only to pages of the same package."""
+    for path in "lib/systemd/system/cribwork@.service", "share/cribwork/prometheus/rules.yml":
+        links = re.findall(r"\b(?:file|https?):/[^\s#]+", (prefix / path).read_text())
+        assert links, path
+        for link in links:
+            page = Path(re.sub(r"^file:(//)?", "", link))
+            assert (prefix / page.relative_to(installed_at)).is_file(), link
+
+
+def test_the_tarball_has_the_pages_that_its_files_refer_to(unpacked: Path) -> None:
+    check_links(unpacked, "/usr/local")
+
+
 def test_the_notices_cover_rust_c_and_javascript(unpacked: Path) -> None:
     notices = (unpacked / "share/doc/cribwork/THIRD-PARTY-NOTICES").read_text()
     for expected in "\nopenraft ", "Tokio Contributors", "The LevelDB Authors", "LZ4 Library", "\npreact ", "\nuplot ":
@@ -67,6 +88,8 @@ def test_the_deb_has_debians_paths_and_dependencies(deb: Path, tmp_path: Path) -
     assert output(tmp_path / "usr/bin/cribwork", "--version") == output(binary(), "--version")
     assert "ExecStart=/usr/bin/cribwork start" in only(tmp_path, "**/cribwork@.service").read_text()
     assert (tmp_path / "usr/share/zsh/vendor-completions/_cribwork").is_file()
+    assert (tmp_path / "usr/share/cribwork/proto/cribwork/coordinator.proto").is_file()
+    check_links(tmp_path / "usr", "/usr")
     assert "libc6 (>= " in output("dpkg-deb", "--field", deb, "Depends")
 
 
