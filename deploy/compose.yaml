@@ -1,7 +1,7 @@
 # Three nodes and the one-time initialization of their cluster:
 #   docker compose -f deploy/compose.yaml up --build -d
-# From the host, any command reaches all three:
-#   docker compose -f deploy/compose.yaml exec node1 cribwork status
+# On the host, commands and Cribwork's own clients work through any of the ports 20160 to 20162:
+#   cribwork status
 # The console is at http://127.0.0.1:20180/ui. It needs --console=open, because a connection to a published port does
 # not come from the container's loopback.
 name: cribwork
@@ -37,7 +37,7 @@ services:
       - --join=node1:20160,node2:20160,node3:20160
       - --advertise=node1:20160
     volumes: ["node1:/var/lib/cribwork"]
-    ports: ["127.0.0.1:20180:20180"]
+    ports: ["127.0.0.1:20160:20160", "127.0.0.1:20180:20180"]
   node2:
     <<: *node
     command:
@@ -49,7 +49,7 @@ services:
       - --join=node1:20160,node2:20160,node3:20160
       - --advertise=node2:20160
     volumes: ["node2:/var/lib/cribwork"]
-    ports: ["127.0.0.1:20181:20180"]
+    ports: ["127.0.0.1:20161:20160", "127.0.0.1:20181:20180"]
   node3:
     <<: *node
     command:
@@ -61,7 +61,7 @@ services:
       - --join=node1:20160,node2:20160,node3:20160
       - --advertise=node3:20160
     volumes: ["node3:/var/lib/cribwork"]
-    ports: ["127.0.0.1:20182:20180"]
+    ports: ["127.0.0.1:20162:20160", "127.0.0.1:20182:20180"]
 
   # Initializes the cluster on the first start. Restarts cover nodes that are still coming up.
   init:

@@ -35,6 +35,15 @@ def test_the_binary_accepts_the_commands_of_compose() -> None:
         assert config["join"] == [f"{node}:20160" for node in services]
 
 
+def test_compose_publishes_each_nodes_ports_on_loopback() -> None:
+    services = yaml.safe_load((ROOT / "deploy/compose.yaml").read_text())["services"]
+    del services["init"]
+    for index, service in enumerate(services.values()):
+        config = tomllib.loads(output(binary(), *service["command"], "--print-config"))
+        ports = [int(config[key].removeprefix("0.0.0.0:")) for key in ("listen", "http")]
+        assert service["ports"] == [f"127.0.0.1:{port + index}:{port}" for port in ports]
+
+
 def test_compose_builds_its_image_once_and_never_pulls_it() -> None:
     services = yaml.safe_load((ROOT / "deploy/compose.yaml").read_text())["services"].values()
     assert sum("build" in service for service in services) == 1
