@@ -23,7 +23,7 @@ def _workloads() -> Path:
 
 
 def split_keys(ranges: int) -> list[bytes]:
-    """Keys that divide the key space evenly: a key ends with a 63-bit hash in decimal, usually 19 digits.
+    """Bounds that divide the keys evenly: a key ends with a 63-bit hash in decimal, usually 19 digits.
 
     The hashes of small numbers are close to each other, so few of the ranges get rows.
     """

@@ -53,7 +53,7 @@ class SecureSite(SecureCluster):
         return [self.ask(*command) for command in commands]
 
     def enrol(self, user: str, rights: Sequence[tuple[str, str, bytes]]) -> None:
-        """Create a user with a certificate. Each right is followed by its key space and its prefix."""
+        """Create a user with a certificate. Each right is followed by its kind of keys and its prefix."""
         cert(self.files, "user", user)
         self.add_user(user)
         for right, space, prefix in rights:

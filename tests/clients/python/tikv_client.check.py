@@ -16,7 +16,7 @@ TRANSFERS = 20
 
 
 def key(number):
-    """Spread over all of the key space, or of KEY_PREFIX."""
+    """Spread over all keys, or those under KEY_PREFIX."""
     return KEY_PREFIX + bytes([number * 256 // KEYS]) + b"python/%d" % number
 
 

@@ -13,7 +13,7 @@ SWAPPED = KEY_PREFIX + b"swapped"
 
 
 def key(number):
-    """Spread over all of the key space, or of KEY_PREFIX."""
+    """Spread over all keys, or those under KEY_PREFIX."""
     return KEY_PREFIX + bytes([number * 256 // KEYS]) + PREFIX + b"%d" % number
 
 

@@ -47,7 +47,7 @@ def check_equal(what: str, left: Mapping[str, object], right: Mapping[str, objec
 class Rounds(Activity):
     """Runs a workload as a user who may write only `prefix`. Each round has two ranges."""
 
-    # The key space as rights and as commands name it, and what the workload appends to its prefix.
+    # The kind of keys as rights and as commands name it, and what the workload appends to its prefix.
     space: str
     tool: str
     tag: bytes

@@ -16,7 +16,7 @@ import (
 	"cribwork/tests/clients/go/internal/cluster"
 )
 
-// space is the part of a cluster's key space that one test uses.
+// space is the part of a cluster's keys that one test uses.
 type space struct {
 	*testing.T
 	cluster *cluster.Cluster

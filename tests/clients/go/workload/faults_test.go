@@ -44,7 +44,7 @@ func TestUnderFaults(t *testing.T) {
 	}
 }
 
-// prepare splits the key space, and returns the transaction that opens the bank's accounts.
+// prepare splits the ranges, and returns the transaction that opens the bank's accounts.
 func prepare(t *testing.T, c *cluster.Cluster, m mode) history.Entry {
 	// The final reads go back to the snapshots of the whole run.
 	require.NoError(t, c.Configure("gc_life_time", "0s"))
