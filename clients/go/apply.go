@@ -1,0 +1,157 @@
+package cribwork
+
+import (
+	"context"
+	"fmt"
+
+	pb "cribwork.invalid/cribwork.git/clients/go/proto/coordinatorpb"
+)
+
+// Op is a part of a one-shot transaction; see [DB.Apply].
+type Op struct {
+	condition *pb.Condition
+	change    *pb.Change
+	// Either is nil, or the key of a get or a receipt.
+	get, receipt []byte
+}
+
+// IfEquals requires that a key has this value.
+func IfEquals(key, value []byte) Op {
+	return Op{condition: &pb.Condition{Key: key, Test: &pb.Condition_Equals{Equals: value}}}
+}
+
+// IfAbsent requires that a key has no value.
+func IfAbsent(key []byte) Op {
+	return Op{condition: &pb.Condition{Key: key, Test: &pb.Condition_Absent{Absent: true}}}
+}
+
+// IfVersion requires that a key has this [KeyState.Version].
+func IfVersion(key []byte, version uint64) Op {
+	return Op{condition: &pb.Condition{Key: key, Test: &pb.Condition_Version{Version: version}}}
+}
+
+// IfAtLeast requires that a key's integer is not below a bound. An absent key counts as 0.
+func IfAtLeast(key []byte, bound int64) Op {
+	return Op{condition: &pb.Condition{Key: key, Test: &pb.Condition_AtLeast{AtLeast: bound}}}
+}
+
+// IfAtMost requires that a key's integer is not above a bound. An absent key counts as 0.
+func IfAtMost(key []byte, bound int64) Op {
+	return Op{condition: &pb.Condition{Key: key, Test: &pb.Condition_AtMost{AtMost: bound}}}
+}
+
+// Put sets the value of a key.
+func Put(key, value []byte) Op { return Op{change: &pb.Change{Key: key, Action: putOf(value)}} }
+
+// PutInt stores an integer as decimal text.
+func PutInt(key []byte, number int64) Op { return Put(key, decimal(number)) }
+
+// Delete removes a key.
+func Delete(key []byte) Op {
+	return Op{change: &pb.Change{Key: key, Action: &pb.Change_Delete{Delete: true}}}
+}
+
+// Add adds to the integer of a key. An absent key counts as 0.
+func Add(key []byte, amount int64) Op {
+	return Op{change: &pb.Change{Key: key, Action: &pb.Change_Add{Add: amount}}}
+}
+
+// Min keeps the smaller of a key's integer and number. An absent key gets number.
+func Min(key []byte, number int64) Op {
+	return Op{change: &pb.Change{Key: key, Action: &pb.Change_Min{Min: number}}}
+}
+
+// Max keeps the larger of a key's integer and number. An absent key gets number.
+func Max(key []byte, number int64) Op {
+	return Op{change: &pb.Change{Key: key, Action: &pb.Change_Max{Max: number}}}
+}
+
+// Get returns the state of a key after the transaction.
+func Get(key []byte) Op { return Op{get: present(key)} }
+
+// Receipt records the outcome in a new key, which must be unique to this transaction. A later call with the same receipt
+// changes nothing, and returns that outcome. Delete the key once no such call can still be running.
+func Receipt(key []byte) Op { return Op{receipt: present(key)} }
+
+// KeyState is a key with its value and version.
+type KeyState struct {
+	Key []byte
+	// Value is nil if the key is absent.
+	Value []byte
+	// Version is the commit timestamp of the value, or 0 if the key is absent.
+	Version uint64
+}
+
+// Applied is the result of a one-shot transaction whose conditions held.
+type Applied struct {
+	CommitTimestamp uint64
+	// Keys has the new state of each key of a Get, Add, Min or Max, in key order. It is empty if Repeated is set.
+	Keys []KeyState
+	// Repeated says that an earlier request with the same receipt has made the changes.
+	Repeated bool
+}
+
+// UnmetError says that a condition did not hold, so nothing has changed.
+type UnmetError struct {
+	// Condition is its index among the conditions.
+	Condition int
+	// Found has only the key if Repeated is set.
+	Found KeyState
+	// Repeated says that this is the outcome of an earlier request with the same receipt.
+	Repeated bool
+}
+
+func (e *UnmetError) Error() string {
+	return fmt.Sprintf("cribwork: condition %d does not hold for the key %.100q", e.Condition, e.Found.Key)
+}
+
+// Apply checks all conditions and makes all changes, atomically and in one request. The conditions test the state
+// before the transaction; if one does not hold, the error is an [*UnmetError].
+//
+// A request whose response is lost is repeated only if it has a [Receipt], or no changes. Otherwise Apply fails with
+// [ErrOutcomeUnknown].
+func (db *DB) Apply(ctx context.Context, ops ...Op) (Applied, error) {
+	request, effect := &pb.ApplyRequest{Keyspace: db.keyspace}, reads
+	for _, op := range ops {
+		switch {
+		case op.condition != nil:
+			request.Conditions = append(request.Conditions, op.condition)
+		case op.change != nil:
+			request.Changes, effect = append(request.Changes, op.change), writes
+		case op.get != nil:
+			request.Gets = append(request.Gets, op.get)
+		case len(op.receipt) == 0 || request.Receipt != nil:
+			return Applied{}, invalid("an operation or a receipt is empty, or there are two receipts")
+		default:
+			request.Receipt = op.receipt
+		}
+	}
+	if request.Receipt != nil {
+		effect = writesOnce
+	}
+	// An older node would ignore the keyspace, and write outside it.
+	if db.keyspace != "" && !db.hasRead.Load() {
+		if _, err := db.Snapshot().Timestamp(ctx); err != nil {
+			return Applied{}, err
+		}
+	}
+	response := new(pb.ApplyResponse)
+	if err := db.call(ctx, methodApply, effect, request, response); err != nil {
+		return Applied{}, err
+	}
+	if unmet := response.GetUnmet(); unmet != nil {
+		return Applied{}, &UnmetError{int(unmet.Condition), keyStateOf(unmet.Found), response.Repeated}
+	}
+	if response.Outcome == nil {
+		return Applied{}, unknown(violation("has no outcome"))
+	}
+	applied := Applied{CommitTimestamp: response.GetApplied().GetCommitTs(), Repeated: response.Repeated}
+	for _, state := range response.GetApplied().GetKeys() {
+		applied.Keys = append(applied.Keys, keyStateOf(state))
+	}
+	return applied, nil
+}
+
+func keyStateOf(state *pb.KeyState) KeyState {
+	return KeyState{state.GetKey(), state.GetValue(), state.GetVersion()}
+}

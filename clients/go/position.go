@@ -1,0 +1,56 @@
+package cribwork
+
+import (
+	"encoding/hex"
+	"fmt"
+	"regexp"
+	"strconv"
+)
+
+// Position is a point in the order of a feed. Store its text to resume there.
+type Position struct {
+	// The position is after all changes that committed at or below Timestamp, unless it is within a transaction.
+	Timestamp uint64
+	// Cluster lets other clusters refuse the position. It is 0 if it is not known.
+	Cluster uint64
+
+	// If startTS is not 0, these identify the last change before the position.
+	startTS uint64
+	key     string
+}
+
+var positionForm = regexp.MustCompile(`^(\d+)(?:@(\d+)(?:/(\d+)/((?:[0-9a-f]{2})*))?)?$`)
+
+// ParsePosition reads the result of [Position.String], or a position that `cribwork feed follow` has printed.
+func ParsePosition(text string) (Position, error) {
+	parts := positionForm.FindStringSubmatch(text)
+	if parts == nil {
+		return Position{}, invalid("%.100q is not a position", text)
+	}
+	key, _ := hex.DecodeString(parts[4]) // The form allows only pairs of digits.
+	p := Position{key: string(key)}
+	for i, field := range []*uint64{&p.Timestamp, &p.Cluster, &p.startTS} {
+		var err error
+		if *field, err = strconv.ParseUint("0"+parts[1+i], 10, 64); err != nil {
+			return Position{}, invalid("%.100q is not a position", text)
+		}
+	}
+	return p, nil
+}
+
+// String returns TIMESTAMP@CLUSTER for a checkpoint. The position after a change has two more parts.
+func (p Position) String() string {
+	if p.startTS == 0 {
+		return fmt.Sprintf("%d@%d", p.Timestamp, p.Cluster)
+	}
+	return fmt.Sprintf("%d@%d/%d/%x", p.Timestamp, p.Cluster, p.startTS, p.key)
+}
+
+// MarshalText implements [encoding.TextMarshaler].
+func (p Position) MarshalText() ([]byte, error) { return []byte(p.String()), nil }
+
+// UnmarshalText implements [encoding.TextUnmarshaler].
+func (p *Position) UnmarshalText(text []byte) (err error) {
+	*p, err = ParsePosition(string(text))
+	return err
+}
