@@ -1,0 +1,41 @@
+"""The files of a TLS connection."""
+
+from dataclasses import dataclass
+from os import PathLike
+from pathlib import Path
+from typing import Self
+
+
+@dataclass(frozen=True)
+class Tls:
+    """Paths of PEM files. Each new connection reads them again, so they can be renewed.
+
+    The common name of `cert` is the user. Without `cert` and `key`, the user is `anonymous`. `server_name` is the name
+    that the nodes' certificates must have, if that is not the endpoint's host.
+    """
+
+    ca: str | PathLike[str]
+    cert: str | PathLike[str] | None = None
+    key: str | PathLike[str] | None = None
+    server_name: str | None = None
+
+    def __post_init__(self) -> None:
+        if (self.cert is None) != (self.key is None):
+            raise ValueError("give both cert and key, or neither")
+        self.read()
+
+    @classmethod
+    def from_directory(cls, directory: str | PathLike[str], user: str, *, server_name: str | None = None) -> Self:
+        """Use ca.crt, user.USER.crt and user.USER.key, as the command's --certs-dir and --user do."""
+        cert, key = (None if user == "anonymous" else Path(directory, f"user.{user}.{it}") for it in ("crt", "key"))
+        return cls(Path(directory, "ca.crt"), cert, key, server_name)
+
+    def read(self) -> list[bytes | None]:
+        """Return the contents of `ca`, `key` and `cert`."""
+        return [None if path is None else _read_pem(Path(path)) for path in (self.ca, self.key, self.cert)]
+
+
+def _read_pem(path: Path) -> bytes:
+    if b"-----BEGIN " not in (content := path.read_bytes()):
+        raise ValueError(f"{path} is not a PEM file")
+    return content

@@ -1,0 +1,72 @@
+"""The exceptions of this package. After any of them except `OutcomeUnknown`, the call has changed nothing."""
+
+
+class Error(Exception):
+    """A call has failed. `code` is stable, such as CW-AUTH-DENIED, and `hint` says what to do. Either may be empty."""
+
+    code = ""
+
+    def __init__(self, message: str, *, code: str = "", hint: str = "") -> None:
+        super().__init__(message)
+        self.message = message
+        self.code = code or self.code
+        self.hint = hint
+
+    def __str__(self) -> str:
+        return self.message + (f" ({self.code})" if self.code else "") + (f"; hint: {self.hint}" if self.hint else "")
+
+
+class OutcomeUnknown(Error):
+    """The changes may have been made, or may still be made."""
+
+    code = "CW-CLIENT-UNKNOWN"
+
+
+class DeadlineExceeded(Error, TimeoutError):
+    """The call has not succeeded within its timeout. The message has its last failure."""
+
+    code = "CW-CLIENT-TIMEOUT"
+
+
+class InvalidRequest(Error):
+    """The request is malformed or past a limit, which the message names."""
+
+    code = "CW-CLIENT-INVALID"
+
+
+class Denied(Error):
+    """The user lacks a right."""
+
+
+class NotInteger(Error):
+    """A value is not a signed 64-bit number in decimal text."""
+
+    code = "CW-ONESHOT-NOT-INTEGER"
+
+
+class Overflow(Error):
+    """A sum needs more than 64 bits."""
+
+    code = "CW-ONESHOT-OVERFLOW"
+
+
+class TooOld(Error):
+    """Garbage collection has passed a snapshot, or the position of a feed."""
+
+
+class HistoryDestroyed(Error):
+    """The position of a feed is from another cluster, or precedes a restore of its keys."""
+
+
+class KeyspaceNotFound(Error):
+    """The keyspace does not exist, or is disabled."""
+
+
+class Unsupported(Error):
+    """Some node runs a release without this call."""
+
+
+class Closed(Error):
+    """The client or the feed is closed, or the transaction has ended."""
+
+    code = "CW-CLIENT-FINISHED"

@@ -1,0 +1,169 @@
+"""Keys made of several values, in FoundationDB's tuple encoding, as in the Rust and Go clients.
+
+Packed tuples sort element by element, and numbers of one type by their value.
+"""
+
+import struct
+from dataclasses import dataclass
+from typing import TypeAlias
+from uuid import UUID
+
+__all__ = ["Element", "Key", "Span", "bounds", "pack", "to_bytes", "unpack"]
+
+Element: TypeAlias = "bool | int | float | bytes | str | UUID | tuple[Element, ...] | None"
+Key: TypeAlias = bytes | str | tuple[Element, ...]
+"""Text stands for its UTF-8 bytes, and a tuple for `pack` of it."""
+
+_NULL, _BYTES, _STRING, _NESTED = 0x00, 0x01, 0x02, 0x05
+_LONG_NEGATIVE, _ZERO, _LONG_POSITIVE = 0x0B, 0x14, 0x1D
+_DOUBLE, _FALSE, _TRUE, _UUID = 0x21, 0x26, 0x27, 0x30
+# A zero ends a string or a nested tuple, unless 0xff follows it.
+_ESCAPED_ZERO = b"\x00\xff"
+_SIGN, _ALL_BITS = 1 << 63, (1 << 64) - 1
+
+
+@dataclass(frozen=True)
+class Span:
+    """The keys from `start` up to, not including, `end`. An empty `end` means no bound."""
+
+    start: Key = b""
+    end: Key = b""
+
+
+def pack(elements: tuple[Element, ...]) -> bytes:
+    """Return the key of a tuple."""
+    if not isinstance(elements, tuple):
+        raise TypeError(f"expected a tuple, not {type(elements).__name__}")
+    return b"".join(b"\x00" if element is None else _pack(element) for element in elements)
+
+
+def unpack(key: bytes) -> tuple[Element, ...]:
+    """Return the tuple of a key. Raise ValueError if it is malformed, or has a 32-bit float or a versionstamp."""
+    reader, elements = _Reader(key), []
+    while not reader.at_end():
+        elements.append(reader.element())
+    return tuple(elements)
+
+
+def bounds(keys: Key | Span) -> tuple[bytes, bytes]:
+    """Return the start and the end of a span, or of the keys with a prefix. An empty end means no bound.
+
+    A tuple is the prefix of the longer tuples that start with its elements.
+    """
+    if isinstance(keys, Span):
+        return to_bytes(keys.start), to_bytes(keys.end)
+    start = to_bytes(keys)
+    if isinstance(keys, tuple):
+        return start + b"\x00", start + b"\xff"
+    stem = start.rstrip(b"\xff")
+    return start, stem and stem[:-1] + bytes([stem[-1] + 1])
+
+
+def to_bytes(key: Key) -> bytes:
+    """Return a key as the cluster stores it."""
+    if isinstance(key, bytes):
+        return key
+    if isinstance(key, str):
+        return key.encode()
+    if isinstance(key, tuple):
+        return pack(key)
+    raise TypeError(f"a key must be bytes, str or a tuple, not {type(key).__name__}")
+
+
+def _pack(element: Element) -> bytes:
+    match element:
+        case None:
+            return _ESCAPED_ZERO
+        case bool():
+            return bytes([_TRUE if element else _FALSE])
+        case int():
+            return _pack_integer(element)
+        case float():
+            (bits,) = struct.unpack(">Q", struct.pack(">d", element))
+            return struct.pack(">BQ", _DOUBLE, bits ^ (_ALL_BITS if bits & _SIGN else _SIGN))
+        case bytes():
+            return b"%c%b\x00" % (_BYTES, element.replace(b"\x00", _ESCAPED_ZERO))
+        case str():
+            return b"%c%b\x00" % (_STRING, element.encode().replace(b"\x00", _ESCAPED_ZERO))
+        case UUID():
+            return b"%c%b" % (_UUID, element.bytes)
+        case tuple():
+            return b"%c%b\x00" % (_NESTED, b"".join(map(_pack, element)))
+    raise TypeError(f"a tuple key cannot contain {type(element).__name__}")
+
+
+def _pack_integer(number: int) -> bytes:
+    size = (number.bit_length() + 7) // 8
+    if size > 255:
+        raise ValueError("an integer in a tuple key can have at most 255 bytes")
+    if number >= 0:
+        head = [_ZERO + size] if size <= 8 else [_LONG_POSITIVE, size]
+    else:
+        head = [_ZERO - size] if size <= 8 else [_LONG_NEGATIVE, size ^ 0xFF]
+        number += 256**size - 1
+    return bytes(head) + number.to_bytes(size, "big")
+
+
+class _Reader:
+    def __init__(self, key: bytes) -> None:
+        self._key, self._offset = key, 0
+
+    def at_end(self) -> bool:
+        return self._offset == len(self._key)
+
+    def element(self) -> Element:
+        (code,) = self._take(1)
+        if code == _NULL:
+            return None
+        if code == _BYTES:
+            return self._string()
+        if code == _STRING:
+            return self._string().decode()
+        if code == _NESTED:
+            return self._nested()
+        if _LONG_NEGATIVE <= code <= _LONG_POSITIVE:
+            return self._integer(code)
+        if code == _DOUBLE:
+            (bits,) = struct.unpack(">Q", self._take(8))
+            return float(struct.unpack(">d", struct.pack(">Q", bits ^ (_SIGN if bits & _SIGN else _ALL_BITS)))[0])
+        if code in (_FALSE, _TRUE):
+            return code == _TRUE
+        if code == _UUID:
+            return UUID(bytes=self._take(16))
+        raise ValueError(f"{self._key!r} has the unsupported tuple code {code:#04x}")
+
+    def _take(self, size: int) -> bytes:
+        start, self._offset = self._offset, self._offset + size
+        if self._offset > len(self._key):
+            raise ValueError(f"{self._key!r} ends within a tuple element")
+        return self._key[start : self._offset]
+
+    def _skip(self, expected: bytes) -> bool:
+        if found := self._key.startswith(expected, self._offset):
+            self._offset += len(expected)
+        return found
+
+    def _string(self) -> bytes:
+        parts = []
+        while True:
+            zero = self._key.find(0, self._offset)
+            parts.append(self._take((len(self._key) if zero < 0 else zero) + 1 - self._offset))
+            if not self._skip(b"\xff"):
+                return b"".join(parts)[:-1]
+
+    def _nested(self) -> Element:
+        elements: list[Element] = []
+        while True:
+            if self._skip(_ESCAPED_ZERO):
+                elements.append(None)
+            elif self._skip(b"\x00"):
+                return tuple(elements)
+            else:
+                elements.append(self.element())
+
+    def _integer(self, code: int) -> int:
+        size = abs(code - _ZERO)
+        if size > 8:
+            size = self._take(1)[0] ^ (0xFF if code < _ZERO else 0)
+        number = int.from_bytes(self._take(size), "big")
+        return number - ((1 << 8 * size) - 1) if code < _ZERO else number
