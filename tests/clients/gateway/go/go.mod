@@ -3,8 +3,8 @@ module cribwork/tests/clients/gateway/go
 go 1.24.0
 
 require (
-	google.golang.org/grpc v1.79.3 // indirect
-	google.golang.org/protobuf v1.36.10 // indirect
+	google.golang.org/grpc v1.79.3
+	google.golang.org/protobuf v1.36.10
 )
 
 require (
