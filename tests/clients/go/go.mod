@@ -3,6 +3,7 @@ module cribwork/tests/clients/go
 go 1.25.12
 
 require (
+	cribwork.invalid/cribwork.git/clients/go v0.0.0
 	github.com/anishathalye/porcupine v1.3.1
 	github.com/pingcap/kvproto v0.0.0-20260608025309-50b863799195
 	github.com/pingcap/log v1.1.1-0.20221110025148-ca232912c9f3
@@ -57,3 +58,5 @@ require (
 	gopkg.in/natefinch/lumberjack.v2 v2.2.1 // indirect
 	gopkg.in/yaml.v3 v3.0.1 // indirect
 )
+
+replace cribwork.invalid/cribwork.git/clients/go => ../../../clients/go

@@ -7,7 +7,7 @@
 //	fill        writes every key once
 //	get, put    read or write random keys for the duration
 //	count       scans the raw keys of the prefix, and checks that they ascend
-//	transfer    moves money between -keys accounts for the duration, and checks the total
+//	transfer    moves money between -keys accounts for the duration, and checks the total; see also -client
 //	timestamps  takes one timestamp after the other, and watches the threads of the process -pid
 package main
 
@@ -24,7 +24,7 @@ import (
 
 type options struct {
 	endpoints                         []string
-	prefix, shape                     string
+	prefix, shape, client             string
 	first, keys, step                 int
 	valueBytes, batch, workers, pid   int
 	isTransactional, scansBeforeStart bool
@@ -52,6 +52,7 @@ func run(arguments []string) error {
 	logFile := flags.String("log", "", "the file for client-go's log")
 	flags.StringVar(&o.prefix, "prefix", "", "the start of every key")
 	flags.StringVar(&o.shape, "shape", "uuid", "what follows it: uuid or counter")
+	flags.StringVar(&o.client, "client", "client-go", "transfer: client-go, or cribwork for Cribwork's own Go client")
 	flags.IntVar(&o.keys, "keys", 10_000, "the number of keys")
 	flags.IntVar(&o.first, "first", 0, "fill: the number of the first key to write")
 	flags.IntVar(&o.step, "step", 1, "fill: the distance between the numbers of two keys")

@@ -6,14 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"strconv"
+	"slices"
 	"sync/atomic"
 	"time"
-
-	tikverr "github.com/tikv/client-go/v2/error"
-	"github.com/tikv/client-go/v2/txnkv"
-
-	"cribwork/tests/clients/go/internal/client"
 )
 
 // These equal the values of `cribwork workload bank`.
@@ -24,9 +19,20 @@ const (
 	checkInterval  = 500 * time.Millisecond
 )
 
+// bankClient runs the transactions of the bank.
+type bankClient interface {
+	timestamp() (uint64, error)
+	open(accounts []string) error
+	// move reads both balances and writes both. It retries conflicts, and returns their number.
+	move(ctx context.Context, payer, payee string, amount int) (conflicts int, err error)
+	balancesAt(ts uint64, accounts []string) ([]int, error)
+}
+
+var bankClients = map[string]func(endpoints []string) (bankClient, error){"client-go": connectTiKV}
+
 // bank has the keys of `cribwork workload bank`, so its accounts spread over the ranges that the workload splits.
 type bank struct {
-	store     *txnkv.Client
+	client    bankClient
 	accounts  []string
 	conflicts atomic.Int64
 }
@@ -44,7 +50,9 @@ func transfer(o options) (*report, error) {
 	result, err := drive(o, func(ctx context.Context, _ *rand.ChaCha8) (int, error) {
 		payer := rand.N(o.keys)
 		payee := (payer + 1 + rand.N(o.keys-1)) % o.keys
-		return 1, b.move(ctx, b.accounts[payer], b.accounts[payee], 1+rand.N(amountMax))
+		conflicts, err := b.client.move(ctx, b.accounts[payer], b.accounts[payee], 1+rand.N(amountMax))
+		b.conflicts.Add(int64(conflicts))
+		return 1, err
 	})
 	close(stop)
 	result.Conflicts, result.MiB = b.conflicts.Load(), 0
@@ -52,61 +60,29 @@ func transfer(o options) (*report, error) {
 }
 
 func openBank(o options) (*bank, error) {
-	store, err := client.ConnectTxn(o.endpoints, nil)
+	connect := bankClients[o.client]
+	if connect == nil {
+		return nil, fmt.Errorf("there is no client %q", o.client)
+	}
+	client, err := connect(o.endpoints)
 	if err != nil {
 		return nil, err
 	}
-	run, err := store.GetTimestamp(context.Background())
+	run, err := client.timestamp()
 	if err != nil {
 		return nil, err
 	}
-	b := &bank{store: store}
+	b := &bank{client: client}
 	for number := range uint64(o.keys) {
 		key := binary.BigEndian.AppendUint32([]byte(o.prefix+"bank"), uint32(number<<32/uint64(o.keys)))
 		b.accounts = append(b.accounts, string(binary.BigEndian.AppendUint64(key, run)))
 	}
-	for first := 0; first < o.keys; first += openBatch {
-		txn, err := client.Begin(store, client.Optimistic, client.OnePhase)
-		for i := first; err == nil && i < min(first+openBatch, o.keys); i++ {
-			err = txn.Put(b.accounts[i], strconv.Itoa(openingBalance))
-		}
-		if err == nil {
-			err = txn.Commit(context.Background())
-		}
-		if err != nil {
+	for batch := range slices.Chunk(b.accounts, openBatch) {
+		if err := client.open(batch); err != nil {
 			return nil, err
 		}
 	}
 	return b, nil
-}
-
-// move retries conflicts, with the backoff of the Rust client.
-func (b *bank) move(ctx context.Context, payer, payee string, amount int) error {
-	for longest := 2 * time.Millisecond; ; longest = min(2*longest, 50*time.Millisecond) {
-		if err := b.attempt(ctx, payer, payee, amount); !tikverr.IsErrWriteConflict(err) {
-			return err
-		}
-		b.conflicts.Add(1)
-		time.Sleep(longest/2 + rand.N(longest/2))
-	}
-}
-
-// attempt writes both keys that it reads, so snapshot isolation makes it serializable.
-func (b *bank) attempt(ctx context.Context, payer, payee string, amount int) error {
-	txn, err := client.Begin(b.store, client.Optimistic, client.OnePhase)
-	if err != nil {
-		return err
-	}
-	balances, err := readBalances(txn.GetSnapshot(), payer, payee)
-	if err != nil {
-		return err
-	}
-	amount = min(amount, balances[0])
-	err = errors.Join(txn.Put(payer, strconv.Itoa(balances[0]-amount)), txn.Put(payee, strconv.Itoa(balances[1]+amount)))
-	if err != nil {
-		return err
-	}
-	return txn.Commit(ctx)
 }
 
 func (b *bank) watchTotal(stop <-chan struct{}) error {
@@ -123,11 +99,11 @@ func (b *bank) watchTotal(stop <-chan struct{}) error {
 }
 
 func (b *bank) checkTotal() error {
-	ts, err := b.store.GetTimestamp(context.Background())
+	ts, err := b.client.timestamp()
 	if err != nil {
 		return err
 	}
-	balances, err := readBalances(b.store.GetSnapshot(ts), b.accounts...)
+	balances, err := b.client.balancesAt(ts, b.accounts)
 	total, expected := 0, len(b.accounts)*openingBalance
 	for _, balance := range balances {
 		total += balance
@@ -136,18 +112,4 @@ func (b *bank) checkTotal() error {
 		return fmt.Errorf("at snapshot %d the total is %d, not %d", ts, total, expected)
 	}
 	return err
-}
-
-func readBalances(snapshot *txnkv.KVSnapshot, accounts ...string) ([]int, error) {
-	values, err := client.BatchGet(snapshot, accounts...)
-	if err != nil {
-		return nil, err
-	}
-	balances := make([]int, len(accounts))
-	for i, account := range accounts {
-		if balances[i], err = strconv.Atoi(values[account]); err != nil {
-			return nil, fmt.Errorf("account %q: %w", account, err)
-		}
-	}
-	return balances, nil
 }
