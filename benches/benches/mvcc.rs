@@ -80,6 +80,7 @@ fn one_shot_additions(group: &mut BenchmarkGroup<'_, WallTime>, view: &MemoryVie
         steps: vec![step.clone()],
         start_ts: Timestamp(MEASURED.0.get() + number),
         protocol: Protocol::OnePhase,
+        repeatable: None,
     };
     for count in [1, 64] {
         let additions: Vec<OneShot> = (0..count).map(addition).collect();

@@ -5,6 +5,7 @@ use cribwork_fuzz::{Shape, target};
 use cribwork_types::Timestamp;
 
 use crate::raw::RawValue;
+use crate::record::receipt;
 use crate::{Lock, LockKind, WriteKind, WriteRecord, WriteRef};
 
 fn locks() -> Vec<Bytes> {
@@ -31,7 +32,11 @@ fn lock_records() {
     target("lock_records").seeds(locks()).run(|bytes| {
         let decoded = Lock::decode(Bytes::copy_from_slice(bytes));
         if let Ok(lock) = &decoded {
-            assert_eq!(lock.encode(), bytes, "a lock has one encoding");
+            assert_eq!(
+                receipt::attach(lock.encode(), receipt::of(bytes)),
+                bytes,
+                "a lock has one encoding"
+            );
             // No lock contents may make a reader panic.
             let _ = lock.verdict(b"key", Timestamp(11), &crate::ReadOptions::default());
             let _ = lock.is_expired(Timestamp(u64::MAX - 1));
@@ -54,7 +59,8 @@ fn write_records() {
     target("write_records").seeds(empty).seeds(full).run(|bytes| {
         let decoded = WriteRef::decode(bytes);
         if let Ok(record) = decoded {
-            assert_eq!(record.to_record().encode(), bytes, "a record has one encoding");
+            let row = receipt::attach(record.to_record().encode(), receipt::of(bytes));
+            assert_eq!(row, bytes, "a record has one encoding");
         }
         Shape::decoded(&decoded, |record| record.short_value.map_or(0, <[u8]>::len))
     });

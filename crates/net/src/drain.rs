@@ -10,7 +10,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_kv::gateway::{BATCH_PATH, FORWARDED_HOST};
+use cribwork_kv::gateway::BATCH_PATH;
+use cribwork_proto::addressee::FORWARDED_HOST;
 use cribwork_rpc::ServerError;
 use cribwork_rpc::connection_limiter::ConnectionLimiter;
 use cribwork_types::{BoxFuture, Runtime};

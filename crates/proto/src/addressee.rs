@@ -4,7 +4,7 @@
 //! it reads the request.
 
 use cribwork_types::{ClusterId, StoreId};
-use tonic::metadata::MetadataMap;
+use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
@@ -14,11 +14,13 @@ use tonic::{Request, Status};
 pub const CLUSTER_METADATA: &str = "cribwork-cluster";
 /// The metadata key of the store's id, in decimal.
 pub const STORE_METADATA: &str = "cribwork-store";
+/// The metadata key that asks a node to relay a call to the member with this advertised address.
+pub const FORWARDED_HOST: &str = "tikv-forwarded-host";
 /// The error code with which another cluster refuses a call.
 pub const WRONG_CLUSTER: &str = "CW-SERVER-WRONG-CLUSTER";
 
 /// A connection whose calls all name one addressee.
-pub type Addressed = InterceptedService<Channel, Addressee>;
+pub type Addressed = InterceptedService<Channel, Naming>;
 
 /// The node that a call is meant for. The default names none, for a caller that does not know its cluster yet.
 #[derive(Clone, Copy, Debug, Default)]
@@ -47,7 +49,14 @@ impl Addressee {
 
     /// Makes every call on `channel` name this addressee.
     pub fn on(self, channel: Channel) -> Addressed {
-        InterceptedService::new(channel, self)
+        InterceptedService::new(channel, Naming { addressee: self, address: None })
+    }
+
+    /// As [`Self::on`], and the node at the end of `channel` relays each call to the member at `address`. `None` if that
+    /// is no valid metadata.
+    pub fn through(self, channel: Channel, address: &str) -> Option<Addressed> {
+        let address = Some(address.parse().ok()?);
+        Some(InterceptedService::new(channel, Naming { addressee: self, address }))
     }
 
     fn name_in(self, metadata: &mut MetadataMap) {
@@ -60,9 +69,19 @@ impl Addressee {
     }
 }
 
-impl Interceptor for Addressee {
+/// Adds the metadata to each call.
+#[derive(Clone, Debug)]
+pub struct Naming {
+    addressee: Addressee,
+    address: Option<AsciiMetadataValue>,
+}
+
+impl Interceptor for Naming {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        self.name_in(request.metadata_mut());
+        self.addressee.name_in(request.metadata_mut());
+        if let Some(address) = &self.address {
+            request.metadata_mut().insert(FORWARDED_HOST, address.clone());
+        }
         Ok(request)
     }
 }

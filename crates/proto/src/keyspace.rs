@@ -132,9 +132,11 @@ keyed! {
         keys(it.mutations.iter_mut().map(|it| &mut it.key).chain([&mut it.primary_lock]))
     };
     PrewriteRequest => |it| {
-        let steps = it.one_shot.iter_mut().flat_map(|part| &mut part.steps).map(|it| &mut it.key);
-        let own = it.mutations.iter_mut().map(|it| &mut it.key).chain(steps);
-        keys(own.chain([&mut it.primary_lock]).chain(&mut it.secondaries))
+        let own = it.mutations.iter_mut().map(|it| &mut it.key);
+        let steps = it.one_shot.iter_mut().flat_map(|part| {
+            keys(part.steps.iter_mut().map(|it| &mut it.key)).chain(scans(&mut part.reads, false))
+        });
+        keys(own).chain(steps).chain(keys([&mut it.primary_lock].into_iter().chain(&mut it.secondaries)))
     };
     RefreshRequest => |it| it.spans.iter_mut().map(|it| Field::Span(&mut it.start, &mut it.end));
     TracesRequest => |it| [Field::Rows(&mut it.start, &mut it.end)];

@@ -60,7 +60,7 @@ pub struct ReplicaDescriptor {
     pub role: ReplicaRole,
 }
 
-/// One range: an interval of the key space with its own Raft group.
+/// One range: an interval of keys with its own Raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RangeDescriptor {
     /// Never changes.

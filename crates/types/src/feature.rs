@@ -65,7 +65,8 @@ impl FeatureLevel {
     /// The level of what users of etcd and TiKV bring along: keyspaces, and the users and alarms of a namespace.
     #[doc(hidden)]
     pub const MIGRATION: FeatureLevel = FeatureLevel(Self::DISTANCE.0 + 1);
-    /// The level of data directories that state their feature level, so that an older build does not open them.
+    /// The level of data directories that state their feature level, so that an older build does not open them, and of
+    /// the receipts that `Commit` leaves in locks and commit records.
     #[doc(hidden)]
     pub const SAFEGUARDS: FeatureLevel = FeatureLevel(Self::MIGRATION.0 + 1);
     /// The level of this build.

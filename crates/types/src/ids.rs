@@ -49,6 +49,6 @@ id! {
 }
 
 impl RangeId {
-    /// The placement group: Raft group 0. It holds no part of the key space.
+    /// The placement group: Raft group 0. It holds no user keys.
     pub const PLACEMENT: RangeId = RangeId(0);
 }

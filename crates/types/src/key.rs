@@ -103,7 +103,7 @@ fn prefix_len(bytes: &[u8]) -> Option<usize> {
 /// True if `bytes` is a bound between two neighbouring encodings. These keys are not:
 /// * one that starts with an encoding, because it could part the versions of a transactional key;
 /// * one of under eight bytes, because its encoding serves as well;
-/// * one above the user key space.
+/// * one above all user keys.
 #[doc(hidden)]
 pub fn is_raw_bound(bytes: &[u8]) -> bool {
     bytes.len() >= GROUP && prefix_len(bytes).is_none() && *bytes < top_bound()[..]
@@ -182,7 +182,7 @@ pub fn split_versioned(bytes: &[u8]) -> Result<(&[u8], Timestamp), CodecError> {
     Ok((encoded, Timestamp(!u64::from_be_bytes(raw))))
 }
 
-/// The upper bound of the user key space: `enc(FF x 9)`. The last user-visible range ends here, because the Rust TiKV
+/// The upper bound of all user keys: `enc(FF x 9)`. The last user-visible range ends here, because the Rust TiKV
 /// client's raw scan wraps to the first key when the last range is unbounded.
 pub fn top_bound() -> Bytes {
     Bytes::from_static(b"\xFF\xFF\xFF\xFF\xFF\xFF\xFF\xFF\xFF\xFF\0\0\0\0\0\0\0\xF8")

@@ -1,4 +1,4 @@
-//! Where the keyspaces of TiKV's API V2 lie in the key space (decision 0092).
+//! Where the keyspaces of TiKV's API V2 lie among the keys (decision 0092).
 //!
 //! A client puts a *prefix* before each key: `r` for the raw API or `x` for transactions, and three bytes of the
 //! keyspace's id. Transactional keys are stored like any others. Raw keys are stored encoded, because clients route them

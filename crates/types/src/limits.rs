@@ -28,6 +28,19 @@ pub const ONE_SHOT_OPERATIONS_MAX: usize = 1024;
 /// values that one range returns have the same limit.
 #[doc(hidden)]
 pub const ONE_SHOT_BYTES_MAX: usize = 1024 * 1024;
+
+/// Most keys in a `Read`, most changes in a `Commit`, and most keys and spans that a `Commit` has read.
+#[doc(hidden)]
+pub const COORDINATED_KEYS_MAX: usize = 10_000;
+/// Most scans in a `Read`.
+#[doc(hidden)]
+pub const COORDINATED_SCANS_MAX: usize = 256;
+/// Largest `Read` or `Commit` request, in bytes.
+#[doc(hidden)]
+pub const COORDINATED_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// A `Read` response ends before the row that would take it over this many bytes, unless that is its first.
+#[doc(hidden)]
+pub const READ_PAGE_BYTES: usize = 1024 * 1024;
 /// The default of the cluster setting `slow_request`, in milliseconds. A slower request is logged, not refused.
 pub const SLOW_REQUEST_MS: u64 = 500;
 

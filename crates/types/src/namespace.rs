@@ -1,4 +1,4 @@
-//! Where etcd namespaces lie in the key space.
+//! Where etcd namespaces lie among the keys.
 //!
 //! They share one *area* above [`key::top_bound`]. Their rows are in [`Cf::Meta`], which TiKV's clients cannot reach,
 //! and which holds the placement group's tables below the area. A namespace's first range is its *head*. The others

@@ -10,14 +10,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use cribwork_auth::{Caller, ON_BEHALF_HEADER};
-use cribwork_proto::addressee::CLUSTER_METADATA;
+use cribwork_proto::addressee::{CLUSTER_METADATA, FORWARDED_HOST};
 use cribwork_proto::tikvpb::tikv_server::TikvServer;
 use cribwork_rpc::connection_limiter::ConnectionPermit;
 use cribwork_rpc::dialect::Dialect;
 use cribwork_rpc::{AddressBook, PeerClients};
 use cribwork_transport::Connector;
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
-use cribwork_types::{BoxFuture, Runtime, mutant};
+use cribwork_types::{BoxFuture, ClusterId, Runtime, mutant};
 use http::header::{CONTENT_TYPE, USER_AGENT};
 use http::{HeaderValue, Request, Response};
 use tonic::Status;
@@ -33,9 +33,6 @@ use crate::api::service::KvService;
 
 /// The HTTP path of the `BatchCommands` stream.
 pub const BATCH_PATH: &str = "/tikvpb.Tikv/BatchCommands";
-/// Names the store that a request is meant for, by its advertised address.
-#[doc(hidden)]
-pub const FORWARDED_HOST: &str = "tikv-forwarded-host";
 
 /// Forwards requests to other stores of the cluster, and to no other address.
 pub struct Forwarder {
@@ -54,8 +51,15 @@ impl Forwarder {
         Self { addresses, peers: PeerClients::new(connector, runtime) }
     }
 
-    async fn forward(
+    /// Passes `request` to the store of `cluster` at `host`. The caller has removed the header that names it, so the
+    /// request makes one hop at most.
+    ///
+    /// # Errors
+    /// If no store has that address, or it cannot be reached.
+    #[doc(hidden)]
+    pub async fn forward(
         &self,
+        cluster: ClusterId,
         host: &HeaderValue,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, Status> {
@@ -66,6 +70,10 @@ impl Forwarder {
                 format!("{FORWARDED_HOST} names {host:?}, which is not a store of this cluster");
             return Err(Status::invalid_argument(why));
         };
+        // Another cluster may listen at the store's address, and TiKV's clients need not name theirs.
+        if !mutant!("forwarded-to-stranger") {
+            request.headers_mut().entry(CLUSTER_METADATA).or_insert(cluster.get().into());
+        }
         if let Some(caller) = request.extensions_mut().remove::<Caller>() {
             let unnamed = |_| Status::internal("cannot name the user of a forwarded call");
             let user = HeaderValue::try_from(caller.header()).map_err(unnamed)?;
@@ -128,17 +136,14 @@ impl Service<Request<Body>> for Gateway {
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        // Without the header the next store serves the request itself, so it makes one hop at most.
         if let Some(host) = request.headers_mut().remove(FORWARDED_HOST).filter(|it| !it.is_empty())
         {
-            // Another cluster may listen at the store's address, and TiKV's clients need not name theirs.
-            if !mutant!("forwarded-to-stranger") {
-                let cluster = self.kv.scheduler.cluster.get();
-                request.headers_mut().entry(CLUSTER_METADATA).or_insert(cluster.into());
-            }
-            let forwarder = self.forwarder.clone();
+            let (forwarder, cluster) = (self.forwarder.clone(), self.kv.scheduler.cluster);
             return Box::pin(async move {
-                Ok(forwarder.forward(&host, request).await.unwrap_or_else(Status::into_http))
+                Ok(forwarder
+                    .forward(cluster, &host, request)
+                    .await
+                    .unwrap_or_else(Status::into_http))
             });
         }
         let via = Via(request.extensions_mut().remove::<Arc<ConnectionPermit>>());

@@ -79,8 +79,7 @@ impl Patience {
 }
 
 /// Refuses the request until every node can serve it. A retry could otherwise be refused after a change of leader.
-fn check_level(level: FeatureLevel) -> Result<(), Failure> {
-    let needed = FeatureLevel::ONE_SHOT;
+fn check_level(level: FeatureLevel, needed: FeatureLevel) -> Result<(), Failure> {
     match level >= needed {
         true => Ok(()),
         false => Err(Failure::Refused(format!(
@@ -101,10 +100,7 @@ fn rolled_back(txn: &OneShot, step: usize) -> Failure {
         start_ts,
         conflict_ts: start_ts,
         conflict_commit_ts: start_ts,
-        primary: match &txn.protocol {
-            Protocol::OnePhase => key.clone(),
-            Protocol::Async { primary, .. } => primary.clone(),
-        },
+        primary: txn.protocol.locks().map_or(&key, |(primary, _)| primary).clone(),
         key,
         reason: ConflictReason::SelfRolledBack,
     };
@@ -139,6 +135,7 @@ async fn decide(
                     ..passed(states)
                 });
             }
+            Outcome::NoReceipt => return Ok(passed(Vec::new())),
             Outcome::Failed(step, reason) => {
                 scheduler.metrics.one_shot_failures.inc();
                 return Ok(failed(step, reason));
@@ -181,18 +178,23 @@ impl Command for OneShotRequest {
     ) -> Result<PrewriteResponse, Failure> {
         let (patience, bytes) =
             (Patience::of(&self, origin, scheduler.runtime.now()), self.weight());
-        let mut txn = self.take_transaction()?;
+        let read_ts = self.read_ts();
+        let (mut txn, reads) = self.take_transaction()?;
         let unknown =
             || scheduler.busy("the store has not learned the cluster's feature level yet");
-        check_level(scheduler.multi.features().ok_or_else(unknown)?)?;
+        let needed = read_ts.map_or(FeatureLevel::ONE_SHOT, |_| FeatureLevel::SAFEGUARDS);
+        check_level(scheduler.multi.features().ok_or_else(unknown)?, needed)?;
         // The transaction commits above its start, so the oracle must have issued that.
         scheduler.check_commit_ts(txn.start_ts).await?;
-        if let Protocol::Async { ttl_ms, .. } = &mut txn.protocol {
+        if let Protocol::Async { ttl_ms, .. } | Protocol::TwoPhase { ttl_ms, .. } =
+            &mut txn.protocol
+        {
             *ttl_ms = scheduler.capped_ttl_ms(txn.start_ts, *ttl_ms);
         }
         let context = self.0.context.take();
         scheduler.sync_max_ts(context.as_ref()).await?;
-        let part = Arc::new(Part { txn, context, origin: origin.clone(), lock_rule, bytes });
+        let origin = origin.clone();
+        let part = Arc::new(Part { txn, read_ts, reads, context, origin, lock_rule, bytes });
         decide(scheduler, &part, patience).await
     }
 }
@@ -203,8 +205,9 @@ mod tests {
 
     #[test]
     fn a_cluster_with_older_nodes_is_told_to_upgrade() {
-        let refusal = check_level(FeatureLevel::GROWTH).unwrap_err().into_text();
+        let refusal =
+            check_level(FeatureLevel::GROWTH, FeatureLevel::ONE_SHOT).unwrap_err().into_text();
         assert!(refusal.contains("need feature level 9, and the cluster has 8"), "{refusal}");
-        assert!(check_level(FeatureLevel::OWN).is_ok());
+        assert!(check_level(FeatureLevel::OWN, FeatureLevel::SAFEGUARDS).is_ok());
     }
 }

@@ -211,7 +211,7 @@ async fn next_part<P: Part>(
     }
     let place = if reverse { Place::Below(&keys.end) } else { Place::At(&keys.start) };
     let (span, response) = relay.send(place, |span| build(keys.intersection(span))).await?;
-    // An empty bound is the end of the key space in either direction.
+    // An empty bound is unbounded in either direction.
     *rest = match reverse {
         false => (!span.end.is_empty()).then_some(KeyRange { start: span.end, end: keys.end }),
         true => (!span.start.is_empty()).then_some(KeyRange { start: keys.start, end: span.start }),

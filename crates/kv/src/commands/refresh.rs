@@ -17,35 +17,22 @@
 
 use std::sync::Arc;
 
-use cribwork_mvcc::{KeyError, KeySpan, ReadSpan, RefreshParams, refresh};
+use cribwork_mvcc::ReadSpan;
 use cribwork_proto::cribwork::txn::{self, RefreshRequest, RefreshResponse};
 use cribwork_proto::errorpb;
 use cribwork_proto::kvrpcpb::Context;
-use cribwork_types::mutant;
 use cribwork_types::{KeyRange, Timestamp};
-use tokio::task::yield_now;
 
 use crate::commands::txn_read::options;
-use crate::concurrency::contention::{ConflictKind, has_conflict};
-use crate::concurrency::max_ts::ReadSet;
 use crate::request::call::{Call, list};
 use crate::request::checks;
-use crate::request::context::{Target, txn_keys_between};
 use crate::request::failure::Failure;
-use crate::request::key_error::key_error;
 use crate::request::kind::Kind;
-use crate::request::load;
 use crate::request::origin::Origin;
 use crate::request::response::{ErrorField, KvResponse};
 use crate::scheduler::Scheduler;
 use crate::scheduler::command::Command;
 use crate::scheduler::commit_wait::locked_keys;
-use crate::scheduler::disk_reads::StepKind;
-
-/// Keys that are checked before the task yields.
-const STEP_KEYS: usize = 256;
-/// The response ends after this many locks. A retry reports the others.
-const LOCKS_MAX: usize = 256;
 
 impl KvResponse for RefreshResponse {
     fn region_error(&mut self) -> &mut Option<Box<errorpb::Error>> {
@@ -88,53 +75,12 @@ impl Command for RefreshRequest {
         scheduler.check_written_ts(to).await?;
         let reads = self.spans.into_iter().map(|span| read_span(span, to));
         let reads: Vec<ReadSpan> = reads.collect::<Result<_, _>>()?;
-        let params = RefreshParams {
-            reads: &reads,
-            start_ts: Timestamp(self.start_ts),
-            to,
-            options: &options,
-            resume: None,
-            keys_max: STEP_KEYS,
-        };
-        let mut response = check_spans(scheduler, &target, params.clone()).await?;
-        if scheduler.wait_for_commits(&target.replica, &locked_keys(response.errors.iter())).await {
-            response = check_spans(scheduler, &target, params).await?;
+        let check =
+            || scheduler.check_reads(&target, &reads, Timestamp(self.start_ts), to, &options);
+        let mut errors = check().await?;
+        if scheduler.wait_for_commits(&target.replica, &locked_keys(errors.iter())).await {
+            errors = check().await?;
         }
-        Ok(response)
-    }
-}
-
-/// Looks for locks and newer commits in the spans that were read.
-async fn check_spans(
-    scheduler: &Scheduler,
-    target: &Target,
-    mut params: RefreshParams<'_>,
-) -> Result<RefreshResponse, Failure> {
-    let spans: Vec<KeySpan> = params.reads.iter().map(|read| KeySpan::of(&read.keys)).collect();
-    let read_ts = if mutant!("refresh-unnoted") { Timestamp::MAX } else { params.to };
-    let handle = scheduler.read_at(target, ReadSet::Spans(&spans), read_ts).await?;
-    let snapshot = scheduler.open(target, &handle)?;
-    for read in params.reads {
-        txn_keys_between(snapshot.range, &read.keys)?;
-        // GC never deletes records above the safe point.
-        snapshot.check_read(read.from)?;
-    }
-    let keys = || load::txn(params.reads.iter().map(|read| &read.keys.start));
-    target.replica.load().count(0, keys);
-    let mut response = RefreshResponse::default();
-    loop {
-        let step = scheduler.disk.step(StepKind::Scan, || refresh(&snapshot.view, &params));
-        let outcome = step.await.inspect_err(|error| {
-            if has_conflict(error) {
-                scheduler.metrics.conflict(snapshot.range.id, ConflictKind::Refresh);
-            }
-        })?;
-        let locks = outcome.locks.into_iter().map(|lock| KeyError::Locked(Box::new(lock)));
-        response.errors.extend(locks.map(key_error));
-        params.resume = outcome.resume;
-        if params.resume.is_none() || response.errors.len() >= LOCKS_MAX {
-            return Ok(response);
-        }
-        yield_now().await;
+        Ok(RefreshResponse { errors, ..Default::default() })
     }
 }

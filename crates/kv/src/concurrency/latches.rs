@@ -23,7 +23,7 @@ use crate::sync::{AtomicU64, AtomicUsize, Mutex};
 /// Independently locked parts of the table.
 const SHARDS: usize = 64;
 
-/// The slot of `key` in the key space of `cf` (transactions count as [`Cf::Lock`]).
+/// The slot of `key` among the keys of `cf` (transactions count as [`Cf::Lock`]).
 pub(crate) fn slot(cf: Cf, key: &[u8]) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write_u8(cf as u8);

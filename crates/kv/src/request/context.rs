@@ -2,7 +2,7 @@
 //!
 //! Store, range and replica are checked first. Leadership, term, epoch and keys are checked once a snapshot is taken,
 //! against that snapshot's descriptor. A request without a range gets `region_not_found`, and so does one for range 0,
-//! which is the placement group and not part of the key space. A request without an epoch gets `epoch_not_match`, and
+//! which is the placement group and holds no user keys. A request without an epoch gets `epoch_not_match`, and
 //! one without a peer gets `store_not_match`.
 
 use std::sync::Arc;

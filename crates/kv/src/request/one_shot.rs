@@ -4,14 +4,17 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 use cribwork_auth::{Access, Need, Rights, Space};
-use cribwork_mvcc::one_shot::{Change, Condition, OneShot, Protocol, Reason, State, Step};
+use cribwork_mvcc::ReadSpan;
+use cribwork_mvcc::one_shot::{
+    Change, Condition, OneShot, Protocol, Reason, Receipt, Repeatable, State, Step,
+};
 use cribwork_proto::cribwork::steps::{self, change, condition, failure};
 use cribwork_proto::keyspace::{Field, Keyed};
-use cribwork_proto::kvrpcpb::{Context, PrewriteRequest, PrewriteResponse};
+use cribwork_proto::kvrpcpb::{self, Context, PrewriteRequest, PrewriteResponse};
 use cribwork_types::keyspace::Mode;
 use cribwork_types::limits::{ONE_SHOT_BYTES_MAX, ONE_SHOT_KEYS_MAX, ONE_SHOT_OPERATIONS_MAX};
 use cribwork_types::redact::Shown;
-use cribwork_types::{Timestamp, mutant};
+use cribwork_types::{KeyRange, Timestamp, mutant};
 
 use crate::request::call::{Call, list};
 use crate::request::checks;
@@ -28,10 +31,19 @@ impl OneShotRequest {
         self.0.one_shot.as_ref().map_or(&[], |part| &part.steps)
     }
 
-    /// Validates the request, and takes its transaction out.
-    pub(crate) fn take_transaction(&mut self) -> Result<OneShot, Failure> {
+    fn reads(&self) -> &[kvrpcpb::KeyRange] {
+        self.0.one_shot.as_ref().map_or(&[], |part| &part.reads)
+    }
+
+    /// The timestamp of the snapshot that the transaction has read, if there is one.
+    pub(crate) fn read_ts(&self) -> Option<Timestamp> {
+        self.0.one_shot.as_ref().map(|part| Timestamp(part.read_ts)).filter(|ts| ts.get() > 0)
+    }
+
+    /// Validates the request, and takes out its transaction and the spans that a 1PC has read.
+    pub(crate) fn take_transaction(&mut self) -> Result<(OneShot, Vec<ReadSpan>), Failure> {
         self.check()?;
-        let request = &mut self.0;
+        let (read_ts, request) = (self.read_ts(), &mut self.0);
         let protocol = match (request.try_one_pc, request.use_async_commit) {
             (true, _) => Protocol::OnePhase,
             (false, true) => Protocol::Async {
@@ -39,11 +51,41 @@ impl OneShotRequest {
                 secondaries: std::mem::take(&mut request.secondaries),
                 ttl_ms: request.lock_ttl,
             },
+            (false, false) if read_ts.is_some() => Protocol::TwoPhase {
+                primary: std::mem::take(&mut request.primary_lock),
+                ttl_ms: request.lock_ttl,
+            },
             (false, false) => return checks::unsupported("a one-shot transaction in two phases"),
         };
-        let steps = request.one_shot.take().unwrap_or_default().steps;
-        let steps = steps.into_iter().map(step).collect::<Result<_, _>>()?;
-        Ok(OneShot { steps, start_ts: Timestamp(request.start_version), protocol })
+        let part = request.one_shot.take().unwrap_or_default();
+        let steps = part.steps.into_iter().map(|it| step(it, read_ts)).collect::<Result<_, _>>()?;
+        let (read_ts, only_looks) = (Timestamp(part.read_ts), part.only_receipt);
+        let repeatable = part.receipt[..].try_into().ok();
+        let repeatable = repeatable.map(|receipt| Repeatable { receipt, read_ts, only_looks });
+        let read = |it: kvrpcpb::KeyRange| ReadSpan {
+            keys: KeyRange::new(it.start_key, it.end_key),
+            from: read_ts,
+        };
+        let start_ts = Timestamp(request.start_version);
+        let txn = OneShot { steps, start_ts, protocol, repeatable };
+        Ok((txn, part.reads.into_iter().map(read).collect()))
+    }
+
+    /// Checks the fields of a transaction that has read a snapshot.
+    fn check_reads(&self) -> Result<(), Failure> {
+        let (request, Some(part)) = (&self.0, &self.0.one_shot) else { return Ok(()) };
+        let (has_receipt, has_reads) = (!part.receipt.is_empty(), !part.reads.is_empty());
+        let is_primary = request.try_one_pc || part.steps[0].key == request.primary_lock;
+        let is_receipt = part.receipt.len() == size_of::<Receipt>();
+        checks::without(
+            "a receipt of this length",
+            (has_receipt || part.only_receipt) && !is_receipt,
+        )?;
+        checks::without("a receipt on a secondary key", has_receipt && !is_primary)?;
+        checks::without("a part with locks and reads", has_reads && !request.try_one_pc)?;
+        let lacks_ts = (has_receipt || has_reads) && part.read_ts == 0;
+        checks::without("a receipt or reads without a timestamp", lacks_ts)?;
+        checks::without("a read above the start timestamp", part.read_ts > request.start_version)
     }
 
     fn check(&self) -> Result<(), Failure> {
@@ -55,6 +97,7 @@ impl OneShotRequest {
         let others = &request.secondaries;
         for (what, count, most) in [
             ("keys", steps.len().max(others.len() + 1), ONE_SHOT_KEYS_MAX),
+            ("spans", self.reads().len(), ONE_SHOT_KEYS_MAX),
             ("conditions and changes", operations, ONE_SHOT_OPERATIONS_MAX),
             ("bytes", steps.iter().map(step_bytes).sum(), ONE_SHOT_BYTES_MAX),
             ("bytes of keys", others.iter().map(Bytes::len).sum(), ONE_SHOT_BYTES_MAX),
@@ -75,7 +118,7 @@ impl OneShotRequest {
                 return Err(Failure::Refused(format!("key {key} appears in two steps")));
             }
         }
-        Ok(())
+        self.check_reads()
     }
 }
 
@@ -88,7 +131,8 @@ impl Call for OneShotRequest {
     }
 
     fn weight(&self) -> usize {
-        list(self.steps(), step_bytes) + list(&self.0.secondaries, Bytes::len)
+        let reads = list(self.reads(), |it| it.start_key.len() + it.end_key.len());
+        list(self.steps(), step_bytes) + list(&self.0.secondaries, Bytes::len) + reads
     }
 }
 
@@ -120,6 +164,9 @@ impl Needs for OneShotRequest {
         let unchecked = mutant!("one-shot-reads-unauthorized");
         let steps = self.steps().iter().filter(|step| !(unchecked && step.changes.is_empty()));
         rights.check_keys(Access::Write, Space::Txn, steps.map(|step| &step.key))?;
+        for span in self.reads() {
+            rights.check_span(Access::Read, Space::Txn, &span.start_key, &span.end_key)?;
+        }
         // A 1PC leaves no lock, so it names no primary and cannot hold back GC.
         if self.0.try_one_pc { Ok(()) } else { self.0.needs(rights, now_ms) }
     }
@@ -138,14 +185,17 @@ fn step_bytes(step: &steps::Step) -> usize {
     step.key.len() + compared.chain(put).sum::<usize>()
 }
 
-fn step(wire: steps::Step) -> Result<Step, Failure> {
+fn step(wire: steps::Step, read_ts: Option<Timestamp>) -> Result<Step, Failure> {
     let conditions = wire.conditions.into_iter().map(|it| match it.kind {
         Some(condition::Kind::Equals(value)) => Ok(Condition::Equals(value)),
         Some(condition::Kind::Exists(exists)) => Ok(Condition::Exists(exists)),
         Some(condition::Kind::Version(ts)) => Ok(Condition::Version(Timestamp(ts))),
         Some(condition::Kind::AtLeast(bound)) => Ok(Condition::AtLeast(bound)),
         Some(condition::Kind::AtMost(bound)) => Ok(Condition::AtMost(bound)),
-        None => checks::unsupported("this kind of condition"),
+        Some(condition::Kind::Unchanged(_)) if let Some(ts) = read_ts => {
+            Ok(Condition::UnchangedSince(ts))
+        }
+        Some(condition::Kind::Unchanged(_)) | None => checks::unsupported("this kind of condition"),
     });
     let changes = wire.changes.into_iter().map(|it| match it.kind {
         Some(change::Kind::Put(value)) => Ok(Change::Put(value)),
@@ -180,6 +230,9 @@ pub(crate) fn failed(step: usize, reason: Reason) -> PrewriteResponse {
         Reason::NotInteger => (failure::Reason::NotInteger, 0, None),
         Reason::Overflow => (failure::Reason::Overflow, 0, None),
         Reason::TooLarge => (failure::Reason::TooLarge, 0, None),
+        Reason::Repeated(version) => {
+            (failure::Reason::Repeated, 0, Some(state(State { value: None, version })))
+        }
     };
     let (reason, step, index) = (reason.into(), step as u32, index as u32);
     let failure = Some(steps::Failure { reason, step, index, found });

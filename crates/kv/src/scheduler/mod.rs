@@ -15,6 +15,7 @@
 //! * `timestamps`: validates timestamps, and raises and syncs `max_ts`. `safe_point`: checks against the GC safe point.
 //! * `snapshot`: snapshots for reads. `paged_scan`: long scans in steps. `disk_reads`: steps that wait for the disk.
 //! * `read_index`: follower reads. `closed_ts`: stale reads at a closed timestamp.
+//! * `read_check`: checks at a commit timestamp that what a transaction has read is unchanged.
 //! * `commit_wait`: lets a read wait for the in-flight commit that removes a lock.
 //! * `latching`: acquires what a write holds. `write`: evaluates and proposes it. `parking`: parks it instead.
 //! * `lock_wait`: waits for another transaction's lock, with deadlock detection.
@@ -35,6 +36,7 @@ pub(crate) mod lock_wait;
 pub(crate) mod one_shot;
 pub(crate) mod paged_scan;
 pub(crate) mod parking;
+mod read_check;
 mod read_index;
 pub(crate) mod relay;
 mod safe_point;

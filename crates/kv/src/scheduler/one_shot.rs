@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_mvcc::one_shot::{Change, Evaluation, OneShot, Outcome, Protocol, evaluate};
-use cribwork_mvcc::{CommitMode, LockInfo, LockKind};
+use cribwork_mvcc::{CommitMode, LockInfo, LockKind, ReadSpan};
 use cribwork_proto::kvrpcpb::Context;
 use cribwork_types::{Cf, RuntimeExt, Timestamp, WriteBatch, mutant};
 
@@ -43,6 +43,10 @@ pub(crate) type LockRule = fn(&RangeSnapshot<'_>, &Part) -> Result<(), Failure>;
 /// A validated request.
 pub(crate) struct Part {
     pub(crate) txn: OneShot,
+    /// The snapshot that the transaction has read, if any.
+    pub(crate) read_ts: Option<Timestamp>,
+    /// What a 1PC has read besides its keys.
+    pub(crate) reads: Vec<ReadSpan>,
     pub(crate) context: Option<Context>,
     pub(crate) origin: Origin,
     pub(crate) lock_rule: LockRule,
@@ -102,10 +106,7 @@ impl Part {
     fn wanted(&self, key: &Bytes, now_ms: u64) -> LockInfo {
         let start_ts = self.txn.start_ts;
         LockInfo {
-            primary: match &self.txn.protocol {
-                Protocol::OnePhase => key.clone(),
-                Protocol::Async { primary, .. } => primary.clone(),
-            },
+            primary: self.txn.protocol.locks().map_or(key, |(primary, _)| primary).clone(),
             lock_version: start_ts,
             key: key.clone(),
             ttl_ms: now_ms.saturating_sub(start_ts.physical_ms()) + WANTED_TTL_MS,
@@ -128,8 +129,9 @@ impl Scheduler {
         wake_up: Option<WakeUp>,
     ) -> Result<Answer, Failure> {
         let attempt = Attempt { part: part.clone(), wake_up };
-        // An async commit keeps its locks, so the others of its group would only find them.
-        let answer = if part.txn.protocol == Protocol::OnePhase {
+        // An async commit keeps its locks, so the others of its group would only find them. Reads are checked after
+        // the evaluation, when the others may depend on the writes.
+        let answer = if part.txn.protocol == Protocol::OnePhase && part.reads.is_empty() {
             let turn = self.one_shots.enter(attempt, part.slots(), part.bytes);
             let turn = Stage::Latches.wait(pin!(turn)).await;
             match turn {
@@ -167,12 +169,23 @@ impl Scheduler {
         locking: Locking,
         group: &mut [Attempt],
     ) -> Result<Vec<Result<Answer, Failure>>, Failure> {
-        let evaluated = self
+        let mut evaluated = self
             .evaluate(context, locking, |snapshot| self.evaluate_group(snapshot, group))
             .await?;
         let timestamps = evaluated.outcome.as_ref().ok().map(|(_, result)| result.timestamps);
         if let Some(timestamps) = timestamps {
             self.reach(timestamps).await?;
+        }
+        if let ([Attempt { part, .. }], Ok((batch, result))) = (&*group, &evaluated.outcome)
+            && let [Ok(Answer { outcome: Outcome::Committed { commit_ts, .. }, .. })] =
+                result.answers[..]
+            && !(part.reads.is_empty() || batch.is_empty() || mutant!("one-phase-reads-unchecked"))
+        {
+            let (target, start_ts) = (&evaluated.target, part.txn.start_ts);
+            let check = self.check_reads_at_once(target, &part.reads, start_ts, commit_ts);
+            if let Err(failure) = Box::pin(check).await {
+                evaluated.outcome = Err(failure);
+            }
         }
         let result = self.complete(evaluated, Urgency::Immediate).await?;
         self.metrics.one_shot_groups.inc();
@@ -189,6 +202,10 @@ impl Scheduler {
         // GC may have removed the record by which a repeat is recognised.
         if !mutant!("one-shot-below-safe-point") {
             snapshot.check_prewrite(part.txn.start_ts, &CommitMode::OnePhase)?;
+        }
+        // It may also have removed a receipt, or a delete above the snapshot.
+        if let Some(read_ts) = part.read_ts.filter(|_| !mutant!("receipt-below-safe-point")) {
+            snapshot.check_read(read_ts)?;
         }
         (part.lock_rule)(snapshot, part)?;
         let mut changes = part.txn.steps.iter().flat_map(|step| &step.changes);

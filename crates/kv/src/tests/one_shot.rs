@@ -42,7 +42,7 @@ async fn now(node: &Node) -> u64 {
 
 pub(super) fn one_phase(node: &Node, start_version: u64, steps: Vec<Step>) -> PrewriteRequest {
     let context = node.context(if steps.iter().all(|it| it.key < "m") { LOW } else { HIGH });
-    let part = Part { steps, wait_ms: 1000, in_key_order: false };
+    let part = Part { steps, wait_ms: 1000, ..Default::default() };
     PrewriteRequest { context, start_version, try_one_pc: true, ..prewrite(part) }
 }
 
@@ -54,7 +54,12 @@ fn part(node: &Node, start: u64, step: Step, in_key_order: bool) -> PrewriteRequ
         primary_lock: "a".into(),
         secondaries: vec!["z".into()],
         lock_ttl: ALIVE_MS,
-        one_shot: Some(Part { steps: vec![step.clone()], wait_ms: 1000, in_key_order }),
+        one_shot: Some(Part {
+            steps: vec![step.clone()],
+            wait_ms: 1000,
+            in_key_order,
+            ..Default::default()
+        }),
         ..one_phase(node, start, vec![step])
     }
 }

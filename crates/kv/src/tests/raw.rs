@@ -61,7 +61,7 @@ async fn values_are_put_read_and_deleted() {
     assert_eq!(node.call(delete).await, RawDeleteResponse::default());
     assert_eq!(get(&node, "a").await, None);
     let other = RawGetRequest { context: node.context(LOW), key: "b".into(), cf: "write".into() };
-    assert!(node.call(other).await.not_found, "each cf is a key space of its own");
+    assert!(node.call(other).await.not_found, "each cf has keys of its own");
 }
 
 #[tokio::test(start_paused = true)]

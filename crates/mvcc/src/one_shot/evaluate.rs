@@ -1,22 +1,25 @@
 //! Evaluates a group of one-shot transactions, oldest first and each on the results of those before it.
 //!
 //! ```text
-//!  own commit or rollback record? --> the earlier answer
+//!  own commit record?             --> the earlier answer
+//!  a record with its receipt?     --> nothing is written
+//!  own rollback record?           --> the earlier answer
 //!  another transaction's lock?    --> nothing is written
 //!  a condition or change fails?   --> a rollback record on that key
-//!  otherwise                      --> commit records (1PC) or locks (async commit) on all keys
+//!  otherwise                      --> commit records (1PC) or locks on all keys
 //! ```
 
+use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use cribwork_types::limits::ONE_SHOT_BYTES_MAX;
 use cribwork_types::{Timestamp, WriteBatch, mutant};
 
-use super::key_state::{KeyState, version_at};
+use super::key_state::{KeyState, Sought, version_at};
 use super::step::{Reason, State, Step, Value, Version};
 use crate::reader::versions::Versions;
+use crate::record::receipt::Receipt;
 use crate::{Lock, LockInfo, LockKind, MvccError, ReadView};
 
 /// Once a group has returned this many bytes of values, its other transactions are postponed.
@@ -38,6 +41,36 @@ pub enum Protocol {
         /// See [`Lock::ttl_ms`].
         ttl_ms: u64,
     },
+    /// These keys get the locks of a two-phase commit.
+    TwoPhase {
+        /// See [`Lock::primary`].
+        primary: Bytes,
+        /// See [`Lock::ttl_ms`].
+        ttl_ms: u64,
+    },
+}
+
+impl Protocol {
+    /// The primary that its locks name, and their TTL. `None` for a 1PC.
+    pub fn locks(&self) -> Option<(&Bytes, u64)> {
+        match self {
+            Self::OnePhase => None,
+            Self::Async { primary, ttl_ms, .. } | Self::TwoPhase { primary, ttl_ms } => {
+                Some((primary, *ttl_ms))
+            }
+        }
+    }
+}
+
+/// How a transaction is recognised if its caller repeats it, under another start timestamp.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Repeatable {
+    /// The lock and the commit record of the first key keep it.
+    pub receipt: Receipt,
+    /// Every repeat commits above this timestamp, which must not be below the GC safe point.
+    pub read_ts: Timestamp,
+    /// The request only looks for the receipt.
+    pub only_looks: bool,
 }
 
 /// The keys that a one-shot transaction has in one range.
@@ -49,6 +82,8 @@ pub struct OneShot {
     pub start_ts: Timestamp,
     /// The commit protocol.
     pub protocol: Protocol,
+    /// Set only for the keys that begin with the primary.
+    pub repeatable: Option<Repeatable>,
 }
 
 /// The result for one transaction, once the batch of its group is applied.
@@ -74,6 +109,8 @@ pub enum Outcome {
     RolledBack(usize),
     /// Other transactions hold these locks, of which there is at least one. Nothing is written.
     Locked(Vec<LockInfo>),
+    /// It has only looked for its receipt, which neither a record nor another transaction's lock has.
+    NoReceipt,
     /// It was not evaluated, and belongs in a later group.
     Postponed,
     /// An earlier request may have taken effect, but this one cannot be answered. The text says why.
@@ -107,10 +144,16 @@ pub fn evaluate(
     floor: Timestamp,
 ) -> Result<Evaluation, MvccError> {
     let keys = group.iter().flat_map(|txn| &txn.steps).map(|step| &step.key[..]);
+    let repeatable = || group.iter().filter_map(|txn| txn.repeatable);
+    let sought = Sought {
+        starts: group.iter().map(|txn| txn.start_ts).collect(),
+        receipts: repeatable().map(|it| it.receipt).collect(),
+        receipts_above: repeatable().map(|it| it.read_ts).min().unwrap_or(Timestamp::MAX),
+    };
     let mut evaluator = Evaluator {
         view,
         versions: Versions::of(view, keys),
-        starts: group.iter().map(|txn| txn.start_ts).collect(),
+        sought,
         floor,
         places: BTreeMap::new(),
         keys: Vec::new(),
@@ -160,6 +203,20 @@ fn failed(step: usize, mut reason: Reason) -> Outcome {
     Outcome::Failed(step, reason)
 }
 
+/// The outcome that the receipts on its `first` key give a transaction, if they do.
+fn by_receipt(txn: &OneShot, first: &KeyState) -> Option<Outcome> {
+    let Repeatable { receipt, only_looks, .. } = txn.repeatable?;
+    if let Some(commit_ts) = first.receipts.get(&receipt).filter(|_| !mutant!("receipt-ignored")) {
+        return Some(Outcome::Failed(0, Reason::Repeated(*commit_ts)));
+    }
+    let is_repeat =
+        |lock: &&Lock| lock.start_ts != txn.start_ts && first.lock_receipt == Some(receipt);
+    only_looks.then(|| match first.lock.as_ref().filter(is_repeat) {
+        Some(lock) => Outcome::Locked(vec![lock.info(txn.steps[0].key.clone())]),
+        None => Outcome::NoReceipt,
+    })
+}
+
 /// What a transaction is about to do with a key that it has not prewritten.
 struct Planned {
     /// The index of the step.
@@ -176,7 +233,7 @@ type Plan = Result<Vec<Planned>, (usize, Reason)>;
 struct Evaluator<'v> {
     view: &'v dyn ReadView,
     versions: Versions<'v>,
-    starts: BTreeSet<Timestamp>,
+    sought: Sought,
     floor: Timestamp,
     /// The index in `keys` of each plain key that has been read. A slice `at` holds these indices by step.
     places: BTreeMap<&'v [u8], usize>,
@@ -190,7 +247,7 @@ impl<'v> Evaluator<'v> {
             Entry::Occupied(known) => Ok(*known.get()),
             Entry::Vacant(new) => {
                 let (view, versions) = (self.view, &mut self.versions);
-                self.keys.push(KeyState::load(view, versions, plain, &self.starts, self.floor)?);
+                self.keys.push(KeyState::load(view, versions, plain, &self.sought, self.floor)?);
                 Ok(*new.insert(self.keys.len() - 1))
             }
         }
@@ -208,6 +265,9 @@ impl<'v> Evaluator<'v> {
             return Ok(
                 states.map_or(UNANSWERABLE, |states| Outcome::Committed { commit_ts, states })
             );
+        }
+        if let Some(outcome) = keys().next().and_then(|first| by_receipt(txn, first)) {
+            return Ok(outcome);
         }
         if keys().any(|key| key.rollback_of(start_ts).is_some()) {
             return self.repeat_failure(txn, &at);
@@ -239,7 +299,7 @@ impl<'v> Evaluator<'v> {
         self.write(txn, &at, plan, ts);
         Ok(match txn.protocol {
             Protocol::OnePhase => Outcome::Committed { commit_ts, states },
-            Protocol::Async { .. } => {
+            Protocol::Async { .. } | Protocol::TwoPhase { .. } => {
                 let min_commit_ts = ts.max(prewritten_ts.unwrap_or_default());
                 Outcome::Prewritten { min_commit_ts, states }
             }
@@ -283,24 +343,29 @@ impl<'v> Evaluator<'v> {
                 continue;
             }
             let key = &mut self.keys[at[step]];
-            let Protocol::Async { primary, secondaries, ttl_ms } = &txn.protocol else {
-                key.commit(batch, txn.start_ts, ts, value);
+            let receipt = txn.repeatable.filter(|_| step == 0).map(|it| it.receipt);
+            let Some((primary, ttl_ms)) = txn.protocol.locks() else {
+                key.commit(batch, txn.start_ts, ts, value, receipt);
                 continue;
+            };
+            let secondaries = match &txn.protocol {
+                Protocol::Async { secondaries, .. } => Some(secondaries),
+                Protocol::OnePhase | Protocol::TwoPhase { .. } => None,
             };
             let is_primary = txn.steps[step].key == *primary;
             let lock = Lock {
                 kind: LockKind::Lock,
                 primary: primary.clone(),
                 start_ts: txn.start_ts,
-                ttl_ms: *ttl_ms,
+                ttl_ms,
                 short_value: None,
                 txn_size: txn.steps.len() as u64,
                 for_update_ts: Timestamp::ZERO,
                 min_commit_ts: ts,
-                use_async_commit: true,
-                secondaries: if is_primary { secondaries.clone() } else { Vec::new() },
+                use_async_commit: secondaries.is_some(),
+                secondaries: secondaries.filter(|_| is_primary).cloned().unwrap_or_default(),
             };
-            key.prewrite(batch, lock, value);
+            key.prewrite(batch, lock, value, receipt);
         }
     }
 

@@ -8,7 +8,8 @@ use cribwork_types::limits::SHORT_VALUE_BYTES_MAX;
 use cribwork_types::{Cf, Timestamp, WriteBatch, key, mutant};
 
 use super::step::{Value, Version};
-use crate::reader::versions::{Versions, load_lock, versioned};
+use crate::reader::versions::{Versions, load_lock, receipt_of_lock, versioned};
+use crate::record::receipt::{self, Receipt};
 use crate::{Lock, LockKind, MvccError, ReadView, WriteKind, WriteRecord};
 
 /// A prewrite adds a note of the key's last change once the search for that has passed this many records without one.
@@ -17,12 +18,26 @@ const NOTE_AFTER_RECORDS: usize = 4;
 /// A write record, and whether the group has to write it.
 struct Row {
     record: WriteRecord,
+    receipt: Option<Receipt>,
     is_new: bool,
+}
+
+/// What a group looks for in the records of its keys.
+pub(super) struct Sought {
+    /// The start timestamps of its transactions.
+    pub(super) starts: BTreeSet<Timestamp>,
+    pub(super) receipts: BTreeSet<Receipt>,
+    /// No record at or below this timestamp has one of `receipts`.
+    pub(super) receipts_above: Timestamp,
 }
 
 pub(super) struct KeyState {
     pub(super) encoded: Vec<u8>,
     pub(super) lock: Option<Lock>,
+    /// The receipt of `lock`, if the group looks for any.
+    pub(super) lock_receipt: Option<Receipt>,
+    /// The commit timestamps of the sought receipts.
+    pub(super) receipts: BTreeMap<Receipt, Timestamp>,
     /// The newest put or delete.
     pub(super) version: Version,
     /// The next commit has to be above this: above every commit, and above every failure that has read `version`.
@@ -36,16 +51,21 @@ pub(super) struct KeyState {
 }
 
 impl KeyState {
-    /// Reads a key (plain) for the transactions `starts`, which commit at or above `floor`.
+    /// Reads a key (plain) for transactions that commit at or above `floor`.
     pub(super) fn load(
         view: &dyn ReadView,
         versions: &mut Versions<'_>,
         plain: &[u8],
-        starts: &BTreeSet<Timestamp>,
+        sought: &Sought,
         floor: Timestamp,
     ) -> Result<Self, MvccError> {
         let encoded = key::encode(plain);
         let lock = load_lock(view, &encoded)?;
+        let lock_receipt = match lock.as_ref().filter(|_| !sought.receipts.is_empty()) {
+            Some(lock) => receipt_of_lock(view, plain, &encoded, lock)?,
+            None => None,
+        };
+        let (starts, mut receipts) = (&sought.starts, BTreeMap::new());
         let oldest = starts.first().copied().unwrap_or_default();
         let (mut commits, mut rows) = (BTreeMap::new(), BTreeMap::new());
         let (mut version, mut used_ts) = (None, Timestamp::ZERO);
@@ -53,6 +73,8 @@ impl KeyState {
         let mut more = versions.seek(&encoded, Timestamp::MAX)?;
         while more {
             let (ts, record) = versions.record()?;
+            let receipt = versions.receipt();
+            receipts.extend(receipt.filter(|it| sought.receipts.contains(it)).map(|it| (it, ts)));
             let is_rollback = record.kind == WriteKind::Rollback;
             if !is_rollback {
                 used_ts = used_ts.max(ts);
@@ -61,7 +83,7 @@ impl KeyState {
                 }
             }
             if starts.contains(&ts) || (is_rollback && ts >= floor) {
-                rows.insert(ts, Row { record: record.to_record(), is_new: false });
+                rows.insert(ts, Row { record: record.to_record(), receipt, is_new: false });
             }
             version = version.or_else(|| Version::of(ts, &record));
             // The prewrite raises `max_ts` to its start, so no later commit lies below an older record.
@@ -71,7 +93,7 @@ impl KeyState {
                 passed += 1;
             }
             // A transaction's own records are at or above its start.
-            more = match (ts > oldest, &version) {
+            more = match (ts > oldest.min(sought.receipts_above), &version) {
                 (true, _) => versions.older()?,
                 (false, None) => versions.towards_change()?,
                 (false, Some(_)) => false,
@@ -80,7 +102,7 @@ impl KeyState {
         let version: Version = version.unwrap_or_default();
         let noted = unnoted.filter(|_| passed >= NOTE_AFTER_RECORDS);
         let noted = noted.map(|(ts, record)| (ts, record.with_last_change(version.commit_ts)));
-        Ok(Self { encoded, lock, version, used_ts, commits, rows, noted })
+        Ok(Self { encoded, lock, lock_receipt, receipts, version, used_ts, commits, rows, noted })
     }
 
     /// The commit timestamp of `start_ts`, if an earlier command has committed it on this key.
@@ -114,6 +136,7 @@ impl KeyState {
         start_ts: Timestamp,
         commit_ts: Timestamp,
         value: Option<Value>,
+        receipt: Option<Receipt>,
     ) {
         let (kind, short_value) = match &value {
             None => (WriteKind::Lock, Some(WriteRecord::last_change_note(self.version.commit_ts))),
@@ -123,7 +146,8 @@ impl KeyState {
         // Only a rollback record can be there. Its transaction has to stay rolled back.
         let overlapped_rollback = self.rows.contains_key(&commit_ts);
         let record = WriteRecord { kind, start_ts, short_value, overlapped_rollback };
-        self.rows.insert(commit_ts, Row { record, is_new: true });
+        self.rows.insert(commit_ts, Row { record, receipt, is_new: true });
+        self.receipts.extend(receipt.map(|it| (it, commit_ts)));
         self.used_ts = commit_ts;
         if let Some(value) = value {
             self.version = Version { commit_ts, value };
@@ -140,30 +164,33 @@ impl KeyState {
         batch: &mut WriteBatch,
         mut lock: Lock,
         value: Option<Value>,
+        receipt: Option<Receipt>,
     ) {
         (lock.kind, lock.short_value) = match &value {
             None => (LockKind::Lock, None),
             Some(Value::Known(value)) => (LockKind::Put, self.store(batch, lock.start_ts, value)),
             Some(_) => (LockKind::Delete, None),
         };
-        batch.put(Cf::Lock, self.encoded.clone(), lock.encode());
+        batch.put(Cf::Lock, self.encoded.clone(), receipt::attach(lock.encode(), receipt));
         self.lock = Some(lock);
         if let Some((ts, record)) = self.noted.take() {
-            self.rows.insert(ts, Row { record, is_new: true });
+            self.rows.insert(ts, Row { record, receipt: None, is_new: true });
         }
     }
 
     /// Rolls `start_ts` back, which has not prewritten the key. The record names the version that it has read, unless a
     /// commit record has its timestamp.
     pub(super) fn roll_back(&mut self, batch: &mut WriteBatch, start_ts: Timestamp) {
-        let record = match self.rows.remove(&start_ts) {
+        let taken = self.rows.remove(&start_ts);
+        let receipt = taken.as_ref().and_then(|it| it.receipt);
+        let record = match taken {
             Some(taken) => WriteRecord { overlapped_rollback: true, ..taken.record },
             None => {
                 let short_value = Some(WriteRecord::last_change_note(self.version.commit_ts));
                 WriteRecord { short_value, ..WriteRecord::rollback(start_ts) }
             }
         };
-        self.rows.insert(start_ts, Row { record, is_new: true });
+        self.rows.insert(start_ts, Row { record, receipt, is_new: true });
         self.used_ts = self.used_ts.max(start_ts);
         self.unlock(batch);
     }
@@ -171,7 +198,11 @@ impl KeyState {
     /// Adds the group's records to `batch`, oldest first.
     pub(super) fn finish(self, batch: &mut WriteBatch) {
         for (ts, row) in self.rows.into_iter().filter(|(_, row)| row.is_new) {
-            batch.put(Cf::Write, versioned(&self.encoded, ts), row.record.encode());
+            batch.put(
+                Cf::Write,
+                versioned(&self.encoded, ts),
+                receipt::attach(row.record.encode(), row.receipt),
+            );
         }
     }
 

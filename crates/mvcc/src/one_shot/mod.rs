@@ -9,5 +9,7 @@ mod evaluate;
 mod key_state;
 mod step;
 
-pub use evaluate::{Evaluation, OneShot, Outcome, Protocol, evaluate};
+pub use evaluate::{Evaluation, OneShot, Outcome, Protocol, Repeatable, evaluate};
 pub use step::{Change, Condition, Reason, State, Step};
+
+pub use crate::record::receipt::Receipt;

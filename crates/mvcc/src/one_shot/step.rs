@@ -1,7 +1,7 @@
 //! What a one-shot transaction does with one key: its conditions, its changes, and the integer format.
 
 use bytes::Bytes;
-use cribwork_types::Timestamp;
+use cribwork_types::{Timestamp, mutant};
 
 use crate::reader::versions::load_value;
 use crate::{MvccError, ReadView, WriteKind, WriteRef};
@@ -22,6 +22,8 @@ pub enum Condition {
     AtLeast(i64),
     /// The value is an integer of at most this. An absent key counts as 0.
     AtMost(i64),
+    /// The key has no put or delete above this timestamp, which must not be below the GC safe point.
+    UnchangedSince(Timestamp),
 }
 
 /// A change of a key.
@@ -78,6 +80,8 @@ pub enum Reason {
     Overflow,
     /// The returned values exceed their limit.
     TooLarge,
+    /// Another transaction with the same receipt has committed, at this timestamp.
+    Repeated(Timestamp),
 }
 
 /// The value of a version.
@@ -161,9 +165,16 @@ impl Step {
                 Condition::Version(number) => Ok(version.number() == *number),
                 Condition::AtLeast(bound) => integer().map(|found| found >= *bound),
                 Condition::AtMost(bound) => integer().map(|found| found <= *bound),
+                Condition::UnchangedSince(ts) => {
+                    Ok(version.commit_ts <= *ts || mutant!("read-key-unchecked"))
+                }
             };
             match holds {
                 Ok(true) => {}
+                // The caller of such a transaction has no use for the value.
+                Ok(false) if matches!(condition, Condition::UnchangedSince(_)) => {
+                    return Ok(Some(Reason::Unmet { index, found: State::default() }));
+                }
                 Ok(false) => {
                     return Ok(Some(Reason::Unmet { index, found: version.state(view, encoded)? }));
                 }

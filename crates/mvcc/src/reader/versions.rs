@@ -2,9 +2,10 @@
 //! lazily.
 
 use bytes::Bytes;
-use cribwork_types::{Cf, CodecError, KeyRange, Timestamp, key};
+use cribwork_types::{Cf, CodecError, KeyRange, Timestamp, key, mutant};
 
 use crate::key_span::span_of_keys;
+use crate::record::receipt::{self, Receipt};
 use crate::{Lock, MvccError, ReadView, ViewCursor, WriteKind, WriteRecord, WriteRef};
 
 /// A transaction's status according to the write records of a key on which it holds no lock.
@@ -92,6 +93,11 @@ impl<'v> Versions<'v> {
         Ok((commit_ts, WriteRef::decode(cursor.value())?))
     }
 
+    /// The receipt of the record under the cursor.
+    pub(crate) fn receipt(&self) -> Option<Receipt> {
+        receipt::of(self.cursor.as_ref()?.value())
+    }
+
     /// How the transaction `start_ts` ended on the encoded key, by its records.
     pub(crate) fn txn_record(
         &mut self,
@@ -159,6 +165,29 @@ pub(crate) fn versioned(encoded: &[u8], ts: Timestamp) -> Bytes {
 /// The lock on the encoded key.
 pub(crate) fn load_lock(view: &dyn ReadView, encoded: &[u8]) -> Result<Option<Lock>, MvccError> {
     Ok(view.get(Cf::Lock, encoded)?.map(Lock::decode).transpose()?)
+}
+
+/// The receipt of the row at `key`: a lock or a write record.
+pub(crate) fn load_receipt(
+    view: &dyn ReadView,
+    cf: Cf,
+    key: &[u8],
+) -> Result<Option<Receipt>, MvccError> {
+    let row = view.get(cf, key)?.filter(|_| !mutant!("receipt-dropped"));
+    Ok(row.and_then(|row| receipt::of(&row)))
+}
+
+/// The receipt of `lock`, which is stored on the encoded key. Only an optimistic primary lock can have one.
+pub(crate) fn receipt_of_lock(
+    view: &dyn ReadView,
+    plain: &[u8],
+    encoded: &[u8],
+    lock: &Lock,
+) -> Result<Option<Receipt>, MvccError> {
+    match lock.primary == plain && lock.for_update_ts == Timestamp::ZERO {
+        true => load_receipt(view, Cf::Lock, encoded),
+        false => Ok(None),
+    }
 }
 
 /// The record at exactly `ts`, if any.

@@ -3,11 +3,13 @@
 //! Bytes: version 1, kind (`P`, `D`, `L` or `S`), flags (bit 0 short value follows, bit 1 async
 //! commit), then as 8 bytes each start timestamp, TTL, transaction size, for-update timestamp, minimum
 //! commit timestamp; the primary; the short value if flagged; the number of secondaries and each of
-//! them. Integers are big-endian, byte strings follow their length as `u32`.
+//! them; perhaps a [receipt](super::receipt). Integers are big-endian, byte strings follow their length as `u32`.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_types::codec::{Reader, put_bytes};
 use cribwork_types::{CodecError, Timestamp, mutant};
+
+use super::receipt;
 
 const VERSION: u8 = 1;
 const WHAT: &str = "lock";
@@ -127,7 +129,8 @@ impl Lock {
     ///
     /// # Errors
     /// [`CodecError`] if the bytes are not a lock.
-    pub fn decode(bytes: Bytes) -> Result<Self, CodecError> {
+    pub fn decode(mut bytes: Bytes) -> Result<Self, CodecError> {
+        bytes.truncate(receipt::start(&bytes));
         let mut reader = Reader::new(WHAT, bytes);
         reader.version(VERSION)?;
         let kind = match reader.u8()? {
@@ -138,7 +141,7 @@ impl Lock {
             _ => return Err(reader.malformed("unknown kind")),
         };
         let flags = reader.u8()?;
-        if flags & !(SHORT_VALUE | ASYNC_COMMIT) != 0 {
+        if flags & !(SHORT_VALUE | ASYNC_COMMIT | receipt::FLAG) != 0 {
             return Err(reader.malformed("unknown flag"));
         }
         let mut lock = Lock {

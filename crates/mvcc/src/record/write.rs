@@ -3,7 +3,7 @@
 //! Bytes: version 1, kind (`P`, `D`, `L` or `R`), flags, start timestamp (8 bytes, big-endian), then the value if flag
 //! bit 1 is set. Flag bit 0 marks an overlapped rollback: a transaction whose *start* timestamp equals this commit
 //! timestamp was rolled back, and its record would need the same key. That happens only when commit timestamps do not
-//! come from the timestamp oracle.
+//! come from the timestamp oracle. A [receipt](super::receipt) may follow.
 //!
 //! A one-shot transaction gives lock and rollback records a value of 8 bytes: the commit timestamp of the key's last
 //! change. In a rollback record that also means that a step has failed on that version, unless a ninth byte follows.
@@ -11,6 +11,8 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_types::{CodecError, Timestamp};
+
+use super::receipt;
 
 const VERSION: u8 = 1;
 const WHAT: &str = "write record";
@@ -126,7 +128,7 @@ impl<'b> WriteRef<'b> {
     /// [`CodecError`] if the bytes are not a record.
     pub fn decode(bytes: &'b [u8]) -> Result<Self, CodecError> {
         let malformed = |why| CodecError::Malformed { what: WHAT, why };
-        let (header, rest) = bytes
+        let (header, rest) = bytes[..receipt::start(bytes)]
             .split_first_chunk::<HEADER_BYTES>()
             .ok_or(CodecError::Truncated { what: WHAT })?;
         let [version, kind, flags, start_ts @ ..] = *header;
@@ -140,7 +142,7 @@ impl<'b> WriteRef<'b> {
             b'R' => WriteKind::Rollback,
             _ => return Err(malformed("unknown kind")),
         };
-        if flags & !(OVERLAPPED_ROLLBACK | SHORT_VALUE) != 0 {
+        if flags & !(OVERLAPPED_ROLLBACK | SHORT_VALUE | receipt::FLAG) != 0 {
             return Err(malformed("unknown flag"));
         }
         let short_value = (flags & SHORT_VALUE != 0).then_some(rest);
@@ -203,7 +205,7 @@ mod tests {
     #[test]
     fn refuses_what_this_build_does_not_know() {
         let good = WriteRecord::rollback(Timestamp(1)).encode();
-        for (at, byte) in [(0, 2), (1, b'X'), (2, 4)] {
+        for (at, byte) in [(0, 2), (1, b'X'), (2, 4), (2, 8)] {
             let mut bad = good.to_vec();
             bad[at] = byte;
             assert!(WriteRef::decode(&bad).is_err(), "byte {at} = {byte}");
@@ -214,7 +216,8 @@ mod tests {
         #[test]
         fn decoding_garbage_never_panics(bytes in proptest::collection::vec(0u8..90, 0..24)) {
             if let Ok(record) = WriteRef::decode(&bytes) {
-                prop_assert_eq!(&record.to_record().encode()[..], bytes);
+                let row = receipt::attach(record.to_record().encode(), receipt::of(&bytes));
+                prop_assert_eq!(&row[..], bytes);
             }
         }
     }

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use cribwork_types::{Cf, Timestamp, WriteBatch, key, mutant};
 
 use super::rollback::{put_rollback, rollback_lock};
-use crate::reader::versions::{TxnRecord, Versions, load_lock};
+use crate::reader::versions::{TxnRecord, Versions, load_lock, load_receipt};
+use crate::record::receipt;
 use crate::{KeyError, Lock, LockInfo, LockKind, MvccError, ReadView};
 
 /// Parameters of [`check_txn_status`].
@@ -153,7 +154,7 @@ fn check_lock(
     if lock.min_commit_ts != Timestamp::ZERO && !newest && caller >= lock.min_commit_ts {
         lock.min_commit_ts = caller.next().max(params.current_ts);
         if !mutant!("push-not-written") {
-            batch.put(Cf::Lock, encoded, lock.encode());
+            rewrite_lock(view, &mut batch, encoded, &lock)?;
         }
     }
     let passable = newest || (caller != Timestamp::ZERO && lock.min_commit_ts > caller);
@@ -212,7 +213,19 @@ pub fn heartbeat(
     let mut batch = WriteBatch::new();
     if lock.ttl_ms < advise_ttl_ms {
         lock.ttl_ms = advise_ttl_ms;
-        batch.put(Cf::Lock, encoded, lock.encode());
+        rewrite_lock(view, &mut batch, encoded, &lock)?;
     }
     Ok(HeartbeatOutcome { batch, ttl_ms: lock.ttl_ms })
+}
+
+/// Replaces the stored lock on the encoded key, and keeps its receipt.
+fn rewrite_lock(
+    view: &dyn ReadView,
+    batch: &mut WriteBatch,
+    encoded: Vec<u8>,
+    lock: &Lock,
+) -> Result<(), MvccError> {
+    let row = receipt::attach(lock.encode(), load_receipt(view, Cf::Lock, &encoded)?);
+    batch.put(Cf::Lock, encoded, row);
+    Ok(())
 }

@@ -3,7 +3,10 @@
 use bytes::Bytes;
 use cribwork_types::{Cf, Timestamp, WriteBatch, key, mutant};
 
-use crate::reader::versions::{TxnRecord, Versions, load_lock, load_record_at, versioned};
+use crate::reader::versions::{
+    TxnRecord, Versions, load_lock, load_record_at, receipt_of_lock, versioned,
+};
+use crate::record::receipt::{self, Receipt};
 use crate::{KeyError, Lock, LockKind, MvccError, ReadView, WriteKind, WriteRecord};
 
 /// The result of a commit.
@@ -88,7 +91,8 @@ pub(crate) fn commit_lock(
         && commit_ts < lock.min_commit_ts
         && !mutant!("checked-key-locked");
     if lock.kind != LockKind::Pessimistic && !unlisted {
-        put_commit(view, batch, key, &encoded, lock, commit_ts)?;
+        let receipt = receipt_of_lock(view, key, &encoded, &lock)?;
+        put_commit(view, batch, key, &encoded, lock, receipt, commit_ts)?;
     }
     batch.delete(Cf::Lock, encoded);
     Ok(())
@@ -101,6 +105,7 @@ pub(crate) fn put_commit(
     key: &[u8],
     encoded: &[u8],
     lock: Lock,
+    receipt: Option<Receipt>,
     commit_ts: Timestamp,
 ) -> Result<(), MvccError> {
     let start_ts = lock.start_ts;
@@ -138,6 +143,6 @@ pub(crate) fn put_commit(
     };
     let short_value = lock.short_value;
     let record = WriteRecord { kind, start_ts, short_value, overlapped_rollback };
-    batch.put(Cf::Write, at, record.encode());
+    batch.put(Cf::Write, at, receipt::attach(record.encode(), receipt));
     Ok(())
 }

@@ -259,7 +259,7 @@ fn write(
         }
         match committed {
             Some(commit_ts) => {
-                put_commit(view, &mut batch, &mutation.key, &encoded, lock, commit_ts)?;
+                put_commit(view, &mut batch, &mutation.key, &encoded, lock, None, commit_ts)?;
                 if found != Found::Nothing {
                     batch.delete(Cf::Lock, encoded);
                 }

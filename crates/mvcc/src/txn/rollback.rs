@@ -5,7 +5,10 @@
 use bytes::Bytes;
 use cribwork_types::{Cf, Timestamp, WriteBatch, key, mutant};
 
-use crate::reader::versions::{TxnRecord, Versions, load_lock, load_record_at, versioned};
+use crate::reader::versions::{
+    TxnRecord, Versions, load_lock, load_receipt, load_record_at, versioned,
+};
+use crate::record::receipt;
 use crate::{KeyError, Lock, LockKind, MvccError, ReadView, WriteKind, WriteRecord};
 
 /// Rolls `start_ts` back on `keys` (plain): deletes its locks and values, and writes rollback records. The batch is
@@ -115,12 +118,13 @@ pub(crate) fn put_rollback(
         return Ok(());
     }
     let at = versioned(encoded, start_ts);
-    let record = match load_record_at(view, &at)? {
+    let row = match load_record_at(view, &at)? {
         Some(taken) if taken.kind != WriteKind::Rollback => {
-            WriteRecord { overlapped_rollback: true, ..taken }
+            let record = WriteRecord { overlapped_rollback: true, ..taken };
+            receipt::attach(record.encode(), load_receipt(view, Cf::Write, &at)?)
         }
-        _ => WriteRecord::rollback(start_ts),
+        _ => WriteRecord::rollback(start_ts).encode(),
     };
-    batch.put(Cf::Write, at, record.encode());
+    batch.put(Cf::Write, at, row);
     Ok(())
 }

@@ -24,7 +24,12 @@ pub(crate) fn step(key: &'static str, conditions: &[Condition], changes: &[Chang
 }
 
 pub(crate) fn one_phase(start: u64, steps: &[Step]) -> OneShot {
-    OneShot { steps: steps.to_vec(), start_ts: Timestamp(start), protocol: Protocol::OnePhase }
+    OneShot {
+        steps: steps.to_vec(),
+        start_ts: Timestamp(start),
+        protocol: Protocol::OnePhase,
+        repeatable: None,
+    }
 }
 
 /// A part of an async commit of the keys `a` and `b`.
