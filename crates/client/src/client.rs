@@ -5,6 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cribwork_proto::cribwork::coordinator::{
+    CommitRequest, CommitResponse, ReadRequest, ReadResponse,
+};
 use cribwork_proto::kvrpcpb;
 use cribwork_types::limits::SPLIT_KEYS_MAX;
 use cribwork_types::{ClusterId, KeyRange, RangeDescriptor, Runtime, RuntimeExt, Timestamp, key};
@@ -99,7 +102,8 @@ impl Client {
     }
 
     /// Returns a handle whose calls end within `limit` from now. The other handles are not affected.
-    pub(crate) fn within(&self, limit: Option<Duration>) -> Self {
+    #[doc(hidden)]
+    pub fn within(&self, limit: Option<Duration>) -> Self {
         Self { core: self.core.within(limit) }
     }
 
@@ -202,6 +206,21 @@ impl Client {
     /// no integer, an overflow, or a cluster with older nodes.
     pub async fn apply(&self, one_shot: &OneShot) -> Result<Result<Applied, Unmet>, ClientError> {
         crate::txn::apply(&self.core, one_shot).await
+    }
+
+    /// Serves a node's `Read` call, apart from its keyspace and rights.
+    #[doc(hidden)]
+    pub async fn serve_read(&self, request: ReadRequest) -> Result<ReadResponse, ClientError> {
+        crate::txn::read_call(&self.core, request).await
+    }
+
+    /// Likewise a `Commit` call. The caller must not drop the future.
+    #[doc(hidden)]
+    pub async fn serve_commit(
+        &self,
+        request: CommitRequest,
+    ) -> Result<CommitResponse, ClientError> {
+        Ok(CommitResponse { outcome: Some(crate::txn::commit_call(&self.core, request).await?) })
     }
 
     /// Waits until this client's finished transactions have released their locks. Commits and rollbacks return before
@@ -417,7 +436,7 @@ impl Client {
         let what = "destroy range";
         let core = &self.core;
         let work = async {
-            let channel = core.connector.connect_store(&store.address).await?;
+            let (channel, _) = core.reach(&store).await?;
             let request = kvrpcpb::UnsafeDestroyRangeRequest {
                 context: Some(kvrpcpb::Context {
                     cluster_id: core.cluster.get(),

@@ -58,11 +58,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`] with the code `CW-KEYSPACE-NOT-FOUND` if the keyspace does not exist or is not enabled.
     pub async fn in_keyspace(&self, name: &str) -> Result<Client, ClientError> {
-        let found = self.load_keyspace(name).await?;
-        match found.state() {
-            KeyspaceState::Enabled => Ok(Self::of(self.core().in_keyspace(KeyspaceId(found.id)))),
-            state => Err(not_found(format!("keyspace {name} is {}", state_name(state)))),
-        }
+        Ok(self.enter_keyspace(name).await?.0)
     }
 
     /// Lists the keyspaces, by name.
@@ -108,6 +104,16 @@ impl Client {
 
 #[doc(hidden)]
 impl Client {
+    /// As [`Self::in_keyspace`], with the keyspace's id.
+    pub async fn enter_keyspace(&self, name: &str) -> Result<(Client, KeyspaceId), ClientError> {
+        let found = self.load_keyspace(name).await?;
+        let id = KeyspaceId(found.id);
+        match found.state() {
+            KeyspaceState::Enabled => Ok((Self::of(self.core().in_keyspace(id)), id)),
+            state => Err(not_found(format!("keyspace {name} is {}", state_name(state)))),
+        }
+    }
+
     /// Looks up a keyspace in any state.
     pub async fn load_keyspace(&self, name: &str) -> Result<KeyspaceMeta, ClientError> {
         check_name(name).map_err(|why| ClientError::Invalid { what: "keyspace", why })?;

@@ -23,3 +23,4 @@ mod stalls;
 mod transact;
 mod tso;
 mod txn;
+mod vectors;

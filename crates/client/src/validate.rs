@@ -1,6 +1,8 @@
 //! Checks of arguments against the server's limits, made before a request is sent.
 
 use bytes::Bytes;
+use cribwork_proto::cribwork::coordinator::Span;
+use cribwork_types::KeyRange;
 use cribwork_types::limits::{BATCH_KEYS_MAX, KEY_BYTES_MAX, SCAN_LIMIT_MAX, VALUE_BYTES_MAX};
 
 use crate::ClientError;
@@ -25,19 +27,12 @@ pub(crate) fn checked_key(key: impl Into<Bytes>) -> Result<Bytes, ClientError> {
 
 pub(crate) fn checked_value(value: impl Into<Bytes>) -> Result<Bytes, ClientError> {
     let value = value.into();
-    if value.len() > VALUE_BYTES_MAX {
-        let why = format!("{} bytes; the maximum is {VALUE_BYTES_MAX}", value.len());
-        return Err(ClientError::Invalid { what: "value", why });
-    }
+    check_at_most("value", value.len(), VALUE_BYTES_MAX, "bytes")?;
     Ok(value)
 }
 
 pub(crate) fn checked_limit(limit: u32) -> Result<(), ClientError> {
-    if limit > SCAN_LIMIT_MAX {
-        let why = format!("{limit} rows; the maximum is {SCAN_LIMIT_MAX}");
-        return Err(ClientError::Invalid { what: "limit", why });
-    }
-    Ok(())
+    check_at_most("limit", limit as usize, SCAN_LIMIT_MAX as usize, "rows")
 }
 
 pub(crate) fn checked_count(count: usize) -> Result<(), ClientError> {
@@ -46,4 +41,20 @@ pub(crate) fn checked_count(count: usize) -> Result<(), ClientError> {
         return Err(ClientError::Invalid { what: "batch", why });
     }
     Ok(())
+}
+
+/// A bound may be the successor of the longest key.
+pub(crate) fn checked_span(Span { start, end }: Span) -> Result<KeyRange, ClientError> {
+    check_at_most("span", start.len().max(end.len()), KEY_BYTES_MAX + 1, "bytes in a bound")?;
+    Ok(KeyRange { start, end })
+}
+
+pub(crate) fn check_at_most(
+    what: &'static str,
+    count: usize,
+    max: usize,
+    unit: &str,
+) -> Result<(), ClientError> {
+    let why = || format!("{count} {unit}; the maximum is {max}");
+    if count <= max { Ok(()) } else { Err(ClientError::Invalid { what, why: why() }) }
 }

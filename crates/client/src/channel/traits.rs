@@ -456,6 +456,20 @@ pub trait Connector: Send + Sync + 'static {
     /// [`ChannelError`] if the connection fails.
     async fn connect_store(&self, address: &str) -> Result<Arc<dyn StoreChannel>, ChannelError>;
 
+    /// Opens a channel to the store at `address` through the node at `endpoint`. The default always fails.
+    #[doc(hidden)]
+    async fn connect_relayed(
+        &self,
+        _endpoint: &str,
+        _address: &str,
+    ) -> Result<Arc<dyn StoreChannel>, ChannelError> {
+        Err(ChannelError::refused("this connector does not relay"))
+    }
+
+    /// Called when the client begins to reach the store at `address` through an endpoint.
+    #[doc(hidden)]
+    fn on_relay(&self, _address: &str) {}
+
     /// Opens a channel to the placement driver through any node in `endpoints`.
     ///
     /// # Errors

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use cribwork_proto::addressee::WRONG_CLUSTER;
 use cribwork_proto::keyspace::Scope;
 use cribwork_router::{ClientCache, Route};
 use cribwork_types::keyspace::{KeyspaceId, Mode};
@@ -14,9 +13,10 @@ use cribwork_types::{BoxFuture, ClusterId, Runtime, RuntimeExt, StoreId, Timesta
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-use crate::channel::health_probe::PROBE_DELAY;
 use crate::channel::keyspace::InKeyspace;
-use crate::channel::{ChannelError, Command, Connector, PdChannel, RangeLocation, StoreChannel};
+use crate::channel::{
+    ChannelError, Connector, PdChannel, RangeLocation, StoreAddress, StoreChannel,
+};
 use crate::routing::backoff::Backoff;
 use crate::routing::budget::RetryBudget;
 use crate::routing::call::{Call, RetryDelay, RetryReason};
@@ -24,7 +24,7 @@ use crate::routing::key_queues::KeyQueues;
 use crate::routing::locality::Locality;
 use crate::routing::request::Effect;
 use crate::routing::status_cache::StatusCache;
-use crate::routing::stores::{Slot, Stores};
+use crate::routing::stores::{Paths, Slot, Stores};
 use crate::routing::tso::TsoBatcher;
 use crate::{ClientError, ClientOptions};
 
@@ -61,6 +61,7 @@ pub(crate) struct Shared {
     pub(crate) pd: Arc<dyn PdChannel>,
     pub(crate) cache: RwLock<ClientCache>,
     pub(crate) stores: Stores,
+    pub(super) paths: Arc<Paths>,
     pub(crate) statuses: StatusCache,
     pub(crate) key_queues: KeyQueues,
     pub(crate) locality: Locality,
@@ -101,6 +102,7 @@ impl Shared {
             pd,
             cache: RwLock::default(),
             stores: Stores::default(),
+            paths: Arc::default(),
             statuses: StatusCache::default(),
             key_queues: KeyQueues::default(),
             locality: Locality::default(),
@@ -147,6 +149,7 @@ impl Core {
                 deadline_us: self.deadline_us.clone(),
                 background: self.background.clone(),
                 retry_budget: self.retry_budget.clone(),
+                paths: self.paths.clone(),
                 outside: Some(outside.clone()),
                 raw,
                 ..Shared::new(
@@ -329,21 +332,9 @@ impl Core {
     ) -> Result<&'s Arc<dyn StoreChannel>, ChannelError> {
         let open = async {
             let address = self.pd.get_store(store).await?.address;
-            let channel = self.connector.connect_store(&address).await?;
-            // A paused process still accepts connections, and a write sent to it would have an unknown outcome. Probe
-            // first.
-            let probe = channel.call(Command::Empty(Default::default()));
-            let begun = self.runtime.now();
-            let probed = self.runtime.timeout(2 * PROBE_DELAY, probe).await;
-            slot.round_trip.get_or_init(|| self.runtime.now().saturating_sub(begun));
-            match probed {
-                Ok(Err(refusal)) if refusal.is_wrong_cluster() => {
-                    Err(stranger(store, &address, &refusal))
-                }
-                Ok(Ok(_) | Err(ChannelError::Refused { .. })) => Ok(channel),
-                Ok(Err(error)) => Err(error),
-                Err(_) => Err(ChannelError::Unsent(format!("store {store} is unresponsive"))),
-            }
+            let (channel, round_trip) = self.reach(&StoreAddress { id: store, address }).await?;
+            slot.round_trip.get_or_init(|| round_trip);
+            Ok(channel)
         };
         // The address lookup may need a connection too. It must be able to time out by itself, or its channel would
         // never leave a stuck node.
@@ -393,20 +384,6 @@ impl Core {
     /// Returns the timeout for one attempt of `call`.
     pub(crate) fn attempt_limit(&self, call: &Call) -> Duration {
         call.attempt_limit(&*self.runtime, self.options.attempt_timeout)
-    }
-}
-
-/// The error for a store at whose address a node of another cluster has sent `refusal`.
-fn stranger(store: StoreId, address: &str, refusal: &ChannelError) -> ChannelError {
-    ChannelError::Refused {
-        code: WRONG_CLUSTER.to_owned(),
-        message: format!(
-            "another cluster runs at {address}, the address of store {store}: {refusal}"
-        ),
-        hint: "clients connect to the address that each node advertises; run the client where \
-               that address leads to the node, or start the node with another --advertise"
-            .to_owned(),
-        retryable: false,
     }
 }
 

@@ -10,6 +10,7 @@
 //! * `status_cache`: the statuses of finished transactions.
 //! * `key_queues`: queues for the calls that lock the same key.
 //! * `core`: the state that all handles of one client share.
+//! * `reach`: opens a channel to a store, directly or through an endpoint.
 //! * `deadline`: the deadline of one call or transaction.
 //! * `locality`: the nearest replica, and timestamps for stale reads.
 //! * `nodes`: failover for requests that any node serves.
@@ -28,6 +29,7 @@ mod locality;
 pub(crate) mod nodes;
 pub(crate) mod overload;
 pub(crate) mod pages;
+mod reach;
 mod refusals;
 pub(crate) mod request;
 pub(crate) mod send;

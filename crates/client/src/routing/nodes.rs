@@ -61,7 +61,8 @@ impl<C: Clone + Send + Sync> Failover<C> {
         let stores = core.runtime.timeout(core.options.attempt_timeout, core.pd.get_all_stores());
         if let Ok(Ok(stores)) = stores.await {
             let stores = stores.into_iter().map(|store| store.address);
-            let others = stores.filter(|address| !core.options.endpoints.contains(address));
+            let others = stores
+                .filter(|it| !core.options.endpoints.contains(it) && !core.paths.is_relayed(it));
             self.addresses = core.options.endpoints.iter().cloned().chain(others).collect();
         }
         self.current = if next < self.addresses.len() { next } else { 0 };

@@ -1,11 +1,13 @@
 //! The channels to stores: opened once, shared by all callers, dropped when they fail.
 
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cribwork_types::StoreId;
 use dashmap::DashMap;
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use crate::channel::{ChannelError, StoreChannel};
@@ -17,6 +19,8 @@ const SUSPECT_FOR: Duration = Duration::from_secs(1);
 /// This long after a store failed, the client trusts a follower that reports it as leader: the follower would have
 /// noticed a broken connection too. A node can restart and lead again in less than [`SUSPECT_FOR`].
 const TRUST_HINT_AFTER: Duration = Duration::from_millis(100);
+/// Most addresses that a client remembers: more than any cluster has stores.
+const ADDRESSES_MAX: usize = 1024;
 
 /// One store's channel, opened by the first caller that needs it. Concurrent callers share the result, even a failure:
 /// if each tried in turn, the last of hundreds would wait for seconds to learn that the store is down. A failed slot is
@@ -73,5 +77,38 @@ impl Stores {
     pub(crate) fn on_leader_hint(&self, store: StoreId, now: Duration) -> bool {
         self.suspects.remove_if(&store, |_, failed| now >= *failed + TRUST_HINT_AFTER);
         !self.suspects.contains_key(&store)
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Path {
+    Direct,
+    /// Until this instant on the runtime's clock.
+    Relayed(Duration),
+}
+
+/// How this client has reached each address.
+#[derive(Default)]
+pub(crate) struct Paths {
+    known: Mutex<BTreeMap<String, Path>>,
+    /// Selects the endpoint that relays next.
+    pub(super) turn: AtomicUsize,
+}
+
+impl Paths {
+    pub(super) fn get(&self, address: &str) -> Option<Path> {
+        self.known.lock().get(address).copied()
+    }
+
+    pub(super) fn set(&self, address: &str, path: Path) {
+        let mut known = self.known.lock();
+        if known.len() >= ADDRESSES_MAX {
+            known.clear();
+        }
+        known.insert(address.to_owned(), path);
+    }
+
+    pub(super) fn is_relayed(&self, address: &str) -> bool {
+        matches!(self.get(address), Some(Path::Relayed(_)))
     }
 }

@@ -12,7 +12,7 @@
 
 use std::collections::HashSet;
 use std::convert::Infallible;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -26,6 +26,7 @@ use futures_util::future::{Either, select};
 
 use super::finish;
 use super::limits::Limits;
+use super::options::TransactionOptions;
 use super::pessimistic::Held;
 use super::prewrite::{FastPaths, Prewritten};
 use super::progress::Counts;
@@ -114,11 +115,40 @@ impl Committer {
         })
     }
 
+    /// For a transaction that has prewritten `keys` in another way. The first is the primary.
+    pub(super) fn of_locked(
+        core: &Arc<Core>,
+        start_ts: Timestamp,
+        begun: Duration,
+        keys: impl Iterator<Item = Bytes>,
+        reads: Vec<ReadSpan>,
+    ) -> Option<Self> {
+        let mutations = Arc::new(keys.map(|key| Mutation { key, ..Default::default() }).collect());
+        let limits = Limits::of_commit(&TransactionOptions::default(), core);
+        Self::new(core.clone(), start_ts, begun, mutations, reads, None, limits, Arc::default())
+    }
+
     /// Commits, and returns the commit timestamp.
     pub(super) async fn run(self) -> Result<Timestamp, ClientError> {
+        self.complete(pin!(self.decide())).await
+    }
+
+    /// As [`Self::run`], after the prewrite. `least` is the locks' largest minimum commit timestamp.
+    pub(super) async fn run_second_phase(
+        self,
+        call: &mut Call,
+        least: Timestamp,
+    ) -> Result<Timestamp, ClientError> {
+        self.complete(pin!(self.second_phase(call, least, self.locked_keys()))).await
+    }
+
+    /// Runs `work`, and starts the cleanup.
+    async fn complete(
+        &self,
+        work: Pin<&mut impl Future<Output = Result<Committed, Failed>>>,
+    ) -> Result<Timestamp, ClientError> {
         // Send TTL heartbeats so that the locks do not expire during the commit.
         let outcome = {
-            let work = pin!(self.decide());
             let beat = pin!(self.heartbeat());
             match select(work, beat).await {
                 Either::Left((outcome, _)) => outcome,

@@ -7,6 +7,7 @@
 //! * `transaction`, `options`, `buffer`: the [`Transaction`] handle, its options and its write buffer.
 //! * `snapshot`, `paged_scan`: reads at one timestamp, including follower reads.
 //! * `read_locks`: how those reads get past locks.
+//! * `read_call`, `read_ts`: the `Read` call of a node, and the checks of its caller's timestamp.
 //! * `pessimistic`: pessimistic locks.
 //! * `commit`, `prewrite`: two-phase commit, 1PC and async commit.
 //! * `one_shot`: transactions that the ranges' leaders evaluate.
@@ -32,8 +33,10 @@ mod paged_scan;
 mod pessimistic;
 mod prewrite;
 mod progress;
+mod read_call;
 mod read_locks;
 mod read_set;
+mod read_ts;
 mod records;
 mod refresh;
 mod resolve;
@@ -42,11 +45,12 @@ mod snapshot;
 mod transaction;
 mod ttl_heartbeat;
 
-pub(crate) use one_shot::apply;
 pub use one_shot::{Applied, KeyState, OneShot, Unmet};
+pub(crate) use one_shot::{apply, commit as commit_call};
 pub use options::{Isolation, Mode, TransactionOptions};
 pub use paged_scan::PagedScan;
 pub use progress::Progress;
+pub(crate) use read_call::read as read_call;
 pub use records::{TxnRecordScan, TxnRecords};
 pub use service_safe_point::ServiceSafePoint;
 pub use snapshot::{ReadFrom, Snapshot};

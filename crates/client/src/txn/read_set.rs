@@ -46,8 +46,8 @@ fn single_key(span: &KeyRange) -> Option<&[u8]> {
     (span.start == key).then_some(key)
 }
 
-/// Returns at most [`SPANS_MAX`] spans that cover `spans`.
-fn covering(mut spans: Vec<KeyRange>) -> Vec<KeyRange> {
+/// Returns the keys of `spans`, none of which is empty, as sorted and disjoint spans.
+pub(super) fn joined(mut spans: Vec<KeyRange>) -> Vec<KeyRange> {
     spans.sort_unstable_by(|a, b| a.start.cmp(&b.start));
     let mut joined: Vec<KeyRange> = Vec::with_capacity(spans.len());
     for span in spans {
@@ -61,6 +61,12 @@ fn covering(mut spans: Vec<KeyRange>) -> Vec<KeyRange> {
             _ => joined.push(span),
         }
     }
+    joined
+}
+
+/// Returns at most [`SPANS_MAX`] spans that cover `spans`.
+fn covering(spans: Vec<KeyRange>) -> Vec<KeyRange> {
+    let mut joined = joined(spans);
     while joined.len() > SPANS_MAX {
         let pair = |pair: &[KeyRange]| {
             let (first, last) = (pair.first()?, pair.last()?);

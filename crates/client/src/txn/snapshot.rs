@@ -16,6 +16,7 @@ use crate::routing::core::Core;
 use crate::routing::pages::{BatchKey, KvPair, PageSource, Pages, halved};
 use crate::routing::request::Effect;
 use crate::routing::send::{TxnKey, txn_route_key};
+use crate::routing::status_cache::{TxnId, TxnStatus};
 use crate::validate::{checked_count, checked_key, checked_limit};
 
 /// Which replicas serve a snapshot's reads. The results are the same.
@@ -116,7 +117,18 @@ impl Snapshot {
             .collect::<Result<Vec<_>, ClientError>>()?;
         checked_count(keys.len())?;
         let mut call = self.core.call("batch get", Effect::Read);
-        self.read_keys(&mut call, keys, Vec::new()).await
+        let rows = self.read_keys(&mut call, keys, Vec::new(), false).await?;
+        Ok(rows.into_iter().map(|row| (row.key, row.value)).collect())
+    }
+
+    /// As [`Self::batch_get`], with commit timestamps. It fails if the response of one range is too large.
+    pub(super) async fn versions(
+        &self,
+        call: &mut Call,
+        keys: &[Bytes],
+    ) -> Result<Vec<kvrpcpb::KvPair>, ClientError> {
+        let keys = keys.iter().map(|key| BatchKey::new(TxnKey(key.clone()))).collect();
+        self.read_keys(call, keys, Vec::new(), true).await
     }
 
     /// Reads `keys`, and the keys of `locks`. Returns the rows in key order.
@@ -125,13 +137,24 @@ impl Snapshot {
         call: &mut Call,
         keys: Vec<BatchKey<TxnKey>>,
         mut locks: Vec<kvrpcpb::LockInfo>,
-    ) -> Result<Vec<KvPair>, ClientError> {
+        with_versions: bool,
+    ) -> Result<Vec<kvrpcpb::KvPair>, ClientError> {
         let mut unread = BTreeMap::from([(Pass::None, Unread { keys, holders: Vec::new() })]);
-        let (mut rows, mut had_passes) = (Vec::new(), false);
+        let (mut rows, mut had_passes) = (Vec::<kvrpcpb::KvPair>::new(), false);
+        // A store cannot tell the commit timestamp of a value that it takes from a lock.
+        let mut versions = BTreeMap::new();
         loop {
             if !locks.is_empty() {
                 let passes = self.locks.wait(&self.core, call, &locks, had_passes).await?;
-                for (lock, pass) in locks.drain(..).zip(passes) {
+                for (lock, mut pass) in locks.drain(..).zip(passes) {
+                    if with_versions && pass == Pass::Read {
+                        match self.core.statuses.get(&TxnId::of(&lock)) {
+                            Some(TxnStatus::Committed(ts)) => {
+                                _ = versions.insert(lock.key.clone(), ts)
+                            }
+                            _ => pass = Pass::None,
+                        }
+                    }
                     let Unread { keys, holders } = unread.entry(pass).or_default();
                     keys.push(BatchKey::new(TxnKey(lock.key)));
                     holders.push(lock.lock_version);
@@ -144,13 +167,16 @@ impl Snapshot {
             }
             had_passes = false;
             for (pass, unread) in &mut unread {
-                let met = self.read_once(call, *pass, unread, &mut rows).await?;
+                let met = self.read_once(call, (*pass, with_versions), unread, &mut rows).await?;
                 had_passes |= *pass != Pass::None && !met.is_empty();
                 locks.extend(met);
             }
             unread.retain(|_, unread| !unread.keys.is_empty());
             if unread.is_empty() && locks.is_empty() {
-                rows.sort_unstable();
+                for row in rows.iter_mut().filter(|row| with_versions && row.commit_ts == 0) {
+                    row.commit_ts = versions.get(&row.key).copied().unwrap_or_default();
+                }
+                rows.sort_unstable_by(|one, other| one.key.cmp(&other.key));
                 return Ok(rows);
             }
         }
@@ -160,9 +186,9 @@ impl Snapshot {
     async fn read_once(
         &self,
         call: &mut Call,
-        pass: Pass,
+        (pass, with_versions): (Pass, bool),
         Unread { keys, holders }: &mut Unread,
-        rows: &mut Vec<KvPair>,
+        rows: &mut Vec<kvrpcpb::KvPair>,
     ) -> Result<Vec<kvrpcpb::LockInfo>, ClientError> {
         holders.sort_unstable();
         holders.dedup();
@@ -172,7 +198,7 @@ impl Snapshot {
                 context: self.context(pass, holders),
                 keys: group.iter().map(|item| item.key.0.clone()).collect(),
                 version: self.ts().get(),
-                need_commit_ts: false,
+                need_commit_ts: with_versions && pass != Pass::Read,
             })
             .await?;
         let mut locks = Vec::new();
@@ -185,6 +211,7 @@ impl Snapshot {
                     keys.extend(group);
                     locks.push(lock);
                 }
+                Some(Err(error)) if with_versions => return Err(error),
                 Some(Err(error)) => keys.extend(halved(group, error)?),
             }
         }
@@ -268,7 +295,8 @@ impl Snapshot {
                 }
             }
             let mut locks = Vec::new();
-            let mut found = take_rows(response.pairs, &mut locks)?;
+            let found = take_rows(response.pairs, &mut locks)?.into_iter();
+            let mut found: Vec<KvPair> = found.map(|row| (row.key, row.value)).collect();
             if locks.is_empty() {
                 pages.advance(asked, &found, &range);
             } else {
@@ -292,7 +320,9 @@ impl Snapshot {
     ) -> Result<(), ClientError> {
         let mut scanned = found.clone();
         scanned.extend(locks.iter().map(|lock| (lock.key.clone(), Bytes::new())));
-        for (key, value) in self.read_keys(call, Vec::new(), locks).await? {
+        for kvrpcpb::KvPair { key, value, .. } in
+            self.read_keys(call, Vec::new(), locks, false).await?
+        {
             found.push((key, if pages.keys_only { Bytes::new() } else { value }));
         }
         for rows in [&mut scanned, found] {
@@ -341,17 +371,13 @@ impl PageSource for Snapshot {
 
 /// Returns the rows of a response, and adds the locks of its other keys to `locks`.
 fn take_rows(
-    pairs: Vec<kvrpcpb::KvPair>,
+    mut pairs: Vec<kvrpcpb::KvPair>,
     locks: &mut Vec<kvrpcpb::LockInfo>,
-) -> Result<Vec<KvPair>, ClientError> {
-    let mut rows = Vec::with_capacity(pairs.len());
-    for pair in pairs {
-        match pair.error {
-            None => rows.push((pair.key, pair.value)),
-            Some(error) => locks.push(key_failure(*error)?),
-        }
+) -> Result<Vec<kvrpcpb::KvPair>, ClientError> {
+    for error in pairs.extract_if(.., |pair| pair.error.is_some()).filter_map(|pair| pair.error) {
+        locks.push(key_failure(*error)?);
     }
-    Ok(rows)
+    Ok(pairs)
 }
 
 /// The transactional keys of a range, unencoded.

@@ -20,7 +20,7 @@ mod probe;
 mod store;
 
 use std::error::Error;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -61,6 +61,12 @@ pub trait Dial: Send + Sync + 'static {
     fn encodings(&self) -> &[tonic::codec::CompressionEncoding] {
         &[]
     }
+
+    /// False if no endpoint reaches more stores than these connections do.
+    #[doc(hidden)]
+    fn may_relay(&self) -> bool {
+        true
+    }
 }
 
 struct TcpDial;
@@ -79,7 +85,11 @@ pub struct GrpcConnector {
     addressee: Addressee,
     connect_timeout: Duration,
     attempt_timeout: Duration,
+    notice: RelayNotice,
 }
+
+/// Tells the user that the store at an address is reached through an endpoint.
+type RelayNotice = Arc<dyn Fn(&str) + Send + Sync>;
 
 impl GrpcConnector {
     /// Creates a connector. `connect_timeout` bounds opening one connection. `attempt_timeout` bounds one request to
@@ -89,8 +99,35 @@ impl GrpcConnector {
         connect_timeout: Duration,
         attempt_timeout: Duration,
     ) -> Self {
-        let addressee = Addressee::default();
-        Self { runtime, dial: Arc::new(TcpDial), addressee, connect_timeout, attempt_timeout }
+        let (addressee, told) = (Addressee::default(), Once::new());
+        let notice = Arc::new(move |address: &str| {
+            told.call_once(|| {
+                tracing::info!(
+                    address,
+                    "a store's address does not lead to it; relaying through an endpoint"
+                );
+            });
+        });
+        Self {
+            runtime,
+            dial: Arc::new(TcpDial),
+            addressee,
+            connect_timeout,
+            attempt_timeout,
+            notice,
+        }
+    }
+
+    /// Calls `notice` instead of writing to the log.
+    #[doc(hidden)]
+    pub fn with_relay_notice(self, notice: RelayNotice) -> Self {
+        Self { notice, ..self }
+    }
+
+    fn store(&self, channel: Addressed) -> Arc<dyn StoreChannel> {
+        Arc::new(
+            store::GrpcStore::new(channel, self.runtime.clone()).accepting(self.dial.encodings()),
+        )
     }
 
     /// Uses `dial` instead of TCP to open connections.
@@ -140,8 +177,24 @@ impl Connector for GrpcConnector {
     }
 
     async fn connect_store(&self, address: &str) -> Result<Arc<dyn StoreChannel>, ChannelError> {
-        let store = store::GrpcStore::new(self.open(address).await?, self.runtime.clone());
-        Ok(Arc::new(store.accepting(self.dial.encodings())))
+        Ok(self.store(self.open(address).await?))
+    }
+
+    async fn connect_relayed(
+        &self,
+        endpoint: &str,
+        address: &str,
+    ) -> Result<Arc<dyn StoreChannel>, ChannelError> {
+        let refusal = || ChannelError::refused(format!("cannot relay to {address}"));
+        if !self.dial.may_relay() {
+            return Err(refusal());
+        }
+        let channel = self.addressee.through(self.dial_at(endpoint).await?, address);
+        Ok(self.store(channel.ok_or_else(refusal)?))
+    }
+
+    fn on_relay(&self, address: &str) {
+        (self.notice)(address);
     }
 
     async fn connect_pd(&self, endpoints: &[String]) -> Result<Arc<dyn PdChannel>, ChannelError> {

@@ -5,6 +5,7 @@ mod keyspaces;
 
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -76,6 +77,8 @@ pub(super) struct GrpcPd {
     avoided: RwLock<BTreeMap<String, Duration>>,
     /// Held while searching for a node.
     searching: Mutex<()>,
+    /// True once a member has responded at its own address. Until then, the endpoints may be the only way in.
+    reaches_members: AtomicBool,
 }
 
 impl GrpcPd {
@@ -94,6 +97,7 @@ impl GrpcPd {
             failed: RwLock::new(None),
             avoided: RwLock::default(),
             searching: Mutex::default(),
+            reaches_members: AtomicBool::new(false),
         };
         let (link, members) = pd.find_node(&survey).await?;
         pd.cluster = members.cluster;
@@ -112,6 +116,7 @@ impl GrpcPd {
     }
 
     fn adopt(&self, link: Arc<Link>, members: Members) {
+        self.reaches_members.fetch_or(members.addresses.contains(&link.address), Ordering::Relaxed);
         *self.members.write() = members.addresses;
         *self.link.write() = Some(link);
     }
@@ -166,6 +171,11 @@ impl GrpcPd {
         addresses.sort_by_cached_key(|address| {
             (self.is_avoided(address), Some(address) == failed.as_ref(), !survey.is_member(address))
         });
+        if !self.reaches_members.load(Ordering::Relaxed) {
+            // Each address that drops packets costs a timeout, while a balancer may lead to a live node at once.
+            addresses.sort_by_key(|address| !self.endpoints.contains(address));
+            addresses.truncate(self.endpoints.len() + 1);
+        }
         let mut last = ChannelError::Unsent("no endpoints".to_owned());
         for address in addresses {
             match self.try_node(&address).await {
@@ -192,6 +202,10 @@ impl GrpcPd {
                         .filter(is_same)
                         .unwrap_or(found));
                 }
+                // Another cluster may run at a member's address.
+                Err(_)
+                    if !self.endpoints.contains(&address)
+                        && !self.reaches_members.load(Ordering::Relaxed) => {}
                 // The other nodes would refuse too, and one that is down would hide the reason.
                 Err(error) if error.is_denied() => return Err(error),
                 Err(error) => last = error,

@@ -72,6 +72,19 @@ impl Connector for InKeyspace<dyn Connector> {
         }))
     }
 
+    async fn connect_relayed(
+        &self,
+        endpoint: &str,
+        address: &str,
+    ) -> Result<Arc<dyn StoreChannel>, ChannelError> {
+        let inner = self.inner.connect_relayed(endpoint, address).await?;
+        Ok(Arc::new(InKeyspace { inner, prefix: self.prefix }))
+    }
+
+    fn on_relay(&self, address: &str) {
+        self.inner.on_relay(address);
+    }
+
     async fn connect_pd(&self, endpoints: &[String]) -> Result<Arc<dyn PdChannel>, ChannelError> {
         Ok(Arc::new(InKeyspace {
             inner: self.inner.connect_pd(endpoints).await?,

@@ -20,6 +20,7 @@ fn evaluate(step: &Step, before: &State) -> Result<Option<Bytes>, (Reason, u32)>
             condition::Kind::Equals(wanted) => value.as_ref() == Some(wanted),
             condition::Kind::Exists(exists) => value.is_some() == *exists,
             condition::Kind::Version(version) => before.version == *version,
+            condition::Kind::Unchanged(_) => unreachable!("only nodes send it"),
             condition::Kind::AtLeast(bound) => integer(&value)?.unwrap_or(0) >= *bound,
             condition::Kind::AtMost(bound) => integer(&value)?.unwrap_or(0) <= *bound,
         };

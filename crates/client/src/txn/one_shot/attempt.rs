@@ -3,6 +3,7 @@
 //! ```text
 //!  one range:       part ===> committed                                               (1PC)
 //!  several ranges:  parts ===> committed once all are locked; commit records later    (async commit)
+//!  with read spans in several ranges, or large:  parts ---> refresh ---> commit primary ===> committed
 //! ```
 //!
 //! A repeated part finds its own lock or record, so a lost response only means that the part is sent again. The parts
@@ -18,27 +19,26 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_proto::cribwork::steps::failure::Reason;
 use cribwork_proto::cribwork::steps::{Failure, Part, State, Step};
-use cribwork_proto::kvrpcpb::{
-    CheckTxnStatusRequest, KeyError, LockInfo, PrewriteRequest, PrewriteResponse,
-};
-use cribwork_proto::one_shot::{is_unknown_to_node, prewrite};
+use cribwork_proto::kvrpcpb::{CheckTxnStatusRequest, LockInfo, PrewriteRequest, PrewriteResponse};
+use cribwork_proto::one_shot::prewrite;
 use cribwork_router::Route;
 use cribwork_types::quirk::fires;
 use cribwork_types::{Timestamp, mutant};
 use futures_util::future::join_all;
 
-use super::outcome::{Applied, KeyState, level_too_low, unsupported};
+use super::outcome::{Applied, KeyState, lock_of, malformed};
+use super::reads::{Reads, fits};
 use crate::ClientError;
 use crate::routing::call::{Call, RetryReason};
 use crate::routing::core::Core;
 use crate::routing::request::Effect;
 use crate::routing::send::{TxnKey, txn_route_key};
 use crate::routing::status_cache::TxnId;
-use crate::txn::commit::is_undetermined;
+use crate::txn::commit::{Committer, is_undetermined};
 use crate::txn::finish;
 use crate::txn::limits::RESPONSE_MARGIN;
 use crate::txn::prewrite::DEADLOCK_WAIT;
-use crate::txn::resolve::{Waiter, key_failure};
+use crate::txn::resolve::Waiter;
 
 /// The longest wait of one request for one holder of a lock.
 const PATIENCE_MAX: Duration = Duration::from_secs(1);
@@ -49,6 +49,21 @@ pub(super) struct Failed {
     /// For an unmet condition, its index in the step.
     pub(super) index: usize,
     pub(super) found: KeyState,
+    /// True if the primary's part has failed, which looks for the receipt first.
+    has_sought_receipt: bool,
+}
+
+impl Failed {
+    fn of(reason: Reason, key: Bytes, version: Timestamp) -> Self {
+        let found = KeyState { key, value: None, version };
+        Self { reason, index: 0, found, has_sought_receipt: false }
+    }
+
+    /// Of the failures of one round, the highest is reported. A repeat may fail on its own earlier changes, and a
+    /// condition may be meant to guard another range's change.
+    fn rank(&self) -> (bool, bool) {
+        (self.reason == Reason::Repeated, self.reason == Reason::Unmet)
+    }
 }
 
 /// The final outcome of an attempt.
@@ -63,12 +78,20 @@ pub(super) struct Waits {
     patience: Duration,
     /// Keys that different transactions have held. They may never be free at the same time.
     busy: BTreeSet<Bytes>,
+    /// A leader has declined to check the reads of a 1PC.
+    needs_locks: bool,
 }
 
 impl Waits {
     pub(super) fn new(begun: Duration) -> Self {
         let in_key_order = fires("one-shot-in-key-order", 8);
-        Self { begun, in_key_order, patience: DEADLOCK_WAIT, busy: BTreeSet::new() }
+        Self {
+            begun,
+            in_key_order,
+            patience: DEADLOCK_WAIT,
+            busy: BTreeSet::new(),
+            needs_locks: false,
+        }
     }
 
     /// Notes one busy key for each holder of `locks`. Returns true if that may divide a part.
@@ -93,12 +116,14 @@ pub(super) struct Attempt<'a> {
     core: &'a Arc<Core>,
     /// In key order. The first key is the primary.
     steps: &'a [Step],
+    /// Set if the transaction has read a snapshot.
+    reads: Option<&'a Reads>,
     waits: &'a mut Waits,
     start_ts: Timestamp,
     /// For each step that a leader has accepted, the state that it returned, or an empty one.
     accepted: Vec<Option<State>>,
     /// True once a part may have written locks. A later 1PC would ignore them.
-    is_async: bool,
+    has_locks: bool,
     min_commit_ts: u64,
     /// Set once a store has reported the transaction as committed.
     commit_ts: Option<Timestamp>,
@@ -110,17 +135,20 @@ impl<'a> Attempt<'a> {
     pub(super) fn new(
         core: &'a Arc<Core>,
         steps: &'a [Step],
+        reads: Option<&'a Reads>,
         waits: &'a mut Waits,
         start_ts: Timestamp,
     ) -> Self {
         let accepted = vec![None; steps.len()];
+        let has_locks = waits.needs_locks || reads.is_some_and(|it| it.is_large);
         Self {
             core,
             steps,
+            reads,
             waits,
             start_ts,
             accepted,
-            is_async: false,
+            has_locks,
             min_commit_ts: 0,
             commit_ts: None,
             releases_at: None,
@@ -128,12 +156,41 @@ impl<'a> Attempt<'a> {
     }
 
     pub(super) fn holds_locks(&self) -> bool {
-        self.is_async && self.accepted.iter().any(Option::is_some)
+        self.has_locks && self.accepted.iter().any(Option::is_some)
     }
 
     /// Runs the attempt and starts its cleanup. After an error other than [`ClientError::Unknown`] it can never commit.
     pub(super) async fn run(&mut self, call: &mut Call) -> Result<Verdict, ClientError> {
+        let verdict = self.decide(call).await;
+        let Some(reads) = self.reads else { return verdict };
+        let failed = match verdict {
+            Ok(Err(failed)) => failed,
+            Err(ClientError::Conflict(it)) => Failed::of(Reason::Unmet, it.key, Timestamp::ZERO),
+            Err(ClientError::Aborted { .. }) => {
+                self.waits.needs_locks |= !reads.spans.is_empty();
+                return verdict;
+            }
+            verdict => return verdict,
+        };
+        if failed.has_sought_receipt || mutant!("receipt-not-sought") {
+            return Ok(Err(failed));
+        }
+        let primary = &self.steps[0].key;
+        let earlier = Box::pin(reads.find_receipt(self.core, call, self.start_ts, primary)).await;
+        let earlier = earlier.map_err(ClientError::known_not_committed)?;
+        Ok(Err(earlier.map_or(failed, |ts| Failed::of(Reason::Repeated, primary.clone(), ts))))
+    }
+
+    /// True if its locks are those of a two-phase commit.
+    fn is_two_phase(&self) -> bool {
+        self.has_locks && self.reads.is_some_and(|it| it.is_large || !it.spans.is_empty())
+    }
+
+    async fn decide(&mut self, call: &mut Call) -> Result<Verdict, ClientError> {
         match self.send_parts(call).await {
+            Ok(None) if self.is_two_phase() && self.commit_ts.is_none() => {
+                Box::pin(self.second_phase(call)).await.map(Ok)
+            }
             Ok(None) => Ok(Ok(self.committed().await)),
             Ok(Some(failed)) => {
                 self.roll_back(call.lost).await;
@@ -141,7 +198,9 @@ impl<'a> Attempt<'a> {
             }
             // A 1PC leaves no lock. Forcing its outcome would take a whole command on a key that is overloaded, so each
             // timeout would cause more.
-            Err(error @ ClientError::Unknown { .. }) if call.has_met_overload && !self.is_async => {
+            Err(error @ ClientError::Unknown { .. })
+                if call.has_met_overload && !self.has_locks =>
+            {
                 Err(error)
             }
             Err(error) if call.lost && !mutant!("one-shot-restarts-unchecked") => {
@@ -154,11 +213,25 @@ impl<'a> Attempt<'a> {
         }
     }
 
+    /// Refreshes the reads and commits the primary, once every key is locked.
+    async fn second_phase(&self, call: &mut Call) -> Result<Applied, ClientError> {
+        // A lost 1PC would now find these locks.
+        call.lost = false;
+        let spans = self.reads.map(|it| it.spans.clone()).unwrap_or_default();
+        let (begun, least) = (self.waits.begun, Timestamp(self.min_commit_ts));
+        let committer = Committer::of_locked(self.core, self.start_ts, begun, self.keys(), spans);
+        let committer = committer.ok_or_else(|| malformed("it has no key"))?;
+        let commit_ts = committer.run_second_phase(call, least).await?;
+        Ok(Applied { commit_ts, keys: Vec::new(), repeated: false })
+    }
+
     /// Sends parts until every step is accepted, or one has failed.
     async fn send_parts(&mut self, call: &mut Call) -> Result<Option<Failed>, ClientError> {
         while self.accepted.contains(&None) {
             let parts = self.next_parts(call).await?;
-            self.is_async |= parts.iter().any(|(_, part)| part.len() < self.steps.len());
+            self.has_locks |= parts.iter().any(|(route, part)| {
+                part.len() < self.steps.len() || self.reads.is_some_and(|it| !it.lie_in(route))
+            });
             let sent_at = self.core.runtime.now();
             let sent = parts.iter().map(|(route, part)| {
                 self.core.attempt(call, route, self.request(call, part.clone()))
@@ -192,7 +265,7 @@ impl<'a> Attempt<'a> {
     /// Groups the steps that are left by range, and returns the groups to send now.
     async fn next_parts(&self, call: &mut Call) -> Result<Vec<(Route, Range<usize>)>, ClientError> {
         let mut parts: Vec<(Route, Range<usize>)> = Vec::new();
-        let mut has_busy_key = false;
+        let (mut has_busy_key, is_large) = (false, self.reads.is_some_and(|it| it.is_large));
         for (at, step) in self.steps.iter().enumerate() {
             if self.accepted[at].is_some() {
                 continue;
@@ -202,8 +275,11 @@ impl<'a> Attempt<'a> {
                 break;
             }
             let key = txn_route_key(&step.key);
+            let has_room = |part: &Range<usize>| !is_large || fits(&self.steps[part.start..=at]);
             match parts.last_mut() {
-                Some((route, part)) if part.end == at && route.descriptor.span.contains(&key) => {
+                Some((route, part))
+                    if part.end == at && route.descriptor.span.contains(&key) && has_room(part) =>
+                {
                     part.end += 1;
                 }
                 Some(_) if self.waits.in_key_order => break,
@@ -220,14 +296,15 @@ impl<'a> Attempt<'a> {
             steps: self.steps[part].to_vec(),
             wait_ms: wait.min(self.waits.patience).as_millis() as u32,
             in_key_order: self.waits.in_key_order,
+            ..self.reads.map(|it| it.part(has_primary, !self.has_locks)).unwrap_or_default()
         });
         request.start_version = self.start_ts.get();
-        request.try_one_pc = !self.is_async;
-        if self.is_async {
-            request.use_async_commit = true;
+        request.try_one_pc = !self.has_locks;
+        if self.has_locks {
+            request.use_async_commit = !self.is_two_phase();
             request.primary_lock = self.steps[0].key.clone();
             request.lock_ttl = self.core.lock_ttl_ms(self.waits.begun);
-            if has_primary {
+            if has_primary && request.use_async_commit {
                 request.secondaries = self.keys().skip(1).collect();
             }
         }
@@ -260,15 +337,16 @@ impl<'a> Attempt<'a> {
         }
         let outcome = response.one_shot.ok_or_else(|| malformed("it has no outcome"))?;
         if let Some(failure) = outcome.failure {
-            let failed = failed_step(&self.steps[part], failure)?;
-            // A condition may be meant to guard another range's change, so it is reported first.
-            if round.failed.as_ref().is_none_or(|known| known.reason != Reason::Unmet) {
+            let failed = failed_step(&self.steps[part.clone()], failure, part.start == 0)?;
+            if round.failed.as_ref().is_none_or(|known| known.rank() < failed.rank()) {
                 round.failed = Some(failed);
             }
             return Ok(());
         }
         match (response.one_pc_commit_ts, response.min_commit_ts) {
-            (0, least @ 1..) if self.is_async => self.min_commit_ts = self.min_commit_ts.max(least),
+            (0, least @ 1..) if self.has_locks => {
+                self.min_commit_ts = self.min_commit_ts.max(least)
+            }
             (0, _) => return Err(malformed("it has no commit timestamp")),
             (commit_ts, _) => self.commit_ts = Some(Timestamp(commit_ts)),
         }
@@ -288,7 +366,7 @@ impl<'a> Attempt<'a> {
         sent_at: Duration,
     ) -> Result<(), ClientError> {
         let was_in_order = std::mem::replace(&mut self.waits.in_key_order, true);
-        if self.is_async && !was_in_order {
+        if self.has_locks && !was_in_order {
             let mut later = self.accepted.iter().skip_while(|state| state.is_some());
             return match call.lost || later.any(Option::is_some) {
                 true => Err(ClientError::Aborted { why: "its locks are out of key order".into() }),
@@ -313,7 +391,7 @@ impl<'a> Attempt<'a> {
     async fn committed(&mut self) -> Applied {
         let commit_ts = self.commit_ts.unwrap_or(Timestamp(self.min_commit_ts));
         self.core.note_commit(commit_ts);
-        if self.is_async {
+        if self.has_locks {
             let txn = TxnId::new(self.start_ts, &self.steps[0].key);
             self.core.statuses.insert(txn, commit_ts.get());
             let (keys, urgent) = (self.keys().map(TxnKey).collect(), self.waits.in_key_order);
@@ -332,7 +410,7 @@ impl<'a> Attempt<'a> {
 
     /// Starts to remove the locks of an attempt that can never commit. After a `lost` request, any key may have one.
     async fn roll_back(&self, lost: bool) {
-        if self.is_async {
+        if self.has_locks {
             let locked = self.keys().zip(&self.accepted).filter(|(_, it)| lost || it.is_some());
             let keys = locked.map(|(key, _)| TxnKey(key)).collect();
             finish::roll_back(self.core, self.start_ts, keys).await;
@@ -370,24 +448,9 @@ impl<'a> Attempt<'a> {
     }
 }
 
-/// As [`key_failure`], with clear errors for a cluster that has older nodes.
-fn lock_of(error: KeyError) -> Result<LockInfo, ClientError> {
-    if is_unknown_to_node(&error.abort) {
-        return Err(unsupported());
-    }
-    if error.abort.contains("feature level") {
-        return Err(level_too_low());
-    }
-    key_failure(error)
-}
-
-fn failed_step(part: &[Step], failure: Failure) -> Result<Failed, ClientError> {
+fn failed_step(part: &[Step], failure: Failure, has_primary: bool) -> Result<Failed, ClientError> {
     let step = part.get(failure.step as usize).ok_or_else(|| malformed("it names no step"))?;
     let (reason, index) = (failure.reason(), failure.index as usize);
     let found = KeyState::new(step.key.clone(), failure.found.unwrap_or_default());
-    Ok(Failed { reason, index, found })
-}
-
-fn malformed(why: &str) -> ClientError {
-    ClientError::Protocol { what: "apply", why: why.to_owned() }
+    Ok(Failed { reason, index, found, has_sought_receipt: has_primary })
 }

@@ -14,6 +14,7 @@ use cribwork_types::mutant;
 
 use super::attempt::{Attempt, Failed, Verdict, Waits};
 use super::outcome::{Applied, KeyState, Unmet, level_too_low, not_evaluated};
+use super::reads::Reads;
 use super::request::OneShot;
 use crate::routing::call::{Call, RetryDelay, RetryReason};
 use crate::routing::core::Core;
@@ -22,6 +23,7 @@ use crate::routing::request::Effect;
 use crate::routing::send::txn_route_key;
 use crate::txn::detached_commit::DetachedCommit;
 use crate::txn::limits::Limits;
+use crate::txn::read_ts::{check_issued, is_too_old};
 use crate::{ClientError, TransactionOptions};
 
 /// The value of the receipt of a committed transaction. That of a failed one is the reason and a number, such as
@@ -70,18 +72,25 @@ async fn take_turn<'c>(
 }
 
 /// The coordinator retries the transaction until it commits, or ends with a failure that a retry cannot change.
-async fn decide(core: &Arc<Core>, call: &mut Call, steps: &[Step]) -> Result<Verdict, ClientError> {
+pub(super) async fn decide(
+    core: &Arc<Core>,
+    call: &mut Call,
+    steps: &[Step],
+    reads: Option<&Reads>,
+) -> Result<Verdict, ClientError> {
     let _turn = take_turn(core, call, steps).await?;
     let mut waits = Waits::new(core.runtime.now());
     loop {
         // Requests under an earlier start timestamp can have no effect.
         call.lost = false;
         let start_ts = core.timestamp(call).await?;
-        let mut attempt = Attempt::new(core, steps, &mut waits, start_ts);
+        reads.map_or(Ok(()), |it| check_issued(it.read_ts, start_ts))?;
+        let mut attempt = Attempt::new(core, steps, reads, &mut waits, start_ts);
         let error = match attempt.run(call).await {
             Ok(verdict) => return Ok(verdict),
             // It has waited until the deadline.
             Err(error @ ClientError::Locked { .. }) if !attempt.holds_locks() => return Err(error),
+            Err(error) if reads.is_some() && is_too_old(&error) => return Err(error),
             Err(error) if error.is_transaction_retryable() => error,
             Err(error) if error == level_too_low() => {
                 let reason = RetryReason::new(RetryDelay::Grow, error.to_string());
@@ -137,7 +146,7 @@ impl Plan {
         let steps = OneShot::new().expect_absent(key).steps()?;
         let limit = core.before_deadline(core.options.attempt_timeout);
         let mut call = Call::new(&*core.runtime, "apply", Effect::Idempotent, limit);
-        match decide(core, &mut call, &steps).await {
+        match decide(core, &mut call, &steps, None).await {
             Ok(Err(earlier)) => self.repeat(&earlier.found),
             Ok(Ok(_)) => Err(error),
             // The cluster refuses every call, as for lack of a right.
@@ -154,7 +163,7 @@ impl Plan {
     /// Returns the transaction's final outcome. After the outer error, the receipt may record one all the same.
     async fn decide(&self, core: &Arc<Core>) -> Result<Outcome, ClientError> {
         let mut call = Limits::of_commit(&TransactionOptions::default(), core).call(core, "apply");
-        let failed = match decide(core, &mut call, &self.steps).await? {
+        let failed = match decide(core, &mut call, &self.steps, None).await? {
             Ok(applied) => return Ok(Ok(Ok(applied))),
             Err(failed) if self.receipt.as_ref() == Some(&failed.found.key) => {
                 return Ok(self.repeat(&failed.found));
@@ -165,7 +174,7 @@ impl Plan {
         if let Some(key) = self.receipt.as_ref().filter(|_| !mutant!("receipt-forgets-failure")) {
             let text = format!("{} {number}", failed.reason.as_str_name());
             let steps = with_receipt(OneShot::new(), key, text).steps()?;
-            if let Err(earlier) = Box::pin(decide(core, &mut call, &steps)).await? {
+            if let Err(earlier) = Box::pin(decide(core, &mut call, &steps, None)).await? {
                 return Ok(self.repeat(&earlier.found));
             }
         }

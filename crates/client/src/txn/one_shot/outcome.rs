@@ -3,10 +3,13 @@
 use bytes::Bytes;
 use cribwork_proto::cribwork::steps::State;
 use cribwork_proto::cribwork::steps::failure::Reason;
+use cribwork_proto::kvrpcpb::{KeyError, LockInfo};
+use cribwork_proto::one_shot::is_unknown_to_node;
 use cribwork_types::Timestamp;
 use cribwork_types::limits::ONE_SHOT_BYTES_MAX;
 
 use crate::ClientError;
+use crate::txn::resolve::key_failure;
 
 /// A committed one-shot transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,14 +95,14 @@ pub(super) fn not_evaluated(reason: Reason, key: &[u8]) -> ClientError {
             format!("key {key} takes the returned values over {ONE_SHOT_BYTES_MAX} bytes"),
             "nothing was changed; read large values from a snapshot instead",
         ),
-        Reason::Unmet | Reason::Unspecified => ClientError::server(format!(
+        Reason::Unmet | Reason::Repeated | Reason::Unspecified => ClientError::server(format!(
             "key {key} was refused for a reason unknown to this client"
         )),
     }
 }
 
 /// The error for a cluster that has older nodes.
-pub(super) fn unsupported() -> ClientError {
+fn unsupported() -> ClientError {
     refusal(
         "CW-ONESHOT-UNSUPPORTED",
         "one-shot transactions cannot be used until all nodes support them".to_owned(),
@@ -114,4 +117,19 @@ pub(super) fn level_too_low() -> ClientError {
         message.push_str(", and the feature level is raised");
     }
     error
+}
+
+/// As [`key_failure`], with clear errors for a cluster that has older nodes.
+pub(super) fn lock_of(error: KeyError) -> Result<LockInfo, ClientError> {
+    if is_unknown_to_node(&error.abort) {
+        return Err(unsupported());
+    }
+    if error.abort.contains("feature level") {
+        return Err(level_too_low());
+    }
+    key_failure(error)
+}
+
+pub(super) fn malformed(why: &str) -> ClientError {
+    ClientError::Protocol { what: "apply", why: why.to_owned() }
 }

@@ -8,7 +8,9 @@ use cribwork_types::Timestamp;
 use cribwork_types::limits::{ONE_SHOT_BYTES_MAX, ONE_SHOT_KEYS_MAX, ONE_SHOT_OPERATIONS_MAX};
 
 use crate::ClientError;
-use crate::validate::{checked_key, copied};
+use crate::validate::{check_at_most, checked_key, copied};
+
+const WHAT: &str = "one-shot transaction";
 
 /// Conditions and changes on transactional keys, which [`Client::apply`](crate::Client::apply) applies atomically.
 ///
@@ -121,7 +123,7 @@ impl OneShot {
     /// Checks the limits, and returns the steps in key order. The receipt is not among them.
     pub(super) fn steps(&self) -> Result<Vec<Step>, ClientError> {
         let operations = self.conditions.len() + self.changes.len();
-        check_limit(operations, ONE_SHOT_OPERATIONS_MAX, "conditions and changes")?;
+        check_at_most(WHAT, operations, ONE_SHOT_OPERATIONS_MAX, "conditions and changes")?;
         let (mut steps, mut bytes) = (BTreeMap::new(), 0);
         for (key, kind) in &self.conditions {
             if let condition::Kind::Equals(value) = kind {
@@ -144,11 +146,12 @@ impl OneShot {
             step_of(&mut steps, key)?.returns = true;
         }
         if steps.is_empty() {
-            return Err(invalid("it has no condition, change or get".to_owned()));
+            let why = "it has no condition, change or get".to_owned();
+            return Err(ClientError::Invalid { what: WHAT, why });
         }
-        check_limit(steps.len(), ONE_SHOT_KEYS_MAX, "keys")?;
+        check_at_most(WHAT, steps.len(), ONE_SHOT_KEYS_MAX, "keys")?;
         bytes += steps.keys().map(Bytes::len).sum::<usize>();
-        check_limit(bytes, ONE_SHOT_BYTES_MAX, "bytes of keys and values")?;
+        check_at_most(WHAT, bytes, ONE_SHOT_BYTES_MAX, "bytes of keys and values")?;
         Ok(steps.into_values().collect())
     }
 }
@@ -159,15 +162,4 @@ fn step_of<'a>(
 ) -> Result<&'a mut Step, ClientError> {
     let entry = steps.entry(checked_key(key.clone())?);
     Ok(entry.or_insert_with(|| Step { key: key.clone(), ..Default::default() }))
-}
-
-fn check_limit(count: usize, max: usize, unit: &str) -> Result<(), ClientError> {
-    match count <= max {
-        true => Ok(()),
-        false => Err(invalid(format!("{count} {unit}; the maximum is {max}"))),
-    }
-}
-
-fn invalid(why: String) -> ClientError {
-    ClientError::Invalid { what: "one-shot transaction", why }
 }
