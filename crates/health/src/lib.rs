@@ -28,6 +28,8 @@ pub use judge::count;
 pub use judge::judge;
 pub use probe::Prober;
 #[doc(hidden)]
+pub use probe::Relays;
+#[doc(hidden)]
 pub use stop::{StopRisk, stop_risk};
 pub use survey::{Contact, NoAnswer, Survey};
 pub use verdict::{Health, Problem, ProblemKind, Verdict};

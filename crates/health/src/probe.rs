@@ -1,11 +1,12 @@
 //! Requests the nodes' reports. Every request has a timeout, and a round contacts all nodes concurrently, so a dead
 //! node costs at most one timeout.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_placement::StoreState;
+use cribwork_proto::addressee::{Addressed, Addressee};
 use cribwork_proto::cribwork::admin::admin_client::AdminClient;
 use cribwork_proto::cribwork::admin::{IdentifyRequest, NodeInfo, NodesRequest, StatusRequest};
 use cribwork_proto::cribwork::monitor::monitor_client::MonitorClient;
@@ -15,6 +16,7 @@ use cribwork_transport::TcpConnector;
 use cribwork_transport::TransportError;
 use cribwork_types::{Runtime, RuntimeExt};
 use futures::future::{join, join_all};
+use parking_lot::Mutex;
 use tonic::Code;
 
 use super::survey::{Contact, NoAnswer, PlacementView, Survey, store_of};
@@ -30,6 +32,22 @@ pub struct Prober {
     runtime: Arc<dyn Runtime>,
     /// What a survey asks each node.
     request: ReportRequest,
+    /// Set if a store whose address does not lead to it is asked through an endpoint.
+    relays: Option<Arc<Relays>>,
+}
+
+/// The stores that are reached through an endpoint. The probers of one program share it.
+pub struct Relays {
+    /// The endpoint for each advertised address.
+    endpoints: Mutex<BTreeMap<String, String>>,
+    /// Called with the address of a store that has responded in this way.
+    notice: Box<dyn Fn(&str) + Send + Sync>,
+}
+
+impl Relays {
+    pub fn new(notice: impl Fn(&str) + Send + Sync + 'static) -> Arc<Self> {
+        Arc::new(Self { endpoints: Mutex::default(), notice: Box::new(notice) })
+    }
 }
 
 impl Prober {
@@ -48,7 +66,34 @@ impl Prober {
 
     #[doc(hidden)]
     pub fn over(peers: Arc<PeerClients>, runtime: Arc<dyn Runtime>) -> Self {
-        Self { peers, runtime, request: ReportRequest::default() }
+        Self { peers, runtime, request: ReportRequest::default(), relays: None }
+    }
+
+    /// Asks a store through an endpoint if its own address does not lead to it.
+    #[doc(hidden)]
+    pub fn relaying(self, relays: Arc<Relays>) -> Self {
+        Self { relays: Some(relays), ..self }
+    }
+
+    /// The endpoint through which a survey has reached `address`.
+    fn relay_of(&self, address: &str) -> Option<String> {
+        self.relays.as_ref()?.endpoints.lock().get(address).cloned()
+    }
+
+    /// A connection that leads to the node at `address`, in the way in which a survey has reached it.
+    #[doc(hidden)]
+    pub async fn channel(&self, address: &str, to: Addressee) -> Result<Addressed, ServerError> {
+        let Some(endpoint) = self.relay_of(address) else {
+            return Ok(to.on(self.peers.channel(address).await?));
+        };
+        let channel = to.through(self.peers.channel(&endpoint).await?, address);
+        channel.ok_or_else(|| ServerError::Invalid(format!("cannot relay to {address}")))
+    }
+
+    /// Makes the next call to `address` connect again.
+    #[doc(hidden)]
+    pub fn forget(&self, address: &str) {
+        self.peers.forget(self.relay_of(address).as_deref().unwrap_or(address));
     }
 
     /// Makes surveys collect what [`super::stop_risk`] needs.
@@ -72,7 +117,7 @@ impl Prober {
 
         let placement_limit = limit.saturating_mul(PLACEMENT_LIMITS);
         let placement = self.placement(&survey, within(placement_limit));
-        let stores = self.ask_all(not_asked(&survey), false, within(limit));
+        let stores = self.ask_stores(&survey, within(limit));
         let (placement, stores) = join(placement, stores).await;
         survey.contacts.extend(stores);
         survey.placement = placement;
@@ -82,7 +127,7 @@ impl Prober {
         if survey.placement.is_none() && survey.contacts.iter().any(is_new_leader) {
             survey.placement = self.placement(&survey, within(placement_limit)).await;
         }
-        let late = self.ask_all(not_asked(&survey), false, within(limit)).await;
+        let late = self.ask_stores(&survey, within(limit)).await;
         survey.contacts.extend(late);
         survey
     }
@@ -109,28 +154,79 @@ impl Prober {
         join_all(addresses.into_iter().map(ask)).await
     }
 
+    /// Asks the stores that `survey` lists and has not asked.
+    async fn ask_stores(&self, survey: &Survey, limit: Duration) -> Vec<Contact> {
+        let ask = |address: String| async move {
+            let answer = self.ask_store(survey, &address, limit).await;
+            Contact { address, is_endpoint: false, answer }
+        };
+        join_all(not_asked(survey).into_iter().map(ask)).await
+    }
+
+    async fn ask_store(
+        &self,
+        survey: &Survey,
+        address: &str,
+        limit: Duration,
+    ) -> Result<NodeReport, NoAnswer> {
+        let (Some(relays), Some((endpoint, member))) = (&self.relays, survey.members().next())
+        else {
+            return self.ask(address, self.request, limit).await;
+        };
+        let is_ours = |report: &NodeReport| report.cluster_id == member.cluster_id;
+        let direct = match self.relay_of(address) {
+            Some(_) => Err(NoAnswer::NoConnection(format!("not reached through {endpoint}"))),
+            None => match self.connect(address, limit).await {
+                Err(why) => Err(why),
+                Ok(()) => match self.ask(address, self.request, limit).await {
+                    Ok(report) if is_ours(&report) => return Ok(report),
+                    Err(NoAnswer::TimedOut) => return Err(NoAnswer::TimedOut),
+                    foreign => foreign,
+                },
+            },
+        };
+        relays.endpoints.lock().insert(address.to_owned(), endpoint.to_owned());
+        // An older endpoint reports on itself instead.
+        let is_it = |it: &NodeReport| it.node.as_ref().is_some_and(|node| node.address == address);
+        match self.ask(address, self.request, limit).await {
+            Ok(report) if is_ours(&report) && is_it(&report) => {
+                (relays.notice)(address);
+                Ok(report)
+            }
+            _ => {
+                relays.endpoints.lock().remove(address);
+                direct
+            }
+        }
+    }
+
+    /// With TLS, connecting takes more round trips than a request, so it has its own limit.
+    async fn connect(&self, address: &str, limit: Duration) -> Result<(), NoAnswer> {
+        let connected =
+            self.runtime.timeout(limit, self.channel(address, Addressee::default())).await;
+        connected.map_err(|_| NoAnswer::TimedOut)?.map(drop).map_err(no_answer)
+    }
+
     async fn ask(
         &self,
         address: &str,
         request: ReportRequest,
         limit: Duration,
     ) -> Result<NodeReport, NoAnswer> {
-        // With TLS, connecting takes more round trips than the request, so it has its own limit.
-        let connected = self.runtime.timeout(limit, self.peers.channel(address)).await;
-        connected.map_err(|_| NoAnswer::TimedOut)?.map_err(no_answer)?;
+        self.connect(address, limit).await?;
         let once = || async move { self.report(address, request).await.map_err(no_answer) };
         let call = async {
             match once().await {
                 // A process that is dying also breaks a connection, but it refuses the next one.
                 Err(NoAnswer::NotANode) => {
-                    self.peers.forget(address);
+                    self.forget(address);
                     once().await
                 }
                 answer => answer,
             }
         };
         let answer = self.runtime.timeout(limit, call).await.unwrap_or(Err(NoAnswer::TimedOut));
-        answer.inspect_err(|_| self.peers.forget(address))
+        answer.inspect_err(|_| self.forget(address))
     }
 
     async fn report(
@@ -138,7 +234,8 @@ impl Prober {
         address: &str,
         request: ReportRequest,
     ) -> Result<NodeReport, ServerError> {
-        match MonitorClient::new(self.peers.channel(address).await?).report(request).await {
+        let channel = self.channel(address, Addressee::default()).await?;
+        match MonitorClient::new(channel).report(request).await {
             Err(status) if status.code() == Code::Unimplemented => self.identify(address).await,
             answer => Ok(answer?.into_inner()),
         }
@@ -168,7 +265,8 @@ impl Prober {
             .or_else(|| find(|report| report.placement_leader != 0))
             .or_else(|| find(|report| report.version.is_empty()))?;
         let call = async {
-            let mut admin = AdminClient::new(self.peers.channel(address).await.ok()?);
+            let mut admin =
+                AdminClient::new(self.channel(address, Addressee::default()).await.ok()?);
             let status = admin.status(StatusRequest {}).await.ok()?.into_inner();
             let nodes = admin.nodes(NodesRequest {}).await.ok()?.into_inner().nodes;
             Some(PlacementView { status, nodes })

@@ -12,7 +12,7 @@ pub mod health {
         UNREACHABLE, Verdict, judge,
     };
     #[doc(hidden)]
-    pub use cribwork_health::{StopRisk, stop_risk};
+    pub use cribwork_health::{Relays, StopRisk, stop_risk};
 }
 
 /// The key-value service, from `cribwork-kv`.

@@ -5,6 +5,7 @@ mod async_commit;
 mod client;
 mod clocks;
 mod cluster;
+mod coordinator;
 mod disk;
 mod feed_delays;
 mod garbage;

@@ -17,18 +17,18 @@ pub(crate) mod preflight;
 pub(crate) mod signals;
 pub(crate) mod tls;
 
-use std::sync::Arc;
+use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
 use cribwork_client::tls::TlsDial;
-use cribwork_client::{AdminClient, Client, ClientError, ClientOptions};
-use cribwork_server::PeerClients;
-use cribwork_server::health::Prober;
+use cribwork_client::{AdminClient, Client, ClientError, ClientOptions, GrpcConnector};
+use cribwork_server::health::{Prober, Relays};
 use cribwork_transport::{Connector, TcpConnector};
 use cribwork_types::Runtime;
 
 use crate::args::Global;
 use crate::output::failure::Failure;
+use crate::output::note;
 
 tokio::task_local! {
     /// Set while [`deadline::within`] runs a command.
@@ -69,11 +69,6 @@ impl Context {
         admin.with_deadline(current_deadline())
     }
 
-    /// Connections to individual nodes.
-    pub(crate) fn peers(&self) -> PeerClients {
-        PeerClients::new(self.connector(), self.runtime.clone())
-    }
-
     /// Opens connections to individual nodes.
     pub(crate) fn connector(&self) -> Arc<dyn Connector> {
         match self.tls.clone() {
@@ -83,16 +78,33 @@ impl Context {
     }
 
     pub(crate) fn prober(&self) -> Prober {
-        Prober::with_connector(self.connector(), self.runtime.clone())
+        static RELAYS: OnceLock<Arc<Relays>> = OnceLock::new();
+        let relays = RELAYS.get_or_init(|| Relays::new(self.relay_notice()));
+        Prober::with_connector(self.connector(), self.runtime.clone()).relaying(relays.clone())
+    }
+
+    /// Tells the user, once, that a store is reached through an endpoint.
+    fn relay_notice(&self) -> impl Fn(&str) + Send + Sync + use<> {
+        static TOLD: Once = Once::new();
+        let global = self.global.clone();
+        move |address| {
+            let text = format!(
+                "{address} does not lead to its node from here; relaying through an endpoint"
+            );
+            TOLD.call_once(|| note(&global, &text));
+        }
     }
 
     /// Connects with `options`, and without the command's deadline.
     pub(crate) async fn connect_with(&self, options: ClientOptions) -> Result<Client, ClientError> {
         let runtime = self.runtime.clone();
-        match self.tls.as_ref().map(|tls| tls.connector(&options, runtime.clone())) {
-            Some(connector) => Client::connect_with(options, Arc::new(connector), runtime).await,
-            None => Client::connect(options, runtime).await,
-        }
+        let connect_timeout = options.connect_timeout.min(options.timeout);
+        let connector = match &self.tls {
+            Some(tls) => tls.connector(&options, runtime.clone()),
+            None => GrpcConnector::new(runtime.clone(), connect_timeout, options.attempt_timeout),
+        };
+        let connector = connector.with_relay_notice(Arc::new(self.relay_notice()));
+        Client::connect_with(options, Arc::new(connector), runtime).await
     }
 
     pub(crate) async fn connect(&self) -> Result<Client, Failure> {

@@ -7,7 +7,9 @@ use cribwork_console::shapes::OpenTxn;
 use cribwork_proto::addressee::{Addressed, Addressee};
 use cribwork_proto::cribwork::inspect::inspect_client::InspectClient;
 use cribwork_proto::cribwork::inspect::{TransactionsRequest, TransactionsResponse};
-use cribwork_server::{PeerClients, ServerError};
+use cribwork_server::ServerError;
+use cribwork_server::health::Prober;
+use cribwork_types::limits::MESSAGE_BYTES_MAX;
 use cribwork_types::{ClusterId, RuntimeExt, StoreId};
 use futures::future::join_all;
 use tonic::{Code, Response, Status};
@@ -23,7 +25,7 @@ pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// The nodes that have not left the cluster.
 pub(crate) struct Nodes<'c> {
     context: &'c Context,
-    peers: PeerClients,
+    prober: Prober,
     cluster: ClusterId,
     /// Stores and their addresses.
     members: Vec<(u64, String)>,
@@ -59,11 +61,12 @@ impl<'c> Nodes<'c> {
         let mut members = Vec::new();
         for node in nodes.into_iter().filter(|node| node.state != "decommissioned") {
             // An endpoint may reach a node whose advertised address does not.
-            let report = survey.report(node.store);
+            let is_lost = survey.store_at(&node.address) != Some(node.store);
+            let report = survey.report(node.store).filter(|_| is_lost);
             let reached = survey.members().find(|(_, it)| Some(*it) == report);
             members.push((node.store, reached.map_or(node.address, |(it, _)| it.to_owned())));
         }
-        Ok(Self { context, peers: context.peers(), cluster: ClusterId(cluster), members })
+        Ok(Self { context, prober, cluster: ClusterId(cluster), members })
     }
 
     /// Makes `call` on every node, and waits for at most `limit`.
@@ -75,12 +78,12 @@ impl<'c> Nodes<'c> {
     where
         F: Future<Output = Result<Response<M>, Status>> + Send,
     {
-        let (limit, call, peers) = (self.context.time_left(limit), &call, &self.peers);
+        let (limit, call, prober) = (self.context.time_left(limit), &call, &self.prober);
         let mut calls = Vec::new();
         for (store, address) in &self.members {
             let addressee = Addressee::store(self.cluster, StoreId(*store));
             calls.push(self.context.runtime.timeout(limit, async move {
-                let client = peers.inspect(address, addressee).await?;
+                let client = inspect(prober, address, addressee).await?;
                 Ok::<M, Failure>(call(client).await.map_err(refusal)?.into_inner())
             }));
         }
@@ -106,6 +109,16 @@ impl<'c> Nodes<'c> {
         })
         .await
     }
+}
+
+/// A client of the node at `address`, which a survey has reached.
+pub(crate) async fn inspect(
+    prober: &Prober,
+    address: &str,
+    addressee: Addressee,
+) -> Result<InspectClient<Addressed>, ServerError> {
+    let client = InspectClient::new(prober.channel(address, addressee).await?);
+    Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX))
 }
 
 fn refusal(status: Status) -> Failure {

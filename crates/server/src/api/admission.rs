@@ -23,7 +23,7 @@ use tower::Service;
 
 use super::http::NodeHandle;
 use super::privileged::PrivilegedCall;
-use super::wrong_port;
+use super::{relaying, wrong_port};
 
 #[derive(Clone)]
 pub(super) struct Admission<S> {
@@ -46,7 +46,8 @@ impl<S> Admission<S> {
         if theirs != ours && !is_feed && !mutant!("addressee-unchecked") {
             return Err(ServerError::WrongCluster { ours, theirs });
         }
-        match id(STORE_METADATA).filter(|wanted| *wanted != store.get()) {
+        let is_relayed = || relaying::target(request, &self.node).is_some();
+        match id(STORE_METADATA).filter(|wanted| *wanted != store.get() && !is_relayed()) {
             None => Ok(()),
             Some(wanted) => Err(ServerError::NotFound(format!(
                 "store {wanted} at the address of store {store}"

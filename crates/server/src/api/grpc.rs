@@ -4,6 +4,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use cribwork_kv::gateway::Forwarder;
 use cribwork_net::{
     CANCELLED_STREAMS_MAX, Drain, Draining, GRACE, HEADER_BYTES_MAX, InboundQuota, Incoming,
 };
@@ -30,13 +31,14 @@ use tower::layer::layer_fn;
 
 use super::BootstrapHook;
 use super::admission::Admission;
-use super::coordinator_service::CoordinatorService;
+use super::coordinator::CoordinatorService;
 use super::http::{LinkService, NodeHandle};
 use super::init_service::InitService;
 use super::inspect_service::InspectService;
 use super::monitor_service::MonitorService;
 use super::node_service::NodeService;
 use super::pd_http::PdHttp;
+use super::relaying::Relaying;
 use super::security_service::SecurityService;
 use super::tunnel_service::TunnelService;
 use crate::state::{Gates, NodeState};
@@ -55,6 +57,7 @@ pub(crate) struct NodeServices {
     pub(crate) guard: Arc<Guard>,
     pub(crate) admission: Arc<admission::Admission>,
     pub(crate) handle: NodeHandle,
+    pub(crate) forwarder: Arc<Forwarder>,
     pub(crate) drain: Drain,
     pub(crate) wrong_port: cribwork_pd::WrongPort,
 }
@@ -69,13 +72,14 @@ pub(crate) async fn serve<H: Health>(
     runtime: Arc<dyn Runtime>,
     stop: CancellationToken,
 ) {
-    let NodeServices { node, bootstrap, guard, admission, handle, drain, wrong_port } = services;
+    let NodeServices { node, bootstrap, guard, admission, handle, forwarder, drain, wrong_port } =
+        services;
     let (address, connections) = (incoming.address(), incoming.into_stream(drain.begun.clone()));
     let security = SecurityService(node.clone());
-    let (quota, addressee) = (Arc::new(quota), handle.clone());
+    let (quota, addressee, relay) = (Arc::new(quota), handle.clone(), handle.clone());
     let init = AdminServer::new(InitService::new(node.clone(), bootstrap.clone()));
     let member = member_server(NodeService::new(node.clone(), bootstrap));
-    let coordinator = CoordinatorService::server(handle.clone(), admission.clone());
+    let coordinator = CoordinatorService::server(handle.clone(), admission.clone(), drain.clone());
     let router = tune_server(Server::builder())
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .http2_max_pending_accept_reset_streams(Some(CANCELLED_STREAMS_MAX))
@@ -91,6 +95,11 @@ pub(crate) async fn serve<H: Health>(
             admission: admission.clone(),
             quota: quota.clone(),
             wrong_port: wrong_port.clone(),
+        }))
+        .layer(layer_fn(move |inner| Relaying {
+            inner,
+            node: relay.clone(),
+            forwarder: forwarder.clone(),
         }))
         .add_service(gates.tikv)
         .add_service(gates.txn)

@@ -13,6 +13,7 @@ mod site;
 mod visitor;
 
 pub use channel::LocalChannel;
+use channel::OwnDial;
 pub use handle::NodeHandle;
 pub(crate) use port::limits;
 pub(crate) use routes::serve;

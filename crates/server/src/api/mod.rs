@@ -3,17 +3,18 @@
 //! - `grpc`: the gRPC port. It also mounts the services of `cribwork-kv`, `cribwork-pd` and the transport.
 //! - `init_service`: the admin service before the node is a member.
 //! - `node_service`: calls between nodes. `tunnel_service`: connections that two other nodes make through this one.
-//! - `coordinator_service`: one-shot transactions for callers without an SDK.
+//! - `coordinator`: whole transactions for callers without an SDK.
 //! - `monitor_service`: the node's health report.
 //! - `inspect_service`: what the console shows of the node.
 //! - `security_service`, `policy_change`: the security policy, and how it is changed.
 //! - `admission`: the layer that checks every gRPC call. `privileged`: those that need a cluster right.
+//! - `relaying`: the layer that passes a call on to the member that it names.
 //! - `pd_http`: PD's HTTP API, on the gRPC port.
 //! - `http`: the HTTP port.
 //! - `etcd_host`: what the ports of `cribwork-etcdport` need from the node.
 
 mod admission;
-mod coordinator_service;
+mod coordinator;
 mod etcd_host;
 pub(crate) mod grpc;
 pub(crate) mod http;
@@ -24,6 +25,7 @@ mod node_service;
 mod pd_http;
 mod policy_change;
 pub(crate) mod privileged;
+mod relaying;
 pub(crate) mod security_service;
 mod tunnel_service;
 pub(crate) mod wrong_port;

@@ -224,6 +224,7 @@ fn start_servers(
     let grpc_drain = Drain::new(stop, [grpc.limiter()]);
     let etcd_drain = Drain::new(stop, etcd.iter().map(|port| port.incoming.limiter()));
     let services = NodeServices {
+        forwarder: Arc::new(state.forwarder()),
         drain: grpc_drain.clone(),
         wrong_port: wrong_port::message(state),
         handle: handle.clone(),

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use cribwork_engine::{LogWriter, LogWriterMetrics, StoreIdentity};
 use cribwork_etcd::{Elections, EtcdMetrics, EtcdParts, EtcdService, Splitter};
 use cribwork_feed::{FeedMetrics, FeedParts, FeedService};
-use cribwork_kv::gateway::Forwarder;
 use cribwork_kv::maintenance::Maintenance;
 use cribwork_kv::{KvMetrics, KvParts, KvService, LockWaits};
 use cribwork_multiraft::{MultiRaft, MultiRaftMetrics, NodeParts, Observer};
@@ -165,7 +164,7 @@ fn open_placement(
 fn open_gates(node: &Arc<NodeState>, kv: &KvService, pd: &PlacementDriver) {
     node.gates.open(
         kv.clone(),
-        Forwarder::new(node.addresses.clone(), node.connector.clone(), node.runtime.clone()),
+        node.forwarder(),
         PdService::new(pd.clone()),
         AdminService::new(pd.clone(), Arc::new(Bootstrapper(Arc::downgrade(node))))
             .with_setting(Arc::new(PolicySetting::Tls(SecurityService(Arc::downgrade(node)))))

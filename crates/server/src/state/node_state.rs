@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use cribwork_config::NodeSettings;
 use cribwork_engine::{Engine, EngineError};
+use cribwork_kv::gateway::Forwarder;
 use cribwork_multiraft::Replica;
 use cribwork_net::{InboundBytes, Tunnels};
 use cribwork_proto::cribwork::admin::IdentifyResponse;
@@ -85,6 +86,11 @@ impl NodeState {
     /// The running store, or [`ServerError::Uninitialised`] if the node is not a member yet.
     pub(crate) fn running(&self) -> Result<&RunningStore, ServerError> {
         self.running.get().ok_or(ServerError::Uninitialised)
+    }
+
+    /// Passes clients' calls to other members, on connections of its own.
+    pub(crate) fn forwarder(&self) -> Forwarder {
+        Forwarder::new(self.addresses.clone(), self.connector.clone(), self.runtime.clone())
     }
 
     /// The description of this store that other stores receive.

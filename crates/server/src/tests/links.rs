@@ -6,6 +6,11 @@ use std::time::Duration;
 use cribwork_client::{Client, ClientOptions, GrpcConnector};
 use cribwork_engine::MemoryEngine;
 use cribwork_net::NodeDial;
+use cribwork_proto::addressee::Addressee;
+use cribwork_proto::cribwork::coordinator::CommitRequest;
+use cribwork_proto::cribwork::coordinator::coordinator_client::CoordinatorClient;
+use cribwork_proto::cribwork::monitor::ReportRequest;
+use cribwork_proto::cribwork::monitor::monitor_client::MonitorClient;
 use cribwork_proto::is_planned_stop;
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
 use cribwork_testkit::{TestRuntime, wait_until_within};
@@ -73,6 +78,38 @@ async fn a_new_cluster_becomes_ready_although_one_store_never_reports() {
     nodes.remove(2).halt().await;
     assert!(within_ten_seconds(|| nodes.iter().all(|node| node.readiness().is_ok())).await);
     assert_eq!(nodes[0].multi().unwrap().features(), Some(FeatureLevel(0)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_waits_for_the_feature_level() {
+    let dir = TempDir::new().unwrap();
+    let mut nodes = start(&networks(), &dir).await;
+    nodes.remove(2).halt().await;
+    assert!(within_ten_seconds(|| nodes.iter().all(|node| node.readiness().is_ok())).await);
+    let channel = nodes[1].state().connector.connect(ADDRESSES[0]).await.unwrap();
+    let refusal =
+        CoordinatorClient::new(channel).commit(CommitRequest::default()).await.unwrap_err();
+    assert!(
+        refusal.message().contains("until all nodes support it"),
+        "an older store may get a receipt"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_relays_only_to_its_members() {
+    let dir = TempDir::new().unwrap();
+    let nodes = start(&networks(), &dir).await;
+    assert!(within_ten_seconds(|| nodes.iter().all(|node| node.readiness().is_ok())).await);
+    let channel = nodes[1].state().connector.connect(ADDRESSES[0]).await.unwrap();
+    let report = async |address| {
+        let relayed = Addressee::default().through(channel.clone(), address).unwrap();
+        MonitorClient::new(relayed).report(ReportRequest::default()).await
+    };
+    for address in ADDRESSES {
+        assert_eq!(report(address).await.unwrap().into_inner().node.unwrap().address, address);
+    }
+    let refusal = report("127.0.0.1:2").await.unwrap_err();
+    assert!(refusal.message().contains("not a store of this cluster"), "{refusal}");
 }
 
 #[tokio::test(start_paused = true)]

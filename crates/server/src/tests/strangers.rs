@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_client::{Client as Sdk, ClientError, ClientOptions, Dial, GrpcConnector};
-use cribwork_kv::gateway::{FORWARDED_HOST, Forwarder, Gateway};
-use cribwork_proto::addressee::{Addressee, WRONG_CLUSTER};
+use cribwork_client::{Client as Sdk, ClientOptions, Dial, GrpcConnector, OneShot};
+use cribwork_kv::gateway::{Forwarder, Gateway};
+use cribwork_proto::addressee::{Addressee, FORWARDED_HOST};
 use cribwork_proto::kvrpcpb::RawPutRequest;
 use cribwork_proto::pdpb::GetMembersRequest;
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
@@ -34,7 +34,7 @@ impl Dial for Tunnel {
 }
 
 #[test]
-fn a_client_behind_a_tunnel_leaves_the_cluster_at_the_advertised_address_alone() {
+fn a_client_behind_a_tunnel_relays_and_leaves_the_cluster_at_the_advertised_address_alone() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let [far, near] = dirs.each_ref().map(|dir| TestNode::alone(dir.path(), 1));
     let mut theirs = Client::of(&near);
@@ -43,20 +43,14 @@ fn a_client_behind_a_tunnel_leaves_the_cluster_at_the_advertised_address_alone()
     let (runtime, limit) = (far.node().runtime(), Duration::from_secs(10));
     let connector = GrpcConnector::new(runtime.clone(), limit, limit)
         .with_dial(Arc::new(Tunnel { far: address(&far), near: address(&near) }));
-    let errors = far.wait(async {
+    let read = far.wait(async {
         let options = ClientOptions::new([TUNNEL]);
         let client = Sdk::connect_with(options, Arc::new(connector), runtime).await.unwrap();
-        let snapshot = client.snapshot(client.timestamp().await.unwrap());
-        [
-            client.raw().put("new", "1").await.unwrap_err(),
-            snapshot.get("owner").await.unwrap_err(),
-            client.unsafe_destroy_range(KeyRange::new("a", "z")).await.unwrap_err(),
-        ]
+        client.unsafe_destroy_range(KeyRange::new("a", "z")).await.unwrap();
+        client.apply(&OneShot::new().put("owner", "far")).await.unwrap().unwrap();
+        client.snapshot(client.timestamp().await.unwrap()).get("owner").await.unwrap()
     });
-    for error in errors {
-        let ClientError::Refused { server_code, .. } = &error else { panic!("{error:?}") };
-        assert_eq!(server_code, WRONG_CLUSTER);
-    }
+    assert_eq!(read.unwrap(), "far");
     assert_eq!(theirs.get("owner", theirs.now()).value, "near");
     drop(theirs);
     near.shutdown();

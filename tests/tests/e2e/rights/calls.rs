@@ -89,6 +89,8 @@ methods! {
         Traces(txn::TracesRequest) -> txn::TracesResponse;
     }
     "cribwork.coordinator.Coordinator" {
+        Read(coordinator::ReadRequest) -> coordinator::ReadResponse;
+        Commit(coordinator::CommitRequest) -> coordinator::CommitResponse;
         Apply(coordinator::ApplyRequest) -> coordinator::ApplyResponse;
     }
     "cribwork.feed.Feed" {

@@ -279,15 +279,29 @@ pub(super) fn data(c: &Context, f: &Fields, times: Times) -> Vec<Sample> {
         ),
         // It has no key to split at, so it fails.
         Sample { shows: None, ..split },
-        coordinated(f),
     ];
-    [raw_reads(c, f), raw_writes(c, f), txn_reads(c, f, times), txn_writes(c, f, times), others]
-        .concat()
+    [
+        raw_reads(c, f),
+        raw_writes(c, f),
+        txn_reads(c, f, times),
+        txn_writes(c, f, times),
+        others,
+        coordinated(f, times),
+    ]
+    .concat()
 }
 
-/// A one-shot transaction that the node coordinates. It is refused with a status.
-fn coordinated(f: &Fields) -> Sample {
-    let request = coordinator::ApplyRequest {
+/// The calls that the node coordinates. They are refused with a status.
+fn coordinated(f: &Fields, times: Times) -> Vec<Sample> {
+    let read = coordinator::ReadRequest { keys: vec![f.key("a/n5")], ..Default::default() };
+    let commit = coordinator::CommitRequest {
+        read_ts: times.first,
+        id: vec![7; 16].into(),
+        read_keys: vec![f.key("a/n6")],
+        changes: vec![coordinator::Change { key: f.key("a/n7"), action: Some(Action::Add(1)) }],
+        ..Default::default()
+    };
+    let apply = coordinator::ApplyRequest {
         conditions: vec![coordinator::Condition {
             key: f.key("a/n1"),
             test: Some(Test::AtMost(0)),
@@ -295,8 +309,14 @@ fn coordinated(f: &Fields) -> Sample {
         changes: vec![coordinator::Change { key: f.key("a/n2"), action: Some(Action::Add(1)) }],
         gets: vec![f.key("a/n3")],
         receipt: f.key("a/n4"),
+        keyspace: String::new(),
     };
-    Sample { is_data: false, ..Sample::data(Need::TxnWrite, "Applied", request) }
+    let samples = [
+        Sample::data(Need::TxnRead, "a/n5", read),
+        Sample::data(Need::TxnWrite, "Committed", commit),
+        Sample::data(Need::TxnWrite, "Applied", apply),
+    ];
+    samples.map(|it| Sample { is_data: false, ..it }).into()
 }
 
 fn raw_reads(c: &Context, f: &Fields) -> Vec<Sample> {

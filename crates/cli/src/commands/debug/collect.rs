@@ -11,8 +11,8 @@ use cribwork_proto::cribwork::inspect::{
     DiagnosticsRequest, EventsRequest, HeatMapRequest, LocalReplica, ReplicaRequest,
     ReplicasRequest, SeriesRequest, SummaryRequest, TransactionsRequest,
 };
-use cribwork_server::health::Survey;
-use cribwork_server::{PeerClients, ServerError};
+use cribwork_server::ServerError;
+use cribwork_server::health::{Prober, Survey};
 use cribwork_types::{ClusterId, RangeId, RuntimeExt};
 use prost_reflect::prost::Name;
 use serde::Serialize;
@@ -21,6 +21,7 @@ use tonic::{Code, Response, Status};
 
 use super::redact::Redactor;
 use crate::context::Context;
+use crate::context::nodes::inspect;
 use crate::output::json_file;
 
 /// Problem ranges that are explained, and whose Raft state each node is asked for.
@@ -66,13 +67,13 @@ impl Section {
 pub(super) struct Collector<'c> {
     context: &'c Context,
     survey: &'c Survey,
-    peers: PeerClients,
+    prober: Prober,
     redactor: Redactor,
 }
 
 impl<'c> Collector<'c> {
     pub(super) fn new(context: &'c Context, survey: &'c Survey) -> Self {
-        Self { context, survey, peers: context.peers(), redactor: Redactor::new() }
+        Self { context, survey, prober: context.prober(), redactor: Redactor::new() }
     }
 
     /// The nodes that have not left the cluster.
@@ -146,7 +147,7 @@ impl<'c> Collector<'c> {
         section: &mut Section,
     ) -> Result<(), String> {
         let addressee = Addressee::cluster(ClusterId(self.survey.cluster().unwrap_or_default()));
-        let client = self.peers.inspect(address, addressee).await;
+        let client = inspect(&self.prober, address, addressee).await;
         let mut client = client.map_err(|error| self.reason(&error))?;
         let summary = self.call(client.summary(SummaryRequest::default())).await?;
         if Some(summary.store) != section.store {

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use cribwork_proto::addressee::Addressee;
 use cribwork_proto::cribwork::monitor::AnnounceStopRequest;
 use cribwork_proto::cribwork::monitor::monitor_client::MonitorClient;
+use cribwork_server::ServerError;
 use cribwork_server::health::{Prober, StopRisk, stop_risk};
-use cribwork_server::{PeerClients, ServerError};
 use cribwork_types::RuntimeExt;
 use serde::Serialize;
 
@@ -43,8 +44,8 @@ pub(super) async fn can_stop(context: &Context, args: CanStop) -> Result<(), Fai
         let hint = "pass a store ID from `cribwork nodes`, or only that node in --endpoints";
         return Err(Failure::usage("several endpoints are given, but no node", hint));
     }
-    let (prober, peers) = (context.prober().with_stop_checks(), context.peers());
-    let mut checker = Checker { context, args, prober, peers, has_announced: false };
+    let prober = context.prober().with_stop_checks();
+    let mut checker = Checker { context, args, prober, has_announced: false };
     let Finding { store, risk } = checker.run().await?;
     let name = store.map_or("the node".to_owned(), |store| format!("store {store}"));
     let reason = risk.as_ref().map(|risk| risk.message.as_str());
@@ -65,7 +66,6 @@ struct Checker<'c> {
     context: &'c Context,
     args: CanStop,
     prober: Prober,
-    peers: PeerClients,
     has_announced: bool,
 }
 
@@ -148,13 +148,14 @@ impl Checker<'_> {
         limit: Duration,
     ) -> Result<(), Failure> {
         let call = async {
-            MonitorClient::new(self.peers.channel(address).await?).announce_stop(request).await?;
+            let channel = self.prober.channel(address, Addressee::default()).await?;
+            MonitorClient::new(channel).announce_stop(request).await?;
             Ok::<(), ServerError>(())
         };
         let result = match self.context.runtime.timeout(RESPONSE_TIMEOUT.min(limit), call).await {
             Ok(result) => result.map_err(Failure::from),
             Err(_) => Err(not_responding(format!("{address} is not responding"))),
         };
-        result.inspect_err(|_| self.peers.forget(address))
+        result.inspect_err(|_| self.prober.forget(address))
     }
 }

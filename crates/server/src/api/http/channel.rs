@@ -7,17 +7,29 @@ use std::task::{Context, Poll};
 
 use cribwork_auth::Caller;
 use cribwork_auth::rules::{self, Rule};
+use cribwork_client::Dial;
+use cribwork_net::NodeDial;
 use cribwork_proto::cribwork::monitor::monitor_server::MonitorServer;
 use cribwork_rpc::ServerError;
 use cribwork_security::check_rule;
 use cribwork_types::BoxFuture;
-use http::{Request, Response};
+use http::{Request, Response, Uri};
+use hyper::body::Incoming;
+use hyper::server::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::io::DuplexStream;
 use tonic::body::Body;
-use tower::Service;
+use tonic::transport::{Channel, Endpoint};
+use tower::{Service, service_fn};
 
 use super::NodeHandle;
 use crate::api::monitor_service::MonitorService;
 use crate::api::privileged::PrivilegedCall;
+
+/// The buffer of a pipe in each direction, the HTTP/2 window of each of its calls, and the most calls.
+const PIPE_BYTES: usize = 256 << 10;
+const PIPE_WINDOW_BYTES: u32 = 1 << 20;
+const PIPE_STREAMS_MAX: u32 = 1024;
 
 type Call = BoxFuture<Result<Response<Body>, Infallible>>;
 
@@ -57,6 +69,8 @@ impl LocalChannel {
         Ok(match uri.path().split('/').nth(1).unwrap_or_default() {
             "tikvpb.Tikv" => gates.tikv.call(request),
             "pdpb.PD" => gates.pd.call(request),
+            "keyspacepb.Keyspace" => gates.pd_keyspace.call(request),
+            "cribwork.keyspaces.Keyspaces" => gates.keyspaces.call(request),
             "cribwork.txn.Txn" => gates.txn.call(request),
             "cribwork.admin.Admin" => gates.admin.call(request),
             "cribwork.feed.Feed" => gates.feed.call(request),
@@ -86,4 +100,43 @@ impl Service<Request<Body>> for LocalChannel {
             Err(error) => Box::pin(ready(Ok(error.status().into_http()))),
         }
     }
+}
+
+/// Opens the SDK's connections. The one to the node's own address is a pipe to its [`LocalChannel`], so the node needs
+/// no route to the address that it advertises.
+pub(super) struct OwnDial {
+    pub(super) node: NodeHandle,
+    pub(super) others: NodeDial,
+}
+
+impl Dial for OwnDial {
+    fn may_relay(&self) -> bool {
+        false
+    }
+
+    fn dial(&self, endpoint: Endpoint) -> BoxFuture<Result<Channel, tonic::transport::Error>> {
+        if endpoint.uri().authority().is_none_or(|it| it.as_str() != self.node.address()) {
+            return self.others.dial(endpoint);
+        }
+        let node = self.node.clone();
+        let connector = service_fn(move |_: Uri| ready(open_pipe(&node)));
+        Box::pin(async move { endpoint.connect_with_connector(connector).await })
+    }
+}
+
+/// Serves one connection until it is closed, or the node stops.
+fn open_pipe(node: &NodeHandle) -> Result<TokioIo<DuplexStream>, ServerError> {
+    let (stop, channel) = (node.state()?.stop.clone(), node.channel());
+    let (near, far) = tokio::io::duplex(PIPE_BYTES);
+    let service = hyper::service::service_fn(move |it: Request<Incoming>| {
+        channel.clone().call(it.map(Body::new))
+    });
+    let serving = http2::Builder::new(TokioExecutor::new())
+        .initial_stream_window_size(PIPE_WINDOW_BYTES)
+        .initial_connection_window_size(4 * PIPE_WINDOW_BYTES)
+        .max_concurrent_streams(PIPE_STREAMS_MAX)
+        .serve_connection(TokioIo::new(far), service);
+    let serving: BoxFuture<hyper::Result<()>> = Box::pin(serving);
+    node.runtime().spawn(Box::pin(async move { drop(stop.run_until_cancelled(serving).await) }));
+    Ok(TokioIo::new(near))
 }

@@ -13,9 +13,9 @@ use cribwork_rpc::{AddressBook, PeerClients, ServerError};
 use cribwork_security::policy::without_secrets;
 use cribwork_security::{Guard, Login, Proof};
 use cribwork_transport::Connector;
-use cribwork_types::{ClusterId, Runtime, StoreId};
+use cribwork_types::{ClusterId, FeatureLevel, Runtime, StoreId};
 
-use super::{LocalChannel, Site};
+use super::{LocalChannel, OwnDial, Site};
 use crate::monitor;
 use crate::state::NodeState;
 
@@ -106,10 +106,15 @@ impl NodeHandle {
         Ok(self.state()?.connector.clone())
     }
 
-    /// Lets the SDK connect as the node. Its calls then have all rights.
+    /// The cluster's feature level, once the node has learned it.
+    pub(crate) fn feature_level(&self) -> Result<Option<FeatureLevel>, ServerError> {
+        Ok(self.state()?.running()?.multi.features())
+    }
+
+    /// Lets the SDK connect as the node. Its calls then have all rights, and reach this node in process.
     #[doc(hidden)]
     pub fn dial(&self) -> Result<Arc<dyn Dial>, ServerError> {
-        Ok(Arc::new(NodeDial(self.connector()?)))
+        Ok(Arc::new(OwnDial { node: self.clone(), others: NodeDial(self.connector()?) }))
     }
 
     /// The longest round trip to a live peer; zero if there is none.

@@ -1,0 +1,19 @@
+//! `cribwork.coordinator.Coordinator`: runs whole transactions for callers that have no SDK.
+//!
+//! All calls share one SDK client, and so its routes, streams and timestamp batches. It connects as the node, so the
+//! stores check nothing: this service checks the caller's rights and quota. A caller never chooses a start timestamp, so
+//! it cannot act on another user's transaction.
+//!
+//! - `clients`: that client, and one for each keyspace.
+//! - `rights`: what each request needs.
+//! - `apply`: the messages of `Apply`.
+//! - `failure`: the client's errors as statuses.
+//! - `service`: the steps of a call.
+
+mod apply;
+mod clients;
+mod failure;
+mod rights;
+mod service;
+
+pub(super) use service::CoordinatorService;

@@ -1,0 +1,244 @@
+//! The steps of a call: the rate, the keyspace, the rights, admission, and then the transaction.
+
+use std::sync::Arc;
+
+use cribwork_auth::{Caller, Tenant, Work};
+use cribwork_client::{Client, ClientError};
+use cribwork_net::Drain;
+use cribwork_proto::cribwork::coordinator::coordinator_server::{Coordinator, CoordinatorServer};
+use cribwork_proto::cribwork::coordinator::{
+    ApplyRequest, ApplyResponse, CommitRequest, CommitResponse, ReadRequest, ReadResponse,
+};
+use cribwork_proto::keyspace::Scope;
+use cribwork_rpc::admission::{Admission, Lane, Permit, Requester};
+use cribwork_rpc::{ServerError, detached};
+use cribwork_types::keyspace::NOT_FOUND_CODE;
+use cribwork_types::limits::{MESSAGE_BYTES_MAX, READ_PAGE_BYTES};
+use cribwork_types::{BoxFuture, FeatureLevel, mutant};
+use prost::Message;
+use tonic::{Code, Request, Response, Status};
+
+use super::apply::{as_read, one_shot_of, read_response, response_of};
+use super::clients::{Clients, Scoped};
+use super::failure::failure;
+use super::rights::{Coordinated, Keys};
+use crate::api::http::NodeHandle;
+
+/// The memory of a call besides its request.
+const CALL_BYTES: usize = 12 << 10;
+/// This many bytes count as one more request against a quota, as in the key-value service.
+const QUOTA_BYTES: f64 = 4096.0;
+
+type Running<'c, R> = futures::future::BoxFuture<'c, Result<R, ServerError>>;
+
+pub(in crate::api) struct CoordinatorService {
+    node: NodeHandle,
+    clients: Clients,
+    admission: Arc<Admission>,
+    drain: Drain,
+}
+
+/// Who makes a call.
+struct Call {
+    /// Its name in the audit log.
+    path: &'static str,
+    tenant: Option<Tenant>,
+    requester: Requester,
+}
+
+impl Call {
+    fn is_restricted(&self) -> bool {
+        self.tenant.as_ref().is_some_and(|it| it.restriction().is_some())
+    }
+
+    fn failure(&self, error: ClientError) -> ServerError {
+        failure(error, self.is_restricted())
+    }
+}
+
+/// True if the stores have refused a keyspace that this node knew.
+fn is_stale<T>(outcome: &Result<T, ServerError>) -> bool {
+    matches!(outcome, Err(ServerError::Remote { code, .. }) if code == NOT_FOUND_CODE)
+}
+
+impl CoordinatorService {
+    pub(in crate::api) fn server(
+        node: NodeHandle,
+        admission: Arc<Admission>,
+        drain: Drain,
+    ) -> CoordinatorServer<Self> {
+        CoordinatorServer::new(Self { clients: Clients::new(node.clone()), node, admission, drain })
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    /// Checks the caller's rate, and runs the request. It runs again if its keyspace has been replaced.
+    async fn serve<Q: Coordinated, R: Message>(
+        &self,
+        path: &'static str,
+        request: Request<Q>,
+        run: for<'c> fn(&'c Self, &'c mut Call, Q) -> Running<'c, R>,
+    ) -> Result<Response<R>, Status> {
+        let tenant = request.extensions().get::<Caller>().and_then(Caller::tenant);
+        let requester = self.admission.requester(request.extensions());
+        let (mut call, request) = (Call { path, tenant, requester }, request.into_inner());
+        self.node.identity()?;
+        if let Some(tenant) = &call.tenant {
+            tenant.check(path, |_| Ok(())).map_err(ServerError::from)?;
+            let now = self.node.runtime().now();
+            tenant.check_rate(Work::Ordinary, now).map_err(ServerError::from)?;
+        }
+        self.charge(&call, 1 + request.spans(), request.encoded_len());
+        let again = (!request.keyspace().is_empty()).then(|| request.clone());
+        let mut outcome = run(self, &mut call, request).await;
+        if let Some(request) = again.filter(|_| is_stale(&outcome)) {
+            self.clients.forget(request.keyspace());
+            outcome = run(self, &mut call, request).await;
+        }
+        let response = outcome?;
+        self.charge(&call, 0, response.encoded_len());
+        Ok(Response::new(response))
+    }
+
+    fn charge(&self, call: &Call, requests: usize, bytes: usize) {
+        if let Some(tenant) = &call.tenant {
+            let cost = requests as f64 + bytes as f64 / QUOTA_BYTES;
+            tenant.charge(Work::Ordinary, self.node.runtime().now(), cost);
+        }
+    }
+
+    /// An older node would ignore the receipt of a `Commit`, and the keyspace of an `Apply`.
+    fn check_level(&self, what: &str) -> Result<(), ServerError> {
+        let level = self.node.feature_level()?;
+        if level >= Some(FeatureLevel::SAFEGUARDS) || mutant!("commit-before-level") {
+            return Ok(());
+        }
+        Err(ServerError::Remote {
+            // A node that has just joined learns the level with its next heartbeat.
+            grpc: if level.is_some() { Code::FailedPrecondition } else { Code::Unavailable },
+            code: "CW-SERVER-NOT-AGREED".to_owned(),
+            message: format!("{what} cannot be used until all nodes support it"),
+            hint: "upgrade all nodes, and turn the setting hold_features off".to_owned(),
+        })
+    }
+
+    /// Checks the rights, and waits for the request's turn. The client ends its work at the caller's deadline.
+    async fn admit(
+        &self,
+        call: &mut Call,
+        request: &impl Coordinated,
+    ) -> Result<(Scoped, Permit), ServerError> {
+        if !request.keyspace().is_empty() {
+            self.check_level("a keyspace in this call")?;
+        }
+        let Scoped { client, prefix } = self.clients.get(request.keyspace()).await?;
+        if let Some(tenant) = &mut call.tenant {
+            tenant.set_scope(if prefix.is_some() { Scope::Keyspace } else { Scope::V1 });
+            tenant.check(call.path, |rights| request.check(&Keys { rights, prefix }))?;
+        }
+        let bytes = CALL_BYTES + request.encoded_len() + request.memory();
+        let permit = self.admission.admit(&call.requester, Lane::Coordinator, bytes).await?;
+        let left = call.requester.deadline.map(|it| it.saturating_sub(self.node.runtime().now()));
+        Ok((Scoped { client: client.within(left), prefix }, permit))
+    }
+
+    async fn run_read(
+        &self,
+        call: &mut Call,
+        request: ReadRequest,
+    ) -> Result<ReadResponse, ServerError> {
+        let (Scoped { client, prefix }, permit) = self.admit(call, &request).await?;
+        // The port charges the response. While callers do not take theirs, no further ones are read.
+        if !self.admission.responses().admits(request.memory(), request.memory()) {
+            drop(
+                Box::pin(self.admission.reserve_response(&call.requester, READ_PAGE_BYTES)).await?,
+            );
+        }
+        let response = client.serve_read(request).await.map_err(|error| call.failure(error))?;
+        permit.finish();
+        let keyspace_prefix = prefix.map(|it| it.add_to(&[])).unwrap_or_default();
+        Ok(ReadResponse { keyspace_prefix, ..response })
+    }
+
+    /// Runs a transaction that outlives a cancelled call, and keeps its permit until it ends. A planned stop waits for
+    /// it, and for the removal of its locks.
+    async fn run_to_end<T: Send + 'static>(
+        &self,
+        call: &Call,
+        (client, permit): (Client, Permit),
+        work: BoxFuture<Result<T, ClientError>>,
+    ) -> Result<T, ServerError> {
+        let (runtime, begun) = (self.node.runtime().clone(), self.drain.begun.clone());
+        let token = self.drain.requests.token();
+        let work = Box::pin(async move {
+            let outcome = work.await.inspect(|_| permit.finish());
+            if begun.is_cancelled() {
+                runtime.spawn(Box::pin(async move {
+                    client.wait_for_cleanup().await;
+                    drop(token);
+                }));
+            }
+            Ok(outcome)
+        });
+        let stopped = |error: ServerError| {
+            Err(ClientError::Unknown { what: "the transaction", why: error.to_string() })
+        };
+        let outcome = detached(&**self.node.runtime(), work).await.unwrap_or_else(stopped);
+        outcome.map_err(|error| call.failure(error))
+    }
+
+    async fn run_commit(
+        &self,
+        call: &mut Call,
+        request: CommitRequest,
+    ) -> Result<CommitResponse, ServerError> {
+        self.check_level("Commit")?;
+        let (Scoped { client, .. }, permit) = self.admit(call, &request).await?;
+        let held = (client.clone(), permit);
+        self.run_to_end(call, held, Box::pin(async move { client.serve_commit(request).await }))
+            .await
+    }
+
+    async fn run_apply(
+        &self,
+        call: &mut Call,
+        request: ApplyRequest,
+    ) -> Result<ApplyResponse, ServerError> {
+        if let Some(read) = as_read(&request) {
+            let count = read.keys.len();
+            let response = Box::pin(self.run_read(call, read)).await?;
+            // Otherwise the values exceed one page, and a transaction may return as much from each range.
+            if response.keys.len() == count {
+                return Ok(read_response(response));
+            }
+        }
+        let one_shot = one_shot_of(request.clone())?;
+        let (Scoped { client, .. }, permit) = self.admit(call, &request).await?;
+        let held = (client.clone(), permit);
+        let work = Box::pin(async move { client.apply(&one_shot).await });
+        self.run_to_end(call, held, work).await.map(response_of)
+    }
+}
+
+#[tonic::async_trait]
+impl Coordinator for CoordinatorService {
+    async fn read(&self, request: Request<ReadRequest>) -> Result<Response<ReadResponse>, Status> {
+        let path = "/cribwork.coordinator.Coordinator/Read";
+        self.serve(path, request, |it, call, request| Box::pin(it.run_read(call, request))).await
+    }
+
+    async fn commit(
+        &self,
+        request: Request<CommitRequest>,
+    ) -> Result<Response<CommitResponse>, Status> {
+        let path = "/cribwork.coordinator.Coordinator/Commit";
+        self.serve(path, request, |it, call, request| Box::pin(it.run_commit(call, request))).await
+    }
+
+    async fn apply(
+        &self,
+        request: Request<ApplyRequest>,
+    ) -> Result<Response<ApplyResponse>, Status> {
+        let path = "/cribwork.coordinator.Coordinator/Apply";
+        self.serve(path, request, |it, call, request| Box::pin(it.run_apply(call, request))).await
+    }
+}

@@ -1,0 +1,304 @@
+//! `Read` and `Commit` on one node with a paused clock.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use cribwork_client::{Client as Sdk, OneShot};
+use cribwork_proto::cribwork::coordinator::change::Action;
+use cribwork_proto::cribwork::coordinator::commit_response::Outcome;
+use cribwork_proto::cribwork::coordinator::coordinator_client::CoordinatorClient;
+use cribwork_proto::cribwork::coordinator::*;
+use cribwork_proto::kvrpcpb::{self, Mutation, PrewriteRequest};
+use cribwork_types::limits::{COORDINATED_KEYS_MAX, ONE_SHOT_BYTES_MAX};
+use cribwork_types::{Timestamp, key};
+use tempfile::TempDir;
+use tonic::Status;
+use tonic::transport::Channel;
+
+use super::client::Client;
+use super::harness::TestNode;
+
+struct Fixture {
+    sdk: Sdk,
+    coordinator: CoordinatorClient<Channel>,
+    node: TestNode,
+    _dir: TempDir,
+}
+
+fn add(key: impl Into<Bytes>) -> Change {
+    Change { key: key.into(), action: Some(Action::Add(1)) }
+}
+
+fn span(start: &'static str, end: &'static str) -> Span {
+    Span { start: start.into(), end: end.into() }
+}
+
+fn code(status: &Status) -> &str {
+    status.metadata().get("cribwork-code").unwrap().to_str().unwrap()
+}
+
+fn committed(commit_ts: u64, repeated: bool) -> Outcome {
+    Outcome::Committed(Committed { commit_ts, repeated })
+}
+
+impl Fixture {
+    /// Its ranges meet at `bounds`.
+    fn new(bounds: &[&'static str]) -> Self {
+        let (_dir, node, sdk) = super::sdk::start();
+        node.wait(sdk.split(bounds.iter().copied())).unwrap();
+        let (connector, address) = (&node.node().state().connector, node.node().advertised());
+        let channel = node.wait(async { connector.connect(address).await }).unwrap();
+        let coordinator = CoordinatorClient::new(channel).max_decoding_message_size(usize::MAX);
+        Self { sdk, coordinator, node, _dir }
+    }
+
+    fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> u64 {
+        let applied = self.node.wait(self.sdk.apply(&OneShot::new().put(key, value)));
+        applied.unwrap().unwrap().commit_ts.get()
+    }
+
+    fn read(&self, request: ReadRequest) -> Result<ReadResponse, Status> {
+        self.node.wait(self.coordinator.clone().read(request)).map(|it| it.into_inner())
+    }
+
+    fn get(&self, key: &'static str) -> KeyState {
+        self.read(ReadRequest { keys: vec![key.into()], ..Default::default() })
+            .unwrap()
+            .keys
+            .remove(0)
+    }
+
+    /// A transaction that begins now.
+    fn begin(&self, changes: Vec<Change>, read_spans: Vec<Span>) -> CommitRequest {
+        let read_ts = self.read(ReadRequest::default()).unwrap().read_ts;
+        let id = u128::from(read_ts).to_be_bytes().to_vec().into();
+        CommitRequest { read_ts, id, changes, read_spans, ..Default::default() }
+    }
+
+    fn commit(&self, request: &CommitRequest) -> Result<Outcome, Status> {
+        let response = self.node.wait(self.coordinator.clone().commit(request.clone()));
+        response.map(|it| it.into_inner().outcome.unwrap())
+    }
+
+    fn commit_ts(&self, request: &CommitRequest) -> u64 {
+        match self.commit(request) {
+            Ok(Outcome::Committed(Committed { commit_ts, repeated: false })) => commit_ts,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// The commands that the key-value service has proposed.
+    fn proposals(&self) -> u64 {
+        let mut text = String::new();
+        prometheus_client::encoding::text::encode(&mut text, &self.node.node().registry().lock())
+            .unwrap();
+        let line = text.lines().find_map(|it| it.strip_prefix("cribwork_kv_proposals_total "));
+        line.unwrap().parse().unwrap()
+    }
+}
+
+#[test]
+fn a_repeated_commit_is_applied_once_with_every_protocol() {
+    let f = Fixture::new(&["m"]);
+    let many = (0..600).map(|at| add(format!("k{at}"))).chain([add("a")]).collect();
+    let shapes = [
+        (vec![add("a")], vec![]),
+        (vec![add("a"), add("b")], vec![span("a", "d")]),
+        (vec![add("a"), add("z")], vec![]),
+        (vec![add("a"), add("z")], vec![span("c", "x")]),
+        (many, vec![]),
+    ];
+    for (count, (changes, spans)) in (1..).zip(shapes) {
+        let request = f.begin(changes, spans);
+        let commit_ts = f.commit_ts(&request);
+        f.commit_ts(&f.begin(vec![add("a")], vec![]));
+        let repeat = f.commit(&request).unwrap();
+        assert_eq!(repeat, committed(commit_ts, true), "a repeat was not recognised");
+        assert_eq!(f.get("a").value.unwrap(), (2 * count).to_string());
+    }
+}
+
+#[test]
+fn a_repeat_does_not_conflict_with_its_own_change() {
+    let f = Fixture::new(&["m"]);
+    let request =
+        CommitRequest { read_keys: vec!["z".into()], ..f.begin(vec![add("a"), add("z")], vec![]) };
+    let commit_ts = f.commit_ts(&request);
+    f.get("z");
+    // The primary's part now goes to a stale route, so only the other part is evaluated.
+    f.node.wait(f.sdk.split(["b"])).unwrap();
+    assert_eq!(
+        f.commit(&request).unwrap(),
+        committed(commit_ts, true),
+        "a committed transaction got a conflict"
+    );
+}
+
+#[test]
+fn a_commit_conflicts_exactly_if_what_it_read_has_changed() {
+    for bounds in [&[][..], &["c", "e"]] {
+        let f = Fixture::new(bounds);
+        for (key, conflicts) in
+            [("a", true), ("b", false), ("c", true), ("d1", true), ("f", false), ("g", true)]
+        {
+            let request = f.begin(vec![add("a"), add("b")], vec![span("c", "f")]);
+            let request = CommitRequest { read_keys: vec!["g".into(), "a".into()], ..request };
+            f.put(key, "5");
+            let before = f.get("b");
+            let is_conflict =
+                f.commit(&request).unwrap() == Outcome::Conflict(Conflict { key: key.into() });
+            assert_eq!(is_conflict, conflicts, "a wrong outcome after a change of {key}");
+            assert_eq!(f.get("b") == before, conflicts);
+        }
+    }
+}
+
+#[test]
+fn a_commit_waits_for_a_lock_in_what_it_read() {
+    let f = Fixture::new(&[]);
+    let (mut client, request) =
+        (Client::of(&f.node), f.begin(vec![add("a")], vec![span("c", "f")]));
+    let (context, start_version) = (client.context("d"), client.now());
+    let mutations = vec![Mutation { key: "d".into(), value: "1".into(), ..Default::default() }];
+    let prewrite = PrewriteRequest {
+        context,
+        mutations,
+        primary_lock: "d".into(),
+        start_version,
+        lock_ttl: 60_000,
+        ..Default::default()
+    };
+    assert_eq!(f.node.wait(client.tikv.kv_prewrite(prewrite)).unwrap().into_inner().errors, []);
+    let (context, keys, commit_version) = (client.context("d"), vec!["d".into()], client.now());
+    let finish = kvrpcpb::CommitRequest { context, start_version, keys, commit_version };
+    let outcome = f.node.wait(async {
+        let mut coordinator = f.coordinator.clone();
+        let mut commit = std::pin::pin!(coordinator.commit(request));
+        let early = tokio::time::timeout(Duration::from_secs(1), &mut commit).await;
+        assert!(early.is_err(), "a commit passed a lock in its reads");
+        assert_eq!(client.tikv.kv_commit(finish).await.unwrap().into_inner().error, None);
+        commit.await.unwrap().into_inner().outcome
+    });
+    assert_eq!(outcome, Some(Outcome::Conflict(Conflict { key: "d".into() })));
+}
+
+#[test]
+fn a_transaction_in_one_range_is_one_command_and_reads_are_none() {
+    let f = Fixture::new(&[]);
+    let (version, before) = (f.put("a", "1"), f.proposals());
+    assert_eq!(f.get("a"), KeyState { key: "a".into(), value: Some("1".into()), version });
+    let gets =
+        ApplyRequest { gets: vec!["b".into(), "a".into(), "b".into()], ..Default::default() };
+    let applied = f.node.wait(f.coordinator.clone().apply(gets)).unwrap().into_inner().outcome;
+    let Some(apply_response::Outcome::Applied(applied)) = applied else { panic!("{applied:?}") };
+    assert_eq!((applied.keys, f.proposals()), (vec![f.get("a"), f.get("b")], before));
+    f.commit_ts(&f.begin(vec![add("a"), add("b")], vec![span("", "")]));
+    assert_eq!(f.proposals(), before + 1);
+}
+
+#[test]
+fn a_repeat_below_the_gc_safe_point_is_refused() {
+    let f = Fixture::new(&[]);
+    let request = f.begin(vec![add("a")], vec![]);
+    let commit_ts = Timestamp(f.commit_ts(&request));
+    let replica = f.node.node().multi().unwrap().replica_for_key(&key::encode(b"a")).unwrap();
+    f.get("a");
+    f.node
+        .wait(async { replica.raise_safe_point(&replica.token().await.unwrap(), commit_ts).await })
+        .unwrap();
+    let refusal = f.commit(&request).expect_err("it ran although its receipt may be gone");
+    assert_eq!(code(&refusal), "CW-TXN-TOO-OLD");
+    let old =
+        ReadRequest { read_ts: request.read_ts, keys: vec!["a".into()], ..Default::default() };
+    assert_eq!(code(&f.read(old).unwrap_err()), "CW-TXN-TOO-OLD");
+}
+
+#[test]
+fn a_request_past_a_limit_changes_nothing() {
+    let f = Fixture::new(&[]);
+    let valid = f.begin(vec![add("a")], vec![]);
+    let with = |more: Vec<Change>| CommitRequest {
+        changes: [vec![add("a")], more].concat(),
+        ..valid.clone()
+    };
+    let large = Some(Action::Put(vec![0; ONE_SHOT_BYTES_MAX].into()));
+    let future = valid.read_ts + (1 << 40);
+    let invalid = [
+        (with((0..COORDINATED_KEYS_MAX).map(|at| add(at.to_string())).collect()), "10001 changes"),
+        (with(vec![Change { key: "b".into(), action: large }]), "bytes in one key"),
+        (with(vec![add("b"); 1024]), "changes of one key"),
+        (with(vec![add("")]), "key: 0 bytes"),
+        (CommitRequest { id: "short".into(), ..valid.clone() }, "needs 16"),
+        (CommitRequest { read_ts: future, ..valid.clone() }, "in the future"),
+        (CommitRequest { changes: Vec::new(), ..valid.clone() }, "no change"),
+    ];
+    for (request, text) in invalid {
+        let refusal = f.commit(&request).unwrap_err();
+        assert!(
+            code(&refusal) == "CW-CLIENT-INVALID" && refusal.message().contains(text),
+            "{refusal}"
+        );
+    }
+    assert_eq!(f.get("a").value, None);
+    let refusal = f.read(ReadRequest { read_ts: future, ..Default::default() }).unwrap_err();
+    assert!(refusal.message().contains("in the future"));
+}
+
+#[test]
+fn pages_of_keys_and_scans_cover_everything_once() {
+    let f = Fixture::new(&["k3", "k7"]);
+    let keys: Vec<Bytes> = (0..10).map(|at| format!("k{at}").into()).collect();
+    keys.iter().for_each(|key| _ = f.put(key, vec![1; 300_000]));
+    let first = f
+        .read(ReadRequest {
+            keys: keys.clone(),
+            scans: vec![Scan::default()],
+            ..Default::default()
+        })
+        .unwrap();
+    assert_eq!((first.keys.len(), first.pages.len()), (3, 0));
+    f.put("k55", "later");
+    for (reverse, limit, keys_only, calls) in
+        [(false, 0, false, 4), (true, 0, false, 4), (true, 4, true, 3)]
+    {
+        let (mut rest, mut found, mut pages) = (Some(span("k", "")), Vec::new(), 0);
+        while let Some(span) = rest {
+            let scans = vec![Scan { span: Some(span), limit, reverse, keys_only }];
+            let request = ReadRequest { read_ts: first.read_ts, scans, ..Default::default() };
+            let page = f.read(request).unwrap().pages.remove(0);
+            assert!(page.rows.iter().all(|row| row.value.is_empty() == keys_only));
+            found.extend(page.rows.into_iter().map(|row| row.key));
+            (rest, pages) = (page.rest, pages + 1);
+        }
+        if reverse {
+            found.reverse();
+        }
+        assert_eq!((found, pages), (keys.clone(), calls));
+    }
+}
+
+#[test]
+fn a_keyspace_has_its_own_keys_also_after_it_is_replaced() {
+    let f = Fixture::new(&[]);
+    let read = || {
+        f.read(ReadRequest {
+            keyspace: "shop".into(),
+            keys: vec!["a".into()],
+            ..Default::default()
+        })
+    };
+    assert_eq!(code(&read().unwrap_err()), "CW-KEYSPACE-NOT-FOUND");
+    for _ in 0..2 {
+        f.node.wait(f.sdk.create_keyspace("shop")).unwrap();
+        assert_eq!(read().unwrap().keys[0].value, None);
+        f.commit_ts(&CommitRequest {
+            keyspace: "shop".into(),
+            ..f.begin(vec![add("a")], vec![span("", "")])
+        });
+        assert_eq!(
+            (read().unwrap().keys[0].value.clone(), f.get("a").value),
+            (Some("1".into()), None)
+        );
+        f.node.wait(f.sdk.delete_keyspace("shop")).unwrap();
+    }
+}
