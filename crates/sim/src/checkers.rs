@@ -108,6 +108,8 @@ impl CheckerProof {
             3,
         ),
         named(&["one-shot"], "one-shot-applied-twice", "one-shots", 3),
+        named(&["one-shot"], "receipt-ignored", "one-shots", 3),
+        named(&["one-shot"], "one-phase-reads-unchecked", "one-shots", 20),
         named(&["one-shot"], "oracle-without-gap", "commit-timestamps", 20),
         proof(&["long-fork"], Bug::SafePointUnchecked, "old-snapshots", 16),
         proof(&["timestamps"], Bug::WindowIgnored, "placement-crashes", 10),

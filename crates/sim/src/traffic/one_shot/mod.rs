@@ -2,13 +2,15 @@
 //!
 //! - `requests`: draws them.
 //! - `wire`: sends one through the Rust client, or to a node that coordinates it.
+//! - `commits`: transactions that call `Read` and `Commit`.
 //! - `unreliable`: a client whose requests are late, repeated or unanswered, and that can die.
 //! - `record`: the calls of a run, for the checker.
 
+pub(super) mod commits;
 mod record;
 mod requests;
 mod unreliable;
-mod wire;
+pub(super) mod wire;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +31,8 @@ use crate::recorder::now;
 
 /// Percentage of rounds that send several requests for the same keys at once.
 const BURST_PERCENT: u64 = 25;
+/// Percentage of rounds that call `Read` and `Commit`.
+const COMMIT_PERCENT: u64 = 30;
 /// Percentage of calls that a node coordinates.
 const NODE_PERCENT: u64 = 20;
 /// Percentage of calls that have a receipt.
@@ -55,6 +59,9 @@ struct Planned {
 pub(super) async fn run(worker: Worker) {
     let (mut requests, mut alive) = (Requests::default(), None);
     let once = async move |worker: &mut Worker| {
+        if worker.random.chance(COMMIT_PERCENT) {
+            return commits::once(worker).await;
+        }
         let process = match alive.take() {
             Some(process) => process,
             None => Process::start(&worker.shared, worker.random.next()).await,
@@ -169,6 +176,9 @@ pub(super) async fn read_through(worker: &Worker, node: usize, keys: &[Bytes]) -
 
 /// Adds amounts to accounts, through the worker's client or a node. Returns true if that was applied.
 pub(super) async fn add(worker: &mut Worker, entries: Vec<(Bytes, i64)>) -> bool {
+    if worker.random.chance(COMMIT_PERCENT) {
+        return commits::transfer(worker, entries).await;
+    }
     let changes = entries.into_iter().map(|(key, amount)| (key.into(), Change::Add(amount)));
     let request = Request { changes: changes.collect(), ..Request::default() };
     let any_node = 1 + worker.random.below(worker.shared.nodes as u64) as usize;

@@ -9,13 +9,14 @@ use cribwork_client::{Client, ClientError, CodedError, Dial, KeyState, OneShot, 
 use cribwork_proto::cribwork::coordinator::coordinator_client::CoordinatorClient;
 use cribwork_proto::cribwork::coordinator::{self as pb, apply_response, change, condition};
 use tokio::time::timeout;
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Response, Status};
 
 use crate::env::network::{SimNetwork, address};
 use crate::traffic::{CONNECT_TIMEOUT, Shared};
 
 /// How long a client waits for a node that coordinates.
-const NODE_TIMEOUT: Duration = Duration::from_secs(4);
+pub(in crate::traffic) const NODE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The codes of a value that is not an integer, and of an overflow.
 const INAPPLICABLE: [&str; 2] = ["CW-ONESHOT-NOT-INTEGER", "CW-ONESHOT-OVERFLOW"];
 
@@ -78,31 +79,38 @@ fn for_client(request: &Request) -> OneShot {
     request.receipt.iter().map(bytes).fold(built, |built, key| built.receipt(key))
 }
 
-/// Calls `node` on a new connection.
-pub(super) async fn through_node(shared: &Shared, node: usize, request: &Request) -> Reply {
-    let Ok(endpoint) = Endpoint::from_shared(format!("http://{}", address(node))) else {
-        return Reply::Failed;
-    };
-    let Ok(Ok(channel)) = timeout(CONNECT_TIMEOUT, SimNetwork::default().dial(endpoint)).await
-    else {
+/// Makes one call to `node` on a new connection, and waits for at most `limit`. After an error, returns its code too.
+pub(in crate::traffic) async fn call_node<T, F>(
+    shared: &Shared,
+    node: usize,
+    limit: Duration,
+    call: impl FnOnce(CoordinatorClient<Channel>) -> F,
+) -> Result<T, (Reply, String)>
+where
+    F: Future<Output = Result<Response<T>, Status>>,
+{
+    let endpoint = Endpoint::from_shared(format!("http://{}", address(node)));
+    let dial = SimNetwork::default().dial(endpoint.map_err(|_| (Reply::Failed, String::new()))?);
+    let Ok(Ok(channel)) = timeout(CONNECT_TIMEOUT, dial).await else {
         shared.failed(&format!("cannot connect to node {node}"));
-        return Reply::Failed;
+        return Err((Reply::Failed, String::new()));
     };
-    let mut coordinator = CoordinatorClient::new(channel);
-    match timeout(NODE_TIMEOUT, coordinator.apply(for_node(request))).await {
-        Ok(Ok(response)) => from_node(response.into_inner()),
-        Ok(Err(status)) => {
-            shared.failed(&status);
-            failure(status.metadata().get("cribwork-code").and_then(|code| code.to_str().ok()))
-        }
-        Err(_) => {
-            shared.failed(&format!("node {node} did not answer a one-shot transaction"));
-            Reply::Unknown
-        }
-    }
+    let silent = || Err(Status::unknown(format!("node {node} did not answer a transaction")));
+    let response = timeout(limit, call(CoordinatorClient::new(channel))).await;
+    response.unwrap_or_else(|_| silent()).map(Response::into_inner).map_err(|status| {
+        shared.failed(&status);
+        let code = status.metadata().get("cribwork-code").and_then(|code| code.to_str().ok());
+        (failure(code), code.unwrap_or_default().to_owned())
+    })
 }
 
-fn for_node(request: &Request) -> pb::ApplyRequest {
+pub(super) async fn through_node(shared: &Shared, node: usize, request: &Request) -> Reply {
+    let request = for_node(request);
+    let call = call_node(shared, node, NODE_TIMEOUT, async |mut it| it.apply(request).await);
+    call.await.map_or_else(|(reply, _)| reply, from_node)
+}
+
+pub(super) fn for_node(request: &Request) -> pb::ApplyRequest {
     let conditions = request.conditions.iter().map(|(key, test)| {
         let test = match *test {
             Test::Equals(ref value) => condition::Test::Equals(bytes(value)),
@@ -128,6 +136,7 @@ fn for_node(request: &Request) -> pb::ApplyRequest {
         changes: changes.collect(),
         gets: request.gets.iter().map(bytes).collect(),
         receipt: request.receipt.as_ref().map(bytes).unwrap_or_default(),
+        keyspace: String::new(),
     }
 }
 

@@ -7,6 +7,7 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
+use cribwork_proto::cribwork::coordinator as pb;
 use cribwork_proto::kvrpcpb::{
     BatchGetRequest, BatchRollbackRequest, CheckSecondaryLocksRequest, CheckTxnStatusRequest,
     CleanupRequest, CommitRequest, GetRequest, LockInfo, Mutation, Op, PessimisticLockRequest,
@@ -19,6 +20,7 @@ use super::DENIED;
 use super::layout::{ALICE, BOB, PUBLISHED, SHARED};
 use crate::client_go::{GoClient, GoError, Rpc};
 use crate::random::Random;
+use crate::traffic::one_shot::wire::{NODE_TIMEOUT, call_node};
 use crate::traffic::{Phase, Shared, Worker};
 
 /// The TTL of a lock that a node should have refused, milliseconds.
@@ -56,7 +58,8 @@ impl Misuse<'_> {
             }
         }
         let ts = self.client.new_timestamp().await?;
-        match self.random.below(3) {
+        match self.random.below(4) {
+            3 => self.have_node_reach_foreign_keys(ts).await,
             0 => self.read_foreign_keys(ts).await,
             1 => self.write_foreign_key(ts).await,
             _ => self.name_foreign_key(ts).await,
@@ -105,6 +108,40 @@ impl Misuse<'_> {
             5 => self.expect_refusal(&own, ScanRequest { start_key: own.clone(), ..scan }).await,
             _ => self.expect_refusal(&key, scan_locks(start_key, end_key, version)).await,
         }
+    }
+
+    /// Calls `Read` or `Commit`, which a node runs with its own rights.
+    async fn have_node_reach_foreign_keys(&mut self, read_ts: u64) -> Result<(), GoError> {
+        let (key, own) = (ALICE.private.draw(self.random), BOB.private.draw(self.random));
+        let from_own = pb::Span { start: own.clone(), end: Bytes::new() };
+        let change = |key| vec![pb::Change { key, action: Some(pb::change::Action::Add(1)) }];
+        let id = vec![0; 16].into();
+        let mut commit =
+            pb::CommitRequest { read_ts, id, changes: change(own), ..Default::default() };
+        let (mut read, kind) = (pb::ReadRequest::default(), self.random.below(5));
+        match kind {
+            0 => read.keys.push(key),
+            1 => read.scans.push(pb::Scan { span: Some(from_own), ..Default::default() }),
+            2 => commit.read_keys.push(key),
+            3 => commit.read_spans.push(from_own),
+            _ => commit.changes = change(PUBLISHED.draw(self.random)),
+        }
+        let node = 1 + self.random.below(self.shared.nodes as u64) as usize;
+        let response = call_node(self.shared, node, NODE_TIMEOUT, async |mut it| match kind {
+            0 | 1 => it.read(read).await.map(|it| it.map(drop)),
+            _ => it.commit(commit).await.map(|it| it.map(drop)),
+        });
+        let (response, results) = (response.await, &self.shared.tenants);
+        match response {
+            Ok(()) => results
+                .lock()
+                .violation("tenant-rights", format!("a node's call {kind} is not refused")),
+            Err((_, code)) if code == DENIED => results.lock().count("tenant-refusals", 1),
+            Err((_, code)) => {
+                return Err(GoError::Failed(format!("a node's call has failed: {code}")));
+            }
+        }
+        Ok(())
     }
 
     /// Writes a key that Bob may not read, or may only read.
