@@ -13,7 +13,7 @@ use cribwork_types::{
 };
 use criterion::{BenchmarkId, Throughput};
 
-/// Keys asked for in turn, spread over the whole key space.
+/// Keys asked for in turn, spread over all keys.
 const KEYS: u32 = 4096;
 
 fn main() {
@@ -50,7 +50,7 @@ fn keys() -> Vec<Vec<u8>> {
     (0..KEYS).map(|number| key::encode(&name(number))).collect()
 }
 
-/// Ranges that tile the key space, on three stores each.
+/// Ranges that cover all keys, on three stores each.
 fn descriptors(ranges: u32) -> Vec<Arc<RangeDescriptor>> {
     let mut ends = evenly_split_bounds(ranges).expect("a possible number of ranges");
     *ends.last_mut().expect("one bound a range") = Bytes::new();

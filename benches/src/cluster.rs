@@ -275,7 +275,7 @@ fn prefix(index: u32, groups: u32) -> [u8; 2] {
     (((u64::from(index) << 16) / u64::from(groups)) as u16).to_be_bytes()
 }
 
-/// The ranges into which `bounds` divide the key space, and the first leader of each.
+/// The ranges into which `bounds` divide the keys, and the first leader of each.
 fn descriptors(bounds: Vec<Bytes>) -> Vec<(RangeDescriptor, ReplicaDescriptor)> {
     let mut start = Bytes::new();
     let mut ranges = Vec::new();

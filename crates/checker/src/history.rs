@@ -88,7 +88,7 @@ impl Operation {
 /// A request and its response. The response counts only if the outcome is [`Outcome::Ok`]. The reads of a transaction
 /// with an unknown outcome also count if the history shows that it committed.
 ///
-/// Raw operations and transactions use separate keyspaces. Every key is absent when a history begins.
+/// Raw operations and transactions do not see each other's keys. Every key is absent when a history begins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "lowercase", deny_unknown_fields)]
 pub enum Op {

@@ -44,7 +44,7 @@ pub struct BootstrapPlan {
     /// The stores of the placement group. The first one is its initial leader.
     pub placement_members: Vec<StoreId>,
     /// The placement group: [`RangeId::PLACEMENT`], with an empty span (start and end are `enc("")`),
-    /// because it holds no part of the key space.
+    /// because it holds no user keys.
     pub placement: RangeDescriptor,
     /// The ranges of the keyspace, in key order. The first replica of each is its intended leader.
     pub ranges: Vec<RangeDescriptor>,

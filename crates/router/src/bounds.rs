@@ -1,4 +1,4 @@
-//! Bounds for pre-splitting an empty key space or table.
+//! Bounds for pre-splitting an empty cluster or table.
 
 use bytes::Bytes;
 use cribwork_types::key;
@@ -15,7 +15,7 @@ pub struct BoundsError {
 }
 
 /// The inner bounds of a fresh cluster, rising: `enc(2-byte big-endian floor(i * 65536 / n))` for
-/// `i` in `1..n`, then [`key::top_bound`]. That is `n` bounds, which cut the key space into `n` ranges
+/// `i` in `1..n`, then [`key::top_bound`]. That is `n` bounds, which cut the keys into `n` ranges
 /// and one empty range on top.
 ///
 /// # Errors

@@ -13,7 +13,7 @@ pub enum RouterError {
     /// A command with a mismatched epoch.
     #[error(transparent)]
     Stale(#[from] Stale),
-    /// Ranges that do not tile the key space.
+    /// Ranges that do not cover every key exactly once.
     #[error(transparent)]
     Tiling(#[from] TilingError),
     /// An invalid number of initial ranges.

@@ -4,7 +4,7 @@
 //!   for its local replicas, the placement driver for its directory, and a client, through [`ClientCache`], for its
 //!   routes.
 //! * [`split`] and [`merge`] compute the descriptors after a split or merge. [`check_epoch`] fences stale commands.
-//!   [`check_tiling`] checks that ranges cover the key space exactly once.
+//!   [`check_tiling`] checks that ranges cover every key exactly once.
 //! * [`SplitSampler`] chooses the key for a size-based split, and [`load_bounds`] for a load-based split.
 //!   [`Separator`] shortens it.
 //! * [`evenly_split_bounds`] and [`tagged_bounds`] compute bounds for pre-split ranges.

@@ -1,7 +1,7 @@
 //! Chooses the key for a load-based split: one with about half of the requests on each side.
 //!
 //! The caller samples the keys that requests touch, in arrival order. Most keys near the median would split the past
-//! load, but the future load is what matters. If the load moves through the key space, as with sequential writes, one
+//! load, but the future load is what matters. If the load moves through the keys, as with sequential writes, one
 //! side soon goes idle wherever the split is. A split key must therefore also divide both the earlier and the later
 //! half of the samples. TiKV and CockroachDB sample keys for load-based splits too. Like CockroachDB, this rejects keys
 //! that many requests span.
@@ -70,7 +70,7 @@ impl LoadSample {
 pub enum LoadUnsplittable {
     /// Most requests go to one key, go to keys that no bound can separate, or span many keys.
     OnePlace,
-    /// The load moves through the key space, as with sequential writes.
+    /// The load moves through the keys, as with sequential writes.
     Moves,
 }
 

@@ -14,7 +14,7 @@ pub enum MergeError {
     #[error("the ranges are not adjacent")]
     NoNeighbours,
     /// One of the ranges is empty, like the placement group, or both are the same range.
-    #[error("one of the ranges is not part of the key space")]
+    #[error("one of the ranges spans no keys, or both are the same range")]
     NoPart,
     /// A store holds a replica of one and not of the other.
     #[error("their replicas are not on the same stores")]

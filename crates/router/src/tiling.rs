@@ -1,9 +1,9 @@
-//! The invariant that ranges tile the key space: no gap, no overlap.
+//! The invariant that ranges cover all keys: no gap, no overlap.
 
 use bytes::Bytes;
 use cribwork_types::{KeyRange, RangeDescriptor, RangeId};
 
-/// Where ranges fail to tile the key space.
+/// Where ranges fail to cover every key exactly once.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TilingError {
     /// No range covers these keys.

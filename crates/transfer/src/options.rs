@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 use cribwork_client::{Client, RawClient};
 use encoding_rs::Encoding;
 
-/// The API, and thus the key space, that a command uses.
+/// The API, and thus the kind of keys, that a command uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Api {
     /// The raw API, with the column family from `--cf`.

@@ -571,7 +571,7 @@ fn etcd_settings(response: &HeartbeatResponse) -> Option<Settings> {
     })
 }
 
-/// The placement group is not part of the key space, and an uninitialised replica has nothing to report.
+/// The placement group holds no user keys, and an uninitialised replica has nothing to report.
 fn is_reported(replica: &Arc<Replica>) -> bool {
     replica.range_id() != RangeId::PLACEMENT && replica.is_initialised()
 }

@@ -70,10 +70,10 @@ impl LocalRanges {
         Arc::new(Self { store, multi, pd, runtime })
     }
 
-    /// The local replica of a range of the key space.
+    /// The local replica of a range of user keys.
     pub fn replica(&self, range: RangeId) -> Result<Arc<Replica>, ServerError> {
         let missing = RaftError::RangeNotFound { range, store: self.store };
-        // The placement group is not part of the key space, so it cannot be split or merged.
+        // The placement group holds no user keys, so it cannot be split or merged.
         let found = self.multi.replica(range).filter(|_| range != RangeId::PLACEMENT);
         found.ok_or(ServerError::Raft(missing))
     }

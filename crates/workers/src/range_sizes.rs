@@ -264,7 +264,7 @@ impl RangeSizes {
     }
 }
 
-/// The placement group is not part of the key space, and an uninitialised replica has no bounds.
+/// The placement group holds no user keys, and an uninitialised replica has no bounds.
 fn has_size(replica: &Replica) -> bool {
     replica.range_id() != RangeId::PLACEMENT && replica.is_initialised()
 }

@@ -24,7 +24,7 @@ const BALANCE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The state of a node that can lead ranges.
 const UP: &str = "up";
 
-/// Splits the key space and waits for balanced leaders. Skips the steps for which the user lacks the right.
+/// Splits the ranges and waits for balanced leaders. Skips the steps for which the user lacks the right.
 ///
 /// # Errors
 /// [`WorkloadError::Setup`].
@@ -155,7 +155,7 @@ mod tests {
             .zip(leaders)
             .zip(1..)
             .map(|((start, leader), id)| placed(id, start, *leader));
-        // Ranges outside the workload's key space are ignored.
+        // Ranges outside the workload's keys are ignored.
         let foreign = placed(99, &Bytes::from_static(b"other"), 1);
         (own.chain([foreign]).collect(), bounds)
     }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::format::{format_time, spans};
 
-/// The reserved key. It lies in the last range, above the user key space, and backups leave it out.
+/// The reserved key. It lies in the last range, above all user keys, and backups leave it out.
 pub const RESTORE_KEY: &[u8] = b"\xff\xff\xff\xff\xff\xff\xff\xff\xffcribwork/restore";
 
 /// A restore that has begun and has neither finished nor been cancelled.

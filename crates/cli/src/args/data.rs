@@ -13,7 +13,7 @@ use crate::args::transfer::{EXPORT_HELP, ExportFlags, IMPORT_HELP, ImportFlags};
 use crate::args::{Consent, parse};
 
 pub(super) const KV_HELP: &str = "\
-A KEY is text, or 0x followed by hexadecimal digits. `kv` and `txn` use separate key spaces.
+A KEY is text, or 0x followed by hexadecimal digits. `kv` and `txn` do not see each other's keys.
 
 Examples:
   cribwork kv put user/1 Ada
@@ -24,7 +24,7 @@ Examples:
   cribwork kv export > rows.jsonl";
 
 pub(super) const TXN_HELP: &str = "\
-A KEY is text, or 0x followed by hexadecimal digits. `kv` and `txn` use separate key spaces.
+A KEY is text, or 0x followed by hexadecimal digits. `kv` and `txn` do not see each other's keys.
 
 Examples:
   cribwork txn put user/1 Ada

@@ -9,7 +9,7 @@ use cribwork_types::namespace::Name;
 use crate::args::{AllowEmpty, Consent};
 
 pub(super) const ETCD_HELP: &str = "\
-A namespace is one etcd key space, with its own revisions and leases. These commands use the gRPC port at --endpoints.
+A namespace is a set of etcd keys with its own revisions and leases. These commands use the gRPC port at --endpoints.
 To read and write a namespace's keys, point etcdctl at its etcd port.
 
 Examples:

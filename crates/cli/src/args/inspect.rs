@@ -67,7 +67,7 @@ Warnings are printed too, but do not change the exit status.
 
 Examples:
   cribwork health
-  cribwork health --wait --timeout 2m    between the steps of a rolling restart";
+  cribwork health --wait --timeout 2m    after `init`, or at the end of a rolling restart";
 
 const STATUS_HELP: &str = "\
 Each problem comes with a suggested command. Without a quorum, the output has one line for each

@@ -94,7 +94,7 @@ Examples:
   cribwork demo                      run a cluster in one process, under load
   cribwork start --data-dir d1 --join HOST1:20160,HOST2:20160,HOST3:20160
   cribwork init                      run once, after starting all those nodes
-  cribwork kv put greeting hello && cribwork kv get greeting
+  cribwork txn put greeting hello && cribwork txn get greeting
   cribwork ranges --output json
   cribwork feed follow --prefix user/
   cribwork backup create /backups/main
@@ -176,7 +176,7 @@ pub(crate) enum Command {
         #[arg(long, conflicts_with = "ids")]
         all: bool,
     },
-    /// Transfer all leaderships off a node, so that it can be stopped without disruption
+    /// Transfer all leaderships off a node, and keep them away
     #[command(after_help = DRAIN_HELP)]
     Drain {
         /// The node's store ID, as listed by `cribwork nodes`
@@ -308,9 +308,10 @@ Examples:
 
 const DRAIN_HELP: &str = "\
 Waits until the node leads no ranges. The node keeps its replicas, but gets no leaderships until you run `--undo`.
+A restart needs only `cribwork can-stop`, because a node that stops transfers its leaderships by itself.
 
 Examples:
-  cribwork drain 2             then stop, upgrade and restart node 2
+  cribwork drain 2
   cribwork drain 2 --undo";
 
 const DECOMMISSION_HELP: &str = "\

@@ -115,7 +115,7 @@ pub(crate) struct RoleRight {
     /// The right; read and write also need --space, and --prefix or --start and --end
     #[arg(value_enum)]
     pub(crate) right: RightName,
-    /// The key space
+    /// The kind of keys
     #[arg(long, value_enum)]
     pub(crate) space: Option<SpaceName>,
     /// With --space etcd: the namespace of the keys. Without it, keys are written as NAMESPACE/KEY

@@ -122,7 +122,7 @@ async fn a_replica_behind_a_compacted_log_gets_a_snapshot() {
     assert_eq!(value.map(|value| value.len()), Some(large.len()));
 }
 
-/// The placement group's tables lie outside the key space, and its snapshot carries them all the same.
+/// The placement group's tables lie outside all ranges, and its snapshot carries them all the same.
 #[tokio::test(start_paused = true)]
 async fn a_placement_replica_behind_a_compacted_log_gets_its_tables() {
     let mut cluster = Cluster::start_tuned(|options| {

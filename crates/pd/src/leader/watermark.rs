@@ -1,7 +1,7 @@
 //! A timestamp that every range has reached, computed from the reports of the ranges' leaders.
 //!
 //! A report states something about the range's keys that stays true, such as "no lock up to this timestamp". So the
-//! minimum need not be taken at one instant: the placement leader walks the key space in steps, and waits at a range
+//! minimum need not be taken at one instant: the placement leader walks the ranges in steps, and waits at a range
 //! that has yet to report more.
 
 use std::collections::BTreeMap;
@@ -68,7 +68,7 @@ impl Watermark {
         ranges.filter(|range| self.of(range) < target).map(|it| it.id.get()).take(count).collect()
     }
 
-    /// Continues the walk, and advances the watermark whenever reports have covered the whole key space.
+    /// Continues the walk, and advances the watermark whenever reports have covered all keys.
     pub(super) fn advance(&mut self, map: &RangeMap) {
         for _ in 0..STEP_RANGES_MAX {
             // The directory has a gap until the leaders have reported both halves of a split.

@@ -405,7 +405,7 @@ impl Collector {
     }
 }
 
-/// True for ranges of the key space that this store leads.
+/// True for ranges of user keys that this store leads.
 fn is_led(replica: &Arc<Replica>) -> bool {
     replica.range_id() != RangeId::PLACEMENT
         && replica.is_initialised()

@@ -1,6 +1,6 @@
-//! Chooses which parts of the key space to check for reclaimable space, and when.
+//! Chooses which spans of keys to check for reclaimable space, and when.
 //!
-//! The key space is divided into *parts* at the bounds of the local replicas. A part between two replicas belongs to
+//! The keys are divided into *parts* at the bounds of the local replicas. A part between two replicas belongs to
 //! neither, and holds whatever replicas that moved away left in the table files.
 
 use std::cmp::Reverse;

@@ -55,7 +55,7 @@ pub(crate) trait Worker: Send + 'static {
     fn run(&mut self, job: Self::Job) -> impl Future<Output = Outcome> + Send;
 }
 
-/// Runs `workers` for the duration in `options`, on a key space of `slots` ranges. Returns the workers, with their
+/// Runs `workers` for the duration in `options`, on keys in `slots` ranges. Returns the workers, with their
 /// records, and the summary.
 ///
 /// # Errors

@@ -12,7 +12,7 @@
 //! * *Phantom*: a span of keys. A transaction inserts one only if the span is empty.
 //!
 //! Keys: `"wskw" ++ spread u32 ++ run u64 ++ case u32 ++ item u32`. The keys of a two-key case lie in different halves
-//! of the key space.
+//! of the keys.
 //!
 //! After the load, every case is read once more, and [`anomalies`] checks all reads of the run. Two checkers of
 //! [`cribwork_checker`] look for what both isolation levels forbid: reads that disagree on the order of two writes

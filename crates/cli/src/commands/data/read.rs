@@ -234,7 +234,7 @@ pub(super) fn text(bytes: &[u8]) -> String {
 
 fn absent(key: &[u8]) -> Failure {
     let message = format!("key {} does not exist", key.escape_ascii());
-    let hint = "`kv` and `txn` use separate key spaces; check which one wrote the key";
+    let hint = "`kv` and `txn` do not see each other's keys; check which one wrote the key";
     Failure::new(ABSENT, message, hint)
 }
 

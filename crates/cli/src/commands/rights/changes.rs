@@ -88,7 +88,7 @@ fn space(flags: &RoleRight) -> Result<Space, Failure> {
         Some(SpaceName::Etcd) => Ok(Space::Etcd),
         Some(SpaceName::Keyspace) => Ok(Space::Keyspace),
         None => Err(Failure::usage(
-            "read and write need a key space",
+            "read and write need a kind of keys",
             "add --space raw for the keys of `kv`, --space txn for those of `txn`, or --space etcd",
         )),
     }

@@ -65,6 +65,7 @@ pub(super) async fn prepare(
     }
     node.wait_ready().await;
     let endpoint = node.advertised();
-    logging::status(&format!("ready: try `cribwork kv put greeting hello --endpoints {endpoint}`"));
+    let example = format!("cribwork txn put greeting hello --endpoints {endpoint}");
+    logging::status(&format!("ready: try `{example}`"));
     Ok(())
 }
