@@ -1,6 +1,6 @@
 // Workload runs a bank and a write-skew test through the Go client, and follows their changes in the feed.
 //
-//	workload -endpoints HOST:PORT,... [-workers N] [-prefix PREFIX]
+//	workload -endpoints HOST:PORT,... [-workers N] [-prefix PREFIX] [-certs-dir DIRECTORY [-user NAME]]
 //
 // It prints "ops N" as transactions commit. At SIGTERM or SIGINT it finishes them, checks the outcome of each, and prints
 // a summary as one line of JSON. The exit status is 2 after an anomaly, and 1 if the run or its checks have failed.
@@ -35,9 +35,17 @@ func main() {
 	endpoints := flag.String("endpoints", "", "the addresses of nodes, or of a load balancer")
 	workers := flag.Int("workers", 4, "transactions in flight")
 	prefix := flag.String("prefix", "workload/", "the start of every key")
+	certs := flag.String("certs-dir", "", "the certificates, for TLS")
+	user := flag.String("user", "root", "whose certificate to use")
 	flag.Parse()
-	j := new(journal)
-	err := run(strings.Split(*endpoints, ","), *workers, layout(*prefix), j)
+	config, j := cribwork.Config{Endpoints: strings.Split(*endpoints, ","), Timeout: patience}, new(journal)
+	var err error
+	if *certs != "" {
+		config.TLS, err = cribwork.LoadTLS(*certs, *user)
+	}
+	if err == nil {
+		err = run(config, *workers, layout(*prefix), j)
+	}
 	summary := j.summary(err)
 	if err = errors.Join(err, json.NewEncoder(os.Stdout).Encode(summary)); len(summary.Anomalies) > 0 {
 		os.Exit(2)
@@ -46,10 +54,10 @@ func main() {
 	}
 }
 
-func run(endpoints []string, workers int, keys layout, j *journal) error {
+func run(config cribwork.Config, workers int, keys layout, j *journal) error {
 	stop, release := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
 	defer release()
-	db, err := cribwork.Open(cribwork.Config{Endpoints: endpoints, Timeout: patience})
+	db, err := cribwork.Open(config)
 	if err != nil {
 		return err
 	}
