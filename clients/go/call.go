@@ -21,8 +21,11 @@ const (
 
 	// attemptTimeout is the time for a call's first attempt. It doubles whenever an attempt has used it up.
 	attemptTimeout = 3 * time.Second
-	pauseMin       = 10 * time.Millisecond
-	pauseMax       = time.Second
+	// A node undoes a commit that runs out of time, so a large request gets longer, up to the node's own limit.
+	bytesPerExtraSecond = 64 << 10
+	extraTimeMax        = 7 * time.Second
+	pauseMin            = 10 * time.Millisecond
+	pauseMax            = time.Second
 	// A node refuses a larger message without a code, which would look like a lost call.
 	requestBytesMax = 16 << 20
 )
@@ -41,10 +44,12 @@ const (
 
 // call sends a request until it has a response, a final error, or no time left.
 func (db *DB) call(ctx context.Context, method string, effect effect, request, response proto.Message) error {
-	if size := proto.Size(request); size > requestBytesMax {
+	size := proto.Size(request)
+	if size > requestBytesMax {
 		return invalid("the request has %d bytes; the limit of a transaction is 8 MiB", size)
 	}
-	deadline, limit, pauses := db.deadline(ctx), attemptTimeout, backoff{pauseMin, pauseMax}
+	limit := attemptTimeout + min(time.Duration(size/bytesPerExtraSecond)*time.Second, extraTimeMax)
+	deadline, pauses := db.deadline(ctx), backoff{pauseMin, pauseMax}
 	var last *Error
 	wasLost := false
 	for {

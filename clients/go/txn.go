@@ -52,8 +52,8 @@ func replaces(change *pb.Change) bool {
 // Run calls fn, and commits its changes if nothing that it has read has changed. Otherwise it calls fn again, so fn must
 // have no other effects. If fn fails, Run changes nothing and returns that error.
 //
-// A commit has at most 10,000 changes, 10,000 keys and spans that were read, and 8 MiB. A key with its value has at most
-// 1 MiB. Past a limit, Run fails with [ErrInvalid].
+// A commit has at most 10,000 changes, 10,000 keys and spans that were read, and 8 MiB. One key has at most 1,023
+// changes and, with its value, 1 MiB. Past a limit, Run fails with [ErrInvalid].
 //
 // A commit whose response is lost is repeated, and takes effect at most once. If no node reports its outcome in time,
 // Run fails with [ErrOutcomeUnknown].

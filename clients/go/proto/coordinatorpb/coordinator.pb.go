@@ -294,7 +294,7 @@ func (x *ReadResponse) GetKeyspacePrefix() []byte {
 type Page struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Rows  []*Row                 `protobuf:"bytes,1,rep,name=rows,proto3" json:"rows,omitempty"`
-	// The part of the span that has not been read. Unset if there is none.
+	// The part of the span that has not been read. Unset if there is none. A page may have it, and no rows.
 	Rest          *Span `protobuf:"bytes,2,opt,name=rest,proto3" json:"rest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
