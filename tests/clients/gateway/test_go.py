@@ -51,7 +51,8 @@ def test_the_module_passes_its_own_tests() -> None:
     # These tests mostly wait for timeouts.
     command = ["go", "-C", str(MODULE), "test", "-vet=off", "-v", "-count=1", "-parallel=16", "./..."]
     result = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False)
-    assert result.returncode == 0, result.stdout
+    print(re.sub(r"^=== .*\n", "", result.stdout, flags=re.MULTILINE))
+    assert result.returncode == 0
     assert "--- SKIP" not in result.stdout
 
 

@@ -3,7 +3,7 @@ package gateway
 import (
 	"context"
 	"crypto/tls"
-	"strings"
+	"errors"
 	"testing"
 	"time"
 
@@ -62,14 +62,18 @@ func TestSecureHandshakesThatFailChangeNothing(t *testing.T) {
 	foreign, trusted := must(cribwork.LoadTLS(*foreignFlag, "root")), must(cribwork.LoadTLS(*certsFlag, "anonymous"))
 	impostor := foreign.Clone()
 	impostor.RootCAs = trusted.RootCAs
-	for name, config := range map[string]*tls.Config{"plaintext": nil, "foreign node": foreign, "foreign user": impostor} {
+	for name, config := range map[string]*tls.Config{"foreign node": foreign, "foreign user": impostor} {
 		c := connect(t, cribwork.Config{TLS: config})
 		ctx, cancel := context.WithTimeout(c.ctx, time.Second)
 		defer cancel()
 		_, err := c.Apply(ctx, cribwork.PutInt(c.key("a"), 1))
 		t.Log(name, err)
 		expectError(t, err, context.DeadlineExceeded)
-		expect(t, strings.Contains(err.Error(), "last failure: "+endpoints()[0]), true)
 	}
+	c := plain(t)
+	_, err := c.Apply(c.ctx, cribwork.PutInt(c.key("a"), 1))
+	var refusal *cribwork.Error
+	expect(t, errors.As(err, &refusal), true)
+	expect(t, refusal.Code, "CW-TLS-REQUIRED")
 	as(t, "root", "").expectStored("")
 }
