@@ -13,22 +13,23 @@ WORKERS, ACCOUNTS, WARM_UP_SECONDS = setting("WORKERS", 64), 1000, 3
 ONE_RANGE = "-prefix z"
 
 
-def counters(nodes: Nodes) -> tuple[float, int]:
+def counters(nodes: Nodes) -> tuple[float, float, int]:
     """Return the CPU seconds of the nodes and of the loads that have ended, and the commits without a second phase."""
     loads = resource.getrusage(resource.RUSAGE_CHILDREN)
     commits = nodes.metric("kv_commits_total") - nodes.metric(r'kv_requests_total\{kind="kv_commit"\}')
-    return nodes.cpu_seconds() + loads.ru_utime + loads.ru_stime, commits
+    return nodes.cpu_seconds(), loads.ru_utime + loads.ru_stime, commits
 
 
 def run(nodes: Nodes, client: str, seconds: int, flags: str = "") -> dict[str, float]:
-    cpu_before, commits_before = counters(nodes)
+    before = counters(nodes)
     done = nodes.run_go(seconds, f"transfer -client {client} -keys {ACCOUNTS} -workers {WORKERS} {flags}")
-    cpu, commits = counters(nodes)
+    node_cpu, client_cpu, commits = (new - old for old, new in zip(before, counters(nodes), strict=True))
     return {
         "per_s": done["per_s"],
-        "cpu_us_per_op": (cpu - cpu_before) * 1e6 / done["operations"],
+        "node_cpu_us_per_op": node_cpu * 1e6 / done["operations"],
+        "client_cpu_us_per_op": client_cpu * 1e6 / done["operations"],
         "conflicts_per_op": done.get("conflicts", 0) / done["operations"],
-        "one_phase_share": (commits - commits_before) / done["operations"],
+        "one_phase_share": commits / done["operations"],
     }
 
 
