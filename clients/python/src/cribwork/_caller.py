@@ -14,6 +14,8 @@ from .errors import Closed, Error, InvalidRequest
 # The time of an attempt. It doubles after every second attempt that has used most of it.
 ATTEMPT_SECONDS = 3.0
 ATTEMPT_SECONDS_MAX = 60.0
+# A large request starts with a second more for so many bytes, up to the time for which a node tries.
+BYTES_PER_SECOND, NODE_SECONDS = 64 << 10, 10.0
 # A write is sent only on a connection that has had a response within so many seconds.
 IDLE_SECONDS_MAX = 1.0
 # A node refuses a larger message without a code, which would look like a lost response.
@@ -45,9 +47,10 @@ class Caller:
         if len(payload) > REQUEST_BYTES_MAX:
             raise InvalidRequest(f"the request has {len(payload)} bytes; the limit of a transaction is 8 MiB")
         pauses, slow_attempts, was_lost = Backoff(), 0, False
+        first = min(ATTEMPT_SECONDS + len(payload) // BYTES_PER_SECOND, NODE_SECONDS)
         last: Error | None = None
         while deadline.left():
-            seconds, begun = min(ATTEMPT_SECONDS * 2 ** (slow_attempts // 2), ATTEMPT_SECONDS_MAX), time.monotonic()
+            seconds, begun = min(first * 2 ** (slow_attempts // 2), ATTEMPT_SECONDS_MAX), time.monotonic()
             try:
                 return await self._attempt(_SERVICE + method, payload, effect, seconds, deadline)
             except Closed as closed:
