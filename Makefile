@@ -139,7 +139,7 @@ nightly: setup ## thousands of seeds, every mutant, the long feed, etcd, backup,
 	cargo run --profile sim -p cribwork-sim -- nightly $(ARGS)
 	PROPTEST_RNG_SEED=$(shell date +%s) $(MAKE) --no-print-directory test ARGS=
 	FEED_SECONDS=300 RESTORES=20 $(MAKE) --no-print-directory clients ARGS=feed/test_bank.py
-	NIGHTLY=1 $(MAKE) --no-print-directory clients lint ARGS="etcd backup docs guides network soak"
+	NIGHTLY=1 $(MAKE) --no-print-directory clients lint ARGS="etcd backup docs gateway guides network soak"
 	$(FOR_RELEASE) NIGHTLY=1 $(MAKE) --no-print-directory clients ARGS=packages ROCKSDB=bundled
 	$(MAKE) --no-print-directory audit ARGS=--if-reachable
 
@@ -176,7 +176,7 @@ verify: setup ## read-only checks: format, dependencies, lints, layering, tidine
 audit: ## check the dependencies against RustSec's advisories, which it fetches from GitHub
 	deploy/deny.sh $(CACHE) audit $(ARGS)
 
-lint: ## read-only checks of the shell, Python, Go and Java code in tests/clients, tests/upgrade, deploy, examples and benches/peers
+lint: ## read-only checks of the shell, Python, Go and Java code in clients, tests/clients, tests/upgrade, deploy, examples and benches/peers
 	tests/clients/lint.sh
 
 fix: setup ## apply rustfmt and clippy's automatic fixes

@@ -2,7 +2,8 @@
 # Sourced by the scripts that use what install.sh installs: sets the paths and puts the installed tools on PATH.
 
 clients=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-default_suites=(rust go juicefs ycsb java python prefix tikv_api docs data backup feed tls etcd console monitoring packages)
+default_suites=(rust go juicefs ycsb java python prefix tikv_api docs data backup feed tls etcd console monitoring packages
+  gateway)
 # The other suites are long or need an idle machine, so they run only if they are named.
 # shellcheck disable=SC2034 # run.sh and install.sh use it.
 all_suites=("${default_suites[@]}" guides network soak)
@@ -10,12 +11,15 @@ export CLIENTS_CACHE=${CLIENTS_CACHE:-$HOME/.cache/cribwork/client-tests}
 export PATH=$CLIENTS_CACHE/venv/bin:$CLIENTS_CACHE/go/bin:$CLIENTS_CACHE/java/bin:$CLIENTS_CACHE/shellcheck/bin:$PATH
 PATH=$CLIENTS_CACHE/openssl/bin:$CLIENTS_CACHE/kubernetes/bin:$CLIENTS_CACHE/helm/bin:$CLIENTS_CACHE/actionlint/bin:$PATH
 PATH=$CLIENTS_CACHE/age/bin:$CLIENTS_CACHE/zstd/bin:$PATH
-export PYTHONPATH=$clients PYTHONDONTWRITEBYTECODE=1
+export PYTHONPATH=$clients:${clients%/tests/clients}/clients/python/src PYTHONDONTWRITEBYTECODE=1
 # Ruff's cache does not notice a new directory, which can change the order of imports in an unchanged file.
 export RUFF_NO_CACHE=true MYPY_CACHE_DIR=$CLIENTS_CACHE/mypy
 
 # gRPC's C library sends even loopback connections through a configured proxy.
 export no_proxy=127.0.0.1${no_proxy:+,$no_proxy}
+
+# The tests fork only to start other programs. gRPC's fork handlers would then stop its threads, and write to stderr.
+export GRPC_ENABLE_FORK_SUPPORT=0
 
 # As in go/run.sh, so that all Go builds share compiled packages and need no C compiler.
 export CGO_ENABLED=0

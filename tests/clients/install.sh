@@ -34,6 +34,7 @@ has_zones() { [[ -f /usr/share/zoneinfo/Asia/Kolkata ]]; }
 has_ip() { ip -Version; }
 has_shaping() { PATH=$PATH:/usr/sbin:/sbin sh -c 'tc -Version && nft --version'; }
 has_age() { age --version && age-keygen --version; }
+has_cc() { cc --version; }
 has_node() { node --version && npm --version; }
 has_postgres() { [[ -x ${PG_BIN:-}/initdb ]] || compgen -G '/usr/lib/postgresql/*/bin/initdb'; }
 has_go() {
@@ -287,10 +288,39 @@ install_network() {
   go -C "$clients/../../benches/peers/relay" build -o "$CLIENTS_CACHE/bin/relay" .
 }
 
+# What both clients need to run their workloads behind HAProxy.
+install_balanced_workloads() {
+  local libraries
+  install_go
+  provide shaping "tc and nft" "" "iproute2 nftables"
+  if ! [[ -d $CLIENTS_CACHE/haproxy ]]; then
+    if can_apt_install; then apt-get update -q >&2; fi
+    # Its libraries differ between Debian's releases. These are the ones that this machine lacks.
+    mapfile -t libraries < <(apt-get install --simulate --no-install-recommends haproxy | awk '/^Inst lib/ { print $2 }')
+    unpack_debian haproxy "HAProxy (as ../sbin/haproxy)" haproxy "${libraries[@]}"
+  fi
+  go -C "$clients/gateway/go" build -o "$CLIENTS_CACHE/bin/gateway-workload" ./workload
+}
+
+# The suite has no network, so it installs the clients from these wheels and from Go's cache.
+install_gateway() {
+  local wheels=$CLIENTS_CACHE/wheels requirements=$clients/gateway/requirements-wheels.txt
+  install_balanced_workloads
+  go -C "$clients/../../clients/go" mod download
+  go -C "$clients/gateway/go" mod download
+  cmp --silent "$requirements" "$wheels/requirements.txt" && return
+  rm -rf "$wheels"
+  xargs --max-args=1 python -m pip download --quiet --disable-pip-version-check --only-binary :all: --no-deps \
+    --dest "$wheels" < <(grep '^[a-z]' "$requirements") >&2
+  cp "$requirements" "$wheels/requirements.txt"
+}
+
 install_soak() {
   unpack_debian debian "etcd and etcdctl 3.4" etcd-client etcd-server
   install_kubernetes
-  provide shaping "tc and nft" "" "iproute2 nftables"
+  install_balanced_workloads
+  provide cc "a C compiler" "" "gcc libc6-dev"
+  cc -shared -fPIC -O2 -o "$CLIENTS_CACHE/bin/sick_node.so" "$clients/../../crates/chaos/shim/sick_node.c" -ldl
 }
 
 install_guides() {

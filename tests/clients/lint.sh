@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Lints the shell, Python, Go and Java code of the client tests, the upgrade tests, the examples and the peer comparison.
-# Changes nothing in the repository.
+# Lints the shell, Python, Go and Java code of the client tests, the upgrade tests, the examples and the peer comparison,
+# and the clients in clients/. Changes nothing in the repository.
 set -euo pipefail
 # shellcheck source=tests/clients/env.sh
 . "$(dirname "$0")/env.sh"
@@ -10,19 +10,19 @@ set -euo pipefail
 
 cd "$clients/../.."
 # python/check.sh is older than this check.
-mapfile -t scripts < <(find tests/clients tests/upgrade benches/peers -name '*.sh' -not -path tests/clients/python/check.sh)
+mapfile -t scripts < <(find clients tests/{clients,upgrade} benches/peers -name '*.sh' -not -path '*/python/check.sh')
 shellcheck --external-sources "${scripts[@]}" .ci/run \
   deploy/{conda-rocksdb,deny-test,deny,dist,pgo,rustc-wrapper,unity-rocksdb}.sh \
   deploy/debian/{postinst,prerm,postrm} examples/run.sh
 
 cd "$clients"
-ruff check --quiet . ../upgrade ../../benches/peers
+ruff check --quiet . ../upgrade ../../benches/peers ../../clients/python
 ruff check --quiet --config pyproject.toml ../../examples ../../deploy
-ruff format --quiet --diff . ../upgrade ../../benches/peers
+ruff format --quiet --diff . ../upgrade ../../benches/peers ../../clients/python
 ruff format --quiet --diff --config pyproject.toml ../../{examples,deploy}/*.py
 mypy
 
-for module in */go.mod etcd/*/go.mod ../../benches/peers/{dragonboat,etcd,relay}/go.mod; do
+for module in */go.mod {etcd,gateway}/*/go.mod ../../clients/go/go.mod ../../benches/peers/{dragonboat,etcd,relay}/go.mod; do
   # Vetting etcd/storage compiles k8s.io/apiserver, which takes minutes, so only `make nightly` does it.
   [[ $module == etcd/storage/go.mod && -z ${NIGHTLY:-} ]] || go -C "${module%/*}" vet ./...
   unformatted=$(gofmt -l "${module%/*}")

@@ -48,6 +48,10 @@ run_suite() {
       ;;
     go) go/run.sh "$CRIBWORK" ;;
     backup | feed) isolated python -m pytest "$1" ;;
+    gateway)
+      # The tests build Go programs from the modules that install.sh has downloaded.
+      GOPROXY=file://$(go env GOMODCACHE)/cache/download GOSUMDB=off PRIVATE_NETWORK=1 isolated python -m pytest "$1"
+      ;;
     network | soak) PRIVATE_NETWORK=1 isolated python -m pytest --capture=no "$1" ;;
     *) python -m pytest "$1" ;;
   esac

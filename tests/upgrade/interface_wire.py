@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import grpc
-from google.protobuf import descriptor_pb2, empty_pb2, unknown_fields  # type: ignore[import-untyped]
+from google.protobuf import descriptor_pb2, empty_pb2, unknown_fields
 
 from harness import rpc
 from harness.wait import PATIENCE
@@ -87,7 +87,7 @@ def _files(channel: Any) -> list[Any]:
 def _values(message: bytes, number: int) -> list[bytes]:
     """Return the values of a length-delimited field, without the message's schema."""
     fields = unknown_fields.UnknownFieldSet(empty_pb2.Empty.FromString(message))
-    return [field.data for field in fields if field.field_number == number]
+    return [fields[index].data for index in range(len(fields)) if fields[index].field_number == number]
 
 
 def _types(scope: str, messages: Any, enums: Any) -> Iterator[str]:

@@ -1,45 +1,18 @@
 """Follows each guide from top to bottom, in an empty directory and a network that has only loopback."""
 
-import contextlib
 import os
-import re
 
 import pytest
 
 from guides.page import Step, steps
+from guides.reader import follow
 from harness.markdown import REPOSITORY
 from harness.process import installed
 from harness.shell import Shell
-from harness.wait import wait_for
 
 # The suite `docs` follows the tutorial, whose program it must build first.
 PAGES = [page for page in sorted(REPOSITORY.glob("docs/*.md")) if page.name != "tutorial.md" and any(steps(page))]
-# These only report a state that the cluster reaches by itself, so a reader would repeat them too.
-REPORT = re.compile(r"cribwork (status|health|nodes|ranges|range \d|node list|events|explain)|(cat|grep|tail|head) ")
-SETTLE_SECONDS = 60
 NAMESPACES = ["unshare", "--map-root-user", "--net", "--pid", "--mount-proc", "--kill-child"]
-
-
-def follow(shell, step):
-    """Run a step, and return whether it went as the page says."""
-    results = []
-
-    def passes():
-        results.append(shell.run(step.command))
-        return step.accepts(*results[-1])
-
-    record = os.environ.get("TRANSCRIPT")
-    with contextlib.suppress(TimeoutError):
-        repeat = step.output and REPORT.match(step.command)
-        wait_for(step.command, passes, interval=1, timeout=SETTLE_SECONDS / (6 if record else 1) if repeat else 0)
-    assert results, f"does not end: {step.command}"
-    status, output = results[-1]
-    print(f"$ {step.command}\n{output}", end="")
-    accepted = step.accepts(status, output)
-    if not accepted:
-        print(f"^^^ DIFFERS from the page (exit status {status})")
-        assert record, f"`{step.command}` exited with {status}, and printed\n{output}\nThe page shows\n{step.output}"
-    return accepted
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)

@@ -51,8 +51,12 @@ class Cluster:
         command = [binary or self._binary, "start", "--data-dir", str(self.directory / f"node{store}"), *flags]
         command += ["--join", self.endpoints, "--listen", self.addresses[store], "--http", self._http[store]]
         log = self.directory / f"node{store}.log"
-        self.nodes[store] = Process(command, log, NODE_SETTINGS, group=self.group(store))
+        self.nodes[store] = Process(command, log, self.settings(store), group=self.group(store))
         self.nodes[store].wait_until_listening(self.addresses[store])
+
+    def settings(self, store: int) -> dict[str, str]:
+        """Return the environment variables with which a node runs."""
+        return NODE_SETTINGS
 
     def group(self, store: int) -> int | None:
         """Return the group id with which a node runs, or None for that of this process."""

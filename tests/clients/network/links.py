@@ -16,6 +16,8 @@ from tls.secure import SecureCluster, issue
 
 # The firewall tells the nodes apart by their group, which is this plus the store id.
 GROUPS = 61_000
+# The group of the clients that `blocked` keeps from the nodes.
+CLIENT_GROUP = GROUPS
 
 
 def can_cut() -> bool:
@@ -53,6 +55,22 @@ def slow_link(megabits: int, target: str, source: str | None = None) -> Iterator
 def bytes_on_slow_link() -> int:
     """Return what the link has carried, including the packets' headers."""
     return int(re.findall(r"Sent (\d+)", _configure("tc -s class show dev lo classid 1:1"))[0])
+
+
+def blocking_rules(addresses: Iterable[str], verdict: str = "drop") -> str:
+    """Return the input of `nft -f` that keeps the processes of CLIENT_GROUP from these addresses."""
+    rule = f"meta skgid {CLIENT_GROUP} tcp dport {{ {', '.join(map(_port, addresses))} }} {verdict}"
+    return f"table inet block {{ chain out {{ type filter hook output priority 0;\n{rule}\n}}\n}}\n"
+
+
+@contextmanager
+def blocked(addresses: Iterable[str]) -> Iterator[None]:
+    """Drop what the processes of CLIENT_GROUP send to these addresses. Needs root."""
+    _configure("nft -f -", blocking_rules(addresses))
+    try:
+        yield
+    finally:
+        _configure("nft delete table inet block")
 
 
 class Cuttable(Cluster):
