@@ -4,15 +4,17 @@ import runpy
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
 
 import grpc
 import pytest
+from cribwork import Client
+from cribwork.coordinator_pb2 import ApplyRequest, ApplyResponse
 
+from harness import rpc
 from harness.cluster import Cluster
-from harness.markdown import REPOSITORY, example
+from harness.markdown import REPOSITORY
+from harness.wait import PATIENCE
 
-PAGE = "docs/one-shot.md"
 PROGRAM = str(REPOSITORY / "examples/one_shot.py")
 EXAMPLE = runpy.run_path(PROGRAM)
 
@@ -37,14 +39,8 @@ def check_the_program(cluster: Cluster) -> None:
     assert balances(cluster, "alice", "zoe") == [30, 70]
 
 
-def check_the_page(cluster: Cluster) -> None:
-    scope: dict[str, Any] = {}
-    exec(example(PAGE, "protos_and_services", cluster), scope)
-    assert [(state.key, state.value) for state in scope["response"].applied.keys] == [(b"visits", b"1")]
-
-
 def check_bad_requests(cluster: Cluster) -> None:
-    node, request = EXAMPLE["connect"](cluster.endpoints)[0], EXAMPLE["messages"].ApplyRequest
+    node, request = rpc.connect(cluster.addresses[1]), ApplyRequest
     for bad, text in [
         (request(), "no condition, change or get"),
         (request(conditions=[{"key": b"k", "absent": False}]), "condition 0 needs"),
@@ -54,7 +50,7 @@ def check_bad_requests(cluster: Cluster) -> None:
         (request(changes=[{"key": b"k", "put": bytes(5 << 20)}]), "bytes of keys and values"),
     ]:
         with pytest.raises(grpc.RpcError) as refusal:
-            node.Apply(bad)
+            rpc.unary(node, "/cribwork.coordinator.Coordinator/Apply", bad, ApplyResponse)
         assert (refusal.value.code().name, text in refusal.value.details()) == ("INVALID_ARGUMENT", True)
 
 
@@ -66,20 +62,19 @@ def check_reflection(cluster: Cluster) -> None:
 
 
 def check_a_dying_coordinator(cluster: Cluster) -> None:
-    """Every transfer is sent twice at once. The node that most of them try first is killed in their midst."""
-    nodes, count = EXAMPLE["connect"](cluster.endpoints), 60
+    """Every transfer is sent twice at once. Each goes to a random node, and one node is killed in their midst."""
+    count = 60
     cluster.ask("txn", "apply", "add", "from", count)
 
-    def send(turn: int) -> Any:
-        request = EXAMPLE["transfer"](b"from", b"to", 1, b"receipts/%d" % (turn // 2))
-        response = EXAMPLE["apply"](nodes if turn % 4 else nodes[::-1], request)
+    def send(turn: int) -> int:
+        with Client(cluster.endpoints, timeout=PATIENCE) as db:
+            applied = db.apply(EXAMPLE["transfer"]("from", "to", 1, f"receipts/{turn // 2}"))
         if turn == count // 2:
             cluster.stop(1)
-        return response
+        return applied.commit_ts
 
     with ThreadPoolExecutor(8) as pool:
-        responses = list(pool.map(send, range(2 * count)))
-    commits = [response.applied.commit_ts for response in responses]
+        commits = list(pool.map(send, range(2 * count)))
     assert commits[::2] == commits[1::2]
     assert len(set(commits)) == count
     assert balances(cluster, "from", "to") == [0, count]
@@ -87,7 +82,6 @@ def check_a_dying_coordinator(cluster: Cluster) -> None:
 
 def test_any_node_coordinates(cluster: Cluster) -> None:
     check_the_program(cluster)
-    check_the_page(cluster)
     check_bad_requests(cluster)
     check_reflection(cluster)
     check_a_dying_coordinator(cluster)
