@@ -17,6 +17,9 @@ def say(text: str) -> None:
 class Activity:
     """A part of the run, with its failures and its progress."""
 
+    # How long it may take to end, in seconds.
+    patience = PATIENCE
+
     def __init__(self, name: str) -> None:
         self.name = name
         self.failures: list[str] = []
@@ -24,6 +27,7 @@ class Activity:
         self.longest_pause = 0.0
         self.stopping = Event()
         self._reached = 0.0
+        self._is_resting = False
         self._thread = Thread(target=self._main, daemon=True)
 
     def run(self) -> None:
@@ -39,7 +43,7 @@ class Activity:
 
     def finish(self) -> None:
         self.stopping.set()
-        self._thread.join(PATIENCE)
+        self._thread.join(self.patience)
         with self.recording():
             assert not self._thread.is_alive(), "it does not end"
 
@@ -51,8 +55,15 @@ class Activity:
             self._reached = max(self._reached, reached or time.time())
 
     def note_pause(self) -> None:
-        if not self.stopping.is_set():
+        if not (self.stopping.is_set() or self._is_resting):
             self.longest_pause = max(self.longest_pause, time.time() - self._reached)
+
+    def rest(self, is_resting: bool) -> None:
+        """Say whether the load has stopped on purpose. That time is no pause."""
+        self.note_pause()
+        if self._is_resting:
+            self._reached = time.time()
+        self._is_resting = is_resting
 
     @contextmanager
     def recording(self) -> Iterator[None]:

@@ -82,7 +82,14 @@ class Feed(Activity):
 
 
 class Backup(Activity):
-    """`backup follow`, with a few full backups, so that the run ends on a chain of increments."""
+    """`backup follow`, with two full backups, so that the run ends on a chain of increments.
+
+    Its pause is its lag beyond the interval. It writes no increments during a full backup, so that time does not count.
+    """
+
+    INTERVAL_SECONDS = 5
+    # The first increment after a full backup has all changes since that one began.
+    CATCH_UP_INCREMENTS = 2
 
     def __init__(self, cluster: SoakCluster, stack: ExitStack, seconds: int) -> None:
         super().__init__("backup")
@@ -93,19 +100,31 @@ class Backup(Activity):
         self.url = str(cluster.directory / "backup")
         self.newest = 0
         self._cluster = cluster
-        flags = ["--interval=5s", f"--full-every={0.28 * seconds:.0f}s"]
+        self.is_current = False
+        self._full_every = round(0.55 * seconds)
+        flags = [f"--interval={self.INTERVAL_SECONDS}s", f"--full-every={self._full_every}s"]
         command = cluster.command(self.name, "backup", "follow", self.url, *flags)
         self.process = stack.enter_context(Process(command, cluster.directory / "backup.log"))
 
     def run(self) -> None:
+        self.rest(True)
         while not self.stopping.wait(1):
             self.process.check_running()
-            backups = [line for line in self.process.output().split("\n")[:-1] if '"timestamp":' in line]
+            backups = [json.loads(it) for it in self.process.output().split("\n")[:-1] if '"timestamp":' in it]
             if len(backups) > self.operations:
-                self.newest = json.loads(backups[-1])["timestamp"]
-                self.advance(len(backups) - self.operations, unix_seconds(self.newest))
+                self.newest = backups[-1]["timestamp"]
+                self.advance(len(backups) - self.operations, unix_seconds(self.newest) + self.INTERVAL_SECONDS)
+            self.is_current = self._writes_increments(backups)
+            self.rest(not self.is_current)
         self.process.send(signal.SIGTERM)
         self.process.finish()
+        assert backups[-1]["kind"] != "full", "no increment follows the last full backup"
+
+    def _writes_increments(self, backups: list[Any]) -> bool:
+        fulls = [backup for backup in backups if backup["kind"] == "full"]
+        if not fulls or fulls[-1] in backups[-self.CATCH_UP_INCREMENTS :]:
+            return False
+        return time.time() < unix_seconds(fulls[-1]["timestamp"]) + self._full_every
 
     def check(self) -> None:
         for backup in self._cluster.ask("backup", "list", self.url):
@@ -116,14 +135,21 @@ class Backup(Activity):
 class Comparisons(Activity):
     """Compares the backup with the cluster now and then, because most keys are deleted before the final restore."""
 
+    # A comparison reads all data.
+    patience = 1800
+
     def __init__(self, cluster: SoakCluster, backup: Backup, seconds: int) -> None:
         super().__init__("comparisons")
         self._cluster = cluster
         self._backup = backup
-        self._interval = min(300, seconds / 2)
+        self._interval = min(600, seconds / 3)
 
     def run(self) -> None:
         while not self.stopping.wait(self._interval):
+            # During a full backup, the newest one may be older than the cluster's history.
+            while not self._backup.is_current:
+                if self.stopping.wait(1):
+                    return
             with self.recording():
                 begun = time.monotonic()
                 result = self._cluster.ask(

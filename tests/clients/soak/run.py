@@ -5,13 +5,17 @@ from contextlib import ExitStack
 from typing import Any
 
 from backup.site import objects
+from gateway.loads import PROGRAMS
+from harness.balancer import balanced
+from network.links import blocked
 from soak.activity import Activity, say
+from soak.bulk import Bulk
 from soak.cluster import SETTINGS, SoakCluster
 from soak.faults import Faults
 from soak.followers import Backup, Comparisons, Feed
 from soak.kubernetes import Watcher, Writer
 from soak.samples import Samples
-from soak.workloads import MODES, Bank, RawKeys
+from soak.workloads import MODES, Balanced, Bank, RawKeys
 
 SAMPLE_SECONDS = 5
 SAMPLES_PER_LINE = 6
@@ -25,6 +29,9 @@ class Soak:
         self._seconds = seconds
         for name, value in SETTINGS.items():
             cluster.ask("config", "set", name, value)
+        self.bulk = Bulk(cluster)
+        balancer = stack.enter_context(balanced(cluster))
+        stack.enter_context(blocked(cluster.addresses.values()))
         cluster.enrol("kubernetes", [("write", "etcd", b"default/")])
         self._server_stack = stack.enter_context(ExitStack())
         self._server = self._server_stack.enter_context(cluster.kubernetes("--etcd-compaction-interval=2m"))
@@ -32,13 +39,14 @@ class Soak:
         self._rounds = [
             *(Bank(mode, cluster, stack, seconds, self._feed) for mode in MODES),
             RawKeys(cluster, stack, seconds),
+            *(Balanced(language, cluster, stack, seconds, balancer) for language in PROGRAMS),
         ]
         self.backup = Backup(cluster, stack, seconds)
         self.writer = Writer(self._server)
         self._watcher = Watcher(self._server, self.writer)
         self.comparisons = Comparisons(cluster, self.backup, seconds)
         self.faults = Faults(cluster, seed, seconds)
-        loads: list[Activity] = [*self._rounds, self.writer, self._watcher, self._feed, self.backup]
+        loads: list[Activity] = [*self._rounds, self.bulk, self.writer, self._watcher, self._feed, self.backup]
         self.loads = {load.name: load for load in loads}
         self.samples = Samples(cluster, {"feed": self._feed.process.pid, "backup": self.backup.process.pid}, loads)
         # Kubernetes' objects, and the longest pause of each load, at the end.
@@ -72,8 +80,9 @@ class Soak:
     def _finish(self) -> None:
         """End the faults, then the writers, and then their followers."""
         self.comparisons.stopping.set()
-        for activity in (self.faults, self.comparisons, *self._rounds, self.writer, self._watcher, self._feed):
+        for activity in (self.faults, *self._rounds, self.bulk, self.writer, self._watcher, self._feed):
             activity.finish()
+        self.comparisons.finish()
         with self.writer.recording(), self._server_stack:
             self.objects = objects(self._server)
             self.writer.check_objects(self._server)

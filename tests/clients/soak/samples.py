@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from harness.usage import peak_rss_mib
 from soak.activity import Activity, say
 from soak.cluster import STORES, SoakCluster
 
@@ -29,12 +30,17 @@ def disk_use(directory: Path) -> dict[str, float]:
 
 
 def process_use(pid: int) -> dict[str, float]:
-    """Return the resident MiB, the open files and the sockets among them, or nothing if the process has exited."""
-    with suppress(OSError):
+    """Return the resident MiB and their peak, the open files and the sockets, or nothing if the process has exited."""
+    with suppress(OSError, IndexError):
         if pages := int(Path(f"/proc/{pid}/statm").read_text().split()[1]):
             files = list(Path(f"/proc/{pid}/fd").iterdir())
             memory = pages * os.sysconf("SC_PAGE_SIZE") / MIB
-            return {"memory": memory, "files": len(files), "sockets": sum(map(Path.is_socket, files))}
+            return {
+                "memory": memory,
+                "peak": peak_rss_mib(pid),
+                "files": len(files),
+                "sockets": sum(map(Path.is_socket, files)),
+            }
     return {}
 
 

@@ -6,14 +6,17 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
+from statistics import median
 
 import pytest
 
 from backup.site import SecureSite, objects
+from gateway.loads import PROGRAMS
 from harness.cluster import CommandFailed, started
 from network.links import can_cut
 from soak.activity import Activity, say
-from soak.cluster import STEADY, STORES, SoakCluster
+from soak.bulk import NODE_MIB
+from soak.cluster import MEMORY_MIB, STEADY, STORES, SoakCluster
 from soak.faults import FULL_SCALE_SECONDS, KINDS
 from soak.levelling import SECONDS_MIN, trend
 from soak.run import Soak
@@ -22,8 +25,10 @@ from tls.secure import DENIED
 
 SECONDS = int(os.environ.get("SOAK_SECONDS", "3600"))
 SEED = int(os.environ.get("SOAK_SEED", "1"))
-LOADS = [*MODES, "raw", "kubernetes", "watch", "feed", "backup"]
-PAUSE_MAX = 30
+LOADS = [*MODES, "raw", *PROGRAMS, "bulk", "kubernetes", "watch", "feed", "backup"]
+PAUSE_MAX = 10
+# The nodes, two full backups and the restored cluster take this many times the data of one node.
+DISK_FACTOR = 12
 # The series that must level off, each with the growth in MiB or in files that counts as noise.
 NOISE = {
     f"{name}.{kind}": noise
@@ -41,6 +46,7 @@ def soak(request: pytest.FixtureRequest) -> Iterator[Soak]:
     # The next run of pytest would delete one of its own directories.
     directory = Path(tempfile.mkdtemp(prefix="cribwork-soak-"))
     say(f"{SECONDS} s with seed {SEED}; the logs and samples.jsonl are in {directory}")
+    assert shutil.disk_usage(directory).free >> 20 >= DISK_FACTOR * NODE_MIB, "free disk space, or lower SOAK_MIB"
     cluster = SoakCluster(directory)
     with started(cluster), ExitStack() as stack:
         run = Soak(cluster, stack, SECONDS, SEED)
@@ -53,13 +59,13 @@ def soak(request: pytest.FixtureRequest) -> Iterator[Soak]:
 
 @pytest.fixture(scope="module")
 def restored(soak: Soak) -> Iterator[SecureSite]:
-    """A new cluster of three nodes, restored from the chain."""
+    """A new cluster of one node, restored from the chain."""
     # The increments of `backup follow` have no raw keys. This one adds them.
     last = soak.cluster.ask("--user=backup", "backup", "create", soak.backup.url)
     assert last["kind"] != "full"
     directory = soak.cluster.directory / "restored"
     directory.mkdir()
-    site = SecureSite(directory, soak.cluster.files)
+    site = SecureSite(directory, soak.cluster.files, stores=[1])
     with started(site):
         result = site.ask("restore", soak.backup.url)
         say(
@@ -96,6 +102,14 @@ def test_the_nodes_recover_from_each_fault_and_never_exit_by_themselves(soak: So
     assert len(soak.faults.done) >= (len(KINDS) if SECONDS >= FULL_SCALE_SECONDS else 1)
 
 
+@pytest.mark.parametrize("store", STORES)
+def test_a_node_holds_its_data_within_its_memory(soak: Soak, store: int) -> None:
+    disk, peaks = ([value for _, value in soak.samples.series(f"node{store}.{kind}")] for kind in ("disk", "peak"))
+    say(f"{median(disk):.0f} MiB on disk, peak RSS {max(peaks):.0f} of {MEMORY_MIB} MiB")
+    assert median(disk) >= NODE_MIB
+    assert max(peaks) <= MEMORY_MIB
+
+
 def test_nothing_panics(soak: Soak) -> None:
     logs = [log for log in soak.cluster.directory.glob("*.log") if log.stem != "kube-apiserver"]
     assert [log for log in logs if b"panicked" in log.read_bytes()] == []
@@ -120,6 +134,10 @@ def test_the_keys_are_restored(soak: Soak, restored: SecureSite, space: str) -> 
     rows = soak.cluster.rows(space)
     assert rows
     check_equal("the source and the restored cluster", rows, restored.rows(space))
+
+
+def test_the_bulk_data_is_restored(soak: Soak, restored: SecureSite) -> None:
+    soak.bulk.check_rows(restored)
 
 
 def test_users_and_settings_are_restored(soak: Soak, restored: SecureSite) -> None:

@@ -1,4 +1,4 @@
-"""The bank and the raw keys, in rounds.
+"""The bank, the raw keys and the workloads of the Python and Go clients, in rounds.
 
 A workload checks its history only when it ends, and the bank leaves a receipt for each transfer. Rounds bound both.
 They alternate between two prefixes, so a round's keys stay through the faults of the next round. Then they are checked
@@ -15,9 +15,11 @@ from contextlib import ExitStack
 from itertools import cycle
 from typing import Any
 
+from gateway.loads import Load
 from harness.cluster import CommandFailed
 from harness.process import Process
 from harness.wait import PATIENCE, wait_for
+from network.links import CLIENT_GROUP
 from network.loads import report
 from soak.activity import Activity, say
 from soak.cluster import SoakCluster
@@ -71,6 +73,7 @@ class Rounds(Activity):
 
     def run(self) -> None:
         end = time.monotonic() + self._seconds
+        self.rest(True)
         for slot in cycle(self._slots):
             if self.stopping.is_set() or end - time.monotonic() < 1:
                 break
@@ -78,7 +81,9 @@ class Rounds(Activity):
                 self._recheck(slot)
             with self.recording():
                 self._delete(slot)
+                self.rest(False)
                 self._round(slot, max(2, min(ROUND_SECONDS, self._seconds / 4, end - time.monotonic())))
+            self.rest(True)
         for slot in self._slots:
             with self.recording():
                 self._recheck(slot)
@@ -171,3 +176,34 @@ class RawKeys(Rounds):
         changed = differing(self._left.pop(slot), self._rows(slot))
         # A write that got no answer may take effect after its round.
         assert len(changed) <= result["unknown"], f"keys have changed since their round: {changed}"
+
+
+class Balanced(Rounds):
+    """The workload of the Python or the Go client, which reaches the nodes only through a balancer."""
+
+    space, tool, tag = "txn", "txn", b"op/"
+
+    def __init__(self, language: str, cluster: SoakCluster, stack: ExitStack, seconds: int, balancer: str) -> None:
+        flags = [f"-endpoints={balancer}", f"-certs-dir={cluster.files}", f"-user={language}", "-workers=2"]
+        super().__init__(language, cluster, stack, seconds, f"balanced/{language}/", flags)
+
+    def _round(self, slot: str, seconds: float) -> None:
+        before, end = self.operations, time.monotonic() + seconds
+        load = Load(self.name, self._cluster.directory, *self._arguments, f"-prefix={slot}", group=CLIENT_GROUP)
+        with self._stack.enter_context(load):
+
+            def has_ended() -> bool:
+                load.check_running()
+                self.advance(before + load.operations() - self.operations)
+                return self.operations > before and time.monotonic() > end
+
+            wait_for("the round to end", has_ended, interval=0.5, timeout=seconds + PATIENCE)
+            summary = load.summary()
+        self.outcomes.update(rounds=1, unknown=summary["unknown"])
+        self._reports[slot] = summary | {"rows": self._cluster.rows(self.tool, "--prefix", slot)}
+
+    def _check_round(self, slot: str, result: Any) -> None:
+        # A commit that got no answer may take effect after its round.
+        if not result["unknown"]:
+            stored = self._cluster.rows(self.tool, "--prefix", slot)
+            check_equal("the keys after their round and now", result["rows"], stored)
