@@ -208,9 +208,12 @@ impl Client {
         crate::txn::apply(&self.core, one_shot).await
     }
 
-    /// Serves a node's `Read` call, apart from its keyspace and rights.
+    /// Serves a node's `Read` call, apart from its keyspace and rights. Also returns the bytes of the values it has read.
     #[doc(hidden)]
-    pub async fn serve_read(&self, request: ReadRequest) -> Result<ReadResponse, ClientError> {
+    pub async fn serve_read(
+        &self,
+        request: ReadRequest,
+    ) -> Result<(ReadResponse, usize), ClientError> {
         crate::txn::read_call(&self.core, request).await
     }
 

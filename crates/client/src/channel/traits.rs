@@ -191,6 +191,12 @@ pub trait PdChannel: Send + Sync + 'static {
         None
     }
 
+    /// False until a member has responded at its own address. The endpoints may then be the only way in.
+    #[doc(hidden)]
+    fn reaches_members(&self) -> bool {
+        true
+    }
+
     /// Allocates `count` consecutive timestamps and returns the last one.
     ///
     /// # Errors

@@ -61,8 +61,13 @@ impl<C: Clone + Send + Sync> Failover<C> {
         let stores = core.runtime.timeout(core.options.attempt_timeout, core.pd.get_all_stores());
         if let Ok(Ok(stores)) = stores.await {
             let stores = stores.into_iter().map(|store| store.address);
-            let others = stores
-                .filter(|it| !core.options.endpoints.contains(it) && !core.paths.is_relayed(it));
+            let mut others: Vec<_> =
+                stores.filter(|it| !core.options.endpoints.contains(it)).collect();
+            if !core.pd.reaches_members() && !others.is_empty() {
+                // Each address that drops packets costs a timeout, so the endpoints come again after one.
+                others =
+                    vec![others.swap_remove(core.runtime.random_u64() as usize % others.len())];
+            }
             self.addresses = core.options.endpoints.iter().cloned().chain(others).collect();
         }
         self.current = if next < self.addresses.len() { next } else { 0 };

@@ -51,6 +51,7 @@ impl Shared {
         match self.first_probe(&*channel).await {
             None => Ok(None),
             Some((Err(refusal), _)) if refusal.is_wrong_cluster() => Err(stranger(store, &refusal)),
+            Some((Err(refusal), _)) if refusal.is_of_connection() => Err(refusal),
             Some((Ok(()) | Err(ChannelError::Refused { .. }), took)) => Ok(Some((channel, took))),
             Some((Err(error), _)) => Err(error),
         }

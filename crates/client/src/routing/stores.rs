@@ -107,8 +107,4 @@ impl Paths {
         }
         known.insert(address.to_owned(), path);
     }
-
-    pub(super) fn is_relayed(&self, address: &str) -> bool {
-        matches!(self.get(address), Some(Path::Relayed(_)))
-    }
 }

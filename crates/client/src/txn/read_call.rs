@@ -27,19 +27,20 @@ use crate::routing::send::txn_route_key;
 use crate::validate::{check_at_most, checked_key, checked_span};
 
 const WHAT: &str = "read";
-/// Rows in the first request.
-const FIRST_ROWS: usize = 32;
+/// Rows in the first request, and how many times the rows so far a later one may ask for.
+const FIRST_ROWS: usize = 16;
 /// Most ranges that are asked for keys at once. Each may send a response of the largest size.
-const RANGES_AT_ONCE: usize = 8;
+const RANGES_AT_ONCE: usize = 4;
 /// What a row counts with, besides its key and value.
 const ROW_BYTES: usize = 16;
 /// After this time, the scans end at the next range, so that the caller's timeout need not grow with their spans.
 const SCAN_TIME: Duration = Duration::from_secs(1);
 
+/// Returns the response, and the bytes of the values that the stores have sent for it.
 pub(crate) async fn read(
     core: &Arc<Core>,
     request: ReadRequest,
-) -> Result<ReadResponse, ClientError> {
+) -> Result<(ReadResponse, usize), ClientError> {
     check_at_most(WHAT, request.encoded_len(), COORDINATED_BYTES_MAX, "bytes")?;
     check_at_most(WHAT, request.keys.len(), COORDINATED_KEYS_MAX, "keys")?;
     check_at_most(WHAT, request.scans.len(), COORDINATED_SCANS_MAX, "scans")?;
@@ -55,7 +56,8 @@ pub(crate) async fn read(
         check_kept(core, &mut call, ts).await?;
     }
     let (snapshot, scans_until) = (Snapshot::new(core.clone(), ts), core.runtime.now() + SCAN_TIME);
-    let mut reader = Reader { core, snapshot, call, room: Room::default(), scans_until };
+    let mut reader =
+        Reader { core, snapshot, call, room: Room::default(), fetched: 0, scans_until };
     let (keys, mut pages) = (reader.keys(&request.keys).await.map_err(coded)?, Vec::new());
     for (scan, span) in request.scans.iter().zip(spans) {
         if reader.room.is_full || (!pages.is_empty() && reader.is_late()) {
@@ -63,7 +65,10 @@ pub(crate) async fn read(
         }
         pages.push(Box::pin(reader.scan(scan, span)).await.map_err(coded)?);
     }
-    Ok(ReadResponse { read_ts: ts.get(), keys, pages, keyspace_prefix: Bytes::new() })
+    Ok((
+        ReadResponse { read_ts: ts.get(), keys, pages, keyspace_prefix: Bytes::new() },
+        reader.fetched,
+    ))
 }
 
 /// What the response holds so far.
@@ -79,7 +84,9 @@ impl Room {
     /// How many rows to ask for.
     fn wanted(&self) -> usize {
         let row = self.bytes.checked_div(self.rows);
-        row.map_or(FIRST_ROWS, |row| READ_PAGE_BYTES.saturating_sub(self.bytes) / row + 1)
+        row.map_or(FIRST_ROWS, |row| {
+            (READ_PAGE_BYTES.saturating_sub(self.bytes) / row + 1).min(FIRST_ROWS * self.rows)
+        })
     }
 
     /// Counts a row, if it fits.
@@ -98,6 +105,8 @@ struct Reader<'c> {
     snapshot: Snapshot,
     call: Call,
     room: Room,
+    /// The bytes of all values that were read, also those that did not fit.
+    fetched: usize,
     /// On the runtime's clock.
     scans_until: Duration,
 }
@@ -121,6 +130,7 @@ impl Reader<'_> {
                 }
                 rows => rows?,
             };
+            self.fetched += rows.iter().map(|row| row.value.len()).sum::<usize>();
             for key in asked {
                 let row = rows.binary_search_by(|row| row.key.cmp(key)).ok().map(|at| &rows[at]);
                 if !self.room.take(key, row.map_or(&[], |row| &row.value)) {
@@ -157,6 +167,7 @@ impl Reader<'_> {
             let wanted = self.room.wanted().min(limit - rows.len()) as u32;
             let found =
                 self.snapshot.page(&mut self.call, &mut pages, wanted, &KeyRange::all()).await?;
+            self.fetched += found.iter().map(|(_, value)| value.len()).sum::<usize>();
             for (key, value) in found {
                 if !self.room.take(&key, &value) {
                     let rest = match scan.reverse {

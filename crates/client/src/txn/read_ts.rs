@@ -43,7 +43,9 @@ fn too_old() -> ClientError {
     ClientError::Refused {
         server_code: "CW-TXN-TOO-OLD".to_owned(),
         message: "garbage collection has passed the transaction's read_ts".to_owned(),
-        advice: "run the transaction again; it must end within the setting gc_life_time".to_owned(),
+        advice: "a transaction must end within the setting gc_life_time; run it again, unless the \
+                 response to an earlier Commit was lost"
+            .to_owned(),
         retryable: false,
     }
 }

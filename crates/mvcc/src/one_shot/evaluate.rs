@@ -144,12 +144,13 @@ pub fn evaluate(
     floor: Timestamp,
 ) -> Result<Evaluation, MvccError> {
     let keys = group.iter().flat_map(|txn| &txn.steps).map(|step| &step.key[..]);
-    let repeatable = || group.iter().filter_map(|txn| txn.repeatable);
-    let sought = Sought {
-        starts: group.iter().map(|txn| txn.start_ts).collect(),
-        receipts: repeatable().map(|it| it.receipt).collect(),
-        receipts_above: repeatable().map(|it| it.read_ts).min().unwrap_or(Timestamp::MAX),
-    };
+    let starts = group.iter().map(|txn| txn.start_ts).collect();
+    let mut sought = Sought { starts, ..Default::default() };
+    for (first, it) in group.iter().filter_map(|txn| txn.steps.first().zip(txn.repeatable)) {
+        sought.receipts.insert(it.receipt);
+        let above = sought.receipts_above.entry(first.key.clone()).or_insert(it.read_ts);
+        *above = it.read_ts.min(*above);
+    }
     let mut evaluator = Evaluator {
         view,
         versions: Versions::of(view, keys),

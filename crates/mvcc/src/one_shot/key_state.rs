@@ -23,12 +23,13 @@ struct Row {
 }
 
 /// What a group looks for in the records of its keys.
+#[derive(Default)]
 pub(super) struct Sought {
     /// The start timestamps of its transactions.
     pub(super) starts: BTreeSet<Timestamp>,
     pub(super) receipts: BTreeSet<Receipt>,
-    /// No record at or below this timestamp has one of `receipts`.
-    pub(super) receipts_above: Timestamp,
+    /// The plain keys that may have one of `receipts`, each with the timestamp above which it would be.
+    pub(super) receipts_above: BTreeMap<Bytes, Timestamp>,
 }
 
 pub(super) struct KeyState {
@@ -67,6 +68,7 @@ impl KeyState {
         };
         let (starts, mut receipts) = (&sought.starts, BTreeMap::new());
         let oldest = starts.first().copied().unwrap_or_default();
+        let sought_above = sought.receipts_above.get(plain).map_or(oldest, |ts| oldest.min(*ts));
         let (mut commits, mut rows) = (BTreeMap::new(), BTreeMap::new());
         let (mut version, mut used_ts) = (None, Timestamp::ZERO);
         let (mut unnoted, mut passed) = (None, 0);
@@ -93,7 +95,7 @@ impl KeyState {
                 passed += 1;
             }
             // A transaction's own records are at or above its start.
-            more = match (ts > oldest.min(sought.receipts_above), &version) {
+            more = match (ts > sought_above, &version) {
                 (true, _) => versions.older()?,
                 (false, None) => versions.towards_change()?,
                 (false, Some(_)) => false,

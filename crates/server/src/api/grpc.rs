@@ -80,12 +80,7 @@ pub(crate) async fn serve<H: Health>(
     let init = AdminServer::new(InitService::new(node.clone(), bootstrap.clone()));
     let member = member_server(NodeService::new(node.clone(), bootstrap));
     let coordinator = CoordinatorService::server(handle.clone(), admission.clone(), drain.clone());
-    let router = tune_server(Server::builder())
-        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
-        .http2_max_pending_accept_reset_streams(Some(CANCELLED_STREAMS_MAX))
-        .http2_max_header_list_size(HEADER_BYTES_MAX)
-        .http2_keepalive_timeout(Some(PING_TIMEOUT))
-        .accept_http1(true)
+    let router = builder()
         .layer(layer_fn(PdHttp))
         .layer(layer_fn(move |inner| Draining { inner, drain: drain.clone() }))
         .layer(layer_fn(move |inner| Admission {
@@ -137,6 +132,15 @@ pub(crate) async fn serve<H: Health>(
         },
         () = limit => {}
     }
+}
+
+fn builder() -> Server {
+    tune_server(Server::builder())
+        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
+        .http2_max_pending_accept_reset_streams(Some(CANCELLED_STREAMS_MAX))
+        .http2_max_header_list_size(HEADER_BYTES_MAX)
+        .http2_keepalive_timeout(Some(PING_TIMEOUT))
+        .accept_http1(true)
 }
 
 fn member_server(service: NodeService) -> NodeServer<NodeService> {

@@ -192,7 +192,7 @@ fn a_transaction_in_one_range_is_one_command_and_reads_are_none() {
     let applied = f.node.wait(f.coordinator.clone().apply(gets)).unwrap().into_inner().outcome;
     let Some(apply_response::Outcome::Applied(applied)) = applied else { panic!("{applied:?}") };
     assert_eq!((applied.keys, f.proposals()), (vec![f.get("a"), f.get("b")], before));
-    f.commit_ts(&f.begin(vec![add("a"), add("b")], vec![span("", "")]));
+    f.commit_ts(&f.begin(vec![add("a"), add("b")], vec![span("", "z")]));
     assert_eq!(f.proposals(), before + 1);
 }
 
@@ -239,6 +239,8 @@ fn a_request_past_a_limit_changes_nothing() {
             "{refusal}"
         );
     }
+    let undecoded = f.commit(&with(vec![add("b"); 500_000])).unwrap_err();
+    assert_eq!(code(&undecoded), "CW-SERVER-INVALID");
     assert_eq!(f.get("a").value, None);
     let refusal = f.read(ReadRequest { read_ts: future, ..Default::default() }).unwrap_err();
     assert!(refusal.message().contains("in the future"));
@@ -301,4 +303,17 @@ fn a_keyspace_has_its_own_keys_also_after_it_is_replaced() {
         );
         f.node.wait(f.sdk.delete_keyspace("shop")).unwrap();
     }
+}
+
+#[test]
+fn a_transaction_does_not_outlive_its_keyspace() {
+    let f = Fixture::new(&[]);
+    let begin = || f.read(ReadRequest { keyspace: "shop".into(), ..Default::default() }).unwrap();
+    f.node.wait(f.sdk.create_keyspace("shop")).unwrap();
+    let (before, request) = (begin(), f.begin(vec![add("a")], vec![span("", "")]));
+    f.node.wait(f.sdk.delete_keyspace("shop")).unwrap();
+    f.node.wait(f.sdk.create_keyspace("shop")).unwrap();
+    assert_ne!(begin().keyspace_prefix, before.keyspace_prefix);
+    let outcome = f.commit(&CommitRequest { keyspace: "shop".into(), ..request });
+    assert_eq!(code(&outcome.expect_err("it committed in another keyspace")), "CW-TXN-TOO-OLD");
 }

@@ -77,7 +77,7 @@ pub(super) struct GrpcPd {
     avoided: RwLock<BTreeMap<String, Duration>>,
     /// Held while searching for a node.
     searching: Mutex<()>,
-    /// True once a member has responded at its own address. Until then, the endpoints may be the only way in.
+    /// See [`PdChannel::reaches_members`].
     reaches_members: AtomicBool,
 }
 
@@ -171,7 +171,7 @@ impl GrpcPd {
         addresses.sort_by_cached_key(|address| {
             (self.is_avoided(address), Some(address) == failed.as_ref(), !survey.is_member(address))
         });
-        if !self.reaches_members.load(Ordering::Relaxed) {
+        if !self.reaches_members() {
             // Each address that drops packets costs a timeout, while a balancer may lead to a live node at once.
             addresses.sort_by_key(|address| !self.endpoints.contains(address));
             addresses.truncate(self.endpoints.len() + 1);
@@ -203,9 +203,7 @@ impl GrpcPd {
                         .unwrap_or(found));
                 }
                 // Another cluster may run at a member's address.
-                Err(_)
-                    if !self.endpoints.contains(&address)
-                        && !self.reaches_members.load(Ordering::Relaxed) => {}
+                Err(_) if !self.endpoints.contains(&address) && !self.reaches_members() => {}
                 // The other nodes would refuse too, and one that is down would hide the reason.
                 Err(error) if error.is_denied() => return Err(error),
                 Err(error) => last = error,
@@ -406,6 +404,10 @@ fn found(response: pdpb::GetRegionResponse) -> Result<Option<RangeLocation>, Cha
 impl PdChannel for GrpcPd {
     fn cluster(&self) -> Option<ClusterId> {
         Some(self.cluster)
+    }
+
+    fn reaches_members(&self) -> bool {
+        self.reaches_members.load(Ordering::Relaxed)
     }
 
     fn keyspaces(&self) -> Option<&dyn KeyspaceChannel> {

@@ -19,6 +19,10 @@ impl InKeyspace<dyn PdChannel> {
 
 #[async_trait]
 impl PdChannel for InKeyspace<dyn PdChannel> {
+    fn reaches_members(&self) -> bool {
+        self.inner.reaches_members()
+    }
+
     async fn get_region(&self, key: Bytes) -> Result<Option<RangeLocation>, ChannelError> {
         Ok(self
             .inner

@@ -3,10 +3,10 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use cribwork_client::{Client, ClientOptions, GrpcConnector};
+use cribwork_client::{Client, ClientError, ClientOptions, GrpcConnector};
 use cribwork_rpc::ServerError;
 use cribwork_types::RuntimeExt;
-use cribwork_types::keyspace::{Mode, Prefix};
+use cribwork_types::keyspace::{Mode, NOT_FOUND_CODE, Prefix};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
@@ -21,6 +21,8 @@ const KEYSPACES_MAX: usize = 128;
 pub(super) struct Scoped {
     pub(super) client: Client,
     pub(super) prefix: Option<Prefix>,
+    /// The timestamp of the keyspace's creation, or 0.
+    pub(super) created_at: u64,
 }
 
 /// The clients that use one certificate of the node.
@@ -50,25 +52,41 @@ impl Clients {
             None => Box::pin(self.connect(&generation.outside)).await?,
         };
         if keyspace.is_empty() {
-            return Ok(Scoped { client, prefix: None });
+            return Ok(Scoped { client, prefix: None, created_at: 0 });
         }
         if let Some(known) = use_keyspace(&mut generation.keyspaces.lock(), keyspace) {
             return Ok(known);
         }
-        let entered = Box::pin(client.enter_keyspace(keyspace)).await;
-        let (client, id) = entered.map_err(|error| failure(error, false))?;
+        let entered = Box::pin(async {
+            let (inside, id) = client.enter_keyspace(keyspace).await?;
+            let row = client.reserved_keyspaces().await?.into_iter().find(|it| it.id == id.0);
+            Ok((inside, id, row.map_or(0, |it| it.created_at)))
+        });
+        let (client, id, created_at) = entered.await.map_err(|error| failure(error, false))?;
         let mut known = generation.keyspaces.lock();
         Ok(use_keyspace(&mut known, keyspace).unwrap_or_else(|| {
-            let new = Scoped { client, prefix: Some(id.prefix(Mode::Txn)) };
+            let new = Scoped { client, prefix: Some(id.prefix(Mode::Txn)), created_at };
             known.push_front((keyspace.to_owned(), new.clone()));
             known.truncate(KEYSPACES_MAX);
             new
         }))
     }
 
-    /// Drops the client of a keyspace that the stores refuse. A new keyspace may have taken its name.
-    pub(super) fn forget(&self, keyspace: &str) {
-        self.current.lock().keyspaces.lock().retain(|(name, _)| name != keyspace);
+    /// Drops the client of `keyspace`, and returns true, if that is no longer enabled or another has taken its name.
+    pub(super) async fn forget_if_replaced(&self, keyspace: &str) -> Result<bool, ServerError> {
+        let generation = self.generation()?;
+        let Some(known) = use_keyspace(&mut generation.keyspaces.lock(), keyspace) else {
+            return Ok(false);
+        };
+        let outside = self.get("").await?.client;
+        let current = match Box::pin(outside.enter_keyspace(keyspace)).await {
+            Ok((_, id)) => Some(id),
+            Err(ClientError::Refused { server_code, .. }) if server_code == NOT_FOUND_CODE => None,
+            Err(error) => return Err(failure(error, false)),
+        };
+        let is_replaced = current != known.prefix.map(|it| it.id);
+        generation.keyspaces.lock().retain(|(name, _)| !is_replaced || name != keyspace);
+        Ok(is_replaced)
     }
 
     /// A renewed certificate gets new clients.

@@ -1,9 +1,17 @@
 //! The errors of the node's client, as its caller gets them.
 
+use std::task::{Context, Poll};
+
 use cribwork_client::ClientError;
 use cribwork_rpc::ServerError;
 use cribwork_types::CodedError;
-use tonic::Code;
+use futures::TryFutureExt;
+use futures::future::MapOk;
+use http::{Request, Response};
+use tonic::body::Body;
+use tonic::server::NamedService;
+use tonic::{Code, Status};
+use tower::Service;
 
 /// Converts the client's error. A restricted user gets no details that may name another transaction's keys.
 pub(super) fn failure(error: ClientError, is_restricted: bool) -> ServerError {
@@ -27,6 +35,34 @@ pub(super) fn failure(error: ClientError, is_restricted: bool) -> ServerError {
     };
     let message = summary.filter(|_| is_restricted).map_or_else(|| error.to_string(), Into::into);
     ServerError::Remote { grpc, code, message, hint }
+}
+
+/// Adds a code to the refusal of a request that is too large to decode. Without one, a caller must assume that the
+/// response was lost.
+#[derive(Clone)]
+pub(in crate::api) struct Coded<S>(pub(super) S);
+
+impl<S: NamedService> NamedService for Coded<S> {
+    const NAME: &'static str = S::NAME;
+}
+
+impl<S: Service<Request<Body>, Response = Response<Body>>> Service<Request<Body>> for Coded<S> {
+    type Response = Response<Body>;
+    type Error = S::Error;
+    type Future = MapOk<S::Future, fn(Response<Body>) -> Response<Body>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.0.poll_ready(context)
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        self.0.call(request).map_ok(|response| match Status::from_header_map(response.headers()) {
+            Some(status) if status.code() == Code::OutOfRange => {
+                ServerError::Invalid(status.message().to_owned()).status().into_http()
+            }
+            _ => response,
+        })
+    }
 }
 
 #[cfg(test)]

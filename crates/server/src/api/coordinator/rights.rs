@@ -44,6 +44,11 @@ pub(super) trait Coordinated: Message + Clone + 'static {
     /// The memory that it needs, besides its own bytes.
     fn memory(&self) -> usize;
 
+    /// The timestamp that the caller has chosen, or 0.
+    fn read_ts(&self) -> u64 {
+        0
+    }
+
     /// The spans that the stores have to read. Each counts as one more request.
     fn spans(&self) -> usize {
         0
@@ -65,6 +70,10 @@ impl Coordinated for ReadRequest {
         let most = READ_PAGE_BYTES / ROW_BYTES;
         let rows = self.scans.iter().map(|it| if it.limit == 0 { most } else { it.limit as usize });
         (self.keys.len() + rows.sum::<usize>()).min(most) * ROW_BYTES
+    }
+
+    fn read_ts(&self) -> u64 {
+        self.read_ts
     }
 
     fn spans(&self) -> usize {
@@ -89,6 +98,10 @@ impl Coordinated for CommitRequest {
 
     fn memory(&self) -> usize {
         (self.changes.len() + self.read_keys.len() + self.read_spans.len()) * STEP_BYTES
+    }
+
+    fn read_ts(&self) -> u64 {
+        self.read_ts
     }
 
     fn spans(&self) -> usize {

@@ -20,7 +20,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::apply::{as_read, one_shot_of, read_response, response_of};
 use super::clients::{Clients, Scoped};
-use super::failure::failure;
+use super::failure::{Coded, failure};
 use super::rights::{Coordinated, Keys};
 use crate::api::http::NodeHandle;
 
@@ -56,9 +56,20 @@ impl Call {
     }
 }
 
-/// True if the stores have refused a keyspace that this node knew.
-fn is_stale<T>(outcome: &Result<T, ServerError>) -> bool {
-    matches!(outcome, Err(ServerError::Remote { code, .. }) if code == NOT_FOUND_CODE)
+/// True for the refusals that follow if a keyspace is no longer the one that this node knows by its name.
+fn may_be_stale<T>(outcome: &Result<T, ServerError>) -> bool {
+    matches!(outcome, Err(ServerError::Remote { grpc, code, .. })
+        if code == NOT_FOUND_CODE || *grpc == Code::PermissionDenied)
+}
+
+/// The error for a transaction that has read a deleted keyspace of the same name.
+fn older_than_keyspace() -> ServerError {
+    ServerError::Remote {
+        grpc: Code::FailedPrecondition,
+        code: "CW-TXN-TOO-OLD".to_owned(),
+        message: "the keyspace was created after the transaction's read_ts".to_owned(),
+        hint: "run the transaction again".to_owned(),
+    }
 }
 
 impl CoordinatorService {
@@ -66,9 +77,9 @@ impl CoordinatorService {
         node: NodeHandle,
         admission: Arc<Admission>,
         drain: Drain,
-    ) -> CoordinatorServer<Self> {
-        CoordinatorServer::new(Self { clients: Clients::new(node.clone()), node, admission, drain })
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+    ) -> Coded<CoordinatorServer<Self>> {
+        let service = Self { clients: Clients::new(node.clone()), node, admission, drain };
+        Coded(CoordinatorServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 
     /// Checks the caller's rate, and runs the request. It runs again if its keyspace has been replaced.
@@ -90,8 +101,9 @@ impl CoordinatorService {
         self.charge(&call, 1 + request.spans(), request.encoded_len());
         let again = (!request.keyspace().is_empty()).then(|| request.clone());
         let mut outcome = run(self, &mut call, request).await;
-        if let Some(request) = again.filter(|_| is_stale(&outcome)) {
-            self.clients.forget(request.keyspace());
+        if let Some(request) = again.filter(|_| may_be_stale(&outcome))
+            && self.clients.forget_if_replaced(request.keyspace()).await?
+        {
             outcome = run(self, &mut call, request).await;
         }
         let response = outcome?;
@@ -130,15 +142,18 @@ impl CoordinatorService {
         if !request.keyspace().is_empty() {
             self.check_level("a keyspace in this call")?;
         }
-        let Scoped { client, prefix } = self.clients.get(request.keyspace()).await?;
+        let Scoped { client, prefix, created_at } = self.clients.get(request.keyspace()).await?;
         if let Some(tenant) = &mut call.tenant {
             tenant.set_scope(if prefix.is_some() { Scope::Keyspace } else { Scope::V1 });
             tenant.check(call.path, |rights| request.check(&Keys { rights, prefix }))?;
         }
+        if (1..created_at).contains(&request.read_ts()) && !mutant!("commit-crosses-keyspaces") {
+            return Err(older_than_keyspace());
+        }
         let bytes = CALL_BYTES + request.encoded_len() + request.memory();
         let permit = self.admission.admit(&call.requester, Lane::Coordinator, bytes).await?;
         let left = call.requester.deadline.map(|it| it.saturating_sub(self.node.runtime().now()));
-        Ok((Scoped { client: client.within(left), prefix }, permit))
+        Ok((Scoped { client: client.within(left), prefix, created_at }, permit))
     }
 
     async fn run_read(
@@ -146,14 +161,20 @@ impl CoordinatorService {
         call: &mut Call,
         request: ReadRequest,
     ) -> Result<ReadResponse, ServerError> {
-        let (Scoped { client, prefix }, permit) = self.admit(call, &request).await?;
+        // No store would tell that the keyspace is gone.
+        if request.keys.is_empty() && request.scans.is_empty() {
+            self.clients.forget_if_replaced(&request.keyspace).await?;
+        }
+        let (Scoped { client, prefix, .. }, permit) = self.admit(call, &request).await?;
         // The port charges the response. While callers do not take theirs, no further ones are read.
         if !self.admission.responses().admits(request.memory(), request.memory()) {
             drop(
                 Box::pin(self.admission.reserve_response(&call.requester, READ_PAGE_BYTES)).await?,
             );
         }
-        let response = client.serve_read(request).await.map_err(|error| call.failure(error))?;
+        let (response, fetched) =
+            client.serve_read(request).await.map_err(|error| call.failure(error))?;
+        self.charge(call, 0, fetched.saturating_sub(response.encoded_len()));
         permit.finish();
         let keyspace_prefix = prefix.map(|it| it.add_to(&[])).unwrap_or_default();
         Ok(ReadResponse { keyspace_prefix, ..response })
