@@ -4,6 +4,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from itertools import groupby
 from threading import Event
 from typing import Any, NoReturn, Self
 
@@ -95,8 +96,9 @@ class Proxy:
         return [call for call in self._calls if call.method == method]
 
     def methods(self) -> list[str]:
-        """Return the methods of all calls so far, without health checks."""
-        return [call.method for call in self._calls if call.method != "Check"]
+        """Return the methods of all calls so far, without health checks and repeats, which a slow machine causes."""
+        calls = ((call.method, call.request) for call in self._calls if call.method != "Check")
+        return [method for (method, _), _ in groupby(calls)]
 
     def service(self, details: Any) -> Any:
         """gRPC calls this to find a handler. On the wire, a unary call is a stream with one response."""

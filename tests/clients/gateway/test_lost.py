@@ -6,6 +6,7 @@ from collections.abc import Iterator
 import cribwork
 import pytest
 from cribwork import Client, OneShot, Transaction
+from cribwork.coordinator_pb2 import ReadResponse
 
 from gateway.proxy import LOSE_REQUEST, LOSE_RESPONSE, Call, Fail, Handler, Proxy, withhold_response
 from harness.cluster import Cluster
@@ -80,16 +81,18 @@ def test_a_transaction_that_is_too_old_runs_again(proxied: Client, proxy: Proxy,
 
 
 def test_the_deadline_says_whether_anything_may_have_changed(proxied: Client, proxy: Proxy, p: bytes) -> None:
+    # No call reaches the node, whose speed would otherwise decide in which call the time ends.
+    proxy.always["Read"] = lambda _: iter([ReadResponse(read_ts=1, keys=[{"key": p}]).SerializeToString()])
     proxy.always["Commit"] = LOSE_REQUEST
     with pytest.raises(cribwork.OutcomeUnknown, match="within 2 s"):
         proxied.run(increment, p, timeout=2)
     proxy.always["Read"] = REFUSALS[3]
-    before, begun = len(proxy.methods()), time.monotonic()
+    before, begun = len(proxy.calls("Read")), time.monotonic()
     with pytest.raises(cribwork.DeadlineExceeded, match="CW-SERVER-BUSY"):
         proxied.run(increment, p, timeout=2)
     assert time.monotonic() - begun >= 2
     # The pauses double from at least 5 ms to at least half a second.
-    assert 2 <= len(proxy.methods()) - before <= 11
+    assert 2 <= len(proxy.calls("Read")) - before <= 11
 
 
 def test_endless_conflicts_end_at_the_deadline(db: Client, p: bytes) -> None:

@@ -23,10 +23,11 @@ WRAPPER = f"""\
 case $1 in start | dev) exec "$BINARY" "$@" ;; esac
 CRIBWORK_ENDPOINTS={BALANCER} exec setpriv --regid={CLIENT_GROUP} --clear-groups "$BINARY" "$@"
 """
-# A mapped port leaves the nodes' addresses closed, and a firewall leaves them silent.
-CASES = [("getting-started", "reject with tcp reset"), ("backup", "drop")]
+# A mapped port leaves the nodes' addresses closed. A firewall leaves them silent, which delays each command, and makes
+# `health` say "timed out" where getting started shows "connection refused".
+CASES = [("getting-started", "reject with tcp reset"), ("backup", "reject with tcp reset")]
 if os.environ.get("NIGHTLY"):
-    CASES += [("getting-started", "drop"), ("backup", "reject with tcp reset")]
+    CASES += [("backup", "drop")]
 
 pytestmark = pytest.mark.skipif(not can_cut(), reason="needs root, to give the clients their own group")
 

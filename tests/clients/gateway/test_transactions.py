@@ -165,10 +165,10 @@ def test_large_reads_come_in_pages(db: Client, proxied: Client, proxy: Proxy, p:
     put_all(db, dict(rows))
     snapshot = proxied.snapshot()
     assert list(islice(snapshot.scan(p), 2)) == rows[:2]
-    assert len(proxy.calls("Read")) == 1
+    assert len(proxy.methods()) == 1
     put_all(db, {p + b"19": b"later"})
     assert list(snapshot.scan(p)) == rows
-    assert len(proxy.calls("Read")) > 3
+    assert len(proxy.methods()) > 3
     assert list(snapshot.scan(p, limit=13, reverse=True)) == rows[::-1][:13]
     assert snapshot.get_many(key for key, _ in rows) == [value for _, value in rows]
     assert snapshot.get_many([p + b"none%d" % n for n in range(10_001)] + [rows[0].key])[-2:] == [None, rows[0].value]

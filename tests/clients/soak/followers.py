@@ -100,7 +100,6 @@ class Backup(Activity):
         self.url = str(cluster.directory / "backup")
         self.newest = 0
         self._cluster = cluster
-        self.is_current = False
         self._full_every = round(0.55 * seconds)
         flags = [f"--interval={self.INTERVAL_SECONDS}s", f"--full-every={self._full_every}s"]
         command = cluster.command(self.name, "backup", "follow", self.url, *flags)
@@ -114,8 +113,7 @@ class Backup(Activity):
             if len(backups) > self.operations:
                 self.newest = backups[-1]["timestamp"]
                 self.advance(len(backups) - self.operations, unix_seconds(self.newest) + self.INTERVAL_SECONDS)
-            self.is_current = self._writes_increments(backups)
-            self.rest(not self.is_current)
+            self.rest(not self._writes_increments(backups))
         self.process.send(signal.SIGTERM)
         self.process.finish()
         assert backups[-1]["kind"] != "full", "no increment follows the last full backup"
@@ -137,6 +135,7 @@ class Comparisons(Activity):
 
     # A comparison reads all data.
     patience = 1800
+    AGE_SECONDS_MAX = 60
 
     def __init__(self, cluster: SoakCluster, backup: Backup, seconds: int) -> None:
         super().__init__("comparisons")
@@ -147,7 +146,7 @@ class Comparisons(Activity):
     def run(self) -> None:
         while not self.stopping.wait(self._interval):
             # During a full backup, the newest one may be older than the cluster's history.
-            while not self._backup.is_current:
+            while time.time() - unix_seconds(self._backup.newest) > self.AGE_SECONDS_MAX:
                 if self.stopping.wait(1):
                     return
             with self.recording():
