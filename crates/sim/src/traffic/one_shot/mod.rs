@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_checker::one_shot::{Call, Change, Reply, Request};
+use cribwork_checker::one_shot::{Call, Change, Reply, Request, Test};
 use cribwork_client::Client;
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
@@ -162,11 +162,14 @@ async fn read_back(worker: &mut Worker, key: Bytes) {
     worker.record(begun, &result, TxnMode::default().record(transaction.start_ts(), None, steps));
 }
 
-/// Reads `keys` through `node`, which resolves their locks with its own rights. Returns true if that succeeded.
+/// Reads `keys`, the first of which is absent, through `node`. That resolves their locks with its own rights. Returns
+/// true if it succeeded.
 pub(super) async fn read_through(worker: &Worker, node: usize, keys: &[Bytes]) -> bool {
     let gets = keys.iter().cloned().map(Into::into).collect();
+    // With only gets, the node would read a snapshot, which passes some kinds of locks.
+    let conditions = keys.iter().take(1).map(|key| (key.clone().into(), Test::Absent)).collect();
     let planned = Planned {
-        request: Request { gets, ..Request::default() },
+        request: Request { conditions, gets, ..Request::default() },
         node: Some(node),
         repeats: false,
     };
