@@ -21,7 +21,7 @@ const (
 
 	// attemptTimeout is the time for a call's first attempt. It doubles whenever an attempt has used it up.
 	attemptTimeout = 3 * time.Second
-	// A node undoes a commit that runs out of time, so a large request gets longer, up to the node's own limit.
+	// A node rolls back a commit that times out, so the client gives a large request a longer timeout, up to the node's.
 	bytesPerExtraSecond = 64 << 10
 	extraTimeMax        = 7 * time.Second
 	pauseMin            = 10 * time.Millisecond

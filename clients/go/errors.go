@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// The kinds of [Error], for [errors.Is]. A call that runs out of time matches [context.DeadlineExceeded], and one that
+// The kinds of [Error], for [errors.Is]. A call that times out matches [context.DeadlineExceeded], and one that
 // is cancelled [context.Canceled]. An error has at most one kind.
 var (
 	// ErrOutcomeUnknown means that the changes may have been made, or may still be made.

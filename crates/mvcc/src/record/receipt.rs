@@ -2,7 +2,7 @@
 //!
 //! Both formats have their flags in the third byte. If bit 2 is set, the last 16 bytes are the receipt: the id by which
 //! a repeat of the transaction is recognised. [`Lock`](crate::Lock) and [`WriteRecord`](crate::WriteRecord) are released
-//! without such a field, so whoever rewrites one of their rows carries the receipt over.
+//! without such a field, so each command that rewrites one of their rows must copy the receipt.
 
 use bytes::Bytes;
 
