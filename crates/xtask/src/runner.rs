@@ -19,6 +19,8 @@ const RUN_LIMIT: Duration = Duration::from_secs(900);
 /// The tests of real processes. They mostly wait for timers, while the others mostly compute.
 const PROCESS_TESTS: &str = "cribwork-tests::";
 const DOCTESTS: &str = "doctests";
+/// Lines of each failure that the summary repeats.
+const PANIC_LINES_SHOWN: usize = 3;
 
 /// Tests that have a command of their own.
 pub struct Suite {
@@ -96,9 +98,15 @@ fn run_and_report(tests: Vec<Test>) -> anyhow::Result<bool> {
     let (doctests, others) = tests.into_iter().partition(|test| test.name == DOCTESTS);
     let failures = [run_all(doctests), run_all(others)].concat();
     failures.iter().for_each(|(name, output)| println!("\n---- {name} ----\n{output}"));
-    failures.iter().for_each(|(name, _)| println!("failed: {name}"));
+    failures.iter().for_each(|(name, output)| println!("failed: {name}{}", first_panic(output)));
     println!("{} passed, {} failed", count - failures.len(), failures.len());
     Ok(failures.is_empty())
+}
+
+/// The start of the first panic message in a test's output, which may end with thousands of lines of logs.
+fn first_panic(output: &str) -> String {
+    let lines = output.lines().skip_while(|line| !line.contains("panicked at"));
+    lines.take(PANIC_LINES_SHOWN).flat_map(|line| ["\n    ", line]).collect()
 }
 
 /// Returns the name and the output of each test that fails.
@@ -154,6 +162,13 @@ mod tests {
             [(fails.into(), "out\nerr\n".into()), (crashes.into(), String::new())]
         );
         assert!(!run_and_report(vec![shell("true"), shell("false")]).unwrap());
+    }
+
+    #[test]
+    fn the_summary_repeats_where_and_why_a_test_failed() {
+        let output = "running\nthread 'a' panicked at a.rs:1:\nwhy\nmore\nlog\npanicked at b.rs";
+        assert_eq!(first_panic(output), "\n    thread 'a' panicked at a.rs:1:\n    why\n    more");
+        assert_eq!(first_panic("killed"), "");
     }
 
     #[test]

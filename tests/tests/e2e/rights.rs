@@ -73,8 +73,7 @@ impl Tenants {
 
     /// As [`Tenants::start`], with more lines for each node's configuration file.
     fn start_with(nodes: usize, level: &str, settings: &str) -> Self {
-        let settings = format!("log.level = 'debug,h2=info'\n{settings}");
-        let rig = Rig::start_with(nodes, level, &settings);
+        let rig = Rig::start_with(nodes, level, &node_settings(nodes, settings));
         rig.run("root", &["init", "--ranges", "1"]).ok();
         rig.wait_ready();
         Self { root: rig.channel(0, Some("root")), rig }
@@ -165,6 +164,15 @@ impl Tenants {
         let leaks = all.lines().filter(|line| line.contains(MARKER) || line.contains(&hex));
         assert_none(&leaks.map(str::to_owned).collect::<Vec<_>>());
     }
+}
+
+/// The settings of each of `nodes` nodes, followed by `more`.
+///
+/// Only a lone node logs openraft's debug lines. Several nodes write so many that they starve each other on a busy
+/// machine. The tests expect no election, so a node may stall for some seconds.
+fn node_settings(nodes: usize, more: &str) -> String {
+    let raft = if nodes == 1 { "debug" } else { "info" };
+    format!("log.level = 'debug,h2=info,openraft={raft}'\nraft.liveness-timeout = '5s'\n{more}")
 }
 
 fn words(text: &str) -> Vec<&str> {

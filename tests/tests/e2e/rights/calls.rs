@@ -419,14 +419,18 @@ impl Tenants {
         });
     }
 
-    /// The first response to a request. It is repeated while the node is unavailable.
+    /// The first response to a request. It is repeated while the node is unavailable, or times out.
     #[track_caller]
     pub(super) fn ask<Q: Method>(&self, channel: &Channel, request: Q) -> Q::Response {
         let call = Call::of(request);
         let response = wait_until(Q::PATH, LIMIT, || {
             let first = async { Stream::open(channel, &[], &call).await?.message().await };
             match self.rig.wait(first) {
-                Err(status) if status.code() == Code::Unavailable => Err(status.to_string()),
+                Err(status)
+                    if [Code::Unavailable, Code::DeadlineExceeded].contains(&status.code()) =>
+                {
+                    Err(status.to_string())
+                }
                 outcome => Ok(outcome),
             }
         });

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::passwords::{INVALID_TOKEN, add_bob, logged_in, stranger};
 use super::{Client, PORTS, enforcing, get, put};
 use crate::rights::calls::DENIED;
-use crate::rights::{FOREIGN, MARKER, Tenants, words};
+use crate::rights::{FOREIGN, MARKER, Tenants, node_settings, words};
 
 /// What a backup needs at least.
 const READS_KEYS: [&str; 3] = ["hold", "read --space raw --prefix=", "read --space txn --prefix="];
@@ -24,7 +24,7 @@ fn kinds(omitted: &Value) -> Vec<&str> {
 
 /// Replaces the cluster by an empty one, whose flags demand the TLS level `level`.
 fn lose_cluster(t: &mut Tenants, nodes: usize, level: &str) {
-    t.rig.replace_nodes(nodes, level, &format!("log.level = 'debug,h2=info'\n{PORTS}"));
+    t.rig.replace_nodes(nodes, level, &node_settings(nodes, PORTS));
     t.rig.run("root", &["init"]).ok();
     t.rig.wait_ready();
     t.root = t.connect("root");
