@@ -32,8 +32,9 @@ impl Replica {
     /// replica serves no read until the outcome is known, even if the caller is cancelled.
     ///
     /// # Errors
-    /// [`RaftError::EpochChanged`] if the key belongs to another range, or has moved to one since the token was taken.
-    /// [`RaftError::Refused`] if it is not a valid bound or the ids do not fit. Otherwise as [`Replica::propose`].
+    /// [`RaftError::EpochChanged`] if the key belongs to another range, or the range has changed since the token was
+    /// taken. [`RaftError::ChangeFailed`] during a conf change or a merge. [`RaftError::Refused`] if the key is not a
+    /// valid bound or the ids do not fit. Otherwise as [`Replica::propose`].
     pub async fn split(
         self: &Arc<Self>,
         token: &WriteToken,
@@ -67,6 +68,10 @@ impl Replica {
             return Err(RaftError::Refused { range, why });
         }
         let now = self.descriptor();
+        let epoch_changed = || {
+            let current = vec![now.as_ref().clone()];
+            RaftError::EpochChanged { range, epoch: now.epoch, current }
+        };
         let leader = self.first_leader(&now, splits.len());
         let (mut left, mut evaluated) = (now.as_ref().clone(), token.evaluated());
         let mut commands = Vec::with_capacity(splits.len());
@@ -74,9 +79,10 @@ impl Replica {
             left = match cribwork_router::split(&left, &key, id, &replicas) {
                 Ok((left, _)) => left,
                 // Another split came first, so the caller's route is stale.
-                Err(SplitError::Outside { .. }) => {
-                    let current = vec![now.as_ref().clone()];
-                    return Err(RaftError::EpochChanged { range, epoch: now.epoch, current });
+                Err(SplitError::Outside { .. }) => return Err(epoch_changed()),
+                // The caller has allocated ids for the members before a conf change.
+                Err(SplitError::Replicas { .. }) if token.evaluated().epoch != now.epoch => {
+                    return Err(epoch_changed());
                 }
                 Err(error) => return Err(RaftError::Refused { range, why: error.to_string() }),
             };
@@ -88,6 +94,10 @@ impl Replica {
         for outcome in self.propose_all_fenced(token.term(), commands, Blocked::Reads).await {
             match outcome {
                 Ok(ProposalOutcome::Split(both)) => made.push(*both),
+                // The split fits this epoch, so only a conf change or a merge can be in its way.
+                Ok(ProposalOutcome::Refused(why)) => {
+                    errors.push(RaftError::ChangeFailed { range, why });
+                }
                 Ok(outcome) => errors.push(self.failure(outcome)),
                 Err(error) => errors.push(error),
             }

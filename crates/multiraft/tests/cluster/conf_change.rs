@@ -251,6 +251,16 @@ async fn a_new_learner_gets_a_snapshot() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_split_that_a_conf_change_has_overtaken_is_an_old_route() {
+    let cluster = four_nodes().await;
+    let leader = cluster.leader(RANGE).await;
+    let token = leader.token().await.unwrap();
+    add_learner(&cluster, FOURTH, NEWCOMER).await;
+    let late = leader.split(&token, bound("m"), new_range()).await;
+    assert!(matches!(late, Err(RaftError::EpochChanged { .. })), "{late:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_next_leader_leaves_a_joint_membership() {
     let mut cluster = four_nodes().await;
     cluster.put(RANGE, "a", "1").await;
