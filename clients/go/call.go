@@ -19,7 +19,8 @@ const (
 	methodApply  = "/cribwork.coordinator.Coordinator/Apply"
 	methodFollow = "/cribwork.feed.Feed/Follow"
 
-	// attemptTimeout is the time for a call's first attempt. It doubles whenever an attempt has used it up.
+	// attemptTimeout is the time for a call's first attempt. It doubles after every second attempt that has used it
+	// up, because a balancer may send a repeat to the same sick node.
 	attemptTimeout = 3 * time.Second
 	// A node rolls back a commit that times out, so the client gives a large request a longer timeout, up to the node's.
 	bytesPerExtraSecond = 64 << 10
@@ -51,7 +52,7 @@ func (db *DB) call(ctx context.Context, method string, effect effect, request, r
 	limit := attemptTimeout + min(time.Duration(size/bytesPerExtraSecond)*time.Second, extraTimeMax)
 	deadline, pauses := db.deadline(ctx), backoff{pauseMin, pauseMax}
 	var last *Error
-	wasLost := false
+	wasLost, timeouts := false, 0
 	for {
 		if why := ended(ctx, deadline); why != nil {
 			last = expired(why, last)
@@ -72,7 +73,9 @@ func (db *DB) call(ctx context.Context, method string, effect effect, request, r
 			break
 		}
 		if failure.status == codes.DeadlineExceeded || !time.Now().Before(a.limit) {
-			limit = min(2*limit, time.Until(deadline))
+			if timeouts++; timeouts%2 == 0 {
+				limit = min(2*limit, time.Until(deadline))
+			}
 		}
 		pauses.wait(ctx, deadline)
 	}
