@@ -18,6 +18,7 @@ mod rights;
 mod save;
 mod tail;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -245,7 +246,7 @@ impl Client {
         let (router, local) = (&self.log().router, || self.heads.serve(operation));
         // A head without a leader must not fill the window, which all ranges of the node share.
         let answer = router.call(operation, self.name.start(), local, || permit.leave_window());
-        let answer = answer.await;
+        let answer = self.unless_cut_off(operation, pin!(answer)).await;
         match &answer {
             Ok(answer) => self.hub.observe(answer.revision, answer.term),
             Err(failure) if failure.kind == FailureKind::NoLeader => {}

@@ -2,20 +2,25 @@
 //!
 //! Followers apply in batches, so they lag far more than etcd's members. The leader therefore answers whenever it can.
 
+use std::pin::Pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cribwork_multiraft::Replica;
-use cribwork_namespace::{Answer, Failure, FailureKind, Request, State};
+use cribwork_namespace::{Answer, Failure, FailureKind, Request, State, writes};
 use cribwork_proto::etcd::cribwork::relay::HeadStatus;
 use cribwork_rpc::admission::Permit;
-use cribwork_types::RuntimeExt;
+use cribwork_types::{RuntimeExt, mutant};
 
 use super::{Client, split_status};
+use crate::errors::{no_leader, undetermined};
 use crate::route::Operation;
 
 /// How long a leader may be missing before the node answers alone. An ordinary election takes less.
 const PATIENCE: Duration = Duration::from_secs(1);
+/// How long a request waits on a node that is cut off. etcd's clients use all their endpoints in turn, so such a node
+/// delays each of them again and again.
+const CUT_OFF_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval at which a waiting request checks for a leader.
 const CHECK_PERIOD: Duration = Duration::from_millis(50);
 /// How long a node without a replica of the head waits for the leader's status. etcdctl waits for 5 s.
@@ -50,15 +55,38 @@ impl Client {
         2 * live.count() > range.voters().count()
     }
 
-    /// True if this store has a replica of the head, and hears neither a majority nor another store that leads.
+    /// True if this store hears neither a majority of the head's replicas nor another store that leads. Without a
+    /// replica of the head, true if it hears none of its peers.
     pub(super) fn is_cut_off(&self) -> bool {
-        self.context().head(&self.name).is_some_and(|head| {
-            let is_led = || {
-                head.has_live_leader()
-                    && head.leader().leader.is_some_and(|it| it.store != self.parts().store)
-            };
-            !self.hears_majority(&head) && !is_led()
-        })
+        let Some(head) = self.context().head(&self.name) else {
+            let peers = self.parts().multi.peers();
+            return !peers.is_empty() && peers.iter().all(|(_, incarnation)| incarnation.is_none());
+        };
+        let is_led = || {
+            head.has_live_leader()
+                && head.leader().leader.is_some_and(|it| it.store != self.parts().store)
+        };
+        !self.hears_majority(&head) && !is_led()
+    }
+
+    /// Waits for `answer`, but only for [`CUT_OFF_TIMEOUT`] if this store is cut off.
+    pub(super) async fn unless_cut_off(
+        &self,
+        operation: &Operation,
+        mut answer: Pin<&mut (impl Future<Output = Result<Answer, Failure>> + Send)>,
+    ) -> Result<Answer, Failure> {
+        let mut wait = CUT_OFF_TIMEOUT;
+        loop {
+            match self.parts().runtime.timeout(wait, &mut answer).await {
+                Ok(answer) => return answer,
+                Err(_) if self.is_cut_off() => break,
+                Err(_) => wait = CHECK_PERIOD,
+            }
+        }
+        self.parts().metrics.unavailable.inc();
+        let why = "this node is cut off from the others";
+        let may_have_written = writes(&operation.request) && !mutant!("etcd-cut-off-write-refused");
+        Err(if may_have_written { undetermined(why) } else { no_leader(why) })
     }
 
     /// True if this store's replica lacks a leader or a majority throughout [`PATIENCE`]. Only the first requests of an

@@ -1,13 +1,13 @@
-//! Leases and holds, while the leader of the head has no quorum.
+//! Requests, leases and holds, while the leader of the head has no quorum.
 
 use std::time::Duration;
 
-use cribwork_namespace::{Reply, Request};
+use cribwork_namespace::{FailureKind, Reply, Request};
 use cribwork_proto::cribwork::namespaces::{ExportRequest, HoldRequest};
 use cribwork_proto::etcd::etcdserverpb::LeaseGrantRequest;
 use cribwork_testkit::wait_for;
 
-use super::harness::{Cluster, head, put};
+use super::harness::{Cluster, head, list, put};
 use crate::client::Client;
 
 /// Cuts all links for `time`, and returns the client of the leader once it serves again.
@@ -22,6 +22,22 @@ async fn outage(cluster: &Cluster, time: Duration) -> Client {
     let mut client = wait_for("a leader", leader).await;
     client.credentials = None;
     client
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_is_cut_off_gives_up_on_requests_early() {
+    let cluster = Cluster::start().await;
+    let client = &cluster.clients[0];
+    client.call(put("a")).await.unwrap();
+    cluster.network.isolate(client.parts().store);
+    let runtime = &client.parts().runtime;
+    for (request, kind) in [(put("b"), FailureKind::Undetermined), (list(), FailureKind::NoLeader)]
+    {
+        let started = runtime.now();
+        let failure = client.call(request).await.unwrap_err();
+        assert_eq!(failure.kind, kind, "a request on a cut-off node got the wrong error");
+        assert!(runtime.now() - started < Duration::from_secs(3), "{failure:?} came late");
+    }
 }
 
 #[tokio::test(start_paused = true)]
