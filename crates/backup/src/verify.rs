@@ -46,13 +46,14 @@ impl Repository {
             return Err(BackupError::OtherSource(why));
         }
         let hold = cluster.hold(selection.ts).await?;
-        let compared = self.compare_txn(selection, &cluster).await;
-        hold.release().await;
-        compared?;
-        match selection.full.spans == [KeyRange::all()] {
+        // The namespaces come first, because the hold does not keep their users from compacting them.
+        let unchecked = match selection.full.spans == [KeyRange::all()] {
             true => self.compare_namespaces(selection, client).await,
             false => Ok(Vec::new()),
-        }
+        };
+        let compared = self.compare_txn(selection, &cluster).await;
+        hold.release().await;
+        compared.and(unchecked)
     }
 
     async fn compare_namespaces(

@@ -5,6 +5,7 @@ import pytest
 from backup.relay import Forward, Relay, Request, Response
 from backup.s3 import BUCKET, Server
 from harness.cluster import Cluster, CommandFailed
+from harness.wait import wait_for
 
 URL = f"s3://{BUCKET}/main cluster/"
 
@@ -44,6 +45,28 @@ def test_increments_are_restored_and_pruned(cluster: Cluster) -> None:
     cluster.ask("txn", "delete", "a")
     cluster.ask("restore", URL, "--to", backups[1]["timestamp"] + 1)
     assert cluster.ask("txn", "get", "a")["value"] == "2"
+
+
+def test_a_comparison_outlasts_garbage_collection(cluster: Cluster, relay: Relay) -> None:
+    cluster.ask("txn", "put", "a", "1")
+    older, newest = (cluster.ask("backup", "create", URL, "--no-cursor")["timestamp"] for _ in range(2))
+
+    def is_collected() -> bool:
+        try:
+            cluster.ask("txn", "get", "a", "--at", newest)
+        except CommandFailed as error:
+            return "safe point" in str(error)
+        return False
+
+    def after_collection(request: Request, forward: Forward) -> Response:
+        cluster.ask("config", "set", "gc_life_time", "1s")
+        wait_for("the snapshot to be collected", is_collected, interval=0.5)
+        return forward(request)
+
+    # Only the check of all files reads the older backup.
+    relay.choose = lambda it: after_collection if f"data/{older}-" in it.target else None
+    assert cluster.ask("backup", "verify", URL, "--against")["compared"]
+    assert is_collected()
 
 
 def test_a_store_that_ignores_conditional_writes_is_refused(cluster: Cluster, relay: Relay) -> None:

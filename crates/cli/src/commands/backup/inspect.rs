@@ -1,7 +1,8 @@
 //! `backup list` and `backup verify`. Both go on after an unusable backup, print the usable ones, and then fail.
 
 use cribwork_backup::{
-    BackupError, Check, Details, Entry, Interval, Omission, Repository, RestorePoint, describe_ts,
+    BackupError, Check, Details, Entry, Interval, Omission, Repository, RestorePoint, Selection,
+    describe_ts,
 };
 use serde::Serialize;
 
@@ -44,6 +45,15 @@ impl Checked {
             |entry: Entry<'_>, details: &Details| usable.push(Summary::of_entry(entry, details));
         let survey = repository.survey_chain(check, each).await?;
         Ok(Self { usable, covered: survey.covered, problems: survey.problems })
+    }
+
+    /// Reads the backups that a restore to `point` needs, and fails at the first unusable one.
+    async fn of_point(repository: &Repository, point: RestorePoint) -> Result<Self, BackupError> {
+        let (selection, mut usable) = (repository.select(point).await?, Vec::new());
+        repository
+            .verify_chain(&selection, |it, details| usable.push(Summary::new(it, details)))
+            .await?;
+        Ok(Self { usable, ..Self::default() })
     }
 }
 
@@ -96,40 +106,23 @@ pub(super) async fn verify(
     at: Option<RestorePoint>,
     against: bool,
 ) -> Result<(), Failure> {
-    let mut checked = Checked::default();
-    let point = match at {
-        None => {
-            checked = Checked::of_chain(repository, Check::Content).await?;
-            // The chain may have grown since.
-            checked.covered.last().map(|interval| RestorePoint::Timestamp(interval.last))
-        }
-        Some(point) => {
-            let selection = repository.select(point).await?;
-            repository
-                .verify_chain(&selection, |it, details| {
-                    checked.usable.push(Summary::new(it, details))
-                })
-                .await?;
-            Some(RestorePoint::Timestamp(selection.ts))
-        }
+    // This comes first, because reading all files can take longer than the cluster keeps the snapshot.
+    let comparison = match against {
+        true => Some(compare(context, repository, at.unwrap_or_default()).await),
+        false => None,
+    };
+    let Checked { usable, problems, .. } = match at {
+        None => Checked::of_chain(repository, Check::Content).await?,
+        Some(point) => Checked::of_point(repository, point).await?,
     };
     bar.clear();
-    let Checked { usable, problems, .. } = checked;
     if usable.is_empty() {
         return conclude(context, problems).and(Err(BackupError::Empty.into()));
     }
-    let (ok, mut matched, mut not_compared) = (problems.is_empty(), None, Vec::new());
-    if let Some(point) = point.filter(|_| against && ok) {
-        let selection = repository.select(point).await?;
-        let compare = async {
-            let client = context.connect().await?;
-            not_compared = repository.compare_with(&selection, &client).await?;
-            Ok(())
-        };
-        within(context, Kind::Stream, compare).await?;
-        bar.clear();
-        matched = Some((selection.backup.number, describe_ts(selection.ts)));
-    }
+    // A damaged file explains a failed comparison.
+    let ok = problems.is_empty();
+    let (matched, not_compared) = comparison.filter(|_| ok).transpose()?.unzip();
+    let not_compared = not_compared.unwrap_or_default();
     let (omitted, decrypted) =
         (warn_omitted(context, &usable), !usable.iter().any(|it| it.is_locked));
     not_compared
@@ -144,12 +137,25 @@ pub(super) async fn verify(
     conclude(context, problems)
 }
 
-fn print_verdict(verified: &Verified, matched: Option<(u64, String)>) -> Result<(), Failure> {
+/// Returns what matches the cluster, and the namespaces that were not compared.
+async fn compare(
+    context: &Context,
+    repository: &Repository,
+    point: RestorePoint,
+) -> Result<(Selection, Vec<Omission>), Failure> {
+    let selection = repository.select(point).await?;
+    let work = async { Ok(repository.compare_with(&selection, &context.connect().await?).await?) };
+    let not_compared = within(context, Kind::Stream, work).await?;
+    Ok((selection, not_compared))
+}
+
+fn print_verdict(verified: &Verified, matched: Option<Selection>) -> Result<(), Failure> {
     line(match verified.decrypted {
         true => b"ok: every file is present and undamaged",
         false => b"ok: every file is present and has its hash; pass --identity to check that it can be decrypted",
     })?;
-    let Some((number, ts)) = matched else { return Ok(()) };
+    let Some(matched) = matched else { return Ok(()) };
+    let (number, ts) = (matched.backup.number, describe_ts(matched.ts));
     let is_complete = verified.omitted.is_empty() && verified.not_compared.is_empty();
     let limit = if is_complete { "" } else { ", apart from what is left out" };
     line(format!("ok: backup {number} matches the cluster at {ts}{limit}").as_bytes())
