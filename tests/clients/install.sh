@@ -320,7 +320,6 @@ install_soak() {
   install_kubernetes
   install_balanced_workloads
   provide cc "a C compiler" "" "gcc libc6-dev"
-  cc -shared -fPIC -O2 -o "$CLIENTS_CACHE/bin/sick_node.so" "$clients/../../crates/chaos/shim/sick_node.c" -ldl
 }
 
 install_guides() {

@@ -1,6 +1,8 @@
 """Upgrades a cluster of a released binary to a new one, node by node and under load."""
 
 import argparse
+import json
+import random
 import shutil
 import signal
 import sys
@@ -12,14 +14,15 @@ from pathlib import Path
 
 from dataset import Dataset, expect
 from harness.cluster import STORES, Cluster, CommandFailed, started
-from harness.process import tail
+from harness.process import Process, tail
+from harness.sick import DIES_IN_INGESTION, Sickly
 from harness.wait import wait_for
 from interface_cli import run
 from load import BOUNDS, under_load
 
 # A configuration file as the first release reads it. Both builds are started with it.
 CONFIG = """\
-workers = 1
+workers = 3
 [engine]
 block-cache = "32MiB"
 wal-max = 134217728
@@ -33,6 +36,11 @@ format = "text"
 """
 # The node that joins, so that a replica has somewhere to move.
 SPARE = 4
+# The rows of a range whose snapshot is ingested as table files. From feature level 12 on, blob files hold such values.
+LARGE_ROWS = {f"large/{row:03}": random.Random(row).randbytes(20_000).hex() for row in range(200)}
+LARGE_BOUNDS = (b"large/", b"large0")
+# The first level whose builds all ingest snapshots.
+INGESTING_LEVEL = 11
 
 
 def feature_level(cluster: Cluster) -> int:
@@ -53,7 +61,7 @@ def files(directory: Path) -> dict[Path, tuple[int, int]]:
 class Gate:
     """The steps. Commands are given with the old binary unless they need the new one."""
 
-    def __init__(self, cluster: Cluster, old: str, new: str, flags: list[str], gap_max_ms: float) -> None:
+    def __init__(self, cluster: Sickly, old: str, new: str, flags: list[str], gap_max_ms: float) -> None:
         self.cluster, self.old, self.new, self.flags, self.gap_max_ms = cluster, old, new, flags, gap_max_ms
         self.builds = dict.fromkeys(STORES, old)
         self.level = agreed_level(cluster)
@@ -71,10 +79,16 @@ class Gate:
         self.restart(2, self.new)
         self.mixed()
         self.restart(3, self.new)
-        # If the new build has a higher level, only hold_features keeps this from being refused.
-        self.restart(3, self.old)
-        self.restart(3, self.new)
+        # If the new build has a higher level, only hold_features keeps the rollback from being refused.
+        self.roll_back_in_installation()
+        for store in (1, 2, SPARE):
+            self.restart(store, self.old)
+        self.check_large_rows(self.old)
+        self.cluster.verify_replicas()
+        for store in self.builds:
+            self.restart(store, self.new)
         self.release_level(new_level)
+        self.check_large_rows(self.new)
         self.data.check_locks()
         for binary in (self.new, self.old):
             self.data.check_rows(binary)
@@ -145,6 +159,34 @@ class Gate:
             self.cluster.stop(store, signal.SIGKILL)
             wait_for("the other nodes to take over", taken_over)
             self.start(store, self.builds[store])
+
+    def roll_back_in_installation(self) -> None:
+        """Kill node 3 between two ingestions of one snapshot, and start the old build on its store."""
+        cluster, node = self.cluster, self.cluster.nodes[3]
+        cluster.split(*LARGE_BOUNDS)
+        file = cluster.directory / "large.json"
+        file.write_text(json.dumps([{"key": key, "value_hex": value} for key, value in LARGE_ROWS.items()]))
+        cluster.ask("txn", "import", file, binary=self.new)
+        range_id = cluster.range_of(LARGE_BOUNDS[0] + b"0")["id"]
+        with self.step("kill node 3 while it installs a snapshot, and roll it back"):
+            self.move(range_id, to_old=True, unless_there=True)
+            self.move(range_id, to_old=False)
+            source = cluster.ask("range", range_id)["replicas"][0]["store"]
+            move = cluster.command_for("move-replica", range_id, source, 3)
+            with cluster.sick(3, DIES_IN_INGESTION), Process(move, cluster.directory / "move.log"):
+                wait_for("node 3 to die in an ingestion", lambda: not node.is_running())
+            cluster.stop(3)
+            expect("that the snapshot's files are left", any((cluster.directory / "node3/db").glob("incoming-*")), True)
+            if self.level < INGESTING_LEVEL:
+                print("this release cannot finish the installation, so the new build starts once")
+                self.start(3, self.new)
+                cluster.stop(3, signal.SIGTERM)
+            self.start(3, self.old)
+            self.move(range_id, to_old=True, unless_there=True)
+
+    def check_large_rows(self, binary: str) -> None:
+        rows = self.cluster.ask("txn", "scan", *map(bytes.decode, LARGE_BOUNDS), "--limit", 10_000, binary=binary)
+        expect("that the large rows are intact", {row["key"]: row["value_hex"] for row in rows} == LARGE_ROWS, True)
 
     def lead_placement(self, store: int) -> None:
         """Make a store lead placement, by draining the group's other members."""
@@ -220,7 +262,7 @@ def upgrade(directory: Path, old: str, new: str, gap_max_ms: float) -> None:
         new_level = agreed_level(alone)
     (directory / "node.toml").write_text(CONFIG)
     flags = ["--config", str(directory / "node.toml")]
-    with started(Cluster(directory, old), flags=flags) as cluster:
+    with started(cluster := Sickly(directory, old), flags=flags):
         gate = Gate(cluster, old, new, flags, gap_max_ms)
         print(f"feature levels: old {gate.level}, new {new_level}")
         if new_level < gate.level:

@@ -9,6 +9,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <signal.h>
 #include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -21,7 +22,7 @@
 #include <time.h>
 #include <unistd.h>
 
-/* The same bytes as in system/sick.rs. */
+/* The same bytes as in system/sick.rs and tests/clients/harness/sick.py. */
 enum {
   WELL = '-',
   WRITES_HANG = 'w',
@@ -32,6 +33,7 @@ enum {
   COMPACTIONS_HANG = 'c',
   WORKER_HANGS = 't',
   CLOCK_FAILS = 'p',
+  DIES_IN_INGESTION = 'k',
 };
 
 #define SLOW_US 500000
@@ -68,9 +70,9 @@ static int is_thread(const char *prefix) {
 
 /* Whether `fd` is in the data directory, and its name ends in `ending`. */
 static int is_data(int fd, const char *ending) {
-  char link[32], path[PATH_MAX];
-  snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
-  ssize_t length = readlink(link, path, sizeof path), head = strlen(data), tail = strlen(ending);
+  char name[32], path[PATH_MAX];
+  snprintf(name, sizeof name, "/proc/self/fd/%d", fd);
+  ssize_t length = readlink(name, path, sizeof path), head = strlen(data), tail = strlen(ending);
   return length >= head + tail && memcmp(path, data, head) == 0 &&
          memcmp(path + length - tail, ending, tail) == 0;
 }
@@ -129,6 +131,13 @@ ssize_t pread(int fd, void *bytes, size_t count, off_t offset) {
 
 ssize_t pread64(int fd, void *bytes, size_t count, off64_t offset) {
   return pread(fd, bytes, count, offset);
+}
+
+/* RocksDB links each file that it ingests. At the second link, a snapshot is half installed. */
+int link(const char *from, const char *to) {
+  static atomic_int links;
+  if (fault() == DIES_IN_INGESTION && atomic_fetch_add(&links, 1) == 1) raise(SIGKILL);
+  return syscall(SYS_linkat, AT_FDCWD, from, AT_FDCWD, to, 0);
 }
 
 ssize_t writev(int fd, const struct iovec *parts, int count) {

@@ -168,6 +168,7 @@ def main() -> None:
     parser.add_argument("-user", default="root", help="the user of the certificate")
     arguments = parser.parse_args()
     tls = Tls.from_directory(arguments.certs_dir, arguments.user) if arguments.certs_dir else None
+    print("ops 0", flush=True)
     workload = Workload(arguments.endpoints, tls, arguments.prefix)
     print(json.dumps(summary := asyncio.run(workload.run(arguments.workers))))
     sys.exit(2 if workload.anomalies else 0 if summary["ops"] else 1)

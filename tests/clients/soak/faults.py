@@ -8,11 +8,12 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from harness.process import Process
+from harness.sick import STALLS
 from harness.wait import wait_for
 from network.links import bytes_on_slow_link, slow_link
 from network.loads import report, restart_as_planned
 from soak.activity import Activity, say
-from soak.cluster import STALLS, STEADY, STORES, SoakCluster
+from soak.cluster import STEADY, STORES, SoakCluster
 
 KINDS = ("kill", "restart", "slow link", "one-way cut", "two-way cut", "isolation", "stalled disk", "flood")
 # The longest faults outlast the pause that a load is allowed, so a load cannot pass by waiting for their end.
@@ -97,7 +98,7 @@ class Faults(Activity):
                 self.stopping.wait(fault.seconds)
                 wait_for("traffic on the slow link", bytes_on_slow_link)
         elif fault.kind == "stalled disk":
-            with cluster.stalled(store, fault.calls):
+            with cluster.sick(store, STALLS[fault.calls]):
                 self.stopping.wait(fault.seconds)
         elif fault.kind == "flood":
             command = cluster.command("flood", *FLOOD, f"--duration={math.ceil(fault.seconds)}s")

@@ -191,6 +191,10 @@ class Balanced(Rounds):
         before, end = self.operations, time.monotonic() + seconds
         load = Load(self.name, self._cluster.directory, *self._arguments, f"-prefix={slot}", group=CLIENT_GROUP)
         with self._stack.enter_context(load):
+            # Python takes seconds to start on a busy machine. Each program prints a line before its first call.
+            self.rest(True)
+            wait_for("the program to start", load.output)
+            self.rest(False)
 
             def has_ended() -> bool:
                 load.check_running()

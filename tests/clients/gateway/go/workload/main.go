@@ -38,6 +38,7 @@ func main() {
 	certs := flag.String("certs-dir", "", "the certificates, for TLS")
 	user := flag.String("user", "root", "whose certificate to use")
 	flag.Parse()
+	fmt.Println("ops", 0)
 	config, j := cribwork.Config{Endpoints: strings.Split(*endpoints, ","), Timeout: patience}, new(journal)
 	var err error
 	if *certs != "" {
