@@ -27,8 +27,8 @@ SECONDS = int(os.environ.get("SOAK_SECONDS", "3600"))
 SEED = int(os.environ.get("SOAK_SEED", "1"))
 LOADS = [*MODES, "raw", *PROGRAMS, "bulk", "kubernetes", "watch", "feed", "backup"]
 PAUSE_MAX = 10
-# The nodes, two full backups and the restored cluster take this many times the data of one node.
-DISK_FACTOR = 12
+# The nodes, two full backups, the restored cluster and `disk_reserve` take this many times the data of one node.
+DISK_FACTOR = 13
 # The series that must level off, each with the growth in MiB or in files that counts as noise.
 NOISE = {
     f"{name}.{kind}": noise
