@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 var key = []byte("k")
@@ -153,6 +154,26 @@ func TestAWriteThatReachesNoNodeIsNotLost(t *testing.T) {
 		db.pool.turn, db.pool.endpoints[1].avoidUntil = 1, time.Now()
 		if _, err := db.Apply(t.Context(), Add(key, 1)); err != nil {
 			t.Error(err)
+		}
+	}
+}
+
+func TestEverySecondTimeoutDoublesTheNext(t *testing.T) {
+	t.Parallel()
+	given := make(chan time.Duration, 5)
+	timesOut := func(stream grpc.ServerStream) error {
+		deadline, _ := stream.Context().Deadline()
+		given <- time.Until(deadline)
+		return status.Error(codes.DeadlineExceeded, "too late")
+	}
+	node := serve(t, timesOut, timesOut, timesOut, timesOut, timesOut, denied)
+	if _, err := open(t, "", node.address).Snapshot().Get(t.Context(), key); len(given) != cap(given) {
+		t.Fatal(len(given), err)
+	}
+	for i, factor := range []time.Duration{1, 1, 2, 2, 4} {
+		// Connecting uses up a part of the time.
+		if got, want := <-given, factor*attemptTimeout; got > want || factor > 1 && got <= want/2 {
+			t.Errorf("attempt %d had %v, not %v", i+1, got, want)
 		}
 	}
 }
