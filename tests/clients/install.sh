@@ -306,7 +306,8 @@ install_balanced_workloads() {
 install_gateway() {
   local wheels=$CLIENTS_CACHE/wheels requirements=$clients/gateway/requirements-wheels.txt
   install_balanced_workloads
-  go -C "$clients/../../clients/go" mod download
+  # The guide's `go mod tidy` also reads the tests of dependencies, which `go mod download` does not fetch.
+  go -C "$clients/../../clients/go" mod tidy -diff
   go -C "$clients/gateway/go" mod download
   cmp --silent "$requirements" "$wheels/requirements.txt" && return
   rm -rf "$wheels"
