@@ -17,6 +17,12 @@ WORKLOADS = {"bank": ["--accounts", "100"], "register": []}
 BOUNDS = (b"bank", b"bank\x80", b"wreg", b"wreg\x80")
 # A workload checks its history when it ends, and cannot be ended early. So it runs in rounds of this length.
 ROUND = "5s"
+# A workload logs an unknown outcome only at this level.
+LOG_LEVEL = "warn,cribwork_workload=info"
+ERRORS_SHOWN = 5
+# Before 3835465, the client reports an unknown outcome if it cannot connect, although it has sent nothing. A stopped
+# node cannot prevent that, so the gate does not count it.
+NEVER_CONNECTED = "Transport, ConnectError("
 
 
 def _rounds(command: list[str], loading: Event, done: Event) -> list[Any]:
@@ -37,7 +43,11 @@ def _rounds(command: list[str], loading: Event, done: Event) -> list[Any]:
                 raise AssertionError(f"{' '.join(command)} exited with {child.returncode}:\n{''.join(lines)}")
             # Notes and warnings on stderr may be JSON too.
             documents = (json.loads(line) for line in lines if line.startswith("{"))
-            reports.append(next(document for document in documents if "workload" in document))
+            reports.append(report := next(document for document in documents if "workload" in document))
+            unknown = [line for line in lines if "is unknown" in line]
+            report["unknown"] -= sum(NEVER_CONNECTED in line for line in unknown)
+            for line in [*unknown, *(line for line in lines if "an operation failed" in line)][:ERRORS_SHOWN]:
+                print(line, end="")
     finally:
         loading.set()
     return reports
@@ -50,6 +60,7 @@ def under_load(cluster: Cluster, binary: str) -> Iterator[list[Any]]:
     done = Event()
     loading = {name: Event() for name in WORKLOADS}
     common = ["--endpoints", cluster.endpoints, "--output", "json", "--duration", ROUND, "--workers", "2"]
+    common += ["--log-level", LOG_LEVEL]
     with ThreadPoolExecutor(len(WORKLOADS)) as threads:
         running = [
             threads.submit(_rounds, [binary, "workload", name, *flags, *common, "--ranges", "1"], loading[name], done)
