@@ -1,6 +1,7 @@
 """A release's own `workload bank` and `workload register`, run around each step of an upgrade."""
 
 import json
+import re
 import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -20,9 +21,9 @@ ROUND = "5s"
 # A workload logs an unknown outcome only at this level.
 LOG_LEVEL = "warn,cribwork_workload=info"
 ERRORS_SHOWN = 5
-# Before 3835465, the client reports an unknown outcome if it cannot connect, although it has sent nothing. A stopped
-# node cannot prevent that, so the gate does not count it.
-NEVER_CONNECTED = "Transport, ConnectError("
+# The client of 140a897 reports an unknown outcome if it cannot connect, although it has sent nothing. A stopped node
+# cannot prevent that, so the gate does not count it. A transfer still counts: an earlier attempt may have been sent.
+NEVER_SENT = re.compile(r"raw compare and swap: outcome unknown: .*Transport, ConnectError\(")
 
 
 def _rounds(command: list[str], loading: Event, done: Event) -> list[Any]:
@@ -45,7 +46,7 @@ def _rounds(command: list[str], loading: Event, done: Event) -> list[Any]:
             documents = (json.loads(line) for line in lines if line.startswith("{"))
             reports.append(report := next(document for document in documents if "workload" in document))
             unknown = [line for line in lines if "is unknown" in line]
-            report["unknown"] -= sum(NEVER_CONNECTED in line for line in unknown)
+            report["unknown"] -= sum(bool(NEVER_SENT.search(line)) for line in unknown)
             for line in [*unknown, *(line for line in lines if "an operation failed" in line)][:ERRORS_SHOWN]:
                 print(line, end="")
     finally:
