@@ -20,14 +20,14 @@ use tonic::{Request, Response, Status};
 
 use super::ranges::{self, range_info};
 use super::status::{node_info, placement_view};
-use crate::leader::{PlacementDriver, encoded, forwarded, is_forwarded};
+use crate::leader::{PlacementDriver, RangeSummary, encoded, forwarded, is_forwarded};
 
-/// How long a split is retried while its range is changing.
-const SPLIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a split or a transfer waits for the directory: a split while its range is changing, and both for their result.
+const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of a forwarded call: longer than any call takes on the leader.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(8);
-/// Pause between two attempts.
-const SPLIT_PAUSE: Duration = Duration::from_millis(25);
+/// Pause between two lookups in the directory.
+const DIRECTORY_PAUSE: Duration = Duration::from_millis(25);
 
 /// Bootstraps a cluster. The node implements this, because the placement group does not exist before that.
 #[tonic::async_trait]
@@ -118,11 +118,11 @@ impl AdminService {
         let bound = encoded(key);
         crate::api::check_split_bound(&bound)?;
         let runtime = &self.driver.parts().runtime;
-        let deadline = runtime.now() + SPLIT_TIMEOUT;
-        loop {
+        let deadline = runtime.now() + DIRECTORY_TIMEOUT;
+        let split = loop {
             let row = match self.driver.range_of(&bound) {
                 Err(ServerError::DirectoryGap) if runtime.now() < deadline => {
-                    runtime.sleep(SPLIT_PAUSE).await;
+                    runtime.sleep(DIRECTORY_PAUSE).await;
                     continue;
                 }
                 found => found?,
@@ -134,10 +134,30 @@ impl AdminService {
             }
             match self.driver.request_split(&row, bound.clone()).await {
                 Err(error) if error.is_transient() && runtime.now() < deadline => {
-                    runtime.sleep(SPLIT_PAUSE).await;
+                    runtime.sleep(DIRECTORY_PAUSE).await;
                 }
-                result => return result,
+                result => break result?,
             }
+        };
+        for half in split.left.iter().chain(&split.right) {
+            let is_split = |row: &RangeSummary| row.descriptor.epoch.version >= half.version;
+            self.await_listed(RangeId(half.id), deadline, is_split).await;
+        }
+        Ok(split)
+    }
+
+    /// Waits until the directory shows a change to `range`, so that the caller's next request finds it. The directory
+    /// learns of it with a heartbeat. The change is made, so neither the deadline nor a new placement leader is an error.
+    async fn await_listed(
+        &self,
+        range: RangeId,
+        deadline: Duration,
+        is_changed: impl Fn(&RangeSummary) -> bool,
+    ) {
+        let runtime = &self.driver.parts().runtime;
+        let is_missing = |row: Option<RangeSummary>| !row.is_some_and(|row| is_changed(&row));
+        while runtime.now() < deadline && self.driver.range_by_id(range).is_ok_and(is_missing) {
+            runtime.sleep(DIRECTORY_PAUSE).await;
         }
     }
 
@@ -168,7 +188,11 @@ impl AdminService {
         if leader.store == to {
             return Ok(());
         }
-        self.driver.request_transfer(range, leader.store, to).await
+        let deadline = self.driver.parts().runtime.now() + DIRECTORY_TIMEOUT;
+        self.driver.request_transfer(range, leader.store, to).await?;
+        let has_moved = |row: &RangeSummary| row.leader.is_some_and(|it| it.store != leader.store);
+        self.await_listed(range, deadline, has_moved).await;
+        Ok(())
     }
 }
 

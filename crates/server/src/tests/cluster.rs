@@ -1,5 +1,6 @@
 //! Tests of several nodes that initialise, join and run a cluster.
 
+mod admin;
 mod health;
 
 use std::collections::BTreeSet;
