@@ -10,7 +10,7 @@ from harness.process import installed
 
 PEERS = Path(__file__).parent.parent
 ROOT = PEERS.parent.parent
-LAST_RELEASE = "140a897"
+RELEASES = ROOT / "tests/upgrade/releases.txt"
 
 
 class Missing(RuntimeError):
@@ -84,5 +84,5 @@ def baseline() -> str:
     """The Cribwork binary to compare with: BASELINE, or else the last release."""
     if named := os.environ.get("BASELINE"):
         return _require(named, "BASELINE must name a cribwork binary")
-    command = [str(ROOT / "tests/upgrade/run.sh"), "binary", LAST_RELEASE]
+    command = [str(ROOT / "tests/upgrade/run.sh"), "binary", RELEASES.read_text().split()[-1]]
     return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout.splitlines()[-1]
