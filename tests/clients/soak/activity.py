@@ -26,8 +26,8 @@ class Activity:
         self.operations = 0
         self.longest_pause = 0.0
         self.stopping = Event()
+        self.is_resting = False
         self._reached = 0.0
-        self._is_resting = False
         self._thread = Thread(target=self._main, daemon=True)
 
     def run(self) -> None:
@@ -55,15 +55,15 @@ class Activity:
             self._reached = max(self._reached, reached or time.time())
 
     def note_pause(self) -> None:
-        if not (self.stopping.is_set() or self._is_resting):
+        if not (self.stopping.is_set() or self.is_resting):
             self.longest_pause = max(self.longest_pause, time.time() - self._reached)
 
     def rest(self, is_resting: bool) -> None:
         """Say whether the load has stopped on purpose. That time is no pause."""
         self.note_pause()
-        if self._is_resting:
+        if self.is_resting:
             self._reached = time.time()
-        self._is_resting = is_resting
+        self.is_resting = is_resting
 
     @contextmanager
     def recording(self) -> Iterator[None]:

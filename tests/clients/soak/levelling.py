@@ -1,7 +1,7 @@
 """The rule that tells a plateau from a leak."""
 
-from collections.abc import Sequence
-from itertools import combinations
+from collections.abc import Mapping, Sequence
+from itertools import combinations, pairwise
 from statistics import median
 from typing import NamedTuple
 
@@ -25,16 +25,23 @@ class Trend(NamedTuple):
         return self.growth <= self.allowed
 
 
-def trend(samples: Sequence[tuple[float, float]], seconds: float, noise: float) -> Trend:
-    """Judge the pairs of time and value from a run of `seconds`. Growth up to `noise` is always allowed.
+def series(rows: Sequence[Mapping[str, float]], name: str) -> list[float]:
+    """Return the values of a name such as `backup.memory`, except those taken while that load rested.
+
+    The backup process rests during a full backup, which takes two to three times its usual memory.
+    """
+    resting = f"{name.partition('.')[0]}.resting"
+    return [row[name] for row in rows if name in row and not row.get(resting)]
+
+
+def trend(values: Sequence[float], noise: float) -> Trend:
+    """Judge values that were sampled at a fixed interval. Growth up to `noise` is always allowed.
 
     The medians remove spikes and the sawtooth of flushes and compactions. The slope is the median of the slopes between
     all pairs of windows (Theil-Sen), so one unusual window has little effect.
     """
-    windows = [[value for at, value in samples if at * WINDOWS // seconds == index] for index in range(WINDOWS)]
-    if not all(windows):
-        raise ValueError("a part of the run has no samples")
-    levels = [median(window) for window in windows]
+    bounds = [len(values) * index // WINDOWS for index in range(WINDOWS + 1)]
+    levels = [median(values[start:end]) for start, end in pairwise(bounds)]
     judged = levels[WARM_UP:]
     slope = median((judged[b] - judged[a]) / (b - a) for a, b in combinations(range(len(judged)), 2))
     return Trend(levels, slope * len(judged), max(noise, TOLERANCE * judged[0]))

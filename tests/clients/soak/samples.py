@@ -62,25 +62,28 @@ class Samples:
         self._cluster = cluster
         self._clients = clients
         self._loads = loads
-        self._rows: list[dict[str, float]] = []
+        self.rows: list[dict[str, float]] = []
         self._shown = 0
 
     def take(self, second: float) -> None:
         pids = {f"node{store}": node.pid for store, node in list(self._cluster.nodes.items())} | dict(self._clients)
         parts = [(name, process_use(pid)) for name, pid in pids.items()]
         parts += [(f"node{store}", disk_use(self._cluster.directory / f"node{store}")) for store in STORES]
-        parts += [(load.name, {"operations": load.operations, "pause": load.longest_pause}) for load in self._loads]
+        parts += [
+            (load.name, {"operations": load.operations, "pause": load.longest_pause, "resting": load.is_resting})
+            for load in self._loads
+        ]
         row = {"second": second, "cpu": cpu_seconds()}
         row |= {f"{name}.{kind}": value for name, values in parts for kind, value in values.items()}
         row["cluster.disk"] = sum(row[f"node{store}.disk"] for store in STORES)
-        self._rows.append(row)
+        self.rows.append(row)
         with (self._cluster.directory / "samples.jsonl").open("a") as file:
             print(json.dumps({name: round(value, 2) for name, value in row.items()}), file=file)
 
     def show(self) -> None:
         """Print the last sample, with the rates since the previous call."""
-        before, row = self._rows[self._shown], self._rows[-1]
-        self._shown = len(self._rows) - 1
+        before, row = self.rows[self._shown], self.rows[-1]
+        self._shown = len(self.rows) - 1
 
         def rate(name: str) -> float:
             return (row[name] - before[name]) / (row["second"] - before["second"])
@@ -92,6 +95,3 @@ class Samples:
         say(f"second {row['second']:.0f}: {rate('cpu'):.2f} cores, {use}")
         loads = (f"{it.name} {rate(f'{it.name}.operations'):.1f} ({it.longest_pause:.0f} s)" for it in self._loads)
         say(f"  per second (longest pause): {', '.join(loads)}")
-
-    def series(self, name: str) -> list[tuple[float, float]]:
-        return [(row["second"], row[name]) for row in self._rows if name in row]

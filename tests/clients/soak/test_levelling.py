@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 import pytest
 
-from soak.levelling import trend
+from soak.levelling import series, trend
 
 HOUR = 3600
 PLATEAUS: dict[str, Callable[[int], float]] = {
@@ -18,7 +18,7 @@ PLATEAUS: dict[str, Callable[[int], float]] = {
 
 def is_level(value: Callable[[int], float], noise: float = 0) -> bool:
     jitter = random.Random(0)
-    return trend([(at, value(at) * jitter.uniform(0.97, 1.03)) for at in range(0, HOUR, 5)], HOUR, noise).is_level
+    return trend([value(at) * jitter.uniform(0.97, 1.03) for at in range(0, HOUR, 5)], noise).is_level
 
 
 @pytest.mark.parametrize("shape", PLATEAUS)
@@ -40,6 +40,11 @@ def test_noise_covers_a_few_files_but_not_one_for_each_restart_of_a_peer() -> No
     assert not is_level(lambda at: 20 + at // 120, noise=8)
 
 
-def test_a_series_that_ends_early_is_refused() -> None:
-    with pytest.raises(ValueError, match="no samples"):
-        trend([(at, 100) for at in range(HOUR // 2)], HOUR, 0)
+@pytest.mark.parametrize(("leaked", "passes"), [(0, True), (20, False)])
+def test_the_backup_is_judged_between_its_full_backups(leaked: int, passes: bool) -> None:
+    """The second full backup ends shortly before the run, and leaves `leaked` MiB behind."""
+    rows: list[dict[str, float]] = []
+    for at in range(0, HOUR, 5):
+        is_full = at % 1980 < 1200
+        rows.append({"backup.resting": is_full, "backup.memory": 120 if is_full else 58 + leaked * (at // 1980)})
+    assert trend(series(rows, "backup.memory"), noise=4).is_level == passes

@@ -18,7 +18,7 @@ from soak.activity import Activity, say
 from soak.bulk import NODE_MIB
 from soak.cluster import MEMORY_MIB, STEADY, STORES, SoakCluster
 from soak.faults import FULL_SCALE_SECONDS, KINDS
-from soak.levelling import SECONDS_MIN, trend
+from soak.levelling import SECONDS_MIN, series, trend
 from soak.run import Soak
 from soak.workloads import MODES, check_equal
 from tls.secure import DENIED
@@ -104,7 +104,7 @@ def test_the_nodes_recover_from_each_fault_and_never_exit_by_themselves(soak: So
 
 @pytest.mark.parametrize("store", STORES)
 def test_a_node_holds_its_data_within_its_memory(soak: Soak, store: int) -> None:
-    disk, peaks = ([value for _, value in soak.samples.series(f"node{store}.{kind}")] for kind in ("disk", "peak"))
+    disk, peaks = (series(soak.samples.rows, f"node{store}.{kind}") for kind in ("disk", "peak"))
     say(f"{median(disk):.0f} MiB on disk, peak RSS {max(peaks):.0f} of {MEMORY_MIB} MiB")
     assert median(disk) >= NODE_MIB
     assert max(peaks) <= MEMORY_MIB
@@ -155,7 +155,7 @@ def test_kubernetes_is_restored(soak: Soak, restored: SecureSite) -> None:
 
 @pytest.mark.parametrize("name", NOISE)
 def test_use_levels_off(soak: Soak, name: str) -> None:
-    found = trend(soak.samples.series(name), SECONDS, NOISE[name])
+    found = trend(series(soak.samples.rows, name), NOISE[name])
     levels = " ".join(f"{level:.1f}" for level in found.levels)
     say(f"medians {levels}, growth {found.growth:.1f}, allowed {found.allowed:.1f}")
     if SECONDS < SECONDS_MIN:
