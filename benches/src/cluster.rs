@@ -1,7 +1,7 @@
 //! Three nodes in one process, up to and including the key-value service.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -11,10 +11,10 @@ use cribwork_engine::{Engine, EngineOptions, RocksEngine, WriteBack};
 use cribwork_kv::gateway::{Forwarder, Gateway};
 use cribwork_kv::{KvLimits, KvMetrics, KvParts, KvService, LockWaits};
 use cribwork_multiraft::testing::{descriptor, metric, open_store_with};
-use cribwork_multiraft::{MultiRaft, MultiRaftOptions, QUIESCE_AFTER, RaftError, Replica};
+use cribwork_multiraft::{MultiRaft, MultiRaftOptions, QUIESCE_AFTER, RaftError, Replica, Sender};
 use cribwork_router::evenly_split_bounds;
 use cribwork_rpc::HybridClock;
-use cribwork_transport::TcpConnector;
+use cribwork_transport::{Class, Message, SendError, SendProgress, TcpConnector, Transport};
 use cribwork_types::{
     Cf, FeatureLevel, KeyRange, RangeDescriptor, RangeId, ReplicaDescriptor, StoreId, WriteBatch,
 };
@@ -82,16 +82,17 @@ impl Leader {
 // Fields are dropped in this order: the node's tasks end before its store closes.
 struct Node {
     multi: MultiRaft,
+    _transport: Arc<Transport>,
     host: Host,
     registry: Registry,
     _directory: TempDir,
 }
 
-/// Three nodes: each has one thread for its tasks, its own RocksDB, and its own port. One a process:
-/// it is not shut down but dropped, which leaves threads behind that look after liveness.
+/// Three nodes: each has one thread for its tasks, its own RocksDB, and its own port. They stop when it is dropped.
 pub struct Cluster {
-    nodes: Vec<Node>,
+    // The leaders keep their stores open, so they are dropped first.
     leaders: Vec<Leader>,
+    nodes: Vec<Node>,
     placement: Arc<FixedPlacement>,
 }
 
@@ -241,9 +242,30 @@ impl Node {
         let forwarder = Forwarder::new(Arc::default(), Arc::new(TcpConnector), runtime);
         let services = Routes::new(Gateway::new(kv, forwarder));
         let transport = loopback.start_with(store, &host, multi.handler(), services, &mut registry);
-        multi.start(Arc::new(transport));
+        let transport = Arc::new(transport);
+        multi.start(Arc::new(WeakSender(Arc::downgrade(&transport))));
         drop(entered);
-        Self { multi, host, registry, _directory: directory }
+        Self { multi, _transport: transport, host, registry, _directory: directory }
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        let multi = self.multi.clone();
+        self.host.run(async move { multi.halt().await });
+    }
+}
+
+/// The transport refers to the Raft groups. If they held it too, the cycle would keep the store open.
+struct WeakSender(Weak<Transport>);
+
+impl Sender for WeakSender {
+    fn send(&self, to: StoreId, class: Class, message: Message) -> Result<(), SendError> {
+        self.0.upgrade().ok_or(SendError::Shutdown)?.send(to, class, message)
+    }
+
+    fn progress(&self, to: StoreId) -> Option<SendProgress> {
+        self.0.upgrade()?.progress(to)
     }
 }
 
@@ -287,4 +309,29 @@ fn descriptors(bounds: Vec<Bytes>) -> Vec<(RangeDescriptor, ReplicaDescriptor)> 
         start = end;
     }
     ranges
+}
+
+#[cfg(test)]
+mod tests {
+    use procfs::process::{FDTarget, Process};
+
+    use super::*;
+
+    #[test]
+    fn a_dropped_cluster_has_closed_its_stores() {
+        let cluster = Cluster::start(3);
+        let stores: Vec<_> =
+            cluster.nodes.iter().map(|it| it._directory.path().to_owned()).collect();
+        let open_files = || {
+            let files = Process::myself().unwrap().fd().unwrap().flatten();
+            let paths = files.filter_map(|file| match file.target {
+                FDTarget::Path(path) => Some(path),
+                _ => None,
+            });
+            paths.filter(|path| stores.iter().any(|store| path.starts_with(store))).count()
+        };
+        assert!(open_files() > 0);
+        drop(cluster);
+        assert_eq!(open_files(), 0);
+    }
 }

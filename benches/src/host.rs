@@ -4,16 +4,21 @@ use std::future::{Future, pending};
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use cribwork_runtime::{TokioRuntime, tokio_runtime};
 use cribwork_types::Runtime;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
+/// Time limit for the worker threads to exit.
+const WORKER_EXIT_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// One thread with the tokio runtime of a node. It runs between measurements too, so
-/// that no lease or connection dies of the benchmark's own pauses. Ends when dropped.
+/// that no lease or connection dies of the benchmark's own pauses. Ends when dropped, so drop what runs on it first.
 pub struct Host {
     handle: Handle,
+    runtime: Arc<TokioRuntime>,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -39,7 +44,8 @@ impl Host {
             // Either way, sent or dropped, it is the end.
             let _ = tokio.block_on(stopped);
         });
-        Self { handle, stop: Some(stop), thread: Some(thread) }
+        let runtime = Arc::new(TokioRuntime::new(handle.clone()));
+        Self { handle, runtime, stop: Some(stop), thread: Some(thread) }
     }
 
     /// Where to spawn tasks.
@@ -62,7 +68,7 @@ impl Host {
 
     /// What components of a node are given.
     pub fn runtime(&self) -> Arc<dyn Runtime> {
-        Arc::new(TokioRuntime::new(self.handle.clone()))
+        self.runtime.clone()
     }
 
     /// Runs `future` on the thread and waits for it.
@@ -87,6 +93,10 @@ impl Drop for Host {
         if let Some(thread) = self.thread.take() {
             // It ended by a panic whose message is above.
             let _ = thread.join();
+        }
+        // The log writer's thread may be the one that closes RocksDB, which aborts the process if that is exiting.
+        if !self.runtime.join_workers(WORKER_EXIT_TIMEOUT) {
+            eprintln!("a worker thread outlives its host");
         }
     }
 }
