@@ -103,6 +103,7 @@ impl Link {
         ALGORITHMS.all.iter().any(|it| it.verify_signature(key, signed, signature).is_ok())
     }
 
+    #[cfg(any(test, feature = "issue"))]
     pub(crate) fn is_root(&self) -> bool {
         self.subject == self.issuer
     }
