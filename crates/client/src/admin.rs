@@ -13,6 +13,7 @@ use crate::channel::endpoints::{Survey, is_tls_code};
 use crate::channel::{AdminChannel, ChannelError, Connector};
 use crate::routing::backoff::Backoff;
 use crate::routing::call::grown;
+use crate::routing::preferred::Preferred;
 use crate::routing::request::Effect;
 use crate::validate::checked_key;
 use crate::{ClientError, ClientOptions, GrpcConnector, Probed};
@@ -34,8 +35,7 @@ pub struct AdminClient {
     deadline: Option<Duration>,
     /// Which endpoints are known to belong to the cluster. Shared by all clones.
     survey: Arc<Mutex<Survey>>,
-    /// The endpoint that served the last call. It goes first, so that a node that is cut off delays only one call.
-    preferred: Arc<Mutex<String>>,
+    preferred: Preferred,
 }
 
 impl AdminClient {
@@ -79,8 +79,13 @@ impl AdminClient {
             runtime,
             deadline: None,
             survey: Arc::default(),
-            preferred: Arc::default(),
+            preferred: Preferred::default(),
         }
+    }
+
+    /// Shares the choice of an endpoint with the other calls of a client.
+    pub(crate) fn preferring(self, preferred: Preferred) -> Self {
+        Self { preferred, ..self }
     }
 
     /// Returns a clone with a different timeout per call.
@@ -437,22 +442,23 @@ impl AdminClient {
         let (mut lost, mut why) = (false, "no endpoint responded".to_owned());
         let mut timeouts = 0;
         loop {
-            let endpoints = self.endpoints(deadline).await;
+            let first = self.preferred.get();
+            let endpoints = self.endpoints(first, deadline).await;
             let mut endpoints =
                 endpoints.map_err(|error| ClientError::from_channel(what, error))?;
             if what == INIT {
                 // The first endpoint decides which join list counts, and only it can resume its own `init`.
-                endpoints = self.options.endpoints.iter().collect();
+                endpoints.sort_unstable();
             }
             let mut refusals = Vec::new();
-            for endpoint in endpoints {
+            for (index, endpoint) in endpoints {
                 if self.runtime.now() >= deadline {
                     break;
                 }
                 let until = self.attempt_deadline(effect, timeouts).min(deadline);
                 let error = match self.call_one(endpoint, until, &call).await {
                     Ok(response) => {
-                        self.preferred.lock().clone_from(endpoint);
+                        self.preferred.on_served(first, index);
                         return Ok(response);
                     }
                     Err(error) => error,
@@ -510,8 +516,13 @@ impl AdminClient {
         }
     }
 
-    /// Returns the endpoints, known members first. Probes all of them until one is a known member.
-    async fn endpoints(&self, deadline: Duration) -> Result<Vec<&String>, ChannelError> {
+    /// Returns the endpoints with their indexes: known members before the others, and among those `first` before the
+    /// rest. Probes all of them until one is a known member.
+    async fn endpoints(
+        &self,
+        first: usize,
+        deadline: Duration,
+    ) -> Result<Vec<(usize, &String)>, ChannelError> {
         let all = &self.options.endpoints;
         if self.survey.lock().cluster().is_none() {
             let limit = self.survey_limit(deadline);
@@ -521,9 +532,8 @@ impl AdminClient {
                 *known = survey;
             }
         }
-        let (survey, mut endpoints) = (self.survey.lock(), all.iter().collect::<Vec<_>>());
-        let preferred = self.preferred.lock();
-        endpoints.sort_by_key(|endpoint| (!survey.is_member(endpoint), **endpoint != *preferred));
+        let (survey, mut endpoints) = (self.survey.lock(), Vec::from_iter(all.iter().enumerate()));
+        endpoints.sort_by_key(|(index, endpoint)| (!survey.is_member(endpoint), *index != first));
         Ok(endpoints)
     }
 

@@ -126,6 +126,7 @@ impl Client {
             core.connector.clone(),
             core.runtime.clone(),
         )
+        .preferring(core.preferred.clone())
         .with_deadline(core.deadline())
     }
 

@@ -1,13 +1,14 @@
-"""One link of three nodes is cut, while clients reach all nodes."""
+"""One link of three nodes is cut while clients reach all nodes, or a backup loses its node."""
 
 import json
 import os
 import re
+import signal
 import subprocess
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from itertools import combinations, pairwise, permutations
 from pathlib import Path
 
@@ -43,9 +44,9 @@ def follow(cluster: Cluster, store: int) -> Process:
 
 
 def checkpoint(feed: Process) -> float:
-    """Return the feed's last checkpoint in Unix seconds, or 0."""
+    """Return the last checkpoint of a feed, or the end of a continuous backup, in Unix seconds; 0 without one."""
     feed.check_running()
-    found = re.findall(r'"checkpoint":"?(\d+)\D', feed.output())
+    found = re.findall(r'"(?:checkpoint|timestamp)":"?(\d+)\D', feed.output())
     return unix_seconds(int(found[-1])) if found else 0
 
 
@@ -94,3 +95,37 @@ def test_every_kind_of_call_goes_on(name: str, cluster: CuttableCluster) -> None
             (third,) = set(STORES) - set(CUTS[name][0])
             run(command(cluster, "can-stop", str(third)), cluster.directory / "can-stop.log", status=3)
     cluster.ask("health", "--wait")
+
+
+@contextmanager
+def lost(cluster: CuttableCluster, store: int, how: str) -> Iterator[None]:
+    with ExitStack() as stack:
+        if how == "isolated":
+            stack.enter_context(cluster.cut(link for link in permutations(STORES, 2) if store in link))
+        else:
+            cluster.nodes[store].send(signal.SIGSTOP)
+            stack.callback(cluster.nodes[store].send, signal.SIGCONT)
+        yield
+
+
+@pytest.mark.parametrize("how", ["isolated", "frozen"])
+@pytest.mark.parametrize("keys", ["etcd", "all"])
+def test_a_continuous_backup_leaves_a_lost_node(how: str, keys: str, cluster: CuttableCluster) -> None:
+    """The node is the first endpoint and the placement leader, so every kind of call goes to it.
+
+    If only etcd's keys change, the backup polls the namespaces, and so may notice the loss there before the feed does.
+    """
+    first = cluster.placement_leader()
+    others = [store for store in STORES if store != first]
+    cluster.endpoints = ",".join(cluster.addresses[store] for store in [first, *others])
+    arguments = command(cluster, "backup", "follow", str(cluster.directory / "backup"), "--interval=1s")
+    with ExitStack() as stack:
+        if keys == "all":
+            wait_for_second(stack.enter_context(workload(cluster, "bank", 600, "--workers=2", "--ranges=6")), 1)
+        stack.enter_context(clientv3(cluster, *others, timeout=2))
+        backup = stack.enter_context(Process(arguments, cluster.directory / "backup.log"))
+        wait_for("some increments", lambda: backup.output().count('"timestamp":') > 3)
+        with lost(cluster, first, how):
+            pause = longest_lag([backup], time.monotonic() + CUT_SECONDS) - 1
+    print(f"store {first} {how}, longest pause of the backup: {pause:.1f} s")
+    assert pause <= PAUSE_MAX

@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use cribwork_types::{Runtime, Timestamp};
 
-/// The shortest limit. An idle feed has a checkpoint about once a second.
+/// The shortest limit at a node without a known fault. An idle feed has a checkpoint about once a second.
 pub(super) const SILENCE_MIN: Duration = Duration::from_secs(4);
+/// The limit at a node that the client's other calls have left.
+pub(super) const SUSPECT_SILENCE: Duration = Duration::from_millis(1500);
 
 /// The silence of one feed.
 #[derive(Default)]
@@ -22,16 +24,22 @@ pub(super) struct Silence {
     last: Duration,
     /// The feed's position, and when it got there. This bounds its age even if the wall clock is behind.
     reached: (Timestamp, Duration),
+    /// True if a limit has expired at this position.
+    has_expired: bool,
 }
 
 impl Silence {
     /// Returns how much longer to wait. The limit is the longest of [`SILENCE_MIN`], the age of `position`, and twice
     /// the previous silence. It starts again when `received` has changed.
+    ///
+    /// If the node `is_suspect`, the limit is [`SUSPECT_SILENCE`]. That applies only once at each position, so that a
+    /// long scan ends although other calls keep failing.
     pub(super) fn left(
         &mut self,
         runtime: &dyn Runtime,
         position: Timestamp,
         received: u64,
+        is_suspect: bool,
     ) -> Duration {
         if std::mem::replace(&mut self.received, received) != received {
             self.current = None;
@@ -39,17 +47,22 @@ impl Silence {
         let now = runtime.now();
         let lag = Duration::from_millis(runtime.wall_ms().saturating_sub(position.physical_ms()));
         if self.reached.0 != position {
-            self.reached = (position, now);
+            (self.reached, self.has_expired) = ((position, now), false);
         }
         let lag = lag.max(now.saturating_sub(self.reached.1));
-        let limit = SILENCE_MIN.max(lag).max(self.last.saturating_mul(2));
+        let limit = match is_suspect && !self.has_expired {
+            true => SUSPECT_SILENCE,
+            false => SILENCE_MIN.max(lag).max(self.last.saturating_mul(2)),
+        };
         let (since, limit) = *self.current.get_or_insert((now, limit));
         since.saturating_add(limit).saturating_sub(now)
     }
 
     /// Records a response, or an attempt to move to another node.
     pub(super) fn end(&mut self, now: Duration) {
-        self.last = self.current.take().map_or(Duration::ZERO, |it| now.saturating_sub(it.0));
+        let (since, limit) = self.current.take().unwrap_or((now, Duration::MAX));
+        self.last = now.saturating_sub(since);
+        self.has_expired |= self.last >= limit;
     }
 }
 
@@ -62,14 +75,29 @@ mod tests {
     async fn the_limit_grows_with_the_lag_and_the_last_silence() {
         let (runtime, mut silence) = (TestRuntime::new(), Silence::default());
         let ago = |ms: u64| Timestamp::new(runtime.wall_ms() - ms, 0);
-        assert_eq!(silence.left(&*runtime, ago(0), 0), SILENCE_MIN);
+        assert_eq!(silence.left(&*runtime, ago(0), 0, false), SILENCE_MIN);
         runtime.sleep(SILENCE_MIN).await;
-        assert_eq!(silence.left(&*runtime, ago(0), 0), Duration::ZERO);
-        assert_eq!(silence.left(&*runtime, ago(0), 1), SILENCE_MIN, "a byte has arrived");
+        assert_eq!(silence.left(&*runtime, ago(0), 0, false), Duration::ZERO);
+        assert_eq!(silence.left(&*runtime, ago(0), 1, false), SILENCE_MIN, "a byte has arrived");
         runtime.sleep(SILENCE_MIN).await;
         silence.end(runtime.now());
-        assert_eq!(silence.left(&*runtime, ago(0), 1), SILENCE_MIN * 2);
+        assert_eq!(silence.left(&*runtime, ago(0), 1, false), SILENCE_MIN * 2);
         silence.end(runtime.now());
-        assert_eq!(silence.left(&*runtime, ago(60_000), 1), Duration::from_secs(60));
+        assert_eq!(silence.left(&*runtime, ago(60_000), 1, false), Duration::from_secs(60));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_suspect_node_is_left_early_but_only_once_at_each_position() {
+        let (runtime, mut silence) = (TestRuntime::new(), Silence::default());
+        let position = Timestamp::new(runtime.wall_ms() - 60_000, 0);
+        assert_eq!(silence.left(&*runtime, position, 0, true), SUSPECT_SILENCE);
+        silence.end(runtime.now());
+        assert_eq!(silence.left(&*runtime, position, 1, true), SUSPECT_SILENCE, "after a response");
+        runtime.sleep(SUSPECT_SILENCE).await;
+        silence.end(runtime.now());
+        assert!(silence.left(&*runtime, position, 1, true) > Duration::from_secs(60));
+        silence.end(runtime.now());
+        let next = Timestamp(position.get() + 1);
+        assert_eq!(silence.left(&*runtime, next, 2, true), SUSPECT_SILENCE);
     }
 }

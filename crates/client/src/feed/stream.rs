@@ -236,7 +236,8 @@ impl Feed {
         let runtime = self.nodes.core.runtime.clone();
         let Source { node, stream } = self.source.as_mut()?;
         let received = node.received_bytes();
-        let left = self.silence.left(&*runtime, self.position.ts, received);
+        let left =
+            self.silence.left(&*runtime, self.position.ts, received, self.nodes.has_client_moved());
         let waited = runtime.timeout(left, stream.next()).await;
         let (response, replacement) = match waited {
             Ok(response) => (Some(response), None),
@@ -336,7 +337,7 @@ mod tests {
     use cribwork_types::Runtime;
 
     use super::*;
-    use crate::feed::silence::SILENCE_MIN;
+    use crate::feed::silence::{SILENCE_MIN, SUSPECT_SILENCE};
     use crate::routing::nodes::{Connect, Failover};
     use crate::testing::{Cluster, bytes};
 
@@ -415,6 +416,18 @@ mod tests {
         };
         assert_eq!(event, Ok(FeedEvent::Checkpoint(Timestamp(now.get() + 1))));
         assert!(runtime.now() >= SILENCE_MIN, "{:?}", runtime.now());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_feed_soon_goes_where_other_calls_have_failed_over() {
+        let cluster = Cluster::new(&[]);
+        let client = cluster.client_with(crate::ClientOptions::new(["fake", "b", "c"])).await;
+        let mut feed = feed_at(&client, Timestamp::ZERO);
+        feed.resume().await.unwrap();
+        client.core().preferred.on_served(0, 2);
+        let begun = client.now();
+        assert_eq!(feed.next().await, Ok(FeedEvent::Checkpoint(Timestamp(1))));
+        assert_eq!((client.now() - begun, client.core().preferred.get()), (SUSPECT_SILENCE, 2));
     }
 
     #[tokio::test(start_paused = true)]

@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use cribwork_proto::keyspace::Scope;
@@ -22,6 +22,7 @@ use crate::routing::budget::RetryBudget;
 use crate::routing::call::{Call, RetryDelay, RetryReason};
 use crate::routing::key_queues::KeyQueues;
 use crate::routing::locality::Locality;
+use crate::routing::preferred::Preferred;
 use crate::routing::request::Effect;
 use crate::routing::status_cache::StatusCache;
 use crate::routing::stores::{Paths, Slot, Stores};
@@ -66,8 +67,7 @@ pub(crate) struct Shared {
     pub(crate) key_queues: KeyQueues,
     pub(crate) locality: Locality,
     pub(super) retry_budget: Arc<RetryBudget>,
-    /// The index of the endpoint that last served a call that any node can serve.
-    pub(crate) last_endpoint: AtomicUsize,
+    pub(crate) preferred: Preferred,
     /// The largest commit timestamp of this client's transactions.
     newest_commit: AtomicU64,
     /// The largest timestamp that the placement driver has given to this client.
@@ -107,7 +107,7 @@ impl Shared {
             key_queues: KeyQueues::default(),
             locality: Locality::default(),
             retry_budget: Arc::default(),
-            last_endpoint: AtomicUsize::new(0),
+            preferred: Preferred::default(),
             newest_commit: AtomicU64::new(0),
             newest_timestamp: AtomicU64::new(0),
             deadline_us: Arc::new(AtomicU64::new(u64::MAX)),
@@ -150,6 +150,7 @@ impl Core {
                 background: self.background.clone(),
                 retry_budget: self.retry_budget.clone(),
                 paths: self.paths.clone(),
+                preferred: self.preferred.clone(),
                 outside: Some(outside.clone()),
                 raw,
                 ..Shared::new(

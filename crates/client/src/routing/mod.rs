@@ -14,6 +14,7 @@
 //! * `deadline`: the deadline of one call or transaction.
 //! * `locality`: the nearest replica, and timestamps for stale reads.
 //! * `nodes`: failover for requests that any node serves.
+//! * `preferred`: the endpoint that those requests try first.
 //! * `send`: route lookup, grouping by range, and region errors.
 //! * `overload`: how an attempt behaves towards a busy store.
 //! * `refusals`: stores that do not accept this client.
@@ -29,6 +30,7 @@ mod locality;
 pub(crate) mod nodes;
 pub(crate) mod overload;
 pub(crate) mod pages;
+pub(crate) mod preferred;
 mod reach;
 mod refusals;
 pub(crate) mod request;

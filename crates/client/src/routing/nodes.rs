@@ -2,7 +2,6 @@
 
 use std::future::{Future, pending};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cribwork_types::{BoxFuture, RuntimeExt, mutant};
@@ -32,6 +31,8 @@ pub(crate) struct Failover<C> {
     /// The endpoints, and after the first failure also the other stores.
     addresses: Vec<String>,
     current: usize,
+    /// The client's preferred endpoint as of the last call.
+    preferred: usize,
     channel: Option<C>,
 }
 
@@ -43,8 +44,32 @@ impl<C: Clone + Send + Sync> Failover<C> {
         received: fn(&C) -> u64,
     ) -> Self {
         let addresses = core.options.endpoints.clone();
-        let current = core.last_endpoint.load(Ordering::Relaxed);
-        Self { core, attempt_timeout, open, received, addresses, current, channel: None }
+        let current = core.preferred.get();
+        Self {
+            core,
+            attempt_timeout,
+            open,
+            received,
+            addresses,
+            current,
+            preferred: current,
+            channel: None,
+        }
+    }
+
+    /// True if another call of this client has failed over since the last call here.
+    pub(crate) fn has_client_moved(&self) -> bool {
+        self.core.preferred.get() != self.preferred
+    }
+
+    /// Goes to the endpoint that another call has failed over to, if there is one.
+    fn follow_client(&mut self) {
+        let preferred = self.core.preferred.get();
+        if std::mem::replace(&mut self.preferred, preferred) != preferred
+            && self.current != preferred
+        {
+            (self.current, self.channel) = (preferred, None);
+        }
     }
 
     /// Makes the next request go to another node.
@@ -126,12 +151,14 @@ impl<C: Clone + Send + Sync> Failover<C> {
     {
         let runtime = self.core.runtime.clone();
         let mut call = self.core.call(what, effect);
+        self.follow_client();
         loop {
             let mut is_overdue = false;
             let why = match self.attempt(&call, request.clone(), &send).await {
                 Some(Ok(response)) => {
                     if self.current < self.core.options.endpoints.len() {
-                        self.core.last_endpoint.store(self.current, Ordering::Relaxed);
+                        self.core.preferred.on_served(self.preferred, self.current);
+                        self.preferred = self.current;
                     }
                     return Ok(response);
                 }

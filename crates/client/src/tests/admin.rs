@@ -10,10 +10,12 @@ use cribwork_proto::cribwork::admin;
 use cribwork_types::{ClusterId, RangeId, Runtime, StoreId};
 
 use crate::channel::endpoints::Survey;
-use crate::testing::TestRuntime;
+use crate::routing::nodes::{Connect, Failover};
+use crate::routing::request::Effect;
+use crate::testing::{Cluster, TestRuntime};
 use crate::{
-    AdminChannel, AdminClient, ChannelError, ClientError, ClientOptions, Connector, PdChannel,
-    Probed, StoreChannel,
+    AdminChannel, AdminClient, ChannelError, Client, ClientError, ClientOptions, Connector,
+    PdChannel, Probed, StoreChannel,
 };
 
 /// The endpoint `down` refuses connections, `mute` loses responses, `hung` never responds, `stuck` accepts a request
@@ -181,6 +183,70 @@ async fn a_call_starts_at_the_endpoint_that_served_the_last_one() {
     admin.status().await.unwrap();
     // At `mute`, its outcome would be unknown.
     admin.split("k").await.unwrap();
+}
+
+/// [`Nodes`], with a placement driver.
+struct Placed(Arc<dyn PdChannel>);
+
+#[async_trait]
+impl Connector for Placed {
+    async fn connect_store(&self, address: &str) -> Result<Arc<dyn StoreChannel>, ChannelError> {
+        Nodes.connect_store(address).await
+    }
+
+    async fn connect_pd(&self, _: &[String]) -> Result<Arc<dyn PdChannel>, ChannelError> {
+        Ok(self.0.clone())
+    }
+
+    async fn connect_admin(&self, endpoint: &str) -> Result<Arc<dyn AdminChannel>, ChannelError> {
+        Nodes.connect_admin(endpoint).await
+    }
+}
+
+/// A client whose first endpoint is stuck, and the failover that its feeds, cursors and namespaces would use.
+async fn stuck_client() -> (Client, Failover<String>) {
+    let (cluster, options) = (Cluster::new(&[]), ClientOptions::new(["stuck", "up"]));
+    let connector = Arc::new(Placed(cluster.client().await.core().pd.clone()));
+    let client = Client::connect_with(options, connector, cluster.runtime.clone()).await.unwrap();
+    let connect: Connect<String> = |_, address| Box::pin(async { Ok(address) });
+    let nodes = Failover::with(client.core().clone(), Duration::from_secs(1), connect, |_| 0);
+    (client, nodes)
+}
+
+async fn status_through(nodes: &mut Failover<String>) {
+    let status = |address, ()| async { Node(address).status().await };
+    nodes.call("status", Effect::Read, (), status).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stuck_node_delays_only_the_first_call_of_any_kind() {
+    for admin_is_first in [true, false] {
+        let (client, mut nodes) = stuck_client().await;
+        let mut others = nodes.clone();
+        match admin_is_first {
+            true => drop(client.admin().status().await.unwrap()),
+            false => status_through(&mut nodes).await,
+        }
+        let begun = client.now();
+        client.admin().status().await.unwrap();
+        status_through(&mut nodes).await;
+        status_through(&mut others).await;
+        assert_eq!(client.now(), begun, "admin is first: {admin_is_first}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_answer_does_not_bring_calls_back_to_a_stuck_node() {
+    let (client, mut nodes) = stuck_client().await;
+    let admin = client.admin();
+    let late =
+        |_, ()| async { admin.status().await.map_err(|it| ChannelError::refused(it.to_string())) };
+    let connect: Connect<()> = |_, _| Box::pin(async { Ok(()) });
+    let mut patient = Failover::with(client.core().clone(), Duration::from_secs(8), connect, |_| 0);
+    patient.call("status", Effect::Read, (), late).await.unwrap();
+    let begun = client.now();
+    status_through(&mut nodes).await;
+    assert_eq!(client.now(), begun);
 }
 
 #[tokio::test(start_paused = true)]
