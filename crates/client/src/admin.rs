@@ -516,11 +516,11 @@ impl AdminClient {
         }
     }
 
-    /// Returns the endpoints with their indexes: known members before the others, and among those `first` before the
-    /// rest. Probes all of them until one is a known member.
+    /// Returns the endpoints with their indexes: `first`, the known members, and then the others. Probes all of them
+    /// until one is a known member.
     async fn endpoints(
         &self,
-        first: usize,
+        first: Option<usize>,
         deadline: Duration,
     ) -> Result<Vec<(usize, &String)>, ChannelError> {
         let all = &self.options.endpoints;
@@ -533,7 +533,8 @@ impl AdminClient {
             }
         }
         let (survey, mut endpoints) = (self.survey.lock(), Vec::from_iter(all.iter().enumerate()));
-        endpoints.sort_by_key(|(index, endpoint)| (!survey.is_member(endpoint), *index != first));
+        endpoints
+            .sort_by_key(|(index, endpoint)| (Some(*index) != first, !survey.is_member(endpoint)));
         Ok(endpoints)
     }
 

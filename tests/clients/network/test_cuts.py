@@ -115,10 +115,10 @@ def test_a_continuous_backup_leaves_a_lost_node(how: str, keys: str, cluster: Cu
 
     If only etcd's keys change, the backup polls the namespaces, and so may notice the loss there before the feed does.
     """
-    first = cluster.placement_leader()
+    first, interval = cluster.placement_leader(), 1
     others = [store for store in STORES if store != first]
     cluster.endpoints = ",".join(cluster.addresses[store] for store in [first, *others])
-    arguments = command(cluster, "backup", "follow", str(cluster.directory / "backup"), "--interval=1s")
+    arguments = command(cluster, "backup", "follow", str(cluster.directory / "backup"), f"--interval={interval}s")
     with ExitStack() as stack:
         if keys == "all":
             wait_for_second(stack.enter_context(workload(cluster, "bank", 600, "--workers=2", "--ranges=6")), 1)
@@ -126,6 +126,6 @@ def test_a_continuous_backup_leaves_a_lost_node(how: str, keys: str, cluster: Cu
         backup = stack.enter_context(Process(arguments, cluster.directory / "backup.log"))
         wait_for("some increments", lambda: backup.output().count('"timestamp":') > 3)
         with lost(cluster, first, how):
-            pause = longest_lag([backup], time.monotonic() + CUT_SECONDS) - 1
+            pause = longest_lag([backup], time.monotonic() + CUT_SECONDS) - interval
     print(f"store {first} {how}, longest pause of the backup: {pause:.1f} s")
     assert pause <= PAUSE_MAX

@@ -24,16 +24,14 @@ pub(super) struct Silence {
     last: Duration,
     /// The feed's position, and when it got there. This bounds its age even if the wall clock is behind.
     reached: (Timestamp, Duration),
-    /// True if a limit has expired at this position.
-    has_expired: bool,
 }
 
 impl Silence {
-    /// Returns how much longer to wait. The limit is the longest of [`SILENCE_MIN`], the age of `position`, and twice
-    /// the previous silence. It starts again when `received` has changed.
+    /// Returns how much longer to wait. The limit is set when a silence begins, and again when `received` has changed.
     ///
-    /// If the node `is_suspect`, the limit is [`SUSPECT_SILENCE`]. That applies only once at each position, so that a
-    /// long scan ends although other calls keep failing.
+    /// It is usually the longest of [`SILENCE_MIN`], the age of `position`, and twice the previous silence. It is
+    /// [`SUSPECT_SILENCE`] if the node `is_suspect` and the feed has only just reached `position`, so that a move loses
+    /// little work.
     pub(super) fn left(
         &mut self,
         runtime: &dyn Runtime,
@@ -47,12 +45,12 @@ impl Silence {
         let now = runtime.now();
         let lag = Duration::from_millis(runtime.wall_ms().saturating_sub(position.physical_ms()));
         if self.reached.0 != position {
-            (self.reached, self.has_expired) = ((position, now), false);
+            self.reached = (position, now);
         }
-        let lag = lag.max(now.saturating_sub(self.reached.1));
-        let limit = match is_suspect && !self.has_expired {
+        let work = now.saturating_sub(self.reached.1);
+        let limit = match is_suspect && work < SILENCE_MIN {
             true => SUSPECT_SILENCE,
-            false => SILENCE_MIN.max(lag).max(self.last.saturating_mul(2)),
+            false => SILENCE_MIN.max(lag).max(work).max(self.last.saturating_mul(2)),
         };
         let (since, limit) = *self.current.get_or_insert((now, limit));
         since.saturating_add(limit).saturating_sub(now)
@@ -60,9 +58,7 @@ impl Silence {
 
     /// Records a response, or an attempt to move to another node.
     pub(super) fn end(&mut self, now: Duration) {
-        let (since, limit) = self.current.take().unwrap_or((now, Duration::MAX));
-        self.last = now.saturating_sub(since);
-        self.has_expired |= self.last >= limit;
+        self.last = self.current.take().map_or(Duration::ZERO, |it| now.saturating_sub(it.0));
     }
 }
 
@@ -87,16 +83,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_suspect_node_is_left_early_but_only_once_at_each_position() {
+    async fn a_suspect_node_is_left_early_unless_it_has_scanned_for_long() {
         let (runtime, mut silence) = (TestRuntime::new(), Silence::default());
         let position = Timestamp::new(runtime.wall_ms() - 60_000, 0);
         assert_eq!(silence.left(&*runtime, position, 0, true), SUSPECT_SILENCE);
-        silence.end(runtime.now());
-        assert_eq!(silence.left(&*runtime, position, 1, true), SUSPECT_SILENCE, "after a response");
-        runtime.sleep(SUSPECT_SILENCE).await;
-        silence.end(runtime.now());
+        runtime.sleep(SILENCE_MIN).await;
         assert!(silence.left(&*runtime, position, 1, true) > Duration::from_secs(60));
-        silence.end(runtime.now());
         let next = Timestamp(position.get() + 1);
         assert_eq!(silence.left(&*runtime, next, 2, true), SUSPECT_SILENCE);
     }

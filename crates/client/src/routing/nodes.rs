@@ -32,7 +32,7 @@ pub(crate) struct Failover<C> {
     addresses: Vec<String>,
     current: usize,
     /// The client's preferred endpoint as of the last call.
-    preferred: usize,
+    preferred: Option<usize>,
     channel: Option<C>,
 }
 
@@ -44,17 +44,9 @@ impl<C: Clone + Send + Sync> Failover<C> {
         received: fn(&C) -> u64,
     ) -> Self {
         let addresses = core.options.endpoints.clone();
-        let current = core.preferred.get();
-        Self {
-            core,
-            attempt_timeout,
-            open,
-            received,
-            addresses,
-            current,
-            preferred: current,
-            channel: None,
-        }
+        let preferred = core.preferred.get();
+        let current = preferred.unwrap_or(0);
+        Self { core, attempt_timeout, open, received, addresses, current, preferred, channel: None }
     }
 
     /// True if another call of this client has failed over since the last call here.
@@ -66,9 +58,9 @@ impl<C: Clone + Send + Sync> Failover<C> {
     fn follow_client(&mut self) {
         let preferred = self.core.preferred.get();
         if std::mem::replace(&mut self.preferred, preferred) != preferred
-            && self.current != preferred
+            && let Some(index) = preferred.filter(|index| *index != self.current)
         {
-            (self.current, self.channel) = (preferred, None);
+            (self.current, self.channel) = (index, None);
         }
     }
 
@@ -157,8 +149,8 @@ impl<C: Clone + Send + Sync> Failover<C> {
             let why = match self.attempt(&call, request.clone(), &send).await {
                 Some(Ok(response)) => {
                     if self.current < self.core.options.endpoints.len() {
-                        self.core.preferred.on_served(self.preferred, self.current);
-                        self.preferred = self.current;
+                        self.preferred =
+                            self.core.preferred.on_served(self.preferred, self.current);
                     }
                     return Ok(response);
                 }

@@ -11,6 +11,7 @@ use cribwork_types::{ClusterId, RangeId, Runtime, StoreId};
 
 use crate::channel::endpoints::Survey;
 use crate::routing::nodes::{Connect, Failover};
+use crate::routing::preferred::Preferred;
 use crate::routing::request::Effect;
 use crate::testing::{Cluster, TestRuntime};
 use crate::{
@@ -47,9 +48,9 @@ impl Connector for Nodes {
             "down" => Probed::Unreachable("connection refused".into()),
             "hung" => std::future::pending().await,
             "other" => Probed::Member(ClusterId(2)),
-            "slow other" => {
+            "late" | "slow other" => {
                 tokio::time::sleep(Duration::from_millis(500)).await;
-                Probed::Member(ClusterId(2))
+                Probed::Member(ClusterId(if endpoint == "late" { 1 } else { 2 }))
             }
             _ => Probed::Member(ClusterId(1)),
         }
@@ -236,17 +237,13 @@ async fn a_stuck_node_delays_only_the_first_call_of_any_kind() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_late_answer_does_not_bring_calls_back_to_a_stuck_node() {
-    let (client, mut nodes) = stuck_client().await;
-    let admin = client.admin();
-    let late =
-        |_, ()| async { admin.status().await.map_err(|it| ChannelError::refused(it.to_string())) };
-    let connect: Connect<()> = |_, _| Box::pin(async { Ok(()) });
-    let mut patient = Failover::with(client.core().clone(), Duration::from_secs(8), connect, |_| 0);
-    patient.call("status", Effect::Read, (), late).await.unwrap();
-    let begun = client.now();
-    status_through(&mut nodes).await;
-    assert_eq!(client.now(), begun);
+async fn the_preferred_endpoint_comes_first_although_it_has_missed_the_survey() {
+    let preferred = Preferred::default();
+    let admin = client(&["stuck", "late"]).preferring(preferred.clone());
+    admin.nodes().await.unwrap();
+    preferred.on_served(None, 1);
+    admin.nodes().await.unwrap();
+    assert_eq!(preferred.get(), Some(1), "a local answer has brought calls back to a stuck node");
 }
 
 #[tokio::test(start_paused = true)]
