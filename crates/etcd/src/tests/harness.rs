@@ -52,14 +52,25 @@ impl Cluster {
         for (store, engine) in (1..).zip([first, MemoryEngine::new(), MemoryEngine::new()]) {
             let parts = parts(StoreId(store), engine, runtime.clone());
             parts.multi.create_range(range.clone(), range.replicas[0]).await.unwrap();
-            let admission = Admission::new(Default::default(), parts.runtime.clone());
-            let log = Log { router: Arc::new(Router::new(Arc::new(parts), admission)) };
-            heads.push(Arc::new(Heads::start(Context::new(log, Default::default()))));
+            heads.push(start_heads(parts));
         }
         let clients: Vec<_> = heads.iter().map(|it| Client::new(it, &name)).collect();
         clients.iter().for_each(|it| network.attach(it.parts().store, &it.parts().multi));
         clients[0].state().await.unwrap();
         Self { network, clients, heads }
+    }
+
+    /// Starts a fourth store, which shares another range with the three, and returns its client.
+    pub(super) async fn add_store_without_head(&self) -> Client {
+        let (first, store) = (&self.clients[0], StoreId(4));
+        let parts = parts(store, MemoryEngine::new(), first.parts().runtime.clone());
+        let client = Client::new(&start_heads(parts), &first.name);
+        self.network.attach(store, &client.parts().multi);
+        let range = descriptor(RangeId(9), KeyRange::new("", first.name.start().clone()), 4);
+        for it in self.clients.iter().chain([&client]) {
+            it.parts().multi.create_range(range.clone(), range.replicas[0]).await.unwrap();
+        }
+        client
     }
 
     /// Isolates the first store, which does not notice, and returns the client of the next leader.
@@ -68,6 +79,12 @@ impl Cluster {
         wait_for("a new leader", async || self.clients[1..].iter().find(|it| head(it).leads()))
             .await
     }
+}
+
+fn start_heads(parts: EtcdParts) -> Arc<Heads> {
+    let admission = Admission::new(Default::default(), parts.runtime.clone());
+    let log = Log { router: Arc::new(Router::new(Arc::new(parts), admission)) };
+    Arc::new(Heads::start(Context::new(log, Default::default())))
 }
 
 fn parts(store: StoreId, engine: Arc<dyn Engine>, runtime: Arc<dyn Runtime>) -> EtcdParts {

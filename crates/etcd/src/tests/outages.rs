@@ -5,7 +5,7 @@ use std::time::Duration;
 use cribwork_namespace::{FailureKind, Reply, Request};
 use cribwork_proto::cribwork::namespaces::{ExportRequest, HoldRequest};
 use cribwork_proto::etcd::etcdserverpb::LeaseGrantRequest;
-use cribwork_testkit::wait_for;
+use cribwork_testkit::{wait_for, wait_until};
 
 use super::harness::{Cluster, head, list, put};
 use crate::client::Client;
@@ -38,6 +38,23 @@ async fn a_leader_that_is_cut_off_gives_up_on_requests_early() {
         assert_eq!(failure.kind, kind, "a request on a cut-off node got the wrong error");
         assert!(runtime.now() - started < Duration::from_secs(3), "{failure:?} came late");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_without_the_head_gives_up_early_only_if_it_is_cut_off() {
+    let cluster = Cluster::start().await;
+    let client = cluster.add_store_without_head().await;
+    let (multi, runtime) = (&client.parts().multi, &client.parts().runtime);
+    wait_until("a live peer", || multi.peers().iter().any(|it| it.1.is_some())).await;
+    // It cannot relay to the leader, so each request fails.
+    let fails_early = async || {
+        let started = runtime.now();
+        assert_eq!(client.call(list()).await.unwrap_err().kind, FailureKind::NoLeader);
+        runtime.now() - started < Duration::from_secs(3)
+    };
+    assert!(!fails_early().await, "a node that hears its peers gave up early");
+    cluster.network.isolate(client.parts().store);
+    assert!(fails_early().await, "a cut-off node kept a request waiting");
 }
 
 #[tokio::test(start_paused = true)]
