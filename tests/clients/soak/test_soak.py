@@ -155,6 +155,7 @@ def test_kubernetes_is_restored(soak: Soak, restored: SecureSite) -> None:
 
 @pytest.mark.parametrize("name", NOISE)
 def test_use_levels_off(soak: Soak, name: str) -> None:
+    assert name in soak.samples.rows[-1], "the series ends before the run"
     found = trend(series(soak.samples.rows, name), NOISE[name])
     levels = " ".join(f"{level:.1f}" for level in found.levels)
     say(f"medians {levels}, growth {found.growth:.1f}, allowed {found.allowed:.1f}")
