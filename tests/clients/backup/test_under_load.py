@@ -54,6 +54,7 @@ def test_a_juicefs_volume_passes_fsck(cluster: Cluster, tmp_path: Path) -> None:
         writers = [pool.submit(write, client, f"/d{number}") for number in range(4)]
         try:
             wait_for("the first files", lambda: len(done) >= 100 or any(each.done() for each in writers))
+            wait_for("the usage of the root directory, which fsck requires", volume.has_root_usage)
             before = list(done)
             cluster.ask("backup", "create", location, "--rate-limit", "1MiB")
             assert len(done) > len(before), "the volume changed during the backup"

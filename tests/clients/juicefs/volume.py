@@ -45,6 +45,11 @@ class Volume:
         inodes = (self.key_prefix + b"A" + bytes([256 * n // inode_ranges]) for n in range(1, inode_ranges))
         self.cluster.split(*inodes, self.key_prefix + b"B", NAME.encode())
 
+    def has_root_usage(self) -> bool:
+        """Return whether the root directory's usage is stored. A client writes it only once a second."""
+        key = self.key_prefix + b"U" + (1).to_bytes(8, "little")
+        return bool(self.cluster.ask("txn", "scan", "--prefix", f"0x{key.hex()}", "--count")["count"])
+
     def uuid(self) -> str:
         output = self.run("status", self.url)
         status, _ = json.JSONDecoder().raw_decode(output, output.index("{\n"))
