@@ -438,9 +438,8 @@ impl AdminClient {
         F: Future<Output = Result<T, ChannelError>> + Send,
     {
         let deadline = self.call_deadline();
-        let mut backoff = Backoff::default();
+        let (mut backoff, mut timeouts) = (Backoff::default(), 0);
         let (mut lost, mut why) = (false, "no endpoint responded".to_owned());
-        let mut timeouts = 0;
         loop {
             let first = self.preferred.get();
             let endpoints = self.endpoints(first, deadline).await;
