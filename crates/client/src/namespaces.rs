@@ -39,9 +39,9 @@ impl NamespaceError {
     }
 }
 
-/// A client of the `Namespaces` service. It stays with one node until that fails a call of the same [`Client`], and
-/// retries each call at the other nodes until the client's timeout. Every call is idempotent. A step of an import may
-/// take effect despite an error.
+/// A client of the `Namespaces` service. It stays with one node until a call of its [`Client`] fails there, and retries
+/// each call at the other nodes until the client's timeout. Every call is idempotent. A step of an import may take
+/// effect despite an error.
 pub struct NamespaceClient {
     nodes: Mutex<Failover<Arc<dyn NamespaceChannel>>>,
 }
