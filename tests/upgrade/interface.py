@@ -28,7 +28,7 @@ def from_sources(root: Path) -> Iterator[str]:
         if {"tests", "tests.rs", "xtask", "sim", "chaos"} & set(path.relative_to(root).parts):
             continue
         text = re.split(r"^#\[cfg\(test\)\]\nmod \w+ \{", path.read_text(), flags=re.MULTILINE)[0]
-        yield from (f"error {code}" for code in re.findall(r'"(CW-[A-Z0-9-]+)"', text))
+        yield from (f"error {code}" for code in re.findall(r'"(CW(?:-[A-Z0-9]+)+)"', text))
         for name in re.findall(r"process(?:_log)?::exit\(([A-Z_]+)\)", text):
             yield from (f"exit {status}" for status in re.findall(rf"const {name}: i32 = (\d+);", text))
 

@@ -11,6 +11,7 @@ from harness.wait import PATIENCE
 # One flag in the short help, with the lines that continue its description.
 FLAG = re.compile(r"^ {2,6}(?:(-\w), )?(--[\w-]+)(\[=<| <)?(.*(?:\n {7,}.*)*)", re.MULTILINE)
 SUBCOMMAND = re.compile(r"^ {2,4}([a-z][a-z-]*)(?:  |$)", re.MULTILINE)
+ALIAS = re.compile(r"^ +(cribwork [a-z -]*[a-z]) += (cribwork [a-z -]+)$", re.MULTILINE)
 # Tables of the configuration file that a node accepts, but does not name when it rejects an unknown key.
 UNLISTED_TABLES = ("console", "etcd", "etcd.port.default", "security", "trace")
 
@@ -44,6 +45,7 @@ def command_line(binary: str, *words: str) -> Iterator[str]:
         yield from (f"{flag} env {variable}" for variable in re.findall(r"\[env: (\w+)=", text))
         for choices in re.findall(r"\[possible values: (.*?)\]", text):
             yield from (f"{flag} choice {choice}" for choice in choices.split(", "))
+    yield from (f"alias {alias} = {target}" for alias, target in ALIAS.findall(result.stdout))
     if "<COMMAND>" in result.stdout:
         for word in sorted(set(SUBCOMMAND.findall(result.stdout)) - {"help"}):
             yield from command_line(binary, *words, word)

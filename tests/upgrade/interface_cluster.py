@@ -156,7 +156,8 @@ def _read_and_write(cluster: Observed) -> None:
     for start, _ in data.expected.locks:
         cluster.ask("txn", "show", start)
     if "cribwork top" in cluster.commands:
-        cluster.ask("top")
+        _show_load(cluster)
+        cluster.status_of("txn", "abort", data.expected.locks[-1][0], "--dry-run")
         cluster.status_of("txn", "abort", data.expected.locks[-1][0])
     held = f"{PREFIXES[0]}held"
     data.hold_lock(held)
@@ -165,6 +166,19 @@ def _read_and_write(cluster: Observed) -> None:
         cluster.expect_exit(1, "a locked key", "txn", "put", held, "1", "--timeout", timeout)
         if "json failure $.conflict: object" in cluster.items:
             break
+
+
+def _show_load(cluster: Observed) -> None:
+    """Keep one key busy until every list of `top` has a row. The metrics of the load then have their labels too."""
+    with cluster.spawn("workload", "kv", "--duration", f"{PATIENCE:.0f}s", "--workers", "2", "--keys", "1") as load:
+
+        def is_shown() -> bool:
+            load.check_running()
+            shown = cluster.ask("top")
+            return all(shown[name] for name in ("senders", "ranges", "keys", "transactions"))
+
+        wait_for("the load to be shown", is_shown, interval=0.2)
+        cluster.scrape()
 
 
 def _run_workloads(cluster: Observed) -> None:

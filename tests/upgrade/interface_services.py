@@ -35,6 +35,8 @@ def exercise_services(binary: str, sources: Path, directory: Path, commands: set
                 _move_data(cluster, target, chain)
         cluster.ask("backup", "prune", chain, "--keep", 1)
         _run_workloads(cluster)
+        if "cribwork top" in commands:
+            _try_dry_runs(cluster, chain)
         _follow(cluster, data)
         cluster.items.update(etcd_wire(cluster.addresses[1], policy.etcd, sources, directory))
         cluster.items.update(gateway(Web(f"http://{policy.etcd}")))
@@ -146,6 +148,27 @@ def _move_data(cluster: Observed, target: Observed, chain: str) -> None:
     target.ask("backup", "forget", encrypted)
     target.ask("keyspace", "delete", "shop", "--yes")
     target.ask("restore", encrypted, "--identity", key, "--keyspace", "shop", "--dry-run")
+
+
+def _try_dry_runs(cluster: Observed, chain: str) -> None:
+    """Run the dry runs that came with `top`, for the commands that delete or replace."""
+    cluster.ask("keyspace", "create", "spare")
+    for kind in ("user", "role"):
+        cluster.ask(kind, "create", "spare")
+    (cursor,) = cluster.ask("feed", "cursors")
+    for command in (
+        "kv delete --prefix a",
+        "txn delete --prefix a",
+        "keyspace delete spare",
+        "user delete spare",
+        "role delete spare",
+        "etcd delete default",
+        f"feed delete-cursor {cursor['name']}",
+    ):
+        cluster.ask(*command.split(), "--dry-run")
+    for kind in ("user", "role"):
+        cluster.ask(kind, "delete", "spare", "--yes")
+    cluster.ask("backup", "prune", chain, "--keep", 1, "--dry-run")
 
 
 def _follow(cluster: Observed, data: Dataset) -> None:

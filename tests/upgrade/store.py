@@ -16,8 +16,10 @@ from gate import agreed_level
 from harness.cluster import Cluster, CommandFailed, started
 from harness.wait import wait_for
 from interface_cli import has_command, run
+from large_values import LargeValues
 from namespace import Namespace
 from policy import Policy
+from receipts import Receipts
 from tenants import Tenants, has_tenants
 
 # The test must find the history, the locks and the ranges as they were, however old the store is.
@@ -25,6 +27,8 @@ SETTINGS = {"replication_factor": "1", "gc_life_time": "0s", "merge": "off"}
 ETCD_SETTINGS = {"etcd_history": "0s"}
 # The prefixes of each cursor.
 CURSORS = {"whole": ("d/",), "two/spans": (PREFIXES[0], PREFIXES[2])}
+# The first level with blob files and with `Commit`.
+BLOB_AND_COMMIT_LEVEL = 12
 
 
 class Services:
@@ -106,10 +110,14 @@ def write(directory: Path, binary: str) -> dict[str, Any]:
             cluster.ask("config", "set", key, value)
         data = Dataset(cluster)
         services = Services(binary, data, policy) if policy else None
+        large, receipts = (LargeValues(cluster), Receipts(cluster)) if level >= BLOB_AND_COMMIT_LEVEL else (None, None)
         # A clean stop puts the first half into table files. A kill leaves the second half in the write-ahead log.
         data.write("1")
         if services:
             services.write_first_half()
+        if large and receipts:
+            large.write()
+            receipts.write("1")
         data.leave_locks("1")
         cluster.stop(1, signal.SIGTERM)
         cluster.start(1, flags=flags)
@@ -120,6 +128,8 @@ def write(directory: Path, binary: str) -> dict[str, Any]:
         if tenants:
             tenants.write("2")
             split_raw_keys(data)
+        if receipts:
+            receipts.write("2")
         data.leave_locks("2")
         data.check_locks()
         expected = asdict(data.expected) | {
@@ -130,6 +140,8 @@ def write(directory: Path, binary: str) -> dict[str, Any]:
         if tenants:
             rules = [{key: it[key] for key in ("name", "rule")} for it in cluster.ask("rule", "list")]
             expected |= {"feature_level": level, "rules": rules, "tenants": tenants.expected()}
+        if large and receipts:
+            expected |= {"large": large.expected(), "receipts": receipts.expected()}
         if services:
             expected |= services.finish()
         cluster.stop(1, signal.SIGKILL)

@@ -3,6 +3,7 @@
 mod backups;
 mod cursors;
 mod etcd;
+mod receipts;
 mod rights;
 mod tenants;
 
@@ -24,6 +25,8 @@ const LIMIT: Duration = Duration::from_secs(60);
 const ROWS_MAX: u32 = 1000;
 /// The release without backups, cursors, etcd namespaces and rights.
 const FIRST_RELEASE: &str = "7855a27";
+/// The first level that a directory states, and the first with blob files and with `Commit`.
+const SAFEGUARDS_LEVEL: u64 = 12;
 
 fn upgrade_directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("upgrade")
@@ -181,11 +184,23 @@ fn check_rows(mut node: Node, expected: &Value) {
     run(&["store", "show", node.flags().data.to_str().unwrap()], LIMIT).ok();
 }
 
-/// While the level is held, the directory stays one that its release opens. Afterwards that release refuses it.
-fn check_hold(node: &Node, held: &Value) {
+/// The release has put the row into blob files, as a raw and as a transactional key.
+fn check_large_values(node: &Node, expected: &Value) {
+    let keyspace = expected["keyspace"].as_str().unwrap();
+    for api in ["kv", "txn"] {
+        let rows = command(node, &["--keyspace", keyspace, api, "scan"]).json();
+        assert_matches(&rows, &json!([expected["row"]]));
+    }
+}
+
+/// While the level is held, the directory stays one that its release opens. Afterwards it states this build's level.
+fn check_hold(node: &Node, held: u64) {
     let format = || fs::read_to_string(node.flags().data.join("FORMAT")).unwrap();
-    assert_eq!(&command(node, &["status"]).json()["feature_level"], held);
-    assert_eq!(format(), "cribwork store, format 1\n");
+    assert_eq!(command(node, &["status"]).json()["feature_level"], held);
+    match held {
+        ..SAFEGUARDS_LEVEL => assert_eq!(format(), "cribwork store, format 1\n"),
+        _ => assert_eq!(format(), format!("cribwork store, format 1 at feature level {held}\n")),
+    }
     command(node, &["config", "set", "hold_features", "off"]).ok();
     let raised = format!("cribwork store, format 1 at feature level {}\n", FeatureLevel::OWN);
     wait_until("the directory states the new level", LIMIT, || match format() {
@@ -214,7 +229,12 @@ fn check_store(data: &Path, expected: &Value) {
     if !expected["tenants"].is_null() {
         tenants::check(&node, &tenant_port, &expected["tenants"]);
         assert_matches(&command(&node, &["rule", "list"]).json(), &expected["rules"]);
-        check_hold(&node, &expected["feature_level"]);
+        let level = expected["feature_level"].as_u64().unwrap();
+        if level >= SAFEGUARDS_LEVEL {
+            check_large_values(&node, &expected["large"]);
+            receipts::check(&node, &expected["receipts"]);
+        }
+        check_hold(&node, level);
     }
     check_rows(node, expected);
 }
