@@ -22,13 +22,25 @@ ruff format --quiet --diff . ../upgrade ../../benches/peers ../../clients/python
 ruff format --quiet --diff --config pyproject.toml ../../{examples,deploy}/*.py
 mypy
 
-for module in */go.mod {etcd,gateway}/*/go.mod ../../clients/go/go.mod ../../benches/peers/{dragonboat,etcd,relay}/go.mod; do
-  # Vetting etcd/storage compiles k8s.io/apiserver, which takes minutes, so only `make nightly` does it.
-  [[ $module == etcd/storage/go.mod && -z ${NIGHTLY:-} ]] || go -C "${module%/*}" vet ./...
-  unformatted=$(gofmt -l "${module%/*}")
+# require_formatted DIRECTORY
+require_formatted() {
+  local unformatted
+  unformatted=$(gofmt -l "$1")
   if [[ -n $unformatted ]]; then
     echo "lint: run gofmt on $unformatted" >&2
     exit 1
   fi
+}
+
+for module in */go.mod {etcd,gateway}/*/go.mod ../../clients/go/go.mod ../../benches/peers/{dragonboat,etcd,relay}/go.mod; do
+  # Vetting etcd/storage compiles k8s.io/apiserver, which takes minutes, so only `make nightly` does it.
+  [[ $module == etcd/storage/go.mod && -z ${NIGHTLY:-} ]] || go -C "${module%/*}" vet ./...
+  require_formatted "${module%/*}"
 done
 go -C go vet -modfile v207.mod -tags v207 ./...
+
+# These programs have no module, because they are built in that of each version of the client.
+for program in "$clients"/../upgrade/{names_go.go,programs/*/program.go}; do
+  go -C ../../clients/go vet "$program"
+done
+require_formatted ../upgrade

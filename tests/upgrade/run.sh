@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
 # Tests against the released commits in releases.txt (see docs/contributing/upgrade-tests.md).
-#   run.sh gate BINARY [OPTION...]    runs `interface`, then a rolling upgrade from each release to BINARY, then `api`;
-#                                     options: gate.py --help
+#   run.sh gate BINARY [OPTION...]    runs `interface` and `clients`, then a rolling upgrade from each release to BINARY,
+#                                     then `api`; options: gate.py --help
 #   run.sh interface BINARY           checks that BINARY has every flag, field, metric and RPC of each release
+#   run.sh clients BINARY [CLIENTS]   checks the Python and Go clients against those of each release, and BINARY with
+#                                     both; CLIENTS is a directory that takes the place of clients/
 #   run.sh api [PACKAGE...]           checks that Rust code written against each release compiles
 #   run.sh binary COMMIT              builds a release once, and prints the path of its binary
-#   run.sh record COMMIT              writes interfaces/COMMIT.txt from a release
+#   run.sh record COMMIT              writes interfaces/COMMIT.txt and COMMIT.clients.txt from a release
 #   run.sh store COMMIT               has a release write stores/COMMIT again
 #   run.sh backups COMMIT             has a release write backups/COMMIT again
 set -euo pipefail
@@ -18,8 +20,16 @@ mapfile -t releases < <(grep --only-matching '^[0-9a-f]\{40\}' "$here/releases.t
 
 usage() {
   echo "run.sh: $1" >&2
-  echo "usage: $0 gate BINARY [OPTION...] | interface BINARY | api [PACKAGE...] | {binary|record|store|backups} COMMIT" >&2
+  echo "usage: $0 gate BINARY [OPTION...] | interface BINARY | clients BINARY [CLIENTS] | api [PACKAGE...]" >&2
+  echo "       $0 {binary|record|store|backups} COMMIT" >&2
   exit 64
+}
+
+# require_commit COMMIT
+require_commit() {
+  git -C "$here" cat-file -e "$1^{commit}" 2>/dev/null && return
+  echo "run.sh: this clone does not have commit $1: run git fetch --unshallow" >&2
+  exit 1
 }
 
 # build COMMIT: makes sure that $cache/COMMIT/cribwork exists. The commit's own Makefile builds it, through the shared
@@ -27,10 +37,7 @@ usage() {
 build() {
   local commit=$1 work=$cache/$1/build
   [[ -x $cache/$commit/cribwork ]] && return
-  if ! git -C "$here" cat-file -e "$commit^{commit}" 2>/dev/null; then
-    echo "run.sh: this clone does not have commit $commit: run git fetch --unshallow" >&2
-    exit 1
-  fi
+  require_commit "$commit"
   echo "== building ${commit:0:7}, once"
   mkdir -p "$work/source"
   git -C "$here/../.." archive "$commit" | tar -x -C "$work/source"
@@ -49,6 +56,28 @@ check_interface() {
   done
   echo "== interfaces of the releases"
   python -u "$here/interface.py" check "$(realpath "$1")" "$here/../.." "${lists[@]}"
+}
+
+# has_clients COMMIT
+has_clients() {
+  require_commit "$1"
+  git -C "$here" cat-file -e "$1:clients/python" 2>/dev/null && git -C "$here" cat-file -e "$1:clients/go" 2>/dev/null
+}
+
+# check_clients BINARY [CLIENTS]
+check_clients() {
+  local commit
+  [[ -f $1 && -x $1 ]] || usage "'$1' is not an executable file"
+  "$clients/install.sh" go
+  for commit in "${releases[@]}"; do
+    has_clients "$commit" || continue
+    build "$commit"
+    echo "== Python and Go clients of ${commit:0:7}"
+    python -u "$here/released_clients.py" check "$commit" "$cache/$commit/cribwork" "$(realpath "$1")" \
+      "${2:-$here/../../clients}"
+  done
+  echo "== the comparison of the clients' names"
+  python -m pytest --quiet -p no:cacheprovider "$here/test_client_names.py"
 }
 
 # check_api [PACKAGE...]
@@ -72,6 +101,7 @@ select_release() {
 case ${1:-} in
   gate)
     check_interface "${2:-}"
+    check_clients "$2"
     for commit in "${releases[@]}"; do
       build "$commit"
       echo "== upgrade from ${commit:0:7}"
@@ -80,6 +110,7 @@ case ${1:-} in
     check_api
     ;;
   interface) check_interface "${2:-}" ;;
+  clients) check_clients "${2:-}" "${3:-}" ;;
   api) check_api "${@:2}" ;;
   binary)
     select_release "${2:-}" >&2
@@ -92,6 +123,10 @@ case ${1:-} in
     git -C "$here/../.." archive "$commit" crates proto | tar -x -C "$sources"
     python -u "$here/interface.py" record "$cache/$commit/cribwork" "$sources" "$here/interfaces/${commit:0:7}.txt"
     touch "$here/interfaces/${commit:0:7}.deviations"
+    if has_clients "$commit"; then
+      "$clients/install.sh" go
+      python -u "$here/released_clients.py" record "$commit"
+    fi
     ;;
   store)
     select_release "${2:-}"
