@@ -12,7 +12,7 @@ use std::time::Duration;
 use cribwork_config::EtcdConfig;
 use cribwork_net::{
     CANCELLED_STREAMS_MAX, Connection, Drain, GRACE, HEADER_BYTES_MAX, Incoming, Network,
-    connection_limits,
+    StatusLimited, connection_limits, limit_status,
 };
 use cribwork_rpc::ServerError;
 use cribwork_rpc::connection_limiter::ConnectionLimits;
@@ -22,8 +22,8 @@ use cribwork_security::{PortCertificates, Session};
 use cribwork_tls::TlsError;
 use cribwork_types::namespace::Name;
 use cribwork_types::{BoxFuture, CodedError, Runtime};
-use futures::FutureExt;
-use futures::future::{Either, OptionFuture, join};
+use futures::future::{Either, MapOk, OptionFuture, join};
+use futures::{FutureExt, TryFutureExt};
 use http::header::CONTENT_TYPE;
 use http::{Request, Response, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -199,12 +199,12 @@ struct Dispatcher {
 }
 
 impl hyper::service::Service<Request<hyper::body::Incoming>> for Dispatcher {
-    type Response = Response<Counted<Body>>;
+    type Response = Response<StatusLimited<Counted<Body>>>;
     type Error = Infallible;
-    type Future = TrackedFuture<Responding>;
+    type Future = TrackedFuture<MapOk<Responding, fn(Response<Counted<Body>>) -> Self::Response>>;
 
     fn call(&self, request: Request<hyper::body::Incoming>) -> Self::Future {
-        self.requests.track_future(self.dispatch(request))
+        self.requests.track_future(self.dispatch(request).map_ok(limit_status as _))
     }
 }
 

@@ -9,6 +9,7 @@
 //! - `authority`: makes the `:authority` of every HTTP/2 request valid.
 //! - `incoming`: a listener whose connections close on shutdown or eviction.
 //! - `drain`: how a port finishes its requests before the node stops.
+//! - `status_limit`: keeps the text of a gRPC status within what clients accept.
 //! - `tunnel`: connections to a peer through a third node.
 
 #![forbid(unsafe_code)]
@@ -26,6 +27,7 @@ mod intercept;
 mod limits;
 mod network;
 mod preface;
+mod status_limit;
 pub mod tunnel;
 
 pub use dial::NodeDial;
@@ -37,4 +39,5 @@ pub use incoming::{Connection, Incoming};
 pub use intercept::Outbound;
 pub use limits::{CANCELLED_STREAMS_MAX, GRACE, HEADER_BYTES_MAX, connection_limits};
 pub use network::{Accepted, Accepting, Dialing, Interceptor, Io, Listener, Network, TcpNetwork};
+pub use status_limit::{StatusLimited, limit_status};
 pub use tunnel::Tunnels;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use cribwork_kv::gateway::Forwarder;
 use cribwork_net::{
     CANCELLED_STREAMS_MAX, Drain, Draining, GRACE, HEADER_BYTES_MAX, InboundQuota, Incoming,
+    limit_status,
 };
 use cribwork_proto::FILE_DESCRIPTOR_SET;
 use cribwork_proto::cribwork::admin::admin_server::AdminServer;
@@ -24,10 +25,12 @@ use cribwork_types::limits::MESSAGE_BYTES_MAX;
 use cribwork_types::{Runtime, RuntimeExt};
 use futures::FutureExt;
 use tokio_util::sync::CancellationToken;
+use tonic::body::Body;
 use tonic::transport::Server;
 use tonic::transport::server::Router;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tower::layer::layer_fn;
+use tower::util::MapResponseLayer;
 
 use super::BootstrapHook;
 use super::admission::Admission;
@@ -78,9 +81,9 @@ pub(crate) async fn serve<H: Health>(
     let security = SecurityService(node.clone());
     let (quota, addressee, relay) = (Arc::new(quota), handle.clone(), handle.clone());
     let init = AdminServer::new(InitService::new(node.clone(), bootstrap.clone()));
-    let member = member_server(NodeService::new(node.clone(), bootstrap));
     let coordinator = CoordinatorService::server(handle.clone(), admission.clone(), drain.clone());
     let router = builder()
+        .layer(MapResponseLayer::new(limit_status::<Body>))
         .layer(layer_fn(PdHttp))
         .layer(layer_fn(move |inner| Draining { inner, drain: drain.clone() }))
         .layer(layer_fn(move |inner| Admission {
@@ -118,8 +121,8 @@ pub(crate) async fn serve<H: Health>(
         .add_service(SecurityServer::new(security.clone()))
         .add_service(PoliciesServer::new(security))
         .add_service(MonitorServer::new(MonitorService(node.clone())))
-        .add_service(InspectServer::new(InspectService::new(node)))
-        .add_service(member)
+        .add_service(InspectServer::new(InspectService::new(node.clone())))
+        .add_service(member_server(NodeService::new(node, bootstrap)))
         .add_service(health);
     // When `connections` ends, tonic sends GOAWAY on all of them.
     let serving =

@@ -317,3 +317,18 @@ fn a_transaction_does_not_outlive_its_keyspace() {
     let outcome = f.commit(&CommitRequest { keyspace: "shop".into(), ..request });
     assert_eq!(code(&outcome.expect_err("it committed in another keyspace")), "CW-TXN-TOO-OLD");
 }
+
+#[test]
+fn an_error_about_a_long_key_fits_the_headers_of_any_client() {
+    let f = Fixture::new(&["m"]);
+    let failure = |key: Vec<u8>| {
+        f.put(&key, "text");
+        f.commit(&f.begin(vec![add(key)], vec![])).unwrap_err()
+    };
+    let short = failure(vec![0xfe]);
+    let long = failure(vec![0xfe; 8000]);
+    assert_eq!((long.code(), code(&long)), (short.code(), code(&short)));
+    assert!(long.message().len() <= 2048, "{} bytes", long.message().len());
+    let (before_key, after_key) = short.message().split_once(r"\xfe").unwrap();
+    assert!(long.message().starts_with(before_key) && long.message().ends_with(after_key));
+}

@@ -8,11 +8,12 @@ use std::task::{Context, Poll};
 use cribwork_auth::Caller;
 use cribwork_auth::rules::{self, Rule};
 use cribwork_client::Dial;
-use cribwork_net::NodeDial;
+use cribwork_net::{NodeDial, limit_status};
 use cribwork_proto::cribwork::monitor::monitor_server::MonitorServer;
 use cribwork_rpc::ServerError;
 use cribwork_security::check_rule;
 use cribwork_types::BoxFuture;
+use futures::TryFutureExt;
 use http::{Request, Response, Uri};
 use hyper::body::Incoming;
 use hyper::server::conn::http2;
@@ -129,7 +130,7 @@ fn open_pipe(node: &NodeHandle) -> Result<TokioIo<DuplexStream>, ServerError> {
     let (stop, channel) = (node.state()?.stop.clone(), node.channel());
     let (near, far) = tokio::io::duplex(PIPE_BYTES);
     let service = hyper::service::service_fn(move |it: Request<Incoming>| {
-        channel.clone().call(it.map(Body::new))
+        channel.clone().call(it.map(Body::new)).map_ok(limit_status)
     });
     let serving = http2::Builder::new(TokioExecutor::new())
         .initial_stream_window_size(PIPE_WINDOW_BYTES)
