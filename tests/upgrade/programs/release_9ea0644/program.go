@@ -201,7 +201,11 @@ func oneShots(db *cribwork.DB) {
 		{Key: high, Value: []byte("4"), Version: version},
 		{Key: low, Value: []byte("-4"), Version: version},
 	})
-	same([]any{applied.Repeated, again.Repeated, again.CommitTimestamp, len(again.Keys)}, []any{false, true, version, 0})
+	same([]any{applied.Repeated, again.Repeated, again.CommitTimestamp}, []any{false, true, version})
+	// The release returns no keys for a repeat. A later client may return those of the first call.
+	if len(again.Keys) > 0 {
+		same(again.Keys, applied.Keys)
+	}
 
 	once := []cribwork.Op{cribwork.IfAbsent(absent), cribwork.IfVersion(count, version), cribwork.Add(count, 1)}
 	version = must(db.Apply(ctx, once...)).CommitTimestamp

@@ -115,7 +115,10 @@ def visit() -> OneShot:
 
 
 def check_visits(first: Applied, second: Applied) -> None:
-    same((first.repeated, second.repeated, second.commit_ts, dict(second.keys)), (False, True, first.commit_ts, {}))
+    same((first.repeated, second.repeated, second.commit_ts), (False, True, first.commit_ts))
+    # The release returns no keys for a repeat. A later client may return those of the first call.
+    if second.keys:
+        same(second.keys, first.keys)
     values = {key: state.value for key, state in first.keys.items()}
     same(values, {A: b"70", COUNT: b"2", D: None, HIGH: b"4", LOW: b"-4"})
     same((first[COUNT.decode()], first[D]), (KeyState(COUNT, b"2", first.commit_ts), KeyState(D, None, 0)))
