@@ -44,6 +44,7 @@ impl RawPagedScan {
     }
 
     /// Returns the next page, which has at least one row; `None` at the end. Each page has its own timeout.
+    /// Cancelling this call loses nothing.
     ///
     /// # Errors
     /// As [`RawClient::scan`]; the scan can continue where it stopped.
@@ -57,16 +58,18 @@ impl RawPagedScan {
     /// # Errors
     /// As [`Self::next`].
     pub async fn next_with_ttl(&mut self) -> Result<Option<Vec<RawRow>>, ClientError> {
-        let before = self.pages.clone();
-        let rows = self.page_with_ttl().await;
+        // The scan advances only once the rows have their TTLs, because the caller may cancel the lookups.
+        let mut advanced = self.pages.clone();
+        let rows = self.page_with_ttl(&mut advanced).await;
         if rows.is_err() {
-            self.pages.rewind(before);
+            advanced.rewind(self.pages.clone());
         }
+        self.pages = advanced;
         rows
     }
 
-    async fn page_with_ttl(&mut self) -> Result<Option<Vec<RawRow>>, ClientError> {
-        let Some(rows) = self.pages.next_page(&WithTtl(&self.raw)).await? else {
+    async fn page_with_ttl(&self, pages: &mut Pages) -> Result<Option<Vec<RawRow>>, ClientError> {
+        let Some(rows) = pages.next_page(&WithTtl(&self.raw)).await? else {
             return Ok(None);
         };
         let lookups: Vec<_> =

@@ -498,6 +498,7 @@ impl StoreChannel for Link {
         serve! { self, request, UnaryRequest => UnaryResponse:
             RawCompareAndSwap(RawCasResponse) compare_and_swap;
             RawChecksum(RawChecksumResponse) checksum;
+            RawGetKeyTtl(RawGetKeyTtlResponse) raw_ttl;
         }
     }
 }

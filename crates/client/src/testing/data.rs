@@ -177,6 +177,15 @@ impl Data {
         kv::RawScanResponse { kvs: self.or_refusal(kvs), ..Default::default() }
     }
 
+    /// No key expires.
+    pub(super) fn raw_ttl(
+        &mut self,
+        request: &kv::RawGetKeyTtlRequest,
+    ) -> kv::RawGetKeyTtlResponse {
+        let not_found = !self.raw.contains_key(&request.key);
+        kv::RawGetKeyTtlResponse { not_found, ..Default::default() }
+    }
+
     pub(super) fn compare_and_swap(&mut self, request: &kv::RawCasRequest) -> kv::RawCasResponse {
         let previous = self.raw.get(&request.key).cloned();
         let expected = (!request.previous_not_exist).then(|| request.previous_value.clone());

@@ -116,3 +116,15 @@ async fn each_range_of_a_delete_gets_the_whole_timeout() {
     assert!(cluster.runtime.now() - begun > timeout);
     assert_eq!(keys(raw.scan(KeyRange::all(), 100).await.unwrap()), "");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_page_whose_ttl_lookups_are_cancelled_is_read_again() {
+    let cluster = Cluster::new(&[]);
+    let raw = cluster.client().await.raw();
+    raw.batch_put(KEYS.map(|key| (key, key))).await.unwrap();
+    let mut scan = raw.scan_pages(KeyRange::all());
+    cluster.fail_next("RawGetKeyTtl", Fault::Hang);
+    assert!(tokio::time::timeout(Duration::from_millis(100), scan.next_with_ttl()).await.is_err());
+    let page = scan.next_with_ttl().await.unwrap().expect("the scan has skipped a page");
+    assert!(page.iter().map(|(key, ..)| key).eq(&KEYS));
+}

@@ -39,6 +39,7 @@ impl PagedScan {
     }
 
     /// Returns the next page, which has at least one row; `None` at the end. Each page has its own timeout.
+    /// Cancelling this call loses nothing.
     ///
     /// # Errors
     /// As [`Snapshot::scan`]; the scan can continue where it stopped. [`ClientError::Finished`] if the scan belongs to
