@@ -205,6 +205,27 @@ impl ClientError {
         }
     }
 
+    /// If this error ends a transaction's last attempt, adds the `obstacle` that an earlier one has met. The last attempt
+    /// may have had too little time to meet it again.
+    pub(crate) fn after(mut self, obstacle: Option<&ClientError>) -> Self {
+        if let Some(obstacle) = obstacle
+            && let ClientError::Timeout { why, .. }
+            | ClientError::Unknown { why, .. }
+            | ClientError::Aborted { why } = &mut self
+        {
+            *why = format!("{why}; an earlier attempt failed with: {obstacle}");
+        }
+        self
+    }
+
+    /// True if this error names a key that another transaction has changed or locked.
+    pub(crate) fn is_obstacle(&self) -> bool {
+        matches!(
+            self,
+            ClientError::Conflict(_) | ClientError::Locked { .. } | ClientError::Deadlock { .. }
+        )
+    }
+
     /// Converts a channel error. An unknown outcome stays unknown.
     pub(crate) fn from_channel(what: &'static str, error: ChannelError) -> Self {
         match error {

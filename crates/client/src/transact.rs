@@ -102,8 +102,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// The error of the last attempt; [`ClientError::Timeout`] if the body timed out. [`ClientError::Unknown`] is never
-    /// retried, because a retry could apply the writes twice.
+    /// The error of the last attempt; [`ClientError::Timeout`] if the body timed out. That also names the last conflict
+    /// of an earlier attempt. [`ClientError::Unknown`] is never retried, because a retry could apply the writes twice.
     pub async fn transact<T, F, Fut>(
         &self,
         options: TransactOptions,
@@ -128,6 +128,7 @@ impl Client {
         let deadline = core.own_deadline.map_or(deadline, |own| own.min(deadline));
         let mut backoff = Backoff::default();
         let (mut retries, mut lost) = (0, Vec::new());
+        let mut obstacle: Option<Box<ClientError>> = None;
         loop {
             let is_last = retries + 1 >= options.attempts_max || runtime.now() >= deadline;
             // The error ends with this block, so that it need not be `Send`.
@@ -135,12 +136,14 @@ impl Client {
                 let error = match self.begin_attempt(&options, is_last, &lost).await {
                     Ok(transaction) => {
                         let run = body(transaction.clone());
-                        let error = match run_attempt(core, &transaction, &options, run).await {
-                            Ok((value, commit_ts)) => {
-                                return Ok(Transacted { value, commit_ts, retries });
-                            }
-                            Err(error) => error,
-                        };
+                        let earlier = obstacle.as_deref();
+                        let error =
+                            match run_attempt(core, &transaction, &options, earlier, run).await {
+                                Ok((value, commit_ts)) => {
+                                    return Ok(Transacted { value, commit_ts, retries });
+                                }
+                                Err(error) => error,
+                            };
                         // Release the locks before the backoff, so that they do not block other transactions.
                         transaction.rollback();
                         if let Some(cause) = error.cause().filter(|_| options.locks_after_conflict)
@@ -149,7 +152,7 @@ impl Client {
                         }
                         error
                     }
-                    Err(error) => E::from(error),
+                    Err(error) => E::from(error.after(obstacle.as_deref())),
                 };
                 let TransactionOptions { mode, lock_wait, .. } = options.transaction;
                 // An attempt that does not wait for locks does not queue, so it needs the full backoff.
@@ -164,6 +167,9 @@ impl Client {
                     || runtime.now() + pause >= deadline
                 {
                     return Err(error);
+                }
+                if let Some(cause) = error.cause().filter(|it| it.is_obstacle()) {
+                    obstacle = Some(Box::new(cause.clone()));
                 }
                 pause
             };
@@ -191,20 +197,21 @@ impl Client {
     }
 }
 
-/// Runs the body and commits.
+/// Runs the body and commits. `obstacle` is what an earlier attempt has met.
 async fn run_attempt<T, E: From<ClientError>>(
     core: &Core,
     transaction: &Transaction,
     options: &TransactOptions,
+    obstacle: Option<&ClientError>,
     body: impl Future<Output = Result<T, E>>,
 ) -> Result<(T, Timestamp), E> {
     let runtime = &*core.runtime;
     let left = core.own_deadline.map(|deadline| deadline.saturating_sub(runtime.now()));
     let value = match left.into_iter().chain(options.body_timeout).min() {
-        Some(limit) => Box::pin(run_within(runtime, limit, body)).await?,
+        Some(limit) => Box::pin(run_within(runtime, limit, obstacle, body)).await?,
         None => body.await?,
     };
-    Ok((value, transaction.commit().await?))
+    Ok((value, transaction.commit().await.map_err(|error| error.after(obstacle))?))
 }
 
 /// Records the keys that the next attempt must lock.
@@ -227,15 +234,17 @@ fn record_failed_keys(lost: &mut Vec<Bytes>, transaction: &Transaction, error: &
 async fn run_within<T, E: From<ClientError>>(
     runtime: &dyn Runtime,
     limit: Duration,
+    obstacle: Option<&ClientError>,
     body: impl Future<Output = Result<T, E>>,
 ) -> Result<T, E> {
     let timeout = runtime.sleep(limit);
     let body = pin!(body);
-    match select(body, timeout).await {
-        Either::Left((outcome, _)) => outcome,
-        Either::Right(_) => {
+    // A call in the body times out at the same instant, but its error would not name the obstacle.
+    match select(timeout, body).await {
+        Either::Right((outcome, _)) => outcome,
+        Either::Left(_) => {
             let why = "its body was still running".to_owned();
-            Err(ClientError::Timeout { what: "transaction", why }.into())
+            Err(ClientError::Timeout { what: "transaction", why }.after(obstacle).into())
         }
     }
 }

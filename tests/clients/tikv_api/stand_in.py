@@ -60,6 +60,7 @@ class StandIn:
             "GetStore": lambda _: {"store": {"id": 1, "address": self.store}},
             "GetAllStores": lambda _: {"stores": [{"id": 1, "version": self.version}]},
             "GetRegion": lambda it: region(it.region_key >= BOUND),
+            "GetRegionByID": lambda it: region(it.region_id == 3),
             "ScanRegions": lambda it: {"regions": [region(False), region(True)][it.start_key >= BOUND :]},
             "GetGCSafePoint": lambda _: {"safe_point": self.safe_point},
             "UpdateServiceGCSafePoint": lambda it: {"min_safe_point": it.safe_point},
@@ -71,7 +72,8 @@ class StandIn:
         if name == "RawGetKeyTTL":
             return grpc.unary_unary_rpc_method_handler(self._ttl, kvrpcpb.RawGetKeyTTLRequest.FromString)
         if name in unary:
-            request, response = getattr(pdpb, f"{name}Request"), getattr(pdpb, f"{name}Response")
+            request = getattr(pdpb, f"{name}Request")
+            response = getattr(pdpb, f"{name.removesuffix('ByID')}Response")
             return grpc.unary_unary_rpc_method_handler(
                 lambda it, _: response(header=HEADER, **unary[name](it)).SerializeToString(), request.FromString
             )
@@ -101,6 +103,9 @@ class StandIn:
         if kind == "Get":
             is_served = self.ttls is None or self.version < "6"
             return {"not_found": True} if is_served else {"error": {"abort": REFUSAL}}
+        if kind == "Scan" and self.ttls is not None:
+            self.scanned.append(request.start_key)
+            return {"error": {"abort": REFUSAL}}
         if kind == "Scan":
             return {"pairs": self._scan(self._snapshots[request.version >> 18], request)}
         if kind == "RawScan" and request.cf == "write":

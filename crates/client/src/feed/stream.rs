@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cribwork_proto::cribwork::feed as wire;
 use cribwork_types::feed::{DESTROYED_CODE, Position};
-use cribwork_types::{ClusterId, KeyRange, RuntimeExt, Timestamp, mutant};
+use cribwork_types::{BoxFuture, ClusterId, KeyRange, RuntimeExt, Timestamp, mutant};
 use futures_util::{Stream, StreamExt, stream};
 
 use super::nodes::Nodes;
@@ -84,10 +84,15 @@ pub struct Feed {
     /// The rest of the last response.
     pending: VecDeque<FeedEvent>,
     source: Option<Source>,
+    /// Outlives a cancelled call of [`Self::next`], which may be shorter than connecting or leaving a silent node.
+    opening: Option<Opening>,
     silence: Silence,
     /// The backoff and deadline since the first failure after the last event.
     outage: Option<Call>,
 }
+
+/// Opens a stream at the feed's position. It also returns the nodes, which it may have gone through.
+type Opening = BoxFuture<(Nodes, Result<Source, ClientError>)>;
 
 /// An open stream, and the node that serves it.
 struct Source {
@@ -97,12 +102,16 @@ struct Source {
 
 impl Source {
     /// Opens a stream at the current node, or at a later one if that fails.
-    async fn open(nodes: &mut Nodes, request: wire::FollowRequest) -> Result<Self, ClientError> {
+    async fn open(
+        mut nodes: Nodes,
+        request: wire::FollowRequest,
+    ) -> (Nodes, Result<Self, ClientError>) {
         let opened = nodes.call(WHAT, Effect::Read, request, |node, request| async move {
             let stream = node.follow(request).await?;
             Ok(Source { node, stream })
         });
-        opened.await
+        let opened = opened.await;
+        (nodes, opened)
     }
 }
 
@@ -181,6 +190,7 @@ impl Client {
             position: Position::at(Timestamp::ZERO),
             pending: VecDeque::new(),
             source: None,
+            opening: None,
             silence: Silence::default(),
             outage: None,
         };
@@ -239,26 +249,33 @@ impl Feed {
         let left =
             self.silence.left(&*runtime, self.position.ts, received, self.nodes.has_client_moved());
         let waited = runtime.timeout(left, stream.next()).await;
-        let (response, replacement) = match waited {
-            Ok(response) => (Some(response), None),
+        let response = match waited {
+            Ok(response) => Some(response),
             Err(_) if node.received_bytes() != received => return None,
             Err(_) => {
-                let (nodes, request) = (&mut self.nodes, resumed(&self.request, &self.position));
-                let replacing = Box::pin(async move {
-                    nodes.fail_over().await;
-                    Source::open(nodes, request).await
+                let replacing = self.opening.get_or_insert_with(|| {
+                    let mut nodes = self.nodes.clone();
+                    let request = resumed(&self.request, &self.position);
+                    Box::pin(async move {
+                        nodes.fail_over().await;
+                        Source::open(nodes, request).await
+                    })
                 });
                 tokio::select! {
                     biased;
-                    response = stream.next() => (Some(response), None),
-                    opened = replacing => (None, opened.ok()),
+                    response = stream.next() => Some(response),
+                    (nodes, opened) = replacing => {
+                        self.nodes = nodes;
+                        if let Ok(replacement) = opened {
+                            self.source = Some(replacement);
+                        }
+                        None
+                    }
                 }
             }
         };
+        self.opening = None;
         self.silence.end(runtime.now());
-        if replacement.is_some() {
-            self.source = replacement;
-        }
         response.map(|response| response.unwrap_or_else(|| Err(ended())))
     }
 
@@ -300,8 +317,13 @@ impl Feed {
     }
 
     async fn resume(&mut self) -> Result<(), ClientError> {
-        let request = resumed(&self.request, &self.position);
-        self.source = Some(Source::open(&mut self.nodes, request).await?);
+        let opening = self.opening.get_or_insert_with(|| {
+            Box::pin(Source::open(self.nodes.clone(), resumed(&self.request, &self.position)))
+        });
+        let (nodes, opened) = opening.await;
+        self.opening = None;
+        self.nodes = nodes;
+        self.source = Some(opened?);
         Ok(())
     }
 
@@ -398,6 +420,7 @@ mod tests {
             position: Position::at(position),
             pending: VecDeque::new(),
             source: None,
+            opening: None,
             silence: Silence::default(),
             outage: None,
         }
@@ -416,6 +439,31 @@ mod tests {
         };
         assert_eq!(event, Ok(FeedEvent::Checkpoint(Timestamp(now.get() + 1))));
         assert!(runtime.now() >= SILENCE_MIN, "{:?}", runtime.now());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn cancelled_calls_neither_hide_a_frozen_node_nor_abandon_a_connection() {
+        let connect: Connect<Arc<dyn FeedChannel>> = |_, address| {
+            Box::pin(async move {
+                let delay = if address == "frozen" { SILENCE_MIN * 100 } else { SILENCE_MIN / 4 };
+                tokio::time::sleep(delay).await;
+                Ok(Arc::new(Node(address)) as Arc<dyn FeedChannel>)
+            })
+        };
+        for first in ["frozen", "fake"] {
+            let cluster = Cluster::new(&[]);
+            let runtime = &cluster.runtime;
+            let client = cluster.client_with(crate::ClientOptions::new([first, "distant"])).await;
+            let mut feed = feed_at(&client, Timestamp::new(runtime.wall_ms(), 0));
+            feed.nodes = Failover::with(client.core().clone(), SILENCE_MIN, connect, |_| 0);
+            let event = loop {
+                match runtime.timeout(SILENCE_MIN / 8, feed.next()).await {
+                    Ok(event) => break event,
+                    Err(_) => assert!(runtime.now() < SILENCE_MIN * 3, "it never leaves {first}"),
+                }
+            };
+            assert!(matches!(event, Ok(FeedEvent::Checkpoint(_))), "{event:?}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

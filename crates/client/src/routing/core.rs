@@ -79,6 +79,8 @@ pub(crate) struct Shared {
     pub(crate) background: watch::Sender<()>,
     /// True while a background task probes the placement driver.
     pub(super) is_probing_pd: AtomicBool,
+    /// How long cancelled calls have waited for it since they last started a probe.
+    pub(super) pd_cancelled_us: AtomicU64,
     /// In a keyspace, the state of the client that is outside it.
     outside: Option<Arc<Shared>>,
     /// In a keyspace, the state of the raw API, whose keys lie in other ranges.
@@ -114,6 +116,7 @@ impl Shared {
             tso,
             background: watch::Sender::default(),
             is_probing_pd: AtomicBool::new(false),
+            pd_cancelled_us: AtomicU64::new(0),
             outside: None,
             raw: None,
         }
@@ -234,7 +237,10 @@ impl Core {
     ) -> Result<T, ClientError> {
         loop {
             let left = call.remaining(&*self.runtime);
-            let reason = match self.runtime.timeout(left, ask(self.pd.clone())).await {
+            let waiting = self.wait_for_pd();
+            let outcome = self.runtime.timeout(left, ask(self.pd.clone())).await;
+            waiting.finish();
+            let reason = match outcome {
                 Ok(Ok(response)) => return Ok(response),
                 Ok(Err(error @ ChannelError::Refused { retryable: false, .. })) => {
                     return Err(match writes {

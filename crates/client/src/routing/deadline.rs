@@ -2,19 +2,53 @@
 //!
 //! A request that such a deadline cuts short does not show that its server has failed, so the shared channel and routes
 //! are kept. But a client whose deadlines are all short must still notice a failure, so a background task probes the
-//! server.
+//! server. The same holds for a caller that drops its future, as `tokio::time::timeout` does.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cribwork_types::{RangeId, RuntimeExt, StoreId};
+use cribwork_types::{RangeId, Runtime, RuntimeExt, StoreId};
 
 use crate::channel::health_probe::PROBE_DELAY;
 use crate::channel::{ChannelError, Command};
 use crate::routing::call::Call;
 use crate::routing::core::Core;
 use crate::routing::stores::Slot;
+
+/// A wait for a server. If it is dropped before [`Self::finish`], its caller has cancelled it.
+///
+/// Cancelled waits are added up, and start a probe whenever they reach [`PROBE_DELAY`]. So callers that each give up
+/// early leave a failed server about as soon as a patient one would.
+pub(super) struct CancellableWait<'w, P: FnOnce()> {
+    runtime: &'w dyn Runtime,
+    begun: Duration,
+    /// The server's sum, in microseconds.
+    cancelled_us: &'w AtomicU64,
+    probe: Option<P>,
+}
+
+impl<'w, P: FnOnce()> CancellableWait<'w, P> {
+    pub(super) fn begin(runtime: &'w dyn Runtime, cancelled_us: &'w AtomicU64, probe: P) -> Self {
+        Self { runtime, begun: runtime.now(), cancelled_us, probe: Some(probe) }
+    }
+
+    pub(super) fn finish(mut self) {
+        self.probe = None;
+    }
+}
+
+impl<P: FnOnce()> Drop for CancellableWait<'_, P> {
+    fn drop(&mut self) {
+        let Some(probe) = self.probe.take() else { return };
+        let waited_us = self.runtime.now().saturating_sub(self.begun).as_micros() as u64;
+        let sum_us = self.cancelled_us.fetch_add(waited_us, Ordering::Relaxed) + waited_us;
+        if Duration::from_micros(sum_us) >= PROBE_DELAY {
+            self.cancelled_us.store(0, Ordering::Relaxed);
+            probe();
+        }
+    }
+}
 
 impl Core {
     /// The same client with another own deadline. Background work has none, because it outlives its call.
@@ -34,6 +68,22 @@ impl Core {
     pub(super) fn is_cut_short(&self, call: &Call) -> bool {
         (self.own_deadline.is_some() || call.is_throttled)
             && call.remaining(&*self.runtime).is_zero()
+    }
+
+    /// Begins a wait for `store`, on behalf of a request to `range`.
+    pub(super) fn wait_for_store<'w>(
+        &'w self,
+        store: StoreId,
+        slot: &'w Arc<Slot>,
+        range: RangeId,
+    ) -> CancellableWait<'w, impl FnOnce() + 'w> {
+        let probe = move || self.probe_store(store, slot, range);
+        CancellableWait::begin(&*self.runtime, &slot.cancelled_us, probe)
+    }
+
+    /// Begins a wait for the placement driver.
+    pub(super) fn wait_for_pd(&self) -> CancellableWait<'_, impl FnOnce() + '_> {
+        CancellableWait::begin(&*self.runtime, &self.pd_cancelled_us, || self.probe_pd())
     }
 
     /// Marks `store` as failed unless it responds to a probe. If it does, looks up the leader of `range`, because a

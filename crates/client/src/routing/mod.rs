@@ -11,7 +11,7 @@
 //! * `key_queues`: queues for the calls that lock the same key.
 //! * `core`: the state that all handles of one client share.
 //! * `reach`: opens a channel to a store, directly or through an endpoint.
-//! * `deadline`: the deadline of one call or transaction.
+//! * `deadline`: the deadline of one call or transaction, and cancelled calls.
 //! * `locality`: the nearest replica, and timestamps for stale reads.
 //! * `nodes`: failover for requests that any node serves.
 //! * `preferred`: the endpoint that those requests try first.

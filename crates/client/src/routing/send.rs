@@ -278,8 +278,10 @@ impl Core {
         let granted = store_limit(R::EFFECT, limit);
         self.set_urgency(context, class, granted);
         let sent = request.into_wire().send(channel);
+        let waiting = self.wait_for_store(store, &slot, range.id);
         let (outcome, wait) =
             self.await_response(call, channel, &slot, store, R::EFFECT, limit, sent).await;
+        waiting.finish();
         let (is_answered, is_overdue) = (outcome.is_ok(), outcome.is_err() && wait.is_overdue());
         let attempt = match outcome {
             Ok(response) => self.on_response::<R>(call, route, replica, response),
@@ -293,17 +295,23 @@ impl Core {
         }
         let attempt = attempt?;
         if attempt.is_ok() {
-            self.retry_budget.on_served(call.is_throttled);
-            if !anywhere && route.leader != Some(replica) {
-                // Cache the guessed leader. Otherwise the next guess might be the failed store.
-                self.cache.write().on_not_leader(range.id, range.epoch, Some(replica));
-            }
+            self.on_served(call, route, replica, anywhere);
         }
         Ok(attempt.map_err(|reason| {
             // A refusal at the deadline takes the place of a timeout: the request may need more time, or fewer rows.
             let is_late = matches!(reason.pause, RetryDelay::AtLeast(_)) && wait.lasted(granted);
             self.throttle(class, RetryReason { is_overdue: is_overdue || is_late, ..reason })
         }))
+    }
+
+    /// Records that `replica` has served a request, as the leader unless the request could go `anywhere`.
+    fn on_served(&self, call: &Call, route: &Route, replica: ReplicaDescriptor, anywhere: bool) {
+        self.retry_budget.on_served(call.is_throttled);
+        if !anywhere && route.leader != Some(replica) {
+            // Cache the guessed leader. Otherwise the next guess might be the failed store.
+            let range = &route.descriptor;
+            self.cache.write().on_not_leader(range.id, range.epoch, Some(replica));
+        }
     }
 
     /// Decodes the response of `replica`, and decides whether to retry.
@@ -334,7 +342,9 @@ impl Core {
         range: RangeId,
     ) -> Option<Result<&'s Arc<dyn StoreChannel>, ChannelError>> {
         let left = call.remaining(&*self.runtime);
+        let waiting = self.wait_for_store(store, slot, range);
         let opened = self.runtime.timeout(left, self.open(store, slot)).await.ok();
+        waiting.finish();
         if opened.is_none() && self.is_cut_short(call) {
             self.probe_store(store, slot, range);
         }

@@ -35,6 +35,8 @@ pub(crate) struct Slot {
     /// Until this instant, in microseconds, the response to a recent probe makes another one unnecessary.
     pub(super) alive_until_us: AtomicU64,
     pub(super) window: Window,
+    /// How long cancelled calls have waited for the store since they last started a probe.
+    pub(super) cancelled_us: AtomicU64,
 }
 
 /// Channels by store; at most one entry per store of the cluster.

@@ -1,12 +1,13 @@
 //! The timeout of one call or transaction.
 
+use std::cell::Cell;
 use std::future::pending;
 use std::time::Duration;
 
-use cribwork_types::{Runtime, StoreId};
+use cribwork_types::{Runtime, RuntimeExt, StoreId};
 
 use super::database::setup;
-use super::txn::unlocked;
+use super::txn::{put, unlocked};
 use crate::ClientError;
 use crate::routing::core::BACKGROUND_MAX;
 use crate::testing::{Fault, bytes};
@@ -92,4 +93,52 @@ async fn a_commit_ends_on_time_when_no_background_task_may_start() {
     db.run(async |txn| ["a", "z"].iter().try_for_each(|key| txn.put(key, "1"))).await.unwrap();
     assert!(cluster.runtime.now() <= LIMIT, "{:?}", cluster.runtime.now());
     unlocked(&cluster).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelled_calls_leave_a_failed_store() {
+    for is_open in [true, false] {
+        let (cluster, db) = setup().await;
+        let raw = db.raw();
+        db.client().ranges(Default::default(), 0).await.unwrap();
+        if is_open {
+            raw.get("a").await.unwrap();
+        }
+        cluster.silent.lock().push(1);
+        cluster.lead(1, 2);
+        while cluster.runtime.timeout(LIMIT, raw.get("a")).await.is_err() {
+            let waited = cluster.runtime.now();
+            assert!(waited < Duration::from_secs(2), "the client stays with the failed store");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelled_calls_do_not_make_a_healthy_store_suspect() {
+    let (cluster, db) = setup().await;
+    db.raw().get("a").await.unwrap();
+    for _ in 0..10 {
+        cluster.fail_next("RawGet", Fault::Hang);
+        assert!(cluster.runtime.timeout(LIMIT, db.raw().get("a")).await.is_err());
+        assert!(!db.client().core().stores.is_suspect(StoreId(1), cluster.runtime.now()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_timeout_names_the_conflict_that_used_up_the_time() {
+    for hanging in ["Get", "Prewrite"] {
+        let (cluster, db) = setup().await;
+        let is_first = Cell::new(true);
+        let hurried = db.with_timeout(LIMIT);
+        let outcome = hurried.run(async |txn| {
+            match is_first.take() {
+                true => _ = put(db.client(), &[("contested", "rival")]).await,
+                false => cluster.fail_next(hanging, Fault::Hang),
+            }
+            txn.get("a").await?;
+            txn.put("contested", "mine")
+        });
+        let error = outcome.await.unwrap_err().to_string();
+        assert!(error.contains("write conflict on key contested"), "{error}");
+    }
 }

@@ -80,10 +80,11 @@ pub(super) async fn decide(
 ) -> Result<Verdict, ClientError> {
     let _turn = take_turn(core, call, steps).await?;
     let mut waits = Waits::new(core.runtime.now());
+    let mut obstacle = None;
     loop {
         // Requests under an earlier start timestamp can have no effect.
         call.lost = false;
-        let start_ts = core.timestamp(call).await?;
+        let start_ts = core.timestamp(call).await.map_err(|it| it.after(obstacle.as_ref()))?;
         reads.map_or(Ok(()), |it| check_issued(it.read_ts, start_ts))?;
         let mut attempt = Attempt::new(core, steps, reads, &mut waits, start_ts);
         let error = match attempt.run(call).await {
@@ -100,9 +101,10 @@ pub(super) async fn decide(
                     false => continue,
                 }
             }
-            Err(error) => return Err(error),
+            Err(error) => return Err(error.after(obstacle.as_ref())),
         };
         let reason = RetryReason::new(RetryDelay::None, error.to_string());
+        obstacle = Some(error).filter(ClientError::is_obstacle).or(obstacle);
         call.pause(&*core.runtime, vec![reason]).await.map_err(ClientError::known_not_committed)?;
     }
 }
