@@ -47,6 +47,21 @@ async fn a_watch_continues_its_snapshot() -> Outcome {
 }
 
 #[tokio::test]
+async fn closing_a_database_ends_its_watches() -> Outcome {
+    let cluster = TestCluster::start().await?;
+    let db = Database::from(cluster.db().client().clone());
+    let mut watch = db.watch(..).await?;
+    let mut of_dropped_handle = Database::from(db.client().clone()).watch(..).await?;
+    db.clone().close().await;
+    cluster.db().run(async |txn| txn.put("a", "1")).await?;
+    assert!(matches!(watch.try_next().await, Err(ClientError::Invalid { what: "database", .. })));
+    assert_eq!(watch.try_next().await?, None);
+    assert!(matches!(db.watch(..).await, Err(ClientError::Invalid { what: "database", .. })));
+    assert_eq!(of_dropped_handle.try_next().await?.map(|it| it.key), Some("a".into()));
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_database_stays_in_its_keyspace() -> Outcome {
     let cluster = TestCluster::start().await?;
     let outside = cluster.db();

@@ -1,9 +1,10 @@
 //! [`Database`], the entry point for applications.
 
 use std::fmt;
+use std::future::pending;
 use std::time::Duration;
 
-use cribwork_types::{RuntimeExt, Timestamp};
+use cribwork_types::{BoxFuture, RuntimeExt, Timestamp};
 use futures_util::TryFutureExt;
 use tokio::sync::watch;
 
@@ -27,12 +28,19 @@ pub struct Database {
     timeout: Option<Duration>,
     /// Every running call of `run` and `apply` holds a receiver.
     is_closed: watch::Sender<bool>,
+    /// Every watch holds a receiver. `close` does not wait for those, because a watch ends only when it is polled.
+    ends_watches: watch::Sender<bool>,
 }
 
 impl From<Client> for Database {
     fn from(client: Client) -> Self {
-        let is_closed = watch::Sender::new(false);
-        Self { client, options: TransactOptions::default(), timeout: None, is_closed }
+        Self {
+            client,
+            options: TransactOptions::default(),
+            timeout: None,
+            is_closed: watch::Sender::new(false),
+            ends_watches: watch::Sender::new(false),
+        }
     }
 }
 
@@ -193,22 +201,25 @@ impl Database {
             let why = "the range is empty; `KeyRange::single` selects one key".to_owned();
             return Err(ClientError::Invalid { what, why });
         }
+        self.admit()?;
         let opening = self.client.feed(FeedOptions { spans: vec![span], ..Default::default() });
-        let Some(limit) = self.timeout else { return opening.await.map(Watch::new) };
+        let opening = opening.map_ok(|feed| Watch::new(feed, self.closing()));
+        let Some(limit) = self.timeout else { return opening.await };
         match self.client.core().runtime.timeout(limit, opening).await {
-            Ok(feed) => feed.map(Watch::new),
+            Ok(watch) => watch,
             Err(_) => Err(ClientError::Timeout { what, why: "no node has opened it".to_owned() }),
         }
     }
 
     /// Waits for the running calls of [`Self::run`] and [`Self::apply`] on all handles, and then for the commits and
-    /// rollbacks that continue in the background. New calls of those two and of [`Self::begin`] fail with
-    /// [`ClientError::Invalid`]. End the transactions from `begin` first.
+    /// rollbacks that continue in the background. New calls of those two, of [`Self::begin`] and of [`Self::watch`] fail
+    /// with [`ClientError::Invalid`], and so do open watches. End the transactions from `begin` first.
     ///
     /// Call this before the program exits. No committed write is lost without it, but other clients may have to wait
     /// until the remaining locks expire.
     pub async fn close(self) {
         self.is_closed.send_replace(true);
+        self.ends_watches.send_replace(true);
         self.is_closed.closed().await;
         self.client.wait_for_cleanup().await;
     }
@@ -222,9 +233,23 @@ impl Database {
     fn admit(&self) -> Result<watch::Receiver<bool>, ClientError> {
         let running = self.is_closed.subscribe();
         if *running.borrow() {
-            let why = "it has been closed".to_owned();
-            return Err(ClientError::Invalid { what: "database", why });
+            return Err(closed());
         }
         Ok(running)
     }
+
+    /// Completes once [`Self::close`] is called. Dropping all handles does not close the database.
+    fn closing(&self) -> BoxFuture<ClientError> {
+        let mut has_ended = self.ends_watches.subscribe();
+        Box::pin(async move {
+            if has_ended.wait_for(|it| *it).await.is_err() {
+                pending::<()>().await;
+            }
+            closed()
+        })
+    }
+}
+
+fn closed() -> ClientError {
+    ClientError::Invalid { what: "database", why: "it has been closed".to_owned() }
 }

@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use cribwork_types::{CodedError, Timestamp};
+use cribwork_types::{BoxFuture, CodedError, Timestamp};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
 
@@ -13,7 +13,8 @@ use crate::feed::{Change, Feed, FeedEvent};
 /// A [`Stream`] of every put and deletion in a range, in commit order. See [`Database::watch`](crate::Database::watch).
 ///
 /// It continues at another node after a failure. After a [retryable](CodedError::is_retryable) error, it can be polled
-/// again and misses nothing. It ends after any other error.
+/// again and misses nothing. It ends after any other error, such as the [`ClientError::Invalid`] that follows
+/// [`Database::close`](crate::Database::close).
 #[must_use = "dropping a watch ends it"]
 pub struct Watch {
     start: Timestamp,
@@ -21,15 +22,25 @@ pub struct Watch {
 }
 
 impl Watch {
-    pub(super) fn new(feed: Feed) -> Self {
+    /// `closed` completes with the error that ends the watch.
+    pub(super) fn new(feed: Feed, closed: BoxFuture<ClientError>) -> Self {
         let start = feed.position().ts;
-        let changes = stream::unfold(Some(feed), |feed| async move {
-            let mut feed = feed?;
+        let changes = stream::unfold(Some((feed, closed)), |open| async move {
+            let (mut feed, mut closed) = open?;
             loop {
-                match feed.next().await {
+                let event = tokio::select! {
+                    biased;
+                    error = &mut closed => return Some((Err(error), None)),
+                    event = feed.next() => event,
+                };
+                match event {
                     Ok(FeedEvent::Checkpoint(_)) => {}
-                    Ok(FeedEvent::Change(change)) => return Some((Ok(change), Some(feed))),
-                    Err(error) if error.is_retryable() => return Some((Err(error), Some(feed))),
+                    Ok(FeedEvent::Change(change)) => {
+                        return Some((Ok(change), Some((feed, closed))));
+                    }
+                    Err(error) if error.is_retryable() => {
+                        return Some((Err(error), Some((feed, closed))));
+                    }
                     Err(error) => return Some((Err(error), None)),
                 }
             }
