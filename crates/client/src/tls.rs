@@ -30,12 +30,18 @@ pub struct TlsDial {
 }
 
 impl TlsDial {
-    /// Reads the files at `paths`.
+    /// Reads the files at `paths`. A relative path keeps its meaning if the process changes its directory later.
     ///
     /// # Errors
     /// [`TlsError`] if a file is unreadable, or the key does not match the certificate.
-    pub fn new(paths: Paths) -> Result<Self, TlsError> {
+    pub fn new(mut paths: Paths) -> Result<Self, TlsError> {
         let last = Arc::new(Mutex::new(ClientTls::load(&paths)?));
+        for path in [&mut paths.ca, &mut paths.key].into_iter().chain(&mut paths.certificate) {
+            // This fails only for a path that the client does not read, such as an empty one.
+            if let Ok(absolute) = std::path::absolute(&path) {
+                *path = absolute;
+            }
+        }
         Ok(Self { paths: Arc::new(paths), last })
     }
 

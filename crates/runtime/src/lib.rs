@@ -15,5 +15,5 @@ pub use tokio_runtime::{TokioRuntime, tokio_runtime};
 #[doc(hidden)]
 pub use {
     resolver::Resolver,
-    tcp::{connect_tcp, tcp_connector},
+    tcp::{connect_tcp, connect_with_handshake, http2_connector, tcp_connector},
 };

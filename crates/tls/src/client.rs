@@ -4,7 +4,7 @@ use std::error::Error;
 use std::io;
 use std::sync::Arc;
 
-use cribwork_runtime::connect_tcp;
+use cribwork_runtime::connect_with_handshake;
 use hyper_util::rt::TokioIo;
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
@@ -74,9 +74,15 @@ impl ClientTls {
     /// # Errors
     /// A [`TlsError`] if the handshake fails, or else the connection's I/O error.
     pub async fn dial(&self, uri: &Uri) -> Result<Dialed, BoxError> {
-        let host = uri.host().unwrap_or_default();
-        let name = server_name(host)?;
-        let tcp = connect_tcp(&format!("{host}:{}", uri.port_u16().unwrap_or(80))).await?;
+        let name = server_name(uri.host().unwrap_or_default())?;
+        connect_with_handshake(uri, |tcp| self.handshake(name.clone(), tcp)).await
+    }
+
+    async fn handshake(
+        &self,
+        name: ServerName<'static>,
+        tcp: TcpStream,
+    ) -> Result<Dialed, BoxError> {
         let explain = |error: io::Error| -> BoxError {
             TlsError::of_handshake(THEIRS, &error).map_or_else(|| error.into(), Into::into)
         };

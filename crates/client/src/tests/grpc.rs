@@ -1,9 +1,11 @@
 //! The gRPC channels, over loopback, against a minimal server.
 
 use std::collections::BTreeMap;
-use std::future::Future;
+use std::convert::Infallible;
+use std::future::{Future, Ready, ready};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,13 +20,15 @@ use cribwork_types::{ClusterId, RangeId, Timestamp};
 use futures::{Stream, StreamExt, stream};
 use parking_lot::Mutex;
 use tokio_stream::wrappers::TcpListenerStream;
+use tonic::body::Body;
+use tonic::codegen::{Service, http};
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::testing::{TestRuntime, bytes};
 use crate::{
-    AdminClient, Client, ClientError, ClientOptions, Command, CommandResponse, Connector,
-    GrpcConnector, UnaryRequest, UnaryResponse,
+    AdminClient, ChannelError, Client, ClientError, ClientOptions, Command, CommandResponse,
+    Connector, GrpcConnector, UnaryRequest, UnaryResponse,
 };
 
 const CLUSTER: u64 = 42;
@@ -416,4 +420,47 @@ async fn admin_calls_distinguish_rejections_from_responses() {
     assert_eq!(server_code, "CW-SERVER-DONE");
     let refused = admin.range(RangeId(1)).await;
     assert!(matches!(refused, Err(ClientError::Refused { .. })), "{refused:?}");
+}
+
+/// A proxy that answers every call with this HTTP status and an error page.
+#[derive(Clone)]
+struct Refusing(u16);
+
+impl Service<http::Request<Body>> for Refusing {
+    type Response = http::Response<String>;
+    type Error = Infallible;
+    type Future = Ready<Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: http::Request<Body>) -> Self::Future {
+        ready(Ok(http::Response::builder()
+            .status(self.0)
+            .body("<html>no</html>".to_owned())
+            .unwrap()))
+    }
+}
+
+#[tokio::test]
+async fn a_proxys_final_refusal_has_a_known_outcome() {
+    let limit = Duration::from_secs(10);
+    let connector = GrpcConnector::new(TestRuntime::new(), limit, limit);
+    let is_final = |error| matches!(error, ChannelError::Refused { retryable: false, .. });
+    for (status, ends_call, ends_stream) in
+        [(403, true, true), (413, true, false), (429, false, false), (502, false, false)]
+    {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let proxy = Refusing(status);
+        tokio::spawn(
+            Server::builder().serve_with_incoming(proxy, TcpListenerStream::new(listener)),
+        );
+        let store = connector.connect_store(&address).await.unwrap();
+        let call = store.unary(UnaryRequest::RawCompareAndSwap(Default::default())).await;
+        assert_eq!(is_final(call.unwrap_err()), ends_call, "{status}");
+        let streamed = store.call(Command::RawPut(Default::default())).await;
+        assert_eq!(is_final(streamed.unwrap_err()), ends_stream, "{status}");
+    }
 }

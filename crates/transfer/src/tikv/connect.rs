@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cribwork_client::{Client, ClientError, ClientOptions, Dial, GrpcConnector};
-use cribwork_runtime::tcp_connector;
+use cribwork_runtime::http2_connector;
 use cribwork_types::{BoxFuture, KeyRange, Runtime};
 use tokio_rustls::TlsConnector;
 use tonic::codec::CompressionEncoding;
@@ -27,7 +27,8 @@ struct TikvDial {
 impl Dial for TikvDial {
     fn dial(&self, endpoint: Endpoint) -> BoxFuture<Result<Channel, tonic::transport::Error>> {
         let Some(tls) = self.tls.clone() else {
-            return Box::pin(async move { endpoint.connect_with_connector(tcp_connector()).await });
+            let connector = http2_connector(endpoint.uri());
+            return Box::pin(async move { endpoint.connect_with_connector(connector).await });
         };
         let runtime = self.runtime.clone();
         let connector =

@@ -3,7 +3,7 @@
 use std::fs;
 
 use cribwork_client::feed::{FeedEvent, FeedOptions};
-use cribwork_client::tls::TlsDial;
+use cribwork_client::tls::{Paths, TlsDial};
 use cribwork_client::{Client, ClientError, ClientOptions};
 use cribwork_tests::{Finished, wait_until};
 use cribwork_tls::{issue, read_certificates};
@@ -48,6 +48,18 @@ fn a_reload_takes_good_certificates_and_ignores_bad_ones() {
     rig.run("alice", &["kv", "put", "k", "new"]).ok();
     assert!(on_disk() > old);
     assert_eq!(metric(&rig, EXPIRY), on_disk());
+}
+
+#[test]
+fn a_client_finds_its_renewed_certificate_after_a_change_of_directory() {
+    let rig = Rig::cluster(1, "required");
+    let before = std::env::current_dir().unwrap();
+    std::env::set_current_dir(rig.certs.directory()).unwrap();
+    let dial = TlsDial::new(Paths::of_user(".".as_ref(), "alice").unwrap());
+    std::env::set_current_dir(before).unwrap();
+    rig.change_policy(&["cert", "revoke", "alice"]);
+    rig.certs.run(&["cert", "user", "alice", "--renew", "--new-key"]).ok();
+    rig.wait(Client::connect_tls(ClientOptions::new([rig.address(0)]), dial.unwrap())).unwrap();
 }
 
 #[test]

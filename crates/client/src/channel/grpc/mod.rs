@@ -6,7 +6,7 @@
 //! * `feed`: one node's change feed and cursors.
 //! * `namespaces`: one node's `Namespaces` service.
 //! * `metered`: counts the bytes of responses as they arrive.
-//! * `permanent`: the failures of a batch stream that are not worth a retry.
+//! * `permanent`: the failures that are not worth a retry.
 //! * `probe`: finds out what runs at an endpoint.
 
 mod admin;
@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use cribwork_proto::addressee::{Addressed, Addressee};
-use cribwork_runtime::tcp_connector;
+use cribwork_runtime::http2_connector;
 use cribwork_types::{BoxFuture, ClusterId, Runtime, RuntimeExt};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
@@ -73,7 +73,8 @@ struct TcpDial;
 
 impl Dial for TcpDial {
     fn dial(&self, endpoint: Endpoint) -> BoxFuture<Result<Channel, tonic::transport::Error>> {
-        Box::pin(async move { endpoint.connect_with_connector(tcp_connector()).await })
+        let connector = http2_connector(endpoint.uri());
+        Box::pin(async move { endpoint.connect_with_connector(connector).await })
     }
 }
 
@@ -262,6 +263,14 @@ fn channel_error(status: Status) -> ChannelError {
         value.unwrap_or_default().to_owned()
     };
     let code = metadata("cribwork-code");
+    if let Some(http) = permanent::proxy_refusal(&status).filter(|_| code.is_empty()) {
+        return ChannelError::Refused {
+            code,
+            message: format!("a proxy has refused the request with HTTP status {http}"),
+            hint: "check the address, and the routes and size limits of the proxy".to_owned(),
+            retryable: false,
+        };
+    }
     let busy = matches!(status.code(), Code::Unavailable | Code::ResourceExhausted | Code::Aborted);
     let refuses = matches!(
         status.code(),

@@ -12,7 +12,7 @@ use parking_lot::RwLock;
 
 use super::batch::{BatchStream, Batcher, Receiver};
 use super::metered::Metered;
-use super::permanent::{is_too_large, stream_refusal};
+use super::permanent::{is_too_large, proxy_refusal, stream_refusal};
 use super::{RESPONSE_BYTES_MAX, chain, channel_error};
 use crate::channel::{
     ChannelError, Command, CommandResponse, StoreChannel, UnaryRequest, UnaryResponse,
@@ -76,6 +76,13 @@ async fn run(mut client: TikvClient<Metered>, batcher: Batcher, receiver: Receiv
             }
             Err(status) if is_too_large(&status) => {
                 return receiver.close_too_large(status.message());
+            }
+            // tonic reads the error page of a proxy as the first message.
+            Err(status)
+                if proxy_refusal(&status).is_some()
+                    && let Some(refusal) = stream_refusal(&status) =>
+            {
+                return receiver.refuse(refusal);
             }
             Err(status) => break chain(&status),
         }
