@@ -18,6 +18,7 @@ mod loopback;
 mod panics;
 mod range_sizes;
 mod raw_bounds;
+mod restarts;
 mod sdk;
 mod single;
 mod splits;

@@ -23,7 +23,7 @@ use cribwork_runtime::TokioRuntime;
 use cribwork_security::Guard;
 use cribwork_tls::Protocol;
 use cribwork_types::namespace::Name;
-use cribwork_types::{ClusterId, Runtime, StoreId};
+use cribwork_types::{BoxFuture, ClusterId, Runtime, StoreId};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::sync::{oneshot, watch};
@@ -239,11 +239,12 @@ fn start_servers(
     let gates = state.gates.clone();
     let serving = grpc::serve(grpc, gates, quota, services, health, runtime.clone(), stop.clone());
     let http = http::serve(http, handle.clone(), grpc_drain.requests.clone(), stop.clone());
+    let serving = once_resumed(state, Box::pin(serving));
     let mut servers = vec![spawn_server(&**runtime, serving), spawn_server(&**runtime, http)];
-    servers.extend(
-        etcd.into_iter()
-            .map(|port| spawn_server(&**runtime, port.serve(state.clone(), etcd_drain.clone()))),
-    );
+    for port in etcd {
+        let serving = once_resumed(state, port.serve(state.clone(), etcd_drain.clone()));
+        servers.push(spawn_server(&**runtime, serving));
+    }
     RunningNode {
         state: state.clone(),
         handle,
@@ -256,6 +257,23 @@ fn start_servers(
         unsupervised,
         failed,
     }
+}
+
+/// Delays the `server` of a restarting member until its store runs. New connections wait in the meantime, and their
+/// clients use other nodes. A refusal would fail their writes instead, because clients repeat none that a server has
+/// responded to.
+fn once_resumed(state: &NodeState, server: BoxFuture<()>) -> BoxFuture<()> {
+    if !state.has_joined() {
+        return server;
+    }
+    let stop = state.stop.clone();
+    let mut is_member = state.is_member.subscribe();
+    Box::pin(async move {
+        let resumed = async { is_member.wait_for(|is_member| *is_member).await.is_ok() };
+        if stop.run_until_cancelled(resumed).await == Some(true) {
+            server.await;
+        }
+    })
 }
 
 fn spawn_server(

@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use tonic::Code;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
@@ -83,9 +84,18 @@ pub(crate) struct NodeState {
 }
 
 impl NodeState {
-    /// The running store, or [`ServerError::Uninitialised`] if the node is not a member yet.
+    /// The running store, or [`ServerError::Uninitialised`] if the node is not a member yet. A member whose store is
+    /// still starting has another error, so that nobody is told to initialise its cluster.
     pub(crate) fn running(&self) -> Result<&RunningStore, ServerError> {
-        self.running.get().ok_or(ServerError::Uninitialised)
+        self.running.get().ok_or_else(|| match self.has_joined() {
+            true => starting(),
+            false => ServerError::Uninitialised,
+        })
+    }
+
+    /// True if the store belongs to a cluster, whether or not it runs yet.
+    pub(crate) fn has_joined(&self) -> bool {
+        self.records.identity().is_ok_and(|identity| identity.is_some())
     }
 
     /// Passes clients' calls to other members, on connections of its own.
@@ -205,6 +215,15 @@ impl Witness for NodeState {
             mark: running.ledger.recall(store),
             address: self.addresses.get(store).map(|info| info.address).unwrap_or_default(),
         })
+    }
+}
+
+fn starting() -> ServerError {
+    ServerError::Remote {
+        grpc: Code::Unavailable,
+        code: "CW-SERVER-STARTING".to_owned(),
+        message: "the node is starting".to_owned(),
+        hint: "retry, or use another node".to_owned(),
     }
 }
 

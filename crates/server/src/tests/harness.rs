@@ -203,7 +203,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-fn http(address: SocketAddr, path: &str) -> (u16, String) {
+pub(crate) fn http(address: SocketAddr, path: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).unwrap();
     write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
     let mut answer = String::new();
