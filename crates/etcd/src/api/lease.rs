@@ -85,11 +85,13 @@ impl Lease for EtcdApi {
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let client = self.client.on_behalf(&request).without_deadline();
+        let caller = client.clone();
         let answer = move |request: Result<LeaseKeepAliveRequest, Status>| {
-            let (runtime, client) = (client.parts().runtime.clone(), client.clone());
+            let (runtime, client) = (caller.parts().runtime.clone(), caller.clone());
             async move { in_task(runtime, client.keep_alive(request?.id)).await.map_err(status) }
         };
-        Ok(Response::new(request.into_inner().map(answer).buffered(KEEP_ALIVES_MAX).boxed()))
+        let answers = request.into_inner().map(answer).buffered(KEEP_ALIVES_MAX);
+        Ok(Response::new(client.while_led(answers.boxed())))
     }
 
     async fn lease_time_to_live(

@@ -116,7 +116,7 @@ impl Client {
         let create =
             WatchCreateRequest { key, range_end, start_revision: after + 1, ..Default::default() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        watch::open(self.clone(), stream::iter([Ok(request)]).boxed(), false)
+        watch::open(self.clone(), stream::iter([Ok(request)]).boxed())
             .try_take_while(|response| match response.created && response.canceled {
                 true => future::err(Status::unknown(response.cancel_reason.clone())),
                 false => future::ok(!response.canceled),
@@ -288,7 +288,8 @@ impl Election for EtcdApi {
         let name = request.into_inner().name;
         let next =
             |mut observer: Observer| async move { Ok(Some((observer.next().await?, observer))) };
-        Ok(Response::new(stream::try_unfold(Observer { client, name, events: None }, next).boxed()))
+        let observer = Observer { client: client.clone(), name, events: None };
+        Ok(Response::new(client.while_led(stream::try_unfold(observer, next).boxed())))
     }
 
     async fn resign(

@@ -25,7 +25,7 @@ impl ServerStreamingService<SnapshotRequest> for Method {
         let client = self.0.on_behalf(&request);
         Box::pin(async move {
             let pieces = client.save().await.map_err(status)?;
-            Ok(Response::new(pieces.map_err(status).boxed()))
+            Ok(Response::new(client.while_led(pieces.map_err(status).boxed())))
         })
     }
 }

@@ -17,8 +17,7 @@ impl Watch for EtcdApi {
         request: Request<Streaming<WatchRequest>>,
     ) -> Result<Response<Responses>, Status> {
         let client = self.client.on_behalf(&request).without_deadline();
-        let requires_leader = client.requires_leader;
         let requests: Requests = request.into_inner().boxed();
-        Ok(Response::new(open(client, requests, requires_leader)))
+        Ok(Response::new(client.while_led(open(client.clone(), requests))))
     }
 }

@@ -11,9 +11,12 @@ use cribwork_namespace::{Answer, Failure, FailureKind, Request, State, writes};
 use cribwork_proto::etcd::cribwork::relay::HeadStatus;
 use cribwork_rpc::admission::Permit;
 use cribwork_types::{RuntimeExt, mutant};
+use futures::StreamExt;
+use futures::stream::{self, BoxStream};
+use tonic::Status;
 
 use super::{Client, split_status};
-use crate::errors::{no_leader, undetermined};
+use crate::errors::{no_leader, status, undetermined};
 use crate::route::Operation;
 
 /// How long a leader may be missing before the node answers alone. An ordinary election takes less.
@@ -47,6 +50,34 @@ fn is_unanswered(failure: &Failure) -> bool {
 impl Client {
     pub(crate) fn reading_from(self, source: Source) -> Self {
         Self { source, ..self }
+    }
+
+    /// If the caller requires a leader, ends `responses` with an error once this node has not heard from one for some
+    /// time. Every stream of a namespace's port goes through this.
+    pub(crate) fn while_led<T: Send + 'static>(
+        &self,
+        responses: BoxStream<'static, Result<T, Status>>,
+    ) -> BoxStream<'static, Result<T, Status>> {
+        if !self.requires_leader {
+            return responses;
+        }
+        // The node follows the leader only while it has subscribers.
+        let subscription = self.subscribe();
+        let mut is_leaderless = self.hub.is_leaderless.subscribe();
+        let leader_is_lost = Box::pin(async move {
+            let _subscription = subscription;
+            // The subscription keeps the sender alive.
+            let _ = is_leaderless.wait_for(|it| *it).await;
+        });
+        let ended = stream::unfold(Some((responses, leader_is_lost)), |open| async move {
+            let (mut responses, mut leader_is_lost) = open?;
+            tokio::select! {
+                biased;
+                response = responses.next() => Some((response?, Some((responses, leader_is_lost)))),
+                () = &mut leader_is_lost => Some((Err(status(FailureKind::NoLeader.into())), None)),
+            }
+        });
+        ended.boxed()
     }
 
     fn hears_majority(&self, head: &Replica) -> bool {

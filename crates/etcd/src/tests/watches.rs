@@ -23,7 +23,7 @@ pub(super) async fn watch(client: &Client, then: Option<RequestUnion>) -> Respon
     let all = WatchCreateRequest { range_end: "\0".into(), ..Default::default() };
     let requests = stream::iter([Some(RequestUnion::CreateRequest(all)), then]);
     let requests = requests.map(|request_union| WatchRequest { request_union }).map(Ok);
-    let mut responses = open(client.clone(), requests.boxed(), false);
+    let mut responses = open(client.clone(), requests.boxed());
     assert!(next(&mut responses).await.created);
     responses
 }
@@ -77,7 +77,7 @@ async fn a_watcher_costs_the_same_however_many_others_its_stream_has() {
     client.call(put("a")).await.unwrap();
     let (sender, requests) = futures::channel::mpsc::unbounded();
     let send = |it| sender.unbounded_send(Ok(WatchRequest { request_union: Some(it) })).unwrap();
-    let mut responses = open(client.clone(), requests.boxed(), false);
+    let mut responses = open(client.clone(), requests.boxed());
     for id in 0..WATCHERS {
         let (key, range_end) = (format!("{id}/").into(), format!("{id}0").into());
         let request = WatchCreateRequest { key, range_end, ..Default::default() };
@@ -176,7 +176,7 @@ async fn an_event_outlives_the_defragmentation_of_its_previous_value() {
     transfer_leadership(first, second).await;
     let create = WatchCreateRequest { key: "a".into(), prev_kv: true, ..Default::default() };
     let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let mut responses = open(second.clone(), stream::iter([Ok(create)]).boxed(), false);
+    let mut responses = open(second.clone(), stream::iter([Ok(create)]).boxed());
     assert!(next(&mut responses).await.created);
     second.call(put("a")).await.unwrap();
     second.call(Request::Compact(3)).await.unwrap();

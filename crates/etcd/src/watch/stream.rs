@@ -40,8 +40,8 @@ const CALL: &str = "/etcdserverpb.Watch/Watch";
 pub(crate) type Requests = BoxStream<'static, Result<WatchRequest, Status>>;
 pub(crate) type Responses = BoxStream<'static, Result<WatchResponse, Status>>;
 
-/// Serves a stream. It goes on after the last request. With `requires_leader`, it ends if the head has no leader.
-pub(crate) fn open(client: Client, requests: Requests, requires_leader: bool) -> Responses {
+/// Serves a stream. It goes on after the last request.
+pub(crate) fn open(client: Client, requests: Requests) -> Responses {
     let watch = Box::new(WatchStream {
         subscription: client.subscribe(),
         notify_at: client.parts().runtime.now() + client.parts().progress_interval,
@@ -63,7 +63,7 @@ pub(crate) fn open(client: Client, requests: Requests, requires_leader: bool) ->
         let response = match watch.ready_response() {
             Some(response) => Ok(response),
             // Boxed, so that the large future is built once for a page, and not for each watcher.
-            None => Box::pin(watch.next_or_leaderless(requires_leader)).await,
+            None => Box::pin(watch.next_response()).await,
         };
         let watch = response.is_ok().then_some(watch);
         Some((response, watch))
@@ -116,17 +116,6 @@ impl WatchStream {
     fn ready_response(&mut self) -> Option<WatchResponse> {
         while self.outbox.is_empty() && !self.turn.is_over() && self.deliver_to_next() {}
         self.outbox.pop_front()
-    }
-
-    async fn next_or_leaderless(&mut self, requires_leader: bool) -> Result<WatchResponse, Status> {
-        let mut is_leaderless = self.client.hub.is_leaderless.subscribe();
-        tokio::select! {
-            biased;
-            response = self.next_response() => response,
-            () = is_leaderless.wait_for(|it| *it).map(drop), if requires_leader => {
-                Err(status(FailureKind::NoLeader.into()))
-            }
-        }
     }
 
     async fn next_response(&mut self) -> Result<WatchResponse, Status> {

@@ -7,8 +7,11 @@ use cribwork_proto::etcd::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseRevokeRequest, StatusRequest,
 };
 use cribwork_proto::etcd::mvccpb::event::EventType;
+use cribwork_proto::etcd::v3electionpb::election_client::ElectionClient;
+use cribwork_proto::etcd::v3electionpb::{CampaignRequest, LeaderRequest};
 use cribwork_tests::wait_until;
-use tonic::Code;
+use tokio_stream::StreamExt;
+use tonic::{Code, Request};
 
 use super::client::{Etcd, ask, assert_refused, pair_of, wait};
 use super::{LIMIT, connect, start};
@@ -55,4 +58,31 @@ fn only_a_watch_that_requires_a_leader_ends_without_one() {
     let put = || etcd.put("k", "v").map_err(|status| status.to_string());
     let revision = wait_until("the namespace has a leader again", LIMIT, put);
     assert_eq!(pair_of(&patient.events_until(revision)[0]).mod_revision, 2);
+}
+
+fn requiring_leader<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert("hasleader", "true".parse().unwrap());
+    request
+}
+
+#[test]
+fn idle_streams_of_leases_and_elections_end_without_a_required_leader() {
+    let (mut cluster, etcd) = start(3);
+    let lease = etcd.put_leased("k", 600);
+    let mut election = ElectionClient::new(etcd.0.clone());
+    ask(election.campaign(CampaignRequest { name: "boss".into(), lease, value: "a".into() }))
+        .unwrap();
+    let observe = requiring_leader(LeaderRequest { name: "boss".into() });
+    let mut leaders = ask(election.observe(observe)).unwrap();
+    let renew =
+        tokio_stream::once(LeaseKeepAliveRequest { id: lease }).chain(tokio_stream::pending());
+    let mut renewals = ask(etcd.leases().lease_keep_alive(requiring_leader(renew))).unwrap();
+    assert!(wait(leaders.message()).unwrap().is_some());
+    assert!(wait(renewals.message()).unwrap().is_some());
+    for node in [1, 2] {
+        cluster.node(node).kill9();
+    }
+    assert_refused(wait(leaders.message()), Code::Unavailable, "etcdserver: no leader");
+    assert_refused(wait(renewals.message()), Code::Unavailable, "etcdserver: no leader");
 }
