@@ -175,8 +175,8 @@ async fn a_deadlock_reports_its_cycle_and_ends_the_transaction() {
         key: bytes(key),
         ..Default::default()
     };
-    let wait_chain = vec![entry(5, 7, "z"), entry(7, 5, "a")];
-    let deadlock = Some(Deadlock { wait_chain, ..Default::default() });
+    let wait_chain = vec![entry(7, 5, "a"), entry(5, 7, "z")];
+    let deadlock = Some(Deadlock { wait_chain, lock_ts: 7, ..Default::default() });
     cluster.data.lock().deadlock = Some(KeyError { deadlock, ..Default::default() });
     let error = transaction.get_for_update("z").await.unwrap_err();
     let wait = |waiter, holder, key| Wait {

@@ -26,6 +26,9 @@ use crate::routing::status_cache::{TxnId, TxnStatus};
 
 /// Most transactions that one call resolves concurrently.
 const RESOLVED_AT_ONCE: usize = 16;
+/// How TiKV begins the `abort` of an error that has no field of its own, such as `ApiVersionNotMatched`. It uses
+/// `retryable` for those that are worth another attempt.
+const TIKV_REFUSAL: &str = "Error(";
 
 /// The caller that encountered the locks, and its wait policy.
 pub(super) enum Waiter {
@@ -101,9 +104,11 @@ pub(super) fn key_failure(error: kvrpcpb::KeyError) -> Result<LockInfo, ClientEr
             holder: Timestamp(wait.wait_for_txn),
             key: wait.key,
         };
-        return Err(ClientError::Deadlock {
-            waits: deadlock.wait_chain.into_iter().map(wait).collect(),
-        });
+        let mut waits: Vec<_> = deadlock.wait_chain.into_iter().map(wait).collect();
+        // The rejected wait is the last in the chain, or the first if the node is of an older release.
+        let rejected = waits.iter().position(|wait| wait.holder.get() == deadlock.lock_ts);
+        waits.rotate_left(rejected.unwrap_or(0));
+        return Err(ClientError::Deadlock { waits });
     }
     if let Some(unknown) = undetermined("transaction", &error.abort) {
         return Err(unknown);
@@ -111,6 +116,9 @@ pub(super) fn key_failure(error: kvrpcpb::KeyError) -> Result<LockInfo, ClientEr
     // Not retryable: another attempt would be rejected too.
     if let Some(refusal) = refused(&error.abort) {
         return Err(refusal);
+    }
+    if error.abort.starts_with(TIKV_REFUSAL) {
+        return Err(ClientError::server(error.abort));
     }
     let why = if !error.abort.is_empty() {
         error.abort
@@ -432,5 +440,8 @@ mod tests {
         let refusal = key_failure(error).unwrap_err();
         assert_eq!(refusal, ClientError::server("why".into()));
         assert!(!refusal.is_transaction_retryable());
+        let abort = "Error(ApiVersionNotMatched { cmd: scan })".to_owned();
+        let refusal = key_failure(kvrpcpb::KeyError { abort, ..Default::default() }).unwrap_err();
+        assert!(!refusal.is_transient(), "{refusal}");
     }
 }

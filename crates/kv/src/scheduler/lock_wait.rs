@@ -123,7 +123,7 @@ impl Scheduler {
     }
 }
 
-/// The deadlock error for `wait`. Its wait chain lists `wait`, then the rest of the cycle.
+/// The deadlock error for `wait`. As in TiKV, its wait chain lists the rest of the cycle, and then `wait`.
 fn deadlock(wait: Wait, cycle: Vec<Wait>) -> Failure {
     let entry = |wait: &Wait| WaitForEntry {
         txn: wait.waiter.get(),
@@ -139,7 +139,7 @@ fn deadlock(wait: Wait, cycle: Vec<Wait>) -> Failure {
         lock_ts: wait.holder.get(),
         lock_key: wait.key.clone(),
         deadlock_key_hash: key_hash(&held),
-        wait_chain: [&wait].into_iter().chain(&cycle).map(entry).collect(),
+        wait_chain: cycle.iter().chain([&wait]).map(entry).collect(),
         deadlock_key: held,
     };
     let error = kvrpcpb::KeyError { deadlock: Some(deadlock), ..Default::default() };

@@ -413,7 +413,7 @@ async fn a_deadlock_aborts_the_younger_transaction_at_once() {
         assert_eq!(deadlock.deadlock_key_hash, key_hash(b"z"));
         let chain: Vec<_> =
             deadlock.wait_chain.iter().map(|it| (it.txn, it.wait_for_txn, &it.key[..])).collect();
-        assert_eq!(chain, [(ts(11), ts(10), &b"a"[..]), (ts(10), ts(11), &b"z"[..])]);
+        assert_eq!(chain, [(ts(10), ts(11), &b"z"[..]), (ts(11), ts(10), &b"a"[..])]);
         assert!(deadlock.wait_chain.iter().all(|it| it.key_hash == key_hash(&it.key)));
     }
 }

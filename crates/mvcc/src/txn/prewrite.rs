@@ -151,7 +151,9 @@ pub fn prewrite_bounded(
 ) -> Result<PrewriteOutcome, MvccError> {
     let keys = params.mutations.iter().map(|mutation| &mutation.key[..]);
     let mut versions = Versions::of(view, keys);
-    let (mut locked, mut refused) = (Vec::new(), None);
+    let mut locked = Vec::new();
+    let mut refused = None;
+    let mut failed_assertion = None;
     let mut locks = Vec::with_capacity(params.mutations.len());
     let bounded = max_commit_ts != Timestamp::ZERO;
     // The Rust client sets no limit, and lists checked keys among the secondaries.
@@ -179,11 +181,16 @@ pub fn prewrite_bounded(
                 });
             }
             KeyOutcome::Refused(error @ KeyError::Locked(_)) => locked.push(error),
+            KeyOutcome::Refused(error @ KeyError::AssertionFailed { .. }) => {
+                failed_assertion.get_or_insert(error);
+            }
             KeyOutcome::Refused(error) => {
                 refused.get_or_insert(error);
             }
         }
     }
+    // A conflict on any key may explain a failed assertion, which clients take for inconsistent data.
+    let refused = refused.or(failed_assertion);
     if refused.is_some() || !locked.is_empty() {
         return Ok(PrewriteOutcome::Refused(refused.map_or(locked, |error| vec![error])));
     }
