@@ -127,6 +127,15 @@ def test_compressed_responses_are_accepted(cluster: Cluster, compression: Any) -
     assert rows(cluster, "kv") == repetitive
 
 
+def test_a_final_refusal_is_not_repeated_and_blocks_no_other_import(cluster: Cluster, tikv: StandIn) -> None:
+    tikv.rows, tikv.ttls = {b"a": b"1"}, {}
+    with pytest.raises(CommandFailed, match="pass --raw"):
+        copy(cluster, tikv, "--txn")
+    # The second scan asks for a smaller page.
+    assert len(tikv.scanned) <= 2
+    assert copy(cluster, tikv, "--raw")["written"] == 1
+
+
 def test_a_permanent_error_is_not_retried(cluster: Cluster, tikv: StandIn) -> None:
     tikv.refusal = grpc.StatusCode.PERMISSION_DENIED
     for api in ("--txn", "--raw"):

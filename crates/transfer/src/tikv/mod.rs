@@ -28,6 +28,9 @@ use self::pass::{Mode, pass};
 pub use self::side::Side;
 use crate::{Observer, TransferError};
 
+/// The code of [`ClientError::Unknown`].
+const UNKNOWN_OUTCOME: &str = "CW-CLIENT-UNKNOWN";
+
 /// The result of a copy.
 #[derive(Default, Serialize)]
 pub struct Report {
@@ -130,13 +133,29 @@ impl<'c> TikvCopy<'c> {
         Ok((deleted, changed))
     }
 
-    /// Writes what remains, and compares all keys.
+    /// Writes what remains, and compares all keys. A failure leaves the state file only if there is something to resume,
+    /// because the file keeps other copies from starting.
     pub async fn run(&mut self, observer: &mut dyn Observer) -> Result<Report, TransferError> {
+        self.checkpoint.save(&self.flags.state)?;
+        let outcome = self.write_and_compare(observer).await;
+        let is_over = match &outcome {
+            Ok(_) => true,
+            // The write may still arrive.
+            Err(error) if error.code() == UNKNOWN_OUTCOME => false,
+            Err(_) => self.target.is_known_empty(&self.span).await,
+        };
+        let removed = if is_over { Checkpoint::remove(&self.flags.state) } else { Ok(()) };
+        outcome.and_then(|report| removed.map(|()| report))
+    }
+
+    async fn write_and_compare(
+        &mut self,
+        observer: &mut dyn Observer,
+    ) -> Result<Report, TransferError> {
         let rest = self.rest();
         let Self { source, target, flags, span, checkpoint, resumed, .. } = self;
         let mut report =
             Report { snapshot: checkpoint.snapshot, resumed: *resumed, ..Report::default() };
-        checkpoint.save(&flags.state)?;
         if let Some(rest) = rest {
             observer.begin(if *resumed { "resuming" } else { "copying" });
             let mut steps = pin!(pass(source, target, rest, Mode::Write));
@@ -157,7 +176,6 @@ impl<'c> TikvCopy<'c> {
         }
         check_snapshot(source).await?;
         target.client.wait_for_cleanup().await;
-        Checkpoint::remove(&flags.state)?;
         Ok(report)
     }
 

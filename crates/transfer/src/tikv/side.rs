@@ -52,6 +52,11 @@ pub(super) fn failure(name: &str, error: ClientError) -> TransferError {
             "check --tikv-cacert, --tikv-cert and --tikv-key, and the names in TiKV's certificates";
         failure.hint = Some(hint.to_owned());
     }
+    if name == TIKV && failure.message.contains("ApiVersionNotMatched") {
+        let hint =
+            "a TiKV with TTLs has only raw keys, so pass --raw; with API V2, pass --tikv-keyspace";
+        failure.hint = Some(hint.to_owned());
+    }
     TransferError { message: format!("{name}: {}", failure.message), ..failure }
 }
 
@@ -82,6 +87,11 @@ impl Side {
 
     pub(super) async fn has_keys(&self, span: &KeyRange) -> Result<bool, TransferError> {
         Ok(!self.page(span).await?.is_empty())
+    }
+
+    /// True if one attempt shows that `span` has no keys.
+    pub(super) async fn is_known_empty(&self, span: &KeyRange) -> bool {
+        self.try_page(span, 1).await.is_ok_and(|rows| rows.is_empty())
     }
 
     /// The first rows of `span`; none only if it has none.
