@@ -3,6 +3,7 @@
 use std::io::{Cursor, Read, Write};
 
 use clap::{Parser, ValueEnum};
+use cribwork_types::limits::VALUE_BYTES_MAX;
 
 use super::*;
 use crate::Api;
@@ -571,7 +572,12 @@ fn rows_have_the_documented_shapes() {
     let expiring = |seconds| Row { ttl: Duration::from_secs(seconds), ..row("k", "") };
     for (row, json, csv) in [
         (row("0x61", "ä\""), r#"{"key":"0x61","value":"ä\""}"#, r#""0x61","ä""",,,,"#),
-        (row(b"\xff", b"\x1b"), r#"{"key_hex":"ff","value_hex":"1b"}"#, ",,0xff,0x1b,,"),
+        (row(b"\xff", b"\x1b"), r#"{"key_hex":"ff","value":"\u001b"}"#, ",,0xff,0x1b,,"),
+        (
+            row("\u{7f}", "\u{202d}ä\u{2069}\u{b}."),
+            r#"{"key":"\u007f","value":"\u202dä\u2069\u000b."}"#,
+            ",,0x7f,0xe280adc3a4e281a90b2e,,",
+        ),
         (row("07", "=1"), r#"{"key":"07","value":"=1"}"#, r#""07","'=1",0x3037,0x3d31,,"#),
         (row("key", "-5"), r#"{"key":"key","value":"-5"}"#, r#""key","-5",,,,"#),
         (
@@ -603,6 +609,14 @@ fn rows_have_the_documented_shapes() {
         documents,
         "[\n{\"key\":\"a\",\"value\":[1]},\n{\"key\":\"b\",\"value\":\"[ 1]\"}\n]\n"
     );
+}
+
+#[test]
+fn text_that_needs_escapes_comes_back_unchanged() {
+    let rows = [row("document", "[\"\u{2028}\"]"), row("longest", vec![0_u8; VALUE_BYTES_MAX])];
+    let text = write(&rows, FileFormat::Jsonl, true).unwrap();
+    assert!(text.starts_with(r#"{"key":"document","value":"[\"\u2028\"]"}"#));
+    assert!(read(text, "").unwrap() == rows);
 }
 
 #[test]

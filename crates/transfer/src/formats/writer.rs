@@ -5,13 +5,18 @@ use std::io::{Error, ErrorKind, Result, Write};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use cribwork_types::json::EXACT_MAX;
 use cribwork_types::text::is_control;
+use serde::Serialize;
 use serde::de::IgnoredAny;
+use serde_json::ser::{Formatter, Serializer};
 
 use super::json::compact;
 use super::text::BOM;
 use super::{Row, Warnings, shown, spreadsheet};
 use crate::Api;
 use crate::{ExportOptions, Family, FileFormat};
+
+/// Most control characters in a JSON string. Each takes six bytes, so more could make a row too long to import.
+const ESCAPES_MAX: usize = 4 << 20;
 
 pub(crate) struct Writer<W> {
     out: W,
@@ -134,13 +139,13 @@ impl<W: Write> Writer<W> {
         for (start, bytes, may_embed) in
             [("{\"key", &row.key, false), (",\"value", &row.value, self.documents)]
         {
-            match printable(bytes) {
+            match json_text(bytes) {
                 Some(text) if may_embed && is_compact_document(text) => {
                     write!(out, "{start}\":{text}")?
                 }
                 Some(text) => {
                     write!(out, "{start}\":")?;
-                    serde_json::to_writer(&mut *out, text)?;
+                    text.serialize(&mut Serializer::with_formatter(&mut *out, VisibleText))?;
                 }
                 None => write!(out, "{start}_hex\":\"{}\"", to_hex(bytes))?,
             }
@@ -193,14 +198,38 @@ impl<W: Write> Writer<W> {
     }
 }
 
+/// The text for a JSON string.
+fn json_text(bytes: &[u8]) -> Option<&str> {
+    let fits =
+        |text: &&str| text.len() <= ESCAPES_MAX || text.matches(is_control).count() <= ESCAPES_MAX;
+    str::from_utf8(bytes).ok().filter(fits)
+}
+
+/// Also escapes the invisible characters that JSON allows in a string, so that the file is safe for a terminal.
+struct VisibleText;
+
+impl Formatter for VisibleText {
+    fn write_string_fragment<W: Write + ?Sized>(&mut self, out: &mut W, text: &str) -> Result<()> {
+        let mut written = 0;
+        for (at, invisible) in text.char_indices().filter(|(_, c)| is_control(*c)) {
+            write!(out, "{}\\u{:04x}", &text[written..at], u32::from(invisible))?;
+            written = at + invisible.len_utf8();
+        }
+        out.write_all(&text.as_bytes()[written..])
+    }
+}
+
+/// The text for a cell of a table, which has no escapes.
 fn printable(bytes: &[u8]) -> Option<&str> {
     let is_binary = |c: char| is_control(c) && !matches!(c, '\n' | '\r' | '\t');
     std::str::from_utf8(bytes).ok().filter(|text| !text.contains(is_binary))
 }
 
-/// `import` stores documents without whitespace, so any other JSON must stay a string.
+/// `import` stores a document without whitespace, and with its escapes as they are. So JSON that has whitespace or needs
+/// further escapes must stay a string.
 fn is_compact_document(text: &str) -> bool {
     text.starts_with(['{', '['])
+        && !text.contains(is_control)
         && serde_json::from_str::<IgnoredAny>(text).is_ok()
         && compact(text) == text
 }
