@@ -56,6 +56,8 @@ pub use format::{
 #[doc(hidden)]
 pub use format::{Details, KeyKind, Keys, NewKey, Omission, OmissionKind, SavedKeyspace};
 pub use progress::{Progress, Stage};
+#[doc(hidden)]
+pub use prune::Spared;
 pub use prune::{PruneOptions, Pruned};
 #[doc(hidden)]
 pub use report::Reporter;

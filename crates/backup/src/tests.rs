@@ -248,6 +248,33 @@ async fn pruning_spares_a_running_backup_and_foreign_files() {
 }
 
 #[tokio::test]
+async fn pruning_deletes_nothing_that_is_old_by_only_one_clock() {
+    const LATER_MS: u64 = 1000 * HOUR_MS;
+    let options = PruneOptions { older_than: Some(Duration::from_secs(100 * 3600)), ..keep(0) };
+    // The cluster's clock is behind, or that of the machine that prunes is ahead.
+    for stored_ms in [LATER_MS, 4 * HOUR_MS] {
+        let (writer, storage_clock) = empty();
+        storage_clock.set_ms(stored_ms);
+        for number in 1..=3 {
+            writer.commit(&uncommitted(&writer, number).await).await.unwrap();
+        }
+        uncommitted(&writer, 4).await;
+        let own_clock = ManualRuntime::inert();
+        own_clock.set_ms(LATER_MS);
+        let pruner = Repository::new(writer.storage.clone(), own_clock.clone());
+        let (pruned, spared) = pruner.prune_chain(options).await.unwrap();
+        assert_eq!((pruned.deleted, pruned.files), (vec![], 0), "a new backup was pruned");
+        assert_eq!(spared.stored_recently, 2);
+        assert_eq!(writer.list(names::DATA).await.unwrap().len(), 4);
+
+        storage_clock.set_ms(2 * LATER_MS);
+        own_clock.set_ms(2 * LATER_MS);
+        let pruned = pruner.prune(options).await.unwrap();
+        assert_eq!((pruned.deleted, pruned.files), (vec![1, 2], 3));
+    }
+}
+
+#[tokio::test]
 async fn pruning_deletes_nothing_without_a_chain() {
     let (repository, runtime) = empty();
     uncommitted(&repository, 1).await;

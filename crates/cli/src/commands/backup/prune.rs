@@ -1,6 +1,6 @@
 //! `backup prune`.
 
-use cribwork_backup::{PruneOptions, Pruned, Repository};
+use cribwork_backup::{PruneOptions, Pruned, Repository, Spared};
 use serde::Serialize;
 
 use crate::args::{Consent, Format};
@@ -32,8 +32,8 @@ pub(super) async fn prune(
     if consent.asks() {
         ask(context, url, repository, options, consent).await?;
     }
-    let (Pruned { deleted, kept, files, bytes }, needed) = repository.prune_chain(options).await?;
-    let reason = reason(options, &kept, needed);
+    let (Pruned { deleted, kept, files, bytes }, spared) = repository.prune_chain(options).await?;
+    let reason = reason(options, &kept, spared);
     let dry_run = options.dry_run;
     if !dry_run && !deleted.is_empty() {
         super::report::pruned(context, url, repository).await;
@@ -44,7 +44,7 @@ pub(super) async fn prune(
             &Report { dry_run, deleted, kept, files, bytes, reason },
         );
     }
-    if deleted.is_empty() || needed > 0 {
+    if deleted.is_empty() || spared != Spared::default() {
         note(&context.global, &reason);
     }
     let action = if dry_run { "would delete" } else { "deleted" };
@@ -74,8 +74,15 @@ async fn ask(
     }
 }
 
-/// Why the oldest of `kept` stays. The first `needed` of them stay only as the base of the next.
-fn reason(options: PruneOptions, kept: &[u64], needed: usize) -> String {
+/// Why the oldest of `kept` stays.
+fn reason(options: PruneOptions, kept: &[u64], spared: Spared) -> String {
+    let Spared { needed, stored_recently } = spared;
+    if let Some(disputed @ [_, ..]) = kept.get(needed..needed + stored_recently) {
+        return format!(
+            "keeping {}: old by the cluster's timestamps, but recent by the storage's clock; unless the files were copied recently, check the clocks of the nodes, of the storage and of this machine",
+            describe(disputed)
+        );
+    }
     if let (Some(increment), 1..) = (kept.get(needed), needed) {
         return format!(
             "backup {increment} is an increment that needs {}; take full backups with `backup create --full-every 7d`, so that older ones can be deleted",
