@@ -12,7 +12,8 @@ use tempfile::TempDir;
 #[test]
 fn an_export_is_what_was_imported() {
     let cluster = Cluster::with_ranges(1, 4);
-    let mut rows = String::from("{\"key_hex\":\"0001\",\"value_hex\":\"ff00\"}\n");
+    let mut rows =
+        String::from(r#"{"key":"\u0000\u0001","key_hex":"0001","value_hex":"ff00"}"#) + "\n";
     rows += "{\"key\":\"0x61\",\"value\":\"\"}\n";
     // More than one page of small rows, then more large ones than one answer may hold.
     for number in 0..1100 {

@@ -572,10 +572,14 @@ fn rows_have_the_documented_shapes() {
     let expiring = |seconds| Row { ttl: Duration::from_secs(seconds), ..row("k", "") };
     for (row, json, csv) in [
         (row("0x61", "ä\""), r#"{"key":"0x61","value":"ä\""}"#, r#""0x61","ä""",,,,"#),
-        (row(b"\xff", b"\x1b"), r#"{"key_hex":"ff","value":"\u001b"}"#, ",,0xff,0x1b,,"),
+        (
+            row(b"\xff", b"\x1b"),
+            r#"{"key_hex":"ff","value":"\u001b","value_hex":"1b"}"#,
+            ",,0xff,0x1b,,",
+        ),
         (
             row("\u{7f}", "\u{202d}ä\u{2069}\u{b}."),
-            r#"{"key":"\u007f","value":"\u202dä\u2069\u000b."}"#,
+            r#"{"key":"\u007f","key_hex":"7f","value":"\u202dä\u2069\u000b.","value_hex":"e280adc3a4e281a90b2e"}"#,
             ",,0x7f,0xe280adc3a4e281a90b2e,,",
         ),
         (row("07", "=1"), r#"{"key":"07","value":"=1"}"#, r#""07","'=1",0x3037,0x3d31,,"#),
@@ -613,9 +617,15 @@ fn rows_have_the_documented_shapes() {
 
 #[test]
 fn text_that_needs_escapes_comes_back_unchanged() {
-    let rows = [row("document", "[\"\u{2028}\"]"), row("longest", vec![0_u8; VALUE_BYTES_MAX])];
+    let mut most_escapes = vec![b'"'; VALUE_BYTES_MAX];
+    most_escapes[..1 << 20].fill(0);
+    let rows = [
+        row("document", "[\"\u{2028}\"]"),
+        row("longest text", most_escapes),
+        row("zeros", vec![0_u8; VALUE_BYTES_MAX]),
+    ];
     let text = write(&rows, FileFormat::Jsonl, true).unwrap();
-    assert!(text.starts_with(r#"{"key":"document","value":"[\"\u2028\"]"}"#));
+    assert!(text.starts_with(r#"{"key":"document","value":"[\"\u2028\"]","#));
     assert!(read(text, "").unwrap() == rows);
 }
 

@@ -16,7 +16,7 @@ use crate::Api;
 use crate::{ExportOptions, Family, FileFormat};
 
 /// Most control characters in a JSON string. Each takes six bytes, so more could make a row too long to import.
-const ESCAPES_MAX: usize = 4 << 20;
+const ESCAPES_MAX: usize = 1 << 20;
 
 pub(crate) struct Writer<W> {
     out: W,
@@ -136,18 +136,22 @@ impl<W: Write> Writer<W> {
 
     fn object(&mut self, row: &Row, ttl: Option<u64>, cf: Option<&str>) -> Result<()> {
         let out = &mut self.out;
-        for (start, bytes, may_embed) in
-            [("{\"key", &row.key, false), (",\"value", &row.value, self.documents)]
+        for (before, name, bytes, may_embed) in
+            [('{', "key", &row.key, false), (',', "value", &row.value, self.documents)]
         {
             match json_text(bytes) {
                 Some(text) if may_embed && is_compact_document(text) => {
-                    write!(out, "{start}\":{text}")?
+                    write!(out, r#"{before}"{name}":{text}"#)?
                 }
                 Some(text) => {
-                    write!(out, "{start}\":")?;
+                    write!(out, r#"{before}"{name}":"#)?;
                     text.serialize(&mut Serializer::with_formatter(&mut *out, VisibleText))?;
+                    // Binary data may be valid UTF-8 by chance, and its readers expect this field.
+                    if text.contains(is_binary) {
+                        write!(out, r#","{name}_hex":"{}""#, to_hex(bytes))?;
+                    }
                 }
-                None => write!(out, "{start}_hex\":\"{}\"", to_hex(bytes))?,
+                None => write!(out, r#"{before}"{name}_hex":"{}""#, to_hex(bytes))?,
             }
         }
         match ttl {
@@ -219,9 +223,12 @@ impl Formatter for VisibleText {
     }
 }
 
+fn is_binary(c: char) -> bool {
+    is_control(c) && !matches!(c, '\n' | '\r' | '\t')
+}
+
 /// The text for a cell of a table, which has no escapes.
 fn printable(bytes: &[u8]) -> Option<&str> {
-    let is_binary = |c: char| is_control(c) && !matches!(c, '\n' | '\r' | '\t');
     std::str::from_utf8(bytes).ok().filter(|text| !text.contains(is_binary))
 }
 
