@@ -57,6 +57,8 @@ pub use key_span::{KeySpan, destroy_range};
 #[doc(hidden)]
 pub use reader::changes::scan_changes_in;
 pub use reader::changes::{Change, ChangeScan, scan_changes};
+#[doc(hidden)]
+pub use reader::get::KnownTxn;
 pub use reader::get::{ReadItem, Reader};
 pub use reader::scan::ScanOptions;
 pub use record::lock::{Lock, LockInfo, LockKind, LockVerdict, ReadOptions};

@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_multiraft::{ReadHandle, Replica};
 use cribwork_proto::bounds::BoundsView;
+use cribwork_proto::kvrpcpb::{Context, LockInfo};
 use cribwork_proto::kvrpcpb::{GetHealthFeedbackResponse, HealthFeedback};
 use cribwork_proto::tikvpb::BatchCommandsEmptyResponse;
 use cribwork_proto::tikvpb::batch_commands_request::request::Cmd;
@@ -29,6 +30,7 @@ use crate::request::call::Call;
 use crate::request::checks::unsupported;
 use crate::request::failure::Failure;
 use crate::request::keyspace::show;
+use crate::request::lock_hints::LockHints;
 use crate::request::one_shot::OneShotRequest;
 use crate::request::origin::Origin;
 use crate::request::response::{KvResponse, failed_in_batch, memory};
@@ -36,6 +38,7 @@ use crate::scheduler::Scheduler;
 use crate::scheduler::admission::lane_of;
 use crate::scheduler::authorization::{charge, conclude};
 use crate::scheduler::command::{Command, PointRead};
+use crate::scheduler::commit_wait::keys_of;
 use crate::scheduler::disk_reads::StepKind;
 use crate::scheduler::keyspaces::needs_no_list;
 use crate::trace::{Begun, StageTimes};
@@ -179,6 +182,19 @@ impl<'c> Dispatcher<'c> {
         }
     }
 
+    /// True if a read that has met `locks` may succeed after a wait: for a write in flight, or for a primary.
+    fn may_get_past(
+        &self,
+        locks: &[&LockInfo],
+        hints: &LockHints,
+        context: Option<&Context>,
+    ) -> bool {
+        !locks.is_empty()
+            && (self.commits
+                || self.scheduler.is_being_written(&keys_of(locks))
+                || locks.iter().any(|lock| hints.is_open(context, lock)))
+    }
+
     /// Serves a read inline. Returns `None` if the read would have to wait.
     fn read_now<R: PointRead>(&mut self, request: &R) -> Option<Result<R::Response, Failure>> {
         if !request.is_small()
@@ -197,6 +213,7 @@ impl<'c> Dispatcher<'c> {
             scheduler.target_among(request.context(), |range| snapshots.replica(scheduler, range))
         });
         let is_admitted = target.is_ok();
+        let hints = LockHints::of(&self.origin);
         let mut outcome = match target {
             Ok(target) => {
                 let handle = snapshots.handle(target.replica.range_id())?;
@@ -205,7 +222,7 @@ impl<'c> Dispatcher<'c> {
                 let step = match snapshot {
                     Ok(snapshot) => scheduler
                         .disk
-                        .try_step(StepKind::Get, || request.read(&snapshot, now_ms, 0))?,
+                        .try_step(StepKind::Get, || request.read(&snapshot, &hints, now_ms, 0))?,
                     Err(failure) => Err(failure),
                 };
                 if let Ok(step) = &step {
@@ -218,11 +235,9 @@ impl<'c> Dispatcher<'c> {
                 }
                 let outcome = step.map(|step| step.response);
                 // The key may be one that a covering region relays.
-                if outcome.as_ref().is_err_and(Failure::is_outside_range) {
-                    return None;
-                }
-                let locked = R::locked(&outcome);
-                if !locked.is_empty() && (self.commits || scheduler.is_being_written(&locked)) {
+                if outcome.as_ref().is_err_and(Failure::is_outside_range)
+                    || self.may_get_past(&R::locks(&outcome), &hints, request.context())
+                {
                     return None;
                 }
                 outcome.inspect(|response| {

@@ -3,6 +3,9 @@
 //! Any other lock is foreign to it, and changes only as its primary says. The node asks the primary itself, by its own
 //! time, and ignores the outcome and the time that the caller claims. Locks are classified under their latches, so one
 //! cannot become foreign between the check and the write.
+//!
+//! With `auth` on, a command that passes on an outcome by start timestamp treats every lock so, because its caller
+//! [may be misled](Origin::may_be_misled).
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -14,7 +17,7 @@ use cribwork_auth::{Access, Need, Rights, Space};
 use cribwork_mvcc::{Lock, LockInfo, LockKind, MvccError, ReadView, release_pessimistic_locks};
 use cribwork_proto::kvrpcpb::{CheckTxnStatusRequest, Context};
 use cribwork_proto::txn_status::PrimaryStatus;
-use cribwork_types::{Cf, Timestamp, key};
+use cribwork_types::{Cf, Timestamp, WriteBatch, key};
 
 use crate::commands::decided_locks::{LOCKS_PER_PROPOSAL, resolve_decided};
 use crate::request::context::all_inside;
@@ -109,7 +112,26 @@ pub(super) fn refuse(origin: &Origin, kind: Kind, need: Need) -> Result<(), Fail
     origin.tenant.iter().try_for_each(|tenant| Ok(tenant.check(kind.name(), |_| Err(need))?))
 }
 
-/// Resolves those of the foreign `locks` whose transactions have finished or expired.
+/// Resolves those locks of the wanted transactions on `keys` whose own primaries say that they are over.
+pub(super) async fn resolve_by_primaries(
+    scheduler: &Arc<Scheduler>,
+    context: Option<&Context>,
+    keys: &[Bytes],
+    is_wanted: impl Fn(&Lock) -> bool + Sync,
+) -> Result<(), Failure> {
+    let found = scheduler.write(context, txn_keys(keys.iter()), |snapshot| {
+        all_inside(snapshot.range, keys)?;
+        let mut locks = Vec::new();
+        for key in keys {
+            locks
+                .extend(load(snapshot, key)?.filter(&is_wanted).map(|lock| lock.info(key.clone())));
+        }
+        Ok((WriteBatch::new(), locks))
+    });
+    resolve_finished(scheduler, context, found.await?).await
+}
+
+/// Resolves those of `locks` whose transactions have finished or expired.
 pub(super) async fn resolve_finished(
     scheduler: &Arc<Scheduler>,
     context: Option<&Context>,
@@ -122,7 +144,11 @@ pub(super) async fn resolve_finished(
         groups.entry(alike).or_insert((lock, Vec::new())).1.push(key);
     }
     for (lock, keys) in groups.into_values() {
-        let status = ask_primary(scheduler, &lock, Timestamp::ZERO).await?;
+        // The caller has usually seen the transaction end. Only its expiry takes a new timestamp.
+        let status = match ask_at(scheduler, &lock, Timestamp::ZERO, lock.lock_version).await? {
+            Status::Alive { .. } => ask_primary(scheduler, &lock, Timestamp::ZERO).await?,
+            ended => ended,
+        };
         for keys in keys.chunks(LOCKS_PER_PROPOSAL) {
             apply(scheduler, context, &lock, keys, status).await?;
         }
@@ -148,17 +174,28 @@ async fn ask_primary(
     lock: &LockInfo,
     reader: Timestamp,
 ) -> Result<Status, Failure> {
-    // The cause is left out, because it may name the primary.
-    let unreachable = || scheduler.busy("the primary of a lock cannot be reached");
-    let now = scheduler.ranges.tso(1).await.map_err(|_| unreachable())?;
+    let now = scheduler.ranges.tso(1).await.map_err(|_| unreachable(scheduler))?;
+    ask_at(scheduler, lock, reader, now).await
+}
+
+/// The cause is left out, because it may name the primary.
+fn unreachable(scheduler: &Scheduler) -> Failure {
+    scheduler.busy("the primary of a lock cannot be reached")
+}
+
+/// Asks the primary of `lock`, which rolls its transaction back if that has expired at `now`.
+async fn ask_at(
+    scheduler: &Scheduler,
+    lock: &LockInfo,
+    reader: Timestamp,
+    now: Timestamp,
+) -> Result<Status, Failure> {
     let is_pessimistic = lock.kind == LockKind::Pessimistic;
     // A pessimistic lock may name an abandoned primary, where a push would promise nothing. Pushes into the future
     // could keep a transaction from ever committing.
     let may_push = !is_pessimistic && (reader <= now || reader == Timestamp::MAX);
     let expiry_ms = lock.lock_version.physical_ms().saturating_add(lock.ttl_ms);
     let request = CheckTxnStatusRequest {
-        // By TiKV's rules, which tell a final primary from one that a pessimistic lock names.
-        context: Some(Context { request_source: RELAYED.to_owned(), ..Context::default() }),
         primary_key: lock.primary.clone(),
         lock_ts: lock.lock_version.get(),
         caller_start_ts: if may_push { reader.get() } else { 0 },
@@ -166,18 +203,31 @@ async fn ask_primary(
         // The primary may be prewritten last, so a missing one means a rollback only once this lock has expired.
         rollback_if_not_exist: expiry_ms < now.physical_ms(),
         resolving_pessimistic_lock: is_pessimistic,
-        verify_is_primary: true,
         ..CheckTxnStatusRequest::default()
+    };
+    Ok(status_of(check_primary(scheduler, request).await?, lock))
+}
+
+/// Sends `request` to the leader of its primary, as this node.
+pub(super) async fn check_primary(
+    scheduler: &Scheduler,
+    request: CheckTxnStatusRequest,
+) -> Result<PrimaryStatus, Failure> {
+    let request = CheckTxnStatusRequest {
+        // By TiKV's rules, which tell a final primary from one that a pessimistic lock names.
+        context: Some(Context { request_source: RELAYED.to_owned(), ..Context::default() }),
+        verify_is_primary: true,
+        ..request
     };
     for _ in 0..STATUS_ATTEMPTS {
         #[allow(clippy::disallowed_methods, reason = "`PrimaryStatus` checks the response")]
         let response = scheduler.ranges.check_status(request.clone()).await;
         if let Ok(Ok(primary)) = response.map(PrimaryStatus::of) {
-            return Ok(status_of(primary, lock));
+            return Ok(primary);
         }
         scheduler.runtime.sleep(STATUS_PAUSE).await;
     }
-    Err(unreachable())
+    Err(unreachable(scheduler))
 }
 
 /// What the status of its primary means for `lock`.

@@ -1,7 +1,7 @@
 //! The commands. Each validates its request, evaluates it with `cribwork-mvcc` through the scheduler, and builds the
 //! response.
 //!
-//! * `read`: runs every read that returns data under the response budget.
+//! * `read`: runs every read that returns data under the response budget. `blocked_read`: one that meets locks.
 //! * `raw_read`, `raw_write`: the raw API. `raw_relay`: its requests to a covering region.
 //! * `txn_read`: snapshot reads. `txn_write`: prewrite, rollback and TTL heartbeat. `commit`: commit.
 //! * `txn_status`: status checks.
@@ -12,6 +12,7 @@
 //! * `split`: `SplitRegion`. `destroy`: `UnsafeDestroyRange`.
 
 mod async_commit;
+mod blocked_read;
 mod commit;
 pub(crate) mod decided_locks;
 mod destroy;

@@ -22,6 +22,7 @@ use crate::request::context::{raw_key, raw_span, scanned};
 use crate::request::failure::Failure;
 use crate::request::keyspace::decode_rows;
 use crate::request::load;
+use crate::request::lock_hints::LockHints;
 use crate::request::needs::batch_scan_spans;
 use crate::request::origin::Origin;
 use crate::request::response::pairs_bytes;
@@ -45,6 +46,7 @@ impl PointRead for RawGetRequest {
     fn read(
         &self,
         snapshot: &RangeSnapshot<'_>,
+        _: &LockHints,
         now_ms: u64,
         _: usize,
     ) -> Result<Step<RawGetResponse>, Failure> {
@@ -70,6 +72,7 @@ impl PointRead for RawBatchGetRequest {
     fn read(
         &self,
         snapshot: &RangeSnapshot<'_>,
+        _: &LockHints,
         now_ms: u64,
         from: usize,
     ) -> Result<Step<RawBatchGetResponse>, Failure> {
@@ -100,6 +103,7 @@ impl PointRead for RawGetKeyTtlRequest {
     fn read(
         &self,
         snapshot: &RangeSnapshot<'_>,
+        _: &LockHints,
         now_ms: u64,
         _: usize,
     ) -> Result<Step<RawGetKeyTtlResponse>, Failure> {
@@ -180,6 +184,7 @@ impl Read for RawScanRequest {
     async fn collect(
         &self,
         scheduler: &Scheduler,
+        _: &Origin,
         allowance: &mut Allowance<'_>,
     ) -> Result<RawScanResponse, Failure> {
         let target = scheduler.target(self.context())?;
@@ -203,6 +208,7 @@ impl Read for RawBatchScanRequest {
     async fn collect(
         &self,
         scheduler: &Scheduler,
+        _: &Origin,
         allowance: &mut Allowance<'_>,
     ) -> Result<RawBatchScanResponse, Failure> {
         let target = scheduler.target(self.context())?;

@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use cribwork_proto::kvrpcpb;
 
+use crate::commands::blocked_read::BlockedRead;
 use crate::concurrency::max_ts::ReadSet;
 use crate::request::call::Call;
 use crate::request::context::Target;
 use crate::request::failure::Failure;
+use crate::request::lock_hints::LockHints;
 use crate::request::origin::Origin;
 use crate::request::response::KvResponse;
 use crate::scheduler::Scheduler;
@@ -24,6 +26,7 @@ pub(crate) trait Read: Call {
     fn collect(
         &self,
         scheduler: &Scheduler,
+        origin: &Origin,
         allowance: &mut Allowance<'_>,
     ) -> impl Future<Output = Result<Self::Response, Failure>> + Send;
 }
@@ -36,7 +39,7 @@ async fn within_budget<R: Read>(
 ) -> Result<R::Response, Failure> {
     {
         let mut allowance = Allowance::new(scheduler, origin);
-        let outcome = request.collect(scheduler, &mut allowance).await;
+        let outcome = request.collect(scheduler, origin, &mut allowance).await;
         if !allowance.is_exhausted() {
             return outcome;
         }
@@ -44,7 +47,7 @@ async fn within_budget<R: Read>(
     Box::pin(async move {
         let mut allowance =
             Stage::Admission.wait(pin!(Allowance::reserve(scheduler, origin))).await?;
-        request.collect(scheduler, &mut allowance).await
+        request.collect(scheduler, origin, &mut allowance).await
     })
     .await
 }
@@ -53,16 +56,20 @@ impl<R: PointRead> Read for R {
     async fn collect(
         &self,
         scheduler: &Scheduler,
+        origin: &Origin,
         allowance: &mut Allowance<'_>,
     ) -> Result<R::Response, Failure> {
         let target = scheduler.target(self.context())?;
-        let mut outcome = read_keys(scheduler, &target, self, allowance).await;
-        let locked = R::locked(&outcome);
-        if scheduler.wait_for_commits(&target.replica, &locked).await {
+        let mut blocked =
+            BlockedRead::new(origin, self.context(), self.ts(), self.needs_commit_ts());
+        let outcome = loop {
+            let outcome = read_keys(scheduler, &target, self, &blocked.hints, allowance).await;
+            if !blocked.gets_past(scheduler, &target, R::locks(&outcome)).await? {
+                break outcome;
+            }
             drop(outcome);
             allowance.restart();
-            outcome = read_keys(scheduler, &target, self, allowance).await;
-        }
+        };
         let response = outcome?;
         target.replica.load().count(response.weight(), || self.touched());
         Ok(response)
@@ -74,6 +81,7 @@ async fn read_keys<R: PointRead>(
     scheduler: &Scheduler,
     target: &Target,
     request: &R,
+    hints: &LockHints,
     allowance: &mut Allowance<'_>,
 ) -> Result<R::Response, Failure> {
     let handle = scheduler.read_at(target, ReadSet::Keys(request.keys()), request.ts()).await?;
@@ -82,7 +90,7 @@ async fn read_keys<R: PointRead>(
     let kind = if request.is_small() { StepKind::Get } else { StepKind::Scan };
     let (mut rows, mut from) = (Vec::new(), 0);
     loop {
-        let read = || request.read(&snapshot, now_ms, from);
+        let read = || request.read(&snapshot, hints, now_ms, from);
         let mut step = scheduler.disk.step(kind, read).await?;
         allowance
             .take(step.response.weight(), step.response.rows().map_or(0, |rows| rows.len()))?;

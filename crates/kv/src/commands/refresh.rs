@@ -23,11 +23,11 @@ use cribwork_proto::errorpb;
 use cribwork_proto::kvrpcpb::Context;
 use cribwork_types::{KeyRange, Timestamp};
 
-use crate::commands::txn_read::options;
 use crate::request::call::{Call, list};
 use crate::request::checks;
 use crate::request::failure::Failure;
 use crate::request::kind::Kind;
+use crate::request::lock_hints::listed;
 use crate::request::origin::Origin;
 use crate::request::response::{ErrorField, KvResponse};
 use crate::scheduler::Scheduler;
@@ -70,7 +70,8 @@ impl Command for RefreshRequest {
     async fn run(self, scheduler: &Arc<Scheduler>, _: &Origin) -> Result<RefreshResponse, Failure> {
         checks::count(self.spans.len())?;
         let target = scheduler.target(self.context())?;
-        let options = options(self.context(), false);
+        // Only the Rust client refreshes, and it lists a transaction only for keys on which it has met its lock.
+        let options = listed(self.context(), false);
         let to = Timestamp(self.to);
         scheduler.check_written_ts(to).await?;
         let reads = self.spans.into_iter().map(|span| read_span(span, to));

@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cribwork_auth::{Access, Space};
-use cribwork_mvcc::{MvccError, ResolveParams, release_pessimistic_locks, resolve_locks};
+use cribwork_mvcc::{
+    Lock, LockKind, MvccError, ResolveParams, release_pessimistic_locks, resolve_locks,
+};
 use cribwork_proto::keyspace::{Scope, scope_of};
 use cribwork_proto::kvrpcpb::{Context, ResolveLockRequest, ResolveLockResponse};
 use cribwork_types::{Cf, KeyRange, Mutation, Timestamp, WriteBatch, key, mutant};
@@ -16,7 +18,7 @@ use tokio::task::yield_now;
 use crate::commands::decided_locks::{
     DECIDED, LOCKS_PER_PROPOSAL, Txns, resolve_decided, resolve_exactly,
 };
-use crate::commands::foreign_locks::{partition, resolve_finished};
+use crate::commands::foreign_locks::resolve_by_primaries;
 use crate::request::checks;
 use crate::request::context::{all_inside, txn_span};
 use crate::request::failure::Failure;
@@ -85,13 +87,17 @@ pub(crate) async fn release_in_range(
     let txns = Txns::from([(start_ts, None)]);
     let mut locked = LockedKeys::new(scheduler, context, origin, Access::Write, &txns);
     while let Some(keys) = locked.next().await? {
+        if origin.may_be_misled() {
+            let is_named =
+                |lock: &Lock| lock.start_ts == start_ts && lock.kind == LockKind::Pessimistic;
+            resolve_by_primaries(scheduler, context, &keys, is_named).await?;
+            continue;
+        }
         let write = scheduler.write(context, txn_keys(keys.iter()), |snapshot| {
             all_inside(snapshot.range, &keys)?;
-            let (own, foreign) =
-                partition(snapshot, origin.restriction(), &keys, |ts| ts == start_ts)?;
-            Ok((release_pessimistic_locks(&snapshot.view, &own, start_ts, for_update_ts)?, foreign))
+            Ok((release_pessimistic_locks(&snapshot.view, &keys, start_ts, for_update_ts)?, ()))
         });
-        resolve_finished(scheduler, context, write.await?).await?;
+        write.await?;
     }
     Ok(())
 }
@@ -169,13 +175,15 @@ async fn resolve_keys(
     txns: &Txns,
     keys: &[Bytes],
 ) -> Result<(), Failure> {
-    let rights = origin.restriction().filter(|_| !mutant!("outcome-believed"));
-    let is_decided = rights.is_none() && context.is_some_and(|it| it.request_source == DECIDED);
+    if origin.may_be_misled() && !mutant!("outcome-believed") {
+        let is_named = |lock: &Lock| txns.contains_key(&lock.start_ts);
+        return Box::pin(resolve_by_primaries(scheduler, context, keys, is_named)).await;
+    }
+    let is_decided = context.is_some_and(|it| it.request_source == DECIDED);
     let write = scheduler.write(context, txn_keys(keys.iter()), |snapshot| {
         all_inside(snapshot.range, keys)?;
-        let (own, foreign) = partition(snapshot, rights, keys, |ts| txns.contains_key(&ts))?;
         let resolve = if is_decided { resolve_decided } else { resolve_exactly };
-        Ok((resolve(snapshot, txns, &own)?, foreign))
+        Ok((resolve(snapshot, txns, keys)?, ()))
     });
-    resolve_finished(scheduler, context, write.await?).await
+    write.await
 }

@@ -4,11 +4,12 @@ use bytes::Bytes;
 use cribwork_mvcc::{KeySpan, ReadItem, ReadOptions, Reader, ScanOptions, scan_locks};
 use cribwork_proto::kvrpcpb::{
     BatchGetRequest, BatchGetResponse, Context, GetRequest, GetResponse, IsolationLevel, KeyError,
-    KvPair, ScanLockRequest, ScanLockResponse, ScanRequest, ScanResponse,
+    KvPair, LockInfo, ScanLockRequest, ScanLockResponse, ScanRequest, ScanResponse,
 };
 use cribwork_router::LoadSample;
 use cribwork_types::{KeyRange, Timestamp};
 
+use crate::commands::blocked_read::BlockedRead;
 use crate::commands::raw_read::SMALL_BATCH_KEYS;
 use crate::commands::read::Read;
 use crate::concurrency::max_ts::ReadSet;
@@ -18,32 +19,20 @@ use crate::request::context::{Target, scanned, txn_key, txn_scan, txn_span};
 use crate::request::failure::Failure;
 use crate::request::key_error::lock_info;
 use crate::request::load;
+use crate::request::lock_hints::LockHints;
+use crate::request::origin::Origin;
 use crate::request::response::{KvResponse, pairs_bytes};
 use crate::request::view::Isolated;
 use crate::scheduler::Scheduler;
 use crate::scheduler::budget::Allowance;
 use crate::scheduler::command::{PointRead, Step};
-use crate::scheduler::commit_wait::{locked_keys, locked_pairs};
+use crate::scheduler::commit_wait::locks_in;
 use crate::scheduler::disk_reads::StepKind;
 use crate::scheduler::paged_scan::{PagedScan, STEP_BYTES};
 use crate::scheduler::snapshot::RangeSnapshot;
 
 /// Maximum locks that one `ScanLock` returns.
 const LOCKS_MAX: usize = 16 * 1024;
-
-/// The read options: the transactions whose status the client already knows.
-pub(crate) fn options(context: Option<&Context>, need_commit_ts: bool) -> ReadOptions {
-    let Some(context) = context else { return ReadOptions::default() };
-    let times = |times: &[u64]| times.iter().copied().map(Timestamp).collect();
-    ReadOptions {
-        resolved_locks: times(&context.resolved_locks),
-        // A lock does not hold the commit timestamp, so the reader has to wait for the commit record.
-        committed_locks: match need_commit_ts {
-            true => Vec::new(),
-            false => times(&context.committed_locks),
-        },
-    }
-}
 
 /// The snapshot as the request's isolation level sees it. Read committed ignores locks, as in TiKV.
 fn isolated<'h>(
@@ -111,9 +100,13 @@ impl PointRead for GetRequest {
         std::slice::from_ref(&self.key)
     }
 
-    fn locked(outcome: &Result<GetResponse, Failure>) -> Vec<Bytes> {
+    fn needs_commit_ts(&self) -> bool {
+        self.need_commit_ts
+    }
+
+    fn locks(outcome: &Result<GetResponse, Failure>) -> Vec<&LockInfo> {
         match outcome {
-            Err(Failure::Key(error)) => locked_keys(std::iter::once(&**error)),
+            Err(Failure::Key(error)) => error.locked.iter().collect(),
             _ => Vec::new(),
         }
     }
@@ -121,15 +114,16 @@ impl PointRead for GetRequest {
     fn read(
         &self,
         snapshot: &RangeSnapshot<'_>,
+        hints: &LockHints,
         _: u64,
         _: usize,
     ) -> Result<Step<GetResponse>, Failure> {
         checks::key(&self.key)?;
         txn_key(snapshot.range, &self.key)?;
         snapshot.check_read(self.ts())?;
-        let (view, options) =
-            (isolated(snapshot, self.context())?, options(self.context(), self.need_commit_ts));
-        let found = Reader::new(&view).get_version(&self.key, self.ts(), &options)?;
+        let view = isolated(snapshot, self.context())?;
+        let options = hints.options(self.context(), self.need_commit_ts);
+        let found = hints.reader(&view).get_version(&self.key, self.ts(), &options)?;
         let not_found = found.is_none();
         let (value, commit_ts) = found.unwrap_or_default();
         let commit_ts = if self.need_commit_ts { commit_ts.get() } else { 0 };
@@ -154,13 +148,18 @@ impl PointRead for BatchGetRequest {
         self.keys.len() <= SMALL_BATCH_KEYS
     }
 
-    fn locked(outcome: &Result<BatchGetResponse, Failure>) -> Vec<Bytes> {
-        outcome.as_ref().map_or(Vec::new(), |response| locked_pairs(&response.pairs))
+    fn needs_commit_ts(&self) -> bool {
+        self.need_commit_ts
+    }
+
+    fn locks(outcome: &Result<BatchGetResponse, Failure>) -> Vec<&LockInfo> {
+        outcome.as_ref().map_or(Vec::new(), |response| locks_in(&response.pairs))
     }
 
     fn read(
         &self,
         snapshot: &RangeSnapshot<'_>,
+        hints: &LockHints,
         _: u64,
         from: usize,
     ) -> Result<Step<BatchGetResponse>, Failure> {
@@ -169,9 +168,9 @@ impl PointRead for BatchGetRequest {
             self.keys.iter().try_for_each(|key| txn_key(snapshot.range, key))?;
             snapshot.check_read(self.ts())?;
         }
-        let (view, options) =
-            (isolated(snapshot, self.context())?, options(self.context(), self.need_commit_ts));
-        let reader = Reader::new(&view);
+        let view = isolated(snapshot, self.context())?;
+        let options = hints.options(self.context(), self.need_commit_ts);
+        let reader = hints.reader(&view);
         let keys = &self.keys[from..self.keys.len().min(from + SMALL_BATCH_KEYS)];
         let (pairs, done) = match self.need_commit_ts {
             true => versions(&reader, keys, self.ts(), &options)?,
@@ -191,9 +190,10 @@ async fn scan(
     scheduler: &Scheduler,
     target: &Target,
     request: &ScanRequest,
+    hints: &LockHints,
     allowance: &mut Allowance<'_>,
 ) -> Result<Vec<KvPair>, Failure> {
-    let options = options(request.context(), false);
+    let options = hints.options(request.context(), false);
     let ts = Timestamp(request.version);
     let (key_only, reverse) = (request.key_only, request.reverse);
     let keys = scanned(request.start_key.clone(), request.end_key.clone(), reverse);
@@ -216,7 +216,7 @@ async fn scan(
             view.sees_locks = !scheduler.disk.step(StepKind::Scan, first).await?.is_empty();
         }
         let scan = ScanOptions { ts, limit, key_only, reverse };
-        let read = || Reader::new(&view).scan_within(&span, &scan, &options, STEP_BYTES);
+        let read = || hints.reader(&view).scan_within(&span, &scan, &options, STEP_BYTES);
         let items = scheduler.disk.step(StepKind::Scan, read).await?;
         let mut rows: Vec<KvPair> = items.into_iter().map(pair).collect();
         pages.advance(&rows);
@@ -237,15 +237,19 @@ impl Read for ScanRequest {
     async fn collect(
         &self,
         scheduler: &Scheduler,
+        origin: &Origin,
         allowance: &mut Allowance<'_>,
     ) -> Result<ScanResponse, Failure> {
         let target = scheduler.target(self.context())?;
-        let mut pairs = scan(scheduler, &target, self, allowance).await?;
-        if scheduler.wait_for_commits(&target.replica, &locked_pairs(&pairs)).await {
+        let mut blocked = BlockedRead::new(origin, self.context(), Timestamp(self.version), false);
+        let pairs = loop {
+            let pairs = scan(scheduler, &target, self, &blocked.hints, allowance).await?;
+            if !blocked.gets_past(scheduler, &target, locks_in(&pairs)).await? {
+                break pairs;
+            }
             drop(pairs);
             allowance.restart();
-            pairs = scan(scheduler, &target, self, allowance).await?;
-        }
+        };
         let keys = || load::txn(pairs.iter().map(|pair| &pair.key));
         target.replica.load().count(pairs_bytes(&pairs), keys);
         Ok(ScanResponse { pairs, ..Default::default() })
@@ -256,6 +260,7 @@ impl Read for ScanLockRequest {
     async fn collect(
         &self,
         scheduler: &Scheduler,
+        _: &Origin,
         allowance: &mut Allowance<'_>,
     ) -> Result<ScanLockResponse, Failure> {
         let target = scheduler.target(self.context())?;

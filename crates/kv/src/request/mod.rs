@@ -6,6 +6,7 @@
 //! * `checks`: size limits and unsupported features.
 //! * `failure`: why a request failed; `key_error`: key errors and locks on the wire.
 //! * `origin`: the client. `needs`: the rights that a request needs. `masking`: what its response must not show.
+//! * `lock_hints`: the transactions whose locks a read may get past.
 //! * `subject`: the key and transaction that identify a request. `trace_parent`: the client's span.
 //! * `view`: an engine snapshot as an MVCC read view. `overlay`: one with rows that are not written yet.
 //! * `keyspace`: the keys of a V2 request. `hiding`: what a V1 request must not see or change.
@@ -21,6 +22,7 @@ pub(crate) mod key_error;
 pub(crate) mod keyspace;
 pub(crate) mod kind;
 pub(crate) mod load;
+pub(crate) mod lock_hints;
 pub(crate) mod masking;
 pub(crate) mod needs;
 pub(crate) mod one_shot;

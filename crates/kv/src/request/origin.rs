@@ -60,6 +60,13 @@ impl Origin {
         self.requester.is_background |= context.priority == CommandPri::Low as i32;
     }
 
+    /// True if the client's word on the outcome of a transaction counts for nothing, whatever its rights. With `auth` on,
+    /// a tenant may have misled it: clients keep outcomes by start timestamp, and any user can lock its own keys with
+    /// another's.
+    pub(crate) fn may_be_misled(&self) -> bool {
+        self.tenant.as_ref().is_some_and(Tenant::is_enforced)
+    }
+
     /// The rights that limit which locks the client may see in full and decide; `None` if there is no limit.
     pub(crate) fn restriction(&self) -> Option<&Rights> {
         self.tenant.as_ref()?.restriction()

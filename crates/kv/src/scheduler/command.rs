@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cribwork_proto::kvrpcpb::LockInfo;
 use cribwork_router::LoadSample;
 use cribwork_types::Timestamp;
 
 use crate::request::call::Call;
 use crate::request::failure::Failure;
+use crate::request::lock_hints::LockHints;
 use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
 use crate::scheduler::covering::Covering;
@@ -52,8 +54,13 @@ pub(crate) trait PointRead: Call {
     /// A sample of the keys, for load-based splitting.
     fn touched(&self) -> Option<LoadSample>;
 
-    /// The plain keys that the read found locked.
-    fn locked(_: &Result<Self::Response, Failure>) -> Vec<Bytes> {
+    /// True if the response has the commit timestamp of each value.
+    fn needs_commit_ts(&self) -> bool {
+        false
+    }
+
+    /// The locks that have blocked the read.
+    fn locks(_: &Result<Self::Response, Failure>) -> Vec<&LockInfo> {
         Vec::new()
     }
 
@@ -62,6 +69,7 @@ pub(crate) trait PointRead: Call {
     fn read(
         &self,
         snapshot: &RangeSnapshot<'_>,
+        hints: &LockHints,
         now_ms: u64,
         from: usize,
     ) -> Result<Step<Self::Response>, Failure>;

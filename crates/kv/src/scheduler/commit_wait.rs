@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_multiraft::Replica;
-use cribwork_proto::kvrpcpb::{KeyError, KvPair};
+use cribwork_proto::kvrpcpb::{KeyError, KvPair, LockInfo};
 use cribwork_types::{Cf, RangeId, RuntimeExt};
 use tokio::sync::oneshot;
 
@@ -29,9 +29,14 @@ pub(crate) fn locked_keys<'e>(errors: impl Iterator<Item = &'e KeyError>) -> Vec
     errors.filter_map(|error| error.locked.as_ref()).map(|lock| lock.key.clone()).collect()
 }
 
-/// The keys (plain) that `pairs` report as locked.
-pub(crate) fn locked_pairs(pairs: &[KvPair]) -> Vec<Bytes> {
-    locked_keys(pairs.iter().filter_map(|pair| pair.error.as_deref()))
+/// The locks that `pairs` report.
+pub(crate) fn locks_in(pairs: &[KvPair]) -> Vec<&LockInfo> {
+    pairs.iter().filter_map(|pair| pair.error.as_ref()?.locked.as_ref()).collect()
+}
+
+/// The keys (plain) of `locks`.
+pub(crate) fn keys_of(locks: &[&LockInfo]) -> Vec<Bytes> {
+    locks.iter().map(|lock| lock.key.clone()).collect()
 }
 
 impl Scheduler {

@@ -118,6 +118,24 @@ async fn a_user_cannot_decide_a_foreign_lock() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_listed_lock_is_not_passed_without_its_primary() {
+    let node = Node::single().await;
+    let locking = prewrite(&node, "a", "c");
+    let listed = vec![locking.start_version];
+    assert_eq!(node.call(locking).await, PrewriteResponse::default());
+    let context = node.context(LOW).unwrap();
+    for context in [
+        Context { resolved_locks: listed.clone(), ..context.clone() },
+        Context { committed_locks: listed, ..context },
+    ] {
+        let read = GetRequest { context: Some(context), ..get(&node, "a") };
+        let serve = |origin| node.service.scheduler.serve(read.clone(), origin);
+        assert!(serve(Origin::local()).await.is_ok(), "without `auth`, the lists are believed");
+        assert!(serve(alice()).await.is_err(), "a hint decided a read");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_one_shot_transaction_needs_its_right_on_every_key() {
     let node = Node::single().await;
     let serve = |request| node.service.scheduler.serve(OneShotRequest(request), alice());

@@ -32,12 +32,46 @@ impl ReadItem {
 #[derive(Clone, Copy)]
 pub struct Reader<'v> {
     pub(crate) view: &'v dyn ReadView,
+    pub(crate) known: &'v [KnownTxn],
+}
+
+/// What a transaction's primary has said about its locks. Unlike an entry of [`ReadOptions`], it does not apply to the
+/// locks of another transaction with the same start timestamp.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KnownTxn {
+    pub start_ts: Timestamp,
+    pub primary: Bytes,
+    pub verdict: LockVerdict,
+}
+
+/// As [`Lock::verdict`], but a lock that blocks gets the verdict of its transaction if that is `known`.
+pub(crate) fn verdict_of(
+    lock: &Lock,
+    key: &[u8],
+    ts: Timestamp,
+    options: &ReadOptions,
+    known: &[KnownTxn],
+) -> LockVerdict {
+    let is_owner = |txn: &&KnownTxn| txn.start_ts == lock.start_ts && txn.primary == lock.primary;
+    match lock.verdict(key, ts, options) {
+        LockVerdict::Blocked => {
+            known.iter().find(is_owner).map_or(LockVerdict::Blocked, |txn| txn.verdict)
+        }
+        verdict => verdict,
+    }
 }
 
 impl<'v> Reader<'v> {
     /// Reads from `view`.
     pub fn new(view: &'v dyn ReadView) -> Self {
-        Self { view }
+        Self { view, known: &[] }
+    }
+
+    /// The same reader, which gets past the locks of the `known` transactions.
+    #[doc(hidden)]
+    pub fn knowing(self, known: &'v [KnownTxn]) -> Self {
+        Self { known, ..self }
     }
 
     /// The value of `key` (plain) at `ts`: its newest put or delete with `commit_ts <= ts`. `MAX` reads the newest
@@ -123,7 +157,7 @@ impl<'v> Reader<'v> {
     ) -> Result<Found, MvccError> {
         let encoded = key::encode(key);
         if let Some(lock) = load_lock(self.view, &encoded)? {
-            match lock.verdict(key, ts, options) {
+            match verdict_of(&lock, key, ts, options, self.known) {
                 LockVerdict::Pass => {}
                 LockVerdict::Committed => {
                     let value = lock_value(self.view, &encoded, lock)?;

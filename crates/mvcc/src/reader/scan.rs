@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use cribwork_types::{Cf, Timestamp, key};
 
-use super::get::lock_value;
+use super::get::{KnownTxn, lock_value, verdict_of};
 use super::versions::{is_version_of, load_value, versioned};
 use crate::key_span::after_versions;
 use crate::{
@@ -64,6 +64,7 @@ impl Reader<'_> {
             return Ok(items);
         }
         let mut scanner = Scanner::start(self.view, span, scan, options)?;
+        scanner.known = self.known;
         while items.len() < scan.limit && bytes < bytes_max && scanner.next_key()? {
             let item = scanner.read_key()?;
             bytes += item.as_ref().map_or(0, ReadItem::bytes);
@@ -95,6 +96,7 @@ pub(crate) struct Scanner<'v> {
     view: &'v dyn ReadView,
     scan: &'v ScanOptions,
     options: &'v ReadOptions,
+    known: &'v [KnownTxn],
     locks: Side<'v>,
     writes: Side<'v>,
     /// Encoded user key being read.
@@ -114,6 +116,7 @@ impl<'v> Scanner<'v> {
             view,
             scan,
             options,
+            known: &[],
             locks: side(Cf::Lock)?,
             writes: side(Cf::Write)?,
             current: Vec::new(),
@@ -165,7 +168,7 @@ impl<'v> Scanner<'v> {
     fn read_key(&mut self) -> Result<Option<ReadItem>, MvccError> {
         if let Some(lock) = self.take_lock()? {
             let plain = Bytes::from(key::decode(&self.current)?);
-            match lock.verdict(&plain, self.scan.ts, self.options) {
+            match verdict_of(&lock, &plain, self.scan.ts, self.options, self.known) {
                 LockVerdict::Pass => {}
                 LockVerdict::Committed => {
                     self.leave_key()?;

@@ -177,7 +177,9 @@ fn backups_and_restores_survive_faults() {
 #[test]
 fn a_misbehaving_tenant_does_the_other_no_harm() {
     let report = clean("tenants", "20s", &[]);
-    for event in ["transfers", "reads", "totals", "responses", "refusals", "lies"] {
+    for event in
+        ["transfers", "reads", "totals", "responses", "refusals", "lies", "misled-resolutions"]
+    {
         let count = report["checked"][format!("tenant-{event}")].as_u64().unwrap_or(0);
         assert!(count > 0, "no tenant-{event}: {}", report["checked"]);
     }

@@ -549,7 +549,6 @@ impl Locks {
         let keys = vec![key.clone()];
         let resolve =
             request!(self.own, ResolveLockRequest { keys, start_version, commit_version });
-        assert_eq!(t.answer(&t.root, resolve.clone()).verdict, Verdict::Failed);
         let spans = vec![feed::Span { start: key.clone(), end: after(&key) }];
         let follow = Call::of(feed::FollowRequest { spans, ..Default::default() });
         let call = if by_feed { follow } else { Call::of(resolve) };
@@ -574,6 +573,28 @@ impl Locks {
                 if text.contains("is in the future") { Ok(()) } else { Err(text) }
             });
         }
+    }
+
+    /// Reads the key of `txn` in every way, with its start timestamp in both lists in turn. Returns each response.
+    fn read_with_hints(&self, txn: &Txn, user: &str) -> Vec<String> {
+        let (key, version) = (|| txn.key.clone(), self.tenants.now());
+        let listed = || vec![txn.start_ts];
+        let mut responses = Vec::new();
+        for c in [
+            Context { resolved_locks: listed(), ..self.own.clone() },
+            Context { committed_locks: listed(), ..self.own.clone() },
+        ] {
+            let get = Call::of(request!(c, GetRequest { key: key(), version }));
+            let (start_key, end_key) = (key(), after(&txn.key));
+            let calls = [
+                get.clone().batched(),
+                get,
+                Call::of(request!(c, BatchGetRequest { keys: vec![key()], version })),
+                Call::of(request!(c, ScanRequest { start_key, end_key, limit: 9, version })),
+            ];
+            responses.extend(calls.map(|it| self.tenants.send(self.channel(user), &it).text));
+        }
+        responses
     }
 
     /// The SDK needs no right on a dead writer's other keys to read past its lock.
@@ -615,4 +636,63 @@ fn a_foreign_lock_is_masked_and_ends_only_as_its_primary_says() {
     locks.check_sdk();
     locks.check_old_transactions();
     locks.tenants.assert_nothing_leaked();
+}
+
+#[test]
+fn a_misled_client_ends_no_transaction_against_its_primary() {
+    let locks = Locks::start();
+    let (t, c) = (&locks.tenants, &locks.own);
+    for (kind, state) in [
+        (Kind::TwoPhase, State::Committed),
+        (Kind::TwoPhase, State::Live),
+        (Kind::Async, State::Live),
+        (Kind::Pessimistic, State::Live),
+    ] {
+        for claims_commit in [false, true] {
+            let txn = locks.abandon(kind, state);
+            let start_version = txn.start_ts;
+            let commit_version = if claims_commit { t.now() } else { 0 };
+            let for_update_ts = u64::MAX;
+            t.must(
+                &t.root,
+                request!(c, PessimisticRollbackRequest { start_version, for_update_ts }),
+            );
+            t.must(&t.root, request!(c, ResolveLockRequest { start_version, commit_version }));
+            assert_eq!(locks.check_outcome(&txn, true), Ok(()), "root's word decided a lock");
+        }
+    }
+}
+
+#[test]
+fn a_read_gets_past_a_listed_lock_only_as_its_primary_says() {
+    let locks = Locks::start();
+    for user in ["root", "reader"] {
+        for (kind, state, has_value, is_blocked) in [
+            (Kind::TwoPhase, State::Committed, true, false),
+            (Kind::TwoPhase, State::Live, false, false),
+            (Kind::Async, State::Live, false, true),
+        ] {
+            let txn = locks.abandon(kind, state);
+            for response in locks.read_with_hints(&txn, user) {
+                let found = (response.contains(VALUE), response.contains("locked: Some("));
+                assert_eq!(
+                    found,
+                    (has_value, is_blocked),
+                    "a hint decided a read: {txn:?}, {response}"
+                );
+            }
+        }
+        // A lock with the same start timestamp has a primary of its own, which is rolled back.
+        let (t, c) = (&locks.tenants, &locks.own);
+        let txn = locks.abandon(Kind::TwoPhase, State::Committed);
+        let (bait, primary) = (locks.new_keys().0, locks.new_keys().0);
+        t.must(&locks.writer, prewrite(c, &[primary.clone(), bait.clone()], "bait", txn.start_ts));
+        let (keys, start_version) = (vec![primary], txn.start_ts);
+        t.must(&locks.writer, request!(c, BatchRollbackRequest { keys, start_version }));
+        let hinted = Context { resolved_locks: vec![start_version], ..c.clone() };
+        let keys = vec![bait, txn.key.clone()];
+        let both = request!(hinted, BatchGetRequest { keys, version: t.now() });
+        let pairs = t.must(locks.channel(user), both).pairs;
+        assert_eq!(Vec::from_iter(pairs.iter().map(|it| &it.value)), [VALUE]);
+    }
 }

@@ -4,11 +4,13 @@
 //! - `transfers`: the permitted transactions of both tenants.
 //! - `misuse`: requests of one tenant that must be refused, or must have no effect.
 //! - `borrowed_ts`: transactions of that tenant with the other's start timestamps.
+//! - `misled`: a client of the other tenant that passes on wrong outcomes.
 //!
 //! The transactions go into the run's history, so `replay` checks that each is atomic.
 
 mod borrowed_ts;
 mod layout;
+mod misled;
 mod misuse;
 mod transfers;
 
@@ -29,8 +31,8 @@ const DENIED: &str = "CW-AUTH-DENIED";
 const TENANT_WORKERS: usize = 4;
 /// Those of them that use the model of client-go: one for each generation.
 const GO_WORKERS: usize = 2;
-/// All workers: those of the tenants, the two misbehaving ones, and the one that runs [`check_total`].
-pub(super) const WORKERS: u64 = (TENANTS.len() * TENANT_WORKERS + 3) as u64;
+/// All workers: those of the tenants, the three misbehaving ones, and the one that runs [`check_total`].
+pub(super) const WORKERS: u64 = (TENANTS.len() * TENANT_WORKERS + 4) as u64;
 
 /// All accounts, if the run has tenants.
 pub(super) fn accounts(shared: &Shared) -> Vec<Bytes> {
@@ -74,15 +76,17 @@ async fn run_tenant(shared: Arc<Shared>, tenant: Tenant, first: usize) {
         workers.push(worker.run(once));
     }
     let misbehaving = async {
+        let connect = async |number: usize| {
+            let observer = observer(&shared, tenant, false);
+            let go = Some(go::connect(&shared, number, Some(observer)).await);
+            Worker { go, ..Worker::new(&shared, &client, number as u64) }
+        };
+        let number = first + TENANT_WORKERS;
         if tenant.name == BOB.name {
-            let connect = async |number: usize| {
-                let observer = observer(&shared, tenant, false);
-                let go = Some(go::connect(&shared, number, Some(observer)).await);
-                Worker { go, ..Worker::new(&shared, &client, number as u64) }
-            };
-            let number = first + TENANT_WORKERS;
             let (liar, borrower) = (connect(number).await, connect(number + 1).await);
             join(liar.run(misuse::once), borrower.run(borrowed_ts::once)).await;
+        } else {
+            connect(number).await.run(misled::once).await;
         }
     };
     join(join_all(workers), misbehaving).await;
