@@ -15,6 +15,8 @@ use crate::stores::directories;
 /// Allows for re-replication on a busy machine.
 const LIMIT: Duration = Duration::from_secs(90);
 
+const REPLACED: &str = "has replaced its cluster";
+
 /// Waits until every range, and placement, has three replicas that vote.
 fn wait_whole(cluster: &Cluster) {
     wait_until("all ranges to have their replicas", LIMIT, || {
@@ -64,18 +66,14 @@ fn the_last_of_three_nodes_goes_on_and_grows_again() {
 
     // One of the others comes back after all, with everything that it had.
     let join = cluster.endpoints().join(",");
-    let stray = Node::start(NodeFlags { join, ..NodeFlags::alone(&aside) }).unwrap();
-    wait_until("the stray node says what is wrong", LIMIT, || {
-        let log = stray.log();
-        if log.contains("is not of our cluster") { Ok(()) } else { Err(log) }
-    });
+    let stray = NodeFlags { join, ..NodeFlags::alone(&aside) };
+    stray.start().wait(LIMIT).fails(1, &["CW-SERVER-STALE-STORE", REPLACED]);
 
     // Two new nodes, where the lost ones were.
     for number in [0, 1] {
         cluster.node(number).restart();
     }
     wait_whole(&cluster);
-    assert!(stray.is_ready().is_err());
     let nodes = cluster.json(&["nodes"]);
     let nodes = nodes.as_array().expect("a list of nodes").iter();
     let states: Vec<_> = nodes.map(|node| (&node["store"], &node["state"])).collect();
@@ -86,4 +84,26 @@ fn the_last_of_three_nodes_goes_on_and_grows_again() {
     assert_eq!(cluster.json(&["verify"])["ok"], true);
     load.block_on(write_all(&cluster, 2));
     load.block_on(read_all(&cluster, 2)).unwrap();
+}
+
+#[test]
+fn an_old_majority_stops_when_it_meets_the_recovered_node_and_can_join_it() {
+    let mut cluster = Cluster::with_ranges(3, 1);
+    let directories = directories(&mut cluster);
+    cluster.node(2).kill9();
+    run(&["store", "recover", directories[2].to_str().unwrap(), "--yes"], LIMIT).ok();
+    cluster.node(2).restart();
+    for number in [0, 1] {
+        let old = cluster.node(number);
+        wait_until("a node of the replaced cluster stops", LIMIT, || match old.is_running() {
+            true => Err(old.log()),
+            false => Ok(()),
+        });
+        old.reap().fails(70, &["CW-SERVER-STALE-STORE", REPLACED]);
+    }
+    for number in [0, 1] {
+        cluster.node(number).rebuild_damaged();
+        cluster.node(number).restart();
+    }
+    wait_whole(&cluster);
 }

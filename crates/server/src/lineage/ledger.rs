@@ -182,15 +182,19 @@ impl Ledger {
     fn check_own(&self, witness: StoreId, seen: Option<Mark>) {
         let Some(seen) = seen.filter(|_| !mutant!("handshake-unchecked")) else { return };
         let Err(gap) = history::check(&self.state.lock().history, seen) else { return };
+        self.refuse_own(&gap.explain(witness));
+    }
+
+    /// Stops the node, and keeps its store from starting again in this cluster.
+    pub(crate) fn refuse_own(&self, reason: &str) {
         if self.is_stale.swap(true, Ordering::AcqRel) {
             return;
         }
-        let (StoreIdentity { cluster, store, .. }, reason) =
-            (self.parts.identity, gap.explain(witness));
-        if let Err(error) = records::save_refusal(&*self.parts.engine, cluster, &reason) {
+        let StoreIdentity { cluster, store, .. } = self.parts.identity;
+        if let Err(error) = records::save_refusal(&*self.parts.engine, cluster, reason) {
             tracing::warn!(%error, "cannot record that this store is stale");
         }
-        (self.parts.on_stale)(refusal(store, &reason));
+        (self.parts.on_stale)(refusal(store, reason));
     }
 
     /// Checks both stores, then records and returns the caller's current mark.

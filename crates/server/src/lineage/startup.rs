@@ -1,4 +1,5 @@
-//! The check before a node opens its ports: is its data directory current, and is it the only one in use?
+//! The check before a node opens its ports: is its data directory current, is it the only one in use, and has its
+//! cluster not been replaced?
 //!
 //! Peers that do not answer in time check the store in the handshake later. Asking first gives a clear error at once,
 //! lets `--rebuild-damaged` act in the same process, and protects a running original from a copy that is too recent for
@@ -16,12 +17,11 @@ use cribwork_proto::cribwork::lineage::{Mark, RecallRequest};
 use cribwork_rpc::records::PersistedNode;
 use cribwork_rpc::{PeerClients, ServerError};
 use cribwork_types::mutant;
-use cribwork_types::{Runtime, RuntimeExt, StoreId};
+use cribwork_types::{ClusterId, Runtime, RuntimeExt, StoreId};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
-use super::history::{self, Gap};
-use super::{records, refusal};
+use super::{history, records, refusal, replacement};
 
 /// How long a start waits for peers that neither respond nor refuse the connection. With TLS, a response takes four
 /// round trips, and none has been measured yet.
@@ -64,8 +64,7 @@ pub(crate) async fn check_before_start(
         Some(Objection::Running { address }) => {
             format!("that store is already running at {address}, from another copy of it")
         }
-        Some(Objection::Stale { witness, gap }) => {
-            let reason = gap.explain(witness);
+        Some(Objection::Stale { reason }) => {
             records::save_refusal(engine, identity.cluster, &reason)?;
             reason
         }
@@ -75,7 +74,7 @@ pub(crate) async fn check_before_start(
 
 /// Why a store must not start.
 enum Objection {
-    Stale { witness: StoreId, gap: Gap },
+    Stale { reason: String },
     Running { address: String },
 }
 
@@ -91,24 +90,32 @@ impl Asker<'_> {
         let (cluster_id, store) = (self.identity.cluster.get(), self.identity.store.get());
         let mut client = LineageClient::new(self.peers.channel(address).await.ok()?);
         let Ok(answer) = client.recall(RecallRequest { cluster_id, store }).await else {
-            // An older build lacks this service, but can still report which store it is.
-            return self.find_duplicate(address).await;
+            // Another cluster refuses this call, and an older build lacks it. Both still say who they are.
+            return self.identify(address).await;
         };
         let answer = answer.into_inner();
         if answer.witness == store {
-            return self.find_duplicate(address).await;
+            return self.identify(address).await;
         }
         match answer.mark.map(|seen| history::check(&self.history, seen)) {
-            Some(Err(gap)) => Some(Objection::Stale { witness: StoreId(answer.witness), gap }),
-            _ => self.find_duplicate(&answer.address).await,
+            Some(Err(gap)) => {
+                Some(Objection::Stale { reason: gap.explain(StoreId(answer.witness)) })
+            }
+            _ => self.identify(&answer.address).await,
         }
     }
 
-    /// Objects if the node at `address` runs this same store. It cannot be this process, which is not listening yet.
-    async fn find_duplicate(&self, address: &str) -> Option<Objection> {
+    /// Objects if the node at `address` belongs to the cluster's successor, or runs this same store. It cannot be this
+    /// process, which is not listening yet.
+    async fn identify(&self, address: &str) -> Option<Objection> {
         let (cluster_id, store) = (self.identity.cluster.get(), self.identity.store.get());
         let mut client = self.peers.node_client(address).await.ok()?;
-        let answer = client.identify(IdentifyRequest { cluster_id }).await.ok()?.into_inner();
+        let answer = client.identify(IdentifyRequest::default()).await.ok()?.into_inner();
+        if let Some(reason) =
+            replacement(self.identity.cluster, ClusterId(answer.cluster_id), address)
+        {
+            return Some(Objection::Stale { reason });
+        }
         let is_same = (answer.cluster_id, answer.store_id) == (cluster_id, store);
         (is_same && !mutant!("duplicate-unnoticed"))
             .then(|| Objection::Running { address: address.to_owned() })

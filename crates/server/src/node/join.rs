@@ -1,12 +1,13 @@
 //! Finding the cluster after a start. A fresh node registers with an existing cluster; a member learns the current
-//! addresses of the other stores.
+//! addresses of the other stores, and whether its cluster has been replaced.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_engine::StoreIdentity;
 use cribwork_pd::AWAITS_INIT;
-use cribwork_placement::{BootstrapPlan, IdAllocator, PlannedStore};
+use cribwork_placement::{BootstrapPlan, IdAllocator, PlannedStore, StoreState};
 use cribwork_proto::cribwork::admin::{IdentifyResponse, RegisterRequest, RegisterResponse};
 use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::{ClusterId, CodedError, FeatureLevel, RangeDescriptor, RuntimeExt, StoreId};
@@ -15,10 +16,13 @@ use futures::stream::FuturesUnordered;
 
 use super::bootstrap::is_other_cluster;
 use super::start_store;
-use crate::state::NodeState;
+use crate::lineage::replacement;
+use crate::state::{NodeState, RunningStore};
 
 /// Interval between rounds over the join list.
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
+/// Interval at which a member asks who runs at the addresses of its missing peers.
+const SUCCESSOR_PAUSE: Duration = Duration::from_secs(1);
 /// Timeout of the `Register` call.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A waiting node logs its reason once per this many rounds.
@@ -151,6 +155,42 @@ pub(crate) async fn find_peers(node: Arc<NodeState>) {
         node.addresses.keep_confirmed(&answered);
         node.runtime.sleep(ROUND_PAUSE).await;
     }
+}
+
+/// Stops the node if a missing peer has been recovered into a new cluster. The remaining members may have a quorum, but
+/// every write that they acknowledged would be lost.
+pub(crate) async fn watch_for_successor(node: &NodeState) {
+    while let Ok(running) = node.running() {
+        let addresses = addresses_of_missing(node, running);
+        let ask = |address| async move { (address, node.identify(address, 0).await) };
+        let mut calls: FuturesUnordered<_> =
+            addresses.iter().map(String::as_str).map(ask).collect();
+        while let Some((address, response)) = calls.next().await {
+            if let Ok(peer) = response
+                && let Some(reason) =
+                    replacement(running.cluster(), ClusterId(peer.cluster_id), address)
+            {
+                return running.ledger.refuse_own(&reason);
+            }
+        }
+        node.runtime.sleep(SUCCESSOR_PAUSE).await;
+    }
+}
+
+/// Where the members that are down or silent may be: at their last addresses, or at those of the join list.
+fn addresses_of_missing(node: &NodeState, running: &RunningStore) -> BTreeSet<String> {
+    let peers = running.multi.peers();
+    let mut members = node.addresses.all();
+    members.retain(|store| store.state != StoreState::Decommissioned);
+    let (missing, present): (Vec<_>, Vec<_>) = members
+        .into_iter()
+        .partition(|store| store.state == StoreState::Down || peers.contains(&(store.id, None)));
+    if missing.is_empty() {
+        return BTreeSet::new();
+    }
+    let is_unaccounted = |address: &String| present.iter().all(|store| store.address != *address);
+    let listed = node.config.join.iter().cloned().filter(is_unaccounted);
+    missing.into_iter().map(|store| store.address).chain(listed).collect()
 }
 
 /// Records a peer's addresses, and returns its store.

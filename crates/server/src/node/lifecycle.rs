@@ -350,7 +350,11 @@ impl RunningNode {
         }
         self.state.runtime.spawn(Box::pin(async move {
             join::find_cluster(state.clone()).await;
-            state.stop.run_until_cancelled(join::find_peers(state.clone())).await;
+            let watching = futures::future::join(
+                join::find_peers(state.clone()),
+                join::watch_for_successor(&state),
+            );
+            state.stop.run_until_cancelled(watching).await;
         }));
         Ok(())
     }

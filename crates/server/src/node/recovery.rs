@@ -3,6 +3,7 @@
 //! Recovery runs offline, and rewrites everything that refers to the lost nodes: the ranges ([`Recovery`]), the
 //! placement driver's tables ([`MetaRecovery`]) and the stores' identities ([`PersistedNode`]). The survivors become a new
 //! cluster with a new id. If lost nodes return, the survivors and their clients reject them, however many there are.
+//! The id also shows those nodes that they were replaced, so that they stop.
 //!
 //! Each store is written in one batch. If recovery is interrupted, running it again completes it: the replicas that it
 //! wrote now have the newest logs, so they are chosen again. Until then, a node refuses to start on a store that was
@@ -17,6 +18,8 @@ use cribwork_pd::{MetaRecovery, RecoveredCluster};
 use cribwork_rpc::records::{PersistedNode, end_recovery};
 use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::{ClusterId, RangeId, Runtime, StoreId, WriteBatch};
+
+use crate::lineage::successor;
 
 /// A planned loss-of-quorum recovery: the writes to the surviving stores, and a summary of their effect.
 pub struct ClusterRecovery {
@@ -90,7 +93,7 @@ impl ClusterRecovery {
     }
 }
 
-/// Returns the former and the next cluster id. The next one is random, unless an interrupted recovery has chosen it.
+/// Returns the former and the next cluster id. The next one is new, unless an interrupted recovery has chosen it.
 fn clusters(
     nodes: &[PersistedNode],
     runtime: &dyn Runtime,
@@ -98,8 +101,7 @@ fn clusters(
     let none = || ServerError::Invalid("there is no surviving store".to_owned());
     let first = nodes.first().ok_or_else(none)?.identity.cluster;
     let moved = nodes.iter().find_map(|node| Some((node.former?, node.identity.cluster)));
-    // Zero means "no cluster".
-    let new = || (first, ClusterId(runtime.random_u64().max(1)));
+    let new = || (first, successor(first, runtime.random_u64()));
     let (former, next) = moved.unwrap_or_else(new);
     let is_foreign = |node: &&PersistedNode| ![former, next].contains(&node.identity.cluster);
     match nodes.iter().find(is_foreign) {

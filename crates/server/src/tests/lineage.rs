@@ -1,5 +1,6 @@
 //! Copies of a store, and the checks that keep them out of the cluster.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,6 +8,7 @@ use cribwork_config::NodeSettings;
 use cribwork_engine::{
     Engine, LogWriter, LogWriterMetrics, LogWriterOptions, MemoryEngine, StoreIdentity,
 };
+use cribwork_multiraft::StoreView;
 use cribwork_rpc::{AddressBook, HybridClock};
 use cribwork_testkit::TestRuntime;
 use cribwork_transport::{
@@ -17,8 +19,9 @@ use cribwork_types::{Cf, ClusterId, KeyRange, StoreId, WriteBatch};
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
-use super::harness::TestNode;
+use super::harness::{TestNode, config};
 use super::loopback::Loopback;
+use crate::ClusterRecovery;
 use crate::lineage::{Ledger, LedgerParts, check_before_start};
 
 const CLUSTER: ClusterId = ClusterId(77);
@@ -135,5 +138,29 @@ fn a_current_copy_does_not_start_beside_its_original() {
     let checked = node.wait(check_before_start(&*copy, &config, &state.peers, &*state.runtime));
     let refusal = checked.unwrap().expect("a store was allowed to run twice");
     assert!(refusal.to_string().contains("already running"), "{refusal}");
+    node.shutdown();
+}
+
+#[test]
+fn a_store_does_not_start_once_it_has_met_its_clusters_successor() {
+    let dir = tempfile::tempdir().unwrap();
+    let old = TestNode::paused(dir.path(), 1);
+    let [lost, survivor] = [(); 2].map(|()| copy_of(&*old.node().state().engine));
+    let (_, store) = old.node().identity().unwrap();
+    let snapshot = survivor.snapshot();
+    let views = [StoreView { store, snapshot: &*snapshot }];
+    let recovery = ClusterRecovery::plan(&views, &*old.node().runtime()).unwrap();
+    recovery.write(&BTreeMap::from([(store, survivor.clone() as Arc<dyn Engine>)])).unwrap();
+    old.shutdown();
+
+    let node = TestNode::start_over(&config(dir.path()), survivor);
+    let state = node.node().state();
+    // The second start reaches nobody.
+    for join in [vec![node.node().advertised().to_owned()], Vec::new()] {
+        let config = NodeSettings { join, ..NodeSettings::default() };
+        let checked = node.wait(check_before_start(&*lost, &config, &state.peers, &*state.runtime));
+        let refusal = checked.unwrap().expect("a store of a replaced cluster may start");
+        assert!(refusal.to_string().contains("has replaced its cluster"), "{refusal}");
+    }
     node.shutdown();
 }
