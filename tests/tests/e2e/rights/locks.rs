@@ -577,7 +577,8 @@ impl Locks {
 
     /// Reads the key of `txn` in every way, with its start timestamp in both lists in turn. Returns each response.
     fn read_with_hints(&self, txn: &Txn, user: &str) -> Vec<String> {
-        let (key, version) = (|| txn.key.clone(), self.tenants.now());
+        let key = || txn.key.clone();
+        let version = self.tenants.now();
         let listed = || vec![txn.start_ts];
         let mut responses = Vec::new();
         for c in [
@@ -585,7 +586,8 @@ impl Locks {
             Context { committed_locks: listed(), ..self.own.clone() },
         ] {
             let get = Call::of(request!(c, GetRequest { key: key(), version }));
-            let (start_key, end_key) = (key(), after(&txn.key));
+            let start_key = key();
+            let end_key = after(&txn.key);
             let calls = [
                 get.clone().batched(),
                 get,
@@ -641,7 +643,8 @@ fn a_foreign_lock_is_masked_and_ends_only_as_its_primary_says() {
 #[test]
 fn a_misled_client_ends_no_transaction_against_its_primary() {
     let locks = Locks::start();
-    let (t, c) = (&locks.tenants, &locks.own);
+    let t = &locks.tenants;
+    let c = &locks.own;
     for (kind, state) in [
         (Kind::TwoPhase, State::Committed),
         (Kind::TwoPhase, State::Live),
@@ -683,11 +686,14 @@ fn a_read_gets_past_a_listed_lock_only_as_its_primary_says() {
             }
         }
         // A lock with the same start timestamp has a primary of its own, which is rolled back.
-        let (t, c) = (&locks.tenants, &locks.own);
+        let t = &locks.tenants;
+        let c = &locks.own;
         let txn = locks.abandon(Kind::TwoPhase, State::Committed);
-        let (bait, primary) = (locks.new_keys().0, locks.new_keys().0);
+        let bait = locks.new_keys().0;
+        let primary = locks.new_keys().0;
         t.must(&locks.writer, prewrite(c, &[primary.clone(), bait.clone()], "bait", txn.start_ts));
-        let (keys, start_version) = (vec![primary], txn.start_ts);
+        let keys = vec![primary];
+        let start_version = txn.start_ts;
         t.must(&locks.writer, request!(c, BatchRollbackRequest { keys, start_version }));
         let hinted = Context { resolved_locks: vec![start_version], ..c.clone() };
         let keys = vec![bait, txn.key.clone()];
