@@ -18,7 +18,8 @@ from ._client import AsyncClient
 from ._events import Change, Checkpoint, Position
 from ._feed import AsyncFeed
 from ._one_shot import Applied, ConditionFailed, KeyState, OneShot
-from ._snapshot import AsyncSnapshot, Row
+from ._scan import Row
+from ._snapshot import AsyncSnapshot
 from ._tls import Tls
 from ._transaction import AsyncTransaction
 from .errors import (
@@ -35,7 +36,7 @@ from .errors import (
     TooOld,
     Unsupported,
 )
-from .keys import Key, Span, pack, unpack
+from .keys import Float32, Key, Span, pack, unpack
 
 __all__ = [
     "Applied",
@@ -52,6 +53,7 @@ __all__ = [
     "Denied",
     "Error",
     "Feed",
+    "Float32",
     "HistoryDestroyed",
     "InvalidRequest",
     "Key",

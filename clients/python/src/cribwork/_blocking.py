@@ -1,7 +1,7 @@
 """The blocking forms of the classes. They hold no logic, and the asynchronous forms have the details of each method."""
 
 import inspect
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Self, TypeVar, TypeVarTuple
 
 from . import coordinator_pb2 as pb
@@ -9,23 +9,51 @@ from ._changes import Changes
 from ._client import DEFAULT_ENDPOINT, DEFAULT_TIMEOUT, AsyncClient
 from ._events import Change, Checkpoint, Position
 from ._feed import AsyncFeed
+from ._inputs import Inputs
 from ._one_shot import Applied, OneShot
+from ._run import run
 from ._runtime import Blocking, finish
-from ._snapshot import AsyncSnapshot, Reads, Row
+from ._scan import Row, Rows
+from ._snapshot import AsyncSnapshot, Reads
+from ._timing import Deadline
 from ._tls import Tls
 from ._transaction import AsyncTransaction
+from .errors import Closed
 from .keys import Key, Span
 
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
 
 
-def _iterate(items: AsyncIterator[T]) -> Iterator[T]:
-    async def following() -> T | None:
-        return await anext(items, None)
+class _Rows:
+    def __init__(self, inner: Rows) -> None:
+        self._inner = inner
 
-    while (item := finish(following())) is not None:
-        yield item
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Row:
+        if not finish(self._inner.fill()):
+            raise StopIteration
+        return self._inner.take()
+
+    def close(self) -> None:
+        """End the scan, as for a generator."""
+        finish(self._inner.aclose())
+
+
+class _Events:
+    def __init__(self, feed: "Feed") -> None:
+        self._feed = feed
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Change | Checkpoint:
+        try:
+            return self._feed.next()
+        except Closed:
+            raise StopIteration from None
 
 
 class _Reads:
@@ -47,7 +75,7 @@ class _Reads:
         self, keys: Key | Span = b"", *, limit: int | None = None, reverse: bool = False, keys_only: bool = False
     ) -> Iterator[Row]:
         """Iterate over the rows with a prefix, or in a span, in key order. They are fetched a page at a time."""
-        return _iterate(self._inner.scan(keys, limit=limit, reverse=reverse, keys_only=keys_only))
+        return _Rows(self._inner._scan(keys, limit, reverse, keys_only))
 
 
 class Snapshot(_Reads):
@@ -92,15 +120,16 @@ class Feed:
         return self._inner.position
 
     def next(self) -> Change | Checkpoint:
-        """Wait for the next event. No error loses one, so after `DeadlineExceeded` this may be called again."""
-        return finish(self._inner.next())
+        """Wait for the next event. No exception loses one, so after `DeadlineExceeded` this may be called again."""
+        finish(self._inner._fill())
+        return self._inner._take()
 
     def close(self) -> None:
         """End the feed, and any loop over it. Any thread may call this."""
         finish(self._inner.close())
 
     def __iter__(self) -> Iterator[Change | Checkpoint]:
-        return _iterate(self._inner)
+        return _Events(self)
 
     def __enter__(self) -> Self:
         return self
@@ -114,10 +143,11 @@ class _Core(AsyncClient):
 
 
 class Client:
-    """A client of one cluster. Threads may share it, but processes may not. It connects when the first call needs it.
+    """A client of one cluster. Threads, greenlets and forked processes may use it. It connects at the first call.
 
     `endpoints` has the HOST:PORT of some nodes, or of a TCP load balancer in front of them: a list, or text with
-    commas. `timeout` limits each call with its retries, in seconds, unless the call has its own.
+    commas. `timeout` limits each call with its retries, in seconds, unless the call has its own. `no_proxy` ignores
+    the web proxy that the environment names.
     """
 
     def __init__(
@@ -127,8 +157,9 @@ class Client:
         keyspace: str | None = None,
         tls: Tls | None = None,
         timeout: float = DEFAULT_TIMEOUT,
+        no_proxy: bool = False,
     ) -> None:
-        self._inner = _Core(endpoints, keyspace=keyspace, tls=tls, timeout=timeout)
+        self._inner = _Core(endpoints, keyspace=keyspace, tls=tls, timeout=timeout, no_proxy=no_proxy)
 
     def run(
         self, function: Callable[[Transaction, *Arguments], T], *arguments: *Arguments, timeout: float | None = None
@@ -145,7 +176,9 @@ class Client:
                 raise TypeError("the function is asynchronous: use AsyncClient")
             return result
 
-        return finish(self._inner.run(call, timeout=timeout))
+        caller = self._inner._caller
+        deadline = Deadline(caller.timeout(timeout))
+        return finish(run(caller, AsyncTransaction, call, Inputs(function, arguments), deadline))
 
     def snapshot(self, timestamp: int | None = None, *, timeout: float | None = None) -> Snapshot:
         """Return the snapshot at the timestamp of a commit or a checkpoint, or else at the time of its first read."""

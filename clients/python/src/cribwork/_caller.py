@@ -5,24 +5,25 @@ from enum import Enum, auto
 
 from google.protobuf.message import Message
 
-from ._endpoints import Endpoints, Link
+from ._endpoints import Endpoints
 from ._failure import Failure, unknown
+from ._link import Link
 from ._runtime import Runtime
 from ._timing import Backoff, Deadline, checked_timeout
 from .errors import Closed, Error, InvalidRequest
 
-# The time of an attempt. It doubles after every second attempt that has used most of it.
+# The time of an attempt. It doubles after every second attempt that has timed out.
 ATTEMPT_SECONDS = 3.0
 ATTEMPT_SECONDS_MAX = 60.0
+# An attempt has timed out if it fails after this share of its time, because a node gives up a little early.
+TIMED_OUT_SHARE = 0.8
 # A large request starts with a second more for so many bytes, up to the time for which a node tries.
-BYTES_PER_SECOND, NODE_SECONDS = 64 << 10, 10.0
-# A write is sent only on a connection that has had a response within so many seconds.
-IDLE_SECONDS_MAX = 1.0
+BYTES_PER_SECOND = 64 << 10
+NODE_SECONDS = 10.0
 # A node refuses a larger message without a code, which would look like a lost response.
 REQUEST_BYTES_MAX = 16 << 20
 
 _SERVICE = "/cribwork.coordinator.Coordinator/"
-_HEALTH = "/grpc.health.v1.Health/Check"
 
 
 class Effect(Enum):
@@ -34,69 +35,113 @@ class Effect(Enum):
     EACH_TIME = auto()
 
 
+class _Limit:
+    """The time of one step of an attempt: its own, or less if the caller's deadline comes first."""
+
+    def __init__(self, seconds: float, deadline: Deadline) -> None:
+        self.seconds = min(seconds, deadline.left())
+        self._is_callers = self.seconds < seconds
+        self._begun = time.monotonic()
+
+    @property
+    def is_used_up(self) -> bool:
+        return time.monotonic() - self._begun >= TIMED_OUT_SHARE * self.seconds
+
+    def has_cut_short(self, failure: Failure) -> bool:
+        """Return whether the caller's deadline may have caused a failure."""
+        return self._is_callers and self.is_used_up and failure.blames_node
+
+
+class _Attempt:
+    """Sends a request once, and tells the link what that has shown."""
+
+    def __init__(self, runtime: Runtime, seconds: float, deadline: Deadline) -> None:
+        self._runtime = runtime
+        self._deadline = deadline
+        self._seconds = seconds
+        self.limit = _Limit(seconds, deadline)
+
+    async def run(self, link: Link, method: str, payload: bytes, effect: Effect) -> bytes | Failure:
+        if effect is not Effect.NONE and link.needs_probe and (failure := await self._wait_for_probe(link)):
+            return failure
+        # Giving up early gains nothing if the request cannot be repeated.
+        self.limit = _Limit(ATTEMPT_SECONDS_MAX if effect is Effect.EACH_TIME else self._seconds, self._deadline)
+        if not self.limit.seconds:
+            return link.connection.silence()
+        try:
+            result = await self._runtime.call(link.connection, method, payload, self.limit.seconds)
+        except GeneratorExit:
+            # The garbage collector ends a call whose event loop is gone, perhaps while the program exits.
+            raise
+        except BaseException:
+            link.doubt()
+            raise
+        if isinstance(result, bytes):
+            link.respond()
+        elif self.limit.has_cut_short(result):
+            link.doubt()
+        else:
+            link.note(result)
+        return result
+
+    async def _wait_for_probe(self, link: Link) -> Failure | None:
+        outcome = link.probe().outcome
+        try:
+            await self._runtime.wait([outcome], self.limit.seconds)
+        finally:
+            # The next call prefers another endpoint. The probe goes on, and decides about this one.
+            if not outcome.is_done:
+                link.is_doubted = True
+        return outcome.result if outcome.is_done else link.connection.silence()
+
+
 class Caller:
     def __init__(self, runtime: Runtime, endpoints: Endpoints, keyspace: str, timeout: float) -> None:
-        self.runtime, self.endpoints, self.keyspace = runtime, endpoints, keyspace
+        self.runtime = runtime
+        self.endpoints = endpoints
+        self.keyspace = keyspace
         self._timeout = checked_timeout(timeout)
 
     def timeout(self, seconds: float | None) -> float:
         return self._timeout if seconds is None else checked_timeout(seconds)
 
+    async def pause(self, seconds: float, deadline: Deadline) -> None:
+        await self.runtime.wait([self.endpoints.closed], min(seconds, deadline.left()))
+
     async def call(self, method: str, request: Message, effect: Effect, deadline: Deadline) -> bytes:
         payload = request.SerializeToString()
         if len(payload) > REQUEST_BYTES_MAX:
             raise InvalidRequest(f"the request has {len(payload)} bytes; the limit of a transaction is 8 MiB")
-        pauses, slow_attempts, was_lost = Backoff(), 0, False
-        first = min(ATTEMPT_SECONDS + len(payload) // BYTES_PER_SECOND, NODE_SECONDS)
-        last: Error | None = None
+        seconds = min(ATTEMPT_SECONDS + len(payload) // BYTES_PER_SECOND, NODE_SECONDS)
+        pauses = Backoff()
+        timeouts = 0
+        was_lost = False
+        # An attempt that the deadline has cut short says less than the obstacle before it, so the error names both.
+        obstacle = deadline.obstacle
+        cut_short: Error | None = None
         while deadline.left():
-            seconds, begun = min(first * 2 ** (slow_attempts // 2), ATTEMPT_SECONDS_MAX), time.monotonic()
+            attempt = _Attempt(self.runtime, seconds, deadline)
             try:
-                return await self._attempt(_SERVICE + method, payload, effect, seconds, deadline)
-            except Closed as closed:
-                last = closed
-                break
+                result = await attempt.run(self.endpoints.choose(), _SERVICE + method, payload, effect)
             except Failure as failure:
-                was_lost = was_lost or (effect is not Effect.NONE and failure.was_sent and failure.is_lost)
-                is_final = not failure.is_retryable or (was_lost and effect is Effect.EACH_TIME)
-                # An attempt that the deadline has cut short says less than the one before it.
-                if is_final or deadline.left() or not last:
-                    last = failure.error()
-                if is_final:
-                    break
-            slow_attempts += seconds < ATTEMPT_SECONDS_MAX and time.monotonic() - begun > 0.8 * seconds
-            await self.runtime.sleep(min(pauses.take(), deadline.left()))
-        else:
-            last = deadline.exceeded(last)
-        raise unknown(last) if was_lost else last
-
-    async def _attempt(self, method: str, payload: bytes, effect: Effect, seconds: float, deadline: Deadline) -> bytes:
-        link, was_sent, has_failed = None, False, False
-        # A cancelled call counts as busy, so that a caller who waits less than one attempt still leaves a frozen node.
-        is_busy = True
-        try:
-            link = self.endpoints.acquire()
-            if effect is not Effect.NONE and time.monotonic() - link.responded_at > IDLE_SECONDS_MAX:
-                await _probe(link, min(seconds, deadline.left()))
-            if effect is Effect.EACH_TIME:
-                # Giving up early gains nothing if the request cannot be repeated.
-                seconds = ATTEMPT_SECONDS_MAX
-            was_sent = True
-            response = await link.connection.call(method, payload, min(seconds, deadline.left()))
-            link.responded_at, is_busy = time.monotonic(), False
-            return response
-        except Failure as failure:
-            failure.was_sent, has_failed, is_busy = was_sent, failure.blames_node, failure.is_retryable
-            raise
-        finally:
-            if link:
-                await self.endpoints.release(link, has_failed=has_failed, is_busy=is_busy)
-
-
-async def _probe(link: Link, seconds: float) -> None:
-    """Fail if the node is gone. A write that found this out would count as lost."""
-    try:
-        await link.connection.call(_HEALTH, b"", seconds)
-    except Failure as failure:
-        if failure.blames_node:
-            raise
+                result = failure
+            except Closed as closed:
+                raise unknown(closed) if was_lost else closed from None
+            if isinstance(result, bytes):
+                return result
+            was_lost = was_lost or (effect is not Effect.NONE and result.is_lost)
+            if attempt.limit.has_cut_short(result):
+                cut_short = result.error()
+            else:
+                obstacle = result.error()
+            if was_lost and effect is Effect.EACH_TIME:
+                raise unknown(result.error())
+            if not result.is_retryable:
+                raise unknown(result.error()) if was_lost else result.error()
+            if attempt.limit.is_used_up or result.status == "DEADLINE_EXCEEDED":
+                timeouts += 1
+                if timeouts % 2 == 0:
+                    seconds = min(2 * seconds, ATTEMPT_SECONDS_MAX)
+            await self.pause(pauses.take(), deadline)
+        exceeded = deadline.exceeded(obstacle, cut_short)
+        raise unknown(exceeded) if was_lost else exceeded

@@ -12,6 +12,9 @@ from .keys import Key, to_bytes
 Value: TypeAlias = bytes | str | int
 """Text is stored as UTF-8, and an integer as decimal text."""
 
+# A message shows so many bytes of a key.
+QUOTED_BYTES_MAX = 100
+
 _INTEGERS = range(-(1 << 63), 1 << 63)
 _DECIMAL = re.compile(rb"([+-]?)0*(\d{1,19})")
 
@@ -48,6 +51,10 @@ class Changes(ABC):
         return self
 
 
+def quoted(key: bytes) -> str:
+    return repr(key[:QUOTED_BYTES_MAX]) + ("..." if len(key) > QUOTED_BYTES_MAX else "")
+
+
 def value_bytes(value: Value) -> bytes:
     if isinstance(value, bytes):
         return value
@@ -72,7 +79,7 @@ def integer(key: bytes, value: bytes | None) -> int:
         return 0
     if (match := _DECIMAL.fullmatch(value)) and (number := int(match[1] + match[2])) in _INTEGERS:
         return number
-    raise NotInteger(f"key {key!r} does not hold an integer")
+    raise NotInteger(f"key {quoted(key)} does not hold an integer")
 
 
 def replaces(changes: Sequence[pb.Change]) -> bool:

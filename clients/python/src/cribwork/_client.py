@@ -1,20 +1,23 @@
-"""The client for asyncio. The blocking client wraps it, with another runtime."""
+"""The asynchronous client. The blocking client wraps it, with another runtime."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import ClassVar, Self, TypeVar, TypeVarTuple
-from weakref import WeakSet
+from typing import Any, ClassVar, Self, TypeVar, TypeVarTuple, overload
 
 from . import coordinator_pb2 as pb
 from ._caller import Caller
+from ._connection import Settings
 from ._endpoints import Endpoints
 from ._events import Position
 from ._feed import AsyncFeed
-from ._one_shot import Applied, OneShot, apply
-from ._runtime import Asyncio, Runtime
-from ._snapshot import AsyncSnapshot, Reader
+from ._inputs import Inputs
+from ._one_shot import Applied, OneShot, apply, request_of
+from ._reader import Reader
+from ._run import WatchedTransaction, run
+from ._runtime import Asynchronous, Runtime
+from ._snapshot import AsyncSnapshot
 from ._timing import Deadline
 from ._tls import Tls
-from ._transaction import AsyncTransaction, run
+from ._transaction import AsyncTransaction
 from .keys import Key, Span
 
 T = TypeVar("T")
@@ -25,15 +28,16 @@ DEFAULT_TIMEOUT = 30.0
 
 
 class AsyncClient:
-    """A client of one cluster, for the tasks of one event loop. It connects when the first call needs it.
+    """A client of one cluster, for asyncio or Trio. Any event loop may use it. It connects at the first call.
 
     `endpoints` has the HOST:PORT of some nodes, or of a TCP load balancer in front of them: a list, or text with
-    commas. `timeout` limits each call with its retries, in seconds, unless the call has its own.
+    commas. `timeout` limits each call with its retries, in seconds, unless the call has its own. `no_proxy` ignores
+    the web proxy that the environment names.
 
     If a task is cancelled in `run` or `apply`, its changes may still be made.
     """
 
-    _runtime: ClassVar[Runtime] = Asyncio()
+    _runtime: ClassVar[Runtime] = Asynchronous()
 
     def __init__(
         self,
@@ -42,29 +46,53 @@ class AsyncClient:
         keyspace: str | None = None,
         tls: Tls | None = None,
         timeout: float = DEFAULT_TIMEOUT,
+        no_proxy: bool = False,
     ) -> None:
-        self._caller = Caller(self._runtime, Endpoints(self._runtime, endpoints, tls), keyspace or "", timeout)
-        self._feeds: WeakSet[AsyncFeed] = WeakSet()
+        self._caller = Caller(self._runtime, Endpoints(endpoints, Settings(tls, no_proxy)), keyspace or "", timeout)
         self._knows_keyspace = not keyspace
 
+    @overload
     async def run(
         self,
         function: Callable[[AsyncTransaction, *Arguments], Awaitable[T]],
         *arguments: *Arguments,
         timeout: float | None = None,
-    ) -> T:
+    ) -> T: ...
+
+    @overload
+    async def run(
+        self,
+        function: Callable[[AsyncTransaction, *Arguments], T],
+        *arguments: *Arguments,
+        timeout: float | None = None,
+    ) -> T: ...
+
+    async def run(
+        self,
+        function: Callable[[AsyncTransaction, *Arguments], Any],
+        *arguments: *Arguments,
+        timeout: float | None = None,
+    ) -> Any:
         """Call `function(transaction, *arguments)`, commit its changes, and return its result.
 
         If something that it has read has changed, it is called again, so it must have no other effects. If it raises an
         exception, nothing is changed. A commit whose response is lost is repeated, and takes effect at most once. If no
         node reports its outcome in time, this raises `OutcomeUnknown`.
+
+        A function that reads must be asynchronous. If it must run again after it has taken items from an iterator that
+        it did not make itself, this raises `InvalidRequest`.
         """
-        return await run(self._caller, lambda tx: function(tx, *arguments), Deadline(self._caller.timeout(timeout)))
+
+        async def call(transaction: WatchedTransaction) -> Any:
+            return await transaction._outcome(function(transaction, *arguments))
+
+        deadline = Deadline(self._caller.timeout(timeout))
+        return await run(self._caller, WatchedTransaction, call, Inputs(function, arguments), deadline)
 
     def snapshot(self, timestamp: int | None = None, *, timeout: float | None = None) -> AsyncSnapshot:
         """Return the snapshot at the timestamp of a commit or a checkpoint, or else at the time of its first read.
 
-        The timeout applies to each request, so a scan may take longer.
+        The timeout applies to each read, and to each page of a scan.
         """
         if timestamp is not None and timestamp <= 0:
             raise ValueError(f"{timestamp} is not a timestamp")
@@ -77,10 +105,11 @@ class AsyncClient:
         Without a receipt, a lost response raises `OutcomeUnknown` at once.
         """
         deadline = Deadline(self._caller.timeout(timeout))
+        request = request_of(one_shot, self._caller.keyspace)
         if not self._knows_keyspace:
             # A node of an older release would ignore the keyspace. A read in it succeeds only once there is none.
             await self._keyspace_prefix(deadline)
-        return await apply(self._caller, one_shot, deadline)
+        return await apply(self._caller, request, deadline)
 
     async def follow(
         self, *keys: Key | Span, after: Position | int | None = None, timeout: float | None = None
@@ -91,12 +120,14 @@ class AsyncClient:
         `feed.position.timestamp`. The timeout limits the wait for each event, and may be `math.inf`.
         """
         seconds = self._caller.timeout(timeout)
-        prefix = await self._keyspace_prefix(Deadline(seconds)) if self._caller.keyspace else b""
+        deadline = Deadline(seconds)
+        self._caller.endpoints.check_open()
+        prefix = await self._keyspace_prefix(deadline) if self._caller.keyspace else b""
         feed = AsyncFeed(self._caller, prefix, keys, Position(after) if isinstance(after, int) else after, seconds)
-        self._feeds.add(feed)
         if after is None:
             try:
-                await feed.next()
+                await feed._fill(deadline)
+                feed._take()
             except BaseException:
                 await feed.close()
                 raise
@@ -104,9 +135,7 @@ class AsyncClient:
 
     async def close(self) -> None:
         """End all feeds, and close the connection once its requests have returned. Later calls raise `Closed`."""
-        await self._caller.endpoints.close()
-        for feed in list(self._feeds):
-            await feed.close()
+        self._caller.endpoints.close()
 
     async def __aenter__(self) -> Self:
         return self
@@ -115,6 +144,6 @@ class AsyncClient:
         await self.close()
 
     async def _keyspace_prefix(self, deadline: Deadline) -> bytes:
-        response = await Reader(self._caller, lambda: deadline).read(pb.ReadRequest())
+        response = await Reader(self._caller, lambda: deadline).read(pb.ReadRequest(), deadline)
         self._knows_keyspace = True
         return response.keyspace_prefix

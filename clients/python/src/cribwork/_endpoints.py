@@ -1,76 +1,86 @@
-"""The choice of a node. A client stays with one connection until a call fails on it."""
+"""The choice of a node. A client stays with one connection while that one responds."""
 
 import math
+import os
 import random
 import re
-import threading
-import time
 from collections.abc import Iterator, Sequence
 from itertools import cycle
 
-from ._runtime import Connection, Runtime
-from ._tls import Tls
-from .errors import Closed
+from ._connection import Connection, Settings
+from ._link import Link
+from ._pending import Pending
+from .errors import Closed, Error
 
-# A node that is only busy keeps a connection for so many seconds, because handshakes would add to its load.
-BUSY_SECONDS_MIN = 1.0
 _ADDRESS = re.compile(r"(?:\[[^\]\s]+\]|[^\s:/,\[\]]+):(\d{1,5})")
 
 
-class Link:
-    """A connection with its calls. Once it has been replaced, its last call closes it."""
-
-    def __init__(self, connection: Connection) -> None:
-        self.connection = connection
-        self.calls = 0
-        self.opened_at = time.monotonic()
-        self.responded_at = -math.inf
-
-
 class Endpoints:
-    def __init__(self, runtime: Runtime, addresses: str | Sequence[str], tls: Tls | None) -> None:
+    def __init__(self, addresses: str | Sequence[str], settings: Settings) -> None:
         self._addresses = [it.strip() for it in (addresses.split(",") if isinstance(addresses, str) else addresses)]
         if not self._addresses:
             raise ValueError("there are no endpoints")
         for address in self._addresses:
             if not (match := _ADDRESS.fullmatch(address)) or not 0 < int(match[1]) < 1 << 16:
                 raise ValueError(f"the endpoint {address!r} is not HOST:PORT")
-        self._runtime, self._tls = runtime, tls
-        self._turns = self.turns()
-        # It is never held across an await, so it suits threads and tasks alike.
-        self._lock = threading.Lock()
-        self._current: Link | None = None
-        self._is_closed = False
+        self._settings = settings
+        self._process: int | None = None
+        # The newest link to each address, also after it has ended.
+        self._links: dict[str, Link] = {}
+        self.closed: Pending[None] = Pending()
 
     def turns(self) -> Iterator[str]:
         """Return the addresses in a random order, again and again."""
         return cycle(random.sample(self._addresses, len(self._addresses)))
 
-    def connect(self, address: str) -> Connection:
-        if self._is_closed:
+    def check_open(self) -> None:
+        if self.closed.is_done:
             raise Closed("the client is closed")
-        return Connection(self._runtime, address, self._tls)
+        if self._process != os.getpid():
+            self._enter_process()
 
-    def acquire(self) -> Link:
-        with self._lock:
-            self._current = self._current or Link(self.connect(next(self._turns)))
-            self._current.calls += 1
-            return self._current
+    def connect(self, address: str) -> Connection:
+        self.check_open()
+        return Connection(address, self._settings)
 
-    async def release(self, link: Link, *, has_failed: bool, is_busy: bool) -> None:
-        """End a call. Of all the calls that fail on one connection, only the first replaces it."""
-        with self._lock:
-            moves = has_failed or (is_busy and time.monotonic() - link.opened_at > BUSY_SECONDS_MIN)
-            if moves and link is self._current:
-                self._current = None
-            link.calls -= 1
-            is_unused = link.calls == 0 and link is not self._current
-        if is_unused:
-            await link.connection.close()
+    def choose(self) -> Link:
+        """Return the link for the next call, and open it if need be."""
+        self.check_open()
+        links = self._links.copy()
+        usable = {address: link for address, link in links.items() if link.review()}
 
-    async def close(self) -> None:
-        with self._lock:
-            link, self._current, self._is_closed = self._current, None, True
-            unused = link if link and link.calls == 0 else None
-        if unused:
-            await unused.connection.close()
+        def rank(address: str) -> tuple[bool, bool, float]:
+            if link := usable.get(address):
+                return link.is_doubted, not link.has_responded, link.failed_at
+            return False, True, links[address].failed_at if address in links else -math.inf
+
+        address = min(self._addresses, key=rank)
+        return usable.get(address) or self._open(address, links.get(address))
+
+    def close(self) -> None:
+        self.closed.complete(None)
+        for link in self._links.copy().values():
+            link.end()
+
+    def _open(self, address: str, previous: Link | None) -> Link:
+        link = Link(self.connect(address), previous)
+        # Another thread may have been faster. If both pass this test, the link that is dropped closes itself.
+        if (current := self._links.get(address)) is not previous and current is not None:
+            link.end()
+            return current
+        self._links[address] = link
+        if self.closed.is_done:
+            link.end()
+        link.probe()
+        return link
+
+    def _enter_process(self) -> None:
+        if any(link.connection.is_inherited for link in self._links.copy().values()):
+            raise Error(
+                "the client was connected when its process forked, and the server has not told Python of the fork",
+                code="CW-CLIENT-FORKED",
+                hint="make the first call in each worker, or have the workers load the program (uWSGI: --lazy-apps)",
+            )
+        # Otherwise all workers of a server would choose the same node.
+        self._addresses = random.sample(self._addresses, len(self._addresses))
+        self._process = os.getpid()

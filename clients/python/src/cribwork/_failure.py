@@ -1,4 +1,6 @@
-"""What the failure of one attempt means."""
+"""What the failure of one attempt means. docs/contributing/design/clients.md has the rules."""
+
+import re
 
 from . import errors
 
@@ -16,24 +18,52 @@ _ERRORS: dict[str, type[errors.Error]] = {
     "CW-SERVER-NOT-AGREED": errors.Unsupported,
     "CW-TXN-TOO-OLD": errors.TooOld,
 }
+_ERRORS_BY_STATUS: dict[str, type[errors.Error]] = {
+    "INVALID_ARGUMENT": errors.InvalidRequest,
+    "PERMISSION_DENIED": errors.Denied,
+}
+
+_PROXY_CODE = "CW-CLIENT-PROXY"
+# gRPC reports the HTTP status of a proxy, and that it has no connection for a call, only in its message.
+_HTTP_STATUS = re.compile(r"(?:http2 header with status:|HTTP proxy returned response code) (\d{3})")
+_NOT_CONNECTED = ("failed to connect to all addresses", "DNS resolution failed", "errors resolving")
+# With the others, the proxy may have passed the request on. 408 and 499 say that it has given up.
+_HTTP_REFUSALS = frozenset(range(300, 500)) - {408, 499}
+_STATUS_OF_HTTP = {
+    401: "PERMISSION_DENIED",
+    403: "PERMISSION_DENIED",
+    407: "PERMISSION_DENIED",
+    413: "INVALID_ARGUMENT",
+    429: "RESOURCE_EXHAUSTED",
+}
+_HTTP_NOT_FOUND = 404
 
 
 class Failure(Exception):
-    """A gRPC status, by its name, with Cribwork's metadata."""
+    """A gRPC status, by its name, with Cribwork's metadata. With `was_sent` false, no node has seen the request."""
 
-    def __init__(self, status: str, message: str, code: str = "", hint: str = "") -> None:
+    def __init__(self, status: str, message: str, code: str = "", hint: str = "", *, was_sent: bool = True) -> None:
         super().__init__(message)
-        self.status, self.message, self.code, self.hint = status, message, code, hint
-        self.was_sent = True
+        self.status = status
+        self.message = message
+        self.code = code
+        self.hint = hint
+        self.was_sent = was_sent
+
+    @property
+    def _is_refusal(self) -> bool:
+        """Whether a node or a proxy has said that the request has changed nothing."""
+        return self.code != errors.OutcomeUnknown.code and (bool(self.code) or self.status == "UNIMPLEMENTED")
 
     @property
     def is_lost(self) -> bool:
-        """Whether the request may have taken effect, if it was sent."""
-        return self.code == errors.OutcomeUnknown.code or not (self.code or self.status == "UNIMPLEMENTED")
+        """Whether the request may have taken effect."""
+        return self.was_sent and not self._is_refusal
 
     @property
     def blames_node(self) -> bool:
-        return self.is_lost or self.status in ("UNAVAILABLE", "DEADLINE_EXCEEDED")
+        """Whether another node may do better."""
+        return not self._is_refusal or self.status in ("UNAVAILABLE", "DEADLINE_EXCEEDED")
 
     @property
     def is_retryable(self) -> bool:
@@ -43,8 +73,30 @@ class Failure(Exception):
         if self.status == "UNIMPLEMENTED" and not self.code:
             hint = "check that the endpoint is a node's gRPC port, and upgrade all nodes"
             return errors.Unsupported(f"the node does not know this call: {self.message}", hint=hint)
-        other = errors.InvalidRequest if self.status == "INVALID_ARGUMENT" else errors.Error
-        return _ERRORS.get(self.code, other)(self.message, code=self.code, hint=self.hint)
+        kind = _ERRORS.get(self.code) or _ERRORS_BY_STATUS.get(self.status, errors.Error)
+        return kind(self.message, code=self.code, hint=self.hint)
+
+
+def unsent(message: str) -> Failure:
+    return Failure("UNAVAILABLE", message, was_sent=False)
+
+
+def from_status(status: str, message: str) -> Failure:
+    """Return the failure for a status without Cribwork's metadata, which comes from gRPC or from a proxy."""
+    match = _HTTP_STATUS.search(message)
+    http_status = int(match[1]) if match else 0
+    if http_status == _HTTP_NOT_FOUND:
+        return Failure("UNIMPLEMENTED", message)
+    if http_status in _HTTP_REFUSALS:
+        return _refusal(_STATUS_OF_HTTP.get(http_status, "FAILED_PRECONDITION"), f"HTTP status {http_status}")
+    if status in ("PERMISSION_DENIED", "UNAUTHENTICATED"):
+        return _refusal("PERMISSION_DENIED", message)
+    return Failure(status, message, was_sent=not message.startswith(_NOT_CONNECTED))
+
+
+def _refusal(status: str, reason: str) -> Failure:
+    hint = "check the proxy's rules, and its limit on the size of a request"
+    return Failure(status, f"a proxy has refused the call: {reason}", _PROXY_CODE, hint)
 
 
 def violation(what: str) -> errors.Error:

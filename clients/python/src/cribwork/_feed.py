@@ -1,15 +1,16 @@
 """The change feed, which resumes at another node if its own fails or stays silent."""
 
 import time
-from collections import deque
 from collections.abc import Sequence
-from typing import Self
+from typing import Any, Self, TypeAlias
 
 from . import feed_pb2 as pb
 from ._caller import Caller
 from ._events import Change, Checkpoint, Position
 from ._failure import Failure
-from ._runtime import Pending
+from ._page import Page
+from ._pending import Pending
+from ._stream import Stream
 from ._timing import Backoff, Deadline
 from .errors import Closed, Error
 from .keys import Key, Span, bounds
@@ -20,28 +21,39 @@ SILENCE_SECONDS = 4.0
 # the two that responds continues the feed.
 STREAMS_MAX = 2
 
+_FOLLOW = "/cribwork.feed.Feed/Follow"
 
-class _Stream:
-    """One call of `Follow`, on its own connection. It reads a response only when the feed needs one."""
+_Event: TypeAlias = tuple[Change | Checkpoint, Position]
 
-    def __init__(self, caller: Caller, address: str, request: pb.FollowRequest) -> None:
-        self._runtime = caller.runtime
-        self._connection = caller.endpoints.connect(address)
-        self._read = self._connection.stream("/cribwork.feed.Feed/Follow", request.SerializeToString())
-        self._pending: Pending[bytes | Failure] | None = None
 
-    def pending(self) -> Pending[bytes | Failure]:
-        self._pending = self._pending or self._runtime.start(self._read())
-        return self._pending
+class _Response(Page[_Event]):
+    """The events of one response, each with the position after it, and the search for the next response."""
 
-    def take(self) -> bytes | Failure:
-        result, self._pending = self.pending().result(), None
-        return result
+    def __init__(self, start: Position | None, events: Sequence[_Event] = (), source: Stream | None = None) -> None:
+        super().__init__(events)
+        self._start = start
+        # The next message of each stream. All of them continue after the last of these events.
+        self.streams: dict[Stream, Pending[bytes]] = {source: Pending()} if source else {}
+        # When to open the next stream. Silence counts only from the time that the consumer waits.
+        self.open_at: float | None = None
+        self.silence = SILENCE_SECONDS
+        self.pauses = Backoff()
+        self.last_failure: Error | None = None
 
-    async def close(self) -> None:
-        if self._pending:
-            self._pending.cancel()
-        await self._connection.close()
+    @property
+    def position(self) -> Position | None:
+        taken = self.taken
+        return self.items[taken - 1][1] if taken else self._start
+
+    def drop(self, stream: Stream) -> None:
+        self.streams.pop(stream, None)
+        stream.connection.close()
+
+    def fail(self, failure: Failure) -> None:
+        self.last_failure = failure.error()
+        self.open_at = time.monotonic() + self.pauses.take()
+        if not failure.is_retryable:
+            raise failure.error()
 
 
 class AsyncFeed:
@@ -50,44 +62,36 @@ class AsyncFeed:
     def __init__(
         self, caller: Caller, prefix: bytes, keys: Sequence[Key | Span], after: Position | None, timeout: float
     ) -> None:
-        self._caller, self._prefix, self._position, self._timeout = caller, prefix, after, timeout
+        self._caller = caller
+        self._prefix = prefix
+        self._timeout = timeout
         self._spans = [
             pb.Span(start=prefix + start, end=prefix + end if end else bounds(prefix)[1])
             for start, end in map(bounds, keys or [b""])
         ]
         self._turns = caller.endpoints.turns()
-        self._streams: list[_Stream] = []
-        # The rest of one response.
-        self._events: deque[tuple[Change | Checkpoint, Position]] = deque()
-        self._is_closed = False
-        self._reset()
+        self._closed: Pending[None] = Pending()
+        self._closers = (self._closed, caller.endpoints.closed)
+        self._response = _Response(after)
 
     @property
     def position(self) -> Position:
         """The position after the last event that was delivered."""
-        assert self._position, "a feed starts with a position or a checkpoint"
-        return self._position
+        position = self._response.position
+        assert position, "a feed starts with a position or a checkpoint"
+        return position
 
     async def next(self) -> Change | Checkpoint:
-        """Wait for the next event. No error loses one, so after `DeadlineExceeded` this may be called again.
+        """Wait for the next event. No exception loses one, so after `DeadlineExceeded` this may be called again.
 
         After `TooOld` or `HistoryDestroyed`, the consumer must start again from a snapshot.
         """
-        deadline = Deadline(self._timeout)
-        while not self._is_closed:
-            if self._events:
-                event, self._position = self._events.popleft()
-                return event
-            if not deadline.left():
-                raise deadline.exceeded(self._last_failure)
-            await self._receive(deadline)
-        await self._close_streams(self._streams)
-        raise Closed("the feed is closed")
+        await self._fill()
+        return self._take()
 
     async def close(self) -> None:
         """End the feed, and any loop over it."""
-        self._is_closed = True
-        await self._close_streams(self._streams)
+        self._closed.complete(None)
 
     def __aiter__(self) -> Self:
         return self
@@ -104,68 +108,72 @@ class AsyncFeed:
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    def _reset(self) -> None:
-        # When to open the next stream. Silence counts only from the time that the consumer waits.
-        self._open_at: float | None = None
-        self._silence, self._pauses = SILENCE_SECONDS, Backoff()
-        self._last_failure: Error | None = None
+    def _take(self) -> Change | Checkpoint:
+        return self._response.take(lambda item: item[0])
 
-    async def _receive(self, deadline: Deadline) -> None:
+    async def _fill(self, deadline: Deadline | None = None) -> None:
+        """Wait until there is an event to take."""
+        while not any(closer.is_done for closer in self._closers):
+            response = self._response
+            if response.has_more:
+                return
+            deadline = deadline or Deadline(self._timeout)
+            if not deadline.left():
+                silence = next((stream.connection.silence().error() for stream in response.streams), None)
+                raise deadline.exceeded(response.last_failure, silence)
+            await self._receive(response, deadline)
+        raise Closed("the feed is closed")
+
+    async def _receive(self, response: _Response, deadline: Deadline) -> None:
         """Wait until a stream responds or fails, or it is time for another one."""
-        if self._open_at is None:
-            self._open_at = time.monotonic() + (self._silence if self._streams else 0)
-        seconds = max(0, min(self._open_at - time.monotonic(), deadline.left()))
-        if streams := list(self._streams):
-            await self._caller.runtime.wait([stream.pending() for stream in streams], seconds)
-        else:
-            await self._caller.runtime.sleep(seconds)
-        if self._is_closed:
+        if response.open_at is None:
+            response.open_at = time.monotonic() + (response.silence if response.streams else 0)
+        streams = response.streams.copy()
+        for stream, message in streams.items():
+            stream.read_into(message)
+        awaited: list[Pending[Any]] = [*streams.values(), *(stream.ended for stream in streams), *self._closers]
+        await self._caller.runtime.wait(awaited, min(response.open_at - time.monotonic(), deadline.left()))
+        if self._response is not response or any(closer.is_done for closer in self._closers):
             return
-        if ready := [stream for stream in streams if stream.pending().done()]:
-            await self._accept(ready[0])
-        elif time.monotonic() >= self._open_at:
-            await self._open()
+        if source := next((stream for stream, message in streams.items() if message.is_done), None):
+            self._accept(response, source)
+        elif ended := next((stream for stream in streams if stream.ended.is_done), None):
+            response.drop(ended)
+            response.fail(ended.ended.result)
+        elif time.monotonic() >= response.open_at:
+            self._open(response)
 
-    async def _accept(self, stream: _Stream) -> None:
-        result = stream.take()
-        if isinstance(result, Failure):
-            await self._close_streams([stream])
-            self._fail(result)
-            return
-        response = pb.FollowResponse.FromString(result)
-        cluster = self._position.cluster if self._position else 0
-        for it in response.changes:
+    def _accept(self, previous: _Response, source: Stream) -> None:
+        for rival in previous.streams.keys() - {source}:
+            previous.drop(rival)
+        message = pb.FollowResponse.FromString(previous.streams[source].result)
+        start = previous.position
+        cluster = start.cluster if start else 0
+        events: list[_Event] = []
+        for it in message.changes:
             key = it.key.removeprefix(self._prefix)
             change = Change(key, None if it.deleted else it.value, it.start_ts, it.commit_ts, it.last)
-            self._events.append((change, Position(it.commit_ts, cluster, it.start_ts, key)))
-        if response.checkpoint:
-            self._events.append((Checkpoint(response.checkpoint), Position(response.checkpoint, response.cluster_id)))
-        self._reset()
-        await self._close_streams([other for other in self._streams if other is not stream])
+            events.append((change, Position(it.commit_ts, cluster, it.start_ts, key)))
+        if message.checkpoint:
+            events.append((Checkpoint(message.checkpoint), Position(message.checkpoint, message.cluster_id)))
+        self._response = _Response(start, events, source)
 
-    def _fail(self, failure: Failure) -> None:
-        self._last_failure, self._open_at = failure.error(), time.monotonic() + self._pauses.take()
-        if not failure.is_retryable:
-            raise self._last_failure
-
-    async def _open(self) -> None:
-        if len(self._streams) == STREAMS_MAX:
+    def _open(self, response: _Response) -> None:
+        if len(response.streams) == STREAMS_MAX:
             # That node may also have been busy, so its successor gets longer.
-            self._silence *= 2
-            await self._close_streams(self._streams[1:])
+            response.silence *= 2
+            response.drop(list(response.streams)[-1])
         scope = pb.SCOPE_KEYSPACE if self._caller.keyspace else pb.SCOPE_V1
         request = pb.FollowRequest(spans=self._spans, scope=scope)
-        if after := self._position:
+        if after := response.position:
             key = self._prefix + after.key if after.start_ts else b""
             request.after.CopyFrom(pb.Position(ts=after.timestamp, start_ts=after.start_ts, key=key))
-            request.cluster_id, request.identified = after.cluster, after.cluster != 0
-        self._open_at = time.monotonic() + self._silence
+            request.cluster_id = after.cluster
+            request.identified = after.cluster != 0
         try:
-            self._streams.append(_Stream(self._caller, next(self._turns), request))
+            connection = self._caller.endpoints.connect(next(self._turns))
         except Failure as failure:
-            self._fail(failure)
-
-    async def _close_streams(self, streams: list[_Stream]) -> None:
-        self._streams = [stream for stream in self._streams if stream not in streams]
-        for stream in streams:
-            await stream.close()
+            response.fail(failure)
+            return
+        response.streams[Stream(connection, _FOLLOW, request.SerializeToString(), self._closers)] = Pending()
+        response.open_at = time.monotonic() + response.silence

@@ -6,8 +6,9 @@ from typing import Self
 
 from . import coordinator_pb2 as pb
 from ._caller import Caller, Effect
-from ._changes import Changes, Value, integer, operand, value_bytes
+from ._changes import Changes, Value, integer, operand, quoted, value_bytes
 from ._failure import unknown, violation
+from ._reader import Reader
 from ._timing import Deadline
 from .errors import Error
 from .keys import Key, to_bytes
@@ -69,43 +70,76 @@ class KeyState:
 
 @dataclass(frozen=True)
 class Applied:
-    """`repeated` means that an earlier call with the same receipt has made the changes. `keys` is then empty."""
+    """`keys` has the state after the transaction of each key of a `get`, `add`, `min` or `max`.
+
+    `repeated` means that an earlier call with the same receipt has made the changes. The client then reads `keys` at
+    `commit_ts`. If it cannot, they are empty, and indexing raises an `Error` with the code CW-CLIENT-RESULT-LOST.
+    """
 
     commit_ts: int
     repeated: bool
     keys: Mapping[bytes, KeyState]
 
     def __getitem__(self, key: Key) -> KeyState:
+        if self.repeated and not self.keys:
+            raise _ResultLost(
+                f"an earlier call has made the changes, at {self.commit_ts}, and their results could not be read",
+                hint="do not make the changes again; read the keys for their current values",
+            )
         return self.keys[to_bytes(key)]
+
+
+class _ResultLost(Error, KeyError):
+    code = "CW-CLIENT-RESULT-LOST"
 
 
 class ConditionFailed(Error):
     """A condition does not hold. `index` is its place among the conditions, and `found` the state of its key.
 
-    `found` is None if this is the outcome of an earlier call with the same receipt.
+    `repeated` means that this is the outcome of an earlier call with the same receipt. `found` is then None.
     """
 
     index: int
     key: bytes
     found: KeyState | None
+    repeated: bool
 
 
 def _state(state: pb.KeyState) -> KeyState:
     return KeyState(state.key, state.value if state.HasField("value") else None, state.version)
 
 
-async def apply(caller: Caller, one_shot: OneShot, deadline: Deadline) -> Applied:
-    request = pb.ApplyRequest(keyspace=caller.keyspace)
+def request_of(one_shot: OneShot, keyspace: str) -> pb.ApplyRequest:
+    request = pb.ApplyRequest(keyspace=keyspace)
     request.MergeFrom(one_shot._request)
+    return request
+
+
+async def apply(caller: Caller, request: pb.ApplyRequest, deadline: Deadline) -> Applied:
     effect = Effect.ONCE if request.receipt else Effect.EACH_TIME if request.changes else Effect.NONE
     response = pb.ApplyResponse.FromString(await caller.call("Apply", request, effect, deadline))
     if response.HasField("unmet"):
         unmet = response.unmet
-        error = ConditionFailed(f"condition {unmet.condition} does not hold for key {unmet.found.key!r}")
-        error.index, error.key = unmet.condition, unmet.found.key
+        error = ConditionFailed(f"condition {unmet.condition} does not hold for key {quoted(unmet.found.key)}")
+        error.index = unmet.condition
+        error.key = unmet.found.key
+        error.repeated = response.repeated
         error.found = None if response.repeated else _state(unmet.found)
         raise error
     if not response.HasField("applied"):
         raise unknown(violation("has no outcome"))
-    keys = {state.key: _state(state) for state in response.applied.keys}
-    return Applied(response.applied.commit_ts, response.repeated, keys)
+    commit_ts = response.applied.commit_ts
+    states = list(response.applied.keys)
+    if response.repeated:
+        states = await _read_results(Reader(caller, lambda: deadline, commit_ts), request)
+    return Applied(commit_ts, response.repeated, {state.key: _state(state) for state in states})
+
+
+async def _read_results(reader: Reader, request: pb.ApplyRequest) -> list[pb.KeyState]:
+    """Return the states that the first call has reported, which a receipt does not keep."""
+    computed = (change.key for change in request.changes if change.WhichOneof("action") in ("add", "min", "max"))
+    try:
+        return await reader.states(sorted({*request.gets, *computed}))
+    except Error:
+        # Raising it would say that nothing has changed.
+        return []

@@ -1,107 +1,128 @@
-"""All that differs between the blocking and the asyncio client: how each waits.
+"""All that differs between the blocking and the asynchronous client: how each waits.
 
 The rest of the package consists of coroutines that await only a `Runtime`. Those of `Blocking` never suspend, so
-`finish` can run them without an event loop.
+`finish` can run them without an event loop. Nothing stays bound to an event loop after a wait.
 """
 
 import asyncio
-import concurrent.futures
-import threading
-import time
+import queue
+import sys
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, Generic, Protocol, TypeVar
+from collections.abc import Coroutine, Sequence
+from contextlib import suppress
+from typing import Any, Protocol, TypeVar
 
-import grpc
-
+from . import _gevent
+from ._connection import Connection
 from ._failure import Failure
-from ._tls import Tls
+from ._pending import Pending
 
 T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 
-RESPONSE_BYTES_MAX = 64 << 20
+# Timers refuse very long times. Callers that may wait for longer do so in a loop.
+WAIT_SECONDS_MAX = 3600.0
 
 
-class Pending(Protocol, Generic[T_co]):
-    def done(self) -> bool: ...
-    def result(self) -> T_co: ...
-    def cancel(self) -> bool: ...
+class _Waiter(Protocol):
+    def wake(self) -> None:
+        """End the wait, also if it has not begun. Any thread may call this."""
+
+    async def wait(self, seconds: float) -> None: ...
+
+
+class _ThreadWaiter:
+    def __init__(self) -> None:
+        # Unlike an `Event`, this queue stays usable if a signal handler interrupts it.
+        self._wakeups: queue.SimpleQueue[None] = queue.SimpleQueue()
+
+    def wake(self) -> None:
+        self._wakeups.put(None)
+
+    async def wait(self, seconds: float) -> None:
+        with suppress(queue.Empty):
+            self._wakeups.get(timeout=seconds)
+
+
+class _AsyncioWaiter:
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._woken: asyncio.Future[None] = loop.create_future()
+
+    def wake(self) -> None:
+        # The loop may have been closed.
+        with suppress(RuntimeError):
+            self._loop.call_soon_threadsafe(self._end)
+
+    def _end(self) -> None:
+        if not self._woken.done():
+            self._woken.set_result(None)
+
+    async def wait(self, seconds: float) -> None:
+        timer = self._loop.call_later(seconds, self._end)
+        try:
+            await self._woken
+        finally:
+            timer.cancel()
+
+
+class _TrioWaiter:
+    def __init__(self, trio: Any) -> None:
+        self._trio = trio
+        self._token = trio.lowlevel.current_trio_token()
+        self._woken = trio.Event()
+
+    def wake(self) -> None:
+        # Trio's run may have ended.
+        with suppress(RuntimeError):
+            self._token.run_sync_soon(self._woken.set)
+
+    async def wait(self, seconds: float) -> None:
+        with self._trio.move_on_after(seconds):
+            await self._woken.wait()
 
 
 class Runtime(ABC):
-    """Channels and streams are gRPC's objects. Their errors are `grpc.RpcError`."""
-
-    channels: Any
-
     @abstractmethod
-    async def resolve(self, result: Any) -> Any:
-        """Return the value of what a method of a channel has returned."""
+    def _waiter(self) -> _Waiter: ...
 
-    @abstractmethod
-    async def read(self, stream: Any) -> bytes | None:
-        """Return the next message of a stream, or None at its end."""
+    async def wait(self, pendings: Sequence[Pending[Any]], seconds: float) -> None:
+        """Wait until one of these has a result, for at most so long."""
+        waiter = self._waiter()
+        try:
+            for pending in pendings:
+                pending.subscribe(waiter.wake)
+            await waiter.wait(min(max(0.0, seconds), WAIT_SECONDS_MAX))
+        finally:
+            for pending in pendings:
+                pending.unsubscribe(waiter.wake)
 
-    @abstractmethod
-    async def sleep(self, seconds: float) -> None: ...
-
-    @abstractmethod
-    def start(self, work: Coroutine[Any, Any, T]) -> Pending[T]:
-        """Run a coroutine in the background."""
-
-    @abstractmethod
-    async def wait(self, started: Sequence[Any], seconds: float) -> None:
-        """Wait until one of these results of `start` is done, for at most so long."""
+    async def call(self, connection: Connection, method: str, request: bytes, seconds: float) -> bytes | Failure:
+        """Make a unary call, which ends if the caller is cancelled."""
+        with connection.start(method, request, seconds) as outcome:
+            while not outcome.is_done:
+                await self.wait([outcome], seconds)
+            return outcome.result
 
 
-class Asyncio(Runtime):
-    channels = grpc.aio
-
-    async def resolve(self, result: Any) -> Any:
-        return await result
-
-    async def read(self, stream: Any) -> bytes | None:
-        message = await stream.read()
-        return None if message is grpc.aio.EOF else bytes(message)
-
-    async def sleep(self, seconds: float) -> None:
-        await asyncio.sleep(seconds)
-
-    def start(self, work: Coroutine[Any, Any, T]) -> Pending[T]:
-        return asyncio.create_task(work)
-
-    async def wait(self, started: Sequence[Any], seconds: float) -> None:
-        await asyncio.wait(started, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
+class Asynchronous(Runtime):
+    def _waiter(self) -> _Waiter:
+        try:
+            return _AsyncioWaiter(asyncio.get_running_loop())
+        except RuntimeError:
+            if "trio" not in sys.modules:
+                raise
+        return _TrioWaiter(sys.modules["trio"])
 
 
 class Blocking(Runtime):
-    channels = grpc
+    def _waiter(self) -> _Waiter:
+        return _ThreadWaiter()
 
-    async def resolve(self, result: Any) -> Any:
-        return result
-
-    async def read(self, stream: Any) -> bytes | None:
-        return next(stream, None)
-
-    async def sleep(self, seconds: float) -> None:
-        time.sleep(seconds)
-
-    def start(self, work: Coroutine[Any, Any, T]) -> Pending[T]:
-        future = concurrent.futures.Future[T]()
-        future.set_running_or_notify_cancel()
-
-        def main() -> None:
-            try:
-                future.set_result(finish(work))
-            except Exception as error:
-                future.set_exception(error)
-
-        # An executor's thread would keep the program from exiting while a feed is open.
-        threading.Thread(target=main, name="cribwork-feed", daemon=True).start()
-        return future
-
-    async def wait(self, started: Sequence[Any], seconds: float) -> None:
-        concurrent.futures.wait(started, seconds, concurrent.futures.FIRST_COMPLETED)
+    async def call(self, connection: Connection, method: str, request: bytes, seconds: float) -> bytes | Failure:
+        # If a greenlet is killed in a blocking call, gRPC frees a queue on which another thread still waits.
+        if _gevent.is_active():
+            return await super().call(connection, method, request, seconds)
+        return connection.call(method, request, seconds)
 
 
 def finish(work: Coroutine[Any, Any, T]) -> T:
@@ -111,55 +132,6 @@ def finish(work: Coroutine[Any, Any, T]) -> T:
     except StopIteration as end:
         result: T = end.value
         return result
-    work.close()
+    finally:
+        work.close()
     raise RuntimeError("a blocking call has tried to suspend")
-
-
-class Connection:
-    """A connection that no other shares, so that a load balancer chooses a node for it. It opens at its first call."""
-
-    def __init__(self, runtime: Runtime, address: str, tls: Tls | None) -> None:
-        self._runtime, self.address = runtime, address
-        options: list[tuple[str, object]] = [
-            ("grpc.max_receive_message_length", RESPONSE_BYTES_MAX),
-            ("grpc.use_local_subchannel_pool", 1),
-        ]
-        if tls is None:
-            self._channel = runtime.channels.insecure_channel(address, options)
-            return
-        if tls.server_name:
-            options.append(("grpc.ssl_target_name_override", tls.server_name))
-        try:
-            credentials = grpc.ssl_channel_credentials(*tls.read())
-        except (OSError, ValueError) as error:
-            # The files may be in the midst of a renewal.
-            raise Failure("UNAVAILABLE", str(error)) from error
-        self._channel = runtime.channels.secure_channel(address, credentials, options)
-
-    async def call(self, method: str, request: bytes, seconds: float) -> bytes:
-        try:
-            return bytes(await self._runtime.resolve(self._channel.unary_unary(method)(request, timeout=seconds)))
-        except grpc.RpcError as error:
-            raise self._failure(error) from None
-
-    def stream(self, method: str, request: bytes) -> Callable[[], Coroutine[Any, Any, bytes | Failure]]:
-        """Start a streaming call, and return the function that reads its next message."""
-        stream = self._channel.unary_stream(method)(request)
-
-        async def read() -> bytes | Failure:
-            try:
-                message = await self._runtime.read(stream)
-            except grpc.RpcError as error:
-                return self._failure(error)
-            return Failure("UNAVAILABLE", f"{self.address} has ended the stream") if message is None else message
-
-        return read
-
-    async def close(self) -> None:
-        await self._runtime.resolve(self._channel.close())
-
-    def _failure(self, error: Any) -> Failure:
-        metadata = dict(iter(error.trailing_metadata() or ()))
-        code, message = metadata.get("cribwork-code", ""), error.details() or error.code().name
-        message = message if code else f"{self.address}: {message}"
-        return Failure(error.code().name, message, code, metadata.get("cribwork-hint", ""))

@@ -7,17 +7,25 @@ from .errors import DeadlineExceeded, Error
 
 
 class Deadline:
+    """The one clock of a call, or of a transaction with all its runs."""
+
     def __init__(self, seconds: float) -> None:
         self._seconds = seconds
         self._end = time.monotonic() + seconds
+        self.obstacle: Error | None = None
+        """Why the transaction last had to run again."""
 
     def left(self) -> float:
         return max(0.0, self._end - time.monotonic())
 
-    def exceeded(self, last: Error | None) -> DeadlineExceeded:
-        cause = f"; last failure: {last.message}" + (f" [{last.code}]" if last.code else "") if last else ""
-        error = DeadlineExceeded(f"no success within {self._seconds:g} s{cause}", hint=last.hint if last else "")
-        error.__cause__ = last
+    def exceeded(self, *failures: Error | None) -> DeadlineExceeded:
+        """Return the error that names these failures, which are in the order of time."""
+        known = [failure for failure in failures if failure]
+        summaries = [failure.message + (f" [{failure.code}]" if failure.code else "") for failure in known]
+        cause = "; last failure: " + "; then: ".join(summaries) if known else ""
+        hint = next((failure.hint for failure in known if failure.hint), "")
+        error = DeadlineExceeded(f"no success within {self._seconds:g} s{cause}", hint=hint)
+        error.__cause__ = known[0] if known else None
         return error
 
 

@@ -8,7 +8,8 @@ from typing import Self
 
 @dataclass(frozen=True)
 class Tls:
-    """Paths of PEM files. Each new connection reads them again, so they can be renewed.
+    """Paths of PEM files. Each new connection reads them again, so they can be renewed. A relative path refers
+    to the directory in which the program was when it made this object.
 
     The common name of `cert` is the user. Without `cert` and `key`, the user is `anonymous`. `server_name` is the name
     that the nodes' certificates must have, if that is not the endpoint's host.
@@ -22,6 +23,9 @@ class Tls:
     def __post_init__(self) -> None:
         if (self.cert is None) != (self.key is None):
             raise ValueError("give both cert and key, or neither")
+        # Symbolic links stay unresolved, because a renewal may replace them.
+        paths = [None if path is None else Path(path).absolute() for path in (self.ca, self.key, self.cert)]
+        object.__setattr__(self, "_paths", paths)
         self.read()
 
     @classmethod
@@ -32,7 +36,7 @@ class Tls:
 
     def read(self) -> list[bytes | None]:
         """Return the contents of `ca`, `key` and `cert`."""
-        return [None if path is None else _read_pem(Path(path)) for path in (self.ca, self.key, self.cert)]
+        return [None if path is None else _read_pem(path) for path in vars(self)["_paths"]]
 
 
 def _read_pem(path: Path) -> bytes:

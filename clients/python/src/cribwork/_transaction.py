@@ -1,21 +1,18 @@
 """A transaction: what it has read, its own changes, and its commit."""
 
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import TypeVar
 
 from . import coordinator_pb2 as pb
 from ._caller import Caller, Effect
-from ._changes import Changes, evaluate, replaces
+from ._changes import Changes, evaluate, quoted, replaces
 from ._failure import unknown, violation
-from ._snapshot import Reader, Reads, Row, Scan
-from ._timing import Backoff, Deadline
+from ._reader import Reader
+from ._scan import Entry, Row, Rows, Scan
+from ._snapshot import Reads
+from ._timing import Deadline
 from .errors import Closed, Error, TooOld
 
-T = TypeVar("T")
-
 ID_BYTES = 16
-CONFLICT_PAUSE_SECONDS = (0.002, 0.1)
 
 
 class AsyncTransaction(Reads, Changes):
@@ -26,10 +23,12 @@ class AsyncTransaction(Reads, Changes):
     """
 
     def __init__(self, caller: Caller, deadline: Deadline) -> None:
-        self._caller, self._deadline = caller, deadline
+        self._caller = caller
+        self._deadline = deadline
         self._reader = Reader(caller, lambda: deadline)
         self._read_keys: set[bytes] = set()
-        self._read_spans: list[pb.Span] = []
+        # The start and the end of what each scan has seen.
+        self._read_spans: dict[object, tuple[bytes, bytes]] = {}
         # Only the first change of a key may be a put or a deletion.
         self._changes: dict[bytes, list[pb.Change]] = {}
         self._has_ended = False
@@ -53,92 +52,83 @@ class AsyncTransaction(Reads, Changes):
         wanted = [key for key, changes in own.items() if not replaces(changes)]
         stored = dict(zip(wanted, await self._reader.values(wanted), strict=True))
         self._read_keys.update(wanted)
+        # The commit does not check a read that outlasts the function.
+        self._check_open()
         return [evaluate(stored.get(key), own[key]) for key in keys]
 
-    async def _rows(self, scan: Scan) -> AsyncIterator[Row]:
-        self._check_open()
-        if scan.is_empty:
-            return
-        own = {key: tuple(changes) for key, changes in self._changes.items() if scan.holds(key)}
-        seen, count = pb.Span(start=scan.start, end=scan.end), 0
-        # Each change may hide a stored row.
-        stored = self._reader.rows(scan._replace(limit=scan.limit and scan.limit + len(own)))
-        async for key, value in _with_keys(stored, list(own), scan.reverse):
-            if (changes := own.get(key, ())) and changes[-1].delete:
-                continue
-            if count == 0:
-                self._read_spans.append(seen)
-            if scan.reverse:
-                seen.start = key
-            else:
-                seen.end = key + b"\x00"
-            yield Row(key, b"" if scan.keys_only else evaluate(value, changes) or b"")
-            self._check_open()
-            if (count := count + 1) == scan.limit:
-                return
-        if count == 0:
-            self._read_spans.append(seen)
-        seen.start, seen.end = scan.start, scan.end
+    def _rows(self, scan: Scan) -> Rows:
+        return _TransactionRows(self, scan)
 
     async def _commit(self) -> Error | None:
         """Return why the transaction must run again, if it must."""
-        if not self._changes:
+        changes = [change for of_key in self._changes.copy().values() for change in of_key]
+        if not changes:
             return None
         request = pb.CommitRequest(
             keyspace=self._caller.keyspace,
-            read_ts=await self._reader.timestamp(),
             id=os.urandom(ID_BYTES),
-            read_keys=self._read_keys,
-            read_spans=self._read_spans,
-            changes=[change for changes in self._changes.values() for change in changes],
+            read_keys=self._read_keys.copy(),
+            read_spans=[pb.Span(start=start, end=end) for start, end in self._read_spans.copy().values()],
+            changes=changes,
         )
         try:
+            request.read_ts = await self._reader.timestamp()
             response = pb.CommitResponse.FromString(
                 await self._caller.call("Commit", request, Effect.ONCE, self._deadline)
             )
         except TooOld as error:
             return error
         if response.HasField("conflict"):
-            return Error(f"key {response.conflict.key!r} has changed", code="CW-CLIENT-CONFLICT")
+            return Error(f"key {quoted(response.conflict.key)} has changed", code="CW-CLIENT-CONFLICT")
         if not response.HasField("committed"):
             raise unknown(violation("has no outcome"))
         self.commit_ts = response.committed.commit_ts
         return None
 
 
-async def _with_keys(
-    rows: AsyncIterator[Row], keys: list[bytes], reverse: bool
-) -> AsyncIterator[tuple[bytes, bytes | None]]:
-    """Yield the rows, and in order between them each of the keys that has no row."""
-    # The next key is the last.
-    keys.sort(reverse=not reverse)
-    async for row in rows:
-        while keys and (keys[-1] >= row.key if reverse else keys[-1] <= row.key):
-            if (key := keys.pop()) != row.key:
-                yield key, None
-        yield row
-    for key in reversed(keys):
-        yield key, None
+class _TransactionRows(Rows):
+    """Merges the stored rows with the transaction's changes, and records what the function has seen."""
 
+    def __init__(self, transaction: AsyncTransaction, scan: Scan) -> None:
+        super().__init__(transaction._reader, scan)
+        self._transaction = transaction
+        self._scan = scan
+        # Stands for this scan among the transaction's reads, which must not keep its pages in memory.
+        self._token = object()
+        self._own: dict[bytes, tuple[pb.Change, ...]] = {}
+        self._has_own = False
 
-async def run(caller: Caller, function: Callable[[AsyncTransaction], Awaitable[T]], deadline: Deadline) -> T:
-    pauses = Backoff(*CONFLICT_PAUSE_SECONDS)
-    while True:
-        transaction = AsyncTransaction(caller, deadline)
-        obstacle: Error | None
-        try:
-            try:
-                result = await function(transaction)
-            finally:
-                transaction._has_ended = True
-        except TooOld as error:
-            # It may concern another snapshot that the function has read.
-            if not transaction._reader.is_too_old:
-                raise
-            obstacle = error
+    async def fill(self) -> bool:
+        self._transaction._check_open()
+        if not self._has_own:
+            changes = self._transaction._changes.copy()
+            self._own = {key: tuple(of_key) for key, of_key in changes.items() if of_key and self._scan.holds(key)}
+            self._has_own = True
+        has_row = await super().fill()
+        if not has_row and self._page.is_complete:
+            self._record(self._scan.start, self._scan.end)
+        return has_row
+
+    def _record(self, start: bytes, end: bytes) -> None:
+        self._transaction._read_spans[self._token] = (start, end)
+        self._transaction._check_open()
+
+    def _row(self, entry: Entry) -> Row:
+        key, stored = entry
+        if self._scan.reverse:
+            self._record(key, self._scan.end)
         else:
-            if (obstacle := await transaction._commit()) is None:
-                return result
-        await caller.runtime.sleep(min(pauses.take(), deadline.left()))
-        if not deadline.left():
-            raise deadline.exceeded(obstacle)
+            self._record(self._scan.start, key + b"\x00")
+        return Row(key, b"" if self._scan.keys_only else evaluate(stored, self._own.get(key, ())) or b"")
+
+    async def _fetch(self, scan: Scan) -> tuple[list[Entry], Scan | None]:
+        # Each change may hide a stored row.
+        stored, rest = await super()._fetch(scan._replace(limit=scan.limit and scan.limit + len(self._own)))
+        changed = [key for key in self._own if scan.holds(key) and not (rest and rest.holds(key))]
+        if not changed:
+            return stored, rest
+        values = dict.fromkeys(changed) | dict(stored)
+        for key in changed:
+            if self._own[key][-1].delete:
+                del values[key]
+        return [(key, values[key]) for key in sorted(values, reverse=scan.reverse)], rest

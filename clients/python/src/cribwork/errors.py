@@ -35,7 +35,7 @@ class InvalidRequest(Error):
 
 
 class Denied(Error):
-    """The user lacks a right."""
+    """The user lacks a right, or a proxy does not admit the call."""
 
 
 class NotInteger(Error):

@@ -5,10 +5,10 @@ Packed tuples sort element by element, and numbers of one type by their value.
 
 import struct
 from dataclasses import dataclass
-from typing import TypeAlias
+from typing import Self, TypeAlias
 from uuid import UUID
 
-__all__ = ["Element", "Key", "Span", "bounds", "pack", "to_bytes", "unpack"]
+__all__ = ["Element", "Float32", "Key", "Span", "bounds", "pack", "to_bytes", "unpack"]
 
 Element: TypeAlias = "bool | int | float | bytes | str | UUID | tuple[Element, ...] | None"
 Key: TypeAlias = bytes | str | tuple[Element, ...]
@@ -16,10 +16,24 @@ Key: TypeAlias = bytes | str | tuple[Element, ...]
 
 _NULL, _BYTES, _STRING, _NESTED = 0x00, 0x01, 0x02, 0x05
 _LONG_NEGATIVE, _ZERO, _LONG_POSITIVE = 0x0B, 0x14, 0x1D
-_DOUBLE, _FALSE, _TRUE, _UUID = 0x21, 0x26, 0x27, 0x30
+_FLOAT, _DOUBLE, _FALSE, _TRUE, _UUID = 0x20, 0x21, 0x26, 0x27, 0x30
 # A zero ends a string or a nested tuple, unless 0xff follows it.
 _ESCAPED_ZERO = b"\x00\xff"
-_SIGN, _ALL_BITS = 1 << 63, (1 << 64) - 1
+# How many tuples `unpack` accepts within each other.
+_DEPTH_MAX = 100
+
+
+class Float32(float):
+    """A 32-bit float in a tuple, like Go's float32 and Rust's f32. A plain float has 64 bits, and makes another key."""
+
+    def __new__(cls, number: float) -> Self:
+        return super().__new__(cls, struct.unpack(">f", struct.pack(">f", number))[0])
+
+    def __repr__(self) -> str:
+        return f"Float32({float(self)})"
+
+    def __str__(self) -> str:
+        return str(float(self))
 
 
 @dataclass(frozen=True)
@@ -38,7 +52,7 @@ def pack(elements: tuple[Element, ...]) -> bytes:
 
 
 def unpack(key: bytes) -> tuple[Element, ...]:
-    """Return the tuple of a key. Raise ValueError if it is malformed, or has a 32-bit float or a versionstamp."""
+    """Return the tuple of a key. Raise ValueError if it is malformed, or has a versionstamp."""
     reader, elements = _Reader(key), []
     while not reader.at_end():
         elements.append(reader.element())
@@ -78,9 +92,10 @@ def _pack(element: Element) -> bytes:
             return bytes([_TRUE if element else _FALSE])
         case int():
             return _pack_integer(element)
+        case Float32():
+            return _pack_float(_FLOAT, struct.pack(">f", element))
         case float():
-            (bits,) = struct.unpack(">Q", struct.pack(">d", element))
-            return struct.pack(">BQ", _DOUBLE, bits ^ (_ALL_BITS if bits & _SIGN else _SIGN))
+            return _pack_float(_DOUBLE, struct.pack(">d", element))
         case bytes():
             return b"%c%b\x00" % (_BYTES, element.replace(b"\x00", _ESCAPED_ZERO))
         case str():
@@ -90,6 +105,16 @@ def _pack(element: Element) -> bytes:
         case tuple():
             return b"%c%b\x00" % (_NESTED, b"".join(map(_pack, element)))
     raise TypeError(f"a tuple key cannot contain {type(element).__name__}")
+
+
+def _pack_float(code: int, digits: bytes) -> bytes:
+    """Change the bits so that they sort as the numbers do."""
+    return bytes([code]) + _flip(digits, all_bits=digits[0] >= 0x80)
+
+
+def _flip(digits: bytes, *, all_bits: bool) -> bytes:
+    """Flip all bits of a float, or only its sign."""
+    return bytes(digit ^ 0xFF for digit in digits) if all_bits else bytes([digits[0] ^ 0x80]) + digits[1:]
 
 
 def _pack_integer(number: int) -> bytes:
@@ -111,7 +136,7 @@ class _Reader:
     def at_end(self) -> bool:
         return self._offset == len(self._key)
 
-    def element(self) -> Element:
+    def element(self, depth: int = 0) -> Element:
         (code,) = self._take(1)
         if code == _NULL:
             return None
@@ -120,12 +145,13 @@ class _Reader:
         if code == _STRING:
             return self._string().decode()
         if code == _NESTED:
-            return self._nested()
+            return self._nested(depth + 1)
         if _LONG_NEGATIVE <= code <= _LONG_POSITIVE:
             return self._integer(code)
+        if code == _FLOAT:
+            return Float32(self._float(">f"))
         if code == _DOUBLE:
-            (bits,) = struct.unpack(">Q", self._take(8))
-            return float(struct.unpack(">d", struct.pack(">Q", bits ^ (_SIGN if bits & _SIGN else _ALL_BITS)))[0])
+            return self._float(">d")
         if code in (_FALSE, _TRUE):
             return code == _TRUE
         if code == _UUID:
@@ -151,7 +177,13 @@ class _Reader:
             if not self._skip(b"\xff"):
                 return b"".join(parts)[:-1]
 
-    def _nested(self) -> Element:
+    def _float(self, layout: str) -> float:
+        digits = self._take(struct.calcsize(layout))
+        return float(struct.unpack(layout, _flip(digits, all_bits=digits[0] < 0x80))[0])
+
+    def _nested(self, depth: int) -> Element:
+        if depth > _DEPTH_MAX:
+            raise ValueError(f"{self._key[:100]!r} has more than {_DEPTH_MAX} tuples within each other")
         elements: list[Element] = []
         while True:
             if self._skip(_ESCAPED_ZERO):
@@ -159,7 +191,7 @@ class _Reader:
             elif self._skip(b"\x00"):
                 return tuple(elements)
             else:
-                elements.append(self.element())
+                elements.append(self.element(depth))
 
     def _integer(self, code: int) -> int:
         size = abs(code - _ZERO)

@@ -1,0 +1,96 @@
+"""Closes all connections before the process forks, so that the child starts gRPC afresh.
+
+A child that inherits a running gRPC hangs or crashes, depending on the version and on what other threads were doing.
+Afterwards both processes connect again when they need to, and their feeds resume.
+"""
+
+import os
+import threading
+import time
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Protocol
+
+# A call that takes longer is cancelled, and counts as lost.
+CALLS_SECONDS_MAX = 3.0
+# gRPC ends its threads in the background once its last channel is closed. Old versions take a second.
+SHUTDOWN_SECONDS_MAX = 2.0
+# Where the threads cannot be listed, the fork waits for so long.
+SHUTDOWN_SECONDS_ASSUMED = 0.1
+POLL_SECONDS = 0.001
+
+_THREADS = Path("/proc/self/task")
+_GRPC_THREAD_NAMES = ("event_engine", "grpc_", "lifeguard", "timer_manager", "default-executo", "resolver-execut")
+
+
+class Closable(Protocol):
+    @property
+    def has_calls(self) -> bool: ...
+
+    def close(self) -> None: ...
+
+
+_connections: set[weakref.ref[Closable]] = set()
+_forking_threads: set[int] = set()
+_is_installed = False
+_has_connected = False
+# Set once gRPC has kept running without our connections. Another library then uses it, and no fork waits for it again.
+_is_shared = False
+
+
+def is_under_way() -> bool:
+    return bool(_forking_threads)
+
+
+def watch(connection: Closable) -> None:
+    global _has_connected
+    _has_connected = True
+    _connections.add(weakref.ref(connection, _connections.discard))
+
+
+def install() -> None:
+    """Call this after opening a channel. gRPC has then registered its own handlers, so ours run before them."""
+    global _is_installed
+    if not _is_installed and hasattr(os, "register_at_fork"):
+        _is_installed = True
+        os.register_at_fork(before=_prepare, after_in_parent=_resume, after_in_child=_forking_threads.clear)
+
+
+def _prepare() -> None:
+    global _has_connected, _is_shared
+    _forking_threads.add(threading.get_ident())
+    if not _has_connected:
+        return
+    connections = [connection for reference in _connections.copy() if (connection := reference())]
+    _poll(lambda: not any(connection.has_calls for connection in connections), CALLS_SECONDS_MAX)
+    for connection in connections:
+        connection.close()
+    if not _THREADS.is_dir():
+        time.sleep(SHUTDOWN_SECONDS_ASSUMED)
+    elif not _is_shared:
+        _is_shared = not _poll(_has_grpc_ended, SHUTDOWN_SECONDS_MAX)
+    _has_connected = False
+
+
+def _resume() -> None:
+    _forking_threads.discard(threading.get_ident())
+
+
+def _has_grpc_ended() -> bool:
+    for thread in _THREADS.iterdir():
+        # The thread may have ended since it was listed.
+        with suppress(FileNotFoundError, ProcessLookupError):
+            if (thread / "comm").read_text(errors="replace").startswith(_GRPC_THREAD_NAMES):
+                return False
+    return True
+
+
+def _poll(condition: Callable[[], bool], seconds: float) -> bool:
+    end = time.monotonic() + seconds
+    while not condition():
+        if time.monotonic() > end:
+            return False
+        time.sleep(POLL_SECONDS)
+    return True

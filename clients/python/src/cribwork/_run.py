@@ -1,0 +1,102 @@
+"""Runs a transaction's function until its changes are committed, and refuses results that only look like success."""
+
+import gc
+import inspect
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from types import FunctionType, ModuleType
+from typing import Any, TypeVar
+
+from ._caller import Caller
+from ._inputs import Inputs
+from ._snapshot import Reads
+from ._timing import Backoff, Deadline
+from ._transaction import AsyncTransaction
+from .errors import Error, InvalidRequest, TooOld
+
+T = TypeVar("T")
+
+CONFLICT_PAUSE_SECONDS = (0.002, 0.1)
+# How many objects are searched for the transaction, if the function returns an iterator.
+RESULT_OBJECTS_MAX = 200
+
+_READ_METHODS = frozenset(name for name in vars(Reads) if not name.startswith("_"))
+
+
+class WatchedTransaction(AsyncTransaction):
+    """Notices whether the function tries to read, which it cannot do unless it is asynchronous."""
+
+    _tries_to_read = False
+
+    def __getattribute__(self, name: str) -> Any:
+        if name in _READ_METHODS:
+            self._tries_to_read = True
+        return object.__getattribute__(self, name)
+
+    async def _outcome(self, result: Any) -> Any:
+        """Return the result of a function that may be asynchronous."""
+        if inspect.isawaitable(result):
+            return await result
+        if self._tries_to_read:
+            raise TypeError("the function reads, so it must be declared with `async def` and await each read")
+        return result
+
+
+Run = TypeVar("Run", bound=AsyncTransaction)
+
+
+async def run(
+    caller: Caller, kind: type[Run], function: Callable[[Run], Awaitable[T]], inputs: Inputs, deadline: Deadline
+) -> T:
+    pauses = Backoff(*CONFLICT_PAUSE_SECONDS)
+    while True:
+        transaction = kind(caller, deadline)
+        obstacle: Error | None
+        try:
+            try:
+                result = await function(transaction)
+            finally:
+                transaction._has_ended = True
+        except TooOld as error:
+            # It may concern another snapshot that the function has read.
+            if not transaction._reader.is_too_old:
+                raise
+            obstacle = error
+        else:
+            _check_finished(result, transaction)
+            if (obstacle := await transaction._commit()) is None:
+                return result
+        if name := inputs.advanced():
+            raise InvalidRequest(
+                f"the function must run again ({obstacle.message}), but it has taken items from the iterator {name}",
+                hint="collect the items in a list before you call run",
+            ) from obstacle
+        deadline.obstacle = obstacle
+        await caller.pause(pauses.take(), deadline)
+        if not deadline.left():
+            raise deadline.exceeded(obstacle)
+
+
+def _check_finished(result: object, transaction: AsyncTransaction) -> None:
+    """Refuse a result that has work on the transaction left to do. The commit would lack that work."""
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError("the function has returned a coroutine: await it, in a function of AsyncClient")
+    if issubclass(type(result), Iterator | AsyncIterator) and _refers_to(result, transaction):
+        raise TypeError(
+            "the function has returned a generator or an iterator that still uses the transaction: return a list"
+        )
+
+
+def _refers_to(start: object, target: object) -> bool:
+    found = [start]
+    for value in found:
+        if value is target:
+            return True
+        # Modules, classes and the globals of functions lead to the whole program.
+        if type(value) is FunctionType:
+            inner = [*(value.__closure__ or ()), *(value.__defaults__ or ())]
+        else:
+            inner = [] if issubclass(type(value), ModuleType | type) else gc.get_referents(value)
+        # Rows that were read are not tracked, and would use up the limit.
+        found += [it for it in inner[:RESULT_OBJECTS_MAX] if gc.is_tracked(it)][: RESULT_OBJECTS_MAX - len(found)]
+    return False
