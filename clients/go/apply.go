@@ -1,13 +1,15 @@
 package cribwork
 
 import (
+	"bytes"
 	"context"
 	"fmt"
+	"slices"
 
 	pb "cribwork.invalid/cribwork.git/clients/go/proto/coordinatorpb"
 )
 
-// Op is a part of a one-shot transaction; see [DB.Apply].
+// Op is a part of a one-shot transaction; see [DB.Apply]. It has its own copy of its key and value.
 type Op struct {
 	condition *pb.Condition
 	change    *pb.Change
@@ -15,63 +17,68 @@ type Op struct {
 	get, receipt []byte
 }
 
-// IfEquals requires that a key has this value.
+// IfEquals requires that a key has this value. Nil stands for an absent key, as in the result of a read.
 func IfEquals(key, value []byte) Op {
-	return Op{condition: &pb.Condition{Key: key, Test: &pb.Condition_Equals{Equals: value}}}
+	if value == nil {
+		return IfAbsent(key)
+	}
+	return Op{condition: &pb.Condition{Key: bytes.Clone(key), Test: &pb.Condition_Equals{Equals: bytes.Clone(value)}}}
 }
 
 // IfAbsent requires that a key has no value.
 func IfAbsent(key []byte) Op {
-	return Op{condition: &pb.Condition{Key: key, Test: &pb.Condition_Absent{Absent: true}}}
+	return Op{condition: &pb.Condition{Key: bytes.Clone(key), Test: &pb.Condition_Absent{Absent: true}}}
 }
 
 // IfVersion requires that a key has this [KeyState.Version].
 func IfVersion(key []byte, version uint64) Op {
-	return Op{condition: &pb.Condition{Key: key, Test: &pb.Condition_Version{Version: version}}}
+	return Op{condition: &pb.Condition{Key: bytes.Clone(key), Test: &pb.Condition_Version{Version: version}}}
 }
 
 // IfAtLeast requires that a key's integer is not below a bound. An absent key counts as 0.
 func IfAtLeast(key []byte, bound int64) Op {
-	return Op{condition: &pb.Condition{Key: key, Test: &pb.Condition_AtLeast{AtLeast: bound}}}
+	return Op{condition: &pb.Condition{Key: bytes.Clone(key), Test: &pb.Condition_AtLeast{AtLeast: bound}}}
 }
 
 // IfAtMost requires that a key's integer is not above a bound. An absent key counts as 0.
 func IfAtMost(key []byte, bound int64) Op {
-	return Op{condition: &pb.Condition{Key: key, Test: &pb.Condition_AtMost{AtMost: bound}}}
+	return Op{condition: &pb.Condition{Key: bytes.Clone(key), Test: &pb.Condition_AtMost{AtMost: bound}}}
 }
 
 // Put sets the value of a key.
-func Put(key, value []byte) Op { return Op{change: &pb.Change{Key: key, Action: putOf(value)}} }
+func Put(key, value []byte) Op {
+	return Op{change: &pb.Change{Key: bytes.Clone(key), Action: putOf(bytes.Clone(value))}}
+}
 
 // PutInt stores an integer as decimal text.
 func PutInt(key []byte, number int64) Op { return Put(key, decimal(number)) }
 
 // Delete removes a key.
 func Delete(key []byte) Op {
-	return Op{change: &pb.Change{Key: key, Action: &pb.Change_Delete{Delete: true}}}
+	return Op{change: &pb.Change{Key: bytes.Clone(key), Action: &pb.Change_Delete{Delete: true}}}
 }
 
 // Add adds to the integer of a key. An absent key counts as 0.
 func Add(key []byte, amount int64) Op {
-	return Op{change: &pb.Change{Key: key, Action: &pb.Change_Add{Add: amount}}}
+	return Op{change: &pb.Change{Key: bytes.Clone(key), Action: &pb.Change_Add{Add: amount}}}
 }
 
 // Min keeps the smaller of a key's integer and number. An absent key gets number.
 func Min(key []byte, number int64) Op {
-	return Op{change: &pb.Change{Key: key, Action: &pb.Change_Min{Min: number}}}
+	return Op{change: &pb.Change{Key: bytes.Clone(key), Action: &pb.Change_Min{Min: number}}}
 }
 
 // Max keeps the larger of a key's integer and number. An absent key gets number.
 func Max(key []byte, number int64) Op {
-	return Op{change: &pb.Change{Key: key, Action: &pb.Change_Max{Max: number}}}
+	return Op{change: &pb.Change{Key: bytes.Clone(key), Action: &pb.Change_Max{Max: number}}}
 }
 
 // Get returns the state of a key after the transaction.
-func Get(key []byte) Op { return Op{get: present(key)} }
+func Get(key []byte) Op { return Op{get: present(bytes.Clone(key))} }
 
 // Receipt records the outcome in a new key, which must be unique to this transaction. A later call with the same receipt
 // changes nothing, and returns that outcome. Delete the key once no such call can still be running.
-func Receipt(key []byte) Op { return Op{receipt: present(key)} }
+func Receipt(key []byte) Op { return Op{receipt: present(bytes.Clone(key))} }
 
 // KeyState is a key with its value and version.
 type KeyState struct {
@@ -85,10 +92,26 @@ type KeyState struct {
 // Applied is the result of a one-shot transaction whose conditions held.
 type Applied struct {
 	CommitTimestamp uint64
-	// Keys has the new state of each key of a Get, Add, Min or Max, in key order. It is empty if Repeated is set.
+	// Keys has the new state of each key of a Get, Add, Min or Max, in key order.
 	Keys []KeyState
-	// Repeated says that an earlier request with the same receipt has made the changes.
+	// Repeated says that an earlier request with the same receipt has made the changes. The client then reads Keys at
+	// CommitTimestamp, and leaves them empty if it cannot.
 	Repeated bool
+}
+
+// State returns the new state of one of [Applied.Keys]. Even if it fails, the transaction has made its changes.
+func (a Applied) State(key []byte) (KeyState, error) {
+	if i := slices.IndexFunc(a.Keys, func(state KeyState) bool { return bytes.Equal(state.Key, key) }); i >= 0 {
+		return a.Keys[i], nil
+	}
+	if a.Repeated && len(a.Keys) == 0 {
+		return KeyState{}, &Error{
+			Code:    "CW-CLIENT-RESULT-LOST",
+			Message: fmt.Sprintf("an earlier call has made the changes, at %d, and their results could not be read", a.CommitTimestamp),
+			Hint:    "do not make the changes again; read the keys for their current values",
+		}
+	}
+	return KeyState{}, fmt.Errorf("cribwork: the transaction has no Get, Add, Min or Max for the key %.100q", key)
 }
 
 // UnmetError says that a condition did not hold, so nothing has changed.
@@ -129,14 +152,15 @@ func (db *DB) Apply(ctx context.Context, ops ...Op) (Applied, error) {
 	if request.Receipt != nil {
 		effect = writesOnce
 	}
+	c := db.clock(ctx)
 	// An older node would ignore the keyspace, and write outside it.
 	if db.keyspace != "" && !db.hasRead.Load() {
-		if _, err := db.Snapshot().Timestamp(ctx); err != nil {
+		if _, err := db.Snapshot().read(ctx, c, &pb.ReadRequest{}); err != nil {
 			return Applied{}, err
 		}
 	}
 	response := new(pb.ApplyResponse)
-	if err := db.call(ctx, methodApply, effect, request, response); err != nil {
+	if err := db.call(ctx, c, exchange{methodApply, effect, request, response}); err != nil {
 		return Applied{}, err
 	}
 	if unmet := response.GetUnmet(); unmet != nil {
@@ -146,10 +170,27 @@ func (db *DB) Apply(ctx context.Context, ops ...Op) (Applied, error) {
 		return Applied{}, unknown(violation("has no outcome"))
 	}
 	applied := Applied{CommitTimestamp: response.GetApplied().GetCommitTs(), Repeated: response.Repeated}
-	for _, state := range response.GetApplied().GetKeys() {
+	states := response.GetApplied().GetKeys()
+	if applied.Repeated {
+		// A receipt does not keep the states. Returning the error of this read would say that nothing has changed.
+		states, _ = db.SnapshotAt(applied.CommitTimestamp).states(ctx, c, reportedKeys(request))
+	}
+	for _, state := range states {
 		applied.Keys = append(applied.Keys, keyStateOf(state))
 	}
 	return applied, nil
+}
+
+// reportedKeys returns the keys whose states the response to a request has, in order.
+func reportedKeys(request *pb.ApplyRequest) [][]byte {
+	keys := slices.Clone(request.Gets)
+	for _, change := range request.Changes {
+		if !replaces(change) {
+			keys = append(keys, change.Key)
+		}
+	}
+	slices.SortFunc(keys, bytes.Compare)
+	return slices.CompactFunc(keys, bytes.Equal)
 }
 
 func keyStateOf(state *pb.KeyState) KeyState {

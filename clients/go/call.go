@@ -3,16 +3,16 @@ package cribwork
 import (
 	"context"
 	"math/rand/v2"
+	"runtime"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/peer"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
 
+// docs/contributing/design/clients.md has the rules that this file and link.go follow.
 const (
 	methodRead   = "/cribwork.coordinator.Coordinator/Read"
 	methodCommit = "/cribwork.coordinator.Coordinator/Commit"
@@ -21,7 +21,10 @@ const (
 
 	// attemptTimeout is the time for a call's first attempt. It doubles after every second attempt that has used it
 	// up, because a balancer may send a repeat to the same sick node.
-	attemptTimeout = 3 * time.Second
+	attemptTimeout    = 3 * time.Second
+	attemptTimeoutMax = time.Minute
+	// An attempt has timed out if it fails after this share of its time, because a node gives up a little early.
+	timedOutShare = 0.8
 	// A node rolls back a commit that times out, so the client gives a large request a longer timeout, up to the node's.
 	bytesPerExtraSecond = 64 << 10
 	extraTimeMax        = 7 * time.Second
@@ -30,8 +33,6 @@ const (
 	// A node refuses a larger message without a code, which would look like a lost call.
 	requestBytesMax = 16 << 20
 )
-
-var errNoHandshake = status.Error(codes.DeadlineExceeded, "no connection was made in time")
 
 // effect says what a lost request may have done.
 type effect int
@@ -43,91 +44,153 @@ const (
 	writes
 )
 
-// call sends a request until it has a response, a final error, or no time left.
-func (db *DB) call(ctx context.Context, method string, effect effect, request, response proto.Message) error {
-	size := proto.Size(request)
-	if size > requestBytesMax {
-		return invalid("the request has %d bytes; the limit of a transaction is 8 MiB", size)
-	}
-	limit := attemptTimeout + min(time.Duration(size/bytesPerExtraSecond)*time.Second, extraTimeMax)
-	deadline, pauses := db.deadline(ctx), backoff{pauseMin, pauseMax}
-	var last *Error
-	wasLost, timeouts := false, 0
-	for {
-		if why := ended(ctx, deadline); why != nil {
-			last = expired(why, last)
-			break
-		}
-		a := attempt{method, effect, request, response, time.Now().Add(limit), deadline}
-		failure, wasSent := db.try(ctx, a)
-		if failure == nil {
-			return nil
-		}
-		// The end of the context says less than the failure before it.
-		if last == nil || ended(ctx, deadline) == nil || !failure.isRetryable() {
-			last = failure
-		}
-		wasLost = wasLost || effect != reads && wasSent && failure.isLost()
-		if !failure.isRetryable() || wasLost && effect == writes {
-			last = failure
-			break
-		}
-		if failure.status == codes.DeadlineExceeded || !time.Now().Before(a.limit) {
-			if timeouts++; timeouts%2 == 0 {
-				limit = min(2*limit, time.Until(deadline))
-			}
-		}
-		pauses.wait(ctx, deadline)
-	}
-	if wasLost {
-		return unknown(last)
-	}
-	return last
-}
-
-type attempt struct {
-	method            string
-	effect            effect
-	request, response proto.Message
-	// limit is for this attempt, and deadline for the call.
-	limit, deadline time.Time
-}
-
-// try sends a request once. If wasSent is false, no node has seen it.
-func (db *DB) try(ctx context.Context, a attempt) (failure *Error, wasSent bool) {
-	l, failure := db.pool.acquire()
-	if failure != nil {
-		return failure, false
-	}
-	defer func(caller context.Context) {
-		db.pool.release(l, failure != nil && failure.blamesNode() && caller.Err() != context.Canceled)
-	}(ctx)
-	ctx, cancel := context.WithDeadline(ctx, a.deadline)
-	defer cancel()
-	limited, cancel := context.WithDeadline(ctx, a.limit)
-	defer cancel()
-	if !l.settle(limited) {
-		return fromStatus(errNoHandshake, nil).at(l.endpoint.address), false
-	}
-	// Giving up early gains nothing if the request cannot be repeated.
-	if a.effect == writes {
-		limited = ctx
-	}
-	var trailer metadata.MD
-	// gRPC sets the peer only if it has opened a stream.
-	var node peer.Peer
-	if err := l.Invoke(limited, a.method, a.request, a.response, grpc.Trailer(&trailer), grpc.Peer(&node)); err != nil {
-		return fromStatus(err, trailer).at(l.endpoint.address), node.Addr != nil
-	}
-	return nil, true
+// clock limits a call with its retries, or a transaction with all its runs.
+type clock struct {
+	deadline time.Time
+	// obstacle is why the transaction last had to run again, or nil.
+	obstacle *Error
 }
 
 // ended returns why a call must stop, or nil.
-func ended(ctx context.Context, deadline time.Time) error {
-	if err := ctx.Err(); err != nil || time.Now().Before(deadline) {
+func (c clock) ended(ctx context.Context) error {
+	if err := ctx.Err(); err != nil || time.Now().Before(c.deadline) {
 		return err
 	}
 	return context.DeadlineExceeded
+}
+
+// within returns the clock of a call whose context may end earlier.
+func (c clock) within(ctx context.Context) clock {
+	if deadline, ok := ctx.Deadline(); ok && deadline.Before(c.deadline) {
+		c.deadline = deadline
+	}
+	return c
+}
+
+// exchange is a request, and the message that receives its response.
+type exchange struct {
+	method            string
+	effect            effect
+	request, response proto.Message
+}
+
+// outcome is the result of one attempt.
+type outcome struct {
+	// failure is nil if there is a response.
+	failure *Error
+	// If wasSent is false, no node has seen the request.
+	wasSent bool
+	// isFromProbe says that the attempt has ended while it waited for a probe.
+	isFromProbe bool
+	isUsedUp    bool
+	// isCutShort says that the caller's deadline or cancellation may have caused the failure.
+	isCutShort bool
+}
+
+// call sends a request until it has a response, a final error, or no time left.
+func (db *DB) call(ctx context.Context, c clock, e exchange) error {
+	// A client that the program has dropped is closed.
+	defer runtime.KeepAlive(db)
+	size := proto.Size(e.request)
+	if size > requestBytesMax {
+		return invalid("the request has %d bytes; the limit of a transaction is 8 MiB", size)
+	}
+	timeout := attemptTimeout + min(time.Duration(size/bytesPerExtraSecond)*time.Second, extraTimeMax)
+	pauses := backoff{pauseMin, pauseMax}
+	timeouts := 0
+	wasLost := false
+	// An attempt that the caller has cut short says less than the obstacle before it, so the error names both.
+	obstacle := c.obstacle
+	var cutShort, final *Error
+	for {
+		if why := c.ended(ctx); why != nil {
+			final = expired(why, obstacle, cutShort)
+			break
+		}
+		result := db.pool.attempt(ctx, c, e, timeout)
+		if result.failure == nil {
+			return nil
+		}
+		wasLost = wasLost || e.effect != reads && result.wasSent && !result.failure.isRefusal()
+		if !result.failure.isRetryable() || wasLost && e.effect == writes {
+			final = result.failure
+			break
+		}
+		if result.isCutShort {
+			cutShort = result.failure
+		} else {
+			obstacle = result.failure
+		}
+		if result.isUsedUp || result.failure.status == codes.DeadlineExceeded {
+			if timeouts++; timeouts%2 == 0 {
+				timeout = min(2*timeout, attemptTimeoutMax)
+			}
+		}
+		db.pause(ctx, c, pauses.take())
+	}
+	if wasLost {
+		return unknown(final)
+	}
+	return final
+}
+
+// attempt sends a request once, and tells the link what that has shown.
+func (p *pool) attempt(ctx context.Context, c clock, e exchange, timeout time.Duration) (result outcome) {
+	l, check, failure := p.acquire(e.effect != reads)
+	if failure != nil {
+		return outcome{failure: failure}
+	}
+	defer func() { p.release(l, result) }()
+	if check != nil {
+		result = step(ctx, c, timeout, func(ctx context.Context) *Error {
+			select {
+			case <-check.done:
+				return check.failure
+			case <-ctx.Done():
+				return l.silence()
+			}
+		})
+		if result.isFromProbe = result.failure != nil; result.isFromProbe {
+			return result
+		}
+	}
+	// Giving up early gains nothing if the request cannot be repeated.
+	if e.effect == writes {
+		timeout = attemptTimeoutMax
+	}
+	watched, wasSent := watchSend(ctx)
+	result = step(watched, c, timeout, func(ctx context.Context) *Error {
+		var trailer metadata.MD
+		if err := l.Invoke(ctx, e.method, e.request, e.response, grpc.Trailer(&trailer)); err != nil {
+			return l.failure(err, trailer)
+		}
+		return nil
+	})
+	result.wasSent = wasSent.Load()
+	return result
+}
+
+// step runs a part of an attempt for its own time, or until the caller's deadline if that comes first.
+func step(ctx context.Context, c clock, timeout time.Duration, work func(context.Context) *Error) outcome {
+	begun := time.Now()
+	given := min(timeout, c.deadline.Sub(begun))
+	limited, cancel := context.WithDeadline(ctx, begun.Add(given))
+	defer cancel()
+	failure := work(limited)
+	if failure == nil {
+		return outcome{}
+	}
+	isUsedUp := float64(time.Since(begun)) >= timedOutShare*float64(given)
+	hasCallerLeft := ctx.Err() != nil || given < timeout && isUsedUp
+	return outcome{failure: failure, isUsedUp: isUsedUp, isCutShort: hasCallerLeft && failure.blamesNode()}
+}
+
+func (db *DB) pause(ctx context.Context, c clock, length time.Duration) {
+	select {
+	case <-time.After(min(length, time.Until(c.deadline))):
+	case <-ctx.Done():
+	case <-db.pool.life.Done():
+	}
 }
 
 // backoff makes random pauses that double.
@@ -137,11 +200,4 @@ func (b *backoff) take() time.Duration {
 	pause := b.next/2 + rand.N(b.next/2)
 	b.next = min(2*b.next, b.longest)
 	return pause
-}
-
-func (b *backoff) wait(ctx context.Context, deadline time.Time) {
-	select {
-	case <-time.After(min(b.take(), time.Until(deadline))):
-	case <-ctx.Done():
-	}
 }

@@ -151,7 +151,7 @@ func TestAWriteThatReachesNoNodeIsNotLost(t *testing.T) {
 		}
 		// The broken endpoint is tried first.
 		db := open(t, "", broken, serve(t, applies).address)
-		db.pool.turn, db.pool.endpoints[1].avoidUntil = 1, time.Now()
+		db.pool.turn, db.pool.endpoints[1].failedAt = 1, time.Now()
 		if _, err := db.Apply(t.Context(), Add(key, 1)); err != nil {
 			t.Error(err)
 		}

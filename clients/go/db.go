@@ -29,6 +29,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"runtime"
 	"sync/atomic"
 	"time"
 )
@@ -44,8 +45,10 @@ type Config struct {
 	Keyspace string
 	// TLS is nil for plaintext. See [LoadTLS].
 	TLS *tls.Config
-	// Timeout limits each call, with its retries, if its context has no deadline.
+	// Timeout limits each call, with its retries, if its context has no deadline. All of [DB.Run] is one call.
 	Timeout time.Duration
+	// NoProxy ignores the web proxy that HTTPS_PROXY names. Connections to this machine never use it.
+	NoProxy bool
 }
 
 // DB is a client of one cluster. It is safe for concurrent use, and a program usually needs only one.
@@ -70,7 +73,9 @@ func Open(config Config) (*DB, error) {
 	if config.Timeout < 0 {
 		return nil, invalid("the timeout is negative")
 	}
-	return &DB{pool: newPool(config), keyspace: config.Keyspace, timeout: cmp.Or(config.Timeout, DefaultTimeout)}, nil
+	db := &DB{pool: newPool(config), keyspace: config.Keyspace, timeout: cmp.Or(config.Timeout, DefaultTimeout)}
+	runtime.AddCleanup(db, (*pool).close, db.pool)
+	return db, nil
 }
 
 // Close ends all feeds, and closes each connection once its requests have returned. Later calls fail with [ErrClosed].
@@ -79,6 +84,11 @@ func (db *DB) Close() { db.pool.close() }
 // LoadTLS reads ca.crt, user.USER.crt and user.USER.key from a directory, as the command's --certs-dir and --user do.
 // The user "anonymous" has no certificate. Each new connection reads the user's files again, so they can be renewed.
 func LoadTLS(directory, user string) (*tls.Config, error) {
+	// The program may change its working directory before the next connection.
+	directory, err := filepath.Abs(directory)
+	if err != nil {
+		return nil, fmt.Errorf("cribwork: %w", err)
+	}
 	path := filepath.Join(directory, "ca.crt")
 	authorities, err := os.ReadFile(path)
 	if err != nil {
@@ -102,10 +112,10 @@ func LoadTLS(directory, user string) (*tls.Config, error) {
 	return config, nil
 }
 
-// deadline returns when a call that starts now must end.
-func (db *DB) deadline(ctx context.Context) time.Time {
+// clock returns the limit of a call that starts now.
+func (db *DB) clock(ctx context.Context) clock {
 	if deadline, ok := ctx.Deadline(); ok {
-		return deadline
+		return clock{deadline: deadline}
 	}
-	return time.Now().Add(db.timeout)
+	return clock{deadline: time.Now().Add(db.timeout)}
 }

@@ -1,8 +1,12 @@
 package cribwork
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"net/http"
+	"regexp"
+	"strconv"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
@@ -16,7 +20,7 @@ var (
 	ErrOutcomeUnknown = errors.New("the outcome is unknown")
 	// ErrInvalid means that a request is malformed or past a limit. The message names the limit.
 	ErrInvalid = errors.New("the request is invalid")
-	// ErrDenied means that the user lacks a right.
+	// ErrDenied means that the user lacks a right, or that a proxy does not admit the call.
 	ErrDenied = errors.New("the user lacks a right")
 	// ErrNotInteger means that a value is not a signed 64-bit number in decimal text.
 	ErrNotInteger = errors.New("the value is not an integer")
@@ -38,6 +42,7 @@ const (
 	codeInvalid    = "CW-CLIENT-INVALID"
 	codeNotInteger = "CW-ONESHOT-NOT-INTEGER"
 	codeOverflow   = "CW-ONESHOT-OVERFLOW"
+	codeProxy      = "CW-CLIENT-PROXY"
 	codeUnknown    = "CW-CLIENT-UNKNOWN"
 )
 
@@ -54,6 +59,16 @@ var kinds = map[string]error{
 	"CW-TXN-TOO-OLD":            ErrTooOld,
 	codeNotInteger:              ErrNotInteger,
 	codeOverflow:                ErrOverflow,
+}
+
+var kindsByStatus = map[codes.Code]error{codes.InvalidArgument: ErrInvalid, codes.PermissionDenied: ErrDenied}
+
+var statusOfHTTP = map[int]codes.Code{
+	http.StatusUnauthorized:          codes.PermissionDenied,
+	http.StatusForbidden:             codes.PermissionDenied,
+	http.StatusProxyAuthRequired:     codes.PermissionDenied,
+	http.StatusRequestEntityTooLarge: codes.InvalidArgument,
+	http.StatusTooManyRequests:       codes.ResourceExhausted,
 }
 
 // Error is the failure of a call.
@@ -86,38 +101,82 @@ func (e *Error) summary() string {
 	return e.Message + " (" + e.Code + ")"
 }
 
-// isLost says that the request may have taken effect.
-func (e *Error) isLost() bool {
-	return e.Code == codeUnknown || e.Code == "" && e.kind == nil
+// isRefusal says that a node, a proxy or this client has stated that the request has changed nothing.
+func (e *Error) isRefusal() bool {
+	return e.Code != codeUnknown && (e.Code != "" || e.kind != nil)
 }
 
 // blamesNode says that another node may do better.
 func (e *Error) blamesNode() bool {
-	return e.isLost() || e.status == codes.Unavailable || e.status == codes.DeadlineExceeded
+	return !e.isRefusal() || e.status == codes.Unavailable || e.status == codes.DeadlineExceeded
 }
 
 func (e *Error) isRetryable() bool {
 	return e.blamesNode() || e.status == codes.Aborted || e.status == codes.ResourceExhausted
 }
 
-func fromStatus(err error, trailer metadata.MD) *Error {
+// fromNode returns the error that a node has reported, or nil if the status comes from gRPC or from a proxy.
+func fromNode(err error, trailer metadata.MD) *Error {
 	first := func(name string) string {
 		if values := trailer[name]; len(values) > 0 {
 			return values[0]
 		}
 		return ""
 	}
-	found := status.Convert(err)
-	e := &Error{Code: first("cribwork-code"), Message: found.Message(), Hint: first("cribwork-hint"), status: found.Code()}
-	switch e.kind = kinds[e.Code]; {
-	case e.kind != nil:
-	case e.status == codes.InvalidArgument && e.Code != "":
-		e.kind = ErrInvalid
-	case e.status == codes.Unimplemented:
-		e.kind, e.Message = ErrUnsupported, "the node does not know this call"
-		e.Hint = "check that the endpoint is a node's gRPC port, and upgrade all nodes"
+	code := first("cribwork-code")
+	if code == "" {
+		return nil
 	}
-	return e
+	found := status.Convert(err)
+	return coded(found.Code(), code, found.Message(), first("cribwork-hint"))
+}
+
+func coded(status codes.Code, code, message, hint string) *Error {
+	kind := kinds[code]
+	if kind == nil {
+		kind = kindsByStatus[status]
+	}
+	return &Error{Code: code, Message: message, Hint: hint, kind: kind, status: status}
+}
+
+// gRPC reports the HTTP status of a proxy only in its message.
+var httpStatusForm = regexp.MustCompile(`(?:HTTP status code received from server:|connect handshake, response: \\*"HTTP/1\.[01]) (\d{3})`)
+
+// statusClientClosed is nginx's status for a call that it has given up.
+const statusClientClosed = 499
+
+// fromStatus returns the failure for a status without Cribwork's metadata.
+func fromStatus(err error) *Error {
+	found := status.Convert(err)
+	httpStatus := 0
+	if match := httpStatusForm.FindStringSubmatch(found.Message()); match != nil {
+		httpStatus, _ = strconv.Atoi(match[1]) // The form allows only digits.
+	}
+	switch {
+	case httpStatus == http.StatusNotFound || found.Code() == codes.Unimplemented:
+		return &Error{
+			Message: "the node does not know this call",
+			Hint:    "check that the endpoint is a node's gRPC port, and upgrade all nodes",
+			kind:    ErrUnsupported,
+			status:  codes.Unimplemented,
+		}
+	case isHTTPRefusal(httpStatus):
+		return refusal(cmp.Or(statusOfHTTP[httpStatus], codes.FailedPrecondition), fmt.Sprint("HTTP status ", httpStatus))
+	case found.Code() == codes.PermissionDenied || found.Code() == codes.Unauthenticated:
+		return refusal(codes.PermissionDenied, found.Message())
+	}
+	return &Error{Message: found.Message(), status: found.Code()}
+}
+
+// isHTTPRefusal is false for the statuses after which the proxy may have passed the request on.
+func isHTTPRefusal(httpStatus int) bool {
+	hasGivenUp := httpStatus == http.StatusRequestTimeout || httpStatus == statusClientClosed
+	return http.StatusMultipleChoices <= httpStatus && httpStatus < http.StatusInternalServerError && !hasGivenUp
+}
+
+func refusal(status codes.Code, reason string) *Error {
+	hint := "check the proxy's rules, and its limit on the size of a request"
+	return coded(status, codeProxy, "a proxy has refused the call: "+reason, hint)
 }
 
 func invalid(format string, arguments ...any) *Error {
@@ -128,11 +187,16 @@ func closed(what string) *Error {
 	return &Error{Code: "CW-CLIENT-FINISHED", Message: what, kind: ErrClosed}
 }
 
-// expired is the error of a call whose context has ended. last is its last failure, if any.
-func expired(why error, last *Error) *Error {
+// expired is the error of a call whose time has ended. It names the failures that are not nil, in the order of time.
+func expired(why error, failures ...*Error) *Error {
 	e := &Error{Code: "CW-CLIENT-TIMEOUT", Message: why.Error(), kind: why}
-	if last != nil {
-		e.Message, e.Hint = e.Message+"; last failure: "+last.summary(), last.Hint
+	introduction := "; last failure: "
+	for _, failure := range failures {
+		if failure != nil {
+			e.Message += introduction + failure.summary()
+			e.Hint = cmp.Or(e.Hint, failure.Hint)
+			introduction = "; then: "
+		}
 	}
 	return e
 }
@@ -149,12 +213,4 @@ func unknown(cause *Error) *Error {
 
 func violation(what string) *Error {
 	return &Error{Code: "CW-CLIENT-PROTOCOL", Message: "the node's response " + what}
-}
-
-// at names the endpoint in a failure of the connection.
-func (e *Error) at(address string) *Error {
-	if e.Code == "" {
-		e.Message = address + ": " + e.Message
-	}
-	return e
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"math/rand/v2"
+	"runtime"
 	"slices"
 	"time"
 
@@ -66,17 +67,20 @@ type Feed struct {
 	openAt  time.Time
 	silence time.Duration
 	pauses  backoff
-	// failure is the last one since the last response, and failingSince the time of the first.
-	failure      *Error
-	failingSince time.Time
+	// failure is the last one since the last response.
+	failure *Error
 }
 
 // Follow opens a change feed. Without [FeedOptions.After], the feed continues the snapshot at the timestamp of
 // [Feed.Position]. The context limits only this call.
 func (db *DB) Follow(ctx context.Context, options FeedOptions) (*Feed, error) {
+	if err := db.pool.checkOpen(); err != nil {
+		return nil, err
+	}
+	c := db.clock(ctx)
 	f := &Feed{db: db, position: options.After, turn: rand.N(len(db.pool.endpoints))}
 	if db.keyspace != "" {
-		response, err := db.Snapshot().read(ctx, &coordinatorpb.ReadRequest{})
+		response, err := db.Snapshot().read(ctx, c, &coordinatorpb.ReadRequest{})
 		if err != nil {
 			return nil, err
 		}
@@ -92,9 +96,11 @@ func (db *DB) Follow(ctx context.Context, options FeedOptions) (*Feed, error) {
 		f.spans = append(f.spans, outer)
 	}
 	f.life, f.end = context.WithCancel(db.pool.life)
+	// A feed that the program has dropped is closed. Its streams have no reference to it.
+	runtime.AddCleanup(f, func(end context.CancelFunc) { end() }, f.end)
 	f.reset()
 	if f.position == (Position{}) {
-		ctx, cancel := context.WithDeadline(ctx, db.deadline(ctx))
+		ctx, cancel := context.WithDeadline(ctx, c.deadline)
 		defer cancel()
 		if _, err := f.Next(ctx); err != nil {
 			f.Close()
@@ -112,10 +118,11 @@ func (f *Feed) Close() { f.end() }
 
 // Next waits for the next event. If the node fails or stays silent, the feed resumes at another one.
 //
-// Next fails with [context.DeadlineExceeded] at the context's deadline or, without one, once nodes have been failing
-// for [Config.Timeout]. No error loses an event, so Next may be called again. [ErrTooOld] and [ErrHistoryDestroyed]
-// mean that the consumer must start again from a snapshot.
+// Next fails with [context.DeadlineExceeded] at the context's deadline or, without one, after [Config.Timeout]. An idle
+// feed has a checkpoint every second. No error loses an event, so Next may be called again. [ErrTooOld] and
+// [ErrHistoryDestroyed] mean that the consumer must start again from a snapshot.
 func (f *Feed) Next(ctx context.Context) (Event, error) {
+	var c clock
 	for {
 		if f.life.Err() != nil {
 			return Event{}, closed("the feed is closed")
@@ -128,7 +135,10 @@ func (f *Feed) Next(ctx context.Context) (Event, error) {
 			f.pending, f.position = nil, Position{Timestamp: response.Checkpoint, Cluster: response.ClusterId}
 			return Event{Position: f.position}, nil
 		}
-		if err := f.receive(ctx); err != nil {
+		if c.deadline.IsZero() {
+			c = f.db.clock(ctx)
+		}
+		if err := f.receive(ctx, c); err != nil {
 			return Event{}, err
 		}
 	}
@@ -145,7 +155,8 @@ func (f *Feed) deliver(wire *pb.Change) Event {
 }
 
 // receive waits until a stream responds or fails, or it is time for another one.
-func (f *Feed) receive(ctx context.Context) *Error {
+func (f *Feed) receive(ctx context.Context, c clock) *Error {
+	defer runtime.KeepAlive(f)
 	if f.openAt.IsZero() {
 		f.openAt = time.Now()
 		if f.source != nil {
@@ -154,7 +165,9 @@ func (f *Feed) receive(ctx context.Context) *Error {
 	}
 	select {
 	case <-ctx.Done():
-		return expired(ctx.Err(), f.failure)
+		return expired(ctx.Err(), f.failure, f.source.silence())
+	case <-time.After(time.Until(c.deadline)):
+		return expired(context.DeadlineExceeded, f.failure, f.source.silence())
 	case <-f.life.Done():
 		return nil
 	case <-time.After(time.Until(f.openAt)):
@@ -163,16 +176,16 @@ func (f *Feed) receive(ctx context.Context) *Error {
 		if item.failure != nil {
 			f.source, f.rival = f.rival, nil
 		}
-		return f.accept(ctx, item)
+		return f.accept(item)
 	case item := <-f.rival.channel():
 		if item.failure == nil {
 			f.source, f.rival = f.rival, f.source
 		}
-		return f.accept(ctx, item)
+		return f.accept(item)
 	}
 }
 
-func (f *Feed) accept(ctx context.Context, item received) *Error {
+func (f *Feed) accept(item received) *Error {
 	f.rival.close()
 	f.rival = nil
 	if item.failure == nil {
@@ -180,16 +193,10 @@ func (f *Feed) accept(ctx context.Context, item received) *Error {
 		f.reset()
 		return nil
 	}
-	if f.failure == nil {
-		f.failingSince = time.Now()
-	}
-	f.failure, f.openAt = item.failure, time.Now().Add(f.pauses.take())
+	f.failure = item.failure
+	f.openAt = time.Now().Add(f.pauses.take())
 	if !item.failure.isRetryable() {
 		return item.failure
-	}
-	if _, hasDeadline := ctx.Deadline(); !hasDeadline && time.Since(f.failingSince) > f.db.timeout {
-		f.failure = nil
-		return expired(context.DeadlineExceeded, item.failure)
 	}
 	return nil
 }
@@ -202,8 +209,7 @@ func (f *Feed) reset() {
 // a slow consumer delays no call.
 func (f *Feed) open() *Error {
 	f.turn = (f.turn + 1) % len(f.db.pool.endpoints)
-	address := f.db.pool.endpoints[f.turn].address
-	connection, err := f.db.pool.dial(address)
+	connection, err := f.db.pool.dialer.dial(f.db.pool.endpoints[f.turn].address)
 	if err != nil {
 		return err
 	}
@@ -219,8 +225,8 @@ func (f *Feed) open() *Error {
 		request.Scope = pb.Scope_SCOPE_KEYSPACE
 	}
 	ctx, cancel := context.WithCancel(f.life)
-	opened := &stream{make(chan received), cancel}
-	go opened.run(ctx, connection, address, request)
+	opened := &stream{connection, make(chan received), cancel}
+	go opened.run(ctx, request)
 	if f.source == nil {
 		f.source = opened
 	} else {
@@ -237,8 +243,9 @@ func (f *Feed) open() *Error {
 
 // stream is one call of Follow. It holds at most one response that the feed has not taken. Nil stands for no stream.
 type stream struct {
-	items  chan received
-	cancel context.CancelFunc
+	connection *connection
+	items      chan received
+	cancel     context.CancelFunc
 }
 
 type received struct {
@@ -253,14 +260,21 @@ func (s *stream) channel() <-chan received {
 	return s.items
 }
 
+func (s *stream) silence() *Error {
+	if s == nil {
+		return nil
+	}
+	return s.connection.silence()
+}
+
 func (s *stream) close() {
 	if s != nil {
 		s.cancel()
 	}
 }
 
-func (s *stream) run(ctx context.Context, connection *grpc.ClientConn, address string, request *pb.FollowRequest) {
-	defer connection.Close()
+func (s *stream) run(ctx context.Context, request *pb.FollowRequest) {
+	defer s.connection.Close()
 	defer s.cancel()
 	send := func(item received) {
 		select {
@@ -268,9 +282,9 @@ func (s *stream) run(ctx context.Context, connection *grpc.ClientConn, address s
 		case <-ctx.Done():
 		}
 	}
-	call, err := connection.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, methodFollow)
+	call, err := s.connection.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, methodFollow)
 	if err != nil {
-		send(received{failure: fromStatus(err, nil).at(address)})
+		send(received{failure: s.connection.failure(err, nil)})
 		return
 	}
 	// If the request cannot be sent, RecvMsg reports why.
@@ -281,7 +295,7 @@ func (s *stream) run(ctx context.Context, connection *grpc.ClientConn, address s
 			if err == io.EOF {
 				err = errors.New("the node has ended the feed")
 			}
-			send(received{failure: fromStatus(err, call.Trailer()).at(address)})
+			send(received{failure: s.connection.failure(err, call.Trailer())})
 			return
 		}
 		send(received{response: response})

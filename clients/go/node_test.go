@@ -84,6 +84,9 @@ func (n *scriptedNode) handle(_ any, stream grpc.ServerStream) error {
 		return err
 	}
 	method, _ := grpc.MethodFromServerStream(stream)
+	if method == methodHealth {
+		return stream.SendMsg(body)
+	}
 	caller, _ := peer.FromContext(stream.Context())
 	n.mutex.Lock()
 	next := n.replies[min(len(n.requests), len(n.replies)-1)]

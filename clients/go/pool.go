@@ -5,21 +5,10 @@ import (
 	"math/rand/v2"
 	"sync"
 	"time"
-
-	"google.golang.org/grpc"
-	grpcbackoff "google.golang.org/grpc/backoff"
-	"google.golang.org/grpc/connectivity"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/credentials/insecure"
 )
 
+// After a failure, an endpoint gets calls only if no other is ready. The time doubles until a call succeeds there.
 const (
-	responseBytesMax = 64 << 20
-	// Fixed windows spare the pings by which gRPC measures a link. A feed reads ahead by one stream window.
-	streamWindowBytes     = 4 << 20
-	connectionWindowBytes = 16 << 20
-	connectTimeout        = 10 * time.Second
-	// After a failure, an endpoint gets calls only if no other is ready. The time doubles until a call succeeds there.
 	avoidMin = time.Second
 	avoidMax = 16 * time.Second
 )
@@ -27,7 +16,7 @@ const (
 // pool keeps one connection to each endpoint, and replaces it after a failure. Behind a load balancer, only a new
 // connection can reach another node.
 type pool struct {
-	options []grpc.DialOption
+	dialer dialer
 	// life ends when the client is closed.
 	life context.Context
 	end  context.CancelFunc
@@ -38,49 +27,27 @@ type pool struct {
 }
 
 type endpoint struct {
-	address    string
-	current    *link
-	avoidFor   time.Duration
-	avoidUntil time.Time
+	address  string
+	current  *link
+	failedAt time.Time
+	avoidFor time.Duration
+	// timeouts counts the connections in a row that were not made in time.
+	timeouts int
 }
 
-// link is a connection. Once it has been replaced, its last call closes it.
-type link struct {
-	*grpc.ClientConn
-	endpoint *endpoint
-	calls    int
-}
+func (e *endpoint) isAvoided(now time.Time) bool { return now.Sub(e.failedAt) < e.avoidFor }
+func (e *endpoint) isDoubted() bool              { return e.current != nil && e.current.isDoubted }
 
-// settle waits until the connection is made or has failed. It returns false if the context ends first.
-func (l *link) settle(ctx context.Context) bool {
-	for {
-		state := l.GetState()
-		if state == connectivity.Idle {
-			l.Connect()
-		} else if state != connectivity.Connecting {
-			return true
-		}
-		if !l.WaitForStateChange(ctx, state) {
-			return false
-		}
+// precedes says which of two endpoints gets a call if none is ready.
+func (e *endpoint) precedes(other *endpoint) bool {
+	if e.isDoubted() != other.isDoubted() {
+		return other.isDoubted()
 	}
+	return e.failedAt.Before(other.failedAt)
 }
 
 func newPool(config Config) *pool {
-	transport := insecure.NewCredentials()
-	if config.TLS != nil {
-		transport = credentials.NewTLS(config.TLS)
-	}
-	p := &pool{turn: rand.N(len(config.Endpoints)), options: []grpc.DialOption{
-		grpc.WithTransportCredentials(transport),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(responseBytesMax)),
-		grpc.WithStaticStreamWindowSize(streamWindowBytes),
-		grpc.WithStaticConnWindowSize(connectionWindowBytes),
-		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           grpcbackoff.Config{BaseDelay: pauseMax / 4, Multiplier: 2, Jitter: 0.2, MaxDelay: pauseMax},
-			MinConnectTimeout: connectTimeout,
-		}),
-	}}
+	p := &pool{dialer: newDialer(config), turn: rand.N(len(config.Endpoints))}
 	p.life, p.end = context.WithCancel(context.Background())
 	for _, address := range config.Endpoints {
 		p.endpoints = append(p.endpoints, endpoint{address: address})
@@ -88,68 +55,83 @@ func newPool(config Config) *pool {
 	return p
 }
 
-// dial does not wait for the connection.
-func (p *pool) dial(address string) (*grpc.ClientConn, *Error) {
+func (p *pool) checkOpen() *Error {
 	if p.life.Err() != nil {
-		return nil, closed("the client is closed")
+		return closed("the client is closed")
 	}
-	connection, err := grpc.NewClient("passthrough:///"+address, p.options...)
-	if err != nil {
-		return nil, invalid("the endpoint %q: %v", address, err)
-	}
-	return connection, nil
+	return nil
 }
 
-// acquire returns the next connection that is ready, or else the one that has gone longest without a failure. A frozen
-// node completes no handshake, so it gets no calls while another node works.
-func (p *pool) acquire() (*link, *Error) {
+// acquire returns the link for a call. For a write, it may also return a probe that must succeed first.
+func (p *pool) acquire(isWrite bool) (*link, *probe, *Error) {
 	p.mutex.Lock()
 	defer p.mutex.Unlock()
+	if err := p.checkOpen(); err != nil {
+		return nil, nil, err
+	}
+	now := time.Now()
+	l, err := p.choose(now)
+	if err != nil {
+		return nil, nil, err
+	}
+	l.calls++
+	if isWrite && l.needsProbe(now) {
+		return l, l.probe(), nil
+	}
+	return l, nil, nil
+}
+
+// choose returns the next link that is ready, or else the one that has gone longest without a failure. A frozen node
+// answers no probe, so it gets no calls while another node works.
+func (p *pool) choose(now time.Time) (*link, *Error) {
 	var best *endpoint
 	for range p.endpoints {
 		p.turn = (p.turn + 1) % len(p.endpoints)
 		e := &p.endpoints[p.turn]
-		if e.current == nil {
-			connection, err := p.dial(e.address)
-			if err != nil {
+		if e.current != nil && e.current.isStale(now) {
+			e.current.end()
+		}
+		if !e.isAvoided(now) {
+			if err := p.connect(e); err != nil {
 				return nil, err
 			}
-			e.current = &link{ClientConn: connection, endpoint: e}
+			if e.current.isReady() {
+				return e.current, nil
+			}
 		}
-		state := e.current.GetState()
-		if state == connectivity.Ready && (e.avoidFor == 0 || time.Now().After(e.avoidUntil)) {
-			best = e
-			break
-		}
-		if state == connectivity.Idle {
-			e.current.Connect()
-		}
-		if best == nil || e.failedAt().Before(best.failedAt()) {
+		if best == nil || e.precedes(best) {
 			best = e
 		}
 	}
-	best.current.calls++
-	return best.current, nil
+	err := p.connect(best)
+	return best.current, err
 }
 
-func (e *endpoint) failedAt() time.Time { return e.avoidUntil.Add(-e.avoidFor) }
-
-// release ends a call. Of all the calls that fail on one connection, only the first replaces it.
-func (p *pool) release(l *link, hasFailed bool) {
-	p.mutex.Lock()
-	e := l.endpoint
-	if e.current == l && hasFailed {
-		e.current, e.avoidFor = nil, min(max(2*e.avoidFor, avoidMin), avoidMax)
-		e.avoidUntil = time.Now().Add(e.avoidFor)
-	} else if e.current == l {
-		e.avoidFor, e.avoidUntil = 0, time.Time{}
+// connect gives an endpoint a link if it has none. It does not wait for the connection.
+func (p *pool) connect(e *endpoint) *Error {
+	if e.current != nil {
+		return nil
 	}
+	opened, err := p.dialer.dial(e.address)
+	if err != nil {
+		return err
+	}
+	e.current = &link{connection: opened, pool: p, endpoint: e, openedAt: time.Now()}
+	e.current.probe()
+	return nil
+}
+
+// release ends a call on a link.
+func (p *pool) release(l *link, result outcome) {
+	p.mutex.Lock()
+	defer p.mutex.Unlock()
 	l.calls--
-	isUnused := l.calls == 0 && e.current != l
-	p.mutex.Unlock()
-	if isUnused {
-		// Closing waits for the peer, which may be frozen.
-		go l.Close()
+	l.closeIfUnused()
+	switch {
+	case result.isCutShort:
+		l.doubt()
+	case !result.isFromProbe:
+		l.note(result.failure)
 	}
 }
 
@@ -158,10 +140,8 @@ func (p *pool) close() {
 	defer p.mutex.Unlock()
 	p.end()
 	for i := range p.endpoints {
-		e := &p.endpoints[i]
-		if e.current != nil && e.current.calls == 0 {
-			_ = e.current.Close() // It fails only if it is closed already.
+		if l := p.endpoints[i].current; l != nil {
+			l.end()
 		}
-		e.current = nil
 	}
 }

@@ -10,6 +10,9 @@ import (
 	pb "cribwork.invalid/cribwork.git/clients/go/proto/coordinatorpb"
 )
 
+// readKeysMax is how many keys a node reads in one request.
+const readKeysMax = 10_000
+
 // Span is the keys from Start up to, not including, End. An empty End means no bound.
 type Span struct{ Start, End []byte }
 
@@ -22,8 +25,10 @@ func Prefix(prefix []byte) Span {
 	if len(end) > 0 {
 		end[len(end)-1]++
 	}
-	return Span{prefix, end}
+	return Span{bytes.Clone(prefix), end}
 }
+
+func (s Span) clone() Span { return Span{bytes.Clone(s.Start), bytes.Clone(s.End)} }
 
 func (s Span) endsAfter(key []byte) bool { return len(s.End) == 0 || bytes.Compare(key, s.End) < 0 }
 
@@ -60,6 +65,16 @@ func scanOptionsOf(options []ScanOption) scanOptions {
 type Snapshot struct {
 	db *DB
 	ts atomic.Uint64
+	// shared is the clock of the transaction that reads this snapshot, or nil.
+	shared *clock
+}
+
+// clock returns the limit of a call that starts now.
+func (s *Snapshot) clock(ctx context.Context) clock {
+	if s.shared != nil {
+		return s.shared.within(ctx)
+	}
+	return s.db.clock(ctx)
 }
 
 // Snapshot returns a snapshot whose first read chooses the timestamp.
@@ -75,7 +90,7 @@ func (db *DB) SnapshotAt(ts uint64) *Snapshot {
 // Timestamp returns the timestamp of the snapshot. If there is none yet, it fetches one.
 func (s *Snapshot) Timestamp(ctx context.Context) (uint64, error) {
 	if s.ts.Load() == 0 {
-		if _, err := s.read(ctx, &pb.ReadRequest{}); err != nil {
+		if _, err := s.read(ctx, s.clock(ctx), &pb.ReadRequest{}); err != nil {
 			return 0, err
 		}
 	}
@@ -92,28 +107,39 @@ func (s *Snapshot) GetInt(ctx context.Context, key []byte) (int64, error) {
 	return integer(s.Get(ctx, key))
 }
 
-// GetMany is like [Snapshot.Get] for up to 10,000 keys, in one round trip if the values are small.
+// GetMany is like [Snapshot.Get] for several keys, in one round trip if the values are small.
 func (s *Snapshot) GetMany(ctx context.Context, keys ...[]byte) ([][]byte, error) {
-	values := make([][]byte, 0, len(keys))
-	for len(keys) > 0 {
-		response, err := s.read(ctx, &pb.ReadRequest{Keys: keys})
-		if err != nil {
-			return nil, err
-		}
-		if len(response.Keys) == 0 || len(response.Keys) > len(keys) {
-			return nil, violation("has the wrong number of keys")
-		}
-		for _, state := range response.Keys {
-			values = append(values, state.Value)
-		}
-		keys = keys[len(response.Keys):]
+	states, err := s.states(ctx, s.clock(ctx), keys)
+	if err != nil {
+		return nil, err
+	}
+	values := make([][]byte, len(states))
+	for i, state := range states {
+		values[i] = state.Value
 	}
 	return values, nil
 }
 
+func (s *Snapshot) states(ctx context.Context, c clock, keys [][]byte) ([]*pb.KeyState, error) {
+	states := make([]*pb.KeyState, 0, len(keys))
+	for len(keys) > 0 {
+		wanted := keys[:min(len(keys), readKeysMax)]
+		response, err := s.read(ctx, c, &pb.ReadRequest{Keys: wanted})
+		if err != nil {
+			return nil, err
+		}
+		if len(response.Keys) == 0 || len(response.Keys) > len(wanted) {
+			return nil, violation("has the wrong number of keys")
+		}
+		states = append(states, response.Keys...)
+		keys = keys[len(response.Keys):]
+	}
+	return states, nil
+}
+
 // Scan returns the rows of a span in key order. It fetches a page at a time. An error is the last item.
 func (s *Snapshot) Scan(ctx context.Context, span Span, options ...ScanOption) iter.Seq2[Row, error] {
-	return s.scan(ctx, span, scanOptionsOf(options))
+	return s.scan(ctx, span.clone(), scanOptionsOf(options))
 }
 
 func (s *Snapshot) scan(ctx context.Context, span Span, o scanOptions) iter.Seq2[Row, error] {
@@ -127,7 +153,7 @@ func (s *Snapshot) scan(ctx context.Context, span Span, o scanOptions) iter.Seq2
 			if left < math.MaxInt32/2 {
 				scan.Limit = uint32(left)
 			}
-			response, err := s.read(ctx, &pb.ReadRequest{Scans: []*pb.Scan{scan}})
+			response, err := s.read(ctx, s.clock(ctx), &pb.ReadRequest{Scans: []*pb.Scan{scan}})
 			if err == nil && len(response.Pages) != 1 {
 				err = violation("has the wrong number of pages")
 			}
@@ -146,10 +172,10 @@ func (s *Snapshot) scan(ctx context.Context, span Span, o scanOptions) iter.Seq2
 	}
 }
 
-func (s *Snapshot) read(ctx context.Context, request *pb.ReadRequest) (*pb.ReadResponse, error) {
+func (s *Snapshot) read(ctx context.Context, c clock, request *pb.ReadRequest) (*pb.ReadResponse, error) {
 	for response := new(pb.ReadResponse); ; {
 		request.Keyspace, request.ReadTs = s.db.keyspace, s.ts.Load()
-		if err := s.db.call(ctx, methodRead, reads, request, response); err != nil {
+		if err := s.db.call(ctx, c, exchange{methodRead, reads, request, response}); err != nil {
 			return nil, err
 		}
 		if !s.db.hasRead.Load() {

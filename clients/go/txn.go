@@ -6,9 +6,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"iter"
-	"math"
-	"slices"
+	"sync"
 	"time"
 
 	pb "cribwork.invalid/cribwork.git/clients/go/proto/coordinatorpb"
@@ -21,17 +19,30 @@ const (
 )
 
 // Txn is one run of a transaction's function. Its reads see one snapshot and its own changes, which it keeps in memory
-// until the commit. It is for one goroutine at a time, and must not be changed after the function has returned.
+// until the commit. It copies the keys and values that it keeps, so the caller may reuse them.
 //
-// It copies the keys and values that it keeps, so the caller may reuse them.
+// It is safe for concurrent use, but the function must wait for its goroutines. Once it has returned, a read fails with
+// [ErrClosed]. If it has returned nil, a change panics, because the commit would lack it.
 type Txn struct {
 	snapshot Snapshot
+
+	mutex    sync.Mutex
+	stage    stage
 	keys     map[string]keyUse
 	spans    []*pb.Span
 	commitTS uint64
 	// isTooOld is set once garbage collection has refused a read.
-	isTooOld, hasEnded bool
+	isTooOld bool
 }
+
+// stage says whether the function of a transaction has returned, and with what.
+type stage int
+
+const (
+	running stage = iota
+	succeeded
+	abandoned
+)
 
 // keyUse is what a transaction has done with a key.
 type keyUse struct {
@@ -50,7 +61,10 @@ func replaces(change *pb.Change) bool {
 }
 
 // Run calls fn, and commits its changes if nothing that it has read has changed. Otherwise it calls fn again, so fn must
-// have no other effects. If fn fails, Run changes nothing and returns that error.
+// have no other effects. If fn fails, Run changes nothing and returns that error. Taking items from a channel or
+// from a single-use iterator is an effect: collect them before Run.
+//
+// The context's deadline, or else [Config.Timeout], limits all runs together, with their reads and their commits.
 //
 // A commit has at most 10,000 changes, 10,000 keys and spans that were read, and 8 MiB. One key has at most 1,023
 // changes and, with its value, 1 MiB. Past a limit, Run fails with [ErrInvalid].
@@ -58,25 +72,53 @@ func replaces(change *pb.Change) bool {
 // A commit whose response is lost is repeated, and takes effect at most once. If no node reports its outcome in time,
 // Run fails with [ErrOutcomeUnknown].
 func (db *DB) Run(ctx context.Context, fn func(tx *Txn) error) error {
-	deadline, pauses := db.deadline(ctx), backoff{conflictPauseMin, conflictPauseMax}
+	c := db.clock(ctx)
+	pauses := backoff{conflictPauseMin, conflictPauseMax}
 	for {
-		tx := &Txn{snapshot: Snapshot{db: db}, keys: map[string]keyUse{}}
-		err := fn(tx)
-		tx.hasEnded = true
+		run := c
+		tx := &Txn{snapshot: Snapshot{db: db, shared: &run}, keys: map[string]keyUse{}}
+		err := tx.call(fn)
 		var conflict *pb.Conflict
 		if err == nil {
 			conflict, err = tx.commit(ctx)
 		}
-		if conflict == nil && !(tx.isTooOld && errors.Is(err, ErrTooOld)) {
+		switch {
+		case conflict != nil:
+			c.obstacle = &Error{Code: "CW-CLIENT-CONFLICT", Message: fmt.Sprintf("the key %.100q has changed", conflict.Key)}
+		case tx.isRefusedAsTooOld(err):
+			c.obstacle = &Error{Message: err.Error()}
+			errors.As(err, &c.obstacle)
+		default:
 			return err
 		}
-		pauses.wait(ctx, deadline)
-		if why := ended(ctx, deadline); why != nil {
-			last := &Error{Code: "CW-CLIENT-CONFLICT", Message: fmt.Sprintf("the key %.100q has changed", conflict.GetKey())}
-			errors.As(err, &last)
-			return expired(why, last)
+		db.pause(ctx, c, pauses.take())
+		if why := c.ended(ctx); why != nil {
+			return expired(why, c.obstacle)
 		}
 	}
+}
+
+// call runs the function. Afterwards no goroutine changes the keys or the spans of the transaction.
+func (tx *Txn) call(fn func(tx *Txn) error) error {
+	last := abandoned
+	defer func() {
+		tx.mutex.Lock()
+		defer tx.mutex.Unlock()
+		tx.stage = last
+	}()
+	err := fn(tx)
+	if err == nil {
+		last = succeeded
+	}
+	return err
+}
+
+// checkOpen needs the mutex.
+func (tx *Txn) checkOpen() error {
+	if tx.stage != running {
+		return closed("the transaction has ended")
+	}
+	return nil
 }
 
 func (tx *Txn) commit(ctx context.Context) (*pb.Conflict, error) {
@@ -97,28 +139,44 @@ func (tx *Txn) commit(ctx context.Context) (*pb.Conflict, error) {
 	}
 	var err error
 	if request.ReadTs, err = tx.snapshot.Timestamp(ctx); err != nil {
-		return nil, err
+		return nil, tx.failed(err)
 	}
 	request.Id = make([]byte, idBytes)
 	_, _ = rand.Read(request.Id) // It never fails.
 	response := new(pb.CommitResponse)
-	if err := tx.snapshot.db.call(ctx, methodCommit, writesOnce, request, response); err != nil {
+	commit := exchange{methodCommit, writesOnce, request, response}
+	if err := tx.snapshot.db.call(ctx, tx.snapshot.clock(ctx), commit); err != nil {
 		return nil, tx.failed(err)
 	}
 	if response.Outcome == nil {
 		return nil, unknown(violation("has no outcome"))
 	}
+	tx.mutex.Lock()
+	defer tx.mutex.Unlock()
 	tx.commitTS = response.GetCommitted().GetCommitTs()
 	return response.GetConflict(), nil
 }
 
 func (tx *Txn) failed(err error) error {
+	tx.mutex.Lock()
+	defer tx.mutex.Unlock()
 	tx.isTooOld = tx.isTooOld || errors.Is(err, ErrTooOld)
 	return err
 }
 
+// isRefusedAsTooOld is false for the error of another snapshot that the function has read.
+func (tx *Txn) isRefusedAsTooOld(err error) bool {
+	tx.mutex.Lock()
+	defer tx.mutex.Unlock()
+	return tx.isTooOld && errors.Is(err, ErrTooOld)
+}
+
 // CommitTimestamp is for use after [DB.Run] has returned. It is 0 unless this run has committed changes.
-func (tx *Txn) CommitTimestamp() uint64 { return tx.commitTS }
+func (tx *Txn) CommitTimestamp() uint64 {
+	tx.mutex.Lock()
+	defer tx.mutex.Unlock()
+	return tx.commitTS
+}
 
 // Put sets the value of a key.
 func (tx *Txn) Put(key, value []byte) { tx.change(key, &pb.Change{Action: putOf(bytes.Clone(value))}) }
@@ -152,14 +210,20 @@ func (tx *Txn) Max(key []byte, number int64) {
 func putOf(value []byte) *pb.Change_Put { return &pb.Change_Put{Put: value} }
 
 func (tx *Txn) change(key []byte, change *pb.Change) {
-	if tx.hasEnded {
+	tx.mutex.Lock()
+	defer tx.mutex.Unlock()
+	switch tx.stage {
+	case succeeded:
 		panic("cribwork: a change after the transaction has ended")
+	case abandoned:
+		return
 	}
 	use := tx.use(key)
 	if replaces(change) {
 		use.changes = nil
 	}
-	change.Key, use.changes = use.key, append(use.changes, change)
+	change.Key = use.key
+	use.changes = append(use.changes, change)
 	tx.keys[string(key)] = use
 }
 
@@ -180,22 +244,30 @@ func (tx *Txn) GetInt(ctx context.Context, key []byte) (int64, error) {
 	return integer(tx.Get(ctx, key))
 }
 
-// GetMany is like [Txn.Get] for up to 10,000 keys, in one round trip if the values are small.
+// GetMany is like [Txn.Get] for several keys, in one round trip if the values are small.
 func (tx *Txn) GetMany(ctx context.Context, keys ...[]byte) ([][]byte, error) {
-	if tx.hasEnded {
-		return nil, closed("the transaction has ended")
+	uses, err := tx.uses(keys)
+	if err != nil {
+		return nil, err
 	}
-	wanted := slices.DeleteFunc(slices.Clone(keys), func(key []byte) bool { return tx.keys[string(key)].replaces() })
+	wanted := make([][]byte, 0, len(uses))
+	for _, use := range uses {
+		if !use.replaces() {
+			wanted = append(wanted, use.key)
+		}
+	}
 	stored, err := tx.snapshot.GetMany(ctx, wanted...)
 	if err != nil {
 		return nil, tx.failed(err)
 	}
-	values := make([][]byte, len(keys))
-	for i, key := range keys {
-		use := tx.use(key)
+	if err := tx.recordReads(wanted); err != nil {
+		return nil, err
+	}
+	values := make([][]byte, len(uses))
+	for i, use := range uses {
 		if !use.replaces() {
-			values[i], stored, use.wasRead = stored[0], stored[1:], true
-			tx.keys[string(key)] = use
+			values[i] = stored[0]
+			stored = stored[1:]
 		}
 		if values[i], err = evaluate(values[i], use.changes); err != nil {
 			return nil, err
@@ -204,105 +276,26 @@ func (tx *Txn) GetMany(ctx context.Context, keys ...[]byte) ([][]byte, error) {
 	return values, nil
 }
 
-// Scan returns the rows of a span in key order, with the changes that the transaction made before the loop began. An
-// error is the last item.
-//
-// The commit depends on the part of the span that the loop has seen, including the gaps between its rows.
-func (tx *Txn) Scan(ctx context.Context, span Span, options ...ScanOption) iter.Seq2[Row, error] {
-	o := scanOptionsOf(options)
-	return func(yield func(Row, error) bool) {
-		if tx.hasEnded {
-			yield(Row{}, closed("the transaction has ended"))
-			return
-		}
-		if o.limit <= 0 || !span.endsAfter(span.Start) {
-			return
-		}
-		s := &txnScan{tx: tx, span: span, scanOptions: o, yield: yield}
-		s.run(ctx)
+// uses returns what the transaction has done with each key until now.
+func (tx *Txn) uses(keys [][]byte) ([]keyUse, error) {
+	tx.mutex.Lock()
+	defer tx.mutex.Unlock()
+	uses := make([]keyUse, len(keys))
+	for i, key := range keys {
+		uses[i] = tx.use(key)
 	}
+	return uses, tx.checkOpen()
 }
 
-// txnScan merges the stored rows of a span with the transaction's changes.
-type txnScan struct {
-	scanOptions
-	tx    *Txn
-	span  Span
-	yield func(Row, error) bool
-	// seen is among the spans of the transaction, and grows with each row.
-	seen *pb.Span
-}
-
-func (s *txnScan) order(a, b []byte) int {
-	if s.reverse {
-		return bytes.Compare(b, a)
+// recordReads makes the commit depend on keys, which must share no memory with the caller.
+func (tx *Txn) recordReads(keys [][]byte) error {
+	tx.mutex.Lock()
+	defer tx.mutex.Unlock()
+	if err := tx.checkOpen(); err != nil {
+		return err
 	}
-	return bytes.Compare(a, b)
-}
-
-func (s *txnScan) run(ctx context.Context) {
-	var own []keyUse
-	for _, use := range s.tx.keys {
-		if len(use.changes) > 0 && bytes.Compare(use.key, s.span.Start) >= 0 && s.span.endsAfter(use.key) {
-			own = append(own, use)
-		}
+	for _, key := range keys {
+		tx.keys[string(key)] = keyUse{key: key, wasRead: true, changes: tx.keys[string(key)].changes}
 	}
-	slices.SortFunc(own, func(a, b keyUse) int { return s.order(a.key, b.key) })
-	// Each change may hide a stored row, so the stored rows end early only after the limit has been reached.
-	stored := s.scanOptions
-	stored.limit += min(len(own), math.MaxInt-stored.limit)
-	for row, err := range s.tx.snapshot.scan(ctx, s.span, stored) {
-		if err != nil {
-			s.yield(Row{}, s.tx.failed(err))
-			return
-		}
-		for ; len(own) > 0 && s.order(own[0].key, row.Key) < 0; own = own[1:] {
-			if !s.emit(Row{Key: bytes.Clone(own[0].key)}, own[0].changes) {
-				return
-			}
-		}
-		var changes []*pb.Change
-		if len(own) > 0 && bytes.Equal(own[0].key, row.Key) {
-			changes, own = own[0].changes, own[1:]
-		}
-		if !s.emit(row, changes) {
-			return
-		}
-	}
-	for _, use := range own {
-		if !s.emit(Row{Key: bytes.Clone(use.key)}, use.changes) {
-			return
-		}
-	}
-	seen := s.record()
-	seen.Start, seen.End = bytes.Clone(s.span.Start), bytes.Clone(s.span.End)
-}
-
-// emit yields a row unless it is deleted, and returns whether the scan goes on.
-func (s *txnScan) emit(row Row, changes []*pb.Change) bool {
-	if len(changes) > 0 && changes[len(changes)-1].GetDelete() {
-		return true
-	}
-	if seen := s.record(); s.reverse {
-		seen.Start = append(seen.Start[:0], row.Key...)
-	} else {
-		seen.End = append(append(seen.End[:0], row.Key...), 0)
-	}
-	var err error
-	if s.keysOnly {
-		row.Value = []byte{}
-	} else if row.Value, err = evaluate(row.Value, changes); err != nil {
-		s.yield(Row{}, err)
-		return false
-	}
-	s.limit--
-	return s.yield(row, nil) && s.limit > 0
-}
-
-func (s *txnScan) record() *pb.Span {
-	if s.seen == nil {
-		s.seen = &pb.Span{Start: bytes.Clone(s.span.Start), End: bytes.Clone(s.span.End)}
-		s.tx.spans = append(s.tx.spans, s.seen)
-	}
-	return s.seen
+	return nil
 }

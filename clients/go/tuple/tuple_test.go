@@ -24,10 +24,10 @@ func (h *hexBytes) UnmarshalText(text []byte) (err error) {
 
 // element is nil, or has one field.
 type element struct {
-	Bytes, UUID         *hexBytes
-	String, Int, Double *string
-	Bool                *bool
-	Tuple               *[]*element
+	Bytes, UUID                *hexBytes
+	String, Int, Float, Double *string
+	Bool                       *bool
+	Tuple                      *[]*element
 }
 
 type vectors struct {
@@ -79,6 +79,9 @@ func (e *element) value() any {
 		return *e.Bool
 	case e.Tuple != nil:
 		return tupleOf(*e.Tuple)
+	case e.Float != nil:
+		bits, _ := strconv.ParseUint(*e.Float, 16, 32)
+		return math.Float32frombits(uint32(bits))
 	case e.Double != nil:
 		bits, _ := strconv.ParseUint(*e.Double, 16, 64)
 		return math.Float64frombits(bits)
@@ -138,8 +141,6 @@ func TestVectors(t *testing.T) {
 func TestElementsThatTheVectorsLack(t *testing.T) {
 	large := new(big.Int).Lsh(big.NewInt(1), 64)
 	for packed, value := range map[string]any{
-		"203dd7ffff":             float32(-42),
-		"20c2280000":             float32(42),
 		"1d09010000000000000000": large,
 		"0bf6feffffffffffffffff": new(big.Int).Neg(large),
 	} {

@@ -12,7 +12,7 @@ from typing import Any
 from uuid import UUID
 
 import pytest
-from cribwork import Client, DeadlineExceeded, OneShot, Overflow, Position, Tls, pack, unpack
+from cribwork import Client, DeadlineExceeded, Float32, OneShot, Overflow, Position, Tls, pack, unpack
 from cribwork.keys import Element, bounds
 
 from harness.markdown import REPOSITORY
@@ -23,6 +23,7 @@ KINDS: dict[str, Callable[[Any], Element]] = {
     "bool": bool,
     "bytes": bytes.fromhex,
     "double": lambda bits: struct.unpack(">d", bytes.fromhex(bits))[0],
+    "float": lambda bits: Float32(struct.unpack(">f", bytes.fromhex(bits))[0]),
     "int": int,
     "string": str,
     "tuple": lambda items: elements(items),
@@ -54,6 +55,8 @@ def test_malformed_tuples_are_refused() -> None:
     for packed in VECTORS["invalid"]:
         with pytest.raises(ValueError, match=r"tuple|utf-8"):
             unpack(bytes.fromhex(packed))
+    with pytest.raises(ValueError, match="within each other"):
+        unpack(b"\x05" * 2000 + b"\x00" * 2000)
 
 
 def test_the_generated_code_and_the_shipped_protos_are_current(tmp_path: Path) -> None:

@@ -27,6 +27,7 @@ fn element(json: &Value) -> Element<'static> {
         "int" => Element::Int(text().parse().unwrap()),
         "bytes" => Element::Bytes(bytes(value).into()),
         "string" => Element::String(text().to_owned().into()),
+        "float" => Element::Float(f32::from_be_bytes(bytes(value).try_into().unwrap())),
         "double" => Element::Double(f64::from_be_bytes(bytes(value).try_into().unwrap())),
         "uuid" => Element::Uuid(text().parse().unwrap()),
         "tuple" => Element::Tuple(value.as_array().unwrap().iter().map(element).collect()),
