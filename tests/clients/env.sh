@@ -15,11 +15,9 @@ export PYTHONPATH=$clients:${clients%/tests/clients}/clients/python/src PYTHONDO
 # Ruff's cache does not notice a new directory, which can change the order of imports in an unchanged file.
 export RUFF_NO_CACHE=true MYPY_CACHE_DIR=$CLIENTS_CACHE/mypy
 
-# gRPC's C library sends even loopback connections through a configured proxy.
+# gRPC's C library sends even loopback connections through a configured proxy, which the clients of other projects
+# allow. run.sh removes this exception for Cribwork's own.
 export no_proxy=127.0.0.1${no_proxy:+,$no_proxy}
-
-# The tests fork only to start other programs. gRPC's fork handlers would then stop its threads, and write to stderr.
-export GRPC_ENABLE_FORK_SUPPORT=0
 
 # As in go/run.sh, so that all Go builds share compiled packages and need no C compiler.
 export CGO_ENABLED=0

@@ -305,14 +305,20 @@ install_balanced_workloads() {
 # The suite has no network, so it installs the clients from these wheels and from Go's cache.
 install_gateway() {
   local wheels=$CLIENTS_CACHE/wheels requirements=$clients/gateway/requirements-wheels.txt
+  local oldest=$CLIENTS_CACHE/oldest
   install_balanced_workloads
   # The guide's `go mod tidy` also reads the tests of dependencies, which `go mod download` does not fetch.
   go -C "$clients/../../clients/go" mod tidy -diff
   go -C "$clients/gateway/go" mod download
-  cmp --silent "$requirements" "$wheels/requirements.txt" && return
-  rm -rf "$wheels"
+  go -C "$clients/gateway/go" build -o "$CLIENTS_CACHE/bin/gateway-driver" ./driver
+  unpack_debian nginx "nginx (as ../sbin/nginx)" nginx
+  pip_install --requirement "$clients/gateway/requirements.txt"
+  cmp --silent "$requirements" "$wheels/requirements.txt" && [[ -d $oldest ]] && return
+  rm -rf "$wheels" "$oldest"
   xargs --max-args=1 python -m pip download --quiet --disable-pip-version-check --only-binary :all: --no-deps \
     --dest "$wheels" < <(grep '^[a-z]' "$requirements") >&2
+  pip_install --no-index --find-links "$wheels" --no-deps --target "$oldest" \
+    --requirement <(sed -n '/^# The oldest/,$p' "$requirements")
   cp "$requirements" "$wheels/requirements.txt"
 }
 
@@ -336,7 +342,7 @@ install_lint() {
   install_go
   provide shellcheck ShellCheck "shellcheck=0.11.0" "shellcheck"
   pip_install --requirement "$clients/requirements-lint.txt" --requirement "$clients/etcd/requirements.txt" \
-    --requirement "$clients/console/requirements.txt"
+    --requirement "$clients/console/requirements.txt" --requirement "$clients/gateway/requirements.txt"
 }
 
 mkdir -p "$CLIENTS_CACHE"

@@ -50,7 +50,8 @@ run_suite() {
     backup | feed) isolated python -m pytest "$1" ;;
     gateway)
       # The tests build Go programs from the modules that install.sh has downloaded.
-      GOPROXY=file://$(go env GOMODCACHE)/cache/download GOSUMDB=off PRIVATE_NETWORK=1 isolated python -m pytest "$1"
+      GOPROXY=file://$(go env GOMODCACHE)/cache/download GOSUMDB=off PRIVATE_NETWORK=1 \
+        isolated env -u no_proxy python -m pytest "$1"
       ;;
     network | soak) PRIVATE_NETWORK=1 isolated python -m pytest --capture=no "$1" ;;
     *) python -m pytest "$1" ;;

@@ -12,6 +12,7 @@ import grpc
 
 from harness import rpc
 from harness.ports import free_address
+from harness.wait import PATIENCE
 
 THREADS = 32
 
@@ -38,10 +39,14 @@ class Call:
         self._context.abort(grpc.StatusCode[status], "the proxy has failed this call")
         raise AssertionError("abort returned")
 
+    def on_end(self, callback: Callable[[], None]) -> None:
+        if not self._context.add_callback(callback):
+            callback()
+
     def wait_until_abandoned(self) -> None:
         ended = Event()
-        if self._context.add_callback(ended.set):
-            ended.wait()
+        self.on_end(ended.set)
+        ended.wait()
 
 
 Handler = Callable[[Call], Iterator[bytes]]
@@ -91,6 +96,10 @@ class Proxy:
     def __exit__(self, *_: object) -> None:
         self._server.stop(None).wait()
         self._channel.close()
+
+    def stop_as_planned(self) -> None:
+        """Stop as a node does: tell the clients, and let their calls end."""
+        self._server.stop(PATIENCE).wait()
 
     def calls(self, method: str) -> list[Call]:
         return [call for call in self._calls if call.method == method]

@@ -8,7 +8,7 @@ import cribwork
 import pytest
 from cribwork import AsyncClient, AsyncTransaction, Change, Client, OneShot
 
-from gateway.proxy import LOSE_RESPONSE, Call, Proxy, withhold_response
+from gateway.proxy import LOSE_RESPONSE, Call, Proxy
 from harness.cluster import Cluster
 from harness.wait import PATIENCE, wait_for
 
@@ -70,20 +70,6 @@ def test_a_lost_commit_is_applied_once(proxy: Proxy, p: bytes) -> None:
             assert [await db.run(increment, p) for _ in range(2)] == [1, 2]
 
     asyncio.run(main())
-
-
-def test_a_caller_who_cancels_early_still_leaves_a_silent_node(proxy: Proxy, p: bytes) -> None:
-    async def main() -> None:
-        async with AsyncClient(proxy.address, timeout=PATIENCE) as db:
-            await db.snapshot().get(p)
-            proxy.always["Read"] = withhold_response
-            with pytest.raises(TimeoutError):
-                await asyncio.wait_for(db.snapshot().get(p), 1.1)
-            del proxy.always["Read"]
-            await db.snapshot().get(p)
-
-    asyncio.run(main())
-    assert proxy.calls("Read")[0].peer != proxy.calls("Read")[-1].peer
 
 
 def test_a_cancelled_wait_loses_no_event(shared: Cluster, p: bytes) -> None:

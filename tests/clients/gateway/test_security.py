@@ -11,6 +11,7 @@ import pytest
 from cribwork import AsyncClient, Change, Client, OneShot, Span, Tls
 
 from backup.site import SecureSite
+from gateway.drivers import Stage, with_each_client
 from harness.balancer import balanced
 from harness.cluster import STEADY, started
 from harness.wait import PATIENCE
@@ -97,6 +98,16 @@ def test_a_new_connection_reads_the_certificate_again(site: Site, tmp_path: Path
         for kind in ("crt", "key"):
             shutil.copy(certs / f"user.root.{kind}", certs / f"user.app.{kind}")
         assert db.snapshot().get("secret") is None
+
+
+def test_a_relative_path_to_certificates_survives_a_change_of_directory(site: Site, tmp_path: Path) -> None:
+    def scenario(stage: Stage) -> None:
+        shutil.copytree(site.cluster.files, stage.directory / "certs")
+        client = stage.client(site.address, certs="certs")
+        client.succeeds("chdir", key="/")
+        client.succeeds("add")
+
+    with_each_client(scenario, site.cluster, tmp_path)
 
 
 def test_a_client_waits_for_its_quota(site: Site) -> None:

@@ -22,6 +22,8 @@ def free_address() -> str:
         with socket.socket() as probe:
             try:
                 probe.bind((HOST, port))
+                # A child that another thread is starting has a copy of this socket, which must not block the port.
+                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 fcntl.lockf(_reservations, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
             except OSError:
                 continue

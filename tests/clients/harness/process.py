@@ -39,15 +39,13 @@ class Process:
         self, command: Sequence[str | Path], log: Path, env: Mapping[str, str] | None = None, group: int | None = None
     ) -> None:
         self.log = log
+        if group is not None:
+            # With `group=`, Python would copy this process, and gRPC's fork handlers would stop its threads.
+            command = ["setpriv", f"--regid={group}", "--keep-groups", *command]
         with log.open("ab") as output:
             self._start = output.tell()
             self._child = subprocess.Popen(
-                command,
-                stdin=subprocess.PIPE,
-                stdout=output,
-                stderr=output,
-                env=environment() | dict(env or {}),
-                group=group,
+                command, stdin=subprocess.PIPE, stdout=output, stderr=output, env=environment() | dict(env or {})
             )
         self.pid = self._child.pid
 

@@ -15,7 +15,7 @@ kvrpcpb, tikvpb, pdpb = (grpc.protos(f"{name}.proto") for name in ("kvrpcpb", "t
 def connect(address: str) -> Any:
     """Open a connection that no other channel shares."""
     options = [("grpc.max_receive_message_length", -1), ("grpc.use_local_subchannel_pool", 1)]
-    return grpc.insecure_channel(address, options)
+    return grpc.insecure_channel(address, [*options, ("grpc.enable_http_proxy", 0)])
 
 
 def unary(channel: Any, method: str, request: Any, response_type: Any) -> Any:

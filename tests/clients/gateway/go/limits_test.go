@@ -39,9 +39,9 @@ func TestRequestsPastALimitChangeNothing(t *testing.T) {
 		expectError(t, c.fill(count, mib/2), cribwork.ErrInvalid)
 	}
 	keys := c.keys(keysMax + 1)
-	_, err := c.Snapshot().GetMany(c.ctx, keys...)
-	expectError(t, err, cribwork.ErrInvalid)
-	_, err = c.write(func(tx *cribwork.Txn) {
+	// Only a commit limits the keys that were read.
+	expect(t, len(must(c.Snapshot().GetMany(c.ctx, keys...))), len(keys))
+	_, err := c.write(func(tx *cribwork.Txn) {
 		must(tx.GetMany(c.ctx, keys[1:]...))
 		c.show(tx.Scan(c.ctx, c.all()))
 		tx.PutInt(keys[0], 1)
