@@ -49,9 +49,11 @@ class _Response(Page[_Event]):
         self.streams.pop(stream, None)
         stream.connection.close()
 
-    def fail(self, failure: Failure) -> None:
+    def fail(self, failure: Failure, stream: Stream | None = None) -> None:
         self.last_failure = failure.error()
         self.open_at = time.monotonic() + self.pauses.take()
+        if stream:
+            self.drop(stream)
         if not failure.is_retryable:
             raise failure.error()
 
@@ -138,8 +140,7 @@ class AsyncFeed:
         if source := next((stream for stream, message in streams.items() if message.is_done), None):
             self._accept(response, source)
         elif ended := next((stream for stream in streams if stream.ended.is_done), None):
-            response.drop(ended)
-            response.fail(ended.ended.result)
+            response.fail(ended.ended.result, ended)
         elif time.monotonic() >= response.open_at:
             self._open(response)
 

@@ -46,21 +46,17 @@ class _ThreadWaiter:
 class _AsyncioWaiter:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._woken: asyncio.Future[None] = loop.create_future()
+        self._woken = asyncio.Event()
 
     def wake(self) -> None:
         # The loop may have been closed.
         with suppress(RuntimeError):
-            self._loop.call_soon_threadsafe(self._end)
-
-    def _end(self) -> None:
-        if not self._woken.done():
-            self._woken.set_result(None)
+            self._loop.call_soon_threadsafe(self._woken.set)
 
     async def wait(self, seconds: float) -> None:
-        timer = self._loop.call_later(seconds, self._end)
+        timer = self._loop.call_later(seconds, self._woken.set)
         try:
-            await self._woken
+            await self._woken.wait()
         finally:
             timer.cancel()
 
