@@ -189,7 +189,7 @@ fn addresses_of_missing(node: &NodeState, running: &RunningStore) -> BTreeSet<St
         return BTreeSet::new();
     }
     let is_unaccounted = |address: &String| present.iter().all(|store| store.address != *address);
-    let listed = node.config.join.iter().cloned().filter(is_unaccounted);
+    let listed = node.config.join.iter().filter(|&it| is_unaccounted(it)).cloned();
     missing.into_iter().map(|store| store.address).chain(listed).collect()
 }
 
