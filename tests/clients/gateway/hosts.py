@@ -11,6 +11,7 @@ if sys.argv[1] == "gevent_greenlets":
     monkey.patch_all()
 
 import asyncio
+import atexit
 import ctypes
 import gc
 import multiprocessing
@@ -19,7 +20,7 @@ import signal
 import socket
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -34,6 +35,8 @@ VISIT = OneShot().add(KEY, 1)
 WORKERS = 3
 # More than gevent has threads by default.
 FEEDS = 12
+# The signals arrive at all stages of a call.
+SIGNALS, SIGNAL_STEP_SECONDS = 200, 5e-6
 
 
 def silent_endpoint() -> tuple[socket.socket, str]:
@@ -163,6 +166,60 @@ def a_fork_that_python_does_not_see() -> None:
     assert int(db.apply(VISIT)[KEY]) == 2
 
 
+def forks_in_two_threads() -> None:
+    db = Client(NODE, timeout=PATIENCE)
+
+    def fork(_: int) -> int:
+        db.apply(VISIT)
+        if (child := os.fork()) == 0:
+            db.apply(VISIT)
+            os._exit(0)
+        return os.waitpid(child, 0)[1]
+
+    with ThreadPoolExecutor(2) as pool:
+        assert list(pool.map(fork, range(4))) == [0] * 4
+    assert db.snapshot().get_int(KEY) == 8
+
+
+def gevent_after_the_first_call() -> None:
+    db = Client(NODE, timeout=PATIENCE)
+    feed = db.follow(KEY)
+    db.apply(VISIT)
+    from gevent import monkey
+
+    monkey.patch_all(ssl=False)
+    db.apply(VISIT)
+    assert values_until(feed, 2) == [1, 2]
+
+
+def signals_beside_another_thread() -> None:
+    def interrupt(*_: object) -> None:
+        raise KeyboardInterrupt
+
+    db = Client(NODE, timeout=PATIENCE)
+    signal.signal(signal.SIGALRM, interrupt)
+    for number in range(SIGNALS):
+        db.snapshot().get(KEY)
+        with suppress(KeyboardInterrupt):
+            signal.setitimer(signal.ITIMER_REAL, (number + 1) * SIGNAL_STEP_SECONDS)
+            while True:
+                db.snapshot().get(KEY)
+        (other := threading.Thread(target=db.apply, args=[VISIT], daemon=True)).start()
+        other.join(PATIENCE / 2)
+        assert not other.is_alive()
+
+
+def a_feed_is_closed_while_the_program_exits() -> None:
+    def events() -> Iterator[object]:
+        with Client(NODE, timeout=PATIENCE) as db, db.follow(KEY) as feed:
+            yield from feed
+
+    next(suspended := events())
+    # Python finishes the generator only when it clears this module.
+    globals()["suspended"] = suspended
+    atexit.register(Client(NODE, timeout=PATIENCE).apply, VISIT)
+
+
 def dropped_clients_and_feeds() -> None:
     def held() -> tuple[int, int]:
         gc.collect()
@@ -174,13 +231,15 @@ def dropped_clients_and_feeds() -> None:
 
     db = Client(NODE, timeout=PATIENCE)
     db.snapshot().get(KEY)
-    wait_for("the probe to end", lambda: threading.active_count() == 1)
+    asyncio.run(AsyncClient(NODE, timeout=PATIENCE).snapshot().get(KEY))
     before = held()
     for _ in range(5):
         Client(NODE, timeout=PATIENCE).apply(VISIT)
         asyncio.run(AsyncClient(NODE, timeout=PATIENCE).follow(KEY))
         db.follow(KEY)
-    wait_for("their sockets and threads to end", lambda: held() == before)
+    wait_for(
+        "their sockets and threads to end", lambda: all(now <= then for now, then in zip(held(), before, strict=True))
+    )
 
 
 def a_signal_handler_closes_the_client() -> None:

@@ -17,6 +17,10 @@ PROGRAMS = [
     "gevent_greenlets",
     "forked_workers",
     "a_fork_that_python_does_not_see",
+    "forks_in_two_threads",
+    "gevent_after_the_first_call",
+    "signals_beside_another_thread",
+    "a_feed_is_closed_while_the_program_exits",
     "dropped_clients_and_feeds",
     "a_signal_handler_closes_the_client",
 ]

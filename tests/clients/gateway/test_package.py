@@ -1,5 +1,6 @@
 """The parts of the Python package that need no cluster."""
 
+import copy
 import json
 import pickle
 import struct
@@ -97,6 +98,7 @@ def test_wrong_arguments_fail_before_any_call(tmp_path: Path) -> None:
         (TypeError, "a key must be", lambda: OneShot().delete(wrong)),
         (TypeError, "a value must be", lambda: OneShot().put("key", True)),
         (TypeError, "expected an int", lambda: OneShot().add("key", wrong)),
+        (TypeError, "cannot be pickled", lambda: pickle.dumps(Client())),
         (Overflow, "64 bits", lambda: OneShot().add("key", 1 << 63)),
         (ValueError, "not a PEM file", lambda: Tls(tmp_path / "ca.crt")),
         (ValueError, "both cert and key", lambda: Tls(tmp_path / "ca.crt", cert="user.crt")),
@@ -107,6 +109,13 @@ def test_wrong_arguments_fail_before_any_call(tmp_path: Path) -> None:
             case()
 
 
+def test_a_copy_of_a_one_shot_transaction_is_its_own() -> None:
+    original = OneShot().put("a", 1)
+    before = pickle.dumps(original)
+    copy.copy(original).put("b", 2)
+    assert pickle.dumps(original) == before
+
+
 def test_an_error_can_be_passed_to_another_process() -> None:
-    copy = pickle.loads(pickle.dumps(DeadlineExceeded("late", hint="wait")))
-    assert (type(copy), str(copy)) == (DeadlineExceeded, "late (CW-CLIENT-TIMEOUT); hint: wait")
+    passed = pickle.loads(pickle.dumps(DeadlineExceeded("late", hint="wait")))
+    assert (type(passed), str(passed)) == (DeadlineExceeded, "late (CW-CLIENT-TIMEOUT); hint: wait")

@@ -5,6 +5,7 @@ from enum import Enum, auto
 
 from google.protobuf.message import Message
 
+from ._connection import Request
 from ._endpoints import Endpoints
 from ._failure import Failure, unknown
 from ._link import Link
@@ -68,8 +69,9 @@ class _Attempt:
         self.limit = _Limit(ATTEMPT_SECONDS_MAX if effect is Effect.EACH_TIME else self._seconds, self._deadline)
         if not self.limit.seconds:
             return link.connection.silence()
+        request = Request(method, payload, self.limit.seconds, needs_connection=effect is not Effect.NONE)
         try:
-            result = await self._runtime.call(link.connection, method, payload, self.limit.seconds)
+            result = await self._runtime.call(link.connection, request)
         except GeneratorExit:
             # The garbage collector ends a call whose event loop is gone, perhaps while the program exits.
             raise

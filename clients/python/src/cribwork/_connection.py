@@ -2,17 +2,19 @@
 
 import json
 import os
+import sys
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 import grpc
 
-from . import _fork, _gevent, _web_proxy
+from . import _fork, _threads, _web_proxy
 from ._failure import Failure, from_status, unsent
 from ._pending import Pending
 from ._tls import Tls
+from .errors import Error
 
 RESPONSE_BYTES_MAX = 64 << 20
 
@@ -36,16 +38,27 @@ class Settings:
     no_proxy: bool
 
 
+class Request(NamedTuple):
+    method: str
+    payload: bytes
+    seconds: float
+    # A write does not wait for a new connection. If its time ended there, it would count as lost.
+    needs_connection: bool = False
+
+
 class Connection:
     """A connection that no other shares, so that a load balancer chooses a node for it. It opens at its first call."""
 
     def __init__(self, address: str, settings: Settings) -> None:
+        if sys.is_finalizing():
+            raise Error("gRPC cannot connect while the program exits", hint="make the call earlier, or through atexit")
         self.address = address
         self.closed: Pending[None] = Pending()
         self._process = os.getpid()
         self._proxy = None if settings.no_proxy else _web_proxy.describe(address)
         self._calls: set[Pending[bytes | Failure]] = set()
-        self._is_retired = False
+        # Why the connection takes no new calls.
+        self._retired: Failure | None = None
         self._channel: Any = None
         _fork.watch(self)
         # A fork waits for this as for a call.
@@ -54,66 +67,67 @@ class Connection:
             self._calls.add(opening)
             if refusal := self._refusal():
                 raise refusal
-            self._channel = self._open(settings.tls)
+            self._channel = _threads.run(lambda: self._open(settings.tls))
+            _fork.install()
         finally:
             self._end(opening)
-        _fork.install()
 
     @property
     def has_calls(self) -> bool:
-        return not all(call.is_done for call in self._calls.copy())
+        return not self.closed.is_done and not all(call.is_done for call in self._calls.copy())
 
     @property
     def is_inherited(self) -> bool:
         """Whether the process has forked with this connection open, which a server written in C can do."""
         return self._process != os.getpid() and not self.closed.is_done
 
-    @property
-    def is_connected(self) -> bool:
-        # The public way to learn the state takes a thread that polls it.
-        try:
-            state = self._channel._channel.check_connectivity_state(False)
-        except AttributeError:
-            return True
-        except ValueError:
-            return False
-        return bool(state == grpc.ChannelConnectivity.READY.value[0])
-
-    def call(self, method: str, request: bytes, seconds: float) -> bytes | Failure:
-        """Make a unary call in this thread."""
+    def call(self, request: Request) -> bytes | Failure:
+        """Make a unary call, and block until it ends."""
         running: Pending[bytes | Failure] = Pending()
         try:
             self._calls.add(running)
-            return self.probe(method, request, seconds)
+            return _threads.run(lambda: self.probe(request))
         finally:
             self._end(running)
 
-    def probe(self, method: str, request: bytes, seconds: float) -> bytes | Failure:
-        """Like `call`, but the connection does not stay open for it."""
+    def probe(self, request: Request) -> bytes | Failure:
+        """Make a unary call in this thread. The connection does not stay open for it."""
         try:
-            return self._refusal() or bytes(self._channel.unary_unary(method)(request, timeout=seconds))
+            if refusal := self._refusal(needs_connection=request.needs_connection):
+                return refusal
+            return bytes(self._channel.unary_unary(request.method)(request.payload, timeout=request.seconds))
         except (grpc.RpcError, ValueError) as error:
             return self._failure(error)
 
     @contextmanager
-    def start(self, method: str, request: bytes, seconds: float) -> Iterator[Pending[bytes | Failure]]:
+    def start(self, request: Request) -> Iterator[Pending[bytes | Failure]]:
         """Make a unary call in the background. Leaving the block cancels it."""
         outcome: Pending[bytes | Failure] = Pending()
-        future = None
+        futures: list[Any] = []
+
+        def begin() -> None:
+            try:
+                if refusal := self._refusal(needs_connection=request.needs_connection):
+                    outcome.complete(refusal)
+                    return
+                future = self._channel.unary_unary(request.method).future(request.payload, timeout=request.seconds)
+            except (RuntimeError, ValueError) as error:
+                outcome.complete(self._failure(error))
+                return
+            futures.append(future)
+            future.add_done_callback(lambda done: outcome.complete(self._outcome(done)))
+
+        def cancel() -> None:
+            for future in futures:
+                future.cancel()
+
         try:
             self._calls.add(outcome)
-            try:
-                if refusal := self._refusal():
-                    outcome.complete(refusal)
-                else:
-                    future = self._channel.unary_unary(method).future(request, timeout=seconds)
-                    future.add_done_callback(lambda done: outcome.complete(self._outcome(done)))
-            except ValueError as error:
-                outcome.complete(self._failure(error))
+            _threads.post(begin)
             yield outcome
         finally:
-            if future is not None:
-                future.cancel()
+            if not outcome.is_done:
+                _threads.post(cancel)
             self._end(outcome)
 
     def stream(self, method: str, request: bytes) -> Generator[bytes | Failure, None, None]:
@@ -128,22 +142,26 @@ class Connection:
         else:
             yield Failure("UNAVAILABLE", f"{self.address} has ended the stream")
 
-    def retire(self) -> None:
+    def retire(self, cause: Failure | None = None) -> None:
         """Refuse new calls, and close the connection once the others have ended."""
-        self._is_retired = True
+        self._retired = self._retired or cause or self._closed_failure()
         if not self._calls:
             self.close()
 
     def close(self) -> None:
         if self.is_inherited:
             return
-        self._is_retired = True
+        self._retired = self._retired or self._closed_failure()
         self.closed.complete(None)
-        if self._channel is not None:
+        # Closing waits for a thread of gRPC, which no longer runs while the program exits.
+        if self._channel is not None and not sys.is_finalizing():
+            _threads.run(self._close_channel)
+
+    def _close_channel(self) -> None:
+        with _fork.closing():
             self._channel.close()
 
     def _open(self, tls: Tls | None) -> Any:
-        _gevent.prepare()
         # Without a scheme, gRPC would take a host such as "dns" or "unix" for one.
         target = f"dns:///{self.address}"
         options = [*_OPTIONS, ("grpc.enable_http_proxy", int(self._proxy is not None))]
@@ -158,14 +176,31 @@ class Connection:
             raise unsent(str(error)) from error
         return grpc.secure_channel(target, credentials, options)
 
-    def _refusal(self) -> Failure | None:
-        if self._is_retired or _fork.is_under_way():
-            return unsent(f"the connection to {self.address} is closed")
+    def _refusal(self, *, needs_connection: bool = False) -> Failure | None:
+        """Return why a call cannot be sent, if that is so."""
+        if self._retired:
+            return unsent(self._retired.message, self._retired.hint)
+        if _fork.is_under_way() or (needs_connection and self._must_connect()):
+            return self._closed_failure()
         return None
+
+    def _closed_failure(self) -> Failure:
+        return unsent(f"the connection to {self.address} is closed")
+
+    def _must_connect(self) -> bool:
+        """Return whether a call would wait for a new connection."""
+        # The public way to learn the state takes a thread that polls it.
+        try:
+            state = self._channel._channel.check_connectivity_state(False)
+        except AttributeError:
+            return False
+        except ValueError:
+            return True
+        return state in (grpc.ChannelConnectivity.IDLE.value[0], grpc.ChannelConnectivity.CONNECTING.value[0])
 
     def _end(self, call: Pending[bytes | Failure]) -> None:
         self._calls.discard(call)
-        if self._is_retired:
+        if self._retired:
             self.retire()
 
     def _outcome(self, future: Any) -> bytes | Failure:
@@ -176,10 +211,12 @@ class Connection:
 
     def _failure(self, error: Any) -> Failure:
         if not isinstance(error, grpc.RpcError):
-            # gRPC raises ValueError for a call on a closed channel. Any other comes from a signal handler.
-            if not str(error).startswith("Cannot invoke RPC"):
-                raise error
-            return unsent(f"the connection to {self.address} is closed")
+            # gRPC raises ValueError for a call on a closed channel. After any other, the call may have begun.
+            if str(error).startswith("Cannot invoke RPC"):
+                return self._refusal() or self._closed_failure()
+            return self.failure_on_the_way(Failure("INTERNAL", str(error)))
+        if error.code().name == "CANCELLED" and self._retired and self.closed.is_done:
+            return Failure("CANCELLED", self._retired.message, hint=self._retired.hint)
         metadata = dict(iter(error.trailing_metadata() or ()))
         status = error.code().name
         message = error.details() or status

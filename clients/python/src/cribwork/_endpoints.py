@@ -6,7 +6,9 @@ import random
 import re
 from collections.abc import Iterator, Sequence
 from itertools import cycle
+from typing import NoReturn
 
+from . import _fork, _gevent
 from ._connection import Connection, Settings
 from ._link import Link
 from ._pending import Pending
@@ -29,6 +31,9 @@ class Endpoints:
         self._links: dict[str, Link] = {}
         self.closed: Pending[None] = Pending()
 
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("a client cannot be pickled or copied: make one in each process")
+
     def turns(self) -> Iterator[str]:
         """Return the addresses in a random order, again and again."""
         return cycle(random.sample(self._addresses, len(self._addresses)))
@@ -38,6 +43,9 @@ class Endpoints:
             raise Closed("the client is closed")
         if self._process != os.getpid():
             self._enter_process()
+        if _gevent.needs_preparation():
+            _fork.close_connections()
+            _gevent.prepare()
 
     def connect(self, address: str) -> Connection:
         self.check_open()

@@ -77,8 +77,8 @@ class Failure(Exception):
         return kind(self.message, code=self.code, hint=self.hint)
 
 
-def unsent(message: str) -> Failure:
-    return Failure("UNAVAILABLE", message, was_sent=False)
+def unsent(message: str, hint: str = "") -> Failure:
+    return Failure("UNAVAILABLE", message, hint=hint, was_sent=False)
 
 
 def from_status(status: str, message: str) -> Failure:

@@ -128,6 +128,7 @@ class AsyncFeed:
 
     async def _receive(self, response: _Response, deadline: Deadline) -> None:
         """Wait until a stream responds or fails, or it is time for another one."""
+        self._caller.endpoints.check_open()
         if response.open_at is None:
             response.open_at = time.monotonic() + (response.silence if response.streams else 0)
         streams = response.streams.copy()

@@ -8,15 +8,17 @@ import os
 import threading
 import time
 import weakref
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Protocol
+
+from . import _threads
 
 # A call that takes longer is cancelled, and counts as lost.
 CALLS_SECONDS_MAX = 3.0
 # gRPC ends its threads in the background once its last channel is closed. Old versions take a second.
-SHUTDOWN_SECONDS_MAX = 2.0
+SHUTDOWN_SECONDS_MAX = 3.0
 # Where the threads cannot be listed, the fork waits for so long.
 SHUTDOWN_SECONDS_ASSUMED = 0.1
 POLL_SECONDS = 0.001
@@ -33,7 +35,8 @@ class Closable(Protocol):
 
 
 _connections: set[weakref.ref[Closable]] = set()
-_forking_threads: set[int] = set()
+_forking_threads: list[int] = []
+_closings: set[object] = set()
 _is_installed = False
 _has_connected = False
 # Set once gRPC has kept running without our connections. Another library then uses it, and no fork waits for it again.
@@ -45,28 +48,45 @@ def is_under_way() -> bool:
 
 
 def watch(connection: Closable) -> None:
-    global _has_connected
-    _has_connected = True
     _connections.add(weakref.ref(connection, _connections.discard))
+
+
+@contextmanager
+def closing() -> Iterator[None]:
+    """Have a fork wait for this block. The thread that closes the last channel also shuts gRPC down."""
+    token = object()
+    _closings.add(token)
+    try:
+        yield
+    finally:
+        _closings.discard(token)
 
 
 def install() -> None:
     """Call this after opening a channel. gRPC has then registered its own handlers, so ours run before them."""
-    global _is_installed
+    global _has_connected, _is_installed
+    _has_connected = True
     if not _is_installed and hasattr(os, "register_at_fork"):
         _is_installed = True
-        os.register_at_fork(before=_prepare, after_in_parent=_resume, after_in_child=_forking_threads.clear)
+        os.register_at_fork(before=_prepare, after_in_parent=_resume, after_in_child=_begin_child)
 
 
-def _prepare() -> None:
-    global _has_connected, _is_shared
-    _forking_threads.add(threading.get_ident())
-    if not _has_connected:
-        return
+def close_connections() -> None:
+    """Close all connections of the process, after a short wait for their calls."""
     connections = [connection for reference in _connections.copy() if (connection := reference())]
     _poll(lambda: not any(connection.has_calls for connection in connections), CALLS_SECONDS_MAX)
     for connection in connections:
         connection.close()
+
+
+def _prepare() -> None:
+    global _has_connected, _is_shared
+    # Threads that fork at the same time take turns.
+    _forking_threads.append(threading.get_ident())
+    _poll(lambda: _forking_threads[0] == threading.get_ident(), CALLS_SECONDS_MAX + SHUTDOWN_SECONDS_MAX)
+    close_connections()
+    if not _has_connected:
+        return
     if not _THREADS.is_dir():
         time.sleep(SHUTDOWN_SECONDS_ASSUMED)
     elif not _is_shared:
@@ -75,10 +95,19 @@ def _prepare() -> None:
 
 
 def _resume() -> None:
-    _forking_threads.discard(threading.get_ident())
+    with suppress(ValueError):
+        _forking_threads.remove(threading.get_ident())
+
+
+def _begin_child() -> None:
+    _forking_threads.clear()
+    _closings.clear()
 
 
 def _has_grpc_ended() -> bool:
+    _threads.stop_workers()
+    if _closings or any(thread.name.startswith(_threads.NAME_PREFIX) for thread in threading.enumerate()):
+        return False
     for thread in _THREADS.iterdir():
         # The thread may have ended since it was listed.
         with suppress(FileNotFoundError, ProcessLookupError):

@@ -14,11 +14,14 @@ def is_active() -> bool:
     return monkey is not None and bool(monkey.is_module_patched("threading"))
 
 
+def needs_preparation() -> bool:
+    """A program may patch itself long after it has imported this package, and even after its first call."""
+    return not _is_prepared and is_active()
+
+
 def prepare() -> None:
-    """Call this before opening a channel. A server may patch its workers long after they have imported this package."""
+    """Call this while no channel is open."""
     global _is_prepared
-    if _is_prepared or not is_active():
-        return
     pool = sys.modules["gevent"].get_hub().threadpool
     pool.maxsize = max(pool.maxsize, THREADS_MIN)
     importlib.import_module("grpc.experimental.gevent").init_gevent()

@@ -1,11 +1,12 @@
 """A connection, and what its calls and probes have shown of its node."""
 
 import math
-import threading
 import time
+from functools import partial
 from typing import NamedTuple
 
-from ._connection import Connection
+from . import _threads
+from ._connection import Connection, Request
 from ._failure import Failure
 from ._pending import Pending
 
@@ -60,7 +61,7 @@ class Link:
         now = time.monotonic()
         probe = self._probe
         is_idle = now - max(self._opened_at, self._responded_at) > IDLE_SECONDS_MAX
-        if self.connection.closed.is_done or is_idle or (self.has_responded and not self.connection.is_connected):
+        if self.connection.closed.is_done or is_idle:
             self.end()
         elif probe and not probe.outcome.is_done and now > probe.ends_at:
             self.time_out()
@@ -72,8 +73,11 @@ class Link:
         if probe is None or probe.outcome.is_done:
             seconds = min(PROBE_SECONDS * 2 ** (self._timeouts // 2), PROBE_SECONDS_MAX)
             probe = Probe(Pending(), time.monotonic() + seconds)
-            arguments = (_READ if self.is_doubted else _HEALTH, seconds, probe.outcome)
-            threading.Thread(target=self._run_probe, args=arguments, name="cribwork-probe", daemon=True).start()
+            work = partial(self._run_probe, Request(_READ if self.is_doubted else _HEALTH, b"", seconds), probe.outcome)
+            if _threads.are_available():
+                _threads.start("probe", work)
+            else:
+                work()
             self._probe = probe
         return probe
 
@@ -94,34 +98,34 @@ class Link:
             # The connection is still being made, and its probe may have more time.
             self.doubt()
         elif failure.blames_node or (failure.is_retryable and time.monotonic() - self._opened_at > BUSY_SECONDS_MIN):
-            self.fail()
+            self.fail(failure)
         else:
             self.respond()
 
     def time_out(self) -> None:
         if not self._has_ended and not self.has_responded:
             self._timeouts += 1
-        self.fail()
+        self.fail(self.connection.silence())
 
-    def fail(self) -> None:
+    def fail(self, cause: Failure) -> None:
         """Of all the calls that fail on one connection, only the first has an effect."""
         if not self._has_ended:
             self.failed_at = time.monotonic()
-            self.end()
+            self.end(cause)
 
-    def end(self) -> None:
+    def end(self, cause: Failure | None = None) -> None:
         self._has_ended = True
-        self.connection.retire()
+        self.connection.retire(cause)
 
-    def _run_probe(self, method: str, seconds: float, outcome: Pending[Failure | None]) -> None:
-        result = self.connection.probe(method, b"", seconds)
+    def _run_probe(self, request: Request, outcome: Pending[Failure | None]) -> None:
+        result = self.connection.probe(request)
         # A refusal is a response too.
         if isinstance(result, Failure) and result.blames_node:
             result.was_sent = False
             if result.status == "DEADLINE_EXCEEDED":
                 self.time_out()
             else:
-                self.fail()
+                self.fail(result)
             outcome.complete(result)
         else:
             self.respond()

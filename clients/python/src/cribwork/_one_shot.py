@@ -1,6 +1,7 @@
 """Conditions and changes that the cluster evaluates in one call."""
 
 from collections.abc import Mapping
+from copy import deepcopy
 from dataclasses import dataclass
 from typing import Self
 
@@ -23,6 +24,10 @@ class OneShot(Changes):
 
     def __init__(self, *, receipt: Key | None = None) -> None:
         self._request = pb.ApplyRequest(receipt=b"" if receipt is None else to_bytes(receipt))
+
+    def __copy__(self) -> Self:
+        # Otherwise a change of the copy would also be one of the original.
+        return deepcopy(self)
 
     def _change(self, change: pb.Change) -> None:
         self._request.changes.append(change)

@@ -12,8 +12,8 @@ from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from typing import Any, Protocol, TypeVar
 
-from . import _gevent
-from ._connection import Connection
+from . import _gevent, _threads
+from ._connection import Connection, Request
 from ._failure import Failure
 from ._pending import Pending
 
@@ -92,11 +92,13 @@ class Runtime(ABC):
             for pending in pendings:
                 pending.unsubscribe(waiter.wake)
 
-    async def call(self, connection: Connection, method: str, request: bytes, seconds: float) -> bytes | Failure:
+    async def call(self, connection: Connection, request: Request) -> bytes | Failure:
         """Make a unary call, which ends if the caller is cancelled."""
-        with connection.start(method, request, seconds) as outcome:
+        if not _threads.are_available():
+            return connection.call(request)
+        with connection.start(request) as outcome:
             while not outcome.is_done:
-                await self.wait([outcome], seconds)
+                await self.wait([outcome], request.seconds)
             return outcome.result
 
 
@@ -114,11 +116,11 @@ class Blocking(Runtime):
     def _waiter(self) -> _Waiter:
         return _ThreadWaiter()
 
-    async def call(self, connection: Connection, method: str, request: bytes, seconds: float) -> bytes | Failure:
+    async def call(self, connection: Connection, request: Request) -> bytes | Failure:
         # If a greenlet is killed in a blocking call, gRPC frees a queue on which another thread still waits.
         if _gevent.is_active():
-            return await super().call(connection, method, request, seconds)
-        return connection.call(method, request, seconds)
+            return await super().call(connection, request)
+        return connection.call(request)
 
 
 def finish(work: Coroutine[Any, Any, T]) -> T:

@@ -2,26 +2,28 @@
 
 import _thread
 import queue
-import threading
 import weakref
 from collections.abc import Sequence
 
+from . import _threads
 from ._connection import Connection
 from ._failure import Failure, unsent
 from ._pending import Pending
+from .errors import Error
 
 
 class Stream:
     """It ends when it is closed or dropped, or once one of `closers` has a result."""
 
     def __init__(self, connection: Connection, method: str, request: bytes, closers: Sequence[Pending[None]]) -> None:
+        if not _threads.are_available():
+            raise Error("a feed needs a thread, and Python starts none while the program exits")
         self.connection = connection
         self._reader = _Reader(connection, method, request, closers)
         self._last_asked: Pending[bytes] | None = None
         # The reader's thread has no reference to this object.
         weakref.finalize(self, _close_later, connection).atexit = False
-        # Another kind of thread would keep the program from exiting while a feed is open.
-        threading.Thread(target=self._reader.run, name="cribwork-feed", daemon=True).start()
+        _threads.start("feed", self._reader.run)
 
     @property
     def ended(self) -> Pending[Failure]:
