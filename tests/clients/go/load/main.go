@@ -19,6 +19,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/tikv/client-go/v2/config"
+
 	"cribwork/tests/clients/go/internal/client"
 )
 
@@ -50,6 +52,10 @@ func run(arguments []string) error {
 	flags := flag.NewFlagSet("load", flag.ExitOnError)
 	endpoints := flags.String("endpoints", "", "the addresses of the nodes")
 	logFile := flags.String("log", "", "the file for client-go's log")
+	var security config.Security
+	flags.StringVar(&security.ClusterSSLCA, "ca", "", "client-go: the authority of the nodes, for TLS")
+	flags.StringVar(&security.ClusterSSLCert, "cert", "", "client-go: the user's certificate")
+	flags.StringVar(&security.ClusterSSLKey, "key", "", "client-go: the user's key")
 	flags.StringVar(&o.prefix, "prefix", "", "the start of every key")
 	flags.StringVar(&o.shape, "shape", "uuid", "what follows it: uuid or counter")
 	flags.StringVar(&o.client, "client", "client-go", "transfer: client-go, or cribwork for Cribwork's own Go client")
@@ -70,6 +76,7 @@ func run(arguments []string) error {
 		return fmt.Errorf("it needs -endpoints, positive numbers, and the shape uuid or counter")
 	}
 	o.endpoints = strings.Split(*endpoints, ",")
+	config.UpdateGlobal(func(global *config.Config) { global.Security = security })
 	if err := client.Configure(*logFile); err != nil {
 		return err
 	}
