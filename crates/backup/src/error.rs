@@ -67,7 +67,7 @@ pub enum BackupError {
     #[error("the snapshot at {0} is below the cluster's GC safe point")]
     SnapshotGone(Timestamp),
     /// Keys were destroyed, without versions, after the snapshot of a backup that was reading them.
-    #[error("keys were destroyed at {0} while the backup was reading them")]
+    #[error("keys were destroyed at {0}, after the snapshot that the command reads")]
     Destroyed(Timestamp),
     /// The cluster has no change feed.
     #[error("increments need the change feed, which not every node of the cluster supports")]
@@ -262,9 +262,7 @@ impl CodedError for BackupError {
                 "finish it with `cribwork restore URL --to TIMESTAMP` and the same keys, or cancel it with `cribwork restore --cancel`"
             }
             Self::Superseded => "check `cribwork status`, and run one restore at a time",
-            Self::Mismatch { .. } => {
-                "make sure that no application writes to these keys, and that none were destroyed"
-            }
+            Self::Mismatch { .. } => "make sure that no application writes to these keys",
             Self::NamespaceUsed { .. } => {
                 "add --replace to delete what it holds, or choose another namespace"
             }

@@ -263,6 +263,13 @@ impl ClientError {
         matches!(self, ClientError::Refused { server_code, .. } if server_code == DENIED)
     }
 
+    /// When keys were destroyed, if that is why a transaction or a snapshot has failed.
+    #[doc(hidden)]
+    pub fn destroyed_at(&self) -> Option<Timestamp> {
+        let ClientError::Aborted { why } = self else { return None };
+        why.strip_prefix(cribwork_types::limits::KEYS_DESTROYED)?.parse().ok().map(Timestamp)
+    }
+
     /// True if the response was too large, so that a request for fewer rows may succeed.
     pub(crate) fn is_response_too_large(&self) -> bool {
         matches!(self, ClientError::Refused { message, .. } if message.starts_with(ANSWER_TOO_LARGE))

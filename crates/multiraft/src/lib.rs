@@ -68,6 +68,8 @@ pub use context::scan::scan_interval;
 pub use error::RaftError;
 pub use format::conditional_delete::ConditionalDelete;
 pub use format::destroyed::Destroyed;
+#[doc(hidden)]
+pub use format::destroyed::DestroyedSpans;
 pub use format::tombstone::tombstones;
 pub use log::tail::{EntrySummary, LogTail};
 pub use machine::checksum::{Checksum, checksums};

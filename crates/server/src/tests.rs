@@ -6,6 +6,7 @@ mod client;
 mod clocks;
 mod cluster;
 mod coordinator;
+mod destroyed;
 mod disk;
 mod feed_delays;
 mod garbage;

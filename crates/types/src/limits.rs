@@ -48,5 +48,9 @@ pub const SLOW_REQUEST_MS: u64 = 500;
 pub const REFUSED: &str = "refused: ";
 /// Follows [`REFUSED`] when the response would be too large. A request for less data succeeds.
 pub const ANSWER_TOO_LARGE: &str = "the answer would exceed ";
+/// Starts a key error's text if keys were destroyed after the transaction began. The timestamp of that follows.
+#[doc(hidden)]
+pub const KEYS_DESTROYED: &str =
+    "CW-TXN-TOO-OLD: keys of the transaction or snapshot were destroyed after it began, at ";
 /// The reason given when a node can never determine the outcome of a transactional request.
 pub const RECORD_GONE: &str = "its record may be collected as garbage";

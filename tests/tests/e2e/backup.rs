@@ -211,7 +211,7 @@ fn of_two_concurrent_backups_the_slower_one_fails() {
         let client = Client::connect_to(source.endpoints()).await.unwrap();
         client.unsafe_destroy_range(KeyRange::new("z/00019", "")).await.unwrap();
     });
-    source.run(&["backup", "verify", url, "--against"]).fails(1, &["has 9 rows", "backup 10 rows"]);
+    source.run(&["backup", "verify", url, "--against"]).fails(1, &["CW-BACKUP-DESTROYED"]);
 }
 
 #[test]

@@ -95,6 +95,9 @@ impl Cluster {
 
     /// Explains why a read at `ts` failed with `error`.
     pub(crate) async fn read_failure(&self, ts: Timestamp, error: ClientError) -> BackupError {
+        if let Some(destroyed_at) = error.destroyed_at() {
+            return BackupError::Destroyed(destroyed_at);
+        }
         let is_refusal =
             !matches!(error, ClientError::Timeout { .. } | ClientError::Connect { .. });
         if is_refusal && self.client.gc_safe_point().await.is_ok_and(|safe_point| safe_point > ts) {

@@ -73,7 +73,11 @@ impl<'c> Scan<'c> {
                 Ok(rows) => return Ok(rows.inspect(|rows| self.adjust(rows))),
                 Err(error) => error,
             };
-            if let Err(error) = retry.wait(error).await {
+            let waited = match error.destroyed_at() {
+                Some(_) => Err(error),
+                None => retry.wait(error).await,
+            };
+            if let Err(error) = waited {
                 return Err(self.cluster.read_failure(self.ts, error).await);
             }
         }

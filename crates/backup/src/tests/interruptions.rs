@@ -252,3 +252,18 @@ async fn follow_catches_up_after_a_publication_that_outlasts_its_interval() {
     let followed = Box::pin(repository.append_until(&client, &options, stop, report));
     assert_eq!(followed.await, Ok(true));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_comparison_tells_other_keys_from_destroyed_ones() {
+    use crate::cluster::{Cluster, Expected};
+
+    let (repository, client, _node) = setup().await;
+    let ts = create(&repository, &client).await.unwrap().ts();
+    let (cluster, all) = (Cluster::new(&client, &repository.runtime), KeyRange::all());
+    let compared = cluster.compare(KeyKind::Txn, &all, ts, Expected::of_rows(&[])).await;
+    assert!(matches!(compared, Err(BackupError::Mismatch { .. })), "{compared:?}");
+    client.unsafe_destroy_range(KeyRange::single("a")).await.unwrap();
+    let selection = repository.select(RestorePoint::Latest).await.unwrap();
+    let compared = repository.verify_against(&selection, &client).await;
+    assert!(matches!(compared, Err(BackupError::Destroyed(at)) if at > ts), "{compared:?}");
+}

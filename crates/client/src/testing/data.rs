@@ -26,6 +26,8 @@ pub(crate) struct Data {
     pub(crate) locks: BTreeMap<Bytes, (kv::LockInfo, Bytes)>,
     /// Prewrites of these keys decline 1PC and async commit.
     pub(crate) declines: Option<KeyRange>,
+    /// If set, every get below this timestamp finds that its key was destroyed.
+    pub(crate) destroyed_at: Option<u64>,
     /// The error for the next pessimistic lock request.
     pub(crate) deadlock: Option<kv::KeyError>,
     /// The wait timeout of the last pessimistic lock request.
@@ -247,7 +249,13 @@ impl Data {
     pub(super) fn get(&mut self, request: &kv::GetRequest) -> kv::GetResponse {
         self.max_ts = self.max_ts.max(request.version);
         let context = request.context.as_ref().unwrap();
-        if let Some(error) = self.blocking(&request.key, request.version, context) {
+        let destroyed = self.destroyed_at.filter(|ts| request.version < *ts).map(|ts| {
+            let abort = format!("{}{ts}", cribwork_types::limits::KEYS_DESTROYED);
+            kv::KeyError { abort, ..Default::default() }
+        });
+        if let Some(error) =
+            destroyed.or_else(|| self.blocking(&request.key, request.version, context))
+        {
             return kv::GetResponse { error: Some(Box::new(error)), ..Default::default() };
         }
         let value = self.read_past(&request.key, request.version, context);

@@ -302,6 +302,18 @@ async fn a_lost_commit_is_looked_up() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_lost_commit_whose_primary_was_destroyed_is_unknown() {
+    let (cluster, client) = setup().await;
+    lose_commits(&cluster, false);
+    let transaction = client.begin().await.unwrap();
+    transaction.put("a", "1").unwrap();
+    cluster.data.lock().destroyed_at = Some(transaction.start_ts().next().get());
+    let outcome = transaction.commit().await;
+    let is_unknown = matches!(outcome, Err(ClientError::Unknown { .. }));
+    assert!(is_unknown, "it may have committed, and would be run again: {outcome:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_outcome_that_cannot_be_learnt_is_unknown() {
     let (cluster, client) = setup().await;
     lose_commits(&cluster, true);

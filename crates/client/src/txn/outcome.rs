@@ -1,11 +1,13 @@
 //! Determines the outcome of a commit whose response was lost. The status check also forces a decision: afterwards the
 //! transaction is committed or can never commit.
 
-use cribwork_proto::kvrpcpb;
+use bytes::Bytes;
+use cribwork_proto::kvrpcpb::{self, IsolationLevel};
 use cribwork_proto::txn_status::PrimaryStatus;
-use cribwork_types::Timestamp;
+use cribwork_types::{Timestamp, mutant};
 
 use super::commit::{Committed, Committer, Failed};
+use super::resolve::key_failure;
 use crate::ClientError;
 use crate::routing::call::Call;
 use crate::routing::core::Core;
@@ -16,7 +18,7 @@ use crate::routing::send::{TxnKey, txn_route_key};
 enum Outcome {
     Committed(Timestamp),
     RolledBack,
-    /// No record exists: the transaction never wrote one, or it has been garbage collected.
+    /// No record exists: the transaction never wrote one, or it has been collected or destroyed.
     NoTrace,
 }
 
@@ -84,8 +86,13 @@ impl Committer {
             Some(Outcome::Committed(commit_ts)) => {
                 return Ok(Committed { commit_ts, rest: locked });
             }
-            Some(Outcome::RolledBack) => true,
-            Some(Outcome::NoTrace) => self.core.records_survive_gc(call, self.start_ts).await,
+            // Another client writes a rollback record also if the commit record was destroyed.
+            Some(Outcome::RolledBack) => {
+                self.core.was_not_destroyed(call, self.start_ts, &self.primary).await
+            }
+            Some(Outcome::NoTrace) => {
+                self.core.records_survive(call, self.start_ts, &self.primary).await
+            }
             None => false,
         };
         if !rolled_back {
@@ -103,9 +110,37 @@ impl Committer {
 }
 
 impl Core {
-    /// True if garbage collection cannot have removed the records of the transaction that began at `start_ts`.
-    pub(super) async fn records_survive_gc(&self, call: &mut Call, start_ts: Timestamp) -> bool {
+    /// True if nothing can have removed the record of the transaction `start_ts` from its `primary`.
+    pub(super) async fn records_survive(
+        &self,
+        call: &mut Call,
+        start_ts: Timestamp,
+        primary: &Bytes,
+    ) -> bool {
         let asked = self.call_pd(call, |pd| async move { pd.gc_safe_point().await }).await;
         asked.is_ok_and(|safe_point| safe_point < start_ts)
+            && self.was_not_destroyed(call, start_ts, primary).await
+    }
+
+    /// True if the leader of `key` responds, and reports no destruction of it after `ts`.
+    async fn was_not_destroyed(&self, call: &mut Call, ts: Timestamp, key: &Bytes) -> bool {
+        if mutant!("destroyed-record-as-rollback") {
+            return true;
+        }
+        let isolation_level = IsolationLevel::Rc.into();
+        let request = kvrpcpb::GetRequest {
+            context: Some(kvrpcpb::Context { isolation_level, ..Default::default() }),
+            key: key.clone(),
+            version: ts.get(),
+            need_commit_ts: false,
+        };
+        match Box::pin(self.send_key(call, &txn_route_key(key), &request)).await {
+            Ok(response) => {
+                let failure = response.error.and_then(|error| key_failure(*error).err());
+                failure.is_none_or(|error| error.destroyed_at().is_none())
+            }
+            // A user whose rights were revoked may still learn the outcome.
+            Err(error) => error.is_denied(),
+        }
     }
 }

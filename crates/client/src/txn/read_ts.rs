@@ -26,25 +26,37 @@ pub(super) async fn check_kept(
         return Ok(());
     }
     let asked = Box::pin(core.call_pd(call, |pd| async move { pd.gc_safe_point().await }));
-    if read_ts < asked.await? { Err(too_old()) } else { Ok(()) }
+    if read_ts < asked.await? { Err(collected()) } else { Ok(()) }
 }
 
-/// True if a store has refused a timestamp below its GC safe point.
+/// True if a store has refused a timestamp below its GC safe point, or from before a destruction of the keys.
 pub(super) fn is_too_old(error: &ClientError) -> bool {
     matches!(error, ClientError::Aborted { why } if why.starts_with("GC life time"))
+        || error.destroyed_at().is_some()
 }
 
 /// Gives that refusal its own code.
 pub(super) fn coded(error: ClientError) -> ClientError {
-    if is_too_old(&error) { too_old() } else { error }
+    match error.destroyed_at() {
+        Some(ts) => {
+            too_old(format!("keys of the transaction were destroyed at {ts}, after its read_ts"))
+        }
+        None if is_too_old(&error) => collected(),
+        None => error,
+    }
 }
 
-fn too_old() -> ClientError {
+fn collected() -> ClientError {
+    let why = "garbage collection has passed the transaction's read_ts, which is older than the \
+               setting gc_life_time";
+    too_old(why.to_owned())
+}
+
+fn too_old(message: String) -> ClientError {
     ClientError::Refused {
         server_code: "CW-TXN-TOO-OLD".to_owned(),
-        message: "garbage collection has passed the transaction's read_ts".to_owned(),
-        advice: "a transaction must end within the setting gc_life_time; run it again, unless the \
-                 response to an earlier Commit was lost"
+        message,
+        advice: "run the transaction again, unless the response to an earlier Commit was lost"
             .to_owned(),
         retryable: false,
     }

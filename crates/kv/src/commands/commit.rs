@@ -60,7 +60,7 @@ async fn try_commit(
             is_pessimistic |= lock.for_update_ts != Timestamp::ZERO;
         };
         let outcome = commit_observed(&snapshot.view, keys, start_ts, commit_ts, &mut observe)
-            .map_err(|error| snapshot.commit_failed(start_ts, error))?;
+            .map_err(|error| snapshot.commit_failed(keys, start_ts, error))?;
         let wrote = !outcome.batch.is_empty();
         let is_wanted =
             || is_pessimistic || scheduler.lock_waits.has_waiters(snapshot.range.id, keys);

@@ -19,7 +19,7 @@ use cribwork_proto::kvrpcpb::{
     PessimisticRollbackRequest, PessimisticRollbackResponse,
 };
 use cribwork_types::timing::{PARK_LONG, PARK_SHORT};
-use cribwork_types::{RangeId, Timestamp, WriteBatch};
+use cribwork_types::{RangeId, Timestamp, WriteBatch, mutant};
 
 use crate::commands::foreign_locks::{partition, refuse_foreign, resolve_finished};
 use crate::commands::resolve::release_in_range;
@@ -187,6 +187,9 @@ async fn try_lock(
         params.keys.iter().try_for_each(|(key, _)| txn_key(snapshot.range, key))?;
         snapshot.check_lock(params.start_ts)?;
         let (range, keys) = (snapshot.range.id, params.keys.iter().map(|(key, _)| key));
+        if !mutant!("lock-passes-destroyed") {
+            snapshot.destroyed.check_keys(keys.clone(), params.start_ts)?;
+        }
         refuse_foreign(snapshot, origin, Kind::PessimisticLock, keys, params.start_ts)?;
         let outcome = match params.with_conflict && origin.dialect.is_tikv() {
             true => force_as_tikv(&snapshot.view, params),

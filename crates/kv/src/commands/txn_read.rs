@@ -7,7 +7,7 @@ use cribwork_proto::kvrpcpb::{
     KvPair, LockInfo, ScanLockRequest, ScanLockResponse, ScanRequest, ScanResponse,
 };
 use cribwork_router::LoadSample;
-use cribwork_types::{KeyRange, Timestamp};
+use cribwork_types::{KeyRange, Timestamp, mutant};
 
 use crate::commands::blocked_read::BlockedRead;
 use crate::commands::raw_read::SMALL_BATCH_KEYS;
@@ -28,7 +28,7 @@ use crate::scheduler::budget::Allowance;
 use crate::scheduler::command::{PointRead, Step};
 use crate::scheduler::commit_wait::locks_in;
 use crate::scheduler::disk_reads::StepKind;
-use crate::scheduler::paged_scan::{PagedScan, STEP_BYTES};
+use crate::scheduler::paged_scan::{PagedScan, STEP_BYTES, after};
 use crate::scheduler::snapshot::RangeSnapshot;
 
 /// Maximum locks that one `ScanLock` returns.
@@ -46,6 +46,19 @@ fn isolated<'h>(
         Ok(IsolationLevel::RcCheckTs) => checks::unsupported("the isolation level RCCheckTS"),
         Err(_) => checks::unsupported(&format!("the isolation level {level}")),
     }
+}
+
+/// Refuses a read of `keys` if versions that it would see may be gone.
+fn check_versions_kept(
+    snapshot: &RangeSnapshot<'_>,
+    keys: &[Bytes],
+    ts: Timestamp,
+) -> Result<(), Failure> {
+    snapshot.check_read(ts)?;
+    if mutant!("get-passes-destroyed") {
+        return Ok(());
+    }
+    snapshot.destroyed.check_keys(keys, ts)
 }
 
 fn pair(item: ReadItem) -> KvPair {
@@ -120,7 +133,7 @@ impl PointRead for GetRequest {
     ) -> Result<Step<GetResponse>, Failure> {
         checks::key(&self.key)?;
         txn_key(snapshot.range, &self.key)?;
-        snapshot.check_read(self.ts())?;
+        check_versions_kept(snapshot, self.keys(), self.ts())?;
         let view = isolated(snapshot, self.context())?;
         let options = hints.options(self.context(), self.need_commit_ts);
         let found = hints.reader(&view).get_version(&self.key, self.ts(), &options)?;
@@ -166,7 +179,7 @@ impl PointRead for BatchGetRequest {
         if from == 0 {
             checks::keys(&self.keys)?;
             self.keys.iter().try_for_each(|key| txn_key(snapshot.range, key))?;
-            snapshot.check_read(self.ts())?;
+            check_versions_kept(snapshot, &self.keys, self.ts())?;
         }
         let view = isolated(snapshot, self.context())?;
         let options = hints.options(self.context(), self.need_commit_ts);
@@ -183,6 +196,19 @@ impl PointRead for BatchGetRequest {
         let response = BatchGetResponse { pairs, ..Default::default() };
         Ok(Step { response, next: Some(from + done).filter(|next| *next < self.keys.len()) })
     }
+}
+
+/// The keys that the result `pairs` of a scan says something about; `None` if there are none.
+fn covered(request: &ScanRequest, pairs: &[KvPair]) -> Option<KeyRange> {
+    let keys = scanned(request.start_key.clone(), request.end_key.clone(), request.reverse);
+    if pairs.len() < request.limit as usize {
+        return Some(keys);
+    }
+    let last = &pairs.last()?.key;
+    Some(match request.reverse {
+        true => KeyRange { start: last.clone(), ..keys },
+        false => KeyRange { end: after(last), ..keys },
+    })
 }
 
 /// Reads the rows that `request` asks for.
@@ -229,6 +255,9 @@ async fn scan(
         if pages.step().is_some() {
             allowance.next_step().await;
         }
+    }
+    if let Some(keys) = covered(request, &pairs).filter(|_| !mutant!("scan-passes-destroyed")) {
+        snapshot.destroyed.check_span(&keys, &snapshot.range.span, ts)?;
     }
     Ok(pairs)
 }

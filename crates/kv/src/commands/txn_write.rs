@@ -13,6 +13,7 @@ use cribwork_proto::kvrpcpb::{
     self, BatchRollbackRequest, BatchRollbackResponse, DeleteRangeRequest, DeleteRangeResponse,
     Mutation, Op, PrewriteRequest, PrewriteResponse, TxnHeartBeatRequest, TxnHeartBeatResponse,
 };
+use cribwork_types::limits::RECORD_GONE;
 use cribwork_types::mutant;
 use cribwork_types::redact::Shown;
 use cribwork_types::{KeyRange, Timestamp, WriteBatch};
@@ -29,6 +30,7 @@ use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
 use crate::scheduler::command::Command;
 use crate::scheduler::latching::{Locking, txn_keys};
+use crate::scheduler::snapshot::RangeSnapshot;
 
 fn check_prewrite(request: &PrewriteRequest) -> Result<(), Failure> {
     checks::without("a transaction file", !request.txn_file_chunks.is_empty())?;
@@ -124,6 +126,28 @@ fn prewrite_params(request: PrewriteRequest) -> Result<PrewriteParams, Failure> 
     })
 }
 
+/// Refuses a transaction that began before one of these keys was destroyed.
+///
+/// With async commit or 1PC, this may be the retry of a prewrite that has committed. The Rust client finds that out
+/// by itself after a lost response, while TiKV's clients would take a key error for a rollback.
+fn check_not_destroyed(
+    snapshot: &RangeSnapshot<'_>,
+    params: &PrewriteParams,
+    origin: &Origin,
+) -> Result<(), Failure> {
+    if mutant!("prewrite-passes-destroyed") {
+        return Ok(());
+    }
+    let keys = params.mutations.iter().map(|mutation| &mutation.key);
+    let may_have_committed = !matches!(params.mode, CommitMode::TwoPhase);
+    match snapshot.destroyed.check_keys(keys, params.start_ts) {
+        Err(_) if may_have_committed && origin.dialect.is_tikv() => {
+            Err(Failure::Undetermined(RECORD_GONE.into()))
+        }
+        checked => checked,
+    }
+}
+
 /// Adjusts a prewrite error to what TiKV reports to a pessimistic transaction.
 fn pessimistic_error(error: &mut kvrpcpb::KeyError) {
     // The transaction writes this key without having locked it. The deadlock detector would not see a wait here, so a
@@ -192,6 +216,7 @@ impl Command for PrewriteRequest {
                 txn_key(snapshot.range, &mutation.key)?;
             }
             snapshot.check_prewrite(params.start_ts, &params.mode)?;
+            check_not_destroyed(snapshot, &params, origin)?;
             let keys = params.mutations.iter().map(|mutation| &mutation.key);
             refuse_foreign(snapshot, origin, Kind::Prewrite, keys, params.start_ts)?;
             if adds_data {

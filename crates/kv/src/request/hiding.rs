@@ -11,7 +11,7 @@ use cribwork_types::{Cf, KeyRange, Mutation, SpanSet, WriteBatch};
 #[derive(Default)]
 pub(crate) struct Reserved {
     pub(crate) plain: SpanSet,
-    encoded: SpanSet,
+    pub(crate) encoded: SpanSet,
 }
 
 impl Reserved {

@@ -13,6 +13,7 @@
 //! * `covering`: serves the raw keys that a covering region has beyond its range.
 //! * `keyspaces`: keeps V1 keys and keyspaces apart.
 //! * `timestamps`: validates timestamps, and raises and syncs `max_ts`. `safe_point`: checks against the GC safe point.
+//! * `destroyed`: refuses transactions that began before their keys were destroyed.
 //! * `snapshot`: snapshots for reads. `paged_scan`: long scans in steps. `disk_reads`: steps that wait for the disk.
 //! * `read_index`: follower reads. `closed_ts`: stale reads at a closed timestamp.
 //! * `read_check`: checks at a commit timestamp that what a transaction has read is unchanged.
@@ -28,6 +29,7 @@ mod closed_ts;
 pub(crate) mod command;
 pub(crate) mod commit_wait;
 pub(crate) mod covering;
+pub(crate) mod destroyed;
 pub(crate) mod disk_reads;
 pub(crate) mod flow_control;
 pub(crate) mod keyspaces;

@@ -207,6 +207,11 @@ impl Scheduler {
         if let Some(read_ts) = part.read_ts.filter(|_| !mutant!("receipt-below-safe-point")) {
             snapshot.check_read(read_ts)?;
         }
+        // So may a range deletion.
+        if !mutant!("one-shot-passes-destroyed") {
+            let begun = part.read_ts.map_or(part.txn.start_ts, |ts| ts.min(part.txn.start_ts));
+            snapshot.destroyed.check_keys(part.keys(), begun)?;
+        }
         (part.lock_rule)(snapshot, part)?;
         let mut changes = part.txn.steps.iter().flat_map(|step| &step.changes);
         match changes.any(|change| *change != Change::Delete) {

@@ -45,6 +45,9 @@ impl Scheduler {
             txn_keys_between(snapshot.range, &read.keys)?;
             // GC never deletes records above the safe point.
             snapshot.check_read(read.from)?;
+            if !mutant!("refresh-passes-destroyed") {
+                snapshot.destroyed.check_span(&read.keys, &snapshot.range.span, read.from)?;
+            }
         }
         target.replica.load().count(0, || load::txn(reads.iter().map(|read| &read.keys.start)));
         let mut params =

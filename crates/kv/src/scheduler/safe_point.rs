@@ -3,6 +3,7 @@
 //! The safe point is read after the snapshot is taken, and a request reads only from that snapshot. So one check covers
 //! the whole read, however long it takes, and no second check is needed afterwards.
 
+use bytes::Bytes;
 use cribwork_mvcc::{CommitMode, KeyError, MvccError};
 use cribwork_types::Timestamp;
 use cribwork_types::limits::RECORD_GONE;
@@ -49,10 +50,17 @@ impl RangeSnapshot<'_> {
     }
 
     /// The failure to report for a commit that failed with `error`. Without a lock and without a commit record the
-    /// transaction was rolled back, unless GC may have deleted the record.
-    pub(crate) fn commit_failed(&self, start_ts: Timestamp, error: MvccError) -> Failure {
+    /// transaction was rolled back, unless GC or a destruction of `keys` may have deleted the record.
+    pub(crate) fn commit_failed(
+        &self,
+        keys: &[Bytes],
+        start_ts: Timestamp,
+        error: MvccError,
+    ) -> Failure {
         let lost = matches!(&error, MvccError::Key(key) if matches!(**key, KeyError::TxnLockNotFound { .. }));
-        match lost && self.check_lock(start_ts).is_err() {
+        let is_destroyed = self.destroyed.check_keys(keys, start_ts).is_err()
+            && !mutant!("destroyed-commit-as-rollback");
+        match lost && (is_destroyed || self.check_lock(start_ts).is_err()) {
             true => Failure::Undetermined(RECORD_GONE.into()),
             false => error.into(),
         }

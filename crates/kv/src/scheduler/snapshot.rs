@@ -10,6 +10,7 @@ use crate::request::context::Target;
 use crate::request::failure::{self, Failure};
 use crate::request::view::View;
 use crate::scheduler::Scheduler;
+use crate::scheduler::destroyed::Destructions;
 use crate::trace::Stage;
 
 /// A snapshot whose term and epoch match the request.
@@ -18,6 +19,8 @@ pub(crate) struct RangeSnapshot<'h> {
     pub(crate) range: &'h RangeDescriptor,
     /// The GC safe point, below which versions may be missing.
     pub(crate) safe_point: Timestamp,
+    /// The spans whose versions are missing above the safe point too.
+    pub(crate) destroyed: Destructions,
     /// The earliest commit timestamp, for an async commit or 1PC prewrite. Zero for all other commands.
     pub(crate) commit_ts: Timestamp,
 }
@@ -31,8 +34,15 @@ impl Scheduler {
     ) -> Result<RangeSnapshot<'h>, Failure> {
         target.check(&self.multi, handle.token.term(), &handle.descriptor)?;
         let (view, range) = (View(&*handle.snapshot), &*handle.descriptor);
-        let (safe_point, commit_ts) = (handle.safe_point, Timestamp::ZERO);
-        Ok(RangeSnapshot { view, range, safe_point, commit_ts })
+        let mut safe_point = handle.safe_point;
+        let mut destroyed = Destructions::default();
+        if let Some(spans) = target.replica.destroyed_spans() {
+            // Read again, because it takes the place of the spans that it has passed meanwhile.
+            safe_point = safe_point.max(target.replica.safe_point());
+            destroyed.spans = Some(spans);
+            destroyed.hidden = target.hides_keyspaces.then(|| self.keyspaces.reserved());
+        }
+        Ok(RangeSnapshot { view, range, safe_point, destroyed, commit_ts: Timestamp::ZERO })
     }
 
     /// A linearizable snapshot for a read without a timestamp: of raw values, or only of locks.

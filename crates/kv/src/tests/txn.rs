@@ -237,8 +237,10 @@ async fn a_deleted_span_is_gone_with_its_locks() {
     };
     assert_eq!(node.call(delete.clone()).await, DeleteRangeResponse::default());
     for (key, gone) in [("a", true), ("b", true), ("c", false)] {
-        let response = node.call(get(&node, key, ts(40))).await;
+        let response = node.call(get(&node, key, u64::MAX)).await;
         assert!(response.error.is_none() && response.not_found == gone, "{key}");
+        let older = node.call(get(&node, key, ts(40))).await;
+        assert_eq!(older.error.is_some(), gone, "{key}");
     }
     let proposals = &node.service.scheduler.metrics.proposals;
     let before = proposals.get();

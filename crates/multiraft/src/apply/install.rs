@@ -121,6 +121,8 @@ fn replace(
         applied.members = replica.applied_record().members;
     }
     replica.applied().raise_safe_point(applied.safe_point);
+    // A follower read can see the new rows before they are published.
+    replica.history_state().note_destroyed(&applied.destroyed);
     let record = ReplicaRecord { id: replica.replica_id(), initialised: true, descriptor };
     let (installation, is_whole) = match data {
         SnapshotData::Local(_) => return Ok(None),

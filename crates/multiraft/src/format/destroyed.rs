@@ -37,8 +37,9 @@ pub(crate) enum Form {
 }
 
 /// What was destroyed in a range. It has at least one mark.
+#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct DestroyedSpans {
+pub struct DestroyedSpans {
     pub(crate) form: Form,
     marks: Marks,
 }
@@ -70,6 +71,11 @@ impl DestroyedSpans {
 
     fn iter(&self) -> impl Iterator<Item = SpanMark> {
         self.marks.0.iter().cloned()
+    }
+
+    /// The encoded spans that were destroyed after `ts`, each with its timestamp.
+    pub fn after(&self, ts: Timestamp) -> impl Iterator<Item = &SpanMark> {
+        self.marks.0.iter().filter(move |mark| mark.ts > ts)
     }
 
     /// What the range deletions in `batch` destroy at `ts`.

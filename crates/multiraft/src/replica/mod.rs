@@ -256,6 +256,13 @@ impl Replica {
         self.history.get(Some(spans), || self.safe_point())
     }
 
+    /// The destroyed spans. Together with a [safe point](Self::safe_point) that is read afterwards, they cover every
+    /// engine snapshot taken before this call.
+    #[doc(hidden)]
+    pub fn destroyed_spans(&self) -> Option<Arc<crate::format::destroyed::DestroyedSpans>> {
+        self.history.destroyed()
+    }
+
     /// Rows deleted here since the process started, whether or not they existed. A range deletion counts as many rows.
     pub fn deleted_rows(&self) -> u64 {
         self.activity.deleted_rows()

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use cribwork_types::StoreId;
+use cribwork_types::{StoreId, Timestamp};
 
 use super::PlacementDriver;
 
@@ -17,6 +17,12 @@ impl PlacementDriver {
     /// Unix time in milliseconds, even if the wall clock is wrong.
     pub(super) fn time_ms(&self) -> u64 {
         self.parts().clock.checked_ms()
+    }
+
+    /// How long ago `ts` was, by the wall clock or the newest timestamp that this node has seen.
+    #[doc(hidden)]
+    pub fn age_of(&self, ts: Timestamp) -> Duration {
+        Duration::from_millis(self.parts().clock.now_ms().saturating_sub(ts.physical_ms()))
     }
 
     /// Records the placement leader's time in Unix milliseconds; 0 if its build does not send it. For a store without

@@ -10,7 +10,7 @@ use cribwork_proto::cribwork::coordinator::coordinator_client::CoordinatorClient
 use cribwork_proto::cribwork::coordinator::*;
 use cribwork_proto::kvrpcpb::{self, Mutation, PrewriteRequest};
 use cribwork_types::limits::{COORDINATED_KEYS_MAX, ONE_SHOT_BYTES_MAX};
-use cribwork_types::{Timestamp, key};
+use cribwork_types::{KeyRange, Timestamp, key};
 use tempfile::TempDir;
 use tonic::Status;
 use tonic::transport::Channel;
@@ -85,6 +85,10 @@ impl Fixture {
             Ok(Outcome::Committed(Committed { commit_ts, repeated: false })) => commit_ts,
             other => panic!("{other:?}"),
         }
+    }
+
+    fn destroy(&self, prefix: &str) {
+        self.node.wait(self.sdk.unsafe_destroy_range(KeyRange::prefix(prefix))).unwrap();
     }
 
     /// The commands that the key-value service has proposed.
@@ -331,4 +335,61 @@ fn an_error_about_a_long_key_fits_the_headers_of_any_client() {
     assert!(long.message().len() <= 2048, "{} bytes", long.message().len());
     let (before_key, after_key) = short.message().split_once(r"\xfe").unwrap();
     assert!(long.message().starts_with(before_key) && long.message().ends_with(after_key));
+}
+
+#[test]
+fn a_commit_is_refused_if_a_key_that_it_changes_was_destroyed() {
+    for bounds in [&[][..], &["m"]] {
+        let f = Fixture::new(bounds);
+        let repeated = f.begin(vec![add("job/1"), add("paid")], vec![]);
+        f.commit_ts(&repeated);
+        assert_eq!(f.get("paid").value.unwrap(), "1");
+        let stale = f.begin(vec![add("a"), add("job/1")], vec![span("job/1", "job/1\0")]);
+        let unrelated = f.begin(vec![add("a")], vec![span("a", "job")]);
+        f.destroy("job/");
+        for request in [repeated, stale] {
+            let refusal = f.commit(&request).expect_err("it ran although its keys were destroyed");
+            assert_eq!(code(&refusal), "CW-TXN-TOO-OLD");
+        }
+        f.commit_ts(&unrelated);
+        f.commit_ts(&f.begin(vec![add("job/1")], vec![span("", "")]));
+        assert_eq!(["a", "paid"].map(|key| f.get(key).value.unwrap()), ["1", "1"]);
+    }
+}
+
+#[test]
+fn a_commit_is_refused_if_what_it_read_was_destroyed() {
+    for bounds in [&[][..], &["m"]] {
+        let f = Fixture::new(bounds);
+        f.put("stock/1", "5");
+        let earlier = f.begin(vec![add("a"), add("stock/1")], vec![]);
+        let commit_ts = f.commit_ts(&earlier);
+        let request = f.begin(vec![add("b")], vec![span("s", "t")]);
+        f.destroy("stock/");
+        let refusal = f.commit(&request).expect_err("it committed on destroyed keys");
+        assert_eq!((code(&refusal), f.get("b").value), ("CW-TXN-TOO-OLD", None));
+        let keys = vec!["stock/1".into()];
+        let old = ReadRequest { read_ts: request.read_ts, keys, ..Default::default() };
+        assert_eq!(code(&f.read(old).unwrap_err()), "CW-TXN-TOO-OLD");
+        assert_eq!(f.commit(&earlier).unwrap(), committed(commit_ts, true));
+    }
+}
+
+#[test]
+fn a_transaction_does_not_outlive_a_restore_of_its_keys() {
+    let f = Fixture::new(&[]);
+    let restored = f.begin(vec![add("job/1")], vec![]);
+    let unrelated = f.begin(vec![add("a")], vec![]);
+    f.node.wait(f.sdk.record_restore(&[KeyRange::prefix("job/")])).unwrap();
+    let old_at_ms = Timestamp(unrelated.read_ts).physical_ms() + 1000;
+    f.node.wait(cribwork_testkit::wait_for(
+        "the transactions to be old enough for a check",
+        async || (f.sdk.timestamp().await.unwrap().physical_ms() > old_at_ms).then_some(()),
+    ));
+    let refusal = f.commit(&restored).expect_err("it committed across a restore");
+    assert_eq!(code(&refusal), "CW-TXN-TOO-OLD");
+    let scans = vec![Scan::default()];
+    let old = ReadRequest { read_ts: restored.read_ts, scans, ..Default::default() };
+    assert_eq!(code(&f.read(old).unwrap_err()), "CW-TXN-TOO-OLD");
+    f.commit_ts(&unrelated);
 }

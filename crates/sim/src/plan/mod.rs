@@ -419,6 +419,8 @@ pub struct Workers {
     workload: Option<Workload>,
     /// Raw batches, scans and range deletions, through both clients.
     pub(crate) rows: u64,
+    /// Transactions whose keys are destroyed.
+    pub(crate) destroyers: u64,
     /// Creators of keyspaces.
     pub(crate) keyspaces: u64,
     /// One-shot transactions on the accounts and registers.
@@ -476,20 +478,7 @@ impl Plan {
             (Theme::Members, _) => 5,
             _ => *random.pick(&[3, 3, 4, 5]),
         };
-        let mut faults = Vec::new();
-        for kind in FaultKind::ALL.into_iter().filter(|kind| !RARE.contains(kind)) {
-            // Admin operations are more frequent than faults.
-            let (chance, weight_max) = match kind {
-                FaultKind::Split
-                | FaultKind::Merge
-                | FaultKind::TransferLeader
-                | FaultKind::ChangeMembers => (70, 20),
-                _ => (45, 8),
-            };
-            if random.chance(chance) {
-                faults.push((kind, random.within(1..weight_max)));
-            }
-        }
+        let faults = Self::draw_faults(&mut random);
         let drift =
             (0..nodes).map(|_| random.below(2 * DRIFT_MAX) as i64 - DRIFT_MAX as i64).collect();
         let off = if random.chance(50) { WALL_OFF_MAX_MS } else { 1 };
@@ -517,6 +506,7 @@ impl Plan {
                 feed: u64::from(workload == Workload::Feeds),
                 workload: scenario.map(|it| it.workload),
                 rows: 0,
+                destroyers: 0,
                 keyspaces: 0,
                 one_shot: 0,
                 layout: Layout::SHORT,
@@ -537,6 +527,25 @@ impl Plan {
             None => plan.add_rare(),
         }
         plan
+    }
+
+    /// The common kinds of faults that a run has, with their weights.
+    fn draw_faults(random: &mut Random) -> Vec<(FaultKind, u64)> {
+        let mut faults = Vec::new();
+        for kind in FaultKind::ALL.into_iter().filter(|kind| !RARE.contains(kind)) {
+            // Admin operations are more frequent than faults.
+            let (chance, weight_max) = match kind {
+                FaultKind::Split
+                | FaultKind::Merge
+                | FaultKind::TransferLeader
+                | FaultKind::ChangeMembers => (70, 20),
+                _ => (45, 8),
+            };
+            if random.chance(chance) {
+                faults.push((kind, random.within(1..weight_max)));
+            }
+        }
+        faults
     }
 
     /// Adds the rare workloads and faults. They use a separate random stream, so they do not change the rest of the

@@ -231,6 +231,14 @@ static NAMED_ONLY: &[Scenario] = {
             1500,
             keyspaces,
         ),
+        // Keys are destroyed under transactions, while their ranges change.
+        scenario(
+            "destructions",
+            &[Split, Merge, TransferLeader, TransferLeader, PowerLoss, Isolate],
+            &[HeldWrite, ReadAnywhere],
+            1500,
+            destructions,
+        ),
         // Conf changes, of which many stay joint for a while.
         scenario("conf-changes", &[ChangeMembers], &[LeaveJoint], 200, raw_extras),
         // Messages reach replicas after their removal.
@@ -362,6 +370,11 @@ fn long_keys(plan: &mut Plan) {
 fn keyspaces(plan: &mut Plan) {
     light(plan);
     plan.workers.keyspaces = 3;
+}
+
+fn destructions(plan: &mut Plan) {
+    light(plan);
+    plan.workers.destroyers = 3;
 }
 
 fn with_ttls(plan: &mut Plan) {

@@ -5,6 +5,7 @@
 //! - `commit_reads`: a read at every commit timestamp that a client is given.
 //! - `go`: the same transactions through the client-go model.
 //! - `one_shot`: one-shot transactions on the same keys.
+//! - `destroyed`: transactions whose keys are destroyed before they end.
 //! - `backup`: backups of the bank, and restores.
 //! - `feed`: change feeds and cursors.
 //! - `keyspaces`: keyspaces beside V1 keys.
@@ -20,6 +21,7 @@ mod backup;
 mod bank;
 mod commit_reads;
 mod delete_range;
+mod destroyed;
 pub(crate) mod etcd;
 mod feed;
 mod final_reads;
@@ -391,8 +393,12 @@ pub(crate) fn start(sim: &mut turmoil::Sim<'_>, plan: &Plan, shared: &Arc<Shared
         + workers.one_shot
         + workers.overtaken
         + 3;
-    let rare =
-        workers.sweep + workers.mortal + workers.straggler + workers.client_go + workers.rows;
+    let rare = workers.destroyers
+        + workers.sweep
+        + workers.mortal
+        + workers.straggler
+        + workers.client_go
+        + workers.rows;
     let unrecovered = match plan.network_fault() {
         Some(_) => CLIENTS.len() as u64,
         None => always + rare + workers.keyspaces + 2 * workers.backup + 3 * workers.feed,
@@ -455,15 +461,11 @@ async fn run_workers(shared: Arc<Shared>, number: usize, workers: crate::plan::W
             .collect::<Vec<_>>()
     };
     tasks.extend(here(0, workers.raw).into_iter().map(|it| tokio::spawn(it.run(raw::once))));
-    for worker in here(1, workers.append) {
-        tasks.push(tokio::spawn(worker.run(append::once)));
-    }
+    tasks.extend(here(1, workers.append).into_iter().map(|it| tokio::spawn(it.run(append::once))));
     for worker in here(0, workers.register) {
         tasks.push(tokio::spawn(worker.run(register::once)));
     }
-    for worker in here(1, workers.bank) {
-        tasks.push(tokio::spawn(worker.run(bank::transfer)));
-    }
+    tasks.extend(here(1, workers.bank).into_iter().map(|it| tokio::spawn(it.run(bank::transfer))));
     // Each timestamp that these take moves the oracle towards the commit of an overtaken transaction.
     let think_max = if workers.overtaken > 0 { 8 * THINK_MAX } else { THINK_MAX };
     for worker in here(0, 1) {
@@ -499,6 +501,7 @@ async fn run_workers(shared: Arc<Shared>, number: usize, workers: crate::plan::W
     tasks.extend(
         here(0, workers.keyspaces).into_iter().map(|it| spawn_local(it.run(keyspaces::once))),
     );
+    tasks.extend(here(1, workers.destroyers).into_iter().map(|it| spawn_local(destroyed::run(it))));
     tasks.push(tokio::spawn(run_admin_ops(shared.clone(), client.clone(), number)));
     for task in tasks {
         // A worker that panics ends the simulation by itself.

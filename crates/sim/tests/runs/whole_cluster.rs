@@ -97,6 +97,12 @@ fn keyspaces_come_and_go_beside_v1_keys() {
 }
 
 #[test]
+fn no_transaction_passes_a_destruction_of_its_keys() {
+    let checked = &clean("destructions", "8s", &[])["checked"];
+    assert!(checked["destructions"].as_u64() > Some(0), "{checked}");
+}
+
+#[test]
 fn ranges_split_and_merge_inside_a_long_prefix() {
     let (asked, grown) = (clean("prefix-splits", "8s", &[]), clean("prefix-growth", "8s", &[]));
     for event in ["raw-rows", "raw-reads", "raw-reads-by-client-go", "raw-splits"] {

@@ -38,6 +38,7 @@ use crate::txn::commit::{Committer, is_undetermined};
 use crate::txn::finish;
 use crate::txn::limits::RESPONSE_MARGIN;
 use crate::txn::prewrite::DEADLOCK_WAIT;
+use crate::txn::read_ts::is_too_old;
 use crate::txn::resolve::Waiter;
 
 /// The longest wait of one request for one holder of a lock.
@@ -166,6 +167,10 @@ impl<'a> Attempt<'a> {
         let failed = match verdict {
             Ok(Err(failed)) => failed,
             Err(ClientError::Conflict(it)) => Failed::of(Reason::Unmet, it.key, Timestamp::ZERO),
+            // The receipt may lie in a key that still has its history.
+            Err(error) if is_too_old(&error) => {
+                return self.find_repeat(call, reads).await?.map(Err).ok_or(error);
+            }
             Err(ClientError::Aborted { .. }) => {
                 self.waits.needs_locks |= !reads.spans.is_empty();
                 return verdict;
@@ -175,10 +180,19 @@ impl<'a> Attempt<'a> {
         if failed.has_sought_receipt || mutant!("receipt-not-sought") {
             return Ok(Err(failed));
         }
+        Ok(Err(self.find_repeat(call, reads).await?.unwrap_or(failed)))
+    }
+
+    /// The verdict of this attempt if an earlier call has committed the transaction.
+    async fn find_repeat(
+        &self,
+        call: &mut Call,
+        reads: &Reads,
+    ) -> Result<Option<Failed>, ClientError> {
         let primary = &self.steps[0].key;
         let earlier = Box::pin(reads.find_receipt(self.core, call, self.start_ts, primary)).await;
         let earlier = earlier.map_err(ClientError::known_not_committed)?;
-        Ok(Err(earlier.map_or(failed, |ts| Failed::of(Reason::Repeated, primary.clone(), ts))))
+        Ok(earlier.map(|ts| Failed::of(Reason::Repeated, primary.clone(), ts)))
     }
 
     /// True if its locks are those of a two-phase commit.
@@ -422,8 +436,9 @@ impl<'a> Attempt<'a> {
     async fn force_outcome(&mut self, error: ClientError) -> Result<Applied, ClientError> {
         let unknown = |why| ClientError::Unknown { what: "apply", why };
         let mut call = self.core.call("apply", Effect::Idempotent);
+        let primary = &self.steps[0].key;
         let status_check = CheckTxnStatusRequest {
-            primary_key: self.steps[0].key.clone(),
+            primary_key: primary.clone(),
             lock_ts: self.start_ts.get(),
             current_ts: u64::MAX,
             rollback_if_not_exist: true,
@@ -433,7 +448,7 @@ impl<'a> Attempt<'a> {
         let keys = self.keys().collect();
         let commit_ts = match self.core.force_outcome(&mut call, status_check, keys).await {
             Ok(Some(commit_ts)) => commit_ts,
-            Ok(None) if self.core.records_survive_gc(&mut call, self.start_ts).await => {
+            Ok(None) if self.core.records_survive(&mut call, self.start_ts, primary).await => {
                 return Err(error.known_not_committed());
             }
             Ok(None) | Err(_) => return Err(unknown(error.to_string())),

@@ -54,6 +54,10 @@ impl HistoryState {
         }
     }
 
+    pub(crate) fn destroyed(&self) -> Option<Arc<DestroyedSpans>> {
+        self.destroyed.load_full()
+    }
+
     pub(crate) fn note_write(&self, write: &WriteBatch) {
         if let Some(newest) = newest_commit(write) {
             self.newest_commit.fetch_max(newest.get(), Ordering::SeqCst);

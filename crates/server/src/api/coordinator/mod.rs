@@ -6,6 +6,7 @@
 //!
 //! - `clients`: that client, and one for each keyspace.
 //! - `rights`: what each request needs.
+//! - `origin`: refuses a `read_ts` of another history.
 //! - `apply`: the messages of `Apply`.
 //! - `failure`: the client's errors as statuses.
 //! - `service`: the steps of a call.
@@ -13,6 +14,7 @@
 mod apply;
 mod clients;
 mod failure;
+mod origin;
 mod rights;
 mod service;
 

@@ -35,6 +35,10 @@ impl Keys<'_> {
     }
 }
 
+fn bounds_of(span: Option<&Span>) -> [&[u8]; 2] {
+    span.map(|it| [&it.start[..], &it.end[..]]).unwrap_or_default()
+}
+
 /// A request of this service.
 pub(super) trait Coordinated: Message + Clone + 'static {
     fn keyspace(&self) -> &str;
@@ -47,6 +51,11 @@ pub(super) trait Coordinated: Message + Clone + 'static {
     /// The timestamp that the caller has chosen, or 0.
     fn read_ts(&self) -> u64 {
         0
+    }
+
+    /// The keys that it uses at that timestamp, and the bounds of such spans. An empty one stands for no bound.
+    fn bounds(&self) -> Vec<&[u8]> {
+        Vec::new()
     }
 
     /// The spans that the stores have to read. Each counts as one more request.
@@ -76,6 +85,11 @@ impl Coordinated for ReadRequest {
         self.read_ts
     }
 
+    fn bounds(&self) -> Vec<&[u8]> {
+        let scanned = self.scans.iter().flat_map(|scan| bounds_of(scan.span.as_ref()));
+        self.keys.iter().map(|key| &key[..]).chain(scanned).collect()
+    }
+
     fn spans(&self) -> usize {
         self.scans.len()
     }
@@ -102,6 +116,12 @@ impl Coordinated for CommitRequest {
 
     fn read_ts(&self) -> u64 {
         self.read_ts
+    }
+
+    fn bounds(&self) -> Vec<&[u8]> {
+        let keys = self.changes.iter().map(|change| &change.key).chain(&self.read_keys);
+        let scanned = self.read_spans.iter().flat_map(|span| bounds_of(Some(span)));
+        keys.map(|key| &key[..]).chain(scanned).collect()
     }
 
     fn spans(&self) -> usize {

@@ -21,6 +21,7 @@ use tonic::{Code, Request, Response, Status};
 use super::apply::{as_read, one_shot_of, read_response, response_of};
 use super::clients::{Clients, Scoped};
 use super::failure::{Coded, failure};
+use super::origin::{check_origin, too_old};
 use super::rights::{Coordinated, Keys};
 use crate::api::http::NodeHandle;
 
@@ -60,16 +61,6 @@ impl Call {
 fn may_be_stale<T>(outcome: &Result<T, ServerError>) -> bool {
     matches!(outcome, Err(ServerError::Remote { grpc, code, .. })
         if code == NOT_FOUND_CODE || *grpc == Code::PermissionDenied)
-}
-
-/// The error for a transaction that has read a deleted keyspace of the same name.
-fn older_than_keyspace() -> ServerError {
-    ServerError::Remote {
-        grpc: Code::FailedPrecondition,
-        code: "CW-TXN-TOO-OLD".to_owned(),
-        message: "the keyspace was created after the transaction's read_ts".to_owned(),
-        hint: "run the transaction again".to_owned(),
-    }
 }
 
 impl CoordinatorService {
@@ -148,10 +139,14 @@ impl CoordinatorService {
             tenant.check(call.path, |rights| request.check(&Keys { rights, prefix }))?;
         }
         if (1..created_at).contains(&request.read_ts()) && !mutant!("commit-crosses-keyspaces") {
-            return Err(older_than_keyspace());
+            let why = "the keyspace was created after the transaction's read_ts";
+            return Err(too_old(why.to_owned()));
         }
         let bytes = CALL_BYTES + request.encoded_len() + request.memory();
         let permit = self.admission.admit(&call.requester, Lane::Coordinator, bytes).await?;
+        if request.read_ts() != 0 {
+            Box::pin(check_origin(self.node.placement()?, request, prefix)).await?;
+        }
         let left = call.requester.deadline.map(|it| it.saturating_sub(self.node.runtime().now()));
         Ok((Scoped { client: client.within(left), prefix, created_at }, permit))
     }

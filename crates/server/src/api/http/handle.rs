@@ -111,6 +111,11 @@ impl NodeHandle {
         Ok(self.state()?.running()?.multi.features())
     }
 
+    /// The node's placement driver.
+    pub(crate) fn placement(&self) -> Result<cribwork_pd::PlacementDriver, ServerError> {
+        Ok(self.state()?.running()?.pd.clone())
+    }
+
     /// Lets the SDK connect as the node. Its calls then have all rights, and reach this node in process.
     #[doc(hidden)]
     pub fn dial(&self) -> Result<Arc<dyn Dial>, ServerError> {
