@@ -75,7 +75,8 @@ fn position_check(
         return Err(ServerError::Invalid("an identified position needs a cluster id".to_owned()));
     }
     let (spans, after) = (request.spans.clone(), request.after.clone());
-    Ok(wire::CheckRequest { spans, after, identified: request.identified })
+    let wire::FollowRequest { identified, history_id, .. } = *request;
+    Ok(wire::CheckRequest { spans, after, identified, history_id })
 }
 
 #[tonic::async_trait]

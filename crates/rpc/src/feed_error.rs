@@ -68,6 +68,13 @@ pub enum FeedError {
         /// When the restore was recorded.
         ts: Timestamp,
     },
+    /// The position is from a history that this cluster does not continue.
+    #[doc(hidden)]
+    #[error(
+        "position {0} is not of this cluster's history: the cluster's disks were rolled back, or \
+         the position is from a clone"
+    )]
+    Forked(Timestamp),
     /// The keys of the cursor with this name were restored from another cluster's backup since it was opened.
     #[doc(hidden)]
     #[error("the cursor {0} is from before a restore of its keys from another cluster")]
@@ -99,6 +106,7 @@ impl CodedError for FeedError {
             | Self::OtherCluster { .. }
             | Self::BeforeCreation { .. }
             | Self::Restored { .. }
+            | Self::Forked(_)
             | Self::CursorRestored(_)
             | Self::CursorLost(_) => DESTROYED_CODE,
             Self::Fenced(_) => FENCED_CODE,
@@ -126,7 +134,10 @@ impl CodedError for FeedError {
                 "if the position is from another cluster, rebuild its copy from a new snapshot, and \
                  start again there; to read this cluster from its beginning, pass --after 0"
             }
-            Self::OtherCluster { .. } | Self::Restored { .. } | Self::CursorRestored(_) => {
+            Self::OtherCluster { .. }
+            | Self::Restored { .. }
+            | Self::Forked(_)
+            | Self::CursorRestored(_) => {
                 "the consumer may hold changes that this cluster lacks: rebuild its copy from a \
                  new snapshot, then start again there, and reset the cursor if there is one"
             }

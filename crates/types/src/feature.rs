@@ -69,8 +69,11 @@ impl FeatureLevel {
     /// the receipts that `Commit` leaves in locks and commit records.
     #[doc(hidden)]
     pub const SAFEGUARDS: FeatureLevel = FeatureLevel(Self::MIGRATION.0 + 1);
+    /// The level of the rows that identify the cluster's history.
+    #[doc(hidden)]
+    pub const HISTORY: FeatureLevel = FeatureLevel(Self::SAFEGUARDS.0 + 1);
     /// The level of this build.
-    pub const OWN: FeatureLevel = Self::SAFEGUARDS;
+    pub const OWN: FeatureLevel = Self::HISTORY;
 
     /// True if this level includes `feature`.
     pub const fn has(self, feature: Feature) -> bool {

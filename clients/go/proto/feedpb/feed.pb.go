@@ -288,8 +288,10 @@ type FollowRequest struct {
 	ClusterId uint64 `protobuf:"varint,4,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// States that `after` came from the cluster `cluster_id`. Without it, `after` may be from another cluster, and is
 	// refused if it precedes this cluster's creation or a restore of the spans.
-	Identified    bool  `protobuf:"varint,5,opt,name=identified,proto3" json:"identified,omitempty"`
-	Scope         Scope `protobuf:"varint,6,opt,name=scope,proto3,enum=cribwork.feed.Scope" json:"scope,omitempty"`
+	Identified bool  `protobuf:"varint,5,opt,name=identified,proto3" json:"identified,omitempty"`
+	Scope      Scope `protobuf:"varint,6,opt,name=scope,proto3,enum=cribwork.feed.Scope" json:"scope,omitempty"`
+	// If not zero, the `history_id` of the response that `after` came from. A clone of that cluster then refuses it too.
+	HistoryId     uint64 `protobuf:"varint,7,opt,name=history_id,json=historyId,proto3" json:"history_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -366,6 +368,13 @@ func (x *FollowRequest) GetScope() Scope {
 	return Scope_SCOPE_V1
 }
 
+func (x *FollowRequest) GetHistoryId() uint64 {
+	if x != nil {
+		return x.HistoryId
+	}
+	return 0
+}
+
 type FollowResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Ordered by commit timestamp, start timestamp and key.
@@ -373,7 +382,10 @@ type FollowResponse struct {
 	// If not zero: with this response, all changes that committed at or below this timestamp have been sent.
 	Checkpoint uint64 `protobuf:"varint,2,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"`
 	// Set with `checkpoint`. Store both, and resume with `identified`.
-	ClusterId     uint64 `protobuf:"varint,3,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	ClusterId uint64 `protobuf:"varint,3,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// Tells the cluster from its clones, and from itself after a rollback of its disks. It changes from time to time, so
+	// store it with each position. Zero below feature level 13.
+	HistoryId     uint64 `protobuf:"varint,4,opt,name=history_id,json=historyId,proto3" json:"history_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -425,6 +437,13 @@ func (x *FollowResponse) GetCheckpoint() uint64 {
 func (x *FollowResponse) GetClusterId() uint64 {
 	if x != nil {
 		return x.ClusterId
+	}
+	return 0
+}
+
+func (x *FollowResponse) GetHistoryId() uint64 {
+	if x != nil {
+		return x.HistoryId
 	}
 	return 0
 }
@@ -1079,7 +1098,8 @@ type CheckRequest struct {
 	// User keys. No spans mean all keys.
 	Spans []*Span `protobuf:"bytes,2,rep,name=spans,proto3" json:"spans,omitempty"`
 	// As in `FollowRequest`.
-	Identified    bool `protobuf:"varint,3,opt,name=identified,proto3" json:"identified,omitempty"`
+	Identified    bool   `protobuf:"varint,3,opt,name=identified,proto3" json:"identified,omitempty"`
+	HistoryId     uint64 `protobuf:"varint,4,opt,name=history_id,json=historyId,proto3" json:"history_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1135,10 +1155,20 @@ func (x *CheckRequest) GetIdentified() bool {
 	return false
 }
 
+func (x *CheckRequest) GetHistoryId() uint64 {
+	if x != nil {
+		return x.HistoryId
+	}
+	return 0
+}
+
 type CheckResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A new timestamp, taken before the check. Zero from builds that do not record restores.
-	Now           uint64 `protobuf:"varint,1,opt,name=now,proto3" json:"now,omitempty"`
+	Now uint64 `protobuf:"varint,1,opt,name=now,proto3" json:"now,omitempty"`
+	// As in `FollowResponse`. It holds for all timestamps of this cluster below `history_until`.
+	HistoryId     uint64 `protobuf:"varint,2,opt,name=history_id,json=historyId,proto3" json:"history_id,omitempty"`
+	HistoryUntil  uint64 `protobuf:"varint,3,opt,name=history_until,json=historyUntil,proto3" json:"history_until,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1176,6 +1206,20 @@ func (*CheckResponse) Descriptor() ([]byte, []int) {
 func (x *CheckResponse) GetNow() uint64 {
 	if x != nil {
 		return x.Now
+	}
+	return 0
+}
+
+func (x *CheckResponse) GetHistoryId() uint64 {
+	if x != nil {
+		return x.HistoryId
+	}
+	return 0
+}
+
+func (x *CheckResponse) GetHistoryUntil() uint64 {
+	if x != nil {
+		return x.HistoryUntil
 	}
 	return 0
 }
@@ -1708,7 +1752,7 @@ const file_cribwork_feed_proto_rawDesc = "" +
 	"\adeleted\x18\x03 \x01(\bR\adeleted\x12\x19\n" +
 	"\bstart_ts\x18\x04 \x01(\x04R\astartTs\x12\x1b\n" +
 	"\tcommit_ts\x18\x05 \x01(\x04R\bcommitTs\x12\x12\n" +
-	"\x04last\x18\x06 \x01(\bR\x04last\"\xf2\x01\n" +
+	"\x04last\x18\x06 \x01(\bR\x04last\"\x91\x02\n" +
 	"\rFollowRequest\x12)\n" +
 	"\x05spans\x18\x01 \x03(\v2\x13.cribwork.feed.SpanR\x05spans\x12-\n" +
 	"\x05after\x18\x02 \x01(\v2\x17.cribwork.feed.PositionR\x05after\x12\x1c\n" +
@@ -1718,14 +1762,18 @@ const file_cribwork_feed_proto_rawDesc = "" +
 	"\n" +
 	"identified\x18\x05 \x01(\bR\n" +
 	"identified\x12*\n" +
-	"\x05scope\x18\x06 \x01(\x0e2\x14.cribwork.feed.ScopeR\x05scope\"\x80\x01\n" +
+	"\x05scope\x18\x06 \x01(\x0e2\x14.cribwork.feed.ScopeR\x05scope\x12\x1d\n" +
+	"\n" +
+	"history_id\x18\a \x01(\x04R\thistoryId\"\x9f\x01\n" +
 	"\x0eFollowResponse\x12/\n" +
 	"\achanges\x18\x01 \x03(\v2\x15.cribwork.feed.ChangeR\achanges\x12\x1e\n" +
 	"\n" +
 	"checkpoint\x18\x02 \x01(\x04R\n" +
 	"checkpoint\x12\x1d\n" +
 	"\n" +
-	"cluster_id\x18\x03 \x01(\x04R\tclusterId\"f\n" +
+	"cluster_id\x18\x03 \x01(\x04R\tclusterId\x12\x1d\n" +
+	"\n" +
+	"history_id\x18\x04 \x01(\x04R\thistoryId\"f\n" +
 	"\rStatusRequest\x12)\n" +
 	"\x05spans\x18\x01 \x03(\v2\x13.cribwork.feed.SpanR\x05spans\x12*\n" +
 	"\x05scope\x18\x02 \x01(\x0e2\x14.cribwork.feed.ScopeR\x05scope\"\xe4\x01\n" +
@@ -1774,15 +1822,20 @@ const file_cribwork_feed_proto_rawDesc = "" +
 	"\rDeleteRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"*\n" +
 	"\x0eDeleteResponse\x12\x18\n" +
-	"\aexisted\x18\x01 \x01(\bR\aexisted\"\x88\x01\n" +
+	"\aexisted\x18\x01 \x01(\bR\aexisted\"\xa7\x01\n" +
 	"\fCheckRequest\x12-\n" +
 	"\x05after\x18\x01 \x01(\v2\x17.cribwork.feed.PositionR\x05after\x12)\n" +
 	"\x05spans\x18\x02 \x03(\v2\x13.cribwork.feed.SpanR\x05spans\x12\x1e\n" +
 	"\n" +
 	"identified\x18\x03 \x01(\bR\n" +
-	"identified\"!\n" +
+	"identified\x12\x1d\n" +
+	"\n" +
+	"history_id\x18\x04 \x01(\x04R\thistoryId\"e\n" +
 	"\rCheckResponse\x12\x10\n" +
-	"\x03now\x18\x01 \x01(\x04R\x03now\"A\n" +
+	"\x03now\x18\x01 \x01(\x04R\x03now\x12\x1d\n" +
+	"\n" +
+	"history_id\x18\x02 \x01(\x04R\thistoryId\x12#\n" +
+	"\rhistory_until\x18\x03 \x01(\x04R\fhistoryUntil\"A\n" +
 	"\x14RecordRestoreRequest\x12)\n" +
 	"\x05spans\x18\x01 \x03(\v2\x13.cribwork.feed.SpanR\x05spans\"\x17\n" +
 	"\x15RecordRestoreResponse\"\xb9\x01\n" +

@@ -51,30 +51,34 @@ class Change(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., deleted: _Optional[bool] = ..., start_ts: _Optional[int] = ..., commit_ts: _Optional[int] = ..., last: _Optional[bool] = ...) -> None: ...
 
 class FollowRequest(_message.Message):
-    __slots__ = ("spans", "after", "unordered", "cluster_id", "identified", "scope")
+    __slots__ = ("spans", "after", "unordered", "cluster_id", "identified", "scope", "history_id")
     SPANS_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     UNORDERED_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     IDENTIFIED_FIELD_NUMBER: _ClassVar[int]
     SCOPE_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_ID_FIELD_NUMBER: _ClassVar[int]
     spans: _containers.RepeatedCompositeFieldContainer[Span]
     after: Position
     unordered: bool
     cluster_id: int
     identified: bool
     scope: Scope
-    def __init__(self, spans: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., after: _Optional[_Union[Position, _Mapping]] = ..., unordered: _Optional[bool] = ..., cluster_id: _Optional[int] = ..., identified: _Optional[bool] = ..., scope: _Optional[_Union[Scope, str]] = ...) -> None: ...
+    history_id: int
+    def __init__(self, spans: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., after: _Optional[_Union[Position, _Mapping]] = ..., unordered: _Optional[bool] = ..., cluster_id: _Optional[int] = ..., identified: _Optional[bool] = ..., scope: _Optional[_Union[Scope, str]] = ..., history_id: _Optional[int] = ...) -> None: ...
 
 class FollowResponse(_message.Message):
-    __slots__ = ("changes", "checkpoint", "cluster_id")
+    __slots__ = ("changes", "checkpoint", "cluster_id", "history_id")
     CHANGES_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_ID_FIELD_NUMBER: _ClassVar[int]
     changes: _containers.RepeatedCompositeFieldContainer[Change]
     checkpoint: int
     cluster_id: int
-    def __init__(self, changes: _Optional[_Iterable[_Union[Change, _Mapping]]] = ..., checkpoint: _Optional[int] = ..., cluster_id: _Optional[int] = ...) -> None: ...
+    history_id: int
+    def __init__(self, changes: _Optional[_Iterable[_Union[Change, _Mapping]]] = ..., checkpoint: _Optional[int] = ..., cluster_id: _Optional[int] = ..., history_id: _Optional[int] = ...) -> None: ...
 
 class StatusRequest(_message.Message):
     __slots__ = ("spans", "scope")
@@ -183,20 +187,26 @@ class DeleteResponse(_message.Message):
     def __init__(self, existed: _Optional[bool] = ...) -> None: ...
 
 class CheckRequest(_message.Message):
-    __slots__ = ("after", "spans", "identified")
+    __slots__ = ("after", "spans", "identified", "history_id")
     AFTER_FIELD_NUMBER: _ClassVar[int]
     SPANS_FIELD_NUMBER: _ClassVar[int]
     IDENTIFIED_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_ID_FIELD_NUMBER: _ClassVar[int]
     after: Position
     spans: _containers.RepeatedCompositeFieldContainer[Span]
     identified: bool
-    def __init__(self, after: _Optional[_Union[Position, _Mapping]] = ..., spans: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., identified: _Optional[bool] = ...) -> None: ...
+    history_id: int
+    def __init__(self, after: _Optional[_Union[Position, _Mapping]] = ..., spans: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., identified: _Optional[bool] = ..., history_id: _Optional[int] = ...) -> None: ...
 
 class CheckResponse(_message.Message):
-    __slots__ = ("now",)
+    __slots__ = ("now", "history_id", "history_until")
     NOW_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_ID_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_UNTIL_FIELD_NUMBER: _ClassVar[int]
     now: int
-    def __init__(self, now: _Optional[int] = ...) -> None: ...
+    history_id: int
+    history_until: int
+    def __init__(self, now: _Optional[int] = ..., history_id: _Optional[int] = ..., history_until: _Optional[int] = ...) -> None: ...
 
 class RecordRestoreRequest(_message.Message):
     __slots__ = ("spans",)

@@ -85,13 +85,22 @@ impl Job<'_> {
         if manifest.number == 1 {
             run.probe().await?;
         }
+        // A restore selects a backup by its time, so the times of a chain must not go back.
+        if let Some(newest) = tip.link.as_ref().filter(|link| link.ts > ts) {
+            let why = format!(
+                "the location's newest backup is at {}, which is after this cluster's time {ts}",
+                newest.ts
+            );
+            return Err(BackupError::OtherSource(why).into());
+        }
+        let begun = self.history_now().await.map_err(BackupError::from)?;
         self.refuse_unfinished_restore(ts).await?;
         self.repository.progress.begin(Stage::BackUp, None);
         // Namespaces come first, so that their revisions are close to the timestamp.
         let omitted = self.add_namespaces(tip, holds, &mut manifest, Leases::Always).await?;
         manifest.parts = copy(self, run, &KeyKind::ALL, ts).await?;
         self.refuse_destroyed(ts).await?;
-        self.publish(tip, run, manifest, omitted).await
+        self.publish(tip, run, manifest, omitted, begun).await
     }
 
     /// Destroying keys bypasses snapshots, so the scan may have seen only some of them.

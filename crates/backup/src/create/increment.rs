@@ -197,7 +197,8 @@ impl Job<'_> {
         let publish = async {
             let omitted = self.add_namespaces(tip, &holds, &mut manifest, leases).await?;
             files.extend(manifest.namespace_files().cloned());
-            self.publish(tip, run, manifest, omitted).await
+            let begun = tip.link.as_ref().map(Link::reached);
+            self.publish(tip, run, manifest, omitted, begun).await
         };
         let published: Result<Backup, Unpublished> = holds.during(publish).await;
         if matches!(&published, Err(it) if it.error() == Some(&BackupError::Concurrent)) {

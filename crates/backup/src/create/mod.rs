@@ -10,6 +10,7 @@
 //! - `copy`: scans keyspaces into data files.
 //! - `changes`: collects versions into change files.
 //! - `holds`, `namespaces`: keep revisions of etcd namespaces readable, and copy them.
+//! - `history`: keeps a chain within one history of its cluster.
 //! - `publish`: writes the manifest, and moves the cursor and the holds.
 //! - `full`, `increment`: one backup of each kind.
 //! - `follow`: increments without end.
@@ -18,6 +19,7 @@ mod changes;
 mod copy;
 mod follow;
 mod full;
+mod history;
 pub(crate) mod holds;
 mod increment;
 mod job;

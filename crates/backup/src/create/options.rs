@@ -82,7 +82,7 @@ pub enum FullReason {
     CursorMissing,
     /// Garbage collection has passed the newest backup.
     CursorExpired,
-    /// Keys were destroyed after the newest backup.
+    /// Keys were destroyed after the newest backup, or the cluster is a rollback or a clone of its source.
     HistoryDestroyed,
     /// Some node has no change feed.
     Unsupported,
@@ -98,7 +98,9 @@ impl fmt::Display for FullReason {
             Self::NoCursor => "the backup before it left no cursor",
             Self::CursorMissing => "the chain's cursor has been deleted",
             Self::CursorExpired => "the chain's cursor has expired",
-            Self::HistoryDestroyed => "keys were destroyed since the backup before it",
+            Self::HistoryDestroyed => {
+                "keys were destroyed since the backup before it, or the cluster was rolled back or cloned"
+            }
             Self::Unsupported => "not every node supports the change feed",
             Self::Damaged(why) => return write!(f, "the backup before it is unusable ({why})"),
         })

@@ -17,7 +17,7 @@ use crate::chain::Interval;
 use crate::cluster::namespaces::release;
 use crate::error::BackupError;
 use crate::format::index::IndexFile;
-use crate::format::{Details, Manifest, Omission, names};
+use crate::format::{Details, HistoryMark, Manifest, Omission, names};
 
 /// Why a backup was not published.
 pub(super) struct Unpublished {
@@ -61,29 +61,38 @@ impl Job<'_> {
         let link = tip.base().map_err(NoIncrement::Impossible)?;
         let cursors = self.cluster.retry(|| self.cluster.client.cursors()).await?;
         let found = cursors.iter().find(|cursor| link.cursor.as_ref() == Some(&cursor.name));
+        if found.is_some_and(|cursor| cursor.expired) {
+            return Err(NoIncrement::Impossible(FullReason::CursorExpired));
+        }
+        self.history_since(link.reached()).await?;
         Err(NoIncrement::Impossible(match found {
-            Some(cursor) if cursor.expired => FullReason::CursorExpired,
             Some(cursor) => return Ok(cursor.max_lag),
             None if link.cursor.is_some() => FullReason::CursorMissing,
             None => FullReason::NoCursor,
         }))
     }
 
-    /// Appends `manifest`, whose data files are written, to the chain. It lacks the `omitted` namespaces.
+    /// Appends `manifest`, whose data files are written, to the chain. It lacks the `omitted` namespaces. The
+    /// cluster's history must still include `begun`, where its reads began.
     pub(super) async fn publish(
         &self,
         tip: &mut Tip,
         run: &Run<'_>,
         mut manifest: Manifest,
         mut omitted: Vec<Omission>,
+        begun: Option<HistoryMark>,
     ) -> Result<Backup, Unpublished> {
         let keyspaces = self.keyspaces(tip, &manifest, &mut omitted).await?;
         // The records come last, so that they include a revocation during the scan.
         let base = tip.link.as_ref().filter(|_| manifest.increment.is_some());
-        let details = self
+        let mut details = self
             .add_records(&mut manifest, base, omitted, keyspaces)
             .await
             .map_err(BackupError::from)?;
+        details.history = match begun {
+            Some(begun) => self.history_since(begun).await?,
+            None => self.history_now().await.map_err(BackupError::from)?,
+        };
         // A manifest that a restore would reject must not look like a backup.
         let name = names::manifest(manifest.number);
         manifest.validate(manifest.number).map_err(|why| BackupError::damaged(&name, why))?;

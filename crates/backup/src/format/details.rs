@@ -34,6 +34,16 @@ pub struct Details {
     pub(crate) etcd_users: Vec<NamespaceUsers>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) encryption: Option<Encryption>,
+    /// `None` below feature level 13. A restore does not need it, so it may appear in every format.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) history: Option<HistoryMark>,
+}
+
+/// A point in the history of a cluster, after all that a backup has read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HistoryMark {
+    pub(crate) id: u64,
+    pub(crate) timestamp: u64,
 }
 
 /// A keyspace of API V2. Its keys are among the backup's other keys, as they are stored.
@@ -184,6 +194,7 @@ impl Details {
             etcd_users: self.etcd_users.iter().map(NamespaceUsers::reference).collect(),
             security,
             encryption: self.encryption.clone(),
+            history: self.history,
         }
     }
 
@@ -194,9 +205,13 @@ impl Details {
             recipients_tag: keys.tag(&manifest.run, &[]),
             spans_tag: keys.tag(&manifest.run, &manifest.spans),
         });
-        if *self != Self::default() {
+        if self.needs_format_4() {
             manifest.format = FORMAT;
         }
+    }
+
+    fn needs_format_4(&self) -> bool {
+        *self != Self { history: self.history, ..Self::default() }
     }
 
     fn is_valid(&self, manifest: &Manifest, is_divided: bool) -> bool {
@@ -210,7 +225,7 @@ impl Details {
         has_sound_security
             && self.keyspaces.iter().all(is_sound)
             && self.etcd_users.iter().all(|it| it.is_valid(manifest))
-            && (manifest.format == FORMAT) == (is_divided || *self != Self::default())
+            && (manifest.format == FORMAT) == (is_divided || self.needs_format_4())
     }
 }
 

@@ -22,7 +22,7 @@ use cribwork_types::Timestamp;
 use sha2::{Digest as _, Sha256};
 
 pub use self::details::{Details, Omission, OmissionKind, SavedKeyspace};
-pub(crate) use self::details::{Security, Stored};
+pub(crate) use self::details::{HistoryMark, Security, Stored};
 pub use self::digest::Digest;
 pub(crate) use self::keys::DecryptError;
 pub use self::keys::{Keys, NewKey};

@@ -32,14 +32,27 @@ pub(super) async fn start() -> (RunningNode, Client) {
 
 /// As [`start`]. The client's connections pass through `link`, if there is one.
 pub(super) async fn start_behind(link: Option<Arc<Link>>) -> (RunningNode, Client) {
+    start_on(MemoryEngine::new(), runtime(), link).await
+}
+
+/// A runtime for nodes.
+pub(super) fn runtime() -> Arc<TestRuntime> {
     let uptime = Duration::from_secs(1);
-    let runtime = TestRuntime::with_options(TestRuntimeOptions { uptime, ..Default::default() });
+    TestRuntime::with_options(TestRuntimeOptions { uptime, ..Default::default() })
+}
+
+/// As [`start_behind`]. If `engine` holds a store, the node continues its cluster.
+pub(super) async fn start_on(
+    engine: Arc<MemoryEngine>,
+    runtime: Arc<TestRuntime>,
+    link: Option<Arc<Link>>,
+) -> (RunningNode, Client) {
     let pipes = Arc::new(Pipes::default());
     let options = NodeOptions {
         config: Config { listen: ADDRESS.into(), join: vec![ADDRESS.into()], ..Config::default() },
         runtime: runtime.clone(),
         network: pipes.clone(),
-        engine: Some(MemoryEngine::new()),
+        engine: Some(engine),
         on_fatal: Some(Arc::new(|error| panic!("{error}"))),
     };
     let node = Box::pin(Node::start(options)).await.unwrap();
@@ -48,7 +61,9 @@ pub(super) async fn start_behind(link: Option<Arc<Link>>) -> (RunningNode, Clien
         GrpcConnector::new(runtime.clone(), options.connect_timeout, options.attempt_timeout);
     let grpc = Arc::new(grpc.with_dial(Arc::new(Pipes { link, ..Pipes::clone(&pipes) })));
     let admin = AdminClient::with_connector(options.clone(), grpc.clone(), runtime.clone());
-    admin.init(1).await.unwrap();
+    if let Err(error) = admin.init(1).await {
+        assert!(error.to_string().contains("already"), "{error}");
+    }
     let client = Client::connect_with(options, grpc, runtime).await.unwrap();
     wait_for("the change feed", async || client.feed_status(&[]).await.ok()).await;
     (node, client)
@@ -67,8 +82,14 @@ impl Dial for Pipes {
         let connect = tower::service_fn(move |uri: Uri| {
             let (near, far) =
                 link.as_ref().map_or_else(|| tokio::io::duplex(1 << 16), Link::connect);
-            let sent = listeners.lock()[&uri.port_u16().unwrap()].try_send(far);
-            ready(sent.map(|()| TokioIo::new(near)).map_err(io::Error::other))
+            let listeners = listeners.clone();
+            async move {
+                // A node that continues a cluster connects to itself before it listens.
+                let port = uri.port_u16().unwrap();
+                let listener = move || ready(listeners.lock().get(&port).cloned());
+                let sent = wait_for("a listener", listener).await.try_send(far);
+                sent.map(|()| TokioIo::new(near)).map_err(io::Error::other)
+            }
         });
         Box::pin(async move { endpoint.connect_with_connector(connect).await })
     }

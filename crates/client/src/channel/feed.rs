@@ -47,6 +47,15 @@ pub trait FeedChannel: Send + Sync + 'static {
         request: feed::DeleteRequest,
     ) -> Result<feed::DeleteResponse, ChannelError>;
 
+    /// Checks a position, and returns the id of the cluster's history.
+    #[doc(hidden)]
+    async fn check(
+        &self,
+        _request: feed::CheckRequest,
+    ) -> Result<feed::CheckResponse, ChannelError> {
+        Err(unsupported("this channel cannot check a position"))
+    }
+
     /// Records a restore from another cluster.
     #[doc(hidden)]
     async fn record_restore(

@@ -136,6 +136,27 @@ impl Client {
         recorded.await.map(drop)
     }
 
+    /// Checks that `ts` is of this cluster's history, with a [`Feed::history_id`] or 0. Returns a new timestamp, and the
+    /// id for that.
+    ///
+    /// # Errors
+    /// [`ClientError`], including [`FeedError::HistoryDestroyed`].
+    #[doc(hidden)]
+    pub async fn check_history(
+        &self,
+        ts: Timestamp,
+        history_id: u64,
+    ) -> Result<(Timestamp, u64), ClientError> {
+        let after = Some(Position::at(ts).into());
+        let request = wire::CheckRequest { after, history_id, identified: true, spans: Vec::new() };
+        let mut nodes = Nodes::new(self.core().clone());
+        let checked =
+            nodes.call("check history", Effect::Read, request, |node, request| async move {
+                node.check(request).await
+            });
+        checked.await.map(|it| (Timestamp(it.now), it.history_id))
+    }
+
     /// Reports what holds back a feed over the user keys in `spans`. No spans mean all keys.
     ///
     /// # Errors

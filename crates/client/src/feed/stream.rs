@@ -127,7 +127,7 @@ impl Client {
     pub async fn feed(&self, options: FeedOptions) -> Result<Feed, ClientError> {
         // A consumer that starts now, or with an empty copy, holds nothing of another cluster.
         let identified = options.after.as_ref().is_none_or(|after| after.ts == Timestamp::ZERO);
-        self.open_feed(self.cluster_id().await?, identified, options).await
+        self.open_feed(self.cluster_id().await?, identified, 0, options).await
     }
 
     /// Like [`Client::feed`], for a position that was stored together with its [`Feed::cluster_id`].
@@ -143,8 +143,24 @@ impl Client {
         cluster: ClusterId,
         options: FeedOptions,
     ) -> Result<Feed, ClientError> {
+        self.resume_feed_in_history(cluster, 0, options).await
+    }
+
+    /// Like [`Client::resume_feed`], for a position that was also stored with its [`Feed::history_id`].
+    ///
+    /// A cluster that runs on copies of another's disks has the same cluster id. With the history's id, each of the two
+    /// refuses the positions that the other has reached since the copies were taken.
+    ///
+    /// # Errors
+    /// As [`Client::resume_feed`], also for a position of another history.
+    pub async fn resume_feed_in_history(
+        &self,
+        cluster: ClusterId,
+        history_id: u64,
+        options: FeedOptions,
+    ) -> Result<Feed, ClientError> {
         self.check_feed_cluster(cluster).await?;
-        self.open_feed(cluster, true, options).await
+        self.open_feed(cluster, true, history_id, options).await
     }
 
     /// Refuses the positions of `theirs`, unless it is this cluster. Nodes of all releases can be asked.
@@ -173,6 +189,7 @@ impl Client {
         &self,
         cluster: ClusterId,
         identified: bool,
+        history_id: u64,
         options: FeedOptions,
     ) -> Result<Feed, ClientError> {
         let (spans, unordered) = (wire_spans(&options.spans), options.unordered);
@@ -184,6 +201,7 @@ impl Client {
                 unordered,
                 cluster_id,
                 identified,
+                history_id,
                 after: None,
                 scope: self.core().scope.into(),
             },
@@ -209,6 +227,12 @@ impl Feed {
     /// The cluster that serves this feed. Store it with each position, for [`Client::resume_feed`].
     pub fn cluster_id(&self) -> ClusterId {
         ClusterId(self.request.cluster_id)
+    }
+
+    /// Tells the cluster's history from that of its clones; 0 if it is not known. It changes from time to time, so store
+    /// it with each position, for [`Client::resume_feed_in_history`].
+    pub fn history_id(&self) -> u64 {
+        self.request.history_id
     }
 
     /// The position after the last event that [`Self::next`] has returned. A new feed can resume there. In an
@@ -297,6 +321,7 @@ impl Feed {
 
     fn queue(&mut self, response: wire::FollowResponse) {
         self.outage = None;
+        self.request.history_id = response.history_id;
         self.pending.extend(response.changes.into_iter().map(|it| FeedEvent::Change(it.into())));
         if response.checkpoint != 0 {
             self.pending.push_back(FeedEvent::Checkpoint(Timestamp(response.checkpoint)));
@@ -309,10 +334,12 @@ impl Feed {
             self.nodes.call(WHAT, Effect::Read, self.request.clone(), |node, request| async move {
                 let mut stream = node.follow(request).await?;
                 let first = stream.next().await.unwrap_or_else(|| Err(ended()))?;
-                Ok((Timestamp(first.checkpoint), Source { node, stream }))
+                Ok((first, Source { node, stream }))
             });
-        let (start, source) = opened.await?;
-        (self.position, self.source) = (Position::at(start), Some(source));
+        let (first, source) = opened.await?;
+        self.request.history_id = first.history_id;
+        self.position = Position::at(Timestamp(first.checkpoint));
+        self.source = Some(source);
         Ok(())
     }
 

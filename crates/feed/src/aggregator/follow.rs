@@ -36,6 +36,8 @@ const RUNS_MAX: usize = 1024;
 const SPILL_DIVISOR: u64 = 8;
 /// A response to the consumer ends after this many bytes of changes.
 const RESPONSE_BYTES: usize = 1 << 20;
+/// How often a feed asks for the id of the history, while the cluster has none.
+const HISTORY_POLL_MS: u64 = 5000;
 
 /// The responses to a consumer.
 pub(crate) type Responses = mpsc::Sender<Result<wire::FollowResponse, Status>>;
@@ -47,6 +49,9 @@ pub(crate) struct Follower {
     responses: Responses,
     /// The check of a starting position that may be from another cluster. A later restore can still refuse it.
     check: Option<wire::CheckRequest>,
+    /// The id of the cluster's history, which holds for all timestamps below `history_until`.
+    history_id: u64,
+    history_until: Timestamp,
     /// What has been sent.
     position: Position,
     /// The changes that have been sent in the current round.
@@ -64,6 +69,8 @@ impl Follower {
             unordered,
             responses,
             check: None,
+            history_id: 0,
+            history_until: Timestamp::ZERO,
             position: Position::at(Timestamp::ZERO),
             sent: 0,
             waits,
@@ -88,12 +95,15 @@ impl Follower {
         self.rounds.run(None, client.now().await?, ROUND_TIMEOUT).await?.complete()?;
         match after {
             Some(after) => self.position = after,
-            None => self.send(Vec::new(), Some(Position::at(client.now().await?))).await?,
+            None => {
+                let now = self.round_end().await?;
+                self.send(Vec::new(), Some(Position::at(now))).await?;
+            }
         }
         let mut pace = Pace::default();
         loop {
             let (begun, from) = (runtime.now(), self.position.complete_ts());
-            let to = round_end(self.parts(), self.check.clone()).await?;
+            let to = self.round_end().await?;
             let round = self.rounds.run(Some(from), to, ROUND_TIMEOUT).await?;
             let responses = round.complete()?.responses;
             let took = runtime.now().saturating_sub(begun);
@@ -120,6 +130,31 @@ impl Follower {
                 self.wait_for_commit(limit).await;
             }
         }
+    }
+
+    /// A new timestamp, for which `history_id` holds. If the check passes, it is below the mark of any restore that would
+    /// refuse the feed, so the consumer never gets a checkpoint at which it could resume after that restore.
+    async fn round_end(&mut self) -> Result<Timestamp, ServerError> {
+        let client = self.parts().client.clone();
+        if self.check.is_none() {
+            let now = client.now().await?;
+            if now < self.history_until {
+                return Ok(now);
+            }
+        }
+        let check = Request::new(self.check.clone().unwrap_or_default());
+        let cursors = self.parts().cursors.clone();
+        let checked = cursors.check(check).await?.into_inner();
+        let now = match checked.now {
+            0 => client.now().await?,
+            now => Timestamp(now),
+        };
+        self.history_id = checked.history_id;
+        self.history_until = match checked.history_id {
+            0 => Timestamp::new(now.physical_ms() + HISTORY_POLL_MS, 0),
+            _ => Timestamp(checked.history_until),
+        };
+        Ok(now)
     }
 
     /// Sends the changes of `plan`, or as many as memory and scratch space can sort.
@@ -211,6 +246,7 @@ impl Follower {
     }
 
     async fn respond(&mut self, response: wire::FollowResponse) -> Result<(), ServerError> {
+        let response = wire::FollowResponse { history_id: self.history_id, ..response };
         self.responses.send(Ok(response)).await.map_err(|_| ServerError::Shutdown)
     }
 
@@ -246,20 +282,4 @@ async fn sort<T: Send + 'static>(
     done.map_err(|error| {
         FeedError::Unavailable(format!("cannot sort changes on disk: {error}")).into()
     })
-}
-
-/// A new timestamp. If `check` passes, it is below the mark of any restore that would refuse the feed, so the consumer
-/// never gets a checkpoint at which it could resume after that restore.
-async fn round_end(
-    parts: &FeedParts,
-    check: Option<wire::CheckRequest>,
-) -> Result<Timestamp, ServerError> {
-    let checked = match check {
-        Some(check) => parts.cursors.check(Request::new(check)).await?.into_inner().now,
-        None => 0,
-    };
-    match checked {
-        0 => parts.client.now().await,
-        now => Ok(Timestamp(now)),
-    }
 }

@@ -241,9 +241,7 @@ impl Cursors for CursorService {
         }
         let checked = self.serve(
             request,
-            |driver, query, _| async move {
-                Ok(CheckResponse { now: driver.check_feed(query).await?.get() })
-            },
+            |driver, query, _| async move { driver.check_feed(query).await },
             |mut client, request| async move { client.check(request).await },
         );
         let response = checked.await?;

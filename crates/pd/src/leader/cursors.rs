@@ -117,6 +117,21 @@ impl LeaderState {
         }
     }
 
+    /// Refuses a position from before a rollback of the disks, or from a clone. `history_id` is 0 if it is unknown.
+    fn check_lineage(&self, position: &Position, history_id: u64) -> Result<(), FeedError> {
+        self.lineage.check(position.ts, history_id, Timestamp(self.safe_point))
+    }
+
+    /// The response to a check at `now`. An era that is not stored yet has no id that a later leader would know.
+    fn checked(&self, now: Timestamp) -> feed::CheckResponse {
+        let mut response = feed::CheckResponse { now: now.get(), ..Default::default() };
+        if self.features >= FeatureLevel::HISTORY {
+            response.history_id = self.lineage.own().id;
+            response.history_until = Timestamp::new(self.tso.window_ms(), 0).get();
+        }
+        response
+    }
+
     fn check_recovery(&self, position: &Position) -> Result<(), FeedError> {
         match position.complete_ts().get() < self.recovered_at {
             true => Err(FeedError::Recovered(position.ts)),
@@ -160,6 +175,7 @@ impl LeaderState {
             None => {
                 let position = request.after.clone().map_or(Position::at(now), Into::into);
                 check_position(&position, now)?;
+                self.check_lineage(&position, 0)?;
                 let (generation, max_lag_ms) = (now.get(), MAX_LAG.as_millis() as u64);
                 let row = CursorRow { spans, position, generation, max_lag_ms };
                 self.check_new(request, &row)?;
@@ -206,21 +222,25 @@ impl LeaderState {
 
 impl PlacementDriver {
     /// Fails if the cluster does not support feeds, or the position is in the future or may be of another history.
-    /// Returns a timestamp from before the check.
+    /// Returns a timestamp from before the check, and the id of its history.
     pub(crate) async fn check_feed(
         &self,
         request: feed::CheckRequest,
-    ) -> Result<Timestamp, ServerError> {
+    ) -> Result<feed::CheckResponse, ServerError> {
         let (spans, now) = (requested_spans(&request.spans)?, self.take_timestamps(1).await?);
         let is_own = request.identified || request.after.is_none();
         let after = request.after.map_or(Position::at(now), Into::into);
-        check_position(&after, now)?;
         self.with_state(|state| {
-            state.check_feeds()?;
             state.check_recovery(&after)?;
-            if is_own { Ok(()) } else { state.check_origin(&after, &spans) }
-        })??;
-        Ok(now)
+            // A position of another history may also be in the future.
+            state.check_lineage(&after, request.history_id)?;
+            check_position(&after, now)?;
+            state.check_feeds()?;
+            if !is_own {
+                state.check_origin(&after, &spans)?;
+            }
+            Ok(state.checked(now))
+        })?
     }
 
     /// Records that the user keys in `spans` are being restored from another cluster.
@@ -264,6 +284,7 @@ impl PlacementDriver {
                 return Err(FeedError::Fenced(name.clone()).into());
             }
             state.check_not_restored(&name, old)?;
+            state.check_lineage(&position, 0)?;
             Ok(CursorRow { position: position.max(old.position.clone()), ..old.clone() })
         };
         self.write_cursor(&name, checked, moved).await

@@ -85,6 +85,9 @@ impl PlacementDriver {
                 if level >= FeatureLevel::RESTORE {
                     rows.push(meta_storage::created_at(state.created_at));
                 }
+                if level >= FeatureLevel::HISTORY {
+                    rows.push(meta_storage::era(state.lineage.own()));
+                }
             }
             Ok((rows, level))
         };

@@ -55,6 +55,10 @@ const RESTORES: u8 = b'e';
 const KEYSPACE: u8 = b'k';
 /// Needs [`FeatureLevel::GROWTH`].
 const SWEPT: u8 = b'w';
+/// Needs [`FeatureLevel::HISTORY`].
+const ERA: u8 = b'y';
+/// Needs [`FeatureLevel::HISTORY`].
+const WINDOW_WRITTEN: u8 = b'l';
 
 /// A row to write: its key and value. `None` deletes the row.
 pub(super) type Row = (Vec<u8>, Option<Bytes>);
@@ -93,6 +97,49 @@ pub(super) fn ids(ids: &IdAllocator) -> Row {
 /// End of the persisted timestamp window, Unix milliseconds.
 pub(super) fn window(upper_ms: u64) -> Row {
     (key(WINDOW, 0), Some(number(upper_ms)))
+}
+
+/// The window, and the wall clock at which it is written if the feature `level` has that row.
+pub(super) fn window_at(upper_ms: u64, wall_ms: u64, level: FeatureLevel) -> Vec<Row> {
+    let mut rows = vec![window(upper_ms)];
+    if level >= FeatureLevel::HISTORY {
+        rows.push((key(WINDOW_WRITTEN, 0), Some(number(wall_ms))));
+    }
+    rows
+}
+
+/// The time for which one placement leader has issued timestamps.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Era {
+    /// Random, and not zero.
+    pub(super) id: u64,
+    /// No timestamp of an earlier era is above this one.
+    pub(super) previous_end: Timestamp,
+    /// No timestamp of this era is below this one.
+    pub(super) began: Timestamp,
+}
+
+/// An era.
+pub(super) fn era(era: Era) -> Row {
+    let mut out = BytesMut::with_capacity(17);
+    out.put_u8(VERSION);
+    out.put_u64(era.id);
+    out.put_u64(era.previous_end.get());
+    (key(ERA, era.began.get()), Some(out.freeze()))
+}
+
+/// Deletes an era.
+pub(super) fn delete_era(era: Era) -> Row {
+    (key(ERA, era.began.get()), None)
+}
+
+fn read_era(began: Timestamp, bytes: Bytes) -> Result<Era, CodecError> {
+    let mut reader = Reader::new("era row", bytes);
+    reader.version(VERSION)?;
+    let id = reader.u64()?;
+    let previous_end = Timestamp(reader.u64()?);
+    reader.finish()?;
+    Ok(Era { id, previous_end, began })
 }
 
 /// The feature level that all stores support.
@@ -381,6 +428,10 @@ pub(super) struct Stored {
     pub(super) cluster: Option<u64>,
     pub(super) ids: Option<IdAllocator>,
     pub(super) window_ms: Option<u64>,
+    /// The wall clock at which that window was written.
+    pub(super) window_written_ms: Option<u64>,
+    /// Oldest first.
+    pub(super) eras: Vec<Era>,
     pub(super) safe_point: u64,
     pub(super) swept_ts: Timestamp,
     pub(super) services: Vec<ServiceSafePoint>,
@@ -440,6 +491,8 @@ impl Stored {
             SECURITY => self.security = read_message("security policy", value)?,
             BACKUPS => drop(self.backups.insert(id, read_message("backups row", value)?)),
             WINDOW => self.window_ms = Some(read_number(value)?),
+            WINDOW_WRITTEN => self.window_written_ms = Some(read_number(value)?),
+            ERA => self.eras.push(read_era(Timestamp(id), value)?),
             FEATURES => {
                 let level = u32::try_from(read_number(value)?);
                 let why = "invalid feature level";

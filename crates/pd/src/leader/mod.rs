@@ -34,6 +34,7 @@
 //! | `backups` | What backup commands have reported |
 //! | `risks` | Zones, holds and cursors about which the health check warns |
 //! | `restores` | When keys were restored from another cluster, for the change feed |
+//! | `lineage` | The identity of the cluster's history |
 //! | `security` | The stored security policy |
 //! | `keyspaces` | The table of keyspaces |
 //! | `deadlock` | The deadlock detector |
@@ -56,6 +57,7 @@ mod heat_map;
 mod ids;
 mod inconsistent_replicas;
 mod keyspaces;
+mod lineage;
 mod merge;
 mod meta_storage;
 mod metrics;

@@ -72,6 +72,10 @@ impl Oracle {
         self.state.lock().tso.physical_ms()
     }
 
+    pub(super) fn window_ms(&self) -> u64 {
+        self.state.lock().tso.window_ms()
+    }
+
     pub(super) fn floor(&self) -> Timestamp {
         self.state.lock().tso.floor()
     }

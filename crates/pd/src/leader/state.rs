@@ -21,7 +21,8 @@ use parking_lot::Mutex;
 use super::PlacementDriver;
 use super::heat_map::HeatReports;
 use super::keyspaces::KeyspaceTable;
-use super::meta_storage::{self, CursorRow, MergeRow, Row, ServiceSafePoint, Stored};
+use super::lineage::Lineage;
+use super::meta_storage::{self, CursorRow, Era, MergeRow, Row, ServiceSafePoint, Stored};
 use super::oracle::Oracle;
 use super::plan::Planner;
 use super::queries::PollFindings;
@@ -118,6 +119,7 @@ pub(super) struct LeaderState {
     /// feature level allows its row.
     pub(super) created_at: Timestamp,
     pub(super) restores: Restores,
+    pub(super) lineage: Lineage,
     /// When the cluster last served all ranges, in Unix milliseconds. A new leader takes the last timestamp window.
     pub(super) served_ms: u64,
     /// When client-go last polled the GC safe point, by the runtime clock.
@@ -186,7 +188,7 @@ pub(super) struct LeaderState {
 }
 
 impl LeaderState {
-    fn new(term: u64, stored: Stored, now: Duration, now_wall_ms: u64) -> Self {
+    fn new(tso: Oracle, lineage: Lineage, stored: Stored, now: Duration, now_wall_ms: u64) -> Self {
         let mut directory = Directory::with_change_queue();
         let (settings, mut planner) = (Settings::new(stored.settings), Planner::new(now));
         directory.set_rules(settings.rules());
@@ -195,9 +197,10 @@ impl LeaderState {
             directory.report(Arc::new(descriptor), None, 0);
         }
         Self {
-            term,
+            term: tso.term,
             ids: stored.ids.unwrap_or_default(),
-            tso: Oracle::new(term, Tso::recover(stored.window_ms, now_wall_ms), now),
+            tso,
+            lineage,
             safe_point: stored.safe_point,
             services: stored.services,
             cursors: stored.cursors,
@@ -354,16 +357,21 @@ impl PlacementDriver {
         }
         let is_first = stored.window_ms.is_none();
         let (now, time_ms) = (runtime.now(), self.time_ms());
+        let tso = Tso::recover(stored.window_ms, self.first_ms(&stored, time_ms));
+        let (lineage, mut rows) = self.begin_era(&mut stored, tso.floor());
+        let tso = Oracle::new(term, tso, now);
         let mut state =
-            runtime.blocking(move || LeaderState::new(term, stored, now, time_ms)).await;
+            runtime.blocking(move || LeaderState::new(tso, lineage, stored, now, time_ms)).await;
         if is_first {
             state.created_at = Timestamp::new(state.tso.physical_ms(), 0);
         }
         for store in state.stores.values() {
             self.parts().addresses.set_from_placement(store.clone());
         }
-        if let Some(upper_ms) = state.tso.window_needed(self.time_ms()) {
-            self.write(term, vec![meta_storage::window(upper_ms)]).await?;
+        let time_ms = self.time_ms();
+        if let Some(upper_ms) = state.tso.window_needed(time_ms) {
+            rows.extend(meta_storage::window_at(upper_ms, time_ms, state.features));
+            self.write(term, rows).await?;
             state.tso.window_persisted(upper_ms);
         }
         let oracle = state.tso.clone();
@@ -371,6 +379,35 @@ impl PlacementDriver {
         *self.inner.oracle.lock() = Some(oracle);
         self.parts().metrics.leading.set(1);
         Ok(())
+    }
+
+    /// The time below which a new leader issues no timestamp, in Unix milliseconds.
+    ///
+    /// If this process has heard from no other leader, the disks may be copies that have run before. Their oracle was
+    /// ahead of the clock then. Beginning where it would be now puts its timestamps between two eras.
+    fn first_ms(&self, stored: &Stored, time_ms: u64) -> u64 {
+        let has_had_leader =
+            self.inner.reported_leader.load(std::sync::atomic::Ordering::Relaxed) != 0;
+        match stored.window_ms.zip(stored.window_written_ms) {
+            Some((window_ms, written_ms))
+                if !has_had_leader && !mutant!("era-repeats-timestamps") =>
+            {
+                Tso::reachable_ms(window_ms, written_ms, time_ms)
+            }
+            _ => time_ms,
+        }
+    }
+
+    /// Begins this leader's era at `began`. Returns the rows for it, if the feature level allows them.
+    fn begin_era(&self, stored: &mut Stored, began: Timestamp) -> (Lineage, Vec<Row>) {
+        let previous_end = stored.window_ms.map_or(began, |ms| Timestamp::new(ms, 0));
+        let own = Era { id: self.parts().runtime.random_u64().max(1), previous_end, began };
+        let eras = std::mem::take(&mut stored.eras);
+        let (lineage, mut rows) = Lineage::begin(eras, own, Timestamp(stored.safe_point));
+        if stored.features < FeatureLevel::HISTORY && !mutant!("era-before-level") {
+            rows.clear();
+        }
+        (lineage, rows)
     }
 
     /// The initial rows, from the bootstrap plan.

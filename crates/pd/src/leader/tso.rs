@@ -80,7 +80,8 @@ impl PlacementDriver {
         }
         let needed = |state: &LeaderState| {
             let upper = state.tso.window_needed(wall);
-            Ok((upper.map(meta_storage::window).into_iter().collect(), upper))
+            let rows = upper.map(|upper| meta_storage::window_at(upper, wall, state.features));
+            Ok((rows.unwrap_or_default(), upper))
         };
         self.change(needed, |state, upper| {
             if let Some(upper) = upper {

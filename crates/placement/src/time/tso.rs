@@ -17,6 +17,10 @@ use cribwork_types::mutant;
 pub const WINDOW_MS: u64 = 3_000;
 /// The first physical part that does not fit into a timestamp, in Unix milliseconds. It is in the year 4199.
 pub const PHYSICAL_LIMIT_MS: u64 = 1 << (u64::BITS - Timestamp::LOGICAL_BITS);
+/// Up to this offset from the wall clock, which failovers cause, timestamps advance at half speed.
+const HALF_SPEED_AHEAD_MS: u64 = 2 * WINDOW_MS;
+/// A window that was further ahead of the wall clock says that the clock was wrong.
+const PLAUSIBLE_AHEAD_MS: u64 = 10 * WINDOW_MS;
 
 /// Why no timestamps were allocated. The oracle's state is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -128,12 +132,26 @@ impl Tso {
         if ahead_ms == 0 || mutant!("timestamps-frozen") {
             return;
         }
-        let slower_by_ms = elapsed_ms / if ahead_ms <= 2 * WINDOW_MS { 2 } else { 10 };
+        let slower_by_ms = elapsed_ms / if ahead_ms <= HALF_SPEED_AHEAD_MS { 2 } else { 10 };
         let wanted_ms = self.physical_ms.saturating_add(elapsed_ms - slower_by_ms);
         let physical_ms = wanted_ms.min(self.window_ms.saturating_sub(1));
         if physical_ms > self.physical_ms {
             (self.physical_ms, self.logical) = (physical_ms, 0);
         }
+    }
+
+    /// The physical part that an oracle would have [advanced](Self::advance) to by `now_wall_ms`, had it recovered as
+    /// soon as `window_ms` was persisted, at `persisted_wall_ms`.
+    #[doc(hidden)]
+    pub fn reachable_ms(window_ms: u64, persisted_wall_ms: u64, now_wall_ms: u64) -> u64 {
+        let ahead_ms = window_ms.saturating_sub(persisted_wall_ms);
+        if ahead_ms > PLAUSIBLE_AHEAD_MS {
+            return now_wall_ms;
+        }
+        let elapsed_ms = now_wall_ms.saturating_sub(persisted_wall_ms);
+        let fast_ms = elapsed_ms.min(10 * ahead_ms.saturating_sub(HALF_SPEED_AHEAD_MS));
+        let caught_up_ms = fast_ms / 10 + (elapsed_ms - fast_ms) / 2;
+        now_wall_ms.saturating_add(ahead_ms.saturating_sub(caught_up_ms))
     }
 
     /// Physical part of the newest timestamp, or where the first will start, Unix milliseconds.
@@ -170,6 +188,21 @@ mod tests {
         let mut tso = Tso::recover(None, now);
         tso.window_persisted(tso.window_needed(now).unwrap());
         tso
+    }
+
+    #[test]
+    fn an_oracle_that_has_kept_running_is_where_a_later_recovery_expects_it() {
+        for ahead_ms in [WINDOW_MS, 3 * WINDOW_MS] {
+            let mut tso = Tso::recover(Some(NOW + ahead_ms), NOW);
+            tso.window_persisted(u64::MAX);
+            for now_ms in (NOW + 100..NOW + 60_000).step_by(100) {
+                tso.advance(100, now_ms - 100);
+                let issued_ms = tso.take(1, now_ms).unwrap().physical_ms;
+                let expected_ms = Tso::reachable_ms(NOW + ahead_ms, NOW, now_ms);
+                assert!(issued_ms.abs_diff(expected_ms) <= 100, "{issued_ms} at {now_ms}");
+            }
+        }
+        assert_eq!(Tso::reachable_ms(NOW, 1, NOW + 1), NOW + 1, "the clock was wrong");
     }
 
     #[test]

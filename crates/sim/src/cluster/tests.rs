@@ -1,6 +1,7 @@
 //! Scripted scenarios on the simulated cluster, without random faults.
 
 mod regions;
+mod rollback;
 
 use std::sync::atomic::AtomicBool;
 

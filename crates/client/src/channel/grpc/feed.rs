@@ -92,6 +92,13 @@ impl FeedChannel for GrpcFeed {
         into_result(self.cursors.clone().delete(request).await)
     }
 
+    async fn check(
+        &self,
+        request: feed::CheckRequest,
+    ) -> Result<feed::CheckResponse, ChannelError> {
+        into_result(self.cursors.clone().check(request).await)
+    }
+
     async fn record_restore(
         &self,
         request: feed::RecordRestoreRequest,

@@ -45,6 +45,8 @@ fn sample_rows() -> Vec<Row> {
         cluster(3),
         ids(&IdAllocator::new()),
         window(9),
+        window_at(9, 6, FeatureLevel::HISTORY).remove(1),
+        era(Era { id: 5, previous_end: Timestamp(6), began: Timestamp(7) }),
         safe_point(4),
         swept_ts(Timestamp(3)),
         service(&point),

@@ -8,6 +8,7 @@ mod features;
 pub(crate) mod harness;
 mod heartbeats;
 mod labels;
+mod lineage;
 mod merges;
 mod namespaces;
 mod passes;

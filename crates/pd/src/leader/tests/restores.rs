@@ -18,11 +18,11 @@ fn restore(node: &TestNode) -> Result<(), ServerError> {
 }
 
 fn from(after: Timestamp, spans: Vec<Span>) -> CheckRequest {
-    CheckRequest { after: Some(Position::at(after).into()), spans, identified: false }
+    CheckRequest { after: Some(Position::at(after).into()), spans, ..Default::default() }
 }
 
 fn check(node: &TestNode, request: CheckRequest) -> Result<Timestamp, ServerError> {
-    node.wait(node.driver.check_feed(request))
+    node.wait(node.driver.check_feed(request)).map(|it| Timestamp(it.now))
 }
 
 #[test]
