@@ -89,7 +89,8 @@ impl Client {
         self.create_keyspace_with_id(name, None).await
     }
 
-    /// Deletes a keyspace and all its keys, and returns once they are gone. It needs the right `admin`.
+    /// Deletes a keyspace and all its keys, and returns once no client can reach them. Their history stays for as long
+    /// as a backup needs it. It needs the right `admin`.
     ///
     /// # Errors
     /// [`ClientError`], also if there is no such keyspace. After a timeout, call this again to finish the deletion.

@@ -126,9 +126,9 @@ pub use txn::{
 
 /// The protobuf messages that appear in this crate's API, such as the responses of [`AdminClient`].
 pub mod proto {
-    #[doc(hidden)]
-    pub use cribwork_proto::cribwork::backups;
     pub use cribwork_proto::cribwork::{admin, feed, namespaces, security, txn};
+    #[doc(hidden)]
+    pub use cribwork_proto::cribwork::{backups, keyspaces};
     #[doc(hidden)]
     pub use cribwork_proto::keyspacepb;
     pub use cribwork_proto::kvrpcpb;

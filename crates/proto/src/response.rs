@@ -49,9 +49,11 @@ check_errors! {
     CheckTxnStatusResponse.error: one,
     DeleteRangeResponse.error: text,
     PessimisticRollbackResponse.errors: first,
+    PrewriteResponse.errors: first,
     ReadIndexResponse.locked: locked,
     ResolveLockResponse.error: one,
     ScanLockResponse.error: one,
+    ScanResponse.error: one,
     SplitRegionResponse.errors: first,
 }
 

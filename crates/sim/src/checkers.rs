@@ -100,6 +100,7 @@ impl CheckerProof {
         proof(&["linearizable"], Bug::IntervalCutShort, "quiet", 4),
         proof(&["raw-rows"], Bug::IntervalCutShort, "prefix-splits", 15),
         named(&["keyspaces"], "v1-reads-keyspace", "keyspaces", 8),
+        named(&["deleted-keyspace"], "keyspace-history-destroyed", "keyspaces", 8),
         named(&["destroyed"], "one-shot-passes-destroyed", "destructions", 8),
         proof(&["expiry"], Bug::ExpiredShown, "quiet", 6),
         proof(

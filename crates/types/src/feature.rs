@@ -69,7 +69,7 @@ impl FeatureLevel {
     /// the receipts that `Commit` leaves in locks and commit records.
     #[doc(hidden)]
     pub const SAFEGUARDS: FeatureLevel = FeatureLevel(Self::MIGRATION.0 + 1);
-    /// The level of the rows that identify the cluster's history.
+    /// The level of the rows that identify the cluster's history, and of deleted keyspaces that still have keys.
     #[doc(hidden)]
     pub const HISTORY: FeatureLevel = FeatureLevel(Self::SAFEGUARDS.0 + 1);
     /// The level of this build.

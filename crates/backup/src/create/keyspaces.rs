@@ -3,8 +3,9 @@
 
 use cribwork_client::ClientError;
 use cribwork_client::proto::keyspacepb::KeyspaceState;
+use cribwork_client::proto::keyspaces::Keyspace;
 use cribwork_types::keyspace::KeyspaceId;
-use cribwork_types::{KeyRange, Timestamp};
+use cribwork_types::{KeyRange, Timestamp, mutant};
 
 use super::job::{Job, Tip};
 use super::options::{FullReason, NoIncrement};
@@ -30,6 +31,15 @@ pub(crate) async fn are_included(
     })
 }
 
+/// The creation of `keyspace`, for a backup of the times from `first` on. A manifest has one period for each keyspace. So
+/// one that was deleted and restored within those times counts as existing throughout, which keeps its earlier keys.
+fn created_at(keyspace: &Keyspace, first: Timestamp) -> u64 {
+    match keyspace.freed_at > first.get() && !mutant!("restored-keyspace-has-no-past") {
+        true => keyspace.first_created_at,
+        false => keyspace.created_at,
+    }
+}
+
 impl Job<'_> {
     /// The keyspaces for the backup after `tip`. Its keys must have been read, so that the owner of each is listed.
     pub(super) async fn keyspaces(
@@ -39,8 +49,10 @@ impl Job<'_> {
         omitted: &mut Vec<Omission>,
     ) -> Result<Vec<SavedKeyspace>, NoIncrement> {
         let base = tip.link.as_ref().filter(|_| manifest.increment.is_some());
-        let mut saved =
-            self.keyspaces_since(if base.is_some() { tip.full_ts } else { manifest.ts() }).await?;
+        let mut saved = match base {
+            Some(base) => self.keyspaces_since(tip.full_ts, base.ts).await?,
+            None => self.keyspaces_since(manifest.ts(), manifest.ts()).await?,
+        };
         if !self.has_keyspaces && saved.drain(..).any(|it| it.deleted_at.is_none()) {
             let why = "this user may not read them all: grant it read with --space keyspace --prefix \"\"";
             omitted.push(Omission::new(OmissionKind::Keyspace, None, why));
@@ -58,10 +70,11 @@ impl Job<'_> {
         Ok(saved)
     }
 
-    /// The keyspaces in the job's spans that may have had keys at `ts` or later.
+    /// The keyspaces in the job's spans that may have had keys at `ts` or later, for a backup of the times from `first` on.
     pub(super) async fn keyspaces_since(
         &self,
         ts: Timestamp,
+        first: Timestamp,
     ) -> Result<Vec<SavedKeyspace>, ClientError> {
         if !self.has_keyspaces && !self.has_all_keys() {
             return Ok(Vec::new());
@@ -70,7 +83,7 @@ impl Job<'_> {
         listed.retain(|it| it.state() != KeyspaceState::Tombstone || it.changed_at >= ts.get());
         let saved = listed.into_iter().map(|it| SavedKeyspace {
             id: it.id,
-            created_at: it.created_at,
+            created_at: created_at(&it, first),
             deleted_at: Some(it.deleted_at).filter(|at| *at != 0),
             is_disabled: it.state() == KeyspaceState::Disabled,
             name: it.name,

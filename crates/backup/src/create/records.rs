@@ -53,7 +53,7 @@ impl Job<'_> {
             return Ok(true);
         }
         let is_new = |it: &SavedKeyspace| !base.details.keyspaces.contains(it);
-        if self.has_keyspaces && self.keyspaces_since(base.ts).await?.iter().any(is_new) {
+        if self.has_keyspaces && self.keyspaces_since(base.ts, base.ts).await?.iter().any(is_new) {
             return Ok(true);
         }
         let is_included = self.has_all_keys() && !base.details.omits(OmissionKind::Security);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_client::{ClientError, TransactionOptions};
-use cribwork_types::{KeyRange, Timestamp, mutant};
+use cribwork_types::{KeyRange, SpanSet, Timestamp, mutant};
 
 use crate::chain::Selection;
 use crate::cluster::{Cluster, RESTORE_KEY, Scan, UnfinishedRestore, unfinished_restore};
@@ -26,14 +26,16 @@ pub(super) struct Claim<'c> {
 }
 
 impl<'c> Claim<'c> {
-    /// Checks that the target is empty or holds this restore, and records this process as its owner.
+    /// Checks that the target is empty or holds this restore, and records this process as its owner. Keys in `vacated`
+    /// do not count.
     pub(super) async fn take(
         cluster: &'c Cluster,
         selection: &Selection,
         spans: Vec<KeyRange>,
+        vacated: &SpanSet,
     ) -> Result<Self, BackupError> {
         let own = record(cluster, selection, spans);
-        let is_resumed = cluster.retry(|| try_take(cluster, &own)).await??;
+        let is_resumed = cluster.retry(|| try_take(cluster, &own, vacated)).await??;
         Ok(Self { cluster, record: own.encode(), is_resumed })
     }
 
@@ -42,11 +44,12 @@ impl<'c> Claim<'c> {
         cluster: &Cluster,
         selection: &Selection,
         spans: Vec<KeyRange>,
+        vacated: &SpanSet,
     ) -> Result<(), BackupError> {
         let own = record(cluster, selection, spans);
         match cluster.retry(|| unfinished_restore(&cluster.client)).await? {
             Some(other) if other.is_same_restore(&own) => Ok(()),
-            other => check_empty(cluster, &own, other, cluster.timestamp().await?).await,
+            other => check_empty(cluster, &own, other, vacated, cluster.timestamp().await?).await,
         }
     }
 
@@ -97,13 +100,14 @@ fn record(cluster: &Cluster, selection: &Selection, spans: Vec<KeyRange>) -> Unf
 async fn try_take(
     cluster: &Cluster,
     own: &UnfinishedRestore,
+    vacated: &SpanSet,
 ) -> Result<Result<bool, BackupError>, ClientError> {
     let options = TransactionOptions { lives_for: Some(EMPTY_CHECK_TIMEOUT), ..Default::default() };
     let transaction = cluster.client.begin_with(options).await?;
     let other = transaction.get(RESTORE_KEY).await?.as_deref().map(UnfinishedRestore::decode);
     let is_resumed = other.as_ref().is_some_and(|other| other.is_same_restore(own));
     if !is_resumed
-        && let Err(error) = check_empty(cluster, own, other, transaction.start_ts()).await
+        && let Err(error) = check_empty(cluster, own, other, vacated, transaction.start_ts()).await
     {
         return Ok(Err(error));
     }
@@ -115,6 +119,7 @@ async fn check_empty(
     cluster: &Cluster,
     own: &UnfinishedRestore,
     other: Option<UnfinishedRestore>,
+    vacated: &SpanSet,
     ts: Timestamp,
 ) -> Result<(), BackupError> {
     // Another restore is replaced only if it has written nothing, or its keys were deleted.
@@ -126,7 +131,8 @@ async fn check_empty(
             return Err(BackupError::Unfinished(other.to_string()));
         }
     }
-    match first_key(cluster, &own.spans, ts).await? {
+    let spans = SpanSet::from_iter(own.spans.iter().cloned()).without(vacated);
+    match first_key(cluster, spans.spans(), ts).await? {
         Some((keyspace, key)) => Err(BackupError::NotEmpty { keyspace, key }),
         None => Ok(()),
     }

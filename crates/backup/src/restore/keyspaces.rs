@@ -72,6 +72,12 @@ impl Repository {
     }
 }
 
+/// The ids of the cluster's deleted keyspaces that still have keys.
+async fn unfreed(cluster: &Cluster) -> Result<Vec<u32>, ClientError> {
+    let listed = cluster.retry(|| cluster.client.reserved_keyspaces()).await?;
+    Ok(listed.iter().filter(|it| it.has_keys).map(|it| it.id).collect())
+}
+
 impl KeyspacePlan {
     /// A handle of `client` that sees all restored keys.
     pub(crate) fn client(&self, client: &Client) -> Result<Client, ClientError> {
@@ -115,10 +121,26 @@ impl KeyspacePlan {
         Ok(missing)
     }
 
+    /// The spans in which the target still has keys of a deleted keyspace. [`Self::create`] has it free them.
+    pub(super) async fn vacated(&self, cluster: &Cluster) -> Result<SpanSet, ClientError> {
+        let ids = if self.restored.is_empty() { Vec::new() } else { unfreed(cluster).await? };
+        let deleted = self.restored.iter().filter(|saved| ids.contains(&saved.id));
+        Ok(deleted.flat_map(SavedKeyspace::spans).collect())
+    }
+
     pub(super) async fn create(&self, cluster: &Cluster) -> Result<(), ClientError> {
         let client = &cluster.client;
         for saved in self.missing(cluster).await? {
-            cluster.retry(|| client.create_keyspace_with_id(&saved.name, Some(saved.id))).await?;
+            let create = || client.create_keyspace_with_id(&saved.name, Some(saved.id));
+            while let Err(error) = cluster.retry(create).await {
+                if !error.is_transient() || !unfreed(cluster).await?.contains(&saved.id) {
+                    return Err(error);
+                }
+                tracing::warn!(
+                    name = saved.name,
+                    "the cluster is still freeing the deleted keyspace"
+                );
+            }
             if saved.is_disabled {
                 cluster
                     .retry(|| client.set_keyspace_state(saved.id, KeyspaceState::Disabled))

@@ -146,7 +146,8 @@ impl Repository {
         replace: bool,
     ) -> Result<Contents, BackupError> {
         let prepared = self.prepare(selection, client, options, records, replace).await?;
-        Claim::check_target(&prepared.cluster, selection, prepared.spans.clone()).await?;
+        let vacated = prepared.keyspaces.vacated(&prepared.cluster).await?;
+        Claim::check_target(&prepared.cluster, selection, prepared.spans.clone(), &vacated).await?;
         let pieces = prepared.merged.pieces();
         let count = |piece| prepared.merged.count(piece).map_ok(move |rows| (piece, rows));
         Ok(prepared.contents(&concurrently(&pieces, count).await?))
@@ -166,7 +167,8 @@ impl Repository {
         let prepared = self.prepare(selection, client, options, records, replace).await?;
         let Prepared { cluster, spans, merged, keyspaces, namespaces } = &prepared;
         let pieces = merged.pieces();
-        let claim = Claim::take(cluster, selection, spans.clone()).await?;
+        let vacated = keyspaces.vacated(cluster).await?;
+        let claim = Claim::take(cluster, selection, spans.clone(), &vacated).await?;
         let imports = begin(&prepared, records, &claim).await?;
         let total = pieces.iter().map(Piece::bytes).sum();
         self.progress.begin(Stage::Restore, Some(total));

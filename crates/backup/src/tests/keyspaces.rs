@@ -1,8 +1,9 @@
 //! The keyspaces of API V2. `tests/clients/tls/test_keyspace_rights.py` covers what needs rights.
 
-use cribwork_client::Client;
+use cribwork_client::{Client, Mode, TransactionOptions};
+use cribwork_testkit::wait_for;
 
-use super::interruptions::{create, get, restore, setup, write};
+use super::interruptions::{Call, create, get, hooked_if, restore, setup, write};
 use super::*;
 
 /// Creates a keyspace with the transactional and the raw key `a`, whose value is its name.
@@ -68,7 +69,7 @@ async fn a_deleted_keyspace_is_restored_into_its_own_cluster() {
     let selection = repository.select(RestorePoint::Latest).await.unwrap();
     let spans = repository.keyspace_spans(&selection, "shop").await.unwrap();
     client.delete_keyspace("shop").await.unwrap();
-    assert!(create(&repository, &client).await.unwrap().increment.is_none());
+    assert!(create(&repository, &client).await.unwrap().increment.is_some());
 
     client.create_keyspace("shop").await.unwrap();
     let refused = restore_spans(&repository, &selection, &client, spans.clone()).await.unwrap_err();
@@ -108,4 +109,106 @@ async fn a_restore_of_v1_keys_does_not_replace_an_unfinished_one_of_a_keyspace()
     let keys = vec![KeyRange::new("a", "c")];
     let refused = restore_spans(&repository, &selection, &target, keys).await.unwrap_err();
     assert!(matches!(refused, BackupError::Unfinished(_)), "{refused}");
+}
+
+/// Restores all keys at `point` into a new cluster, which must then have the filled keyspaces `names`.
+async fn expect_restored(repository: &Repository, point: RestorePoint, names: &[&'static str]) {
+    let selection = repository.select(point).await.expect("a deletion left a gap in the chain");
+    let (_node, target) = node::start().await;
+    restore_spans(repository, &selection, &target, vec![KeyRange::all()]).await.unwrap();
+    expect(&target, names).await;
+    let stored = target.with_all_keyspaces(true).unwrap();
+    let snapshot = stored.snapshot(stored.timestamp().await.unwrap());
+    let rows = snapshot.scan(KeyRange::all(), 999).await.unwrap();
+    assert_eq!(rows.len(), 2 + names.len(), "a deleted key has come back");
+}
+
+async fn now(client: &Client) -> RestorePoint {
+    RestorePoint::Timestamp(client.timestamp().await.unwrap())
+}
+
+async fn wait_until_freed(client: &Client) {
+    wait_for("the keys to be freed", async || {
+        let listed = client.reserved_keyspaces().await.unwrap();
+        listed.iter().all(|it| !it.has_keys).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_time_around_a_deletion_can_be_restored() {
+    let (repository, client, _node) = setup().await;
+    fill(&client, "bank").await;
+    fill(&client, "shop").await;
+    let shop = client.in_keyspace("shop").await.unwrap();
+    write(&shop, &["a"], Some("yesterday")).await;
+    create(&repository, &client).await.unwrap();
+    write(&shop, &["a"], Some("shop")).await;
+    let before = now(&client).await;
+    client.delete_keyspace("shop").await.unwrap();
+    assert!(shop.raw().get("a").await.is_err() && client.in_keyspace("shop").await.is_err());
+    create(&repository, &client).await.unwrap();
+    expect_restored(&repository, before, &["bank", "shop"]).await;
+    expect_restored(&repository, RestorePoint::Latest, &["bank"]).await;
+    wait_until_freed(&client).await;
+    create(&repository, &client).await.unwrap();
+    expect_restored(&repository, RestorePoint::Latest, &["bank"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_chain_continues_through_the_deletion_and_the_restore_of_a_keyspace() {
+    let (repository, client, _node) = setup().await;
+    fill(&client, "shop").await;
+    create(&repository, &client).await.unwrap();
+    let selection = repository.select(RestorePoint::Latest).await.unwrap();
+    let spans = repository.keyspace_spans(&selection, "shop").await.unwrap();
+    let before = now(&client).await;
+    // Several batches and ranges, and a lock that its client can no longer remove.
+    let shop = client.in_keyspace("shop").await.unwrap();
+    shop.split(["k3"]).await.unwrap();
+    let transaction = shop.begin().await.unwrap();
+    (0..700).try_for_each(|at| transaction.put(format!("k{at}"), "v")).unwrap();
+    transaction.commit().await.unwrap();
+    let options = TransactionOptions { mode: Mode::Pessimistic, ..Default::default() };
+    let holder = shop.begin_with(options).await.unwrap();
+    holder.get_for_update("k5").await.unwrap();
+    client.delete_keyspace("shop").await.unwrap();
+
+    let restored = restore_spans(&repository, &selection, &client, spans).await;
+    restored.expect("the keyspace came back with keys that were deleted");
+    assert!(create(&repository, &client).await.unwrap().increment.is_some());
+    expect_restored(&repository, RestorePoint::Latest, &["shop"]).await;
+    let earlier = repository.select(before).await.unwrap();
+    repository.keyspace_spans(&earlier, "shop").await.expect("a restore hid the earlier times");
+    expect_restored(&repository, before, &["shop"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_running_full_backup_has_all_of_a_keyspace_that_is_deleted_meanwhile() {
+    let (repository, client, _node) = setup().await;
+    fill(&client, "shop").await;
+    let later = Repository {
+        storage: Arc::new(MemoryStorage::new(repository.runtime.clone())),
+        ..repository.clone()
+    };
+    let deletion = Box::pin({
+        let (client, later) = (client.clone(), later.clone());
+        async move {
+            client.delete_keyspace("shop").await.unwrap();
+            // The backup pauses for longer than the cluster takes to free a keyspace.
+            later.runtime.sleep(Duration::from_secs(10)).await;
+            let stored = client.with_all_keyspaces(true).unwrap();
+            let rows = stored.raw().scan(KeyRange::all(), 9).await.unwrap();
+            assert_eq!(rows.len(), 1, "raw keys were freed before a backup had copied them");
+            create(&later, &client).await.unwrap();
+            Ok(())
+        }
+    });
+    let paused = hooked_if(&repository, Call::Create, |name| name.ends_with("/start"), deletion);
+    create(&paused, &client).await.unwrap();
+    expect_restored(&repository, RestorePoint::Latest, &["shop"]).await;
+    expect_restored(&later, RestorePoint::Latest, &[]).await;
+    wait_until_freed(&client).await;
+    let stored = client.with_all_keyspaces(true).unwrap();
+    assert_eq!(stored.raw().scan(KeyRange::all(), 9).await, Ok(Vec::new()));
 }

@@ -56,8 +56,10 @@ internal_requests! {
     CheckTxnStatusRequest: kv_check_txn_status, PrimaryStatus::of => PrimaryStatus;
     DeleteRangeRequest: kv_delete_range, CheckErrors::check_errors => kvrpcpb::DeleteRangeResponse;
     PessimisticRollbackRequest: kv_pessimistic_rollback, CheckErrors::check_errors => kvrpcpb::PessimisticRollbackResponse;
+    PrewriteRequest: kv_prewrite, CheckErrors::check_errors => kvrpcpb::PrewriteResponse;
     ResolveLockRequest: kv_resolve_lock, CheckErrors::check_errors => kvrpcpb::ResolveLockResponse;
     ScanLockRequest: kv_scan_lock, CheckErrors::check_errors => kvrpcpb::ScanLockResponse;
+    ScanRequest: kv_scan, CheckErrors::check_errors => kvrpcpb::ScanResponse;
     SplitRegionRequest: split_region, CheckErrors::check_errors => kvrpcpb::SplitRegionResponse;
 }
 

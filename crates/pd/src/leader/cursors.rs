@@ -17,7 +17,7 @@ use cribwork_proto::cribwork::feed;
 use cribwork_rpc::ServerError;
 use cribwork_rpc::feed_error::{FeedError, check_position, requested_spans};
 use cribwork_types::feed::{Position, is_chain_cursor, run_of_cursor};
-use cribwork_types::{FeatureLevel, SpanSet, Timestamp, mutant};
+use cribwork_types::{FeatureLevel, KeyRange, SpanSet, Timestamp, mutant};
 use tonic::Status;
 
 use super::PlacementDriver;
@@ -64,6 +64,24 @@ impl LeaderState {
             let left_ms = row.max_lag_ms.checked_sub(row.lag_ms(now_ms))?;
             let holds = !self.has_expired(name, row) && !mutant!("cursor-holds-nothing");
             holds.then(|| (name.as_str(), row.position.complete_ts(), left_ms))
+        })
+    }
+
+    /// True if a chain of backups, or a backup that has begun, may need the history of any user key in `spans`.
+    pub(super) fn is_backed_up(&self, spans: &[KeyRange]) -> bool {
+        self.live_cursors_of(spans).any(|(name, _)| is_of_backup(name))
+    }
+
+    /// True if a backup that began before `ts` is running or can be resumed, and copies any user key in `spans`.
+    pub(super) fn is_being_copied(&self, spans: &[KeyRange], ts: Timestamp, now_ms: u64) -> bool {
+        let mut runs =
+            self.live_cursors_of(spans).filter(|(name, _)| run_of_cursor(name).is_some());
+        runs.any(|(_, row)| row.position.ts <= ts && row.lag_ms(now_ms) <= row.max_lag_ms)
+    }
+
+    fn live_cursors_of(&self, spans: &[KeyRange]) -> impl Iterator<Item = (&String, &CursorRow)> {
+        self.cursors.iter().filter(move |(name, row)| {
+            spans.iter().any(|span| row.spans.overlaps(span)) && !self.has_expired(name, row)
         })
     }
 

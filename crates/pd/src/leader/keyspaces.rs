@@ -1,5 +1,6 @@
 //! The table of keyspaces. A row is never removed: a deleted keyspace keeps its id and its prefixes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cribwork_proto::cribwork::keyspaces::Keyspace;
@@ -7,7 +8,7 @@ use cribwork_rpc::ServerError;
 use cribwork_rpc::feed_error::FeedError;
 use cribwork_rpc::keyspace_error::{KeyspaceError, find};
 use cribwork_types::keyspace::{KeyspaceId, Prefix};
-use cribwork_types::{FeatureLevel, KeyRange, SpanSet, mutant};
+use cribwork_types::{FeatureLevel, KeyRange, SpanSet, Timestamp, mutant};
 use tokio::sync::{Mutex, RwLock};
 
 use super::state::LeaderState;
@@ -16,7 +17,9 @@ use super::{PlacementDriver, meta_storage};
 /// The locks of one leader's table, in the order in which they are taken.
 #[derive(Default)]
 pub(crate) struct Locks {
-    /// Held while a keyspace's data is deleted.
+    /// The deleted keyspaces whose keys a task is freeing.
+    pub(crate) freeing: parking_lot::Mutex<BTreeSet<u32>>,
+    /// Held while a keyspace is being deleted.
     pub(crate) clearing: Mutex<()>,
     /// Held from reading a row until it is changed.
     pub(crate) changing: Mutex<()>,
@@ -100,6 +103,30 @@ impl KeyspaceTerm {
                 Err(ServerError::Timeout { what: "waiting for the feature level of every store" })
             }
         }
+    }
+
+    /// True if a row may say that its keyspace has keys, or was deleted before.
+    pub(crate) fn records_deletions(&self) -> Result<bool, ServerError> {
+        self.driver.with_state(|state| state.features >= FeatureLevel::HISTORY)
+    }
+
+    /// True if a backup may need the history of the keyspace `id`.
+    pub(crate) fn is_backed_up(&self, id: KeyspaceId) -> Result<bool, ServerError> {
+        self.driver.with_state(|state| state.is_backed_up(&id.spans()))
+    }
+
+    /// The deleted keyspaces that have keys, and that no backup from before their deletion is still copying.
+    pub(crate) fn due_to_be_freed(&self) -> Result<Vec<KeyspaceId>, ServerError> {
+        let now_ms = self.driver.time_ms();
+        self.driver.with_state(|state| {
+            let is_due = |row: &&Keyspace| {
+                let spans = KeyspaceId(row.id).spans();
+                !state.is_being_copied(&spans, Timestamp(row.deleted_at), now_ms)
+                    || mutant!("keyspace-freed-under-backup")
+            };
+            let deleted = state.keyspaces.rows.iter().filter(|row| row.has_keys);
+            deleted.filter(is_due).map(|row| KeyspaceId(row.id)).collect()
+        })
     }
 
     /// Adds or replaces a row.

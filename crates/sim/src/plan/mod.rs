@@ -423,6 +423,8 @@ pub struct Workers {
     pub(crate) destroyers: u64,
     /// Creators of keyspaces.
     pub(crate) keyspaces: u64,
+    /// One more deletes and restores keyspaces under a chain of backups.
+    pub(crate) restores_keyspaces: bool,
     /// One-shot transactions on the accounts and registers.
     pub(crate) one_shot: u64,
     /// Transactions that commit after a read at the commit timestamp of a younger one.
@@ -508,6 +510,7 @@ impl Plan {
                 rows: 0,
                 destroyers: 0,
                 keyspaces: 0,
+                restores_keyspaces: false,
                 one_shot: 0,
                 layout: Layout::SHORT,
                 network: scenario.and_then(|it| it.network),

@@ -370,6 +370,7 @@ fn long_keys(plan: &mut Plan) {
 fn keyspaces(plan: &mut Plan) {
     light(plan);
     plan.workers.keyspaces = 3;
+    plan.workers.restores_keyspaces = true;
 }
 
 fn destructions(plan: &mut Plan) {

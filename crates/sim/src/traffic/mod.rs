@@ -399,9 +399,10 @@ pub(crate) fn start(sim: &mut turmoil::Sim<'_>, plan: &Plan, shared: &Arc<Shared
         + workers.straggler
         + workers.client_go
         + workers.rows;
+    let keyspaces = workers.keyspaces + u64::from(workers.restores_keyspaces);
     let unrecovered = match plan.network_fault() {
         Some(_) => CLIENTS.len() as u64,
-        None => always + rare + workers.keyspaces + 2 * workers.backup + 3 * workers.feed,
+        None => always + rare + keyspaces + 2 * workers.backup + 3 * workers.feed,
     };
     shared.unrecovered.store(unrecovered, Ordering::Relaxed);
     for (number, name) in CLIENTS.into_iter().enumerate() {
@@ -502,6 +503,8 @@ async fn run_workers(shared: Arc<Shared>, number: usize, workers: crate::plan::W
         here(0, workers.keyspaces).into_iter().map(|it| spawn_local(it.run(keyspaces::once))),
     );
     tasks.extend(here(1, workers.destroyers).into_iter().map(|it| spawn_local(destroyed::run(it))));
+    let restorer = here(1, u64::from(workers.restores_keyspaces)).into_iter();
+    tasks.extend(restorer.map(|it| spawn_local(it.run(backup::delete_and_restore_keyspace))));
     tasks.push(tokio::spawn(run_admin_ops(shared.clone(), client.clone(), number)));
     for task in tasks {
         // A worker that panics ends the simulation by itself.

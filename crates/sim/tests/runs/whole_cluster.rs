@@ -94,6 +94,7 @@ fn clean_seeds_pass_and_exercise_every_checker() {
 fn keyspaces_come_and_go_beside_v1_keys() {
     let checked = &clean("keyspaces", "8s", &[])["checked"];
     assert!(checked["keyspaces-deleted"].as_u64() > Some(0), "{checked}");
+    assert!(checked["keyspaces-restored"].as_u64() > Some(0), "{checked}");
 }
 
 #[test]

@@ -167,16 +167,23 @@ impl Collector {
 
     /// Runs until `stop`.
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
-        // Two loops, because the whole cluster waits for lock resolution, and a sweep may take minutes.
+        // Separate loops, because the whole cluster waits for lock resolution, and a sweep may take minutes.
         let locks = async {
             loop {
                 self.wait_for_next_pass().await;
                 self.resolve_locks().await;
             }
         };
+        let deleted_keyspaces = async {
+            loop {
+                self.parts.runtime.sleep(PERIOD).await;
+                self.parts.client.keyspaces().free_deleted().await;
+            }
+        };
         tokio::select! {
             () = stop.cancelled() => {}
             () = locks => {}
+            () = deleted_keyspaces => {}
             () = self.sweep_forever() => {}
         }
     }

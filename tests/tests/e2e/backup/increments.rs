@@ -156,6 +156,22 @@ fn lost_history_causes_a_full_backup_and_a_visible_gap() {
 }
 
 #[test]
+fn the_chain_of_a_deleted_keyspace_takes_one_more_backup() {
+    let (source, directory) = (Cluster::with_ranges(1, 1), TempDir::new().unwrap());
+    let url = directory.path().to_str().unwrap();
+    let in_shop = |words: &[&str]| source.run(&[words, &["--keyspace", "shop"]].concat());
+    source.run(&["keyspace", "create", "shop"]).ok();
+    in_shop(&["backup", "create", url]).ok();
+    in_shop(&["txn", "put", "order", "today"]).ok();
+    let before = source.json(&["timestamp"])["timestamp"].to_string();
+    source.run(&["keyspace", "delete", "shop", "--yes"]).ok();
+    in_shop(&["backup", "create", url]).ok();
+    in_shop(&["backup", "create", url]).fails(1, &["CW-KEYSPACE-NOT-FOUND"]);
+    in_shop(&["restore", url, "--to", &before]).ok();
+    assert_eq!(in_shop(&["txn", "get", "order"]).ok().trim(), "today");
+}
+
+#[test]
 fn a_full_backup_fails_if_keys_are_destroyed_during_its_scan() {
     let (source, directory) = (Cluster::with_ranges(1, 1), TempDir::new().unwrap());
     let url = directory.path().to_str().unwrap();

@@ -1,6 +1,8 @@
 //! What `--keyspace` does. Commands on data get a client in the keyspace. Those that administer the cluster get their
 //! keys with the keyspace's prefix.
 
+use cribwork_client::feed::CursorInfo;
+use cribwork_client::{Client, ClientError};
 use cribwork_types::keyspace::{KeyspaceId, Mode};
 
 use crate::args::{Backup, Command, Keys, RoleCommand, SpaceName, Txn};
@@ -56,9 +58,33 @@ pub(crate) async fn apply(context: &mut Context, command: &mut Command) -> Resul
     }
     let context = &*context;
     within(context, Kind::Read, async {
-        add_prefixes(command, KeyspaceId(context.connect().await?.load_keyspace(&name).await?.id))
+        let client = context.connect().await?;
+        let is_backup = matches!(command, Command::Backup(Backup::Create { .. }));
+        let id = match client.load_keyspace(&name).await {
+            Ok(found) => KeyspaceId(found.id),
+            Err(error @ ClientError::Refused { .. }) if is_backup => {
+                deleted_since_last_backup(&client, &name).await?.ok_or(error)?
+            }
+            Err(error) => return Err(error.into()),
+        };
+        add_prefixes(command, id)
     })
     .await
+}
+
+/// The deleted keyspace `name`, if its own chain ends before its deletion. One more backup saves its last changes.
+async fn deleted_since_last_backup(
+    client: &Client,
+    name: &str,
+) -> Result<Option<KeyspaceId>, ClientError> {
+    let mut deleted = client.reserved_keyspaces().await?;
+    deleted.retain(|it| it.name == name);
+    let Some(last) = deleted.iter().max_by_key(|it| it.deleted_at) else { return Ok(None) };
+    let id = KeyspaceId(last.id);
+    let is_behind = |cursor: &CursorInfo| {
+        cursor.spans == id.spans() && !cursor.expired && cursor.position.ts.get() < last.deleted_at
+    };
+    Ok(client.cursors().await?.iter().any(is_behind).then_some(id))
 }
 
 fn add_prefixes(command: &mut Command, id: KeyspaceId) -> Result<(), Failure> {

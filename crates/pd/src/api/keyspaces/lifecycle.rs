@@ -13,6 +13,7 @@ use cribwork_rpc::{ServerError, detached};
 use cribwork_types::keyspace::{DEFAULT_NAME, KeyspaceId, Mode, check_name};
 use cribwork_types::{RuntimeExt, mutant};
 
+use super::free::free;
 use super::steps::{Step, walk};
 use crate::api::splits::split;
 use crate::leader::KeyspaceTerm;
@@ -40,6 +41,9 @@ pub(super) async fn create(
         return invalid(format!("keyspace {name} cannot have this id"));
     }
     term.check_level()?;
+    if let Some(id) = wanted {
+        free_for_restore(&term, id).await?;
+    }
     let _changing = term.locks.changing.lock().await;
     let (rows, now) = (term.rows().await?, term.now().await?);
     let is_rival = |it: &&Keyspace| {
@@ -64,7 +68,7 @@ pub(super) async fn create(
     let created = |row| CreateResponse { keyspace: Some(row), existed: false };
     // A restore brings back a deleted keyspace, whose prefixes are still reserved.
     if let Some(old) = wanted.and_then(|id| find(&rows, id)) {
-        return term.store(Keyspace { id: old.id, ..row }).await.map(created);
+        return bring_back(&term, old, row).await.map(created);
     }
     if rows.len() >= KEYSPACES_MAX && !is_default {
         return invalid(format!(
@@ -81,6 +85,34 @@ pub(super) async fn create(
         }
     }
     Err(KeyspaceError::PrefixUsed(row.name, KeyspaceId(row.id)).into())
+}
+
+/// Frees the keys that a deleted keyspace still has, for a while. A restore does not wait for running backups.
+async fn free_for_restore(term: &KeyspaceTerm, id: KeyspaceId) -> Result<(), ServerError> {
+    if !find(&term.rows().await?, id).is_some_and(|row| row.has_keys) {
+        return Ok(());
+    }
+    let runtime = term.driver.parts().runtime.clone();
+    let freed = detached(&*runtime, Box::pin(free(term.clone(), id)));
+    runtime.timeout(CLEAR_WAIT, freed).await.unwrap_or(Ok(()))
+}
+
+/// Replaces the deleted keyspace `old` with `row`.
+async fn bring_back(
+    term: &KeyspaceTerm,
+    old: &Keyspace,
+    mut row: Keyspace,
+) -> Result<Keyspace, ServerError> {
+    if old.has_keys {
+        return Err(ServerError::Timeout { what: "freeing the keys of the deleted keyspace" });
+    }
+    row.id = old.id;
+    if term.records_deletions()? {
+        row.first_created_at =
+            if old.first_created_at == 0 { old.created_at } else { old.first_created_at };
+        row.freed_at = old.changed_at;
+    }
+    term.store(row).await
 }
 
 /// Stores `row`, or returns false if V1 keys use its prefixes.
@@ -135,7 +167,8 @@ pub(super) async fn set_state(
     }
 }
 
-/// Deletes the data of an archived keyspace, unless a deletion is running.
+/// Deletes an archived keyspace, unless a deletion is running. Its data is destroyed, unless a backup may need its
+/// history. Then the keys stay until they are [freed](super::free).
 async fn clear(term: KeyspaceTerm, row: Keyspace) -> Result<Keyspace, ServerError> {
     let id = KeyspaceId(row.id);
     let Ok(_clearing) = term.locks.clearing.try_lock() else { return Ok(row) };
@@ -145,12 +178,16 @@ async fn clear(term: KeyspaceTerm, row: Keyspace) -> Result<Keyspace, ServerErro
     if !mutant!("keyspace-deleted-unfenced") {
         walk(&term, id, Step::Fence).await?;
     }
-    if walk(&term, id, Step::ClearRaw).await? {
+    let has_keys = term.records_deletions()?
+        && term.is_backed_up(id)?
+        && !mutant!("keyspace-history-destroyed");
+    if !has_keys && walk(&term, id, Step::ClearRaw).await? {
         // A range's record of destroyed history is bounded, and at its limit it would cover the neighbours' keys.
         let bounds = id.prefix(Mode::Txn).encoded_span();
         split(&term.driver, vec![bounds.start, bounds.end]).await?;
         walk(&term, id, Step::ClearTxn).await?;
     }
     tracing::info!(name = row.name, id = row.id, "deleted a keyspace");
-    term.store(Keyspace { state: Tombstone.into(), changed_at: term.now().await?, ..row }).await
+    let changed_at = term.now().await?;
+    term.store(Keyspace { state: Tombstone.into(), changed_at, has_keys, ..row }).await
 }

@@ -12,11 +12,12 @@ use cribwork_proto::cribwork::keyspaces::{
 use cribwork_proto::keyspacepb::KeyspaceState;
 use cribwork_rpc::keyspace_error::KeyspaceError;
 use cribwork_rpc::{ServerError, detached};
-use cribwork_types::BoxFuture;
 use cribwork_types::keyspace::KeyspaceId;
+use cribwork_types::{BoxFuture, mutant};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
+use super::free::free;
 use super::{lifecycle, steps};
 use crate::leader::{KeyspaceTerm, PlacementDriver, forwarded, is_forwarded};
 
@@ -55,6 +56,16 @@ impl KeyspaceService {
     ) -> Result<Keyspace, ServerError> {
         let request = SetStateRequest { id, state: state.into() };
         Ok(self.set_state(Request::new(request)).await?.into_inner())
+    }
+
+    /// On the placement leader, frees the keys of deleted keyspaces that no running backup needs. Call it periodically.
+    pub async fn free_deleted(&self) {
+        let Ok(term) = KeyspaceTerm::of(self.driver.clone()) else { return };
+        for id in term.due_to_be_freed().unwrap_or_default() {
+            if let Err(error) = Box::pin(free(term.clone(), id)).await {
+                tracing::info!(%error, id = id.0, "cannot free the keys of a deleted keyspace yet");
+            }
+        }
     }
 
     async fn serve<Q, R, L, F>(
@@ -101,12 +112,23 @@ impl KeyspaceService {
     }
 }
 
+/// All rows. A backup of any release takes a deleted keyspace to have no keys after `changed_at`, and would restore
+/// those that it finds as V1 keys. So that is now, for as long as it has any.
+async fn listing(term: KeyspaceTerm) -> Result<ListResponse, ServerError> {
+    let mut keyspaces = term.rows().await?;
+    if keyspaces.iter().any(|row| row.has_keys) && !mutant!("kept-keyspace-unlisted") {
+        let now = term.now().await?;
+        keyspaces.iter_mut().filter(|row| row.has_keys).for_each(|row| row.changed_at = now);
+    }
+    Ok(ListResponse { keyspaces })
+}
+
 #[tonic::async_trait]
 impl Keyspaces for KeyspaceService {
     async fn list(&self, request: Request<ListRequest>) -> Result<Response<ListResponse>, Status> {
         self.serve(
             request,
-            |term, _| async move { Ok(ListResponse { keyspaces: term.rows().await? }) },
+            |term, _| listing(term),
             |mut client, request| async move { client.list(request).await },
         )
         .await
