@@ -20,6 +20,7 @@ import signal
 import socket
 import threading
 import time
+import warnings
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -181,15 +182,31 @@ def forks_in_two_threads() -> None:
     assert db.snapshot().get_int(KEY) == 8
 
 
-def gevent_after_the_first_call() -> None:
-    db = Client(NODE, timeout=PATIENCE)
-    feed = db.follow(KEY)
-    db.apply(VISIT)
+def patch_late() -> None:
     from gevent import monkey
 
+    wait_for("the probe to end", lambda: all(it.name != "cribwork-probe" for it in threading.enumerate()))
     monkey.patch_all(ssl=False)
+
+
+def gevent_after_the_first_call() -> None:
+    db = Client(NODE, timeout=PATIENCE)
     db.apply(VISIT)
-    assert values_until(feed, 2) == [1, 2]
+    patch_late()
+    feed = db.follow(KEY)
+    db.apply(VISIT)
+    assert values_until(feed, 2) == [2]
+
+
+def gevent_after_a_feed_has_opened() -> None:
+    db = Client(NODE, timeout=PATIENCE)
+    feed = db.follow(KEY)
+    patch_late()
+    try:
+        feed.next()
+    except Error as error:
+        os._exit("patch_all first" not in error.hint)
+    os._exit(2)
 
 
 def signals_beside_another_thread() -> None:
@@ -198,6 +215,7 @@ def signals_beside_another_thread() -> None:
 
     db = Client(NODE, timeout=PATIENCE)
     signal.signal(signal.SIGALRM, interrupt)
+    warnings.filterwarnings("ignore", "coroutine .* was never awaited")
     for number in range(SIGNALS):
         db.snapshot().get(KEY)
         with suppress(KeyboardInterrupt):

@@ -61,7 +61,7 @@ def wait_until_idle(relay: Relay, seconds: float) -> None:
 def nginx(stage: Stage, action: str) -> str:
     address = free_address()
     (config := stage.directory / "nginx.conf").write_text(NGINX.format(address=address, action=action))
-    command = [installed("nginx/usr/sbin/nginx"), "-e", "stderr", "-p", stage.directory, "-c", config]
+    command: list[str | Path] = [installed("nginx/usr/sbin/nginx"), "-e", "stderr", "-p", stage.directory, "-c", config]
     stage.stack.enter_context(Process(command, stage.directory / "nginx.log")).wait_until_listening(address)
     return address
 

@@ -93,7 +93,7 @@ HARMLESS: dict[str, Case] = {
     "a generator that it does not use": lambda p: (lambda tx, _: load(tx, p, ROWS), (row for row in ROWS)),
     "a counter": lambda p: (lambda tx, ids: load(tx, p, zip(ROWS, ids, strict=False)), itertools.count()),
     "a line number": lambda p: (lambda tx, reader: load(tx, p, [reader.line_num] * 3), csv.reader(ROWS)),
-    "a log file": lambda p: (lambda tx: (print(end="", file=sys.__stderr__), load(tx, p, ROWS)),),
+    "a log file": lambda p: (lambda tx: load(tx, p, [sys.stderr.write("")] * 3),),
     "a lazy proxy": lambda p: (load, p, LazyProxy()),
 }
 

@@ -1,10 +1,11 @@
 """One gRPC channel and its calls. Only this module and `_gevent` use gRPC."""
 
+import importlib
 import json
 import os
 import sys
 from collections.abc import Generator, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
@@ -15,6 +16,10 @@ from ._failure import Failure, from_status, unsent
 from ._pending import Pending
 from ._tls import Tls
 from .errors import Error
+
+# gRPC would import this for the first channel. A second thread or a forked process could then find it half imported.
+with suppress(ImportError):
+    importlib.import_module("grpc._channel")
 
 RESPONSE_BYTES_MAX = 64 << 20
 

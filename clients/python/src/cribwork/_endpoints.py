@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from itertools import cycle
 from typing import NoReturn
 
-from . import _fork, _gevent
+from . import _fork, _gevent, _threads
 from ._connection import Connection, Settings
 from ._link import Link
 from ._pending import Pending
@@ -44,6 +44,9 @@ class Endpoints:
         if self._process != os.getpid():
             self._enter_process()
         if _gevent.needs_preparation():
+            # Threads that began before the patch can neither wake a greenlet nor end properly.
+            if _threads.is_running("feed"):
+                raise Error("gevent has patched the process while a feed was open", hint="call patch_all first")
             _fork.close_connections()
             _gevent.prepare()
 

@@ -18,7 +18,7 @@ from . import _threads
 # A call that takes longer is cancelled, and counts as lost.
 CALLS_SECONDS_MAX = 3.0
 # gRPC ends its threads in the background once its last channel is closed. Old versions take a second.
-SHUTDOWN_SECONDS_MAX = 3.0
+SHUTDOWN_SECONDS_MAX = 5.0
 # Where the threads cannot be listed, the fork waits for so long.
 SHUTDOWN_SECONDS_ASSUMED = 0.1
 POLL_SECONDS = 0.001
@@ -63,11 +63,19 @@ def closing() -> Iterator[None]:
 
 
 def install() -> None:
-    """Call this after opening a channel. gRPC has then registered its own handlers, so ours run before them."""
+    """Call this after opening a channel. gRPC has then registered its own handlers, so ours must be registered again.
+
+    Python runs the newest first, and gRPC's would stop the threads for which closing a channel waits.
+    """
     global _has_connected, _is_installed
     _has_connected = True
-    if not _is_installed and hasattr(os, "register_at_fork"):
+    if not _is_installed:
         _is_installed = True
+        _register()
+
+
+def _register() -> None:
+    if hasattr(os, "register_at_fork"):
         os.register_at_fork(before=_prepare, after_in_parent=_resume, after_in_child=_begin_child)
 
 
@@ -106,7 +114,7 @@ def _begin_child() -> None:
 
 def _has_grpc_ended() -> bool:
     _threads.stop_workers()
-    if _closings or any(thread.name.startswith(_threads.NAME_PREFIX) for thread in threading.enumerate()):
+    if _closings or _threads.is_running():
         return False
     for thread in _THREADS.iterdir():
         # The thread may have ended since it was listed.
@@ -123,3 +131,7 @@ def _poll(condition: Callable[[], bool], seconds: float) -> bool:
             return False
         time.sleep(POLL_SECONDS)
     return True
+
+
+# A fork may also come while another thread opens the first channel.
+_register()

@@ -18,7 +18,7 @@ from . import _gevent
 
 T = TypeVar("T")
 
-NAME_PREFIX = "cribwork-"
+_NAME_PREFIX = "cribwork-"
 _REFUSES_LATE_THREADS = (3, 12, 0) <= sys.version_info[:3] < (3, 12, 3)
 
 
@@ -29,12 +29,17 @@ def are_available() -> bool:
 
 def start(name: str, work: Callable[[], object]) -> None:
     # Another kind of thread would keep the program from exiting.
-    thread = threading.Thread(target=work, name=NAME_PREFIX + name, daemon=True)
+    thread = threading.Thread(target=work, name=_NAME_PREFIX + name, daemon=True)
     if _must_hand_over():
         # `Thread.start` takes a lock too.
         _thread.start_new_thread(thread.start, ())
     else:
         thread.start()
+
+
+def is_running(name: str = "") -> bool:
+    """Return whether `start` has a thread of this name, or of any."""
+    return any(thread.name.startswith(_NAME_PREFIX + name) for thread in threading.enumerate())
 
 
 class _Worker:
