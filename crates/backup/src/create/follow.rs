@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use cribwork_client::Client;
-use cribwork_types::{CodedError, RuntimeExt, Timestamp};
+use cribwork_types::{CodedError, RuntimeExt, Timestamp, mutant};
 use futures_util::future::{Either, select};
 
 use super::increment::Capture;
@@ -74,6 +74,7 @@ impl Repository {
             tip: Tip::default(),
             failures: 0,
             storage_failures: 0,
+            awaits_restore: false,
             full_not_before: Duration::ZERO,
             recheck_at: self.runtime.now() + RECHECK_INTERVAL,
         };
@@ -107,6 +108,8 @@ struct Follower<'f> {
     /// Failures since the last backup, and those of the storage among them.
     failures: u32,
     storage_failures: u32,
+    /// The last increment was dropped, because it may have ended inside a restore.
+    awaits_restore: bool,
     /// By the runtime clock, as is `recheck_at`.
     full_not_before: Duration,
     recheck_at: Duration,
@@ -202,6 +205,7 @@ impl Follower<'_> {
         let (job, stop_at, runtime) = (self.job, self.stop_at, &self.job.cluster.runtime);
         let mut max_lag = job.check_cursor(&self.tip).await?;
         let base = self.tip.base().map_err(NoIncrement::Impossible)?;
+        let earliest = self.earliest_end().await?;
         let (mut from, mut capture) = (base.ts, Capture::open(job, base).await?);
         let (mut started, mut behind) =
             (runtime.now(), elapsed(from, job.cluster.timestamp().await?));
@@ -210,6 +214,7 @@ impl Follower<'_> {
             let busy = self.options.interval.min(longest);
             let idle = self.options.interval.max(IDLE_INTERVAL).min(longest);
             let is_due = |checkpoint, has_changes| match stop_at.get() {
+                _ if checkpoint < earliest => false,
                 Some(stop_at) => checkpoint >= *stop_at,
                 None => behind + (runtime.now() - started) >= if has_changes { busy } else { idle },
             };
@@ -217,6 +222,11 @@ impl Follower<'_> {
             let manifest =
                 run.discard_on_error(capture.next(&self.tip, &run, is_due).await).await?;
             (from, started, behind) = (manifest.ts(), runtime.now(), Duration::ZERO);
+            if !mutant!("follow-saves-partial-restore") {
+                let checked = job.refuse_unfinished_restore(from).await;
+                self.awaits_restore = checked.is_err();
+                run.discard_on_error(checked).await?;
+            }
             let published = job.publish_increment(&mut self.tip, &run, manifest, Leases::IfChanged);
             let backup = match published.await {
                 Ok(backup) => backup,
@@ -241,6 +251,17 @@ impl Follower<'_> {
                 _ => {}
             }
         }
+    }
+
+    /// Where the next increment may end. Fails while an awaited restore is unfinished, so that its keys are read once.
+    async fn earliest_end(&self) -> Result<Timestamp, NoIncrement> {
+        if !self.awaits_restore {
+            return Ok(Timestamp::ZERO);
+        }
+        // An older checkpoint could lie inside the restore at every attempt.
+        let now = self.job.cluster.timestamp().await?;
+        self.job.refuse_unfinished_restore(now).await?;
+        Ok(now)
     }
 
     fn created(&mut self, backup: &Backup) {

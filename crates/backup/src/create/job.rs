@@ -1,7 +1,7 @@
 //! What all backups of one command share, and the end of the chain that they extend.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use cribwork_client::Client;
 use cribwork_types::{KeyRange, Timestamp};
@@ -35,6 +35,8 @@ pub(super) struct Job<'j> {
     /// The job reads the keys of keyspaces.
     pub(super) has_keyspaces: bool,
     pub(super) rate_limit: RateLimit,
+    /// `follow` checks for a restore at every increment, but warns only once if it may not.
+    denial_warning: Once,
 }
 
 /// The end of a chain.
@@ -100,6 +102,7 @@ impl<'j> Job<'j> {
             spans,
             has_keyspaces,
             rate_limit,
+            denial_warning: Once::new(),
         })
     }
 
@@ -235,7 +238,8 @@ impl<'j> Job<'j> {
         let record = match self.cluster.retry(|| snapshot.get(RESTORE_KEY)).await {
             Ok(value) => value.map(|value| UnfinishedRestore::decode(&value)),
             Err(error) if error.is_denied() => {
-                tracing::warn!(%error, "cannot check for an unfinished restore");
+                let warn = || tracing::warn!(%error, "cannot check for an unfinished restore");
+                self.denial_warning.call_once(warn);
                 None
             }
             Err(error) => return Err(self.cluster.read_failure(ts, error).await),

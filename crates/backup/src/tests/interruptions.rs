@@ -267,3 +267,38 @@ async fn a_comparison_tells_other_keys_from_destroyed_ones() {
     let compared = repository.verify_against(&selection, &client).await;
     assert!(matches!(compared, Err(BackupError::Destroyed(at)) if at > ts), "{compared:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn follow_waits_until_a_restore_has_finished() {
+    let (repository, client, _node) = setup().await;
+    let (seen, mut events) = tokio::sync::mpsc::unbounded_channel();
+    let report = |it: Result<&Backup, &BackupError>| {
+        seen.send(it.map(|backup| backup.created.manifest.ts()).map_err(Clone::clone)).unwrap();
+    };
+    let stop = async {
+        let timestamp = events.recv().await.unwrap().unwrap().get();
+        let (spans, run) = (vec![KeyRange::all()], String::new());
+        let record = UnfinishedRestore { timestamp, spans, run, owner: 1 };
+        let transaction = client.begin().await.unwrap();
+        transaction.put(RESTORE_KEY, record.encode()).unwrap();
+        transaction.put("restored", "half").unwrap();
+        transaction.commit().await.unwrap();
+        for _ in 0..3 {
+            let event = events.recv().await.unwrap();
+            let waits = matches!(event, Err(BackupError::Unfinished(_)));
+            assert!(waits, "a backup has half of a restore: {event:?}");
+        }
+        let unfinished_at = client.timestamp().await.unwrap();
+        cancel_restore(&client).await.unwrap();
+        loop {
+            if let Ok(end) = events.recv().await.unwrap() {
+                assert!(end > unfinished_at, "an increment ends inside the restore");
+                break;
+            }
+        }
+    };
+    let interval = Duration::from_secs(1);
+    let options = FollowOptions { create: CreateOptions::default(), interval, full_every: None };
+    assert_eq!(Box::pin(repository.append_until(&client, &options, stop, report)).await, Ok(true));
+    assert_eq!(verify_all(&repository).await, Ok(()));
+}
