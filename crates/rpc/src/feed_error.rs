@@ -68,6 +68,10 @@ pub enum FeedError {
         /// When the restore was recorded.
         ts: Timestamp,
     },
+    /// At the position, the name of the feed's keyspace belonged to another one.
+    #[doc(hidden)]
+    #[error("position {0} is from a deleted keyspace of the same name")]
+    OtherKeyspace(Timestamp),
     /// The position is from a history that this cluster does not continue.
     #[doc(hidden)]
     #[error(
@@ -106,6 +110,7 @@ impl CodedError for FeedError {
             | Self::OtherCluster { .. }
             | Self::BeforeCreation { .. }
             | Self::Restored { .. }
+            | Self::OtherKeyspace(_)
             | Self::Forked(_)
             | Self::CursorRestored(_)
             | Self::CursorLost(_) => DESTROYED_CODE,
@@ -136,6 +141,7 @@ impl CodedError for FeedError {
             }
             Self::OtherCluster { .. }
             | Self::Restored { .. }
+            | Self::OtherKeyspace(_)
             | Self::Forked(_)
             | Self::CursorRestored(_) => {
                 "the consumer may hold changes that this cluster lacks: rebuild its copy from a \

@@ -113,6 +113,15 @@ impl LeaderState {
         }
     }
 
+    /// Refuses a position from a deleted keyspace of the same name, because no change deletes that one's keys.
+    fn check_keyspace(&self, position: &Position, spans: &SpanSet) -> Result<(), FeedError> {
+        match self.keyspaces.had_namesake(spans, position.ts) && !mutant!("feed-crosses-keyspaces")
+        {
+            true => Err(FeedError::OtherKeyspace(position.ts)),
+            false => Ok(()),
+        }
+    }
+
     /// Refuses to create a cursor for a consumer that may have had one in another history.
     fn check_new(&self, request: &feed::OpenRequest, row: &CursorRow) -> Result<(), FeedError> {
         if is_of_backup(&request.name) {
@@ -124,6 +133,7 @@ impl LeaderState {
         if may_be_lost && !is_deliberate && !mutant!("lost-cursor-recreated") {
             return Err(FeedError::CursorLost(request.name.clone()));
         }
+        self.check_keyspace(&row.position, &row.spans)?;
         self.check_origin(&row.position, &row.spans)
     }
 
@@ -254,6 +264,7 @@ impl PlacementDriver {
             state.check_lineage(&after, request.history_id)?;
             check_position(&after, now)?;
             state.check_feeds()?;
+            state.check_keyspace(&after, &spans)?;
             if !is_own {
                 state.check_origin(&after, &spans)?;
             }
@@ -297,12 +308,13 @@ impl PlacementDriver {
         let position = Position::from(position.unwrap_or_default());
         check_position(&position, self.take_timestamps(1).await?)?;
         let moved = |state: &LeaderState| {
+            // First, because a rollback also undoes the opening of the cursor.
+            state.check_lineage(&position, 0)?;
             let old = state.cursors.get(&name).ok_or_else(|| FeedError::NoCursor(name.clone()))?;
             if old.generation != generation && !mutant!("cursor-unfenced") {
                 return Err(FeedError::Fenced(name.clone()).into());
             }
             state.check_not_restored(&name, old)?;
-            state.check_lineage(&position, 0)?;
             Ok(CursorRow { position: position.max(old.position.clone()), ..old.clone() })
         };
         self.write_cursor(&name, checked, moved).await

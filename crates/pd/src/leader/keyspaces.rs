@@ -45,6 +45,18 @@ impl KeyspaceTable {
             || mutant!("restore-ends-other-feeds")
     }
 
+    /// True if `spans` lie under one prefix of a keyspace whose name another keyspace had at `ts`. The feed of a backup
+    /// has both prefixes.
+    pub(super) fn had_namesake(&self, spans: &SpanSet, ts: Timestamp) -> bool {
+        let own = Prefix::of_spans(spans.spans()).and_then(|it| find(&self.rows, it.id));
+        let Some(own) = own.filter(|it| ts.get() < it.created_at) else { return false };
+        // A restored keyspace was created more than once.
+        let named = self.rows.iter().filter(|it| it.name == own.name);
+        let creations = named.flat_map(|it| [(it.first_created_at, it.id), (it.created_at, it.id)]);
+        let last = creations.filter(|(at, _)| (1..=ts.get()).contains(at)).max();
+        last.is_some_and(|(_, id)| id != own.id)
+    }
+
     /// The user keys of all keyspaces.
     pub(super) fn reserved(&self) -> SpanSet {
         self.rows.iter().flat_map(|it| KeyspaceId(it.id).spans()).collect()

@@ -1,12 +1,12 @@
 //! Keyspaces beside V1 keys.
 
 use bytes::Bytes;
-use cribwork_client::feed::{CursorOptions, FeedOptions};
+use cribwork_client::feed::{CursorOptions, FeedError, FeedOptions, Position};
 use cribwork_client::{Client, ClientError, OneShot};
 use cribwork_proto::keyspacepb::KeyspaceState;
 use cribwork_proto::kvrpcpb::{ApiVersion, BatchGetRequest, Context, ScanRequest};
-use cribwork_types::KeyRange;
 use cribwork_types::keyspace::{KeyspaceId, Mode};
+use cribwork_types::{KeyRange, Timestamp};
 
 use super::client::Client as Wire;
 use super::sdk::{next_key, start};
@@ -263,5 +263,47 @@ fn a_restore_ends_only_the_cursors_of_its_own_tenant() {
             }
             assert_eq!(opens, expected, "a restore ended the wrong cursors");
         }
+    }));
+}
+
+/// The first key that changes after `ts`, which the consumer has stored with the cluster's id.
+async fn resumed(client: &Client, ts: Timestamp) -> Result<Bytes, ClientError> {
+    let options = FeedOptions { after: Some(Position::at(ts)), ..Default::default() };
+    next_key(&mut client.resume_feed(client.cluster_id().await?, options).await?).await
+}
+
+#[test]
+fn a_position_does_not_pass_to_another_keyspace_of_the_same_name() {
+    let (_dir, node, v1) = start();
+    let is_of_namesake = |error: &ClientError| {
+        FeedError::of(error) == Some(FeedError::HistoryDestroyed)
+            && error.to_string().contains("of the same name")
+    };
+    let (of_first, of_second) = node.wait(Box::pin(async {
+        let before = v1.timestamp().await.unwrap();
+        create(&v1, "shop").await;
+        let of_first = v1.timestamp().await.unwrap();
+        v1.delete_keyspace("shop").await.unwrap();
+        let shop = create(&v1, "shop").await;
+        let of_second = v1.timestamp().await.unwrap();
+        write(&shop, &["new"]).await.unwrap();
+        let refused = resumed(&shop, of_first).await;
+        assert!(refused.is_err_and(|it| is_of_namesake(&it)), "a consumer keeps deleted keys");
+        let options = CursorOptions { after: Some(Position::at(of_first)), ..Default::default() };
+        assert!(shop.open_cursor("index", options).await.is_err_and(|it| is_of_namesake(&it)));
+        for ts in [Timestamp::ZERO, before, of_second] {
+            assert_eq!(resumed(&shop, ts).await.unwrap(), "new");
+        }
+        (of_first, of_second)
+    }));
+    node.wait(Box::pin(async {
+        // A restore brings the first one back.
+        v1.delete_keyspace("shop").await.unwrap();
+        let first = KeyspaceId::candidates("shop").next().map(|id| id.0);
+        v1.create_keyspace_with_id("shop", first).await.unwrap();
+        let shop = v1.in_keyspace("shop").await.unwrap();
+        write(&shop, &["restored"]).await.unwrap();
+        assert!(resumed(&shop, of_second).await.is_err_and(|it| is_of_namesake(&it)));
+        assert!(!resumed(&shop, of_first).await.is_err_and(|it| is_of_namesake(&it)));
     }));
 }
