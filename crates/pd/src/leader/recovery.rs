@@ -74,6 +74,13 @@ impl MetaRecovery {
         lost.filter(|it| it.state != StoreState::Decommissioned).map(|it| it.id).collect()
     }
 
+    /// True if a recovery has written the tables, and no placement leader has run on them. Each one moves the window.
+    #[doc(hidden)]
+    pub fn is_unused(&self) -> bool {
+        let recovered_ms = Timestamp(self.stored.recovered_at).physical_ms();
+        self.stored.recovered_at != 0 && self.stored.window_ms == Some(recovered_ms + 1)
+    }
+
     /// Advances the id counters past the highest ids found on any store. Returns the first free ids.
     pub fn skip_ids(&mut self, highest: HighestIds) -> Result<FreeIds, ServerError> {
         let known = self.stored.stores.iter().map(|it| it.id).max().unwrap_or_default();
@@ -249,6 +256,16 @@ mod tests {
         assert_eq!(stored.cursors.get("a"), Some(&row));
         let first_new = Timestamp::new(stored.window_ms.unwrap(), 0);
         assert!((row.position.ts.get() + 1..first_new.get()).contains(&stored.recovered_at));
+    }
+
+    #[test]
+    fn recovered_tables_are_unused_until_the_window_moves() {
+        assert!(!tables([meta_storage::window(1)]).is_unused());
+        let stored = reloaded(tables([]), &recovered(&BTreeSet::new(), &[], 40_000));
+        let mut again = MetaRecovery { stored };
+        assert!(again.is_unused());
+        again.stored.window_ms = again.stored.window_ms.map(|it| it + 1);
+        assert!(!again.is_unused(), "a cluster that has run would keep its id");
     }
 
     #[test]

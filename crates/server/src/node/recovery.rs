@@ -7,7 +7,7 @@
 //!
 //! Each store is written in one batch. If recovery is interrupted, running it again completes it: the replicas that it
 //! wrote now have the newest logs, so they are chosen again. Until then, a node refuses to start on a store that was
-//! written.
+//! written. Repeating a finished recovery keeps its id too, until the new cluster has run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use cribwork_multiraft::{RecoveredRange, Recovery, RecoveryPlan, StoreView};
 use cribwork_pd::{MetaRecovery, RecoveredCluster};
 use cribwork_rpc::records::{PersistedNode, end_recovery};
 use cribwork_rpc::{ServerError, StoreInfo};
-use cribwork_types::{ClusterId, RangeId, Runtime, StoreId, WriteBatch};
+use cribwork_types::{ClusterId, RangeId, Runtime, StoreId, WriteBatch, mutant};
 
 use crate::lineage::successor;
 
@@ -45,13 +45,20 @@ impl ClusterRecovery {
     pub fn plan(stores: &[StoreView<'_>], runtime: &dyn Runtime) -> Result<Self, ServerError> {
         let nodes = stores.iter().map(|store| PersistedNode::read(store.snapshot));
         let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
-        let (former, cluster) = clusters(&nodes, runtime)?;
+        let (former, chosen) = clusters(&nodes, runtime)?;
         let recovery = Recovery::new(stores)?;
         let mut tables = MetaRecovery::read(&recovery.placement_rows()?)?;
         for node in &nodes {
             let itself = StoreInfo { id: node.identity.store, ..StoreInfo::default() };
             node.stores.iter().cloned().chain([itself]).for_each(|store| tables.add_store(store));
         }
+        let survivors: BTreeSet<StoreId> = stores.iter().map(|store| store.store).collect();
+        let lost = tables.lost_stores(&survivors);
+        // A second new id would not show the lost nodes that they were replaced. Only a store that is left out needs one.
+        let is_finished = nodes.iter().all(|node| node.former.is_none());
+        let is_repeat = is_finished && lost.is_empty() && tables.is_unused();
+        let keeps_id = is_repeat && !mutant!("repeated-recovery-changes-id");
+        let cluster = if keeps_id { former } else { chosen };
         let free = tables.skip_ids(recovery.highest_ids()?)?;
         let RecoveryPlan { ranges, mut writes } = recovery.plan(&tables.epochs(), free)?;
         let group = ranges.iter().find(|it| it.descriptor.id == RangeId::PLACEMENT);
@@ -61,8 +68,6 @@ impl ClusterRecovery {
             let batch = writes.entry(node.identity.store).or_default();
             node.move_to(cluster, placement, batch);
         }
-        let survivors: BTreeSet<StoreId> = stores.iter().map(|store| store.store).collect();
-        let lost = tables.lost_stores(&survivors);
         let next = RecoveredCluster {
             cluster,
             survivors: &survivors,
@@ -278,6 +283,23 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[tokio::test]
+    async fn a_repeated_recovery_keeps_its_cluster_id_unless_a_store_is_left_out() {
+        let runtime = TokioRuntime::new(tokio::runtime::Handle::current());
+        let stores = [member(1), member(2)];
+        let first = planned(&stores, &runtime);
+        write(&first, &stores, usize::MAX).unwrap();
+        for _ in 0..2 {
+            write(&planned(&stores, &runtime), &stores, usize::MAX).unwrap();
+            let ids = stores.each_ref().map(|it| persisted(it).identity.cluster);
+            assert_eq!(ids, [first.cluster; 2], "the lost nodes would not know their successor");
+        }
+        let store = planned(&stores, &runtime).placement;
+        let snapshot = stores[store.get() as usize - 1].snapshot();
+        let alone = ClusterRecovery::plan(&[StoreView { store, snapshot: &*snapshot }], &runtime);
+        assert_ne!(alone.unwrap().cluster, first.cluster, "the other store could still join");
     }
 
     #[tokio::test]

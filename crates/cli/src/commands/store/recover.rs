@@ -172,6 +172,11 @@ impl Recovered {
     fn advice(&self) -> String {
         let lost = self.loss();
         match self.written {
+            true if self.new_cluster_id == Some(self.cluster_id) => format!(
+                "these stores were recovered before and have not run since, so they stay in cluster {}. Start \
+                 these nodes, then add new ones with empty directories",
+                self.cluster_id
+            ),
             true => format!(
                 "{lost}. Start these nodes, then add new ones with empty directories. The lost nodes still belong \
                  to cluster {}: empty their directories before restarting them",
