@@ -330,6 +330,9 @@ impl CodedError for ClientError {
             ClientError::Unknown { .. } => {
                 "the write may or may not have taken effect: read before writing it again"
             }
+            ClientError::Aborted { .. } if self.destroyed_at().is_some() => {
+                "begin again at a later timestamp; no earlier one can read these keys"
+            }
             ClientError::Conflict(_)
             | ClientError::Deadlock { .. }
             | ClientError::Aborted { .. } => "retry the transaction from the start",
