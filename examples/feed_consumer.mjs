@@ -4,7 +4,7 @@
 //   node feed_consumer.mjs STATE_FILE [--prefix P] [--endpoints HOST:PORT] [--certs-dir DIR]
 //
 // The options go to `cribwork`, or to the binary that the variable CRIBWORK names. The file holds
-// {"position": "CHECKPOINT@CLUSTER", "copy": {KEY: VALUE}}, with keys and values in hexadecimal.
+// {"position": "CHECKPOINT@CLUSTER.HISTORY", "copy": {KEY: VALUE}}, with keys and values in hexadecimal.
 // The exit status is 3 if the cluster refuses the position, as after a restore.
 
 import { Buffer } from "node:buffer";
@@ -84,7 +84,7 @@ for await (const line of cribwork("feed", "follow", ...(stored ? ["--after", sto
     // The first line of a feed is a checkpoint.
     copy ??= await snapshot(line.checkpoint_str);
     if (Math.abs(Date.now() - savedAt) >= SAVE_INTERVAL_MS) {
-      save({ position: line.position, copy });
+      save({ position: line.history_position, copy });
       savedAt = Date.now();
     }
   } else if (line.deleted) {

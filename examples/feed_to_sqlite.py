@@ -74,7 +74,7 @@ def load_snapshot(database: sqlite3.Connection, cribwork: Sequence[str], prefix:
         database.execute("DELETE FROM progress")
         database.executemany(UPSERT, ((field(row, "key"), field(row, "value")) for row in rows))
         database.execute("INSERT INTO progress VALUES (?, ?, 0)", (prefix, checkpoint))
-        store_position(database, first["position"])
+        store_position(database, first["history_position"])
     print(f"loaded the snapshot at {checkpoint}", file=sys.stderr)
     return checkpoint
 
@@ -88,7 +88,7 @@ def follow(database: sqlite3.Connection, cribwork: Sequence[str], prefix: str, c
             for line in feed:
                 if "position" in line:
                     reached = int(line["checkpoint_str"])
-                    store_position(database, line["position"])
+                    store_position(database, line["history_position"])
                     advance(database, checkpoint, reached, changes)
                     checkpoint, changes = reached, 0
                     continue

@@ -26,9 +26,12 @@ var (
 	ErrNotInteger = errors.New("the value is not an integer")
 	// ErrOverflow means that a sum needs more than 64 bits.
 	ErrOverflow = errors.New("the sum needs more than 64 bits")
-	// ErrTooOld means that garbage collection has passed a snapshot, or the position of a feed.
+	// ErrTooOld means that garbage collection has passed a snapshot, or the position of a feed. A snapshot or a
+	// transaction is also too old if its keys were destroyed or restored since it began, or if a rollback of all disks
+	// has undone its time.
 	ErrTooOld = errors.New("garbage collection has passed the timestamp")
-	// ErrHistoryDestroyed means that a feed's position is from another cluster, or precedes a restore of its keys.
+	// ErrHistoryDestroyed means that a feed's position is from another cluster, from a clone, or from a time that a
+	// rollback of all disks has undone. Or its keys were destroyed or restored after it.
 	ErrHistoryDestroyed = errors.New("the history after the position is gone")
 	// ErrKeyspaceNotFound means that the keyspace does not exist, or is disabled.
 	ErrKeyspaceNotFound = errors.New("the keyspace does not exist")

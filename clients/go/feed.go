@@ -132,7 +132,8 @@ func (f *Feed) Next(ctx context.Context) (Event, error) {
 			return f.deliver(changes[0]), nil
 		}
 		if response := f.pending; response.GetCheckpoint() != 0 {
-			f.pending, f.position = nil, Position{Timestamp: response.Checkpoint, Cluster: response.ClusterId}
+			f.pending = nil
+			f.position = Position{Timestamp: response.Checkpoint, Cluster: response.ClusterId, History: response.HistoryId}
 			return Event{Position: f.position}, nil
 		}
 		if c.deadline.IsZero() {
@@ -150,7 +151,7 @@ func (f *Feed) deliver(wire *pb.Change) Event {
 	if !wire.Deleted {
 		change.Value = present(wire.Value)
 	}
-	f.position = Position{wire.CommitTs, f.position.Cluster, wire.StartTs, string(key)}
+	f.position = Position{wire.CommitTs, f.position.Cluster, f.pending.HistoryId, wire.StartTs, string(key)}
 	return Event{change, f.position}
 }
 
@@ -214,7 +215,7 @@ func (f *Feed) open() *Error {
 		return err
 	}
 	p := f.position
-	request := &pb.FollowRequest{Spans: f.spans, ClusterId: p.Cluster, Identified: p.Cluster != 0}
+	request := &pb.FollowRequest{Spans: f.spans, ClusterId: p.Cluster, HistoryId: p.History, Identified: p.Cluster != 0}
 	if p != (Position{}) {
 		request.After = &pb.Position{Ts: p.Timestamp}
 	}

@@ -72,12 +72,19 @@ func TestFeedReportsARefusedPosition(t *testing.T) {
 }
 
 func TestPositionsSurviveAsText(t *testing.T) {
-	for _, p := range []Position{{}, {Timestamp: 5, Cluster: 7}, {5, 7, 3, "a/\xff"}, {5, 0, 3, ""}} {
-		if found, err := ParsePosition(p.String()); found != p || err != nil {
+	for text, p := range map[string]Position{
+		"0@0":            {},
+		"5@7":            {Timestamp: 5, Cluster: 7},
+		"5@7.9":          {Timestamp: 5, Cluster: 7, History: 9},
+		"5@7/3/612fff":   {5, 7, 0, 3, "a/\xff"},
+		"5@7.9/3/612fff": {5, 7, 9, 3, "a/\xff"},
+		"5@0/3/":         {5, 0, 0, 3, ""},
+	} {
+		if found, err := ParsePosition(text); found != p || p.String() != text || err != nil {
 			t.Errorf("%s became %s: %v", p, found, err)
 		}
 	}
-	for _, text := range []string{"", "@7", "5@7/3", "5@7/3/a", "-5", "18446744073709551616"} {
+	for _, text := range []string{"", "@7", "5@7.", "5.9", "5@7/3", "5@7/3/a", "-5", "18446744073709551616"} {
 		if _, err := ParsePosition(text); !errors.Is(err, ErrInvalid) {
 			t.Errorf("%q: %v", text, err)
 		}

@@ -13,13 +13,15 @@ type Position struct {
 	Timestamp uint64
 	// Cluster lets other clusters refuse the position. It is 0 if it is not known.
 	Cluster uint64
+	// History does the same for clones of that cluster, which run on copies of its disks.
+	History uint64
 
 	// If startTS is not 0, these identify the last change before the position.
 	startTS uint64
 	key     string
 }
 
-var positionForm = regexp.MustCompile(`^(\d+)(?:@(\d+)(?:/(\d+)/((?:[0-9a-f]{2})*))?)?$`)
+var positionForm = regexp.MustCompile(`^(\d+)(?:@(\d+)(?:\.(\d+))?(?:/(\d+)/((?:[0-9a-f]{2})*))?)?$`)
 
 // ParsePosition reads the result of [Position.String], or a position that `cribwork feed follow` has printed.
 func ParsePosition(text string) (Position, error) {
@@ -27,9 +29,9 @@ func ParsePosition(text string) (Position, error) {
 	if parts == nil {
 		return Position{}, invalid("%.100q is not a position", text)
 	}
-	key, _ := hex.DecodeString(parts[4]) // The form allows only pairs of digits.
+	key, _ := hex.DecodeString(parts[5]) // The form allows only pairs of digits.
 	p := Position{key: string(key)}
-	for i, field := range []*uint64{&p.Timestamp, &p.Cluster, &p.startTS} {
+	for i, field := range []*uint64{&p.Timestamp, &p.Cluster, &p.History, &p.startTS} {
 		var err error
 		if *field, err = strconv.ParseUint("0"+parts[1+i], 10, 64); err != nil {
 			return Position{}, invalid("%.100q is not a position", text)
@@ -38,12 +40,17 @@ func ParsePosition(text string) (Position, error) {
 	return p, nil
 }
 
-// String returns TIMESTAMP@CLUSTER for a checkpoint. The position after a change has two more parts.
+// String returns TIMESTAMP@CLUSTER.HISTORY for a checkpoint, without the history if that is not known. The position
+// after a change has two more parts.
 func (p Position) String() string {
-	if p.startTS == 0 {
-		return fmt.Sprintf("%d@%d", p.Timestamp, p.Cluster)
+	text := fmt.Sprintf("%d@%d", p.Timestamp, p.Cluster)
+	if p.History != 0 {
+		text += fmt.Sprintf(".%d", p.History)
 	}
-	return fmt.Sprintf("%d@%d/%d/%x", p.Timestamp, p.Cluster, p.startTS, p.key)
+	if p.startTS != 0 {
+		text += fmt.Sprintf("/%d/%x", p.startTS, p.key)
+	}
+	return text
 }
 
 // MarshalText implements [encoding.TextMarshaler].

@@ -10,7 +10,8 @@ The settings, the calls and the results are JSON objects. A call has a `key`, an
     increment      adds 1 in a transaction that also writes `size` values of 64 KiB
     read and put   reads the key `size` times in a transaction, and then writes it
     swap           reads the key, and writes it on the condition that it is as it was read
-    follow, next   open a feed, and wait for its next event
+    follow, next   open a feed, and wait for its next event, whose value is 1 for a change
+    resume         replaces the feed with one that starts at the text of its position
     chdir, close   change the working directory to `key`, and close the client
 """
 
@@ -29,6 +30,7 @@ KINDS: dict[type[BaseException], str] = {
     cribwork.Closed: "closed",
     cribwork.DeadlineExceeded: "timeout",
     cribwork.Denied: "denied",
+    cribwork.HistoryDestroyed: "history destroyed",
     cribwork.InvalidRequest: "invalid",
     cribwork.NotInteger: "not integer",
     cribwork.OutcomeUnknown: "unknown",
@@ -112,7 +114,10 @@ class Driver:
             case "follow":
                 self._feed = await result_of(db.follow(key, timeout=deadline))
             case "next":
-                await result_of(self._feed.next())
+                return int(isinstance(await result_of(self._feed.next()), cribwork.Change))
+            case "resume":
+                await result_of(self._feed.close())
+                self._feed = await result_of(db.follow(key, after=cribwork.Position.parse(str(self._feed.position))))
             case "chdir":
                 os.chdir(key)
             case "close":

@@ -10,6 +10,7 @@ from threading import Event
 import pytest
 from cribwork import Client
 from cribwork.coordinator_pb2 import CommitResponse, ReadResponse
+from cribwork.feed_pb2 import FollowResponse
 
 from gateway.drivers import Driven, Stage, with_each_client
 from gateway.proxy import LOSE_REQUEST, LOSE_RESPONSE, Call, Fail, withhold_response
@@ -265,6 +266,34 @@ def a_feed_times_out_and_names_its_obstacle(stage: Stage) -> None:
     wait_for("the timeout to name the refusal", lambda: "CW-SERVER-BUSY" in client("next").message, timeout=60)
     del proxy.always["Follow"]
     wait_for("the feed to go on", lambda: client("next").kind == "ok")
+
+
+@scenario
+def a_feed_does_not_go_on_in_a_clone(stage: Stage) -> None:
+    def original(call: Call) -> Iterator[bytes]:
+        """The node is the clone of this cluster, which differs from it only in the id of its history."""
+        for response in map(FollowResponse.FromString, call.forward()):
+            response.history_id ^= 1
+            yield response.SerializeToString()
+
+    def original_that_stops(call: Call) -> Iterator[bytes]:
+        yield next(original(call))
+        call.fail("UNAVAILABLE")
+
+    client = stage.client((proxy := stage.proxy()).address)
+    for source, kind in [(Call.forward, "ok"), (original, "history destroyed")]:
+        for is_after_change in (False, True):
+            proxy.always["Follow"] = source
+            client.succeeds("follow")
+            if is_after_change:
+                client.succeeds("add")
+                wait_for("the change", lambda: client.succeeds("next"))
+            del proxy.always["Follow"]
+            client.succeeds("resume")
+            assert client("next").kind == kind, is_after_change
+    proxy.next["Follow"].append(original_that_stops)
+    client.succeeds("follow")
+    assert client("next").kind == "history destroyed"
 
 
 @scenario

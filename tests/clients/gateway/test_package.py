@@ -75,10 +75,15 @@ def test_the_version_is_that_of_the_release() -> None:
 
 
 def test_positions_have_a_text_form() -> None:
-    for text, position in [("7@9", Position(7, 9)), ("7@9/5/00ff", Position(7, 9, 5, b"\x00\xff"))]:
+    for text, position in [
+        ("7@9", Position(7, 9)),
+        ("7@9.3", Position(7, 9, history=3)),
+        ("7@9/5/00ff", Position(7, 9, 5, b"\x00\xff")),
+        ("7@9.3/5/00ff", Position(7, 9, 5, b"\x00\xff", 3)),
+    ]:
         assert (Position.parse(text), str(position)) == (position, text)
     assert Position.parse("7") == Position(7)
-    for text in ("", "7@", "-7", "7@9/5/f", "7\n", str(1 << 64)):
+    for text in ("", "7@", "7@9.", "7.3", f"7@9.{1 << 64}", "-7", "7@9/5/f", "7\n", str(1 << 64)):
         with pytest.raises(ValueError, match="is not a position"):
             Position.parse(text)
 

@@ -4,7 +4,7 @@ import re
 from dataclasses import dataclass
 from typing import Self
 
-_POSITION = re.compile(r"(\d{1,20})(?:@(\d{1,20})(?:/(\d{1,20})/((?:[0-9a-f]{2})*))?)?", re.ASCII)
+_POSITION = re.compile(r"(\d{1,20})(?:@(\d{1,20})(?:\.(\d{1,20}))?(?:/(\d{1,20})/((?:[0-9a-f]{2})*))?)?", re.ASCII)
 
 
 @dataclass(frozen=True)
@@ -13,24 +13,28 @@ class Position:
 
     It is after all changes that committed at or below `timestamp`. If `start_ts` is not 0, it is after the change that
     has these timestamps and `key`. `cluster` lets other clusters refuse the position, and is 0 if it is not known.
+    `history` does the same for clones of that cluster, which run on copies of its disks.
     """
 
     timestamp: int
     cluster: int = 0
     start_ts: int = 0
     key: bytes = b""
+    history: int = 0
 
     @classmethod
     def parse(cls, text: str) -> Self:
         """Read the text of a position, or one that `cribwork feed follow` or the Go client has printed."""
         if match := _POSITION.fullmatch(text):
-            timestamp, cluster, start_ts = (int(number or 0) for number in match.groups()[:3])
-            if max(timestamp, cluster, start_ts) < 1 << 64:
-                return cls(timestamp, cluster, start_ts, bytes.fromhex(match[4] or ""))
+            timestamp, cluster, history, start_ts = (int(number or 0) for number in match.groups()[:4])
+            if max(timestamp, cluster, history, start_ts) < 1 << 64:
+                return cls(timestamp, cluster, start_ts, bytes.fromhex(match[5] or ""), history)
         raise ValueError(f"{text[:100]!r} is not a position")
 
     def __str__(self) -> str:
-        return f"{self.timestamp}@{self.cluster}" + (f"/{self.start_ts}/{self.key.hex()}" if self.start_ts else "")
+        history = f".{self.history}" if self.history else ""
+        change = f"/{self.start_ts}/{self.key.hex()}" if self.start_ts else ""
+        return f"{self.timestamp}@{self.cluster}{history}{change}"
 
 
 @dataclass(frozen=True)

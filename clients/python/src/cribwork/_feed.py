@@ -155,9 +155,10 @@ class AsyncFeed:
         for it in message.changes:
             key = it.key.removeprefix(self._prefix)
             change = Change(key, None if it.deleted else it.value, it.start_ts, it.commit_ts, it.last)
-            events.append((change, Position(it.commit_ts, cluster, it.start_ts, key)))
+            events.append((change, Position(it.commit_ts, cluster, it.start_ts, key, message.history_id)))
         if message.checkpoint:
-            events.append((Checkpoint(message.checkpoint), Position(message.checkpoint, message.cluster_id)))
+            position = Position(message.checkpoint, message.cluster_id, history=message.history_id)
+            events.append((Checkpoint(message.checkpoint), position))
         self._response = _Response(start, events, source)
 
     def _open(self, response: _Response) -> None:
@@ -171,6 +172,7 @@ class AsyncFeed:
             key = self._prefix + after.key if after.start_ts else b""
             request.after.CopyFrom(pb.Position(ts=after.timestamp, start_ts=after.start_ts, key=key))
             request.cluster_id = after.cluster
+            request.history_id = after.history
             request.identified = after.cluster != 0
         try:
             connection = self._caller.endpoints.connect(next(self._turns))

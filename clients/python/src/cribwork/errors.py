@@ -51,11 +51,18 @@ class Overflow(Error):
 
 
 class TooOld(Error):
-    """Garbage collection has passed a snapshot, or the position of a feed."""
+    """Garbage collection has passed a snapshot, or the position of a feed.
+
+    A snapshot or a transaction is also too old if its keys were destroyed or restored since it began, or if a rollback
+    of all disks has undone its time.
+    """
 
 
 class HistoryDestroyed(Error):
-    """The position of a feed is from another cluster, or precedes a restore of its keys."""
+    """The position of a feed is from another history, or its keys were destroyed or restored after it.
+
+    Another history is that of another cluster or of a clone, or one that a rollback of all disks has undone.
+    """
 
 
 class KeyspaceNotFound(Error):

@@ -16,15 +16,16 @@ feed.
 
 Examples:
   cribwork feed follow --prefix user/
-  cribwork feed follow --after 462872921866502146@7215489036172940513 --output json
+  cribwork feed follow --after 462872921866502146@7215489036172940513.3390417785126094211 --output json
   cribwork feed follow --cursor indexer --prefix user/ --output json
   cribwork feed status --prefix user/";
 
 const FOLLOW_HELP: &str = "\
 Prints one line for each change, and checkpoint lines between transactions. A checkpoint means
 that all changes up to its timestamp have been printed. To resume, discard the changes after the
-last checkpoint and pass its position to --after. A position is CHECKPOINT@CLUSTER. Any other
-cluster refuses it, including one that was restored from this one's backup.
+last checkpoint and pass its position to --after. A position is CHECKPOINT@CLUSTER.HISTORY, which
+JSON has in `history_position`. Any other cluster refuses it, including a clone of this one, or one
+that was restored from its backup. A clone may accept a position without .HISTORY.
 
 Without `--output json`, a line has tab-separated fields: a timestamp, followed by `put KEY
 VALUE`, `delete KEY` or `checkpoint TIME POSITION`.
@@ -91,22 +92,30 @@ pub(crate) struct Start {
     pub(crate) time: Time,
     /// The cluster that issued the timestamp, if the consumer has stored it.
     pub(crate) cluster: Option<ClusterId>,
+    /// The id of that cluster's history; 0 if the consumer has not stored it.
+    pub(crate) history_id: u64,
 }
 
-/// Parses `CHECKPOINT@CLUSTER`, or a time.
+/// Parses `CHECKPOINT@CLUSTER` with an optional `.HISTORY`, or a time.
 fn start(text: &str) -> Result<Start, String> {
     // `@1896091200` is a Unix time, but `@CLUSTER` is a position from a script that has lost its checkpoint.
     let is_position = |(ts, rest): &(&str, &str)| {
         !ts.is_empty() || rest.find('.').unwrap_or(rest.len()) != UNIX_SECONDS_DIGITS
     };
-    let Some((ts, cluster)) = text.trim_matches('"').split_once('@').filter(is_position) else {
-        return Ok(Start { time: time::parse(text)?, cluster: None });
+    let Some((ts, origin)) = text.trim_matches('"').split_once('@').filter(is_position) else {
+        return Ok(Start { time: time::parse(text)?, cluster: None, history_id: 0 });
     };
-    match (ts.parse(), cluster.parse()) {
-        (Ok(ts), Ok(id @ 1..)) => {
-            Ok(Start { time: Time::Timestamp(Timestamp(ts)), cluster: Some(ClusterId(id)) })
+    let (cluster, history) = origin.split_once('.').unwrap_or((origin, "0"));
+    match (ts.parse(), cluster.parse(), history.parse()) {
+        (Ok(ts), Ok(id @ 1..), Ok(history_id)) => Ok(Start {
+            time: Time::Timestamp(Timestamp(ts)),
+            cluster: Some(ClusterId(id)),
+            history_id,
+        }),
+        _ => {
+            Err("expected CHECKPOINT@CLUSTER[.HISTORY], as in the position of a checkpoint"
+                .to_owned())
         }
-        _ => Err("expected CHECKPOINT@CLUSTER, as in the `position` of a checkpoint".to_owned()),
     }
 }
 
@@ -116,10 +125,23 @@ mod tests {
 
     #[test]
     fn a_start_is_a_time_or_a_checkpoint_with_its_cluster() {
-        let at = |cluster| Ok(Start { time: Time::Timestamp(Timestamp(7)), cluster });
-        assert_eq!(start("7"), at(None));
-        assert_eq!(start("7@18446744073709551615"), at(Some(ClusterId(u64::MAX))));
-        for text in ["7@", "@7", "@7215489036172940513", "7@0", "7@8@9", "4.6e17@8"] {
+        let at = |cluster, history_id| {
+            Ok(Start { time: Time::Timestamp(Timestamp(7)), cluster, history_id })
+        };
+        assert_eq!(start("7"), at(None, 0));
+        assert_eq!(start("7@18446744073709551615"), at(Some(ClusterId(u64::MAX)), 0));
+        assert_eq!(start("7@8.18446744073709551615"), at(Some(ClusterId(8)), u64::MAX));
+        for text in [
+            "7@",
+            "@7",
+            "@7215489036172940513",
+            "7@0",
+            "7@8@9",
+            "4.6e17@8",
+            "7@8.",
+            "7@.9",
+            "7@8.9.1",
+        ] {
             assert!(start(text).unwrap_err().contains("CHECKPOINT@CLUSTER"), "{text}");
         }
     }

@@ -16,7 +16,11 @@ fn it_prints_the_changes_between_two_timestamps() {
     rig.put("a", "too late");
     let bounds = ["--after", &after.to_string(), "--until", &until.to_string()];
 
-    let lines = json_lines(rig.spawn_follow(&bounds).wait(LIMIT).ok());
+    let mut lines = json_lines(rig.spawn_follow(&bounds).wait(LIMIT).ok());
+    for line in lines.iter_mut().filter(|line| line["position"].is_string()) {
+        let long = line.as_object_mut().unwrap().remove("history_position").unwrap();
+        assert_eq!(long.as_str().unwrap().split('.').next(), line["position"].as_str());
+    }
     let cluster = rig.wait(rig.client.cluster_id()).unwrap();
     let checkpoint = |ts: u64| {
         let position = format!("{ts}@{cluster}");

@@ -2,7 +2,7 @@
 
 use cribwork_client::feed::Position;
 use cribwork_client::{Client, ClientOptions};
-use cribwork_tests::Load;
+use cribwork_tests::{Load, wait_until};
 use cribwork_types::feed::DESTROYED_CODE;
 use cribwork_types::{KeyRange, Timestamp};
 use serde_json::Value;
@@ -91,6 +91,28 @@ fn a_restored_cluster_refuses_the_consumers_of_its_source() {
     assert_eq!(new.changes(&["--after", &own, "--cursor", "unknown"]), ["c=new"]);
     assert_eq!(new.changes(&["--after", &own, "--cursor", "early", "--reset"]), ["c=new"]);
     assert_eq!(new.on_backup(&["backup", "create"], &chain, &[])["kind"], "increment");
+}
+
+#[test]
+fn a_position_is_refused_unless_it_names_this_history() {
+    let rig = Rig::start(1);
+    let own = wait_until("a position has a history", LIMIT, || {
+        let ended = rig.spawn_follow(&["--until", "now"]).wait(LIMIT);
+        let last = json_lines(ended.ok()).pop().unwrap();
+        let position = last["history_position"].as_str().unwrap().to_owned();
+        if position.contains('.') { Ok(position) } else { Err(position) }
+    });
+    rig.put("a", "new");
+    let (shared, history) = own.split_once('.').unwrap();
+    // A clone has the same cluster id and similar timestamps.
+    let of_clone = format!("{shared}.{}", history.parse::<u64>().unwrap() ^ 1);
+    for cursor in [&[][..], &["--cursor", "c"]] {
+        fails_with(
+            rig.spawn_follow(&[&["--after", &of_clone][..], cursor].concat()),
+            DESTROYED_CODE,
+        );
+        assert_eq!(rig.changes(&[&["--after", &own][..], cursor].concat()), ["a=new"]);
+    }
 }
 
 #[test]

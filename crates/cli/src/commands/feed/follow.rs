@@ -3,9 +3,11 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use cribwork_client::ClientError;
 use cribwork_client::bulk::Retry;
-use cribwork_client::feed::{Cursor, CursorOptions, Feed, FeedEvent, FeedOptions, Position};
+use cribwork_client::feed::{
+    Cursor, CursorOptions, Feed, FeedError, FeedEvent, FeedOptions, Position,
+};
+use cribwork_client::{Client, ClientError};
 use cribwork_types::{KeyRange, RuntimeExt, Timestamp};
 use futures::FutureExt;
 use tokio::sync::watch;
@@ -110,6 +112,7 @@ async fn open(
     let [start, until] = [start, flags.until].map(|time| time.map(|it| it.on_cluster(now)));
     let after = start.map(Position::at);
     let mut origin = flags.after.and_then(|after| after.cluster);
+    let history_id = flags.after.map_or(0, |after| after.history_id);
     let (options, cursor) = match &flags.cursor {
         None => (FeedOptions { spans, after, unordered: false }, None),
         Some(name) => {
@@ -117,6 +120,9 @@ async fn open(
             // cursor, about which `origin` says nothing.
             if let Some(cluster) = origin.take() {
                 retry(context).run(|| client.check_feed_cluster(cluster)).await?;
+            }
+            if let Some(ts) = start.filter(|_| history_id != 0) {
+                check_history(context, &client, ts, history_id).await?;
             }
             if until.is_some() {
                 let cursors = retry(context).run(|| client.cursors()).await?;
@@ -137,7 +143,9 @@ async fn open(
     };
     let feed = match origin {
         Some(cluster) => {
-            retry(context).run(|| client.resume_feed(cluster, options.clone())).await?
+            retry(context)
+                .run(|| client.resume_feed_in_history(cluster, history_id, options.clone()))
+                .await?
         }
         None => retry(context).run(|| client.feed(options.clone())).await?,
     };
@@ -146,6 +154,20 @@ async fn open(
     let until = until.map(|it| if starts_now(it) { it.max(feed.position().ts) } else { it });
     check_until(feed.position().ts, until)?;
     Ok((feed, cursor, until))
+}
+
+/// Refuses a position of another history.
+async fn check_history(
+    context: &Context,
+    client: &Client,
+    ts: Timestamp,
+    history_id: u64,
+) -> Result<(), ClientError> {
+    match retry(context).run(|| client.check_history(ts, history_id)).await {
+        // An existing cursor ignores the position, and a new one cannot start there.
+        Err(error) if FeedError::of(&error) == Some(FeedError::TooOld) => Ok(()),
+        checked => checked.map(drop),
+    }
 }
 
 /// Repeats a call until it succeeds or fails permanently. Every call of this command is idempotent.
@@ -179,12 +201,12 @@ async fn forward(
         _ => next(context, &mut feed).await?,
     };
     while !reaches(&event, until) {
-        if !printer.print(event).await {
+        if !printer.print(event, feed.history_id()).await {
             return Ok(());
         }
         event = next(context, &mut feed).await?;
     }
-    printer.print(FeedEvent::Checkpoint(until)).await;
+    printer.print(FeedEvent::Checkpoint(until), feed.history_id()).await;
     Ok(())
 }
 

@@ -12,22 +12,28 @@ use crate::output::escaped;
 /// Bytes that are converted to hexadecimal at a time, on the stack.
 const HEX_CHUNK_BYTES: usize = 256;
 
-/// Writes one event and a newline.
+/// Writes one event and a newline. `history_id` is 0 if it is not known.
 pub(super) fn write(
     out: &mut impl Write,
     format: Format,
     cluster: ClusterId,
+    history_id: u64,
     event: &FeedEvent,
 ) -> Result<()> {
+    let position = |ts| match history_id {
+        0 => format!("{ts}@{cluster}"),
+        id => format!("{ts}@{cluster}.{id}"),
+    };
     match (format, event) {
         (Format::Json, FeedEvent::Change(change)) => change_as_json(out, change),
-        (Format::Json, FeedEvent::Checkpoint(ts)) => writeln!(
-            out,
-            r#"{{"checkpoint":{ts},"checkpoint_str":"{ts}","position":"{ts}@{cluster}"}}"#
-        ),
+        (Format::Json, FeedEvent::Checkpoint(ts)) => {
+            // Released clients read `position`, and accept no history in it.
+            write!(out, r#"{{"checkpoint":{ts},"checkpoint_str":"{ts}","#)?;
+            writeln!(out, r#""position":"{ts}@{cluster}","history_position":"{}"}}"#, position(*ts))
+        }
         (Format::Table, FeedEvent::Change(change)) => change_as_text(out, change),
         (Format::Table, FeedEvent::Checkpoint(ts)) => {
-            writeln!(out, "{ts}\tcheckpoint\t{}\t{ts}@{cluster}", format_time(*ts))
+            writeln!(out, "{ts}\tcheckpoint\t{}\t{}", format_time(*ts), position(*ts))
         }
     }
 }
@@ -90,7 +96,7 @@ mod tests {
 
     fn line(format: Format, event: &FeedEvent) -> String {
         let mut out = Vec::new();
-        write(&mut out, format, ClusterId(9), event).unwrap();
+        write(&mut out, format, ClusterId(9), 3, event).unwrap();
         String::from_utf8(out).unwrap().strip_suffix('\n').unwrap().to_owned()
     }
 
@@ -116,8 +122,17 @@ mod tests {
         }
         assert_eq!(
             line(Format::Json, &FeedEvent::Checkpoint(Timestamp(7))),
-            r#"{"checkpoint":7,"checkpoint_str":"7","position":"7@9"}"#
+            r#"{"checkpoint":7,"checkpoint_str":"7","position":"7@9","history_position":"7@9.3"}"#
         );
+    }
+
+    #[test]
+    fn a_position_names_its_history_if_that_is_known() {
+        let checkpoint = FeedEvent::Checkpoint(Timestamp(7));
+        assert!(line(Format::Table, &checkpoint).ends_with("\t7@9.3"));
+        let mut out = Vec::new();
+        write(&mut out, Format::Table, ClusterId(9), 0, &checkpoint).unwrap();
+        assert!(out.ends_with(b"\t7@9\n"));
     }
 
     #[test]

@@ -24,9 +24,15 @@ const BUFFER_BYTES: usize = 256 << 10;
 /// How often a socket on stdout is checked for its reader.
 const SOCKET_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+struct Batch {
+    events: Vec<FeedEvent>,
+    /// That of the last event, which alone can be a checkpoint.
+    history_id: u64,
+}
+
 /// The input of the printing thread. Dropping it discards the unsent batch, which has no checkpoint.
 pub(super) struct Printer {
-    batches: mpsc::Sender<Vec<FeedEvent>>,
+    batches: mpsc::Sender<Batch>,
     batch: Vec<FeedEvent>,
     batch_bytes: usize,
 }
@@ -50,7 +56,7 @@ pub(super) fn start(context: &Context, cluster: ClusterId) -> (Printer, Printed)
 
 impl Printer {
     /// Queues an event, and waits while the queue is full. Returns false if the thread has ended.
-    pub(super) async fn print(&mut self, event: FeedEvent) -> bool {
+    pub(super) async fn print(&mut self, event: FeedEvent, history_id: u64) -> bool {
         let ends_batch = match &event {
             FeedEvent::Checkpoint(_) => true,
             FeedEvent::Change(change) => {
@@ -64,7 +70,8 @@ impl Printer {
             return true;
         }
         self.batch_bytes = 0;
-        self.batches.send(std::mem::take(&mut self.batch)).await.is_ok()
+        let events = std::mem::take(&mut self.batch);
+        self.batches.send(Batch { events, history_id }).await.is_ok()
     }
 }
 
@@ -103,7 +110,7 @@ pub(super) async fn pipe_closed(context: &Context) {
 
 /// Writes batches until the queue is closed. Blocks its thread.
 async fn write_batches(
-    mut queue: mpsc::Receiver<Vec<FeedEvent>>,
+    mut queue: mpsc::Receiver<Batch>,
     format: Format,
     cluster: ClusterId,
     flushed: watch::Sender<Option<Timestamp>>,
@@ -111,10 +118,12 @@ async fn write_batches(
     // `Stdout` would add its own line buffer.
     let stdout = File::from(std::io::stdout().as_fd().try_clone_to_owned()?);
     let mut out = BufWriter::with_capacity(BUFFER_BYTES, stdout);
-    while let Some(batch) = queue.recv().await {
-        batch.iter().try_for_each(|event| lines::write(&mut out, format, cluster, event))?;
+    while let Some(Batch { events, history_id }) = queue.recv().await {
+        for event in &events {
+            lines::write(&mut out, format, cluster, history_id, event)?;
+        }
         out.flush()?;
-        if let Some(FeedEvent::Checkpoint(ts)) = batch.last() {
+        if let Some(FeedEvent::Checkpoint(ts)) = events.last() {
             flushed.send_replace(Some(*ts));
         }
     }

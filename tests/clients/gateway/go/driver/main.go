@@ -33,14 +33,15 @@ type result struct {
 }
 
 var kinds = map[error]string{
-	context.Canceled:           "cancelled",
-	context.DeadlineExceeded:   "timeout",
-	cribwork.ErrClosed:         "closed",
-	cribwork.ErrDenied:         "denied",
-	cribwork.ErrInvalid:        "invalid",
-	cribwork.ErrNotInteger:     "not integer",
-	cribwork.ErrOutcomeUnknown: "unknown",
-	cribwork.ErrUnsupported:    "unsupported",
+	context.Canceled:             "cancelled",
+	context.DeadlineExceeded:     "timeout",
+	cribwork.ErrClosed:           "closed",
+	cribwork.ErrDenied:           "denied",
+	cribwork.ErrHistoryDestroyed: "history destroyed",
+	cribwork.ErrInvalid:          "invalid",
+	cribwork.ErrNotInteger:       "not integer",
+	cribwork.ErrOutcomeUnknown:   "unknown",
+	cribwork.ErrUnsupported:      "unsupported",
 }
 
 func seconds(count float64) time.Duration { return time.Duration(count * float64(time.Second)) }
@@ -97,6 +98,23 @@ func (d *driver) swap(ctx context.Context, key []byte) error {
 	return err
 }
 
+func (d *driver) next(ctx context.Context) (int64, error) {
+	event, err := d.feed.Next(ctx)
+	if event.Change == nil {
+		return 0, err
+	}
+	return 1, err
+}
+
+func (d *driver) resume(ctx context.Context, key []byte) error {
+	d.feed.Close()
+	after, err := cribwork.ParsePosition(d.feed.Position().String())
+	if err == nil {
+		d.feed, err = d.db.Follow(ctx, cribwork.FeedOptions{Spans: []cribwork.Span{cribwork.Prefix(key)}, After: after})
+	}
+	return err
+}
+
 func (d *driver) call(ctx context.Context, c command) (value int64, err error) {
 	key := []byte(c.Key)
 	switch c.Call {
@@ -113,7 +131,9 @@ func (d *driver) call(ctx context.Context, c command) (value int64, err error) {
 	case "follow":
 		d.feed, err = d.db.Follow(ctx, cribwork.FeedOptions{Spans: []cribwork.Span{cribwork.Prefix(key)}})
 	case "next":
-		_, err = d.feed.Next(ctx)
+		return d.next(ctx)
+	case "resume":
+		err = d.resume(ctx, key)
 	case "chdir":
 		err = os.Chdir(c.Key)
 	case "close":
