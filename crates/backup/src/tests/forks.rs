@@ -1,7 +1,7 @@
 //! Clusters that run on copies of one disk.
 
-use cribwork_client::Client;
 use cribwork_client::feed::{FeedError, FeedOptions, Position};
+use cribwork_client::{Client, ClientError};
 use cribwork_engine::MemoryEngine;
 use cribwork_testkit::{TestRuntime, TestRuntimeOptions, wait_for};
 use cribwork_types::Runtime;
@@ -61,6 +61,33 @@ async fn a_position_of_a_lost_history_is_refused_however_quick_the_rollback_was(
     let refusal = client.resume_feed(cluster, after(undone)).await.err();
     let refusal = refusal.expect("a consumer went on with changes that were undone");
     assert_eq!(FeedError::of(&refusal), Some(FeedError::HistoryDestroyed));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transaction_does_not_commit_on_an_undone_write() {
+    let runtime = node::runtime();
+    let pipes = Arc::<node::Pipes>::default();
+    let disk = MemoryEngine::new();
+    let (lost, client) = node::start_in(pipes.clone(), disk.clone(), runtime.clone(), None).await;
+    let earlier = client.begin().await.unwrap();
+    let copy = disk.crash();
+    // The copy counts the timestamps that the oracle has reserved as its own.
+    runtime.sleep(Duration::from_secs(10)).await;
+    write(&client, &["paid"], Some("yes")).await;
+    let later = client.begin().await.unwrap();
+    assert!(later.get("paid").await.unwrap().is_some());
+    lost.shutdown().await.unwrap();
+    runtime.sleep(Duration::from_secs(10)).await;
+
+    let _restarted = node::start_in(pipes, copy, runtime, None).await;
+    later.put("shipped", "yes").unwrap();
+    let outcome = later.commit().await;
+    assert!(
+        matches!(&outcome, Err(ClientError::Aborted { why }) if why.contains("rolled back")),
+        "it committed on an undone write: {outcome:?}"
+    );
+    earlier.put("ordered", "yes").unwrap();
+    earlier.commit().await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -47,7 +47,17 @@ pub(super) async fn start_on(
     runtime: Arc<TestRuntime>,
     link: Option<Arc<Link>>,
 ) -> (RunningNode, Client) {
-    let pipes = Arc::new(Pipes::default());
+    start_in(Arc::default(), engine, runtime, link).await
+}
+
+/// As [`start_on`]. The node also gets the clients of a stopped one that had the same `pipes`.
+pub(super) async fn start_in(
+    pipes: Arc<Pipes>,
+    engine: Arc<MemoryEngine>,
+    runtime: Arc<TestRuntime>,
+    link: Option<Arc<Link>>,
+) -> (RunningNode, Client) {
+    pipes.listeners.lock().clear();
     let options = NodeOptions {
         config: Config { listen: ADDRESS.into(), join: vec![ADDRESS.into()], ..Config::default() },
         runtime: runtime.clone(),
@@ -71,7 +81,7 @@ pub(super) async fn start_on(
 
 /// Connections in memory, to the listener of each port.
 #[derive(Clone, Default)]
-struct Pipes {
+pub(super) struct Pipes {
     listeners: Arc<Mutex<HashMap<u16, mpsc::Sender<DuplexStream>>>>,
     link: Option<Arc<Link>>,
 }

@@ -2,7 +2,7 @@
 
 use cribwork_proto::cribwork::backups::{Chain, RecordRequest};
 
-use super::nodes::Nodes;
+use crate::routing::feed_nodes::Nodes;
 use crate::routing::request::Effect;
 use crate::{Client, ClientError};
 

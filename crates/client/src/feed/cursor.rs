@@ -6,8 +6,8 @@ use cribwork_proto::cribwork::feed as wire;
 use cribwork_types::KeyRange;
 use cribwork_types::feed::Position;
 
-use super::nodes::Nodes;
 use super::{FeedOptions, wire_spans};
+use crate::routing::feed_nodes::Nodes;
 use crate::routing::request::Effect;
 use crate::{Client, ClientError};
 

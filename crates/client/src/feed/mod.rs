@@ -14,7 +14,6 @@
 //! # }
 //! ```
 //!
-//! * `nodes`: the nodes that serve the requests.
 //! * `silence`: how long a feed waits for a node that sends nothing.
 //! * `stream`: [`Feed`], which resumes at another node after a failure.
 //! * `cursor`: [`Cursor`], a position that the cluster stores.
@@ -22,7 +21,6 @@
 
 mod backups;
 mod cursor;
-mod nodes;
 mod silence;
 mod stream;
 
@@ -35,7 +33,7 @@ use cribwork_types::{KeyRange, RangeId, Timestamp};
 pub use cursor::{Cursor, CursorInfo, CursorOptions};
 pub use stream::{Change, Feed, FeedEvent, FeedOptions};
 
-use self::nodes::Nodes;
+use crate::routing::feed_nodes::{Nodes, check_history};
 use crate::routing::request::Effect;
 use crate::{Bytes, Client, ClientError};
 
@@ -147,14 +145,8 @@ impl Client {
         ts: Timestamp,
         history_id: u64,
     ) -> Result<(Timestamp, u64), ClientError> {
-        let after = Some(Position::at(ts).into());
-        let request = wire::CheckRequest { after, history_id, identified: true, spans: Vec::new() };
-        let mut nodes = Nodes::new(self.core().clone());
-        let checked =
-            nodes.call("check history", Effect::Read, request, |node, request| async move {
-                node.check(request).await
-            });
-        checked.await.map(|it| (Timestamp(it.now), it.history_id))
+        let call = self.core().call("check history", Effect::Read);
+        check_history(self.core(), call, ts, history_id).await
     }
 
     /// Reports what holds back a feed over the user keys in `spans`. No spans mean all keys.

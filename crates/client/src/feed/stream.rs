@@ -8,11 +8,11 @@ use cribwork_types::feed::{DESTROYED_CODE, Position};
 use cribwork_types::{BoxFuture, ClusterId, KeyRange, RuntimeExt, Timestamp, mutant};
 use futures_util::{Stream, StreamExt, stream};
 
-use super::nodes::Nodes;
 use super::silence::Silence;
 use super::wire_spans;
 use crate::channel::{ChannelError, FOREIGN_POSITION, FeedChannel, FollowStream};
 use crate::routing::call::{Call, RetryDelay, RetryReason};
+use crate::routing::feed_nodes::Nodes;
 use crate::routing::request::Effect;
 use crate::{Bytes, Client, ClientError};
 

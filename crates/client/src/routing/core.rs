@@ -10,12 +10,12 @@ use cribwork_proto::keyspace::Scope;
 use cribwork_router::{ClientCache, Route};
 use cribwork_types::keyspace::{KeyspaceId, Mode};
 use cribwork_types::{BoxFuture, ClusterId, Runtime, RuntimeExt, StoreId, Timestamp, mutant};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use crate::channel::keyspace::InKeyspace;
 use crate::channel::{
-    ChannelError, Connector, PdChannel, RangeLocation, StoreAddress, StoreChannel,
+    ChannelError, Connector, FeedChannel, PdChannel, RangeLocation, StoreAddress, StoreChannel,
 };
 use crate::routing::backoff::Backoff;
 use crate::routing::budget::RetryBudget;
@@ -68,6 +68,8 @@ pub(crate) struct Shared {
     pub(crate) locality: Locality,
     pub(super) retry_budget: Arc<RetryBudget>,
     pub(crate) preferred: Preferred,
+    /// The connection of the last check of the history, and the index of its endpoint.
+    pub(crate) history_channel: Mutex<Option<(usize, Arc<dyn FeedChannel>)>>,
     /// The largest commit timestamp of this client's transactions.
     newest_commit: AtomicU64,
     /// The largest timestamp that the placement driver has given to this client.
@@ -110,6 +112,7 @@ impl Shared {
             locality: Locality::default(),
             retry_budget: Arc::default(),
             preferred: Preferred::default(),
+            history_channel: Mutex::default(),
             newest_commit: AtomicU64::new(0),
             newest_timestamp: AtomicU64::new(0),
             deadline_us: Arc::new(AtomicU64::new(u64::MAX)),

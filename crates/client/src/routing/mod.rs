@@ -15,6 +15,7 @@
 //! * `locality`: the nearest replica, and timestamps for stale reads.
 //! * `nodes`: failover for requests that any node serves.
 //! * `preferred`: the endpoint that those requests try first.
+//! * `feed_nodes`: those nodes for feeds and cursors, and the check of the cluster's history.
 //! * `send`: route lookup, grouping by range, and region errors.
 //! * `overload`: how an attempt behaves towards a busy store.
 //! * `refusals`: stores that do not accept this client.
@@ -25,6 +26,7 @@ pub(crate) mod budget;
 pub(crate) mod call;
 pub(crate) mod core;
 mod deadline;
+pub(crate) mod feed_nodes;
 pub(crate) mod key_queues;
 mod locality;
 pub(crate) mod nodes;

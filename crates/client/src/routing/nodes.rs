@@ -49,6 +49,18 @@ impl<C: Clone + Send + Sync> Failover<C> {
         Self { core, attempt_timeout, open, received, addresses, current, preferred, channel: None }
     }
 
+    /// The open connection and the index of its endpoint, unless it leads to another store.
+    pub(crate) fn into_connection(self) -> Option<(usize, C)> {
+        let is_endpoint = self.current < self.core.options.endpoints.len();
+        self.channel.filter(|_| is_endpoint).map(|channel| (self.current, channel))
+    }
+
+    /// Starts with an earlier [`Self::into_connection`], unless the client prefers another endpoint by now.
+    pub(crate) fn reusing(mut self, connection: Option<(usize, C)>) -> Self {
+        self.channel = connection.filter(|it| it.0 == self.current).map(|it| it.1);
+        self
+    }
+
     /// True if another call of this client has failed over since the last call here.
     pub(crate) fn has_client_moved(&self) -> bool {
         self.core.preferred.get() != self.preferred
@@ -141,8 +153,22 @@ impl<C: Clone + Send + Sync> Failover<C> {
         T: Send,
         F: Future<Output = Result<T, ChannelError>> + Send,
     {
+        self.run(self.core.call(what, effect), request, send).await
+    }
+
+    /// As [`Self::call`], within the limits of `call`.
+    pub(crate) async fn run<Q, T, F>(
+        &mut self,
+        mut call: Call,
+        request: Q,
+        send: impl Fn(C, Q) -> F + Send + Sync,
+    ) -> Result<T, ClientError>
+    where
+        Q: Clone + Send + Sync,
+        T: Send,
+        F: Future<Output = Result<T, ChannelError>> + Send,
+    {
         let runtime = self.core.runtime.clone();
-        let mut call = self.core.call(what, effect);
         self.follow_client();
         loop {
             let mut is_overdue = false;

@@ -39,6 +39,11 @@ impl Limits {
 
     /// Starts one step of the call.
     pub(super) fn call(&self, core: &Core, what: &'static str) -> Call {
+        self.call_with(core, what, Effect::Idempotent)
+    }
+
+    /// As [`Self::call`], for a step with another effect.
+    pub(super) fn call_with(&self, core: &Core, what: &'static str, effect: Effect) -> Call {
         let limit = match self.until {
             Some(until) => until.saturating_sub(core.runtime.now()),
             // An explicit lock wait is granted in full, on top of the client's timeout.
@@ -47,8 +52,7 @@ impl Limits {
         let limit =
             self.latest.map_or(limit, |at| limit.min(at.saturating_sub(core.runtime.now())));
         let latest = [self.until, self.latest, core.deadline()].into_iter().flatten().min();
-        Call::new(&*core.runtime, what, Effect::Idempotent, core.before_deadline(limit))
-            .extensible(latest)
+        Call::new(&*core.runtime, what, effect, core.before_deadline(limit)).extensible(latest)
     }
 
     /// Returns when to stop waiting for a lock first encountered at `since`; `None` when the call times out.

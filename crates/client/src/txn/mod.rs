@@ -10,6 +10,7 @@
 //! * `read_call`, `read_ts`: the `Read` call of a node, and the checks of its caller's timestamp.
 //! * `pessimistic`: pessimistic locks.
 //! * `commit`, `prewrite`: two-phase commit, 1PC and async commit.
+//! * `history`: refuses a commit after a rollback of all disks.
 //! * `one_shot`: transactions that the ranges' leaders evaluate.
 //! * `read_set`, `refresh`: validation of the reads of serializable transactions.
 //! * `outcome`: the outcome of a commit whose response was lost.
@@ -25,6 +26,7 @@ mod buffer;
 mod commit;
 mod detached_commit;
 mod finish;
+mod history;
 mod limits;
 mod one_shot;
 mod options;

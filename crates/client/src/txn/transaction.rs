@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use super::buffer::Buffer;
 use super::commit::Committer;
 use super::detached_commit::DetachedCommit;
+use super::history;
 use super::limits::Limits;
 use super::options::{Isolation, Mode, TransactionOptions};
 use super::paged_scan::PagedScan;
@@ -430,15 +431,17 @@ impl Transaction {
     /// [`ClientError::Conflict`], [`ClientError::AlreadyExists`], [`ClientError::Locked`] or [`ClientError::Aborted`],
     /// none of the writes has taken effect or ever will.
     pub async fn commit(&self) -> Result<Timestamp, ClientError> {
+        let limits = Limits::of_commit(&self.options, &self.core);
+        let history = self.check_history(limits).await;
         // The caller may have ignored the error from the write that exceeded the limit.
         let size = checked_size(&self.state.lock().buffer);
-        if let Err(error) = size {
+        if let Err(error) = size.and(history) {
             self.rollback();
             return Err(error);
         }
         let State { buffer, reads, kept, .. } = self.finish()?;
         let mutations = Arc::new(buffer.into_mutations());
-        let outcome = self.commit_all(mutations.clone(), reads, kept).await;
+        let outcome = self.commit_all(mutations.clone(), reads, kept, limits).await;
         if outcome.is_err() {
             let keys = mutations.iter().map(|mutation| mutation.key.clone());
             self.state.lock().lost = keys.collect();
@@ -446,16 +449,25 @@ impl Transaction {
         outcome
     }
 
+    /// Fails if the transaction is old enough to span a rollback of all disks, and does.
+    async fn check_history(&self, limits: Limits) -> Result<(), ClientError> {
+        let age = self.core.runtime.now().saturating_sub(self.begun);
+        if age < history::CHECKED_AGE || self.state.lock().buffer.len() == 0 {
+            return Ok(());
+        }
+        Box::pin(history::check(&self.core, limits, self.start_ts)).await
+    }
+
     async fn commit_all(
         &self,
         mutations: Arc<Vec<Mutation>>,
         reads: ReadSet,
         kept: Option<ServiceSafePoint>,
+        limits: Limits,
     ) -> Result<Timestamp, ClientError> {
         let start_ts = self.start_ts;
         let reads = self.to_refresh(reads, &mutations);
         self.progress.begin(mutations.len());
-        let limits = Limits::of_commit(&self.options, &self.core);
         let held = match &self.locks {
             Some(locks) if !mutations.is_empty() => {
                 Some(Box::pin(locks.acquire_remaining(&mutations, limits, &self.progress)).await?)

@@ -75,6 +75,14 @@ impl FeedChannel for InKeyspace<dyn FeedChannel> {
         Ok(status)
     }
 
+    async fn check(
+        &self,
+        request: feed::CheckRequest,
+    ) -> Result<feed::CheckResponse, ChannelError> {
+        // The client asks only about the history of the whole cluster, so the request names no key.
+        self.inner.check(request).await
+    }
+
     async fn open_cursor(&self, request: feed::OpenRequest) -> Result<Cursor, ChannelError> {
         let kept =
             self.find(&request.name).await?.filter(|_| request.spans.is_empty() && !request.reset);
