@@ -44,6 +44,7 @@ const SNAPSHOT_ATTEMPTS_MAX: u32 = 5;
 
 /// A client whose requests are retried for longer than one call's timeout, because a failure discards hours of work.
 /// They have a low priority.
+#[derive(Clone)]
 pub(crate) struct Cluster {
     pub(crate) client: Client,
     pub(crate) admin: AdminClient,

@@ -7,6 +7,7 @@ use cribwork_client::{ClientError, ServiceSafePoint};
 use cribwork_types::{Timestamp, mutant};
 
 use super::copy::copy;
+use super::history::Trail;
 use super::holds::Holds;
 use super::job::{Job, Tip};
 use super::journal::{Interrupted, Journal};
@@ -93,14 +94,15 @@ impl Job<'_> {
             );
             return Err(BackupError::OtherSource(why).into());
         }
-        let begun = self.history_now().await.map_err(BackupError::from)?;
+        let begun = self.cluster.history_now().await.map_err(BackupError::from)?;
+        let trail = begun.map(|begun| run.trail.get_or_init(|| Trail::new(&self.cluster, begun)));
         self.refuse_unfinished_restore(ts).await?;
         self.repository.progress.begin(Stage::BackUp, None);
         // Namespaces come first, so that their revisions are close to the timestamp.
         let omitted = self.add_namespaces(tip, holds, &mut manifest, Leases::Always).await?;
         manifest.parts = copy(self, run, &KeyKind::ALL, ts).await?;
         self.refuse_destroyed(ts).await?;
-        self.publish(tip, run, manifest, omitted, begun).await
+        self.publish(tip, run, manifest, omitted, trail.map(Trail::reached)).await
     }
 
     /// Destroying keys bypasses snapshots, so the scan may have seen only some of them.

@@ -107,7 +107,9 @@ impl<'j> Job<'j> {
                     // The run belongs to another location.
                     Err(BackupError::Missing { .. }) => continue,
                     Err(error) if error.is_defect() => None,
-                    content => journal::decode::<Start>(&content?, &Keys::default()),
+                    content => {
+                        journal::decode::<Start>(&content?, &Keys::default()).map(|it| it.record)
+                    }
                 };
                 if start == Some(self.start(tip, run, !is_full)) {
                     continue;
@@ -151,6 +153,9 @@ impl<'j> Job<'j> {
         let Some(mut run) = Run::resume(self.repository, run, ts, keys).await? else {
             return Ok(None);
         };
+        if !self.has_reached(&run.inherited_marks).await? {
+            return Ok(None);
+        }
         // An increment copies a new namespace as it is now.
         let is_useful = |entry: &Entry| is_full || matches!(entry, Entry::Part(_));
         run.inherited.iter_mut().for_each(|entries| entries.retain(is_useful));
@@ -213,7 +218,7 @@ impl<'j> Job<'j> {
             return Ok(None);
         }
         run.start_journal(keys);
-        let content = journal::encode(&start, &Keys::default());
+        let content = journal::encode(&start, None, &Keys::default());
         self.repository.write(&names::start(&run.name), content.into()).await?;
         Ok(Some(position))
     }

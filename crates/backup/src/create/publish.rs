@@ -64,7 +64,7 @@ impl Job<'_> {
         if found.is_some_and(|cursor| cursor.expired) {
             return Err(NoIncrement::Impossible(FullReason::CursorExpired));
         }
-        self.history_since(link.reached()).await?;
+        self.cluster.history_since(link.reached()).await?;
         Err(NoIncrement::Impossible(match found {
             Some(cursor) => return Ok(cursor.max_lag),
             None if link.cursor.is_some() => FullReason::CursorMissing,
@@ -73,7 +73,7 @@ impl Job<'_> {
     }
 
     /// Appends `manifest`, whose data files are written, to the chain. It lacks the `omitted` namespaces. The
-    /// cluster's history must still include `begun`, where its reads began.
+    /// cluster's history must still include `begun`, which its reads are known to have reached.
     pub(super) async fn publish(
         &self,
         tip: &mut Tip,
@@ -90,8 +90,8 @@ impl Job<'_> {
             .await
             .map_err(BackupError::from)?;
         details.history = match begun {
-            Some(begun) => self.history_since(begun).await?,
-            None => self.history_now().await.map_err(BackupError::from)?,
+            Some(begun) => self.cluster.history_since(begun).await?,
+            None => self.cluster.history_now().await.map_err(BackupError::from)?,
         };
         // A manifest that a restore would reject must not look like a backup.
         let name = names::manifest(manifest.number);

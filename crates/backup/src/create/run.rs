@@ -10,9 +10,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use cribwork_types::{Timestamp, mutant};
 
+use super::history::Trail;
 use crate::error::BackupError;
-use crate::format::journal::{self, Entry, RECORD_BYTES_MAX};
-use crate::format::{Keys, Manifest, names};
+use crate::format::journal::{self, Entry, RECORD_BYTES_MAX, Record};
+use crate::format::{HistoryMark, Keys, Manifest, names};
 use crate::repository::{CONCURRENT_REQUESTS, Repository, at_a_time};
 use crate::storage::StorageError;
 
@@ -33,13 +34,26 @@ pub(crate) struct Run<'r> {
     journal: OnceLock<Keys>,
     /// The files that earlier processes have written, if this one has resumed the run.
     pub(super) inherited: Option<Vec<Entry>>,
+    /// The points in the cluster's history that those files have reached.
+    pub(super) inherited_marks: Vec<HistoryMark>,
+    /// Set once a full backup begins to read a cluster whose history has an id.
+    pub(super) trail: OnceLock<Trail>,
 }
 
 impl<'r> Run<'r> {
     pub(crate) fn new(repository: &'r Repository, ts: Timestamp) -> Self {
         let name = names::run(ts.get(), repository.runtime.random_u64() as u32);
         let (files, journal) = (AtomicU64::new(0), OnceLock::new());
-        Self { repository, name, ts, files, journal, inherited: None }
+        Self {
+            repository,
+            name,
+            ts,
+            files,
+            journal,
+            inherited: None,
+            inherited_marks: Vec::new(),
+            trail: OnceLock::new(),
+        }
     }
 
     /// Takes over the run `name`, whose journal has `keys`. `None` if its first process is deleting it.
@@ -57,11 +71,21 @@ impl<'r> Run<'r> {
         let entries: Vec<String> = sizes.keys().filter(|it| names::is_entry(it)).cloned().collect();
         let read = at_a_time(CONCURRENT_REQUESTS, &entries, |it| read_entry(repository, it, &keys))
             .await?;
-        let mut inherited: Vec<Entry> = read.into_iter().flatten().collect();
+        let inherited_marks = read.iter().flatten().filter_map(|it| it.history).collect();
+        let mut inherited: Vec<Entry> = read.into_iter().flatten().map(|it| it.record).collect();
         inherited.retain(|it| it.file().is_some_and(|it| sizes.get(&it.name) == Some(&it.size)));
         let first = (1 + repository.runtime.random_u64() % FILES_PER_PROCESS) * FILES_PER_PROCESS;
         let (name, files, journal) = (name.to_owned(), first.into(), keys.into());
-        Ok(Some(Self { repository, name, ts, files, journal, inherited: Some(inherited) }))
+        Ok(Some(Self {
+            repository,
+            name,
+            ts,
+            files,
+            journal,
+            inherited: Some(inherited),
+            inherited_marks,
+            trail: OnceLock::new(),
+        }))
     }
 
     /// A name for another data file.
@@ -81,7 +105,12 @@ impl<'r> Run<'r> {
     /// Records a data file that has been written.
     pub(super) async fn record(&self, entry: Entry) -> Result<(), BackupError> {
         let (Some(keys), Some(file)) = (self.journal.get(), entry.file()) else { return Ok(()) };
-        self.repository.write(&names::entry(&file.name), journal::encode(&entry, keys).into()).await
+        let history = match self.trail.get() {
+            Some(trail) => Box::pin(trail.advance()).await?,
+            None => None,
+        };
+        let content = journal::encode(&entry, history, keys);
+        self.repository.write(&names::entry(&file.name), content.into()).await
     }
 
     /// The bytes of keys and values that `manifest` has from earlier processes.
@@ -175,7 +204,7 @@ async fn read_entry(
     repository: &Repository,
     name: &str,
     keys: &Keys,
-) -> Result<Option<Entry>, BackupError> {
+) -> Result<Option<Record<Entry>>, BackupError> {
     match repository.read(name, RECORD_BYTES_MAX).await {
         Err(error) if error.is_defect() => Ok(None),
         content => Ok(journal::decode(&content?, keys)),

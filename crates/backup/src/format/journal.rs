@@ -5,7 +5,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::manifest::{is_sealed, sealed};
-use super::{DataFile, Keys, Part, spans};
+use super::{DataFile, HistoryMark, Keys, Part, spans};
 
 /// The limit of a start record or an entry. An entry has two keys.
 pub(crate) const RECORD_BYTES_MAX: u64 = 64 << 10;
@@ -54,18 +54,25 @@ impl Entry {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Record<T> {
-    record: T,
+pub(crate) struct Record<T> {
+    pub(crate) record: T,
+    /// For an entry of a full backup, a point after its file's reads. `None` below feature level 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) history: Option<HistoryMark>,
 }
 
-pub(crate) fn encode(record: &impl Serialize, keys: &Keys) -> Vec<u8> {
-    let plain = sealed(&Record { record });
+pub(crate) fn encode(
+    record: &impl Serialize,
+    history: Option<HistoryMark>,
+    keys: &Keys,
+) -> Vec<u8> {
+    let plain = sealed(&Record { record, history });
     keys.encrypt(&plain).unwrap_or(plain)
 }
 
 /// `None` if the record is damaged, or is not protected as `keys` would protect it.
-pub(crate) fn decode<T: DeserializeOwned>(content: &[u8], keys: &Keys) -> Option<T> {
+pub(crate) fn decode<T: DeserializeOwned>(content: &[u8], keys: &Keys) -> Option<Record<T>> {
     let decrypted = keys.decrypt(content).ok().filter(|it| it.is_some() == keys.encrypts())?;
     let plain = Some(decrypted.as_deref().unwrap_or(content)).filter(|it| is_sealed(it))?;
-    serde_json::from_slice::<Record<T>>(plain).ok().map(|it| it.record)
+    serde_json::from_slice(plain).ok()
 }

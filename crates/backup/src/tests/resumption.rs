@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use cribwork_client::Client;
 use cribwork_client::proto::namespaces::Pair;
+use cribwork_engine::MemoryEngine;
 use cribwork_types::Runtime;
 use tokio::sync::oneshot;
 
@@ -154,6 +155,38 @@ async fn a_backup_starts_over_if_its_files_are_of_no_use() {
             [newest.created.manifest.cursor.unwrap()],
             "{cause}"
         );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_resumes_after_a_restart_but_not_in_another_history() {
+    for is_forked in [false, true] {
+        let runtime = node::runtime();
+        let storage = Arc::new(MemoryStorage::new(runtime.clone()));
+        let repository = Repository::new(storage, runtime.clone());
+        let disk = MemoryEngine::new();
+        let (_original, original) = node::start_on(disk.clone(), runtime.clone(), None).await;
+        fill(&original).await;
+        // The copy is taken during the backup, so it has the run's cursor.
+        let (send, copied) = oneshot::channel();
+        let source = disk.clone();
+        let clock = runtime.clone();
+        let copy = Box::pin(async move {
+            assert!(send.send(source.crash()).is_ok());
+            // The copy counts the timestamps that the oracle has reserved as its own.
+            clock.sleep(Duration::from_secs(10)).await;
+            Ok(())
+        });
+        let is_data = |name: &str| name.ends_with(".crib");
+        let copying = hooked_if(&repository, Call::Create, is_data, copy);
+        kill_late(&copying, &original, &options()).await;
+
+        let disk = if is_forked { copied.await.unwrap() } else { disk.crash() };
+        let (_node, client) = node::start_on(disk, runtime, None).await;
+        assert_eq!(cursor_names(&client).await.len(), 1);
+        let (resumed, newest) = create(&repository, &client).await;
+        assert_eq!(resumed.is_none(), is_forked, "a backup has files of another history");
+        assert_eq!(cursor_names(&client).await, [newest.created.manifest.cursor.unwrap()]);
     }
 }
 
