@@ -19,6 +19,7 @@
 mod bank;
 mod cluster;
 mod exact;
+mod files;
 mod http;
 mod load;
 mod node;
@@ -33,6 +34,7 @@ pub use bank::assert_sound;
 pub use cluster::Cluster;
 pub use cribwork_testkit::free_address;
 pub use exact::count_exact_integers;
+pub use files::copy_directory;
 pub use http::http_get;
 pub use load::{Load, Pulse};
 pub use node::{Node, NodeFlags};

@@ -1,10 +1,9 @@
 //! Increments, `backup follow`, and restores to any time.
 
 use std::fs;
-use std::path::Path;
 
 use cribwork_client::{Client, KeyRange};
-use cribwork_tests::{Cluster, Load, Process, wait_until};
+use cribwork_tests::{Cluster, Load, Process, copy_directory, wait_until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -56,16 +55,6 @@ fn wait_for_backup(follow: &Process, ts: u64) -> Value {
         let mut backups = output.lines().filter_map(|it| serde_json::from_str::<Value>(it).ok());
         backups.find(|it| it["timestamp"].as_u64() >= Some(ts)).ok_or_else(|| follow.stderr())
     })
-}
-
-fn copy_directory(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        match entry.path().is_dir() {
-            true => copy_directory(&entry.path(), &to.join(entry.file_name())),
-            false => drop(fs::copy(entry.path(), to.join(entry.file_name())).unwrap()),
-        }
-    }
 }
 
 #[test]

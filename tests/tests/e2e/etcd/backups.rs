@@ -18,7 +18,7 @@ fn listed(cluster: &Cluster, what: &str, is_reached: impl Fn(&Value) -> bool) ->
     })
 }
 
-fn keys(etcd: &Etcd) -> Vec<String> {
+pub(super) fn keys(etcd: &Etcd) -> Vec<String> {
     let pairs = etcd.all(0).unwrap().kvs;
     pairs.iter().map(|it| String::from_utf8_lossy(&it.key).into_owned()).collect()
 }

@@ -9,6 +9,7 @@ mod isolation;
 mod limits;
 mod ports;
 mod quorum_loss;
+mod rollback;
 
 use std::time::Duration;
 
