@@ -79,6 +79,8 @@ pub use observer::{NoObserver, Observer};
 pub use offline::compare::{
     Comparison, Outcome, RangeComparison, ReplicaComparison, StoreView, compare,
 };
+#[doc(hidden)]
+pub use offline::log_view::unapplied_voters;
 pub use offline::log_view::{StoredEntry, StoredLog, has_open_split, stored_logs};
 pub use offline::recover::{
     Continuation, FreeIds, HighestIds, Loss, RecoveredRange, Recovery, RecoveryPlan,

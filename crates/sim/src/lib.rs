@@ -63,6 +63,6 @@ pub use score_table::ScoreTable;
 #[doc(hidden)]
 pub use {
     checkers::{CheckerProof, ProofMutant},
-    plan::{Scenario, scenario_seed, workload_seed},
+    plan::{FIRST_OPERATOR_SEED, Scenario, scenario_seed, workload_seed},
     run::run_until_reported,
 };

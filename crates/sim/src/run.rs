@@ -10,17 +10,23 @@ use cribwork_types::{quirk, seeded};
 
 use crate::checks::final_state;
 use crate::checks::invariants::InvariantChecker;
+use crate::checks::members::MemberChecker;
+use crate::checks::residue::ResidueChecker;
 use crate::cluster::Cluster;
 use crate::entropy;
 use crate::faults::Faults;
+use crate::faults::machines::Machines;
 use crate::faults::network::NetworkFaults;
 use crate::plan::{NetworkFault, Plan};
 use crate::recorder::Recorder;
 use crate::report::{Found, Report};
+use crate::traffic::operator::Stage;
 use crate::traffic::{self, Phase, Shared};
 
 /// Simulated time limit for bootstrapping the cluster and loading the initial data.
 const SETUP_MAX: Duration = Duration::from_secs(60);
+/// Simulated time limit for an operator's review and cleanup, whose steps have their own limits.
+const OPERATOR_MAX: Duration = Duration::from_secs(1800);
 /// Simulated time limit for every worker to make progress after all faults are healed.
 const RECOVERY_MAX: Duration = Duration::from_secs(60);
 /// Simulated time limit for drains and decommissions to finish, and for the final reads.
@@ -67,12 +73,15 @@ fn simulate(plan: &Plan, fail_fast: bool, wanted: &[&str]) -> anyhow::Result<Rep
     seeded::put_in(plan.bug);
     plan.layout().enter();
     let recorder = Recorder::default();
-    let limit = SETUP_MAX + plan.duration + RECOVERY_MAX + FINAL_MAX + SETTLE_MAX;
+    let limit = SETUP_MAX + plan.duration + OPERATOR_MAX + RECOVERY_MAX + FINAL_MAX + SETTLE_MAX;
     let cluster = Cluster::new(plan, limit * 2)?;
     let mut run = Run {
         shared: Shared::new(plan, recorder.clone(), cluster.links.clone()),
         invariants: InvariantChecker::default(),
         faults: Faults::new(plan, &recorder, Duration::ZERO),
+        machines: Machines::new(plan.seed),
+        members: MemberChecker::default(),
+        residue: ResidueChecker::default(),
         cluster,
         recorder,
         ranges: 0,
@@ -121,6 +130,9 @@ struct Run<'s> {
     shared: Arc<Shared>,
     invariants: InvariantChecker,
     faults: Faults,
+    machines: Machines,
+    members: MemberChecker,
+    residue: ResidueChecker,
     cluster: Cluster<'s>,
     recorder: Recorder,
     ranges: u64,
@@ -141,6 +153,9 @@ impl Run<'_> {
             return;
         }
         self.load(plan, network);
+        if plan.has_operator() && !self.await_operator() {
+            return;
+        }
         shared.enter(Phase::Recovery);
         let calm = || shared.unrecovered.load(std::sync::atomic::Ordering::Relaxed) == 0;
         if !self.until("liveness", RECOVERY_MAX, calm) {
@@ -150,6 +165,17 @@ impl Run<'_> {
         if self.until("liveness", FINAL_MAX, || shared.phase() == Phase::Done) {
             self.settle();
         }
+    }
+
+    /// Lets the operator review the cluster and clean up. Returns false if the run must end.
+    fn await_operator(&mut self) -> bool {
+        let shared = self.shared.clone();
+        shared.site.lock().stage = Stage::Review;
+        let is_done =
+            self.until("liveness", OPERATOR_MAX, || shared.site.lock().stage == Stage::Done);
+        // An operator that gives up leaves nodes stopped, and operations in flight that no checker may judge.
+        self.stopped = self.stopped || !shared.operator.lock().violations().is_empty();
+        is_done && !self.stopped
     }
 
     /// Advances the simulation by one tick. Returns false if the run must end.
@@ -165,6 +191,14 @@ impl Run<'_> {
         self.invariants.step(&mut self.cluster, &self.recorder);
         let now = self.cluster.now();
         self.faults.handle_fatal_errors(&mut self.cluster, now);
+        if self.shared.has_operator {
+            let site = &mut *self.shared.site.lock();
+            self.machines.step(&mut self.cluster, site);
+            for harm in self.members.step(&mut self.cluster, site) {
+                self.invariants.found("no-harm", harm);
+            }
+            self.residue.step(&self.cluster, site);
+        }
         true
     }
 
@@ -315,6 +349,7 @@ impl Run<'_> {
         violations.extend(self.shared.backups.lock().report(&mut checked));
         violations.extend(self.shared.tenants.lock().report(&mut checked));
         violations.extend(self.shared.rows.lock().report(&mut checked));
+        violations.extend(self.shared.operator.lock().report(&mut checked));
         violations.extend(self.shared.feed.lock().report(history, &mut checked));
         self.shared.progress.lock().report(&mut checked);
         if plan.has_etcd() {
@@ -348,7 +383,8 @@ impl Run<'_> {
         violations.extend(found_by_nodes(&coverage));
         // Dropping a simulation that has panicked would panic again. So would an unfinished commit of a tenant or a
         // probe, which is dropped outside its runtime and spawns a task.
-        let has_local_tasks = plan.has_tenants() || plan.network_fault().is_some();
+        let has_local_tasks =
+            plan.has_tenants() || plan.network_fault().is_some() || plan.has_operator();
         if self.panicked || (has_local_tasks && self.shared.phase() != Phase::Done) {
             std::mem::forget(self.cluster);
         }

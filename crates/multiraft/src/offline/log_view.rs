@@ -4,9 +4,11 @@
 //! and their terms never decrease. Across the logs of a range, Raft guarantees that entries with equal term and index
 //! are equal (log matching; Ongaro, Ousterhout, 2014).
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use cribwork_engine::EngineSnapshot;
-use cribwork_types::{Cf, RangeId, ReplicaDescriptor};
+use cribwork_types::{Cf, RangeId, ReplicaDescriptor, StoreId};
 
 use crate::error::RaftError;
 use crate::format::command::{Body, decode_payload};
@@ -82,22 +84,51 @@ pub fn stored_logs(snapshot: &dyn EngineSnapshot) -> Result<Vec<StoredLog>, Raft
 /// # Errors
 /// As [`stored_logs`].
 pub fn has_open_split(snapshot: &dyn EngineSnapshot, range: RangeId) -> Result<bool, RaftError> {
-    let applied = snapshot.get(Cf::State, &keys::applied(range))?;
-    let applied = applied.map(AppliedRecord::decode).transpose()?.and_then(|it| it.position);
-    let first = applied.map_or(0, |at| at.index + 1);
-    let mut cursor = snapshot.cursor(Cf::Raft, &keys::entries(range, first, u64::MAX));
-    let mut found = cursor.seek_to_first()?;
-    while found {
-        let (_, payload) = records::decode_entry(Bytes::copy_from_slice(cursor.value()))?;
+    for payload in unapplied(snapshot, range)? {
         if let Payload::Commands(bytes) = payload {
             let (_, commands) = decode_payload(bytes)?;
             if commands.iter().any(|command| matches!(command.body, Body::Split(_))) {
                 return Ok(true);
             }
         }
-        found = cursor.next()?;
     }
     Ok(false)
+}
+
+/// The stores of each voter set of the last unapplied conf change in the log of `range`. Empty if there is none.
+///
+/// # Errors
+/// As [`stored_logs`].
+#[doc(hidden)]
+pub fn unapplied_voters(
+    snapshot: &dyn EngineSnapshot,
+    range: RangeId,
+) -> Result<Vec<BTreeSet<StoreId>>, RaftError> {
+    for payload in unapplied(snapshot, range)?.into_iter().rev() {
+        if let Payload::Members(members) = payload {
+            let stores = |set: &BTreeSet<_>| {
+                set.iter().filter_map(|id| members.stores.get(id)).copied().collect()
+            };
+            return Ok(members.voter_sets.iter().map(stores).collect());
+        }
+    }
+    Ok(Vec::new())
+}
+
+/// The entries in the log of `range` that are not applied, in order.
+fn unapplied(snapshot: &dyn EngineSnapshot, range: RangeId) -> Result<Vec<Payload>, RaftError> {
+    let applied = snapshot.get(Cf::State, &keys::applied(range))?;
+    let applied = applied.map(AppliedRecord::decode).transpose()?.and_then(|it| it.position);
+    let first = applied.map_or(0, |at| at.index + 1);
+    let mut cursor = snapshot.cursor(Cf::Raft, &keys::entries(range, first, u64::MAX));
+    let mut payloads = Vec::new();
+    let mut found = cursor.seek_to_first()?;
+    while found {
+        let (_, payload) = records::decode_entry(Bytes::copy_from_slice(cursor.value()))?;
+        payloads.push(payload);
+        found = cursor.next()?;
+    }
+    Ok(payloads)
 }
 
 /// Describes how the members in `record` and `applied` differ, if they do.

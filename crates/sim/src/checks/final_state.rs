@@ -26,7 +26,7 @@ pub(crate) const EXHAUSTED: &str = "the search budget is exhausted";
 pub(crate) fn unsettled(cluster: &Cluster<'_>) -> anyhow::Result<Option<String>> {
     let mut applied: BTreeMap<RangeId, Vec<u64>> = BTreeMap::new();
     let mut members: BTreeMap<RangeId, usize> = BTreeMap::new();
-    for host in &cluster.hosts {
+    for host in cluster.members() {
         let Some(multi) = host.multi() else {
             return Ok(Some(format!("{} has not joined the cluster", host.name)));
         };
@@ -125,7 +125,7 @@ pub(crate) fn inspect(
 ) -> anyhow::Result<(u64, Vec<Found>)> {
     let mut ranges: BTreeMap<RangeId, RangeDescriptor> = BTreeMap::new();
     let mut found = Vec::new();
-    for host in &cluster.hosts {
+    for host in cluster.members() {
         let snapshot = host.disk.engine().snapshot();
         let prints = checksums(&*snapshot)?;
         let held = prints.iter().filter(|print| print.range() != RangeId::PLACEMENT);
@@ -219,7 +219,7 @@ pub(crate) fn check_history(
 /// All committed versions of all transactional keys on all nodes. If replicas differ, this is their union.
 pub(crate) fn dump(cluster: &Cluster<'_>) -> anyhow::Result<Dump> {
     let mut keys = Versions::new();
-    for host in &cluster.hosts {
+    for host in cluster.members() {
         let snapshot = host.disk.engine().snapshot();
         let value_at = |at: Bytes| Ok(snapshot.get(Cf::Default, &at)?);
         add_versions(entries(&*snapshot, Cf::Write)?, value_at, &mut keys)?;
@@ -276,7 +276,10 @@ fn add_versions(
     Ok(())
 }
 
-fn entries(snapshot: &dyn EngineSnapshot, cf: Cf) -> anyhow::Result<Vec<(Bytes, Bytes)>> {
+pub(super) fn entries(
+    snapshot: &dyn EngineSnapshot,
+    cf: Cf,
+) -> anyhow::Result<Vec<(Bytes, Bytes)>> {
     let mut cursor = snapshot.cursor(cf, &KeyRange::all());
     let mut entries = Vec::new();
     let mut found = cursor.seek_to_first()?;

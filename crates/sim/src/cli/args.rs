@@ -174,6 +174,9 @@ pub(crate) struct NightlyArgs {
     /// Also run this many seeds with etcd clients, and as many of their scenarios, without a mutant.
     #[arg(long, default_value_t = 320)]
     pub(super) etcd: u64,
+    /// Also run this many fresh seeds with an operator, without a mutant.
+    #[arg(long, default_value_t = 500)]
+    pub(super) operator: u64,
     /// Also run this many seeds of the network scenarios, without a mutant.
     #[arg(long, default_value_t = 320)]
     pub(super) network: u64,

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use cribwork_sim::{
     FIRST_BACKUP_SEED, FIRST_ETCD_SCENARIO_SEED, FIRST_ETCD_SEED, FIRST_FEED_SEED,
-    FIRST_SCENARIO_SEED, FIRST_TENANT_SEED, Report,
+    FIRST_OPERATOR_SEED, FIRST_SCENARIO_SEED, FIRST_TENANT_SEED, Report,
 };
 use cribwork_types::seeded::Bug;
 
@@ -12,7 +12,7 @@ use super::args::{CHECKER_SEEDS, CheckersArgs, Common, MutantsArgs, NetworkArgs,
 use super::checkers::checkers_command;
 use super::mutants::score;
 use super::network::network_command;
-use super::runs::{for_each_seed, replay};
+use super::runs::{for_each_seed, fresh_seed, replay};
 
 pub(crate) fn nightly_command(args: &NightlyArgs) -> anyhow::Result<bool> {
     let common = Common::new(args.duration);
@@ -24,6 +24,7 @@ pub(crate) fn nightly_command(args: &NightlyArgs) -> anyhow::Result<bool> {
         (FIRST_TENANT_SEED, args.tenants),
         (FIRST_ETCD_SEED, args.etcd),
         (FIRST_ETCD_SCENARIO_SEED, args.etcd),
+        (fresh_seed()?.max(FIRST_OPERATOR_SEED), args.operator),
     ];
     let (total, ran) = (blocks.iter().map(|(_, count)| count).sum::<u64>(), AtomicU64::new(0));
     let done = |report: &Report| {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use cribwork_multiraft::MultiRaft;
 use cribwork_placement::Operator;
@@ -35,7 +36,9 @@ pub(crate) struct Host {
     pub(crate) disk: Arc<SimDisk>,
     /// The node's zone, from its next start on.
     pub(crate) zone: Mutex<&'static str>,
-    /// Initial size of the cluster.
+    /// Whether an operator has stopped the machine, so that the end of a fault does not start it.
+    is_switched_off: AtomicBool,
+    /// The length of its join list: the initial size of the cluster, unless an operator adds the node.
     nodes: usize,
     log_entries_max: u64,
     has_tenants: bool,
@@ -85,13 +88,14 @@ impl Host {
         Ok(Arc::new(Self {
             number,
             name: name(number),
-            zone: Mutex::default(),
+            zone: Mutex::new(plan.zone(number)),
             clock: HostClock::new(stepped, of(&plan.drift), of(&plan.wall_off_ms)),
             disk: SimDisk::new(plan.store)?,
-            nodes: plan.nodes,
+            is_switched_off: AtomicBool::new(false),
+            nodes: if plan.has_operator() { plan.nodes.max(number - 1) } else { plan.nodes },
             log_entries_max: plan.log_entries_max,
             has_tenants: plan.has_tenants(),
-            has_etcd: plan.has_etcd() || plan.network_fault().is_some(),
+            has_etcd: plan.has_etcd() || plan.network_fault().is_some() || plan.has_operator(),
             has_lease_outages: plan.has_lease_outages(),
             links,
             seed: plan.seed,
@@ -158,6 +162,14 @@ impl Host {
         }
     }
 
+    pub(crate) fn set_switched_off(&self, is_off: bool) {
+        self.is_switched_off.store(is_off, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_switched_off(&self) -> bool {
+        self.is_switched_off.load(Ordering::Relaxed)
+    }
+
     /// Makes the node stop as it does on SIGTERM.
     pub(crate) fn request_shutdown(&self) {
         self.incarnation.lock().shutdown = Some(Shutdown::Requested);
@@ -222,6 +234,11 @@ impl Host {
         counters
     }
 
+    /// The node's metrics, as Prometheus gets them.
+    pub(crate) fn metrics(&self) -> String {
+        self.incarnation.lock().node.as_ref().map(metrics).unwrap_or_default()
+    }
+
     /// The fatal error of this incarnation, if any.
     pub(crate) fn fatal(&self) -> Option<String> {
         self.incarnation.lock().fatal.clone()
@@ -274,13 +291,14 @@ const FAMILIES: [&str; 7] = [
     "cribwork_verify_",
 ];
 
-fn add_counters(node: &RunningNode, counters: &mut BTreeMap<String, u64>) {
+fn metrics(node: &RunningNode) -> String {
     let mut text = String::new();
-    let registry = node.registry();
-    if prometheus_client::encoding::text::encode(&mut text, &registry.lock()).is_err() {
-        return;
-    }
-    for line in text.lines().filter(|line| !line.starts_with('#')) {
+    let encoded = prometheus_client::encoding::text::encode(&mut text, &node.registry().lock());
+    encoded.map(|()| text).unwrap_or_default()
+}
+
+fn add_counters(node: &RunningNode, counters: &mut BTreeMap<String, u64>) {
+    for line in metrics(node).lines().filter(|line| !line.starts_with('#')) {
         let Some((series, value)) = line.rsplit_once(' ') else { continue };
         let name = series.split('{').next().unwrap_or(series);
         let Some(name) = name.strip_suffix("_total") else { continue };

@@ -8,6 +8,7 @@ pub(crate) mod host;
 #[cfg(test)]
 mod tests;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -20,9 +21,12 @@ use crate::env::network::clients;
 use crate::env::store::Store;
 use crate::plan::{FaultKind, Plan};
 use crate::random::Random;
+use crate::traffic::operator::MACHINES_MAX;
 
 /// Simulated time per step. Packets are delivered between steps.
 const TICK: Duration = Duration::from_millis(2);
+/// The same in a run with an operator, which lasts minutes and looks for faults that take seconds.
+const OPERATOR_TICK: Duration = Duration::from_millis(8);
 /// Most packets in flight on one TCP connection. A simulated sender that exceeds it panics.
 const TCP_CAPACITY: usize = 64 * 1024;
 
@@ -31,8 +35,8 @@ pub(crate) struct Cluster<'s> {
     pub(crate) hosts: Vec<Arc<Host>>,
     /// The names of the client hosts.
     pub(crate) clients: &'static [&'static str],
-    /// The host that [`Self::join`] adds.
-    joining: Option<Arc<Host>>,
+    /// The hosts that [`Self::join`] adds.
+    joining: VecDeque<Arc<Host>>,
     /// The host that runs duplicates of stores, if the plan has that fault.
     pub(crate) duplicate: Option<Arc<Host>>,
     /// The links, in a network scenario.
@@ -48,7 +52,7 @@ impl Cluster<'_> {
         let sim = turmoil::Builder::new()
             .rng_seed(random.next())
             .simulation_duration(limit)
-            .tick_duration(TICK)
+            .tick_duration(if plan.has_operator() { OPERATOR_TICK } else { TICK })
             .min_message_latency(Duration::from_micros(500))
             .max_message_latency(random.millis(2..12))
             .tcp_capacity(TCP_CAPACITY)
@@ -60,8 +64,11 @@ impl Cluster<'_> {
         let host =
             |number| Host::new(number, plan, stepped.clone(), leaving.clone(), links.clone());
         let hosts = (1..=plan.nodes).map(host).collect::<anyhow::Result<Vec<_>>>()?;
-        let joins = plan.has(FaultKind::JoinStore);
-        let joining = joins.then(|| host(plan.nodes + 1)).transpose()?;
+        let last = match plan.has_operator() {
+            true => MACHINES_MAX,
+            false => plan.nodes + usize::from(plan.has(FaultKind::JoinStore)),
+        };
+        let joining = (plan.nodes + 1..=last).map(host).collect::<anyhow::Result<_>>()?;
         let duplicate =
             plan.has(FaultKind::DuplicateStore).then(|| host(plan.nodes + 2)).transpose()?;
         let clients = clients(plan.has_tenants());
@@ -82,11 +89,16 @@ impl Cluster<'_> {
         self.hosts.push(host);
     }
 
-    /// Starts one additional node, unless it has started already. The node joins the cluster by itself.
+    /// Starts one additional node, if the plan has another. The node joins the cluster by itself.
     pub(crate) fn join(&mut self) {
-        if let Some(joining) = self.joining.take() {
+        if let Some(joining) = self.joining.pop_front() {
             self.add(joining);
         }
+    }
+
+    /// The hosts that no operator has switched off.
+    pub(crate) fn members(&self) -> impl Iterator<Item = &Arc<Host>> {
+        self.hosts.iter().filter(|host| !host.is_switched_off())
     }
 
     /// Starts the duplicate host on a copy of another node's disk.
@@ -136,7 +148,7 @@ impl Cluster<'_> {
     }
 
     pub(crate) fn restart(&mut self, host: usize) {
-        if !self.is_up(host) {
+        if !self.is_up(host) && !self.hosts[host].is_switched_off() {
             let name = self.hosts[host].name.clone();
             self.sim.bounce(name);
         }

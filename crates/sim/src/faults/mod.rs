@@ -1,11 +1,13 @@
 //! Fault injection: chooses faults, injects them, and heals them on schedule.
 //!
 //! - `disk_loss`: finds the disks that can be lost without losing a quorum.
+//! - `machines`: what an operator does to machines.
 //! - `network`: the lasting faults of the network scenarios.
 //! - `outage`: a node that falls behind and catches up, as part of those.
 //! - `operator_errors`: restored and duplicated disks, and starts with a wrong clock.
 
 mod disk_loss;
+pub(crate) mod machines;
 pub(crate) mod network;
 mod operator_errors;
 mod outage;

@@ -15,6 +15,8 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::network::{NetworkFault, ROUND_TRIP_MAX_MS};
 pub use self::scenario::FIRST_ETCD_SCENARIO_SEED;
+#[doc(hidden)]
+pub use self::scenario::FIRST_OPERATOR_SEED;
 pub use self::scenario::FIRST_SCENARIO_SEED;
 pub use self::scenario::Scenario;
 use self::workload::Workload;
@@ -476,6 +478,7 @@ impl Plan {
         let mut random = Random::new(seed, 1);
         let workload = scenario.map_or(Workload::of(seed), |it| it.workload);
         let nodes = match (theme, scenario) {
+            _ if workload == Workload::Operator => *random.pick(&[3, 4, 4, 5, 5]),
             (_, Some(scenario)) => scenario.nodes(),
             (Theme::Members, _) => 5,
             _ => *random.pick(&[3, 3, 4, 5]),
@@ -660,6 +663,19 @@ impl Plan {
     /// Whether some etcd clients only grant and revoke leases.
     pub(crate) fn has_lease_churn(&self) -> bool {
         self.workload() == Workload::EtcdLeaseChurn
+    }
+
+    /// Whether an operator changes the cluster.
+    pub(crate) fn has_operator(&self) -> bool {
+        self.workload() == Workload::Operator
+    }
+
+    /// The zone of host `number`. Only an operator's rules need zones, and one of its runs in four has none.
+    pub(crate) fn zone(&self, number: usize) -> &'static str {
+        match self.has_operator() && !self.seed.is_multiple_of(4) {
+            true => ["c", "a", "b"][number % 3],
+            false => "",
+        }
     }
 
     /// Whether `kind` is enabled.

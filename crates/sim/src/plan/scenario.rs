@@ -16,6 +16,9 @@ use crate::keys::Layout;
 pub const FIRST_SCENARIO_SEED: u64 = 10_000;
 /// Seeds from this one on run the scenarios with etcd clients in turn.
 pub const FIRST_ETCD_SCENARIO_SEED: u64 = 60_000;
+/// Seeds from this one on have an operator.
+#[doc(hidden)]
+pub const FIRST_OPERATOR_SEED: u64 = 70_000;
 
 /// The faults and buggify sites of one scenario.
 #[doc(hidden)]
@@ -148,6 +151,13 @@ static ETCD_SCENARIOS: [Scenario; 4] = {
         )
         .with(Workload::Etcd),
     ]
+};
+
+/// An operator changes the cluster, while single nodes fail for a moment.
+static OPERATOR: Scenario = {
+    use FaultKind::*;
+    scenario("operator", &[Crash, CrashPlacement, PowerLoss, Isolate], &[], 8000, steady)
+        .with(Workload::Operator)
 };
 
 /// The scenarios that no seed selects. Each has only the load that its checkers or tests need.
@@ -388,6 +398,12 @@ fn bank(plan: &mut Plan) {
     plan.workers.bank = 2;
 }
 
+/// A light load for a long run. Short logs take less time to check.
+fn steady(plan: &mut Plan) {
+    bank(plan);
+    plan.log_entries_max = 24;
+}
+
 fn client_go(plan: &mut Plan) {
     light(plan);
     plan.workers.client_go = 12;
@@ -474,7 +490,7 @@ impl Scenario {
 
     /// All scenarios.
     pub fn all() -> impl Iterator<Item = &'static Self> {
-        SCENARIOS.iter().chain(&ETCD_SCENARIOS).chain(NAMED_ONLY).chain(NETWORK)
+        SCENARIOS.iter().chain(&ETCD_SCENARIOS).chain([&OPERATOR]).chain(NAMED_ONLY).chain(NETWORK)
     }
 
     /// The scenario of this name.
@@ -494,6 +510,9 @@ impl Scenario {
 
     /// The scenario of `seed`, if it has one.
     pub(super) fn of(seed: u64) -> Option<&'static Self> {
+        if seed >= FIRST_OPERATOR_SEED {
+            return Some(&OPERATOR);
+        }
         if let Some(number) = seed.checked_sub(FIRST_ETCD_SCENARIO_SEED) {
             return Some(&ETCD_SCENARIOS[(number % ETCD_SCENARIOS.len() as u64) as usize]);
         }

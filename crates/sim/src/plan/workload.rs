@@ -4,7 +4,7 @@ use cribwork_types::seeded::Bug;
 
 use super::{
     FIRST_BACKUP_SEED, FIRST_ETCD_SCENARIO_SEED, FIRST_ETCD_SEED, FIRST_FEED_SEED,
-    FIRST_SCENARIO_SEED, FIRST_TENANT_SEED,
+    FIRST_OPERATOR_SEED, FIRST_SCENARIO_SEED, FIRST_TENANT_SEED,
 };
 
 /// Number of seeds from the first of one workload to the first of the next.
@@ -22,6 +22,8 @@ pub(super) enum Workload {
     EtcdLeaseChurn,
     /// etcd clients, of which one renews leases through losses of quorum. No seed selects it.
     EtcdLeaseOutages,
+    /// An operator who changes the cluster.
+    Operator,
 }
 
 impl Workload {
@@ -31,7 +33,8 @@ impl Workload {
             FIRST_BACKUP_SEED..FIRST_FEED_SEED => Self::Backups,
             FIRST_FEED_SEED..FIRST_TENANT_SEED => Self::Feeds,
             FIRST_TENANT_SEED..FIRST_ETCD_SEED => Self::Tenants,
-            FIRST_ETCD_SEED.. => Self::Etcd,
+            FIRST_ETCD_SEED..FIRST_OPERATOR_SEED => Self::Etcd,
+            FIRST_OPERATOR_SEED.. => Self::Operator,
         }
     }
 }

@@ -11,6 +11,7 @@
 //! - `keyspaces`: keyspaces beside V1 keys.
 //! - `tenants`: two users whose rights overlap.
 //! - `etcd`: clients of the etcd API.
+//! - `operator`: an operator who changes the cluster, and checks the results.
 //! - `probes`: every kind of call, for the network scenarios.
 //! - `results`: the findings of workloads that have checks of their own.
 //! - `stores`: drain, scatter and decommission.
@@ -28,6 +29,7 @@ mod final_reads;
 mod go;
 mod keyspaces;
 mod one_shot;
+pub(crate) mod operator;
 mod probes;
 mod raw;
 mod register;
@@ -71,6 +73,8 @@ use txn_mode::TxnMode;
 
 /// Longest pause of most workers between two operations.
 const THINK_MAX: Duration = Duration::from_millis(160);
+/// The same for workers that are only the background of a run.
+const LONG_THINK_MAX: Duration = THINK_MAX.saturating_mul(8);
 /// Consecutive successes that a worker needs after all faults are healed.
 const RECOVERY_SUCCESSES: u32 = 3;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -129,6 +133,10 @@ pub(crate) struct Shared {
     pub(crate) tenants: Mutex<Results>,
     /// The results of the raw batches and scans, of the keyspaces, and of the reads at commit timestamps.
     pub(crate) rows: Mutex<Results>,
+    /// The results of the operator.
+    pub(crate) operator: Mutex<Results>,
+    /// The operator's machines.
+    pub(crate) site: Mutex<operator::Site>,
     /// The one-shot transactions.
     pub(crate) one_shots: Mutex<one_shot::Record>,
     /// What the feeds have delivered.
@@ -153,6 +161,8 @@ pub(crate) struct Shared {
     has_tenants: bool,
     /// [`Plan::has_etcd`].
     has_etcd: bool,
+    /// [`Plan::has_operator`].
+    pub(crate) has_operator: bool,
     /// Whether the keys share a prefix.
     has_prefix: bool,
     has_splits: bool,
@@ -175,6 +185,8 @@ impl Shared {
             backups: Mutex::default(),
             tenants: Mutex::default(),
             rows: Mutex::default(),
+            operator: Mutex::default(),
+            site: Mutex::new(operator::Site::new(plan.nodes)),
             one_shots: Mutex::default(),
             feed: Mutex::default(),
             etcd: Mutex::default(),
@@ -187,6 +199,7 @@ impl Shared {
             wall_off_max_ms: plan.wall_off_max_ms(),
             has_tenants: plan.has_tenants(),
             has_etcd: plan.has_etcd(),
+            has_operator: plan.has_operator(),
             has_prefix: plan.layout().is_prefixed(),
             has_splits: plan.has(FaultKind::Split),
             seed: plan.seed,
@@ -216,6 +229,7 @@ impl Shared {
         found.extend_from_slice(self.backups.lock().violations());
         found.extend_from_slice(self.tenants.lock().violations());
         found.extend_from_slice(self.rows.lock().violations());
+        found.extend_from_slice(self.operator.lock().violations());
         found.extend(self.feed.lock().violations());
         found.extend_from_slice(self.etcd.lock().results.violations());
         found
@@ -312,7 +326,7 @@ impl Worker {
             known: BTreeMap::new(),
             ttl_entries: Vec::new(),
             is_final: false,
-            think_max: THINK_MAX,
+            think_max: if shared.has_operator { LONG_THINK_MAX } else { THINK_MAX },
             go: None,
         }
     }
@@ -433,6 +447,9 @@ async fn run_client(shared: Arc<Shared>, number: usize, workers: crate::plan::Wo
         shared.enter(Phase::Load);
     }
     wait_for(&shared, Phase::Load).await;
+    if number == 0 && shared.has_operator {
+        spawn_local(operator::run(shared.clone()));
+    }
     let client = match shared.links {
         Some(_) => probes::run(&shared, number).await,
         None => run_workers(shared.clone(), number, workers).await,
@@ -468,7 +485,8 @@ async fn run_workers(shared: Arc<Shared>, number: usize, workers: crate::plan::W
     }
     tasks.extend(here(1, workers.bank).into_iter().map(|it| tokio::spawn(it.run(bank::transfer))));
     // Each timestamp that these take moves the oracle towards the commit of an overtaken transaction.
-    let think_max = if workers.overtaken > 0 { 8 * THINK_MAX } else { THINK_MAX };
+    let is_slow = workers.overtaken > 0 || shared.has_operator;
+    let think_max = if is_slow { LONG_THINK_MAX } else { THINK_MAX };
     for worker in here(0, 1) {
         tasks.push(tokio::spawn(Worker { think_max, ..worker }.run(bank::read_all)));
     }

@@ -27,7 +27,7 @@ impl Results {
     }
 
     /// The violations so far.
-    pub(super) fn violations(&self) -> &[Found] {
+    pub(crate) fn violations(&self) -> &[Found] {
         &self.violations
     }
 
