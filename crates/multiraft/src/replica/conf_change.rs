@@ -5,8 +5,8 @@
 //! must agree (Ongaro's thesis, 4.3). A leader that finds a joint membership leaves it, whichever leader entered it.
 //!
 //! Invariants:
-//! * A learner is promoted only after it has caught up, so that the change does not cost the range its quorum.
-//! * A voter is removed only if a quorum of the remaining voters has caught up.
+//! * The voters change only on fresh evidence. The leader commits an empty entry, which proves a quorum of the old
+//!   voters. Every learner to be promoted, and a quorum of the new voters, must then store that entry too.
 //! * A leader is never removed: leadership is transferred first.
 //! * One change runs at a time, and none is based on another leader's view.
 //! * A change is proposed only if the membership that it was checked against is the last in the log. A change that timed
@@ -20,7 +20,7 @@ use cribwork_transport::{Class, Message};
 use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, strikes};
 use cribwork_types::{
-    RangeDescriptor, ReplicaDescriptor, ReplicaId, ReplicaRole, RuntimeExt, StoreId,
+    RangeDescriptor, ReplicaDescriptor, ReplicaId, ReplicaRole, RuntimeExt, StoreId, WriteBatch,
 };
 
 use crate::error::{CATCHING_UP, RaftError};
@@ -32,10 +32,10 @@ use crate::replica::instance::{ActiveInstance, ChangeBasis, ChangeError, ConfCha
 
 /// How long a conf change waits for a learner to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause between two checks of a learner's progress.
+/// The pause between two checks of a member's progress.
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(20);
-/// How many entries a member may lag and still count as caught up. This allows for entries in flight.
-const QUORUM_LAG_MAX: u64 = 64;
+/// How long a conf change waits for a quorum of the new voters. Older responses would prove too little.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long [`Quirk::LeaveJoint`] waits for a conf change at most, in milliseconds: a round trip or two.
 const STAY_MAX_MS: u64 = 30;
 /// How long a conf change may take once it is proposed.
@@ -176,42 +176,67 @@ impl Replica {
         for id in &incoming {
             self.wait_for_learner(basis.term, *id).await?;
         }
-        if !outgoing.is_empty() {
-            let goes = |id: &ReplicaId| outgoing.contains(id);
-            let stay = descriptor.voters().map(|voter| voter.id).filter(|id| !goes(id));
-            self.check_quorum_caught_up(stay.chain(incoming.iter().copied()).collect()).await?;
+        if !incoming.is_empty() || !outgoing.is_empty() {
+            self.commit_empty_entry().await?;
+            // A learner may have died since it caught up.
+            for id in incoming.iter().filter(|_| !mutant!("dead-learner-promoted")) {
+                self.wait_for_learner(basis.term, *id).await?;
+            }
+            let will_vote = |member: &&ReplicaDescriptor| {
+                incoming.contains(&member.id)
+                    || (member.role.votes() && !outgoing.contains(&member.id))
+            };
+            let voters: Vec<_> = descriptor.replicas.iter().filter(will_vote).copied().collect();
+            self.wait_for_quorum(&voters).await?;
         }
         self.propose_conf_change(basis, ConfChange::Voters { incoming, outgoing, learners }).await
     }
 
-    /// Checks that a quorum of the future `voters` has what this leader has applied. Otherwise the change could not be
-    /// committed and no other leader could be elected: a member that missed the split that created it has no state to
-    /// vote with.
-    async fn check_quorum_caught_up(
-        self: &Arc<Self>,
-        voters: Vec<ReplicaId>,
-    ) -> Result<(), RaftError> {
+    /// Commits an entry that no member had before. In an idle range, a dead member has all earlier entries, and a
+    /// member whose disk hangs still answers heartbeats.
+    async fn commit_empty_entry(self: &Arc<Self>) -> Result<(), RaftError> {
+        if mutant!("voters-changed-on-old-evidence") {
+            return Ok(());
+        }
         let range = self.range_id();
-        let active = self.instance().await?;
-        let wanted = self.applied_index().saturating_sub(QUORUM_LAG_MAX);
-        let has_it = |id: &&ReplicaId| {
-            **id == self.replica_id()
-                || active.raft.matched(**id).is_some_and(|index| index >= wanted)
-        };
-        let enough = || voters.iter().filter(has_it).count() > voters.len() / 2;
-        if enough() {
-            return Ok(());
-        }
+        let token = self.token().await?;
         self.flush_followers();
-        // A leader that has just woken has not contacted its followers yet.
-        let _ = self.read_index(&active, self.context.options.transfer_timeout).await;
-        if enough() {
-            return Ok(());
+        match self.propose(&token, WriteBatch::new()).await {
+            Ok(_) => Ok(()),
+            Err(error @ (RaftError::NotLeader { .. } | RaftError::Shutdown)) => Err(error),
+            Err(error) => {
+                tracing::debug!(%range, %error, "the empty entry before a conf change failed");
+                Err(RaftError::ChangeFailed { range, why: "its voters did not commit an entry" })
+            }
         }
-        Err(RaftError::ChangeFailed {
-            range,
-            why: "too few of the remaining voters have caught up",
-        })
+    }
+
+    /// Waits until a quorum of the future `voters` has what this leader has applied, on stores that are live and have
+    /// not announced a stop. Without such a quorum, the range could neither finish the change nor undo it.
+    async fn wait_for_quorum(
+        self: &Arc<Self>,
+        voters: &[ReplicaDescriptor],
+    ) -> Result<(), RaftError> {
+        let runtime = &self.context.runtime;
+        let liveness = &self.context.liveness;
+        let deadline = runtime.now() + self.context.timeout_for(QUORUM_TIMEOUT, 2);
+        let active = self.instance().await?;
+        let wanted = self.applied_index();
+        let counts = |voter: &&ReplicaDescriptor| {
+            let has_entry = voter.id == self.replica_id()
+                || active.raft.matched(voter.id).is_some_and(|index| index >= wanted);
+            let is_stopping =
+                liveness.is_stopping(voter.store) && !mutant!("stopping-voter-counts");
+            has_entry && liveness.is_live(voter.store) && !is_stopping
+        };
+        while voters.iter().filter(counts).count() <= voters.len() / 2 {
+            if runtime.now() >= deadline {
+                let why = "too few of the remaining voters are live and have caught up";
+                return Err(RaftError::ChangeFailed { range: self.range_id(), why });
+            }
+            runtime.sleep(CATCH_UP_PAUSE).await;
+        }
+        Ok(())
     }
 
     /// Waits until the learner has the entries that this leader has applied so far.

@@ -127,6 +127,13 @@ impl MultiRaft {
         self.node.context.liveness.is_restarting(store)
     }
 
+    /// True if `store` is live, and has not announced that it is about to stop.
+    #[doc(hidden)]
+    pub fn store_is_staying(&self, store: StoreId) -> bool {
+        let liveness = &self.node.context.liveness;
+        liveness.is_live(store) && !liveness.is_stopping(store)
+    }
+
     /// The measured round trip to `store`, if it has acknowledged a message in the last two seconds.
     #[doc(hidden)]
     pub fn round_trip_to(&self, store: StoreId) -> Option<Duration> {

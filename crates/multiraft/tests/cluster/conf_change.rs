@@ -8,7 +8,9 @@ use cribwork_multiraft::{RaftError, Replica, ReplicaChange};
 use cribwork_testkit::wait_until;
 use cribwork_types::{Cf, KeyRange, RangeDescriptor, RangeId, ReplicaId, ReplicaRole, StoreId};
 
-use crate::harness::{Cluster, RANGE, bound, descriptor, eventually, put, stores};
+use crate::harness::{
+    Cluster, RANGE, bound, descriptor, descriptor_on, eventually, pass, put, stores,
+};
 use crate::splits::{RIGHT, new_range};
 
 const FOURTH: StoreId = StoreId(4);
@@ -272,11 +274,87 @@ async fn the_next_leader_leaves_a_joint_membership() {
     cluster.wire.set_round_trip(round_trip);
     // The leader dies after it has sent the first step, and before that is acknowledged.
     let promote = ReplicaChange::Members { promote: vec![NEWCOMER], remove: vec![] };
-    assert!(tokio::time::timeout(round_trip / 2, leader.change_replicas(promote)).await.is_err());
+    // That step follows an empty entry.
+    let index = leader.applied_index() + 2;
+    let key = [RANGE.get().to_be_bytes().as_slice(), &[1], &index.to_be_bytes()].concat();
+    let has_arrived = || cluster.nodes[&FOURTH].engine.get(Cf::Raft, &key).unwrap().is_some();
+    tokio::select! {
+        result = leader.change_replicas(promote) => panic!("it ended early: {result:?}"),
+        () = wait_until("the first step", has_arrived) => {}
+    }
     cluster.kill(home(&leader));
     let next = cluster.leader(RANGE).await;
     let role = || next.descriptor().replica(NEWCOMER).unwrap().role;
     assert_ne!(role(), ReplicaRole::Learner);
     let has_left = eventually(|| role() == ReplicaRole::Voter).await;
     assert!(has_left, "the range stayed joint after its leader died");
+}
+
+/// An idle range with five voters, whose leader is on store 1. Every member has the whole log.
+async fn five_voters() -> (Cluster, Arc<Replica>) {
+    let stores = [1, 2, 3, 4, 5].map(StoreId);
+    let cluster = Cluster::start_with(|_| {}, vec![descriptor_on(&stores)]).await;
+    cluster.put(RANGE, "a", "1").await;
+    cluster.settle(RANGE).await;
+    let multi = &cluster.nodes[&stores[0]].multi;
+    wait_until("liveness", || stores.iter().all(|store| multi.store_is_live(*store))).await;
+    let leader = cluster.leader(RANGE).await;
+    assert_eq!(home(&leader), stores[0]);
+    (cluster, leader)
+}
+
+async fn remove(leader: &Arc<Replica>, store: u64) -> Result<Arc<RangeDescriptor>, RaftError> {
+    let remove = vec![leader.descriptor().replica_on(StoreId(store)).unwrap().id];
+    leader.change_replicas(ReplicaChange::Members { promote: vec![], remove }).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_voter_that_has_just_died_does_not_count_towards_the_new_quorum() {
+    let (mut cluster, leader) = five_voters().await;
+    cluster.kill(StoreId(2));
+    cluster.kill(StoreId(3));
+    let refused = remove(&leader, 5).await;
+    assert!(matches!(refused, Err(RaftError::ChangeFailed { .. })), "{refused:?}");
+    assert!(put(&leader, "b", "2").await.is_ok(), "a conf change cost the range its quorum");
+    remove(&leader, 2).await.unwrap();
+    assert_eq!(remove(&leader, 3).await.unwrap().replicas.len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_quiesced_range_removes_its_dead_voters_and_no_others() {
+    let (mut cluster, leader) = five_voters().await;
+    cluster.nodes.values().for_each(|node| node.multi.set_quiesce_after(Duration::from_secs(1)));
+    cluster.kill(StoreId(2));
+    cluster.kill(StoreId(3));
+    pass(Duration::from_secs(30)).await;
+    assert!(cluster.counted("cribwork_raft_gone_cold_total") >= 3, "the range has not quiesced");
+    remove(&leader, 2).await.unwrap();
+    cluster.kill(StoreId(4));
+    assert!(remove(&leader, 5).await.is_err());
+    assert_eq!(leader.descriptor().replicas.len(), 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_voter_that_is_about_to_stop_does_not_count_towards_the_new_quorum() {
+    let (cluster, leader) = five_voters().await;
+    for store in [2, 3] {
+        cluster.nodes[&StoreId(1)].multi.note_stopping(StoreId(store));
+    }
+    assert!(remove(&leader, 5).await.is_err(), "the new quorum needs a store that is stopping");
+    remove(&leader, 2).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_learner_that_has_died_since_it_caught_up_is_not_promoted() {
+    let mut cluster = four_nodes().await;
+    cluster.put(RANGE, "a", "1").await;
+    add_learner(&cluster, FOURTH, NEWCOMER).await;
+    change(&cluster, ReplicaChange::Members { promote: vec![], remove: vec![] }).await;
+    cluster.put(RANGE, "b", "2").await;
+    cluster.settle(RANGE).await;
+    let (_, old) = follower(&cluster).await;
+    cluster.kill(FOURTH);
+    let leader = cluster.leader(RANGE).await;
+    let replace = ReplicaChange::Members { promote: vec![NEWCOMER], remove: vec![old] };
+    assert!(leader.change_replicas(replace).await.is_err(), "a dead learner replaced a live voter");
 }

@@ -142,6 +142,9 @@ impl PlacementDriver {
                 apply(view, changes, now);
                 view.set_time(now.as_millis() as u64);
                 state.update_view(view, now);
+                let stores = state.stores.keys().copied();
+                view.suspects =
+                    stores.filter(|it| !self.parts().multi.store_is_staying(*it)).collect();
                 Ok(f(state, view, now))
             })?;
             match step {

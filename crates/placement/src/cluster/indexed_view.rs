@@ -39,6 +39,9 @@ pub struct IndexedView {
     pub recently_moved: BTreeSet<RangeId>,
     /// Replicas that failed a consistency check. They must not lead.
     pub differing: BTreeSet<(RangeId, StoreId)>,
+    /// Stores that are stopping, or whose liveness heartbeats the placement leader misses. They may still count as
+    /// live, because store heartbeats take seconds to time out.
+    pub suspects: BTreeSet<StoreId>,
     /// The limits that [`PlacementPolicy`] has no fields for.
     pub extra: ExtraPolicy,
     pub(crate) ranges: Arc<RangeTable>,

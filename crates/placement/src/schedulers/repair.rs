@@ -4,7 +4,7 @@
 //! A voter is *lost* if its store has been down for longer than `repair_after`, is being decommissioned, or is not in
 //! the cluster. The first matching rule applies:
 //!
-//! 1. Too many voters: remove the worst one.
+//! 1. Too many voters: remove the worst one. A voter that is down goes before any that is live.
 //! 2. A lost voter: replace it with one on another store, in a single conf change.
 //! 3. Too few voters: add one or two, unless that would lower availability (see `growth`).
 //! 4. A learner without an operator: remove it, at once if its store is lost, and otherwise after a delay, unless a
@@ -127,8 +127,8 @@ pub(crate) fn decide(
     let (wanted, have) = (ledger.voters_wanted(range), range.descriptor.voters().count());
     match need {
         Need::TooMany => {
-            let worst = lost_voter(ledger, range).map(|(voter, _)| voter);
-            let Some(worst) = worst.or_else(|| ledger.worst_voter(range)) else {
+            let is_lost = |store| lost(ledger, store).is_some();
+            let Some(worst) = ledger.worst_voter(range, is_lost) else {
                 return nothing(Vec::new(), "it has no voters".to_owned());
             };
             let why = format!(

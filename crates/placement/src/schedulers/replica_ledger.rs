@@ -322,12 +322,18 @@ impl<'a> ReplicaLedger<'a> {
             .then(|| format!("uses {percent} % of its file system"))
     }
 
-    /// The voter to remove first. In order of preference, it is down, is not needed by the rule, shares its zone, is a
-    /// follower, is outside the leader's copyset, and is on a heavily loaded store.
-    pub(crate) fn worst_voter(&self, range: &RangeView) -> Option<ReplicaDescriptor> {
+    /// The voter to remove first. In order of preference, it is down, is suspected of that, is `lost`, is not needed by
+    /// the rule, shares its zone, is a follower, is outside the leader's copyset, and is on a heavily loaded store.
+    pub(crate) fn worst_voter(
+        &self,
+        range: &RangeView,
+        is_lost: impl Fn(StoreId) -> bool,
+    ) -> Option<ReplicaDescriptor> {
         range.descriptor.voters().max_by_key(|voter| {
             (
                 !self.is_live(voter.store),
+                self.is_live(voter.store) && self.view.suspects.contains(&voter.store),
+                is_lost(voter.store),
                 !self.rule_needs(range, voter.store, None),
                 self.misfit(range, voter.store, None),
                 range.leader.map(|leader| leader.id) != Some(voter.id),

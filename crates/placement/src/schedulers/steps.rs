@@ -195,6 +195,9 @@ impl Change<'_> {
                     remove: others.map(|it| it.id).collect(),
                 }
             }
+            (None, Some(store)) if votes(store) && self.would_keep_dead_voter(store) => {
+                abort("another of its voters is down, and is removed first")
+            }
             (Some(added), Some(store)) if votes(added) && votes(store) && self.needs(store) => {
                 abort(format!("without store {store} it would survive fewer failures"))
             }
@@ -209,6 +212,16 @@ impl Change<'_> {
         self.is_live(store)
             && !voters.is_multiple_of(2)
             && voters <= self.view.voters_wanted(self.range, self.policy)
+    }
+
+    /// True if the range sheds a surplus voter that is live, although another one has gone down since that was planned.
+    fn would_keep_dead_voter(&self, leaving: StoreId) -> bool {
+        let descriptor = &self.range.descriptor;
+        let has_surplus = descriptor.id == RangeId::PLACEMENT
+            || descriptor.voters().count() > self.view.voters_wanted(self.range, self.policy);
+        has_surplus
+            && self.is_live(leaving)
+            && descriptor.voters().any(|voter| !self.is_live(voter.store))
     }
 
     /// True if the range shrinks to one voter, and its leader is fit to be that one.

@@ -16,6 +16,7 @@ mod restarts;
 mod rules;
 mod scatters;
 mod settle;
+mod shrinking;
 mod steps;
 mod story;
 mod story_text;
