@@ -1,6 +1,7 @@
 //! The addresses of the other nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use cribwork_placement::{BootstrapPlan, StoreState};
 use cribwork_proto::cribwork::admin;
@@ -71,6 +72,8 @@ pub struct AddressBook {
     stores: RwLock<BTreeMap<StoreId, StoreInfo>>,
     /// The stores that have just answered at their address here, and whether the placement driver has the same one.
     confirmed: Mutex<BTreeMap<StoreId, bool>>,
+    /// The highest id in any list of the placement driver; 0 before the first list.
+    listed_up_to: AtomicU64,
 }
 
 impl AddressBook {
@@ -117,9 +120,55 @@ impl AddressBook {
         self.set(store)
     }
 
+    /// Adopts the placement driver's list of all stores, on the node of store `own`. Returns true if anything changed.
+    ///
+    /// Store ids only grow, so a missing store below the highest listed id has been removed, and its tombstone dropped.
+    /// A deposed leader's list may be old, so no list but the first brings a removed store back.
+    #[doc(hidden)]
+    pub fn adopt_list(&self, own: StoreId, listed: Vec<StoreInfo>) -> bool {
+        let ids: BTreeSet<StoreId> = listed.iter().map(|store| store.id).collect();
+        let Some(highest) = ids.last().copied() else { return false };
+        let is_first = self.listed_up_to.load(Ordering::Acquire) == 0;
+        let mut has_changed = false;
+        for store in listed.into_iter().filter(|it| is_first || !self.is_removed(it.id)) {
+            if store.is_decommissioned() {
+                self.confirmed.lock().remove(&store.id);
+            }
+            // A node knows its own addresses best.
+            if store.id != own || store.is_decommissioned() {
+                has_changed |= self.set_from_placement(store);
+            }
+        }
+        let stays = |id: &StoreId| *id == own || *id > highest || ids.contains(id);
+        self.confirmed.lock().retain(|id, _| stays(id));
+        let mut stores = self.stores.write();
+        let before = stores.len();
+        stores.retain(|id, _| stays(id));
+        self.listed_up_to.fetch_max(highest.get(), Ordering::AcqRel);
+        has_changed || stores.len() < before
+    }
+
+    /// True if `store` has left the cluster for good, whether or not it still has a tombstone.
+    #[doc(hidden)]
+    pub fn is_removed(&self, store: StoreId) -> bool {
+        match self.stores.read().get(&store) {
+            Some(known) => known.is_decommissioned(),
+            None => (1..self.listed_up_to.load(Ordering::Acquire)).contains(&store.get()),
+        }
+    }
+
+    /// The stores that have not left the cluster, ordered by id.
+    #[doc(hidden)]
+    pub fn members(&self) -> Vec<StoreInfo> {
+        self.stores.read().values().filter(|it| !it.is_decommissioned()).cloned().collect()
+    }
+
     /// Records the addresses and zone that a store has just reported itself. Returns true if anything changed.
     #[doc(hidden)]
     pub fn confirm(&self, store: StoreInfo) -> bool {
+        if self.is_removed(store.id) {
+            return false;
+        }
         let mut confirmed = self.confirmed.lock();
         let agrees = confirmed.entry(store.id).or_default();
         let state = self.get(store.id).map(|known| known.state).unwrap_or_default();
@@ -154,6 +203,10 @@ impl AddressBook {
 impl AddressResolver for AddressBook {
     fn address(&self, store: StoreId) -> Option<String> {
         self.stores.read().get(&store).map(|store| store.address.clone())
+    }
+
+    fn is_removed(&self, store: StoreId) -> bool {
+        AddressBook::is_removed(self, store)
     }
 }
 
@@ -192,6 +245,28 @@ mod tests {
         book.keep_confirmed(&[]);
         book.set_from_placement(at("third:1", StoreState::Up));
         assert_eq!(book.address(id).as_deref(), Some("third:1"));
+    }
+
+    #[test]
+    fn a_store_is_removed_by_its_tombstone_or_by_a_gap_in_the_list() {
+        let book = AddressBook::new();
+        let own = StoreId(1);
+        let up = |id| StoreInfo { id: StoreId(id), ..StoreInfo::default() };
+        let tombstone = |id| StoreInfo { state: StoreState::Decommissioned, ..up(id) };
+        let removed = || (1..=7).filter(|id| book.is_removed(StoreId(*id))).collect::<Vec<u64>>();
+        book.set(up(1));
+        book.confirm(up(6));
+        assert_eq!(removed(), [0; 0], "the node has not heard of stores 2 to 5 yet");
+        book.adopt_list(own, (1..=4).map(up).collect());
+        assert!(book.adopt_list(own, vec![up(1), tombstone(3), up(4)]));
+        assert_eq!(removed(), [2, 3]);
+        assert_eq!(book.all(), [up(1), tombstone(3), up(4), up(6)]);
+        assert_eq!(book.members(), [up(1), up(4), up(6)]);
+
+        assert!(!book.adopt_list(own, (1..=4).map(up).collect()), "an old list has no effect");
+        assert!(!book.confirm(up(2)) && !book.confirm(up(3)));
+        book.adopt_list(own, vec![tombstone(1), up(4)]);
+        assert_eq!(removed(), [1, 2, 3]);
     }
 
     #[test]

@@ -107,6 +107,12 @@ impl HybridClock {
         self.check();
     }
 
+    /// Drops the readings of a peer that has left the cluster.
+    #[doc(hidden)]
+    pub fn forget_peer(&self, peer: StoreId) {
+        self.cluster.lock().forget_peer(peer);
+    }
+
     /// The clock reading that this node sends to its peers, in Unix milliseconds.
     pub fn own_ms(&self) -> u64 {
         let mut cluster = self.cluster.lock();

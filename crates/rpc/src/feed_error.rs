@@ -87,6 +87,10 @@ pub enum FeedError {
     #[doc(hidden)]
     #[error("the cursor {0} does not exist, and may have been lost in a restore or a recovery")]
     CursorLost(String),
+    /// No cursor has this name, but an expired one may have had it until a new cursor needed its place.
+    #[doc(hidden)]
+    #[error("the cursor {0} does not exist, and may have been dropped after it had expired")]
+    CursorDropped(String),
     /// Another consumer has opened the cursor with this name.
     #[error("another consumer has opened the cursor {0}")]
     Fenced(String),
@@ -113,7 +117,8 @@ impl CodedError for FeedError {
             | Self::OtherKeyspace(_)
             | Self::Forked(_)
             | Self::CursorRestored(_)
-            | Self::CursorLost(_) => DESTROYED_CODE,
+            | Self::CursorLost(_)
+            | Self::CursorDropped(_) => DESTROYED_CODE,
             Self::Fenced(_) => FENCED_CODE,
             Self::NoCursor(_) => NO_CURSOR_CODE,
             Self::Unsupported(_) => UNSUPPORTED_CODE,
@@ -147,7 +152,7 @@ impl CodedError for FeedError {
                 "the consumer may hold changes that this cluster lacks: rebuild its copy from a \
                  new snapshot, then start again there, and reset the cursor if there is one"
             }
-            Self::CursorLost(_) => {
+            Self::CursorLost(_) | Self::CursorDropped(_) => {
                 "if the consumer has run before, rebuild its copy from a new snapshot; then start \
                  again, once with --reset, which also starts a new consumer"
             }

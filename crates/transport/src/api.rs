@@ -82,6 +82,12 @@ pub trait MessageHandler: Send + Sync + 'static {
 pub trait AddressResolver: Send + Sync + 'static {
     /// The `host:port` of `store`, or `None` if the store does not exist. Called on every connection attempt.
     fn address(&self, store: StoreId) -> Option<String>;
+
+    /// True if `store` has left the cluster for good. The transport ends its link, even if it still answers.
+    #[doc(hidden)]
+    fn is_removed(&self, _store: StoreId) -> bool {
+        false
+    }
 }
 
 /// A further check in the handshake, after cluster, store ids and protocol version agree. The transport carries its

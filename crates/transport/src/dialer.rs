@@ -54,18 +54,24 @@ pub(crate) async fn run(shared: Arc<Shared>, links: Arc<Links>, link: Arc<Link>)
     }
     links.remove(&link);
     link.end_session(&shared, true);
+    if shared.is_former_peer(link.peer) {
+        shared.metrics.remove_link(link.peer);
+    }
     if dialer.opened {
         shared.handler.on_disconnected(link.peer);
     }
 }
 
 impl Dialer {
-    /// Returns when the store is no longer known.
+    /// Returns when the store is no longer known, or no longer a peer.
     async fn stay_connected(&mut self) {
         loop {
             let started = self.shared.runtime.now();
             self.generation = self.current_generation();
             let Err(error) = self.attempt().await;
+            if self.shared.is_former_peer(self.link.peer) {
+                return;
+            }
             self.log(&error);
             self.shared.metrics.stream_failed(&error);
             self.link.metrics.failures.inc();
@@ -119,6 +125,9 @@ impl Dialer {
                     self.backoff.reset();
                 }
                 () = &mut check => {
+                    if self.shared.is_former_peer(self.link.peer) {
+                        return Err(TransportError::UnknownStore { store: self.link.peer });
+                    }
                     let stalled = self.link.is_stalled(&self.shared);
                     if std::mem::replace(&mut suspected, stalled) && stalled {
                         return Err(TransportError::Stalled { what: "an acknowledgement" });
@@ -133,8 +142,7 @@ impl Dialer {
     async fn open_stream(&self) -> Result<Response<Streaming<Ack>>, TransportError> {
         let Shared { options, runtime, .. } = &*self.shared;
         let store = self.link.peer;
-        let address =
-            self.shared.resolver.address(store).ok_or(TransportError::UnknownStore { store })?;
+        let address = self.shared.address(store).ok_or(TransportError::UnknownStore { store })?;
         let channel = runtime
             .timeout(options.connect_timeout, self.shared.connector.connect(&address))
             .await

@@ -25,6 +25,10 @@ struct ReasonLabel {
 /// The label that etcd gives a peer: its member id in hexadecimal.
 type PeerLabel = [(&'static str, String); 1];
 
+fn peer_label(peer: StoreId) -> PeerLabel {
+    [("To", format!("{:x}", peer.get()))]
+}
+
 /// The metrics of the link to one peer. Only the etcd ports export them.
 pub(crate) struct LinkMetrics {
     pub(crate) round_trips: Histogram,
@@ -134,11 +138,18 @@ impl TransportMetrics {
     }
 
     pub(crate) fn of_link(&self, peer: StoreId) -> LinkMetrics {
-        let label = [("To", format!("{:x}", peer.get()))];
+        let label = peer_label(peer);
         LinkMetrics {
             round_trips: self.link_round_trips.get_or_create_owned(&label),
             failures: self.link_failures.get_or_create_owned(&label),
         }
+    }
+
+    /// Removes the series of a link that will never be used again.
+    pub(crate) fn remove_link(&self, peer: StoreId) {
+        let label = peer_label(peer);
+        self.link_round_trips.remove(&label);
+        self.link_failures.remove(&label);
     }
 
     pub(crate) fn send_failed(&self, error: &SendError) {

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use cribwork_types::Runtime;
+use cribwork_types::{Runtime, StoreId, mutant};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -39,6 +39,17 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    /// True if `peer` or this store has left the cluster.
+    pub(crate) fn is_former_peer(&self, peer: StoreId) -> bool {
+        (self.resolver.is_removed(peer) || self.resolver.is_removed(self.identity.store))
+            && !mutant!("removed-store-dialled")
+    }
+
+    /// The address at which to dial `peer`; `None` if it is unknown, or no longer a peer.
+    pub(crate) fn address(&self, peer: StoreId) -> Option<String> {
+        self.resolver.address(peer).filter(|_| !self.is_former_peer(peer))
+    }
+
     pub(crate) fn next_attempt(&self) -> u64 {
         self.attempts.fetch_add(1, Ordering::Relaxed)
     }

@@ -536,6 +536,33 @@ async fn the_link_to_a_store_that_is_no_longer_known_ends() {
     assert_eq!(send, Err(SendError::UnknownStore { store: TWO }));
 }
 
+#[tokio::test]
+async fn the_links_of_a_decommissioned_store_end_although_it_still_runs() {
+    let book = Arc::new(AddressBook::default());
+    let a = Node::listening(1, &book).await;
+    let b = Node::listening(2, &book).await;
+    let mut registry = prometheus_client::registry::Registry::default();
+    a.metrics.register_as_etcd(&mut registry);
+    let has_series = || {
+        let mut text = String::new();
+        prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+        text.contains("To=\"2\"")
+    };
+    for (node, peer) in [(&a, TWO), (&b, StoreId(1))] {
+        node.transport.connect(peer).unwrap();
+        drop(node.until("the link is open", |log| log.connects == 1).await);
+    }
+    assert!(has_series());
+
+    book.decommission(2);
+    assert!(a.transport.is_former_peer(TWO), "a node keeps dialling a removed store");
+    for (node, peer) in [(&a, TWO), (&b, StoreId(1))] {
+        drop(node.until("the link has ended", |log| log.disconnects == 1).await);
+        assert_eq!(node.transport.connect(peer), Err(SendError::UnknownStore { store: peer }));
+    }
+    assert!(!has_series());
+}
+
 /// Connections in memory: a simulator's network plugs in the same way.
 struct InMemory(mpsc::Sender<std::io::Result<tokio::io::DuplexStream>>);
 

@@ -24,7 +24,7 @@ const LANE_SHARE_MIN: usize = 8 << 20;
 /// Sends messages to other stores and receives theirs. Clones share all state.
 ///
 /// Each destination costs one task and one connection, from its first message until [`Self::shutdown`] or until its
-/// store is no longer known.
+/// store is no longer known or has left the cluster.
 #[derive(Clone)]
 pub struct Transport {
     shared: Arc<Shared>,
@@ -107,6 +107,12 @@ impl Transport {
         self.links.by_store.read().get(&peer).map(|link| link.progress())
     }
 
+    /// True if `peer` or this store has left the cluster, so that the two no longer exchange messages.
+    #[doc(hidden)]
+    pub fn is_former_peer(&self, peer: StoreId) -> bool {
+        self.shared.is_former_peer(peer)
+    }
+
     /// Opens the link to `peer` before its first message, or cuts its backoff short.
     ///
     /// # Errors
@@ -146,7 +152,7 @@ impl Transport {
         if let Some(link) = self.links.by_store.read().get(&to) {
             return Ok(Arc::clone(link));
         }
-        if to == self.shared.identity.store || self.shared.resolver.address(to).is_none() {
+        if to == self.shared.identity.store || self.shared.address(to).is_none() {
             return Err(SendError::UnknownStore { store: to });
         }
         let mut links = self.links.by_store.write();

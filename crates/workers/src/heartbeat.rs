@@ -393,10 +393,7 @@ impl HeartbeatSender {
             self.note_state(StoreInfo::state_named(&own.state));
         }
         // Also before the leader, so that a node that has lost its data knows of its old store when it becomes ready.
-        // This store's own entry is authoritative, so the response does not overwrite it.
-        let others = response.stores.into_iter().filter(|it| it.id != self.parts.store.id.get());
-        let updated =
-            others.filter(|it| self.parts.addresses.set_from_placement(it.clone().into())).count();
+        self.adopt_stores(response.stores.into_iter().map(StoreInfo::from).collect());
         let leader = response.placement_leader_store;
         let before = self.placement_leader.swap(leader, Ordering::AcqRel);
         self.responded_ms.store(self.now_ms().max(1), Ordering::Release);
@@ -406,11 +403,6 @@ impl HeartbeatSender {
         // An idle oracle catches up with its clock at the next request.
         self.parts.clock.observe_oracle(response.tso_physical_ms.max(response.time_ms));
         self.parts.pd.observe_leader_time(StoreId(leader), response.time_ms);
-        if updated > 0
-            && let Err(error) = self.parts.records.save_stores(&self.parts.addresses.all())
-        {
-            tracing::warn!(%error, "cannot persist the addresses of other stores");
-        }
         for descriptor in response.gone {
             match RangeDescriptor::decode(descriptor) {
                 Ok(now) => drop(self.parts.multi.remove_if_stale(&now)),
@@ -451,6 +443,22 @@ impl HeartbeatSender {
         }
         self.execute(response.operators);
         response.want_full || (leader != before && !was_full)
+    }
+
+    /// Updates the address book, from which the transport and the Raft groups learn of removed stores.
+    fn adopt_stores(&self, listed: Vec<StoreInfo>) {
+        let HeartbeatParts { addresses, clock, pd, records, store, .. } = &self.parts;
+        let before = addresses.members();
+        if !addresses.adopt_list(store.id, listed) {
+            return;
+        }
+        for removed in before.iter().filter(|it| addresses.is_removed(it.id)) {
+            clock.forget_peer(removed.id);
+            pd.disconnect(&removed.address);
+        }
+        if let Err(error) = records.save_stores(&addresses.all()) {
+            tracing::warn!(%error, "cannot persist the addresses of other stores");
+        }
     }
 
     fn adopt_level(&self, level: FeatureLevel) {

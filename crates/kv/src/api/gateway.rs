@@ -63,7 +63,7 @@ impl Forwarder {
         host: &HeaderValue,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, Status> {
-        let mut stores = self.addresses.all().into_iter();
+        let mut stores = self.addresses.members().into_iter();
         let Some(address) = stores.find(|store| *host == store.address).map(|store| store.address)
         else {
             let why =

@@ -277,6 +277,28 @@ impl StoreContext {
         }
     }
 
+    /// True if `store` or this store has left the cluster for good.
+    pub(crate) fn is_former_peer(&self, store: StoreId) -> bool {
+        self.sender.get().is_some_and(|sender| sender.is_former_peer(store))
+            && !mutant!("removed-store-stays-peer")
+    }
+
+    /// Drops all that is kept about each former peer, once the support that it was promised has lapsed. Returns those
+    /// peers.
+    pub(crate) fn forget_former_peers(&self) -> Vec<StoreId> {
+        let mut former = self.peers();
+        former.retain(|it| self.is_former_peer(*it) && self.support.given_to(*it).is_none());
+        for store in &former {
+            self.peers.lock().remove(store);
+            self.liveness.forget(*store);
+            self.support.forget(*store);
+            self.round_trips.forget(*store);
+            self.rpcs.forget(*store);
+            self.append_budgets.remove(store);
+        }
+        former
+    }
+
     pub(crate) fn send_discovery(&self, to: StoreId, kind: u8, payload: Bytes) {
         let (range, no_replica) = (RangeId::PLACEMENT, ReplicaId(0));
         let message = Message { range, from: no_replica, to: no_replica, kind, call: 0, payload };

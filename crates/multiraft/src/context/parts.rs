@@ -22,6 +22,12 @@ pub trait Sender: Send + Sync + 'static {
     fn progress(&self, _to: StoreId) -> Option<SendProgress> {
         None
     }
+
+    /// True if `store` or this store has left the cluster for good.
+    #[doc(hidden)]
+    fn is_former_peer(&self, _store: StoreId) -> bool {
+        false
+    }
 }
 
 impl Sender for Transport {
@@ -31,6 +37,10 @@ impl Sender for Transport {
 
     fn progress(&self, to: StoreId) -> Option<SendProgress> {
         Transport::progress(self, to)
+    }
+
+    fn is_former_peer(&self, store: StoreId) -> bool {
+        Transport::is_former_peer(self, store)
     }
 }
 

@@ -103,6 +103,12 @@ impl PendingRpcs {
         self.open.retain(|_, call| call.to != peer);
     }
 
+    /// Fails every RPC to a peer that has left the cluster, and drops its response time.
+    pub(crate) fn forget(&self, peer: StoreId) {
+        self.fail_all(peer);
+        self.response_times.remove(&peer);
+    }
+
     /// Fails the RPCs that have been pending for `limit`. Time in the queue of one of the `links` does not count: a
     /// repeated request would only wait behind the first.
     fn expire(&self, now: Duration, limit: Duration, links: &BTreeMap<StoreId, SendProgress>) {

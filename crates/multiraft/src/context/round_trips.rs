@@ -43,6 +43,10 @@ impl RoundTrips {
         }
     }
 
+    pub(crate) fn forget(&self, peer: StoreId) {
+        self.0.write().remove(&peer);
+    }
+
     pub(crate) fn to(&self, peer: StoreId, now: Duration) -> Option<RecentMinimum> {
         self.0.read().get(&peer).filter(|it| now < it.fresh_until).map(|it| it.estimate)
     }

@@ -137,6 +137,12 @@ impl Liveness {
         self.last_message(store).is_some()
     }
 
+    /// Drops the record of a peer that has left the cluster.
+    pub(crate) fn forget(&self, peer: StoreId) {
+        self.peers.remove(&peer);
+        self.stopping.remove(&peer);
+    }
+
     /// Records that an earlier process has served this store.
     pub(crate) fn note_own_restart(&self) {
         self.restarted_at.get_or_init(|| self.clock.now());

@@ -225,6 +225,13 @@ impl Support {
         }
     }
 
+    /// Drops the support of a peer that has left the cluster. Its epochs would start again, so the caller must accept
+    /// no more of its heartbeats.
+    pub(crate) fn forget(&self, peer: StoreId) {
+        self.given.lock().remove(&peer);
+        self.taken.remove(&peer);
+    }
+
     /// The incarnation of `store` that this store supports, and until when. `None` if it gives no support.
     pub(crate) fn given_to(&self, store: StoreId) -> Option<(u64, Duration)> {
         let given = self.given.lock();

@@ -99,6 +99,11 @@ impl SnapshotManager {
         })
     }
 
+    /// Drops what is kept for a peer that has left the cluster.
+    pub(crate) fn forget(&self, peer: StoreId) {
+        self.links.lock().remove(&peer);
+    }
+
     /// Replaces the default limits. No snapshot may have been sent yet.
     pub(crate) fn set_limits(&self, sent_max: usize, received_max: usize) {
         self.received_max.store(received_max, Ordering::Relaxed);

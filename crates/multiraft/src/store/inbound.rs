@@ -93,6 +93,9 @@ fn brings_data(message: &Message) -> bool {
 impl Inbound {
     fn liveness(&self, from: StoreId, message: Message) {
         let context = &self.node.context;
+        if context.is_former_peer(from) {
+            return;
+        }
         let extension = context.lease_extension_for(from);
         match context.liveness.receive(
             &context.support,

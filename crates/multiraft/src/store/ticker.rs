@@ -137,13 +137,16 @@ fn incarnations(node: &Node) -> Vec<(StoreId, Option<u64>)> {
     node.context.peers().into_iter().map(incarnation).collect()
 }
 
-/// Maintains logs, instances and pending RPCs, on every maintenance tick.
+/// Maintains logs, instances, pending RPCs and the list of peers, on every maintenance tick.
 fn tick(node: &Arc<Node>, number: u64) {
     if !number.is_multiple_of(MAINTENANCE_TICKS) {
         return;
     }
     node.context.expire_rpcs();
     node.snapshots.expire(&node.context);
+    for store in node.context.forget_former_peers() {
+        node.snapshots.forget(store);
+    }
     let turn = number / MAINTENANCE_TICKS % IDLE_TURNS;
     for replica in node.registry.active_replicas() {
         let has_turn_in = |turns| replica.range_id().get() % turns == turn % turns;

@@ -36,6 +36,7 @@ struct State {
     stores: BTreeMap<StoreId, (u64, Arc<dyn MessageHandler>)>,
     ports: u64,
     isolated: BTreeSet<StoreId>,
+    decommissioned: BTreeSet<StoreId>,
     cut_links: BTreeSet<Link>,
     is_down: bool,
     drops: Option<Filter>,
@@ -93,6 +94,12 @@ impl MemoryNetwork {
     /// Drops all messages from and to `store`.
     pub fn isolate(&self, store: StoreId) {
         self.state.lock().isolated.insert(store);
+    }
+
+    /// Tells the other stores that `store` has left the cluster. It does not learn that itself.
+    #[doc(hidden)]
+    pub fn decommission(&self, store: StoreId) {
+        self.state.lock().decommissioned.insert(store);
     }
 
     /// Ends the isolation of `store`.
@@ -189,6 +196,10 @@ impl Sender for Port {
             let _ = queue.or_insert_with(|| self.network.start_link(link)).try_send((due, message));
         }
         Ok(())
+    }
+
+    fn is_former_peer(&self, store: StoreId) -> bool {
+        self.network.state.lock().decommissioned.contains(&store)
     }
 
     fn progress(&self, to: StoreId) -> Option<SendProgress> {

@@ -358,3 +358,20 @@ async fn a_learner_that_has_died_since_it_caught_up_is_not_promoted() {
     let replace = ReplicaChange::Members { promote: vec![NEWCOMER], remove: vec![old] };
     assert!(leader.change_replicas(replace).await.is_err(), "a dead learner replaced a live voter");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_decommissioned_store_is_no_peer_although_it_still_sends_heartbeats() {
+    let (cluster, leader) = five_voters().await;
+    let gone = StoreId(5);
+    let multi = &cluster.nodes[&StoreId(1)].multi;
+    remove(&leader, gone.get()).await.unwrap();
+    cluster.wire.decommission(gone);
+    let is_forgotten = eventually(|| multi.peers().len() == 3).await;
+    assert!(is_forgotten && !multi.store_is_live(gone), "a removed store stayed a peer");
+    pass(Duration::from_secs(1)).await;
+    let sent = cluster.wire.delivered(StoreId(1), gone);
+    let received = cluster.wire.delivered(gone, StoreId(1));
+    pass(Duration::from_secs(5)).await;
+    assert!(cluster.wire.delivered(gone, StoreId(1)) > received);
+    assert_eq!(cluster.wire.delivered(StoreId(1), gone), sent);
+}

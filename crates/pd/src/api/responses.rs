@@ -43,7 +43,7 @@ pub(super) fn wrong_cluster(driver: &PlacementDriver, theirs: u64) -> Option<pdp
 /// True if this node can reach neither a placement leader nor a quorum that could elect one.
 pub(super) fn is_partitioned(driver: &PlacementDriver) -> bool {
     let (parts, members) = (driver.parts(), driver.members());
-    let is_live = |store: StoreId| store == parts.store || parts.multi.store_is_live(store);
+    let is_live = |store: StoreId| store == parts.store || driver.may_reach(store);
     let leader_is_live = driver.leader_store().is_some_and(|it| it != parts.store && is_live(it));
     !leader_is_live
         && members.iter().filter(|member| is_live(**member)).count() <= members.len() / 2
@@ -71,7 +71,7 @@ pub(super) fn members<T>(
     let mut stores = driver.members();
     let is_live = |store: &StoreId| match *store == parts.store {
         true => !parts.multi.is_withdrawn() || driver.serves(),
-        false => parts.multi.store_is_live(*store),
+        false => driver.may_reach(*store),
     };
     let leading = driver.leader_store().filter(is_live);
     // The leader may have become a member only just now.

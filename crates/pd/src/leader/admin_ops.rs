@@ -131,7 +131,10 @@ impl PlacementDriver {
     }
 
     fn admin_state(&self, store: StoreId) -> Result<StoreState, ServerError> {
-        let known = self.with_state(|state| state.stores.get(&store).map(|info| info.state))?;
+        let known = self.with_state(|state| match state.is_removed(store) {
+            true => Some(StoreState::Decommissioned),
+            false => state.stores.get(&store).map(|info| info.state),
+        })?;
         known.ok_or_else(|| ServerError::NotFound(format!("store {store}")))
     }
 

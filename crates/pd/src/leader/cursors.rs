@@ -2,7 +2,8 @@
 //!
 //! A cursor holds the safe point only while its lag is within its limit, because a hold keeps garbage in the whole
 //! cluster. It has *expired* once the safe point has passed it. Both follow from the row, so expiry writes nothing.
-//! While a disk is nearly full, the safe point also passes cursors within their limit (`cursor_eviction`).
+//! While a disk is nearly full, the safe point also passes cursors within their limit (`cursor_eviction`). An expired
+//! cursor stays until a new one needs its place (`cursor_room`).
 //!
 //! A restore from another cluster expires the cursors of its keys that were opened before it. From then on, and after a
 //! recovery, a missing cursor may be a lost one, so it is created only by a reset or at a later position.
@@ -21,11 +22,10 @@ use cribwork_types::{FeatureLevel, KeyRange, SpanSet, Timestamp, mutant};
 use tonic::Status;
 
 use super::PlacementDriver;
+use super::cursor_room::DroppedCursor;
 use super::meta_storage::{self, CursorRow};
 use super::state::LeaderState;
 
-/// Maximum number of cursors.
-const CURSORS_MAX: usize = 1024;
 /// Maximum length of a name, in bytes.
 const NAME_BYTES_MAX: usize = 128;
 /// The default limit of a cursor's lag.
@@ -42,7 +42,7 @@ fn check_name(name: &str) -> Result<(), ServerError> {
 }
 
 /// A backup records its cluster, so restores need not end its cursor.
-fn is_of_backup(name: &str) -> bool {
+pub(super) fn is_of_backup(name: &str) -> bool {
     is_chain_cursor(name) || run_of_cursor(name).is_some()
 }
 
@@ -85,7 +85,7 @@ impl LeaderState {
         })
     }
 
-    fn has_expired(&self, name: &str, row: &CursorRow) -> bool {
+    pub(super) fn has_expired(&self, name: &str, row: &CursorRow) -> bool {
         row.position.complete_ts().get() < self.safe_point.max(self.recovered_at)
             || self.check_not_restored(name, row).is_err()
     }
@@ -132,6 +132,10 @@ impl LeaderState {
             self.recovered_at != 0 || self.restored_after(Timestamp::ZERO, &row.spans).is_some();
         if may_be_lost && !is_deliberate && !mutant!("lost-cursor-recreated") {
             return Err(FeedError::CursorLost(request.name.clone()));
+        }
+        let may_be_dropped = self.dropped_cursors.may_contain(&request.name);
+        if may_be_dropped && !is_deliberate && !mutant!("dropped-cursor-recreated") {
+            return Err(FeedError::CursorDropped(request.name.clone()));
         }
         self.check_keyspace(&row.position, &row.spans)?;
         self.check_origin(&row.position, &row.spans)
@@ -196,10 +200,6 @@ impl LeaderState {
                 return Err(ServerError::Invalid(why));
             }
             Some(old) => old.clone(),
-            None if old.is_none() && self.cursors.len() >= CURSORS_MAX => {
-                let why = format!("there are already {CURSORS_MAX} cursors; delete one");
-                return Err(ServerError::Invalid(why));
-            }
             None => {
                 let position = request.after.clone().map_or(Position::at(now), Into::into);
                 check_position(&position, now)?;
@@ -331,13 +331,19 @@ impl PlacementDriver {
             state.check_feeds()?;
             state.check_generation(name, checked)?;
             let row = plan(state)?;
-            Ok((vec![meta_storage::cursor(name, Some(&row))], row))
+            let dropped = state.room_for_cursor(name)?;
+            let mut rows = vec![meta_storage::cursor(name, Some(&row))];
+            rows.extend(dropped.iter().flat_map(DroppedCursor::rows));
+            Ok((rows, (row, dropped)))
         };
         let key = name.to_owned();
-        let store = move |state: &mut LeaderState, row: &CursorRow| {
+        let store = move |state: &mut LeaderState,
+                          (row, dropped): &(CursorRow, Option<DroppedCursor>)| {
+            dropped.iter().for_each(|dropped| dropped.apply(state));
             state.cursors.insert(key, row.clone());
         };
-        let (row, now_ms) = (self.change(plan, store).await?, self.time_ms());
+        let (row, _) = self.change(plan, store).await?;
+        let now_ms = self.time_ms();
         self.with_state(|state| state.describe(name, &row, now_ms))
     }
 

@@ -121,10 +121,26 @@ impl PlacementDriver {
 
     fn candidate(&self, attempt: usize) -> Option<StoreId> {
         let own = self.parts().store;
-        let live = |store: &StoreId| *store != own && self.parts().multi.store_is_live(*store);
-        let others = self.parts().addresses.all().into_iter().map(|info| info.id).collect();
+        let addresses = &self.parts().addresses;
+        let live = |store: &StoreId| *store != own && self.may_reach(*store);
+        let others = addresses.members().into_iter().map(|info| info.id).collect();
         let leader = self.leader_store().filter(live);
-        forward_target(attempt, own, leader, self.members(), others)
+        let mut members = self.members();
+        members.retain(|member| !addresses.is_removed(*member));
+        forward_target(attempt, own, leader, members, others)
+    }
+
+    /// False if store liveness says that `store` is down. A decommissioned node receives no liveness heartbeats, but
+    /// forwards its clients' requests until it is stopped.
+    pub(crate) fn may_reach(&self, store: StoreId) -> bool {
+        let parts = self.parts();
+        parts.multi.store_is_live(store) || parts.addresses.is_removed(parts.store)
+    }
+
+    /// Closes the RPC connection to the address of a removed store.
+    #[doc(hidden)]
+    pub fn disconnect(&self, address: &str) {
+        self.parts().peers.forget(address);
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cribwork_placement::{Operator, Reported};
+use cribwork_placement::{Operator, Reported, StoreState};
 use cribwork_proto::cribwork::admin::{self, HeartbeatRequest, HeartbeatResponse, RangeReport};
 use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::{
@@ -61,6 +61,10 @@ impl PlacementDriver {
     ) -> Result<HeartbeatResponse, ServerError> {
         self.parts().metrics.heartbeats.inc();
         let store = StoreId(request.store);
+        // A removed store learns its state and drops its replicas, but nothing that it reports counts.
+        if self.with_state(|state| state.is_removed(store))? {
+            return self.heartbeat_response(request);
+        }
         let known = self.with_state(|state| state.stores.get(&store).cloned())?;
         let known = known.ok_or_else(|| ServerError::NotFound(format!("store {store}")))?;
         self.with_state(|state| state.check_build(FeatureLevel(request.feature_level)))??;
@@ -117,6 +121,10 @@ impl PlacementDriver {
             changed.extend(self.with_state_of(&planner, apply)?);
         }
         self.with_state_of(&planner, |state| {
+            // A pass may have removed the store meanwhile.
+            if state.is_removed(store) {
+                return;
+            }
             let full = request.full
                 || state.store_stats.get(&store).is_some_and(|stats| stats.fully_reported);
             let stats = StoreStats {
@@ -159,16 +167,18 @@ impl PlacementDriver {
     ) -> Result<HeartbeatResponse, ServerError> {
         let store = StoreId(request.store);
         let time_ms = self.time_ms();
+        let now = self.parts().runtime.now();
         self.with_state(|state| HeartbeatResponse {
             placement_leader_store: self.parts().store.get(),
-            stores: state.stores.values().map(Into::into).collect(),
+            stores: stores_for(state, request),
             operators: operators_for(state, store),
-            want_full: !state.store_stats.get(&store).is_some_and(|stats| stats.fully_reported),
+            want_full: !state.is_removed(store)
+                && !state.store_stats.get(&store).is_some_and(|stats| stats.fully_reported),
             tso_physical_ms: state.tso.physical_ms(),
             time_ms,
             gone: removed_replicas(state, &request.doubtful),
             merged: merged_ranges(state, &request.doubtful),
-            full_stores: full_stores(state),
+            full_stores: full_stores(state, now),
             disk_reserve_bytes: state.settings.disk_reserve_bytes(),
             feature_level: state.features.0,
             policy_version: state.security.version,
@@ -189,9 +199,22 @@ impl PlacementDriver {
     }
 }
 
-/// The stores whose last heartbeat reported a full disk.
-fn full_stores(state: &LeaderState) -> Vec<u64> {
-    let full = state.store_stats.iter().filter(|(_, stats)| stats.disk_full);
+/// All stores. A removed sender whose tombstone was dropped gets a new one, so that it learns its state.
+fn stores_for(state: &LeaderState, request: &HeartbeatRequest) -> Vec<admin::StoreInfo> {
+    let id = StoreId(request.store);
+    let tombstone = (!state.stores.contains_key(&id)).then(|| StoreInfo {
+        id,
+        address: request.address.clone(),
+        state: StoreState::Decommissioned,
+        ..StoreInfo::default()
+    });
+    state.stores.values().chain(&tombstone).map(Into::into).collect()
+}
+
+/// The live stores with full disks. The last report of a store that is down would otherwise apply for ever.
+fn full_stores(state: &LeaderState, now: std::time::Duration) -> Vec<u64> {
+    let stores = state.store_stats.iter();
+    let full = stores.filter(|(id, stats)| stats.disk_full && state.store_is_live(**id, now));
     full.map(|(store, _)| store.get()).collect()
 }
 

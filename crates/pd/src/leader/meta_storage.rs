@@ -20,6 +20,7 @@ use cribwork_types::{
 };
 use prost::Message;
 
+use super::cursor_room::NameFilter;
 use super::restores::Restores;
 
 #[cfg(test)]
@@ -59,6 +60,8 @@ const SWEPT: u8 = b'w';
 const ERA: u8 = b'y';
 /// Needs [`FeatureLevel::HISTORY`].
 const WINDOW_WRITTEN: u8 = b'l';
+/// Needs [`FeatureLevel::HISTORY`].
+const DROPPED_CURSORS: u8 = b'x';
 
 /// A row to write: its key and value. `None` deletes the row.
 pub(super) type Row = (Vec<u8>, Option<Bytes>);
@@ -194,6 +197,32 @@ fn read_restores(bytes: Bytes) -> Result<Restores, CodecError> {
 /// The process instance that registered a store. It distinguishes a retried request from a node that has lost its data.
 pub(super) fn registration(store: StoreId, instance: u64) -> Row {
     (key(NEWCOMER, store.get()), Some(number(instance)))
+}
+
+/// Deletes the record of the process that registered a store.
+pub(super) fn delete_registration(store: StoreId) -> Row {
+    (key(NEWCOMER, store.get()), None)
+}
+
+/// Deletes a store's tombstone.
+pub(super) fn delete_store(store: StoreId) -> Row {
+    (key(STORE, store.get()), None)
+}
+
+/// The names of the cursors that were dropped to make room.
+pub(super) fn dropped_cursors(names: &NameFilter) -> Row {
+    let mut out = BytesMut::new();
+    out.put_u8(VERSION);
+    put_bytes(&mut out, names.bits());
+    (key(DROPPED_CURSORS, 0), Some(out.freeze()))
+}
+
+fn read_dropped_cursors(bytes: Bytes) -> Result<NameFilter, CodecError> {
+    let mut reader = Reader::new("dropped cursors", bytes);
+    reader.version(VERSION)?;
+    let names = NameFilter::from_bits(reader.bytes()?.to_vec());
+    reader.finish()?;
+    Ok(names)
 }
 
 /// The security policy, in protobuf.
@@ -436,6 +465,7 @@ pub(super) struct Stored {
     pub(super) swept_ts: Timestamp,
     pub(super) services: Vec<ServiceSafePoint>,
     pub(super) cursors: BTreeMap<String, CursorRow>,
+    pub(super) dropped_cursors: NameFilter,
     pub(super) backups: BTreeMap<u64, Chain>,
     pub(super) recovered_at: u64,
     pub(super) created_at: Timestamp,
@@ -492,6 +522,7 @@ impl Stored {
             BACKUPS => drop(self.backups.insert(id, read_message("backups row", value)?)),
             WINDOW => self.window_ms = Some(read_number(value)?),
             WINDOW_WRITTEN => self.window_written_ms = Some(read_number(value)?),
+            DROPPED_CURSORS => self.dropped_cursors = read_dropped_cursors(value)?,
             ERA => self.eras.push(read_era(Timestamp(id), value)?),
             FEATURES => {
                 let level = u32::try_from(read_number(value)?);

@@ -16,6 +16,7 @@
 //! | `oracle`, `tso`, `external_ts` | The timestamp oracle, and the external timestamp |
 //! | `ids` | Allocation of store, range and replica ids |
 //! | `register`, `heartbeat` | Store registration and store heartbeats |
+//! | `removal` | Forgets decommissioned stores |
 //! | `heat_map` | Load by key and time, for the console |
 //! | `features` | The cluster's feature level |
 //! | `queries` | Lookups of ranges and stores |
@@ -30,7 +31,7 @@
 //! | `outages` | The pause of garbage collection after an outage |
 //! | `watermark` | A timestamp that every range has reached |
 //! | `sizes` | The sizes of ranges, which may be unknown |
-//! | `cursors`, `cursor_eviction`, `cursor_metrics` | The change feed's named cursors |
+//! | `cursors`, `cursor_eviction`, `cursor_room`, `cursor_metrics` | The change feed's named cursors |
 //! | `backups` | What backup commands have reported |
 //! | `risks` | Zones, holds and cursors about which the health check warns |
 //! | `restores` | When keys were restored from another cluster, for the change feed |
@@ -45,6 +46,7 @@ mod admin_ops;
 mod backups;
 mod cursor_eviction;
 mod cursor_metrics;
+mod cursor_room;
 mod cursors;
 mod deadlock;
 mod explain;
@@ -69,6 +71,7 @@ mod plan;
 mod queries;
 mod recovery;
 mod register;
+mod removal;
 mod restores;
 mod retention;
 mod risks;

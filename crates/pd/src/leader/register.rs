@@ -240,10 +240,10 @@ impl PlacementDriver {
         self.with_state(|state| check_labels(&reported, state.stores.get(&reported.id)))??;
         self.parts().addresses.set(reported.clone());
         let row = |state: &LeaderState| {
-            let known = state.stores.get(&reported.id);
-            let store_state = known.map(|known| known.state).unwrap_or_default();
-            let info = StoreInfo { state: store_state, ..reported.clone() };
-            let is_changed = known != Some(&info);
+            let missing = || ServerError::NotFound(format!("store {}", reported.id));
+            let known = state.stores.get(&reported.id).ok_or_else(missing)?;
+            let info = StoreInfo { state: known.state, ..reported.clone() };
+            let is_changed = *known != info;
             Ok((is_changed.then(|| meta_storage::store(&info)).into_iter().collect(), info))
         };
         self.change(row, |state, info| drop(state.stores.insert(info.id, info.clone()))).await?;

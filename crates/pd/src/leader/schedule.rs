@@ -132,10 +132,10 @@ impl PlacementDriver {
         // An error means that this node is no longer the placement leader.
         let decommissioned = runtime.blocking(move || driver.pass(&shared)).await;
         let took = runtime.now().saturating_sub(began);
-        for store in decommissioned.unwrap_or_default() {
-            if let Err(error) = self.set_state(store, StoreState::Decommissioned).await {
-                self.log_failure(&format!("cannot mark store {store} as decommissioned"), &error);
-            }
+        if let Ok(emptied) = decommissioned
+            && let Err(error) = self.remove_stores(&emptied).await
+        {
+            self.log_failure("cannot mark stores as decommissioned", &error);
         }
         if took > SHORT_PASS {
             runtime.sleep(took.min(PERIOD)).await;
@@ -238,7 +238,7 @@ impl PlacementDriver {
         running.map(|it| (it.scheduler, it.operator)).collect()
     }
 
-    /// Persists a store's administrative state. Only a decommissioning store becomes decommissioned.
+    /// Persists the administrative state of a store that has not been removed.
     pub(super) async fn set_state(
         &self,
         store: StoreId,
@@ -247,11 +247,11 @@ impl PlacementDriver {
         let plan = |state: &LeaderState| {
             let missing = || ServerError::NotFound(format!("store {store}"));
             let known = state.stores.get(&store).ok_or_else(missing)?;
-            // An administrator may have returned the store to service since a pass found it empty.
-            let is_undone = new_state == StoreState::Decommissioned
-                && known.state != StoreState::Decommissioning;
-            let kept = if is_undone { known.state } else { new_state };
-            let info = StoreInfo { state: kept, ..known.clone() };
+            // A pass may have removed the store since the caller checked.
+            if known.is_decommissioned() {
+                return Err(ServerError::Invalid(format!("store {store} is decommissioned")));
+            }
+            let info = StoreInfo { state: new_state, ..known.clone() };
             let row = (*known != info).then(|| meta_storage::store(&info));
             Ok((row.into_iter().collect(), info))
         };

@@ -19,6 +19,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 
 use super::PlacementDriver;
+use super::cursor_room::NameFilter;
 use super::heat_map::HeatReports;
 use super::keyspaces::KeyspaceTable;
 use super::lineage::Lineage;
@@ -112,6 +113,8 @@ pub(super) struct LeaderState {
     pub(super) safe_point: u64,
     pub(super) services: Vec<ServiceSafePoint>,
     pub(super) cursors: BTreeMap<String, CursorRow>,
+    /// The names of the consumers' cursors that were dropped to make room.
+    pub(super) dropped_cursors: NameFilter,
     pub(super) backups: BTreeMap<u64, Chain>,
     /// Feed positions below this timestamp are from before a loss-of-quorum recovery.
     pub(super) recovered_at: u64,
@@ -204,6 +207,7 @@ impl LeaderState {
             safe_point: stored.safe_point,
             services: stored.services,
             cursors: stored.cursors,
+            dropped_cursors: stored.dropped_cursors,
             backups: stored.backups,
             recovered_at: stored.recovered_at,
             created_at: stored.created_at,

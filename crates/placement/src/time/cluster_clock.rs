@@ -83,6 +83,12 @@ impl ClusterClock {
         self.newest = now;
     }
 
+    /// Drops the readings of a peer that has left the cluster.
+    #[doc(hidden)]
+    pub fn forget_peer(&mut self, peer: StoreId) {
+        self.peers.remove(&peer);
+    }
+
     /// This node's vote, for its peers: the wall clock, unless that has made a jump which no peer confirms.
     pub fn own_ms(&mut self, wall_ms: u64, now: Duration) -> u64 {
         self.peers.retain(|_, clock| now < clock.received_at + FORGOTTEN_AFTER);

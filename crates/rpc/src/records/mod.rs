@@ -194,7 +194,7 @@ impl NodeRecords {
 /// The persisted metadata of a stopped node.
 pub struct PersistedNode {
     pub identity: StoreIdentity,
-    /// The stores of the plan, updated with their last known addresses.
+    /// The last known stores, or else those of the plan.
     pub stores: Vec<StoreInfo>,
     /// The store's former cluster, if a recovery was interrupted.
     pub former: Option<ClusterId>,
@@ -210,11 +210,10 @@ impl PersistedNode {
             return Err(ServerError::Uninitialised);
         };
         // The store list is only persisted once it differs from the plan.
-        let stores = AddressBook::from_plan(&plan);
-        let persisted = get(STORES_KEY)?.map(decode_stores).transpose()?.unwrap_or_default();
-        persisted.into_iter().for_each(|store| _ = stores.set(store));
+        let persisted = get(STORES_KEY)?.map(decode_stores).transpose()?;
+        let stores = persisted.unwrap_or_else(|| AddressBook::from_plan(&plan).all());
         let former = get(RECOVERY_KEY)?.map(decode_former).transpose()?;
-        Ok(Self { identity, stores: stores.all(), former, plan })
+        Ok(Self { identity, stores, former, plan })
     }
 
     /// Adds to `batch` the writes that move this store into `cluster`, whose placement group is on store `placement`.

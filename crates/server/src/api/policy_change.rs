@@ -369,8 +369,7 @@ impl PolicyChange {
     /// Calls `Install` on every store that has not left the cluster.
     async fn call_all(&self, policy: Option<&Policy>, probe: bool) -> Result<Answers, ServerError> {
         let (node, running) = (&self.node, self.node.running()?);
-        let mut stores = node.addresses.all();
-        stores.retain(|store| !store.is_decommissioned());
+        let stores = node.addresses.members();
         let probe = stores.iter().filter(|_| probe).map(|store| store.address.clone()).collect();
         let request =
             InstallRequest { cluster_id: running.cluster().get(), policy: policy.cloned(), probe };

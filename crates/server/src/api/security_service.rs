@@ -179,7 +179,7 @@ impl Policies for SecurityService {
             node.guard.install(&node.records, policy)?;
         }
         // Only the addresses of stores, so that a caller cannot make the node connect elsewhere.
-        let mut stores = node.addresses.all();
+        let mut stores = node.addresses.members();
         stores.retain(|store| probe.contains(&store.address));
         let handshakes = stores.into_iter().map(|store| try_handshake(&node, store.address));
         let failure = join_all(handshakes).await.into_iter().find_map(Result::err);

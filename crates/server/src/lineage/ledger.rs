@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_engine::{Engine, EngineError, LogWriter, StoreIdentity};
-use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::lineage::{Greeting, Mark, PeerMark, SavedMarks};
 use cribwork_rpc::{AddressBook, HybridClock, ServerError};
 use cribwork_transport::{Admission, Class, Denial, Message, MessageHandler, Transport};
@@ -119,9 +118,10 @@ impl Ledger {
 
     /// Opens a stream to each store once, so that stores which share no range check each other too.
     fn call_new_stores(&self, transport: &Transport, called: &mut BTreeSet<StoreId>) {
-        for store in self.parts.addresses.all() {
-            if store.state != StoreState::Decommissioned && called.insert(store.id) {
-                // This fails only for this store itself, and during shutdown.
+        called.retain(|store| !self.parts.addresses.is_removed(*store));
+        for store in self.parts.addresses.members() {
+            if called.insert(store.id) {
+                // This fails only for this store itself, after its removal, and during shutdown.
                 drop(transport.connect(store.id));
             }
         }
@@ -132,10 +132,7 @@ impl Ledger {
         let saving = self.saving.lock().await;
         let next = {
             let mut state = self.state.lock();
-            let stays = |store: &StoreId| {
-                let info = self.parts.addresses.get(*store);
-                info.is_none_or(|info| info.state != StoreState::Decommissioned)
-            };
+            let stays = |store: &StoreId| !self.parts.addresses.is_removed(*store);
             state.peers.retain(|store, _| stays(store));
             state.greeted.retain(stays);
             let current = state.current();
@@ -222,6 +219,9 @@ impl Ledger {
             let reason = gap.explain(self.parts.identity.store);
             return Err(Denial { reason, details: seen.encode_to_vec().into() });
         }
+        if self.parts.addresses.is_removed(peer) {
+            return Ok(None);
+        }
         state.peers.insert(peer, current);
         state.greeted.insert(peer);
         self.parts.clock.observe_peer(peer, greeting.wall_ms);
@@ -251,7 +251,9 @@ impl Ledger {
         let Some((greeting, current)) = decode(payload) else { return };
         self.check_own(peer, greeting.receiver);
         let mut state = self.state.lock();
-        if let Some(seen) = state.peers.get_mut(&peer).filter(|seen| same_run(**seen, current)) {
+        if let Some(seen) = state.peers.get_mut(&peer).filter(|seen| same_run(**seen, current))
+            && !self.parts.addresses.is_removed(peer)
+        {
             seen.step = seen.step.max(current.step);
             self.parts.clock.observe_peer(peer, greeting.wall_ms);
         }

@@ -49,7 +49,7 @@ fn expected_peers(node: &NodeState, running: &RunningStore) -> Vec<(StoreId, Opt
     let stays =
         |store| node.addresses.get(store).is_some_and(|it| it.state != StoreState::Decommissioned);
     let mut peers = running.multi.peers();
-    // The peers of a decommissioned store stop sending to it when they restart.
+    // The Raft groups take a moment to forget a former peer.
     peers.retain(|(store, _)| stays(*store) && !running.heartbeat.is_decommissioned());
     peers
 }

@@ -30,8 +30,9 @@ pub(super) async fn run(node: &Weak<NodeState>) {
         node.runtime.sleep(PERIOD).await;
         let Ok(running) = node.running() else { continue };
         // Timestamps, feeds and etcd calls also pass between stores that share no range, so every link is measured.
-        let stores = node.addresses.all().into_iter().filter(|it| !it.is_decommissioned());
-        stores.for_each(|store| running.multi.add_peer(store.id));
+        if !running.heartbeat.is_decommissioned() {
+            node.addresses.members().iter().for_each(|store| running.multi.add_peer(store.id));
+        }
         let peers: Vec<StoreId> = expected_peers(&node, running).iter().map(|it| it.0).collect();
         for (left, _) in node.tunnels.routes().iter().filter(|it| !peers.contains(&it.0)) {
             node.tunnels.set_route(*left, None);
@@ -94,7 +95,7 @@ impl Check<'_> {
     /// paused.
     fn release_address(&self, peer: StoreId) {
         let Some(address) = self.node.tunnels.routed_address(peer) else { return };
-        let mut stores = self.node.addresses.all().into_iter().filter(|it| !it.is_decommissioned());
+        let mut stores = self.node.addresses.members().into_iter();
         if stores.any(|store| store.id != peer && store.address == address) {
             self.node.tunnels.set_route(peer, None);
             tracing::info!(address, "closed the tunnel to store {peer}: another has its address");

@@ -98,8 +98,9 @@ async fn try_join(node: &Arc<NodeState>, address: &str) -> Result<(), ServerErro
 
 /// The bootstrap plan of a store that joins later: the existing stores, and no initial ranges.
 fn plan_for_new_store(response: RegisterResponse) -> BootstrapPlan {
-    let stores = response.stores.into_iter().map(|store| PlannedStore {
-        id: StoreId(store.id),
+    let stores = response.stores.into_iter().map(StoreInfo::from);
+    let stores = stores.filter(|store| !store.is_decommissioned()).map(|store| PlannedStore {
+        id: store.id,
         address: store.address,
         http: store.http,
     });
@@ -180,8 +181,7 @@ pub(crate) async fn watch_for_successor(node: &NodeState) {
 /// Where the members that are down or silent may be: at their last addresses, or at those of the join list.
 fn addresses_of_missing(node: &NodeState, running: &RunningStore) -> BTreeSet<String> {
     let peers = running.multi.peers();
-    let mut members = node.addresses.all();
-    members.retain(|store| store.state != StoreState::Decommissioned);
+    let members = node.addresses.members();
     let (missing, present): (Vec<_>, Vec<_>) = members
         .into_iter()
         .partition(|store| store.state == StoreState::Down || peers.contains(&(store.id, None)));

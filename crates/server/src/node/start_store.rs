@@ -15,7 +15,7 @@ use cribwork_pd::{
 };
 use cribwork_placement::BootstrapPlan;
 use cribwork_proto::cribwork::lineage::lineage_server::LineageServer;
-use cribwork_rpc::{ServerError, StoreInfo};
+use cribwork_rpc::{AddressBook, ServerError};
 use cribwork_transport::{PeerIdentity, Transport, TransportMetrics, TransportOptions};
 use cribwork_types::{RangeDescriptor, RangeId, ReplicaDescriptor, StoreId};
 use cribwork_workers::consistency_check::{
@@ -357,19 +357,18 @@ fn start_consistency_checker(
     checker
 }
 
-/// Fills the address book from the plan, then overrides it with the persisted addresses and this node's own.
+/// Fills the address book with the persisted stores, and this node's own addresses. The plan applies only until a list
+/// is persisted, because its stores may have been removed since.
 fn fill_addresses(
     node: &NodeState,
     store: StoreId,
     plan: &BootstrapPlan,
 ) -> Result<(), ServerError> {
-    let planned = plan.stores.iter().map(|store| StoreInfo {
-        id: store.id,
-        address: store.address.clone(),
-        http: store.http.clone(),
-        ..StoreInfo::default()
-    });
-    for info in planned.chain(node.records.stores()?).chain([node.own_info(store)]) {
+    let mut stores = node.records.stores()?;
+    if stores.is_empty() {
+        stores = AddressBook::from_plan(plan).all();
+    }
+    for info in stores.into_iter().chain([node.own_info(store)]) {
         node.addresses.set(info);
     }
     Ok(())

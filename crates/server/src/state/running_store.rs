@@ -88,4 +88,8 @@ impl Sender for DetachableSender {
     fn progress(&self, to: StoreId) -> Option<SendProgress> {
         self.0.load().as_ref()?.progress(to)
     }
+
+    fn is_former_peer(&self, store: StoreId) -> bool {
+        self.0.load().as_ref().is_some_and(|transport| transport.is_former_peer(store))
+    }
 }

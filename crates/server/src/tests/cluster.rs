@@ -418,6 +418,11 @@ fn a_decommissioned_store_is_not_ready_and_its_node_rejoins_as_a_new_store() {
             other.wait(place.decommission(StoreId(4))).is_ok_and(|progress| progress.done)
         })
     });
+    wait_until_blocking("it is nobody's peer, and has none", || {
+        let peers = |node: &TestNode| node.node().multi().unwrap().peers().len();
+        cluster.nodes.iter().all(|member| peers(member) == 2) && peers(&node) == 0
+    });
+    node.wait(node.node().place().unwrap().tso(1)).expect("it still forwards requests");
     node.shutdown();
     let node = TestNode::start(&config);
     wait_until_blocking("it says so when it is started again", || {

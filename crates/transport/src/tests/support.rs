@@ -61,21 +61,32 @@ impl MessageHandler for Recorder {
 
 /// The addresses of all stores of a test.
 #[derive(Default)]
-pub(crate) struct AddressBook(Mutex<HashMap<StoreId, String>>);
+pub(crate) struct AddressBook {
+    addresses: Mutex<HashMap<StoreId, String>>,
+    decommissioned: Mutex<Vec<StoreId>>,
+}
 
 impl AddressBook {
     pub(crate) fn set(&self, store: u64, address: SocketAddr) {
-        self.0.lock().insert(StoreId(store), address.to_string());
+        self.addresses.lock().insert(StoreId(store), address.to_string());
+    }
+
+    pub(crate) fn decommission(&self, store: u64) {
+        self.decommissioned.lock().push(StoreId(store));
     }
 
     pub(crate) fn remove(&self, store: u64) {
-        self.0.lock().remove(&StoreId(store));
+        self.addresses.lock().remove(&StoreId(store));
     }
 }
 
 impl AddressResolver for AddressBook {
     fn address(&self, store: StoreId) -> Option<String> {
-        self.0.lock().get(&store).cloned()
+        self.addresses.lock().get(&store).cloned()
+    }
+
+    fn is_removed(&self, store: StoreId) -> bool {
+        self.decommissioned.lock().contains(&store)
     }
 }
 

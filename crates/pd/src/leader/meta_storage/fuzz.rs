@@ -41,6 +41,7 @@ fn sample_rows() -> Vec<Row> {
             ..Policy::default()
         }),
         restores(&Restores::default().with(&followed.spans, Timestamp(7))),
+        dropped_cursors(&NameFilter::from_bits(vec![1, 2])),
         created_at(Timestamp(2)),
         cluster(3),
         ids(&IdAllocator::new()),

@@ -5,11 +5,14 @@ use std::time::Duration;
 use cribwork_proto::cribwork::admin::HeartbeatRequest;
 use cribwork_proto::cribwork::feed::{CommitRequest, Cursor, OpenRequest};
 use cribwork_rpc::ServerError;
-use cribwork_types::feed::{FENCED_CODE, NO_CURSOR_CODE, Position, TOO_OLD_CODE, UNSUPPORTED_CODE};
+use cribwork_types::feed::{
+    DESTROYED_CODE, FENCED_CODE, NO_CURSOR_CODE, Position, TOO_OLD_CODE, UNSUPPORTED_CODE,
+};
 use cribwork_types::{FeatureLevel, KeyRange, Timestamp};
 use tonic::Code;
 
 use super::harness::TestNode;
+use crate::leader::cursor_room::CURSORS_MAX;
 use crate::leader::state::LeaderState;
 
 pub(super) fn upgraded() -> TestNode {
@@ -169,4 +172,36 @@ fn no_cursor_is_evicted_while_a_service_needs_its_history_too() {
     node.wait(node.driver.service_safe_point("scan".into(), 3600, safe_point)).unwrap();
     let expired = expired_after_low_disk(&node, 30);
     assert_eq!(expired, [false, false], "the GC safe point passed a service safe point");
+}
+
+#[test]
+fn expired_cursors_make_room_and_a_dropped_consumer_gets_no_gap() {
+    let node = upgraded();
+    let brief = |name: &str| OpenRequest { max_lag_ms: 1000, ..named(name) };
+    let chain = "backup/1-00000001";
+    for name in ["oldest", "older", chain] {
+        open(&node, brief(name)).unwrap();
+    }
+    node.run_for(Duration::from_secs(5));
+    for number in 3..CURSORS_MAX {
+        open(&node, named(&format!("live-{number}"))).unwrap();
+    }
+    assert_eq!(code(open(&node, named("a"))), "CW-SERVER-INVALID", "none has expired yet");
+    node.wait(node.driver.raise_safe_point(now(&node).get())).unwrap();
+    let expired = |node: &TestNode| {
+        let all = node.wait(node.driver.list_cursors()).unwrap();
+        assert_eq!(all.len(), CURSORS_MAX);
+        all.into_iter().filter(|it| it.expired).map(|it| it.name).collect::<Vec<_>>()
+    };
+    open(&node, named("a")).unwrap();
+    assert_eq!(expired(&node), ["older", "oldest"]);
+    open(&node, named("b")).unwrap();
+
+    let node = node.crash();
+    now(&node);
+    assert_eq!(expired(&node), ["older"]);
+    let returned = open(&node, named("oldest"));
+    assert!(returned.is_err(), "a consumer whose cursor was dropped missed changes");
+    assert_eq!(code(returned), DESTROYED_CODE);
+    open(&node, OpenRequest { reset: true, ..named("oldest") }).unwrap();
 }

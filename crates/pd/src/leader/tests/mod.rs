@@ -12,6 +12,7 @@ mod lineage;
 mod merges;
 mod namespaces;
 mod passes;
+mod removal;
 mod restores;
 mod rules;
 mod security;
