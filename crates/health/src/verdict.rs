@@ -96,12 +96,16 @@ pub enum ProblemKind {
     OpenPort,
     /// A stage of a store is stuck, or is slow for another reason than its disk.
     Stalled,
+    /// A warning: a store has been drained for a day.
+    LongDrain,
+    /// A warning: a store keeps restarting or losing contact, and counts as down for repair.
+    RestartLoop,
 }
 
 impl ProblemKind {
     /// The kinds that are warnings.
     #[doc(hidden)]
-    pub const WARNINGS: [Self; 10] = [
+    pub const WARNINGS: [Self; 12] = [
         Self::SharedAuthority,
         Self::NamespaceNearQuota,
         Self::CertificateExpiring,
@@ -112,6 +116,8 @@ impl ProblemKind {
         Self::LongRoundTrip,
         Self::PlaintextPasswords,
         Self::OpenPort,
+        Self::LongDrain,
+        Self::RestartLoop,
     ];
 
     /// The name in JSON and in metric labels.
@@ -152,6 +158,8 @@ impl ProblemKind {
             ProblemKind::PlaintextPasswords => "plaintext_passwords",
             ProblemKind::OpenPort => "open_port",
             ProblemKind::Stalled => "stalled",
+            ProblemKind::LongDrain => "long_drain",
+            ProblemKind::RestartLoop => "restart_loop",
         }
     }
 

@@ -1,10 +1,11 @@
-//! Quotas, certificates, zones and holds: what refuses work already is a problem, and what will is a warning.
+//! Quotas, certificates, zones, holds and drains: what refuses work already is a problem, and what will is a warning.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use cribwork_pd::OUTAGE_HOLD;
 use cribwork_proto::cribwork::monitor::{
     BlockingHold, CertificateExpiry, CriticalZone, LapsedCursor, NamespaceUsage, NodeReport,
+    StoreAge,
 };
 use cribwork_rpc::units::approximate_size as size;
 use cribwork_tls::{Expiry, NODE, SHARED_AUTHORITY_HINT};
@@ -18,6 +19,8 @@ use crate::verdict::{Problem, ProblemKind as Kind};
 
 /// A namespace is near its quota from this share on.
 const NEAR_QUOTA_PERCENT: u64 = 80;
+/// A drain that has lasted this long has probably been forgotten.
+const LONG_DRAIN_MS: u64 = 24 * 60 * 60 * 1000;
 /// How the service safe points of Cribwork's own client are named.
 const CLIENT_HOLD_PREFIX: &str = "cribwork-client-";
 
@@ -34,7 +37,29 @@ impl Judge<'_> {
             report.critical_zones.iter().for_each(|zone| self.zone(zone));
             report.blocking_holds.iter().for_each(|hold| self.hold(hold));
             report.lapsed_cursors.iter().for_each(|cursor| self.lapsed_cursor(cursor));
+            report.drains.iter().for_each(|drain| self.drain(*drain));
+            report.restart_loops.iter().for_each(|it| self.restart_loop(*it));
         }
+    }
+
+    fn drain(&mut self, StoreAge { store, age_ms }: StoreAge) {
+        if age_ms >= LONG_DRAIN_MS {
+            let message = format!("store {store} has been drained for {}", period(age_ms));
+            let hint = format!(
+                "return it to service with `cribwork drain {store} --undo`, or remove it with \
+                 `cribwork decommission {store}`"
+            );
+            self.found(Kind::LongDrain, Some(store), &format!("store {store}"), message, hint);
+        }
+    }
+
+    fn restart_loop(&mut self, StoreAge { store, age_ms }: StoreAge) {
+        let message =
+            format!("store {store} has kept restarting or losing contact for {}", period(age_ms));
+        let hint = "read its log, and check its memory limit and its network; until it stays up, it \
+                    gets no leaders and counts as down for repair";
+        let subject = format!("store {store}");
+        self.found(Kind::RestartLoop, Some(store), &subject, message, hint.to_owned());
     }
 
     /// Adds a problem or a warning, depending on `kind`, about `subject`.

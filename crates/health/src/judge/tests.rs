@@ -3,11 +3,13 @@
 use cribwork_proto::cribwork::admin::{StatusResponse, StoreInfo};
 use cribwork_proto::cribwork::monitor::{
     BlockingHold, BlockingTransaction, CertificateExpiry, CriticalZone, LaggingReplica,
-    LapsedCursor, Link, NamespaceUsage, PlacementFigures,
+    LapsedCursor, Link, NamespaceUsage, PlacementFigures, StoreAge,
 };
 
 use super::*;
 use crate::PlacementView;
+
+const HOUR_MS: u64 = 3_600_000;
 
 fn row(store: u64) -> NodeInfo {
     NodeInfo { store, address: format!("n{store}:1"), state: "up".into(), ..NodeInfo::default() }
@@ -418,7 +420,6 @@ fn a_cluster_in_one_zone_gets_a_note_and_no_warning() {
 
 #[test]
 fn holds_are_warnings_except_that_of_a_backup_chain_within_its_lag() {
-    const HOUR_MS: u64 = 3_600_000;
     let hold = |kind: &str, name: &str| BlockingHold {
         kind: kind.into(),
         name: name.into(),
@@ -452,4 +453,15 @@ fn holds_are_warnings_except_that_of_a_backup_chain_within_its_lag() {
         });
         assert_finds(found, Verdict::Healthy, kind, &words);
     }
+}
+
+#[test]
+fn a_drain_of_a_day_and_a_restart_loop_are_warnings() {
+    let drain = |store, hours| StoreAge { store, age_ms: hours * HOUR_MS };
+    let found = finding(|it| it.drains = vec![drain(2, 23), drain(3, 24)]);
+    let words = ["store 3 has been drained for 24 hours", "drain 3 --undo"];
+    assert_finds(found, Verdict::Healthy, Kind::LongDrain, &words);
+    let found = finding(|it| it.restart_loops = vec![StoreAge { store: 2, age_ms: 9000 }]);
+    let words = ["store 2 has kept restarting", "9 seconds"];
+    assert_finds(found, Verdict::Healthy, Kind::RestartLoop, &words);
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cribwork_placement::{Candidate, Decision, LEADER_BALANCE, Operator, SCATTER};
+use cribwork_placement::{Candidate, Decision, LEADER_BALANCE, Operator, REPAIR, SCATTER};
 use cribwork_proto::cribwork::admin::{CandidateInfo, DecisionInfo, ExplainResponse};
 use cribwork_rpc::ServerError;
 use cribwork_types::{RangeId, StoreId, namespace};
@@ -91,7 +91,10 @@ impl PlacementDriver {
                 summary: note.summary,
                 ..DecisionInfo::default()
             }));
-            if self.restarting_stores(state).contains(&store) {
+            if state.restart_loops.current(now).contains_key(&store) {
+                let summary = format!("store {store} keeps restarting, and counts as down");
+                decisions.push(about(REPAIR, summary, wall_ms));
+            } else if self.restarting_stores(state).contains(&store) {
                 decisions.push(about_restart(store, wall_ms));
             }
             known.then_some(decisions)

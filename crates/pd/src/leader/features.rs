@@ -87,6 +87,8 @@ impl PlacementDriver {
                 }
                 if level >= FeatureLevel::HISTORY {
                     rows.push(meta_storage::era(state.lineage.own()));
+                    let drains = state.drained_ms.iter();
+                    rows.extend(drains.map(|(store, ms)| meta_storage::drained(*store, Some(*ms))));
                 }
             }
             Ok((rows, level))

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cribwork_placement::{Operator, Reported, StoreState};
 use cribwork_proto::cribwork::admin::{self, HeartbeatRequest, HeartbeatResponse, RangeReport};
@@ -142,6 +143,8 @@ impl PlacementDriver {
                 fully_reported: full,
             };
             state.store_stats.insert(store, stats);
+            let repair_after = Duration::from_millis(state.policy().repair_after_ms);
+            state.restart_loops.observe(store, request.incarnation, repair_after, stats.at);
         })?;
         Ok(changed)
     }
@@ -212,7 +215,7 @@ fn stores_for(state: &LeaderState, request: &HeartbeatRequest) -> Vec<admin::Sto
 }
 
 /// The live stores with full disks. The last report of a store that is down would otherwise apply for ever.
-fn full_stores(state: &LeaderState, now: std::time::Duration) -> Vec<u64> {
+fn full_stores(state: &LeaderState, now: Duration) -> Vec<u64> {
     let stores = state.store_stats.iter();
     let full = stores.filter(|(id, stats)| stats.disk_full && state.store_is_live(**id, now));
     full.map(|(store, _)| store.get()).collect()
@@ -250,7 +253,7 @@ fn merged_ranges(
 fn apply_range_reports(
     state: &mut LeaderState,
     (reports, descriptors): (&[RangeReport], &[Arc<RangeDescriptor>]),
-    now: std::time::Duration,
+    now: Duration,
     wall_ms: u64,
 ) -> Vec<RangeId> {
     let mut changed = Vec::new();

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_engine::EngineSnapshot;
-use cribwork_placement::IdAllocator;
+use cribwork_placement::{IdAllocator, StoreState};
 use cribwork_proto::cribwork::backups::Chain;
 use cribwork_proto::cribwork::keyspaces::Keyspace;
 use cribwork_proto::cribwork::security::Policy;
@@ -62,6 +62,8 @@ const ERA: u8 = b'y';
 const WINDOW_WRITTEN: u8 = b'l';
 /// Needs [`FeatureLevel::HISTORY`].
 const DROPPED_CURSORS: u8 = b'x';
+/// Needs [`FeatureLevel::HISTORY`].
+const DRAINED: u8 = b'd';
 
 /// A row to write: its key and value. `None` deletes the row.
 pub(super) type Row = (Vec<u8>, Option<Bytes>);
@@ -202,6 +204,11 @@ pub(super) fn registration(store: StoreId, instance: u64) -> Row {
 /// Deletes the record of the process that registered a store.
 pub(super) fn delete_registration(store: StoreId) -> Row {
     (key(NEWCOMER, store.get()), None)
+}
+
+/// When a store was drained, in Unix milliseconds, or the deletion of that row.
+pub(super) fn drained(store: StoreId, at_ms: Option<u64>) -> Row {
+    (key(DRAINED, store.get()), at_ms.map(number))
 }
 
 /// Deletes a store's tombstone.
@@ -476,6 +483,7 @@ pub(super) struct Stored {
     pub(super) keyspaces: Vec<Keyspace>,
     /// The process instance that registered each store.
     pub(super) registered_by: BTreeMap<StoreId, u64>,
+    drained_ms: BTreeMap<StoreId, u64>,
     pub(super) ranges: Vec<RangeDescriptor>,
     /// Merges in progress.
     pub(super) merges: Vec<MergeRow>,
@@ -496,6 +504,12 @@ impl Stored {
             found = cursor.next()?;
         }
         Ok(stored)
+    }
+
+    /// When each drained store was drained, in Unix milliseconds. A drain without a row begins at `now_ms`.
+    pub(super) fn drains(&self, now_ms: u64) -> BTreeMap<StoreId, u64> {
+        let drained = self.stores.iter().filter(|it| it.state == StoreState::Draining);
+        drained.map(|it| (it.id, self.drained_ms.get(&it.id).copied().unwrap_or(now_ms))).collect()
     }
 
     /// Decodes one row and adds it.
@@ -533,6 +547,7 @@ impl Stored {
             SAFE_POINT => self.safe_point = read_number(value)?,
             SWEPT => self.swept_ts = Timestamp(read_number(value)?),
             NEWCOMER => drop(self.registered_by.insert(StoreId(id), read_number(value)?)),
+            DRAINED => drop(self.drained_ms.insert(StoreId(id), read_number(value)?)),
             KEYSPACE => self.keyspaces.push(read_message("keyspace row", value)?),
             STORE => self.stores.push(read_store(id, value)?),
             SETTINGS => self.settings = read_settings(value)?,
@@ -555,7 +570,7 @@ mod tests {
             address: "a:1".into(),
             http: "a:2".into(),
             zone: "z".into(),
-            state: cribwork_placement::StoreState::Draining,
+            state: StoreState::Draining,
         };
         let point = ServiceSafePoint {
             service: Bytes::from_static(b"backup"),

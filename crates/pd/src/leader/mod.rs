@@ -16,6 +16,7 @@
 //! | `oracle`, `tso`, `external_ts` | The timestamp oracle, and the external timestamp |
 //! | `ids` | Allocation of store, range and replica ids |
 //! | `register`, `heartbeat` | Store registration and store heartbeats |
+//! | `restart_loops` | Recognises stores that keep restarting |
 //! | `removal` | Forgets decommissioned stores |
 //! | `heat_map` | Load by key and time, for the console |
 //! | `features` | The cluster's feature level |
@@ -33,7 +34,7 @@
 //! | `sizes` | The sizes of ranges, which may be unknown |
 //! | `cursors`, `cursor_eviction`, `cursor_room`, `cursor_metrics` | The change feed's named cursors |
 //! | `backups` | What backup commands have reported |
-//! | `risks` | Zones, holds and cursors about which the health check warns |
+//! | `risks` | Zones, holds, cursors and stores about which the health check warns |
 //! | `restores` | When keys were restored from another cluster, for the change feed |
 //! | `lineage` | The identity of the cluster's history |
 //! | `security` | The stored security policy |
@@ -72,6 +73,7 @@ mod queries;
 mod recovery;
 mod register;
 mod removal;
+mod restart_loops;
 mod restores;
 mod retention;
 mod risks;

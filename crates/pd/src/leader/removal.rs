@@ -28,6 +28,7 @@ impl Removal {
         for tombstone in &self.tombstones {
             rows.push(meta_storage::store(tombstone));
             rows.push(meta_storage::delete_registration(tombstone.id));
+            rows.push(meta_storage::drained(tombstone.id, None));
         }
         rows.extend(self.dropped.iter().copied().map(meta_storage::delete_store));
         rows
@@ -85,6 +86,8 @@ impl LeaderState {
         if !mutant!("removed-store-remembered") {
             self.store_stats.remove(&store);
         }
+        self.restart_loops.forget(store);
+        self.drained_ms.remove(&store);
         self.findings.unreachable.remove(&store);
         self.findings.lagging.retain(|(_, lagging)| *lagging != store);
     }

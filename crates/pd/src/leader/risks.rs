@@ -1,10 +1,12 @@
 //! What the placement leader knows about future trouble, for the health check: zones that hold a quorum, holds that
-//! block garbage collection, and cursors that have lapsed.
+//! block garbage collection, cursors that have lapsed, drains and restart loops.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cribwork_placement::Layout;
-use cribwork_proto::cribwork::monitor::{BlockingHold, CriticalZone, LapsedCursor, NodeReport};
+use cribwork_placement::{Layout, StoreState};
+use cribwork_proto::cribwork::monitor::{
+    BlockingHold, CriticalZone, LapsedCursor, NodeReport, StoreAge,
+};
 use cribwork_types::feed::is_chain_cursor;
 use cribwork_types::{RangeDescriptor, StoreId, Timestamp};
 
@@ -53,6 +55,16 @@ impl LeaderState {
         found.into_iter().map(row).collect()
     }
 
+    fn drains(&self, now_ms: u64) -> Vec<StoreAge> {
+        // A drained node that returns without its data leaves a store that is being decommissioned.
+        let drained = self.stores.values().filter(|it| it.state == StoreState::Draining);
+        let age = |store: StoreId| {
+            let age_ms = now_ms.saturating_sub(*self.drained_ms.get(&store)?);
+            Some(StoreAge { store: store.get(), age_ms })
+        };
+        drained.filter_map(|it| age(it.id)).collect()
+    }
+
     fn lapsed_cursors(&self, now_ms: u64) -> Vec<LapsedCursor> {
         let all = self.cursors.iter().map(|(name, row)| self.describe(name, row, now_ms));
         let mut lapsed: Vec<_> = all
@@ -71,7 +83,7 @@ impl LeaderState {
 }
 
 impl PlacementDriver {
-    /// Adds the critical zones, blocking holds and lapsed cursors to `report`, if this node is the placement leader.
+    /// Adds the risks to `report`, if this node is the placement leader.
     #[doc(hidden)]
     pub fn report_risks(&self, report: &mut NodeReport) {
         let Some(gc) = self.gc_status() else { return };
@@ -90,6 +102,13 @@ impl PlacementDriver {
             (state.critical_zones(placement.as_deref()), state.lapsed_cursors(now_ms))
         });
         (report.critical_zones, report.lapsed_cursors) = found.unwrap_or_default();
+        report.drains = self.with_state(|state| state.drains(now_ms)).unwrap_or_default();
+        let now = self.parts().runtime.now();
+        let loops = self.with_state(|state| state.restart_loops.current(now)).unwrap_or_default();
+        for (store, length) in loops {
+            let age_ms = length.as_millis() as u64;
+            report.restart_loops.push(StoreAge { store: store.get(), age_ms });
+        }
     }
 }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 use cribwork_multiraft::Replica;
 use cribwork_placement::{Decision, HEAL, IndexedView, Operator, RangeView, StoreState};
 use cribwork_rpc::{ServerError, StoreInfo};
-use cribwork_types::{RangeId, RuntimeExt, StoreId, mutant};
+use cribwork_types::{FeatureLevel, RangeId, RuntimeExt, StoreId, mutant};
 use parking_lot::Mutex;
 
 use super::PlacementDriver;
@@ -41,8 +41,11 @@ impl LeaderState {
             let mut busy = self.operators.iter().flat_map(|running| running.operator.ranges());
             current.as_ref() == plan.ranges.get(&id) && !busy.any(|range| range == id)
         };
-        let is_same_store =
-            |store| plan.stores.get(&store).is_none_or(|was| *was == self.store_state(store, now));
+        let loops = self.restart_loops.current(now);
+        let is_same_store = |store| {
+            let state = self.scheduling_state(store, loops.contains_key(&store), now);
+            plan.stores.get(&store).is_none_or(|was| *was == state)
+        };
         (operator.ranges().all(is_same_range) && operator.stores().all(is_same_store))
             || mutant!("stale-plan-started")
     }
@@ -244,6 +247,7 @@ impl PlacementDriver {
         store: StoreId,
         new_state: StoreState,
     ) -> Result<(), ServerError> {
+        let drained_ms = (new_state == StoreState::Draining).then(|| self.time_ms());
         let plan = |state: &LeaderState| {
             let missing = || ServerError::NotFound(format!("store {store}"));
             let known = state.stores.get(&store).ok_or_else(missing)?;
@@ -252,11 +256,22 @@ impl PlacementDriver {
                 return Err(ServerError::Invalid(format!("store {store} is decommissioned")));
             }
             let info = StoreInfo { state: new_state, ..known.clone() };
-            let row = (*known != info).then(|| meta_storage::store(&info));
-            Ok((row.into_iter().collect(), info))
+            let is_changed = *known != info;
+            let mut rows = Vec::new();
+            if is_changed {
+                rows.push(meta_storage::store(&info));
+            }
+            if is_changed && state.features >= FeatureLevel::HISTORY {
+                rows.push(meta_storage::drained(store, drained_ms));
+            }
+            Ok((rows, info))
         };
         let now = self.parts().runtime.now();
         let keep = move |state: &mut LeaderState, info: &StoreInfo| {
+            match drained_ms {
+                Some(at_ms) => _ = state.drained_ms.entry(store).or_insert(at_ms),
+                None => _ = state.drained_ms.remove(&store),
+            }
             state.stores.insert(store, info.clone());
             state.schedule_at = now;
         };

@@ -27,6 +27,7 @@ use super::meta_storage::{self, CursorRow, Era, MergeRow, Row, ServiceSafePoint,
 use super::oracle::Oracle;
 use super::plan::Planner;
 use super::queries::PollFindings;
+use super::restart_loops::RestartLoops;
 use super::restores::Restores;
 use super::scatter::Scattering;
 use super::settings::Settings;
@@ -140,6 +141,9 @@ pub(super) struct LeaderState {
     /// When this leader allocated each store's id, by the runtime clock.
     pub(super) registered_at: BTreeMap<StoreId, Duration>,
     pub(super) store_stats: BTreeMap<StoreId, StoreStats>,
+    pub(super) restart_loops: RestartLoops,
+    /// When each drained store was drained, in Unix milliseconds. For a drain without a row, it is the takeover.
+    pub(super) drained_ms: BTreeMap<StoreId, u64>,
     /// The results of the last poll of the stores.
     pub(super) findings: PollFindings,
     pub(super) directory: Directory,
@@ -192,6 +196,7 @@ pub(super) struct LeaderState {
 
 impl LeaderState {
     fn new(tso: Oracle, lineage: Lineage, stored: Stored, now: Duration, now_wall_ms: u64) -> Self {
+        let drained_ms = stored.drains(now_wall_ms);
         let mut directory = Directory::with_change_queue();
         let (settings, mut planner) = (Settings::new(stored.settings), Planner::new(now));
         directory.set_rules(settings.rules());
@@ -223,6 +228,8 @@ impl LeaderState {
             registered_by: stored.registered_by,
             registered_at: BTreeMap::new(),
             store_stats: BTreeMap::new(),
+            restart_loops: RestartLoops::default(),
+            drained_ms,
             findings: PollFindings::default(),
             directory,
             sizes: BTreeMap::new(),

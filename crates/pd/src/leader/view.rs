@@ -50,7 +50,26 @@ impl LeaderState {
         }
     }
 
-    fn store_view(&self, info: &StoreInfo, now: Duration) -> StoreView {
+    /// The state that the schedulers see. A store in a restart loop is down even while it runs.
+    pub(super) fn scheduling_state(
+        &self,
+        store: StoreId,
+        is_in_loop: bool,
+        now: Duration,
+    ) -> StoreState {
+        match self.store_state(store, now) {
+            StoreState::Up | StoreState::Draining if is_in_loop => StoreState::Down,
+            state => state,
+        }
+    }
+
+    /// `looping_for` is the length of the store's restart loop, if it is in one.
+    fn store_view(
+        &self,
+        info: &StoreInfo,
+        looping_for: Option<Duration>,
+        now: Duration,
+    ) -> StoreView {
         let stats = self.store_stats.get(&info.id).copied().unwrap_or_default();
         // This leader cannot know about silence before it took over.
         let age = now.saturating_sub(stats.at.max(self.took_over_at));
@@ -62,10 +81,14 @@ impl LeaderState {
             address: info.address.clone(),
             http: info.http.clone(),
             zone: info.zone.clone(),
-            state: self.store_state(info.id, now),
-            heartbeat_age_ms: match self.store_stats.contains_key(&info.id) {
-                true => age_ms,
-                false => age_ms.max(not_yet),
+            state: self.scheduling_state(info.id, looping_for.is_some(), now),
+            heartbeat_age_ms: match looping_for {
+                // A decommissioning store stays live, so that it can hand over its only copies.
+                Some(length) if info.state != StoreState::Decommissioning => {
+                    (length.as_millis() as u64).max(not_yet)
+                }
+                _ if self.store_stats.contains_key(&info.id) => age_ms,
+                _ => age_ms.max(not_yet),
             },
             leaders: stats.leaders,
             replicas: stats.replicas,
@@ -110,7 +133,10 @@ impl LeaderState {
 
     /// Updates all of `view` but its ranges.
     pub(super) fn update_view(&mut self, view: &mut IndexedView, now: Duration) {
-        view.stores = self.stores.values().map(|info| self.store_view(info, now)).collect();
+        let loops = self.restart_loops.current(now);
+        let store_view =
+            |info: &StoreInfo| self.store_view(info, loops.get(&info.id).copied(), now);
+        view.stores = self.stores.values().map(store_view).collect();
         view.operators = self.operators.iter().map(|running| running.operator).collect();
         view.recently_moved = self.recently_moved(now);
         view.differing =

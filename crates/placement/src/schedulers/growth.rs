@@ -52,16 +52,18 @@ pub(crate) fn plan(ledger: &ReplicaLedger<'_>, range: &RangeView, first: StoreId
 pub(crate) fn spare_stores<'a>(
     ledger: &'a ReplicaLedger<'_>,
     range: &'a RangeView,
+    urgency: Urgency,
 ) -> impl Iterator<Item = &'a StoreView> {
     ledger.view.stores.iter().filter(move |store| {
         let held = range.descriptor.replica_on(store.id);
-        !held.is_some_and(|replica| replica.role.votes()) && ledger.ineligible(store).is_none()
+        !held.is_some_and(|replica| replica.role.votes())
+            && ledger.ineligible_for(store, urgency).is_none()
     })
 }
 
-/// The best store to gain a voter together with `first`: by misfit, then one that has a learner, then one that
-/// is not busy, then by copyset and load. A learner comes before being busy so that a running operator keeps its
-/// choice.
+/// The best store to gain a voter together with `first`: one that is not drained, then by misfit, then one that has a
+/// learner, then one that is not busy, then by copyset and load. A learner comes before being busy so that a running
+/// operator keeps its choice.
 fn second_store(ledger: &ReplicaLedger<'_>, range: &RangeView, first: StoreId) -> Option<StoreId> {
     let (first_zone, voters) = (ledger.view.zone(first), range.descriptor.voters().count());
     // Two more voters turn the largest possible minority into a majority.
@@ -86,7 +88,11 @@ fn second_store(ledger: &ReplicaLedger<'_>, range: &RangeView, first: StoreId) -
         let is_busy = !ledger.store_has_room(store.id, Urgency::Repair);
         let is_stranger = range.descriptor.id != RangeId::PLACEMENT
             && ledger.view.copysets.separate(first, store.id);
-        (misfit, lacks_learner, is_busy, is_stranger, ledger.level(store.id), store.id)
+        let is_drained = store.state == StoreState::Draining;
+        (is_drained, misfit, lacks_learner, is_busy, is_stranger, ledger.level(store.id), store.id)
     };
-    spare_stores(ledger, range).filter(is_allowed).min_by_key(rank).map(|store| store.id)
+    spare_stores(ledger, range, Urgency::Repair)
+        .filter(is_allowed)
+        .min_by_key(rank)
+        .map(|store| store.id)
 }

@@ -145,7 +145,8 @@ pub(crate) fn decide(
             let why = format!("store {} {why}", lost.store);
             // Replacing the only voter passes through two voters, which growing first avoids.
             // Growing needs two spare stores, and waits for them if they are busy.
-            let grows = have == 1 && wanted > 1 && growth::spare_stores(ledger, range).count() >= 2;
+            let spare = growth::spare_stores(ledger, range, Urgency::Repair);
+            let grows = have == 1 && wanted > 1 && spare.count() >= 2;
             add(ledger, range, scheduler, (!grows).then_some(lost.store), why)
         }
         Need::TooFew => {

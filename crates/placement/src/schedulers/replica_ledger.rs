@@ -13,7 +13,7 @@ mod misfit;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cribwork_types::{RangeId, ReplicaDescriptor, StoreId};
+use cribwork_types::{RangeId, ReplicaDescriptor, StoreId, mutant};
 
 use crate::cluster::DISK_FULL;
 use crate::cluster::range_table::RangeQueue;
@@ -305,9 +305,18 @@ impl<'a> ReplicaLedger<'a> {
         decisions
     }
 
-    /// Why `store` cannot take any new replica, if so.
+    /// Why `store` cannot take a new replica for the sake of balance, if so.
     pub(crate) fn ineligible(&self, store: &StoreView) -> Option<String> {
-        if store.state != StoreState::Up {
+        self.ineligible_for(store, Urgency::Balance)
+    }
+
+    /// Why `store` cannot take a new replica, if so. A repair may use a drained store, because a drain is only a
+    /// preference.
+    pub(crate) fn ineligible_for(&self, store: &StoreView, urgency: Urgency) -> Option<String> {
+        let is_last_resort = store.state == StoreState::Draining
+            && urgency == Urgency::Repair
+            && !mutant!("drain-blocks-repair");
+        if store.state != StoreState::Up && !is_last_resort {
             return Some(format!("is {}", store.state.name()));
         }
         if !store.is_live(self.policy) {

@@ -13,7 +13,7 @@ use crate::schedulers::heads;
 use crate::schedulers::merge::{are_neighbours, is_top};
 use crate::schedulers::repair::learners;
 use crate::schedulers::replica_ledger::ReplicaLedger;
-use crate::{IndexedView, Operator, PlacementPolicy, RangeView, StoreView};
+use crate::{IndexedView, Operator, PlacementPolicy, RangeView, StoreState, StoreView};
 
 /// The next step of an operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -332,8 +332,8 @@ impl Change<'_> {
         self.view.store(store).is_some_and(|store| store.is_live(self.policy))
     }
 
-    /// The voter to transfer the leadership to. Prefers stores that would keep the leader, then those that the
-    /// rule prefers, and then the fewest leaders.
+    /// The voter to transfer the leadership to. Prefers stores that are not drained, then those that would keep the
+    /// leader, then those that the rule prefers, and then the fewest leaders.
     fn successor(&self) -> Option<StoreId> {
         let range = self.range.descriptor.id;
         let stays = |store: &StoreView| {
@@ -342,9 +342,12 @@ impl Change<'_> {
         let voters = self.range.descriptor.voters().filter(|voter| voter.store != self.leader);
         let stores = voters.filter_map(|voter| self.view.store(voter.store));
         stores
-            .filter(|store| store.may_lead(self.policy))
+            .filter(|store| {
+                store.is_live(self.policy) && store.state != StoreState::Decommissioning
+            })
             .min_by_key(|store| {
                 (
+                    store.state == StoreState::Draining,
                     !stays(store),
                     self.view.leader_rank(self.range, store.id),
                     store.leaders,

@@ -29,7 +29,7 @@ pub(crate) fn schedule(ledger: &mut ReplicaLedger<'_>) -> Vec<Decision> {
 /// The lowest misfit of an eligible store that would suit the voter on `from` better.
 fn improvement(ledger: &ReplicaLedger<'_>, range: &RangeView, from: StoreId) -> Option<Misfit> {
     let now = ledger.misfit(range, from, None);
-    let spare = growth::spare_stores(ledger, range);
+    let spare = growth::spare_stores(ledger, range, Urgency::Balance);
     spare.map(|to| ledger.misfit(range, to.id, Some(from))).min().filter(|best| *best < now)
 }
 

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod copysets;
+mod drains;
 mod growth;
 mod heads;
 mod hot;

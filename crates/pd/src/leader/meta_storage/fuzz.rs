@@ -53,6 +53,7 @@ fn sample_rows() -> Vec<Row> {
         service(&point),
         store(&info),
         registration(StoreId(7), 99),
+        drained(StoreId(7), Some(5)),
         features(FeatureLevel(1)),
         range(&descriptor),
         settings(&set),

@@ -14,6 +14,7 @@ mod namespaces;
 mod passes;
 mod removal;
 mod restores;
+mod risks;
 mod rules;
 mod security;
 mod tables;

@@ -48,8 +48,12 @@ impl ReplicaLedger<'_> {
         let mut fits = Vec::new();
         let mut candidates = Vec::new();
         let stores = self.view.stores.iter().filter(|store| Some(store.id) != wanted.leaving);
+        // A drained store is considered only if no other could take the replica.
+        let has_other =
+            stores.clone().any(|it| self.reject(wanted, it, Urgency::Balance).is_none());
+        let urgency = if has_other { Urgency::Balance } else { wanted.urgency };
         for store in stores {
-            let rejected_because = self.reject(wanted, store);
+            let rejected_because = self.reject(wanted, store, urgency);
             if rejected_because.is_none() {
                 fits.push(self.fit(wanted, store.id));
             }
@@ -123,11 +127,16 @@ impl ReplicaLedger<'_> {
         }
     }
 
-    fn reject(&self, wanted: &Requirements<'_>, store: &StoreView) -> Option<String> {
+    fn reject(
+        &self,
+        wanted: &Requirements<'_>,
+        store: &StoreView,
+        urgency: Urgency,
+    ) -> Option<String> {
         let held = wanted.range.descriptor.replica_on(store.id);
         if held.is_some_and(|replica| replica.role != ReplicaRole::Learner) {
             return Some("already holds a replica".to_owned());
         }
-        self.ineligible(store).or_else(|| (wanted.refuse)(store))
+        self.ineligible_for(store, urgency).or_else(|| (wanted.refuse)(store))
     }
 }
