@@ -21,6 +21,9 @@ use super::verdict::{Health, Problem, ProblemKind as Kind, Verdict};
 /// Maximum number of ids in one message.
 const LISTED_MAX: usize = 8;
 
+/// The number of nodes, and of replicas, that survive two failures.
+const FOR_TWO_FAILURES: u64 = 5;
+
 const CHECK_NETWORK: &str =
     "check the network between the nodes; `cribwork nodes` lists their addresses";
 const RESTORE_QUORUM: &str =
@@ -362,6 +365,11 @@ impl Judge<'_> {
                 let note =
                     format!("the replication factor is {factor}, but there are {stores} nodes");
                 self.notes.push(note);
+            } else if stores >= FOR_TWO_FAILURES && self.has_namespace_with_three_replicas() {
+                self.notes.push(format!(
+                    "etcd clients see {stores} members, but with {factor} replicas a namespace survives \
+                     only one failure; to survive two, run `cribwork config set replication_factor 5`"
+                ));
             }
         }
         for NodeInfo { store, state, .. } in &self.stores {
@@ -380,6 +388,16 @@ impl Judge<'_> {
             let old = ids("store", &old);
             self.notes.push(format!("{old}: an older build, which reports less about itself"));
         }
+    }
+
+    /// The placement group has five members if the replication factor or the default rule gives ranges five replicas.
+    fn has_namespace_with_three_replicas(&self) -> bool {
+        let factor = self.survey.figures().map_or(0, |figures| figures.replication_factor);
+        let members =
+            self.survey.placement.as_ref().map_or(0, |it| it.status.placement_stores.len());
+        let mut ports = self.survey.members().flat_map(|(_, report)| &report.ports);
+        u64::from(factor).max(members as u64) < FOR_TWO_FAILURES
+            && ports.any(|port| !port.namespace.is_empty())
     }
 
     fn conclude(mut self) -> Health {

@@ -11,6 +11,10 @@ use crate::output::shapes::Created;
 use crate::output::{note, print_fields};
 
 const ALREADY_INITIALISED: &str = "CW-SERVER-ALREADY-INITIALISED";
+/// An operator of this many nodes may expect them to survive two failures, as etcd's members do.
+const NODES_FOR_TWO_FAILURES: u32 = 5;
+const ONE_FAILURE_NOTE: &str = "with 3 replicas, each range and etcd namespace survives only one failure; \
+     to survive two, run `cribwork config set replication_factor 5`";
 
 pub(crate) async fn init(context: &Context, init: Init) -> Result<(), Failure> {
     let admin = context.admin().with_timeout(context.global.init_timeout());
@@ -23,7 +27,11 @@ pub(crate) async fn init(context: &Context, init: Init) -> Result<(), Failure> {
         outcome => outcome?,
     };
     let cluster = ClusterId(response.cluster_id);
+    let stores = response.stores;
     print_fields(context.global.output, &Created::from(response))?;
+    if stores >= NODES_FOR_TWO_FAILURES {
+        note(&context.global, ONE_FAILURE_NOTE);
+    }
     preflight::check_after_init(context, cluster).await;
     Ok(())
 }

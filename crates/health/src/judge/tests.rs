@@ -3,7 +3,7 @@
 use cribwork_proto::cribwork::admin::{StatusResponse, StoreInfo};
 use cribwork_proto::cribwork::monitor::{
     BlockingHold, BlockingTransaction, CertificateExpiry, CriticalZone, LaggingReplica,
-    LapsedCursor, Link, NamespaceUsage, PlacementFigures, StoreAge,
+    LapsedCursor, Link, NamespaceUsage, PlacementFigures, PortAccess, StoreAge,
 };
 
 use super::*;
@@ -464,4 +464,20 @@ fn a_drain_of_a_day_and_a_restart_loop_are_warnings() {
     let found = finding(|it| it.restart_loops = vec![StoreAge { store: 2, age_ms: 9000 }]);
     let words = ["store 2 has kept restarting", "9 seconds"];
     assert_finds(found, Verdict::Healthy, Kind::RestartLoop, &words);
+}
+
+#[test]
+fn five_etcd_members_with_three_replicas_are_healthy_with_a_note() {
+    let has_note = |stores, factor, namespace: &str| {
+        let mut survey = healthy(stores);
+        let leader = report(&mut survey, 1);
+        leader.ports = vec![PortAccess { namespace: namespace.into(), ..PortAccess::default() }];
+        leader.placement.as_mut().unwrap().replication_factor = factor;
+        let health = judge(&survey);
+        assert_eq!((health.verdict, health.warnings.len()), (Verdict::Healthy, 0));
+        health.notes.iter().any(|note| note.contains("replication_factor 5"))
+    };
+    assert!(has_note(5, 3, "default"));
+    assert!(!has_note(4, 3, "default") && !has_note(5, 5, "default"));
+    assert!(!has_note(5, 3, ""), "no node has an etcd port");
 }
