@@ -137,6 +137,8 @@ impl LeaderState {
         let store_view =
             |info: &StoreInfo| self.store_view(info, loops.get(&info.id).copied(), now);
         view.stores = self.stores.values().map(store_view).collect();
+        view.between_restarts =
+            loops.into_keys().filter(|it| self.store_is_live(*it, now)).collect();
         view.operators = self.operators.iter().map(|running| running.operator).collect();
         view.recently_moved = self.recently_moved(now);
         view.differing =

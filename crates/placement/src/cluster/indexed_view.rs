@@ -42,6 +42,8 @@ pub struct IndexedView {
     /// Stores that are stopping, or whose liveness heartbeats the placement leader misses. They may still count as
     /// live, because store heartbeats take seconds to time out.
     pub suspects: BTreeSet<StoreId>,
+    /// Stores that count as down because they keep restarting, but run at the moment.
+    pub between_restarts: BTreeSet<StoreId>,
     /// The limits that [`PlacementPolicy`] has no fields for.
     pub extra: ExtraPolicy,
     pub(crate) ranges: Arc<RangeTable>,
@@ -134,6 +136,11 @@ impl IndexedView {
     /// The store with this id.
     pub fn store(&self, id: StoreId) -> Option<&StoreView> {
         self.stores.get(self.stores.binary_search_by_key(&id, |store| store.id).ok()?)
+    }
+
+    /// True if the store can take part in a conf change now. A repair may need one that keeps restarting.
+    pub(crate) fn responds(&self, id: StoreId, policy: &PlacementPolicy) -> bool {
+        self.between_restarts.contains(&id) || self.store(id).is_some_and(|it| it.is_live(policy))
     }
 
     /// The range with this id. Its ages are those that it was added with.

@@ -264,8 +264,8 @@ fn is_safe(
     after: impl Iterator<Item = StoreId>,
 ) -> bool {
     let before = range.descriptor.voters().map(|voter| voter.store);
-    let is_live = |store| ledger.is_live(store);
-    quorum_is_live(before, is_live) && quorum_is_live(after, is_live)
+    let responds = |store| ledger.responds(store);
+    quorum_is_live(before, responds) && quorum_is_live(after, responds)
 }
 
 fn need(ledger: &ReplicaLedger<'_>, range: &RangeView) -> Option<Need> {
@@ -307,7 +307,9 @@ fn lost_voter(
 ) -> Option<(ReplicaDescriptor, String)> {
     let voters = range.descriptor.voters();
     let lost = voters.filter_map(|voter| Some((voter, lost(ledger, voter.store)?)));
-    lost.min_by_key(|(voter, _)| (ledger.is_live(voter.store), voter.store))
+    lost.min_by_key(|(voter, _)| {
+        (ledger.responds(voter.store), ledger.is_live(voter.store), voter.store)
+    })
 }
 
 /// Why the replicas on this store are lost, if they are.

@@ -205,6 +205,11 @@ impl<'a> ReplicaLedger<'a> {
         self.view.store(store).is_some_and(|store| store.is_live(self.policy))
     }
 
+    /// See [`IndexedView::responds`].
+    pub(crate) fn responds(&self, store: StoreId) -> bool {
+        self.view.responds(store, self.policy)
+    }
+
     /// True if another change may start.
     pub(crate) fn has_room(&self, urgency: Urgency) -> bool {
         self.room(urgency) > 0
@@ -247,7 +252,7 @@ impl<'a> ReplicaLedger<'a> {
 
     /// False if all ranges with this layout are [blocked](Self::blocked).
     pub(crate) fn can_change(&self, layout: &Layout) -> bool {
-        !layout.is_joint() && layout.leader().is_some_and(|leader| self.is_live(leader))
+        !layout.is_joint() && layout.leader().is_some_and(|leader| self.responds(leader))
     }
 
     /// True if this range is [blocked](Self::blocked), whatever its layout.
@@ -258,7 +263,7 @@ impl<'a> ReplicaLedger<'a> {
 
     /// Why no operator may start on this range now, if so.
     pub(crate) fn blocked(&self, range: &RangeView) -> Option<String> {
-        let leader = range.leader.filter(|leader| self.is_live(leader.store));
+        let leader = range.leader.filter(|leader| self.responds(leader.store));
         if self.is_busy(range.descriptor.id) {
             Some("an operator for it is in flight".to_owned())
         } else if range.descriptor.is_joint() {
@@ -340,6 +345,7 @@ impl<'a> ReplicaLedger<'a> {
     ) -> Option<ReplicaDescriptor> {
         range.descriptor.voters().max_by_key(|voter| {
             (
+                !self.responds(voter.store),
                 !self.is_live(voter.store),
                 self.is_live(voter.store) && self.view.suspects.contains(&voter.store),
                 is_lost(voter.store),

@@ -247,7 +247,7 @@ impl Change<'_> {
             }
         }
         let voters = self.range.descriptor.voters().map(|voter| voter.store);
-        if !quorum_is_live(voters, |store| self.is_live(store)) {
+        if !quorum_is_live(voters, |store| self.view.responds(store, self.policy)) {
             return abort("too few of its voters are live");
         }
         Step::ChangeMembers { promote, remove: Vec::new() }
@@ -290,9 +290,9 @@ impl Change<'_> {
             |replica: &&ReplicaDescriptor| replica.role.votes() || promote.contains(&replica.id);
         let after = descriptor.replicas.iter().filter(stays).filter(votes);
         let before = descriptor.voters().map(|voter| voter.store);
-        let is_live = |store| self.is_live(store);
-        if !quorum_is_live(before, is_live)
-            || !quorum_is_live(after.map(|voter| voter.store), is_live)
+        let responds = |store| self.view.responds(store, self.policy);
+        if !quorum_is_live(before, responds)
+            || !quorum_is_live(after.map(|voter| voter.store), responds)
         {
             return abort("too few live voters would remain");
         }

@@ -1,11 +1,12 @@
-//! A store that has just restarted gets no leaders.
+//! A store that has just restarted gets no leaders, and one that keeps restarting blocks no repair.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use cribwork_placement::{
-    Decision, HOT_RANGES, Operator, RangeView, StoreState, schedule_during_restarts,
+    Decision, HOT_RANGES, Operator, RangeView, Step, StoreState, schedule_during_restarts,
 };
-use cribwork_types::StoreId;
+use cribwork_types::{RangeId, ReplicaDescriptor, ReplicaId, ReplicaRole, StoreId};
 
 use crate::model::{Model, range, stores};
 
@@ -67,4 +68,29 @@ fn hot_replicas_stay_while_any_store_restarts() {
     assert_eq!(planned.scheduler, HOT_RANGES);
     assert!(matches!(planned.operator, Some(Operator::ChangeReplicas { .. })), "{planned:?}");
     assert!(plan(&model, &[4]).is_empty());
+}
+
+#[test]
+fn a_store_that_keeps_restarting_helps_to_replace_a_dead_voter_while_it_runs() {
+    let id = RangeId(1);
+    let mut model = Model::new(stores(4), vec![range(1, &[1, 2, 3], 2)]);
+    model.kill(2);
+    model.kill(3);
+    model.pass(model.policy.repair_after_ms);
+    let running = |model: &Model| {
+        let mut view = model.indexed();
+        view.between_restarts.insert(StoreId(2));
+        view
+    };
+    assert!(plan(&model, &[]).is_empty());
+    let planned = running(&model).schedule(&model.policy, &BTreeSet::new());
+    let repair =
+        Operator::ChangeReplicas { range: id, add: Some(StoreId(4)), remove: Some(StoreId(3)) };
+    assert_eq!(planned[0].operator, Some(repair));
+    let descriptor = Arc::make_mut(&mut model.range_mut(id).descriptor);
+    let learner =
+        ReplicaDescriptor { id: ReplicaId(1004), store: StoreId(4), role: ReplicaRole::Learner };
+    descriptor.replicas.push(learner);
+    let step = running(&model).next_step(&repair, &model.view.ranges[0], &model.policy);
+    assert!(matches!(step, Step::ChangeMembers { .. }), "{step:?}");
 }
