@@ -48,6 +48,18 @@ impl TokioRuntime {
     }
 }
 
+/// The user and system time in the text of `/proc/PID/stat`. The process's name may contain spaces and parentheses.
+fn cpu_time_in(stat: &str) -> Option<Duration> {
+    /// The fields between the name and the user time.
+    const SKIPPED_FIELDS: usize = 11;
+    /// Linux reports these times in hundredths of a second, whatever its timer's frequency.
+    const TICK_MS: u64 = 10;
+    let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(SKIPPED_FIELDS);
+    let user: u64 = fields.next()?.parse().ok()?;
+    let system: u64 = fields.next()?.parse().ok()?;
+    Some(Duration::from_millis((user + system) * TICK_MS))
+}
+
 impl Runtime for TokioRuntime {
     fn now(&self) -> Duration {
         self.start.elapsed()
@@ -98,6 +110,11 @@ impl Runtime for TokioRuntime {
         (0..metrics.num_workers()).map(step).collect()
     }
 
+    /// Only Linux has this file.
+    fn cpu_time(&self) -> Option<Duration> {
+        cpu_time_in(&std::fs::read_to_string("/proc/self/stat").ok()?)
+    }
+
     fn sleep(&self, duration: Duration) -> BoxFuture<()> {
         // The timer is created inside the block, so it belongs to the runtime that polls it, not the caller's.
         Box::pin(async move { tokio::time::sleep(duration).await })
@@ -141,6 +158,13 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
+
+    #[test]
+    fn the_cpu_time_is_the_sum_of_the_user_and_system_time() {
+        let stat = "71 (a) b) S 1 71 71 0 -1 4194304 90 0 0 0 250 31 7 7 20 0 9 0 5";
+        assert_eq!(cpu_time_in(stat), Some(Duration::from_millis(2810)));
+        assert_eq!(cpu_time_in("71 (a) S 1"), None);
+    }
 
     #[test]
     fn a_blocking_job_does_not_stop_the_tasks() {

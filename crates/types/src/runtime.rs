@@ -41,6 +41,12 @@ pub trait Runtime: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// The CPU time that the process has used. `None` if the runtime cannot tell, or if its clock is not real.
+    #[doc(hidden)]
+    fn cpu_time(&self) -> Option<Duration> {
+        None
+    }
+
     /// Starts a long-lived worker that may block: its own OS thread in production, a task in a
     /// simulator. `name` shows up in thread lists (at most 15 bytes on Linux).
     fn spawn_worker(&self, name: &str, worker: BoxFuture<()>);

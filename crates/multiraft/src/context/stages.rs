@@ -26,6 +26,7 @@ pub(crate) struct Stages {
     pub(crate) stopped: Notify,
     /// An encoded [`Condition`].
     condition: AtomicU64,
+    cpu_share: AtomicU64,
     resigned_for_ms: AtomicU64,
     slow_ms: AtomicU64,
 }
@@ -41,6 +42,7 @@ impl Default for Stages {
             tasks,
             stopped,
             condition: AtomicU64::new(Condition::default().encode()),
+            cpu_share: AtomicU64::new(0),
             resigned_for_ms: AtomicU64::new(0),
             slow_ms: AtomicU64::new(SLOW_DEFAULT_MS),
         }
@@ -49,6 +51,7 @@ impl Default for Stages {
 
 impl Stages {
     pub(crate) fn publish(&self, condition: &Condition, resigned_for: Duration) {
+        self.cpu_share.store(condition.encode_cpu_share(), Ordering::Relaxed);
         self.condition.store(condition.encode(), Ordering::Release);
         self.resigned_for_ms.store(resigned_for.as_millis() as u64, Ordering::Relaxed);
     }
@@ -56,6 +59,11 @@ impl Stages {
     /// The condition as heartbeats carry it.
     pub(crate) fn encoded(&self) -> u64 {
         self.condition.load(Ordering::Acquire)
+    }
+
+    /// The CPU share as heartbeats carry it.
+    pub(crate) fn encoded_cpu_share(&self) -> u64 {
+        self.cpu_share.load(Ordering::Relaxed)
     }
 
     pub(crate) fn condition(&self) -> Condition {

@@ -8,7 +8,8 @@ pub(crate) const VOTE: u8 = 6;
 pub(crate) const PRE_VOTE: u8 = 8;
 pub(crate) const TRANSFER: u8 = 10;
 pub(crate) const SNAPSHOT: u8 = 12;
-/// A store liveness heartbeat. It belongs to no range. In place of a call number it has the sender's condition.
+/// A store liveness heartbeat. It belongs to no range. In place of a call number it has the sender's condition, and
+/// in place of the sending replica its CPU share.
 pub(crate) const LIVENESS: u8 = 14;
 /// The receiver holds no log of the range and needs a snapshot.
 pub(crate) const NEEDS_SNAPSHOT: u8 = 16;

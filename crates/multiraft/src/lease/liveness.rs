@@ -31,6 +31,14 @@ struct Peer {
     restarted_at: Option<Duration>,
     /// Its encoded [`Condition`].
     condition: u64,
+    /// Its encoded CPU share.
+    cpu_share: u64,
+}
+
+impl Peer {
+    fn decoded(&self) -> Option<Condition> {
+        Some(Condition::decode(self.condition)?.with_cpu_share(self.cpu_share))
+    }
 }
 
 /// This store's view of which peers are live.
@@ -100,13 +108,28 @@ impl Liveness {
                 true => known.restarted_at,
                 false => Some(received_at),
             });
-        let peer = Peer { received_at, last_message: None, incarnation, restarted_at, condition };
+        let cpu_share = self.peers.get(&from).map_or(0, |known| known.cpu_share);
+        let peer = Peer {
+            received_at,
+            last_message: None,
+            incarnation,
+            restarted_at,
+            condition,
+            cpu_share,
+        };
         self.peers.insert(from, peer);
         let is_back = was != Some(incarnation) && !Condition::is_withdrawn_in(condition);
         if is_back || !was_heard {
             self.notify();
         }
         Ok(is_back)
+    }
+
+    /// Records the encoded CPU share in a heartbeat of a known peer.
+    pub(crate) fn note_cpu_share(&self, from: StoreId, cpu_share: u64) {
+        if let Some(mut peer) = self.peers.get_mut(&from) {
+            peer.cpu_share = cpu_share;
+        }
     }
 
     /// Completes when a store returns. Call it before checking the condition.
@@ -210,7 +233,7 @@ impl Liveness {
 
     /// The condition of the peer `store`, if it is heard and its build sends one.
     pub(crate) fn condition(&self, store: StoreId) -> Option<Condition> {
-        Condition::decode(self.heard(store)?.condition)
+        self.heard(store)?.decoded()
     }
 
     /// True unless the last heartbeat of the peer `store` had a condition.
@@ -221,7 +244,7 @@ impl Liveness {
     /// For each peer that is heard, in no order: its condition, if its build sends one.
     pub(crate) fn conditions(&self) -> Vec<Option<Condition>> {
         let heard = self.peers.iter().filter(|peer| self.is_recent(peer));
-        heard.map(|peer| Condition::decode(peer.condition)).collect()
+        heard.map(|peer| peer.decoded()).collect()
     }
 
     fn heard(&self, store: StoreId) -> Option<Peer> {

@@ -94,6 +94,8 @@ pub(crate) struct Condition {
     pub(crate) is_resigned: bool,
     /// The store asks for no support, and its peers treat it as down.
     pub(crate) is_withdrawn: bool,
+    /// The CPU time per second that it is known to get, if it can tell. This travels beside the word.
+    pub(crate) cpu_share: Option<Duration>,
 }
 
 /// Set by every build that sends a condition. Older builds send zero, and ignore the word.
@@ -140,7 +142,18 @@ impl Condition {
             stalled: stage.map(|stage| (*stage, flags & STUCK != 0)),
             is_resigned: flags & RESIGNED != 0,
             is_withdrawn: Self::is_withdrawn_in(word),
+            cpu_share: None,
         })
+    }
+
+    /// The CPU share in milliseconds plus one, or zero if it is unknown. Older builds send zero.
+    pub(crate) fn encode_cpu_share(&self) -> u64 {
+        self.cpu_share.map_or(0, |share| share.as_millis() as u64 + 1)
+    }
+
+    /// Adds the result of [`Self::encode_cpu_share`].
+    pub(crate) fn with_cpu_share(self, encoded: u64) -> Self {
+        Self { cpu_share: encoded.checked_sub(1).map(Duration::from_millis), ..self }
     }
 
     /// Reads one flag of an encoded condition, which is quicker than decoding it.
@@ -160,8 +173,11 @@ mod tests {
         let delays = [0, 1, 7, 100, 3000, 60_000, 86_400_000].map(Duration::from_millis);
         for (stage, flag) in Stage::ALL.into_iter().zip([true, false].into_iter().cycle()) {
             let stalled = Some((stage, flag));
-            let sent = Condition { delays, stalled, is_resigned: !flag, is_withdrawn: flag };
+            let cpu_share = flag.then_some(Duration::ZERO);
+            let sent =
+                Condition { delays, stalled, is_resigned: !flag, is_withdrawn: flag, cpu_share };
             let received = Condition::decode(sent.encode()).unwrap();
+            let received = received.with_cpu_share(sent.encode_cpu_share());
             assert_eq!(Condition { delays, ..received }, sent);
             assert!(delays.iter().zip(received.delays).all(|(a, b)| a.abs_diff(b) <= *a / 20));
         }

@@ -4,6 +4,8 @@
 //!   most recent seconds, and much longer than on a majority of the stores.
 //! * A slow store *resigns*: it wants no leaderships. A stuck one also *withdraws*, and is treated as down.
 //! * It does either only while a majority is in better shape. A shared volume or a busy machine slows all stores.
+//! * A store is not slow just because it leads. It is compared with what idle stores have shown of their CPUs
+//!   ([`crate::stall::cpu`]), and with the stores that have had its load before ([`crate::stall::precedent`]).
 //! * It stays resigned for a while after it has recovered, because a store without leaders may only look well.
 
 use std::time::Duration;
@@ -12,6 +14,8 @@ use cribwork_engine::ProgressSample;
 use cribwork_types::mutant;
 
 use crate::stall::condition::{Condition, STAGES, Stage};
+use crate::stall::cpu::{CpuShare, is_much_more};
+use crate::stall::precedent::Precedent;
 
 /// A stage must take this many times as long as on the better stores to become slow, or for its store to withdraw.
 const TIMES_SLOWER: u32 = 5;
@@ -39,6 +43,19 @@ pub(crate) struct Limits {
     pub(crate) stuck: Duration,
     /// The delay above which a stage may be slow. With zero, none is, and a recovered store leads again at once.
     pub(crate) slow: Duration,
+}
+
+impl Limits {
+    /// The delay above which `stage` may be slow; `None` if it never is.
+    fn of(self, stage: Stage) -> Option<Duration> {
+        let limit = match stage {
+            Stage::Log | Stage::Reads | Stage::Cpu => self.slow,
+            Stage::Compaction | Stage::Apply => self.slow.saturating_mul(APPLY_FACTOR),
+            // Workers are slow because of their load, which would follow the leaders.
+            Stage::Workers | Stage::Files => return None,
+        };
+        (!limit.is_zero()).then_some(limit)
+    }
 }
 
 /// The condition of a peer whose heartbeats arrive; `None` for an older build.
@@ -91,6 +108,8 @@ pub(crate) struct Detector {
     second: u64,
     stalled: Option<(Stage, bool)>,
     backoff: Option<Backoff>,
+    cpu: CpuShare,
+    precedents: [Precedent; STAGES],
 }
 
 /// True if `is_better` holds for enough `peers` that they are a majority of the running stores.
@@ -111,7 +130,7 @@ impl Detector {
         self.record(samples, now);
         let age = |stage: Stage| samples[stage as usize].age;
         let stuck = Stage::ALL.into_iter().find(|stage| age(*stage) >= limits.stuck);
-        let slow = || Stage::ALL.into_iter().find(|stage| self.is_slow(*stage, peers, limits));
+        let slow = || Stage::ALL.into_iter().find(|stage| self.is_slow(*stage, peers, limits, now));
         self.stalled = stuck.map(|it| (it, true)).or_else(|| slow().map(|it| (it, false)));
         let is_withdrawn = stuck.is_some_and(|stage| {
             let is_quick = |delay: &Duration| *delay * TIMES_SLOWER <= age(stage);
@@ -126,7 +145,37 @@ impl Detector {
         }
         let delays = Stage::ALL.map(|it| age(it).max(self.reached(it, REPORTED_SECONDS)));
         let is_resigned = is_withdrawn || !self.resigned_for(now).is_zero();
-        Condition { delays, stalled: self.stalled, is_resigned, is_withdrawn }
+        let waits_for_cpu = delays[Stage::Cpu as usize] > limits.slow;
+        let cpu_share = if waits_for_cpu { self.cpu.used() } else { self.cpu.proven() };
+        let own = Condition { delays, stalled: self.stalled, is_resigned, is_withdrawn, cpu_share };
+        for stage in Stage::ALL {
+            if let Some(limit) = limits.of(stage) {
+                self.precedents[stage as usize].observe(stage, &own, peers, limit, now);
+            }
+        }
+        own
+    }
+
+    /// Records the CPU time that the process has used.
+    pub(crate) fn record_cpu_time(&mut self, cpu_time: Duration, now: Duration) {
+        self.cpu.record(cpu_time, now);
+    }
+
+    /// Begins a probe of this store's CPUs if that could decide a peer's verdict. Returns the number of its threads.
+    pub(crate) fn begin_cpu_probe(
+        &mut self,
+        peers: &[PeerCondition],
+        limits: Limits,
+        now: Duration,
+    ) -> Option<u64> {
+        // Of two stores, neither is a majority.
+        let limit = limits.of(Stage::Cpu).filter(|_| peers.len() > 1)?;
+        let own = self.reached(Stage::Cpu, REPORTED_SECONDS);
+        let waits_above = limit.max(own * TIMES_SLOWER);
+        let waiting =
+            peers.iter().flatten().filter(|it| it.delays[Stage::Cpu as usize] > waits_above);
+        let share = waiting.filter_map(|peer| peer.cpu_share).max()?;
+        self.cpu.begin_probe(share, now)
     }
 
     /// For how much longer the store stays resigned, if it is well from now on.
@@ -155,18 +204,40 @@ impl Detector {
         seconds[SECONDS - times]
     }
 
-    fn is_slow(&self, stage: Stage, peers: &[PeerCondition], limits: Limits) -> bool {
-        let limit = match stage {
-            Stage::Log | Stage::Reads | Stage::Cpu => limits.slow,
-            Stage::Compaction | Stage::Apply => limits.slow.saturating_mul(APPLY_FACTOR),
-            // Workers are slow because of their load, which would follow the leaders.
-            Stage::Workers | Stage::Files => return false,
-        };
+    /// The delay that `stage` has had in most seconds, without the part that a wait for a CPU explains.
+    fn sustained(&self, stage: Stage) -> Duration {
+        let delay = self.reached(stage, SUSTAINED_SECONDS);
+        match stage {
+            Stage::Cpu => delay,
+            _ => delay.saturating_sub(self.reached(Stage::Cpu, SUSTAINED_SECONDS)),
+        }
+    }
+
+    fn is_slow(
+        &self,
+        stage: Stage,
+        peers: &[PeerCondition],
+        limits: Limits,
+        now: Duration,
+    ) -> bool {
+        let Some(limit) = limits.of(stage) else { return false };
         let was_stalled = self.stalled.is_some_and(|(before, _)| before == stage);
         let factor = if was_stalled { TIMES_STILL_SLOWER } else { TIMES_SLOWER };
-        let delay = self.reached(stage, SUSTAINED_SECONDS);
-        let is_quick = |peer: Condition| peer.delays[stage as usize] * factor < delay;
-        !limit.is_zero() && delay > limit && majority(peers, |peer| peer.is_some_and(is_quick))
+        let delay = self.sustained(stage);
+        let of_load = self.precedents[stage as usize].delay_of_load(now);
+        let is_own_fault = of_load * factor < delay || mutant!("slowness-circles");
+        let is_better = |peer: Condition| {
+            let is_quick = peer.delays[stage as usize] * factor < delay;
+            is_quick && (stage != Stage::Cpu || self.gets_less_cpu_than(&peer))
+        };
+        delay > limit && is_own_fault && majority(peers, |peer| peer.is_some_and(is_better))
+    }
+
+    /// Also true if either share is unknown, because only a resignation can then show which store is better.
+    fn gets_less_cpu_than(&self, peer: &Condition) -> bool {
+        let shares = peer.cpu_share.zip(self.cpu.used());
+        shares.is_none_or(|(theirs, own)| is_much_more(theirs, own))
+            || mutant!("idle-cpu-is-better")
     }
 
     fn extend_backoff(&mut self, now: Duration) {

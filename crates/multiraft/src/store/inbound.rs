@@ -97,6 +97,7 @@ impl Inbound {
             return;
         }
         let extension = context.lease_extension_for(from);
+        context.liveness.note_cpu_share(from, message.from.get());
         match context.liveness.receive(
             &context.support,
             from,

@@ -99,7 +99,7 @@ fn send_heartbeats(node: &Node) {
         }
         let message = Message {
             range: RangeId::PLACEMENT,
-            from: ReplicaId(0),
+            from: ReplicaId(node.context.stages.encoded_cpu_share()),
             to: ReplicaId(0),
             kind: kind::LIVENESS,
             call: condition,

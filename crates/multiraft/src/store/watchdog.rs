@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 
 use crate::context::StoreContext;
 use crate::stall::condition::{Condition, STAGES, Stage, Stall};
+use crate::stall::cpu::PROBE_LENGTH;
 use crate::stall::detector::{Delay, Detector, Limits, PeerCondition, StepAge};
 use crate::store::{MultiRaft, Node};
 
@@ -73,11 +74,17 @@ pub(super) async fn run(multi: MultiRaft) {
             (sampler.sample(&context, gap, pause), context.liveness.conditions());
         let stuck = context.options.liveness_timeout.saturating_mul(STUCK_TIMEOUTS);
         let limits = Limits { stuck, slow: context.stages.slow_limit() };
+        if let Some(cpu_time) = context.runtime.cpu_time() {
+            detector.record_cpu_time(cpu_time, now);
+        }
         let condition = detector.update(samples, &peers, limits, now);
         context.stages.publish(&condition, detector.resigned_for(now));
         log_change(&before, &condition);
         act(&multi, &before, &condition);
         before = condition;
+        if let Some(threads) = detector.begin_cpu_probe(&peers, limits, now) {
+            probe_cpus(&context, threads, now + PROBE_LENGTH);
+        }
         if now >= probed_at + PROBE_PERIOD {
             probed_at = now;
             if !sampler.is_reading
@@ -99,6 +106,23 @@ fn needs_log_probe(own: &Condition, peers: &[PeerCondition]) -> bool {
     let is_suspect =
         |it: &Condition| it.stalled.is_some() || it.delays[Stage::Log as usize] > PROBED_DELAY_MIN;
     own.is_resigned || is_suspect(own) || peers.iter().flatten().any(is_suspect)
+}
+
+/// Keeps `threads` threads busy until `end`, so that the CPU time of the process shows how much it can get.
+fn probe_cpus(context: &Arc<StoreContext>, threads: u64, end: Duration) {
+    tracing::info!(
+        threads,
+        "another store waits for a CPU; measuring how much CPU time this one gets"
+    );
+    for _ in 0..threads {
+        let own = context.clone();
+        let spin = async move {
+            while own.runtime.now() < end && !own.is_stopping() {
+                std::hint::spin_loop();
+            }
+        };
+        context.runtime.spawn_worker("cpu-probe", Box::pin(spin));
+    }
 }
 
 /// Reads from the disk on request. Requests may read only from memory for a long time, and then hang unseen.

@@ -80,4 +80,8 @@ impl Runtime for Supervisor {
     fn worker_steps(&self) -> Vec<Option<u64>> {
         self.runtime.worker_steps()
     }
+
+    fn cpu_time(&self) -> Option<Duration> {
+        self.runtime.cpu_time()
+    }
 }

@@ -1,5 +1,7 @@
 //! The verdicts of a store, by its delays and those of its peers.
 
+mod leading;
+
 use super::*;
 
 const LIMITS: Limits = Limits { stuck: Duration::from_secs(3), slow: Duration::from_millis(100) };
@@ -7,7 +9,7 @@ const WELL: [PeerCondition; 2] = [Some(well()), Some(well())];
 
 const fn well() -> Condition {
     let delays = [Duration::from_millis(2); STAGES];
-    Condition { delays, stalled: None, is_resigned: false, is_withdrawn: false }
+    Condition { delays, stalled: None, is_resigned: false, is_withdrawn: false, cpu_share: None }
 }
 
 fn delayed(stage: Stage, ms: u64) -> PeerCondition {
@@ -150,4 +152,15 @@ fn a_pause_of_the_process_hardly_ages_a_step() {
     age.observe(Some(7), Duration::ZERO);
     assert_eq!(age.observe(Some(7), Duration::from_secs(60)), SAMPLE_GAP_MAX);
     assert_eq!(age.observe(Some(8), Duration::from_secs(1)), Duration::ZERO);
+}
+
+#[test]
+fn a_wait_for_a_cpu_does_not_count_against_the_disk() {
+    let mut detector = Detector::default();
+    let mut samples = [Delay::default(); STAGES];
+    samples[Stage::Log as usize].longest = Duration::from_millis(180);
+    samples[Stage::Cpu as usize].longest = Duration::from_millis(400);
+    let verdicts =
+        (0..9).map(|at| detector.update(samples, &WELL, LIMITS, Duration::from_secs(at)));
+    assert_eq!(verdicts.filter_map(|it| it.stalled).collect::<Vec<_>>(), [(Stage::Cpu, false); 7]);
 }
