@@ -3,6 +3,10 @@
 //! A new leader starts each lease with the time of its last *checkpoint*, or else its whole time. So a lease may end
 //! late, but never early, as long as a keep-alive clears the checkpoint before it is answered.
 //!
+//! A lease that is renewed in the first half of its time gets no checkpoint, so its keep-alives write nothing. A leader
+//! cannot know that of a lease that it has *inherited*. It gives that one a checkpoint whenever its own time in office
+//! has doubled. So at least half of each leader's time counts, however often the leader changes.
+//!
 //! No holder can renew a lease while the leader lacks a quorum or is paused. So nothing is due until the leader has
 //! confirmed that it serves at that time, and after an outage it starts the leases again as a new leader would.
 
@@ -18,8 +22,17 @@ use parking_lot::Mutex;
 /// Maximum number of expiries and checkpoints in one batch, so that clients are served between them.
 const DUE_MAX: usize = 256;
 
-/// A lease that is not kept alive gets a checkpoint this often.
-fn checkpoint_period() -> Duration {
+/// A renewed lease gets its first checkpoint after this part of its time to live. etcd's clients renew after a third.
+const FIRST_CHECKPOINT_PART: u32 = 2;
+/// It gets the further ones at intervals of this part.
+const NEXT_CHECKPOINT_PART: u32 = 4;
+/// An inherited lease gets its first checkpoint after this time, unless there are many.
+const INHERITED_PERIOD_MIN: Duration = Duration::from_millis(250);
+/// That time is at least this long for each lease, which limits these checkpoints to 4,000 a second.
+const INHERITED_PERIOD_PER_LEASE: Duration = Duration::from_micros(250);
+
+/// A lease that is not kept alive gets a checkpoint at least this often.
+fn checkpoint_period_max() -> Duration {
     Duration::from_secs(if at_work(Quirk::BriefLocks) { 1 } else { 60 })
 }
 
@@ -28,6 +41,22 @@ fn checkpoint_period() -> Duration {
 pub(super) enum Due {
     Expiry(i64),
     Checkpoint { id: i64, left_ms: u64 },
+}
+
+/// How a timer starts.
+#[derive(Clone, Copy)]
+struct Start {
+    ttl: i64,
+    left: Duration,
+    has_checkpoint: bool,
+    is_inherited: bool,
+}
+
+impl Start {
+    fn renewed(ttl: i64) -> Self {
+        let left = Duration::from_secs(ttl as u64);
+        Self { ttl, left, has_checkpoint: false, is_inherited: false }
+    }
 }
 
 struct Timer {
@@ -39,6 +68,8 @@ struct Timer {
     due: Duration,
     /// It may have a checkpoint.
     has_checkpoint: bool,
+    /// It has not been renewed since the leader began to serve.
+    is_inherited: bool,
     /// Its revocation may have been proposed.
     is_ending: bool,
     /// Its time ran out while the leader served, so no outage starts it again.
@@ -61,6 +92,8 @@ struct Table {
     /// million timers. A timer from before it is rescheduled when it comes due.
     served_since: Duration,
     served_until: Duration,
+    /// The number of leases at `served_since`.
+    inherited: usize,
 }
 
 impl Table {
@@ -70,10 +103,25 @@ impl Table {
         }
     }
 
-    fn start(&mut self, id: i64, ttl: i64, now: Duration, left: Duration, has_checkpoint: bool) {
+    /// The time until the next checkpoint of a timer that starts at `now`.
+    fn checkpoint_period(&self, start: Start, now: Duration) -> Duration {
+        let ttl = Duration::from_secs(start.ttl as u64);
+        let is_fresh = start.left >= ttl;
+        let part = if is_fresh { FIRST_CHECKPOINT_PART } else { NEXT_CHECKPOINT_PART };
+        let usual = (ttl / part).min(checkpoint_period_max());
+        if !start.is_inherited || mutant!("etcd-new-leader-renews") {
+            return usual;
+        }
+        let first = INHERITED_PERIOD_MIN.max(INHERITED_PERIOD_PER_LEASE * self.inherited as u32);
+        usual.min(first.max(now.saturating_sub(self.served_since)))
+    }
+
+    fn start(&mut self, id: i64, start: Start, now: Duration) {
         self.remove(id);
+        let Start { ttl, left, has_checkpoint, is_inherited } = start;
         let is_ending = ttl == 0;
-        let due = if is_ending { Duration::ZERO } else { now + left.min(checkpoint_period()) };
+        let wait = left.min(self.checkpoint_period(start, now));
+        let due = if is_ending { Duration::ZERO } else { now + wait };
         self.schedule.insert((due, id));
         self.timers.insert(
             id,
@@ -83,6 +131,7 @@ impl Table {
                 left,
                 due,
                 has_checkpoint,
+                is_inherited,
                 is_ending,
                 has_expired: is_ending,
             },
@@ -90,7 +139,7 @@ impl Table {
     }
 
     fn restart(&mut self, id: i64, ttl: i64, now: Duration) {
-        self.start(id, ttl, now, Duration::from_secs(ttl as u64), false);
+        self.start(id, Start::renewed(ttl), now);
     }
 }
 
@@ -101,11 +150,15 @@ impl Leases {
     /// Starts the deadlines of all stored leases.
     pub(super) fn load(&self, term: u64, leases: Vec<(i64, Lease)>, now: Duration) {
         let mut table = Table { term, served_since: now, served_until: now, ..Table::default() };
+        table.inherited = leases.len();
         for (id, Lease { ttl, left_ms }) in leases {
-            match left_ms {
-                0 => table.restart(id, ttl, now),
-                _ => table.start(id, ttl, now, Duration::from_millis(left_ms), true),
-            }
+            let has_checkpoint = left_ms != 0;
+            let left = if has_checkpoint {
+                Duration::from_millis(left_ms)
+            } else {
+                Start::renewed(ttl).left
+            };
+            table.start(id, Start { ttl, left, has_checkpoint, is_inherited: true }, now);
         }
         *self.0.lock() = table;
     }
@@ -114,14 +167,17 @@ impl Leases {
         *self.0.lock() = Table::default();
     }
 
-    /// Keeps a lease alive and returns its time to live, unless that needs the sequencer.
+    /// Keeps a lease alive and returns its time to live, unless the sequencer must answer. The timer starts again even
+    /// if the sequencer has yet to clear a checkpoint, so that the lease does not expire while its keep-alive queues.
     pub(super) fn renew(&self, id: i64, term: u64, now: Duration) -> Option<i64> {
         let mut table = self.0.lock();
         let timer = table.timers.get(&id).filter(|it| table.term == term && !it.is_ending)?;
-        let ttl =
-            (!timer.has_checkpoint || mutant!("etcd-checkpoint-kept")).then_some(timer.ttl)?;
-        table.restart(id, ttl, now);
-        Some(ttl)
+        let Timer { ttl, has_checkpoint, .. } = *timer;
+        if has_checkpoint && mutant!("etcd-queued-keep-alive-ignored") {
+            return None;
+        }
+        table.start(id, Start { has_checkpoint, ..Start::renewed(ttl) }, now);
+        (!has_checkpoint || mutant!("etcd-checkpoint-kept")).then_some(ttl)
     }
 
     pub(super) fn seconds_left(&self, id: i64, now: Duration) -> Option<i64> {
@@ -136,6 +192,7 @@ impl Leases {
         let mut table = self.0.lock();
         if now > table.served_until + gap_max {
             table.served_since = now;
+            table.inherited = table.timers.len();
         }
         table.served_until = now;
     }
@@ -167,9 +224,10 @@ impl Leases {
                 due.push(Due::Expiry(id));
             } else if timer.started < since {
                 let Timer { left, has_checkpoint, .. } = *timer;
-                table.start(id, ttl, since, left, has_checkpoint);
+                table.start(id, Start { ttl, left, has_checkpoint, is_inherited: true }, since);
             } else {
-                table.start(id, ttl, now, left, true);
+                let is_inherited = timer.is_inherited;
+                table.start(id, Start { ttl, left, has_checkpoint: true, is_inherited }, now);
                 due.push(Due::Checkpoint { id, left_ms: left.as_millis() as u64 + 1 });
             }
         }
@@ -197,68 +255,4 @@ impl Leases {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const fn at(seconds: u64) -> Duration {
-        Duration::from_secs(seconds)
-    }
-
-    /// What is due at `seconds`, if there was no outage since the last confirmation.
-    fn due_at(leases: &Leases, seconds: u64) -> Vec<Due> {
-        leases.confirm(at(seconds), at(1000));
-        leases.take_due()
-    }
-
-    #[test]
-    fn an_outage_starts_a_lease_again_with_the_time_of_its_checkpoint() {
-        let leases = Leases::default();
-        let stored =
-            vec![(1, Lease { ttl: 5, left_ms: 0 }), (2, Lease { ttl: 900, left_ms: 9000 })];
-        leases.load(1, stored, at(0));
-        leases.confirm(at(100), at(1));
-        assert_eq!([1, 2].map(|id| leases.seconds_left(id, at(100))), [Some(5), Some(9)]);
-        assert_eq!(due_at(&leases, 104), []);
-        assert_eq!(due_at(&leases, 105), [Due::Expiry(1)]);
-        assert_eq!(due_at(&leases, 109), [Due::Expiry(1), Due::Expiry(2)]);
-    }
-
-    #[test]
-    fn a_lease_expires_a_whole_ttl_after_its_last_keep_alive() {
-        let leases = Leases::default();
-        leases.load(3, vec![(1, Lease { ttl: 5, left_ms: 0 })], at(0));
-        assert_eq!((leases.renew(1, 4, at(1)), leases.renew(1, 3, at(4))), (None, Some(5)));
-        assert_eq!(due_at(&leases, 8), []);
-        assert_eq!(due_at(&leases, 9), [Due::Expiry(1)]);
-        assert_eq!(leases.renew(1, 3, at(9)), None);
-        leases.applied(&[LeaseEvent::Ended(1)], at(9));
-        assert_eq!(leases.next_due(), None);
-    }
-
-    #[test]
-    fn a_draining_lease_is_due_at_once_under_any_leader() {
-        let leases = Leases::default();
-        let stored = vec![(1, Lease::default()), (2, Lease { ttl: 5, left_ms: 0 })];
-        leases.load(3, stored, at(0));
-        leases.applied(&[LeaseEvent::Draining(2)], at(0));
-        assert_eq!((leases.renew(1, 3, at(0)), leases.renew(2, 3, at(0))), (None, None));
-        assert_eq!(due_at(&leases, 0), [Due::Expiry(1), Due::Expiry(2)]);
-    }
-
-    #[test]
-    fn a_checkpoint_must_be_cleared_by_the_sequencer() {
-        let leases = Leases::default();
-        leases.load(
-            1,
-            vec![(1, Lease { ttl: 100, left_ms: 0 }), (2, Lease { ttl: 900, left_ms: 70_000 })],
-            at(0),
-        );
-        assert_eq!(leases.renew(2, 1, at(1)), None, "a keep-alive left the lease's checkpoint");
-        let due = [(1, 40_001), (2, 10_001)].map(|(id, left_ms)| Due::Checkpoint { id, left_ms });
-        assert_eq!(due_at(&leases, 60), due);
-        assert_eq!(leases.renew(1, 1, at(61)), None);
-        leases.applied(&[LeaseEvent::Renewed { id: 1, ttl: 100 }], at(61));
-        assert_eq!(leases.renew(1, 1, at(62)), Some(100));
-        assert_eq!(due_at(&leases, 70), [Due::Expiry(2)]);
-    }
-}
+mod tests;

@@ -1,13 +1,13 @@
-//! Requests, leases and holds, while the leader of the head has no quorum.
+//! Requests, leases and holds, while the leader of the head has no quorum or keeps changing.
 
 use std::time::Duration;
 
 use cribwork_namespace::{FailureKind, Reply, Request};
 use cribwork_proto::cribwork::namespaces::{ExportRequest, HoldRequest};
-use cribwork_proto::etcd::etcdserverpb::LeaseGrantRequest;
+use cribwork_proto::etcd::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest};
 use cribwork_testkit::{wait_for, wait_until};
 
-use super::harness::{Cluster, head, list, put};
+use super::harness::{Cluster, HEAD, head, list, put, transfer_leadership};
 use crate::client::Client;
 
 /// Cuts all links for `time`, and returns the client of the leader once it serves again.
@@ -69,6 +69,32 @@ async fn a_lease_gets_its_time_again_after_an_outage() {
     assert_eq!(renew(1).await, Some(Reply::Ttl(5)), "an outage ended a lease");
     cluster.clients[0].parts().runtime.sleep(Duration::from_secs(3)).await;
     assert_eq!([renew(1).await, renew(2).await], [5, 0].map(|it| Some(Reply::Ttl(it))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_an_abandoned_lease_ends_while_the_leader_keeps_changing() {
+    const RENEWED: i64 = 1;
+    const ABANDONED: i64 = 2;
+    let cluster = Cluster::start().await;
+    for id in [RENEWED, ABANDONED] {
+        cluster.clients[0].call(Request::Grant(LeaseGrantRequest { id, ttl: 5 })).await.unwrap();
+    }
+    let mut exists = Vec::new();
+    for turn in 0..12 {
+        let leader = &cluster.clients[turn % 3];
+        leader.parts().elections.won(HEAD);
+        leader.parts().runtime.sleep(Duration::from_millis(900)).await;
+        if turn % 2 == 1 {
+            let reply = leader.call(Request::KeepAlive(RENEWED)).await.unwrap().reply;
+            assert_eq!(reply, Some(Reply::Ttl(5)), "a renewed lease ended");
+        }
+        let request = Request::TimeToLive(LeaseTimeToLiveRequest { id: ABANDONED, keys: false });
+        let reply = leader.call(request).await.unwrap().reply;
+        exists.push(matches!(reply, Some(Reply::TimeToLive(lease)) if lease.ttl >= 0));
+        transfer_leadership(leader, &cluster.clients[(turn + 1) % 3]).await;
+    }
+    assert!(exists[..5].iter().all(|it| *it), "a lease ended early: {exists:?}");
+    assert!(!exists[11], "changes of leader kept an abandoned lease");
 }
 
 #[tokio::test(start_paused = true)]
