@@ -1,4 +1,4 @@
-//! The admin API. Any node can serve it, so the client tries the endpoints in turn.
+//! The admin API. Any node can serve it, so the client tries the endpoints and the cluster's members in turn.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -9,12 +9,13 @@ use cribwork_proto::cribwork::{admin, security};
 use cribwork_types::{RangeId, Runtime, RuntimeExt, StoreId};
 use parking_lot::Mutex;
 
-use crate::channel::endpoints::{Survey, is_tls_code};
-use crate::channel::{AdminChannel, ChannelError, Connector};
+use crate::channel::endpoints::{Survey, in_turn, is_tls_code, none_responds};
+use crate::channel::{AdminChannel, ChannelError, Connector, PdChannel};
 use crate::routing::backoff::Backoff;
 use crate::routing::call::grown;
 use crate::routing::preferred::Preferred;
 use crate::routing::request::Effect;
+use crate::routing::roster::Roster;
 use crate::validate::checked_key;
 use crate::{ClientError, ClientOptions, GrpcConnector, Probed};
 
@@ -36,6 +37,18 @@ pub struct AdminClient {
     /// Which endpoints are known to belong to the cluster. Shared by all clones.
     survey: Arc<Mutex<Survey>>,
     preferred: Preferred,
+    roster: Roster,
+}
+
+/// What the nodes have said to one round of attempts.
+#[derive(Default)]
+struct Round {
+    /// The last refusal that concerns only the node that has sent it.
+    refusal: Option<ChannelError>,
+    /// A node has asked for another attempt.
+    is_cluster_busy: bool,
+    /// The nodes to which there was no connection.
+    unreached: usize,
 }
 
 impl AdminClient {
@@ -80,12 +93,18 @@ impl AdminClient {
             deadline: None,
             survey: Arc::default(),
             preferred: Preferred::default(),
+            roster: Roster::default(),
         }
     }
 
     /// Shares the choice of an endpoint with the other calls of a client.
     pub(crate) fn preferring(self, preferred: Preferred) -> Self {
         Self { preferred, ..self }
+    }
+
+    /// Also tries the members that `pd` knows.
+    pub(crate) fn with_members_of(self, pd: Arc<dyn PdChannel>) -> Self {
+        Self { roster: Roster::of(pd), ..self }
     }
 
     /// Returns a clone with a different timeout per call.
@@ -427,7 +446,7 @@ impl AdminClient {
         call.await
     }
 
-    /// Tries the endpoints in turn, with backoff between rounds, until one responds or the call times out.
+    /// Tries the nodes in turn, with backoff between rounds, until one responds or the call times out.
     async fn call<T, F>(
         &self,
         what: &'static str,
@@ -442,49 +461,53 @@ impl AdminClient {
         let (mut lost, mut why) = (false, "no endpoint responded".to_owned());
         loop {
             let first = self.preferred.get();
-            let endpoints = self.endpoints(first, deadline).await;
-            let mut endpoints =
-                endpoints.map_err(|error| ClientError::from_channel(what, error))?;
-            if what == INIT {
-                // The first endpoint decides which join list counts, and only it can resume its own `init`.
-                endpoints.sort_unstable();
-            }
-            let mut refusals = Vec::new();
-            for (index, endpoint) in endpoints {
+            let addresses = self.addresses(what, first.as_deref(), deadline).await?;
+            let mut round = Round::default();
+            for address in &addresses {
                 if self.runtime.now() >= deadline {
                     break;
                 }
                 let until = self.attempt_deadline(effect, timeouts).min(deadline);
-                let error = match self.call_one(endpoint, until, &call).await {
+                let error = match self.call_one(address, until, &call).await {
                     Ok(response) => {
-                        self.preferred.on_served(first, index);
+                        let endpoints = &self.options.endpoints;
+                        self.preferred.on_served(first.as_deref(), address, endpoints);
+                        self.roster.follow(endpoints, &self.connector, &self.runtime);
                         return Ok(response);
                     }
                     Err(error) => error,
                 };
                 timeouts += u32::from(self.runtime.now() >= until);
-                why = format!("{endpoint}: {error}");
+                why = format!("{address}: {error}");
                 match error {
                     ChannelError::Unknown(_) if effect == Effect::Once => {
                         return Err(ClientError::Unknown { what, why });
                     }
-                    // The earlier attempt may have run before the right was revoked.
-                    _ if lost && (error.is_denied() || error.is_wrong_cluster()) => {
-                        return Err(ClientError::Unknown { what, why });
-                    }
-                    // Another node may have a valid certificate.
+                    // Another node may have a valid certificate, or still belong to the cluster.
+                    _ if error.is_wrong_cluster() => round.refusal = Some(error),
                     ChannelError::Refused { ref code, .. } if is_tls_code(code) => {
-                        refusals.push(error)
+                        round.refusal = Some(error);
+                    }
+                    // The earlier attempt may have run before the right was revoked.
+                    _ if lost && error.is_denied() => {
+                        return Err(ClientError::Unknown { what, why });
                     }
                     ChannelError::Refused { retryable: false, .. } => {
                         return Err(ClientError::from_channel(what, error));
                     }
+                    ChannelError::Refused { .. } => round.is_cluster_busy = true,
                     ChannelError::Unknown(_) => lost = effect != Effect::Read,
-                    _ => {}
+                    ChannelError::Unsent(_) => round.unreached += 1,
+                    ChannelError::Full(_) => {}
                 }
             }
-            if let Some(refusal) = refusals.pop().filter(|_| !lost) {
-                return Err(ClientError::from_channel(what, refusal));
+            if round.unreached == addresses.len() && !self.roster.members().is_empty() {
+                why = none_responds(&addresses, &why);
+            }
+            match self.final_refusal(round) {
+                Some(refusal) if !lost => return Err(ClientError::from_channel(what, refusal)),
+                Some(refusal) if refusal.is_wrong_cluster() => break,
+                _ => {}
             }
             let pause = backoff.next(&*self.runtime);
             if self.runtime.now() + pause >= deadline {
@@ -499,6 +522,17 @@ impl AdminClient {
         })
     }
 
+    /// The refusal that ends a call after `round`, if there is one.
+    fn final_refusal(&self, round: Round) -> Option<ChannelError> {
+        let refusal = round.refusal?;
+        if !refusal.is_wrong_cluster() {
+            return Some(refusal);
+        }
+        // A recovered cluster has a new id, which an admin client of its own accepts once the old cluster is gone.
+        let goes_on = round.is_cluster_busy || self.roster.forget();
+        (!goes_on).then_some(refusal)
+    }
+
     /// Returns the deadline of a call that starts now.
     fn call_deadline(&self) -> Duration {
         let own = self.runtime.now().saturating_add(self.options.timeout);
@@ -507,7 +541,7 @@ impl AdminClient {
 
     /// Returns when to leave an endpoint that does not respond. A change may take long, and is not sent elsewhere.
     fn attempt_deadline(&self, effect: Effect, timeouts: u32) -> Duration {
-        match effect == Effect::Read && self.options.endpoints.len() > 1 {
+        match effect == Effect::Read && self.known().len() > 1 {
             true => {
                 self.runtime.now().saturating_add(grown(READ_TIMEOUT, timeouts.saturating_mul(2)))
             }
@@ -515,26 +549,41 @@ impl AdminClient {
         }
     }
 
-    /// Returns the endpoints with their indexes: `first`, the known members, and then the others. Probes all of them
-    /// until one is a known member.
-    async fn endpoints(
+    /// The endpoints and the members.
+    pub(crate) fn known(&self) -> Vec<String> {
+        in_turn(&self.options.endpoints, self.roster.members())
+    }
+
+    /// Returns the addresses for one round: `first`, those that are known to belong to the cluster, and then the others.
+    /// Probes all endpoints until the cluster is known.
+    async fn addresses(
         &self,
-        first: Option<usize>,
+        what: &'static str,
+        first: Option<&str>,
         deadline: Duration,
-    ) -> Result<Vec<(usize, &String)>, ChannelError> {
-        let all = &self.options.endpoints;
-        if self.survey.lock().cluster().is_none() {
+    ) -> Result<Vec<String>, ClientError> {
+        let endpoints = &self.options.endpoints;
+        let members = self.roster.members();
+        if members.is_empty() && self.survey.lock().cluster().is_none() {
             let limit = self.survey_limit(deadline);
-            let survey = Survey::take(&*self.runtime, &*self.connector, all, limit).await?;
+            let survey = Survey::take(&*self.runtime, &*self.connector, endpoints, limit).await;
+            let survey = survey.map_err(|error| ClientError::from_channel(what, error))?;
             let mut known = self.survey.lock();
             if known.cluster().is_none() {
                 *known = survey;
             }
         }
-        let (survey, mut endpoints) = (self.survey.lock(), Vec::from_iter(all.iter().enumerate()));
-        endpoints
-            .sort_by_key(|(index, endpoint)| (Some(*index) != first, !survey.is_member(endpoint)));
-        Ok(endpoints)
+        if what == INIT {
+            // The first endpoint decides which join list counts, and only it can resume its own `init`.
+            return Ok(endpoints.clone());
+        }
+        let mut addresses = self.known();
+        let survey = self.survey.lock();
+        addresses.sort_by_key(|address| {
+            let belongs = survey.is_member(address) || !members.is_empty();
+            (Some(address.as_str()) != first, !belongs)
+        });
+        Ok(addresses)
     }
 
     /// How long a survey may take. A hung endpoint must leave time for the request itself.
@@ -549,7 +598,8 @@ impl AdminClient {
             let survey = self.survey.lock();
             survey.cluster().is_some() && !survey.is_member(endpoint)
         };
-        if !is_late {
+        // Once the members are known, the call names their cluster.
+        if !is_late || !self.roster.members().is_empty() {
             return Ok(());
         }
         let cluster = match self.with_deadline(Some(deadline)).probe(endpoint).await {
@@ -582,8 +632,9 @@ impl AdminClient {
     {
         let left = || deadline.saturating_sub(self.runtime.now());
         self.check_late(endpoint, deadline).await?;
+        let connector = self.roster.connector().unwrap_or_else(|| self.connector.clone());
         let connecting = async {
-            self.connector.connect_admin(endpoint).await.map_err(|error| match error {
+            connector.connect_admin(endpoint).await.map_err(|error| match error {
                 ChannelError::Unsent(_) => error,
                 ChannelError::Refused { ref code, .. } if is_tls_code(code) => error,
                 error => ChannelError::Unsent(error.to_string()),

@@ -118,7 +118,7 @@ impl Client {
         RawClient::new(self.core.for_raw())
     }
 
-    /// Returns an admin client for the same endpoints.
+    /// Returns an admin client for the same cluster.
     pub fn admin(&self) -> AdminClient {
         let core = &self.core;
         AdminClient::with_connector(
@@ -127,6 +127,7 @@ impl Client {
             core.runtime.clone(),
         )
         .preferring(core.preferred.clone())
+        .with_members_of(core.pd.clone())
         .with_deadline(core.deadline())
     }
 

@@ -154,6 +154,10 @@ impl PdChannel for LocalPd {
         self.remote.cluster()
     }
 
+    fn member_addresses(&self) -> Vec<String> {
+        self.remote.member_addresses()
+    }
+
     fn keyspaces(&self) -> Option<&dyn KeyspaceChannel> {
         self.remote.keyspaces()
     }

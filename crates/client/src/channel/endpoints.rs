@@ -12,6 +12,30 @@ use crate::channel::{ChannelError, Connector};
 /// to connecting. A survey with a short limit waits for a quarter of that limit instead.
 const GRACE_MAX: Duration = Duration::from_millis(250);
 
+/// How often a client asks for the cluster's members. Replacing a node takes longer, because its replicas must move.
+pub(crate) const REFRESH_PERIOD: Duration = Duration::from_secs(5);
+
+/// The order in which a call that any node serves tries the nodes: endpoints and other members in turn. So endpoints
+/// that are all gone, and that each cost a timeout, do not use up the time of the call.
+pub(crate) fn in_turn(endpoints: &[String], mut members: Vec<String>) -> Vec<String> {
+    members.retain(|member| !endpoints.contains(member));
+    let mut members = members.into_iter();
+    let mut addresses = Vec::new();
+    for endpoint in endpoints {
+        if !addresses.contains(endpoint) {
+            addresses.push(endpoint.clone());
+            addresses.extend(members.next());
+        }
+    }
+    addresses.extend(members);
+    addresses
+}
+
+/// The reason for a failure after all `addresses` were tried in vain, the last one because of `last`.
+pub(crate) fn none_responds(addresses: &[String], last: &str) -> String {
+    format!("no known node of the cluster responds (tried {}): {last}", addresses.join(", "))
+}
+
 /// True for the error codes of TLS and certificates.
 pub(crate) fn is_tls_code(code: &str) -> bool {
     code.starts_with("CW-TLS-")

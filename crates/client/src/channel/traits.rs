@@ -197,6 +197,13 @@ pub trait PdChannel: Send + Sync + 'static {
         true
     }
 
+    /// The addresses of the placement group's members, which the channel keeps current by itself. Empty unless it
+    /// [reaches them](Self::reaches_members).
+    #[doc(hidden)]
+    fn member_addresses(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Allocates `count` consecutive timestamps and returns the last one.
     ///
     /// # Errors

@@ -499,12 +499,12 @@ mod tests {
         let client = cluster.client_with(crate::ClientOptions::new(["fake", "b", "c"])).await;
         let mut feed = feed_at(&client, Timestamp::ZERO);
         feed.resume().await.unwrap();
-        client.core().preferred.on_served(None, 2);
+        client.core().preferred.on_served(None, "c", &[]);
         let begun = client.now();
         assert_eq!(feed.next().await, Ok(FeedEvent::Checkpoint(Timestamp(1))));
         assert_eq!(
             (client.now() - begun, client.core().preferred.get()),
-            (SUSPECT_SILENCE, Some(2))
+            (SUSPECT_SILENCE, Some("c".to_owned()))
         );
     }
 

@@ -9,7 +9,9 @@ use std::time::Duration;
 use cribwork_proto::keyspace::Scope;
 use cribwork_router::{ClientCache, Route};
 use cribwork_types::keyspace::{KeyspaceId, Mode};
-use cribwork_types::{BoxFuture, ClusterId, Runtime, RuntimeExt, StoreId, Timestamp, mutant};
+use cribwork_types::{
+    BoxFuture, ClusterId, RangeId, Runtime, RuntimeExt, StoreId, Timestamp, mutant,
+};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
@@ -68,8 +70,8 @@ pub(crate) struct Shared {
     pub(crate) locality: Locality,
     pub(super) retry_budget: Arc<RetryBudget>,
     pub(crate) preferred: Preferred,
-    /// The connection of the last check of the history, and the index of its endpoint.
-    pub(crate) history_channel: Mutex<Option<(usize, Arc<dyn FeedChannel>)>>,
+    /// The connection of the last check of the history, and its address.
+    pub(crate) history_channel: Mutex<Option<(String, Arc<dyn FeedChannel>)>>,
     /// The largest commit timestamp of this client's transactions.
     newest_commit: AtomicU64,
     /// The largest timestamp that the placement driver has given to this client.
@@ -356,11 +358,18 @@ impl Core {
         }
     }
 
-    /// Drops a failed channel and the cached leaders on its store.
-    pub(crate) fn store_failed(&self, store: StoreId, slot: &Arc<Slot>) {
+    /// Drops a failed channel and the cached leaders on its store. Also drops the route of `range` once all its voters
+    /// have failed: the range may have moved, and none of them is left to say so.
+    pub(crate) fn store_failed(&self, store: StoreId, slot: &Arc<Slot>, range: RangeId) {
         if self.stores.fail(store, slot, self.runtime.now()) {
             tracing::debug!(%store, "store failed");
             self.cache.write().on_store_failed(store);
+        }
+        let route = self.cache.read().route_by_id(range);
+        let is_lost =
+            |route: Route| route.descriptor.voters().all(|it| self.stores.is_unreached(it.store));
+        if route.is_some_and(is_lost) && !mutant!("route-outlives-its-stores") {
+            self.cache.write().on_gone(range);
         }
     }
 

@@ -101,7 +101,7 @@ impl Core {
                     core.cache_route(location);
                 }
             } else {
-                core.store_failed(store, &slot);
+                core.store_failed(store, &slot, range);
             }
             slot.is_probing.store(false, Ordering::Relaxed);
         }));

@@ -14,7 +14,8 @@
 //! * `deadline`: the deadline of one call or transaction, and cancelled calls.
 //! * `locality`: the nearest replica, and timestamps for stale reads.
 //! * `nodes`: failover for requests that any node serves.
-//! * `preferred`: the endpoint that those requests try first.
+//! * `preferred`: the node that those requests try first.
+//! * `roster`: the members that an admin client knows besides its endpoints.
 //! * `feed_nodes`: those nodes for feeds and cursors, and the check of the cluster's history.
 //! * `send`: route lookup, grouping by range, and region errors.
 //! * `overload`: how an attempt behaves towards a busy store.
@@ -36,6 +37,7 @@ pub(crate) mod preferred;
 mod reach;
 mod refusals;
 pub(crate) mod request;
+pub(crate) mod roster;
 pub(crate) mod send;
 pub(crate) mod status_cache;
 mod stores;

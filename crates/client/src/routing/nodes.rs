@@ -7,6 +7,7 @@ use std::time::Duration;
 use cribwork_types::{BoxFuture, RuntimeExt, mutant};
 
 use crate::ClientError;
+use crate::channel::endpoints::{in_turn, none_responds};
 use crate::channel::health_probe::ResponseWait;
 use crate::channel::{ChannelError, Connector};
 use crate::routing::call::{Call, RetryDelay, RetryReason};
@@ -28,11 +29,12 @@ pub(crate) struct Failover<C> {
     open: Connect<C>,
     /// Returns the bytes that a channel has received.
     received: fn(&C) -> u64,
-    /// The endpoints, and after the first failure also the other stores.
-    addresses: Vec<String>,
-    current: usize,
-    /// The client's preferred endpoint as of the last call.
-    preferred: Option<usize>,
+    /// The stores as of the last time that all other addresses had failed.
+    stores: Vec<String>,
+    /// The address of the current node.
+    current: String,
+    /// The client's preferred node as of the last call.
+    preferred: Option<String>,
     channel: Option<C>,
 }
 
@@ -43,20 +45,19 @@ impl<C: Clone + Send + Sync> Failover<C> {
         open: Connect<C>,
         received: fn(&C) -> u64,
     ) -> Self {
-        let addresses = core.options.endpoints.clone();
         let preferred = core.preferred.get();
-        let current = preferred.unwrap_or(0);
-        Self { core, attempt_timeout, open, received, addresses, current, preferred, channel: None }
+        let current = preferred.clone().unwrap_or_else(|| core.options.endpoints[0].clone());
+        let stores = Vec::new();
+        Self { core, attempt_timeout, open, received, stores, current, preferred, channel: None }
     }
 
-    /// The open connection and the index of its endpoint, unless it leads to another store.
-    pub(crate) fn into_connection(self) -> Option<(usize, C)> {
-        let is_endpoint = self.current < self.core.options.endpoints.len();
-        self.channel.filter(|_| is_endpoint).map(|channel| (self.current, channel))
+    /// The open connection and its address.
+    pub(crate) fn into_connection(self) -> Option<(String, C)> {
+        self.channel.map(|channel| (self.current, channel))
     }
 
-    /// Starts with an earlier [`Self::into_connection`], unless the client prefers another endpoint by now.
-    pub(crate) fn reusing(mut self, connection: Option<(usize, C)>) -> Self {
+    /// Starts with an earlier [`Self::into_connection`], unless the client prefers another node by now.
+    pub(crate) fn reusing(mut self, connection: Option<(String, C)>) -> Self {
         self.channel = connection.filter(|it| it.0 == self.current).map(|it| it.1);
         self
     }
@@ -66,48 +67,71 @@ impl<C: Clone + Send + Sync> Failover<C> {
         self.core.preferred.get() != self.preferred
     }
 
-    /// Goes to the endpoint that another call has failed over to, if there is one.
+    /// Goes to the node that another call has failed over to, if there is one.
     fn follow_client(&mut self) {
         let preferred = self.core.preferred.get();
-        if std::mem::replace(&mut self.preferred, preferred) != preferred
-            && let Some(index) = preferred.filter(|index| *index != self.current)
+        if std::mem::replace(&mut self.preferred, preferred.clone()) != preferred
+            && let Some(address) = preferred.filter(|address| *address != self.current)
         {
-            (self.current, self.channel) = (index, None);
+            self.current = address;
+            self.channel = None;
         }
+    }
+
+    /// The endpoints and the members of the placement group, and then the other stores.
+    fn addresses(&self) -> Vec<String> {
+        let mut addresses = in_turn(&self.core.options.endpoints, self.core.pd.member_addresses());
+        for store in &self.stores {
+            if !addresses.contains(store) {
+                addresses.push(store.clone());
+            }
+        }
+        addresses
     }
 
     /// Makes the next request go to another node.
     pub(crate) async fn fail_over(&mut self) {
         self.channel = None;
-        let next = self.current + 1;
+        let addresses = self.addresses();
+        let next = addresses.iter().position(|it| *it == self.current).map_or(0, |at| at + 1);
         // This comes first, and so does the probe, because the caller may cancel the lookup.
-        self.current = next % self.addresses.len().max(1);
-        if next < self.addresses.len() {
+        self.current.clone_from(&addresses[next % addresses.len()]);
+        if next < addresses.len() {
             return;
         }
+        self.core.probe_pd();
+        let Some(mut stores) = self.look_up_stores().await else { return };
         let core = &self.core;
-        core.probe_pd();
-        let stores = core.runtime.timeout(core.options.attempt_timeout, core.pd.get_all_stores());
-        if let Ok(Ok(stores)) = stores.await {
-            let stores = stores.into_iter().map(|store| store.address);
-            let mut others: Vec<_> =
-                stores.filter(|it| !core.options.endpoints.contains(it)).collect();
-            if !core.pd.reaches_members() && !others.is_empty() {
-                // Each address that drops packets costs a timeout, so the endpoints come again after one.
-                others =
-                    vec![others.swap_remove(core.runtime.random_u64() as usize % others.len())];
-            }
-            self.addresses = core.options.endpoints.iter().cloned().chain(others).collect();
+        stores.retain(|it| !core.options.endpoints.contains(it));
+        if !core.pd.reaches_members() && !stores.is_empty() {
+            // Each address that drops packets costs a timeout, so the endpoints come again after one.
+            stores = vec![stores.swap_remove(core.runtime.random_u64() as usize % stores.len())];
         }
-        self.current = if next < self.addresses.len() { next } else { 0 };
+        self.stores = stores;
+        if let Some(address) = self.addresses().get(next) {
+            self.current.clone_from(address);
+        }
+    }
+
+    /// The addresses of the stores that have not been removed; `None` if the cluster does not respond.
+    async fn look_up_stores(&self) -> Option<Vec<String>> {
+        let core = &self.core;
+        let stores = core.runtime.timeout(core.options.attempt_timeout, core.pd.get_all_stores());
+        Some(stores.await.ok()?.ok()?.into_iter().map(|store| store.address).collect())
+    }
+
+    /// True if the cluster runs at other addresses than the current one. A refusal there may then be a stranger's.
+    async fn has_cluster_moved(&self) -> bool {
+        self.core.pd.reaches_members()
+            && !mutant!("former-endpoint-ends-calls")
+            && self.look_up_stores().await.is_some_and(|stores| !stores.contains(&self.current))
     }
 
     async fn connect(&mut self) -> Result<C, ChannelError> {
         if let Some(channel) = &self.channel {
             return Ok(channel.clone());
         }
-        let address = &self.addresses[self.current % self.addresses.len()];
-        let channel = (self.open)(self.core.connector.clone(), address.clone()).await?;
+        let channel = (self.open)(self.core.connector.clone(), self.current.clone()).await?;
         Ok(self.channel.insert(channel).clone())
     }
 
@@ -170,32 +194,41 @@ impl<C: Clone + Send + Sync> Failover<C> {
     {
         let runtime = self.core.runtime.clone();
         self.follow_client();
+        // The addresses that have not responded since the last one that has.
+        let mut silent = Vec::new();
         loop {
             let mut is_overdue = false;
-            let why = match self.attempt(&call, request.clone(), &send).await {
+            let outcome = self.attempt(&call, request.clone(), &send).await;
+            let is_refused = matches!(outcome, Some(Err(ChannelError::Refused { .. })));
+            silent.retain(|address| !is_refused && *address != self.current);
+            silent.extend((!is_refused).then(|| self.current.clone()));
+            let mut why = match outcome {
                 Some(Ok(response)) => {
-                    if self.current < self.core.options.endpoints.len() {
-                        self.preferred =
-                            self.core.preferred.on_served(self.preferred, self.current);
-                    }
+                    let core = &self.core;
+                    let before = self.preferred.as_deref();
+                    self.preferred =
+                        core.preferred.on_served(before, &self.current, &core.options.endpoints);
                     return Ok(response);
                 }
                 // Another cluster may have taken over the address of one store.
                 Some(Err(error))
-                    if error.is_wrong_cluster() && self.addresses.len() > call.turn + 1 =>
+                    if error.is_wrong_cluster() && self.addresses().len() > call.turn + 1 =>
                 {
                     error.to_string()
                 }
                 // Only at an endpoint does another cluster mean that the feed's own has been replaced.
                 Some(Err(error))
                     if error.is_foreign_position()
-                        && self.current >= self.core.options.endpoints.len()
+                        && !self.core.options.endpoints.contains(&self.current)
                         && !mutant!("stranger-ends-feed") =>
                 {
                     error.to_string()
                 }
                 Some(Err(error @ ChannelError::Refused { retryable: false, .. })) => {
-                    return Err(call.refusal_error(error));
+                    if !error.is_of_connection() || !self.has_cluster_moved().await {
+                        return Err(call.refusal_error(error));
+                    }
+                    error.to_string()
                 }
                 Some(Err(error)) => {
                     call.lost |= matches!(error, ChannelError::Unknown(_));
@@ -207,6 +240,10 @@ impl<C: Clone + Send + Sync> Failover<C> {
                     "the node did not respond".to_owned()
                 }
             };
+            let addresses = self.addresses();
+            if addresses.iter().all(|address| silent.contains(address)) {
+                why = none_responds(&addresses, &why);
+            }
             self.fail_over().await;
             let reason = RetryReason { is_overdue, ..RetryReason::new(RetryDelay::Grow, why) };
             call.pause(&*runtime, vec![reason]).await?;

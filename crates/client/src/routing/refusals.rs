@@ -13,7 +13,7 @@ use crate::{ChannelError, ClientError};
 
 impl Core {
     /// One such store is like one that is down, because another replica may serve. If all voters of the range are like
-    /// that, waiting does not help.
+    /// that, the client looks the range up again. If they refuse once more, waiting does not help.
     pub(super) fn on_refused_connection<T>(
         &self,
         call: &Call,
@@ -22,10 +22,9 @@ impl Core {
         slot: &Arc<Slot>,
         error: ChannelError,
     ) -> Result<Attempt<T>, ClientError> {
-        self.store_failed(store, slot);
+        self.store_failed(store, slot, range.id);
         // After a lost attempt, a refusal would claim that the call had no effect.
-        if !call.may_have_applied()
-            && range.voters().all(|it| it.store == store || call.refused_by.contains(&it.store))
+        if !call.may_have_applied() && range.voters().all(|it| call.refused_by.contains(&it.store))
         {
             return Err(ClientError::from_channel(call.what, error));
         }

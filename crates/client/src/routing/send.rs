@@ -392,7 +392,7 @@ impl Core {
             }
             ChannelError::Refused { .. } => Err(ClientError::from_channel(call.what, error)),
             ChannelError::Unsent(why) => {
-                self.store_failed(store, slot);
+                self.store_failed(store, slot, range.id);
                 Ok(Err(RetryReason::new(RetryDelay::Grow, why)))
             }
             ChannelError::Unknown(why) => {
@@ -400,7 +400,7 @@ impl Core {
                 let is_busy = is_overdue && slot.window.is_busy(self.runtime.now());
                 match is_busy || self.is_cut_short(call) {
                     true => self.probe_store(store, slot, range.id),
-                    false => self.store_failed(store, slot),
+                    false => self.store_failed(store, slot, range.id),
                 }
                 lost(call, effect, why)
             }
@@ -495,7 +495,7 @@ impl Core {
         if error.store_not_match.is_some() {
             // The address belongs to another store now.
             let slot = self.stores.slot(replica.store);
-            self.store_failed(replica.store, &slot);
+            self.store_failed(replica.store, &slot, route.descriptor.id);
             self.cache.write().on_gone(id);
             return grow(why);
         }

@@ -65,9 +65,20 @@ impl Stores {
     pub(crate) fn fail(&self, store: StoreId, slot: &Arc<Slot>, now: Duration) -> bool {
         let is_new = self.forget(store, slot);
         if is_new {
+            // Removed stores would otherwise stay for good.
+            if self.suspects.len() >= ADDRESSES_MAX {
+                self.suspects.retain(|_, failed| now < *failed + SUSPECT_FOR);
+            }
             self.suspects.insert(store, now);
         }
         is_new
+    }
+
+    /// True if `store` has failed, and no channel to it has opened since.
+    pub(crate) fn is_unreached(&self, store: StoreId) -> bool {
+        let is_open =
+            self.slots.get(&store).is_some_and(|it| matches!(it.channel.get(), Some(Ok(_))));
+        !is_open && self.suspects.contains_key(&store)
     }
 
     pub(crate) fn is_suspect(&self, store: StoreId, now: Duration) -> bool {

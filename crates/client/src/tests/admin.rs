@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use cribwork_proto::addressee::WRONG_CLUSTER;
 use cribwork_proto::cribwork::admin;
 use cribwork_types::{ClusterId, RangeId, Runtime, StoreId};
 
-use crate::channel::endpoints::Survey;
+use crate::channel::endpoints::{Survey, in_turn};
 use crate::routing::nodes::{Connect, Failover};
 use crate::routing::preferred::Preferred;
 use crate::routing::request::Effect;
@@ -241,9 +242,52 @@ async fn the_preferred_endpoint_comes_first_although_it_has_missed_the_survey() 
     let preferred = Preferred::default();
     let admin = client(&["stuck", "late"]).preferring(preferred.clone());
     admin.nodes().await.unwrap();
-    preferred.on_served(None, 1);
+    preferred.on_served(None, "late", &[]);
     admin.nodes().await.unwrap();
-    assert_eq!(preferred.get(), Some(1), "a local answer has brought calls back to a stuck node");
+    assert_eq!(
+        preferred.get().as_deref(),
+        Some("late"),
+        "a local answer has brought calls back to a stuck node"
+    );
+}
+
+/// The failover of a client whose only endpoint is no longer among the stores, which are "1", "2" and "3".
+async fn with_former_endpoint() -> Failover<String> {
+    let client = Cluster::new(&[]).client_with(ClientOptions::new(["former"])).await;
+    let connect: Connect<String> = |_, address| Box::pin(async { Ok(address) });
+    Failover::with(client.core().clone(), Duration::from_secs(1), connect, |_| 0)
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_cluster_at_a_former_endpoint_ends_no_call() {
+    let mut nodes = with_former_endpoint().await;
+    let ask = |address: String, ()| async move {
+        let refusal = ChannelError::Refused {
+            code: WRONG_CLUSTER.to_owned(),
+            message: "this is another cluster".to_owned(),
+            hint: String::new(),
+            retryable: false,
+        };
+        if address == "former" { Err(refusal) } else { Ok(address) }
+    };
+    let served = nodes.call("status", Effect::Read, (), ask).await;
+    assert_eq!(served.as_deref(), Ok("1"), "a stranger at an old address ended a call");
+    assert_eq!(nodes.core.preferred.get().as_deref(), Some("1"), "later calls start there");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_that_reaches_no_node_names_those_that_it_has_tried() {
+    let fail = |_, ()| async { Err::<(), _>(ChannelError::Unsent("refused".to_owned())) };
+    let error = with_former_endpoint().await.call("status", Effect::Read, (), fail).await;
+    let said = "no known node of the cluster responds (tried former, 1, 2, 3)";
+    assert!(error.as_ref().unwrap_err().to_string().contains(said), "{error:?}");
+}
+
+#[test]
+fn a_member_is_tried_after_each_endpoint() {
+    let list = |text: &str| text.split(' ').map(String::from).collect::<Vec<_>>();
+    assert_eq!(in_turn(&list("a b a c"), list("x b y")), list("a x b y c"));
+    assert_eq!(in_turn(&list("a"), list("x y")), list("a x y"));
 }
 
 #[tokio::test(start_paused = true)]

@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cribwork_proto::addressee::WRONG_CLUSTER;
 use cribwork_proto::cribwork::txn::txn_server::{Txn, TxnServer};
 use cribwork_proto::cribwork::{admin as adm, txn};
 use cribwork_proto::pdpb::pd_server::{Pd, PdServer};
@@ -16,7 +17,7 @@ use cribwork_proto::tikvpb::batch_commands_response::Response as BatchResponse;
 use cribwork_proto::tikvpb::tikv_server::{Tikv, TikvServer};
 use cribwork_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 use cribwork_proto::{kvrpcpb as kv, metapb, pdpb as pd};
-use cribwork_types::{ClusterId, RangeId, Timestamp};
+use cribwork_types::{ClusterId, RangeId, StoreId, Timestamp};
 use futures::{Stream, StreamExt, stream};
 use parking_lot::Mutex;
 use tokio_stream::wrappers::TcpListenerStream;
@@ -25,6 +26,7 @@ use tonic::codegen::{Service, http};
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::channel::endpoints::REFRESH_PERIOD;
 use crate::testing::{TestRuntime, bytes};
 use crate::{
     AdminClient, ChannelError, Client, ClientError, ClientOptions, Command, CommandResponse,
@@ -32,6 +34,8 @@ use crate::{
 };
 
 const CLUSTER: u64 = 42;
+const REMOVED_STORE: u64 = 8;
+const FORGOTTEN_STORE: u64 = 9;
 
 type RpcFuture<'a, T> = Pin<Box<dyn Future<Output = Result<Response<T>, Status>> + Send + 'a>>;
 type Streamed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -45,6 +49,18 @@ struct Node {
     leader: Option<String>,
     /// It never responds to a request for timestamps.
     is_stuck: bool,
+    fate: Arc<Mutex<Fate>>,
+}
+
+/// What has become of a node.
+#[derive(Clone, Default)]
+enum Fate {
+    #[default]
+    Member,
+    /// It reports the node at this address as the only member.
+    Replaced(String),
+    /// A node of another cluster runs at its address.
+    Stranger,
 }
 
 /// Implements a service: methods with a body return its result, the others return `Unimplemented`.
@@ -95,8 +111,20 @@ impl Node {
     }
 
     fn member(&self) -> pd::Member {
-        let client_urls = vec![format!("http://{}", self.leader.as_ref().unwrap_or(&self.address))];
-        pd::Member { client_urls, ..Default::default() }
+        let address = match self.fate.lock().clone() {
+            Fate::Replaced(successor) => successor,
+            _ => self.leader.clone().unwrap_or_else(|| self.address.clone()),
+        };
+        pd::Member { client_urls: vec![format!("http://{address}")], ..Default::default() }
+    }
+
+    fn check_cluster(&self) -> Result<(), Status> {
+        if !matches!(*self.fate.lock(), Fate::Stranger) {
+            return Ok(());
+        }
+        let mut status = Status::failed_precondition("this is another cluster");
+        status.metadata_mut().insert("cribwork-code", WRONG_CLUSTER.parse().unwrap());
+        Err(status)
     }
 
     fn region(&self) -> pd::GetRegionResponse {
@@ -225,6 +253,7 @@ impl Pd for Node {
     {
         let mut requests = request.into_inner();
         Box::pin(async move {
+            self.check_cluster()?;
             if self.is_stuck {
                 std::future::pending::<()>().await;
             }
@@ -244,6 +273,7 @@ impl Pd for Node {
     rpcs! {
         get_cluster_info(pd::GetClusterInfoRequest) -> pd::GetClusterInfoResponse;
         get_members(pd::GetMembersRequest) -> pd::GetMembersResponse = |node, _request| {
+            node.check_cluster()?;
             let member = node.member();
             ok(pd::GetMembersResponse {
                 header: header(),
@@ -257,8 +287,13 @@ impl Pd for Node {
         alloc_id(pd::AllocIdRequest) -> pd::AllocIdResponse;
         get_store(pd::GetStoreRequest) -> pd::GetStoreResponse = |node, request| {
             assert_eq!(request.header.unwrap().cluster_id, CLUSTER);
-            let store =
+            let mut store =
                 metapb::Store { id: request.store_id, address: node.address, ..Default::default() };
+            match store.id {
+                REMOVED_STORE => store.set_state(metapb::StoreState::Tombstone),
+                FORGOTTEN_STORE => return Err(Status::not_found("invalid store ID 9, not found")),
+                _ => {}
+            }
             ok(pd::GetStoreResponse { header: header(), store: Some(store) })
         };
         get_all_stores(pd::GetAllStoresRequest) -> pd::GetAllStoresResponse;
@@ -302,8 +337,10 @@ impl adm::admin_server::Admin for Node {
             status.metadata_mut().insert("cribwork-code", "CW-SERVER-DONE".parse().unwrap());
             Err(status)
         };
-        status(adm::StatusRequest) -> adm::StatusResponse =
-            |_node, _request| ok(adm::StatusResponse { cluster_id: CLUSTER, ..Default::default() });
+        status(adm::StatusRequest) -> adm::StatusResponse = |node, _request| {
+            node.check_cluster()?;
+            ok(adm::StatusResponse { cluster_id: CLUSTER, ..Default::default() })
+        };
         nodes(adm::NodesRequest) -> adm::NodesResponse;
         ranges(adm::RangesRequest) -> adm::RangesResponse;
         get_range(adm::GetRangeRequest) -> adm::GetRangeResponse;
@@ -408,6 +445,52 @@ async fn a_stuck_placement_leader_is_left_while_it_is_still_reported() {
     let options = ClientOptions { attempt_timeout, ..ClientOptions::new([stuck, follower]) };
     let client = Client::connect(options, TestRuntime::new()).await.unwrap();
     client.timestamp().await.unwrap();
+}
+
+/// Lets the clients refresh their members until `is_done`. Returns false if it does not come to hold.
+async fn refresh_until(is_done: impl Fn() -> bool) -> bool {
+    const REFRESHES_MAX: usize = 20;
+    for _ in 0..REFRESHES_MAX {
+        // A clock that stayed paused would run out the timeouts of the calls on the sockets.
+        tokio::time::pause();
+        tokio::time::advance(REFRESH_PERIOD).await;
+        tokio::time::resume();
+        let done = cribwork_testkit::wait_until("the members", &is_done);
+        if tokio::time::timeout(REFRESH_PERIOD / 10, done).await.is_ok() {
+            return true;
+        }
+    }
+    false
+}
+
+#[tokio::test]
+async fn idle_clients_outlive_the_node_that_they_were_started_with() {
+    let old = Node::default();
+    let endpoint = old.clone().listen().await;
+    let client = Client::connect_to([&endpoint]).await.unwrap();
+    let admin = AdminClient::from_endpoints([&endpoint]).unwrap();
+    admin.status().await.unwrap();
+
+    let new = Node::serve().await;
+    *old.fate.lock() = Fate::Replaced(new.clone());
+    let expected = [endpoint, new];
+    let have_learned = || [&admin, &client.admin()].iter().all(|it| it.known() == expected);
+    assert!(refresh_until(have_learned).await, "a client has not learned the new node");
+
+    *old.fate.lock() = Fate::Stranger;
+    client.timestamp().await.unwrap();
+    client.admin().status().await.unwrap();
+    admin.status().await.unwrap();
+    assert_eq!(client.core().pd.member_addresses(), expected[1..], "the old node is forgotten");
+}
+
+#[tokio::test]
+async fn a_removed_store_counts_as_down() {
+    let client = connect().await;
+    for store in [REMOVED_STORE, FORGOTTEN_STORE] {
+        let found = client.core().pd.get_store(StoreId(store)).await;
+        assert_eq!(found, Err(ChannelError::Unsent(format!("store {store} has been removed"))));
+    }
 }
 
 #[tokio::test]

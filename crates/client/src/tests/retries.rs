@@ -64,6 +64,24 @@ async fn concurrent_callers_share_one_failed_connection_attempt() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_range_is_looked_up_again_when_all_its_known_stores_are_gone() {
+    for has_strangers in [false, true] {
+        let cluster = Cluster::new(&[]);
+        let client = cluster.client().await;
+        let mut call = client.core().call("route", Effect::Read);
+        client.core().route(&mut call, &bytes("a")).await.unwrap();
+        let gone = if has_strangers { &cluster.untrusted } else { &cluster.dead };
+        gone.lock().extend([1, 2, 3]);
+        for location in cluster.ranges.lock().iter_mut() {
+            location.range.replicas.iter_mut().for_each(|replica| replica.store.0 += 3);
+            location.leader = Some(location.range.replicas[0]);
+        }
+        let written = client.raw().put("a", "1").await;
+        assert_eq!(written, Ok(()), "the client kept a route to stores that are gone");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_named_leader_is_asked_at_once() {
     let (cluster, client) = warm(&[]).await;
     cluster.lead(1, 3);

@@ -58,12 +58,17 @@ impl Chain<'_> {
     }
 
     /// Reports a failure, unless it is a mistake on the command line or no node can be reached.
-    pub(super) async fn failed(self, failure: &Failure) {
+    /// A command that has a `client` passes it, because its endpoints may be gone by now.
+    async fn failed(self, client: Option<&Client>, failure: &Failure) {
         if failure.exit == exit::USAGE || failure.code == "CW-CLIENT-CONNECT" {
             return;
         }
         let sent = async {
-            let reporter = reporter(&connect_briefly(self.context).await?, self.url);
+            let client = match client {
+                Some(client) => client.within(Some(CLUSTER_WAIT_MAX)),
+                None => connect_briefly(self.context).await?,
+            };
+            let reporter = reporter(&client, self.url);
             reporter.failed(self.keys, &failure.code, &failure.message, &failure.hint).await
         };
         if let Err(error) = sent.await {
@@ -78,7 +83,7 @@ impl Chain<'_> {
     ) -> Result<(), Failure> {
         let outcome = command.await;
         if let Err(failure) = &outcome {
-            self.failed(failure).await;
+            self.failed(None, failure).await;
         }
         outcome
     }
@@ -96,7 +101,7 @@ impl Chain<'_> {
                 let result = results.borrow_and_update().clone();
                 match result {
                     Some(Ok(backup)) => self.succeeded(client, repository, &backup).await,
-                    Some(Err(failure)) => self.failed(&failure).await,
+                    Some(Err(failure)) => self.failed(Some(client), &failure).await,
                     None => {}
                 }
             }

@@ -67,6 +67,12 @@ pub trait Dial: Send + Sync + 'static {
     fn may_relay(&self) -> bool {
         true
     }
+
+    /// False for a client inside a node. Its endpoint lasts as long as it does, so it need not ask for the members.
+    #[doc(hidden)]
+    fn follows_members(&self) -> bool {
+        true
+    }
 }
 
 struct TcpDial;
@@ -199,7 +205,7 @@ impl Connector for GrpcConnector {
     }
 
     async fn connect_pd(&self, endpoints: &[String]) -> Result<Arc<dyn PdChannel>, ChannelError> {
-        Ok(Arc::new(pd::GrpcPd::connect(self.clone(), endpoints.to_vec()).await?))
+        Ok(pd::GrpcPd::connect(self.clone(), endpoints.to_vec()).await?)
     }
 
     async fn connect_admin(&self, endpoint: &str) -> Result<Arc<dyn AdminChannel>, ChannelError> {

@@ -1,12 +1,14 @@
 //! The placement driver over gRPC. Any node accepts requests and forwards them to the placement leader; connecting to
 //! the leader saves that hop. When a node fails, the client moves to the next one.
+//!
+//! A background task keeps the list of members current, so the client outlives all nodes that it was started with.
 
 mod keyspaces;
 
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -16,15 +18,16 @@ use cribwork_proto::bounds::BoundsView;
 use cribwork_proto::pdpb::pd_client::PdClient;
 use cribwork_proto::{ConvertError, metapb, pdpb};
 use cribwork_types::{
-    ClusterId, KeyRange, RangeId, ReplicaDescriptor, RuntimeExt, StoreId, Timestamp,
+    ClusterId, KeyRange, RangeId, ReplicaDescriptor, Runtime, RuntimeExt, StoreId, Timestamp,
+    mutant,
 };
 use parking_lot::RwLock;
-use tokio::sync::{Mutex, mpsc};
+use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
 use super::{GrpcConnector, RESPONSE_BYTES_MAX, repeatable_error};
-use crate::channel::endpoints::Survey;
+use crate::channel::endpoints::{REFRESH_PERIOD, Survey, none_responds};
 use crate::channel::health_probe::{PROBE_DELAY, ResponseWait};
 use crate::channel::region::descriptor;
 use crate::channel::{
@@ -40,6 +43,11 @@ const HOP_ROUND_TRIPS: u32 = 4;
 /// How long the client avoids a node that has let a request time out. A stuck node still answers probes, and is
 /// reported as leader until the others have elected a new one.
 const AVOID_FOR: Duration = Duration::from_secs(5);
+
+/// The most members that a client remembers. A placement group has five, and a few more while it changes.
+const MEMBERS_MAX: usize = 16;
+/// How a placement driver says that it does not know a store. The text is the same in TiKV's.
+const UNKNOWN_STORE: &str = "invalid store ID";
 
 type Client = PdClient<Addressed>;
 
@@ -79,15 +87,33 @@ pub(super) struct GrpcPd {
     searching: Mutex<()>,
     /// See [`PdChannel::reaches_members`].
     reaches_members: AtomicBool,
+    /// Ends the task of [`follow_members`] when it is dropped.
+    _following: oneshot::Sender<()>,
+}
+
+/// Refreshes the members of `pd` until `dropped` completes. An idle client does so too, because it would otherwise know
+/// no running node at its next call.
+async fn follow_members(
+    pd: Weak<GrpcPd>,
+    runtime: Arc<dyn Runtime>,
+    mut dropped: oneshot::Receiver<()>,
+) {
+    while runtime.timeout(REFRESH_PERIOD, &mut dropped).await.is_err() {
+        let Some(pd) = pd.upgrade() else { return };
+        if let Err(error) = pd.refresh_members().await {
+            tracing::debug!(%error, "cannot refresh the cluster's members");
+        }
+    }
 }
 
 impl GrpcPd {
     pub(super) async fn connect(
         connector: GrpcConnector,
         endpoints: Vec<String>,
-    ) -> Result<Self, ChannelError> {
+    ) -> Result<Arc<Self>, ChannelError> {
         let (runtime, limit) = (&*connector.runtime, connector.connect_timeout);
         let survey = Survey::take(runtime, &connector, &endpoints, limit).await?;
+        let (following, dropped) = oneshot::channel();
         let mut pd = Self {
             connector,
             members: RwLock::new(Vec::new()),
@@ -98,11 +124,54 @@ impl GrpcPd {
             avoided: RwLock::default(),
             searching: Mutex::default(),
             reaches_members: AtomicBool::new(false),
+            _following: following,
         };
         let (link, members) = pd.find_node(&survey).await?;
         pd.cluster = members.cluster;
         pd.adopt(link, members);
+        let pd = Arc::new(pd);
+        let runtime = &pd.connector.runtime;
+        if pd.connector.dial.follows_members() && !mutant!("members-never-refreshed") {
+            runtime.spawn(Box::pin(follow_members(Arc::downgrade(&pd), runtime.clone(), dropped)));
+        }
         Ok(pd)
+    }
+
+    /// Asks the current node for the members, and moves to the leader if that is another node. A node that has left the
+    /// cluster may still respond, but with the members of that time.
+    async fn refresh_members(&self) -> Result<(), ChannelError> {
+        let members = match self.members().await {
+            // The failure has dropped the link, so this call goes to another node.
+            Err(ChannelError::Unsent(_) | ChannelError::Unknown(_)) => self.members().await?,
+            members => members?,
+        };
+        let is_at_leader =
+            |link: &Link, members: &Members| members.leader.as_ref() == Some(&link.address);
+        let stays = self.link.read().as_ref().is_some_and(|link| is_at_leader(link, &members));
+        let is_new = members.addresses.iter().any(|it| !self.members.read().contains(it));
+        self.remember(members.addresses);
+        // A client behind a balancer tries the members' own addresses only when they change.
+        if !stays && (self.reaches_members() || is_new) {
+            let (link, members) = self.find_node(&Survey::default()).await?;
+            if is_at_leader(&link, &members) {
+                self.adopt(link, members);
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces the known members. A node that has just joined may know none yet.
+    fn remember(&self, mut addresses: Vec<String>) {
+        addresses.truncate(MEMBERS_MAX);
+        if !addresses.is_empty() {
+            *self.members.write() = addresses;
+        }
+    }
+
+    /// True if the client reaches the members, and `address` is none of them. It may be the alias of one, or else it
+    /// may be gone or belong to another cluster by now.
+    fn is_outsider(&self, address: &String) -> bool {
+        self.reaches_members() && !self.members.read().contains(address)
     }
 
     fn header(&self) -> Option<pdpb::RequestHeader> {
@@ -117,7 +186,7 @@ impl GrpcPd {
 
     fn adopt(&self, link: Arc<Link>, members: Members) {
         self.reaches_members.fetch_or(members.addresses.contains(&link.address), Ordering::Relaxed);
-        *self.members.write() = members.addresses;
+        self.remember(members.addresses);
         *self.link.write() = Some(link);
     }
 
@@ -169,7 +238,13 @@ impl GrpcPd {
         addresses.rotate_left(start);
         let failed = self.failed.write().take();
         addresses.sort_by_cached_key(|address| {
-            (self.is_avoided(address), Some(address) == failed.as_ref(), !survey.is_member(address))
+            let has_failed = Some(address) == failed.as_ref();
+            (
+                self.is_avoided(address),
+                has_failed,
+                self.is_outsider(address),
+                !survey.is_member(address),
+            )
         });
         if !self.reaches_members() {
             // Each address that drops packets costs a timeout, while a balancer may lead to a live node at once.
@@ -177,10 +252,10 @@ impl GrpcPd {
             addresses.truncate(self.endpoints.len() + 1);
         }
         let mut last = ChannelError::Unsent("no endpoints".to_owned());
-        for address in addresses {
-            match self.try_node(&address).await {
+        for address in &addresses {
+            match self.try_node(address).await {
                 Ok(found) => {
-                    let leader = found.1.leader.clone().filter(|leader| *leader != address);
+                    let leader = found.1.leader.clone().filter(|leader| leader != address);
                     let Some(leader) = leader else { return Ok(found) };
                     if self.is_avoided(&leader) {
                         found
@@ -203,13 +278,18 @@ impl GrpcPd {
                         .unwrap_or(found));
                 }
                 // Another cluster may run at a member's address.
-                Err(_) if !self.endpoints.contains(&address) && !self.reaches_members() => {}
+                Err(_) if !self.endpoints.contains(address) && !self.reaches_members() => {}
                 // The other nodes would refuse too, and one that is down would hide the reason.
                 Err(error) if error.is_denied() => return Err(error),
                 Err(error) => last = error,
             }
         }
-        Err(last)
+        match last {
+            ChannelError::Unsent(why) if self.reaches_members() => {
+                Err(ChannelError::Unsent(none_responds(&addresses, &why)))
+            }
+            last => Err(last),
+        }
     }
 
     fn is_avoided(&self, address: &str) -> bool {
@@ -410,6 +490,10 @@ impl PdChannel for GrpcPd {
         self.reaches_members.load(Ordering::Relaxed)
     }
 
+    fn member_addresses(&self) -> Vec<String> {
+        if self.reaches_members() { self.members.read().clone() } else { Vec::new() }
+    }
+
     fn keyspaces(&self) -> Option<&dyn KeyspaceChannel> {
         Some(self)
     }
@@ -468,9 +552,18 @@ impl PdChannel for GrpcPd {
 
     async fn get_store(&self, id: StoreId) -> Result<StoreAddress, ChannelError> {
         let request = pdpb::GetStoreRequest { header: self.header(), store_id: id.get() };
-        let response = self.call(|mut pd| async move { pd.get_store(request).await }).await?;
-        checked(response.header)?;
-        let store = response.store.ok_or_else(|| missing("store"))?;
+        let response = self.call(|mut pd| async move { pd.get_store(request).await }).await;
+        // Only an old route leads to such a store. To the caller it is down, and its address may be another's by now.
+        let removed = || ChannelError::Unsent(format!("store {id} has been removed"));
+        let store = match response.and_then(|it| checked(it.header).map(|_| it.store)) {
+            Err(ChannelError::Refused { message, .. }) if message.contains(UNKNOWN_STORE) => {
+                return Err(removed());
+            }
+            store => store?.ok_or_else(|| missing("store"))?,
+        };
+        if store.state() == metapb::StoreState::Tombstone {
+            return Err(removed());
+        }
         Ok(StoreAddress { id: StoreId(store.id), address: store.address })
     }
 

@@ -23,6 +23,10 @@ impl PdChannel for InKeyspace<dyn PdChannel> {
         self.inner.reaches_members()
     }
 
+    fn member_addresses(&self) -> Vec<String> {
+        self.inner.member_addresses()
+    }
+
     async fn get_region(&self, key: Bytes) -> Result<Option<RangeLocation>, ChannelError> {
         Ok(self
             .inner

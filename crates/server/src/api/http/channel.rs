@@ -115,6 +115,10 @@ impl Dial for OwnDial {
         false
     }
 
+    fn follows_members(&self) -> bool {
+        false
+    }
+
     fn dial(&self, endpoint: Endpoint) -> BoxFuture<Result<Channel, tonic::transport::Error>> {
         if endpoint.uri().authority().is_none_or(|it| it.as_str() != self.node.address()) {
             return self.others.dial(endpoint);
