@@ -38,6 +38,7 @@ impl Members {
     async fn learn(self: Arc<Self>, name: Name) {
         let parts = &self.router.parts;
         loop {
+            self.known.lock().retain(|(_, store), _| !parts.addresses.is_removed(*store));
             for store in parts.addresses.all() {
                 let is_known = self.known.lock().contains_key(&(name.clone(), store.id));
                 if !is_known && parts.multi.store_is_live(store.id) {

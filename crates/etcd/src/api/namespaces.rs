@@ -20,7 +20,7 @@ use cribwork_proto::cribwork::namespaces::{
 };
 use cribwork_proto::etcd::cribwork::relay::HeadStatus;
 use cribwork_proto::etcd::etcdserverpb::AlarmType;
-use cribwork_types::namespace::{Name, area};
+use cribwork_types::namespace::{DELETION_PREFIX, Name, area};
 use cribwork_types::{FeatureLevel, KeyRange, RuntimeExt};
 use futures::future::join_all;
 use prost::Message;
@@ -65,6 +65,10 @@ fn is_used(it: &Summary) -> bool {
 /// True for a namespace that has been emptied, and not written to since.
 fn is_emptied(it: &Summary) -> bool {
     it.revision == it.opened && it.keys == 0 && it.leases == 0 && !it.own_users
+}
+
+fn is_deleted(it: &Summary) -> bool {
+    it.imported.starts_with(DELETION_PREFIX) && is_emptied(it)
 }
 
 fn change(Change { key, value, version, time_ms, .. }: Change) -> wire::Change {
@@ -113,14 +117,14 @@ impl NamespacesApi {
         }
     }
 
-    /// The used namespaces whose heads this store leads.
+    /// The used namespaces whose heads this store leads, without the deleted ones.
     pub(crate) fn led(&self) -> Vec<Summary> {
         let store = self.0.context.parts.store.get();
         let summaries = self.0.context.led_heads().into_iter().map(|(name, range, state)| {
             let head = HeadStatus { range: range.get(), store, ..HeadStatus::default() };
             self.summary(&name, (state, head))
         });
-        summaries.filter(is_used).collect()
+        summaries.filter(|it| is_used(it) && !is_deleted(it)).collect()
     }
 
     fn client<T>(&self, request: &Request<T>, name: &str) -> Result<Client, Failure> {

@@ -199,6 +199,9 @@ impl Router {
             {
                 stale.drain(&self.parts);
             }
+            if !links.contains_key(&store) {
+                links.retain(|other, _| !self.parts.addresses.is_removed(*other));
+            }
             let link = links.entry(store).or_insert_with(|| Link::open(&self.parts, store));
             link.send(call).ok_or_else(|| no_leader("too many calls wait for the leader"))?
         };
