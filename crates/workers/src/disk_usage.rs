@@ -177,6 +177,11 @@ impl DiskMonitor {
         self.seen.lock().usage != DiskUsage::Enough
     }
 
+    /// True if most of the reserve is used too.
+    pub(crate) fn is_spent(&self) -> bool {
+        self.seen.lock().usage == DiskUsage::Spent
+    }
+
     /// True if the disk is full, or less than another reserve away from it.
     pub(crate) fn is_low(&self) -> bool {
         let seen = self.seen.lock();

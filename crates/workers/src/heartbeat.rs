@@ -304,6 +304,7 @@ impl HeartbeatSender {
             used_bytes: parts.sizes.used_bytes(),
             capacity_bytes: parts.disk.space().capacity_bytes,
             disk_full: parts.disk.is_full(),
+            disk_spent: parts.disk.is_spent(),
             disk_low: parts.disk.is_threatened_by(parts.sizes.used_bytes()),
             sync_ms: sync_time.map(|took| took.as_millis() as u64),
             resigned_for_ms: parts.multi.resigned_for().as_millis() as u64,

@@ -94,6 +94,9 @@ impl PlacementDriver {
             if state.restart_loops.current(now).contains_key(&store) {
                 let summary = format!("store {store} keeps restarting, and counts as down");
                 decisions.push(about(REPAIR, summary, wall_ms));
+            } else if state.absences(now).contains_key(&store) {
+                let summary = format!("store {store} has no space for entries, and counts as down");
+                decisions.push(about(REPAIR, summary, wall_ms));
             } else if self.restarting_stores(state).contains(&store) {
                 decisions.push(about_restart(store, wall_ms));
             }

@@ -128,6 +128,7 @@ impl PlacementDriver {
             }
             let full = request.full
                 || state.store_stats.get(&store).is_some_and(|stats| stats.fully_reported);
+            let spent_before = state.store_stats.get(&store).and_then(|stats| stats.spent_since);
             let stats = StoreStats {
                 at: runtime.now(),
                 leaders: request.leaders,
@@ -135,6 +136,7 @@ impl PlacementDriver {
                 used_bytes: request.used_bytes,
                 capacity_bytes: request.capacity_bytes,
                 disk_full: request.disk_full,
+                spent_since: request.disk_spent.then(|| spent_before.unwrap_or(runtime.now())),
                 evict_at: state.evict_at(request, runtime.now()),
                 sync_ms: request.sync_ms,
                 resigned_for_ms: request.resigned_for_ms,

@@ -41,9 +41,9 @@ impl LeaderState {
             let mut busy = self.operators.iter().flat_map(|running| running.operator.ranges());
             current.as_ref() == plan.ranges.get(&id) && !busy.any(|range| range == id)
         };
-        let loops = self.restart_loops.current(now);
+        let absences = self.absences(now);
         let is_same_store = |store| {
-            let state = self.scheduling_state(store, loops.contains_key(&store), now);
+            let state = self.scheduling_state(store, absences.contains_key(&store), now);
             plan.stores.get(&store).is_none_or(|was| *was == state)
         };
         (operator.ranges().all(is_same_range) && operator.stores().all(is_same_store))

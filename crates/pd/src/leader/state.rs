@@ -44,6 +44,8 @@ pub(super) struct StoreStats {
     pub(super) capacity_bytes: u64,
     /// The store rejects new data.
     pub(super) disk_full: bool,
+    /// Since when it has refused entries for lack of space, by the runtime clock.
+    pub(super) spent_since: Option<Duration>,
     /// While its disk is low: when that calls for the eviction of a cursor, by the runtime clock.
     pub(super) evict_at: Option<Duration>,
     /// Recent duration of a disk sync.

@@ -1,6 +1,7 @@
 //! Keeps the schedulers' view of the cluster up to date. It receives only the ranges that have changed, a few for each
 //! time that it holds the lock of the leader's state.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,12 +9,12 @@ use cribwork_placement::{
     IndexedView, PlacementPolicy, RangeView, STRAY_LEARNER_MS, StoreState, StoreView,
 };
 use cribwork_rpc::{ServerError, StoreInfo};
-use cribwork_types::{RangeId, StoreId};
+use cribwork_types::{RangeId, StoreId, mutant};
 use parking_lot::Mutex;
 
 use super::PlacementDriver;
 use super::plan::Planner;
-use super::state::LeaderState;
+use super::state::{LeaderState, StoreStats};
 
 /// A store without a heartbeat for this long is down.
 pub(super) const DOWN_AFTER: Duration = Duration::from_secs(3);
@@ -50,24 +51,41 @@ impl LeaderState {
         }
     }
 
-    /// The state that the schedulers see. A store in a restart loop is down even while it runs.
+    /// The state that the schedulers see. An [absent](Self::absences) store is down even while it runs.
     pub(super) fn scheduling_state(
         &self,
         store: StoreId,
-        is_in_loop: bool,
+        is_absent: bool,
         now: Duration,
     ) -> StoreState {
         match self.store_state(store, now) {
-            StoreState::Up | StoreState::Draining if is_in_loop => StoreState::Down,
+            StoreState::Up | StoreState::Draining if is_absent => StoreState::Down,
             state => state,
         }
     }
 
-    /// `looping_for` is the length of the store's restart loop, if it is in one.
+    /// The stores that count as down although they send heartbeats, each with the time for which it has done so. Such a
+    /// store is in a restart loop, or has had no space for its ranges' entries for `repair_after`.
+    pub(super) fn absences(&self, now: Duration) -> BTreeMap<StoreId, Duration> {
+        let repair_after = Duration::from_millis(self.policy().repair_after_ms);
+        let spent_for = |(store, stats): (&StoreId, &StoreStats)| {
+            Some((*store, now.saturating_sub(stats.spent_since?)))
+        };
+        let mut absences: BTreeMap<_, _> = self.store_stats.iter().filter_map(spent_for).collect();
+        // If most disks are full, the ranges need those stores for their quorums.
+        if 2 * absences.len() > self.store_stats.len() || mutant!("spent-store-counts-as-up") {
+            absences.clear();
+        }
+        absences.retain(|_, length| *length > repair_after);
+        absences.extend(self.restart_loops.current(now));
+        absences
+    }
+
+    /// `absent_for` is the length of the store's [absence](Self::absences), if it has one.
     fn store_view(
         &self,
         info: &StoreInfo,
-        looping_for: Option<Duration>,
+        absent_for: Option<Duration>,
         now: Duration,
     ) -> StoreView {
         let stats = self.store_stats.get(&info.id).copied().unwrap_or_default();
@@ -81,8 +99,8 @@ impl LeaderState {
             address: info.address.clone(),
             http: info.http.clone(),
             zone: info.zone.clone(),
-            state: self.scheduling_state(info.id, looping_for.is_some(), now),
-            heartbeat_age_ms: match looping_for {
+            state: self.scheduling_state(info.id, absent_for.is_some(), now),
+            heartbeat_age_ms: match absent_for {
                 // A decommissioning store stays live, so that it can hand over its only copies.
                 Some(length) if info.state != StoreState::Decommissioning => {
                     (length.as_millis() as u64).max(not_yet)
@@ -133,12 +151,12 @@ impl LeaderState {
 
     /// Updates all of `view` but its ranges.
     pub(super) fn update_view(&mut self, view: &mut IndexedView, now: Duration) {
-        let loops = self.restart_loops.current(now);
+        let absences = self.absences(now);
         let store_view =
-            |info: &StoreInfo| self.store_view(info, loops.get(&info.id).copied(), now);
+            |info: &StoreInfo| self.store_view(info, absences.get(&info.id).copied(), now);
         view.stores = self.stores.values().map(store_view).collect();
-        view.between_restarts =
-            loops.into_keys().filter(|it| self.store_is_live(*it, now)).collect();
+        view.absent_but_running =
+            absences.into_keys().filter(|it| self.store_is_live(*it, now)).collect();
         view.operators = self.operators.iter().map(|running| running.operator).collect();
         view.recently_moved = self.recently_moved(now);
         view.differing =

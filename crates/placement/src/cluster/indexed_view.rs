@@ -42,8 +42,8 @@ pub struct IndexedView {
     /// Stores that are stopping, or whose liveness heartbeats the placement leader misses. They may still count as
     /// live, because store heartbeats take seconds to time out.
     pub suspects: BTreeSet<StoreId>,
-    /// Stores that count as down because they keep restarting, but run at the moment.
-    pub between_restarts: BTreeSet<StoreId>,
+    /// Stores that count as down because they keep restarting or have no space, but run at the moment.
+    pub absent_but_running: BTreeSet<StoreId>,
     /// The limits that [`PlacementPolicy`] has no fields for.
     pub extra: ExtraPolicy,
     pub(crate) ranges: Arc<RangeTable>,
@@ -140,7 +140,7 @@ impl IndexedView {
 
     /// True if the store can take part in a conf change now. A repair may need one that keeps restarting.
     pub(crate) fn responds(&self, id: StoreId, policy: &PlacementPolicy) -> bool {
-        self.between_restarts.contains(&id) || self.store(id).is_some_and(|it| it.is_live(policy))
+        self.absent_but_running.contains(&id) || self.store(id).is_some_and(|it| it.is_live(policy))
     }
 
     /// The range with this id. Its ages are those that it was added with.

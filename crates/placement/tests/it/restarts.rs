@@ -79,7 +79,7 @@ fn a_store_that_keeps_restarting_helps_to_replace_a_dead_voter_while_it_runs() {
     model.pass(model.policy.repair_after_ms);
     let running = |model: &Model| {
         let mut view = model.indexed();
-        view.between_restarts.insert(StoreId(2));
+        view.absent_but_running.insert(StoreId(2));
         view
     };
     assert!(plan(&model, &[]).is_empty());

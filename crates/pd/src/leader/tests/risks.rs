@@ -1,8 +1,8 @@
-//! Drains and restart loops.
+//! Drains, restart loops and full disks.
 
 use std::time::Duration;
 
-use cribwork_placement::Operator;
+use cribwork_placement::{IndexedView, Operator};
 use cribwork_proto::cribwork::admin::{HeartbeatRequest, RegisterRequest};
 use cribwork_proto::cribwork::monitor::NodeReport;
 use cribwork_types::{FeatureLevel, StoreId};
@@ -57,6 +57,48 @@ fn a_store_that_keeps_restarting_is_replaced_and_gets_no_leaders() {
     run(18..35, &led);
     assert!(has_started(&replaces));
     assert_eq!(risks(&node).restart_loops[0].store, 3);
+}
+
+#[test]
+fn a_store_without_space_for_entries_is_replaced_after_repair_after() {
+    let node = TestNode::paused(6, 1);
+    let address = node.plan.stores[0].address.replace("127.0.0.1", "localhost");
+    let feature_level = FeatureLevel::OWN.0;
+    let joining = RegisterRequest { address: address.clone(), feature_level, ..Default::default() };
+    node.wait(node.driver.register(joining)).unwrap();
+    node.wait(node.driver.config("repair_after", Some("20s"))).unwrap();
+    let led: Vec<_> = node.plan.ranges.iter().map(|range| (range.clone(), 1)).collect();
+    let run = |seconds: u64, disk_spent: bool| {
+        for _ in 0..seconds {
+            node.heartbeat(1, true, &led);
+            node.heartbeat(2, true, &[]);
+            let usual = || node.heartbeat_request(3, &[]);
+            let full = HeartbeatRequest { disk_full: true, disk_spent, ..usual() };
+            let spare = HeartbeatRequest { store: 4, address: address.clone(), ..usual() };
+            for request in [full, spare] {
+                node.wait(node.driver.heartbeat(request)).unwrap();
+            }
+            node.run_for(Duration::from_secs(1));
+        }
+    };
+    let counts_as_down = || {
+        let explained = node.driver.with_state(|state| {
+            let now = node.driver.parts().runtime.now();
+            let mut view = IndexedView::default();
+            state.update_view(&mut view, now);
+            view.stores.iter().any(|it| it.id == StoreId(3) && it.heartbeat_age_ms > 20_000)
+        });
+        explained.unwrap()
+    };
+    run(25, false);
+    run(15, true);
+    run(1, false);
+    run(15, true);
+    assert!(!counts_as_down(), "it has not been without space for repair_after");
+    run(10, true);
+    assert!(counts_as_down(), "a store that takes no entries counted as up");
+    run(1, false);
+    assert!(!counts_as_down());
 }
 
 #[test]

@@ -106,7 +106,7 @@ struct State {
     unrepaired: Option<String>,
     /// A range that has a voter on a stopped node, or too few voters although enough nodes work.
     short: Option<String>,
-    /// Whether every range has its voters, all on running nodes.
+    /// Whether every range has its voters, all on running nodes with space.
     is_replicated: bool,
     /// Whether a store that is not decommissioned is stopped or full.
     has_failed_node: bool,
@@ -122,11 +122,13 @@ impl State {
         };
         let members = without(&[StoreState::Decommissioned]);
         let staying = without(&[StoreState::Decommissioned, StoreState::Decommissioning]);
+        let drained = &members - &without(&[StoreState::Draining]);
         let site = operator.shared.site.lock();
         let running = site.running();
         let looping = site.stores(|it| it.duty == Duty::Looping);
         let full = site.stores(|it| it.is_full);
-        let working = &running & &staying;
+        let sound = &running - &full;
+        let working = &sound & &staying;
         let stopped = &(&members - &running) - &looping;
         let mut state = Self {
             is_replicated: true,
@@ -137,12 +139,11 @@ impl State {
         for range in site.ranges.values().map(|it| &it.descriptor) {
             let voters: BTreeSet<StoreId> = range.voters().map(|voter| voter.store).collect();
             let count = wanted.voters(range);
-            // A full node keeps its replicas, but takes no more.
-            let has_room = (&(&working - &full) | &(&working & &voters)).len() >= count;
+            let has_room = working.len() >= count;
             let describe = || {
                 format!(
-                    "range {} wants {count} voters and has {voters:?}; {working:?} work, \
-                     {looping:?} keep restarting, {full:?} are full",
+                    "range {} wants {count} voters and has {voters:?}; {working:?} work, {drained:?} are \
+                     drained, {looping:?} keep restarting, {full:?} are full",
                     range.id
                 )
             };
@@ -152,7 +153,7 @@ impl State {
             if !voters.is_disjoint(&stopped) || (has_room && voters.len() < count) {
                 state.short = Some(describe());
             }
-            state.is_replicated &= voters.len() >= count && voters.is_subset(&running);
+            state.is_replicated &= voters.len() >= count && voters.is_subset(&sound);
         }
         Ok(state)
     }
