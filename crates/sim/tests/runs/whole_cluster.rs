@@ -166,6 +166,33 @@ fn copies_of_disks_and_wrong_clocks_do_no_harm() {
 }
 
 #[test]
+fn an_operator_does_no_harm_and_leaves_nothing_behind() {
+    let output = sim(&["run", "--seeds", "70000..70012", "--duration", "25s", "--output", "json"]);
+    assert_eq!(output.status.code(), Some(0), "\n{}", String::from_utf8_lossy(&output.stderr));
+    let text = String::from_utf8(output.stdout).unwrap();
+    let reports: Vec<Value> =
+        text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let sum = |event: &str| -> u64 {
+        let count = |report: &Value| report["checked"][format!("operator-{event}")].as_u64();
+        reports.iter().filter_map(count).sum()
+    };
+    assert_eq!((sum("reviews"), sum("audits")), (12, 12));
+    for event in [
+        "setting",
+        "rule",
+        "drain",
+        "decommission",
+        "join",
+        "stop",
+        "keyspace",
+        "namespace",
+        "cursor",
+    ] {
+        assert!(sum(event) > 0, "no command of the kind {event} has succeeded");
+    }
+}
+
+#[test]
 fn backups_and_restores_survive_faults() {
     let report = clean("backups", "90s", &[]);
     for event in [

@@ -100,7 +100,8 @@ async fn decommission(operator: &mut Operator, stores: &[StoreId]) -> anyhow::Re
             let is = |state: StoreState| node.state == state.name();
             if is(StoreState::Decommissioning) || is(StoreState::Decommissioned) {
                 leaving.push(StoreId(node.store));
-            } else if is(StoreState::Draining) {
+            } else if !stores.contains(&StoreId(node.store)) {
+                // A drained store that is down is listed as down.
                 admin.drain(StoreId(node.store), true).await?;
             }
         }

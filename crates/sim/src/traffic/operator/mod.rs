@@ -37,5 +37,8 @@ pub(super) async fn run(shared: Arc<Shared>) {
     if review::run(&mut operator).await {
         cleanup::run(&mut operator).await;
     }
+    if !shared.operator.lock().violations().is_empty() {
+        operator.log_explanations().await;
+    }
     shared.site.lock().stage = Stage::Done;
 }

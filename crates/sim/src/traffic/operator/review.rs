@@ -105,7 +105,7 @@ struct State {
     /// A range that enough nodes work for, and that does not have exactly its voters on them.
     unrepaired: Option<String>,
     /// A range that has a voter on a stopped node, or too few voters although enough nodes work.
-    short: Option<String>,
+    short: Option<(RangeId, String)>,
     /// Whether every range has its voters, all on running nodes with space.
     is_replicated: bool,
     /// Whether a store that is not decommissioned is stopped or full.
@@ -151,7 +151,7 @@ impl State {
                 state.unrepaired = Some(describe());
             }
             if !voters.is_disjoint(&stopped) || (has_room && voters.len() < count) {
-                state.short = Some(describe());
+                state.short = Some((range.id, describe()));
             }
             state.is_replicated &= voters.len() >= count && voters.is_subset(&sound);
         }
@@ -161,7 +161,7 @@ impl State {
 
 /// Checks that `health` does not overlook a range that has been short of voters for a while.
 async fn check_not_healthy(operator: &Operator, state: &State, since: &mut Option<Duration>) {
-    let Some(why) = &state.short else {
+    let Some((_, why)) = &state.short else {
         *since = None;
         return;
     };
@@ -183,8 +183,10 @@ async fn compare_health(operator: &Operator, wanted: &Wanted) -> anyhow::Result<
     let problems = &health.problems;
     let is_healthy = health.verdict == Verdict::Healthy;
     let says_short = problems.iter().any(|it| it.kind == ProblemKind::UnderReplicated);
-    if let Some(why) = state.short {
-        ensure!(says_short, "no range is reported as under-replicated, but {why}: {problems:?}");
+    if let Some((range, why)) = state.short {
+        // The figures of ranges leave out the placement group.
+        let is_reported = if range == RangeId::PLACEMENT { !is_healthy } else { says_short };
+        ensure!(is_reported, "health does not report that {why}: {problems:?}");
     } else if state.is_replicated {
         ensure!(!says_short, "every range has its voters, but health reports {problems:?}");
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use cribwork_client::{AdminClient, Client, ClientOptions};
+use cribwork_proto::cribwork::admin::explain_request::Subject;
 use cribwork_server::health::{Health, Prober, judge};
 use cribwork_types::Runtime;
 use tokio::time::{sleep, timeout};
@@ -114,6 +115,18 @@ impl Operator {
         if !site.is_served_by(&site.running()) {
             for at in site.select(|_| true) {
                 site.machines[at].duty = Duty::Running;
+            }
+        }
+    }
+
+    /// Logs the placement driver's decisions about each range, for the reader of a failed run.
+    pub(super) async fn log_explanations(&self) {
+        let ranges: Vec<_> = self.shared.site.lock().ranges.values().cloned().collect();
+        for range in ranges {
+            let explained = self.admin().explain(Subject::Range(range.descriptor.id.get())).await;
+            tracing::info!(?range, "after a violation");
+            for decision in explained.map(|it| it.decisions).unwrap_or_default() {
+                tracing::info!(decision.time_ms, decision.scheduler, "{}", decision.summary);
             }
         }
     }
