@@ -10,7 +10,7 @@ use cribwork_proto::etcd::cribwork::relay::{
     AnswerResponse, Call, CallBatch, Intervals, answer_response,
 };
 use cribwork_proto::is_planned_stop;
-use cribwork_types::{RuntimeExt, StoreId};
+use cribwork_types::{RuntimeExt, StoreId, mutant};
 use futures::Stream;
 use parking_lot::Mutex;
 use prost::Message;
@@ -27,6 +27,9 @@ const QUEUED_MAX: usize = 16 * 1024;
 const BATCH_BYTES: usize = 1 << 20;
 /// How long the other store may take to accept the stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
+/// A stream whose calls have had no answer for this long takes no further ones, among near nodes. After a partition,
+/// TCP may wait for many seconds before it sends again, and a lease's holder cannot wait that long.
+const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 type Done = oneshot::Sender<Result<Answer, Failure>>;
 /// The calls that were sent and not answered, by id; `None` once the stream has ended.
@@ -83,22 +86,52 @@ pub(super) struct Link {
     running: oneshot::Sender<()>,
     /// The connector's generation before the stream was opened.
     generation: u64,
+    pending: Pending,
+    /// When the last answer came, or when a call was queued while none was pending.
+    heard_at: Arc<Mutex<Duration>>,
 }
 
 impl Link {
     pub(super) fn open(parts: &Arc<EtcdParts>, store: StoreId) -> Self {
         let generation = (parts.generation)();
         let ((queue, queued), (running, dropped)) = (mpsc::channel(QUEUED_MAX), oneshot::channel());
-        let (task_parts, pending) = (parts.clone(), Arc::new(Mutex::new(Some(BTreeMap::new()))));
+        let task_parts = parts.clone();
+        let pending = Arc::new(Mutex::new(Some(BTreeMap::new())));
+        let heard_at = Arc::new(Mutex::new(parts.runtime.now()));
+        let link = Self {
+            queue,
+            running,
+            generation,
+            pending: pending.clone(),
+            heard_at: heard_at.clone(),
+        };
         parts.spawn(async move {
             tokio::select! {
                 biased;
-                _ = exchange(&task_parts, store, queued, &pending) => {}
+                _ = exchange(&task_parts, store, queued, &pending, &heard_at) => {}
                 _ = dropped => {}
             }
             pending.lock().take();
         });
-        Self { queue, running, generation }
+        link
+    }
+
+    fn has_pending(&self) -> bool {
+        self.pending.lock().as_ref().is_some_and(|calls| !calls.is_empty())
+    }
+
+    /// True if the stream has stopped answering. Callers with short deadlines leave before they would notice that. `limit`
+    /// adapts a timeout to the network.
+    pub(super) fn is_silent(
+        &self,
+        now: Duration,
+        limit: impl FnOnce(Duration) -> Duration,
+    ) -> bool {
+        let silence = now.saturating_sub(*self.heard_at.lock());
+        silence > SILENCE_MAX
+            && silence > limit(SILENCE_MAX)
+            && self.has_pending()
+            && !mutant!("etcd-silent-relay-kept")
     }
 
     /// True if the stream has ended, or if the other store may soon close its connection.
@@ -119,7 +152,14 @@ impl Link {
     }
 
     /// Returns `None` if the call cannot be queued. If the receiver fails, the outcome is unknown.
-    pub(super) fn send(&self, call: Call) -> Option<oneshot::Receiver<Result<Answer, Failure>>> {
+    pub(super) fn send(
+        &self,
+        call: Call,
+        now: Duration,
+    ) -> Option<oneshot::Receiver<Result<Answer, Failure>>> {
+        if !self.has_pending() {
+            *self.heard_at.lock() = now;
+        }
         let (done, answer) = oneshot::channel();
         self.queue.try_send(Queued(Some((call, done)))).ok().map(|()| answer)
     }
@@ -130,6 +170,7 @@ async fn exchange(
     store: StoreId,
     queued: mpsc::Receiver<Queued>,
     pending: &Pending,
+    heard_at: &Mutex<Duration>,
 ) -> Option<()> {
     let mut client = connect(parts, store).await.ok()?;
     // No call leaves before the store has accepted the stream, so none to a dead store has an unknown outcome.
@@ -147,6 +188,7 @@ async fn exchange(
             Err(status) if is_planned_stop(&status) => break,
             next => next.ok()??,
         };
+        *heard_at.lock() = parts.runtime.now();
         let mut pending = pending.lock();
         for answer in batch.answers {
             if let Some(done) = pending.as_mut()?.remove(&answer.id) {
@@ -196,4 +238,27 @@ async fn next_batch(
         next = if bytes < BATCH_BYTES { queue.try_recv().ok() } else { None };
     }
     Some(batch)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_stream_is_silent_once_a_call_has_had_no_answer_for_a_second() {
+        let at = Duration::from_millis;
+        let (queue, mut queued) = mpsc::channel(QUEUED_MAX);
+        let pending = Arc::new(Mutex::new(Some(BTreeMap::new())));
+        let running = oneshot::channel().0;
+        let link = Link { queue, running, generation: 0, pending, heard_at: Arc::default() };
+        assert!(!link.is_silent(at(9000), |limit| limit), "it is only idle");
+
+        let answer = link.send(Call::default(), at(9000));
+        next_batch(&mut queued, &link.pending, &mut 0).await.unwrap();
+        drop(answer);
+        link.send(Call::default(), at(9500));
+        assert!(!link.is_silent(at(10_000), |limit| limit));
+        assert!(!link.is_silent(at(10_001), |limit| limit * 2), "the store is far away");
+        assert!(link.is_silent(at(10_001), |limit| limit), "a silent stream took further calls");
+    }
 }

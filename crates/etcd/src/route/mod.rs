@@ -153,6 +153,10 @@ impl Router {
     /// Makes the next call to `store` open a new connection.
     pub(crate) fn disconnect(&self, store: StoreId) {
         self.links.lock().remove(&store);
+        self.forget_connection(store);
+    }
+
+    fn forget_connection(&self, store: StoreId) {
         self.parts.addresses.get(store).iter().for_each(|it| self.parts.peers.forget(&it.address));
     }
 
@@ -194,7 +198,13 @@ impl Router {
         }
         let answer = {
             let mut links = self.links.lock();
-            if links.get(&store).is_some_and(|link| link.is_stale(&self.parts))
+            let now = self.parts.runtime.now();
+            let limit = |near| self.parts.multi.timeout_for(near, 2);
+            let is_silent = links.get(&store).is_some_and(|link| link.is_silent(now, limit));
+            if is_silent {
+                self.forget_connection(store);
+            }
+            if links.get(&store).is_some_and(|link| is_silent || link.is_stale(&self.parts))
                 && let Some(stale) = links.remove(&store)
             {
                 stale.drain(&self.parts);
@@ -203,7 +213,7 @@ impl Router {
                 links.retain(|other, _| !self.parts.addresses.is_removed(*other));
             }
             let link = links.entry(store).or_insert_with(|| Link::open(&self.parts, store));
-            link.send(call).ok_or_else(|| no_leader("too many calls wait for the leader"))?
+            link.send(call, now).ok_or_else(|| no_leader("too many calls wait for the leader"))?
         };
         answer.await.unwrap_or_else(|_| Err(undetermined("the connection to the leader broke")))
     }
