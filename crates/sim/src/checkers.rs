@@ -130,6 +130,7 @@ impl CheckerProof {
         proof(&["etcd-order", "etcd-compaction"], Bug::EtcdStaleRead, "etcd-deposed-leader", 30),
         proof(&["etcd-leases", "etcd-errors"], Bug::EtcdRepeatsWrite, "etcd-lease-churn", 6),
         named(&["etcd-renewals"], "etcd-outage-ends-leases", "etcd-lost-quorums", 30),
+        named(&["etcd-expiries"], "etcd-new-leader-renews", "etcd-lost-quorums", 30),
     ];
 
     /// The checkers that have no mutant, each with the reason.

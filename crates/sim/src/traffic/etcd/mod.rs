@@ -10,7 +10,9 @@
 //! - `replacing`: replaces and deletes a second namespace.
 //! - `users`: enables and disables authentication in a third one.
 //! - `outages`: renews leases in a fourth one, through losses of quorum.
+//! - `abandoned`: then abandons a lease there, while the leader keeps changing.
 
+mod abandoned;
 mod keys;
 mod leases;
 mod maintenance;

@@ -31,13 +31,14 @@ pub(crate) fn start_lease_outages(sim: &mut turmoil::Sim<'_>, shared: Arc<Shared
         while !session.is_calm() {
             round(&mut session).await;
         }
+        super::abandoned::check(&mut session).await;
         shared.unrecovered.fetch_sub(1, Ordering::Relaxed);
         Ok(())
     });
 }
 
 /// Sends a request to a random node, after a short pause.
-async fn call(session: &mut Session, request: Request) -> Option<Outcome> {
+pub(super) async fn call(session: &mut Session, request: Request) -> Option<Outcome> {
     sleep(session.random.millis(20..100)).await;
     let sent = async { send(session.connect_to(QUIET_NAMESPACE.1).await?, &request).await.ok() };
     timeout(CALL_TIMEOUT, sent).await.ok()?
