@@ -51,6 +51,12 @@ struct Round {
     unreached: usize,
 }
 
+/// True for a refusal because of a certificate, or by a node of another cluster.
+fn is_of_one_node(error: &ChannelError) -> bool {
+    error.is_wrong_cluster()
+        || matches!(error, ChannelError::Refused { code, .. } if is_tls_code(code))
+}
+
 impl AdminClient {
     /// Creates a client with the default options on the current tokio runtime. `endpoints` are the gRPC addresses
     /// (`host:port`) of one or more nodes. Each call opens its own connection, so unlike [`crate::Client::admin`] this
@@ -470,9 +476,7 @@ impl AdminClient {
                 let until = self.attempt_deadline(effect, timeouts).min(deadline);
                 let error = match self.call_one(address, until, &call).await {
                     Ok(response) => {
-                        let endpoints = &self.options.endpoints;
-                        self.preferred.on_served(first.as_deref(), address, endpoints);
-                        self.roster.follow(endpoints, &self.connector, &self.runtime);
+                        self.on_served(first.as_deref(), address);
                         return Ok(response);
                     }
                     Err(error) => error,
@@ -484,10 +488,7 @@ impl AdminClient {
                         return Err(ClientError::Unknown { what, why });
                     }
                     // Another node may have a valid certificate, or still belong to the cluster.
-                    _ if error.is_wrong_cluster() => round.refusal = Some(error),
-                    ChannelError::Refused { ref code, .. } if is_tls_code(code) => {
-                        round.refusal = Some(error);
-                    }
+                    _ if is_of_one_node(&error) => round.refusal = Some(error),
                     // The earlier attempt may have run before the right was revoked.
                     _ if lost && error.is_denied() => {
                         return Err(ClientError::Unknown { what, why });
@@ -515,11 +516,17 @@ impl AdminClient {
             }
             self.runtime.sleep(pause).await;
         }
-        Err(if lost {
-            ClientError::Unknown { what, why }
-        } else {
-            ClientError::Timeout { what, why }
-        })
+        match lost {
+            true => Err(ClientError::Unknown { what, why }),
+            false => Err(ClientError::Timeout { what, why }),
+        }
+    }
+
+    /// Records that `address` has answered a call that began while `first` was preferred.
+    fn on_served(&self, first: Option<&str>, address: &str) {
+        let endpoints = &self.options.endpoints;
+        self.preferred.on_served(first, address, endpoints);
+        self.roster.follow(endpoints, &self.connector, &self.runtime);
     }
 
     /// The refusal that ends a call after `round`, if there is one.
