@@ -65,10 +65,11 @@ fn abort(why: impl Into<String>) -> Step {
 
 impl IndexedView {
     /// The range to whose leader the next step of `operator` goes, if it is not the operator's own: a merge first
-    /// removes the non-voters of its target. The merged range gets new ones.
+    /// removes the learners of its target, because no other operator can while it runs. The merged range gets new
+    /// non-voters.
     pub fn step_target(&self, operator: &Operator) -> Option<&RangeView> {
         let Operator::Merge { into, .. } = *operator else { return None };
-        self.range(into).filter(|it| !self.non_voters(it).is_empty() && learners(it).count() > 0)
+        self.range(into).filter(|it| learners(it).count() > 0)
     }
 
     /// See [`next_step`](crate::next_step).
@@ -156,9 +157,6 @@ fn merge(range: &RangeView, into: RangeId, view: &IndexedView, policy: &Placemen
     if view.step_target(&Operator::Merge { range: source.id, into }).is_some() {
         let remove = learners(target_view).map(|learner| learner.id).collect();
         return Step::ChangeMembers { promote: Vec::new(), remove };
-    }
-    if target.replicas.iter().any(|member| !member.role.votes()) {
-        return wait(format!("range {into}: a learner is waiting for promotion"));
     }
     let change = Change { range, view, policy, leader };
     change.align(target).unwrap_or(Step::Merge { into })

@@ -141,6 +141,13 @@ fn learners_of_the_source_go_or_get_their_vote() {
 }
 
 #[test]
+fn a_stray_learner_of_the_target_is_removed_first() {
+    let mut model = pair(4, &[1, 2, 3, 4], &[1, 2, 3]);
+    descriptor(&mut model, 1).replicas[3].role = ReplicaRole::Learner;
+    assert_eq!(next(&model), "remove replica 1004");
+}
+
+#[test]
 fn it_waits_for_transient_conditions() {
     let mut model = pair(4, &[1, 2, 3], &[1, 2, 4]);
     descriptor(&mut model, 2).replicas[1].role = ReplicaRole::Incoming;
@@ -148,8 +155,6 @@ fn it_waits_for_transient_conditions() {
     descriptor(&mut model, 2).replicas[1].role = ReplicaRole::Voter;
     descriptor(&mut model, 1).replicas[1].role = ReplicaRole::Incoming;
     assert_eq!(next(&model), "waits: range 1: its leader is finishing a conf change");
-    descriptor(&mut model, 1).replicas[1].role = ReplicaRole::Learner;
-    assert_eq!(next(&model), "waits: range 1: a learner is waiting for promotion");
     descriptor(&mut model, 1).replicas[1].role = ReplicaRole::Voter;
     let leader = model.range_mut(RangeId(1)).leader.take();
     assert_eq!(next(&model), "waits: range 1: it has no leader");
