@@ -175,6 +175,12 @@ impl Run<'_> {
             self.until("liveness", OPERATOR_MAX, || shared.site.lock().stage == Stage::Done);
         // An operator that gives up leaves nodes stopped, and operations in flight that no checker may judge.
         self.stopped = self.stopped || !shared.operator.lock().violations().is_empty();
+        for range in shared.site.lock().ranges.keys().filter(|_| self.stopped) {
+            tracing::info!(
+                "range {range}: {}",
+                final_state::describe_replicas(&self.cluster, *range)
+            );
+        }
         is_done && !self.stopped
     }
 

@@ -106,7 +106,7 @@ fn ranges_with(cluster: &Cluster<'_>, key: &[u8]) -> String {
 }
 
 /// Describes each replica of a range: its applied index, state and leader.
-fn describe_replicas(cluster: &Cluster<'_>, range: RangeId) -> String {
+pub(crate) fn describe_replicas(cluster: &Cluster<'_>, range: RangeId) -> String {
     let hosts = cluster.hosts.iter();
     let replicas = hosts.filter_map(|host| Some((host, host.multi()?.replica(range)?)));
     let descriptions = replicas.map(|(host, replica)| {
