@@ -113,6 +113,8 @@ pub struct HeartbeatSender {
     transferring: Mutex<BTreeSet<RangeId>>,
     /// Ranges last reported as led by this store.
     led: Mutex<BTreeSet<RangeId>>,
+    /// The address book, as this process has last persisted it.
+    saved_stores: Mutex<Vec<StoreInfo>>,
     /// Chooses the replicas whose membership the placement leader is asked to confirm.
     stale_check: Mutex<StaleReplicaCheck>,
     /// The inconsistent replicas that the placement leader last reported.
@@ -133,6 +135,7 @@ impl HeartbeatSender {
             responded_ms: AtomicU64::new(0),
             transferring: Mutex::default(),
             led: Mutex::default(),
+            saved_stores: Mutex::default(),
             stale_check: Mutex::default(),
             inconsistent: Mutex::default(),
             state: Mutex::default(),
@@ -450,15 +453,21 @@ impl HeartbeatSender {
     fn adopt_stores(&self, listed: Vec<StoreInfo>) {
         let HeartbeatParts { addresses, clock, pd, records, store, .. } = &self.parts;
         let before = addresses.members();
-        if !addresses.adopt_list(store.id, listed) {
-            return;
-        }
+        addresses.adopt_list(store.id, listed);
         for removed in before.iter().filter(|it| addresses.is_removed(it.id)) {
             clock.forget_peer(removed.id);
             pd.disconnect(&removed.address);
         }
-        if let Err(error) = records.save_stores(&addresses.all()) {
-            tracing::warn!(%error, "cannot persist the addresses of other stores");
+        // The placement leader has entered a new store in its address book before any heartbeat lists it.
+        let all = addresses.all();
+        let mut saved = self.saved_stores.lock();
+        if *saved != all {
+            match records.save_stores(&all) {
+                Ok(()) => *saved = all,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot persist the addresses of other stores")
+                }
+            }
         }
     }
 

@@ -78,7 +78,8 @@ impl PlacementDriver {
     }
 
     /// Drains a store, or returns it to service. Reports how many leaders it still has.
-    pub(crate) async fn drain(&self, store: StoreId, undo: bool) -> Result<Progress, ServerError> {
+    #[doc(hidden)]
+    pub async fn drain(&self, store: StoreId, undo: bool) -> Result<Progress, ServerError> {
         let admin_state = self.admin_state(store)?;
         if admin_state == StoreState::Decommissioned
             || (admin_state == StoreState::Decommissioning && !undo)

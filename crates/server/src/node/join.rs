@@ -6,11 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_engine::StoreIdentity;
+use cribwork_health::Prober;
 use cribwork_pd::AWAITS_INIT;
 use cribwork_placement::{BootstrapPlan, IdAllocator, PlannedStore, StoreState};
 use cribwork_proto::cribwork::admin::{IdentifyResponse, RegisterRequest, RegisterResponse};
 use cribwork_rpc::{ServerError, StoreInfo};
-use cribwork_types::{ClusterId, CodedError, FeatureLevel, RangeDescriptor, RuntimeExt, StoreId};
+use cribwork_types::{
+    ClusterId, CodedError, FeatureLevel, RangeDescriptor, RuntimeExt, StoreId, mutant,
+};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
@@ -25,6 +28,8 @@ const ROUND_PAUSE: Duration = Duration::from_millis(500);
 const SUCCESSOR_PAUSE: Duration = Duration::from_secs(1);
 /// Timeout of the `Register` call.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout of a peer's report.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A waiting node logs its reason once per this many rounds.
 const ROUNDS_PER_LINE: u64 = 60;
 
@@ -155,6 +160,36 @@ pub(crate) async fn find_peers(node: Arc<NodeState>) {
         }
         node.addresses.keep_confirmed(&answered);
         node.runtime.sleep(ROUND_PAUSE).await;
+    }
+}
+
+/// Learns of the stores that have joined while this one was down. One of them may be the placement leader, and only its
+/// responses would list them.
+///
+/// Asks one node at a time, because all nodes do this while the placement group has no leader.
+pub(crate) async fn find_new_stores(node: &NodeState) {
+    let prober = Prober::over(node.peers.clone(), node.runtime.clone());
+    for round in 0.. {
+        node.runtime.sleep(ROUND_PAUSE).await;
+        let Ok(running) = node.running() else { return };
+        if running.heartbeat.placement_leader().is_some() || mutant!("new-stores-stay-unknown") {
+            continue;
+        }
+        let known = node.addresses.members().into_iter().map(|store| store.address);
+        let mut others: BTreeSet<String> = known.chain(node.config.join.iter().cloned()).collect();
+        others.remove(&node.address);
+        let address = others.iter().nth(round % others.len().max(1)).cloned();
+        let contacts = prober.ask_all(Vec::from_iter(address), false, REPORT_TIMEOUT).await;
+        let reports = contacts.into_iter().filter_map(|contact| contact.answer.ok());
+        let ours = reports.filter(|report| report.cluster_id == running.cluster().get());
+        for store in ours.flat_map(|report| report.stores).map(StoreInfo::from) {
+            let is_new =
+                node.addresses.get(store.id).is_none() && !node.addresses.is_removed(store.id);
+            if is_new && !store.is_decommissioned() {
+                tracing::info!(store = %store.id, "learned of a new store from a peer");
+                node.addresses.set(store);
+            }
+        }
     }
 }
 

@@ -350,8 +350,9 @@ impl RunningNode {
         }
         self.state.runtime.spawn(Box::pin(async move {
             join::find_cluster(state.clone()).await;
-            let watching = futures::future::join(
+            let watching = futures::future::join3(
                 join::find_peers(state.clone()),
+                join::find_new_stores(&state),
                 join::watch_for_successor(&state),
             );
             state.stop.run_until_cancelled(watching).await;

@@ -514,3 +514,29 @@ fn an_inconsistent_replica_is_replaced_if_the_setting_allows_it() {
     assert!(cluster.explains("remove it and re-replicate the range"));
     cluster.shutdown();
 }
+
+#[test]
+fn a_node_finds_a_placement_leader_that_has_joined_while_it_was_down() {
+    let mut cluster = Cluster::ready(3, 1);
+    let stores: Vec<StoreId> = (0..3).map(|at| cluster.store(at)).collect();
+    cluster.nodes.pop().unwrap().shutdown();
+    let dir = tempfile::tempdir().unwrap();
+    let join = cluster.configs[0].join.clone();
+    let listen = free_addresses(1).remove(0);
+    cluster.nodes.push(TestNode::start(&Config { listen, join, ..config(dir.path()) }));
+    // The new store replaces the stopped one, and the two others are drained.
+    wait_until_blocking("the new node is the placement leader", || {
+        for node in &cluster.nodes {
+            let Some(driver) = node.node().place() else { continue };
+            node.wait(driver.config("repair_after", Some("5s"))).ok();
+            node.wait(driver.drain(stores[0], false)).ok();
+            node.wait(driver.drain(stores[1], false)).ok();
+        }
+        cluster.nodes[2].node().multi().is_some() && cluster.leads(2, RangeId::PLACEMENT)
+    });
+    let returned = TestNode::start(&cluster.configs[2]);
+    let heartbeat = &returned.node().state().running().unwrap().heartbeat;
+    wait_until_blocking("the returning node has found the placement leader", || {
+        heartbeat.placement_leader().is_some()
+    });
+}
