@@ -125,7 +125,8 @@ impl Matrix {
             true => samples::keyless_commands().iter().filter_map(Sample::batched).collect(),
             false => samples::control(),
         };
-        [others, self.data(&Fields::default(), is_batch)].concat()
+        // The sample of `RecordRestore` ends the transactions of its pass, so it follows them.
+        [self.data(&Fields::default(), is_batch), others].concat()
     }
 
     fn check_coverage(&mut self) {

@@ -404,7 +404,8 @@ fn txn_reads(c: &Context, f: &Fields, times: Times) -> Vec<Sample> {
         Sample::data(need, "", resolve),
     ];
     for reverse in [false, true] {
-        let (start_key, end_key) = f.scan("a/", "a0", reverse);
+        // Other samples destroy the keys below, which this snapshot may not read afterwards.
+        let (start_key, end_key) = f.scan("a/e", "a0", reverse);
         let scan = request!(c, ScanRequest { start_key, end_key, reverse, version, limit: 99 });
         samples.push(Sample::data(need, SEED, scan));
     }
