@@ -22,6 +22,8 @@ const BOUNDED_LISTS: &[u8] = b"skoy";
 /// The kinds of the rows of a range, and of a store's registration.
 const RANGE_ROW: u8 = b'r';
 const REGISTRATION_ROW: u8 = b'n';
+/// The key of the one service safe point that follows outages.
+const OUTAGE_ROW: &[u8] = b"pcribwork-outage";
 /// The labels of metric series that name a store.
 const STORE_LABELS: [&str; 4] = ["store", "peer", "To", "From"];
 
@@ -107,10 +109,13 @@ fn extra_row(
     for cf in Cf::DATA.into_iter().chain([Cf::Meta]) {
         for (key, value) in entries(&*snapshot, cf)? {
             let is_extra = match key.split_first() {
+                _ if key == OUTAGE_ROW => false,
                 Some((kind, id))
                     if cf == Cf::Meta && namespace::placement_span().contains(&key) =>
                 {
-                    let id = u64::from_be_bytes(id.try_into()?);
+                    let Ok(id) = id.try_into().map(u64::from_be_bytes) else {
+                        return Ok(Some(format!("the row {}", key.escape_ascii())));
+                    };
                     match *kind {
                         RANGE_ROW => !site.ranges.contains_key(&RangeId(id)),
                         REGISTRATION_ROW => !stores.contains(&StoreId(id)),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use cribwork_multiraft::MultiRaft;
 use cribwork_placement::Operator;
@@ -38,7 +38,9 @@ pub(crate) struct Host {
     pub(crate) zone: Mutex<&'static str>,
     /// Whether an operator has stopped the machine, so that the end of a fault does not start it.
     is_switched_off: AtomicBool,
-    /// The length of its join list: the initial size of the cluster, unless an operator adds the node.
+    /// The number of hosts in the node's join list, from its next start on.
+    pub(crate) join_count: AtomicUsize,
+    /// Initial size of the cluster.
     nodes: usize,
     log_entries_max: u64,
     has_tenants: bool,
@@ -92,7 +94,8 @@ impl Host {
             clock: HostClock::new(stepped, of(&plan.drift), of(&plan.wall_off_ms)),
             disk: SimDisk::new(plan.store)?,
             is_switched_off: AtomicBool::new(false),
-            nodes: if plan.has_operator() { plan.nodes.max(number - 1) } else { plan.nodes },
+            join_count: AtomicUsize::new(plan.nodes),
+            nodes: plan.nodes,
             log_entries_max: plan.log_entries_max,
             has_tenants: plan.has_tenants(),
             has_etcd: plan.has_etcd() || plan.network_fault().is_some() || plan.has_operator(),
@@ -117,7 +120,7 @@ impl Host {
             listen: format!("0.0.0.0:{PORT}"),
             http: "0.0.0.0:20180".to_owned(),
             advertise: Some(address(self.number)),
-            join: (1..=self.nodes).map(address).collect(),
+            join: (1..=self.join_count.load(Ordering::Relaxed)).map(address).collect(),
             zone: self.zone.lock().to_owned(),
             raft: RaftConfig {
                 log_entries_max: self.log_entries_max,

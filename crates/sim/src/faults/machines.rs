@@ -1,5 +1,6 @@
 //! Makes each machine do what the operator has asked for: join, stop, start, restart in a loop, or fill its disk.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::cluster::Cluster;
@@ -38,6 +39,7 @@ impl Machines {
         for _ in cluster.hosts.len()..site.machines.len() {
             cluster.join();
         }
+        update_join_lists(cluster, site);
         self.applied.resize(site.machines.len(), Applied::default());
         for (at, machine) in site.machines.iter_mut().enumerate() {
             let host = cluster.hosts[at].clone();
@@ -98,6 +100,18 @@ impl Machines {
                 applied.due = now + self.random.millis(LIFE_MS);
             }
             _ => {}
+        }
+    }
+}
+
+/// Names all machines in the join list of a new node, and of one whose list names only removed ones. Other lists stay
+/// as they are, because operators rarely keep them current.
+fn update_join_lists(cluster: &Cluster<'_>, site: &Site) {
+    for (at, host) in cluster.hosts.iter().enumerate() {
+        let listed = &site.machines[..host.join_count.load(Ordering::Relaxed)];
+        let is_useless = listed.iter().enumerate().all(|(other, it)| other == at || it.is_removed);
+        if is_useless || site.machines[at].store.is_none() && at >= listed.len() {
+            host.join_count.store(site.machines.len(), Ordering::Relaxed);
         }
     }
 }
