@@ -376,7 +376,7 @@ impl Judge<'_> {
             if *state == StoreState::Draining.name() {
                 let undo = format!("`cribwork drain {store} --undo`");
                 self.notes
-                    .push(format!("store {store} is drained, and leads nothing until {undo}"));
+                    .push(format!("store {store} is drained, and gets no leaders until {undo}"));
             } else if *state == StoreState::Decommissioning.name() {
                 self.notes.push(format!("store {store} is being decommissioned"));
             }

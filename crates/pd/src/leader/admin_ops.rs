@@ -11,7 +11,7 @@ use cribwork_proto::cribwork::admin::{
 use cribwork_router::can_merge;
 use cribwork_rpc::ServerError;
 use cribwork_types::namespace::Name;
-use cribwork_types::{Feature, RangeId, ReplicaRole, StoreId, key};
+use cribwork_types::{Feature, RangeId, ReplicaRole, StoreId, key, mutant};
 
 use super::PlacementDriver;
 use super::forward::forwarded;
@@ -92,6 +92,15 @@ impl PlacementDriver {
             return Ok(done(format!("store {store} is in service")));
         }
         self.set_state(store, StoreState::Draining).await?;
+        // A new placement leader knows a store's leaderships only from its first full report.
+        let now = self.parts().runtime.now();
+        let is_known = |state: &mut LeaderState| {
+            state.store_stats.get(&store).is_some_and(|stats| stats.fully_reported)
+                || state.is_silent(store, now)
+        };
+        if !self.with_state(is_known)? && !mutant!("drained-before-report") {
+            return Ok(in_progress(format!("store {store} has not reported its ranges yet")));
+        }
         let led = |state: &mut LeaderState| state.directory.count(|it| it.leader() == Some(store));
         // This node is the placement leader, since it serves the request.
         let leads_placement = store == self.parts().store && self.members().len() > 1;
@@ -109,13 +118,12 @@ impl PlacementDriver {
             return Ok(done(format!("store {store} is decommissioned: it can be stopped")));
         }
         if admin_state != StoreState::Decommissioning {
+            let now = self.parts().runtime.now();
             let left = |state: &mut LeaderState| {
                 let remains = |info: &&cribwork_rpc::StoreInfo| {
                     info.id != store && matches!(info.state, StoreState::Up | StoreState::Draining)
                 };
-                let of_rules = state.directory.rules().all().iter().map(Rule::voter_count);
-                let wanted = of_rules.fold(state.settings.replication_factor().get(), usize::max);
-                (state.stores.values().filter(remains).count(), wanted)
+                (state.stores.values().filter(remains).count(), state.stores_needed(store, now))
             };
             let (left, wanted) = self.with_state(left)?;
             if left < wanted {
@@ -175,6 +183,19 @@ impl PlacementDriver {
 }
 
 impl LeaderState {
+    /// How many other stores must remain if `leaving` is decommissioned. The removal of a dead store costs no
+    /// redundancy, so the ranges need only keep the voters that they have.
+    fn stores_needed(&self, leaving: StoreId, now: Duration) -> usize {
+        let of_rules = self.directory.rules().all().iter().map(Rule::voter_count);
+        let wanted = of_rules.fold(self.settings.replication_factor().get(), usize::max);
+        if !self.is_silent(leaving, now) {
+            return wanted;
+        }
+        let of_ranges = self.directory.layouts().map(|(layout, _)| layout.voters().len());
+        let of_group = self.group.iter().map(|group| group.descriptor.voters().count());
+        of_ranges.chain(of_group).max().map_or(wanted, |most| most.min(wanted))
+    }
+
     fn move_replica(
         &mut self,
         request: &MoveReplicaRequest,

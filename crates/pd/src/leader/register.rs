@@ -69,10 +69,29 @@ struct Registered {
 
 impl LeaderState {
     /// True if a store has been silent long enough to count as down. False on a leader that only just took over.
-    fn is_silent(&self, store: StoreId, now: Duration) -> bool {
+    pub(super) fn is_silent(&self, store: StoreId, now: Duration) -> bool {
         let heartbeat = self.store_stats.get(&store).map(|stats| stats.at).unwrap_or_default();
         let registered = self.registered_at.get(&store).copied().unwrap_or_default();
         now.saturating_sub(heartbeat.max(registered).max(self.took_over_at)) >= DOWN_AFTER
+    }
+
+    /// Refuses to replace `old` while ranges have no quorum without it. Its directory may only be missing, as when a
+    /// volume is not mounted, and the node must then return with it.
+    fn check_replaceable(&self, old: &StoreInfo, now: Duration) -> Result<(), ServerError> {
+        let needing = self.directory.count(|layout| {
+            let voters = layout.voters();
+            let live = voters.iter().filter(|store| !self.is_silent(**store, now));
+            voters.contains(&old.id) && 2 * live.count() <= voters.len()
+        });
+        if needing == 0 || mutant!("needed-store-replaced") {
+            return Ok(());
+        }
+        Err(ServerError::Invalid(format!(
+            "{} is store {}, without which {needing} ranges have no quorum: start this node with that \
+             store's data directory, or start the other stopped nodes; if their data is lost, see \
+             `cribwork store recover --help`",
+            old.address, old.id
+        )))
     }
 
     fn caller(&self, request: &RegisterRequest, now: Duration) -> Result<Caller, ServerError> {
@@ -99,7 +118,10 @@ impl LeaderState {
             }
             Some(_) if self.is_silent(id, now) => match mutant!("empty-is-the-old") {
                 true => Ok(Caller::Known(last.clone())),
-                false => Ok(Caller::New { replaces: Some(last.clone()) }),
+                false => {
+                    self.check_replaceable(last, now)?;
+                    Ok(Caller::New { replaces: Some(last.clone()) })
+                }
             },
             Some(_) => Err(ServerError::Invalid(format!(
                 "{address} is store {id} of this cluster, which was live a moment ago: a node that \

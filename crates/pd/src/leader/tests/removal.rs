@@ -77,3 +77,48 @@ fn only_the_newest_tombstones_stay_and_a_store_without_one_stays_removed() {
     assert!(node.wait(node.driver.drain(StoreId(4), true)).is_err());
     assert_eq!(node.driver.store_infos().unwrap(), stored.stores);
 }
+
+/// Only the `live` stores send heartbeats.
+fn run_with(node: &TestNode, live: &[u64], seconds: u64) {
+    for _ in 0..seconds {
+        live.iter().for_each(|store| drop(node.heartbeat(*store, true, &[])));
+        node.run_for(Duration::from_secs(1));
+    }
+}
+
+#[test]
+fn an_empty_node_does_not_replace_a_store_that_a_quorum_needs() {
+    let node = upgraded();
+    run_with(&node, &[1, 2, 3], 1);
+    let address = node.plan.stores[2].address.clone();
+    let feature_level = FeatureLevel::OWN.0;
+    let empty = RegisterRequest { address, instance: 7, feature_level, ..Default::default() };
+    run_with(&node, &[1], 4);
+    let refusal = node.wait(node.driver.register(empty.clone()));
+    let refusal = refusal.expect_err("an empty node replaced a store that a quorum needs");
+    assert!(refusal.to_string().contains("ranges have no quorum"), "{refusal}");
+    run_with(&node, &[1, 2], 1);
+    assert_eq!(node.wait(node.driver.register(empty)).unwrap().store_id, 4);
+}
+
+#[test]
+fn a_dead_store_is_removed_although_the_factor_wants_more_stores() {
+    let node = upgraded();
+    node.wait(node.driver.config("replication_factor", Some("5"))).unwrap();
+    let store = StoreId(join(&node));
+    assert!(node.wait(node.driver.decommission(store)).is_err(), "it may still get replicas");
+    run_with(&node, &[1, 2, 3], 4);
+    node.wait(node.driver.decommission(store)).unwrap();
+    run_with(&node, &[1, 2], 4);
+    assert!(node.wait(node.driver.decommission(StoreId(3))).is_err(), "no store can replace it");
+}
+
+#[test]
+fn a_new_placement_leader_calls_no_store_drained_before_its_report() {
+    let node = upgraded().crash();
+    now(&node);
+    let drain = || node.wait(node.driver.drain(StoreId(2), false)).unwrap();
+    assert!(!drain().done, "a drain was done before the store had reported");
+    node.heartbeat(2, true, &[]);
+    assert!(drain().done);
+}

@@ -82,13 +82,13 @@ fn a_store_without_space_for_entries_is_replaced_after_repair_after() {
         }
     };
     let counts_as_down = || {
-        let explained = node.driver.with_state(|state| {
-            let now = node.driver.parts().runtime.now();
+        let now = node.wait(async { node.driver.parts().runtime.now() });
+        let found = node.driver.with_state(|state| {
             let mut view = IndexedView::default();
             state.update_view(&mut view, now);
             view.stores.iter().any(|it| it.id == StoreId(3) && it.heartbeat_age_ms > 20_000)
         });
-        explained.unwrap()
+        found.unwrap()
     };
     run(25, false);
     run(15, true);

@@ -166,7 +166,11 @@ fn a_store_of_the_plan_is_replaced_only_after_it_has_been_there() {
     node.heartbeat(3, true, &[]);
     let node = node.crash();
     let ask = || node.wait(node.driver.register(register_request(&address, 77)));
-    wait_until_blocking("store 3 is silent", || ask().is_ok());
+    wait_until_blocking("store 3 is silent", || {
+        node.heartbeat(1, true, &[]);
+        node.heartbeat(2, true, &[]);
+        ask().is_ok()
+    });
     assert_eq!(ask().unwrap().store_id, 4);
     assert!(state(&node, 3).starts_with("decommission"));
 }
