@@ -44,6 +44,7 @@ async fn a_deposed_leader_resolves_nothing() {
 #[tokio::test(start_paused = true)]
 async fn a_feed_ends_without_a_checkpoint_if_a_range_does_not_respond() {
     let cluster = Cluster::start().await;
+    cluster.raise_feature_level().await;
     cluster.fail_over().await;
     let rounds =
         Rounds::new(Stores(cluster.source.clone()), &SpanSet::from_iter([KeyRange::all()]));
