@@ -26,7 +26,7 @@ const METADATA: [&str; 8] = [
     "version",
     "version_str",
 ];
-const CHECKPOINT: [&str; 3] = ["checkpoint", "checkpoint_str", "position"];
+const CHECKPOINT: [&str; 4] = ["checkpoint", "checkpoint_str", "position", "history_position"];
 /// The fields of etcd's messages, also as protobuf's JSON spells them.
 const ETCD_HEADER: [&str; 7] =
     ["cluster_id", "member_id", "revision", "raft_term", "clusterId", "memberId", "raftTerm"];
