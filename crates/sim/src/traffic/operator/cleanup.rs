@@ -101,7 +101,8 @@ async fn decommission(operator: &mut Operator, stores: &[StoreId]) -> anyhow::Re
             if is(StoreState::Decommissioning) || is(StoreState::Decommissioned) {
                 leaving.push(StoreId(node.store));
             } else if !stores.contains(&StoreId(node.store)) {
-                // A drained store that is down is listed as down.
+                // A node that has just started may know only the addresses of those that leave.
+                ensure!(!is(StoreState::Down), "store {} is down", node.store);
                 admin.drain(StoreId(node.store), true).await?;
             }
         }
