@@ -154,6 +154,8 @@ struct Inner {
     state: Mutex<Option<LeaderState>>,
     /// The oracle of that state, which timestamp requests reach without the state's lock.
     oracle: Mutex<Option<Oracle>>,
+    /// The restart loops of this node's last term as the leader, until its next.
+    former_loops: Mutex<restart_loops::RestartLoops>,
     /// When a wrong wall clock may next be logged, by the runtime clock.
     clock_error_at: Mutex<Duration>,
     /// Serialises changes to the tables.
@@ -188,6 +190,7 @@ impl PlacementDriver {
                 parts,
                 state: Mutex::new(None),
                 oracle: Mutex::new(None),
+                former_loops: Mutex::default(),
                 clock_error_at: Mutex::default(),
                 writing: Arc::default(),
                 large_counts: tokio::sync::Mutex::new(()),

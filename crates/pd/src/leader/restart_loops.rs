@@ -31,7 +31,7 @@ struct Record {
     outage: Duration,
 }
 
-/// The recent outages of all stores, as far as this placement leader has seen them.
+/// The recent outages of all stores, as far as this node has seen them as the placement leader.
 #[derive(Debug, Default)]
 pub(super) struct RestartLoops(BTreeMap<StoreId, Record>);
 
@@ -60,6 +60,15 @@ impl RestartLoops {
         }
         record.incarnation = incarnation;
         record.heard_at = now;
+    }
+
+    /// Continues in a new term of the same process, with the stores that `is_member` accepts. A loop can move the
+    /// placement leadership back and forth, and no leader would then count three returns.
+    pub(super) fn resume(mut self, is_member: impl Fn(StoreId) -> bool, now: Duration) -> Self {
+        self.0.retain(|store, record| is_member(*store) && now < record.heard_at + RECOVERED_AFTER);
+        // The heartbeats went to another leader meanwhile.
+        self.0.values_mut().for_each(|record| record.heard_at = now);
+        self
     }
 
     pub(super) fn forget(&mut self, store: StoreId) {
@@ -172,6 +181,24 @@ mod tests {
                 (0..3).for_each(|index| cluster.restart(index, down_s, up_s));
                 assert_eq!(cluster.lengths_s(), [0; 0]);
             }
+        }
+    }
+
+    #[test]
+    fn returns_add_up_over_terms_that_follow_closely() {
+        for (pause_s, is_in_loop) in [(5, true), (60, false)] {
+            let mut cluster = Cluster::default();
+            for _ in 0..3 {
+                cluster.run(1, None);
+                cluster.now_s += pause_s;
+                cluster.incarnations[2] += 1;
+                let now = Duration::from_secs(cluster.now_s);
+                cluster.loops = std::mem::take(&mut cluster.loops).resume(|_| true, now);
+            }
+            cluster.run(1, None);
+            let loops = cluster.loops.current(Duration::from_secs(cluster.now_s));
+            let expected = Vec::from_iter(is_in_loop.then_some(StoreId(2)));
+            assert_eq!(Vec::from_iter(loops.into_keys()), expected, "{pause_s} s between terms");
         }
     }
 }

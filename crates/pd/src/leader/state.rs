@@ -341,7 +341,8 @@ impl PlacementDriver {
     /// Stops issuing timestamps, and drops the leader's state. Returns true if there was one.
     pub(super) fn drop_state(&self) -> bool {
         *self.inner.oracle.lock() = None;
-        let Some(state) = self.inner.state.lock().take() else { return false };
+        let Some(mut state) = self.inner.state.lock().take() else { return false };
+        *self.inner.former_loops.lock() = std::mem::take(&mut state.restart_loops);
         self.parts().metrics.leading.set(0);
         // Freeing a large directory would hold up a worker.
         let runtime = &self.parts().runtime;
@@ -375,6 +376,8 @@ impl PlacementDriver {
         let tso = Oracle::new(term, tso, now);
         let mut state =
             runtime.blocking(move || LeaderState::new(tso, lineage, stored, now, time_ms)).await;
+        let former_loops = std::mem::take(&mut *self.inner.former_loops.lock());
+        state.restart_loops = former_loops.resume(|store| !state.is_removed(store), now);
         if is_first {
             state.created_at = Timestamp::new(state.tso.physical_ms(), 0);
         }

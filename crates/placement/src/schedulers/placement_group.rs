@@ -95,6 +95,8 @@ impl IndexedView {
         let why = if is_leaving_service { "is leaving service" } else { problem_found? };
         let others = group.descriptor.voters().filter_map(|voter| self.store(voter.store));
         let others = others.filter(|it| it.id != leader.id && it.state == StoreState::Up);
+        // A repair may take the leadership from a full store again.
+        let others = others.filter(|it| !it.disk_full || leader.disk_full);
         // A leader that is leaving service takes the first member if none is healthy.
         let ranked = others.map(|it| (problem(it).is_some(), it.id));
         let (_, to) =
@@ -190,6 +192,15 @@ mod tests {
     }
 
     use StoreState::{Decommissioning, Draining, Up};
+
+    #[test]
+    fn a_drained_leader_hands_over_to_a_full_store_only_if_it_is_full_itself() {
+        let mut view = view(&[Draining, Up, Draining]);
+        view.stores[1].disk_full = true;
+        assert!(placement_leader_transfer(&view, &group(&[1, 2, 3])).is_none());
+        view.stores[0].disk_full = true;
+        assert!(placement_leader_transfer(&view, &group(&[1, 2, 3])).is_some());
+    }
 
     #[test]
     fn the_group_grows_once_there_are_three_stores() {
