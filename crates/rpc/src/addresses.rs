@@ -29,7 +29,7 @@ pub struct StoreInfo {
 }
 
 impl StoreInfo {
-    /// True if the store has left the cluster for good.
+    /// True if the store has been removed from the cluster.
     pub fn is_decommissioned(&self) -> bool {
         self.state == StoreState::Decommissioned
     }
@@ -148,7 +148,7 @@ impl AddressBook {
         has_changed || stores.len() < before
     }
 
-    /// True if `store` has left the cluster for good, whether or not it still has a tombstone.
+    /// True if `store` has been removed from the cluster, whether or not it still has a tombstone.
     #[doc(hidden)]
     pub fn is_removed(&self, store: StoreId) -> bool {
         match self.stores.read().get(&store) {

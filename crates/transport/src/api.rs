@@ -83,7 +83,7 @@ pub trait AddressResolver: Send + Sync + 'static {
     /// The `host:port` of `store`, or `None` if the store does not exist. Called on every connection attempt.
     fn address(&self, store: StoreId) -> Option<String>;
 
-    /// True if `store` has left the cluster for good. The transport ends its link, even if it still answers.
+    /// True if `store` has been removed from the cluster. The transport ends its link, even if it still answers.
     #[doc(hidden)]
     fn is_removed(&self, _store: StoreId) -> bool {
         false

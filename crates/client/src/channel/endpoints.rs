@@ -31,7 +31,7 @@ pub(crate) fn in_turn(endpoints: &[String], mut members: Vec<String>) -> Vec<Str
     addresses
 }
 
-/// The reason for a failure after all `addresses` were tried in vain, the last one because of `last`.
+/// The reason for a failure after all `addresses` have failed, the last one because of `last`.
 pub(crate) fn none_responds(addresses: &[String], last: &str) -> String {
     format!("no known node of the cluster responds (tried {}): {last}", addresses.join(", "))
 }

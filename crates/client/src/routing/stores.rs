@@ -65,7 +65,7 @@ impl Stores {
     pub(crate) fn fail(&self, store: StoreId, slot: &Arc<Slot>, now: Duration) -> bool {
         let is_new = self.forget(store, slot);
         if is_new {
-            // Removed stores would otherwise stay for good.
+            // Removed stores would otherwise never be dropped.
             if self.suspects.len() >= ADDRESSES_MAX {
                 self.suspects.retain(|_, failed| now < *failed + SUSPECT_FOR);
             }

@@ -277,7 +277,7 @@ impl StoreContext {
         }
     }
 
-    /// True if `store` or this store has left the cluster for good.
+    /// True if `store` or this store has been removed from the cluster.
     pub(crate) fn is_former_peer(&self, store: StoreId) -> bool {
         self.sender.get().is_some_and(|sender| sender.is_former_peer(store))
             && !mutant!("removed-store-stays-peer")

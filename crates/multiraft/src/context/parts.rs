@@ -23,7 +23,7 @@ pub trait Sender: Send + Sync + 'static {
         None
     }
 
-    /// True if `store` or this store has left the cluster for good.
+    /// True if `store` or this store has been removed from the cluster.
     #[doc(hidden)]
     fn is_former_peer(&self, _store: StoreId) -> bool {
         false

@@ -36,7 +36,7 @@ impl Removal {
 }
 
 impl LeaderState {
-    /// True if `store` has left the cluster for good, whether or not it still has a tombstone.
+    /// True if `store` has been removed from the cluster, whether or not it still has a tombstone.
     pub(super) fn is_removed(&self, store: StoreId) -> bool {
         match self.stores.get(&store) {
             Some(known) => known.is_decommissioned(),
