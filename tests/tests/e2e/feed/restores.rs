@@ -104,6 +104,10 @@ fn a_position_is_refused_unless_it_names_this_history() {
     });
     rig.put("a", "new");
     let (shared, history) = own.split_once('.').unwrap();
+    // This feed ends before any node has responded.
+    let (ts, _) = shared.split_once('@').unwrap();
+    let ended = rig.spawn_follow(&["--after", ts, "--until", ts]).wait(LIMIT);
+    assert_eq!(json_lines(ended.ok())[0]["history_position"], own.as_str());
     // A clone has the same cluster id and similar timestamps.
     let of_clone = format!("{shared}.{}", history.parse::<u64>().unwrap() ^ 1);
     for cursor in [&[][..], &["--cursor", "c"]] {

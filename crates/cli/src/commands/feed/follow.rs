@@ -40,6 +40,14 @@ enum Ending {
     Stopped,
 }
 
+/// Where the printed feed begins and ends.
+#[derive(Clone, Copy)]
+struct Bounds {
+    /// The history of the starting position, which is printed before any node has named one; 0 if it is unknown.
+    first_history_id: u64,
+    until: Timestamp,
+}
+
 pub(super) async fn follow(context: &Context, flags: Follow) -> Result<(), Failure> {
     if flags.raw {
         let hint = "write the keys with `txn put` or in transactions, and omit --raw";
@@ -56,7 +64,7 @@ pub(super) async fn follow(context: &Context, flags: Follow) -> Result<(), Failu
     let plan = super::cursors::plan(context, flags.consent, reset);
     let work = async {
         let mut signals = Signals::take()?;
-        let (feed, mut cursor, until) = tokio::select! {
+        let (feed, mut cursor, bounds) = tokio::select! {
             opened = open(context, &flags, spans) => opened?,
             () = signals.next() => return Ok(()),
             () = printer::pipe_closed(context) => return Ok(()),
@@ -64,7 +72,7 @@ pub(super) async fn follow(context: &Context, flags: Follow) -> Result<(), Failu
         let (printer, mut printed) = printer::start(context, feed.cluster_id());
         let flushed = printed.checkpoint.clone();
         let ending = tokio::select! {
-            outcome = print_all(context, feed, until, printer, &mut printed) => Ending::Printed(outcome),
+            outcome = print_all(context, feed, bounds, printer, &mut printed) => Ending::Printed(outcome),
             error = keep_committing(context, cursor.as_mut(), &flushed) => Ending::CursorLost(error),
             () = signals.next() => Ending::Stopped,
             () = printer::pipe_closed(context) => Ending::Stopped,
@@ -100,12 +108,12 @@ fn check_until(start: Timestamp, until: Option<Timestamp>) -> Result<(), Failure
     }
 }
 
-/// Returns the feed, its cursor, and the timestamp of `--until`.
+/// Returns the feed, its cursor and its bounds.
 async fn open(
     context: &Context,
     flags: &Follow,
     spans: Vec<KeyRange>,
-) -> Result<(Feed, Option<Cursor>, Option<Timestamp>), Failure> {
+) -> Result<(Feed, Option<Cursor>, Bounds), Failure> {
     let client = context.connect().await?;
     let start = flags.after.map(|after| after.time);
     let now = retry(context).run(|| context.now_after(&client, start)).await?;
@@ -153,7 +161,16 @@ async fn open(
     let starts_now = |until: Timestamp| start.is_none() && until >= now;
     let until = until.map(|it| if starts_now(it) { it.max(feed.position().ts) } else { it });
     check_until(feed.position().ts, until)?;
-    Ok((feed, cursor, until))
+    let first_history_id = first_history_id(&client, &feed).await;
+    Ok((feed, cursor, Bounds { first_history_id, until: until.unwrap_or(Timestamp::MAX) }))
+}
+
+/// The feed has passed this check already, so only an outage or an older node makes it fail.
+async fn first_history_id(client: &Client, feed: &Feed) -> u64 {
+    match feed.history_id() {
+        0 => client.check_history(feed.position().ts, 0).await.map_or(0, |(_, id)| id),
+        id => id,
+    }
 }
 
 /// Refuses a position of another history.
@@ -180,11 +197,11 @@ fn retry(context: &Context) -> Retry<'_, impl Fn(&ClientError)> {
 async fn print_all(
     context: &Context,
     feed: Feed,
-    until: Option<Timestamp>,
+    bounds: Bounds,
     printer: Printer,
     printed: &mut Printed,
 ) -> Result<(), Failure> {
-    let forwarded = forward(context, feed, until.unwrap_or(Timestamp::MAX), printer).await;
+    let forwarded = forward(context, feed, bounds, printer).await;
     printed.ended().await?;
     Ok(forwarded?)
 }
@@ -192,21 +209,25 @@ async fn print_all(
 async fn forward(
     context: &Context,
     mut feed: Feed,
-    until: Timestamp,
+    Bounds { first_history_id, until }: Bounds,
     mut printer: Printer,
 ) -> Result<(), ClientError> {
+    let history_id = |feed: &Feed| match feed.history_id() {
+        0 => first_history_id,
+        id => id,
+    };
     // A cursor that a program has committed may lie within a timestamp, which is no checkpoint.
     let mut event = match feed.position() {
         Position { ts, within: None } => FeedEvent::Checkpoint(*ts),
         _ => next(context, &mut feed).await?,
     };
     while !reaches(&event, until) {
-        if !printer.print(event, feed.history_id()).await {
+        if !printer.print(event, history_id(&feed)).await {
             return Ok(());
         }
         event = next(context, &mut feed).await?;
     }
-    printer.print(FeedEvent::Checkpoint(until), feed.history_id()).await;
+    printer.print(FeedEvent::Checkpoint(until), history_id(&feed)).await;
     Ok(())
 }
 
