@@ -4,7 +4,7 @@
 //! - `health`: the verdict is healthy exactly if that is so, and every node works.
 //! - `quiet`: under the steady load, moves and leadership transfers come to an end.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
@@ -123,6 +123,7 @@ impl State {
         let members = without(&[StoreState::Decommissioned]);
         let staying = without(&[StoreState::Decommissioned, StoreState::Decommissioning]);
         let drained = &members - &without(&[StoreState::Draining]);
+        let zones = nodes.iter().map(|node| (StoreId(node.store), node.zone.as_str())).collect();
         let site = operator.shared.site.lock();
         let running = site.running();
         let looping = site.stores(|it| it.duty == Duty::Looping);
@@ -147,7 +148,9 @@ impl State {
                     range.id
                 )
             };
-            if has_room && (voters.len() != count || !voters.is_subset(&working)) {
+            let may_wait = voters.len() < count && growth_needs_zone(&voters, &working, &zones);
+            let has_count = voters.len() == count || may_wait;
+            if has_room && !(has_count && voters.is_subset(&working)) {
                 state.unrepaired = Some(describe());
             }
             if !voters.is_disjoint(&stopped) || (has_room && voters.len() < count) {
@@ -157,6 +160,22 @@ impl State {
         }
         Ok(state)
     }
+}
+
+/// True if `voters` survive the failure of a zone, and would not with more voters, because every spare node is there.
+/// Such a range waits for a node elsewhere, and `health` reports it.
+fn growth_needs_zone(
+    voters: &BTreeSet<StoreId>,
+    working: &BTreeSet<StoreId>,
+    zones: &BTreeMap<StoreId, &str>,
+) -> bool {
+    let zone_of = |store: &StoreId| zones.get(store).copied().unwrap_or_default();
+    let spare_zones: Vec<&str> = working.difference(voters).map(zone_of).collect();
+    let Some(zone) = spare_zones.first().filter(|zone| !zone.is_empty()) else { return false };
+    let voters_there = voters.iter().filter(|voter| zone_of(voter) == *zone).count();
+    spare_zones.iter().all(|it| it == zone)
+        && voters_there > 0
+        && voters.len() == 2 * voters_there + 1
 }
 
 /// Checks that `health` does not overlook a range that has been short of voters for a while.
