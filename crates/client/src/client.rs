@@ -5,9 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_proto::cribwork::coordinator::{
-    CommitRequest, CommitResponse, ReadRequest, ReadResponse,
-};
 use cribwork_proto::kvrpcpb;
 use cribwork_types::limits::SPLIT_KEYS_MAX;
 use cribwork_types::{ClusterId, KeyRange, RangeDescriptor, Runtime, RuntimeExt, Timestamp, key};
@@ -208,24 +205,6 @@ impl Client {
     /// no integer, an overflow, or a cluster with older nodes.
     pub async fn apply(&self, one_shot: &OneShot) -> Result<Result<Applied, Unmet>, ClientError> {
         crate::txn::apply(&self.core, one_shot).await
-    }
-
-    /// Serves a node's `Read` call, apart from its keyspace and rights. Also returns the bytes of the values it has read.
-    #[doc(hidden)]
-    pub async fn serve_read(
-        &self,
-        request: ReadRequest,
-    ) -> Result<(ReadResponse, usize), ClientError> {
-        crate::txn::read_call(&self.core, request).await
-    }
-
-    /// Likewise a `Commit` call. The caller must not drop the future.
-    #[doc(hidden)]
-    pub async fn serve_commit(
-        &self,
-        request: CommitRequest,
-    ) -> Result<CommitResponse, ClientError> {
-        Ok(CommitResponse { outcome: Some(crate::txn::commit_call(&self.core, request).await?) })
     }
 
     /// Waits until this client's finished transactions have released their locks. Commits and rollbacks return before

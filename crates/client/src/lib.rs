@@ -62,6 +62,7 @@
 //! * [`feed`]: the change feed and its cursors.
 //! * [`mod@tuple`], `database/`: the API for applications.
 //! * [`namespaces`]: copies etcd namespaces out of and into a cluster.
+//! * `coordinator/`: a node's side of `Read`, `Commit` and `Apply`.
 //! * `compat`: deprecated names.
 
 #![forbid(unsafe_code)]
@@ -73,6 +74,8 @@ pub mod bulk;
 mod channel;
 mod client;
 mod compat;
+#[doc(hidden)]
+pub mod coordinator;
 mod database;
 mod error;
 pub mod feed;

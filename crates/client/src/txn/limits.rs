@@ -9,11 +9,11 @@ use crate::routing::request::Effect;
 
 /// Time reserved for the response to a request that waits for a lock on the server. If the request timed out instead,
 /// the client would treat the store as failed.
-pub(super) const RESPONSE_MARGIN: Duration = Duration::from_millis(200);
+pub(crate) const RESPONSE_MARGIN: Duration = Duration::from_millis(200);
 
 /// The limits of one API call. Instants are on the runtime's clock.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Limits {
+pub(crate) struct Limits {
     /// The deadline of the whole call; `None` to use the client's timeout.
     until: Option<Duration>,
     /// The end of a commit's share of the client's deadline.
@@ -24,13 +24,13 @@ pub(super) struct Limits {
 
 impl Limits {
     /// Returns the limits of a lock request.
-    pub(super) fn of_lock(options: &TransactionOptions) -> Self {
+    pub(crate) fn of_lock(options: &TransactionOptions) -> Self {
         Self { until: None, latest: None, lock_wait: options.lock_wait }
     }
 
     /// Returns the limits of a commit that starts now. A fifth of the time before the client's deadline is reserved for
     /// what follows: the status check, the rollback, or the commit of the secondaries.
-    pub(super) fn of_commit(options: &TransactionOptions, core: &Core) -> Self {
+    pub(crate) fn of_commit(options: &TransactionOptions, core: &Core) -> Self {
         let now = core.runtime.now();
         let until = options.commit_timeout.map(|limit| now.saturating_add(limit));
         let latest = core.deadline().map(|deadline| deadline - deadline.saturating_sub(now) / 5);
@@ -38,12 +38,12 @@ impl Limits {
     }
 
     /// Starts one step of the call.
-    pub(super) fn call(&self, core: &Core, what: &'static str) -> Call {
+    pub(crate) fn call(&self, core: &Core, what: &'static str) -> Call {
         self.call_with(core, what, Effect::Idempotent)
     }
 
     /// As [`Self::call`], for a step with another effect.
-    pub(super) fn call_with(&self, core: &Core, what: &'static str, effect: Effect) -> Call {
+    pub(crate) fn call_with(&self, core: &Core, what: &'static str, effect: Effect) -> Call {
         let limit = match self.until {
             Some(until) => until.saturating_sub(core.runtime.now()),
             // An explicit lock wait is granted in full, on top of the client's timeout.
@@ -56,13 +56,13 @@ impl Limits {
     }
 
     /// Returns when to stop waiting for a lock first encountered at `since`; `None` when the call times out.
-    pub(super) fn waits_until(&self, since: Duration) -> Option<Duration> {
+    pub(crate) fn waits_until(&self, since: Duration) -> Option<Duration> {
         self.lock_wait.map(|wait| since.saturating_add(wait))
     }
 
     /// Returns the `wait_timeout` field for a request that times out after `attempt`: milliseconds from `now`, or
     /// negative for no wait. A server may wait less.
-    pub(super) fn wait_timeout(&self, since: Duration, now: Duration, attempt: Duration) -> i64 {
+    pub(crate) fn wait_timeout(&self, since: Duration, now: Duration, attempt: Duration) -> i64 {
         let most = attempt.saturating_sub(RESPONSE_MARGIN);
         let wait =
             self.waits_until(since).map_or(most, |until| until.saturating_sub(now).min(most));

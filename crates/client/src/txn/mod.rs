@@ -7,7 +7,7 @@
 //! * `transaction`, `options`, `buffer`: the [`Transaction`] handle, its options and its write buffer.
 //! * `snapshot`, `paged_scan`: reads at one timestamp, including follower reads.
 //! * `read_locks`: how those reads get past locks.
-//! * `read_call`, `read_ts`: the `Read` call of a node, and the checks of its caller's timestamp.
+//! * `read_ts`: the checks of a timestamp that the caller of a node has chosen.
 //! * `pessimistic`: pessimistic locks.
 //! * `commit`, `prewrite`: two-phase commit, 1PC and async commit.
 //! * `history`: refuses a commit after a rollback of all disks.
@@ -27,18 +27,17 @@ mod commit;
 mod detached_commit;
 mod finish;
 mod history;
-mod limits;
-mod one_shot;
+pub(crate) mod limits;
+pub(crate) mod one_shot;
 mod options;
 mod outcome;
 mod paged_scan;
 mod pessimistic;
 mod prewrite;
 mod progress;
-mod read_call;
 mod read_locks;
-mod read_set;
-mod read_ts;
+pub(crate) mod read_set;
+pub(crate) mod read_ts;
 mod records;
 mod refresh;
 mod resolve;
@@ -47,12 +46,11 @@ mod snapshot;
 mod transaction;
 mod ttl_heartbeat;
 
+pub(crate) use one_shot::apply;
 pub use one_shot::{Applied, KeyState, OneShot, Unmet};
-pub(crate) use one_shot::{apply, commit as commit_call};
 pub use options::{Isolation, Mode, TransactionOptions};
 pub use paged_scan::PagedScan;
 pub use progress::Progress;
-pub(crate) use read_call::read as read_call;
 pub use records::{TxnRecordScan, TxnRecords};
 pub use service_safe_point::ServiceSafePoint;
 pub use snapshot::{ReadFrom, Snapshot};

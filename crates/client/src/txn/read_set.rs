@@ -35,7 +35,7 @@ impl ReadSet {
 }
 
 /// Returns the span that contains only `key`.
-pub(super) fn point(key: Bytes) -> KeyRange {
+pub(crate) fn point(key: Bytes) -> KeyRange {
     let end = successor(&key);
     KeyRange { start: key, end }
 }
@@ -47,7 +47,7 @@ fn single_key(span: &KeyRange) -> Option<&[u8]> {
 }
 
 /// Returns the keys of `spans`, none of which is empty, as sorted and disjoint spans.
-pub(super) fn joined(mut spans: Vec<KeyRange>) -> Vec<KeyRange> {
+pub(crate) fn joined(mut spans: Vec<KeyRange>) -> Vec<KeyRange> {
     spans.sort_unstable_by(|a, b| a.start.cmp(&b.start));
     let mut joined: Vec<KeyRange> = Vec::with_capacity(spans.len());
     for span in spans {

@@ -11,13 +11,13 @@ use crate::routing::core::Core;
 const OLD_MS: u64 = 5000;
 
 /// Refuses a snapshot above `now`, a timestamp of the oracle. Commits below it could still follow.
-pub(super) fn check_issued(read_ts: Timestamp, now: Timestamp) -> Result<(), ClientError> {
+pub(crate) fn check_issued(read_ts: Timestamp, now: Timestamp) -> Result<(), ClientError> {
     let why = || format!("{read_ts} is in the future; use one that a Read has returned");
     if read_ts <= now { Ok(()) } else { Err(ClientError::Invalid { what: "read_ts", why: why() }) }
 }
 
 /// Refuses a snapshot that garbage collection has passed.
-pub(super) async fn check_kept(
+pub(crate) async fn check_kept(
     core: &Core,
     call: &mut Call,
     read_ts: Timestamp,
@@ -30,13 +30,13 @@ pub(super) async fn check_kept(
 }
 
 /// True if a store has refused a timestamp below its GC safe point, or from before a destruction of the keys.
-pub(super) fn is_too_old(error: &ClientError) -> bool {
+pub(crate) fn is_too_old(error: &ClientError) -> bool {
     matches!(error, ClientError::Aborted { why } if why.starts_with("GC life time"))
         || error.destroyed_at().is_some()
 }
 
 /// Gives that refusal its own code.
-pub(super) fn coded(error: ClientError) -> ClientError {
+pub(crate) fn coded(error: ClientError) -> ClientError {
     match error.destroyed_at() {
         Some(ts) => {
             too_old(format!("keys of the transaction were destroyed at {ts}, after its read_ts"))

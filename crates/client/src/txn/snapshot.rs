@@ -122,7 +122,7 @@ impl Snapshot {
     }
 
     /// As [`Self::batch_get`], with commit timestamps. It fails if the response of one range is too large.
-    pub(super) async fn versions(
+    pub(crate) async fn versions(
         &self,
         call: &mut Call,
         keys: &[Bytes],
@@ -262,7 +262,7 @@ impl Snapshot {
 
     /// Reads the next page of at most `limit` rows within `part`. A page may be empty before the end of the scan,
     /// because a range may have no rows.
-    pub(super) async fn page(
+    pub(crate) async fn page(
         &self,
         call: &mut Call,
         pages: &mut Pages,

@@ -45,11 +45,11 @@ use crate::txn::resolve::Waiter;
 const PATIENCE_MAX: Duration = Duration::from_secs(1);
 
 /// A step whose evaluation failed. The transaction can never commit.
-pub(super) struct Failed {
-    pub(super) reason: Reason,
+pub(crate) struct Failed {
+    pub(crate) reason: Reason,
     /// For an unmet condition, its index in the step.
     pub(super) index: usize,
-    pub(super) found: KeyState,
+    pub(crate) found: KeyState,
     /// True if the primary's part has failed, which looks for the receipt first.
     has_sought_receipt: bool,
 }
@@ -68,7 +68,36 @@ impl Failed {
 }
 
 /// The final outcome of an attempt.
-pub(super) type Verdict = Result<Applied, Failed>;
+pub(crate) enum Verdict {
+    Committed(Applied),
+    Failed(Failed),
+}
+
+/// How an attempt commits. Once a part has been sent to take locks, it never returns to `OnePhase`, because a 1PC would
+/// ignore those locks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Protocol {
+    /// One part has all steps, and commits them.
+    OnePhase,
+    /// The transaction is committed once all parts have taken their locks.
+    Async,
+    /// The parts take locks. The coordinator then refreshes the reads, and commits the primary.
+    TwoPhase,
+}
+
+impl Protocol {
+    /// The protocol of a transaction with these `reads` that cannot be a 1PC.
+    fn with_locks(reads: Option<&Reads>) -> Self {
+        match reads.is_some_and(|it| it.is_large || !it.spans.is_empty()) {
+            true => Self::TwoPhase,
+            false => Self::Async,
+        }
+    }
+
+    fn takes_locks(self) -> bool {
+        self != Self::OnePhase
+    }
+}
 
 /// How a transaction waits for locks. It outlasts an attempt.
 pub(super) struct Waits {
@@ -97,7 +126,8 @@ impl Waits {
 
     /// Notes one busy key for each holder of `locks`. Returns true if that may divide a part.
     fn note_busy(&mut self, locks: &[LockInfo]) -> bool {
-        let (known, mut holders) = (self.busy.len(), BTreeSet::new());
+        let known = self.busy.len();
+        let mut holders = BTreeSet::new();
         let firsts = locks.iter().filter(|lock| holders.insert(lock.lock_version));
         self.busy.extend(firsts.map(|lock| lock.key.clone()));
         self.busy.len() > known.max(1)
@@ -123,8 +153,7 @@ pub(super) struct Attempt<'a> {
     start_ts: Timestamp,
     /// For each step that a leader has accepted, the state that it returned, or an empty one.
     accepted: Vec<Option<State>>,
-    /// True once a part may have written locks. A later 1PC would ignore them.
-    has_locks: bool,
+    protocol: Protocol,
     min_commit_ts: u64,
     /// Set once a store has reported the transaction as committed.
     commit_ts: Option<Timestamp>,
@@ -141,7 +170,10 @@ impl<'a> Attempt<'a> {
         start_ts: Timestamp,
     ) -> Self {
         let accepted = vec![None; steps.len()];
-        let has_locks = waits.needs_locks || reads.is_some_and(|it| it.is_large);
+        let protocol = match waits.needs_locks || reads.is_some_and(|it| it.is_large) {
+            true => Protocol::with_locks(reads),
+            false => Protocol::OnePhase,
+        };
         Self {
             core,
             steps,
@@ -149,7 +181,7 @@ impl<'a> Attempt<'a> {
             waits,
             start_ts,
             accepted,
-            has_locks,
+            protocol,
             min_commit_ts: 0,
             commit_ts: None,
             releases_at: None,
@@ -157,7 +189,7 @@ impl<'a> Attempt<'a> {
     }
 
     pub(super) fn holds_locks(&self) -> bool {
-        self.has_locks && self.accepted.iter().any(Option::is_some)
+        self.protocol.takes_locks() && self.accepted.iter().any(Option::is_some)
     }
 
     /// Runs the attempt and starts its cleanup. After an error other than [`ClientError::Unknown`] it can never commit.
@@ -165,11 +197,11 @@ impl<'a> Attempt<'a> {
         let verdict = self.decide(call).await;
         let Some(reads) = self.reads else { return verdict };
         let failed = match verdict {
-            Ok(Err(failed)) => failed,
+            Ok(Verdict::Failed(failed)) => failed,
             Err(ClientError::Conflict(it)) => Failed::of(Reason::Unmet, it.key, Timestamp::ZERO),
             // The receipt may lie in a key that still has its history.
             Err(error) if is_too_old(&error) => {
-                return self.find_repeat(call, reads).await?.map(Err).ok_or(error);
+                return self.find_repeat(call, reads).await?.map(Verdict::Failed).ok_or(error);
             }
             Err(ClientError::Aborted { .. }) => {
                 self.waits.needs_locks |= !reads.spans.is_empty();
@@ -178,9 +210,9 @@ impl<'a> Attempt<'a> {
             verdict => return verdict,
         };
         if failed.has_sought_receipt || mutant!("receipt-not-sought") {
-            return Ok(Err(failed));
+            return Ok(Verdict::Failed(failed));
         }
-        Ok(Err(self.find_repeat(call, reads).await?.unwrap_or(failed)))
+        Ok(Verdict::Failed(self.find_repeat(call, reads).await?.unwrap_or(failed)))
     }
 
     /// The verdict of this attempt if an earlier call has committed the transaction.
@@ -195,30 +227,25 @@ impl<'a> Attempt<'a> {
         Ok(earlier.map(|ts| Failed::of(Reason::Repeated, primary.clone(), ts)))
     }
 
-    /// True if its locks are those of a two-phase commit.
-    fn is_two_phase(&self) -> bool {
-        self.has_locks && self.reads.is_some_and(|it| it.is_large || !it.spans.is_empty())
-    }
-
     async fn decide(&mut self, call: &mut Call) -> Result<Verdict, ClientError> {
         match self.send_parts(call).await {
-            Ok(None) if self.is_two_phase() && self.commit_ts.is_none() => {
-                Box::pin(self.second_phase(call)).await.map(Ok)
+            Ok(None) if self.protocol == Protocol::TwoPhase && self.commit_ts.is_none() => {
+                Box::pin(self.second_phase(call)).await.map(Verdict::Committed)
             }
-            Ok(None) => Ok(Ok(self.committed().await)),
+            Ok(None) => Ok(Verdict::Committed(self.committed().await)),
             Ok(Some(failed)) => {
                 self.roll_back(call.lost).await;
-                Ok(Err(failed))
+                Ok(Verdict::Failed(failed))
             }
             // A 1PC leaves no lock. Forcing its outcome would take a whole command on a key that is overloaded, so each
             // timeout would cause more.
             Err(error @ ClientError::Unknown { .. })
-                if call.has_met_overload && !self.has_locks =>
+                if call.has_met_overload && self.protocol == Protocol::OnePhase =>
             {
                 Err(error)
             }
             Err(error) if call.lost && !mutant!("one-shot-restarts-unchecked") => {
-                Box::pin(self.force_outcome(error)).await.map(Ok)
+                Box::pin(self.force_outcome(error)).await.map(Verdict::Committed)
             }
             Err(error) => {
                 self.roll_back(false).await;
@@ -232,10 +259,10 @@ impl<'a> Attempt<'a> {
         // A lost 1PC would now find these locks.
         call.lost = false;
         let spans = self.reads.map(|it| it.spans.clone()).unwrap_or_default();
-        let (begun, least) = (self.waits.begun, Timestamp(self.min_commit_ts));
+        let begun = self.waits.begun;
         let committer = Committer::of_locked(self.core, self.start_ts, begun, self.keys(), spans);
         let committer = committer.ok_or_else(|| malformed("it has no key"))?;
-        let commit_ts = committer.run_second_phase(call, least).await?;
+        let commit_ts = committer.run_second_phase(call, Timestamp(self.min_commit_ts)).await?;
         Ok(Applied { commit_ts, keys: Vec::new(), repeated: false })
     }
 
@@ -243,9 +270,12 @@ impl<'a> Attempt<'a> {
     async fn send_parts(&mut self, call: &mut Call) -> Result<Option<Failed>, ClientError> {
         while self.accepted.contains(&None) {
             let parts = self.next_parts(call).await?;
-            self.has_locks |= parts.iter().any(|(route, part)| {
+            let is_divided = parts.iter().any(|(route, part)| {
                 part.len() < self.steps.len() || self.reads.is_some_and(|it| !it.lie_in(route))
             });
+            if is_divided {
+                self.protocol = Protocol::with_locks(self.reads);
+            }
             let sent_at = self.core.runtime.now();
             let sent = parts.iter().map(|(route, part)| {
                 self.core.attempt(call, route, self.request(call, part.clone()))
@@ -279,7 +309,8 @@ impl<'a> Attempt<'a> {
     /// Groups the steps that are left by range, and returns the groups to send now.
     async fn next_parts(&self, call: &mut Call) -> Result<Vec<(Route, Range<usize>)>, ClientError> {
         let mut parts: Vec<(Route, Range<usize>)> = Vec::new();
-        let (mut has_busy_key, is_large) = (false, self.reads.is_some_and(|it| it.is_large));
+        let mut has_busy_key = false;
+        let is_large = self.reads.is_some_and(|it| it.is_large);
         for (at, step) in self.steps.iter().enumerate() {
             if self.accepted[at].is_some() {
                 continue;
@@ -310,12 +341,15 @@ impl<'a> Attempt<'a> {
             steps: self.steps[part].to_vec(),
             wait_ms: wait.min(self.waits.patience).as_millis() as u32,
             in_key_order: self.waits.in_key_order,
-            ..self.reads.map(|it| it.part(has_primary, !self.has_locks)).unwrap_or_default()
+            ..self
+                .reads
+                .map(|it| it.part(has_primary, self.protocol == Protocol::OnePhase))
+                .unwrap_or_default()
         });
         request.start_version = self.start_ts.get();
-        request.try_one_pc = !self.has_locks;
-        if self.has_locks {
-            request.use_async_commit = !self.is_two_phase();
+        request.try_one_pc = self.protocol == Protocol::OnePhase;
+        if self.protocol.takes_locks() {
+            request.use_async_commit = self.protocol == Protocol::Async;
             request.primary_lock = self.steps[0].key.clone();
             request.lock_ttl = self.core.lock_ttl_ms(self.waits.begun);
             if has_primary && request.use_async_commit {
@@ -358,7 +392,7 @@ impl<'a> Attempt<'a> {
             return Ok(());
         }
         match (response.one_pc_commit_ts, response.min_commit_ts) {
-            (0, least @ 1..) if self.has_locks => {
+            (0, least @ 1..) if self.protocol.takes_locks() => {
                 self.min_commit_ts = self.min_commit_ts.max(least)
             }
             (0, _) => return Err(malformed("it has no commit timestamp")),
@@ -380,7 +414,7 @@ impl<'a> Attempt<'a> {
         sent_at: Duration,
     ) -> Result<(), ClientError> {
         let was_in_order = std::mem::replace(&mut self.waits.in_key_order, true);
-        if self.has_locks && !was_in_order {
+        if self.protocol.takes_locks() && !was_in_order {
             let mut later = self.accepted.iter().skip_while(|state| state.is_some());
             return match call.lost || later.any(Option::is_some) {
                 true => Err(ClientError::Aborted { why: "its locks are out of key order".into() }),
@@ -396,8 +430,8 @@ impl<'a> Attempt<'a> {
             self.releases_at.get_or_insert(sent_at + self.waits.patience);
         }
         self.waits.patience = (self.waits.patience * 2).min(PATIENCE_MAX);
-        let (start_ts, until) = (self.start_ts, self.releases_at);
-        let waiter = Waiter::Writer { start_ts, gives_way_at: None, until };
+        let until = self.releases_at;
+        let waiter = Waiter::Writer { start_ts: self.start_ts, gives_way_at: None, until };
         self.core.wait_for_locks(call, locks, waiter).await.map(drop)
     }
 
@@ -405,10 +439,11 @@ impl<'a> Attempt<'a> {
     async fn committed(&mut self) -> Applied {
         let commit_ts = self.commit_ts.unwrap_or(Timestamp(self.min_commit_ts));
         self.core.note_commit(commit_ts);
-        if self.has_locks {
+        if self.protocol.takes_locks() {
             let txn = TxnId::new(self.start_ts, &self.steps[0].key);
             self.core.statuses.insert(txn, commit_ts.get());
-            let (keys, urgent) = (self.keys().map(TxnKey).collect(), self.waits.in_key_order);
+            let keys = self.keys().map(TxnKey).collect();
+            let urgent = self.waits.in_key_order;
             finish::commit(self.core, self.start_ts, commit_ts, keys, urgent).await;
         }
         let states = self.steps.iter().zip(std::mem::take(&mut self.accepted));
@@ -424,7 +459,7 @@ impl<'a> Attempt<'a> {
 
     /// Starts to remove the locks of an attempt that can never commit. After a `lost` request, any key may have one.
     async fn roll_back(&self, lost: bool) {
-        if self.has_locks {
+        if self.protocol.takes_locks() {
             let locked = self.keys().zip(&self.accepted).filter(|(_, it)| lost || it.is_some());
             let keys = locked.map(|(key, _)| TxnKey(key)).collect();
             finish::roll_back(self.core, self.start_ts, keys).await;
@@ -465,7 +500,8 @@ impl<'a> Attempt<'a> {
 
 fn failed_step(part: &[Step], failure: Failure, has_primary: bool) -> Result<Failed, ClientError> {
     let step = part.get(failure.step as usize).ok_or_else(|| malformed("it names no step"))?;
-    let (reason, index) = (failure.reason(), failure.index as usize);
+    let reason = failure.reason();
+    let index = failure.index as usize;
     let found = KeyState::new(step.key.clone(), failure.found.unwrap_or_default());
     Ok(Failed { reason, index, found, has_sought_receipt: has_primary })
 }

@@ -3,17 +3,20 @@
 //! * `request`, `outcome`: what the application sends and receives.
 //! * `reads`: what a transaction adds to its parts if it has read a snapshot.
 //! * `attempt`: the protocol under one start timestamp.
-//! * `coordinator`: restarts after a conflict, and receipts.
-//! * `commit`: runs the `Commit` call of a node as such a transaction.
+//! * `retry`: restarts after a conflict.
+//! * `receipt`: keeps the outcome in a key, so that the caller may repeat the transaction.
 
 mod attempt;
-mod commit;
-mod coordinator;
 mod outcome;
 mod reads;
+mod receipt;
 mod request;
+mod retry;
 
-pub(crate) use commit::commit;
-pub(crate) use coordinator::apply;
+pub(crate) use attempt::{Failed, Verdict};
+pub(crate) use outcome::not_evaluated;
 pub use outcome::{Applied, KeyState, Unmet};
+pub(crate) use reads::{Reads, fits};
+pub(crate) use receipt::apply;
 pub use request::OneShot;
+pub(crate) use retry::run_attempts;

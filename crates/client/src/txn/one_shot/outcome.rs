@@ -77,7 +77,7 @@ fn refusal(code: &str, message: String, advice: &str) -> ClientError {
 }
 
 /// The error for a step on `key` that could not be evaluated.
-pub(super) fn not_evaluated(reason: Reason, key: &[u8]) -> ClientError {
+pub(crate) fn not_evaluated(reason: Reason, key: &[u8]) -> ClientError {
     let key = key.escape_ascii();
     match reason {
         Reason::NotInteger => refusal(

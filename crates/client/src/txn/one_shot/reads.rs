@@ -20,17 +20,17 @@ use crate::routing::core::Core;
 use crate::routing::send::{Item, txn_route_key};
 use crate::txn::resolve::Waiter;
 
-pub(super) struct Reads {
-    pub(super) read_ts: Timestamp,
-    pub(super) receipt: Bytes,
+pub(crate) struct Reads {
+    pub(crate) read_ts: Timestamp,
+    pub(crate) receipt: Bytes,
     /// In key order, and without the keys of the steps.
-    pub(super) spans: Vec<ReadSpan>,
+    pub(crate) spans: Vec<ReadSpan>,
     /// The steps do not fit in one part.
-    pub(super) is_large: bool,
+    pub(crate) is_large: bool,
 }
 
 /// True if one part can hold `steps`, also in a keyspace.
-pub(super) fn fits(steps: &[Step]) -> bool {
+pub(crate) fn fits(steps: &[Step]) -> bool {
     let operations = steps.iter().map(|step| step.conditions.len() + step.changes.len());
     let values = steps.iter().flat_map(|step| &step.changes).map(|it| match &it.kind {
         Some(change::Kind::Put(value)) => value.len(),

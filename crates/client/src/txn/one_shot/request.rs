@@ -100,7 +100,7 @@ impl OneShot {
         self
     }
 
-    fn change(mut self, key: Bytes, kind: change::Kind) -> Self {
+    pub(crate) fn change(mut self, key: Bytes, kind: change::Kind) -> Self {
         self.changes.push((key, kind));
         self
     }
@@ -124,7 +124,8 @@ impl OneShot {
     pub(super) fn steps(&self) -> Result<Vec<Step>, ClientError> {
         let operations = self.conditions.len() + self.changes.len();
         check_at_most(WHAT, operations, ONE_SHOT_OPERATIONS_MAX, "conditions and changes")?;
-        let (mut steps, mut bytes) = (BTreeMap::new(), 0);
+        let mut steps = BTreeMap::new();
+        let mut bytes = 0;
         for (key, kind) in &self.conditions {
             if let condition::Kind::Equals(value) = kind {
                 bytes += value.len();

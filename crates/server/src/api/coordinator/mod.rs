@@ -2,16 +2,14 @@
 //!
 //! All calls share one SDK client, and so its routes, streams and timestamp batches. It connects as the node, so the
 //! stores check nothing: this service checks the caller's rights and quota. A caller never chooses a start timestamp, so
-//! it cannot act on another user's transaction.
+//! it cannot act on another user's transaction. The calls themselves are in `cribwork_client::coordinator`.
 //!
 //! - `clients`: that client, and one for each keyspace.
 //! - `rights`: what each request needs.
 //! - `origin`: refuses a `read_ts` of another history.
-//! - `apply`: the messages of `Apply`.
 //! - `failure`: the client's errors as statuses.
 //! - `service`: the steps of a call.
 
-mod apply;
 mod clients;
 mod failure;
 mod origin;

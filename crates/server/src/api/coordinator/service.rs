@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use cribwork_auth::{Caller, Tenant, Work};
+use cribwork_client::coordinator::{self, as_read, one_shot_of, read_response, response_of};
 use cribwork_client::{Client, ClientError};
 use cribwork_net::Drain;
 use cribwork_proto::cribwork::coordinator::coordinator_server::{Coordinator, CoordinatorServer};
@@ -18,7 +19,6 @@ use cribwork_types::{BoxFuture, FeatureLevel, mutant};
 use prost::Message;
 use tonic::{Code, Request, Response, Status};
 
-use super::apply::{as_read, one_shot_of, read_response, response_of};
 use super::clients::{Clients, Scoped};
 use super::failure::{Coded, failure};
 use super::origin::{check_origin, too_old};
@@ -168,7 +168,7 @@ impl CoordinatorService {
             );
         }
         let (response, fetched) =
-            client.serve_read(request).await.map_err(|error| call.failure(error))?;
+            coordinator::read(&client, request).await.map_err(|error| call.failure(error))?;
         self.charge(call, 0, fetched.saturating_sub(response.encoded_len()));
         permit.finish();
         let keyspace_prefix = prefix.map(|it| it.add_to(&[])).unwrap_or_default();
@@ -210,8 +210,12 @@ impl CoordinatorService {
         self.check_level("Commit")?;
         let (Scoped { client, .. }, permit) = self.admit(call, &request).await?;
         let held = (client.clone(), permit);
-        self.run_to_end(call, held, Box::pin(async move { client.serve_commit(request).await }))
-            .await
+        self.run_to_end(
+            call,
+            held,
+            Box::pin(async move { coordinator::commit(&client, request).await }),
+        )
+        .await
     }
 
     async fn run_apply(
@@ -227,7 +231,7 @@ impl CoordinatorService {
                 return Ok(read_response(response));
             }
         }
-        let one_shot = one_shot_of(request.clone())?;
+        let one_shot = one_shot_of(request.clone()).map_err(ServerError::Invalid)?;
         let (Scoped { client, .. }, permit) = self.admit(call, &request).await?;
         let held = (client.clone(), permit);
         let work = Box::pin(async move { client.apply(&one_shot).await });

@@ -4,12 +4,10 @@
 //! read gets no lock and no record.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use cribwork_proto::cribwork::coordinator::change::Action;
 use cribwork_proto::cribwork::coordinator::commit_response::Outcome;
-use cribwork_proto::cribwork::coordinator::{self as wire, CommitRequest};
+use cribwork_proto::cribwork::coordinator::{self as wire, CommitRequest, CommitResponse};
 use cribwork_proto::cribwork::steps::failure::Reason;
 use cribwork_proto::cribwork::steps::{Change, Condition, Step, change, condition};
 use cribwork_proto::cribwork::txn::ReadSpan;
@@ -19,40 +17,39 @@ use cribwork_types::limits::{
 use cribwork_types::{KeyRange, Timestamp};
 use prost::Message;
 
-use super::attempt::Failed;
-use super::coordinator::decide;
-use super::outcome::not_evaluated;
-use super::reads::{Reads, fits};
-use crate::routing::core::Core;
+use super::changes::kind_of;
 use crate::routing::pages::successor;
 use crate::txn::limits::Limits;
+use crate::txn::one_shot::{Failed, Reads, Verdict, fits, not_evaluated, run_attempts};
 use crate::txn::read_set::{joined, point};
 use crate::txn::read_ts::{check_kept, coded};
 use crate::validate::{check_at_most, checked_key, checked_span};
-use crate::{ClientError, TransactionOptions};
+use crate::{Client, ClientError, TransactionOptions};
 
 const WHAT: &str = "commit";
 const ID_BYTES: usize = 16;
 
 /// Runs `request`. The caller must not drop the future, or locks remain until they expire.
-pub(crate) async fn commit(
-    core: &Arc<Core>,
+pub async fn commit(
+    client: &Client,
     request: CommitRequest,
-) -> Result<Outcome, ClientError> {
+) -> Result<CommitResponse, ClientError> {
+    let core = client.core();
     let (steps, reads) = plan(request)?;
     let mut call = Limits::of_commit(&TransactionOptions::default(), core).call(core, WHAT);
     check_kept(core, &mut call, reads.read_ts).await?;
     let committed = |ts: Timestamp, repeated| {
         Outcome::Committed(wire::Committed { commit_ts: ts.get(), repeated })
     };
-    match decide(core, &mut call, &steps, Some(&reads)).await.map_err(coded)? {
-        Ok(applied) => Ok(committed(applied.commit_ts, false)),
-        Err(Failed { reason: Reason::Repeated, found, .. }) => Ok(committed(found.version, true)),
-        Err(Failed { reason: Reason::Unmet, found, .. }) => {
-            Ok(Outcome::Conflict(wire::Conflict { key: found.key }))
-        }
-        Err(Failed { reason, found, .. }) => Err(not_evaluated(reason, &found.key)),
-    }
+    let outcome = match run_attempts(core, &mut call, &steps, Some(&reads)).await.map_err(coded)? {
+        Verdict::Committed(applied) => committed(applied.commit_ts, false),
+        Verdict::Failed(Failed { reason, found, .. }) => match reason {
+            Reason::Repeated => committed(found.version, true),
+            Reason::Unmet => Outcome::Conflict(wire::Conflict { key: found.key }),
+            reason => return Err(not_evaluated(reason, &found.key)),
+        },
+    };
+    Ok(CommitResponse { outcome: Some(outcome) })
 }
 
 fn invalid(why: impl Into<String>) -> ClientError {
@@ -80,7 +77,8 @@ fn plan(request: CommitRequest) -> Result<(Vec<Step>, Reads), ClientError> {
     read.retain(|span| !span.is_empty());
     let span = |it: KeyRange| ReadSpan { start: it.start, end: it.end, from: request.read_ts };
     let spans = guard_steps(&mut steps, joined(read)).into_iter().map(span).collect();
-    let (read_ts, is_large) = (Timestamp(request.read_ts), !fits(&steps));
+    let read_ts = Timestamp(request.read_ts);
+    let is_large = !fits(&steps);
     Ok((steps, Reads { read_ts, receipt: request.id, spans, is_large }))
 }
 
@@ -90,20 +88,10 @@ fn steps_of(changes: Vec<wire::Change>) -> Result<Vec<Step>, ClientError> {
     for (index, wire::Change { key, action }) in changes.into_iter().enumerate() {
         let key_bytes = key.len();
         let (changes, bytes) = steps.entry(checked_key(key)?).or_insert((Vec::new(), key_bytes));
-        let kind = match action {
-            Some(Action::Put(value)) => {
-                *bytes += value.len();
-                change::Kind::Put(value)
-            }
-            Some(Action::Delete(true)) => change::Kind::Delete(true),
-            Some(Action::Add(amount)) => change::Kind::Add(amount),
-            Some(Action::Min(number)) => change::Kind::Min(number),
-            Some(Action::Max(number)) => change::Kind::Max(number),
-            Some(Action::Delete(false)) | None => {
-                let fields = "put, delete (true), add, min or max";
-                return Err(invalid(format!("change {index} needs {fields}")));
-            }
-        };
+        let kind = kind_of(index, action).map_err(invalid)?;
+        if let change::Kind::Put(value) = &kind {
+            *bytes += value.len();
+        }
         changes.push(Change { kind: Some(kind) });
         check_at_most(WHAT, *bytes, ONE_SHOT_BYTES_MAX, "bytes in one key and its values")?;
         // The step may also get a condition.
@@ -118,7 +106,8 @@ fn steps_of(changes: Vec<wire::Change>) -> Result<Vec<Step>, ClientError> {
 
 /// Requires the keys of `steps` that lie in `read` to be unchanged, and returns the rest of `read`. Both are sorted.
 fn guard_steps(steps: &mut [Step], read: Vec<KeyRange>) -> Vec<KeyRange> {
-    let (mut steps, mut rest) = (steps.iter_mut().peekable(), Vec::new());
+    let mut steps = steps.iter_mut().peekable();
+    let mut rest = Vec::new();
     for KeyRange { mut start, end } in read {
         while let Some(step) = steps.next_if(|step| end.is_empty() || step.key < end) {
             if step.key >= start {

@@ -3,7 +3,6 @@
 //! Nothing tells the size of a value before it is read. So the call asks for few rows first, and then for as many as
 //! would fit if they were like those.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,15 +15,14 @@ use cribwork_types::limits::{
 use cribwork_types::{KeyRange, Timestamp};
 use prost::Message;
 
-use super::read_ts::{check_issued, check_kept, coded};
-use super::snapshot::Snapshot;
-use crate::ClientError;
 use crate::routing::call::Call;
 use crate::routing::core::Core;
 use crate::routing::pages::{Pages, successor};
 use crate::routing::request::Effect;
 use crate::routing::send::txn_route_key;
+use crate::txn::read_ts::{check_issued, check_kept, coded};
 use crate::validate::{check_at_most, checked_key, checked_span};
+use crate::{Client, ClientError, Snapshot};
 
 const WHAT: &str = "read";
 /// Rows in the first request, and how many times the rows so far a later one may ask for.
@@ -37,10 +35,11 @@ const ROW_BYTES: usize = 16;
 const SCAN_TIME: Duration = Duration::from_secs(1);
 
 /// Returns the response, and the bytes of the values that the stores have sent for it.
-pub(crate) async fn read(
-    core: &Arc<Core>,
+pub async fn read(
+    client: &Client,
     request: ReadRequest,
 ) -> Result<(ReadResponse, usize), ClientError> {
+    let core = client.core();
     check_at_most(WHAT, request.encoded_len(), COORDINATED_BYTES_MAX, "bytes")?;
     check_at_most(WHAT, request.keys.len(), COORDINATED_KEYS_MAX, "keys")?;
     check_at_most(WHAT, request.scans.len(), COORDINATED_SCANS_MAX, "scans")?;
@@ -48,17 +47,20 @@ pub(crate) async fn read(
     let spans =
         request.scans.iter().map(|scan| checked_span(scan.span.clone().unwrap_or_default()));
     let spans: Vec<KeyRange> = spans.collect::<Result<_, _>>()?;
-    let (mut call, mut ts) = (core.call(WHAT, Effect::Read), Timestamp(request.read_ts));
+    let mut call = core.call(WHAT, Effect::Read);
+    let mut ts = Timestamp(request.read_ts);
     if ts == Timestamp::ZERO {
         ts = core.timestamp(&call).await?;
     } else {
         check_issued(ts, core.timestamp_from(&call, ts).await?)?;
         check_kept(core, &mut call, ts).await?;
     }
-    let (snapshot, scans_until) = (Snapshot::new(core.clone(), ts), core.runtime.now() + SCAN_TIME);
+    let snapshot = Snapshot::new(core.clone(), ts);
+    let scans_until = core.runtime.now() + SCAN_TIME;
     let mut reader =
         Reader { core, snapshot, call, room: Room::default(), fetched: 0, scans_until };
-    let (keys, mut pages) = (reader.keys(&request.keys).await.map_err(coded)?, Vec::new());
+    let keys = reader.keys(&request.keys).await.map_err(coded)?;
+    let mut pages = Vec::new();
     for (scan, span) in request.scans.iter().zip(spans) {
         if reader.room.is_full || (!pages.is_empty() && reader.is_late()) {
             break;
@@ -94,7 +96,8 @@ impl Room {
         let bytes = self.bytes + ROW_BYTES + key.len() + value.len();
         self.is_full |= self.rows > 0 && bytes > READ_PAGE_BYTES;
         if !self.is_full {
-            (self.rows, self.bytes) = (self.rows + 1, bytes);
+            self.rows += 1;
+            self.bytes = bytes;
         }
         !self.is_full
     }
@@ -160,7 +163,8 @@ impl Reader<'_> {
 
     async fn scan(&mut self, scan: &Scan, span: KeyRange) -> Result<Page, ClientError> {
         let limit = if scan.limit == 0 { usize::MAX } else { scan.limit as usize };
-        let (mut pages, mut rows) = (Pages::new(span, scan.reverse), Vec::new());
+        let mut pages = Pages::new(span, scan.reverse);
+        let mut rows = Vec::new();
         pages.keys_only = scan.keys_only;
         let rest_of = |it: KeyRange| Span { start: it.start, end: it.end };
         while let Some(before) = pages.rest().cloned() {

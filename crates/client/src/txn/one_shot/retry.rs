@@ -1,0 +1,76 @@
+//! Runs attempts of a one-shot transaction, each under a new start timestamp, until one has a verdict.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cribwork_proto::cribwork::steps::Step;
+
+use super::attempt::{Attempt, Verdict, Waits};
+use super::outcome::level_too_low;
+use super::reads::Reads;
+use crate::ClientError;
+use crate::routing::call::{Call, RetryDelay, RetryReason};
+use crate::routing::core::Core;
+use crate::routing::key_queues::Turn;
+use crate::routing::send::txn_route_key;
+use crate::txn::read_ts::{check_issued, is_too_old};
+
+/// How long to wait for the feature level. In a new or just upgraded cluster, stores learn it within a few heartbeats.
+const LEVEL_WAIT: Duration = Duration::from_secs(8);
+
+/// Waits for the turn of a transaction across ranges. One in a single range needs none, because its leader runs many
+/// of those as one command.
+async fn take_turn<'c>(
+    core: &'c Core,
+    call: &mut Call,
+    steps: &[Step],
+) -> Result<Option<Turn<'c>>, ClientError> {
+    let [first, .., last] = steps else { return Ok(None) };
+    let route = core.route(call, &txn_route_key(&first.key)).await?;
+    if route.descriptor.span.contains(&txn_route_key(&last.key)) {
+        return Ok(None);
+    }
+    let keys = steps.iter().map(|step| step.key.clone()).collect();
+    match core.key_queues.enter(&*core.runtime, keys, call.remaining(&*core.runtime)).await {
+        Some(turn) => Ok(Some(turn)),
+        None => Err(call.timeout_error("other calls of this client wait for its keys".to_owned())),
+    }
+}
+
+/// Retries the transaction until it commits, or ends with a failure that a retry cannot change.
+pub(crate) async fn run_attempts(
+    core: &Arc<Core>,
+    call: &mut Call,
+    steps: &[Step],
+    reads: Option<&Reads>,
+) -> Result<Verdict, ClientError> {
+    let _turn = take_turn(core, call, steps).await?;
+    let mut waits = Waits::new(core.runtime.now());
+    let mut obstacle = None;
+    loop {
+        // Requests under an earlier start timestamp can have no effect.
+        call.lost = false;
+        let start_ts = core.timestamp(call).await.map_err(|it| it.after(obstacle.as_ref()))?;
+        reads.map_or(Ok(()), |it| check_issued(it.read_ts, start_ts))?;
+        let mut attempt = Attempt::new(core, steps, reads, &mut waits, start_ts);
+        let error = match attempt.run(call).await {
+            Ok(verdict) => return Ok(verdict),
+            // It has waited until the deadline.
+            Err(error @ ClientError::Locked { .. }) if !attempt.holds_locks() => return Err(error),
+            Err(error) if reads.is_some() && is_too_old(&error) => return Err(error),
+            Err(error) if error.is_transaction_retryable() => error,
+            Err(error) if error == level_too_low() => {
+                let reason = RetryReason::new(RetryDelay::Grow, error.to_string());
+                let is_over = core.runtime.now() >= waits.begun + LEVEL_WAIT;
+                match is_over || call.pause(&*core.runtime, vec![reason]).await.is_err() {
+                    true => return Err(error),
+                    false => continue,
+                }
+            }
+            Err(error) => return Err(error.after(obstacle.as_ref())),
+        };
+        let reason = RetryReason::new(RetryDelay::None, error.to_string());
+        obstacle = Some(error).filter(ClientError::is_obstacle).or(obstacle);
+        call.pause(&*core.runtime, vec![reason]).await.map_err(ClientError::known_not_committed)?;
+    }
+}
