@@ -7,6 +7,8 @@ import (
 	"strconv"
 
 	cribwork "cribwork.invalid/cribwork.git/clients/go"
+
+	"cribwork/tests/clients/go/internal/client"
 )
 
 // cribworkBank uses Cribwork's own Go client, which needs a newer gRPC than client-go v2.0.7 has.
@@ -44,6 +46,27 @@ func (b cribworkBank) move(ctx context.Context, payer, payee string, amount int)
 		tx.PutInt(from, int64(balances[0]-moved))
 		tx.PutInt(to, int64(balances[1]+moved))
 		return nil
+	})
+	return runs - 1, err
+}
+
+func (b cribworkBank) update(ctx context.Context, reads []string, decide change) (conflicts int, err error) {
+	runs := 0
+	err = b.db.Run(ctx, func(tx *cribwork.Txn) error {
+		runs++
+		found, err := tx.GetMany(ctx, client.Bytes(reads...)...)
+		if err != nil {
+			return err
+		}
+		values := make([]string, len(found))
+		for i, value := range found {
+			values[i] = string(value)
+		}
+		writes, err := decide(values)
+		for _, it := range writes {
+			tx.Put([]byte(it.key), []byte(it.value))
+		}
+		return err
 	})
 	return runs - 1, err
 }

@@ -44,10 +44,40 @@ func (b tikvBank) open(accounts []string) error {
 	return txn.Commit(context.Background())
 }
 
-// move has the backoff of Cribwork's clients.
 func (b tikvBank) move(ctx context.Context, payer, payee string, amount int) (conflicts int, err error) {
+	return retryConflicts(func() error { return b.attempt(ctx, payer, payee, amount) })
+}
+
+// update has snapshot isolation: it does not check the keys that it has only read.
+func (b tikvBank) update(ctx context.Context, reads []string, decide change) (conflicts int, err error) {
+	return retryConflicts(func() error {
+		txn, err := b.begin()
+		if err != nil {
+			return err
+		}
+		found, err := client.BatchGet(txn.GetSnapshot(), reads...)
+		if err != nil {
+			return err
+		}
+		values := make([]string, len(reads))
+		for i, key := range reads {
+			values[i] = found[key]
+		}
+		writes, err := decide(values)
+		for i := 0; err == nil && i < len(writes); i++ {
+			err = txn.Set([]byte(writes[i].key), []byte(writes[i].value))
+		}
+		if err != nil {
+			return err
+		}
+		return txn.Commit(ctx)
+	})
+}
+
+// retryConflicts has the backoff of Cribwork's clients.
+func retryConflicts(attempt func() error) (conflicts int, err error) {
 	for longest := 2 * time.Millisecond; ; longest = min(2*longest, 50*time.Millisecond) {
-		if err := b.attempt(ctx, payer, payee, amount); !tikverr.IsErrWriteConflict(err) {
+		if err := attempt(); !tikverr.IsErrWriteConflict(err) {
 			return conflicts, err
 		}
 		conflicts++

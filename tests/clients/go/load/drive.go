@@ -11,7 +11,7 @@ import (
 )
 
 type report struct {
-	// Operations counts keys, transfers or timestamps.
+	// Operations counts keys, transfers, orders or timestamps.
 	Operations int     `json:"operations"`
 	Seconds    float64 `json:"seconds"`
 	PerSecond  float64 `json:"per_s"`
@@ -19,7 +19,10 @@ type report struct {
 	// GapMs is the longest time in which no call succeeded.
 	GapMs     float64 `json:"gap_ms"`
 	CPUWaitMs float64 `json:"cpu_wait_ms,omitempty"`
-	// Conflicts counts the attempts at a transfer that lost to another one.
+	// Only orders report their latency, which includes their retries.
+	P50Ms float64 `json:"p50_ms,omitempty"`
+	P99Ms float64 `json:"p99_ms,omitempty"`
+	// Conflicts counts the attempts at a transaction that lost to another one.
 	Conflicts int64 `json:"conflicts,omitempty"`
 	// Complete says that the work ended before the duration did.
 	Complete bool `json:"complete"`

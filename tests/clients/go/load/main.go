@@ -8,6 +8,9 @@
 //	get, put    read or write random keys for the duration
 //	count       scans the raw keys of the prefix, and checks that they ascend
 //	transfer    moves money between -keys accounts for the duration, and checks the total; see also -client
+//	stock       writes the rows that orders read
+//	order       places orders for the duration, and checks their number; see also -client
+//	split       divides the keys of transfers and orders into -keys ranges
 //	timestamps  takes one timestamp after the other, and watches the threads of the process -pid
 package main
 
@@ -35,6 +38,7 @@ type options struct {
 
 var actions = map[string]func(options) (*report, error){
 	"fill": fill, "get": get, "put": put, "count": count, "transfer": transfer, "timestamps": timestamps,
+	"stock": stock, "order": order, "split": split,
 }
 
 func main() {
@@ -46,7 +50,7 @@ func main() {
 
 func run(arguments []string) error {
 	if len(arguments) == 0 || actions[arguments[0]] == nil {
-		return fmt.Errorf("name an action: fill, get, put, count, transfer or timestamps")
+		return fmt.Errorf("name an action: fill, get, put, count, transfer, stock, order, split or timestamps")
 	}
 	var o options
 	flags := flag.NewFlagSet("load", flag.ExitOnError)
@@ -58,7 +62,7 @@ func run(arguments []string) error {
 	flags.StringVar(&security.ClusterSSLKey, "key", "", "client-go: the user's key")
 	flags.StringVar(&o.prefix, "prefix", "", "the start of every key")
 	flags.StringVar(&o.shape, "shape", "uuid", "what follows it: uuid or counter")
-	flags.StringVar(&o.client, "client", "client-go", "transfer: client-go, or cribwork for Cribwork's own Go client")
+	flags.StringVar(&o.client, "client", "client-go", "transfer, order: client-go, or cribwork for Cribwork's own Go client")
 	flags.IntVar(&o.keys, "keys", 10_000, "the number of keys")
 	flags.IntVar(&o.first, "first", 0, "fill: the number of the first key to write")
 	flags.IntVar(&o.step, "step", 1, "fill: the distance between the numbers of two keys")

@@ -19,13 +19,20 @@ const (
 	checkInterval  = 500 * time.Millisecond
 )
 
-// bankClient runs the transactions of the bank.
+type write struct{ key, value string }
+
+// change decides a transaction's writes from the values that it has read. An absent key has the value "".
+type change func(values []string) ([]write, error)
+
+// bankClient runs the transactions of the bank and of the shop.
 type bankClient interface {
 	timestamp() (uint64, error)
 	open(accounts []string) error
 	// move reads both balances and writes both. It retries conflicts, and returns their number.
 	move(ctx context.Context, payer, payee string, amount int) (conflicts int, err error)
 	balancesAt(ts uint64, accounts []string) ([]int, error)
+	// update reads all keys in one call, and commits the change. It retries conflicts, and returns their number.
+	update(ctx context.Context, reads []string, decide change) (conflicts int, err error)
 }
 
 var bankClients = map[string]func(endpoints []string) (bankClient, error){"client-go": connectTiKV}
@@ -59,12 +66,21 @@ func transfer(o options) (*report, error) {
 	return result, errors.Join(err, <-watched, b.checkTotal())
 }
 
-func openBank(o options) (*bank, error) {
+func connectBank(o options) (bankClient, error) {
 	connect := bankClients[o.client]
 	if connect == nil {
 		return nil, fmt.Errorf("there is no client %q", o.client)
 	}
-	client, err := connect(o.endpoints)
+	return connect(o.endpoints)
+}
+
+// spreadKey returns one of `count` keys that are evenly spaced among those of `cribwork workload bank`.
+func spreadKey(prefix string, number, count int) []byte {
+	return binary.BigEndian.AppendUint32([]byte(prefix+"bank"), uint32(uint64(number)<<32/uint64(count)))
+}
+
+func openBank(o options) (*bank, error) {
+	client, err := connectBank(o)
 	if err != nil {
 		return nil, err
 	}
@@ -73,8 +89,8 @@ func openBank(o options) (*bank, error) {
 		return nil, err
 	}
 	b := &bank{client: client}
-	for number := range uint64(o.keys) {
-		key := binary.BigEndian.AppendUint32([]byte(o.prefix+"bank"), uint32(number<<32/uint64(o.keys)))
+	for number := range o.keys {
+		key := spreadKey(o.prefix, number, o.keys)
 		b.accounts = append(b.accounts, string(binary.BigEndian.AppendUint64(key, run)))
 	}
 	for batch := range slices.Chunk(b.accounts, openBatch) {
