@@ -13,7 +13,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
-from compare import cases, cribwork, dragonboat, etcd, namespace, postgres, programs, table
+from compare import cases, cribwork, dragonboat, etcd, go_load, namespace, postgres, programs, table, tikv
 from compare.cases import Case
 from compare.sample import Load, Sample, output_of
 from harness.process import tail
@@ -29,6 +29,8 @@ def find(system: str) -> tuple[Start, str]:
     if system == "dragonboat":
         modules = output_of(["go", "version", "-m", programs.go(system)])
         return dragonboat.start, re.findall(r"lni/dragonboat\S*\s+(\S+)", modules)[0]
+    if system == cases.TIKV:
+        return tikv.start, tikv.version()
     start: Start
     if system == "postgres":
         start, binary = postgres.start, str(programs.postgres() / "postgres")
@@ -67,10 +69,13 @@ def measure(case: Case, starts: dict[str, Start], runs: int, seconds: float) -> 
         if case.work == cases.FILL:
             (directory := Path(parent, table.CRIBWORK).resolve()).mkdir()
             return namespace.measure_filled(programs.rust("cribwork"), case, directory, runs, seconds)
-        loads = {}
+        loads: dict[str, Load] = {}
         for system in (table.CRIBWORK, *case.peers):
-            (directory := Path(parent, system).resolve()).mkdir()
-            loads[system] = stack.enter_context(starts[system](case, directory))
+            if system == cases.CLIENT_GO:
+                loads[system] = go_load.through_client_go(loads[table.CRIBWORK])
+            else:
+                (directory := Path(parent, system).resolve()).mkdir()
+                loads[system] = stack.enter_context(starts[system](case, directory))
             if case.work not in (*cases.ON_NEW_CLUSTER, "api-failover", cases.WAKE) and system != "dragonboat":
                 warm_up(loads[system])
         samples: dict[str, list[Sample]] = {system: [] for system in loads}
@@ -102,7 +107,7 @@ def main() -> int:
     try:
         chosen = cases.expand(options.cases)
         systems = dict.fromkeys(system for case in chosen for system in (table.CRIBWORK, *case.peers))
-        found = {system: find(system) for system in systems}
+        found = {system: find(system) for system in systems if system != cases.CLIENT_GO}
     except (ValueError, RuntimeError, subprocess.CalledProcessError) as error:
         print(f"compare.sh: {error}", file=sys.stderr)
         return USAGE

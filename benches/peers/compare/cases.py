@@ -8,6 +8,14 @@ YCSB = ("ycsb-a", "ycsb-b", "ycsb-c", "ycsb-e")
 BANK = {"transfer": "optimistic", "pessimistic": "pessimistic", "one-shot": "one-shot"}
 # Optimistic transfers through client-go.
 GO_TRANSFER = "go-transfer"
+# Orders through Cribwork's Go client, and through client-go. TiKV runs both through client-go.
+ORDER = "order"
+GO_ORDER = "go-order"
+# The workloads of the Go program in tests/clients/go/load.
+GO_LOADS = (GO_TRANSFER, ORDER, GO_ORDER)
+TIKV = "tikv"
+# As a peer, this stands for Cribwork's own nodes under client-go.
+CLIENT_GO = "client-go"
 # Puts after the ranges have quiesced.
 WAKE = "wake"
 # Workloads that change the cluster, so that each run needs a new one. Their size ends a run, not the duration.
@@ -25,7 +33,9 @@ PEERS = {
     "transfer": ("postgres", "etcd", "etcd-debian"),
     "pessimistic": ("postgres",),
     "one-shot": ("postgres",),
-    GO_TRANSFER: (),
+    GO_TRANSFER: (TIKV,),
+    ORDER: (TIKV, CLIENT_GO),
+    GO_ORDER: (TIKV,),
     WAKE: (),
     **dict.fromkeys(YCSB, ("etcd", "etcd-debian")),
     **dict.fromkeys(ON_NEW_CLUSTER, ()),
@@ -35,7 +45,7 @@ PEERS = {
 # Another Cribwork binary, which can run any workload.
 BASELINE = "baseline"
 # The peers whose connections can go through the relay.
-RELAYED = ("etcd", "etcd-debian", BASELINE)
+RELAYED = ("etcd", "etcd-debian", TIKV, CLIENT_GO, BASELINE)
 
 ETCDS = "peers=etcd+etcd-debian"
 API_LOADS = ("api-put", "api-swap", "api-get", "api-watch,workers=1", "api-watch,workers=1000")
@@ -56,6 +66,9 @@ GROUPS = {
     "kv": [f"put,{ETCDS}", f"put,workers=256,{ETCDS}", f"get,{ETCDS}"],
     "ranges": [f"put,ranges=1,{ETCDS}", f"put,ranges=1000,{ETCDS}+dragonboat"],
     "transfers": [f"transfer,ranges={r},workers={w},peers=postgres" for r in (1, 16) for w in (16, 64)],
+    "orders": [f"{ORDER},workers={workers},peers={BASELINE}+{CLIENT_GO}" for workers in (1, 16, 64)],
+    "orders-latency": [f"{ORDER},workers={workers},rtt=2,peers={BASELINE}" for workers in (1, 16)],
+    TIKV: [f"{work},workers={workers},peers={TIKV}" for work in GO_LOADS for workers in (1, 16, 64)],
     "latency": [f"{case},workers=16,{ETCDS}" for case in ("put,rtt=2", "transfer,rtt=2", "put,rtt=30")],
     "ycsb": [f"{work},keys=20000,peers=etcd" for work in YCSB],
     "sustained": ["sustained,peers=baseline"],
@@ -66,12 +79,12 @@ GROUPS = {
     "api-bulk": [f"{work},keys=200000,peers=etcd" for work in BULK],
     "api-large": [f"{FILL},mib=20480"],
 }
-DEFAULT_GROUPS = ("kv", "ranges", "transfers", "latency", "ycsb", "goals")
+DEFAULT_GROUPS = ("kv", "ranges", "transfers", "orders", "latency", "ycsb", "goals")
 
 # The numeric settings of a case, with their lowest and highest values.
 BOUNDS = {"workers": (1, 4096), "ranges": (1, 4096), "rtt": (0, 1000), "keys": (1000, 10**8), "mib": (1, 2**20)}
 BOUNDS |= {"spread": (0, 1), "nodes": (1, 3), "kib": (1, 1024), "memory": (0, 2**20)}
-BOUNDS |= {"accounts": (2, 10**6), "pause": (0, 3600)}
+BOUNDS |= {"accounts": (2, 10**6), "pause": (0, 3600), "threads": (0, 256)}
 
 
 @dataclass(frozen=True)
@@ -93,9 +106,17 @@ class Case:
     kib: int = 16
     # `--memory` of the nodes, in MiB. 0 leaves the default.
     memory: int = 0
+    # `--workers` of the nodes. 0 leaves the default.
+    threads: int = 0
     accounts: int = 1000
     # Seconds without load before each run of `wake`. With 0, the replicas are made to quiesce at once.
     pause: int = 40
+
+    def node_flags(self) -> list[str]:
+        """The flags of each Cribwork node."""
+        memory = ["--memory", f"{self.memory}MiB"] if self.memory else []
+        threads = ["--workers", str(self.threads)] if self.threads else []
+        return memory + threads
 
     def __str__(self) -> str:
         written = f"{self.mib:,} MiB, {self.nodes} node{'s' * (self.nodes != 1)}"

@@ -1,4 +1,4 @@
-"""Cribwork nodes under `cribwork workload`, client-go or go-ycsb."""
+"""Cribwork nodes under `cribwork workload`, the Go load or go-ycsb."""
 
 import os
 import shutil
@@ -11,25 +11,22 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from compare import namespace, programs, waking, ycsb
-from compare.cases import API, BANK, BASELINE, GO_TRANSFER, ON_NEW_CLUSTER, WAKE, YCSB, Case
+from compare import go_load, namespace, waking, ycsb
+from compare.cases import API, BANK, BASELINE, CLIENT_GO, GO_LOADS, ON_NEW_CLUSTER, ORDER, WAKE, YCSB, Case
 from compare.relay import delayed
-from compare.sample import (
-    RETRIES,
-    Load,
-    Sample,
-    from_report,
-    milliseconds,
-    report_of,
-    with_cpu,
-    without_setup_cpu,
-)
+from compare.sample import Load, Sample, from_report, milliseconds, report_of, with_cpu, without_setup_cpu
 from harness.cluster import Cluster, started
 from harness.usage import cpu_seconds, peak_rss_mib
 
 # `sustained` writes in slices, and reports the rate of the last few.
 SLICE_S = 10
 LAST_SLICES = 3
+# The counters that `Nodes.work` adds up, by the format of their notes.
+WORK = {
+    "{:.2f} Raft rounds/op": "cribwork_raft_rounds_total",
+    "{:.2f} fsyncs/op": "cribwork_log_fsyncs_total",
+    "{:.1f} requests/op": "cribwork_kv_requests_total",
+}
 
 
 class Nodes(Cluster):
@@ -49,10 +46,19 @@ class Nodes(Cluster):
     def pids(self) -> list[int]:
         return [node.pid for node in self.nodes.values()]
 
+    def work(self) -> dict[str, float]:
+        """What all nodes have done so far."""
+        lines = [line for store in self.nodes for line in self.page(store, "/metrics")[1].splitlines()]
+        return {note: _total(lines, metric) for note, metric in WORK.items()}
+
     def workload(self, name: str, case: Case, seconds: float, *flags: object) -> Any:
         command: list[object] = [self._binary, "workload", name, "--endpoints", self.endpoints, "--output", "json"]
         command += ["--workers", case.workers, "--ranges", case.ranges, "--duration", milliseconds(seconds)]
         return report_of([*command, *flags])
+
+
+def _total(lines: Sequence[str], metric: str) -> float:
+    return sum(float(line.split()[-1]) for line in lines if line.startswith((f"{metric} ", f"{metric}{{")))
 
 
 @contextmanager
@@ -60,7 +66,7 @@ def _running(binary: str, case: Case, directory: Path) -> Iterator[Nodes]:
     nodes = Nodes(directory, binary, case.nodes)
     with delayed(list(nodes.addresses.values()), case.rtt, directory) as addresses:
         nodes.advertise(addresses)
-        with started(nodes, flags=["--memory", f"{case.memory}MiB"] if case.memory else []):
+        with started(nodes, flags=case.node_flags()):
             yield nodes
     for store in nodes.addresses:
         shutil.rmtree(directory / f"node{store}")
@@ -80,11 +86,17 @@ def start(binary: str, case: Case, directory: Path) -> Iterator[Load]:
                 return (_sustain if case.work == "sustained" else _presplit)(nodes, case)
 
         yield on_new_cluster
+    elif case.work in GO_LOADS:
+        with _running(binary, case, directory) as nodes:
+            # The Go program uses the keys of `workload bank`, which splits the ranges and balances the leaders.
+            nodes.workload("bank", case, 0.1)
+            servers = go_load.Servers(nodes.endpoints, nodes.pids(), directory, nodes.work)
+            yield go_load.prepare(servers, case, go_load.OWN_CLIENT if case.work == ORDER else CLIENT_GO)
     else:
         with _running(binary, case, directory) as nodes:
             load = with_cpu(nodes.pids(), _load(nodes, case))
             # `workload kv` writes all keys before it reads. A bank's setup and audit would pull a CPU ratio towards 1.
-            if case.work == "get" or (case.work in (*BANK, GO_TRANSFER) and BASELINE in case.peers):
+            if case.work == "get" or (case.work in BANK and BASELINE in case.peers):
                 load = without_setup_cpu(load)
             yield waking.after_quiescence(nodes, case, load) if case.work == WAKE else load
 
@@ -93,8 +105,6 @@ def _load(nodes: Nodes, case: Case) -> Load:
     if case.work in YCSB:
         nodes.split(*ycsb.split_keys(case.ranges))
         return ycsb.prepare(case, ["db=tikv", "tikv.type=raw", f"tikv.pd={nodes.endpoints}"])
-    if case.work == GO_TRANSFER:
-        return _go_transfers(nodes, case)
     flags: list[object]
     if case.work in BANK:
         name, flags = "bank", ["--mode", BANK[case.work], "--accounts", case.accounts]
@@ -102,20 +112,6 @@ def _load(nodes: Nodes, case: Case) -> Load:
     else:
         name, flags = "kv", ["--keys", case.keys, "--read-percent", 100 if case.work == "get" else 0]
     return lambda seconds: from_report(nodes.workload(name, case, seconds, *flags))
-
-
-def _go_transfers(nodes: Nodes, case: Case) -> Load:
-    """The Go program uses the keys of `workload bank`, so that workload splits the ranges and balances the leaders."""
-    nodes.workload("bank", case, 0.1)
-    command: list[object] = [programs.go_load(), "transfer", "-endpoints", nodes.endpoints, "-keys", case.accounts]
-    command += ["-workers", case.workers, "-log", nodes.directory / "client-go.log"]
-
-    def load(seconds: float) -> Sample:
-        report = report_of([*command, "-duration", milliseconds(seconds)])
-        retries = report.get("conflicts", 0) / report["operations"]
-        return Sample(report["operations"], report["per_s"], more={RETRIES: retries})
-
-    return load
 
 
 def _sustain(nodes: Nodes, case: Case) -> Sample:

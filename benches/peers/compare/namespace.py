@@ -30,7 +30,7 @@ class Nodes(Cluster):
     def __init__(self, directory: Path, binary: str, case: Case) -> None:
         super().__init__(directory, binary, range(1, case.nodes + 1))
         self._ports = {store: free_address() for store in self.addresses}
-        self._flags = ["--memory", f"{case.memory}MiB"] if case.memory else []
+        self._flags = case.node_flags()
 
     def start(self, store: int, binary: str | None = None, flags: Sequence[str] = ()) -> None:
         super().start(store, binary, [*flags, *self._flags, "--etcd-listen", self._ports[store]])

@@ -55,7 +55,7 @@ def etcd_client() -> str:
 
 
 def go_load() -> str:
-    """The load through the unmodified client-go."""
+    """The load through the unmodified client-go, or through Cribwork's Go client."""
     return go("../../tests/clients/go", "./load", "peers-go-load")
 
 
@@ -77,6 +77,14 @@ def postgres() -> Path:
     newest = max(Path("/usr/lib/postgresql").glob("*/bin"), key=lambda it: float(it.parent.name), default=Path())
     server = Path(os.environ.get("PG_BIN", newest)) / "postgres"
     return Path(_require(server, "run `apt-get install postgresql`, or set PG_BIN")).parent
+
+
+def tikv(name: str) -> str:
+    """`tikv-server` or `pd-server`, from the directory TIKV_BIN."""
+    hint = "set TIKV_BIN to a directory that holds tikv-server and pd-server"
+    if not (directory := os.environ.get("TIKV_BIN")):
+        raise Missing(f"TiKV is missing: {hint}")
+    return _require(Path(directory).resolve() / name, hint)
 
 
 @cache

@@ -43,7 +43,7 @@ def test_a_case_has_settings_and_peers():
     ("text", "message"),
     [
         ("putt", "is neither a group"),
-        ("put,threads=3", "is not a setting: use peers, workers"),
+        ("put,cores=3", "is not a setting: use peers, workers"),
         ("put,workers=0", "from 1 to 4096, not '0'"),
         ("put,workers", "from 1 to 4096, not ''"),
         ("get,peers=postgres", "not a peer for get: use etcd"),
@@ -52,6 +52,8 @@ def test_a_case_has_settings_and_peers():
         ("api-put,nodes=1", "only api-fill and sustained take nodes"),
         ("put,accounts=10", "only transfer, pessimistic, one-shot and go-transfer take accounts"),
         ("one-shot,peers=etcd", "not a peer for one-shot: use postgres"),
+        ("put,peers=tikv", "not a peer for put: use etcd"),
+        ("go-order,peers=client-go", "not a peer for go-order: use tikv"),
         ("api-fill,peers=baseline", "api-fill takes no peers"),
     ],
 )
