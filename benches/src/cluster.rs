@@ -1,4 +1,4 @@
-//! Three nodes in one process, up to and including the key-value service.
+//! Three nodes in one process, up to and including the key-value service and the calls `Read` and `Commit`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -12,6 +12,8 @@ use cribwork_kv::gateway::{Forwarder, Gateway};
 use cribwork_kv::{KvLimits, KvMetrics, KvParts, KvService, LockWaits};
 use cribwork_multiraft::testing::{descriptor, metric, open_store_with};
 use cribwork_multiraft::{MultiRaft, MultiRaftOptions, QUIESCE_AFTER, RaftError, Replica, Sender};
+use cribwork_proto::cribwork::coordinator::coordinator_server::CoordinatorServer;
+use cribwork_proto::cribwork::txn::txn_server::TxnServer;
 use cribwork_router::evenly_split_bounds;
 use cribwork_rpc::HybridClock;
 use cribwork_transport::{Class, Message, SendError, SendProgress, TcpConnector, Transport};
@@ -24,7 +26,9 @@ use tempfile::TempDir;
 use tokio::runtime::Handle;
 use tonic::service::Routes;
 
+use crate::coordinator::BareCoordinator;
 use crate::loopback::CLUSTER;
+use crate::order::Shop;
 use crate::placement::FixedPlacement;
 use crate::{Host, Loopback};
 
@@ -81,6 +85,7 @@ impl Leader {
 
 // Fields are dropped in this order: the node's tasks end before its store closes.
 struct Node {
+    coordinator: Arc<BareCoordinator>,
     multi: MultiRaft,
     _transport: Arc<Transport>,
     host: Host,
@@ -168,6 +173,21 @@ impl Cluster {
         host.run(self.placement.clone().connect(host.runtime()))
     }
 
+    /// A caller of the nodes' `Read` and `Commit` on `host`.
+    #[doc(hidden)]
+    pub fn shop(&self, host: &Host) -> Shop {
+        host.run(Shop::connect(self.placement.addresses()))
+    }
+
+    /// Waits until the finished `Commit` calls have released their locks.
+    #[doc(hidden)]
+    pub fn wait_for_cleanup(&self) {
+        for node in &self.nodes {
+            let coordinator = node.coordinator.clone();
+            node.host.run(async move { coordinator.wait_for_cleanup().await });
+        }
+    }
+
     /// The work that all nodes have done so far, by kind.
     #[doc(hidden)]
     pub fn work(&self) -> BTreeMap<&'static str, u64> {
@@ -228,6 +248,7 @@ impl Node {
         let multi =
             open_store_with(options, engine, runtime.clone(), lock_waits.clone(), &mut registry);
         multi.set_features(FeatureLevel::OWN);
+        let coordinator = Arc::new(BareCoordinator::new(placement.clone(), runtime.clone()));
         let kv = KvService::new(KvParts {
             store,
             cluster: CLUSTER,
@@ -240,12 +261,14 @@ impl Node {
             metrics: KvMetrics::register(&mut registry),
         });
         let forwarder = Forwarder::new(Arc::default(), Arc::new(TcpConnector), runtime);
-        let services = Routes::new(Gateway::new(kv, forwarder));
+        let services = Routes::new(Gateway::new(kv.clone(), forwarder))
+            .add_service(TxnServer::new(kv))
+            .add_service(CoordinatorServer::from_arc(coordinator.clone()));
         let transport = loopback.start_with(store, &host, multi.handler(), services, &mut registry);
         let transport = Arc::new(transport);
         multi.start(Arc::new(WeakSender(Arc::downgrade(&transport))));
         drop(entered);
-        Self { multi, _transport: transport, host, registry, _directory: directory }
+        Self { coordinator, multi, _transport: transport, host, registry, _directory: directory }
     }
 }
 

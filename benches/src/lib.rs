@@ -6,7 +6,7 @@
 //! * [`Host`]: a thread with a tokio runtime, as a node has one; [`spread`] puts load on hosts.
 //! * [`Store`]: RocksDB and the log writer in a temporary directory.
 //! * [`Loopback`]: transports that reach each other over TCP; [`Cluster`]: three nodes on top of it.
-//! * [`bank`]: transfers through a cluster's client.
+//! * [`bank`]: transfers through a cluster's client; [`order`]: orders through its nodes' `Read` and `Commit`.
 //!
 //! Benchmarks panic on whatever goes wrong: no caller can handle an error, and a number that
 //! was measured around an error means nothing.
@@ -20,9 +20,11 @@
 
 pub mod bank;
 mod cluster;
+mod coordinator;
 mod host;
 mod load;
 mod loopback;
+pub mod order;
 mod placement;
 mod settings;
 mod store;

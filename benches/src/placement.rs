@@ -50,6 +50,10 @@ impl FixedPlacement {
         Client::connect_with(options, connector, runtime).await.unwrap()
     }
 
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        self.addresses.values().cloned().collect()
+    }
+
     /// The number of timestamps allocated so far.
     pub(crate) fn timestamps(&self) -> u64 {
         self.timestamps.load(Ordering::Relaxed)

@@ -50,3 +50,12 @@ fn contended_locks_and_quiesced_ranges_are_measured() {
     let woken = costs("wake,ranges=8,workers=8", 8);
     assert!(woken("raft rounds") >= 1.0, "each put goes to another range");
 }
+
+/// The final check of `ab serve` counts the orders.
+#[test]
+fn an_order_reads_many_ranges_and_writes_its_rows_on_three_stores() {
+    let each = costs("order,workers=4", 40);
+    assert!(each("client requests") >= 2.0);
+    assert!(each("engine rows written") >= 3.0 * 22.0);
+    assert!(each("raft rounds") > 0.0);
+}

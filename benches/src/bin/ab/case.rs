@@ -6,6 +6,9 @@ use anyhow::{Context, bail, ensure};
 use cribwork_benches::bank::Method;
 use cribwork_types::key_shape::KeyShape;
 
+/// [`Case::keys`] of a workload whose rows are fixed.
+const NO_KEYS: u32 = 0;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Workload {
     Put,
@@ -13,6 +16,8 @@ pub(crate) enum Workload {
     Wake,
     Get,
     Transfer(Method),
+    /// An order through the nodes' `Read` and `Commit`.
+    Order,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,9 +48,10 @@ impl FromStr for Case {
             "transfer" => (Workload::Transfer(Method::Optimistic), 16, 1000),
             "pessimistic" => (Workload::Transfer(Method::Pessimistic), 16, 1000),
             "one-shot" => (Workload::Transfer(Method::OneShot), 16, 1000),
+            "order" => (Workload::Order, 16, NO_KEYS),
             other => {
                 bail!(
-                    "no workload {other:?}: use put, wake, get, pessimistic, one-shot or transfer"
+                    "no workload {other:?}: use put, wake, get, order, pessimistic, one-shot or transfer"
                 )
             }
         };
@@ -71,6 +77,8 @@ impl FromStr for Case {
             *setting = value.with_context(|| format!("{name} must be from {least} to {most}"))?;
         }
         ensure!(workload != Workload::Wake || case.shape.is_none(), "wake takes no shape");
+        let has_own_keys = case.keys != NO_KEYS || case.shape.is_some();
+        ensure!(workload != Workload::Order || !has_own_keys, "order takes no keys and no shape");
         Ok(case)
     }
 }
@@ -89,6 +97,7 @@ mod tests {
             ("get,rtt=2", "use ranges"),
             ("transfer,keys=1", "from 2"),
             ("wake,shape=uuid", "no shape"),
+            ("order,keys=10", "no keys"),
         ] {
             let error = text.parse::<Case>().unwrap_err().to_string();
             assert!(error.contains(hint), "{error}");

@@ -30,7 +30,9 @@ impl Case {
         let shape = self.shape?;
         let keys = (1..self.ranges).map(|range| prefixed(shape, share(range.into(), self.ranges)));
         Some(match self.workload {
-            Workload::Transfer(_) => keys.map(|plain| key::encode(&plain).into()).collect(),
+            Workload::Transfer(_) | Workload::Order => {
+                keys.map(|plain| key::encode(&plain).into()).collect()
+            }
             // As in a real cluster, raw-only ranges end at the least encoding above their keys.
             Workload::Put | Workload::Wake | Workload::Get => {
                 keys.chain([key::encode(&LONG_PREFIX.as_bytes()[..8])]).map(Bytes::from).collect()

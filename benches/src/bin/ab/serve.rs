@@ -1,11 +1,13 @@
 //! One side of a comparison: a cluster, and a client that runs operations on request.
 
+use std::fmt::Debug;
 use std::io::BufRead;
 use std::time::Duration;
 
 use anyhow::ensure;
 use bytes::Bytes;
 use cribwork_benches::bank::{self, OPENING_BALANCE};
+use cribwork_benches::order::{Shop, WAREHOUSES};
 use cribwork_benches::{Cluster, Host, spread};
 use cribwork_client::{Client, ClientError};
 use cribwork_types::SplitMix64;
@@ -24,10 +26,11 @@ pub(crate) fn run(case: Case) -> anyhow::Result<()> {
     load.check()
 }
 
-// The client is dropped before the nodes.
+// The callers are dropped before the nodes.
 struct Load {
     case: Case,
     client: Client,
+    shop: Shop,
     host: Host,
     cluster: Cluster,
     operations: u64,
@@ -40,7 +43,9 @@ impl Load {
         let cluster = Cluster::with_threads(bounds, case.threads as usize);
         let host = Host::start();
         let client = cluster.client(&host);
-        let load = Self { case, client, host, cluster, operations: 0, elapsed: Duration::ZERO };
+        let shop = cluster.shop(&host);
+        let load =
+            Self { case, client, shop, host, cluster, operations: 0, elapsed: Duration::ZERO };
         match case.workload {
             Workload::Put => {}
             Workload::Wake => load.cluster.quiesce(),
@@ -53,11 +58,18 @@ impl Load {
                     bank::open_account(client, case.key(number))
                 })
             }
+            Workload::Order => {
+                let shop = load.shop.clone();
+                load.spread(WAREHOUSES, move |_, warehouse| {
+                    let shop = shop.clone();
+                    async move { shop.stock(warehouse).await }
+                });
+            }
         }
         load
     }
 
-    fn spread<F: Future<Output = Result<(), ClientError>> + Send + 'static>(
+    fn spread<E: Debug, F: Future<Output = Result<(), E>> + Send + 'static>(
         &self,
         count: u64,
         operation: impl Fn(Client, u64) -> F + Send + Sync + 'static,
@@ -70,25 +82,17 @@ impl Load {
         });
         let client = self.client.clone();
         self.host.run(async move { client.wait_for_cleanup().await });
+        self.cluster.wait_for_cleanup();
         elapsed
     }
 
     /// Runs the next `count` operations, which are the same in every build.
     fn operate(&mut self, count: u64) {
-        let (case, keys, first) = (self.case, u64::from(self.case.keys), self.operations);
-        self.elapsed += self.spread(count, move |client, number| async move {
-            let mut random = SplitMix64::new(first + number);
-            let one = random.next_u64() % keys;
-            let other = (one + 1 + random.next_u64() % (keys - 1)) % keys;
-            match case.workload {
-                Workload::Put => put(client, case.key(one)).await,
-                Workload::Wake => put(client, case.key_in_next_range(first + number)).await,
-                Workload::Get => get(client, case.key(one)).await,
-                Workload::Transfer(method) => {
-                    let accounts = [one, other].map(|account| case.key(account));
-                    Box::pin(bank::transfer(client, method, accounts)).await
-                }
-            }
+        let case = self.case;
+        let first = self.operations;
+        let shop = self.shop.clone();
+        self.elapsed += self.spread(count, move |client, number| {
+            run_operation(case, client, shop.clone(), first + number)
         });
         self.operations += count;
     }
@@ -111,11 +115,25 @@ impl Load {
         Ok(totals.chain([(SECONDS.to_owned(), self.elapsed.as_secs_f64())]).collect())
     }
 
-    /// Checks that the transfers have neither made nor lost money.
     fn check(&self) -> anyhow::Result<()> {
-        if !matches!(self.case.workload, Workload::Transfer(_)) {
-            return Ok(());
+        match self.case.workload {
+            Workload::Put | Workload::Wake | Workload::Get => Ok(()),
+            Workload::Transfer(_) => self.check_total(),
+            Workload::Order => self.check_orders(),
         }
+    }
+
+    /// Checks that each order has taken effect once.
+    fn check_orders(&self) -> anyhow::Result<()> {
+        let shop = self.shop.clone();
+        let counted = self.host.run(async move { shop.count_orders().await })?;
+        let placed = self.operations;
+        ensure!(counted == placed, "the districts have counted {counted} of {placed} orders");
+        Ok(())
+    }
+
+    /// Checks that the transfers have neither made nor lost money.
+    fn check_total(&self) -> anyhow::Result<()> {
         let accounts = self.case.keys;
         let total = self.host.run(bank::total(self.client.clone(), accounts))?;
         ensure!(
@@ -124,6 +142,25 @@ impl Load {
         );
         Ok(())
     }
+}
+
+/// Runs the operation with this number.
+async fn run_operation(case: Case, client: Client, shop: Shop, number: u64) -> anyhow::Result<()> {
+    let keys = u64::from(case.keys);
+    let mut random = SplitMix64::new(number);
+    match case.workload {
+        Workload::Put => put(client, case.key(random.next_u64() % keys)).await?,
+        Workload::Wake => put(client, case.key_in_next_range(number)).await?,
+        Workload::Get => get(client, case.key(random.next_u64() % keys)).await?,
+        Workload::Transfer(method) => {
+            let one = random.next_u64() % keys;
+            let other = (one + 1 + random.next_u64() % (keys - 1)) % keys;
+            let accounts = [one, other].map(|account| case.key(account));
+            Box::pin(bank::transfer(client, method, accounts)).await?;
+        }
+        Workload::Order => Box::pin(shop.order(number)).await?,
+    }
+    Ok(())
 }
 
 async fn put(client: Client, key: Bytes) -> Result<(), ClientError> {

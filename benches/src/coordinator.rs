@@ -1,0 +1,65 @@
+//! A node's `Read` and `Commit` calls, without the server's checks of rights, keyspaces and admission.
+
+use std::sync::Arc;
+
+use cribwork_client::{Client, ClientError};
+use cribwork_proto::cribwork::coordinator::coordinator_server::Coordinator;
+use cribwork_proto::cribwork::coordinator::{
+    ApplyRequest, ApplyResponse, CommitRequest, CommitResponse, ReadRequest, ReadResponse,
+};
+use cribwork_types::Runtime;
+use tokio::sync::OnceCell;
+use tonic::{Request, Response, Status};
+
+use crate::placement::FixedPlacement;
+
+/// Like a real node, it runs all calls through one SDK client of its own.
+pub(crate) struct BareCoordinator {
+    placement: Arc<FixedPlacement>,
+    runtime: Arc<dyn Runtime>,
+    client: OnceCell<Client>,
+}
+
+impl BareCoordinator {
+    pub(crate) fn new(placement: Arc<FixedPlacement>, runtime: Arc<dyn Runtime>) -> Self {
+        Self { placement, runtime, client: OnceCell::new() }
+    }
+
+    /// Waits until the finished commits have released their locks.
+    pub(crate) async fn wait_for_cleanup(&self) {
+        if let Some(client) = self.client.get() {
+            client.wait_for_cleanup().await;
+        }
+    }
+
+    async fn client(&self) -> &Client {
+        let connect = || Box::pin(self.placement.clone().connect(self.runtime.clone()));
+        self.client.get_or_init(connect).await
+    }
+}
+
+#[tonic::async_trait]
+impl Coordinator for BareCoordinator {
+    async fn read(&self, request: Request<ReadRequest>) -> Result<Response<ReadResponse>, Status> {
+        let served = self.client().await.serve_read(request.into_inner()).await;
+        let (response, _) = served.map_err(|error| status(&error))?;
+        Ok(Response::new(response))
+    }
+
+    /// No caller of a benchmark cancels a call, so the commit needs no task of its own.
+    async fn commit(
+        &self,
+        request: Request<CommitRequest>,
+    ) -> Result<Response<CommitResponse>, Status> {
+        let served = self.client().await.serve_commit(request.into_inner()).await;
+        served.map(Response::new).map_err(|error| status(&error))
+    }
+
+    async fn apply(&self, _: Request<ApplyRequest>) -> Result<Response<ApplyResponse>, Status> {
+        Err(Status::unimplemented("a benchmark sends one-shot transactions through the SDK"))
+    }
+}
+
+fn status(error: &ClientError) -> Status {
+    Status::internal(error.to_string())
+}
