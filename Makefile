@@ -206,7 +206,7 @@ overload: $(if $(BIN),setup,build) ## flood three nodes with callers, and report
 
 # `run` and `bank` are scripts that take their cases from CASES. BIN=path measures that binary, and compiles no Rust.
 peers: export CRIBWORK := $(or $(abspath $(BIN)),$(CRIBWORK),$(CARGO_TARGET_DIR)/release/cribwork)
-peers: $(if $(BIN),,build) ## compare with etcd, PostgreSQL and Dragonboat, up to an hour (ARGS="goals" BIN=path; benches/README.md)
+peers: $(if $(BIN),,build) ## compare with etcd, PostgreSQL, Dragonboat and TiKV, up to an hour (ARGS="goals" BIN=path TIKV_BIN=dir; benches/README.md)
 	$(if $(BIN),,cargo build --release -p cribwork-peers)
 	set -e; for script in $(filter run bank,$(ARGS)); do benches/peers/$$script.sh; done
 	$(if $(ARGS),$(if $(filter-out run bank,$(ARGS)),benches/peers/compare.sh $(filter-out run bank,$(ARGS))),benches/peers/compare.sh)
