@@ -285,6 +285,20 @@ impl Admission {
         bytes: usize,
     ) -> Result<Permit, Refusal> {
         self.state_of(&requester.sender).count(1, bytes);
+        self.admit_uncounted(requester, lane, bytes).await
+    }
+
+    /// As [`Self::admit`], for a request that reserves more `bytes` than it has sent. It adds nothing but a refusal to
+    /// the sender's usage, so call [`Sender::count`] with the request's real size.
+    ///
+    /// # Errors
+    /// As [`Self::admit`].
+    pub async fn admit_uncounted(
+        self: &Arc<Self>,
+        requester: &Requester,
+        lane: Lane,
+        bytes: usize,
+    ) -> Result<Permit, Refusal> {
         let entered = match self.enter(requester, lane, bytes) {
             Ok(Entry::Admitted(permit)) => Ok(permit),
             Ok(Entry::Queued(place)) => Box::pin(place.wait(requester)).await,

@@ -90,6 +90,8 @@ impl CoordinatorService {
             tenant.check_rate(Work::Ordinary, now).map_err(ServerError::from)?;
         }
         self.charge(&call, 1 + request.spans(), request.encoded_len());
+        // A call counts once, however often it is admitted. The port counts the response.
+        call.requester.sender.count(1, request.encoded_len());
         let again = (!request.keyspace().is_empty()).then(|| request.clone());
         let mut outcome = run(self, &mut call, request).await;
         if let Some(request) = again.filter(|_| may_be_stale(&outcome))
@@ -143,7 +145,8 @@ impl CoordinatorService {
             return Err(too_old(why.to_owned()));
         }
         let bytes = CALL_BYTES + request.encoded_len() + request.memory();
-        let permit = self.admission.admit(&call.requester, Lane::Coordinator, bytes).await?;
+        let permit =
+            self.admission.admit_uncounted(&call.requester, Lane::Coordinator, bytes).await?;
         if request.read_ts() != 0 {
             Box::pin(check_origin(self.node.placement()?, request, prefix)).await?;
         }
