@@ -56,6 +56,40 @@ const EXCLUSIVE_WAIT_MAX: Duration = Duration::from_secs(10);
 /// A request is stale after this wait, or after half of the time that it may wait.
 const STALE_AFTER: Duration = Duration::from_secs(1);
 
+/// A part of the node's [`Limits`] on requests and their bytes. The constants are the overload policy: each kind of
+/// request is refused once the node has reached its part, so the one with the smallest part is refused first.
+#[derive(Clone, Copy)]
+struct Eighths(usize);
+
+impl Eighths {
+    /// Any request may start below the limits themselves.
+    const WHOLE: Self = Self(8);
+    /// Work that frees resources may exceed the limits, because a full node gets room only through it.
+    const TO_END: Self = Self(10);
+    /// Queues leave room for the requests that can start at once.
+    const TO_QUEUE_FIRST: Self = Self(7);
+    /// A flow that waits already leaves room for the first request of another.
+    const TO_QUEUE_MORE: Self = Self(6);
+    /// The commands of the coordinator's running calls must find room in the stores' queues.
+    const TO_QUEUE_MORE_COORDINATED: Self = Self(4);
+    /// Anyone can send a long password, so those must not take the memory of other requests.
+    const TO_QUEUE_LONG_PASSWORD: Self = Self(2);
+    /// The length of the password queue alone. Anyone can ask for a hash, so it is short whatever the others hold.
+    const PASSWORD_QUEUE_FIRST: Self = Self(3);
+    /// A host whose logins wait already leaves room in that queue for the first login of another.
+    const PASSWORD_QUEUE_MORE: Self = Self(2);
+
+    /// This part of `max`, rounded down.
+    fn of(self, max: usize) -> usize {
+        max.saturating_mul(self.0) / Self::WHOLE.0
+    }
+
+    /// True if `used` is less than this part of `max`, without rounding.
+    fn has_room(self, used: usize, max: usize) -> bool {
+        used.saturating_mul(Self::WHOLE.0) < max.saturating_mul(self.0)
+    }
+}
+
 /// A kind of work. Work in one lane never queues behind another lane's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
@@ -351,12 +385,10 @@ impl Admission {
         refusal
     }
 
-    /// Refuses a request unless the others take less than `eighths` of the limits. Its own size is ignored, or small
+    /// Refuses a request unless the others take less than `part` of the limits. Its own size is ignored, or small
     /// requests would starve large ones.
-    fn check_limits(&self, eighths: usize) -> Result<(), Refusal> {
-        let is_below = |used: &AtomicUsize, max: usize| {
-            used.load(Ordering::Relaxed).saturating_mul(8) < max.saturating_mul(eighths)
-        };
+    fn check_limits(&self, part: Eighths) -> Result<(), Refusal> {
+        let is_below = |used: &AtomicUsize, max| part.has_room(used.load(Ordering::Relaxed), max);
         let has_room = is_below(&self.requests, self.requests_max)
             && is_below(&self.bytes, self.bytes_max.load(Ordering::Relaxed));
         has_room.then_some(()).ok_or(Refusal::Full)
@@ -378,7 +410,7 @@ impl Admission {
         if is_overdrawn {
             self.responses.disconnect_stalled();
         }
-        self.check_limits(if lane == Lane::Ending { 10 } else { 8 })?;
+        self.check_limits(if lane == Lane::Ending { Eighths::TO_END } else { Eighths::WHOLE })?;
         let Some(state) = self.lanes.get(lane as usize) else {
             let admit = || Entry::Admitted(self.permit(&requester.sender, lane, bytes));
             return (!is_overdrawn).then(admit).ok_or(Refusal::ResponseMemory);
@@ -404,18 +436,16 @@ impl Admission {
             permit.start(window.take(cost, now));
             return Ok(Entry::Admitted(permit));
         }
-        // Queues leave room for the requests that can start, and a flow's queue for the first request of another.
-        // Anyone can ask for a password hash, so that queue has a small part of the limit, whatever the others hold.
-        let passwords_max = self.requests_max.saturating_mul(if has_waiters { 2 } else { 3 }) / 8;
-        if lane == Lane::Password && queue.len() + 1 >= passwords_max {
+        let passwords =
+            if has_waiters { Eighths::PASSWORD_QUEUE_MORE } else { Eighths::PASSWORD_QUEUE_FIRST };
+        if lane == Lane::Password && queue.len() + 1 >= passwords.of(self.requests_max) {
             return Err(Refusal::Full);
         }
         self.check_limits(match lane {
-            Lane::Password if bytes > PASSWORD_BYTES => 2,
-            _ if !has_waiters => 7,
-            // The commands of the calls that run must find room in the stores' queues.
-            Lane::Coordinator => 4,
-            _ => 6,
+            Lane::Password if bytes > PASSWORD_BYTES => Eighths::TO_QUEUE_LONG_PASSWORD,
+            _ if !has_waiters => Eighths::TO_QUEUE_FIRST,
+            Lane::Coordinator => Eighths::TO_QUEUE_MORE_COORDINATED,
+            _ => Eighths::TO_QUEUE_MORE,
         })?;
         let (patience, (payload, turn)) = (patience(requester, lane, now), oneshot::channel());
         let stale_at = now + STALE_AFTER.min(patience / 2);
