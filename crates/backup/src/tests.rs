@@ -2,6 +2,7 @@
 
 mod encryption;
 mod fake_namespaces;
+mod feeds;
 mod forks;
 mod increments;
 mod interruptions;

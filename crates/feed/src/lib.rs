@@ -15,6 +15,7 @@
 //!
 //! Modules, lowest first:
 //! * `metrics`, `parts`: the metrics and dependencies.
+//! * `places`: how many feeds a node serves, and for whom.
 //! * `store/`: what a store does for a round.
 //! * `aggregator/`: the rounds of one feed.
 //! * `service`: the gRPC services.
@@ -24,6 +25,7 @@
 mod aggregator;
 mod metrics;
 mod parts;
+mod places;
 mod service;
 mod store;
 #[cfg(test)]

@@ -11,7 +11,7 @@ use cribwork_proto::cribwork::feed::feed_server::Feed;
 use cribwork_rpc::ServerError;
 use cribwork_rpc::feed_error::{FeedError, may_follow, requested_spans};
 use cribwork_types::feed::Position;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
@@ -20,12 +20,9 @@ use crate::aggregator::round::Rounds;
 use crate::aggregator::scope::FeedScope;
 use crate::aggregator::stores::Stores;
 use crate::parts::FeedParts;
+use crate::places::{Call, Places, Purpose};
 use crate::store::ChangeSource;
 
-/// Maximum number of feeds and status requests that one node serves at a time.
-const FEEDS_MAX: usize = 64;
-/// Feeds of one restricted user, which leaves room for the others.
-const FEEDS_PER_USER_MAX: u32 = 32;
 /// The names of the calls in the audit log.
 const FOLLOW: &str = "/cribwork.feed.Feed/Follow";
 const STATUS: &str = "/cribwork.feed.Feed/Status";
@@ -34,29 +31,26 @@ const STATUS: &str = "/cribwork.feed.Feed/Status";
 #[derive(Clone)]
 pub struct FeedService {
     stores: Stores,
-    feeds: Arc<Semaphore>,
+    places: Arc<Places>,
 }
 
 impl FeedService {
     /// Creates the service. It does nothing until a request arrives.
     pub fn new(parts: FeedParts) -> Self {
         let stores = Stores(ChangeSource::new(Arc::new(parts)));
-        Self { stores, feeds: Arc::new(Semaphore::new(FEEDS_MAX)) }
+        Self { stores, places: Arc::new(Places::new()) }
     }
 
-    /// Checks the keys and the position of a request, and prepares its rounds. The permit counts it as an open feed.
+    /// Checks the keys and the position of a request, and prepares its rounds.
     async fn rounds(
         &self,
         check: wire::CheckRequest,
         scope: wire::Scope,
-    ) -> Result<(Rounds, OwnedSemaphorePermit), Status> {
+    ) -> Result<Rounds, Status> {
         let spans = requested_spans(&check.spans)?;
-        let permit = self.feeds.clone().try_acquire_owned();
-        let permit =
-            permit.map_err(|_| ServerError::Busy { what: "the node's list of open feeds" })?;
         self.stores.parts().cursors.check(Request::new(check)).await?;
         let scope = FeedScope::of(self.stores.parts(), scope, &spans).await?;
-        Ok((Rounds::new(self.stores.clone(), &spans).in_scope(scope), permit))
+        Ok(Rounds::new(self.stores.clone(), &spans).in_scope(scope))
     }
 }
 
@@ -74,7 +68,8 @@ fn position_check(
     if request.identified && request.cluster_id == 0 {
         return Err(ServerError::Invalid("an identified position needs a cluster id".to_owned()));
     }
-    let (spans, after) = (request.spans.clone(), request.after.clone());
+    let spans = request.spans.clone();
+    let after = request.after.clone();
     let wire::FollowRequest { identified, history_id, .. } = *request;
     Ok(wire::CheckRequest { spans, after, identified, history_id })
 }
@@ -88,7 +83,8 @@ impl Feed for FeedService {
         request: Request<wire::FollowRequest>,
     ) -> Result<Response<Self::FollowStream>, Status> {
         let caller = request.extensions().get::<Caller>().cloned();
-        let (parts, request) = (self.stores.0.parts.clone(), request.into_inner());
+        let parts = self.stores.0.parts.clone();
+        let request = request.into_inner();
         let scope = request.scope();
         if let Some(caller) = &caller {
             caller
@@ -96,12 +92,10 @@ impl Feed for FeedService {
                 .map_err(ServerError::from)?;
         }
         let tenant = caller.as_ref().and_then(Caller::tenant);
-        let slot = tenant
-            .map(|it| it.count_feed(FEEDS_PER_USER_MAX))
-            .transpose()
-            .map_err(ServerError::from)?;
         let check = position_check(&parts, &request)?;
-        let (rounds, permit) = self.rounds(check.clone(), scope).await?;
+        let purpose = Purpose::of(request.backup, scope);
+        let place = self.places.take(Call::Follow, purpose, tenant.as_ref())?;
+        let rounds = self.rounds(check.clone(), scope).await?;
         let after = request.after.map(Position::from);
         let (responses, receiver) = mpsc::channel(1);
         let follower = Follower::new(rounds, request.unordered, responses.clone()).checking(check);
@@ -116,14 +110,19 @@ impl Feed for FeedService {
                     .await
             };
             let serve = async {
+                let forfeited = async {
+                    let Some(caller) = &caller else { return pending().await };
+                    place.until_forfeited(caller).await
+                };
                 let ended = tokio::select! {
                     biased;
                     denied = denied => Some(ServerError::from(denied)),
+                    error = forfeited => Some(error),
                     ended = Box::pin(follower.run(after)) => ended.err(),
                     () = responses.closed() => None,
                 };
                 // Before the send, which waits for a consumer that may never read again.
-                drop((permit, slot));
+                drop(place);
                 if let Some(error) = ended {
                     // The send fails if the consumer has gone.
                     drop(responses.send(Err(error.status())).await);
@@ -140,19 +139,16 @@ impl Feed for FeedService {
         request: Request<wire::StatusRequest>,
     ) -> Result<Response<wire::StatusResponse>, Status> {
         let scope = request.get_ref().scope();
-        let (mut tenant, spans) =
-            (request.extensions().get().and_then(Caller::tenant), &request.get_ref().spans);
+        let spans = &request.get_ref().spans;
+        let mut tenant = request.extensions().get().and_then(Caller::tenant);
         if let Some(tenant) = &mut tenant {
             tenant.set_scope(scope);
             tenant.check(STATUS, |rights| may_follow(rights, spans)).map_err(ServerError::from)?;
         }
-        let _slot = tenant
-            .as_ref()
-            .map(|it| it.count_feed(FEEDS_PER_USER_MAX))
-            .transpose()
-            .map_err(ServerError::from)?;
+        let purpose = Purpose::of(request.get_ref().backup, scope);
+        let _place = self.places.take(Call::Status, purpose, tenant.as_ref())?;
         let check = wire::CheckRequest { spans: spans.clone(), ..Default::default() };
-        let (rounds, _permit) = self.rounds(check, scope).await?;
+        let rounds = self.rounds(check, scope).await?;
         let mut status = rounds.status().await?;
         if let Some(rights) = tenant.as_ref().and_then(|tenant| tenant.restriction())
             && let Some(blocker) = &mut status.blocker

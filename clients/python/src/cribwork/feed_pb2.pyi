@@ -51,7 +51,7 @@ class Change(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., deleted: _Optional[bool] = ..., start_ts: _Optional[int] = ..., commit_ts: _Optional[int] = ..., last: _Optional[bool] = ...) -> None: ...
 
 class FollowRequest(_message.Message):
-    __slots__ = ("spans", "after", "unordered", "cluster_id", "identified", "scope", "history_id")
+    __slots__ = ("spans", "after", "unordered", "cluster_id", "identified", "scope", "history_id", "backup")
     SPANS_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     UNORDERED_FIELD_NUMBER: _ClassVar[int]
@@ -59,6 +59,7 @@ class FollowRequest(_message.Message):
     IDENTIFIED_FIELD_NUMBER: _ClassVar[int]
     SCOPE_FIELD_NUMBER: _ClassVar[int]
     HISTORY_ID_FIELD_NUMBER: _ClassVar[int]
+    BACKUP_FIELD_NUMBER: _ClassVar[int]
     spans: _containers.RepeatedCompositeFieldContainer[Span]
     after: Position
     unordered: bool
@@ -66,7 +67,8 @@ class FollowRequest(_message.Message):
     identified: bool
     scope: Scope
     history_id: int
-    def __init__(self, spans: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., after: _Optional[_Union[Position, _Mapping]] = ..., unordered: _Optional[bool] = ..., cluster_id: _Optional[int] = ..., identified: _Optional[bool] = ..., scope: _Optional[_Union[Scope, str]] = ..., history_id: _Optional[int] = ...) -> None: ...
+    backup: bool
+    def __init__(self, spans: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., after: _Optional[_Union[Position, _Mapping]] = ..., unordered: _Optional[bool] = ..., cluster_id: _Optional[int] = ..., identified: _Optional[bool] = ..., scope: _Optional[_Union[Scope, str]] = ..., history_id: _Optional[int] = ..., backup: _Optional[bool] = ...) -> None: ...
 
 class FollowResponse(_message.Message):
     __slots__ = ("changes", "checkpoint", "cluster_id", "history_id")
@@ -81,12 +83,14 @@ class FollowResponse(_message.Message):
     def __init__(self, changes: _Optional[_Iterable[_Union[Change, _Mapping]]] = ..., checkpoint: _Optional[int] = ..., cluster_id: _Optional[int] = ..., history_id: _Optional[int] = ...) -> None: ...
 
 class StatusRequest(_message.Message):
-    __slots__ = ("spans", "scope")
+    __slots__ = ("spans", "scope", "backup")
     SPANS_FIELD_NUMBER: _ClassVar[int]
     SCOPE_FIELD_NUMBER: _ClassVar[int]
+    BACKUP_FIELD_NUMBER: _ClassVar[int]
     spans: _containers.RepeatedCompositeFieldContainer[Span]
     scope: Scope
-    def __init__(self, spans: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., scope: _Optional[_Union[Scope, str]] = ...) -> None: ...
+    backup: bool
+    def __init__(self, spans: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., scope: _Optional[_Union[Scope, str]] = ..., backup: _Optional[bool] = ...) -> None: ...
 
 class StatusResponse(_message.Message):
     __slots__ = ("now", "resolved", "blocker", "unavailable_ranges", "unavailable", "destroyed_at")

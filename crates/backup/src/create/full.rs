@@ -51,7 +51,8 @@ impl Job<'_> {
         tip: &mut Tip,
         interrupted: Interrupted<'_>,
     ) -> Result<Backup, BackupError> {
-        let (hold, reason) = (self.cluster.hold(interrupted.run.ts).await?, tip.base().err());
+        let hold = self.cluster.hold(interrupted.run.ts).await?;
+        let reason = tip.base().err();
         let (run, journal) = interrupted.into_parts();
         self.run_full(tip, &run, journal, hold, reason.unwrap_or(FullReason::Requested)).await
     }
@@ -81,7 +82,8 @@ impl Job<'_> {
     }
 
     async fn write_full(&self, tip: &mut Tip, holds: &Holds<'_>) -> Result<Backup, Unpublished> {
-        let (run, ts) = (holds.run, holds.run.ts);
+        let run = holds.run;
+        let ts = holds.run.ts;
         let mut manifest = self.manifest(tip, run, ts)?;
         if manifest.number == 1 {
             run.probe().await?;
@@ -107,16 +109,18 @@ impl Job<'_> {
 
     /// Destroying keys bypasses snapshots, so the scan may have seen only some of them.
     pub(super) async fn refuse_destroyed(&self, ts: Timestamp) -> Result<(), BackupError> {
-        let (client, runtime) = (&self.cluster.client, &self.cluster.runtime);
+        let client = &self.cluster.client;
+        let runtime = &self.cluster.runtime;
         let deadline = runtime.now() + AVAILABLE_WAIT;
         loop {
-            let status = match self.cluster.retry(|| client.feed_status(&self.spans)).await {
-                // Such a cluster does not record it.
-                Err(error) if FeedError::of(&error) == Some(FeedError::Unsupported) => {
-                    return Ok(());
-                }
-                status => status?,
-            };
+            let status =
+                match self.cluster.retry(|| client.feed_status_for_backup(&self.spans)).await {
+                    // Such a cluster does not record it.
+                    Err(error) if FeedError::of(&error) == Some(FeedError::Unsupported) => {
+                        return Ok(());
+                    }
+                    status => status?,
+                };
             if status.destroyed_at > ts {
                 return Err(BackupError::Destroyed(status.destroyed_at));
             }

@@ -45,8 +45,10 @@ impl<'j> Capture<'j> {
         let after = Some(Position::at(base.ts));
         let options = FeedOptions { spans: job.spans.clone(), after, unordered: true };
         // With the chain's cluster, so that a restore of some keys into that cluster does not end the chain.
-        let (client, source) = (&job.cluster.client, cribwork_types::ClusterId(job.cluster_id));
-        let feed = job.cluster.retry(|| client.resume_feed(source, options.clone())).await?;
+        let source = cribwork_types::ClusterId(job.cluster_id);
+        let client = &job.cluster.client;
+        let feed =
+            job.cluster.retry(|| client.resume_feed_for_backup(source, options.clone())).await?;
         let writer = ChangeWriter::new(base.ts, job.options.file_bytes);
         Ok(Self { job, feed, writer, poll_at: Duration::ZERO, poll_records_at: Duration::ZERO })
     }
@@ -91,7 +93,8 @@ impl<'j> Capture<'j> {
 
     /// True if some namespace, a setting or the security policy is found to have changed since `base`.
     async fn poll(&mut self, base: &Link) -> Result<bool, NoIncrement> {
-        let (job, now) = (self.job, self.job.cluster.runtime.now());
+        let job = self.job;
+        let now = job.cluster.runtime.now();
         if !job.has_all_keys() || now < self.poll_at {
             return Ok(false);
         }
@@ -128,8 +131,8 @@ impl Job<'_> {
         has_raw: bool,
     ) -> Result<Backup, NoIncrement> {
         let max_lag = self.check_cursor(tip).await?;
-        let (now, from) =
-            (self.cluster.timestamp().await?, tip.base().map_err(NoIncrement::Impossible)?.ts);
+        let now = self.cluster.timestamp().await?;
+        let from = tip.base().map_err(NoIncrement::Impossible)?.ts;
         // The cursor may stop holding the history during this run. If it is gone already, the feed says so.
         let lag = Duration::from_millis(now.physical_ms().saturating_sub(from.physical_ms()));
         let hold = if lag > max_lag / 2 { self.cluster.hold(from).await.ok() } else { None };

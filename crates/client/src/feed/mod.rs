@@ -17,7 +17,7 @@
 //! * `silence`: how long a feed waits for a node that sends nothing.
 //! * `stream`: [`Feed`], which resumes at another node after a failure.
 //! * `cursor`: [`Cursor`], a position that the cluster stores.
-//! * `backups`: the cluster's records of backups.
+//! * `backups`: the feeds of backups, and the cluster's records of them.
 
 mod backups;
 mod cursor;
@@ -108,9 +108,17 @@ pub struct Blocker {
 impl From<wire::Blocker> for Blocker {
     fn from(wire: wire::Blocker) -> Self {
         let wire::Blocker { range_id, key, start_ts, primary, ttl_ms, pushable } = wire;
-        let (range, start_ts) = (RangeId(range_id), Timestamp(start_ts));
+        let range = RangeId(range_id);
+        let start_ts = Timestamp(start_ts);
         Self { range, key, start_ts, primary, ttl_ms, pushable }
     }
+}
+
+/// For whom a request works. A node keeps some places for the feeds of backups.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Application,
+    Backup,
 }
 
 fn wire_spans(spans: &[KeyRange]) -> Vec<wire::Span> {
@@ -154,8 +162,19 @@ impl Client {
     /// # Errors
     /// [`ClientError`], including [`FeedError::Unsupported`].
     pub async fn feed_status(&self, spans: &[KeyRange]) -> Result<FeedStatus, ClientError> {
-        let request =
-            wire::StatusRequest { spans: wire_spans(spans), scope: self.core().scope.into() };
+        self.feed_status_for(Purpose::Application, spans).await
+    }
+
+    async fn feed_status_for(
+        &self,
+        purpose: Purpose,
+        spans: &[KeyRange],
+    ) -> Result<FeedStatus, ClientError> {
+        let request = wire::StatusRequest {
+            spans: wire_spans(spans),
+            scope: self.core().scope.into(),
+            backup: purpose == Purpose::Backup,
+        };
         let mut nodes = Nodes::new(self.core().clone());
         let status = nodes.call("feed status", Effect::Read, request, |node, request| async move {
             node.status(request).await

@@ -9,7 +9,7 @@ use cribwork_types::{BoxFuture, ClusterId, KeyRange, RuntimeExt, Timestamp, muta
 use futures_util::{Stream, StreamExt, stream};
 
 use super::silence::Silence;
-use super::wire_spans;
+use super::{Purpose, wire_spans};
 use crate::channel::{ChannelError, FOREIGN_POSITION, FeedChannel, FollowStream};
 use crate::routing::call::{Call, RetryDelay, RetryReason};
 use crate::routing::feed_nodes::Nodes;
@@ -127,7 +127,7 @@ impl Client {
     pub async fn feed(&self, options: FeedOptions) -> Result<Feed, ClientError> {
         // A consumer that starts now, or with an empty copy, holds nothing of another cluster.
         let identified = options.after.as_ref().is_none_or(|after| after.ts == Timestamp::ZERO);
-        self.open_feed(self.cluster_id().await?, identified, 0, options).await
+        self.open_feed(Purpose::Application, self.cluster_id().await?, identified, 0, options).await
     }
 
     /// Like [`Client::feed`], for a position that was stored together with its [`Feed::cluster_id`].
@@ -160,7 +160,7 @@ impl Client {
         options: FeedOptions,
     ) -> Result<Feed, ClientError> {
         self.check_feed_cluster(cluster).await?;
-        self.open_feed(cluster, true, history_id, options).await
+        self.open_feed(Purpose::Application, cluster, true, history_id, options).await
     }
 
     /// Refuses the positions of `theirs`, unless it is this cluster. Nodes of all releases can be asked.
@@ -185,25 +185,25 @@ impl Client {
         Err(ClientError::from_channel(WHAT, refusal))
     }
 
-    async fn open_feed(
+    pub(super) async fn open_feed(
         &self,
+        purpose: Purpose,
         cluster: ClusterId,
         identified: bool,
         history_id: u64,
         options: FeedOptions,
     ) -> Result<Feed, ClientError> {
-        let (spans, unordered) = (wire_spans(&options.spans), options.unordered);
-        let cluster_id = cluster.get();
         let mut feed = Feed {
             nodes: Nodes::new(self.core().clone()),
             request: wire::FollowRequest {
-                spans,
-                unordered,
-                cluster_id,
+                spans: wire_spans(&options.spans),
+                unordered: options.unordered,
+                cluster_id: cluster.get(),
                 identified,
                 history_id,
                 after: None,
                 scope: self.core().scope.into(),
+                backup: purpose == Purpose::Backup,
             },
             position: Position::at(Timestamp::ZERO),
             pending: VecDeque::new(),

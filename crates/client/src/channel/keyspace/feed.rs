@@ -53,8 +53,10 @@ impl FeedChannel for InKeyspace<dyn FeedChannel> {
     }
 
     async fn follow(&self, request: feed::FollowRequest) -> Result<FollowStream, ChannelError> {
-        let (spans, after) = (self.outer_spans(request.spans), self.outer_position(request.after));
-        let (prefix, scope) = (self.prefix, Scope::Keyspace.into());
+        let spans = self.outer_spans(request.spans);
+        let after = self.outer_position(request.after);
+        let prefix = self.prefix;
+        let scope = Scope::Keyspace.into();
         let responses =
             self.inner.follow(feed::FollowRequest { spans, after, scope, ..request }).await?;
         let inside = move |mut response: feed::FollowResponse| {
@@ -68,8 +70,9 @@ impl FeedChannel for InKeyspace<dyn FeedChannel> {
         &self,
         request: feed::StatusRequest,
     ) -> Result<feed::StatusResponse, ChannelError> {
-        let (spans, scope) = (self.outer_spans(request.spans), Scope::Keyspace.into());
-        let mut status = self.inner.status(feed::StatusRequest { spans, scope }).await?;
+        let spans = self.outer_spans(request.spans);
+        let scope = Scope::Keyspace.into();
+        let mut status = self.inner.status(feed::StatusRequest { spans, scope, ..request }).await?;
         let keys = status.blocker.iter_mut().flat_map(|it| [&mut it.key, &mut it.primary]);
         keys.for_each(|key| strip(self.prefix, key));
         Ok(status)
