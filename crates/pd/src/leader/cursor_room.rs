@@ -3,6 +3,8 @@
 //! A consumer that found no cursor would start at the present, and miss changes without an error. So the names of
 //! dropped cursors go into a Bloom filter, and such a name is created again only deliberately. A backup records its own
 //! position, so its cursor needs no such record, and is dropped first.
+//!
+//! If none has expired, a backup's cursor may exceed the limit, so that applications cannot keep it out.
 
 use cribwork_rpc::ServerError;
 use cribwork_types::FeatureLevel;
@@ -11,8 +13,10 @@ use super::cursors::is_of_backup;
 use super::meta_storage::{self, Row};
 use super::state::LeaderState;
 
-/// Maximum number of cursors.
+/// Maximum number of cursors, apart from [`BACKUP_CURSORS_EXTRA`].
 pub(super) const CURSORS_MAX: usize = 1024;
+/// Further cursors that only backups get. A chain has one, and so has a running backup.
+pub(super) const BACKUP_CURSORS_EXTRA: usize = 64;
 /// The size of the filter. With 10,000 names in it, it wrongly contains one other name in 5,000.
 const FILTER_BYTES: usize = 32 << 10;
 /// How many bits each name sets. The stored filter depends on this, and on the hash.
@@ -86,15 +90,25 @@ impl LeaderState {
             return Ok(None);
         }
         let has_filter = self.features >= FeatureLevel::HISTORY;
+        let is_for_backup = is_of_backup(name);
+        let of_applications = self.cursors.keys().filter(|name| !is_of_backup(name)).count();
+        // Otherwise applications would take over the further cursors as these expire.
+        let may_replace_backup = is_for_backup || of_applications < CURSORS_MAX;
         let expired = self.cursors.iter().filter(|(name, row)| self.has_expired(name, row));
-        let (name, _) = expired
-            .filter(|(name, _)| has_filter || is_of_backup(name))
-            .min_by_key(|(name, row)| (!is_of_backup(name), row.position.ts))
-            .ok_or_else(|| {
-                ServerError::Invalid(format!("there are already {CURSORS_MAX} cursors; delete one"))
-            })?;
-        let names = (!is_of_backup(name)).then(|| self.dropped_cursors.with(name));
-        Ok(Some(DroppedCursor { name: name.clone(), names }))
+        let oldest = expired
+            .filter(|(name, _)| if is_of_backup(name) { may_replace_backup } else { has_filter })
+            .min_by_key(|(name, row)| (!is_of_backup(name), row.position.ts));
+        let count = self.cursors.len();
+        match oldest {
+            Some((name, _)) => {
+                let names = (!is_of_backup(name)).then(|| self.dropped_cursors.with(name));
+                Ok(Some(DroppedCursor { name: name.clone(), names }))
+            }
+            None if is_for_backup && count < CURSORS_MAX + BACKUP_CURSORS_EXTRA => Ok(None),
+            None => {
+                Err(ServerError::Invalid(format!("there are already {count} cursors; delete one")))
+            }
+        }
     }
 }
 

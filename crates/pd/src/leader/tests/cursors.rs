@@ -12,7 +12,7 @@ use cribwork_types::{FeatureLevel, KeyRange, Timestamp};
 use tonic::Code;
 
 use super::harness::TestNode;
-use crate::leader::cursor_room::CURSORS_MAX;
+use crate::leader::cursor_room::{BACKUP_CURSORS_EXTRA, CURSORS_MAX};
 use crate::leader::state::LeaderState;
 
 pub(super) fn upgraded() -> TestNode {
@@ -204,4 +204,25 @@ fn expired_cursors_make_room_and_a_dropped_consumer_gets_no_gap() {
     assert!(returned.is_err(), "a consumer whose cursor was dropped missed changes");
     assert_eq!(code(returned), DESTROYED_CODE);
     open(&node, OpenRequest { reset: true, ..named("oldest") }).unwrap();
+}
+
+#[test]
+fn the_cursors_of_applications_leave_room_for_those_of_backups() {
+    let node = upgraded();
+    for number in 0..CURSORS_MAX {
+        open(&node, named(&format!("live-{number}"))).unwrap();
+    }
+    let chain = |number: usize| named(&format!("backup/{number}-00000001"));
+    open(&node, OpenRequest { max_lag_ms: 1000, ..chain(1) }).unwrap();
+    node.run_for(Duration::from_secs(5));
+    for number in 2..=BACKUP_CURSORS_EXTRA {
+        open(&node, chain(number)).unwrap();
+    }
+    assert_eq!(code(open(&node, chain(100))), "CW-SERVER-INVALID");
+    for number in 0..CURSORS_MAX {
+        open(&node, OpenRequest { reset: true, ..named(&format!("live-{number}")) }).unwrap();
+    }
+    node.wait(node.driver.raise_safe_point(now(&node).get())).unwrap();
+    assert!(open(&node, named("a")).is_err(), "an application took the place of a backup");
+    open(&node, chain(100)).unwrap();
 }
