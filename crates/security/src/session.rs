@@ -15,7 +15,9 @@ use cribwork_rpc::admission::{Admission, Destination, Requester, Sender, SenderN
 use cribwork_rpc::connection_limiter::ConnectionPermit;
 use cribwork_rpc::stream_windows::StreamWindows;
 use cribwork_tls::PeerCertificate;
+use cribwork_transport::PEER_USER_AGENT;
 use http::Request;
+use http::header::USER_AGENT;
 use parking_lot::Mutex;
 
 use super::policy::Credentials;
@@ -87,22 +89,20 @@ impl Session {
         address: SocketAddr,
         authenticated: Option<String>,
     ) -> Arc<Self> {
-        let (handshake, caller, sender, logins) = Default::default();
-        let (is_client, is_user, is_unknown_user, is_node, is_peer_stream) = Default::default();
         Arc::new(Self {
             permit,
             windows: Arc::default(),
             address,
             authenticated,
-            handshake,
-            caller,
-            sender,
-            logins,
-            is_client,
-            is_user,
-            is_unknown_user,
-            is_node,
-            is_peer_stream,
+            handshake: OnceLock::new(),
+            caller: OnceLock::new(),
+            sender: OnceLock::new(),
+            logins: Mutex::default(),
+            is_client: AtomicBool::new(false),
+            is_user: AtomicBool::new(false),
+            is_unknown_user: AtomicBool::new(false),
+            is_node: AtomicBool::new(false),
+            is_peer_stream: AtomicBool::new(false),
             is_confirmed: AtomicBool::new(false),
         })
     }
@@ -157,14 +157,27 @@ impl Session {
         let sender = match caller.map(|it| &it.identity().user).filter(|user| *user != ANONYMOUS) {
             Some(user) => admission.sender(SenderName::User(user.clone())),
             None => {
-                let register =
-                    || admission.sender(SenderName::Connection(self.address.to_string()));
+                let register = || admission.sender(self.name_without_user(request));
                 self.sender.get_or_init(register).clone()
             }
         };
         let mut requester = Requester::new(sender);
         requester.deadline = admission.deadline_of(request.headers());
         requester
+    }
+
+    /// The sender of the calls that have no user. The user agent grants nothing: it only selects the row in `top`.
+    fn name_without_user<B>(&self, request: &Request<B>) -> SenderName {
+        let is_peer = match self.credentials() {
+            Credentials::Node => true,
+            Credentials::Plaintext => {
+                let user_agent = request.headers().get(USER_AGENT);
+                user_agent.is_some_and(|it| it.as_bytes().starts_with(PEER_USER_AGENT.as_bytes()))
+            }
+            Credentials::User | Credentials::Anonymous => false,
+        };
+        let address = self.address.to_string();
+        if is_peer { SenderName::Peer(address) } else { SenderName::Connection(address) }
     }
 
     /// Attaches [`Self::requester`] to a call. Returns where its response goes.

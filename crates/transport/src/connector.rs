@@ -40,6 +40,10 @@ impl Connector for TcpConnector {
     }
 }
 
+/// The start of the user agent of a [`tuned_endpoint`]. It tells a node from a client where no certificate does.
+#[doc(hidden)]
+pub const PEER_USER_AGENT: &str = "cribwork-peer";
+
 /// The endpoint of the node at `address` (`host:port`). Its scheme is `http` also for connectors that add TLS.
 ///
 /// # Errors
@@ -47,7 +51,8 @@ impl Connector for TcpConnector {
 pub fn tuned_endpoint(address: &str) -> Result<Endpoint, TransportError> {
     let invalid =
         |error| TransportError::InvalidAddress { address: address.to_owned(), why: chain(&error) };
-    Endpoint::from_shared(format!("http://{address}")).map(tune_endpoint).map_err(invalid)
+    let endpoint = Endpoint::from_shared(format!("http://{address}"));
+    endpoint.and_then(|it| tune_endpoint(it).user_agent(PEER_USER_AGENT)).map_err(invalid)
 }
 
 /// Formats an error with its causes, because tonic's own message is only "transport error".

@@ -55,6 +55,8 @@ mod window;
 mod tests;
 
 pub use api::{AddressResolver, Admission, Class, Denial, Message, MessageHandler, PeerIdentity};
+#[doc(hidden)]
+pub use connector::PEER_USER_AGENT;
 pub use connector::{Connector, TcpConnector, tuned_endpoint};
 pub use error::{SendError, TransportError};
 pub use metrics::TransportMetrics;

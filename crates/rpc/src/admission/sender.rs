@@ -20,6 +20,8 @@ pub enum SenderName {
     User(String),
     /// A connection without a user, by its remote address.
     Connection(String),
+    /// A connection from another node, by its remote address. It has its own share, like a client's.
+    Peer(String),
     /// A host whose clients log in.
     Host(IpAddr),
 }
@@ -30,6 +32,7 @@ impl fmt::Display for SenderName {
             Self::Node => out.write_str("this node"),
             Self::User(name) => write!(out, "user {name}"),
             Self::Connection(address) => out.write_str(address),
+            Self::Peer(address) => write!(out, "the node at {address}"),
             Self::Host(address) => write!(out, "logins from {address}"),
         }
     }
@@ -90,7 +93,7 @@ impl Sender {
         self.0.as_ref().map_or(&NODE, |state| &state.name)
     }
 
-    /// Counts a client's work that takes no permit, such as inline reads and responses.
+    /// Counts a client's work that admission has not counted, such as inline reads and responses.
     pub fn count(&self, requests: u64, bytes: usize) {
         if let Some(state) = &self.0 {
             state.count(requests, bytes);

@@ -51,7 +51,8 @@ impl SenderRates {
     pub(crate) fn update(&mut self, now: Duration, usage: Vec<Usage>) {
         let elapsed_ms = (now.saturating_sub(self.at).as_millis() as u64).max(1);
         let before = std::mem::take(&mut self.counters);
-        let (mut senders, mut hosts) = (Increases::new(), Increases::new());
+        let mut senders = Increases::new();
+        let mut hosts = Increases::new();
         for it in usage {
             let counters = [it.requests, it.bytes, it.refused];
             // A sender that was forgotten in between has started from zero again.
@@ -60,9 +61,9 @@ impl SenderRates {
             let [requests, bytes, refused] = [0, 1, 2].map(|at| counters[at] - old[at]);
             let increase = [requests, bytes, refused, it.waiting as u64];
             if increase != [0; 4] {
-                senders.insert(it.name.clone(), increase);
-                let sums = hosts.entry(host_of(&it.name)).or_default();
-                sums.iter_mut().zip(increase).for_each(|(sum, part)| *sum += part);
+                let row = row_of(&it.name);
+                add(&mut hosts, host_of(&row), increase);
+                add(&mut senders, row, increase);
             }
             self.counters.insert(it.name, counters);
         }
@@ -74,6 +75,19 @@ impl SenderRates {
 
 /// The new requests, bytes and refusals of each sender, and its waiting requests.
 type Increases = BTreeMap<SenderName, [u64; 4]>;
+
+fn add(increases: &mut Increases, name: SenderName, increase: [u64; 4]) {
+    let sums = increases.entry(name).or_default();
+    sums.iter_mut().zip(increase).for_each(|(sum, part)| *sum += part);
+}
+
+/// All nodes share one row, so that the commands that they send for their callers do not look like further clients.
+fn row_of(name: &SenderName) -> SenderName {
+    match name {
+        SenderName::Peer(_) => SenderName::Node,
+        _ => name.clone(),
+    }
+}
 
 fn host_of(name: &SenderName) -> SenderName {
     match name {
@@ -160,6 +174,18 @@ mod tests {
         rates.update(Duration::from_secs(4), second);
         assert_eq!(rates.busiest.iter().map(|it| it.requests).collect::<Vec<_>>(), [30, 10]);
         assert!(rates.busiest[0].name.contains("steady"));
+    }
+
+    #[test]
+    fn all_nodes_share_one_row() {
+        let peer = |address: &str| usage(SenderName::Peer(address.to_owned()), 2);
+        let mut rates = SenderRates::default();
+        let all = vec![peer("[::1]:1"), peer("[::2]:1"), usage(SenderName::Node, 2)];
+        rates.update(Duration::from_secs(2), all);
+        for rows in [rates.busiest, rates.busiest_by_host] {
+            let rows: Vec<_> = rows.iter().map(|it| (it.name.as_str(), it.requests)).collect();
+            assert_eq!(rows, [("nodes", 3)]);
+        }
     }
 
     #[test]

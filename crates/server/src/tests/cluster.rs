@@ -2,6 +2,7 @@
 
 mod admin;
 mod health;
+mod usage;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
