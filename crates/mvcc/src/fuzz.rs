@@ -5,8 +5,8 @@ use cribwork_fuzz::{Shape, target};
 use cribwork_types::Timestamp;
 
 use crate::raw::RawValue;
-use crate::record::receipt;
-use crate::{Lock, LockKind, WriteKind, WriteRecord, WriteRef};
+use crate::record::stored::Stored;
+use crate::{Lock, LockKind, WriteKind, WriteRecord};
 
 fn locks() -> Vec<Bytes> {
     let lock = Lock {
@@ -30,13 +30,9 @@ fn locks() -> Vec<Bytes> {
 #[test]
 fn lock_records() {
     target("lock_records").seeds(locks()).run(|bytes| {
-        let decoded = Lock::decode(Bytes::copy_from_slice(bytes));
+        let decoded = Stored::<Lock>::decode(Bytes::copy_from_slice(bytes));
         if let Ok(lock) = &decoded {
-            assert_eq!(
-                receipt::attach(lock.encode(), receipt::of(bytes)),
-                bytes,
-                "a lock has one encoding"
-            );
+            assert_eq!(lock.encode(), bytes, "a lock has one encoding");
             // No lock contents may make a reader panic.
             let _ = lock.verdict(b"key", Timestamp(11), &crate::ReadOptions::default());
             let _ = lock.is_expired(Timestamp(u64::MAX - 1));
@@ -57,12 +53,11 @@ fn write_records() {
     let empty = kinds.map(|kind| record(kind, None).encode());
     let full = kinds.map(|kind| record(kind, Some(Bytes::from_static(b"value"))).encode());
     target("write_records").seeds(empty).seeds(full).run(|bytes| {
-        let decoded = WriteRef::decode(bytes);
-        if let Ok(record) = decoded {
-            let row = receipt::attach(record.to_record().encode(), receipt::of(bytes));
-            assert_eq!(row, bytes, "a record has one encoding");
+        let decoded = Stored::<WriteRecord>::decode(bytes);
+        if let Ok(record) = &decoded {
+            assert_eq!(record.encode(), bytes, "a record has one encoding");
         }
-        Shape::decoded(&decoded, |record| record.short_value.map_or(0, <[u8]>::len))
+        Shape::decoded(&decoded, |record| record.short_value.as_ref().map_or(0, Bytes::len))
     });
 }
 

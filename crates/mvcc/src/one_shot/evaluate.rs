@@ -20,6 +20,7 @@ use super::key_state::{KeyState, Sought, version_at};
 use super::step::{Reason, State, Step, Value, Version};
 use crate::reader::versions::Versions;
 use crate::record::receipt::Receipt;
+use crate::record::stored::Stored;
 use crate::{Lock, LockInfo, LockKind, MvccError, ReadView};
 
 /// Once a group has returned this many bytes of values, its other transactions are postponed.
@@ -211,7 +212,7 @@ fn by_receipt(txn: &OneShot, first: &KeyState) -> Option<Outcome> {
         return Some(Outcome::Failed(0, Reason::Repeated(*commit_ts)));
     }
     let is_repeat =
-        |lock: &&Lock| lock.start_ts != txn.start_ts && first.lock_receipt == Some(receipt);
+        |lock: &&Stored<Lock>| lock.start_ts != txn.start_ts && lock.receipt() == Some(receipt);
     only_looks.then(|| match first.lock.as_ref().filter(is_repeat) {
         Some(lock) => Outcome::Locked(vec![lock.info(txn.steps[0].key.clone())]),
         None => Outcome::NoReceipt,
@@ -247,7 +248,8 @@ impl<'v> Evaluator<'v> {
         match self.places.entry(plain) {
             Entry::Occupied(known) => Ok(*known.get()),
             Entry::Vacant(new) => {
-                let (view, versions) = (self.view, &mut self.versions);
+                let view = self.view;
+                let versions = &mut self.versions;
                 self.keys.push(KeyState::load(view, versions, plain, &self.sought, self.floor)?);
                 Ok(*new.insert(self.keys.len() - 1))
             }
@@ -256,7 +258,8 @@ impl<'v> Evaluator<'v> {
 
     fn run(&mut self, txn: &'v OneShot) -> Result<Outcome, MvccError> {
         let at: Result<Vec<usize>, _> = txn.steps.iter().map(|it| self.place(&it.key)).collect();
-        let (at, start_ts) = (at?, txn.start_ts);
+        let at = at?;
+        let start_ts = txn.start_ts;
         let keys = || at.iter().map(|&place| &self.keys[place]);
         // One committed key proves that the whole transaction has committed.
         if let Some(commit_ts) = keys().find_map(|key| key.commit_of(start_ts))
@@ -317,7 +320,8 @@ impl<'v> Evaluator<'v> {
                 return Ok(Err((index, reason)));
             }
         }
-        let (mut plan, mut returned) = (Vec::with_capacity(at.len()), 0);
+        let mut plan = Vec::with_capacity(at.len());
+        let mut returned = 0;
         for (index, (step, key)) in open {
             let after = match step.change(&key.version.value) {
                 Ok(value) => Version { commit_ts: key.version.commit_ts, value },
@@ -366,7 +370,7 @@ impl<'v> Evaluator<'v> {
                 use_async_commit: secondaries.is_some(),
                 secondaries: secondaries.filter(|_| is_primary).cloned().unwrap_or_default(),
             };
-            key.prewrite(batch, lock, value, receipt);
+            key.prewrite(batch, Stored::with_receipt(lock, receipt), value);
         }
     }
 
@@ -406,7 +410,9 @@ impl<'v> Evaluator<'v> {
         known: Vec<(usize, State)>,
         commit_ts: Timestamp,
     ) -> Result<Option<Vec<State>>, MvccError> {
-        let (mut known, mut states, mut bytes) = (known.into_iter().peekable(), Vec::new(), 0);
+        let mut known = known.into_iter().peekable();
+        let mut states = Vec::new();
+        let mut bytes = 0;
         for (index, step) in txn.steps.iter().enumerate().filter(|(_, step)| step.returns) {
             let state = match known.next_if(|(of, _)| *of == index) {
                 Some((_, state)) => Some(state),

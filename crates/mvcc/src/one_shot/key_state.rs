@@ -8,8 +8,9 @@ use cribwork_types::limits::SHORT_VALUE_BYTES_MAX;
 use cribwork_types::{Cf, Timestamp, WriteBatch, key, mutant};
 
 use super::step::{Value, Version};
-use crate::reader::versions::{Versions, load_lock, receipt_of_lock, versioned};
-use crate::record::receipt::{self, Receipt};
+use crate::reader::versions::{Versions, load_lock, versioned};
+use crate::record::receipt::Receipt;
+use crate::record::stored::Stored;
 use crate::{Lock, LockKind, MvccError, ReadView, WriteKind, WriteRecord};
 
 /// A prewrite adds a note of the key's last change once the search for that has passed this many records without one.
@@ -17,8 +18,7 @@ const NOTE_AFTER_RECORDS: usize = 4;
 
 /// A write record, and whether the group has to write it.
 struct Row {
-    record: WriteRecord,
-    receipt: Option<Receipt>,
+    record: Stored<WriteRecord>,
     is_new: bool,
 }
 
@@ -34,9 +34,7 @@ pub(super) struct Sought {
 
 pub(super) struct KeyState {
     pub(super) encoded: Vec<u8>,
-    pub(super) lock: Option<Lock>,
-    /// The receipt of `lock`, if the group looks for any.
-    pub(super) lock_receipt: Option<Receipt>,
+    pub(super) lock: Option<Stored<Lock>>,
     /// The commit timestamps of the sought receipts.
     pub(super) receipts: BTreeMap<Receipt, Timestamp>,
     /// The newest put or delete.
@@ -48,7 +46,7 @@ pub(super) struct KeyState {
     /// The records that the group writes, and those that have a timestamp at which it may write.
     rows: BTreeMap<Timestamp, Row>,
     /// A stored record with a new note of the last change, which a prewrite writes back.
-    noted: Option<(Timestamp, WriteRecord)>,
+    noted: Option<(Timestamp, Stored<WriteRecord>)>,
 }
 
 impl KeyState {
@@ -62,16 +60,16 @@ impl KeyState {
     ) -> Result<Self, MvccError> {
         let encoded = key::encode(plain);
         let lock = load_lock(view, &encoded)?;
-        let lock_receipt = match lock.as_ref().filter(|_| !sought.receipts.is_empty()) {
-            Some(lock) => receipt_of_lock(view, plain, &encoded, lock)?,
-            None => None,
-        };
-        let (starts, mut receipts) = (&sought.starts, BTreeMap::new());
+        let starts = &sought.starts;
         let oldest = starts.first().copied().unwrap_or_default();
         let sought_above = sought.receipts_above.get(plain).map_or(oldest, |ts| oldest.min(*ts));
-        let (mut commits, mut rows) = (BTreeMap::new(), BTreeMap::new());
-        let (mut version, mut used_ts) = (None, Timestamp::ZERO);
-        let (mut unnoted, mut passed) = (None, 0);
+        let mut receipts = BTreeMap::new();
+        let mut commits = BTreeMap::new();
+        let mut rows = BTreeMap::new();
+        let mut version = None;
+        let mut used_ts = Timestamp::ZERO;
+        let mut unnoted = None;
+        let mut passed = 0;
         let mut more = versions.seek(&encoded, Timestamp::MAX)?;
         while more {
             let (ts, record) = versions.record()?;
@@ -85,13 +83,15 @@ impl KeyState {
                 }
             }
             if starts.contains(&ts) || (is_rollback && ts >= floor) {
-                rows.insert(ts, Row { record: record.to_record(), receipt, is_new: false });
+                rows.insert(ts, Row { record: versions.stored()?, is_new: false });
             }
             version = version.or_else(|| Version::of(ts, &record));
             // The prewrite raises `max_ts` to its start, so no later commit lies below an older record.
             let is_settled = ts < oldest || mutant!("one-shot-note-above-start");
             if version.is_none() && is_settled && record.last_change().is_none() {
-                unnoted = unnoted.or_else(|| Some((ts, record.to_record())));
+                if unnoted.is_none() {
+                    unnoted = Some((ts, versions.stored()?));
+                }
                 passed += 1;
             }
             // A transaction's own records are at or above its start.
@@ -103,8 +103,9 @@ impl KeyState {
         }
         let version: Version = version.unwrap_or_default();
         let noted = unnoted.filter(|_| passed >= NOTE_AFTER_RECORDS);
-        let noted = noted.map(|(ts, record)| (ts, record.with_last_change(version.commit_ts)));
-        Ok(Self { encoded, lock, lock_receipt, receipts, version, used_ts, commits, rows, noted })
+        let noted =
+            noted.map(|(ts, record)| (ts, record.map(|it| it.with_last_change(version.commit_ts))));
+        Ok(Self { encoded, lock, receipts, version, used_ts, commits, rows, noted })
     }
 
     /// The commit timestamp of `start_ts`, if an earlier command has committed it on this key.
@@ -114,13 +115,15 @@ impl KeyState {
 
     /// The record that rolls `start_ts` back, if there is one.
     pub(super) fn rollback_of(&self, start_ts: Timestamp) -> Option<&WriteRecord> {
-        let record = &self.rows.get(&start_ts)?.record;
+        let record: &WriteRecord = &self.rows.get(&start_ts)?.record;
         (record.kind == WriteKind::Rollback || record.overlapped_rollback).then_some(record)
     }
 
     /// The lock that an earlier request of `start_ts` has prewritten.
     pub(super) fn prewritten_by(&self, start_ts: Timestamp) -> Option<&Lock> {
-        self.lock.as_ref().filter(|it| it.start_ts == start_ts && it.kind != LockKind::Pessimistic)
+        self.lock
+            .as_deref()
+            .filter(|it| it.start_ts == start_ts && it.kind != LockKind::Pessimistic)
     }
 
     /// The lowest timestamp at which the key may be committed next. A lock on it is the transaction's own.
@@ -148,7 +151,8 @@ impl KeyState {
         // Only a rollback record can be there. Its transaction has to stay rolled back.
         let overlapped_rollback = self.rows.contains_key(&commit_ts);
         let record = WriteRecord { kind, start_ts, short_value, overlapped_rollback };
-        self.rows.insert(commit_ts, Row { record, receipt, is_new: true });
+        self.rows
+            .insert(commit_ts, Row { record: Stored::with_receipt(record, receipt), is_new: true });
         self.receipts.extend(receipt.map(|it| (it, commit_ts)));
         self.used_ts = commit_ts;
         if let Some(value) = value {
@@ -164,35 +168,35 @@ impl KeyState {
     pub(super) fn prewrite(
         &mut self,
         batch: &mut WriteBatch,
-        mut lock: Lock,
+        mut lock: Stored<Lock>,
         value: Option<Value>,
-        receipt: Option<Receipt>,
     ) {
         (lock.kind, lock.short_value) = match &value {
             None => (LockKind::Lock, None),
             Some(Value::Known(value)) => (LockKind::Put, self.store(batch, lock.start_ts, value)),
             Some(_) => (LockKind::Delete, None),
         };
-        batch.put(Cf::Lock, self.encoded.clone(), receipt::attach(lock.encode(), receipt));
+        batch.put(Cf::Lock, self.encoded.clone(), lock.encode());
         self.lock = Some(lock);
         if let Some((ts, record)) = self.noted.take() {
-            self.rows.insert(ts, Row { record, receipt: None, is_new: true });
+            self.rows.insert(ts, Row { record, is_new: true });
         }
     }
 
     /// Rolls `start_ts` back, which has not prewritten the key. The record names the version that it has read, unless a
     /// commit record has its timestamp.
     pub(super) fn roll_back(&mut self, batch: &mut WriteBatch, start_ts: Timestamp) {
-        let taken = self.rows.remove(&start_ts);
-        let receipt = taken.as_ref().and_then(|it| it.receipt);
-        let record = match taken {
-            Some(taken) => WriteRecord { overlapped_rollback: true, ..taken.record },
+        let record = match self.rows.remove(&start_ts) {
+            Some(mut taken) => {
+                taken.record.overlapped_rollback = true;
+                taken.record
+            }
             None => {
                 let short_value = Some(WriteRecord::last_change_note(self.version.commit_ts));
-                WriteRecord { short_value, ..WriteRecord::rollback(start_ts) }
+                Stored::new(WriteRecord { short_value, ..WriteRecord::rollback(start_ts) })
             }
         };
-        self.rows.insert(start_ts, Row { record, receipt, is_new: true });
+        self.rows.insert(start_ts, Row { record, is_new: true });
         self.used_ts = self.used_ts.max(start_ts);
         self.unlock(batch);
     }
@@ -200,11 +204,7 @@ impl KeyState {
     /// Adds the group's records to `batch`, oldest first.
     pub(super) fn finish(self, batch: &mut WriteBatch) {
         for (ts, row) in self.rows.into_iter().filter(|(_, row)| row.is_new) {
-            batch.put(
-                Cf::Write,
-                versioned(&self.encoded, ts),
-                receipt::attach(row.record.encode(), row.receipt),
-            );
+            batch.put(Cf::Write, versioned(&self.encoded, ts), row.record.encode());
         }
     }
 

@@ -132,7 +132,8 @@ impl<'v> Reader<'v> {
         bytes_max: usize,
     ) -> Result<(Vec<ReadItem>, usize), MvccError> {
         let mut versions = Versions::of(self.view, keys.iter().map(|key| &key[..]));
-        let (mut items, mut bytes) = (Vec::with_capacity(keys.len()), 0);
+        let mut items = Vec::with_capacity(keys.len());
+        let mut bytes = 0;
         for (done, key) in keys.iter().enumerate() {
             if bytes >= bytes_max {
                 return Ok((items, done));
@@ -160,7 +161,7 @@ impl<'v> Reader<'v> {
             match verdict_of(&lock, key, ts, options, self.known) {
                 LockVerdict::Pass => {}
                 LockVerdict::Committed => {
-                    let value = lock_value(self.view, &encoded, lock)?;
+                    let value = lock_value(self.view, &encoded, lock.into_base())?;
                     return Ok(Found::Value(value.map(|value| (value, Timestamp::ZERO))));
                 }
                 LockVerdict::Blocked => {

@@ -2,10 +2,11 @@
 //! lazily.
 
 use bytes::Bytes;
-use cribwork_types::{Cf, CodecError, KeyRange, Timestamp, key, mutant};
+use cribwork_types::{Cf, CodecError, KeyRange, Timestamp, key};
 
 use crate::key_span::span_of_keys;
 use crate::record::receipt::{self, Receipt};
+use crate::record::stored::Stored;
 use crate::{Lock, MvccError, ReadView, ViewCursor, WriteKind, WriteRecord, WriteRef};
 
 /// A transaction's status according to the write records of a key on which it holds no lock.
@@ -93,6 +94,12 @@ impl<'v> Versions<'v> {
         Ok((commit_ts, WriteRef::decode(cursor.value())?))
     }
 
+    /// A copy of the record under the cursor, for a command that may rewrite it.
+    pub(crate) fn stored(&self) -> Result<Stored<WriteRecord>, MvccError> {
+        let cursor = self.cursor.as_ref().ok_or(CodecError::Truncated { what: "version" })?;
+        Ok(Stored::<WriteRecord>::decode(cursor.value())?)
+    }
+
     /// The receipt of the record under the cursor.
     pub(crate) fn receipt(&self) -> Option<Receipt> {
         receipt::of(self.cursor.as_ref()?.value())
@@ -163,40 +170,20 @@ pub(crate) fn versioned(encoded: &[u8], ts: Timestamp) -> Bytes {
 }
 
 /// The lock on the encoded key.
-pub(crate) fn load_lock(view: &dyn ReadView, encoded: &[u8]) -> Result<Option<Lock>, MvccError> {
-    Ok(view.get(Cf::Lock, encoded)?.map(Lock::decode).transpose()?)
-}
-
-/// The receipt of the row at `key`: a lock or a write record.
-pub(crate) fn load_receipt(
+pub(crate) fn load_lock(
     view: &dyn ReadView,
-    cf: Cf,
-    key: &[u8],
-) -> Result<Option<Receipt>, MvccError> {
-    let row = view.get(cf, key)?.filter(|_| !mutant!("receipt-dropped"));
-    Ok(row.and_then(|row| receipt::of(&row)))
-}
-
-/// The receipt of `lock`, which is stored on the encoded key. Only an optimistic primary lock can have one.
-pub(crate) fn receipt_of_lock(
-    view: &dyn ReadView,
-    plain: &[u8],
     encoded: &[u8],
-    lock: &Lock,
-) -> Result<Option<Receipt>, MvccError> {
-    match lock.primary == plain && lock.for_update_ts == Timestamp::ZERO {
-        true => load_receipt(view, Cf::Lock, encoded),
-        false => Ok(None),
-    }
+) -> Result<Option<Stored<Lock>>, MvccError> {
+    Ok(view.get(Cf::Lock, encoded)?.map(Stored::<Lock>::decode).transpose()?)
 }
 
 /// The record at exactly `ts`, if any.
 pub(crate) fn load_record_at(
     view: &dyn ReadView,
     versioned_key: &[u8],
-) -> Result<Option<WriteRecord>, MvccError> {
+) -> Result<Option<Stored<WriteRecord>>, MvccError> {
     match view.get(Cf::Write, versioned_key)? {
-        Some(bytes) => Ok(Some(WriteRef::decode(&bytes)?.to_record())),
+        Some(bytes) => Ok(Some(Stored::<WriteRecord>::decode(&bytes)?)),
         None => Ok(None),
     }
 }

@@ -1,8 +1,7 @@
 //! The receipt that a lock or a commit record may end with.
 //!
 //! Both formats have their flags in the third byte. If bit 2 is set, the last 16 bytes are the receipt: the id by which
-//! a repeat of the transaction is recognised. [`Lock`](crate::Lock) and [`WriteRecord`](crate::WriteRecord) are released
-//! without such a field, so each command that rewrites one of their rows must copy the receipt.
+//! a repeat of the transaction is recognised. Commands handle it through [`Stored`](super::stored::Stored).
 
 use bytes::Bytes;
 
@@ -18,7 +17,7 @@ pub(crate) fn of(row: &[u8]) -> Option<Receipt> {
 }
 
 /// Adds `receipt` to an encoded lock or record that has none.
-pub(crate) fn attach(row: Bytes, receipt: Option<Receipt>) -> Bytes {
+pub(super) fn attach(row: Bytes, receipt: Option<Receipt>) -> Bytes {
     let Some(receipt) = receipt else { return row };
     let mut row = [&row[..], &receipt].concat();
     row[FLAGS_AT] |= FLAG;

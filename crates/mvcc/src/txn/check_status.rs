@@ -4,8 +4,8 @@ use bytes::Bytes;
 use cribwork_types::{Cf, Timestamp, WriteBatch, key, mutant};
 
 use super::rollback::{put_rollback, rollback_lock};
-use crate::reader::versions::{TxnRecord, Versions, load_lock, load_receipt};
-use crate::record::receipt;
+use crate::reader::versions::{TxnRecord, Versions, load_lock};
+use crate::record::stored::Stored;
 use crate::{KeyError, Lock, LockInfo, LockKind, MvccError, ReadView};
 
 /// Parameters of [`check_txn_status`].
@@ -127,7 +127,7 @@ fn check_lock(
     view: &dyn ReadView,
     params: &CheckTxnStatusParams,
     encoded: Vec<u8>,
-    mut lock: Lock,
+    mut lock: Stored<Lock>,
 ) -> Result<StatusOutcome, MvccError> {
     let key = &params.primary;
     let mut batch = WriteBatch::new();
@@ -154,7 +154,7 @@ fn check_lock(
     if lock.min_commit_ts != Timestamp::ZERO && !newest && caller >= lock.min_commit_ts {
         lock.min_commit_ts = caller.next().max(params.current_ts);
         if !mutant!("push-not-written") {
-            rewrite_lock(view, &mut batch, encoded, &lock)?;
+            batch.put(Cf::Lock, encoded, lock.encode());
         }
     }
     let passable = newest || (caller != Timestamp::ZERO && lock.min_commit_ts > caller);
@@ -213,19 +213,7 @@ pub fn heartbeat(
     let mut batch = WriteBatch::new();
     if lock.ttl_ms < advise_ttl_ms {
         lock.ttl_ms = advise_ttl_ms;
-        rewrite_lock(view, &mut batch, encoded, &lock)?;
+        batch.put(Cf::Lock, encoded, lock.encode());
     }
     Ok(HeartbeatOutcome { batch, ttl_ms: lock.ttl_ms })
-}
-
-/// Replaces the stored lock on the encoded key, and keeps its receipt.
-fn rewrite_lock(
-    view: &dyn ReadView,
-    batch: &mut WriteBatch,
-    encoded: Vec<u8>,
-    lock: &Lock,
-) -> Result<(), MvccError> {
-    let row = receipt::attach(lock.encode(), load_receipt(view, Cf::Lock, &encoded)?);
-    batch.put(Cf::Lock, encoded, row);
-    Ok(())
 }

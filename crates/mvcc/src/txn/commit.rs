@@ -3,10 +3,8 @@
 use bytes::Bytes;
 use cribwork_types::{Cf, Timestamp, WriteBatch, key, mutant};
 
-use crate::reader::versions::{
-    TxnRecord, Versions, load_lock, load_record_at, receipt_of_lock, versioned,
-};
-use crate::record::receipt::{self, Receipt};
+use crate::reader::versions::{TxnRecord, Versions, load_lock, load_record_at, versioned};
+use crate::record::stored::Stored;
 use crate::{KeyError, Lock, LockKind, MvccError, ReadView, WriteKind, WriteRecord};
 
 /// The result of a commit.
@@ -53,7 +51,8 @@ pub fn commit_observed(
     for key in keys {
         let encoded = key::encode(key);
         // Only a prewritten lock can be committed.
-        let ready = |lock: &Lock| lock.start_ts == start_ts && lock.kind != LockKind::Pessimistic;
+        let ready =
+            |lock: &Stored<Lock>| lock.start_ts == start_ts && lock.kind != LockKind::Pessimistic;
         match load_lock(view, &encoded)?.filter(ready) {
             Some(lock) => {
                 observe(key, &lock);
@@ -80,7 +79,7 @@ pub(crate) fn commit_lock(
     batch: &mut WriteBatch,
     key: &[u8],
     encoded: Vec<u8>,
-    lock: Lock,
+    lock: Stored<Lock>,
     commit_ts: Timestamp,
 ) -> Result<(), MvccError> {
     // Stores of format 1 may hold a lock on a key that client-go's async commit only checked. The primary does not
@@ -91,8 +90,7 @@ pub(crate) fn commit_lock(
         && commit_ts < lock.min_commit_ts
         && !mutant!("checked-key-locked");
     if lock.kind != LockKind::Pessimistic && !unlisted {
-        let receipt = receipt_of_lock(view, key, &encoded, &lock)?;
-        put_commit(view, batch, key, &encoded, lock, receipt, commit_ts)?;
+        put_commit(view, batch, key, &encoded, lock, commit_ts)?;
     }
     batch.delete(Cf::Lock, encoded);
     Ok(())
@@ -104,8 +102,7 @@ pub(crate) fn put_commit(
     batch: &mut WriteBatch,
     key: &[u8],
     encoded: &[u8],
-    lock: Lock,
-    receipt: Option<Receipt>,
+    lock: Stored<Lock>,
     commit_ts: Timestamp,
 ) -> Result<(), MvccError> {
     let start_ts = lock.start_ts;
@@ -141,8 +138,12 @@ pub(crate) fn put_commit(
             return Err(KeyError::Abort(why).into());
         }
     };
-    let short_value = lock.short_value;
-    let record = WriteRecord { kind, start_ts, short_value, overlapped_rollback };
-    batch.put(Cf::Write, at, receipt::attach(record.encode(), receipt));
+    let record = lock.map(|Lock { short_value, .. }| WriteRecord {
+        kind,
+        start_ts,
+        short_value,
+        overlapped_rollback,
+    });
+    batch.put(Cf::Write, at, record.encode());
     Ok(())
 }

@@ -9,6 +9,7 @@ use cribwork_types::{Cf, Timestamp, WriteBatch, key};
 
 use super::rollback::rollback_lock;
 use crate::reader::versions::{KeyHistory, TxnRecord, Versions, load_lock, load_value};
+use crate::record::stored::Stored;
 use crate::{Conflict, ConflictReason, KeyError, Lock, LockInfo, LockKind, MvccError, ReadView};
 
 /// At most this much of a lock's TTL is counted from the time of locking. Some clients measure the TTL from there,
@@ -50,7 +51,8 @@ impl PessimisticLockParams {
 
     /// The lock for a free key, at `conflict_ts` if given.
     fn lock(&self, conflict_ts: Option<Timestamp>) -> Lock {
-        let (started_ms, now_ms) = (self.start_ts.physical_ms(), self.for_update_ts.physical_ms());
+        let started_ms = self.start_ts.physical_ms();
+        let now_ms = self.for_update_ts.physical_ms();
         let from_now_ms = self.lock_ttl_ms.min(TTL_FROM_NOW_MS_MAX);
         Lock {
             kind: LockKind::Pessimistic,
@@ -112,7 +114,8 @@ pub fn pessimistic_lock(
 ) -> Result<PessimisticLockOutcome, MvccError> {
     let mut versions = Versions::of(view, params.keys.iter().map(|(key, _)| &key[..]));
     let mut outcome = PessimisticLockOutcome { batch: WriteBatch::new(), keys: Vec::new() };
-    let (mut locked, mut value_bytes) = (None, 0);
+    let mut locked = None;
+    let mut value_bytes = 0;
     for (key, must_be_absent) in &params.keys {
         let encoded = key::encode(key);
         let own = match load_lock(view, &encoded)? {
@@ -124,7 +127,8 @@ pub fn pessimistic_lock(
                 let why = format!("transaction {} has prewritten the key already", lock.start_ts);
                 return Err(KeyError::Abort(why).into());
             }
-            own => own,
+            // A pessimistic lock has no extensions.
+            own => own.map(Stored::into_base),
         };
         let asked = params.find != Find::Nothing || params.only_if_exists || params.with_conflict;
         let history = versions.history(&encoded, params.start_ts, asked || *must_be_absent)?;
@@ -170,7 +174,8 @@ fn lock_key(
     match (own, newer) {
         (None, Some((_, commit_ts))) if params.with_conflict => row.conflict_ts = Some(commit_ts),
         (None, Some((conflict_ts, conflict_commit_ts))) => {
-            let (key, primary) = (key.clone(), params.primary.clone());
+            let key = key.clone();
+            let primary = params.primary.clone();
             let reason = ConflictReason::PessimisticRetry;
             let conflict =
                 Conflict { start_ts, conflict_ts, conflict_commit_ts, key, primary, reason };
@@ -264,7 +269,7 @@ pub fn release_pessimistic_locks(
     let mut batch = WriteBatch::new();
     for key in keys {
         let encoded = key::encode(key);
-        let is_dead = |lock: Lock| {
+        let is_dead = |lock: Stored<Lock>| {
             lock.kind == LockKind::Pessimistic
                 && lock.start_ts == start_ts
                 && lock.for_update_ts <= for_update_ts

@@ -6,6 +6,7 @@ use cribwork_types::{Cf, Timestamp, WriteBatch, key, mutant};
 
 use super::commit::put_commit;
 use crate::reader::versions::{KeyHistory, TxnRecord, Versions, load_lock, versioned};
+use crate::record::stored::Stored;
 use crate::{
     Assertion, AssertionLevel, Conflict, ConflictReason, KeyError, Lock, LockKind, MvccError,
     ReadView,
@@ -173,7 +174,8 @@ pub fn prewrite_bounded(
             KeyOutcome::OwnLock(own) => locks.push((mutation, encoded, *own, Found::Own)),
             // One committed key proves that the whole transaction committed, whatever the other keys hold now.
             KeyOutcome::Committed(commit_ts) => {
-                let (batch, min_commit_ts) = (WriteBatch::new(), Timestamp::ZERO);
+                let batch = WriteBatch::new();
+                let min_commit_ts = Timestamp::ZERO;
                 return Ok(PrewriteOutcome::Done {
                     batch,
                     min_commit_ts,
@@ -266,7 +268,14 @@ fn write(
         }
         match committed {
             Some(commit_ts) => {
-                put_commit(view, &mut batch, &mutation.key, &encoded, lock, None, commit_ts)?;
+                put_commit(
+                    view,
+                    &mut batch,
+                    &mutation.key,
+                    &encoded,
+                    Stored::new(lock),
+                    commit_ts,
+                )?;
                 if found != Found::Nothing {
                     batch.delete(Cf::Lock, encoded);
                 }
@@ -320,10 +329,10 @@ fn prewrite_key(
             }));
         }
         Some(lock) if lock.kind != LockKind::Pessimistic => {
-            return Ok(KeyOutcome::OwnLock(Box::new(lock)));
+            return Ok(KeyOutcome::OwnLock(Box::new(lock.into_base())));
         }
         Some(lock) => {
-            let Lock { ttl_ms, for_update_ts, min_commit_ts, .. } = lock;
+            let Lock { ttl_ms, for_update_ts, min_commit_ts, .. } = *lock;
             Some(Held { ttl_ms, for_update_ts, min_commit_ts })
         }
     };
@@ -398,7 +407,8 @@ fn check_history(
 }
 
 fn lock_not_found(params: &PrewriteParams, mutation: &PrewriteMutation) -> KeyError {
-    let (start_ts, key) = (params.start_ts, mutation.key.clone());
+    let start_ts = params.start_ts;
+    let key = mutation.key.clone();
     KeyError::PessimisticLockNotFound { start_ts, key }
 }
 

@@ -8,6 +8,7 @@ use cribwork_types::{Cf, Timestamp, WriteBatch, key};
 use super::commit::commit_lock;
 use super::rollback::rollback_lock;
 use crate::reader::versions::load_lock;
+use crate::record::stored::Stored;
 use crate::{KeySpan, Lock, LockInfo, MvccError, ReadView};
 
 /// Maximum locks, of any transaction, that one call of [`resolve_locks`] examines.
@@ -99,7 +100,7 @@ fn resolve_span(
             break;
         }
         examined += 1;
-        let lock = Lock::decode(Bytes::copy_from_slice(cursor.value()))?;
+        let lock = Stored::<Lock>::decode(Bytes::copy_from_slice(cursor.value()))?;
         if let Some(status) = params.txns.get(&lock.start_ts) {
             finish(view, &mut outcome, cursor.key().to_vec(), lock, *status)?;
         }
@@ -137,7 +138,7 @@ fn finish(
     view: &dyn ReadView,
     outcome: &mut ResolveOutcome,
     encoded: Vec<u8>,
-    lock: Lock,
+    lock: Stored<Lock>,
     status: Option<Timestamp>,
 ) -> Result<(), MvccError> {
     outcome.resolved += 1;

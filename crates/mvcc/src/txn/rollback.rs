@@ -5,10 +5,8 @@
 use bytes::Bytes;
 use cribwork_types::{Cf, Timestamp, WriteBatch, key, mutant};
 
-use crate::reader::versions::{
-    TxnRecord, Versions, load_lock, load_receipt, load_record_at, versioned,
-};
-use crate::record::receipt;
+use crate::reader::versions::{TxnRecord, Versions, load_lock, load_record_at, versioned};
+use crate::record::stored::Stored;
 use crate::{KeyError, Lock, LockKind, MvccError, ReadView, WriteKind, WriteRecord};
 
 /// Rolls `start_ts` back on `keys` (plain): deletes its locks and values, and writes rollback records. The batch is
@@ -78,7 +76,7 @@ fn rollback_key(
     batch: &mut WriteBatch,
     encoded: Vec<u8>,
     start_ts: Timestamp,
-    lock: Option<Lock>,
+    lock: Option<Stored<Lock>>,
 ) -> Result<Option<Timestamp>, MvccError> {
     match lock {
         Some(lock) => rollback_lock(view, batch, encoded, &lock)?,
@@ -118,13 +116,13 @@ pub(crate) fn put_rollback(
         return Ok(());
     }
     let at = versioned(encoded, start_ts);
-    let row = match load_record_at(view, &at)? {
-        Some(taken) if taken.kind != WriteKind::Rollback => {
-            let record = WriteRecord { overlapped_rollback: true, ..taken };
-            receipt::attach(record.encode(), load_receipt(view, Cf::Write, &at)?)
+    let record = match load_record_at(view, &at)? {
+        Some(mut taken) if taken.kind != WriteKind::Rollback => {
+            taken.overlapped_rollback = true;
+            taken
         }
-        _ => WriteRecord::rollback(start_ts).encode(),
+        _ => Stored::new(WriteRecord::rollback(start_ts)),
     };
-    batch.put(Cf::Write, at, row);
+    batch.put(Cf::Write, at, record.encode());
     Ok(())
 }

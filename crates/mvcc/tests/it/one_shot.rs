@@ -8,11 +8,11 @@ use cribwork_mvcc::memory_view::MemoryView;
 use cribwork_mvcc::one_shot::Change::{Add, Delete, Max, Min, Put};
 use cribwork_mvcc::one_shot::Condition::{AtLeast, AtMost, Equals, Exists, Version};
 use cribwork_mvcc::one_shot::{
-    Change, Condition, OneShot, Outcome, Protocol, Reason, State, Step, evaluate,
+    Change, Condition, OneShot, Outcome, Protocol, Reason, Repeatable, State, Step, evaluate,
 };
 use cribwork_mvcc::{
     Find, PessimisticLockParams, ReadOptions, Reader, SecondariesStatus, check_secondary_locks,
-    commit, pessimistic_lock, rollback,
+    commit, heartbeat, pessimistic_lock, rollback,
 };
 use cribwork_types::limits::ONE_SHOT_BYTES_MAX;
 use cribwork_types::{Cf, Timestamp};
@@ -254,6 +254,28 @@ fn a_note_on_another_record_hides_no_commit_and_reports_no_failure() {
         assert_eq!(get(view, "a", start).unwrap(), "5");
         assert_eq!(run(view, &part(109, &add)), Outcome::RolledBack(0));
     }
+}
+
+#[test]
+fn a_receipt_survives_the_rewrites_of_its_lock_and_its_record() {
+    let view = &mut MemoryView::new();
+    let keys = [Bytes::from("a")];
+    let repeatable =
+        Some(Repeatable { receipt: [7; 16], read_ts: Timestamp(5), only_looks: false });
+    let check = [step("a", &[Exists(false)], &[])];
+    let protocol = Protocol::TwoPhase { primary: "a".into(), ttl_ms: 1000 };
+    run(view, &OneShot { protocol, repeatable, ..one_phase(10, &check) });
+    view.apply(&heartbeat(view, &keys[0], Timestamp(10), 2000).unwrap().batch);
+    view.apply(&commit(view, &keys, Timestamp(10), Timestamp(20)).unwrap().batch);
+    // The last rollback sets a flag in the record. With the others below it, the next prewrite adds a note to it.
+    for other in 16..=20 {
+        view.apply(&rollback(view, &keys, Timestamp(other)).unwrap());
+    }
+    run(view, &part(30, &[step("a", &[], &[Add(1)])]));
+    view.apply(&commit(view, &keys, Timestamp(30), Timestamp(40)).unwrap().batch);
+
+    let repeat = run(view, &OneShot { repeatable, ..one_phase(50, &check) });
+    assert_eq!(repeat, Outcome::Failed(0, Reason::Repeated(Timestamp(20))));
 }
 
 #[test]
