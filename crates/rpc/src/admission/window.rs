@@ -4,6 +4,18 @@
 //! bounded by delay. So the window shrinks while requests take much longer than at a light load, and otherwise grows
 //! while it holds requests back. A slow disk or a long link raises the time at a light load too, and so gets a large
 //! window.
+//!
+//! The caller holds the lane's lock, and makes these calls for each request:
+//!
+//! 1. Call [`Window::advance`] before each decision, and at least once in a [`PERIOD`] while requests wait. The window
+//!    has no timer, so only this call frees the room of requests that hang.
+//! 2. Ask [`Window::has_room`]. If the window is full, a sender that has little in progress may also ask
+//!    [`Window::has_spare_room_for`]. Ask only for a request that wants to start, because a refusal makes the window
+//!    grow.
+//! 3. Call [`Window::take`] when the request starts, and keep its [`Share`].
+//! 4. Call [`Window::release`] exactly once, when the request ends or begins to wait for something other than the node.
+//! 5. If the request has succeeded, also call [`Window::observe`]. The time of a failure says nothing about the load.
+//! 6. Start waiting requests after each `advance` and `release`, from step 2.
 
 use std::time::Duration;
 
@@ -117,7 +129,8 @@ impl Window {
 
     /// Starts a request. It takes at most half of the window, so that others pass a large one.
     pub(super) fn take(&mut self, cost: usize, now: Duration) -> Share {
-        let (cost, is_spare) = (cost.min(self.size / 2).max(1), self.used() >= self.size);
+        let cost = cost.min(self.size / 2).max(1);
+        let is_spare = self.used() >= self.size;
         self.used[(self.period % 2) as usize] += cost;
         self.spare[(self.period % 2) as usize] += if is_spare { cost } else { 0 };
         self.interval.peak = self.interval.peak.max(self.used());
@@ -139,7 +152,8 @@ impl Window {
             return;
         }
         let Interval { finished, service_time, peak, was_full, .. } = self.interval;
-        let (mean, target) = (service_time / finished, 2 * self.light_time + SLACK);
+        let mean = service_time / finished;
+        let target = 2 * self.light_time + SLACK;
         let is_light = peak <= self.size_min || self.size == self.size_min;
         if is_light || mean < self.light_time {
             // The cap keeps a single stall from opening the window wide.
