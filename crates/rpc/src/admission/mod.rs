@@ -247,7 +247,6 @@ impl Admission {
         let lane = |(lane, _): (Lane, _)| {
             Mutex::new(LaneState { window: Window::new(lane.sizes()), queue: FairQueue::new() })
         };
-        let (requests, bytes, senders, own, batched, refused) = Default::default();
         Arc::new(Self {
             responses: ResponseBudget::new(
                 response_bytes_max,
@@ -258,13 +257,13 @@ impl Admission {
             runtime,
             requests_max,
             bytes_max: AtomicUsize::new(request_bytes_max),
-            requests,
-            bytes,
+            requests: AtomicUsize::new(0),
+            bytes: AtomicUsize::new(0),
             lanes: Lane::QUEUED.map(lane),
-            senders,
-            own,
-            batched,
-            refused,
+            senders: Mutex::default(),
+            own: SenderState::default(),
+            batched: AtomicUsize::new(0),
+            refused: Default::default(),
         })
     }
 
@@ -355,7 +354,8 @@ impl Admission {
         requester: &Requester,
         bytes: usize,
     ) -> Result<Held, Refusal> {
-        let (_waiting, now) = (self.responses.begin_wait(), self.runtime.now());
+        let _waiting = self.responses.begin_wait();
+        let now = self.runtime.now();
         let end = now + patience(requester, Lane::Response, now);
         let reserve = async {
             let _turn = match self.enter(requester, Lane::Response, 0)? {
@@ -415,11 +415,13 @@ impl Admission {
             let admit = || Entry::Admitted(self.permit(&requester.sender, lane, bytes));
             return (!is_overdrawn).then(admit).ok_or(Refusal::ResponseMemory);
         };
-        let (sender, now) = (self.state_of(&requester.sender), self.runtime.now());
+        let sender = self.state_of(&requester.sender);
+        let now = self.runtime.now();
         if requester.deadline.is_some_and(|deadline| now >= deadline) {
             return Err(Refusal::Expired);
         }
-        let (cost, is_background) = (1 + bytes / COST_BYTES, requester.is_background);
+        let cost = 1 + bytes / COST_BYTES;
+        let is_background = requester.is_background;
         let flow = FlowId { sender: sender.id, is_large: bytes >= LARGE_BYTES, is_background };
         let mut state = state.lock();
         self.start_waiters(&mut state, lane, now);
@@ -447,7 +449,8 @@ impl Admission {
             Lane::Coordinator => Eighths::TO_QUEUE_MORE_COORDINATED,
             _ => Eighths::TO_QUEUE_MORE,
         })?;
-        let (patience, (payload, turn)) = (patience(requester, lane, now), oneshot::channel());
+        let patience = patience(requester, lane, now);
+        let (payload, turn) = oneshot::channel();
         let stale_at = now + STALE_AFTER.min(patience / 2);
         let ticket = queue.push(flow, Waiter { cost, stale_at, payload });
         sender.waiting.fetch_add(1, Ordering::Relaxed);
@@ -493,8 +496,10 @@ struct Place {
 impl Place {
     async fn wait(mut self, requester: &Requester) -> Result<Permit, Refusal> {
         let Permit { admission, lane, .. } = self.permit.as_ref().ok_or(Refusal::Delayed)?;
-        let (admission, lane) = (admission.clone(), *lane);
-        let (runtime, mut now) = (&admission.runtime, admission.runtime.now());
+        let admission = admission.clone();
+        let lane = *lane;
+        let runtime = &admission.runtime;
+        let mut now = runtime.now();
         let share = loop {
             // A window may get room without a release, as its requests grow old.
             let pause = PERIOD.min(self.end.saturating_sub(now));
@@ -576,7 +581,8 @@ impl Permit {
 
     fn release(&mut self, has_succeeded: bool) {
         let Some(share) = self.share.take() else { return };
-        let (admission, now) = (&self.admission, self.admission.runtime.now());
+        let admission = &self.admission;
+        let now = admission.runtime.now();
         admission.state_of(&self.sender).running.fetch_sub(share.cost, Ordering::Relaxed);
         let mut state = admission.lanes[self.lane as usize].lock();
         state.window.release(share);
