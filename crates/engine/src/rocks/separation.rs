@@ -71,8 +71,9 @@ impl Separation {
             if family.lock().stage != Stage::Waiting {
                 continue;
             }
-            // Writes go on during the check, and may stop the family.
-            let (checked, mut family) = (check_files(database, cf), family.lock());
+            // The check runs without the lock, so that writes go on. They may stop the family meanwhile.
+            let checked = check_files(database, cf);
+            let mut family = family.lock();
             if family.stage == Stage::Waiting {
                 family.enter(database, cf, checked);
             }
@@ -96,7 +97,8 @@ impl Family {
     }
 
     fn enter(&mut self, database: &Database, cf: Cf, stage: Stage) {
-        let (family, before) = (cf.name(), std::mem::replace(&mut self.stage, stage));
+        let family = cf.name();
+        let before = std::mem::replace(&mut self.stage, stage);
         if stage == Stage::Stopped {
             tracing::info!(family, "large values expire or compress, so they stay in table files");
         }
@@ -112,7 +114,8 @@ fn is_unsuitable(values: LargeValues) -> bool {
 
 /// The stage that the table files of `cf` allow. A compaction would move their large values to blob files too.
 fn check_files(database: &Database, cf: Cf) -> Stage {
-    let (mut checked, mut all) = (BTreeSet::new(), LargeValues::default());
+    let mut checked = BTreeSet::new();
+    let mut all = LargeValues::default();
     for _ in 0..LISTINGS_MAX {
         let mut files = summaries::list(database, cf, &KeyRange::all());
         files.retain(|file| !checked.contains(&file.number));
