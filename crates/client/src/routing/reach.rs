@@ -1,6 +1,7 @@
 //! Opens a channel to a store: at its own address, or else through an endpoint that relays (docs/decisions/0114).
 //!
-//! A store that has once responded at its address, or whose address is an endpoint, is not relayed. It is down.
+//! The client relays only to stores that it has never reached directly, and whose address is not one of its endpoints.
+//! Any other store has an address that works from here, so a failure to connect means that the store is down.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
