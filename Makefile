@@ -25,7 +25,7 @@ RELEASE :=
 # Goals whose binaries stay on this machine share the RocksDB that is quickest to get (decision 0054). Measurements need
 # an optimised one.
 MEASURING_GOALS := ab ab-baseline overload
-DEVELOPMENT_GOALS := $(MEASURING_GOALS) checkers demo fix fuzz mutants sim test test-benches test-build test-sim verify
+DEVELOPMENT_GOALS := $(MEASURING_GOALS) checkers demo fix fuzz mutants sim test test-benches test-build test-sim unit verify
 ifeq ($(ROCKSDB)$(RELEASE)$(filter-out $(DEVELOPMENT_GOALS),$(or $(MAKECMDGOALS),help)),)
 WITHOUT_CONDA := $(if $(filter $(MEASURING_GOALS),$(MAKECMDGOALS)),bundled,unity)
 export ROCKSDB := $(shell command -v micromamba >/dev/null && $(INSTALL_CONDA_ROCKSDB) && echo conda || echo $(WITHOUT_CONDA))
@@ -59,7 +59,7 @@ FOR_RELEASE := env -u ROCKSDB_LIB_DIR -u ROCKSDB_STATIC \
 ARGS ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build quick demo dist dist-release test test-build test-sim test-benches test-peers clients upgrade chaos verify audit lint fix bench ab ab-baseline ab-build overload peers sim mutants checkers nightly fuzz figures
+.PHONY: help setup build quick demo dist dist-release test unit test-build test-sim test-benches test-peers clients upgrade chaos verify audit lint fix bench ab ab-baseline ab-build overload peers sim mutants checkers nightly fuzz figures
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -103,6 +103,12 @@ XTASK = CARGO_MANIFEST_DIR="$(CURDIR)/crates/xtask" "$(CARGO_TARGET_DIR)/debug/x
 
 test: test-build ## the Rust tests: units, real processes and the examples (ARGS="e2e::bank")
 	@$(XTASK) test $(ARGS)
+
+# Naming a test makes cargo choose the features of the test build for xtask.
+unit: setup ## build and run only the tests of one crate (CRATE=mvcc ARGS="one_shot")
+	$(if $(CRATE),,$(error name a directory of crates/, as in: make unit CRATE=mvcc))
+	@cargo build --quiet --locked --workspace --bin xtask --test repository
+	@$(XTASK) unit $(CRATE) $(ARGS)
 
 # All tests share one build. Cargo unifies the features of what it builds together, so these debug binaries contain the
 # mutants, which are inactive unless CRIBWORK_MUTANT names one. TARGETS selects further targets, with cargo's flags.

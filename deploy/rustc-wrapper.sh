@@ -1,6 +1,13 @@
 #!/usr/bin/env bash
 # Shortens the build of this workspace's crates. The Makefile sets it as RUSTC_WORKSPACE_WRAPPER.
 
+# `make unit` builds the tests of the package CRIBWORK_UNIT, and the libraries of the packages in CRIBWORK_UNIT_NEEDS.
+# Every other target fails at once, so cargo leaves it for a later build (decision 0104).
+if [[ -n $CRIBWORK_UNIT && -n $CARGO_PKG_NAME && $CARGO_PKG_NAME != "$CRIBWORK_UNIT" ]]; then
+  if [[ " $CRIBWORK_UNIT_NEEDS " != *" $CARGO_PKG_NAME "* || " $* " == *" --test "* ]]; then
+    exit 1
+  fi
+fi
 # A crate's unit tests compile the whole crate a second time, and optimising it takes longer than the tests gain. The
 # libraries that they link, and the binaries under test, stay optimised. Cargo's profiles cannot make that distinction.
 if [[ " $* " == *" --test "* && " $* " == *" opt-level=1 "* ]]; then

@@ -4,7 +4,7 @@
 
 #![forbid(unsafe_code)]
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use cribwork_xtask::{api, bench_table, fuzz, layering, mutants, runner, seeded, tidy};
@@ -13,6 +13,7 @@ const USAGE: &str = "\
 usage: cargo run -p cribwork-xtask -- COMMAND
 
   test         run the tests that `make test-build` has built: test [PART OF A NAME...]
+  unit         build and run the tests of one directory of crates/: unit CRATE [PART OF A NAME...]
   test-sim     run the tests of the simulator: test-sim [PART OF A NAME...]
   test-benches run the tests of the benchmarks
   layering     check the dependencies between crates, and between the folders of each
@@ -31,12 +32,20 @@ fn exit_code(passed: anyhow::Result<bool>) -> ExitCode {
     if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
+fn test_crate(root: &Path, arguments: &[String]) -> ExitCode {
+    let Some((name, filters)) = arguments.split_first() else {
+        eprintln!("unit needs a crate\n\n{USAGE}");
+        return ExitCode::from(64);
+    };
+    exit_code(runner::test_crate(root, name, filters))
+}
+
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let (command, rest) = match arguments.as_slice() {
         [command] => (command, &[][..]),
         [command, rest @ ..]
-            if ["api", "fuzz", "mutants", "test", "test-sim"].contains(&&**command) =>
+            if ["api", "fuzz", "mutants", "test", "test-sim", "unit"].contains(&&**command) =>
         {
             (command, rest)
         }
@@ -56,6 +65,7 @@ fn main() -> ExitCode {
     let root = PathBuf::from(own).join("../..");
     let outcome = match command.as_str() {
         "test" => return exit_code(runner::test_repository(&root, rest)),
+        "unit" => return test_crate(&root, rest),
         "test-sim" => return exit_code(runner::test_suite(&root, &runner::SIMULATOR, rest)),
         "test-benches" => return exit_code(runner::test_suite(&root, &runner::BENCHES, rest)),
         "layering" => layering::check_repository(&root),

@@ -55,8 +55,8 @@ pub fn test_repository(root: &Path, filters: &[String]) -> anyhow::Result<bool> 
     let mut doctests = cargo::command();
     doctests.args(["test", "--locked", "--workspace", "--", ".rs - "]).current_dir(root);
     tests.push(Test { name: DOCTESTS.to_owned(), command: doctests });
-    let (mut examples, own) =
-        (Command::new(root.join("examples/run.sh")), std::env::current_exe()?);
+    let own = std::env::current_exe()?;
+    let mut examples = Command::new(root.join("examples/run.sh"));
     examples.args([own.with_file_name("cribwork"), own.with_file_name("")]);
     tests.push(Test { name: "examples".to_owned(), command: examples });
     run_and_report(matching(tests, filters))
@@ -70,6 +70,15 @@ pub fn test_suite(root: &Path, suite: &Suite, filters: &[String]) -> anyhow::Res
     let mut executables = cargo::build_tests_of(root, suite.targets)?;
     executables.retain(|it| suite.prefixes.iter().any(|prefix| it.prefix.starts_with(prefix)));
     run_and_report(matching(list(&executables)?, filters))
+}
+
+/// Builds only the tests of `crates/NAME`, and runs those whose names contain one of `filters`, or all of them. Returns
+/// true if all have passed.
+///
+/// # Errors
+/// When there is no such crate, its tests cannot be built, or no name matches.
+pub fn test_crate(root: &Path, name: &str, filters: &[String]) -> anyhow::Result<bool> {
+    run_and_report(matching(list(&cargo::build_tests_of_crate(root, name)?)?, filters))
 }
 
 fn matching(mut tests: Vec<Test>, filters: &[String]) -> Vec<Test> {
