@@ -4,17 +4,21 @@
 //! however, optimistic retries can starve. So after one conflict, the next attempt locks the keys before it reads
 //! anything. Servers grant locks to the oldest transaction first, so it cannot lose these keys again. Waiting for a
 //! second conflict would save little: the locks cost one or two round trips, while a conflict costs a whole attempt.
+//!
+//! A serializable transaction can also lose on any key that it has only read. If it keeps doing so, it reserves its reads
+//! (`txn::reservation`).
 
 use std::future::Future;
 use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_types::{Runtime, Timestamp};
+use cribwork_types::{Runtime, SpanSet, Timestamp};
 use futures_util::future::{Either, select};
 
 use crate::routing::backoff::Backoff;
 use crate::routing::core::Core;
+use crate::txn::reservation::LostRun;
 use crate::txn::{Mode, Transaction, TransactionOptions};
 use crate::{Client, ClientError};
 
@@ -82,6 +86,33 @@ impl AttemptError for ClientError {
     }
 }
 
+/// The priority of a transaction over its attempts. Dropping it ends the transaction's reservations.
+struct Turn {
+    /// After a conflict, its requests name the first attempt.
+    client: Client,
+    reserved: Option<SpanSet>,
+}
+
+impl Turn {
+    /// Notes a failed attempt. Returns what to reserve, if that attempt has lost on a key that no lock would guard.
+    fn on_failure(&mut self, transaction: &Transaction, error: &ClientError) -> Option<LostRun> {
+        let core = self.client.core();
+        if core.first_run_ts == Timestamp::ZERO {
+            self.client = Client::of(core.for_rerun(transaction.start_ts()));
+        }
+        let is_read = matches!(error, ClientError::Conflict(conflict) if conflict.read_only);
+        transaction.take_lost_run().filter(|_| is_read)
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        if let Some(spans) = self.reserved.take() {
+            self.client.core().release(spans);
+        }
+    }
+}
+
 impl Client {
     /// Runs `body` in a new transaction and commits it. Retries from the start after a transient failure: a conflict, a
     /// lock, or a rollback by another client. After a conflict, the next attempt [locks its keys
@@ -127,13 +158,16 @@ impl Client {
         let deadline = runtime.now().saturating_add(options.timeout);
         let deadline = core.own_deadline.map_or(deadline, |own| own.min(deadline));
         let mut backoff = Backoff::default();
-        let (mut retries, mut lost) = (0, Vec::new());
+        let mut retries = 0;
+        let mut lost = Vec::new();
+        let mut turn = Turn { client: self.clone(), reserved: None };
         let mut obstacle: Option<Box<ClientError>> = None;
         loop {
             let is_last = retries + 1 >= options.attempts_max || runtime.now() >= deadline;
             // The error ends with this block, so that it need not be `Send`.
+            let mut lost_run = None;
             let pause = {
-                let error = match self.begin_attempt(&options, is_last, &lost).await {
+                let error = match turn.client.begin_attempt(&options, is_last, &lost).await {
                     Ok(transaction) => {
                         let run = body(transaction.clone());
                         let earlier = obstacle.as_deref();
@@ -149,6 +183,7 @@ impl Client {
                         if let Some(cause) = error.cause().filter(|_| options.locks_after_conflict)
                         {
                             record_failed_keys(&mut lost, &transaction, cause);
+                            lost_run = turn.on_failure(&transaction, cause);
                         }
                         error
                     }
@@ -173,6 +208,12 @@ impl Client {
                 }
                 pause
             };
+            if let Some(run) = lost_run
+                && Box::pin(turn.client.core().reserve(&run)).await
+            {
+                turn.reserved = Some(run.spans);
+                continue;
+            }
             runtime.sleep(pause).await;
         }
     }

@@ -59,3 +59,5 @@ pub use latency::{LATENCY_BUCKETS, Latencies, LatencyCounts};
 pub use metrics::KvMetrics;
 pub use parts::{KvLimits, KvParts, MessageLimits, RangeOps};
 pub use request::failure::UNDETERMINED;
+#[doc(hidden)]
+pub use scheduler::one_round::RemoteReads;

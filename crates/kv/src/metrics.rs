@@ -42,6 +42,9 @@ pub struct KvMetrics {
     pub(crate) one_shot_groups: Counter,
     pub(crate) one_shot_failures: Counter,
     pub(crate) one_shot_allocations: Counter,
+    pub(crate) one_round_checks: Counter,
+    pub(crate) one_round_declines: Counter,
+    pub(crate) reservation_waits: Counter,
     pub(crate) latch_waits: Counter,
     pub(crate) lock_waits: Counter,
     pub(crate) reported_lock_waits: Counter,
@@ -92,6 +95,9 @@ impl KvMetrics {
             one_shot_groups: Counter::default(),
             one_shot_failures: Counter::default(),
             one_shot_allocations: Counter::default(),
+            one_round_checks: Counter::default(),
+            one_round_declines: Counter::default(),
+            reservation_waits: Counter::default(),
             latch_waits: Counter::default(),
             lock_waits: Counter::default(),
             reported_lock_waits: Counter::default(),
@@ -125,8 +131,21 @@ impl KvMetrics {
         );
         metrics.register_totals(registry);
         metrics.register_one_shots(registry);
+        metrics.register_serializable(registry);
         registry.register_collector(Box::new(metrics.contention.clone()));
         metrics
+    }
+
+    fn register_serializable(&self, registry: &mut Registry) {
+        let mut counter = |name: &str, help: &str, counter: &Counter| {
+            registry.register(format!("cribwork_kv_{name}"), help, counter.clone());
+        };
+        let help = "Transactions whose reads were checked for a commit in one round";
+        counter("one_round_checks", help, &self.one_round_checks);
+        let help = "Such checks that were declined, so that the transaction took two phases";
+        counter("one_round_declines", help, &self.one_round_declines);
+        let help = "Writes that waited for the reservation of an older transaction";
+        counter("reservation_waits", help, &self.reservation_waits);
     }
 
     fn register_one_shots(&self, registry: &mut Registry) {

@@ -9,6 +9,7 @@ mod flow_control;
 mod followers;
 mod hand_over;
 mod maintenance;
+mod one_round;
 mod one_shot;
 mod pessimistic;
 mod raw;

@@ -3,9 +3,16 @@
 use prost_types::FieldDescriptorProto;
 use prost_types::field_descriptor_proto::Label;
 
-/// True for a non-repeated error field. Responses and pairs rarely have one, and inlining it would make them over a
+/// True for a non-repeated field that is large and rarely set. Inlining an error would make responses and pairs over a
 /// kilobyte, copied on every move.
 pub(crate) fn is_boxed(field: &FieldDescriptorProto) -> bool {
     field.label() != Label::Repeated
-        && matches!(field.type_name(), ".errorpb.Error" | ".kvrpcpb.KeyError")
+        && matches!(
+            field.type_name(),
+            ".errorpb.Error"
+                | ".kvrpcpb.KeyError"
+                | ".kvrpcpb.ReadCheck"
+                | ".kvrpcpb.Reservation"
+                | ".kvrpcpb.Reads"
+        )
 }

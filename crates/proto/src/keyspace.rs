@@ -121,7 +121,14 @@ macro_rules! keyed {
 keyed! {
     Some(Mode::Txn);
     GetRequest CleanupRequest => |it| keys([&mut it.key]);
-    BatchGetRequest CommitRequest BatchRollbackRequest PessimisticRollbackRequest
+    BatchGetRequest => |it| {
+        let checked = it.check.iter_mut().flat_map(|check| {
+            keys(&mut check.keys).chain(scans(&mut check.spans, false))
+        });
+        let reserved = it.reservation.iter_mut().flat_map(|it| scans(&mut it.spans, false));
+        keys(&mut it.keys).chain(checked).chain(reserved)
+    };
+    CommitRequest BatchRollbackRequest PessimisticRollbackRequest
         CheckSecondaryLocksRequest ResolveLockRequest => |it| keys(&mut it.keys);
     CheckTxnStatusRequest => |it| keys([&mut it.primary_key]);
     TxnHeartBeatRequest => |it| keys([&mut it.primary_lock]);
@@ -136,7 +143,9 @@ keyed! {
         let steps = it.one_shot.iter_mut().flat_map(|part| {
             keys(part.steps.iter_mut().map(|it| &mut it.key)).chain(scans(&mut part.reads, false))
         });
-        keys(own).chain(steps).chain(keys([&mut it.primary_lock].into_iter().chain(&mut it.secondaries)))
+        let named = keys([&mut it.primary_lock].into_iter().chain(&mut it.secondaries));
+        let reads = it.reads.iter_mut().flat_map(|reads| scans(&mut reads.spans, false));
+        keys(own).chain(steps).chain(named).chain(reads)
     };
     RefreshRequest => |it| it.spans.iter_mut().map(|it| Field::Span(&mut it.start, &mut it.end));
     TracesRequest => |it| [Field::Rows(&mut it.start, &mut it.end)];

@@ -28,6 +28,8 @@ pub mod keyspace;
 pub mod one_shot;
 mod planned_stop;
 #[doc(hidden)]
+pub mod read_check;
+#[doc(hidden)]
 pub mod response;
 #[cfg(test)]
 mod tests;

@@ -246,7 +246,9 @@ impl Run<'_> {
         let end = self.cluster.now() + plan.duration;
         self.faults = Faults::new(plan, &self.recorder, self.cluster.now());
         if plan.workers.overtaken > 0 {
-            quirk::force("late-oracle");
+            quirk::force(&["late-oracle"]);
+        } else if plan.workers.skew > 0 {
+            quirk::force(&["held-check", "short-check", "older-store"]);
         }
         quirk::put_to_work(&plan.quirks, plan.seed);
         // A call that hangs must not be saved by the end of the fault.

@@ -72,6 +72,9 @@ impl FeatureLevel {
     /// The level of the rows that identify the cluster's history, and of deleted keyspaces that still have keys.
     #[doc(hidden)]
     pub const HISTORY: FeatureLevel = FeatureLevel(Self::SAFEGUARDS.0 + 1);
+    /// The level at which every store checks reads on the batch stream, and limits the values of a batch get.
+    #[doc(hidden)]
+    pub const ONE_ROUND: FeatureLevel = Self::HISTORY;
     /// The level of this build.
     pub const OWN: FeatureLevel = Self::HISTORY;
 

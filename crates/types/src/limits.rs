@@ -41,6 +41,9 @@ pub const COORDINATED_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// A `Read` response ends before the row that would take it over this many bytes, unless that is its first.
 #[doc(hidden)]
 pub const READ_PAGE_BYTES: usize = 1024 * 1024;
+/// The longest time for which younger writers wait for one run of a transaction that keeps losing conflicts.
+#[doc(hidden)]
+pub const RESERVATION_LIFE_MAX: std::time::Duration = std::time::Duration::from_secs(5);
 /// The default of the cluster setting `slow_request`, in milliseconds. A slower request is logged, not refused.
 pub const SLOW_REQUEST_MS: u64 = 500;
 

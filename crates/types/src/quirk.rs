@@ -144,13 +144,13 @@ mod on {
     /// Chooses the named sites that are enabled; 0 enables none.
     static NAMED: AtomicU64 = AtomicU64::new(0);
 
-    /// A named site that is enabled whatever the seed.
-    static FORCED: OnceLock<&str> = OnceLock::new();
+    /// The named sites that are enabled whatever the seed.
+    static FORCED: OnceLock<&[&str]> = OnceLock::new();
 
-    /// Enables the site `name` in this process, whenever `put_to_work` has enabled any quirk.
+    /// Enables the sites `names` in this process, whenever `put_to_work` has enabled any quirk.
     #[doc(hidden)]
-    pub fn force(name: &'static str) {
-        FORCED.get_or_init(|| name);
+    pub fn force(names: &'static [&'static str]) {
+        FORCED.get_or_init(|| names);
     }
 
     /// Enables exactly `quirks` in this process. `seed` determines when they fire. Unless `quirks` is empty, it also
@@ -179,8 +179,10 @@ mod on {
     pub fn fires(name: &str, rate: u64) -> bool {
         let named = NAMED.load(Ordering::Relaxed);
         let mix = |hash, byte| SplitMix64::new(hash ^ u64::from(byte)).next_u64();
-        let is_chosen =
-            || FORCED.get() == Some(&name) || name.bytes().fold(named, mix).is_multiple_of(2);
+        let is_chosen = || {
+            FORCED.get().is_some_and(|forced| forced.contains(&name))
+                || name.bytes().fold(named, mix).is_multiple_of(2)
+        };
         named != 0 && is_chosen() && one_in(rate)
     }
 

@@ -1,4 +1,4 @@
-//! Converts the messages of `Apply`.
+//! The `Apply` call of a node: a one-shot transaction, or a read if it has only gets.
 
 use bytes::Bytes;
 use cribwork_proto::cribwork::coordinator::apply_response::Outcome;
@@ -10,7 +10,8 @@ use cribwork_types::Timestamp;
 use cribwork_types::limits::{ONE_SHOT_KEYS_MAX, ONE_SHOT_OPERATIONS_MAX};
 
 use super::changes::kind_of;
-use crate::{Applied, KeyState, OneShot, Unmet};
+use crate::txn::one_shot::{OnWait, apply_to_end};
+use crate::{Applied, Client, ClientError, KeyState, OneShot, Unmet};
 
 /// The read that serves a request with only gets. `None` for any other request, or one past a limit.
 pub fn as_read(request: &ApplyRequest) -> Option<ReadRequest> {
@@ -61,8 +62,16 @@ pub fn one_shot_of(request: ApplyRequest) -> Result<OneShot, String> {
     Ok(receipt.into_iter().fold(one_shot, OneShot::receipt))
 }
 
-/// The response to a transaction that has this outcome.
-pub fn response_of(outcome: Result<Applied, Unmet>) -> ApplyResponse {
+/// Runs the transaction of a request. The caller must not drop the future, or locks remain until they expire.
+pub async fn apply(
+    client: &Client,
+    one_shot: &OneShot,
+    on_wait: OnWait<'_>,
+) -> Result<ApplyResponse, ClientError> {
+    apply_to_end(client.core(), one_shot, on_wait).await.map(response_of)
+}
+
+fn response_of(outcome: Result<Applied, Unmet>) -> ApplyResponse {
     let state =
         |it: KeyState| wire::KeyState { key: it.key, value: it.value, version: it.version.get() };
     let (outcome, repeated) = match outcome {

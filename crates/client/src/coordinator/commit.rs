@@ -2,54 +2,100 @@
 //!
 //! Each changed key is a step, with a condition if it was read. The other reads remain as spans, so a key that was only
 //! read gets no lock and no record.
+//!
+//! A conflict comes with a ticket. If the run with that ticket loses too, the node reserves its keys for the next one.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use cribwork_proto::cribwork::coordinator::commit_response::Outcome;
-use cribwork_proto::cribwork::coordinator::{self as wire, CommitRequest, CommitResponse};
+use cribwork_proto::cribwork::coordinator::{self as wire, CommitRequest, CommitResponse, Ticket};
 use cribwork_proto::cribwork::steps::failure::Reason;
 use cribwork_proto::cribwork::steps::{Change, Condition, Step, change, condition};
 use cribwork_proto::cribwork::txn::ReadSpan;
 use cribwork_types::limits::{
     COORDINATED_BYTES_MAX, COORDINATED_KEYS_MAX, ONE_SHOT_BYTES_MAX, ONE_SHOT_OPERATIONS_MAX,
 };
-use cribwork_types::{KeyRange, Timestamp};
+use cribwork_types::{KeyRange, SpanSet, Timestamp};
 use prost::Message;
 
 use super::changes::kind_of;
 use crate::routing::pages::successor;
 use crate::txn::limits::Limits;
-use crate::txn::one_shot::{Failed, Reads, Verdict, fits, not_evaluated, run_attempts};
+use crate::txn::one_shot::{Failed, OnWait, Reads, Verdict, fits, not_evaluated, run_attempts};
 use crate::txn::read_set::{joined, point};
 use crate::txn::read_ts::{check_kept, coded};
+use crate::txn::reservation::LostRun;
 use crate::validate::{check_at_most, checked_key, checked_span};
 use crate::{Client, ClientError, TransactionOptions};
 
 const WHAT: &str = "commit";
 const ID_BYTES: usize = 16;
 
+/// What a node knows about the caller of a `Commit`.
+pub struct Caller<'c> {
+    /// False if it may not write everything that it has read.
+    pub may_write_reads: bool,
+    /// Tells the node that the call waits for other transactions.
+    pub on_wait: OnWait<'c>,
+}
+
 /// Runs `request`. The caller must not drop the future, or locks remain until they expire.
 pub async fn commit(
     client: &Client,
     request: CommitRequest,
+    caller: Caller<'_>,
 ) -> Result<CommitResponse, ClientError> {
-    let core = client.core();
+    let ticket = request.ticket;
+    let first_read_ts = ticket.map_or(request.read_ts, |it| it.first_read_ts);
+    if ticket.is_some() && !(1..=request.read_ts).contains(&first_read_ts) {
+        return Err(invalid("its ticket is not that of an earlier run's conflict"));
+    }
     let (steps, reads) = plan(request)?;
+    let core = match ticket {
+        Some(_) => &Arc::new(client.core().for_rerun(Timestamp(first_read_ts))),
+        None => client.core(),
+    };
+    let ended = core.runtime.now();
     let mut call = Limits::of_commit(&TransactionOptions::default(), core).call(core, WHAT);
     check_kept(core, &mut call, reads.read_ts).await?;
+    let verdict = run_attempts(core, &mut call, &steps, Some(&reads), caller.on_wait).await;
+    let mut outcome = verdict.map_err(coded).and_then(outcome_of);
+    if let Ok(Outcome::Conflict(conflict)) = &mut outcome {
+        let is_read_only = !caller.may_write_reads;
+        let run = || LostRun {
+            spans: all_spans(&steps, &reads),
+            read_ts: reads.read_ts,
+            ended,
+            is_read_only,
+        };
+        let is_reserved = ticket.is_some() && Box::pin(core.reserve(&run())).await;
+        conflict.ticket = Some(Ticket { first_read_ts, is_reserved });
+    } else if ticket.is_some_and(|it| it.is_reserved) {
+        core.release(all_spans(&steps, &reads));
+    }
+    Ok(CommitResponse { outcome: Some(outcome?) })
+}
+
+fn outcome_of(verdict: Verdict) -> Result<Outcome, ClientError> {
     let committed = |ts: Timestamp, repeated| {
-        Outcome::Committed(wire::Committed { commit_ts: ts.get(), repeated })
+        Ok(Outcome::Committed(wire::Committed { commit_ts: ts.get(), repeated }))
     };
-    let outcome = match run_attempts(core, &mut call, &steps, Some(&reads)).await.map_err(coded)? {
+    match verdict {
         Verdict::Committed(applied) => committed(applied.commit_ts, false),
         Verdict::Failed(Failed { reason, found, .. }) => match reason {
             Reason::Repeated => committed(found.version, true),
-            Reason::Unmet => Outcome::Conflict(wire::Conflict { key: found.key }),
-            reason => return Err(not_evaluated(reason, &found.key)),
+            Reason::Unmet => Ok(Outcome::Conflict(wire::Conflict { key: found.key, ticket: None })),
+            reason => Err(not_evaluated(reason, &found.key)),
         },
-    };
-    Ok(CommitResponse { outcome: Some(outcome) })
+    }
+}
+
+/// The keys that a transaction has read or changes.
+fn all_spans(steps: &[Step], reads: &Reads) -> SpanSet {
+    let read = reads.spans.iter().map(|it| KeyRange::new(it.start.clone(), it.end.clone()));
+    read.chain(steps.iter().map(|step| point(step.key.clone()))).collect()
 }
 
 fn invalid(why: impl Into<String>) -> ClientError {

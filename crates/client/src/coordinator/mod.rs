@@ -11,6 +11,15 @@ mod changes;
 mod commit;
 mod read;
 
-pub use apply::{as_read, one_shot_of, read_response, response_of};
-pub use commit::commit;
+pub use apply::{apply, as_read, one_shot_of, read_response};
+pub use commit::{Caller, commit};
+use cribwork_proto::read_check::{Checked, RemoteCheck};
 pub use read::read;
+
+use crate::Client;
+pub use crate::txn::one_shot::OnWait;
+
+/// Checks reads in other ranges for a leader of this node, which commits their transaction in one round.
+pub async fn check_reads(client: &Client, check: RemoteCheck) -> Checked {
+    client.core().in_scope(check.scope).check_at_once(check).await
+}

@@ -1,7 +1,8 @@
 //! The `Read` call of a node: keys and scans at one timestamp, as many as fit in one response.
 //!
-//! Nothing tells the size of a value before it is read. So the call asks for few rows first, and then for as many as
-//! would fit if they were like those.
+//! Nothing tells the size of a value before it is read. So the call asks all ranges for its keys at once, and gives each
+//! a part of one budget, which the store enforces. For scans, and for values that exceed that budget, it asks for few
+//! rows first, and then for as many as would fit if they were like those.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use cribwork_proto::cribwork::coordinator::{
 use cribwork_types::limits::{
     COORDINATED_BYTES_MAX, COORDINATED_KEYS_MAX, COORDINATED_SCANS_MAX, READ_PAGE_BYTES,
 };
-use cribwork_types::{KeyRange, Timestamp};
+use cribwork_types::{FeatureLevel, KeyRange, Timestamp};
 use prost::Message;
 
 use crate::routing::call::Call;
@@ -20,24 +21,30 @@ use crate::routing::core::Core;
 use crate::routing::pages::{Pages, successor};
 use crate::routing::request::Effect;
 use crate::routing::send::txn_route_key;
+use crate::txn::Found;
 use crate::txn::read_ts::{check_issued, check_kept, coded};
 use crate::validate::{check_at_most, checked_key, checked_span};
 use crate::{Client, ClientError, Snapshot};
 
 const WHAT: &str = "read";
-/// Rows in the first request, and how many times the rows so far a later one may ask for.
+/// Keys in the first request under a budget.
+const FIRST_KEYS: usize = 1024;
+/// What all stores together may send for one such request.
+const BUDGET_BYTES: usize = 2 * READ_PAGE_BYTES;
+/// Rows in the first request without one, and how many times the rows so far a later one may ask for.
 const FIRST_ROWS: usize = 16;
-/// Most ranges that are asked for keys at once. Each may send a response of the largest size.
+/// Most ranges that are asked for keys at once without a budget. Each may send a response of the largest size.
 const RANGES_AT_ONCE: usize = 4;
 /// What a row counts with, besides its key and value.
 const ROW_BYTES: usize = 16;
 /// After this time, the scans end at the next range, so that the caller's timeout need not grow with their spans.
 const SCAN_TIME: Duration = Duration::from_secs(1);
 
-/// Returns the response, and the bytes of the values that the stores have sent for it.
+/// Returns the response, and the bytes of the values that the stores have sent for it. `level` is the cluster's.
 pub async fn read(
     client: &Client,
     request: ReadRequest,
+    level: FeatureLevel,
 ) -> Result<(ReadResponse, usize), ClientError> {
     let core = client.core();
     check_at_most(WHAT, request.encoded_len(), COORDINATED_BYTES_MAX, "bytes")?;
@@ -59,7 +66,7 @@ pub async fn read(
     let scans_until = core.runtime.now() + SCAN_TIME;
     let mut reader =
         Reader { core, snapshot, call, room: Room::default(), fetched: 0, scans_until };
-    let keys = reader.keys(&request.keys).await.map_err(coded)?;
+    let keys = reader.keys(&request.keys, level).await.map_err(coded)?;
     let mut pages = Vec::new();
     for (scan, span) in request.scans.iter().zip(spans) {
         if reader.room.is_full || (!pages.is_empty() && reader.is_late()) {
@@ -120,30 +127,49 @@ impl Reader<'_> {
     }
 
     /// The states of the first of `keys`.
-    async fn keys(&mut self, keys: &[Bytes]) -> Result<Vec<KeyState>, ClientError> {
-        let (mut states, mut most) = (Vec::new(), usize::MAX);
+    async fn keys(
+        &mut self,
+        keys: &[Bytes],
+        level: FeatureLevel,
+    ) -> Result<Vec<KeyState>, ClientError> {
+        let mut states = Vec::with_capacity(keys.len().min(FIRST_KEYS));
+        // An older store would ignore the budget.
+        let mut has_budget = level >= FeatureLevel::ONE_ROUND;
+        let mut most = usize::MAX;
         while states.len() < keys.len() && !self.room.is_full {
             let left = &keys[states.len()..];
-            let asked =
-                self.in_few_ranges(&left[..left.len().min(self.room.wanted()).min(most)]).await?;
-            let rows = match self.snapshot.versions(&mut self.call, asked).await {
+            let count =
+                if has_budget && states.is_empty() { FIRST_KEYS } else { self.room.wanted() };
+            let wanted = &left[..left.len().min(count).min(most)];
+            let (asked, bytes_per_key) = match has_budget {
+                true => (wanted, (BUDGET_BYTES / wanted.len()) as u32),
+                false => (self.in_few_ranges(wanted).await?, 0),
+            };
+            let found = match self.snapshot.versions(&mut self.call, asked, bytes_per_key).await {
                 Err(error) if error.is_response_too_large() && asked.len() > 1 => {
                     most = asked.len().div_ceil(4);
                     continue;
                 }
-                rows => rows?,
+                found => found?,
             };
-            self.fetched += rows.iter().map(|row| row.value.len()).sum::<usize>();
-            for key in asked {
-                let row = rows.binary_search_by(|row| row.key.cmp(key)).ok().map(|at| &rows[at]);
-                if !self.room.take(key, row.map_or(&[], |row| &row.value)) {
-                    break;
-                }
-                let (value, version) = row.map(|row| (row.value.clone(), row.commit_ts)).unzip();
-                states.push(KeyState { key: key.clone(), value, version: version.unwrap_or(0) });
-            }
+            has_budget &= found.skipped.is_empty();
+            self.take_states(asked, &found, &mut states);
         }
         Ok(states)
+    }
+
+    /// Adds the states of the first of `keys`, as far as they were read and fit.
+    fn take_states(&mut self, keys: &[Bytes], found: &Found, states: &mut Vec<KeyState>) {
+        let rows = &found.rows;
+        self.fetched += rows.iter().map(|row| row.value.len()).sum::<usize>();
+        for key in keys.iter().take_while(|key| !found.skipped.contains(*key)) {
+            let row = rows.binary_search_by(|row| row.key.cmp(key)).ok().map(|at| &rows[at]);
+            if !self.room.take(key, row.map_or(&[], |row| &row.value)) {
+                return;
+            }
+            let (value, version) = row.map(|row| (row.value.clone(), row.commit_ts)).unzip();
+            states.push(KeyState { key: key.clone(), value, version: version.unwrap_or(0) });
+        }
     }
 
     /// The first of `keys`, as far as they lie in [`RANGES_AT_ONCE`] ranges.

@@ -44,6 +44,8 @@ pub(crate) struct Core {
     pub(crate) scope: Scope,
     /// True for a long job, which yields to other work.
     pub(super) is_low_priority: bool,
+    /// For a transaction that runs again after a conflict, the timestamp of its first run. Otherwise zero.
+    pub(crate) first_run_ts: Timestamp,
 }
 
 impl Deref for Core {
@@ -142,7 +144,13 @@ impl Core {
         let connector = connector.for_cluster(cluster).unwrap_or(connector);
         let tso = TsoBatcher::start(runtime.clone(), pd.clone(), options.timeout);
         let shared = Arc::new(Shared::new(runtime, options, cluster, connector, pd, tso));
-        Ok(Self { shared, own_deadline: None, scope: Scope::V1, is_low_priority: false })
+        Ok(Self {
+            shared,
+            own_deadline: None,
+            scope: Scope::V1,
+            is_low_priority: false,
+            first_run_ts: Timestamp::ZERO,
+        })
     }
 
     /// The state for the keyspace `id`. It has its own routes and store channels, and shares timestamps, the deadline,
@@ -186,6 +194,11 @@ impl Core {
     /// The same state, for the requests of a long job.
     pub(crate) fn with_low_priority(&self) -> Self {
         Self { shared: self.shared.clone(), is_low_priority: true, ..*self }
+    }
+
+    /// The same state, for a later run of the transaction that first ran at `first_run_ts`.
+    pub(crate) fn for_rerun(&self, first_run_ts: Timestamp) -> Self {
+        Self { shared: self.shared.clone(), first_run_ts, ..*self }
     }
 
     /// The state that routes raw keys.

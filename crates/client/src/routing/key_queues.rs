@@ -15,6 +15,9 @@ use tokio::sync::oneshot;
 /// Most calls of one queue that run at once.
 pub(crate) const RUNNING_MAX: usize = 16;
 
+/// Behind this many running calls, a call spends most of its time waiting for the key.
+const WAITS_BEHIND: usize = 4;
+
 /// When a call has used half of its time, and a number that orders the calls of one instant.
 type Position = (Duration, u64);
 
@@ -39,6 +42,8 @@ pub(crate) struct Turn<'q> {
     /// The key for which it queues.
     busiest: Bytes,
     position: Position,
+    /// The calls that were running when it arrived.
+    ahead: usize,
 }
 
 impl Queue {
@@ -56,13 +61,18 @@ impl Queue {
 
 impl KeyQueues {
     /// Queues a call for the one of its `keys` that most calls name. `None` if its turn does not come within `limit`.
+    /// It calls `on_wait` first if several others have that key.
     pub(crate) async fn enter<'q>(
         &'q self,
         runtime: &'q dyn Runtime,
         keys: Vec<Bytes>,
         limit: Duration,
+        on_wait: impl FnOnce(),
     ) -> Option<Turn<'q>> {
         let (turn, woken) = self.join(runtime, keys, limit);
+        if turn.ahead >= WAITS_BEHIND {
+            on_wait();
+        }
         if let Some(woken) = woken {
             runtime.timeout(limit, woken).await.ok()?.ok()?;
         }
@@ -77,18 +87,20 @@ impl KeyQueues {
         limit: Duration,
     ) -> (Turn<'q>, Option<oneshot::Receiver<()>>) {
         let mut queues = self.0.lock();
-        let (mut busiest, mut most) = (Bytes::new(), 0);
+        let mut busiest = Bytes::new();
+        let mut most = 0;
         for key in &keys {
             let queue = queues.entry(key.clone()).or_default();
             queue.named += 1;
             if queue.named > most {
-                (busiest, most) = (key.clone(), queue.named);
+                busiest = key.clone();
+                most = queue.named;
             }
         }
         let queue = queues.entry(busiest.clone()).or_default();
         queue.arrivals += 1;
         let position = (runtime.now().saturating_add(limit / 2), queue.arrivals);
-        let turn = Turn { queues: self, runtime, keys, busiest, position };
+        let turn = Turn { queues: self, runtime, keys, busiest, position, ahead: queue.running };
         if queue.running < RUNNING_MAX {
             queue.running += 1;
             return (turn, None);
@@ -130,7 +142,13 @@ mod tests {
         let mut running: Vec<_> = (0..RUNNING_MAX).map(|_| join("hot")).collect();
         assert!(running.iter().all(|(_, woken)| woken.is_none()) && join("other").1.is_none());
         let late = join("hot");
-        assert!(queues.enter(&*runtime, vec!["a".into(), "hot".into()], limit).await.is_none());
+        let mut waits = Vec::new();
+        assert!(
+            queues.enter(&*runtime, vec!["a".into()], limit, || waits.push("a")).await.is_some()
+        );
+        let keys = vec!["a".into(), "hot".into()];
+        assert!(queues.enter(&*runtime, keys, limit, || waits.push("hot")).await.is_none());
+        assert_eq!(waits, ["hot"]);
         let mut waiting = [late, join("hot"), join("hot")];
         for next in [1, 2, 0] {
             running.pop();

@@ -138,6 +138,7 @@ impl Core {
             return;
         }
         context.max_execution_duration_ms = limit.as_millis() as u64;
+        context.first_run_ts = self.first_run_ts.get();
         if self.is_low_priority {
             context.priority = CommandPri::Low.into();
         }

@@ -43,6 +43,11 @@ fn may_wait<R>(_: &R) -> Class {
     Class::MayWait
 }
 
+/// A transaction checks its reads while it holds locks.
+fn batch_get_class(request: &kvrpcpb::BatchGetRequest) -> Class {
+    if request.check.is_some() { Class::Exempt } else { Class::Ordinary }
+}
+
 fn prewrite_class(request: &kvrpcpb::PrewriteRequest) -> Class {
     match (request.one_shot.is_some(), request.for_update_ts) {
         (true, _) => Class::MayWait,
@@ -138,7 +143,7 @@ macro_rules! range_requests {
 
 range_requests! { Command(Command, CommandResponse) of kvrpcpb:
     Read Get: GetRequest => GetResponse;
-    Read BatchGet: BatchGetRequest => BatchGetResponse;
+    Read BatchGet: BatchGetRequest => BatchGetResponse as batch_get_class;
     Read Scan: ScanRequest => ScanResponse;
     Idempotent Prewrite: PrewriteRequest => PrewriteResponse(errors) as prewrite_class;
     Idempotent PessimisticLock: PessimisticLockRequest => PessimisticLockResponse(errors) as may_wait;

@@ -26,6 +26,9 @@ pub(crate) struct Data {
     pub(crate) locks: BTreeMap<Bytes, (kv::LockInfo, Bytes)>,
     /// Prewrites of these keys decline 1PC and async commit.
     pub(crate) declines: Option<KeyRange>,
+    /// The next prewrite that carries its reads commits in one round, without a check. Others only lock, as at an older
+    /// store.
+    pub(crate) has_one_round: bool,
     /// If set, every get below this timestamp finds that its key was destroyed.
     pub(crate) destroyed_at: Option<u64>,
     /// The error for the next pessimistic lock request.
@@ -374,9 +377,11 @@ impl Data {
         let start = request.start_version;
         let mut keys = request.mutations.iter().map(|mutation| &mutation.key);
         let declines = |span: &KeyRange| keys.any(|key| span.contains(key));
+        let commits = request.try_one_pc
+            || (request.reads.is_some() && std::mem::take(&mut self.has_one_round));
         let (one_phase, decides) = match self.declines.as_ref().is_some_and(declines) {
             true => (false, false),
-            false => (request.try_one_pc, request.try_one_pc || request.use_async_commit),
+            false => (commits, commits || request.use_async_commit),
         };
         let done = |ts: u64| kv::PrewriteResponse {
             min_commit_ts: if decides && !one_phase { ts } else { 0 },

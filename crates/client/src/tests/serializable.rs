@@ -241,3 +241,21 @@ async fn a_lost_refresh_does_not_make_the_outcome_unknown() {
     // The unresponsive stores are retried.
     unlocked(&cluster).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_in_one_round_is_reported_even_if_its_repeat_reaches_an_older_store() {
+    let (cluster, client) = setup().await;
+    let transaction = serializable(&client).await;
+    transaction.get("z").await.unwrap();
+    transaction.put("a", "1").unwrap();
+    cluster.log.lock().clear();
+    cluster.data.lock().has_one_round = true;
+    cluster.fail_next("Prewrite", Fault::LostResponse);
+    let other = async {
+        cluster.until_sent("Prewrite").await;
+        put(&client, &[("z", "changed")]).await;
+    };
+    let (outcome, ()) = tokio::join!(transaction.commit(), other);
+    assert_eq!(get(&client, "a").await, Some(bytes("1")));
+    assert!(outcome.is_ok(), "a committed transaction was reported as failed: {outcome:?}");
+}

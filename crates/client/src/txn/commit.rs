@@ -4,7 +4,10 @@
 //!  all keys in one request:  prewrite ===> committed                                              (1PC)
 //!  few keys:                 prewrites ===> committed once all succeed; commit records later      (async commit)
 //!  otherwise:                prewrites ---> timestamp ---> commit primary ===> committed; secondaries later
-//!  serializable, with reads: prewrites ---> timestamp ---> refresh reads ---> commit primary ===> committed
+//!
+//!  serializable, with reads of other keys
+//!  all keys in one request:  prewrite, whose leader has the reads checked ===> committed          (one round)
+//!  otherwise:                prewrites ---> timestamp ---> refresh reads ---> commit primary ===> committed
 //! ```
 //!
 //! The protocol is chosen for each request when the keys are grouped, so a concurrent split changes only the protocol.
@@ -53,7 +56,7 @@ pub(super) struct Committer {
     pub(super) limits: Limits,
     pub(super) progress: Arc<Counts>,
     /// The reads that must still be valid at the commit timestamp.
-    reads: Vec<ReadSpan>,
+    pub(super) reads: Vec<ReadSpan>,
     pub(super) fast_paths: FastPaths,
     /// True once a 1PC or async commit prewrite has been built, which may commit the transaction by itself.
     pub(super) may_decide: AtomicBool,
@@ -95,11 +98,7 @@ impl Committer {
         let writes = |mutation: &&Mutation| mutation.op() != Op::CheckNotExists;
         let first = mutations.iter().find(writes).or(mutations.first())?.key.clone();
         let primary = held.as_ref().map_or(first, |held| held.primary.clone());
-        // 1PC and async commit would commit before the reads could be refreshed.
-        let fast_paths = match reads.is_empty() {
-            true => FastPaths::of(&mutations),
-            false => FastPaths::NONE,
-        };
+        let fast_paths = FastPaths::of(&mutations, &reads);
         Some(Self {
             core,
             start_ts,
@@ -193,9 +192,12 @@ impl Committer {
                 }
                 let may_be_committed = lost_prewrite && self.may_decide.load(Ordering::Relaxed);
                 match Box::pin(self.second_phase(&mut call, min_commit_ts, locked)).await {
-                    // A store that denies the commit does not check whether a lost prewrite has committed it.
+                    // Neither a refresh nor a store that denies the commit checks whether a lost prewrite has
+                    // committed it.
                     Err(Failed { error, to_roll_back })
-                        if may_be_committed && error.is_denied() =>
+                        if may_be_committed
+                            && !is_undetermined(&error)
+                            && !mutant!("lost-round-as-conflict") =>
                     {
                         Box::pin(self.check_primary(error, to_roll_back)).await
                     }

@@ -13,6 +13,7 @@
 //! * `history`: refuses a commit after a rollback of all disks.
 //! * `one_shot`: transactions that the ranges' leaders evaluate.
 //! * `read_set`, `refresh`: validation of the reads of serializable transactions.
+//! * `reservation`: gives a transaction that keeps losing its turn.
 //! * `outcome`: the outcome of a commit whose response was lost.
 //! * `finish`: background commit of secondaries, and rollback.
 //! * `detached_commit`: keeps a commit running if its caller drops it.
@@ -40,6 +41,7 @@ pub(crate) mod read_set;
 pub(crate) mod read_ts;
 mod records;
 mod refresh;
+pub(crate) mod reservation;
 mod resolve;
 mod service_safe_point;
 mod snapshot;
@@ -53,5 +55,6 @@ pub use paged_scan::PagedScan;
 pub use progress::Progress;
 pub use records::{TxnRecordScan, TxnRecords};
 pub use service_safe_point::ServiceSafePoint;
+pub(crate) use snapshot::Found;
 pub use snapshot::{ReadFrom, Snapshot};
 pub use transaction::Transaction;

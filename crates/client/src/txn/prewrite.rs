@@ -4,12 +4,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cribwork_proto::cribwork::txn::ReadSpan;
 use cribwork_proto::kvrpcpb::prewrite_request::{ForUpdateTsConstraint, PessimisticAction};
 use cribwork_proto::kvrpcpb::{LockInfo, Mutation, Op, PrewriteRequest, PrewriteResponse};
 use cribwork_types::Timestamp;
 use cribwork_types::mutant;
 
 use super::commit::{Committed, Committer, is_undetermined};
+use super::refresh::{for_one_round, read_only};
 use super::resolve::{Waiter, key_failure};
 use crate::ClientError;
 use crate::routing::call::Call;
@@ -46,18 +48,16 @@ pub(super) struct FastPaths {
 }
 
 impl FastPaths {
-    /// For transactions that need a step between the prewrite and the commit.
-    pub(super) const NONE: Self = Self { one_phase: false, async_commit: false };
-
-    pub(super) fn of(mutations: &[Mutation]) -> Self {
+    pub(super) fn of(mutations: &[Mutation], reads: &[ReadSpan]) -> Self {
         let checks = mutations.iter().filter(|mutation| mutation.op() == Op::CheckNotExists);
         let checks = checks.count();
         let key_bytes: usize = mutations.iter().map(|mutation| mutation.key.len()).sum();
         Self {
             // A transaction with only existence checks has nothing to commit.
             one_phase: checks < mutations.len(),
-            // An existence check leaves no lock from which recovery could tell that it passed.
+            // No lock tells recovery that an existence check has passed, or that the reads were still valid.
             async_commit: checks == 0
+                && reads.is_empty()
                 && mutations.len() <= ASYNC_KEYS_MAX
                 && key_bytes <= ASYNC_KEY_BYTES_MAX,
         }
@@ -69,6 +69,8 @@ impl FastPaths {
 enum CommitProtocol {
     /// 1PC: the request has all keys and commits them.
     OnePhase,
+    /// The request has all keys and the reads. The leader commits it, or else only locks.
+    OneRound,
     /// Async commit: the transaction is committed once all keys are locked.
     Async,
     /// Two-phase commit: the request only locks.
@@ -88,7 +90,10 @@ impl Committer {
     fn protocol(&self, group: &[Mutation]) -> CommitProtocol {
         let has_all = group.len() == self.mutations.len();
         match self.fast_paths {
-            FastPaths { one_phase: true, .. } if has_all => CommitProtocol::OnePhase,
+            FastPaths { one_phase: true, .. } if has_all => match self.reads.is_empty() {
+                true => CommitProtocol::OnePhase,
+                false => CommitProtocol::OneRound,
+            },
             FastPaths { async_commit: true, .. } => CommitProtocol::Async,
             FastPaths { .. } => CommitProtocol::TwoPhase,
         }
@@ -114,14 +119,18 @@ impl Committer {
             let as_of = self.held.as_ref()?.before.get(&mutation.key)?;
             Some(ForUpdateTsConstraint { index, expected_for_update_ts: as_of.get() })
         };
+        let reads =
+            (protocol == CommitProtocol::OneRound).then(|| for_one_round(&self.reads)).flatten();
+        let read_ts = reads.as_ref().map_or(0, |it| it.read_ts);
         PrewriteRequest {
             mutations: group.to_vec(),
+            reads,
             primary_lock: self.primary.clone(),
             start_version: self.start_ts.get(),
             lock_ttl: self.core.lock_ttl_ms(self.begun),
             txn_size: self.mutations.len() as u64,
             // A non-zero value lets readers push the commit timestamp instead of waiting.
-            min_commit_ts: self.start_ts.get().max(for_update_ts) + 1,
+            min_commit_ts: self.start_ts.get().max(for_update_ts).max(read_ts) + 1,
             for_update_ts,
             pessimistic_actions,
             for_update_ts_constraints: (0..).zip(group).filter_map(constraint).collect(),
@@ -140,7 +149,8 @@ impl Committer {
         // Prewrite the primary first even if it has a pessimistic lock: its last heartbeat may be a full period old,
         // and the next one a period away.
         let (mut pending, mut later) = primary_first(self.mutations.to_vec(), &self.primary);
-        let (mut tally, mut met_locks_at) = (Tally::default(), None);
+        let mut tally = Tally::default();
+        let mut met_locks_at = None;
         let request = |group: &[Mutation]| self.prewrite_request(group);
         let has_response = AtomicBool::new(false);
         let count = |group: &[Mutation], response: &PrewriteResponse| {
@@ -149,17 +159,16 @@ impl Committer {
         };
         loop {
             let sent = std::mem::take(&mut pending);
-            let responses =
-                self.core.send_locking(call, sent, &self.primary, request, count).await.map_err(
-                    |error| match error {
-                        // Every request was refused or never sent. A rollback would only add writes to an overload.
-                        ClientError::Timeout { .. } if !has_response.load(Ordering::Relaxed) => {
-                            (error, self.mutations.to_vec())
-                        }
-                        error => (error, Vec::new()),
-                    },
-                )?;
-            let (mut locks, mut failure) = (Vec::new(), None);
+            let responses = self.core.send_locking(call, sent, &self.primary, request, count).await;
+            let responses = responses.map_err(|error| match error {
+                // Every request was refused or never sent. A rollback would only add writes to an overload.
+                ClientError::Timeout { .. } if !has_response.load(Ordering::Relaxed) => {
+                    (error, self.mutations.to_vec())
+                }
+                error => (error, Vec::new()),
+            })?;
+            let mut locks = Vec::new();
+            let mut failure = None;
             for (group, response) in responses {
                 if response.errors.is_empty() {
                     if let Some(commit_ts) = tally.add(self.protocol(&group), &response) {
@@ -176,7 +185,7 @@ impl Committer {
                         Err(error) => {
                             // These keys may be locked despite the error, now or later.
                             call.lost |= is_undetermined(&error);
-                            failure = failure.or(Some(error));
+                            failure = failure.or(Some(self.marked(error)));
                         }
                     }
                 }
@@ -200,6 +209,21 @@ impl Committer {
                 pending.append(&mut later);
                 return Err((error, pending));
             }
+        }
+    }
+
+    /// Marks a conflict on a key that the transaction does not write. The check of its reads has found that.
+    fn marked(&self, error: ClientError) -> ClientError {
+        let is_written = |key: &Bytes| {
+            self.mutations.iter().any(|it| it.key == key && it.op() != Op::CheckNotExists)
+        };
+        match &error {
+            ClientError::Conflict(conflict)
+                if !self.reads.is_empty() && !is_written(&conflict.key) =>
+            {
+                read_only(error)
+            }
+            _ => error,
         }
     }
 
@@ -248,7 +272,8 @@ pub(super) fn primary_first(
 impl Tally {
     /// Adds a successful response. Returns the commit timestamp if it committed the transaction with 1PC.
     fn add(&mut self, protocol: CommitProtocol, response: &PrewriteResponse) -> Option<Timestamp> {
-        if protocol == CommitProtocol::OnePhase && response.one_pc_commit_ts > 0 {
+        let may_commit = matches!(protocol, CommitProtocol::OnePhase | CommitProtocol::OneRound);
+        if may_commit && response.one_pc_commit_ts > 0 {
             return Some(Timestamp(response.one_pc_commit_ts));
         }
         // Zero means that the store declined async commit.

@@ -1,6 +1,6 @@
 //! Reads at one timestamp.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -47,6 +47,25 @@ pub struct Snapshot {
 struct Unread {
     keys: Vec<BatchKey<TxnKey>>,
     holders: Vec<u64>,
+}
+
+/// What a batch get returns for each key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Wanted {
+    Values,
+    /// Also the commit timestamps. The stores send at most so many bytes for each key on average, unless that is 0.
+    Versions {
+        bytes_per_key: u32,
+    },
+}
+
+/// The result of a batch get.
+#[derive(Default)]
+pub(crate) struct Found {
+    /// In key order.
+    pub(crate) rows: Vec<kvrpcpb::KvPair>,
+    /// The keys that the stores have left out, to keep within the budget.
+    pub(crate) skipped: BTreeSet<Bytes>,
 }
 
 impl Snapshot {
@@ -117,30 +136,34 @@ impl Snapshot {
             .collect::<Result<Vec<_>, ClientError>>()?;
         checked_count(keys.len())?;
         let mut call = self.core.call("batch get", Effect::Read);
-        let rows = self.read_keys(&mut call, keys, Vec::new(), false).await?;
+        let rows = self.read_keys(&mut call, keys, Vec::new(), Wanted::Values).await?.rows;
         Ok(rows.into_iter().map(|row| (row.key, row.value)).collect())
     }
 
-    /// As [`Self::batch_get`], with commit timestamps. It fails if the response of one range is too large.
+    /// As [`Self::batch_get`], with commit timestamps, and within a budget unless `bytes_per_key` is 0. It fails if the
+    /// response of one range is too large.
     pub(crate) async fn versions(
         &self,
         call: &mut Call,
         keys: &[Bytes],
-    ) -> Result<Vec<kvrpcpb::KvPair>, ClientError> {
+        bytes_per_key: u32,
+    ) -> Result<Found, ClientError> {
         let keys = keys.iter().map(|key| BatchKey::new(TxnKey(key.clone()))).collect();
-        self.read_keys(call, keys, Vec::new(), true).await
+        self.read_keys(call, keys, Vec::new(), Wanted::Versions { bytes_per_key }).await
     }
 
-    /// Reads `keys`, and the keys of `locks`. Returns the rows in key order.
+    /// Reads `keys`, and the keys of `locks`.
     async fn read_keys(
         &self,
         call: &mut Call,
         keys: Vec<BatchKey<TxnKey>>,
         mut locks: Vec<kvrpcpb::LockInfo>,
-        with_versions: bool,
-    ) -> Result<Vec<kvrpcpb::KvPair>, ClientError> {
+        wanted: Wanted,
+    ) -> Result<Found, ClientError> {
+        let with_versions = wanted != Wanted::Values;
         let mut unread = BTreeMap::from([(Pass::None, Unread { keys, holders: Vec::new() })]);
-        let (mut rows, mut had_passes) = (Vec::<kvrpcpb::KvPair>::new(), false);
+        let mut found = Found::default();
+        let mut had_passes = false;
         // A store cannot tell the commit timestamp of a value that it takes from a lock.
         let mut versions = BTreeMap::new();
         loop {
@@ -167,17 +190,17 @@ impl Snapshot {
             }
             had_passes = false;
             for (pass, unread) in &mut unread {
-                let met = self.read_once(call, (*pass, with_versions), unread, &mut rows).await?;
+                let met = self.read_once(call, *pass, wanted, unread, &mut found).await?;
                 had_passes |= *pass != Pass::None && !met.is_empty();
                 locks.extend(met);
             }
             unread.retain(|_, unread| !unread.keys.is_empty());
             if unread.is_empty() && locks.is_empty() {
-                for row in rows.iter_mut().filter(|row| with_versions && row.commit_ts == 0) {
+                for row in found.rows.iter_mut().filter(|row| with_versions && row.commit_ts == 0) {
                     row.commit_ts = versions.get(&row.key).copied().unwrap_or_default();
                 }
-                rows.sort_unstable_by(|one, other| one.key.cmp(&other.key));
-                return Ok(rows);
+                found.rows.sort_unstable_by(|one, other| one.key.cmp(&other.key));
+                return Ok(found);
             }
         }
     }
@@ -186,10 +209,16 @@ impl Snapshot {
     async fn read_once(
         &self,
         call: &mut Call,
-        (pass, with_versions): (Pass, bool),
+        pass: Pass,
+        wanted: Wanted,
         Unread { keys, holders }: &mut Unread,
-        rows: &mut Vec<kvrpcpb::KvPair>,
+        found: &mut Found,
     ) -> Result<Vec<kvrpcpb::LockInfo>, ClientError> {
+        let with_versions = wanted != Wanted::Values;
+        let bytes_per_key = match wanted {
+            Wanted::Values => 0,
+            Wanted::Versions { bytes_per_key } => bytes_per_key,
+        };
         holders.sort_unstable();
         holders.dedup();
         let responses = self
@@ -199,13 +228,19 @@ impl Snapshot {
                 keys: group.iter().map(|item| item.key.0.clone()).collect(),
                 version: self.ts().get(),
                 need_commit_ts: with_versions && pass != Pass::Read,
+                bytes_per_key,
+                ..Default::default()
             })
             .await?;
         let mut locks = Vec::new();
         for (mut group, response) in responses {
             match response.error.map(|error| key_failure(*error)) {
                 // The rows that were not locked cannot change at this timestamp.
-                None => rows.extend(take_rows(response.pairs, &mut locks)?),
+                None => {
+                    found.rows.extend(take_rows(response.pairs, &mut locks)?);
+                    let skipped = group.into_iter().rev().take(response.unread as usize);
+                    found.skipped.extend(skipped.map(|item| item.key.0));
+                }
                 Some(Ok(lock)) => {
                     group.retain(|item| item.key.0 != lock.key);
                     keys.extend(group);
@@ -321,7 +356,7 @@ impl Snapshot {
         let mut scanned = found.clone();
         scanned.extend(locks.iter().map(|lock| (lock.key.clone(), Bytes::new())));
         for kvrpcpb::KvPair { key, value, .. } in
-            self.read_keys(call, Vec::new(), locks, false).await?
+            self.read_keys(call, Vec::new(), locks, Wanted::Values).await?.rows
         {
             found.push((key, if pages.keys_only { Bytes::new() } else { value }));
         }

@@ -21,6 +21,7 @@ use super::paged_scan::PagedScan;
 use super::pessimistic::Locks;
 use super::progress::{Counts, Progress};
 use super::read_set::{ReadSet, point};
+use super::reservation::LostRun;
 use super::service_safe_point::ServiceSafePoint;
 use super::snapshot::Snapshot;
 use crate::ClientError;
@@ -66,6 +67,8 @@ struct State {
     finished: bool,
     /// After a failed commit, the keys that it tried to write, in order.
     lost: Vec<Bytes>,
+    /// Once the commit of a repeated attempt has begun, what that attempt would reserve.
+    run: Option<LostRun>,
 }
 
 impl Transaction {
@@ -408,7 +411,7 @@ impl Transaction {
     /// without writes sends no request and returns its start timestamp.
     ///
     /// The commit takes one round trip if the keys are in one range (1PC) or are few (async commit). Otherwise it takes
-    /// two more, as does a serializable transaction that read keys which it did not write.
+    /// two more. So does a serializable transaction that writes in several ranges, if it has read other keys.
     ///
     /// If the keys span ranges, this returns before the last locks are released. That matters only if the program exits
     /// immediately: see [`crate::Client::wait_for_cleanup`].
@@ -467,6 +470,13 @@ impl Transaction {
     ) -> Result<Timestamp, ClientError> {
         let start_ts = self.start_ts;
         let reads = self.to_refresh(reads, &mutations);
+        if self.core.first_run_ts != Timestamp::ZERO {
+            let read = reads.iter().map(|it| KeyRange::new(it.start.clone(), it.end.clone()));
+            let spans = read.chain(mutations.iter().map(|it| point(it.key.clone()))).collect();
+            let ended = self.core.runtime.now();
+            let run = LostRun { spans, read_ts: self.snapshot.ts(), ended, is_read_only: false };
+            self.state.lock().run = Some(run);
+        }
         self.progress.begin(mutations.len());
         let held = match &self.locks {
             Some(locks) if !mutations.is_empty() => {
@@ -493,6 +503,11 @@ impl Transaction {
     /// Takes the sorted keys that a failed commit tried to write. Empty on a second call.
     pub(crate) fn take_failed_keys(&self) -> Vec<Bytes> {
         std::mem::take(&mut self.state.lock().lost)
+    }
+
+    /// Takes what a failed commit has read and written, unless this is the first attempt.
+    pub(crate) fn take_lost_run(&self) -> Option<LostRun> {
+        self.state.lock().run.take()
     }
 
     /// Returns the reads of a serializable transaction that its own locks do not protect.

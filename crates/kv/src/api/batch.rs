@@ -22,11 +22,12 @@ use cribwork_proto::tikvpb::batch_commands_request::request::Cmd;
 use cribwork_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
 use cribwork_rpc::admission::Lane;
 use cribwork_rpc::dialect::Dialect;
-use cribwork_types::quirk::{Quirk, at_work};
+use cribwork_types::quirk::{Quirk, at_work, fires};
 use cribwork_types::{BoxFuture, RangeId, Timestamp, mutant};
 
 use crate::concurrency::max_ts::ReadSet;
 use crate::request::call::Call;
+use crate::request::carried::{CheckRequest, ReserveRequest, checked_keys};
 use crate::request::checks::unsupported;
 use crate::request::failure::Failure;
 use crate::request::keyspace::show;
@@ -319,6 +320,12 @@ impl<'c> Dispatcher<'c> {
             Cmd::RawGet(request) => self.read(request, Reply::RawGet, done),
             Cmd::Get(request) => self.read(request, Reply::Get, done),
             Cmd::RawBatchGet(request) => self.read(request, Reply::RawBatchGet, done),
+            Cmd::BatchGet(request) if request.check.is_some() && !fires("older-store", 12) => {
+                self.read(CheckRequest(request), Reply::BatchGet, done)
+            }
+            Cmd::BatchGet(request) if request.reservation.is_some() => {
+                self.run(ReserveRequest(request), Reply::BatchGet, done)
+            }
             Cmd::BatchGet(request) => self.read(request, Reply::BatchGet, done),
             Cmd::Scan(request) => self.run(request, Reply::Scan, done),
             Cmd::RawScan(request) => self.run(request, Reply::RawScan, done),
@@ -392,6 +399,10 @@ fn not_supported<A: KvResponse>(
 fn snapshot_read(cmd: &Cmd) -> Option<(Timestamp, &[Bytes])> {
     match cmd {
         Cmd::Get(request) => Some((request.ts(), request.keys())),
+        Cmd::BatchGet(request) if request.check.is_some() => {
+            let keys = if mutant!("check-passes-commits") { &[] } else { checked_keys(request) };
+            Some((request.ts(), keys)).filter(|_| !mutant!("refresh-unnoted"))
+        }
         Cmd::BatchGet(request) => Some((request.ts(), request.keys())),
         _ => None,
     }

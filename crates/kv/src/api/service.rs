@@ -31,6 +31,7 @@ use crate::request::origin::Origin;
 use crate::request::response::{KvResponse, failed, memory};
 use crate::scheduler::Scheduler;
 use crate::scheduler::command::Command;
+use crate::scheduler::one_round::RemoteReads;
 use crate::scheduler::relay::is_relayed;
 use crate::trace::Tracer;
 
@@ -61,6 +62,12 @@ impl KvService {
         admission: Arc<Admission>,
     ) -> Self {
         Self { scheduler: Scheduler::new(parts, limits, admission) }
+    }
+
+    /// Lets this store's leaders have reads checked in other ranges. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn set_remote_reads(&self, remote: Arc<dyn RemoteReads>) {
+        self.scheduler.remote_reads.get_or_init(|| remote);
     }
 
     /// Serves one batch stream command in process. A command that holds latches runs to completion even if the returned

@@ -52,6 +52,10 @@ pub(crate) struct CommitOptions {
 }
 
 impl CommitOptions {
+    /// For a two-phase prewrite that is tried as a 1PC. With a limit, a repeat that finds its locks commits nothing.
+    pub(crate) const ONE_ROUND: Self =
+        Self { one_phase: true, has_all_keys: false, max_commit_ts: Timestamp::MAX };
+
     pub(crate) fn of(request: &PrewriteRequest) -> Self {
         let mut keys = request.mutations.iter().map(|mutation| &mutation.key);
         Self {

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cribwork_mvcc::{Lock, commit_observed};
+use cribwork_mvcc::{KeyError, Lock, MvccError, commit_observed};
 use cribwork_proto::kvrpcpb::{CommitRequest, CommitResponse};
 use cribwork_types::timing::PARK_LONG;
 use cribwork_types::{Timestamp, mutant};
@@ -37,6 +37,17 @@ struct Committed {
     wrote: bool,
 }
 
+/// Keeps readers from pushing a transaction again if `error` says that one has. TiKV's clients only need a new
+/// timestamp, so they may be pushed at any time.
+fn note_push(scheduler: &Scheduler, origin: &Origin, error: &MvccError) {
+    if let MvccError::Key(error) = error
+        && let KeyError::CommitTsExpired { start_ts, key, .. } = &**error
+        && !origin.dialect.is_tikv()
+    {
+        scheduler.pushed.record(*start_ts, key, scheduler.runtime.now());
+    }
+}
+
 /// Evaluates the commit, and either waits until it is applied or, if it `may_park`, returns its parked rows.
 async fn try_commit(
     scheduler: &Arc<Scheduler>,
@@ -60,6 +71,7 @@ async fn try_commit(
             is_pessimistic |= lock.for_update_ts != Timestamp::ZERO;
         };
         let outcome = commit_observed(&snapshot.view, keys, start_ts, commit_ts, &mut observe)
+            .inspect_err(|error| note_push(scheduler, origin, error))
             .map_err(|error| snapshot.commit_failed(keys, start_ts, error))?;
         let wrote = !outcome.batch.is_empty();
         let is_wanted =

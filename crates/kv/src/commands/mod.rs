@@ -9,6 +9,7 @@
 //! * `one_shot`: the part of a one-shot transaction that lies in one range.
 //! * `foreign_locks`: the locks that a user may not decide. `decided_locks`: those that a node resolves itself.
 //! * `refresh`: read refresh for serializable transactions. `txn_records`: the MVCC records of one transaction.
+//! * `reserve`: reservations, which give a transaction that keeps losing its turn.
 //! * `split`: `SplitRegion`. `destroy`: `UnsafeDestroyRange`.
 
 mod async_commit;
@@ -24,6 +25,7 @@ mod raw_relay;
 mod raw_write;
 mod read;
 mod refresh;
+mod reserve;
 mod resolve;
 mod split;
 mod txn_read;

@@ -11,12 +11,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_mvcc::one_shot::{OneShot, Outcome, Protocol};
+use cribwork_mvcc::one_shot::{Condition, OneShot, Outcome, Protocol, Reason};
 use cribwork_mvcc::{Conflict, ConflictReason, KeyError, LockInfo, MvccError};
 use cribwork_proto::kvrpcpb::PrewriteResponse;
-use cribwork_types::{FeatureLevel, mutant};
+use cribwork_types::{FeatureLevel, RangeId, mutant};
 
 use crate::commands::foreign_locks::refuse_foreign;
+use crate::commands::reserve::yield_to_older;
+use crate::concurrency::contention::ConflictKind;
 use crate::request::call::Call;
 use crate::request::failure::Failure;
 use crate::request::key_error::key_error;
@@ -26,7 +28,9 @@ use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
 use crate::scheduler::command::Command;
 use crate::scheduler::lock_wait::{LockWait, queue_too_long};
+use crate::scheduler::one_round::Reads;
 use crate::scheduler::one_shot::{Answer, Part};
+use crate::scheduler::read_check::declined;
 use crate::scheduler::snapshot::RangeSnapshot;
 
 /// Maximum wait for locks. By default, clients time out after two seconds and retry.
@@ -95,7 +99,8 @@ fn lock_rule(snapshot: &RangeSnapshot<'_>, part: &Part) -> Result<(), Failure> {
 
 /// The error for a transaction that was rolled back on the key of `step`.
 fn rolled_back(txn: &OneShot, step: usize) -> Failure {
-    let (start_ts, key) = (txn.start_ts, txn.steps[step].key.clone());
+    let start_ts = txn.start_ts;
+    let key = txn.steps[step].key.clone();
     let conflict = Conflict {
         start_ts,
         conflict_ts: start_ts,
@@ -112,16 +117,42 @@ fn locked(locks: Vec<LockInfo>) -> PrewriteResponse {
     PrewriteResponse { errors: errors.collect(), ..Default::default() }
 }
 
-/// Evaluates `part` until it has a result, or may wait no longer.
+/// Counts a failure, and also a conflict if the transaction has read a key that another has changed since.
+fn count_failure(scheduler: &Scheduler, part: &Part, step: usize, reason: &Reason) {
+    scheduler.metrics.one_shot_failures.inc();
+    if let Reason::Unmet { index, .. } = reason
+        && let Some(Condition::UnchangedSince(_)) = part.txn.steps[step].conditions.get(*index)
+        && let Some(context) = &part.context
+    {
+        scheduler.metrics.conflict(RangeId(context.region_id), ConflictKind::Write);
+    }
+}
+
+/// Evaluates `part` until it has a result, or may wait no longer. `fallback` is the protocol of a 1PC that has asked for
+/// locks in case its reads cannot be checked at once.
 async fn decide(
     scheduler: &Arc<Scheduler>,
-    part: &Arc<Part>,
+    mut part: Arc<Part>,
+    mut fallback: Option<Protocol>,
     patience: Patience,
 ) -> Result<PrewriteResponse, Failure> {
-    let (txn, mut wake_up) = (&part.txn, None);
+    let mut wake_up = None;
     let mut queued_for: Option<Bytes> = None;
     loop {
-        let Answer { outcome, waiter } = scheduler.one_shot(part, wake_up.take()).await?;
+        let (outcome, waiter) = match scheduler.one_shot(&part, wake_up.take()).await? {
+            // A repeat finds the locks that the first request has fallen back to.
+            Answer::Declined | Answer::Evaluated { outcome: Outcome::Unknown(_), .. }
+                if let Some(protocol) = fallback.take() =>
+            {
+                let with_locks = Arc::make_mut(&mut part);
+                with_locks.txn.protocol = protocol;
+                with_locks.reads = None;
+                continue;
+            }
+            Answer::Declined => return Err(declined()),
+            Answer::Evaluated { outcome, waiter } => (outcome, waiter),
+        };
+        let txn = &part.txn;
         let locks = match outcome {
             Outcome::Committed { commit_ts, states } => {
                 return Ok(PrewriteResponse {
@@ -137,7 +168,7 @@ async fn decide(
             }
             Outcome::NoReceipt => return Ok(passed(Vec::new())),
             Outcome::Failed(step, reason) => {
-                scheduler.metrics.one_shot_failures.inc();
+                count_failure(scheduler, &part, step, &reason);
                 return Ok(failed(step, reason));
             }
             Outcome::RolledBack(step) => return Err(rolled_back(txn, step)),
@@ -176,10 +207,10 @@ impl Command for OneShotRequest {
         scheduler: &Arc<Scheduler>,
         origin: &Origin,
     ) -> Result<PrewriteResponse, Failure> {
-        let (patience, bytes) =
-            (Patience::of(&self, origin, scheduler.runtime.now()), self.weight());
+        let patience = Patience::of(&self, origin, scheduler.runtime.now());
+        let bytes = self.weight();
         let read_ts = self.read_ts();
-        let (mut txn, reads) = self.take_transaction()?;
+        let (mut txn, own_reads) = self.take_transaction()?;
         let unknown =
             || scheduler.busy("the store has not learned the cluster's feature level yet");
         let needed = read_ts.map_or(FeatureLevel::ONE_SHOT, |_| FeatureLevel::SAFEGUARDS);
@@ -193,9 +224,22 @@ impl Command for OneShotRequest {
         }
         let context = self.0.context.take();
         scheduler.sync_max_ts(context.as_ref()).await?;
+        let keys = txn.steps.iter().map(|step| &step.key);
+        if !txn.repeatable.is_some_and(|it| it.only_looks) {
+            yield_to_older(scheduler, context.as_ref(), origin, txn.start_ts, keys).await?;
+        }
+        let mut fallback = None;
+        let reads = match (&txn.protocol, Reads::of(self.0.reads.as_deref())) {
+            (Protocol::TwoPhase { .. }, Some(reads)) => {
+                fallback = Some(std::mem::replace(&mut txn.protocol, Protocol::OnePhase));
+                Some(reads)
+            }
+            _ if own_reads.is_empty() => None,
+            _ => read_ts.map(|read_ts| Reads::new(read_ts, &own_reads)),
+        };
         let origin = origin.clone();
         let part = Arc::new(Part { txn, read_ts, reads, context, origin, lock_rule, bytes });
-        decide(scheduler, &part, patience).await
+        decide(scheduler, part, fallback, patience).await
     }
 }
 

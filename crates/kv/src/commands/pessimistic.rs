@@ -22,6 +22,7 @@ use cribwork_types::timing::{PARK_LONG, PARK_SHORT};
 use cribwork_types::{RangeId, Timestamp, WriteBatch, mutant};
 
 use crate::commands::foreign_locks::{partition, refuse_foreign, resolve_finished};
+use crate::commands::reserve::yield_to_older;
 use crate::commands::resolve::release_in_range;
 use crate::concurrency::contention::{ConflictKind, is_conflict};
 use crate::concurrency::lock_waits::{Waiter, WakeUp};
@@ -298,8 +299,22 @@ impl Command for PessimisticLockRequest {
         scheduler: &Arc<Scheduler>,
         origin: &Origin,
     ) -> Result<PessimisticLockResponse, Failure> {
-        let until = scheduler.runtime.now() + wait_limit(self.wait_timeout);
-        let (context, holds_locks) = (self.context.take(), !self.is_first_lock);
+        let wait = wait_limit(self.wait_timeout);
+        let until = scheduler.runtime.now() + wait;
+        let context = self.context.take();
+        let holds_locks = !self.is_first_lock;
+        // A request that has asked for a short wait expects an answer about the lock within that time.
+        if wait == WAIT_MAX {
+            let keys = self.mutations.iter().map(|mutation| &mutation.key);
+            yield_to_older(
+                scheduler,
+                context.as_ref(),
+                origin,
+                Timestamp(self.start_version),
+                keys,
+            )
+            .await?;
+        }
         let mut params = lock_params(self)?;
         for ts in [params.start_ts, params.for_update_ts, params.min_commit_ts] {
             scheduler.check_commit_ts(ts).await?;

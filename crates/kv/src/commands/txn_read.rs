@@ -33,6 +33,8 @@ use crate::scheduler::snapshot::RangeSnapshot;
 
 /// Maximum locks that one `ScanLock` returns.
 const LOCKS_MAX: usize = 16 * 1024;
+/// Most bytes that one step reads under a request's own budget, whatever that allows.
+const STEP_BUDGET_MAX: usize = 2 << 20;
 
 /// The snapshot as the request's isolation level sees it. Read committed ignores locks, as in TiKV.
 fn isolated<'h>(
@@ -72,16 +74,27 @@ fn pair(item: ReadItem) -> KvPair {
     }
 }
 
-/// The values of `keys` at `ts` with their commit timestamps, up to [`STEP_BYTES`], and the number of keys read.
+/// Where a step of a batch get ends.
+#[derive(Clone, Copy)]
+enum StepLimit {
+    /// After the value that reaches [`STEP_BYTES`]. Another step follows.
+    Yield,
+    /// Before the value that would exceed so many bytes. The response then ends.
+    Budget(usize),
+}
+
+/// The values of `keys` at `ts` with their commit timestamps, up to `limit`, and the number of keys read.
 fn versions(
     reader: &Reader<'_>,
     keys: &[Bytes],
     ts: Timestamp,
     options: &ReadOptions,
+    limit: StepLimit,
 ) -> Result<(Vec<KvPair>, usize), Failure> {
-    let (mut pairs, mut bytes) = (Vec::with_capacity(keys.len()), 0);
+    let mut pairs = Vec::with_capacity(keys.len());
+    let mut bytes = 0;
     for (done, key) in keys.iter().enumerate() {
-        if bytes >= STEP_BYTES {
+        if matches!(limit, StepLimit::Yield) && bytes >= STEP_BYTES {
             return Ok((pairs, done));
         }
         let key = key.clone();
@@ -89,6 +102,9 @@ fn versions(
             Ok(None) => {}
             Ok(Some((value, commit_ts))) => {
                 bytes += key.len() + value.len();
+                if matches!(limit, StepLimit::Budget(budget) if bytes > budget) {
+                    return Ok((pairs, done));
+                }
                 pairs.push(KvPair { key, value, commit_ts: commit_ts.get(), ..Default::default() });
             }
             Err(Failure::Key(error)) => {
@@ -185,16 +201,28 @@ impl PointRead for BatchGetRequest {
         let options = hints.options(self.context(), self.need_commit_ts);
         let reader = hints.reader(&view);
         let keys = &self.keys[from..self.keys.len().min(from + SMALL_BATCH_KEYS)];
-        let (pairs, done) = match self.need_commit_ts {
-            true => versions(&reader, keys, self.ts(), &options)?,
+        let limit = match self.bytes_per_key as usize {
+            0 => StepLimit::Yield,
+            bytes => StepLimit::Budget(STEP_BUDGET_MAX.min(bytes * keys.len())),
+        };
+        let (mut pairs, done) = match self.need_commit_ts || self.bytes_per_key > 0 {
+            true => versions(&reader, keys, self.ts(), &options, limit)?,
             false => {
                 let (items, done) =
                     reader.batch_get_within(keys, self.ts(), &options, STEP_BYTES)?;
                 (items.into_iter().map(pair).collect(), done)
             }
         };
+        if !self.need_commit_ts {
+            pairs.iter_mut().for_each(|pair| pair.commit_ts = 0);
+        }
+        let next = from + done;
+        if matches!(limit, StepLimit::Budget(_)) && done < keys.len() {
+            let unread = (self.keys.len() - next) as u32;
+            return Ok(Step::all(BatchGetResponse { pairs, unread, ..Default::default() }));
+        }
         let response = BatchGetResponse { pairs, ..Default::default() };
-        Ok(Step { response, next: Some(from + done).filter(|next| *next < self.keys.len()) })
+        Ok(Step { response, next: Some(next).filter(|next| *next < self.keys.len()) })
     }
 }
 

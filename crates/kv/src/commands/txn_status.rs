@@ -10,7 +10,7 @@ use cribwork_mvcc::{
 use cribwork_proto::kvrpcpb::{
     self, CheckTxnStatusRequest, CheckTxnStatusResponse, CleanupRequest, CleanupResponse,
 };
-use cribwork_types::{Timestamp, WriteBatch};
+use cribwork_types::{Timestamp, WriteBatch, mutant};
 
 use crate::commands::async_commit::{recover_if_expired, with_primary_listed};
 use crate::commands::foreign_locks::{Status, follow_primary, foreign_lock, may_write, refuse};
@@ -176,6 +176,15 @@ impl Command for CheckTxnStatusRequest {
                 foreign_lock(snapshot, origin.restriction(), &params.primary, is_wanted)?
             {
                 return Ok((WriteBatch::new(), Checked::Foreign(Box::new(lock))));
+            }
+            let is_spared = params.caller_start_ts != Timestamp::MAX
+                && scheduler.pushed.contains(
+                    params.lock_ts,
+                    &params.primary,
+                    scheduler.runtime.now(),
+                );
+            if is_spared && !mutant!("pushed-again") {
+                params.caller_start_ts = Timestamp::ZERO;
             }
             // Only TiKV's clients say which kind of lock they are resolving.
             let outcome = match origin.dialect.is_tikv() && !of_pessimistic {

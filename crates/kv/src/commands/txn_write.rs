@@ -10,8 +10,9 @@ use cribwork_mvcc::{
 use cribwork_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use cribwork_proto::kvrpcpb::write_conflict::Reason;
 use cribwork_proto::kvrpcpb::{
-    self, BatchRollbackRequest, BatchRollbackResponse, DeleteRangeRequest, DeleteRangeResponse,
-    Mutation, Op, PrewriteRequest, PrewriteResponse, TxnHeartBeatRequest, TxnHeartBeatResponse,
+    self, BatchRollbackRequest, BatchRollbackResponse, Context, DeleteRangeRequest,
+    DeleteRangeResponse, Mutation, Op, PrewriteRequest, PrewriteResponse, TxnHeartBeatRequest,
+    TxnHeartBeatResponse,
 };
 use cribwork_types::limits::RECORD_GONE;
 use cribwork_types::mutant;
@@ -20,6 +21,7 @@ use cribwork_types::{KeyRange, Timestamp, WriteBatch};
 
 use crate::commands::async_commit::{CommitOptions, commit_mode, earliest_commit};
 use crate::commands::foreign_locks::refuse_foreign;
+use crate::commands::reserve::yield_to_older;
 use crate::concurrency::contention::{ConflictKind, is_conflict};
 use crate::request::checks;
 use crate::request::context::{all_inside, txn_key, txn_span};
@@ -30,7 +32,9 @@ use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
 use crate::scheduler::command::Command;
 use crate::scheduler::latching::{Locking, txn_keys};
+use crate::scheduler::one_round::{Reads, Round};
 use crate::scheduler::snapshot::RangeSnapshot;
+use crate::scheduler::write::{Evaluated, Urgency};
 
 fn check_prewrite(request: &PrewriteRequest) -> Result<(), Failure> {
     checks::without("a transaction file", !request.txn_file_chunks.is_empty())?;
@@ -192,7 +196,9 @@ impl Command for PrewriteRequest {
         origin: &Origin,
     ) -> Result<PrewriteResponse, Failure> {
         check_prewrite(&self)?;
-        let (context, options) = (self.context.take(), CommitOptions::of(&self));
+        let context = self.context.take();
+        let options = CommitOptions::of(&self);
+        let reads = Reads::of(self.reads.as_deref());
         let mut params = prewrite_params(self)?;
         scheduler.check_written_ts(params.start_ts).await?;
         scheduler.check_commit_ts(params.min_commit_ts).await?;
@@ -200,46 +206,28 @@ impl Command for PrewriteRequest {
         params.lock_ttl_ms = scheduler.capped_ttl_ms(params.start_ts, params.lock_ttl_ms);
         // An existence check is a read that may leave no lock, so it has to raise `max_ts`.
         scheduler.raise_max_ts(params.start_ts).await?;
-        let keys = params.mutations.iter().map(|mutation| &mutation.key);
-        let locking = match params.mode {
-            CommitMode::TwoPhase => txn_keys(keys),
-            CommitMode::Async { .. } | CommitMode::OnePhase => {
-                scheduler.sync_max_ts(context.as_ref()).await?;
-                Locking::MemoryLocks(keys.cloned().collect(), earliest_commit(&params))
+        let context = context.as_ref();
+        // A pessimistic transaction has waited when it took its locks.
+        if params.for_update_ts == Timestamp::ZERO {
+            let keys = params.mutations.iter().map(|mutation| &mutation.key);
+            yield_to_older(scheduler, context, origin, params.start_ts, keys).await?;
+        }
+        let prewrite = Prewrite { scheduler, context, origin };
+        let in_one_round = match reads.filter(|_| params.mode == CommitMode::TwoPhase) {
+            Some(reads) => Box::pin(prewrite.in_one_round(params.clone(), &reads)).await?,
+            None => None,
+        };
+        let Prewritten { mut response, commits_at } = match in_one_round {
+            Some(prewritten) => prewritten,
+            None => {
+                let evaluated = prewrite.evaluate(&mut params, &options).await?;
+                scheduler.complete(evaluated, Urgency::Immediate).await?
             }
         };
-        let adds_data =
-            params.mutations.iter().any(|it| matches!(it.op, PrewriteOp::Put | PrewriteOp::Insert));
-        let mut commits = false;
-        let write = scheduler.write(context.as_ref(), locking, |snapshot| {
-            for mutation in &params.mutations {
-                txn_key(snapshot.range, &mutation.key)?;
-            }
-            snapshot.check_prewrite(params.start_ts, &params.mode)?;
-            check_not_destroyed(snapshot, &params, origin)?;
-            let keys = params.mutations.iter().map(|mutation| &mutation.key);
-            refuse_foreign(snapshot, origin, Kind::Prewrite, keys, params.start_ts)?;
-            if adds_data {
-                scheduler.check_room(snapshot.range, context.as_ref())?;
-            }
-            options.apply(&mut params, snapshot.commit_ts);
-            let outcome = prewrite_bounded(&snapshot.view, &params, options.max_commit_ts)?;
-            match &outcome {
-                PrewriteOutcome::Refused(errors) if errors.iter().any(is_conflict) => {
-                    scheduler.metrics.conflict(snapshot.range.id, ConflictKind::Write);
-                }
-                PrewriteOutcome::Done { batch, committed: Some(_), .. } => {
-                    commits = !batch.is_empty();
-                }
-                _ => {}
-            }
-            Ok(prewrite_response(outcome, &options))
-        });
-        let mut response = write.await?;
         if params.for_update_ts != Timestamp::ZERO {
             response.errors.iter_mut().for_each(pessimistic_error);
         }
-        if commits {
+        if commits_at.is_some() {
             scheduler.metrics.commits.inc();
             scheduler.owners.forget(params.start_ts);
         } else if response.errors.is_empty() {
@@ -247,6 +235,91 @@ impl Command for PrewriteRequest {
             scheduler.owners.record(params.start_ts, params.lock_ttl_ms, sender);
         }
         Ok(response)
+    }
+}
+
+/// Where a prewrite runs, and for whom.
+struct Prewrite<'p> {
+    scheduler: &'p Arc<Scheduler>,
+    context: Option<&'p Context>,
+    origin: &'p Origin,
+}
+
+/// The result of an evaluation, once its batch is applied.
+struct Prewritten {
+    response: PrewriteResponse,
+    /// Set if that batch commits the transaction.
+    commits_at: Option<Timestamp>,
+}
+
+impl Prewrite<'_> {
+    /// Runs a two-phase prewrite as a 1PC that checks `reads`. `None` if it has to take its locks after all.
+    async fn in_one_round(
+        &self,
+        mut params: PrewriteParams,
+        reads: &Reads,
+    ) -> Result<Option<Prewritten>, Failure> {
+        params.mode = CommitMode::OnePhase;
+        let mut evaluated = self.evaluate(&mut params, &CommitOptions::ONE_ROUND).await?;
+        if let Ok((_, Prewritten { commits_at: Some(commit_ts), .. })) = evaluated.outcome {
+            let check = self.scheduler.check_before_proposal(
+                &mut evaluated,
+                self.context,
+                reads,
+                params.start_ts,
+                commit_ts,
+            );
+            if matches!(check.await, Round::Declined) {
+                return Ok(None);
+            }
+        }
+        self.scheduler.complete(evaluated, Urgency::Immediate).await.map(Some)
+    }
+
+    async fn evaluate(
+        &self,
+        params: &mut PrewriteParams,
+        options: &CommitOptions,
+    ) -> Result<Evaluated<Prewritten>, Failure> {
+        let Self { scheduler, context, origin } = *self;
+        let keys = params.mutations.iter().map(|mutation| &mutation.key);
+        let locking = match params.mode {
+            CommitMode::TwoPhase => txn_keys(keys),
+            CommitMode::Async { .. } | CommitMode::OnePhase => {
+                scheduler.sync_max_ts(context).await?;
+                Locking::MemoryLocks(keys.cloned().collect(), earliest_commit(params))
+            }
+        };
+        let adds_data =
+            params.mutations.iter().any(|it| matches!(it.op, PrewriteOp::Put | PrewriteOp::Insert));
+        let evaluate = scheduler.evaluate(context, locking, |snapshot| {
+            for mutation in &params.mutations {
+                txn_key(snapshot.range, &mutation.key)?;
+            }
+            snapshot.check_prewrite(params.start_ts, &params.mode)?;
+            check_not_destroyed(snapshot, params, origin)?;
+            let keys = params.mutations.iter().map(|mutation| &mutation.key);
+            refuse_foreign(snapshot, origin, Kind::Prewrite, keys, params.start_ts)?;
+            if adds_data {
+                scheduler.check_room(snapshot.range, context)?;
+            }
+            options.apply(params, snapshot.commit_ts);
+            let outcome = prewrite_bounded(&snapshot.view, params, options.max_commit_ts)?;
+            let commits_at = match &outcome {
+                PrewriteOutcome::Done { batch, committed, .. } => {
+                    committed.filter(|_| !batch.is_empty())
+                }
+                PrewriteOutcome::Refused(errors) => {
+                    if errors.iter().any(is_conflict) {
+                        scheduler.metrics.conflict(snapshot.range.id, ConflictKind::Write);
+                    }
+                    None
+                }
+            };
+            let (batch, response) = prewrite_response(outcome, options);
+            Ok((batch, Prewritten { response, commits_at }))
+        });
+        evaluate.await
     }
 }
 

@@ -67,8 +67,49 @@ struct Locks {
 /// A key whose commit is in flight.
 struct LockedKey {
     commit_ts: Timestamp,
+    /// The start timestamp of the holder, if that checks its reads before it proposes.
+    checker: Option<Timestamp>,
     /// Blocked reads. Dropping a sender wakes its read.
     readers: Vec<oneshot::Sender<()>>,
+}
+
+impl LockedKey {
+    fn new(commit_ts: Timestamp) -> Self {
+        Self { commit_ts, checker: None, readers: Vec::new() }
+    }
+
+    /// Completes when the lock is released or has changed.
+    fn watch(&mut self) -> oneshot::Receiver<()> {
+        let (reader, woken) = oneshot::channel();
+        self.readers.push(reader);
+        woken
+    }
+}
+
+impl Locks {
+    /// The first lock within `read_set` for which `blocks` holds.
+    fn find(
+        &mut self,
+        read_set: ReadSet<'_>,
+        blocks: impl Fn(&LockedKey) -> bool,
+    ) -> Option<&mut LockedKey> {
+        let blocking = match read_set {
+            ReadSet::Keys(keys) => {
+                let mut encoded = keys.iter().map(|plain| key::encode(plain));
+                encoded.find(|key| self.keys.get(key).is_some_and(&blocks))
+            }
+            ReadSet::Spans(spans) => {
+                spans.iter().find_map(|span| first_in(&self.keys, span, &blocks))
+            }
+        };
+        match blocking {
+            Some(key) => self.keys.get_mut(&key),
+            None => {
+                let mut spans = self.spans.values_mut();
+                spans.find(|(span, it)| blocks(it) && read_set.overlaps(span)).map(|(_, it)| it)
+            }
+        }
+    }
 }
 
 /// The in-memory lock on the keys of a commit in flight. Drop it when the proposal's outcome is known.
@@ -156,7 +197,7 @@ impl MaxTs {
         let newest = if mutant!("commit-below-readers") { Timestamp::ZERO } else { newest };
         let commit_ts = newest.next().max(at_least);
         for key in &keys {
-            locks.keys.insert(key.clone(), LockedKey { commit_ts, readers: Vec::new() });
+            locks.keys.insert(key.clone(), LockedKey::new(commit_ts));
         }
         drop(locks);
         MemoryLock { max_ts: self.clone(), keys, span_of: None, commit_ts, term_version }
@@ -172,7 +213,7 @@ impl MaxTs {
         let term_version = self.synced.get(&range).map(|term_version| *term_version);
         let (mut locks, newest) = self.begin_lock();
         let commit_ts = newest.next().max(at_least);
-        locks.spans.insert(range, (span, LockedKey { commit_ts, readers: Vec::new() }));
+        locks.spans.insert(range, (span, LockedKey::new(commit_ts)));
         drop(locks);
         let (max_ts, span_of) = (self.clone(), Some(range));
         MemoryLock { max_ts, keys: Vec::new(), span_of, commit_ts, term_version }
@@ -189,24 +230,31 @@ impl MaxTs {
         if idle || ts == Timestamp::MAX || mutant!("readers-pass-commits") {
             return None;
         }
-        let Locks { keys: locks, spans } = &mut *self.locks.lock();
-        let blocking = match read_set {
-            ReadSet::Keys(keys) => {
-                let mut encoded = keys.iter().map(|plain| key::encode(plain));
-                encoded.find(|key| locks.get(key).is_some_and(|it| it.commit_ts <= ts))
-            }
-            ReadSet::Spans(spans) => spans.iter().find_map(|span| first_in(locks, span, ts)),
-        };
-        let lock = match blocking {
-            Some(key) => locks.get_mut(&key)?,
-            None => {
-                let mut spans = spans.values_mut();
-                &mut spans.find(|(span, it)| it.commit_ts <= ts && read_set.overlaps(span))?.1
-            }
-        };
-        let (reader, woken) = oneshot::channel();
-        lock.readers.push(reader);
-        Some(woken)
+        self.locks.lock().find(read_set, |lock| lock.commit_ts <= ts).map(LockedKey::watch)
+    }
+
+    /// As [`Self::wait`], for the transaction `start_ts`, which holds in-memory locks at `commit_ts` and checks its
+    /// reads. Two such transactions may each have read what the other writes. Only the later one waits, so this returns
+    /// false if the other has the same timestamp. The caller limits the time.
+    pub(crate) async fn wait_as_checker(
+        &self,
+        read_set: ReadSet<'_>,
+        start_ts: Timestamp,
+        commit_ts: Timestamp,
+    ) -> bool {
+        let blocks =
+            |lock: &LockedKey| lock.commit_ts <= commit_ts && lock.checker != Some(start_ts);
+        while !mutant!("check-passes-commits") {
+            let woken = match self.locks.lock().find(read_set, blocks) {
+                None => break,
+                Some(lock) if lock.checker.is_some() && lock.commit_ts == commit_ts => {
+                    return false;
+                }
+                Some(lock) => lock.watch(),
+            };
+            let _ = woken.await;
+        }
+        true
     }
 
     /// Waits until no in-memory lock blocks a read at `ts`, to which `max_ts` was raised. Returns false on timeout.
@@ -229,11 +277,11 @@ impl MaxTs {
     }
 }
 
-/// The first key in `span` with an in-memory lock at or below `ts`.
+/// The first key in `span` with an in-memory lock for which `blocks` holds.
 fn first_in(
     locks: &BTreeMap<Vec<u8>, LockedKey>,
     span: &KeySpan,
-    ts: Timestamp,
+    blocks: impl Fn(&LockedKey) -> bool,
 ) -> Option<Vec<u8>> {
     if span.is_empty() {
         return None;
@@ -244,7 +292,21 @@ fn first_in(
         false => Bound::Excluded(&range.end[..]),
     };
     let mut inside = locks.range::<[u8], _>((Bound::Included(&range.start[..]), end));
-    inside.find(|(_, it)| it.commit_ts <= ts).map(|(key, _)| key.clone())
+    inside.find(|(_, it)| blocks(it)).map(|(key, _)| key.clone())
+}
+
+impl MemoryLock {
+    /// Records that the only holder, the transaction `start_ts`, now checks its reads at `commit_ts`. Other checks
+    /// compare their timestamps with that one, and those that wait look again.
+    pub(crate) fn begin_check(&self, start_ts: Timestamp, commit_ts: Timestamp) {
+        debug_assert!(commit_ts >= self.commit_ts, "a read may have passed the lock");
+        let mut locks = self.max_ts.locks.lock();
+        for key in &self.keys {
+            if let Some(lock) = locks.keys.get_mut(key) {
+                *lock = LockedKey { checker: Some(start_ts), ..LockedKey::new(commit_ts) };
+            }
+        }
+    }
 }
 
 impl Drop for MemoryLock {
@@ -311,6 +373,27 @@ mod tests {
         let woken = max_ts.blocker(ReadSet::Keys(&all), Timestamp(20)).unwrap();
         drop(memory_lock);
         assert!(woken.now_or_never().is_some() && !blocks(&["b", "d"], 20));
+    }
+
+    #[test]
+    fn of_two_checks_only_the_later_one_waits() {
+        let max_ts = Arc::new(MaxTs::default());
+        let keys = keys(&["a"]);
+        let check = |start, commit| {
+            Box::pin(max_ts.wait_as_checker(
+                ReadSet::Keys(&keys),
+                Timestamp(start),
+                Timestamp(commit),
+            ))
+        };
+        let lock = max_ts.lock_keys(RANGE, &keys, Timestamp(18));
+        let mut checks = [19, 20, 21].map(|commit| check(2, commit));
+        assert_eq!(checks.each_mut().map(FutureExt::now_or_never), [None, None, None]);
+        lock.begin_check(Timestamp(1), Timestamp(20));
+        assert_eq!(checks.each_mut().map(FutureExt::now_or_never), [Some(true), Some(false), None]);
+        assert_eq!(check(1, 20).now_or_never(), Some(true), "its own lock stopped a check");
+        drop(lock);
+        assert_eq!((&mut checks[2]).now_or_never(), Some(true));
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! * `span_locks`: per-range locks that order `DeleteRange` with transactional writes.
 //! * `max_ts`: the highest read timestamp and the in-memory locks, for async commit and 1PC.
 //! * `lock_waits`: wait queues for pessimistic locks; `key_hash`: the key hash in deadlock errors.
+//! * `reservations`: spans that younger writers leave alone. `pushed`: commits that readers may not push again.
 //! * `parked`: rows that wait to be proposed with the next write of their key.
 //! * `contention`: conflict counts by range, for metrics. `owners`: who has each open transaction.
 
@@ -16,4 +17,6 @@ pub(crate) mod lock_waits;
 pub(crate) mod max_ts;
 pub(crate) mod owners;
 pub(crate) mod parked;
+pub(crate) mod pushed;
+pub(crate) mod reservations;
 pub(crate) mod span_locks;

@@ -37,7 +37,7 @@ impl Owners {
     /// Records that `sender` has taken or renewed a lock. The first sender stays the owner.
     pub(crate) fn record(&self, start_ts: Timestamp, ttl_ms: u64, sender: &SenderName) {
         // A node takes locks only for others.
-        if matches!(sender, SenderName::Node) {
+        if matches!(sender, SenderName::Node | SenderName::Peer(_)) {
             return;
         }
         let expires_ms = start_ts.physical_ms().saturating_add(ttl_ms);

@@ -8,6 +8,7 @@ use cribwork_types::BoxFuture;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
+use crate::request::carried::{carried_spans, checked_keys, read_spans};
 use crate::request::kind::Kind;
 use crate::request::needs::Needs;
 use crate::request::response::KvResponse;
@@ -94,10 +95,13 @@ macro_rules! calls {
 
 calls! {
     Get: GetRequest => GetResponse;
-    BatchGet: BatchGetRequest => BatchGetResponse = |it| list(&it.keys, Bytes::len);
+    BatchGet: BatchGetRequest => BatchGetResponse = |it| {
+        let spans = carried_spans(it).map(|it| size_of_val(it) + span(it));
+        list(&it.keys, Bytes::len) + list(checked_keys(it), Bytes::len) + spans.sum::<usize>()
+    };
     Scan: ScanRequest => ScanResponse;
     Prewrite: PrewriteRequest => PrewriteResponse[kv_prewrite] = |it| {
-        list(&it.mutations, mutation) + list(&it.secondaries, Bytes::len)
+        list(&it.mutations, mutation) + list(&it.secondaries, Bytes::len) + list(read_spans(it), span)
     }, holds locks if |it| it.for_update_ts > 0;
     PessimisticLock: PessimisticLockRequest
         => PessimisticLockResponse[kv_pessimistic_lock] = |it| {

@@ -38,6 +38,7 @@ kinds! {
     ScanLock = "kv_scan_lock",
     ResolveLock = "kv_resolve_lock",
     Refresh = "refresh",
+    Reserve = "reserve",
     Traces = "traces",
     DeleteRange = "kv_delete_range",
     UnsafeDestroyRange = "unsafe_destroy_range",
@@ -66,6 +67,7 @@ impl Kind {
                 | Self::Scan
                 | Self::ScanLock
                 | Self::Refresh
+                | Self::Reserve
                 | Self::Traces
                 | Self::RawGet
                 | Self::RawBatchGet

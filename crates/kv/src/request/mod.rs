@@ -11,9 +11,11 @@
 //! * `view`: an engine snapshot as an MVCC read view. `overlay`: one with rows that are not written yet.
 //! * `keyspace`: the keys of a V2 request. `hiding`: what a V1 request must not see or change.
 //! * `one_shot`: the steps and results of one-shot transactions.
+//! * `carried`: the checks and reservations that travel in other requests.
 //! * `load`: samples a request's keys for load-based splitting.
 
 pub(crate) mod call;
+pub(crate) mod carried;
 pub(crate) mod checks;
 pub(crate) mod context;
 pub(crate) mod failure;

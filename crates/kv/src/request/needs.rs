@@ -23,6 +23,7 @@ use cribwork_proto::kvrpcpb::{
 use cribwork_types::redact::Shown;
 use cribwork_types::{KeyRange, Timestamp, mutant};
 
+use crate::request::carried::{carried_spans, checked_keys, read_spans};
 use crate::request::context::scanned;
 
 /// A transaction that is older than this needs the right `hold` to take or keep locks, which hold back GC.
@@ -42,6 +43,15 @@ pub(crate) trait Needs {
 
 fn span(rights: &Rights, access: Access, space: Space, keys: &KeyRange) -> Result<(), Need> {
     rights.check_span(access, space, &keys.start, &keys.end)
+}
+
+/// Checks spans whose changes a response would reveal. A leader checks them with the node's rights.
+fn readable<'s>(
+    rights: &Rights,
+    spans: impl Iterator<Item = &'s kvrpcpb::KeyRange>,
+) -> Result<(), Need> {
+    let mut spans = spans.filter(|_| !mutant!("checked-reads-unauthorized"));
+    spans.try_for_each(|span| rights.check_span(Read, Txn, &span.start_key, &span.end_key))
 }
 
 fn lock_age(rights: &Rights, start_ts: u64, now_ms: u64) -> Result<(), Need> {
@@ -90,7 +100,10 @@ macro_rules! needs {
 
 needs! {
     GetRequest => |it, rights| rights.check_keys(Read, Txn, [&it.key]);
-    BatchGetRequest => |it, rights| rights.check_keys(Read, Txn, &it.keys);
+    BatchGetRequest => |it, rights| {
+        rights.check_keys(Read, Txn, it.keys.iter().chain(checked_keys(it)))?;
+        readable(rights, carried_spans(it))
+    };
     ScanRequest => |it, rights| {
         span(rights, Read, Txn, &scanned(it.start_key.clone(), it.end_key.clone(), it.reverse))
     };
@@ -111,6 +124,7 @@ needs! {
 
     PrewriteRequest => |it, rights, now_ms| {
         new_locks(rights, &it.mutations, &it.primary_lock, &it.secondaries)
+            .and(readable(rights, read_spans(it).iter()))
             .and(lock_age(rights, it.start_version, now_ms))
     };
     PessimisticLockRequest => |it, rights, now_ms| {

@@ -4,7 +4,6 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 use cribwork_auth::{Access, Need, Rights, Space};
-use cribwork_mvcc::ReadSpan;
 use cribwork_mvcc::one_shot::{
     Change, Condition, OneShot, Protocol, Reason, Receipt, Repeatable, State, Step,
 };
@@ -14,9 +13,10 @@ use cribwork_proto::kvrpcpb::{self, Context, PrewriteRequest, PrewriteResponse};
 use cribwork_types::keyspace::Mode;
 use cribwork_types::limits::{ONE_SHOT_BYTES_MAX, ONE_SHOT_KEYS_MAX, ONE_SHOT_OPERATIONS_MAX};
 use cribwork_types::redact::Shown;
-use cribwork_types::{KeyRange, Timestamp, mutant};
+use cribwork_types::{Timestamp, mutant};
 
 use crate::request::call::{Call, list};
+use crate::request::carried::read_spans;
 use crate::request::checks;
 use crate::request::failure::Failure;
 use crate::request::kind::Kind;
@@ -40,10 +40,13 @@ impl OneShotRequest {
         self.0.one_shot.as_ref().map(|part| Timestamp(part.read_ts)).filter(|ts| ts.get() > 0)
     }
 
-    /// Validates the request, and takes out its transaction and the spans that a 1PC has read.
-    pub(crate) fn take_transaction(&mut self) -> Result<(OneShot, Vec<ReadSpan>), Failure> {
+    /// Validates the request, and takes out its transaction and the spans of its own range that a 1PC has read.
+    pub(crate) fn take_transaction(
+        &mut self,
+    ) -> Result<(OneShot, Vec<kvrpcpb::KeyRange>), Failure> {
         self.check()?;
-        let (read_ts, request) = (self.read_ts(), &mut self.0);
+        let read_ts = self.read_ts();
+        let request = &mut self.0;
         let protocol = match (request.try_one_pc, request.use_async_commit) {
             (true, _) => Protocol::OnePhase,
             (false, true) => Protocol::Async {
@@ -59,16 +62,13 @@ impl OneShotRequest {
         };
         let part = request.one_shot.take().unwrap_or_default();
         let steps = part.steps.into_iter().map(|it| step(it, read_ts)).collect::<Result<_, _>>()?;
-        let (read_ts, only_looks) = (Timestamp(part.read_ts), part.only_receipt);
+        let read_ts = Timestamp(part.read_ts);
+        let only_looks = part.only_receipt;
         let repeatable = part.receipt[..].try_into().ok();
         let repeatable = repeatable.map(|receipt| Repeatable { receipt, read_ts, only_looks });
-        let read = |it: kvrpcpb::KeyRange| ReadSpan {
-            keys: KeyRange::new(it.start_key, it.end_key),
-            from: read_ts,
-        };
         let start_ts = Timestamp(request.start_version);
         let txn = OneShot { steps, start_ts, protocol, repeatable };
-        Ok((txn, part.reads.into_iter().map(read).collect()))
+        Ok((txn, part.reads))
     }
 
     /// Checks the fields of a transaction that has read a snapshot.
@@ -131,7 +131,8 @@ impl Call for OneShotRequest {
     }
 
     fn weight(&self) -> usize {
-        let reads = list(self.reads(), |it| it.start_key.len() + it.end_key.len());
+        let bounds = |it: &kvrpcpb::KeyRange| it.start_key.len() + it.end_key.len();
+        let reads = list(self.reads(), bounds) + list(read_spans(&self.0), bounds);
         list(self.steps(), step_bytes) + list(&self.0.secondaries, Bytes::len) + reads
     }
 }

@@ -80,6 +80,13 @@ impl LatchGuard {
         self.exclusive.as_ref().and(self.memory_lock.as_ref()).map(|lock| lock.commit_ts)
     }
 
+    /// See [`MemoryLock::begin_check`].
+    pub(super) fn begin_check(&self, start_ts: Timestamp, commit_ts: Timestamp) {
+        if let Some(lock) = &self.memory_lock {
+            lock.begin_check(start_ts, commit_ts);
+        }
+    }
+
     /// True if another command waits for this guard to be dropped.
     pub(super) fn has_waiters(&self) -> bool {
         // A queued writer blocks new readers of this lock.

@@ -17,6 +17,7 @@
 //! * `snapshot`: snapshots for reads. `paged_scan`: long scans in steps. `disk_reads`: steps that wait for the disk.
 //! * `read_index`: follower reads. `closed_ts`: stale reads at a closed timestamp.
 //! * `read_check`: checks at a commit timestamp that what a transaction has read is unchanged.
+//! * `one_round`: has all ranges do that between the evaluation of a 1PC and its proposal.
 //! * `commit_wait`: lets a read wait for the in-flight commit that removes a lock.
 //! * `latching`: acquires what a write holds. `write`: evaluates and proposes it. `parking`: parks it instead.
 //! * `lock_wait`: waits for another transaction's lock, with deadlock detection.
@@ -35,10 +36,11 @@ pub(crate) mod flow_control;
 pub(crate) mod keyspaces;
 pub(crate) mod latching;
 pub(crate) mod lock_wait;
+pub(crate) mod one_round;
 pub(crate) mod one_shot;
 pub(crate) mod paged_scan;
 pub(crate) mod parking;
-mod read_check;
+pub(crate) mod read_check;
 mod read_index;
 pub(crate) mod relay;
 mod safe_point;
@@ -47,8 +49,8 @@ mod timestamps;
 pub(crate) mod write;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use cribwork_multiraft::{MultiRaft, Replica};
@@ -64,6 +66,7 @@ use self::covering::RelayState;
 use self::disk_reads::DiskReads;
 use self::flow_control::FlowControl;
 use self::keyspaces::KnownKeyspaces;
+use self::one_round::RemoteReads;
 use self::one_shot::OneShotGroups;
 use self::read_index::ReadIndexBatcher;
 use self::timestamps::SharedOracle;
@@ -72,6 +75,8 @@ use crate::concurrency::lock_waits::LockWaits;
 use crate::concurrency::max_ts::MaxTs;
 use crate::concurrency::owners::Owners;
 use crate::concurrency::parked::ParkedRows;
+use crate::concurrency::pushed::Pushed;
+use crate::concurrency::reservations::Reservations;
 use crate::concurrency::span_locks::SpanLocks;
 use crate::metrics::KvMetrics;
 use crate::parts::{KvLimits, KvParts, MessageLimits, RangeOps};
@@ -96,6 +101,10 @@ pub(crate) struct Scheduler {
     pub(crate) latches: Arc<Latches>,
     pub(crate) parked: Arc<ParkedRows>,
     pub(crate) owners: Owners,
+    pub(crate) reservations: Reservations,
+    pub(crate) pushed: Pushed,
+    /// Without it, a transaction that has read other ranges commits in two phases.
+    pub(crate) remote_reads: OnceLock<Arc<dyn RemoteReads>>,
     spans: SpanLocks,
     one_shots: Arc<OneShotGroups>,
     pub(crate) admission: Arc<Admission>,
@@ -120,7 +129,8 @@ impl Scheduler {
         messages: MessageLimits,
         admission: Arc<Admission>,
     ) -> Arc<Self> {
-        let (ranges, runtime) = (parts.ranges.clone(), parts.runtime.clone());
+        let ranges = parts.ranges.clone();
+        let runtime = parts.runtime.clone();
         Arc::new(Self {
             tracer: Tracer::new(parts.store, runtime.clone(), parts.metrics.clone()),
             disk: DiskReads::new(runtime.clone(), parts.metrics.offloaded_reads.clone()),
@@ -144,6 +154,9 @@ impl Scheduler {
             metrics: parts.metrics,
             parked: Arc::default(),
             owners: Owners::default(),
+            reservations: Reservations::default(),
+            pushed: Pushed::default(),
+            remote_reads: OnceLock::new(),
             spans: SpanLocks::default(),
             one_shots: Arc::default(),
             admission,
@@ -215,6 +228,7 @@ impl Scheduler {
         self.spans.retain(is_local);
         self.max_ts.retain(is_local);
         self.keyspaces.retain(is_local);
+        self.reservations.remove_lapsed(self.runtime.now());
         self.read_indexes.closed.lock().retain(|range, _| is_local(*range));
     }
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_mvcc::one_shot::{Change, Evaluation, OneShot, Outcome, Protocol, evaluate};
-use cribwork_mvcc::{CommitMode, LockInfo, LockKind, ReadSpan};
+use cribwork_mvcc::{CommitMode, LockInfo, LockKind};
 use cribwork_proto::kvrpcpb::Context;
 use cribwork_types::{Cf, RuntimeExt, Timestamp, WriteBatch, mutant};
 
@@ -28,8 +28,9 @@ use crate::request::failure::Failure;
 use crate::request::origin::Origin;
 use crate::scheduler::Scheduler;
 use crate::scheduler::latching::Locking;
+use crate::scheduler::one_round::{Reads, Round};
 use crate::scheduler::snapshot::RangeSnapshot;
-use crate::scheduler::write::Urgency;
+use crate::scheduler::write::{Evaluated, Urgency};
 use crate::trace::Stage;
 
 /// How long a group waits for the oracle, while it holds its latches.
@@ -41,12 +42,13 @@ const WANTED_TTL_MS: u64 = 3000;
 pub(crate) type LockRule = fn(&RangeSnapshot<'_>, &Part) -> Result<(), Failure>;
 
 /// A validated request.
+#[derive(Clone)]
 pub(crate) struct Part {
     pub(crate) txn: OneShot,
     /// The snapshot that the transaction has read, if any.
     pub(crate) read_ts: Option<Timestamp>,
     /// What a 1PC has read besides its keys.
-    pub(crate) reads: Vec<ReadSpan>,
+    pub(crate) reads: Option<Reads>,
     pub(crate) context: Option<Context>,
     pub(crate) origin: Origin,
     pub(crate) lock_rule: LockRule,
@@ -62,10 +64,14 @@ pub(crate) struct Attempt {
 }
 
 /// The result of an [`Attempt`].
-pub(crate) struct Answer {
-    pub(crate) outcome: Outcome,
-    /// For [`Outcome::Locked`], a place in the queue of the first lock, unless too many requests wait.
-    pub(crate) waiter: Option<Waiter>,
+pub(crate) enum Answer {
+    Evaluated {
+        outcome: Outcome,
+        /// For [`Outcome::Locked`], a place in the queue of the first lock, unless too many requests wait.
+        waiter: Option<Waiter>,
+    },
+    /// Its reads could not be checked at once. Nothing is written.
+    Declined,
 }
 
 /// The groups of a store.
@@ -85,6 +91,19 @@ struct GroupResult {
     timestamps: Timestamps,
     /// How many transactions it commits.
     commits: u64,
+}
+
+/// The timestamp at which the batch of a group of one would commit its transaction.
+fn new_commit(evaluated: &Evaluated<GroupResult>) -> Option<Timestamp> {
+    let (batch, result) = evaluated.outcome.as_ref().ok()?;
+    match result.answers[..] {
+        [Ok(Answer::Evaluated { outcome: Outcome::Committed { commit_ts, .. }, .. })]
+            if !batch.is_empty() =>
+        {
+            Some(commit_ts)
+        }
+        _ => None,
+    }
 }
 
 impl Part {
@@ -131,7 +150,7 @@ impl Scheduler {
         let attempt = Attempt { part: part.clone(), wake_up };
         // An async commit keeps its locks, so the others of its group would only find them. Reads are checked after
         // the evaluation, when the others may depend on the writes.
-        let answer = if part.txn.protocol == Protocol::OnePhase && part.reads.is_empty() {
+        let answer = if part.txn.protocol == Protocol::OnePhase && part.reads.is_none() {
             let turn = self.one_shots.enter(attempt, part.slots(), part.bytes);
             let turn = Stage::Latches.wait(pin!(turn)).await;
             match turn {
@@ -158,7 +177,8 @@ impl Scheduler {
         keys.sort_unstable();
         keys.dedup();
         let oldest = group.iter().map(|it| it.part.txn.start_ts).min().unwrap_or_default();
-        let (locking, count) = (Locking::MemoryLocks(keys, oldest.next()), group.len());
+        let locking = Locking::MemoryLocks(keys, oldest.next());
+        let count = group.len();
         let written = self.write_group(leader.context.as_ref(), locking, group).await;
         written.unwrap_or_else(|failure| (0..count).map(|_| Err(failure.clone())).collect())
     }
@@ -176,15 +196,15 @@ impl Scheduler {
         if let Some(timestamps) = timestamps {
             self.reach(timestamps).await?;
         }
-        if let ([Attempt { part, .. }], Ok((batch, result))) = (&*group, &evaluated.outcome)
-            && let [Ok(Answer { outcome: Outcome::Committed { commit_ts, .. }, .. })] =
-                result.answers[..]
-            && !(part.reads.is_empty() || batch.is_empty() || mutant!("one-phase-reads-unchecked"))
+        if let [Attempt { part, .. }] = &*group
+            && let Some(reads) = &part.reads
+            && let Some(commit_ts) = new_commit(&evaluated)
         {
-            let (target, start_ts) = (&evaluated.target, part.txn.start_ts);
-            let check = self.check_reads_at_once(target, &part.reads, start_ts, commit_ts);
-            if let Err(failure) = Box::pin(check).await {
-                evaluated.outcome = Err(failure);
+            let start_ts = part.txn.start_ts;
+            let check =
+                self.check_before_proposal(&mut evaluated, context, reads, start_ts, commit_ts);
+            if matches!(Box::pin(check).await, Round::Declined) {
+                return Ok(vec![Ok(Answer::Declined)]);
             }
         }
         let result = self.complete(evaluated, Urgency::Immediate).await?;
@@ -225,7 +245,8 @@ impl Scheduler {
         snapshot: &RangeSnapshot<'_>,
         group: &mut [Attempt],
     ) -> Result<(WriteBatch, GroupResult), Failure> {
-        let (mut checked, mut txns) = (Vec::with_capacity(group.len()), Vec::new());
+        let mut checked = Vec::with_capacity(group.len());
+        let mut txns = Vec::new();
         for Attempt { part, .. } in group.iter() {
             let check = self.check_part(snapshot, part);
             match check {
@@ -243,7 +264,8 @@ impl Scheduler {
             max_ts: highest_ts.prev().max(read_ts),
         };
         // Nothing is read from here on, so what follows is not repeated after a cache miss.
-        let (mut outcomes, mut answers) = (outcomes.into_iter(), Vec::with_capacity(group.len()));
+        let mut outcomes = outcomes.into_iter();
+        let mut answers = Vec::with_capacity(group.len());
         let mut commits = u64::from(written);
         for (attempt, check) in group.iter_mut().zip(checked) {
             answers.push(check.map(|()| {
@@ -266,7 +288,8 @@ impl Scheduler {
         outcome: Outcome,
         batch: &mut WriteBatch,
     ) -> Answer {
-        let (range, wanted) = (snapshot.range.id, |key| part.wanted(key, self.clock.now_ms()));
+        let range = snapshot.range.id;
+        let wanted = |key| part.wanted(key, self.clock.now_ms());
         // An async commit runs alone, so the batch is its own. Its locks must not overtake an older waiter.
         if matches!(outcome, Outcome::Prewritten { .. })
             && !batch.is_empty()
@@ -274,7 +297,7 @@ impl Scheduler {
                 self.lock_waits.yield_to_older(range, part.keys().map(wanted))
         {
             *batch = WriteBatch::new();
-            return Answer { outcome: Outcome::Locked(vec![lock]), waiter };
+            return Answer::Evaluated { outcome: Outcome::Locked(vec![lock]), waiter };
         }
         let waiter = match &outcome {
             Outcome::Locked(locks) => locks.first().and_then(|lock| {
@@ -286,7 +309,7 @@ impl Scheduler {
         if let Some(waiter) = waiter.as_ref().filter(|_| part.txn.protocol == Protocol::OnePhase) {
             waiter.share_turn();
         }
-        Answer { outcome, waiter }
+        Answer::Evaluated { outcome, waiter }
     }
 
     /// Advances the oracle, and then `max_ts`, so that later commits of this store lie above the group's records.

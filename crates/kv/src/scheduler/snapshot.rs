@@ -59,6 +59,16 @@ impl Scheduler {
         ts: Timestamp,
     ) -> Result<ReadHandle, Failure> {
         self.prepare_read(target.replica.range_id(), read_set, ts).await?;
+        self.read_prepared(target, read_set, ts).await
+    }
+
+    /// As [`Self::read_at`], for a caller that has raised `max_ts` and waited for the in-memory locks.
+    pub(super) async fn read_prepared(
+        &self,
+        target: &Target,
+        read_set: ReadSet<'_>,
+        ts: Timestamp,
+    ) -> Result<ReadHandle, Failure> {
         let read = pin!(self.linearizable_snapshot(target, read_set, ts));
         Ok(self.keyspaces.hide(target, Stage::Replication.wait(read).await?))
     }

@@ -39,7 +39,7 @@ pub(crate) struct Evaluated<A> {
     pub(super) token: WriteToken,
     pub(super) guard: LatchGuard,
     /// The batch to write, which may be empty, and the response once it is applied.
-    pub(super) outcome: Result<(WriteBatch, A), Failure>,
+    pub(crate) outcome: Result<(WriteBatch, A), Failure>,
 }
 
 impl Scheduler {
@@ -108,7 +108,7 @@ impl Scheduler {
     }
 
     /// Proposes an evaluated write, or confirms leadership if there is nothing to write.
-    pub(super) async fn complete<A>(
+    pub(crate) async fn complete<A>(
         self: &Arc<Self>,
         evaluated: Evaluated<A>,
         urgency: Urgency,

@@ -251,3 +251,23 @@ async fn an_invalid_refresh_is_refused() {
     assert_eq!(node.call(split).await.region_error, None);
     assert!(node.call(old).await.region_error.unwrap().epoch_not_match.is_some());
 }
+
+#[tokio::test(start_paused = true)]
+async fn readers_push_a_commit_only_once() {
+    let node = Node::single().await;
+    assert_eq!(node.call(prewrite(&node, ts(30), &["b"])).await.errors, []);
+    let push = |at| CheckTxnStatusRequest {
+        context: node.context(LOW),
+        primary_key: "b".into(),
+        lock_ts: ts(30),
+        caller_start_ts: ts(at),
+        current_ts: ts(at),
+        ..Default::default()
+    };
+    assert_eq!(node.call(push(50)).await.action(), Action::MinCommitTsPushed);
+    assert!(commit(&node, ts(30), ts(40), &["b"]).await.error.unwrap().commit_ts_expired.is_some());
+    assert_eq!(node.call(push(70)).await.action(), Action::NoAction, "a second reader pushed");
+    let late = commit(&node, ts(30), ts(40), &["b"]).await;
+    assert!(late.error.is_some(), "a late commit fell below the first reader");
+    assert_eq!(commit(&node, ts(30), ts(60), &["b"]).await.error, None);
+}

@@ -14,6 +14,7 @@ use cribwork_rpc::dialect::Dialect;
 use cribwork_types::Timestamp;
 
 use crate::api::batch::Dispatcher;
+use crate::request::carried::{CheckRequest, ReserveRequest};
 use crate::request::one_shot::OneShotRequest;
 use crate::request::origin::Origin;
 use crate::testing::{LOW, Node};
@@ -82,6 +83,30 @@ async fn a_lock_names_only_keys_that_its_user_may_write() {
         assert!(outcome.is_err(), "a lock names a key that its user may not write");
     }
     assert_eq!(scheduler.serve(own, alice()).await.unwrap(), PrewriteResponse::default());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_checked_or_reserved_span_needs_the_right_to_read_it() {
+    let node = Node::single().await;
+    let scheduler = &node.service.scheduler;
+    for (end_key, is_allowed) in [("d", false), ("b", true)] {
+        let spans = vec![KeyRange { start_key: "a".into(), end_key: end_key.into() }];
+        let own = prewrite(&node, "a", "a");
+        let read_ts = own.start_version;
+        let carrier =
+            BatchGetRequest { context: node.context(LOW), version: read_ts, ..Default::default() };
+        let check = ReadCheck { read_ts, spans: spans.clone(), ..Default::default() };
+        let check = BatchGetRequest { check: Some(Box::new(check)), ..carrier.clone() };
+        let reservation = Reservation { spans: spans.clone(), ..Default::default() };
+        let reserve = BatchGetRequest { reservation: Some(Box::new(reservation)), ..carrier };
+        let commit = PrewriteRequest { reads: Some(Box::new(Reads { read_ts, spans })), ..own };
+        let served = [
+            scheduler.serve(CheckRequest(check), alice()).await.is_ok(),
+            scheduler.serve(ReserveRequest(reserve), alice()).await.is_ok(),
+            scheduler.serve(commit, alice()).await.is_ok(),
+        ];
+        assert_eq!(served, [is_allowed; 3], "the right on a span was not checked");
+    }
 }
 
 #[tokio::test(start_paused = true)]

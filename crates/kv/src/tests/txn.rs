@@ -289,7 +289,8 @@ async fn reads_return_the_commit_timestamp_on_request() {
     assert_eq!(node.call(one).await.commit_ts, ts(20));
     let (context, keys) = (node.context(LOW), vec!["a".into(), "b".into(), "c".into()]);
     let version = ts(50);
-    let many = BatchGetRequest { context, keys, version, need_commit_ts: true };
+    let many =
+        BatchGetRequest { context, keys, version, need_commit_ts: true, ..Default::default() };
     let pairs = node.call(many.clone()).await.pairs;
     assert_eq!(pairs.iter().map(|it| it.commit_ts).collect::<Vec<_>>(), [ts(20), ts(21)]);
 

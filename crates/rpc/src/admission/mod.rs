@@ -565,6 +565,14 @@ impl Permit {
         self.release(false);
     }
 
+    /// As [`Self::leave_window`], for a call of [`Lane::Coordinator`]. It stays if the node holds as many requests as
+    /// that lane's queue may, because the commands of the calls that run must find room.
+    pub fn wait_for_others(&mut self) {
+        if self.admission.check_limits(Eighths::TO_QUEUE_MORE_COORDINATED).is_ok() {
+            self.leave_window();
+        }
+    }
+
     /// The request waits to run with others as one command. Most such requests leave the window, because smaller
     /// batches would be hardly any faster, and would get less done. Call it once.
     pub fn join_batch(&mut self) {

@@ -1,6 +1,7 @@
 //! The gRPC port, which carries all of the node's services. Most are behind a gate that opens when the node becomes a
 //! member of a cluster, so the listener is never restarted.
 
+use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -24,6 +25,7 @@ use cribwork_transport::tune_server;
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
 use cribwork_types::{Runtime, RuntimeExt};
 use futures::FutureExt;
+use futures::future::{Either, select};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::transport::Server;
@@ -34,7 +36,7 @@ use tower::util::MapResponseLayer;
 
 use super::BootstrapHook;
 use super::admission::Admission;
-use super::coordinator::CoordinatorService;
+use super::coordinator::{Clients, CoordinatorService};
 use super::http::{LinkService, NodeHandle};
 use super::init_service::InitService;
 use super::inspect_service::InspectService;
@@ -60,6 +62,7 @@ pub(crate) struct NodeServices {
     pub(crate) guard: Arc<Guard>,
     pub(crate) admission: Arc<admission::Admission>,
     pub(crate) handle: NodeHandle,
+    pub(crate) clients: Arc<Clients>,
     pub(crate) forwarder: Arc<Forwarder>,
     pub(crate) drain: Drain,
     pub(crate) wrong_port: cribwork_pd::WrongPort,
@@ -75,13 +78,13 @@ pub(crate) async fn serve<H: Health>(
     runtime: Arc<dyn Runtime>,
     stop: CancellationToken,
 ) {
-    let NodeServices { node, bootstrap, guard, admission, handle, forwarder, drain, wrong_port } =
-        services;
+    let NodeServices { node, bootstrap, guard, admission, handle, clients, drain, .. } = services;
     let (address, connections) = (incoming.address(), incoming.into_stream(drain.begun.clone()));
     let security = SecurityService(node.clone());
     let (quota, addressee, relay) = (Arc::new(quota), handle.clone(), handle.clone());
     let init = AdminServer::new(InitService::new(node.clone(), bootstrap.clone()));
-    let coordinator = CoordinatorService::server(handle.clone(), admission.clone(), drain.clone());
+    let coordinator =
+        CoordinatorService::server(handle.clone(), clients, admission.clone(), drain.clone());
     let router = builder()
         .layer(MapResponseLayer::new(limit_status::<Body>))
         .layer(layer_fn(PdHttp))
@@ -92,12 +95,12 @@ pub(crate) async fn serve<H: Health>(
             guard: guard.clone(),
             admission: admission.clone(),
             quota: quota.clone(),
-            wrong_port: wrong_port.clone(),
+            wrong_port: services.wrong_port.clone(),
         }))
         .layer(layer_fn(move |inner| Relaying {
             inner,
             node: relay.clone(),
-            forwarder: forwarder.clone(),
+            forwarder: services.forwarder.clone(),
         }))
         .add_service(gates.tikv)
         .add_service(gates.txn)
@@ -128,12 +131,9 @@ pub(crate) async fn serve<H: Health>(
     let serving =
         with_reflection(router).serve_with_incoming_shutdown(connections, std::future::pending());
     let limit = stop.cancelled().then(|()| runtime.sleep(GRACE));
-    tokio::select! {
-        served = serving => if let Err(error) = served {
-            tracing::error!(%address, %error, "the gRPC server failed");
-            runtime.report_panic("grpc");
-        },
-        () = limit => {}
+    if let Either::Left((Err(error), _)) = select(pin!(serving), pin!(limit)).await {
+        tracing::error!(%address, %error, "the gRPC server failed");
+        runtime.report_panic("grpc");
     }
 }
 

@@ -14,7 +14,7 @@
 //! - `etcd_host`: what the ports of `cribwork-etcdport` need from the node.
 
 mod admission;
-mod coordinator;
+pub(crate) mod coordinator;
 mod etcd_host;
 pub(crate) mod grpc;
 pub(crate) mod http;

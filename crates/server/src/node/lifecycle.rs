@@ -33,6 +33,7 @@ use tonic_health::pb::health_server::{Health, HealthServer};
 use super::bootstrap::Bootstrapper;
 use super::supervisor::Supervisor;
 use super::{join, open_store};
+use crate::api::coordinator::Clients;
 use crate::api::grpc::{self, NodeServices};
 use crate::api::http::{self, NodeHandle};
 use crate::api::wrong_port;
@@ -154,6 +155,7 @@ impl Node {
             guard,
             inbound_bytes: InboundBytes::new(limits.inbound(), &runtime),
             gates: Gates::default(),
+            remote_reads: Default::default(),
             health,
             monitor: Arc::default(),
             inspect: InspectState::new(runtime.now(), grpc.limiter(), data_dir, namespaces),
@@ -223,7 +225,10 @@ fn start_servers(
     let handle = NodeHandle::new(state);
     let grpc_drain = Drain::new(stop, [grpc.limiter()]);
     let etcd_drain = Drain::new(stop, etcd.iter().map(|port| port.incoming.limiter()));
+    let clients = Arc::new(Clients::new(handle.clone()));
+    state.remote_reads.get_or_init(|| clients.clone());
     let services = NodeServices {
+        clients,
         forwarder: Arc::new(state.forwarder()),
         drain: grpc_drain.clone(),
         wrong_port: wrong_port::message(state),

@@ -112,8 +112,7 @@ pub(crate) async fn start(
         limits: node.config.limits.commands_within(node.engine.disk_space()),
         metrics: KvMetrics::register_with(&mut node.registry.lock(), responses),
     };
-    node.admission.limit_request_bytes(kv.limits.bytes_in_flight_max);
-    let kv = KvService::with_admission(kv, node.config.limits.messages(), node.admission.clone());
+    let kv = start_kv(node, kv);
     open_gates(node, &kv, &pd);
     let parts = Started { multi, pd, ranges, queue, kv: kv.clone(), writer };
     start_feed(node, &identity, &parts);
@@ -139,6 +138,16 @@ pub(crate) async fn start(
     monitor::start(node);
     tracing::info!(cluster = %identity.cluster, %store, "running as a member of the cluster");
     Ok(())
+}
+
+fn start_kv(node: &NodeState, parts: KvParts) -> KvService {
+    node.admission.limit_request_bytes(parts.limits.bytes_in_flight_max);
+    let kv =
+        KvService::with_admission(parts, node.config.limits.messages(), node.admission.clone());
+    if let Some(remote) = node.remote_reads.get() {
+        kv.set_remote_reads(remote.clone());
+    }
+    kv
 }
 
 fn open_placement(

@@ -1,12 +1,13 @@
 //! State shared by all services of a node, before and after it becomes a member of a cluster.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cribwork_config::NodeSettings;
 use cribwork_engine::{Engine, EngineError};
+use cribwork_kv::RemoteReads;
 use cribwork_kv::gateway::Forwarder;
 use cribwork_multiraft::Replica;
 use cribwork_net::{InboundBytes, Tunnels};
@@ -59,6 +60,8 @@ pub(crate) struct NodeState {
     pub(crate) admission: Arc<Admission>,
     pub(crate) inbound_bytes: InboundBytes,
     pub(crate) gates: Gates,
+    /// How the store's leaders reach other ranges. It is set before the store starts.
+    pub(crate) remote_reads: OnceLock<Arc<dyn RemoteReads>>,
     pub(crate) health: HealthReporter,
     pub(crate) monitor: Arc<MonitorState>,
     pub(crate) inspect: InspectState,

@@ -18,6 +18,9 @@ use tonic::transport::Channel;
 use super::client::Client;
 use super::harness::TestNode;
 
+mod contention;
+mod one_round;
+
 struct Fixture {
     sdk: Sdk,
     coordinator: CoordinatorClient<Channel>,
@@ -93,10 +96,16 @@ impl Fixture {
 
     /// The commands that the key-value service has proposed.
     fn proposals(&self) -> u64 {
+        self.counter("proposals_total")
+    }
+
+    /// A counter of the key-value service.
+    fn counter(&self, name: &str) -> u64 {
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &self.node.node().registry().lock())
             .unwrap();
-        let line = text.lines().find_map(|it| it.strip_prefix("cribwork_kv_proposals_total "));
+        let prefix = format!("cribwork_kv_{name} ");
+        let line = text.lines().find_map(|it| it.strip_prefix(&prefix));
         line.unwrap().parse().unwrap()
     }
 }
@@ -150,7 +159,7 @@ fn a_commit_conflicts_exactly_if_what_it_read_has_changed() {
             f.put(key, "5");
             let before = f.get("b");
             let is_conflict =
-                f.commit(&request).unwrap() == Outcome::Conflict(Conflict { key: key.into() });
+                matches!(f.commit(&request).unwrap(), Outcome::Conflict(it) if it.key == key);
             assert_eq!(is_conflict, conflicts, "a wrong outcome after a change of {key}");
             assert_eq!(f.get("b") == before, conflicts);
         }
@@ -183,7 +192,7 @@ fn a_commit_waits_for_a_lock_in_what_it_read() {
         assert_eq!(client.tikv.kv_commit(finish).await.unwrap().into_inner().error, None);
         commit.await.unwrap().into_inner().outcome
     });
-    assert_eq!(outcome, Some(Outcome::Conflict(Conflict { key: "d".into() })));
+    assert!(matches!(&outcome, Some(Outcome::Conflict(it)) if it.key == "d"), "{outcome:?}");
 }
 
 #[test]

@@ -431,6 +431,8 @@ pub struct Workers {
     pub(crate) one_shot: u64,
     /// Transactions that commit after a read at the commit timestamp of a younger one.
     pub(crate) overtaken: u64,
+    /// Transactions that each read what others write, in another range.
+    pub(crate) skew: u64,
     #[serde(skip)]
     layout: Layout,
     /// The fault of a network scenario, whose own workers replace all others.
@@ -506,6 +508,7 @@ impl Plan {
                 mortal: 0,
                 straggler: 0,
                 overtaken: 0,
+                skew: 0,
                 client_go: 0,
                 backup: u64::from(workload == Workload::Backups),
                 feed: u64::from(workload == Workload::Feeds),

@@ -179,6 +179,14 @@ static NAMED_ONLY: &[Scenario] = {
             900,
             one_shots,
         ),
+        // Transactions write in one range and read in another, while their checks are late and leaders and bounds change.
+        scenario(
+            "write-skew",
+            &[TransferLeader, TransferLeader, Split, Merge],
+            &[LoseAnswer],
+            700,
+            write_skew,
+        ),
         // The oracle is ahead of its clock after each crash, so only requests advance it between its ticks.
         scenario("one-shot-timestamps", &[CrashPlacement], &[], 6000, few_one_shots),
         // The same oracle, with transactions that commit just above a read at another's commit timestamp.
@@ -414,6 +422,14 @@ fn one_shots(plan: &mut Plan) {
     let workers = &mut plan.workers;
     (workers.one_shot, workers.bank, workers.register, workers.client_go) = (8, 1, 1, 2);
     (plan.modes.pessimistic, plan.modes.serializable) = (50, 50);
+}
+
+fn write_skew(plan: &mut Plan) {
+    light(plan);
+    plan.workers.skew = 8;
+    plan.workers.register = 1;
+    plan.modes.pessimistic = 20;
+    plan.modes.serializable = 100;
 }
 
 /// So few timestamps are taken that a commit ahead of the oracle is still ahead when it is acknowledged.

@@ -52,6 +52,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_checker::{Op, Outcome};
 use cribwork_client::{Client, ClientError, ClientOptions, Connector, GrpcConnector};
+use cribwork_proto::cribwork::coordinator::Ticket;
 use cribwork_types::StoreId;
 use parking_lot::Mutex;
 use tokio::task::spawn_local;
@@ -313,6 +314,8 @@ struct Worker {
     think_max: Duration,
     /// The model of client-go, if the worker uses that.
     go: Option<Arc<GoClient>>,
+    /// The ticket of its last `Commit`, if that has lost a conflict.
+    ticket: Option<Ticket>,
 }
 
 impl Worker {
@@ -328,6 +331,7 @@ impl Worker {
             is_final: false,
             think_max: if shared.has_operator { LONG_THINK_MAX } else { THINK_MAX },
             go: None,
+            ticket: None,
         }
     }
 
@@ -406,6 +410,7 @@ pub(crate) fn start(sim: &mut turmoil::Sim<'_>, plan: &Plan, shared: &Arc<Shared
         + workers.bank
         + workers.one_shot
         + workers.overtaken
+        + workers.skew
         + 3;
     let rare = workers.destroyers
         + workers.sweep
@@ -517,9 +522,9 @@ async fn run_workers(shared: Arc<Shared>, number: usize, workers: crate::plan::W
     tasks.extend(totals.map(|it| tokio::spawn(it.run(tenants::check_total))));
     tasks.extend(here(0, workers.rows).into_iter().map(|it| tokio::spawn(rows::run(it))));
     tasks.extend(here(1, workers.one_shot).into_iter().map(|it| spawn_local(one_shot::run(it))));
-    tasks.extend(
-        here(0, workers.keyspaces).into_iter().map(|it| spawn_local(it.run(keyspaces::once))),
-    );
+    tasks.extend(here(1, workers.skew).into_iter().map(|it| spawn_local(one_shot::skew::run(it))));
+    let in_keyspaces = here(0, workers.keyspaces).into_iter();
+    tasks.extend(in_keyspaces.map(|it| spawn_local(it.run(keyspaces::once))));
     tasks.extend(here(1, workers.destroyers).into_iter().map(|it| spawn_local(destroyed::run(it))));
     let restorer = here(1, u64::from(workers.restores_keyspaces)).into_iter();
     tasks.extend(restorer.map(|it| spawn_local(it.run(backup::delete_and_restore_keyspace))));

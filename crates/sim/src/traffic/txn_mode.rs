@@ -19,6 +19,13 @@ pub(super) struct TxnMode {
 }
 
 impl TxnMode {
+    /// An optimistic, serializable transaction that locks none of its reads.
+    pub(super) fn serializable() -> Self {
+        let options =
+            TransactionOptions { isolation: Isolation::Serializable, ..Default::default() };
+        Self { options, ..Self::default() }
+    }
+
     /// Draws a mode from the run's mix.
     pub(super) fn draw(modes: Modes, random: &mut Random) -> Self {
         let mode = match random.chance(modes.pessimistic) {

@@ -130,6 +130,17 @@ fn one_shot_transactions_and_lock_queues_survive_faults() {
 }
 
 #[test]
+fn write_skew_across_ranges_is_refused_in_one_round() {
+    let report = clean("write-skew", "6s", &[]);
+    let count =
+        |path: &str| report["coverage"][format!("cribwork_kv_{path}")].as_u64().unwrap_or(0);
+    assert!(count("one_round_checks") > count("one_round_declines"), "{}", report["coverage"]);
+    for path in ["one_round_declines", "refresh_conflicts", "reservation_waits"] {
+        assert!(count(path) > 0, "no run covered {path}");
+    }
+}
+
+#[test]
 fn the_one_shot_checker_finds_the_mutants_of_the_leader() {
     for mutant in
         ["one-shot-applied-twice", "one-shot-failure-unrecorded", "one-shot-through-locks"]

@@ -3,7 +3,10 @@
 //! ```text
 //!  one range:       part ===> committed                                               (1PC)
 //!  several ranges:  parts ===> committed once all are locked; commit records later    (async commit)
-//!  with read spans in several ranges, or large:  parts ---> refresh ---> commit primary ===> committed
+//!
+//!  with read spans, or large
+//!  one range:       part, whose leader has the spans checked ===> committed           (one round)
+//!  otherwise:       parts ---> refresh ---> commit primary ===> committed
 //! ```
 //!
 //! A repeated part finds its own lock or record, so a lost response only means that the part is sent again. The parts
@@ -29,7 +32,7 @@ use futures_util::future::join_all;
 use super::outcome::{Applied, KeyState, lock_of, malformed};
 use super::reads::{Reads, fits};
 use crate::ClientError;
-use crate::routing::call::{Call, RetryReason};
+use crate::routing::call::{Call, RetryDelay, RetryReason};
 use crate::routing::core::Core;
 use crate::routing::request::Effect;
 use crate::routing::send::{TxnKey, txn_route_key};
@@ -39,6 +42,7 @@ use crate::txn::finish;
 use crate::txn::limits::RESPONSE_MARGIN;
 use crate::txn::prewrite::DEADLOCK_WAIT;
 use crate::txn::read_ts::is_too_old;
+use crate::txn::refresh::for_one_round;
 use crate::txn::resolve::Waiter;
 
 /// The longest wait of one request for one holder of a lock.
@@ -81,26 +85,22 @@ enum Protocol {
     OnePhase,
     /// The transaction is committed once all parts have taken their locks.
     Async,
-    /// The parts take locks. The coordinator then refreshes the reads, and commits the primary.
+    /// The parts take locks. The coordinator then refreshes the reads, and commits the primary. A part with all steps
+    /// also carries the reads, and its leader may commit it in one round instead.
     TwoPhase,
 }
 
 impl Protocol {
-    /// The protocol of a transaction with these `reads` that cannot be a 1PC.
-    fn with_locks(reads: Option<&Reads>) -> Self {
-        match reads.is_some_and(|it| it.is_large || !it.spans.is_empty()) {
-            true => Self::TwoPhase,
-            false => Self::Async,
-        }
-    }
-
     fn takes_locks(self) -> bool {
         self != Self::OnePhase
     }
 }
 
+/// Called when a transaction begins to wait for others, and so needs no work from its node for a while.
+pub type OnWait<'w> = &'w (dyn Fn() + Sync);
+
 /// How a transaction waits for locks. It outlasts an attempt.
-pub(super) struct Waits {
+pub(super) struct Waits<'w> {
     /// The start of the first attempt. The lock TTL counts from here, so it grows with each restart.
     pub(super) begun: Duration,
     in_key_order: bool,
@@ -108,20 +108,13 @@ pub(super) struct Waits {
     patience: Duration,
     /// Keys that different transactions have held. They may never be free at the same time.
     busy: BTreeSet<Bytes>,
-    /// A leader has declined to check the reads of a 1PC.
-    needs_locks: bool,
+    on_wait: OnWait<'w>,
 }
 
-impl Waits {
-    pub(super) fn new(begun: Duration) -> Self {
+impl<'w> Waits<'w> {
+    pub(super) fn new(begun: Duration, on_wait: OnWait<'w>) -> Self {
         let in_key_order = fires("one-shot-in-key-order", 8);
-        Self {
-            begun,
-            in_key_order,
-            patience: DEADLOCK_WAIT,
-            busy: BTreeSet::new(),
-            needs_locks: false,
-        }
+        Self { begun, in_key_order, patience: DEADLOCK_WAIT, busy: BTreeSet::new(), on_wait }
     }
 
     /// Notes one busy key for each holder of `locks`. Returns true if that may divide a part.
@@ -143,13 +136,13 @@ struct Round {
     locks: Vec<LockInfo>,
 }
 
-pub(super) struct Attempt<'a> {
+pub(super) struct Attempt<'a, 'w> {
     core: &'a Arc<Core>,
     /// In key order. The first key is the primary.
     steps: &'a [Step],
     /// Set if the transaction has read a snapshot.
     reads: Option<&'a Reads>,
-    waits: &'a mut Waits,
+    waits: &'a mut Waits<'w>,
     start_ts: Timestamp,
     /// For each step that a leader has accepted, the state that it returned, or an empty one.
     accepted: Vec<Option<State>>,
@@ -161,17 +154,17 @@ pub(super) struct Attempt<'a> {
     releases_at: Option<Duration>,
 }
 
-impl<'a> Attempt<'a> {
+impl<'a, 'w> Attempt<'a, 'w> {
     pub(super) fn new(
         core: &'a Arc<Core>,
         steps: &'a [Step],
         reads: Option<&'a Reads>,
-        waits: &'a mut Waits,
+        waits: &'a mut Waits<'w>,
         start_ts: Timestamp,
     ) -> Self {
         let accepted = vec![None; steps.len()];
-        let protocol = match waits.needs_locks || reads.is_some_and(|it| it.is_large) {
-            true => Protocol::with_locks(reads),
+        let protocol = match reads.is_some_and(Reads::rules_out_async_commit) {
+            true => Protocol::TwoPhase,
             false => Protocol::OnePhase,
         };
         Self {
@@ -202,10 +195,6 @@ impl<'a> Attempt<'a> {
             // The receipt may lie in a key that still has its history.
             Err(error) if is_too_old(&error) => {
                 return self.find_repeat(call, reads).await?.map(Verdict::Failed).ok_or(error);
-            }
-            Err(ClientError::Aborted { .. }) => {
-                self.waits.needs_locks |= !reads.spans.is_empty();
-                return verdict;
             }
             verdict => return verdict,
         };
@@ -270,11 +259,9 @@ impl<'a> Attempt<'a> {
     async fn send_parts(&mut self, call: &mut Call) -> Result<Option<Failed>, ClientError> {
         while self.accepted.contains(&None) {
             let parts = self.next_parts(call).await?;
-            let is_divided = parts.iter().any(|(route, part)| {
-                part.len() < self.steps.len() || self.reads.is_some_and(|it| !it.lie_in(route))
-            });
-            if is_divided {
-                self.protocol = Protocol::with_locks(self.reads);
+            let is_divided = parts.iter().any(|(_, part)| part.len() < self.steps.len());
+            if is_divided && self.protocol == Protocol::OnePhase {
+                self.protocol = Protocol::Async;
             }
             let sent_at = self.core.runtime.now();
             let sent = parts.iter().map(|(route, part)| {
@@ -295,6 +282,13 @@ impl<'a> Attempt<'a> {
             }
             if let Some(error) = round.error {
                 return Err(error);
+            }
+            let is_refused_as_busy = |it: &RetryReason| matches!(it.pause, RetryDelay::AtLeast(_));
+            let has_waited = self.core.runtime.now() >= sent_at + DEADLOCK_WAIT;
+            if !round.locks.is_empty()
+                || (has_waited && round.retries.iter().any(is_refused_as_busy))
+            {
+                (self.waits.on_wait)();
             }
             if !round.locks.is_empty() {
                 Box::pin(self.wait(call, round.locks, sent_at)).await?;
@@ -337,16 +331,15 @@ impl<'a> Attempt<'a> {
     fn request(&self, call: &Call, part: Range<usize>) -> PrewriteRequest {
         let wait = self.core.attempt_limit(call).saturating_sub(RESPONSE_MARGIN);
         let has_primary = part.start == 0;
+        let has_all = part.len() == self.steps.len();
         let mut request = prewrite(Part {
             steps: self.steps[part].to_vec(),
             wait_ms: wait.min(self.waits.patience).as_millis() as u32,
-            in_key_order: self.waits.in_key_order,
-            ..self
-                .reads
-                .map(|it| it.part(has_primary, self.protocol == Protocol::OnePhase))
-                .unwrap_or_default()
+            in_key_order: self.waits.in_key_order || has_all,
+            ..self.reads.map(|it| it.part(has_primary)).unwrap_or_default()
         });
         request.start_version = self.start_ts.get();
+        request.reads = self.reads.filter(|_| has_all).and_then(|it| for_one_round(&it.spans));
         request.try_one_pc = self.protocol == Protocol::OnePhase;
         if self.protocol.takes_locks() {
             request.use_async_commit = self.protocol == Protocol::Async;
@@ -439,7 +432,8 @@ impl<'a> Attempt<'a> {
     async fn committed(&mut self) -> Applied {
         let commit_ts = self.commit_ts.unwrap_or(Timestamp(self.min_commit_ts));
         self.core.note_commit(commit_ts);
-        if self.protocol.takes_locks() {
+        // In one phase or one round, the leader has written them.
+        if self.protocol == Protocol::Async {
             let txn = TxnId::new(self.start_ts, &self.steps[0].key);
             self.core.statuses.insert(txn, commit_ts.get());
             let keys = self.keys().map(TxnKey).collect();

@@ -13,10 +13,11 @@ mod receipt;
 mod request;
 mod retry;
 
+pub use attempt::OnWait;
 pub(crate) use attempt::{Failed, Verdict};
 pub(crate) use outcome::not_evaluated;
 pub use outcome::{Applied, KeyState, Unmet};
 pub(crate) use reads::{Reads, fits};
-pub(crate) use receipt::apply;
+pub(crate) use receipt::{apply, apply_to_end};
 pub use request::OneShot;
 pub(crate) use retry::run_attempts;

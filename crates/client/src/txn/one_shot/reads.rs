@@ -6,9 +6,7 @@
 use bytes::Bytes;
 use cribwork_proto::cribwork::steps::{Part, Step, change};
 use cribwork_proto::cribwork::txn::ReadSpan;
-use cribwork_proto::kvrpcpb;
 use cribwork_proto::one_shot::prewrite;
-use cribwork_router::Route;
 use cribwork_types::Timestamp;
 use cribwork_types::keyspace::PREFIX_BYTES;
 use cribwork_types::limits::{ONE_SHOT_BYTES_MAX, ONE_SHOT_KEYS_MAX, ONE_SHOT_OPERATIONS_MAX};
@@ -17,7 +15,7 @@ use super::outcome::{lock_of, malformed};
 use crate::ClientError;
 use crate::routing::call::Call;
 use crate::routing::core::Core;
-use crate::routing::send::{Item, txn_route_key};
+use crate::routing::send::txn_route_key;
 use crate::txn::resolve::Waiter;
 
 pub(crate) struct Reads {
@@ -43,29 +41,16 @@ pub(crate) fn fits(steps: &[Step]) -> bool {
 }
 
 impl Reads {
-    /// True if the leader of `route` can check all spans in a 1PC.
-    pub(super) fn lie_in(&self, route: &Route) -> bool {
-        let (Some(first), Some(last)) = (self.spans.first(), self.spans.last()) else {
-            return true;
-        };
-        let range = &route.descriptor.span;
-        let mut all = ReadSpan { end: last.end.clone(), ..first.clone() };
-        self.spans.len() <= ONE_SHOT_KEYS_MAX
-            && range.contains(&all.route_key())
-            && all.cut(&range.end).is_none()
+    /// True if it needs two phases, unless one leader can commit it in one round.
+    pub(super) fn rules_out_async_commit(&self) -> bool {
+        self.is_large || !self.spans.is_empty()
     }
 
     /// A part without steps.
-    pub(super) fn part(&self, has_primary: bool, is_one_phase: bool) -> Part {
-        let spans = if is_one_phase { &self.spans[..] } else { &[] };
-        let span = |it: &ReadSpan| kvrpcpb::KeyRange {
-            start_key: it.start.clone(),
-            end_key: it.end.clone(),
-        };
+    pub(super) fn part(&self, has_primary: bool) -> Part {
         Part {
             read_ts: self.read_ts.get(),
             receipt: if has_primary { self.receipt.clone() } else { Bytes::new() },
-            reads: spans.iter().map(span).collect(),
             ..Default::default()
         }
     }
@@ -80,8 +65,9 @@ impl Reads {
         primary: &Bytes,
     ) -> Result<Option<Timestamp>, ClientError> {
         let steps = vec![Step { key: primary.clone(), ..Default::default() }];
-        let mut request = prewrite(Part { steps, only_receipt: true, ..self.part(true, false) });
-        (request.start_version, request.try_one_pc) = (start_ts.get(), true);
+        let mut request = prewrite(Part { steps, only_receipt: true, ..self.part(true) });
+        request.start_version = start_ts.get();
+        request.try_one_pc = true;
         loop {
             let response = core.send_key(call, &txn_route_key(primary), &request).await?;
             if response.errors.is_empty() {

@@ -11,7 +11,7 @@ use cribwork_proto::cribwork::steps::Step;
 use cribwork_proto::cribwork::steps::failure::Reason;
 use cribwork_types::mutant;
 
-use super::attempt::{Failed, Verdict};
+use super::attempt::{Failed, OnWait, Verdict};
 use super::outcome::{Applied, KeyState, Unmet, level_too_low, not_evaluated};
 use super::request::OneShot;
 use super::retry::run_attempts;
@@ -37,10 +37,11 @@ enum Decision {
 }
 
 /// The keys that a transaction's outcome refers to.
-struct Plan {
+struct Plan<'w> {
     steps: Vec<Step>,
     condition_keys: Vec<Bytes>,
     receipt: Option<Bytes>,
+    on_wait: OnWait<'w>,
 }
 
 /// Applies `one_shot`. If the caller drops the future, the transaction runs to its end in the background.
@@ -48,9 +49,18 @@ pub(crate) async fn apply(
     core: &Arc<Core>,
     one_shot: &OneShot,
 ) -> Result<Result<Applied, Unmet>, ClientError> {
-    let plan = Plan::of(one_shot)?;
+    let plan = Plan::of(one_shot, &|| {})?;
     let shared = core.clone();
     DetachedCommit::new(core.clone(), Box::pin(async move { plan.run(&shared).await })).await
+}
+
+/// As [`apply`], for a caller that never drops the future.
+pub(crate) async fn apply_to_end(
+    core: &Arc<Core>,
+    one_shot: &OneShot,
+    on_wait: OnWait<'_>,
+) -> Result<Result<Applied, Unmet>, ClientError> {
+    Plan::of(one_shot, on_wait)?.run(core).await
 }
 
 fn with_receipt(one_shot: OneShot, key: &Bytes, text: String) -> OneShot {
@@ -61,8 +71,8 @@ fn bad_receipt(key: &[u8], why: &str) -> ClientError {
     ClientError::Invalid { what: "receipt", why: format!("key {} {why}", key.escape_ascii()) }
 }
 
-impl Plan {
-    fn of(one_shot: &OneShot) -> Result<Self, ClientError> {
+impl<'w> Plan<'w> {
+    fn of(one_shot: &OneShot, on_wait: OnWait<'w>) -> Result<Self, ClientError> {
         let receipt = one_shot.receipt_key().cloned();
         let steps = match &receipt {
             None => one_shot.steps()?,
@@ -71,7 +81,12 @@ impl Plan {
             }
             Some(key) => with_receipt(one_shot.clone(), key, APPLIED.to_owned()).steps()?,
         };
-        Ok(Self { steps, condition_keys: one_shot.condition_keys().cloned().collect(), receipt })
+        Ok(Self {
+            steps,
+            condition_keys: one_shot.condition_keys().cloned().collect(),
+            receipt,
+            on_wait,
+        })
     }
 
     async fn run(&self, core: &Arc<Core>) -> Result<Result<Applied, Unmet>, ClientError> {
@@ -102,7 +117,7 @@ impl Plan {
         let steps = OneShot::new().expect_absent(key).steps()?;
         let limit = core.before_deadline(core.options.attempt_timeout);
         let mut call = Call::new(&*core.runtime, "apply", Effect::Idempotent, limit);
-        match run_attempts(core, &mut call, &steps, None).await {
+        match run_attempts(core, &mut call, &steps, None, self.on_wait).await {
             Ok(Verdict::Failed(earlier)) => Ok(self.recorded(&earlier.found)),
             Ok(Verdict::Committed(_)) => Err(error),
             // The cluster refuses every call, as for lack of a right.
@@ -120,7 +135,7 @@ impl Plan {
     /// an earlier call.
     async fn decide(&self, core: &Arc<Core>) -> Result<Decision, ClientError> {
         let mut call = Limits::of_commit(&TransactionOptions::default(), core).call(core, "apply");
-        let failed = match run_attempts(core, &mut call, &self.steps, None).await? {
+        let failed = match run_attempts(core, &mut call, &self.steps, None, self.on_wait).await? {
             Verdict::Committed(applied) => return Ok(Decision::Applied(applied)),
             Verdict::Failed(failed) if self.receipt.as_ref() == Some(&failed.found.key) => {
                 return Ok(self.recorded(&failed.found));
@@ -131,7 +146,8 @@ impl Plan {
         if let Some(key) = self.receipt.as_ref().filter(|_| !mutant!("receipt-forgets-failure")) {
             let text = format!("{} {number}", failed.reason.as_str_name());
             let steps = with_receipt(OneShot::new(), key, text).steps()?;
-            let written = Box::pin(run_attempts(core, &mut call, &steps, None)).await?;
+            let written =
+                Box::pin(run_attempts(core, &mut call, &steps, None, self.on_wait)).await?;
             if let Verdict::Failed(earlier) = written {
                 return Ok(self.recorded(&earlier.found));
             }

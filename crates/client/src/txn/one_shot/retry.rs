@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cribwork_proto::cribwork::steps::Step;
 
-use super::attempt::{Attempt, Verdict, Waits};
+use super::attempt::{Attempt, OnWait, Verdict, Waits};
 use super::outcome::level_too_low;
 use super::reads::Reads;
 use crate::ClientError;
@@ -18,20 +18,25 @@ use crate::txn::read_ts::{check_issued, is_too_old};
 /// How long to wait for the feature level. In a new or just upgraded cluster, stores learn it within a few heartbeats.
 const LEVEL_WAIT: Duration = Duration::from_secs(8);
 
-/// Waits for the turn of a transaction across ranges. One in a single range needs none, because its leader runs many
-/// of those as one command.
+/// Waits for the turn of a transaction that holds its keys alone. One that has a single range and no read spans needs no
+/// turn, because its leader runs many of those as one command.
 async fn take_turn<'c>(
     core: &'c Core,
     call: &mut Call,
     steps: &[Step],
+    reads: Option<&Reads>,
+    on_wait: OnWait<'_>,
 ) -> Result<Option<Turn<'c>>, ClientError> {
-    let [first, .., last] = steps else { return Ok(None) };
-    let route = core.route(call, &txn_route_key(&first.key)).await?;
-    if route.descriptor.span.contains(&txn_route_key(&last.key)) {
-        return Ok(None);
+    if !reads.is_some_and(Reads::rules_out_async_commit) {
+        let [first, .., last] = steps else { return Ok(None) };
+        let route = core.route(call, &txn_route_key(&first.key)).await?;
+        if route.descriptor.span.contains(&txn_route_key(&last.key)) {
+            return Ok(None);
+        }
     }
     let keys = steps.iter().map(|step| step.key.clone()).collect();
-    match core.key_queues.enter(&*core.runtime, keys, call.remaining(&*core.runtime)).await {
+    match core.key_queues.enter(&*core.runtime, keys, call.remaining(&*core.runtime), on_wait).await
+    {
         Some(turn) => Ok(Some(turn)),
         None => Err(call.timeout_error("other calls of this client wait for its keys".to_owned())),
     }
@@ -43,9 +48,10 @@ pub(crate) async fn run_attempts(
     call: &mut Call,
     steps: &[Step],
     reads: Option<&Reads>,
+    on_wait: OnWait<'_>,
 ) -> Result<Verdict, ClientError> {
-    let _turn = take_turn(core, call, steps).await?;
-    let mut waits = Waits::new(core.runtime.now());
+    let _turn = take_turn(core, call, steps, reads, on_wait).await?;
+    let mut waits = Waits::new(core.runtime.now(), on_wait);
     let mut obstacle = None;
     loop {
         // Requests under an earlier start timestamp can have no effect.

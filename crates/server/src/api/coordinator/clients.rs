@@ -34,13 +34,13 @@ struct Generation {
     keyspaces: Mutex<VecDeque<(String, Scoped)>>,
 }
 
-pub(super) struct Clients {
+pub(crate) struct Clients {
     node: NodeHandle,
     current: Mutex<Arc<Generation>>,
 }
 
 impl Clients {
-    pub(super) fn new(node: NodeHandle) -> Self {
+    pub(crate) fn new(node: NodeHandle) -> Self {
         Self { node, current: Mutex::default() }
     }
 
@@ -91,7 +91,8 @@ impl Clients {
 
     /// A renewed certificate gets new clients.
     fn generation(&self) -> Result<Arc<Generation>, ServerError> {
-        let (number, mut current) = (self.node.connector()?.generation(), self.current.lock());
+        let number = self.node.connector()?.generation();
+        let mut current = self.current.lock();
         if current.number != number {
             *current = Arc::new(Generation { number, ..Default::default() });
         }
@@ -99,10 +100,12 @@ impl Clients {
     }
 
     async fn connect(&self, cell: &OnceCell<Client>) -> Result<Client, ServerError> {
-        let (runtime, options) = (self.node.runtime(), ClientOptions::new([self.node.address()]));
+        let runtime = self.node.runtime();
+        let options = ClientOptions::new([self.node.address()]);
         let connector =
             GrpcConnector::new(runtime.clone(), options.connect_timeout, options.attempt_timeout);
-        let (connector, limit) = (connector.with_dial(self.node.dial()?), options.timeout);
+        let connector = connector.with_dial(self.node.dial()?);
+        let limit = options.timeout;
         let connect = || Client::connect_with(options, Arc::new(connector), runtime.clone());
         match runtime.timeout(limit, cell.get_or_try_init(connect)).await {
             Ok(connected) => connected.cloned().map_err(|error| failure(error, false)),

@@ -5,6 +5,7 @@
 //! it cannot act on another user's transaction. The calls themselves are in `cribwork_client::coordinator`.
 //!
 //! - `clients`: that client, and one for each keyspace.
+//! - `remote_reads`: the checks that the node's leaders send through it.
 //! - `rights`: what each request needs.
 //! - `origin`: refuses a `read_ts` of another history.
 //! - `failure`: the client's errors as statuses.
@@ -13,7 +14,9 @@
 mod clients;
 mod failure;
 mod origin;
+mod remote_reads;
 mod rights;
 mod service;
 
+pub(crate) use clients::Clients;
 pub(super) use service::CoordinatorService;

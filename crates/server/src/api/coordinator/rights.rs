@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use cribwork_auth::{Access, Need, Rights, Space};
 use cribwork_proto::cribwork::coordinator::{ApplyRequest, CommitRequest, ReadRequest, Span};
+use cribwork_rpc::admission::Lane;
 use cribwork_types::keyspace::Prefix;
 use cribwork_types::limits::{ONE_SHOT_KEYS_MAX, READ_PAGE_BYTES};
 use cribwork_types::{KeyRange, mutant};
@@ -14,6 +15,8 @@ const GET_BYTES: usize = 128 << 10;
 const ROW_BYTES: usize = 1 << 10;
 /// What a node keeps for each key or span of a `Commit`, besides its bytes.
 const STEP_BYTES: usize = 512;
+/// A `Read` of up to this many keys, and no scan, is a point read. It never queues behind commits.
+const POINT_KEYS_MAX: usize = 128;
 
 /// A user's rights on the transactional keys of a request.
 pub(super) struct Keys<'r> {
@@ -28,10 +31,16 @@ impl Keys<'_> {
         self.rights.check_keys(access, Space::Txn, stored)
     }
 
-    fn check_span(&self, Span { start, end }: Span) -> Result<(), Need> {
+    fn check_span(&self, access: Access, Span { start, end }: Span) -> Result<(), Need> {
         let span = KeyRange { start, end };
         let span = self.prefix.map(|it| it.add_to_span(&span)).unwrap_or(span);
-        self.rights.check_span(Access::Read, Space::Txn, &span.start, &span.end)
+        self.rights.check_span(access, Space::Txn, &span.start, &span.end)
+    }
+
+    /// Checks that the user has `access` to all that a `Commit` has read.
+    pub(super) fn check_reads(&self, access: Access, request: &CommitRequest) -> Result<(), Need> {
+        self.check(access, request.read_keys.iter())?;
+        request.read_spans.iter().try_for_each(|span| self.check_span(access, span.clone()))
     }
 }
 
@@ -58,6 +67,11 @@ pub(super) trait Coordinated: Message + Clone + 'static {
         Vec::new()
     }
 
+    /// The lane in which it waits for admission.
+    fn lane(&self) -> Lane {
+        Lane::Coordinator
+    }
+
     /// The spans that the stores have to read. Each counts as one more request.
     fn spans(&self) -> usize {
         0
@@ -72,7 +86,9 @@ impl Coordinated for ReadRequest {
     fn check(&self, keys: &Keys<'_>) -> Result<(), Need> {
         keys.check(Access::Read, self.keys.iter())?;
         let mut scans = self.scans.iter().filter(|_| !mutant!("coordinated-scan-unauthorized"));
-        scans.try_for_each(|scan| keys.check_span(scan.span.clone().unwrap_or_default()))
+        scans.try_for_each(|scan| {
+            keys.check_span(Access::Read, scan.span.clone().unwrap_or_default())
+        })
     }
 
     fn memory(&self) -> usize {
@@ -88,6 +104,13 @@ impl Coordinated for ReadRequest {
     fn bounds(&self) -> Vec<&[u8]> {
         let scanned = self.scans.iter().flat_map(|scan| bounds_of(scan.span.as_ref()));
         self.keys.iter().map(|key| &key[..]).chain(scanned).collect()
+    }
+
+    fn lane(&self) -> Lane {
+        match self.scans.is_empty() && self.keys.len() <= POINT_KEYS_MAX {
+            true => Lane::Point,
+            false => Lane::Coordinator,
+        }
     }
 
     fn spans(&self) -> usize {
@@ -106,8 +129,7 @@ impl Coordinated for CommitRequest {
         if mutant!("commit-reads-unauthorized") {
             return Ok(());
         }
-        keys.check(Access::Read, self.read_keys.iter())?;
-        self.read_spans.iter().try_for_each(|span| keys.check_span(span.clone()))
+        keys.check_reads(Access::Read, self)
     }
 
     fn memory(&self) -> usize {

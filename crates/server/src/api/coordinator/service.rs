@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use cribwork_auth::{Caller, Tenant, Work};
-use cribwork_client::coordinator::{self, as_read, one_shot_of, read_response, response_of};
+use cribwork_auth::{Access, Caller, Tenant, Work};
+use cribwork_client::coordinator::{self, OnWait, as_read, one_shot_of, read_response};
 use cribwork_client::{Client, ClientError};
 use cribwork_net::Drain;
 use cribwork_proto::cribwork::coordinator::coordinator_server::{Coordinator, CoordinatorServer};
@@ -11,11 +11,13 @@ use cribwork_proto::cribwork::coordinator::{
     ApplyRequest, ApplyResponse, CommitRequest, CommitResponse, ReadRequest, ReadResponse,
 };
 use cribwork_proto::keyspace::Scope;
-use cribwork_rpc::admission::{Admission, Lane, Permit, Requester};
+use cribwork_rpc::admission::{Admission, Permit, Requester};
 use cribwork_rpc::{ServerError, detached};
 use cribwork_types::keyspace::NOT_FOUND_CODE;
 use cribwork_types::limits::{MESSAGE_BYTES_MAX, READ_PAGE_BYTES};
-use cribwork_types::{BoxFuture, FeatureLevel, mutant};
+use cribwork_types::{FeatureLevel, mutant};
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use prost::Message;
 use tonic::{Code, Request, Response, Status};
 
@@ -30,11 +32,11 @@ const CALL_BYTES: usize = 12 << 10;
 /// This many bytes count as one more request against a quota, as in the key-value service.
 const QUOTA_BYTES: f64 = 4096.0;
 
-type Running<'c, R> = futures::future::BoxFuture<'c, Result<R, ServerError>>;
+type Running<'c, R> = BoxFuture<'c, Result<R, ServerError>>;
 
 pub(in crate::api) struct CoordinatorService {
     node: NodeHandle,
-    clients: Clients,
+    clients: Arc<Clients>,
     admission: Arc<Admission>,
     drain: Drain,
 }
@@ -66,10 +68,11 @@ fn may_be_stale<T>(outcome: &Result<T, ServerError>) -> bool {
 impl CoordinatorService {
     pub(in crate::api) fn server(
         node: NodeHandle,
+        clients: Arc<Clients>,
         admission: Arc<Admission>,
         drain: Drain,
     ) -> Coded<CoordinatorServer<Self>> {
-        let service = Self { clients: Clients::new(node.clone()), node, admission, drain };
+        let service = Self { node, clients, admission, drain };
         Coded(CoordinatorServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 
@@ -82,7 +85,8 @@ impl CoordinatorService {
     ) -> Result<Response<R>, Status> {
         let tenant = request.extensions().get::<Caller>().and_then(Caller::tenant);
         let requester = self.admission.requester(request.extensions());
-        let (mut call, request) = (Call { path, tenant, requester }, request.into_inner());
+        let mut call = Call { path, tenant, requester };
+        let request = request.into_inner();
         self.node.identity()?;
         if let Some(tenant) = &call.tenant {
             tenant.check(path, |_| Ok(())).map_err(ServerError::from)?;
@@ -145,8 +149,7 @@ impl CoordinatorService {
             return Err(too_old(why.to_owned()));
         }
         let bytes = CALL_BYTES + request.encoded_len() + request.memory();
-        let permit =
-            self.admission.admit_uncounted(&call.requester, Lane::Coordinator, bytes).await?;
+        let permit = self.admission.admit_uncounted(&call.requester, request.lane(), bytes).await?;
         if request.read_ts() != 0 {
             Box::pin(check_origin(self.node.placement()?, request, prefix)).await?;
         }
@@ -170,26 +173,37 @@ impl CoordinatorService {
                 Box::pin(self.admission.reserve_response(&call.requester, READ_PAGE_BYTES)).await?,
             );
         }
-        let (response, fetched) =
-            coordinator::read(&client, request).await.map_err(|error| call.failure(error))?;
+        let level = self.node.feature_level()?.unwrap_or_default();
+        let (response, fetched) = coordinator::read(&client, request, level)
+            .await
+            .map_err(|error| call.failure(error))?;
         self.charge(call, 0, fetched.saturating_sub(response.encoded_len()));
         permit.finish();
         let keyspace_prefix = prefix.map(|it| it.add_to(&[])).unwrap_or_default();
         Ok(ReadResponse { keyspace_prefix, ..response })
     }
 
-    /// Runs a transaction that outlives a cancelled call, and keeps its permit until it ends. A planned stop waits for
-    /// it, and for the removal of its locks.
+    /// Runs a transaction that outlives a cancelled call, and keeps its permit until it ends. While it waits for other
+    /// transactions, another call gets its place in the window. A planned stop waits for it, and for the removal of its
+    /// locks.
     async fn run_to_end<T: Send + 'static>(
         &self,
         call: &Call,
-        (client, permit): (Client, Permit),
-        work: BoxFuture<Result<T, ClientError>>,
+        client: Client,
+        permit: Permit,
+        work: impl for<'w> FnOnce(&'w Client, OnWait<'w>) -> BoxFuture<'w, Result<T, ClientError>>
+        + Send
+        + 'static,
     ) -> Result<T, ServerError> {
-        let (runtime, begun) = (self.node.runtime().clone(), self.drain.begun.clone());
+        let runtime = self.node.runtime().clone();
+        let begun = self.drain.begun.clone();
         let token = self.drain.requests.token();
         let work = Box::pin(async move {
-            let outcome = work.await.inspect(|_| permit.finish());
+            let permit = Mutex::new(permit);
+            let outcome = work(&client, &|| permit.lock().wait_for_others()).await;
+            if outcome.is_ok() {
+                permit.into_inner().finish();
+            }
             if begun.is_cancelled() {
                 runtime.spawn(Box::pin(async move {
                     client.wait_for_cleanup().await;
@@ -211,14 +225,18 @@ impl CoordinatorService {
         request: CommitRequest,
     ) -> Result<CommitResponse, ServerError> {
         self.check_level("Commit")?;
-        let (Scoped { client, .. }, permit) = self.admit(call, &request).await?;
-        let held = (client.clone(), permit);
-        self.run_to_end(
-            call,
-            held,
-            Box::pin(async move { coordinator::commit(&client, request).await }),
-        )
-        .await
+        let (Scoped { client, prefix, .. }, permit) = self.admit(call, &request).await?;
+        // Only a run with a ticket can reserve its reads.
+        let restriction = call.tenant.as_ref().and_then(Tenant::restriction);
+        let may_write_reads =
+            restriction.filter(|_| request.ticket.is_some()).is_none_or(|rights| {
+                Keys { rights, prefix }.check_reads(Access::Write, &request).is_ok()
+            });
+        let commit = self.run_to_end(call, client, permit, move |client, on_wait| {
+            let caller = coordinator::Caller { may_write_reads, on_wait };
+            Box::pin(coordinator::commit(client, request, caller))
+        });
+        commit.await
     }
 
     async fn run_apply(
@@ -236,9 +254,10 @@ impl CoordinatorService {
         }
         let one_shot = one_shot_of(request.clone()).map_err(ServerError::Invalid)?;
         let (Scoped { client, .. }, permit) = self.admit(call, &request).await?;
-        let held = (client.clone(), permit);
-        let work = Box::pin(async move { client.apply(&one_shot).await });
-        self.run_to_end(call, held, work).await.map(response_of)
+        let apply = self.run_to_end(call, client, permit, move |client, on_wait| {
+            Box::pin(async move { coordinator::apply(client, &one_shot, on_wait).await })
+        });
+        apply.await
     }
 }
 

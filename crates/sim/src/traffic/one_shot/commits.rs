@@ -29,7 +29,7 @@ const DUPLICATE_PERCENT: u64 = 20;
 const SENDS_MAX: usize = 4;
 
 /// What a transaction has read.
-struct Snapshot {
+pub(super) struct Snapshot {
     response: ReadResponse,
     spans: Vec<pb::Span>,
 }
@@ -79,7 +79,11 @@ fn any_node(worker: &mut Worker) -> usize {
 }
 
 /// Reads the keys with one call, and the scan with further ones.
-async fn read(worker: &mut Worker, keys: Vec<Bytes>, scan: Option<Scan>) -> Option<Snapshot> {
+pub(super) async fn read(
+    worker: &mut Worker,
+    keys: Vec<Bytes>,
+    scan: Option<Scan>,
+) -> Option<Snapshot> {
     let begun = worker.begin();
     let response = read_once(worker, ReadRequest { keys, ..Default::default() }).await?;
     let (read_ts, mut spans) = (response.read_ts, Vec::new());
@@ -115,7 +119,11 @@ async fn read_once(worker: &mut Worker, request: ReadRequest) -> Option<ReadResp
     call_node(&worker.shared, node, NODE_TIMEOUT, async |mut it| it.read(request).await).await.ok()
 }
 
-async fn commit(worker: &mut Worker, snapshot: Snapshot, changes: Vec<(Blob, Change)>) -> bool {
+pub(super) async fn commit(
+    worker: &mut Worker,
+    snapshot: Snapshot,
+    changes: Vec<(Blob, Change)>,
+) -> bool {
     let (request, invoke) = (Request { changes, ..Request::default() }, now().as_nanos() as u64);
     let sent = CommitRequest {
         keyspace: String::new(),
@@ -124,6 +132,8 @@ async fn commit(worker: &mut Worker, snapshot: Snapshot, changes: Vec<(Blob, Cha
         read_keys: snapshot.response.keys.into_iter().map(|state| state.key).collect(),
         read_spans: snapshot.spans,
         changes: for_node(&request).changes,
+        // The next transaction stands in for the next run.
+        ticket: worker.ticket.take().filter(|it| it.first_read_ts <= snapshot.response.read_ts),
     };
     let (mut outcomes, mut is_lost) = (Vec::new(), false);
     for _ in 0..SENDS_MAX {
@@ -134,6 +144,9 @@ async fn commit(worker: &mut Worker, snapshot: Snapshot, changes: Vec<(Blob, Cha
         if !outcomes.is_empty() && !worker.random.chance(DUPLICATE_PERCENT) {
             break;
         }
+    }
+    if let Some(Outcome::Conflict(conflict)) = outcomes.first() {
+        worker.ticket = conflict.ticket;
     }
     let reply = match outcomes.first() {
         Some(Outcome::Committed(it)) => Reply::Applied { commit_ts: it.commit_ts, states: None },

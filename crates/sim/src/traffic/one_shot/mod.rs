@@ -3,12 +3,14 @@
 //! - `requests`: draws them.
 //! - `wire`: sends one through the Rust client, or to a node that coordinates it.
 //! - `commits`: transactions that call `Read` and `Commit`.
+//! - `skew`: transactions that invite write skew across ranges.
 //! - `unreliable`: a client whose requests are late, repeated or unanswered, and that can die.
 //! - `record`: the calls of a run, for the checker.
 
 pub(super) mod commits;
 mod record;
 mod requests;
+pub(super) mod skew;
 mod unreliable;
 pub(super) mod wire;
 

@@ -52,7 +52,7 @@ impl Validated {
             return Some(format!("wrong repeat: the outcomes are {:?}", self.outcomes));
         }
         let commit_ts = match (self.outcomes.first(), call.request.changes.last()?) {
-            (Some(Outcome::Conflict(Conflict { key })), _) => {
+            (Some(Outcome::Conflict(Conflict { key, .. })), _) => {
                 let is_real = self.changes(dump).any(|(changed, _)| changed[..] == key[..]);
                 return (!is_real).then(|| format!("false conflict: {key:?} has not changed"));
             }
