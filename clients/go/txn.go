@@ -74,16 +74,18 @@ func replaces(change *pb.Change) bool {
 func (db *DB) Run(ctx context.Context, fn func(tx *Txn) error) error {
 	c := db.clock(ctx)
 	pauses := backoff{conflictPauseMin, conflictPauseMax}
+	var ticket *pb.Ticket
 	for {
 		run := c
 		tx := &Txn{snapshot: Snapshot{db: db, shared: &run}, keys: map[string]keyUse{}}
 		err := tx.call(fn)
 		var conflict *pb.Conflict
 		if err == nil {
-			conflict, err = tx.commit(ctx)
+			conflict, err = tx.commit(ctx, ticket)
 		}
 		switch {
 		case conflict != nil:
+			ticket = conflict.Ticket
 			c.obstacle = &Error{Code: "CW-CLIENT-CONFLICT", Message: fmt.Sprintf("the key %.100q has changed", conflict.Key)}
 		case tx.isRefusedAsTooOld(err):
 			c.obstacle = &Error{Message: err.Error()}
@@ -91,7 +93,10 @@ func (db *DB) Run(ctx context.Context, fn func(tx *Txn) error) error {
 		default:
 			return err
 		}
-		db.pause(ctx, c, pauses.take())
+		// With a reservation, other writers wait for the next run.
+		if !conflict.GetTicket().GetIsReserved() {
+			db.pause(ctx, c, pauses.take())
+		}
 		if why := c.ended(ctx); why != nil {
 			return expired(why, c.obstacle)
 		}
@@ -121,11 +126,13 @@ func (tx *Txn) checkOpen() error {
 	return nil
 }
 
-func (tx *Txn) commit(ctx context.Context) (*pb.Conflict, error) {
+// commit sends the changes. The ticket is that of the last conflict, or nil.
+func (tx *Txn) commit(ctx context.Context, ticket *pb.Ticket) (*pb.Conflict, error) {
 	request := &pb.CommitRequest{
 		Keyspace:  tx.snapshot.db.keyspace,
 		ReadKeys:  make([][]byte, 0, len(tx.keys)),
 		ReadSpans: tx.spans,
+		Ticket:    ticket,
 		Changes:   make([]*pb.Change, 0, len(tx.keys)),
 	}
 	for _, use := range tx.keys {

@@ -410,7 +410,9 @@ type CommitRequest struct {
 	ReadSpans []*Span  `protobuf:"bytes,5,rep,name=read_spans,json=readSpans,proto3" json:"read_spans,omitempty"`
 	// At least one. The changes of one key are made in this order. `add`, `min` and `max` work on the newest value, so
 	// they conflict with nothing unless the key was read.
-	Changes       []*Change `protobuf:"bytes,6,rep,name=changes,proto3" json:"changes,omitempty"`
+	Changes []*Change `protobuf:"bytes,6,rep,name=changes,proto3" json:"changes,omitempty"`
+	// If the transaction runs again after a conflict, the `ticket` of that conflict, unchanged.
+	Ticket        *Ticket `protobuf:"bytes,7,opt,name=ticket,proto3" json:"ticket,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -483,6 +485,13 @@ func (x *CommitRequest) GetReadSpans() []*Span {
 func (x *CommitRequest) GetChanges() []*Change {
 	if x != nil {
 		return x.Changes
+	}
+	return nil
+}
+
+func (x *CommitRequest) GetTicket() *Ticket {
+	if x != nil {
+		return x.Ticket
 	}
 	return nil
 }
@@ -627,7 +636,9 @@ func (x *Committed) GetRepeated() bool {
 type Conflict struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A key that has changed.
-	Key           []byte `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Key []byte `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// Send it with the `Commit` of the next run. Without it, shorter transactions may win every time.
+	Ticket        *Ticket `protobuf:"bytes,2,opt,name=ticket,proto3" json:"ticket,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -669,6 +680,68 @@ func (x *Conflict) GetKey() []byte {
 	return nil
 }
 
+func (x *Conflict) GetTicket() *Ticket {
+	if x != nil {
+		return x.Ticket
+	}
+	return nil
+}
+
+// Gives a transaction that has lost a conflict priority over those that began later.
+type Ticket struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The `read_ts` of its first run.
+	FirstReadTs uint64 `protobuf:"varint,1,opt,name=first_read_ts,json=firstReadTs,proto3" json:"first_read_ts,omitempty"`
+	// Younger writers wait for the next run, so start that without a pause.
+	IsReserved    bool `protobuf:"varint,2,opt,name=is_reserved,json=isReserved,proto3" json:"is_reserved,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Ticket) Reset() {
+	*x = Ticket{}
+	mi := &file_cribwork_coordinator_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Ticket) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Ticket) ProtoMessage() {}
+
+func (x *Ticket) ProtoReflect() protoreflect.Message {
+	mi := &file_cribwork_coordinator_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Ticket.ProtoReflect.Descriptor instead.
+func (*Ticket) Descriptor() ([]byte, []int) {
+	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *Ticket) GetFirstReadTs() uint64 {
+	if x != nil {
+		return x.FirstReadTs
+	}
+	return 0
+}
+
+func (x *Ticket) GetIsReserved() bool {
+	if x != nil {
+		return x.IsReserved
+	}
+	return false
+}
+
 type ApplyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// All of them test the state before the transaction.
@@ -689,7 +762,7 @@ type ApplyRequest struct {
 
 func (x *ApplyRequest) Reset() {
 	*x = ApplyRequest{}
-	mi := &file_cribwork_coordinator_proto_msgTypes[10]
+	mi := &file_cribwork_coordinator_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -701,7 +774,7 @@ func (x *ApplyRequest) String() string {
 func (*ApplyRequest) ProtoMessage() {}
 
 func (x *ApplyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cribwork_coordinator_proto_msgTypes[10]
+	mi := &file_cribwork_coordinator_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -714,7 +787,7 @@ func (x *ApplyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyRequest.ProtoReflect.Descriptor instead.
 func (*ApplyRequest) Descriptor() ([]byte, []int) {
-	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{10}
+	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ApplyRequest) GetConditions() []*Condition {
@@ -770,7 +843,7 @@ type Condition struct {
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_cribwork_coordinator_proto_msgTypes[11]
+	mi := &file_cribwork_coordinator_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -782,7 +855,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_cribwork_coordinator_proto_msgTypes[11]
+	mi := &file_cribwork_coordinator_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -795,7 +868,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{11}
+	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Condition) GetKey() []byte {
@@ -911,7 +984,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_cribwork_coordinator_proto_msgTypes[12]
+	mi := &file_cribwork_coordinator_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -923,7 +996,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_cribwork_coordinator_proto_msgTypes[12]
+	mi := &file_cribwork_coordinator_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -936,7 +1009,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{12}
+	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Change) GetKey() []byte {
@@ -1050,7 +1123,7 @@ type ApplyResponse struct {
 
 func (x *ApplyResponse) Reset() {
 	*x = ApplyResponse{}
-	mi := &file_cribwork_coordinator_proto_msgTypes[13]
+	mi := &file_cribwork_coordinator_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1062,7 +1135,7 @@ func (x *ApplyResponse) String() string {
 func (*ApplyResponse) ProtoMessage() {}
 
 func (x *ApplyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cribwork_coordinator_proto_msgTypes[13]
+	mi := &file_cribwork_coordinator_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1075,7 +1148,7 @@ func (x *ApplyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyResponse.ProtoReflect.Descriptor instead.
 func (*ApplyResponse) Descriptor() ([]byte, []int) {
-	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{13}
+	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ApplyResponse) GetOutcome() isApplyResponse_Outcome {
@@ -1138,7 +1211,7 @@ type Applied struct {
 
 func (x *Applied) Reset() {
 	*x = Applied{}
-	mi := &file_cribwork_coordinator_proto_msgTypes[14]
+	mi := &file_cribwork_coordinator_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1150,7 +1223,7 @@ func (x *Applied) String() string {
 func (*Applied) ProtoMessage() {}
 
 func (x *Applied) ProtoReflect() protoreflect.Message {
-	mi := &file_cribwork_coordinator_proto_msgTypes[14]
+	mi := &file_cribwork_coordinator_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1163,7 +1236,7 @@ func (x *Applied) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Applied.ProtoReflect.Descriptor instead.
 func (*Applied) Descriptor() ([]byte, []int) {
-	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{14}
+	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Applied) GetCommitTs() uint64 {
@@ -1193,7 +1266,7 @@ type Unmet struct {
 
 func (x *Unmet) Reset() {
 	*x = Unmet{}
-	mi := &file_cribwork_coordinator_proto_msgTypes[15]
+	mi := &file_cribwork_coordinator_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1205,7 +1278,7 @@ func (x *Unmet) String() string {
 func (*Unmet) ProtoMessage() {}
 
 func (x *Unmet) ProtoReflect() protoreflect.Message {
-	mi := &file_cribwork_coordinator_proto_msgTypes[15]
+	mi := &file_cribwork_coordinator_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1218,7 +1291,7 @@ func (x *Unmet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unmet.ProtoReflect.Descriptor instead.
 func (*Unmet) Descriptor() ([]byte, []int) {
-	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{15}
+	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Unmet) GetCondition() uint32 {
@@ -1248,7 +1321,7 @@ type KeyState struct {
 
 func (x *KeyState) Reset() {
 	*x = KeyState{}
-	mi := &file_cribwork_coordinator_proto_msgTypes[16]
+	mi := &file_cribwork_coordinator_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1260,7 +1333,7 @@ func (x *KeyState) String() string {
 func (*KeyState) ProtoMessage() {}
 
 func (x *KeyState) ProtoReflect() protoreflect.Message {
-	mi := &file_cribwork_coordinator_proto_msgTypes[16]
+	mi := &file_cribwork_coordinator_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1273,7 +1346,7 @@ func (x *KeyState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyState.ProtoReflect.Descriptor instead.
 func (*KeyState) Descriptor() ([]byte, []int) {
-	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{16}
+	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *KeyState) GetKey() []byte {
@@ -1325,7 +1398,7 @@ const file_cribwork_coordinator_proto_rawDesc = "" +
 	"\x04rest\x18\x02 \x01(\v2\x1a.cribwork.coordinator.SpanR\x04rest\"-\n" +
 	"\x03Row\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value\"\xe4\x01\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\"\x9a\x02\n" +
 	"\rCommitRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x17\n" +
 	"\aread_ts\x18\x02 \x01(\x04R\x06readTs\x12\x0e\n" +
@@ -1333,16 +1406,22 @@ const file_cribwork_coordinator_proto_rawDesc = "" +
 	"\tread_keys\x18\x04 \x03(\fR\breadKeys\x129\n" +
 	"\n" +
 	"read_spans\x18\x05 \x03(\v2\x1a.cribwork.coordinator.SpanR\treadSpans\x126\n" +
-	"\achanges\x18\x06 \x03(\v2\x1c.cribwork.coordinator.ChangeR\achanges\"\x9a\x01\n" +
+	"\achanges\x18\x06 \x03(\v2\x1c.cribwork.coordinator.ChangeR\achanges\x124\n" +
+	"\x06ticket\x18\a \x01(\v2\x1c.cribwork.coordinator.TicketR\x06ticket\"\x9a\x01\n" +
 	"\x0eCommitResponse\x12?\n" +
 	"\tcommitted\x18\x01 \x01(\v2\x1f.cribwork.coordinator.CommittedH\x00R\tcommitted\x12<\n" +
 	"\bconflict\x18\x02 \x01(\v2\x1e.cribwork.coordinator.ConflictH\x00R\bconflictB\t\n" +
 	"\aoutcome\"D\n" +
 	"\tCommitted\x12\x1b\n" +
 	"\tcommit_ts\x18\x01 \x01(\x04R\bcommitTs\x12\x1a\n" +
-	"\brepeated\x18\x02 \x01(\bR\brepeated\"\x1c\n" +
+	"\brepeated\x18\x02 \x01(\bR\brepeated\"R\n" +
 	"\bConflict\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\fR\x03key\"\xd1\x01\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x124\n" +
+	"\x06ticket\x18\x02 \x01(\v2\x1c.cribwork.coordinator.TicketR\x06ticket\"M\n" +
+	"\x06Ticket\x12\"\n" +
+	"\rfirst_read_ts\x18\x01 \x01(\x04R\vfirstReadTs\x12\x1f\n" +
+	"\vis_reserved\x18\x02 \x01(\bR\n" +
+	"isReserved\"\xd1\x01\n" +
 	"\fApplyRequest\x12?\n" +
 	"\n" +
 	"conditions\x18\x01 \x03(\v2\x1f.cribwork.coordinator.ConditionR\n" +
@@ -1400,7 +1479,7 @@ func file_cribwork_coordinator_proto_rawDescGZIP() []byte {
 	return file_cribwork_coordinator_proto_rawDescData
 }
 
-var file_cribwork_coordinator_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
+var file_cribwork_coordinator_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_cribwork_coordinator_proto_goTypes = []any{
 	(*ReadRequest)(nil),    // 0: cribwork.coordinator.ReadRequest
 	(*Span)(nil),           // 1: cribwork.coordinator.Span
@@ -1412,42 +1491,45 @@ var file_cribwork_coordinator_proto_goTypes = []any{
 	(*CommitResponse)(nil), // 7: cribwork.coordinator.CommitResponse
 	(*Committed)(nil),      // 8: cribwork.coordinator.Committed
 	(*Conflict)(nil),       // 9: cribwork.coordinator.Conflict
-	(*ApplyRequest)(nil),   // 10: cribwork.coordinator.ApplyRequest
-	(*Condition)(nil),      // 11: cribwork.coordinator.Condition
-	(*Change)(nil),         // 12: cribwork.coordinator.Change
-	(*ApplyResponse)(nil),  // 13: cribwork.coordinator.ApplyResponse
-	(*Applied)(nil),        // 14: cribwork.coordinator.Applied
-	(*Unmet)(nil),          // 15: cribwork.coordinator.Unmet
-	(*KeyState)(nil),       // 16: cribwork.coordinator.KeyState
+	(*Ticket)(nil),         // 10: cribwork.coordinator.Ticket
+	(*ApplyRequest)(nil),   // 11: cribwork.coordinator.ApplyRequest
+	(*Condition)(nil),      // 12: cribwork.coordinator.Condition
+	(*Change)(nil),         // 13: cribwork.coordinator.Change
+	(*ApplyResponse)(nil),  // 14: cribwork.coordinator.ApplyResponse
+	(*Applied)(nil),        // 15: cribwork.coordinator.Applied
+	(*Unmet)(nil),          // 16: cribwork.coordinator.Unmet
+	(*KeyState)(nil),       // 17: cribwork.coordinator.KeyState
 }
 var file_cribwork_coordinator_proto_depIdxs = []int32{
 	2,  // 0: cribwork.coordinator.ReadRequest.scans:type_name -> cribwork.coordinator.Scan
 	1,  // 1: cribwork.coordinator.Scan.span:type_name -> cribwork.coordinator.Span
-	16, // 2: cribwork.coordinator.ReadResponse.keys:type_name -> cribwork.coordinator.KeyState
+	17, // 2: cribwork.coordinator.ReadResponse.keys:type_name -> cribwork.coordinator.KeyState
 	4,  // 3: cribwork.coordinator.ReadResponse.pages:type_name -> cribwork.coordinator.Page
 	5,  // 4: cribwork.coordinator.Page.rows:type_name -> cribwork.coordinator.Row
 	1,  // 5: cribwork.coordinator.Page.rest:type_name -> cribwork.coordinator.Span
 	1,  // 6: cribwork.coordinator.CommitRequest.read_spans:type_name -> cribwork.coordinator.Span
-	12, // 7: cribwork.coordinator.CommitRequest.changes:type_name -> cribwork.coordinator.Change
-	8,  // 8: cribwork.coordinator.CommitResponse.committed:type_name -> cribwork.coordinator.Committed
-	9,  // 9: cribwork.coordinator.CommitResponse.conflict:type_name -> cribwork.coordinator.Conflict
-	11, // 10: cribwork.coordinator.ApplyRequest.conditions:type_name -> cribwork.coordinator.Condition
-	12, // 11: cribwork.coordinator.ApplyRequest.changes:type_name -> cribwork.coordinator.Change
-	14, // 12: cribwork.coordinator.ApplyResponse.applied:type_name -> cribwork.coordinator.Applied
-	15, // 13: cribwork.coordinator.ApplyResponse.unmet:type_name -> cribwork.coordinator.Unmet
-	16, // 14: cribwork.coordinator.Applied.keys:type_name -> cribwork.coordinator.KeyState
-	16, // 15: cribwork.coordinator.Unmet.found:type_name -> cribwork.coordinator.KeyState
-	0,  // 16: cribwork.coordinator.Coordinator.Read:input_type -> cribwork.coordinator.ReadRequest
-	6,  // 17: cribwork.coordinator.Coordinator.Commit:input_type -> cribwork.coordinator.CommitRequest
-	10, // 18: cribwork.coordinator.Coordinator.Apply:input_type -> cribwork.coordinator.ApplyRequest
-	3,  // 19: cribwork.coordinator.Coordinator.Read:output_type -> cribwork.coordinator.ReadResponse
-	7,  // 20: cribwork.coordinator.Coordinator.Commit:output_type -> cribwork.coordinator.CommitResponse
-	13, // 21: cribwork.coordinator.Coordinator.Apply:output_type -> cribwork.coordinator.ApplyResponse
-	19, // [19:22] is the sub-list for method output_type
-	16, // [16:19] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	13, // 7: cribwork.coordinator.CommitRequest.changes:type_name -> cribwork.coordinator.Change
+	10, // 8: cribwork.coordinator.CommitRequest.ticket:type_name -> cribwork.coordinator.Ticket
+	8,  // 9: cribwork.coordinator.CommitResponse.committed:type_name -> cribwork.coordinator.Committed
+	9,  // 10: cribwork.coordinator.CommitResponse.conflict:type_name -> cribwork.coordinator.Conflict
+	10, // 11: cribwork.coordinator.Conflict.ticket:type_name -> cribwork.coordinator.Ticket
+	12, // 12: cribwork.coordinator.ApplyRequest.conditions:type_name -> cribwork.coordinator.Condition
+	13, // 13: cribwork.coordinator.ApplyRequest.changes:type_name -> cribwork.coordinator.Change
+	15, // 14: cribwork.coordinator.ApplyResponse.applied:type_name -> cribwork.coordinator.Applied
+	16, // 15: cribwork.coordinator.ApplyResponse.unmet:type_name -> cribwork.coordinator.Unmet
+	17, // 16: cribwork.coordinator.Applied.keys:type_name -> cribwork.coordinator.KeyState
+	17, // 17: cribwork.coordinator.Unmet.found:type_name -> cribwork.coordinator.KeyState
+	0,  // 18: cribwork.coordinator.Coordinator.Read:input_type -> cribwork.coordinator.ReadRequest
+	6,  // 19: cribwork.coordinator.Coordinator.Commit:input_type -> cribwork.coordinator.CommitRequest
+	11, // 20: cribwork.coordinator.Coordinator.Apply:input_type -> cribwork.coordinator.ApplyRequest
+	3,  // 21: cribwork.coordinator.Coordinator.Read:output_type -> cribwork.coordinator.ReadResponse
+	7,  // 22: cribwork.coordinator.Coordinator.Commit:output_type -> cribwork.coordinator.CommitResponse
+	14, // 23: cribwork.coordinator.Coordinator.Apply:output_type -> cribwork.coordinator.ApplyResponse
+	21, // [21:24] is the sub-list for method output_type
+	18, // [18:21] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_cribwork_coordinator_proto_init() }
@@ -1459,32 +1541,32 @@ func file_cribwork_coordinator_proto_init() {
 		(*CommitResponse_Committed)(nil),
 		(*CommitResponse_Conflict)(nil),
 	}
-	file_cribwork_coordinator_proto_msgTypes[11].OneofWrappers = []any{
+	file_cribwork_coordinator_proto_msgTypes[12].OneofWrappers = []any{
 		(*Condition_Equals)(nil),
 		(*Condition_Absent)(nil),
 		(*Condition_Version)(nil),
 		(*Condition_AtLeast)(nil),
 		(*Condition_AtMost)(nil),
 	}
-	file_cribwork_coordinator_proto_msgTypes[12].OneofWrappers = []any{
+	file_cribwork_coordinator_proto_msgTypes[13].OneofWrappers = []any{
 		(*Change_Put)(nil),
 		(*Change_Delete)(nil),
 		(*Change_Add)(nil),
 		(*Change_Min)(nil),
 		(*Change_Max)(nil),
 	}
-	file_cribwork_coordinator_proto_msgTypes[13].OneofWrappers = []any{
+	file_cribwork_coordinator_proto_msgTypes[14].OneofWrappers = []any{
 		(*ApplyResponse_Applied)(nil),
 		(*ApplyResponse_Unmet)(nil),
 	}
-	file_cribwork_coordinator_proto_msgTypes[16].OneofWrappers = []any{}
+	file_cribwork_coordinator_proto_msgTypes[17].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cribwork_coordinator_proto_rawDesc), len(file_cribwork_coordinator_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   17,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -291,7 +291,9 @@ type FollowRequest struct {
 	Identified bool  `protobuf:"varint,5,opt,name=identified,proto3" json:"identified,omitempty"`
 	Scope      Scope `protobuf:"varint,6,opt,name=scope,proto3,enum=cribwork.feed.Scope" json:"scope,omitempty"`
 	// If not zero, the `history_id` of the response that `after` came from. A clone of that cluster then refuses it too.
-	HistoryId     uint64 `protobuf:"varint,7,opt,name=history_id,json=historyId,proto3" json:"history_id,omitempty"`
+	HistoryId uint64 `protobuf:"varint,7,opt,name=history_id,json=historyId,proto3" json:"history_id,omitempty"`
+	// Set only by backups. The feed may then take a place that the node keeps for them, if the user's rights allow it.
+	Backup        bool `protobuf:"varint,8,opt,name=backup,proto3" json:"backup,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -375,6 +377,13 @@ func (x *FollowRequest) GetHistoryId() uint64 {
 	return 0
 }
 
+func (x *FollowRequest) GetBackup() bool {
+	if x != nil {
+		return x.Backup
+	}
+	return false
+}
+
 type FollowResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Ordered by commit timestamp, start timestamp and key.
@@ -451,8 +460,10 @@ func (x *FollowResponse) GetHistoryId() uint64 {
 type StatusRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// User keys. No spans mean all keys.
-	Spans         []*Span `protobuf:"bytes,1,rep,name=spans,proto3" json:"spans,omitempty"`
-	Scope         Scope   `protobuf:"varint,2,opt,name=scope,proto3,enum=cribwork.feed.Scope" json:"scope,omitempty"`
+	Spans []*Span `protobuf:"bytes,1,rep,name=spans,proto3" json:"spans,omitempty"`
+	Scope Scope   `protobuf:"varint,2,opt,name=scope,proto3,enum=cribwork.feed.Scope" json:"scope,omitempty"`
+	// As in `FollowRequest`.
+	Backup        bool `protobuf:"varint,3,opt,name=backup,proto3" json:"backup,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -499,6 +510,13 @@ func (x *StatusRequest) GetScope() Scope {
 		return x.Scope
 	}
 	return Scope_SCOPE_V1
+}
+
+func (x *StatusRequest) GetBackup() bool {
+	if x != nil {
+		return x.Backup
+	}
+	return false
 }
 
 type StatusResponse struct {
@@ -1752,7 +1770,7 @@ const file_cribwork_feed_proto_rawDesc = "" +
 	"\adeleted\x18\x03 \x01(\bR\adeleted\x12\x19\n" +
 	"\bstart_ts\x18\x04 \x01(\x04R\astartTs\x12\x1b\n" +
 	"\tcommit_ts\x18\x05 \x01(\x04R\bcommitTs\x12\x12\n" +
-	"\x04last\x18\x06 \x01(\bR\x04last\"\x91\x02\n" +
+	"\x04last\x18\x06 \x01(\bR\x04last\"\xa9\x02\n" +
 	"\rFollowRequest\x12)\n" +
 	"\x05spans\x18\x01 \x03(\v2\x13.cribwork.feed.SpanR\x05spans\x12-\n" +
 	"\x05after\x18\x02 \x01(\v2\x17.cribwork.feed.PositionR\x05after\x12\x1c\n" +
@@ -1764,7 +1782,8 @@ const file_cribwork_feed_proto_rawDesc = "" +
 	"identified\x12*\n" +
 	"\x05scope\x18\x06 \x01(\x0e2\x14.cribwork.feed.ScopeR\x05scope\x12\x1d\n" +
 	"\n" +
-	"history_id\x18\a \x01(\x04R\thistoryId\"\x9f\x01\n" +
+	"history_id\x18\a \x01(\x04R\thistoryId\x12\x16\n" +
+	"\x06backup\x18\b \x01(\bR\x06backup\"\x9f\x01\n" +
 	"\x0eFollowResponse\x12/\n" +
 	"\achanges\x18\x01 \x03(\v2\x15.cribwork.feed.ChangeR\achanges\x12\x1e\n" +
 	"\n" +
@@ -1773,10 +1792,11 @@ const file_cribwork_feed_proto_rawDesc = "" +
 	"\n" +
 	"cluster_id\x18\x03 \x01(\x04R\tclusterId\x12\x1d\n" +
 	"\n" +
-	"history_id\x18\x04 \x01(\x04R\thistoryId\"f\n" +
+	"history_id\x18\x04 \x01(\x04R\thistoryId\"~\n" +
 	"\rStatusRequest\x12)\n" +
 	"\x05spans\x18\x01 \x03(\v2\x13.cribwork.feed.SpanR\x05spans\x12*\n" +
-	"\x05scope\x18\x02 \x01(\x0e2\x14.cribwork.feed.ScopeR\x05scope\"\xe4\x01\n" +
+	"\x05scope\x18\x02 \x01(\x0e2\x14.cribwork.feed.ScopeR\x05scope\x12\x16\n" +
+	"\x06backup\x18\x03 \x01(\bR\x06backup\"\xe4\x01\n" +
 	"\x0eStatusResponse\x12\x10\n" +
 	"\x03now\x18\x01 \x01(\x04R\x03now\x12\x1a\n" +
 	"\bresolved\x18\x02 \x01(\x04R\bresolved\x120\n" +

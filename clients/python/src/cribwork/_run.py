@@ -10,7 +10,7 @@ from ._caller import Caller
 from ._inputs import Inputs
 from ._snapshot import Reads
 from ._timing import Backoff, Deadline
-from ._transaction import AsyncTransaction
+from ._transaction import AsyncTransaction, Turn
 from .errors import Error, InvalidRequest, TooOld
 
 T = TypeVar("T")
@@ -48,6 +48,7 @@ async def run(
     caller: Caller, kind: type[Run], function: Callable[[Run], Awaitable[T]], inputs: Inputs, deadline: Deadline
 ) -> T:
     pauses = Backoff(*CONFLICT_PAUSE_SECONDS)
+    turn = Turn()
     while True:
         transaction = kind(caller, deadline)
         obstacle: Error | None
@@ -63,7 +64,7 @@ async def run(
             obstacle = error
         else:
             _check_finished(result, transaction)
-            if (obstacle := await transaction._commit()) is None:
+            if (obstacle := await transaction._commit(turn)) is None:
                 return result
         if name := inputs.advanced():
             raise InvalidRequest(
@@ -71,7 +72,8 @@ async def run(
                 hint="collect the items in a list before you call run",
             ) from obstacle
         deadline.obstacle = obstacle
-        await caller.pause(pauses.take(), deadline)
+        if isinstance(obstacle, TooOld) or not turn.is_reserved():
+            await caller.pause(pauses.take(), deadline)
         if not deadline.left():
             raise deadline.exceeded(obstacle)
 

@@ -15,6 +15,17 @@ from .errors import Closed, Error, TooOld
 ID_BYTES = 16
 
 
+class Turn:
+    """The priority of a transaction over its runs."""
+
+    ticket: pb.Ticket | None = None
+    """What the last conflict has returned."""
+
+    def is_reserved(self) -> bool:
+        """Return whether other writers wait for the next run."""
+        return self.ticket is not None and self.ticket.is_reserved
+
+
 class AsyncTransaction(Reads, Changes):
     """One run of a transaction's function. It reads one snapshot and its own changes, which it keeps until the commit.
 
@@ -59,7 +70,7 @@ class AsyncTransaction(Reads, Changes):
     def _rows(self, scan: Scan) -> Rows:
         return _TransactionRows(self, scan)
 
-    async def _commit(self) -> Error | None:
+    async def _commit(self, turn: Turn) -> Error | None:
         """Return why the transaction must run again, if it must."""
         changes = [change for of_key in self._changes.copy().values() for change in of_key]
         if not changes:
@@ -70,6 +81,7 @@ class AsyncTransaction(Reads, Changes):
             read_keys=self._read_keys.copy(),
             read_spans=[pb.Span(start=start, end=end) for start, end in self._read_spans.copy().values()],
             changes=changes,
+            ticket=turn.ticket,
         )
         try:
             request.read_ts = await self._reader.timestamp()
@@ -79,6 +91,7 @@ class AsyncTransaction(Reads, Changes):
         except TooOld as error:
             return error
         if response.HasField("conflict"):
+            turn.ticket = response.conflict.ticket if response.conflict.HasField("ticket") else None
             return Error(f"key {quoted(response.conflict.key)} has changed", code="CW-CLIENT-CONFLICT")
         if not response.HasField("committed"):
             raise unknown(violation("has no outcome"))

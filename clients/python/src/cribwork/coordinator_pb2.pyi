@@ -67,20 +67,22 @@ class Row(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ...) -> None: ...
 
 class CommitRequest(_message.Message):
-    __slots__ = ("keyspace", "read_ts", "id", "read_keys", "read_spans", "changes")
+    __slots__ = ("keyspace", "read_ts", "id", "read_keys", "read_spans", "changes", "ticket")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     READ_TS_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     READ_KEYS_FIELD_NUMBER: _ClassVar[int]
     READ_SPANS_FIELD_NUMBER: _ClassVar[int]
     CHANGES_FIELD_NUMBER: _ClassVar[int]
+    TICKET_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     read_ts: int
     id: bytes
     read_keys: _containers.RepeatedScalarFieldContainer[bytes]
     read_spans: _containers.RepeatedCompositeFieldContainer[Span]
     changes: _containers.RepeatedCompositeFieldContainer[Change]
-    def __init__(self, keyspace: _Optional[str] = ..., read_ts: _Optional[int] = ..., id: _Optional[bytes] = ..., read_keys: _Optional[_Iterable[bytes]] = ..., read_spans: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., changes: _Optional[_Iterable[_Union[Change, _Mapping]]] = ...) -> None: ...
+    ticket: Ticket
+    def __init__(self, keyspace: _Optional[str] = ..., read_ts: _Optional[int] = ..., id: _Optional[bytes] = ..., read_keys: _Optional[_Iterable[bytes]] = ..., read_spans: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., changes: _Optional[_Iterable[_Union[Change, _Mapping]]] = ..., ticket: _Optional[_Union[Ticket, _Mapping]] = ...) -> None: ...
 
 class CommitResponse(_message.Message):
     __slots__ = ("committed", "conflict")
@@ -99,10 +101,20 @@ class Committed(_message.Message):
     def __init__(self, commit_ts: _Optional[int] = ..., repeated: _Optional[bool] = ...) -> None: ...
 
 class Conflict(_message.Message):
-    __slots__ = ("key",)
+    __slots__ = ("key", "ticket")
     KEY_FIELD_NUMBER: _ClassVar[int]
+    TICKET_FIELD_NUMBER: _ClassVar[int]
     key: bytes
-    def __init__(self, key: _Optional[bytes] = ...) -> None: ...
+    ticket: Ticket
+    def __init__(self, key: _Optional[bytes] = ..., ticket: _Optional[_Union[Ticket, _Mapping]] = ...) -> None: ...
+
+class Ticket(_message.Message):
+    __slots__ = ("first_read_ts", "is_reserved")
+    FIRST_READ_TS_FIELD_NUMBER: _ClassVar[int]
+    IS_RESERVED_FIELD_NUMBER: _ClassVar[int]
+    first_read_ts: int
+    is_reserved: bool
+    def __init__(self, first_read_ts: _Optional[int] = ..., is_reserved: _Optional[bool] = ...) -> None: ...
 
 class ApplyRequest(_message.Message):
     __slots__ = ("conditions", "changes", "gets", "receipt", "keyspace")
