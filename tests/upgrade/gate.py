@@ -19,6 +19,7 @@ from harness.sick import DIES_IN_INGESTION, Sickly
 from harness.wait import wait_for
 from interface_cli import run
 from load import BOUNDS, under_load
+from serializable import COORDINATOR_LEVEL, race_commits, run_workloads
 
 # A configuration file as the first release reads it. Both builds are started with it.
 CONFIG = """\
@@ -146,6 +147,10 @@ class Gate:
             # This rewrites all stored settings, and must keep any that the old build does not know.
             self.cluster.ask("config", "set", "repair_after", "10m")
             self.reshape(b"bank\xc0")
+        run_workloads(self.cluster, {"old": self.old, "new": self.new})
+        if self.level >= COORDINATOR_LEVEL:
+            race_commits(self.cluster)
+        print("transactions of both builds are serializable")
         self.data.write("m")
         for store in (3, 1):
             self.kill(store)
