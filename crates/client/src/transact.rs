@@ -103,6 +103,17 @@ impl Turn {
         let is_read = matches!(error, ClientError::Conflict(conflict) if conflict.read_only);
         transaction.take_lost_run().filter(|_| is_read)
     }
+
+    /// Reserves the keys of `run`. Returns true if the next attempt should then begin at once.
+    async fn reserve(&mut self, run: LostRun) -> bool {
+        let is_reserved = self.client.core().reserve(&run).await;
+        if is_reserved {
+            let earlier = self.reserved.take().unwrap_or_default();
+            self.reserved =
+                Some(earlier.spans().iter().chain(run.spans.spans()).cloned().collect());
+        }
+        is_reserved
+    }
 }
 
 impl Drop for Turn {
@@ -164,8 +175,8 @@ impl Client {
         let mut obstacle: Option<Box<ClientError>> = None;
         loop {
             let is_last = retries + 1 >= options.attempts_max || runtime.now() >= deadline;
-            // The error ends with this block, so that it need not be `Send`.
             let mut lost_run = None;
+            // The error ends with this block, so that it need not be `Send`.
             let pause = {
                 let error = match turn.client.begin_attempt(&options, is_last, &lost).await {
                     Ok(transaction) => {
@@ -209,9 +220,8 @@ impl Client {
                 pause
             };
             if let Some(run) = lost_run
-                && Box::pin(turn.client.core().reserve(&run)).await
+                && Box::pin(turn.reserve(run)).await
             {
-                turn.reserved = Some(run.spans);
                 continue;
             }
             runtime.sleep(pause).await;

@@ -144,7 +144,7 @@ impl KvMetrics {
         counter("one_round_checks", help, &self.one_round_checks);
         let help = "Such checks that were declined, so that the transaction took two phases";
         counter("one_round_declines", help, &self.one_round_declines);
-        let help = "Writes that waited for the reservation of an older transaction";
+        let help = "Requests that waited for the reservation of an older transaction";
         counter("reservation_waits", help, &self.reservation_waits);
     }
 

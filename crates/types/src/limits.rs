@@ -44,6 +44,9 @@ pub const READ_PAGE_BYTES: usize = 1024 * 1024;
 /// The longest time for which younger writers wait for one run of a transaction that keeps losing conflicts.
 #[doc(hidden)]
 pub const RESERVATION_LIFE_MAX: std::time::Duration = std::time::Duration::from_secs(5);
+/// The reason given to a transaction that has to release its locks before it waits for a reservation.
+#[doc(hidden)]
+pub const KEYS_RESERVED: &str = "an older transaction has reserved one of its keys";
 /// The default of the cluster setting `slow_request`, in milliseconds. A slower request is logged, not refused.
 pub const SLOW_REQUEST_MS: u64 = 500;
 

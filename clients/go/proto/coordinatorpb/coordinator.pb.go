@@ -692,7 +692,7 @@ type Ticket struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The `read_ts` of its first run.
 	FirstReadTs uint64 `protobuf:"varint,1,opt,name=first_read_ts,json=firstReadTs,proto3" json:"first_read_ts,omitempty"`
-	// Younger writers wait for the next run, so start that without a pause.
+	// Younger writers may now be waiting for the next run, so start that without a pause.
 	IsReserved    bool `protobuf:"varint,2,opt,name=is_reserved,json=isReserved,proto3" json:"is_reserved,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -43,9 +43,13 @@ fn may_wait<R>(_: &R) -> Class {
     Class::MayWait
 }
 
-/// A transaction checks its reads while it holds locks.
 fn batch_get_class(request: &kvrpcpb::BatchGetRequest) -> Class {
-    if request.check.is_some() { Class::Exempt } else { Class::Ordinary }
+    match &request.reservation {
+        Some(reservation) if reservation.waiter_ts != 0 => Class::MayWait,
+        // A transaction checks its reads while it holds locks.
+        None if request.check.is_some() => Class::Exempt,
+        _ => Class::Ordinary,
+    }
 }
 
 fn prewrite_class(request: &kvrpcpb::PrewriteRequest) -> Class {

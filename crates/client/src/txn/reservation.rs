@@ -3,11 +3,13 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use cribwork_proto::cribwork::txn::ReadSpan;
 use cribwork_proto::kvrpcpb::{BatchGetRequest, Reservation};
-use cribwork_types::limits::RESERVATION_LIFE_MAX;
+use cribwork_types::limits::{KEYS_RESERVED, RESERVATION_LIFE_MAX};
 use cribwork_types::{KeyRange, SpanSet, Timestamp};
 
+use super::read_set::point;
 use super::refresh::wire_span;
 use crate::ClientError;
 use crate::routing::call::Call;
@@ -37,6 +39,11 @@ pub(crate) struct LostRun {
     pub(crate) is_read_only: bool,
 }
 
+/// True if a leader has refused a transaction because of another's reservation.
+pub(super) fn is_reserved(error: &ClientError) -> bool {
+    matches!(error, ClientError::Aborted { why } if why.contains(KEYS_RESERVED))
+}
+
 fn between(earlier: Timestamp, later: Timestamp) -> Duration {
     Duration::from_millis(later.physical_ms().saturating_sub(earlier.physical_ms()))
 }
@@ -56,12 +63,12 @@ impl Core {
         let lead = LEAD_MIN + 2 * now.saturating_sub(asked);
         let life = RESERVATION_LIFE_MAX.min(2 * (took + lead) + LIFE_MARGIN);
         let reservation = Reservation {
-            spans: Vec::new(),
             since: Timestamp::new(now_ts.physical_ms() + lead.as_millis() as u64, 0).get(),
             life_ms: life.as_millis() as u32,
             is_read_only: run.is_read_only,
+            ..Default::default()
         };
-        if self.send_reservation(&mut call, &run.spans, reservation).await.is_err() {
+        if self.send_briefly(&mut call, &run.spans, reservation).await.is_err() {
             return false;
         }
         if took >= LONG_RUN_LEADS * lead {
@@ -70,12 +77,26 @@ impl Core {
         true
     }
 
-    /// Ends the transaction's reservations in the ranges of `spans`, in the background. Others lapse.
+    /// Waits until no reservation stops the transaction `start_ts` from writing `keys`. It must hold no lock.
+    pub(super) async fn wait_for_reservations(
+        &self,
+        call: &mut Call,
+        start_ts: Timestamp,
+        keys: Vec<Bytes>,
+    ) -> Result<(), ClientError> {
+        let wait = Reservation { waiter_ts: start_ts.get(), ..Default::default() };
+        let sent = self.send_reservation(call, keys.into_iter().map(point), wait).await;
+        // A lost wait has written nothing.
+        call.lost = false;
+        sent.map_err(ClientError::known_not_committed)
+    }
+
+    /// Ends the transaction's reservations at the stores that lead `spans`, in the background. Others lapse.
     pub(crate) fn release(&self, spans: SpanSet) {
         let core = self.with_deadline(None);
         let work = async move {
             let mut call = core.reservation_call();
-            drop(core.send_reservation(&mut call, &spans, Reservation::default()).await);
+            drop(core.send_briefly(&mut call, &spans, Reservation::default()).await);
         };
         self.spawn_background(work);
     }
@@ -84,21 +105,30 @@ impl Core {
         Call::new(&*self.runtime, "reserve", Effect::Read, self.before_deadline(REQUEST_TIME_MAX))
     }
 
-    async fn send_reservation(
+    async fn send_briefly(
         &self,
         call: &mut Call,
         spans: &SpanSet,
         reservation: Reservation,
     ) -> Result<(), ClientError> {
+        // Under an own deadline, a store that is slow to answer is not taken for failed.
+        let core = self.with_deadline(Some(self.runtime.now() + call.remaining(&*self.runtime)));
+        core.send_reservation(call, spans.spans().iter().cloned(), reservation).await
+    }
+
+    async fn send_reservation(
+        &self,
+        call: &mut Call,
+        spans: impl Iterator<Item = KeyRange>,
+        reservation: Reservation,
+    ) -> Result<(), ClientError> {
         let item = |KeyRange { start, end }| ReadSpan { start, end, from: 0 };
-        let items = spans.spans().iter().cloned().map(item).collect();
+        let items = spans.map(item).collect();
         let request = |group: &[ReadSpan]| {
             let spans = group.iter().map(wire_span).collect();
             let reservation = Some(Box::new(Reservation { spans, ..reservation }));
             BatchGetRequest { reservation, ..Default::default() }
         };
-        // Under an own deadline, a store that is slow to answer is not taken for failed.
-        let core = self.with_deadline(Some(self.runtime.now() + call.remaining(&*self.runtime)));
-        core.send_grouped(call, items, request).await.map(drop)
+        self.send_grouped(call, items, request).await.map(drop)
     }
 }

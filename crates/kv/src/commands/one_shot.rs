@@ -17,7 +17,7 @@ use cribwork_proto::kvrpcpb::PrewriteResponse;
 use cribwork_types::{FeatureLevel, RangeId, mutant};
 
 use crate::commands::foreign_locks::refuse_foreign;
-use crate::commands::reserve::yield_to_older;
+use crate::commands::reserve::{give_way_to_older, yield_to_older};
 use crate::concurrency::contention::ConflictKind;
 use crate::request::call::Call;
 use crate::request::failure::Failure;
@@ -210,6 +210,7 @@ impl Command for OneShotRequest {
         let patience = Patience::of(&self, origin, scheduler.runtime.now());
         let bytes = self.weight();
         let read_ts = self.read_ts();
+        let gives_way = self.0.one_shot.as_ref().is_some_and(|part| part.gives_way);
         let (mut txn, own_reads) = self.take_transaction()?;
         let unknown =
             || scheduler.busy("the store has not learned the cluster's feature level yet");
@@ -225,7 +226,9 @@ impl Command for OneShotRequest {
         let context = self.0.context.take();
         scheduler.sync_max_ts(context.as_ref()).await?;
         let keys = txn.steps.iter().map(|step| &step.key);
-        if !txn.repeatable.is_some_and(|it| it.only_looks) {
+        if gives_way {
+            give_way_to_older(scheduler, context.as_ref(), txn.start_ts, keys)?;
+        } else if !txn.repeatable.is_some_and(|it| it.only_looks) {
             yield_to_older(scheduler, context.as_ref(), origin, txn.start_ts, keys).await?;
         }
         let mut fallback = None;

@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_auth::{Access, Space};
+use cribwork_mvcc::{KeyError, MvccError};
 use cribwork_proto::kvrpcpb::{BatchGetResponse, Context};
 use cribwork_proto::read_check::from_wire;
+use cribwork_types::limits::KEYS_RESERVED;
 use cribwork_types::{RangeId, RuntimeExt, SpanSet, Timestamp, mutant};
 
 use crate::concurrency::contention::ConflictKind;
-use crate::concurrency::reservations::{Holder, Writer};
+use crate::concurrency::reservations::{Holder, Obstacle, Writer};
 use crate::request::carried::ReserveRequest;
 use crate::request::checks;
 use crate::request::context::txn_keys_between;
@@ -40,8 +42,14 @@ impl Command for ReserveRequest {
         let range = target.replica.descriptor();
         target.check(&scheduler.multi, term, &range)?;
         let first_run_ts = Timestamp(context.map_or(0, |it| it.first_run_ts));
+        if reservation.waiter_ts != 0 {
+            let keys = reservation.spans.iter().map(|span| &span.start_key);
+            yield_to_older(scheduler, context, origin, Timestamp(reservation.waiter_ts), keys)
+                .await?;
+            return Ok(BatchGetResponse::default());
+        }
         if reservation.life_ms == 0 {
-            scheduler.reservations.release(range.id, first_run_ts);
+            scheduler.reservations.release(first_run_ts);
             return Ok(BatchGetResponse::default());
         }
         let mut spans: SpanSet = reservation.spans.iter().map(from_wire).collect();
@@ -62,6 +70,42 @@ impl Command for ReserveRequest {
     }
 }
 
+/// A write that may meet a reservation.
+struct Write {
+    writer: Writer,
+    range: RangeId,
+    /// Plain.
+    keys: Vec<Bytes>,
+}
+
+impl Write {
+    /// `None` if the transaction `start_ts` cannot meet one.
+    fn of<'k>(
+        scheduler: &Scheduler,
+        context: Option<&Context>,
+        start_ts: Timestamp,
+        keys: impl Iterator<Item = &'k Bytes>,
+    ) -> Option<Self> {
+        if !scheduler.reservations.has_any(scheduler.runtime.now())
+            || mutant!("reservation-ignored")
+        {
+            return None;
+        }
+        // Any other replica sends the client on, and never learns that its reservation has ended.
+        let target = scheduler.target(context).ok().filter(|it| it.replica.leads())?;
+        let first_run_ts = match Timestamp(context?.first_run_ts) {
+            Timestamp::ZERO => start_ts,
+            ts => ts,
+        };
+        let writer = Writer { start_ts, first_run_ts };
+        Some(Self { writer, range: target.replica.range_id(), keys: keys.cloned().collect() })
+    }
+
+    fn obstacle(&self, scheduler: &Scheduler) -> Option<Obstacle> {
+        scheduler.reservations.obstacle(self.writer, &self.keys, scheduler.runtime.now())
+    }
+}
+
 /// Waits until no older transaction has a reservation on `keys` (plain), which the transaction `start_ts` is about to
 /// lock or write.
 pub(super) async fn yield_to_older<'k>(
@@ -71,23 +115,29 @@ pub(super) async fn yield_to_older<'k>(
     start_ts: Timestamp,
     keys: impl Iterator<Item = &'k Bytes>,
 ) -> Result<(), Failure> {
-    let has_any = scheduler.reservations.has_any(scheduler.runtime.now());
-    let Some(context) = context.filter(|_| has_any && !mutant!("reservation-ignored")) else {
-        return Ok(());
-    };
-    let first_run_ts = match Timestamp(context.first_run_ts) {
-        Timestamp::ZERO => start_ts,
-        ts => ts,
-    };
-    let writer = Writer { range: RangeId(context.region_id), start_ts, first_run_ts };
-    let keys = keys.cloned().collect();
-    Box::pin(wait(scheduler, writer, keys, origin.requester.deadline)).await
+    match Write::of(scheduler, context, start_ts, keys) {
+        Some(write) => Box::pin(wait(scheduler, write, origin.requester.deadline)).await,
+        None => Ok(()),
+    }
+}
+
+/// Fails where [`yield_to_older`] would wait. The transaction has locks in other ranges, which would hold up their
+/// readers during that wait, and perhaps the holder of the reservation.
+pub(super) fn give_way_to_older<'k>(
+    scheduler: &Scheduler,
+    context: Option<&Context>,
+    start_ts: Timestamp,
+    keys: impl Iterator<Item = &'k Bytes>,
+) -> Result<(), Failure> {
+    match Write::of(scheduler, context, start_ts, keys).and_then(|it| it.obstacle(scheduler)) {
+        Some(_) => Err(MvccError::from(KeyError::Retryable(KEYS_RESERVED.to_owned())).into()),
+        None => Ok(()),
+    }
 }
 
 async fn wait(
     scheduler: &Scheduler,
-    writer: Writer,
-    keys: Vec<Bytes>,
+    write: Write,
     deadline: Option<Duration>,
 ) -> Result<(), Failure> {
     let runtime = &*scheduler.runtime;
@@ -95,10 +145,10 @@ async fn wait(
     // Half of the client's time is left for the rest of the command.
     let end = begun + deadline.map_or(WAIT_MAX, |it| WAIT_MAX.min(it.saturating_sub(begun) / 2));
     let mut has_waited = false;
-    while let Some(obstacle) = scheduler.reservations.obstacle(writer, &keys, runtime.now()) {
+    while let Some(obstacle) = write.obstacle(scheduler) {
         if !std::mem::replace(&mut has_waited, true) {
             scheduler.metrics.reservation_waits.inc();
-            scheduler.metrics.contention.record(writer.range, ConflictKind::Wait);
+            scheduler.metrics.contention.record(write.range, ConflictKind::Wait);
         }
         let now = runtime.now();
         if now >= end {

@@ -20,20 +20,27 @@ const BYTES_MAX: usize = 16 << 20;
 /// Callers that may only read the spans reserve a range for one part in this many of its time.
 const READERS_SHARE: u32 = 4;
 
-/// Whose reservation it is. Those of one range are ordered by age.
+/// Whose reservation it is. They are ordered by age.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Holder {
-    pub(crate) range: RangeId,
     /// The timestamp of the transaction's first run.
     pub(crate) first_run_ts: Timestamp,
+    /// The range that has taken it. After a split or a merge, it still covers the same keys.
+    pub(crate) range: RangeId,
     /// The caller may not write the spans.
     pub(crate) is_reader: bool,
 }
 
-/// A transaction that is about to lock or write keys of a range.
+impl Holder {
+    /// The lowest holder of that age.
+    fn first_of(first_run_ts: Timestamp) -> Self {
+        Self { first_run_ts, range: RangeId(0), is_reader: false }
+    }
+}
+
+/// A transaction that is about to lock or write keys.
 #[derive(Clone, Copy)]
 pub(crate) struct Writer {
-    pub(crate) range: RangeId,
     pub(crate) start_ts: Timestamp,
     /// The timestamp of its first run.
     pub(crate) first_run_ts: Timestamp,
@@ -47,10 +54,13 @@ pub(crate) struct Obstacle {
     pub(crate) ended: oneshot::Receiver<()>,
 }
 
+#[derive(Default)]
 struct Reservation {
     spans: SpanSet,
     /// A transaction that started below this may hold a lock that the holder waits for. So it must not wait itself.
     since: Timestamp,
+    /// When it was taken with that `since`.
+    begun: Duration,
     until: Duration,
     /// Dropping a sender wakes its writer.
     waiters: Vec<oneshot::Sender<()>>,
@@ -123,8 +133,10 @@ impl Reservations {
             return;
         }
         let until = now + table.grant(holder, life.min(RESERVATION_LIFE_MAX), now);
-        let empty = Reservation { spans: SpanSet::default(), since, until, waiters: Vec::new() };
-        let mut reservation = table.remove(holder).unwrap_or(empty);
+        let empty = Reservation { since, begun: now, until, ..Reservation::default() };
+        // A renewal must not make a writer wait for longer than one reservation can, so it lets those that wait pass.
+        let is_continued = |it: &Reservation| until <= it.begun + RESERVATION_LIFE_MAX;
+        let mut reservation = table.remove(holder).filter(is_continued).unwrap_or(empty);
         let earlier = reservation.spans.spans().iter().cloned();
         reservation.spans = earlier.chain(spans.spans().iter().map(copy)).collect();
         reservation.until = reservation.until.max(until);
@@ -133,11 +145,14 @@ impl Reservations {
         self.until_us.fetch_max(until.as_micros() as u64, Ordering::Relaxed);
     }
 
-    /// Ends the reservations of a transaction in `range`.
-    pub(crate) fn release(&self, range: RangeId, first_run_ts: Timestamp) {
-        let mut table = self.table.lock();
-        for is_reader in [false, true] {
-            table.remove(Holder { range, first_run_ts, is_reader });
+    /// Ends the reservations of a transaction.
+    pub(crate) fn release(&self, first_run_ts: Timestamp) {
+        let Table { reservations, bytes, .. } = &mut *self.table.lock();
+        let last = Holder { first_run_ts, range: RangeId(u64::MAX), is_reader: true };
+        for (_, ended) in
+            reservations.extract_if(Holder::first_of(first_run_ts)..=last, |_, _| true)
+        {
+            *bytes -= bytes_of(&ended.spans);
         }
     }
 
@@ -158,10 +173,8 @@ impl Reservations {
         keys: &[Bytes],
         now: Duration,
     ) -> Option<Obstacle> {
-        let holder = |first_run_ts| Holder { range: writer.range, first_run_ts, is_reader: false };
         let mut table = self.table.lock();
-        let older =
-            table.reservations.range_mut(holder(Timestamp::ZERO)..holder(writer.first_run_ts));
+        let older = table.reservations.range_mut(..Holder::first_of(writer.first_run_ts));
         // The youngest comes last, so its end wakes few writers.
         let reservation = older.rev().map(|(_, it)| it).find(|it| {
             now < it.until
@@ -202,8 +215,7 @@ mod tests {
         start: u64,
         at_s: u32,
     ) -> Option<Obstacle> {
-        let writer =
-            Writer { range: RANGE, start_ts: Timestamp(start), first_run_ts: Timestamp(first) };
+        let writer = Writer { start_ts: Timestamp(start), first_run_ts: Timestamp(first) };
         table.obstacle(writer, &[key.into()], SECOND * at_s)
     }
 
@@ -226,9 +238,20 @@ mod tests {
         reserve(&table, false, KeyRange::new("x", "y"), 30, 1);
         let mut waits = ["c", "x"].map(|key| obstacle(&table, key, 11, 25, 2).unwrap().ended);
         assert!(waits.iter_mut().all(|wait| wait.now_or_never().is_none()));
-        table.release(RANGE, Timestamp(10));
+        table.release(Timestamp(10));
         assert!(waits.iter_mut().all(|wait| wait.now_or_never().is_some()));
         assert_eq!(table.table.lock().bytes, 0);
+    }
+
+    #[test]
+    fn renewals_make_no_writer_wait_beyond_the_limit() {
+        let table = Reservations::default();
+        let is_held_up = |at_s: &u32| {
+            reserve(&table, false, KeyRange::all(), 20 + u64::from(*at_s), *at_s);
+            obstacle(&table, "a", 11, 20, *at_s).is_some()
+        };
+        assert_eq!((0..8).filter(is_held_up).collect::<Vec<_>>(), [0, 1, 2, 3]);
+        assert!(obstacle(&table, "a", 11, 30, 7).is_some(), "a later writer passed");
     }
 
     #[test]

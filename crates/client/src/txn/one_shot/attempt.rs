@@ -336,6 +336,7 @@ impl<'a, 'w> Attempt<'a, 'w> {
             steps: self.steps[part].to_vec(),
             wait_ms: wait.min(self.waits.patience).as_millis() as u32,
             in_key_order: self.waits.in_key_order || has_all,
+            gives_way: !has_all && !mutant!("reservation-awaited-with-locks"),
             ..self.reads.map(|it| it.part(has_primary)).unwrap_or_default()
         });
         request.start_version = self.start_ts.get();

@@ -14,6 +14,7 @@ use crate::routing::core::Core;
 use crate::routing::key_queues::Turn;
 use crate::routing::send::txn_route_key;
 use crate::txn::read_ts::{check_issued, is_too_old};
+use crate::txn::reservation::is_reserved;
 
 /// How long to wait for the feature level. In a new or just upgraded cluster, stores learn it within a few heartbeats.
 const LEVEL_WAIT: Duration = Duration::from_secs(8);
@@ -53,11 +54,17 @@ pub(crate) async fn run_attempts(
     let _turn = take_turn(core, call, steps, reads, on_wait).await?;
     let mut waits = Waits::new(core.runtime.now(), on_wait);
     let mut obstacle = None;
+    let mut has_given_way = false;
     loop {
         // Requests under an earlier start timestamp can have no effect.
         call.lost = false;
         let start_ts = core.timestamp(call).await.map_err(|it| it.after(obstacle.as_ref()))?;
         reads.map_or(Ok(()), |it| check_issued(it.read_ts, start_ts))?;
+        if std::mem::take(&mut has_given_way) {
+            on_wait();
+            let keys = steps.iter().map(|step| step.key.clone()).collect();
+            Box::pin(core.wait_for_reservations(call, start_ts, keys)).await?;
+        }
         let mut attempt = Attempt::new(core, steps, reads, &mut waits, start_ts);
         let error = match attempt.run(call).await {
             Ok(verdict) => return Ok(verdict),
@@ -75,6 +82,7 @@ pub(crate) async fn run_attempts(
             }
             Err(error) => return Err(error.after(obstacle.as_ref())),
         };
+        has_given_way = is_reserved(&error);
         let reason = RetryReason::new(RetryDelay::None, error.to_string());
         obstacle = Some(error).filter(ClientError::is_obstacle).or(obstacle);
         call.pause(&*core.runtime, vec![reason]).await.map_err(ClientError::known_not_committed)?;

@@ -106,6 +106,56 @@ fn the_reservation_of_a_caller_that_gives_up_lapses() {
     assert!((LONG..3 * LONG).contains(&longest), "{longest:?}");
 }
 
+/// Reserves the accounts for at least twice [`LONG`], and returns the ticket.
+async fn reserve(f: &Fixture) -> Option<Ticket> {
+    let mut ticket = None;
+    for _ in 0..2 {
+        let change = async {
+            f.spend(PAUSE).await;
+            f.sdk.apply(&OneShot::new().add("c", 1)).await.unwrap().unwrap();
+        };
+        let (outcome, ()) = tokio::join!(f.run_long(ticket), change);
+        let Outcome::Conflict(conflict) = outcome else { panic!("{outcome:?}") };
+        ticket = conflict.ticket;
+    }
+    ticket
+}
+
+#[test]
+fn a_writer_holds_no_lock_while_it_waits_for_a_reservation() {
+    let f = Fixture::new(&["b"]);
+    f.node.wait(async {
+        let ticket = reserve(&f).await;
+        // The long transaction writes `a` too, but has not reserved `a0`.
+        let both = OneShot::new().add("a0", 1).add("d", 1);
+        let bystander = async {
+            f.spend(PAUSE).await;
+            let begun = Instant::now();
+            f.sdk.apply(&OneShot::new().add("a0", 1)).await.unwrap().unwrap();
+            begun.elapsed()
+        };
+        let (outcome, waiter, took) =
+            tokio::join!(f.run_long(ticket), f.sdk.apply(&both), bystander);
+        assert!(took < LONG / 4, "a waiting writer held up another key for {took:?}");
+        let Outcome::Committed(long) = outcome else { panic!("{outcome:?}") };
+        assert!(waiter.unwrap().unwrap().commit_ts.get() > long.commit_ts);
+    });
+}
+
+#[test]
+fn a_reservation_holds_and_ends_after_a_split() {
+    let f = Fixture::new(&["b"]);
+    f.node.wait(async {
+        let ticket = reserve(&f).await;
+        f.sdk.split(["b5"]).await.unwrap();
+        let begun = Instant::now();
+        let write = OneShot::new().add("d", 1);
+        let (outcome, written) = tokio::join!(f.run_long(ticket), f.sdk.apply(&write));
+        assert!(matches!(outcome, Outcome::Committed(_)) && written.is_ok(), "{outcome:?}");
+        assert!(begun.elapsed() < LONG + LONG / 4, "a writer waited beyond the commit");
+    });
+}
+
 #[test]
 fn a_ticket_from_the_future_is_refused() {
     let f = Fixture::new(&[]);
