@@ -37,8 +37,6 @@ pub(crate) enum Kind {
 
 /// The bits of each number in a log key.
 const LOG_MASK: u64 = (1 << 56) - 1;
-/// The key of a log row before its encoding: the kind, and seven bytes each of the revision and the sequence number.
-const LOG_PLAIN_BYTES: usize = 15;
 
 pub(crate) fn row(name: &Name, kind: Kind, rest: &[u8]) -> Bytes {
     [name.prefix(), &[kind as u8], rest].concat().into()
@@ -128,19 +126,13 @@ pub(crate) fn superseded_key(name: &Name, row: &[u8]) -> Result<Vec<u8>, Failure
 
 /// The key of the log row at `position`.
 pub fn log(name: &Name, position: Position) -> Bytes {
-    let mut row = Vec::with_capacity(name.prefix().len() + key::encoded_len(LOG_PLAIN_BYTES));
-    set_to_log(&mut row, name, position);
-    row.into()
-}
-
-/// As [`log`], for a caller that needs many keys one after the other.
-pub(crate) fn set_to_log(row: &mut Vec<u8>, name: &Name, position: Position) {
-    let mut plain = [Kind::Log as u8; LOG_PLAIN_BYTES];
+    let mut plain = [Kind::Log as u8; 15];
     plain[1..8].copy_from_slice(&(!(position.revision as u64)).to_be_bytes()[1..]);
     plain[8..].copy_from_slice(&(!position.sequence).to_be_bytes()[1..]);
-    row.clear();
+    let mut row = Vec::with_capacity(name.prefix().len() + key::encoded_len(plain.len()));
     row.extend_from_slice(name.prefix());
-    key::encode_into(&plain, row);
+    key::encode_into(&plain, &mut row);
+    row.into()
 }
 
 /// All rows of the log.
@@ -152,6 +144,6 @@ pub fn log_span(name: &Name) -> KeyRange {
 pub(crate) fn position(name: &Name, row: &[u8]) -> Option<Position> {
     let plain = key::decode(row.strip_prefix(name.prefix())?).ok()?;
     let number = |at: usize| Some(!u64::from_be_bytes(*plain.get(at..)?.first_chunk()?) & LOG_MASK);
-    let is_log = plain.len() == LOG_PLAIN_BYTES && plain[0] == Kind::Log as u8;
+    let is_log = plain.len() == 15 && plain[0] == Kind::Log as u8;
     is_log.then_some(Position { revision: number(0)? as i64, sequence: number(7)? })
 }

@@ -77,9 +77,8 @@ pub fn read_values(
         let end = successor(&keys::log(name, run[run.len() - 1]));
         let mut cursor = snapshot.cursor(Cf::Meta, &KeyRange::new(keys::log(name, run[0]), end));
         let mut has_row = cursor.seek_to_first()?;
-        let mut row = Vec::new();
         for &position in run {
-            keys::set_to_log(&mut row, name, position);
+            let row = keys::log(name, position);
             while has_row && cursor.key() < &row[..] {
                 has_row = cursor.next()?;
             }

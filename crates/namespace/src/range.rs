@@ -229,13 +229,12 @@ impl Draft {
         found: impl IntoIterator<Item = Found>,
         with_values: bool,
     ) -> Result<Vec<KeyValue>, Stop> {
-        let to_pair = |(key, version): Found| {
+        let found = found.into_iter();
+        let mut pairs = Vec::with_capacity(found.size_hint().0);
+        for (key, version) in found {
             self.add_to_reply(&key, &version, with_values)?;
-            Ok(pair(key, &version, Bytes::new()))
-        };
-        // If `found` is a vector, `collect` reuses its memory. New pages would cost a long list more than its pairs do.
-        let mut pairs: Vec<_> = found.into_iter().map(to_pair).collect::<Result<_, Stop>>()?;
-        pairs.shrink_to_fit();
+            pairs.push(pair(key, &version, Bytes::new()));
+        }
         Ok(pairs)
     }
 

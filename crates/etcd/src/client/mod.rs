@@ -26,7 +26,7 @@ use bytes::Bytes;
 use cribwork_auth::{Access, Caller, Work};
 use cribwork_kv::trace::{Stage, TraceParent};
 use cribwork_namespace::{
-    Answer, Failure, FailureKind, Reply, Request, State, is_serializable, writes,
+    Answer, Failure, FailureKind, Reply, Request, State, fill, is_serializable, writes,
 };
 use cribwork_proto::etcd::cribwork::relay::HeadStatus;
 use cribwork_proto::etcd::etcdserverpb::ResponseHeader;
@@ -262,7 +262,9 @@ impl Client {
         answer: &mut Answer,
         allowance: &Allowance,
     ) -> Result<bool, Failure> {
-        self.log().fill_fetched(&self.name, answer, allowance).await?;
+        let positions = answer.missing.iter().filter_map(|it| it.position).collect();
+        let values = self.log().values(&self.name, positions, allowance).await?;
+        fill(answer, |wanted| values.get(&wanted.position?.sequence).cloned());
         Ok(answer.missing.is_empty())
     }
 

@@ -84,28 +84,17 @@ impl Log {
     ) -> Result<Answer, Failure> {
         let name = name.clone();
         let read = move |_: &ReadJob| -> Result<Answer, Failure> {
-            let positions = newest_first(missing_positions(&answer));
-            let mut values = Vec::with_capacity(positions.len());
+            let positions =
+                newest_first(answer.missing.iter().filter_map(|it| it.position).collect());
+            let mut values = Values::new();
             read_values(&name, &*snapshot, &positions, |at, value| {
                 values.extend(value.map(|value| (at.sequence, value)));
                 true
             })?;
-            move_into(&mut answer, values);
+            fill(&mut answer, |wanted| values.get(&wanted.position?.sequence).cloned());
             Ok(answer)
         };
         self.router.pool.run(true, allowance, read).await
-    }
-
-    /// Inserts all values that have not been purged, from this store or from the leaders of their ranges.
-    pub(crate) async fn fill_fetched(
-        &self,
-        name: &Name,
-        answer: &mut Answer,
-        allowance: &Allowance,
-    ) -> Result<(), Failure> {
-        let values = self.fetch(name, missing_positions(answer), allowance).await?;
-        move_into(answer, values);
-        Ok(())
     }
 
     /// Reads values that are not empty. Those that were purged are left out.
@@ -115,16 +104,6 @@ impl Log {
         positions: Vec<Position>,
         allowance: &Allowance,
     ) -> Result<Values, Failure> {
-        self.fetch(name, positions, allowance).await.map(Values::from_iter)
-    }
-
-    /// As [`Self::values`], but returns a list. It has each value once.
-    async fn fetch(
-        &self,
-        name: &Name,
-        positions: Vec<Position>,
-        allowance: &Allowance,
-    ) -> Result<Vec<(u64, Bytes)>, Failure> {
         let is_long = positions.len() > INLINE_VALUES_MAX;
         let (parts, own_name) = (self.router.parts.clone(), name.clone());
         let read = move |job: &ReadJob| {
@@ -150,7 +129,7 @@ impl Log {
                     true
                 })?;
             }
-            Ok::<_, Failure>((values, absent))
+            Ok::<_, Failure>((Values::from_iter(values), absent))
         };
         let (mut values, absent) = self.router.pool.run(is_long, allowance, read).await?;
         let mut absent = &absent[..];
@@ -212,26 +191,6 @@ impl Log {
     }
 }
 
-fn missing_positions(answer: &Answer) -> Vec<Position> {
-    answer.missing.iter().filter_map(|it| it.position).collect()
-}
-
-/// Inserts missing values, each of which `values` has at most once, with the sequence number of its position.
-///
-/// A long list spends much of its time on the first use of new pages of memory. So this builds no map, and clones a
-/// value only if it has to: the first clone allocates a reference count.
-fn move_into(answer: &mut Answer, mut values: Vec<(u64, Bytes)>) {
-    values.sort_unstable_by_key(|(sequence, _)| *sequence);
-    // A transaction may return the same pair several times.
-    let is_each_wanted_once = values.len() == answer.missing.len();
-    fill(answer, |wanted| {
-        let sequence = wanted.position?.sequence;
-        let index = values.binary_search_by_key(&sequence, |(sequence, _)| *sequence).ok()?;
-        let (_, value) = &mut values[index];
-        Some(if is_each_wanted_once { std::mem::take(value) } else { value.clone() })
-    });
-}
-
 /// Sorts positions in the order of their rows.
 fn newest_first(mut positions: Vec<Position>) -> Vec<Position> {
     positions.sort_unstable_by_key(|it| std::cmp::Reverse((it.revision, it.sequence)));
@@ -242,47 +201,4 @@ fn newest_first(mut positions: Vec<Position>) -> Vec<Position> {
 /// Removes and returns the `count` positions that a call has served.
 fn take<'p>(positions: &mut &'p [Position], count: usize) -> Result<&'p [Position], Failure> {
     positions.split_off(..count).filter(|_| count > 0).ok_or_else(unexpected)
-}
-
-#[cfg(test)]
-mod tests {
-    use cribwork_proto::etcd::cribwork::relay::ValueRef;
-    use cribwork_proto::etcd::etcdserverpb::RangeResponse;
-    use cribwork_proto::etcd::mvccpb::KeyValue;
-
-    use super::*;
-
-    /// Fills a reply whose pairs want the values with these sequence numbers. Returns their values, and how many remain
-    /// missing.
-    fn filled(wanted: &[u64], values: &[(u64, &'static str)]) -> (Vec<Bytes>, usize) {
-        let reference = |(pair, &sequence)| ValueRef {
-            pair,
-            position: Some(Position { revision: 1, sequence }),
-            bytes: 1,
-        };
-        let kvs = vec![KeyValue::default(); wanted.len()];
-        let mut answer = Answer {
-            reply: Some(Reply::Range(RangeResponse { kvs, ..RangeResponse::default() })),
-            missing: (0..).zip(wanted).map(reference).collect(),
-            ..Answer::default()
-        };
-        let values = values.iter().map(|&(sequence, value)| (sequence, value.into())).collect();
-        move_into(&mut answer, values);
-        let Some(Reply::Range(range)) = answer.reply else { unreachable!() };
-        (range.kvs.into_iter().map(|pair| pair.value).collect(), answer.missing.len())
-    }
-
-    #[test]
-    fn each_pair_gets_its_value_even_if_another_wants_it_too() {
-        let values = [(9, "c"), (4, "a"), (7, "b")];
-        assert_eq!(filled(&[7, 9, 4], &values).0, ["b", "c", "a"]);
-        assert_eq!(filled(&[7, 9, 7, 4], &values).0, ["b", "c", "b", "a"]);
-    }
-
-    #[test]
-    fn a_purged_value_remains_missing() {
-        let (values, missing) = filled(&[7, 5, 7], &[(7, "b")]);
-        assert_eq!(values, ["b", "", "b"]);
-        assert_eq!(missing, 1);
-    }
 }
