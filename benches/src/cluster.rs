@@ -13,7 +13,6 @@ use cribwork_kv::{KvLimits, KvMetrics, KvParts, KvService, LockWaits};
 use cribwork_multiraft::testing::{descriptor, metric, open_store_with};
 use cribwork_multiraft::{MultiRaft, MultiRaftOptions, QUIESCE_AFTER, RaftError, Replica, Sender};
 use cribwork_proto::cribwork::coordinator::coordinator_server::CoordinatorServer;
-use cribwork_proto::cribwork::txn::txn_server::TxnServer;
 use cribwork_router::evenly_split_bounds;
 use cribwork_rpc::HybridClock;
 use cribwork_transport::{Class, Message, SendError, SendProgress, TcpConnector, Transport};
@@ -261,8 +260,8 @@ impl Node {
             metrics: KvMetrics::register(&mut registry),
         });
         let forwarder = Forwarder::new(Arc::default(), Arc::new(TcpConnector), runtime);
-        let services = Routes::new(Gateway::new(kv.clone(), forwarder))
-            .add_service(TxnServer::new(kv))
+        kv.set_remote_reads(coordinator.clone());
+        let services = Routes::new(Gateway::new(kv, forwarder))
             .add_service(CoordinatorServer::from_arc(coordinator.clone()));
         let transport = loopback.start_with(store, &host, multi.handler(), services, &mut registry);
         let transport = Arc::new(transport);

@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 
+use cribwork_client::coordinator::{self, Caller};
 use cribwork_client::{Client, ClientError};
+use cribwork_kv::RemoteReads;
 use cribwork_proto::cribwork::coordinator::coordinator_server::Coordinator;
 use cribwork_proto::cribwork::coordinator::{
     ApplyRequest, ApplyResponse, CommitRequest, CommitResponse, ReadRequest, ReadResponse,
 };
-use cribwork_types::Runtime;
+use cribwork_proto::read_check::{Checked, RemoteCheck};
+use cribwork_types::{FeatureLevel, Runtime};
 use tokio::sync::OnceCell;
 use tonic::{Request, Response, Status};
 
@@ -41,7 +44,8 @@ impl BareCoordinator {
 #[tonic::async_trait]
 impl Coordinator for BareCoordinator {
     async fn read(&self, request: Request<ReadRequest>) -> Result<Response<ReadResponse>, Status> {
-        let served = self.client().await.serve_read(request.into_inner()).await;
+        let served =
+            coordinator::read(self.client().await, request.into_inner(), FeatureLevel::OWN).await;
         let (response, _) = served.map_err(|error| status(&error))?;
         Ok(Response::new(response))
     }
@@ -51,12 +55,20 @@ impl Coordinator for BareCoordinator {
         &self,
         request: Request<CommitRequest>,
     ) -> Result<Response<CommitResponse>, Status> {
-        let served = self.client().await.serve_commit(request.into_inner()).await;
+        let caller = Caller { may_write_reads: true, on_wait: &|| {} };
+        let served = coordinator::commit(self.client().await, request.into_inner(), caller).await;
         served.map(Response::new).map_err(|error| status(&error))
     }
 
     async fn apply(&self, _: Request<ApplyRequest>) -> Result<Response<ApplyResponse>, Status> {
         Err(Status::unimplemented("a benchmark sends one-shot transactions through the SDK"))
+    }
+}
+
+#[tonic::async_trait]
+impl RemoteReads for BareCoordinator {
+    async fn check(&self, check: RemoteCheck) -> Checked {
+        coordinator::check_reads(self.client().await, check).await
     }
 }
 
