@@ -1,10 +1,11 @@
-"""Checks that a cluster of two builds stays serializable, whichever build sends, coordinates or checks a transaction."""
+"""Checks that a cluster of two builds stays serializable, whichever build sends or checks a transaction."""
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from threading import Barrier
 
 import cribwork
+
 from dataset import expect
 from harness.cluster import Cluster
 
