@@ -119,11 +119,14 @@ fn plan_for_new_store(response: RegisterResponse) -> BootstrapPlan {
     }
 }
 
-/// Restarts the store of a node that is already a member.
-pub(crate) async fn resume(
-    node: &Arc<NodeState>,
-    mut identity: StoreIdentity,
-) -> Result<(), ServerError> {
+/// Restarts the store, if the node is already a member.
+pub(crate) async fn resume(node: &Arc<NodeState>) -> Result<(), ServerError> {
+    let _joining = node.joining.lock().await;
+    // The ports are open, so an `init` may have started the store. Two sets of Raft groups must not share one log.
+    if node.running.get().is_some() && !mutant!("store-started-twice") {
+        return Ok(());
+    }
+    let Some(mut identity) = node.records.identity()? else { return Ok(()) };
     let missing = || ServerError::NotFound("the plan of this store's cluster".to_owned());
     let plan = node.records.plan()?.ok_or_else(missing)?;
     node.records.increment_boot_count(&mut identity)?;

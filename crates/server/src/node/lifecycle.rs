@@ -349,10 +349,7 @@ impl RunningNode {
 
     async fn enter_cluster(&self) -> Result<(), ServerError> {
         let state = self.state.clone();
-        if let Some(identity) = state.records.identity()? {
-            let _joining = state.joining.lock().await;
-            join::resume(&state, identity).await?;
-        }
+        join::resume(&state).await?;
         self.state.runtime.spawn(Box::pin(async move {
             join::find_cluster(state.clone()).await;
             let watching = futures::future::join3(

@@ -9,7 +9,7 @@
 //! - `recovery`: offline loss-of-quorum recovery.
 
 mod bootstrap;
-mod join;
+pub(crate) mod join;
 mod lifecycle;
 mod open_store;
 mod rebuild_check;

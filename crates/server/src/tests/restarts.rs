@@ -52,3 +52,14 @@ fn a_restarting_member_refuses_no_call_and_never_asks_for_init() {
         node.shutdown();
     });
 }
+
+#[test]
+fn an_init_that_overtakes_the_start_is_not_taken_for_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = TestNode::paused(dir.path(), 1);
+    let state = node.node().state();
+    let resumed = node.wait(crate::node::join::resume(state));
+    let boot_count = state.records.identity().unwrap().unwrap().boot_count;
+    assert_eq!(boot_count, 1, "a running store was started again");
+    resumed.unwrap();
+}
