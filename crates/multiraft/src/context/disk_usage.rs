@@ -7,13 +7,18 @@
 //! * A range accepts new data while a quorum of its voters is live and has space. One full disk stops nothing: that
 //!   store continues on its reserve, and its leaderships move away.
 //! * Once most of the reserve is used too, a store refuses entries and snapshots of ranges that have a quorum without
-//!   it. To them it appears down, but it still votes and serves the ranges that it leads.
+//!   it. To them it appears down, but it still votes and serves the ranges that it leads. It misses their conf changes
+//!   too, so it asks their leaders whether it is needed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::time::Duration;
 
-use cribwork_types::StoreId;
-use parking_lot::RwLock;
+use cribwork_types::{RangeId, StoreId};
+use parking_lot::{Mutex, RwLock};
+
+/// How long a leader's answer that it needs this store holds.
+const NEEDED_FOR: Duration = Duration::from_secs(3);
 
 /// How full a store's disk is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,6 +42,8 @@ pub(crate) struct DiskUsages {
     full: RwLock<BTreeSet<StoreId>>,
     /// False while no disk is full, so that the write path can skip the lock.
     any_full: AtomicBool,
+    /// The ranges whose leaders have lately said that they need this store, and until when that holds.
+    needed_until: Mutex<BTreeMap<RangeId, Duration>>,
 }
 
 impl DiskUsages {
@@ -54,6 +61,16 @@ impl DiskUsages {
 
     pub(crate) fn is_full(&self, store: StoreId) -> bool {
         self.full.read().contains(&store)
+    }
+
+    pub(crate) fn is_needed_by(&self, range: RangeId, now: Duration) -> bool {
+        self.needed_until.lock().get(&range).is_some_and(|until| now < *until)
+    }
+
+    pub(crate) fn note_needed_by(&self, range: RangeId, now: Duration) {
+        let mut needed_until = self.needed_until.lock();
+        needed_until.retain(|_, until| now < *until);
+        needed_until.insert(range, now + NEEDED_FOR);
     }
 
     pub(crate) fn set_own(&self, store: StoreId, usage: DiskUsage) {

@@ -14,10 +14,12 @@ pub(crate) const LIVENESS: u8 = 14;
 /// The receiver holds no log of the range and needs a snapshot.
 pub(crate) const NEEDS_SNAPSHOT: u8 = 16;
 
-/// The sender does not know the range, and asks its leader or candidate for the descriptor.
+/// The sender does not know the range, or its current members, and asks its leader or candidate for the descriptor.
 pub(crate) const DESCRIPTOR_LOOKUP: u8 = 18;
-/// The reply to [`DESCRIPTOR_LOOKUP`]: the range's descriptor.
+/// The reply to [`DESCRIPTOR_LOOKUP`]: the range's descriptor. In place of a call number it may have [`NEEDED`].
 pub(crate) const DESCRIPTOR: u8 = 20;
+/// The range has no quorum with disk space without the receiver.
+pub(crate) const NEEDED: u64 = 1;
 /// The receiver is no longer a member. Carries the range's descriptor.
 pub(crate) const REMOVED: u8 = 22;
 /// The sender's store has a tombstone for a replica that the receiving leader lists as a member.

@@ -33,7 +33,7 @@ use crate::context::round_trips::ROUND_TRIP_MAX;
 use crate::error::RaftError;
 use crate::format::kind;
 use crate::format::log_id::{HardState, LogId};
-use crate::format::records::CommandsEntry;
+use crate::format::records::{CommandsEntry, Members};
 use crate::log::RangeLog;
 use crate::options::{APPEND_ENTRIES_MAX, MultiRaftOptions};
 use crate::raft::Services;
@@ -528,6 +528,11 @@ where
                 }
             }
         })
+    }
+
+    fn members(&self) -> Members {
+        use openraft::async_runtime::watch::WatchReceiver;
+        types::members(self.raft.metrics().borrow_watched().membership_config.membership())
     }
 
     fn votes(&self) -> bool {

@@ -6,6 +6,7 @@ use cribwork_types::{RangeId, StoreId};
 
 use crate::context::disk_usage::DiskUsage;
 use crate::error::RaftError;
+use crate::format::records::Members;
 use crate::replica::Replica;
 
 impl Replica {
@@ -25,8 +26,8 @@ impl Replica {
         Err(RaftError::DiskFull { range: self.range_id(), stores })
     }
 
-    /// True if this store must save its remaining space, and the range has a quorum without it.
-    pub(crate) fn refuses_data(&self) -> bool {
+    /// True if this store must save its remaining space, and the members that it knows have a quorum without it.
+    pub(crate) fn saves_space(&self) -> bool {
         let (disks, own) = (&self.context.disks, self.context.options.store);
         let has_space = |store: StoreId| store != own && !disks.is_full(store);
         disks.own() == DiskUsage::Spent
@@ -34,10 +35,20 @@ impl Replica {
             && self.quorum(has_space)
     }
 
-    /// True if each voter set has a quorum on live stores for which `holds` is true.
+    /// True if the newest members in the log have no quorum with disk space unless `store` takes part.
+    pub(crate) fn needs(&self, store: StoreId) -> bool {
+        let has_space = |other: StoreId| other != store && !self.context.disks.is_full(other);
+        self.active().is_some_and(|active| !self.quorum_of(&active.raft.members(), has_space))
+    }
+
+    /// [`Self::quorum_of`] the applied members.
     fn quorum(&self, holds: impl Fn(StoreId) -> bool) -> bool {
-        let applied = self.applied.record();
-        let (members, liveness) = (&applied.members, &self.context.liveness);
+        self.quorum_of(&self.applied.record().members, holds)
+    }
+
+    /// True if each voter set has a quorum on live stores for which `holds` is true.
+    fn quorum_of(&self, members: &Members, holds: impl Fn(StoreId) -> bool) -> bool {
+        let liveness = &self.context.liveness;
         members.voter_sets.iter().all(|voters| {
             let stores = voters.iter().filter_map(|voter| members.stores.get(voter));
             let count = stores.filter(|store| liveness.is_live(**store) && holds(**store)).count();

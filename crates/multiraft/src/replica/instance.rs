@@ -12,7 +12,7 @@ use cribwork_types::{BoxFuture, RangeDescriptor, RangeId, ReplicaId, StoreId};
 
 use crate::error::RaftError;
 use crate::format::log_id::{HardState, LogId};
-use crate::format::records::CommandsEntry;
+use crate::format::records::{CommandsEntry, Members};
 use crate::log::RangeLog;
 use crate::replica::Replica;
 
@@ -94,7 +94,10 @@ pub(crate) trait Instance: Send + Sync + 'static {
         change: ConfChange,
     ) -> BoxFuture<Result<(), ChangeError>>;
 
-    /// True if this replica is a voter in the newest membership of its log, applied or not.
+    /// The newest membership of this replica's log, applied or not.
+    fn members(&self) -> Members;
+
+    /// True if this replica is a voter in that membership.
     fn votes(&self) -> bool;
 
     /// The match index of `member`, if known.

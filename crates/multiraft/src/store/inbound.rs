@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_transport::{Class, Message, MessageHandler};
-use cribwork_types::{RangeDescriptor, ReplicaRole, StoreId};
+use cribwork_types::{RangeDescriptor, ReplicaRole, StoreId, mutant};
 
 use crate::apply::Job;
 use crate::format::kind;
@@ -148,7 +148,7 @@ impl Inbound {
         }
         // Waking reads the disk on a worker, and that read may hang.
         let stays_quiesced = replica.is_withdrawn() && replica.active().is_none();
-        if stays_quiesced || replica.refuses_data() && brings_data(&message) {
+        if stays_quiesced || self.refuses_for_space(from, &replica, &message) {
             return node.context.refuse(from, &message);
         }
         if matches!(message.kind, kind::VOTE | kind::PRE_VOTE) {
@@ -170,25 +170,38 @@ impl Inbound {
         match append.and_then(crate::raft::without_log) {
             Some(payload) => self.node.context.answer(from, message, payload),
             None => {
-                self.ask_for_snapshot(from, message);
+                self.ask(from, message, kind::NEEDS_SNAPSHOT);
                 self.node.context.refuse(from, message);
             }
         }
     }
 
-    fn ask_for_snapshot(&self, from: StoreId, message: &Message) {
+    /// True if this store has no space for `message`, and the range does without it. The members that the replica knows
+    /// may be outdated, so it asks the sender, whose answer applies to the next messages.
+    fn refuses_for_space(&self, from: StoreId, replica: &Replica, message: &Message) -> bool {
+        if !replica.saves_space() || !brings_data(message) {
+            return false;
+        }
+        self.ask(from, message, kind::DESCRIPTOR_LOOKUP);
+        let context = &self.node.context;
+        !context.disks.is_needed_by(message.range, context.runtime.now())
+            || mutant!("spent-store-trusts-old-members")
+    }
+
+    /// Sends a message without content to the replica that has sent `message`.
+    fn ask(&self, from: StoreId, message: &Message, kind: u8) {
         let ask = Message {
             range: message.range,
             from: message.to,
             to: message.from,
-            kind: kind::NEEDS_SNAPSHOT,
+            kind,
             call: 0,
             payload: bytes::Bytes::new(),
         };
         self.node.context.send(from, Class::Control, ask);
     }
 
-    /// Sends the descriptor to a member that has received a message for a range that it does not know.
+    /// Sends the descriptor to a member that does not know the range or its current members.
     fn answer_descriptor_lookup(&self, from: StoreId, message: &Message) {
         let Some(replica) = self.node.registry.replica(message.range) else {
             return;
@@ -203,7 +216,7 @@ impl Inbound {
             from: replica.replica_id(),
             to: message.from,
             kind: kind::DESCRIPTOR,
-            call: 0,
+            call: if replica.needs(from) { kind::NEEDED } else { 0 },
             payload: descriptor.encode(),
         };
         self.node.context.send(from, Class::Control, answer);
@@ -220,6 +233,12 @@ impl Inbound {
         };
         let mine = descriptor.replica_on(node.context.options.store);
         if mine.is_none_or(|mine| mine.id != message.to) {
+            return;
+        }
+        if message.call == kind::NEEDED {
+            node.context.disks.note_needed_by(message.range, node.context.runtime.now());
+        }
+        if node.registry.replica(message.range).is_some_and(|it| it.replica_id() == message.to) {
             return;
         }
         let by = (from, message.from);

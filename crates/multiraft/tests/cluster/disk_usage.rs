@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use cribwork_engine::Engine;
-use cribwork_multiraft::{DiskUsage, RaftError};
+use cribwork_engine::{Engine, MemoryEngine};
+use cribwork_multiraft::{DiskUsage, RaftError, ReplicaChange};
 use cribwork_testkit::wait_until;
-use cribwork_types::{Cf, StoreId};
+use cribwork_types::{Cf, ReplicaId, StoreId};
 
-use crate::harness::{Cluster, RANGE, stores};
+use crate::conf_change::change_range;
+use crate::harness::{Cluster, RANGE, eventually, stores};
 
 /// Marks the disks of `full` as full on all nodes, once all nodes see each other as live.
 async fn fill(cluster: &Cluster, full: &[StoreId], room: DiskUsage) {
@@ -51,6 +52,31 @@ async fn a_store_with_a_full_disk_is_left_out_until_it_has_space() {
     cluster.boot(other, engine);
     fill(&cluster, &[], DiskUsage::Enough).await;
     cluster.settle(RANGE).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_store_that_missed_a_conf_change_joins_the_quorum_that_needs_it() {
+    let mut cluster = Cluster::start().await;
+    let (fourth, id) = (StoreId(4), ReplicaId(300));
+    cluster.boot(fourth, MemoryEngine::new());
+    cluster.put(RANGE, "k", "v").await;
+    cluster.settle(RANGE).await;
+    let leader = cluster.leader(RANGE).await;
+    let home = leader.descriptor().replica(leader.replica_id()).unwrap().store;
+    let full = stores().into_iter().find(|it| *it != home).unwrap();
+    change_range(&cluster, RANGE, ReplicaChange::AddLearner { id, store: fourth }).await;
+    wait_until("the learner", || cluster.replica(fourth, RANGE).is_some()).await;
+    fill(&cluster, &[full], DiskUsage::Spent).await;
+    let promote = ReplicaChange::Members { promote: vec![id], remove: vec![] };
+    change_range(&cluster, RANGE, promote).await;
+    let replica = cluster.replica(full, RANGE).unwrap();
+    assert_eq!(replica.descriptor().voters().count(), 3);
+
+    // Two of the three voters that the full store knows have space, but only two of the four that there are.
+    cluster.kill(fourth);
+    let caught_up = eventually(|| replica.descriptor().voters().count() == 4).await;
+    assert!(caught_up, "a full store left its range without a quorum");
+    cluster.put(RANGE, "k", "w").await;
 }
 
 #[tokio::test(start_paused = true)]
