@@ -112,6 +112,9 @@ impl PlacementDriver {
         if serves && let Err(error) = self.evict_oldest_cursor().await {
             tracing::debug!(%error, "cannot evict a cursor yet");
         }
+        if serves && let Err(error) = self.delete_expired_services().await {
+            tracing::debug!(%error, "cannot delete the expired service safe points yet");
+        }
         let due = self.with_state(|state| {
             state.resolved.advance(state.directory.map());
             state.swept.advance(state.directory.map());
@@ -141,6 +144,20 @@ impl PlacementDriver {
             Ok((vec![meta_storage::swept_ts(ts)], ts))
         };
         self.change(plan, |state, ts| state.stored_swept_ts = *ts).await
+    }
+
+    /// Deletes the service safe points that their clients have neither renewed nor removed.
+    async fn delete_expired_services(&self) -> Result<(), ServerError> {
+        let now_ms = self.time_ms();
+        let is_expired = move |point: &ServiceSafePoint| point.expires_ms <= now_ms;
+        if !self.with_state(|state| state.services.iter().any(is_expired))? {
+            return Ok(());
+        }
+        let plan = |state: &LeaderState| {
+            let expired = state.services.iter().filter(|point| is_expired(point));
+            Ok((expired.map(|point| meta_storage::delete_service(&point.service)).collect(), ()))
+        };
+        self.change(plan, move |state, ()| state.services.retain(|point| !is_expired(point))).await
     }
 
     /// Advances the GC safe point to `to`, or as far as the service safe points allow. Returns the new safe point.
@@ -291,6 +308,18 @@ mod tests {
         let holds: Vec<_> = status.holds.iter().map(|it| (&*it.name, it.blocking)).collect();
         assert_eq!(holds, [("old", true), ("new", false)]);
         assert_eq!(status.unresolved_ranges.len(), node.plan.ranges.len());
+    }
+
+    #[test]
+    fn an_abandoned_service_safe_point_is_deleted_once_it_has_expired() {
+        let node = TestNode::paused(1, 1);
+        let held = node.wait(node.driver.tso(1)).unwrap().get();
+        node.wait(node.driver.service_safe_point("brief".into(), 3, held)).unwrap();
+        node.wait(node.driver.service_safe_point("long".into(), 60, held)).unwrap();
+        node.run_with_heartbeats(6);
+        let services = node.driver.with_state(|state| state.services.clone()).unwrap();
+        let names: Vec<_> = services.into_iter().map(|point| point.service).collect();
+        assert_eq!(names, ["long"]);
     }
 
     #[test]
