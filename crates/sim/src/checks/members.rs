@@ -125,6 +125,7 @@ fn observe(cluster: &Cluster<'_>, site: &mut Site) {
         }
     }
     site.ranges = ranges;
+    site.observations += 1;
 }
 
 /// Whether `old` has been merged into `new`.

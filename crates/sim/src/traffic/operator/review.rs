@@ -189,8 +189,17 @@ async fn check_not_healthy(operator: &Operator, state: &State, since: &mut Optio
         return;
     }
     *since = None;
-    let health = operator.health().await;
-    if health.verdict == Verdict::Healthy && changes == operator.shared.site.lock().changes {
+    if operator.health().await.verdict != Verdict::Healthy {
+        return;
+    }
+    // The repair may have ended since the last observation.
+    let observations = operator.shared.site.lock().observations;
+    let observed = operator.insist(STEP_MAX, async || {
+        let site = operator.shared.site.lock();
+        ensure!(site.observations > observations, "no observation has followed");
+        Ok(site.changes)
+    });
+    if observed.await.is_ok_and(|later| later == changes) {
         operator.violation("health", format!("the verdict is healthy, but {why}"));
     }
 }

@@ -70,6 +70,8 @@ pub(crate) struct Site {
     /// Observed: how often a range has changed its bounds, members or leader, and the last such change.
     pub(crate) changes: u64,
     pub(crate) last_change: String,
+    /// How often the simulator has observed the ranges.
+    pub(crate) observations: u64,
     /// Observed: what is left of removed things. `None` before the first audit.
     pub(crate) residue: Option<Vec<String>>,
 }
